@@ -82,7 +82,7 @@ impl std::fmt::Display for NotStarted {
 pub struct Node {
     shared: Arc<Shared>,
     host: Arc<Host>,
-    keeper_thread: ShardManagerThread,
+    manager_thread: ShardManagerThread,
     peers: Option<Peers>,
     messenger: Messenger,
     /// Set on a member that acknowledges entries before syncing them.
@@ -135,9 +135,9 @@ impl Node {
         // Install the signal handlers before the first reply is sent.
         let signals =
             runtime.block_on(async { self.signals.take().map_or_else(Signals::install, Ok) })?;
-        let dealer =
+        let dispatcher =
             ClientDispatcher::new(Arc::clone(&self.shared), self.shared.metrics.register_thread());
-        let accept = Box::new(move |stream, address| dealer.accept(stream, address));
+        let accept = Box::new(move |stream, address| dispatcher.accept(stream, address));
         let http = http::start(std::mem::take(&mut self.http_listeners), &self.shared, accept);
         let http = http.map_err(|error| format!("cannot start the HTTP thread: {error}"))?;
         let sentinel = sentinel::start(std::mem::take(&mut self.sentinel_listeners), &self.shared);
@@ -172,19 +172,19 @@ impl Node {
         let (plain, tls) =
             (std::mem::take(&mut self.listeners), std::mem::take(&mut self.tls_listeners));
         let (shared, stats) = (Arc::clone(&self.shared), self.shared.metrics.register_thread());
-        let dealer = || ClientDispatcher::new(Arc::clone(&self.shared), Arc::clone(&stats));
+        let dispatcher = || ClientDispatcher::new(Arc::clone(&self.shared), Arc::clone(&stats));
         let register_all = || {
             let mut ports: Vec<_> = register(plain)?
                 .into_iter()
-                .map(|port| (port, AcceptTarget::Serve(dealer())))
+                .map(|port| (port, AcceptTarget::Serve(dispatcher())))
                 .collect();
             if let Some(handshakes) = &self.handshakes {
-                let shake = |port| (port, AcceptTarget::Shake(handshakes.sender()));
-                ports.extend(register(tls)?.into_iter().map(shake));
+                let tls_target = |port| (port, AcceptTarget::Handshake(handshakes.sender()));
+                ports.extend(register(tls)?.into_iter().map(tls_target));
             }
             let local = match &self.unix_socket {
                 Some(socket) => {
-                    Some((UnixListener::from_std(socket.listener.try_clone()?)?, dealer()))
+                    Some((UnixListener::from_std(socket.listener.try_clone()?)?, dispatcher()))
                 }
                 None => None,
             };
@@ -196,17 +196,17 @@ impl Node {
                 for (listener, next) in ports {
                     spawn_local(accept_all(listener, next));
                 }
-                if let Some((listener, dealer)) = local {
-                    accept_local(listener, dealer).await;
+                if let Some((listener, dispatcher)) = local {
+                    accept_local(listener, dispatcher).await;
                 }
             });
         })
     }
 
     async fn serve(&self, mut signals: Signals) -> StopReason {
-        let (stop, mut attending) = (Arc::clone(&self.shared.stop), tokio::task::JoinSet::new());
+        let (stop, mut tasks) = (Arc::clone(&self.shared.stop), tokio::task::JoinSet::new());
         if let Some(peers) = &self.peers {
-            attending.spawn(peers.maintain_membership(self.shared.first_replica()));
+            tasks.spawn(peers.maintain_membership(self.shared.first_replica()));
         }
         let why = tokio::select! {
             why = stop.wait() => why,
@@ -219,7 +219,7 @@ impl Node {
         };
         self.shared.keeper.mark_stopping();
         self.transfer_leadership().await;
-        attending.shutdown().await;
+        tasks.shutdown().await;
         why
     }
 
@@ -229,15 +229,16 @@ impl Node {
             // A script might never end.
             router.replica().kill_script();
         }
-        let here = self.shared.shards.local();
-        let others =
-            join_all(here.iter().skip(1).map(|router| router.replica().transfer_leadership(None)));
+        let routers = self.shared.shards.local();
+        let others = join_all(
+            routers.iter().skip(1).map(|router| router.replica().transfer_leadership(None)),
+        );
         let (first, others) =
             join(switchover::transfer_leadership(&self.shared, None, None), others).await;
-        let (start, keeper) = (clock::now(), &self.shared.keeper);
+        let (start, manager) = (clock::now(), &self.shared.keeper);
         let mut backoff = Backoff::fast();
         while (first || others.contains(&true))
-            && keeper.first_leader().is_none()
+            && manager.first_leader().is_none()
             && start.elapsed() < SUCCESSOR_TIMEOUT
         {
             backoff.wait().await;
@@ -262,7 +263,7 @@ impl Node {
             finish_forwards(&self.shared.shards);
             close_transport(peers);
         }
-        self.keeper_thread.stop();
+        self.manager_thread.stop();
         let committed = self.host.stop();
         let log = self.shared.first_replica().log();
         let closed = log.close();
@@ -281,9 +282,10 @@ impl Node {
 /// shutdown.
 fn finish_forwards(shards: &Shards) {
     let start = clock::now();
-    let here = shards.local();
-    while here.iter().any(|shard| shard.is_serving()) && start.elapsed() < FORWARD_DRAIN_TIMEOUT {
-        here.iter().for_each(|shard| shard.replica().drive());
+    let routers = shards.local();
+    while routers.iter().any(|shard| shard.is_serving()) && start.elapsed() < FORWARD_DRAIN_TIMEOUT
+    {
+        routers.iter().for_each(|shard| shard.replica().drive());
         std::thread::sleep(DRIVE_INTERVAL);
     }
 }
@@ -313,7 +315,7 @@ pub fn serve(settings: Settings, started: Instant, load: Loader) -> Result<(), S
     for name in REDIS_IMAGE_VARIABLES.into_iter().filter(is_set) {
         tracing::warn!("{name} in the environment is not read: give its options as flags");
     }
-    for (reason, names) in &settings.needless {
+    for (reason, names) in &settings.ignored_directives {
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         tracing::warn!("ignored, because {reason}: {}", names.join(", "));
     }

@@ -21,7 +21,7 @@ pub(super) struct PinnedArtifacts(pub(super) Vec<Artifact>);
 #[derive(Debug)]
 pub struct ArtifactsBackup {
     artifacts: Arc<Artifacts>,
-    borrowed: Arc<PinnedArtifacts>,
+    pinned: Arc<PinnedArtifacts>,
     /// The header, until it is taken.
     header: Option<Vec<u8>>,
     frame: Option<FrameWriter>,
@@ -37,7 +37,7 @@ impl Artifacts {
     /// The artifacts cannot be listed.
     pub async fn begin_backup(
         self: &Arc<Self>,
-        about: &BackupHeader,
+        metadata: &BackupHeader,
         holders: &[NodeId],
     ) -> Result<Option<ArtifactsBackup>, String> {
         let mut all = self.needs(false).await?.artifacts;
@@ -55,16 +55,16 @@ impl Artifacts {
         if named.is_empty() {
             return Ok(None);
         }
-        let borrowed = Arc::new(PinnedArtifacts(named.into_values().collect()));
-        let mut all = self.borrowed.lock();
+        let pinned = Arc::new(PinnedArtifacts(named.into_values().collect()));
+        let mut all = self.pinned.lock();
         all.retain(|other| other.strong_count() > 0);
-        all.push(Arc::downgrade(&borrowed));
+        all.push(Arc::downgrade(&pinned));
         let (frame, header) = FrameWriter::begin(&BackupHeader {
-            artifacts: borrowed.0.len() as u64,
-            ..about.clone()
+            artifacts: pinned.0.len() as u64,
+            ..metadata.clone()
         });
         let (artifacts, header, frame) = (Arc::clone(self), Some(header), Some(frame));
-        Ok(Some(ArtifactsBackup { artifacts, borrowed, header, frame, next: (0, 0) }))
+        Ok(Some(ArtifactsBackup { artifacts, pinned, header, frame, next: (0, 0) }))
     }
 }
 
@@ -72,7 +72,7 @@ impl ArtifactsBackup {
     /// Returns the number of chunks, excluding those of the pools.
     pub fn chunk_count(&self) -> u64 {
         2 + self
-            .borrowed
+            .pinned
             .0
             .iter()
             .map(|artifact| artifact.len_bytes.div_ceil(TRANSFER_CHUNK_BYTES).max(1))
@@ -85,8 +85,8 @@ impl ArtifactsBackup {
     }
 
     /// Records a pool chunk in the frame.
-    pub fn record_pool_chunk(&mut self, piece: &[u8]) {
-        self.frame.iter_mut().for_each(|frame| frame.update(piece));
+    pub fn record_pool_chunk(&mut self, chunk: &[u8]) {
+        self.frame.iter_mut().for_each(|frame| frame.update(chunk));
     }
 
     /// Returns the next chunk after the pools, or `None` at the end.
@@ -95,22 +95,22 @@ impl ArtifactsBackup {
     /// An artifact cannot be read.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, String> {
         let (number, offset) = self.next;
-        let (Some(frame), Some(artifact)) = (&mut self.frame, self.borrowed.0.get(number)) else {
+        let (Some(frame), Some(artifact)) = (&mut self.frame, self.pinned.0.get(number)) else {
             let end = self.frame.take().map(FrameWriter::end);
-            self.borrowed = Arc::new(PinnedArtifacts(Vec::new()));
+            self.pinned = Arc::new(PinnedArtifacts(Vec::new()));
             return Ok(end);
         };
-        let piece = self.artifacts.read(*artifact, offset, TRANSFER_CHUNK_BYTES, false).await;
-        let mut piece = piece.map_err(|why| strip_error_code(&why).to_owned())?;
-        let offset_after = offset + piece.len() as u64;
+        let chunk = self.artifacts.read(*artifact, offset, TRANSFER_CHUNK_BYTES, false).await;
+        let mut chunk = chunk.map_err(|why| strip_error_code(&why).to_owned())?;
+        let offset_after = offset + chunk.len() as u64;
         self.next = if offset_after < artifact.len_bytes {
             (number, offset_after)
         } else {
             (number + 1, 0)
         };
         let description = (offset == 0).then(|| frame.artifact(artifact));
-        frame.update(&piece);
-        piece.splice(..0, description.into_iter().flatten());
-        Ok(Some(piece))
+        frame.update(&chunk);
+        chunk.splice(..0, description.into_iter().flatten());
+        Ok(Some(chunk))
     }
 }

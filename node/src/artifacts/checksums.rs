@@ -51,11 +51,11 @@ impl RunningChecksums {
     /// Appends `bytes` to the checksummed prefix.
     pub(super) fn add(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let begun_bytes = self.len_bytes % BLOCK_BYTES;
+            let partial_bytes = self.len_bytes % BLOCK_BYTES;
             let (part, rest) =
-                bytes.split_at(bytes.len().min((BLOCK_BYTES - begun_bytes) as usize));
+                bytes.split_at(bytes.len().min((BLOCK_BYTES - partial_bytes) as usize));
             let sum = crc32_after(self.crc32(), part);
-            if begun_bytes > 0 {
+            if partial_bytes > 0 {
                 self.ends.pop();
             }
             self.ends.push(sum);
@@ -132,23 +132,26 @@ pub(super) struct VerificationState {
     sums: OnceLock<RunningChecksums>,
     /// The file's stamp before its last full pass. The lock makes concurrent readers share one
     /// pass.
-    whole: Mutex<Option<FileStamp>>,
+    last_verified: Mutex<Option<FileStamp>>,
 }
 
 impl VerificationState {
     /// Creates the state of a file that was just sealed or fetched.
     pub(super) fn verified(file: &File, sums: RunningChecksums) -> VerificationState {
-        VerificationState { sums: sums.into(), whole: FileStamp::of(file).ok().into() }
+        VerificationState { sums: sums.into(), last_verified: FileStamp::of(file).ok().into() }
     }
 
     /// Refreshes the stamp after the node changed the file's links but not its contents.
     pub(super) fn note_renamed(&self, file: &File) {
-        self.whole.lock().iter_mut().for_each(|it| *it = FileStamp::of(file).unwrap_or(*it));
+        self.last_verified
+            .lock()
+            .iter_mut()
+            .for_each(|it| *it = FileStamp::of(file).unwrap_or(*it));
     }
 
     /// Verifies the whole file, unless it is large and unchanged since its last pass.
     fn check_whole(&self, file: &File, artifact: &Artifact) -> io::Result<&RunningChecksums> {
-        let (mut whole, stamp) = (self.whole.lock(), FileStamp::of(file)?);
+        let (mut whole, stamp) = (self.last_verified.lock(), FileStamp::of(file)?);
         let is_known = *whole == Some(stamp) && artifact.len_bytes > ALWAYS_CHECKED_BYTES;
         if let Some(sums) = self.sums.get().filter(|_| is_known) {
             return Ok(sums);
@@ -194,7 +197,7 @@ impl Scrub {
             return Ok(true);
         }
         self.checks.verify_and_cache(std::mem::take(&mut self.sums), &self.artifact)?;
-        *self.checks.whole.lock() = Some(stamp);
+        *self.checks.last_verified.lock() = Some(stamp);
         Ok(false)
     }
 }
@@ -215,9 +218,9 @@ impl FileStore {
         &self,
         artifact: &Artifact,
         range: Range<u64>,
-        asked: Requester,
+        requester: Requester,
     ) -> io::Result<Option<Vec<u8>>> {
-        self.with_file(artifact.id, asked, |file, checks| {
+        self.with_file(artifact.id, requester, |file, checks| {
             check_len(&file, artifact)?;
             let sums = checks.sums.get().map_or_else(|| checks.check_whole(&file, artifact), Ok)?;
             sums.read(&file, range)
@@ -253,20 +256,20 @@ impl FileStore {
     /// Scrubs another `len_bytes`; returns false when done. No descriptor is held between steps, so
     /// the file's space can be freed.
     pub(super) fn scrub_step(&self, scrub: &mut Scrub, len_bytes: u64) -> io::Result<bool> {
-        let goes_on = self.with_file(scrub.artifact.id, Requester::Scrub, |file, checks| {
+        let has_more = self.with_file(scrub.artifact.id, Requester::Scrub, |file, checks| {
             check_len(&file, &scrub.artifact)?;
             Ok(Arc::ptr_eq(checks, &scrub.checks) && scrub.step(&file, len_bytes)?)
         });
-        Ok(goes_on? == Some(true))
+        Ok(has_more? == Some(true))
     }
 
     fn with_file<T>(
         &self,
         id: ArtifactId,
-        asked: Requester,
+        requester: Requester,
         read: impl FnOnce(File, &Arc<VerificationState>) -> io::Result<T>,
     ) -> io::Result<Option<T>> {
-        let Some((file, checks)) = self.open_file(id, asked)? else { return Ok(None) };
+        let Some((file, checks)) = self.open_file(id, requester)? else { return Ok(None) };
         match read(file, &checks) {
             Err(error) if is_corruption(&error) => {
                 self.quarantine(id, &checks, &error);
@@ -294,18 +297,18 @@ mod tests {
     const LEN_BYTES: u64 = 3 * BLOCK_BYTES + 7;
 
     fn open(dir: &Path) -> Arc<FileStore> {
-        Arc::new(FileStore::open(dir, &[], HotTierLimits::default()).expect("a shelf"))
+        Arc::new(FileStore::open(dir, &[], HotTierLimits::default()).expect("a file store"))
     }
 
-    fn seal(shelf: &Arc<FileStore>, len_bytes: u64) -> (Artifact, Vec<u8>) {
+    fn seal(store: &Arc<FileStore>, len_bytes: u64) -> (Artifact, Vec<u8>) {
         let bytes: Vec<u8> = (0..len_bytes).map(|at| (at % 251) as u8).collect();
-        let draft = Draft::create(shelf, len_bytes).expect("room");
+        let draft = Draft::create(store, len_bytes).expect("enough capacity");
         draft.write(0, &bytes).expect("written");
         (draft.seal().expect("sealed"), bytes)
     }
 
-    fn corrupt_byte(shelf: &FileStore, artifact: &Artifact, at: u64) {
-        let path = shelf.path(0, artifact.id);
+    fn corrupt_byte(store: &FileStore, artifact: &Artifact, at: u64) {
+        let path = store.path(0, artifact.id);
         std::fs::set_permissions(&path, Permissions::from_mode(0o644)).expect("its mode");
         let file = File::options().write(true).open(path).expect("writable");
         file.write_all_at(&[255], at).expect("written");
@@ -318,10 +321,10 @@ mod tests {
         let (artifact, bytes) = seal(&before, LEN_BYTES);
         assert_eq!(artifact.crc32, crc32fast::hash(&bytes));
         let edges = [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, 2 * BLOCK_BYTES + 1, LEN_BYTES];
-        for shelf in [before, open(dir.path())] {
+        for store in [before, open(dir.path())] {
             for (at, from) in edges.into_iter().enumerate() {
                 for &to in &edges[at..] {
-                    let read = shelf.checked_bytes(&artifact, from..to, Requester::Node);
+                    let read = store.checked_bytes(&artifact, from..to, Requester::Node);
                     let wanted = &bytes[from as usize..to as usize];
                     assert!(read.expect("readable").as_deref() == Some(wanted), "{from}..{to}");
                 }
@@ -332,9 +335,9 @@ mod tests {
     #[test]
     fn checksums_do_not_depend_on_chunking() {
         let bytes: Vec<u8> = (0..LEN_BYTES).map(|at| (at % 253) as u8).collect();
-        let [whole, cut] = [bytes.len(), 9999].map(|piece_bytes| {
+        let [whole, cut] = [bytes.len(), 9999].map(|chunk_bytes| {
             let mut sums = RunningChecksums::default();
-            bytes.chunks(piece_bytes).for_each(|piece| sums.add(piece));
+            bytes.chunks(chunk_bytes).for_each(|chunk| sums.add(chunk));
             sums.ends
         });
         assert_eq!((whole.len(), &whole), (4, &cut));
@@ -342,33 +345,33 @@ mod tests {
 
     #[test]
     fn every_read_path_detects_corruption_and_quarantines_the_file() {
-        type Way = fn(&FileStore, &Artifact, u64) -> bool;
-        let ways: [Way; 3] = [
-            |shelf, it, _| shelf.checked_reader(it).expect("no error").is_some(),
-            |shelf, it, at| {
-                shelf.checked_bytes(it, at..at + 1, Requester::Node).expect("no error").is_some()
+        type ReadPath = fn(&FileStore, &Artifact, u64) -> bool;
+        let read_paths: [ReadPath; 3] = [
+            |store, it, _| store.checked_reader(it).expect("no error").is_some(),
+            |store, it, at| {
+                store.checked_bytes(it, at..at + 1, Requester::Node).expect("no error").is_some()
             },
-            |shelf, it, _| {
-                let mut scrub = shelf.begin_scrub(*it).expect("it is here");
-                while shelf.scrub_step(&mut scrub, 100_000).expect("no error") {}
-                shelf.tier_of(it.id).is_some()
+            |store, it, _| {
+                let mut scrub = store.begin_scrub(*it).expect("it exists");
+                while store.scrub_step(&mut scrub, 100_000).expect("no error") {}
+                store.tier_of(it.id).is_some()
             },
         ];
         let long = ALWAYS_CHECKED_BYTES + 1;
-        for (len_bytes, at, starts) in
+        for (len_bytes, at, restarts) in
             [(LEN_BYTES, 0, true), (LEN_BYTES, 70_000, false), (long, long - 1, false)]
         {
-            for serves in ways {
+            for serves in read_paths {
                 let dir = tempfile::tempdir().expect("a directory");
-                let shelf = open(dir.path());
-                let (artifact, _) = seal(&shelf, len_bytes);
-                assert!(serves(&shelf, &artifact, at));
+                let store = open(dir.path());
+                let (artifact, _) = seal(&store, len_bytes);
+                assert!(serves(&store, &artifact, at));
                 // File timestamps have a coarse granularity.
                 std::thread::sleep(std::time::Duration::from_millis(20));
-                corrupt_byte(&shelf, &artifact, at);
-                let shelf = if starts { open(dir.path()) } else { shelf };
-                assert!(!serves(&shelf, &artifact, at), "byte {at} of {len_bytes}");
-                assert!(shelf.path(0, artifact.id).with_extension("damaged").exists());
+                corrupt_byte(&store, &artifact, at);
+                let store = if restarts { open(dir.path()) } else { store };
+                assert!(!serves(&store, &artifact, at), "byte {at} of {len_bytes}");
+                assert!(store.path(0, artifact.id).with_extension("damaged").exists());
                 assert!(open(dir.path()).is_corrupt(artifact.id));
             }
         }

@@ -33,7 +33,7 @@ const HAS_WRITERS: &str =
 /// An unsealed file and its space reservation. Both are released on drop.
 #[derive(Debug)]
 pub struct Draft {
-    shelf: Arc<FileStore>,
+    store: Arc<FileStore>,
     path: PathBuf,
     len_bytes: u64,
     /// Another process has had write access.
@@ -54,22 +54,22 @@ impl Draft {
     ///
     /// # Errors
     /// The reply for the client.
-    pub fn create(shelf: &Arc<FileStore>, len_bytes: u64) -> Result<Draft, String> {
-        let path = shelf.reserve(len_bytes, false, |path| {
-            let made = create(path).and_then(|file| {
+    pub fn create(store: &Arc<FileStore>, len_bytes: u64) -> Result<Draft, String> {
+        let path = store.reserve(len_bytes, false, |path| {
+            let created = create(path).and_then(|file| {
                 allocate(&file, 0, len_bytes)?;
                 file.set_len(len_bytes)
             });
-            made.map_err(|error| write_error_reply(path, &error))
+            created.map_err(|error| write_error_reply(path, &error))
         })?;
-        Ok(Draft { shelf: Arc::clone(shelf), path, len_bytes, is_shared: false.into() })
+        Ok(Draft { store: Arc::clone(store), path, len_bytes, is_shared: false.into() })
     }
 
     /// Hard-links a file owned by the node's user into the store.
     ///
     /// # Errors
     /// The reply for the client: `NOADOPT` if copying would work.
-    pub fn adopt(shelf: &Arc<FileStore>, from: &Path) -> Result<(Artifact, AdoptedFile), String> {
+    pub fn adopt(store: &Arc<FileStore>, from: &Path) -> Result<(Artifact, AdoptedFile), String> {
         let shown = from.display();
         let refuse = |why: &str| format!("NOADOPT {shown} {why}: copy it with CAIRN.CREATE");
         // Without `O_NONBLOCK`, opening a FIFO would block.
@@ -80,7 +80,7 @@ impl Draft {
         let found = opened.and_then(|file| Ok((file.metadata()?, fs::canonicalize(from)?, file)));
         let (before, path, file) =
             found.map_err(|error| refuse(&format!("cannot be opened by the node ({error})")))?;
-        let own_dirs = shelf.tiers[1..].iter().map(PathBuf::as_path).chain(shelf.tiers[0].parent());
+        let own_dirs = store.tiers[1..].iter().map(PathBuf::as_path).chain(store.tiers[0].parent());
         match () {
             () if !from.is_absolute() => return Err(refuse("is not an absolute path")),
             () if !before.is_file() => return Err(refuse("is not a plain file")),
@@ -114,19 +114,19 @@ impl Draft {
             })
         };
         let len_bytes = before.len();
-        let draft = shelf.reserve(len_bytes, true, link).map_err(|why| match Cause::of(&why) {
-            Some(Cause::NoRoom) if shelf.tiers.len() > 1 => refuse(&format!(
+        let draft = store.reserve(len_bytes, true, link).map_err(|why| match Cause::of(&why) {
+            Some(Cause::NoRoom) if store.tiers.len() > 1 => refuse(&format!(
                 "does not fit into the hot tier ({})",
                 super::strip_error_code(&why)
             )),
             _ => why,
         })?;
         let draft =
-            Draft { shelf: Arc::clone(shelf), path: draft, len_bytes, is_shared: true.into() };
+            Draft { store: Arc::clone(store), path: draft, len_bytes, is_shared: true.into() };
         let sealed = draft.seal();
         drop(draft);
         // Remove the extra link of a rejected file before replying.
-        shelf.remove_abandoned();
+        store.remove_abandoned();
         Ok((sealed?, AdoptedFile { path, file, before }))
     }
 
@@ -197,7 +197,7 @@ impl Draft {
                 Err(_) => false,
             };
         self.check_len(file.metadata().map_err(broken)?.len())?;
-        if is_certain { Ok(()) } else { self.shelf.replace_with_copy(&self.path).map_err(broken) }
+        if is_certain { Ok(()) } else { self.store.replace_with_copy(&self.path).map_err(broken) }
     }
 
     fn check_len(&self, len_bytes: u64) -> Result<(), String> {
@@ -215,20 +215,20 @@ impl Draft {
         let broken = |error: io::Error| write_error_reply(&self.path, &error);
         let file = File::open(&self.path).map_err(broken)?;
         // Wait for a concurrent removal of this artifact's previous file.
-        drop(self.shelf.naming.lock());
+        drop(self.store.path_lock.lock());
         if let Err(error) = install_file(&file, &self.path, id) {
             let named = self.path.with_file_name(id.to_string());
-            self.shelf.abandon(&self.shelf.naming.lock(), &named);
+            self.store.abandon(&self.store.path_lock.lock(), &named);
             return Err(broken(error));
         }
-        self.shelf.insert_sealed(&self.path, id, VerificationState::verified(&file, sums));
+        self.store.insert_sealed(&self.path, id, VerificationState::verified(&file, sums));
         Ok(())
     }
 }
 
 impl Drop for Draft {
     fn drop(&mut self) {
-        let mut index = self.shelf.index.lock();
+        let mut index = self.store.index.lock();
         if index.drafts.remove(&self.path).is_some() {
             index.abandoned.push(std::mem::take(&mut self.path));
         }
@@ -237,7 +237,7 @@ impl Drop for Draft {
 
 impl AdoptedFile {
     /// Unlinks the original path, now that a key references the file.
-    pub fn unlink_original(self, shelf: &FileStore, sealed: ArtifactId) {
+    pub fn unlink_original(self, store: &FileStore, sealed: ArtifactId) {
         let is_same =
             |now: Metadata| (now.dev(), now.ino()) == (self.before.dev(), self.before.ino());
         if fs::symlink_metadata(&self.path).is_ok_and(is_same)
@@ -249,7 +249,7 @@ impl AdoptedFile {
             );
         }
         // The unlink changed the ctime, which should not force another full verification.
-        if let Ok(Some((file, checks))) = shelf.open_file(sealed, Requester::Scrub)
+        if let Ok(Some((file, checks))) = store.open_file(sealed, Requester::Scrub)
             && file.metadata().is_ok_and(|now| now.modified().ok() == self.before.modified().ok())
         {
             checks.note_renamed(&file);
@@ -257,8 +257,8 @@ impl AdoptedFile {
     }
 
     /// Undoes the adoption, because no key will reference the file.
-    pub fn restore(self, shelf: &FileStore, sealed: ArtifactId) {
-        shelf.remove(&[sealed], None);
+    pub fn restore(self, store: &FileStore, sealed: ArtifactId) {
+        store.remove(&[sealed], None);
         // If this fails, the owner can restore the permissions.
         let _ = self.file.set_permissions(self.before.permissions());
     }

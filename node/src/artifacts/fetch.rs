@@ -72,11 +72,11 @@ impl Artifacts {
                 refusals.push(why);
                 continue;
             }
-            let shelf = Arc::clone(&self.shelf);
+            let store = Arc::clone(&self.shelf);
             let into = match draft.take() {
                 Some(draft) => draft,
                 None => {
-                    run_blocking(move || Draft::create(&shelf, artifact.len_bytes).map(Arc::new))
+                    run_blocking(move || Draft::create(&store, artifact.len_bytes).map(Arc::new))
                         .await?
                 }
             };
@@ -95,13 +95,13 @@ impl Artifacts {
         artifact: &Artifact,
         draft: &Arc<Draft>,
     ) -> Result<RunningChecksums, String> {
-        let mut pieces = std::pin::pin!(self.fetch_chunks(node, artifact, 0..artifact.len_bytes));
+        let mut chunks = std::pin::pin!(self.fetch_chunks(node, artifact, 0..artifact.len_bytes));
         let mut sums = RunningChecksums::default();
-        while let Some(piece) = pieces.next().await {
-            let (piece, draft) = (piece?, Arc::clone(draft));
+        while let Some(chunk) = chunks.next().await {
+            let (chunk, draft) = (chunk?, Arc::clone(draft));
             sums = run_blocking(move || {
-                draft.write(sums.len_bytes(), &piece)?;
-                sums.add(&piece);
+                draft.write(sums.len_bytes(), &chunk)?;
+                sums.add(&chunk);
                 Ok(sums)
             })
             .await?;
@@ -133,7 +133,7 @@ impl Artifacts {
     ) -> Result<Bytes, String> {
         let due_bytes = (artifact.len_bytes - offset).min(TRANSFER_CHUNK_BYTES);
         match self.ask(node, ArtifactRequest::ReadChecked(*artifact, offset)).await? {
-            ArtifactReply::Piece(piece) if piece.len() as u64 == due_bytes => Ok(piece),
+            ArtifactReply::Piece(chunk) if chunk.len() as u64 == due_bytes => Ok(chunk),
             ArtifactReply::Failed(why) => Err(format!("node {node}: {why}")),
             _ => Err(format!("the file at node {node} has the wrong length")),
         }
@@ -146,9 +146,9 @@ impl Artifacts {
     /// The reply for the client.
     pub async fn open(self: &Arc<Self>, artifact: Artifact) -> Result<File, String> {
         let open = || {
-            let shelf = Arc::clone(&self.shelf);
+            let store = Arc::clone(&self.shelf);
             run_blocking(move || {
-                shelf.checked_reader(&artifact).map_err(|error| unreadable(&artifact, &error))
+                store.checked_reader(&artifact).map_err(|error| unreadable(&artifact, &error))
             })
         };
         if let Some(file) = open().await? {
@@ -171,23 +171,23 @@ impl Artifacts {
     ) -> Result<Vec<u8>, String> {
         let range =
             offset.min(artifact.len_bytes)..offset.saturating_add(count).min(artifact.len_bytes);
-        let (shelf, len_bytes) = (Arc::clone(&self.shelf), range.end - range.start);
-        let (wanted, asked) =
+        let (store, len_bytes) = (Arc::clone(&self.shelf), range.end - range.start);
+        let (wanted, requested) =
             (range.clone(), if is_use { Requester::Client } else { Requester::Node });
-        let here = run_blocking(move || {
-            let read = shelf.checked_bytes(&artifact, wanted, asked);
+        let local = run_blocking(move || {
+            let read = store.checked_bytes(&artifact, wanted, requested);
             read.map_err(|error| unreadable(&artifact, &error))
         });
-        if let Some(bytes) = here.await? {
+        if let Some(bytes) = local.await? {
             return Ok(bytes);
         }
         let mut refusals = Vec::new();
         'nodes: for node in self.other_members() {
-            let (mut pieces, mut bytes) =
+            let (mut chunks, mut bytes) =
                 (std::pin::pin!(self.fetch_chunks(node, &artifact, range.clone())), Vec::new());
-            while let Some(piece) = pieces.next().await {
-                match piece {
-                    Ok(piece) => bytes.extend_from_slice(&piece),
+            while let Some(chunk) = chunks.next().await {
+                match chunk {
+                    Ok(chunk) => bytes.extend_from_slice(&chunk),
                     Err(why) => {
                         refusals.push(why);
                         continue 'nodes;
@@ -217,15 +217,15 @@ impl Artifacts {
     ///
     /// # Errors
     /// The reply for the client.
-    pub async fn replicate(&self, artifact: Artifact, way: &ShardRoute) -> Result<(), String> {
+    pub async fn replicate(&self, artifact: Artifact, route: &ShardRoute) -> Result<(), String> {
         const NO_LEADER: &str = "NOREPLICAS no leader is available to say which nodes must store the artifact: \
                check which nodes are down";
-        let mut asked = way.voters().await.ok_or(NO_LEADER)?;
+        let mut targets = route.voters().await.ok_or(NO_LEADER)?;
         loop {
-            let outcome = self.replicate_to_majority(artifact, &asked).await;
+            let outcome = self.replicate_to_majority(artifact, &targets).await;
             // The voters may change during a long transfer.
-            match way.voters().await {
-                Some(voters) if voters != asked => asked = voters,
+            match route.voters().await {
+                Some(voters) if voters != targets => targets = voters,
                 Some(_) => return outcome,
                 None => return outcome.and(Err(NO_LEADER.to_owned())),
             }
@@ -264,11 +264,11 @@ impl Artifacts {
                 .then_some(())
                 .ok_or_else(|| "its file is gone".to_owned());
         }
-        let mut heard = clock::now();
+        let mut last_reply = clock::now();
         let mut backoff = Backoff::request();
         // This node serves chunks only to known members, and its log may lag.
         while !self.shards.first().replica().has_member(node)
-            && heard.elapsed() < UNREACHABLE_TIMEOUT
+            && last_reply.elapsed() < UNREACHABLE_TIMEOUT
         {
             backoff.wait().await;
         }
@@ -279,8 +279,8 @@ impl Artifacts {
             match self.ask(node, ArtifactRequest::Fetch(artifact)).await {
                 Ok(ArtifactReply::Held) => return Ok(()),
                 Ok(ArtifactReply::Failed(why)) => return Err(format!("node {node}: {why}")),
-                Ok(_) => heard = clock::now(),
-                Err(why) if heard.elapsed() > UNREACHABLE_TIMEOUT => return Err(why),
+                Ok(_) => last_reply = clock::now(),
+                Err(why) if last_reply.elapsed() > UNREACHABLE_TIMEOUT => return Err(why),
                 Err(_) => backoff.wait().await,
             }
         }

@@ -17,7 +17,7 @@ use cairn_store::media::try_lock;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::checksums::VerificationState;
-use super::cold;
+use super::cold_tiers;
 use crate::ops::clock;
 
 /// The hot tier's directory, inside the data directory.
@@ -66,7 +66,7 @@ pub(super) struct Index {
     /// Artifacts whose file was quarantined and not yet replaced.
     damaged: HashSet<ArtifactId>,
     /// Bytes reserved for drafts but not yet allocated on the device.
-    pub(super) promised_bytes: u64,
+    pub(super) reserved_bytes: u64,
 }
 
 impl Index {
@@ -119,7 +119,7 @@ pub struct HotTierLimits {
     pub pools_bytes: u64,
 }
 
-/// Guard of [`FileStore::naming`].
+/// Guard of [`FileStore::path_lock`].
 pub(super) type NamingGuard<'s> = MutexGuard<'s, ()>;
 
 /// Stores a node's artifact files.
@@ -132,11 +132,11 @@ pub struct FileStore {
     pub(super) index: Mutex<Index>,
     /// Held while a file is opened through its index entry, or that entry is moved or removed.
     /// Acquired before `index`.
-    pub(super) naming: Mutex<()>,
+    pub(super) path_lock: Mutex<()>,
     /// Held while moving files between tiers, which is slow. Acquired before the other locks.
-    pub(super) arranging: Mutex<()>,
+    pub(super) move_lock: Mutex<()>,
     /// Held from the free-space check until the reservation is recorded. Acquired before `index`.
-    pub(super) reserving: Mutex<()>,
+    pub(super) reserve_lock: Mutex<()>,
     /// Prevents a node started on a copy of the data directory from removing the original's files.
     _cold_locks: Vec<File>,
 }
@@ -147,7 +147,7 @@ impl FileStore {
     /// # Errors
     /// A directory is unusable. The message includes the remedy.
     pub fn open(dir: &Path, cold: &[PathBuf], bounds: HotTierLimits) -> Result<FileStore, String> {
-        let (cold, cold_locks): (Vec<_>, _) = cold::claim(dir, cold)?.into_iter().unzip();
+        let (cold, cold_locks): (Vec<_>, _) = cold_tiers::claim(dir, cold)?.into_iter().unzip();
         let tiers: Vec<PathBuf> = [dir.join(DIR)].into_iter().chain(cold).collect();
         let mut index = Index { sums: vec![TierUsage::default(); tiers.len()], ..Index::default() };
         for (tier, path) in tiers.iter().enumerate() {
@@ -169,14 +169,14 @@ impl FileStore {
             index.damaged.extend(list_quarantined(path));
         }
         index.damaged.retain(|id| !index.files.contains_key(id));
-        let (index, (naming, arranging, reserving)) = (Mutex::new(index), Default::default());
+        let (index, (path_lock, move_lock, reserve_lock)) = (Mutex::new(index), Default::default());
         Ok(FileStore {
             tiers,
             bounds,
             index,
-            naming,
-            arranging,
-            reserving,
+            path_lock,
+            move_lock,
+            reserve_lock,
             _cold_locks: cold_locks,
         })
     }
@@ -205,16 +205,16 @@ impl FileStore {
     pub(super) fn open_file(
         &self,
         id: ArtifactId,
-        asked: Requester,
+        requester: Requester,
     ) -> io::Result<Option<(File, Arc<VerificationState>)>> {
-        let _naming = self.naming.lock();
+        let _path_guard = self.path_lock.lock();
         let (tier, checks) = {
             let mut index = self.index.lock();
             let Some(entry) = index.files.get_mut(&id) else { return Ok(None) };
-            if asked != Requester::Scrub {
+            if requester != Requester::Scrub {
                 entry.wanted = clock::now();
             }
-            if asked == Requester::Client {
+            if requester == Requester::Client {
                 entry.used = [Some(entry.wanted), entry.used[0]];
             }
             (entry.tier, Arc::clone(&entry.checks))
@@ -227,7 +227,7 @@ impl FileStore {
             }
             opened => opened?,
         };
-        if asked != Requester::Scrub {
+        if requester != Requester::Scrub {
             // Fails only if another reader upgraded its lock to exclusive, which also pins the
             // file.
             let _ = file.try_lock_shared();
@@ -259,15 +259,15 @@ impl FileStore {
         checks: &Arc<VerificationState>,
         why: &io::Error,
     ) {
-        let _naming = self.naming.lock();
+        let _path_guard = self.path_lock.lock();
         let mut index = self.index.lock();
         let same = index.files.get(&id).filter(|entry| Arc::ptr_eq(&entry.checks, checks));
         let Some(path) = same.map(|entry| self.path(entry.tier, id)) else { return };
         index.remove(&id);
         index.damaged.insert(id);
         drop(index);
-        let aside = path.with_extension(CORRUPT_EXTENSION);
-        let path = if fs::rename(&path, &aside).is_ok() { aside } else { path };
+        let quarantine_path = path.with_extension(CORRUPT_EXTENSION);
+        let path = if fs::rename(&path, &quarantine_path).is_ok() { quarantine_path } else { path };
         tracing::error!(
             "{} is damaged and is no longer served: {why}. A cluster member fetches the artifact \
              again; on a standalone node put it again, and remove this file",
@@ -290,10 +290,10 @@ impl FileStore {
         (0..self.tiers.len()).map(move |tier| self.path(tier, id).with_extension(CORRUPT_EXTENSION))
     }
 
-    /// Briefly takes the file's lock, so `_naming` must keep new readers out.
+    /// Briefly takes the file's lock, so `_path_guard` must keep new readers out.
     pub(super) fn has_readers(
         &self,
-        _naming: &NamingGuard<'_>,
+        _path_guard: &NamingGuard<'_>,
         tier: usize,
         id: ArtifactId,
     ) -> bool {
@@ -309,8 +309,8 @@ impl FileStore {
         let mut unneeded: Vec<_> =
             self.index.lock().files.keys().copied().filter(|id| is_unneeded(*id)).collect();
         unneeded.retain(|id| {
-            let naming = self.naming.lock();
-            if self.tier_of(*id).is_some_and(|tier| self.has_readers(&naming, tier, *id)) {
+            let path_lock = self.path_lock.lock();
+            if self.tier_of(*id).is_some_and(|tier| self.has_readers(&path_lock, tier, *id)) {
                 self.touch(*id);
             }
             self.index.lock().files.get(id).is_some_and(|entry| entry.wanted < since)
@@ -321,7 +321,7 @@ impl FileStore {
     /// Removes the files, except those requested after `since`.
     pub(super) fn remove(&self, ids: &[ArtifactId], since: Option<Instant>) {
         for id in ids {
-            let naming = self.naming.lock();
+            let path_lock = self.path_lock.lock();
             let mut index = self.index.lock();
             let is_idle = |entry: &&FileEntry| since.is_none_or(|since| entry.wanted < since);
             let Some(tier) = index.files.get(id).filter(is_idle).map(|it| it.tier) else {
@@ -329,13 +329,13 @@ impl FileStore {
             };
             index.remove(id);
             drop(index);
-            self.abandon(&naming, &self.path(tier, *id));
+            self.abandon(&path_lock, &self.path(tier, *id));
         }
         self.remove_abandoned();
     }
 
     /// Schedules a sealed file for removal.
-    pub(super) fn abandon(&self, _naming: &NamingGuard<'_>, path: &Path) {
+    pub(super) fn abandon(&self, _path_guard: &NamingGuard<'_>, path: &Path) {
         let nameless = rename_for_removal(path);
         self.index.lock().abandoned.extend(nameless);
     }
@@ -439,9 +439,9 @@ pub(super) fn list(tier: &Path) -> io::Result<Vec<(PathBuf, Option<ArtifactId>, 
 /// Lists the artifacts that have a quarantined file in a tier.
 fn list_quarantined(tier: &Path) -> impl Iterator<Item = ArtifactId> + use<> {
     let paths = fs::read_dir(tier).into_iter().flatten().flatten().map(|entry| entry.path());
-    let damaged =
+    let corrupt =
         paths.filter(|path| path.extension().is_some_and(|ending| ending == CORRUPT_EXTENSION));
-    damaged.filter_map(|path| ArtifactId::parse(path.file_stem()?.to_str()?))
+    corrupt.filter_map(|path| ArtifactId::parse(path.file_stem()?.to_str()?))
 }
 
 /// Durably creates a tier's directory if it is missing.
@@ -472,5 +472,5 @@ pub fn install_file(file: &File, from: &Path, id: ArtifactId) -> io::Result<()> 
 /// # Errors
 /// The list of cold tiers cannot be read.
 pub fn tiers_of(dir: &Path) -> Result<Vec<PathBuf>, String> {
-    Ok([dir.join(DIR)].into_iter().chain(cold::recorded_tiers(dir)?).collect())
+    Ok([dir.join(DIR)].into_iter().chain(cold_tiers::recorded_tiers(dir)?).collect())
 }

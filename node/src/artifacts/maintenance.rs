@@ -41,19 +41,19 @@ impl Artifacts {
     async fn fetch_missing(self: &Arc<Self>) {
         let mut failed = HashMap::new();
         loop {
-            let here = self.shards.local();
-            let replicas = here.iter().map(|router| router.replica());
+            let routers = self.shards.local();
+            let replicas = routers.iter().map(|router| router.replica());
             let caught_up: HashSet<_> = replicas
                 .filter(|it| it.is_caught_up_member() && it.is_populated())
                 .map(|it| it.shard())
                 .collect();
-            let pause = if caught_up.len() < here.len() { INTERVAL / 10 } else { INTERVAL };
-            drop(here);
+            let pause = if caught_up.len() < routers.len() { INTERVAL / 10 } else { INTERVAL };
+            drop(routers);
             // Garbage collection logs a pool that cannot be scanned.
             if let Ok(needs) = self.needs(false).await {
                 failed = self.fetch_missing_once(needs, failed).await;
             }
-            *self.filled.lock() = caught_up;
+            *self.fetched_shards.lock() = caught_up;
             tokio::time::sleep(pause).await;
         }
     }
@@ -108,9 +108,9 @@ impl Artifacts {
         if self.shards.local().iter().all(|router| !self.is_behind(router.replica())) {
             self.shelf.forget_corrupt(|id| !needed.contains(&id));
         }
-        let shelf = Arc::clone(&self.shelf);
+        let store = Arc::clone(&self.shelf);
         let mut idle =
-            run_blocking(move || Ok(shelf.idle(since, |id| !needed.contains(&id)))).await?;
+            run_blocking(move || Ok(store.idle(since, |id| !needed.contains(&id)))).await?;
         // A key may migrate to a shard that has already answered. The second round finds it there.
         for _ in 0..2 {
             if !idle.is_empty() {
@@ -120,10 +120,10 @@ impl Artifacts {
                 idle = unneeded(idle, self.shards.node(), &groups, &all);
             }
         }
-        let shelf = Arc::clone(&self.shelf);
+        let store = Arc::clone(&self.shelf);
         run_blocking(move || {
-            shelf.remove(&idle, Some(since));
-            shelf.promote();
+            store.remove(&idle, Some(since));
+            store.promote();
             Ok(())
         })
         .await

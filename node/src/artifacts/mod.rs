@@ -27,13 +27,13 @@
 
 mod backup;
 mod checksums;
-mod cold;
+mod cold_tiers;
 mod draft;
 mod fetch;
 pub mod file_store;
 mod maintenance;
-mod needs;
 mod peers;
+mod references;
 mod scrub;
 mod tiers;
 
@@ -55,7 +55,7 @@ pub use checksums::crc32_of;
 pub use draft::{AdoptedFile, Draft};
 use fetch::Fetch;
 use file_store::FileStore;
-use needs::ReferenceCache;
+use references::ReferenceCache;
 
 /// A node's artifact service.
 pub struct Artifacts {
@@ -66,14 +66,14 @@ pub struct Artifacts {
     shards: Shards,
     /// The peer transport; `None` on a standalone node.
     peers: Option<SharedTransport>,
-    searches: Mutex<ReferenceCache>,
+    reference_cache: Mutex<ReferenceCache>,
     fetches: Mutex<HashMap<ArtifactId, Fetch>>,
     /// The artifacts that backups of this node still have to read.
-    borrowed: Mutex<Vec<std::sync::Weak<backup::PinnedArtifacts>>>,
+    pinned: Mutex<Vec<std::sync::Weak<backup::PinnedArtifacts>>>,
     /// Number of artifacts that local keys reference but whose files are missing here.
     missing: AtomicU64,
     /// The shards that have had a full fetch pass since their replica caught up.
-    filled: Mutex<HashSet<ShardId>>,
+    fetched_shards: Mutex<HashSet<ShardId>>,
     /// Runs work for other nodes, which can outlive their requests.
     runtime: OnceLock<Handle>,
 }
@@ -88,24 +88,24 @@ impl Artifacts {
     /// Creates the artifact service. Nothing is fetched or removed until
     /// [`Artifacts::run_maintenance`] runs.
     pub fn new(
-        shelf: FileStore,
+        store: FileStore,
         scrub_rate: u64,
         shards: Shards,
         peers: Option<SharedTransport>,
         stats: Arc<Stats>,
     ) -> Arc<Artifacts> {
-        let (fetches, borrowed, missing, filled, runtime) = Default::default();
-        let (shelf, searches) = (Arc::new(shelf), Mutex::new(ReferenceCache::new(stats)));
+        let (fetches, pinned, missing, filled, runtime) = Default::default();
+        let (store, reference_cache) = (Arc::new(store), Mutex::new(ReferenceCache::new(stats)));
         Arc::new(Artifacts {
-            shelf,
+            shelf: store,
             scrub_rate,
             shards,
             peers,
-            searches,
+            reference_cache,
             fetches,
-            borrowed,
+            pinned,
             missing,
-            filled,
+            fetched_shards: filled,
             runtime,
         })
     }
@@ -119,7 +119,7 @@ impl Artifacts {
     /// stopped meanwhile.
     pub fn is_behind(&self, replica: &Replica) -> bool {
         !replica.is_standalone()
-            && !self.filled.lock().contains(&replica.shard())
+            && !self.fetched_shards.lock().contains(&replica.shard())
             && replica.may_have_artifacts()
     }
 

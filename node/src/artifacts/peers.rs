@@ -16,7 +16,7 @@ use cairn_protocol::ids::{NodeId, ShardId};
 use futures_util::future::{join, join_all};
 
 use super::file_store::{FileStore, Requester};
-use super::needs::CATCH_UP_TIMEOUT;
+use super::references::CATCH_UP_TIMEOUT;
 use super::{Artifacts, run_blocking, strip_error_code};
 use crate::transport::{Call, CallError, Class};
 
@@ -31,14 +31,14 @@ impl Artifacts {
     pub(super) async fn ask(
         &self,
         to: NodeId,
-        question: ArtifactRequest,
+        encoded: ArtifactRequest,
     ) -> Result<ArtifactReply, String> {
         let peers = self.peers.as_ref().ok_or("this node is standalone")?;
-        let deadline = match question {
+        let deadline = match encoded {
             ArtifactRequest::Needs { .. } => 2 * CATCH_UP_TIMEOUT,
             _ => REQUEST_TIMEOUT,
         };
-        let request = Request::Forward(PeerRequest::Artifacts(question.encode()).into());
+        let request = Request::Forward(PeerRequest::Artifacts(encoded.encode()).into());
         let call = Call { to, class: Class::Snapshot, shard: ShardId::FIRST, request, deadline };
         let reply = match peers.call(call).await {
             // A leader on an older build parses the request as malformed commands.
@@ -54,7 +54,7 @@ impl Artifacts {
                 ArtifactReply::decode(count, payload)
                     .ok_or_else(|| format!("node {to} sent an invalid reply"))?
             }
-            _ if matches!(question, ArtifactRequest::Needs { .. }) => {
+            _ if matches!(encoded, ArtifactRequest::Needs { .. }) => {
                 ArtifactReply::Needs(NeededArtifacts::default())
             }
             _ => ArtifactReply::Failed("it has not been upgraded yet".to_owned()),
@@ -77,10 +77,10 @@ impl Artifacts {
     }
 
     /// Handles a member's request. Returns `None` if it is malformed or this node is not serving.
-    pub async fn answer(self: Arc<Self>, from: NodeId, question: &[u8]) -> Option<Reply> {
-        let (question, runtime) = (ArtifactRequest::decode(question)?, self.runtime.get()?.clone());
+    pub async fn answer(self: Arc<Self>, from: NodeId, request: &[u8]) -> Option<Reply> {
+        let (request, runtime) = (ArtifactRequest::decode(request)?, self.runtime.get()?.clone());
         let answered = runtime.spawn(async move {
-            match question {
+            match request {
                 ArtifactRequest::Fetch(artifact) => {
                     match tokio::time::timeout(FETCH_WAIT, self.fetch(artifact, Some(from))).await {
                         Ok(fetched) => fetched.map(|()| ArtifactReply::Held),
@@ -88,16 +88,16 @@ impl Artifacts {
                     }
                 }
                 ArtifactRequest::Read(id, offset) => {
-                    self.serve_chunk(id, move |shelf| {
-                        shelf.bytes_by_id(id, offset, TRANSFER_CHUNK_BYTES)
+                    self.serve_chunk(id, move |store| {
+                        store.bytes_by_id(id, offset, TRANSFER_CHUNK_BYTES)
                     })
                     .await
                 }
                 ArtifactRequest::ReadChecked(it, offset) => {
                     let end = offset.saturating_add(TRANSFER_CHUNK_BYTES).min(it.len_bytes);
                     let range = offset.min(end)..end;
-                    self.serve_chunk(it.id, move |shelf| {
-                        shelf.checked_bytes(&it, range, Requester::Node)
+                    self.serve_chunk(it.id, move |store| {
+                        store.checked_bytes(&it, range, Requester::Node)
                     })
                     .await
                 }
@@ -119,9 +119,9 @@ impl Artifacts {
         id: ArtifactId,
         read: impl FnOnce(&FileStore) -> io::Result<Option<Vec<u8>>> + Send + 'static,
     ) -> Result<ArtifactReply, String> {
-        let shelf = Arc::clone(&self.shelf);
-        match run_blocking(move || read(&shelf).map_err(|error| error.to_string())).await? {
-            Some(piece) => Ok(ArtifactReply::Piece(piece.into())),
+        let store = Arc::clone(&self.shelf);
+        match run_blocking(move || read(&store).map_err(|error| error.to_string())).await? {
+            Some(chunk) => Ok(ArtifactReply::Piece(chunk.into())),
             None if self.shelf.is_corrupt(id) => Err("its file is damaged".to_owned()),
             None => Err("it lacks the file".to_owned()),
         }
@@ -143,14 +143,14 @@ impl Artifacts {
                 if need.is_held { 1 } else { -1 };
         }
         for (id, _) in holders_ahead.into_iter().filter(|(_, by)| *by <= 0) {
-            let is_there = match node == self.shards.node() {
+            let is_present = match node == self.shards.node() {
                 true => self.shelf.touch(id),
                 false => matches!(
                     self.ask(node, ArtifactRequest::Read(id, u64::MAX)).await,
                     Ok(ArtifactReply::Piece(_))
                 ),
             };
-            if is_there {
+            if is_present {
                 return Err(format!(
                     "node {node} has artifacts that other nodes are still fetching: try again \
                      when INFO says artifacts_missing:0 on all nodes"

@@ -43,15 +43,15 @@ impl Artifacts {
         let pause = Duration::from_secs_f64(step_bytes as f64 / self.scrub_rate as f64);
         let pause = if scrub.is_first() { pause } else { pause * RESCRUB_SLOWDOWN };
         loop {
-            let shelf = Arc::clone(&self.shelf);
+            let store = Arc::clone(&self.shelf);
             let stepped = run_blocking(move || {
-                let goes_on = shelf.scrub_step(&mut scrub, STEP_BYTES);
-                Ok(goes_on.map_err(|error| error.to_string())?.then_some(scrub))
+                let has_more = store.scrub_step(&mut scrub, STEP_BYTES);
+                Ok(has_more.map_err(|error| error.to_string())?.then_some(scrub))
             });
-            let rest = stepped.await?;
+            let unfinished = stepped.await?;
             tokio::time::sleep(pause).await;
-            let Some(rest) = rest else { return Ok(()) };
-            scrub = rest;
+            let Some(unfinished) = unfinished else { return Ok(()) };
+            scrub = unfinished;
         }
     }
 }

@@ -31,13 +31,13 @@ enum Demotable {
 }
 
 impl FileStore {
-    /// Reserves `len_bytes` and calls `make` to create the draft at the chosen path. `is_there`
+    /// Reserves `len_bytes` and calls `make` to create the draft at the chosen path. `is_allocated`
     /// means that the file already exists on the hot tier's device: it needs no more space there,
     /// and cannot go to another tier.
     pub(super) fn reserve(
         &self,
         len_bytes: u64,
-        is_there: bool,
+        is_allocated: bool,
         make: impl FnOnce(&Path) -> Result<(), String>,
     ) -> Result<PathBuf, String> {
         self.remove_abandoned();
@@ -48,32 +48,32 @@ impl FileStore {
         }
         make_tier(&self.tiers[0])
             .map_err(|error| format!("ERR {}: {error}", self.tiers[0].display()))?;
-        let new = (len_bytes, is_there);
+        let new = (len_bytes, is_allocated);
         let path = self.try_reserve(0, new).or_else(|| {
-            let _arranging = self.arranging.lock();
-            let tiers = 0..if is_there { 1 } else { self.tiers.len() };
-            let mut roomy = tiers.filter(|tier| self.make_space(*tier, new, Demotable::Any));
-            roomy.find_map(|tier| self.try_reserve(tier, new))
+            let _move_guard = self.move_lock.lock();
+            let tiers = 0..if is_allocated { 1 } else { self.tiers.len() };
+            let mut with_space = tiers.filter(|tier| self.make_space(*tier, new, Demotable::Any));
+            with_space.find_map(|tier| self.try_reserve(tier, new))
         });
-        let path = path.ok_or_else(|| self.no_space_error(len_bytes, is_there))?;
-        let made = make(&path);
+        let path = path.ok_or_else(|| self.no_space_error(len_bytes, is_allocated))?;
+        let created = make(&path);
         let mut index = self.index.lock();
-        index.promised_bytes -= len_bytes;
-        if made.is_err() {
+        index.reserved_bytes -= len_bytes;
+        if created.is_err() {
             index.drafts.remove(&path);
             index.abandoned.push(path.clone());
         }
-        made.map(|()| path)
+        created.map(|()| path)
     }
 
     /// Records a reservation in `tier` if it has enough free space.
     fn try_reserve(&self, tier: usize, new: (u64, bool)) -> Option<PathBuf> {
-        let _reserving = self.reserving.lock();
+        let _reserve_guard = self.reserve_lock.lock();
         if self.shortfall_bytes(tier, new) > 0 {
             return None;
         }
         let (path, mut index) = (new_draft_path(&self.tiers[tier]), self.index.lock());
-        index.promised_bytes = index.promised_bytes.checked_add(new.0)?;
+        index.reserved_bytes = index.reserved_bytes.checked_add(new.0)?;
         index.drafts.insert(path.clone(), (tier, new.0));
         Some(path)
     }
@@ -82,14 +82,14 @@ impl FileStore {
     pub(super) fn replace_with_copy(&self, path: &Path) -> io::Result<()> {
         let (tier, len_bytes) = self.index.lock().drafts.get(path).copied().unwrap_or_default();
         {
-            let _reserving = self.reserving.lock();
+            let _reserve_guard = self.reserve_lock.lock();
             if self.spare_bytes(tier) < len_bytes {
                 return Err(io::Error::new(
                     io::ErrorKind::StorageFull,
                     "it must be copied to be sealed here",
                 ));
             }
-            self.index.lock().promised_bytes += len_bytes;
+            self.index.lock().reserved_bytes += len_bytes;
         }
         let unfinished = new_draft_path(&self.tiers[tier]);
         let copied = create(&unfinished).and_then(|mut copy| {
@@ -97,27 +97,27 @@ impl FileStore {
             std::fs::rename(&unfinished, path)
         });
         let mut index = self.index.lock();
-        index.promised_bytes -= len_bytes;
+        index.reserved_bytes -= len_bytes;
         index.abandoned.extend(copied.is_err().then_some(unfinished));
         copied
     }
 
     /// Returns the space on a tier's device that is still available to artifacts.
     fn spare_bytes(&self, tier: usize) -> u64 {
-        let Ok(room) = host::disk_space(&self.tiers[tier]) else { return 0 };
+        let Ok(space) = host::disk_space(&self.tiers[tier]) else { return 0 };
         let shares =
             self.tiers[0].parent().filter(|_| tier == 0).and_then(|dir| DiskBudget::of(dir).ok());
-        let beside_pools = shares
+        let after_pools = shares
             .map_or(u64::MAX, |shares| shares.there_bytes.saturating_sub(self.bounds.pools_bytes));
         let kept_bytes = HEADROOM_BYTES
-            .min(room.total_bytes / 8)
-            .saturating_add(self.index.lock().promised_bytes);
-        room.free_bytes.min(beside_pools).saturating_sub(kept_bytes)
+            .min(space.total_bytes / 8)
+            .saturating_add(self.index.lock().reserved_bytes);
+        space.free_bytes.min(after_pools).saturating_sub(kept_bytes)
     }
 
-    fn no_space_error(&self, len_bytes: u64, is_there: bool) -> String {
+    fn no_space_error(&self, len_bytes: u64, is_allocated: bool) -> String {
         let why = match self.bounds.hot_limit_bytes {
-            Some(limit) if is_there || self.over_limit_bytes(len_bytes) > 0 => format!(
+            Some(limit) if is_allocated || self.over_limit_bytes(len_bytes) > 0 => format!(
                 "the limit on this node is {} (--artifacts-size), and artifacts use {}",
                 human_bytes(limit),
                 human_bytes(self.used_bytes(0))
@@ -149,20 +149,21 @@ impl FileStore {
     }
 
     /// Returns how many bytes must be freed in a tier for a file to fit.
-    fn shortfall_bytes(&self, tier: usize, (len_bytes, is_there): (u64, bool)) -> u64 {
-        let of_medium = if is_there { 0 } else { len_bytes.saturating_sub(self.spare_bytes(tier)) };
-        of_medium.max(if tier == 0 { self.over_limit_bytes(len_bytes) } else { 0 })
+    fn shortfall_bytes(&self, tier: usize, (len_bytes, is_allocated): (u64, bool)) -> u64 {
+        let device_shortfall =
+            if is_allocated { 0 } else { len_bytes.saturating_sub(self.spare_bytes(tier)) };
+        device_shortfall.max(if tier == 0 { self.over_limit_bytes(len_bytes) } else { 0 })
     }
 
     /// Demotes files until a new one fits. Returns false if that is impossible.
-    fn make_space(&self, tier: usize, new: (u64, bool), give_way: Demotable) -> bool {
+    fn make_space(&self, tier: usize, new: (u64, bool), demotable: Demotable) -> bool {
         let short_bytes = self.shortfall_bytes(tier, new);
         if short_bytes == 0 {
             return true;
         }
         let lower = tier + 1..self.tiers.len();
         let leaving =
-            if lower.is_empty() { None } else { self.least_used(tier, short_bytes, give_way) };
+            if lower.is_empty() { None } else { self.least_used(tier, short_bytes, demotable) };
         let move_down = |(id, len_bytes)| {
             let to =
                 lower.clone().find(|to| self.make_space(*to, (len_bytes, false), Demotable::Any));
@@ -178,9 +179,9 @@ impl FileStore {
         &self,
         tier: usize,
         bytes: u64,
-        give_way: Demotable,
+        demotable: Demotable,
     ) -> Option<Vec<(ArtifactId, u64)>> {
-        let may_go = |entry: &FileEntry| match give_way {
+        let may_go = |entry: &FileEntry| match demotable {
             Demotable::Any => true,
             Demotable::ReadBefore(then) => entry.used[0].is_none_or(|used| used < then),
         };
@@ -192,7 +193,7 @@ impl FileStore {
         files.sort_unstable();
         let (mut leaving, mut freed_bytes) = (Vec::new(), 0);
         for (_, id, len_bytes) in files {
-            if self.has_readers(&self.naming.lock(), tier, id) {
+            if self.has_readers(&self.path_lock.lock(), tier, id) {
                 continue;
             }
             leaving.push((id, len_bytes));
@@ -220,9 +221,9 @@ impl FileStore {
                 self.tiers[tier].display()
             );
         }
-        let naming = self.naming.lock();
+        let path_lock = self.path_lock.lock();
         // A reader may have opened it meanwhile. After a promotion, that reader keeps the old file.
-        let moves = copied.is_ok() && (tier < from || !self.has_readers(&naming, from, id));
+        let moves = copied.is_ok() && (tier < from || !self.has_readers(&path_lock, from, id));
         let is_same = self.checks_of(id).is_some_and(|now| Arc::ptr_eq(&now, &checks));
         let mut index = self.index.lock();
         let entry = index.files.get(&id).filter(|_| moves && is_same).cloned();
@@ -235,16 +236,16 @@ impl FileStore {
         drop(index);
         // A file refetched meanwhile may have the same path as the copy.
         if is_moved || self.tier_of(id) != Some(tier) {
-            self.abandon(&naming, if is_moved { &old } else { &new });
+            self.abandon(&path_lock, if is_moved { &old } else { &new });
         }
-        drop(naming);
+        drop(path_lock);
         self.remove_abandoned();
         is_moved
     }
 
     /// Promotes one file that has been read twice, if space can be found.
     pub(super) fn promote(&self) {
-        let _arranging = self.arranging.lock();
+        let _move_guard = self.move_lock.lock();
         let (id, entry, first_use) = {
             let mut index = self.index.lock();
             let read_twice = index.files.iter_mut().filter(|(_, entry)| entry.tier > 0);
@@ -258,10 +259,10 @@ impl FileStore {
         let _ = make_tier(&self.tiers[0]);
         // Pin the file so that it is not demoted itself.
         let _reader = self.pin_file(id);
-        let has_room = |tier: &usize| {
+        let fits = |tier: &usize| {
             self.make_space(*tier, (entry.len_bytes, false), Demotable::ReadBefore(first_use))
         };
-        if let Some(tier) = (0..entry.tier).find(has_room) {
+        if let Some(tier) = (0..entry.tier).find(fits) {
             self.move_to(id, tier);
         }
     }
@@ -279,7 +280,7 @@ mod tests {
     use crate::artifacts::file_store::{HotTierLimits, Requester};
 
     /// Opens a store whose hot tier holds two files of 100 bytes.
-    fn shelf(dir: &Path, has_cold: bool) -> Arc<FileStore> {
+    fn open_store(dir: &Path, has_cold: bool) -> Arc<FileStore> {
         let cold: Vec<_> = has_cold.then(|| dir.join("cold")).into_iter().collect();
         Arc::new(
             FileStore::open(
@@ -287,69 +288,69 @@ mod tests {
                 &cold,
                 HotTierLimits { hot_limit_bytes: Some(200), pools_bytes: 0 },
             )
-            .expect("a shelf"),
+            .expect("a file store"),
         )
     }
 
-    fn put(shelf: &Arc<FileStore>, byte: u8) -> Result<ArtifactId, String> {
-        let draft = Draft::create(shelf, 100)?;
+    fn put(store: &Arc<FileStore>, byte: u8) -> Result<ArtifactId, String> {
+        let draft = Draft::create(store, 100)?;
         draft.write(0, &[byte; 100])?;
         draft.seal().map(|artifact| artifact.id)
     }
 
-    fn read(shelf: &FileStore, id: ArtifactId) -> File {
-        shelf.open_file(id, Requester::Client).expect("it opens").expect("it is here").0
+    fn read(store: &FileStore, id: ArtifactId) -> File {
+        store.open_file(id, Requester::Client).expect("it opens").expect("it exists").0
     }
 
     /// Unlocks explicitly, because a child forked by another test would briefly keep the lock.
-    fn read_and_unlock(shelf: &FileStore, id: ArtifactId) {
-        read(shelf, id).unlock().expect("it was locked");
+    fn read_and_unlock(store: &FileStore, id: ArtifactId) {
+        read(store, id).unlock().expect("it was locked");
     }
 
     #[test]
     fn a_full_hot_tier_rejects_files_without_a_cold_tier() {
         let dir = tempfile::tempdir().expect("a directory");
-        let shelf = shelf(dir.path(), false);
-        let draft = Draft::create(&shelf, 100).expect("room");
-        put(&shelf, 1).expect("room");
+        let store = open_store(dir.path(), false);
+        let draft = Draft::create(&store, 100).expect("enough capacity");
+        put(&store, 1).expect("enough capacity");
         assert!(
-            put(&shelf, 2)
+            put(&store, 2)
                 .is_err_and(|why| why.starts_with("OOM") && why.contains("--artifacts-size"))
         );
         drop(draft);
-        put(&shelf, 2).expect("the draft's room");
-        assert_eq!(std::fs::read_dir(&shelf.tiers[0]).expect("the tier").count(), 2);
+        put(&store, 2).expect("enough capacity");
+        assert_eq!(std::fs::read_dir(&store.tiers[0]).expect("the tier").count(), 2);
     }
 
     #[test]
     fn files_move_by_use_and_never_under_a_reader() {
         let dir = tempfile::tempdir().expect("a directory");
-        let shelf = shelf(dir.path(), true);
-        let [first, second] = [1, 2].map(|byte| put(&shelf, byte).expect("room"));
-        let mapped = read(&shelf, first);
-        read_and_unlock(&shelf, second);
-        let third = put(&shelf, 3).expect("room");
-        let tiers = |shelf: &FileStore| {
-            [first, second, third].map(|id| shelf.tier_of(id).expect("it is here"))
+        let store = open_store(dir.path(), true);
+        let [first, second] = [1, 2].map(|byte| put(&store, byte).expect("enough capacity"));
+        let mapped = read(&store, first);
+        read_and_unlock(&store, second);
+        let third = put(&store, 3).expect("enough capacity");
+        let tiers = |store: &FileStore| {
+            [first, second, third].map(|id| store.tier_of(id).expect("it exists"))
         };
-        assert_eq!(tiers(&shelf), [0, 1, 0], "the first was read longest ago, and has a reader");
+        assert_eq!(tiers(&store), [0, 1, 0], "the first was read longest ago, and has a reader");
         mapped.unlock().expect("it was locked");
-        read_and_unlock(&shelf, third);
-        shelf.promote();
-        assert_eq!(tiers(&shelf), [0, 1, 0]);
-        read_and_unlock(&shelf, second);
-        shelf.promote();
-        assert_eq!(tiers(&shelf), [1, 0, 0]);
+        read_and_unlock(&store, third);
+        store.promote();
+        assert_eq!(tiers(&store), [0, 1, 0]);
+        read_and_unlock(&store, second);
+        store.promote();
+        assert_eq!(tiers(&store), [1, 0, 0]);
         for (id, byte) in [(first, 1), (second, 2)] {
-            assert_eq!(shelf.bytes_by_id(id, 0, 200).expect("bytes"), Some(vec![byte; 100]));
+            assert_eq!(store.bytes_by_id(id, 0, 200).expect("bytes"), Some(vec![byte; 100]));
         }
     }
 
     #[test]
     fn a_start_finds_each_file_once_and_misses_no_tier() {
         let dir = tempfile::tempdir().expect("a directory");
-        let before = shelf(dir.path(), true);
-        let ids = [1, 2, 3].map(|byte| put(&before, byte).expect("room"));
+        let before = open_store(dir.path(), true);
+        let ids = [1, 2, 3].map(|byte| put(&before, byte).expect("enough capacity"));
         // Two interrupted moves, an interrupted draft, and an unrelated file.
         std::fs::write(before.path(0, ids[0]), "cut").expect("a part");
         std::fs::copy(before.path(0, ids[2]), before.path(1, ids[2])).expect("a copy");
@@ -365,7 +366,7 @@ mod tests {
             FileStore::open(dir.path(), &[], HotTierLimits::default())
                 .is_err_and(|why| why.contains("--artifacts-cold"))
         );
-        let after = shelf(dir.path(), true);
+        let after = open_store(dir.path(), true);
         after.remove_abandoned();
         assert_eq!((after.usage(), std::fs::read_dir(cold).expect("the tier").count()), (usage, 2));
     }
@@ -374,11 +375,11 @@ mod tests {
     fn nodes_sharing_a_cold_path_are_isolated() {
         let (dir, other) =
             (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("another"));
-        let first = shelf(dir.path(), true);
+        let first = open_store(dir.path(), true);
         (1..=3).for_each(|byte| assert!(put(&first, byte).is_ok()));
         let second =
             FileStore::open(other.path(), &[dir.path().join("cold")], HotTierLimits::default())
-                .expect("a shelf");
+                .expect("a file store");
         assert_eq!((first.usage().cold.files, second.usage().cold.files), (1, 0));
     }
 
@@ -397,7 +398,7 @@ mod tests {
     fn artifacts_do_not_use_space_reserved_for_pools() {
         let dir = tempfile::tempdir().expect("a directory");
         let bounds = HotTierLimits { hot_limit_bytes: None, pools_bytes: u64::MAX };
-        let shelf = Arc::new(FileStore::open(dir.path(), &[], bounds).expect("a shelf"));
-        assert!(put(&shelf, 1).is_err_and(|why| why.contains("--memory")));
+        let store = Arc::new(FileStore::open(dir.path(), &[], bounds).expect("a file store"));
+        assert!(put(&store, 1).is_err_and(|why| why.contains("--memory")));
     }
 }

@@ -18,26 +18,26 @@ fn is_abandoned(snapshot: &Snapshot, now_ms: u64) -> bool {
 }
 
 /// Drops abandoned backup snapshots, if this node leads.
-pub async fn drop_backup_snapshots(way: &mut ShardClient<'_>) {
-    let replica = way.replica();
+pub async fn drop_backup_snapshots(client: &mut ShardClient<'_>) {
+    let replica = client.replica();
     if !replica.leads() {
         return;
     }
     let now_ms = replica.wall_ms();
     // The scrubber reports corruption.
-    let mut there = replica.read().store().snapshots().unwrap_or_default();
-    there.retain(|snapshot| is_abandoned(snapshot, now_ms));
-    for snapshot in there {
+    let mut existing = replica.read().store().snapshots().unwrap_or_default();
+    existing.retain(|snapshot| is_abandoned(snapshot, now_ms));
+    for snapshot in existing {
         tracing::warn!(
             "cleaning up after a backup that never started in shard {}",
-            way.replica().shard()
+            client.replica().shard()
         );
         let argv = [&b"CAIRN.SNAPSHOT"[..], b"DROP", &snapshot.name];
         let spec = CommandId::SnapshotDrop.spec();
-        way.batch().push_write(spec, 0, Argv::from(&argv[..]), false);
-        way.run().await;
+        client.batch().push_write(spec, 0, Argv::from(&argv[..]), false);
+        client.run().await;
         // On failure, the next pass retries.
-        way.batch().take_replies(&mut Vec::new());
+        client.batch().take_replies(&mut Vec::new());
     }
 }
 

@@ -54,21 +54,21 @@ impl AbandonedStages {
 }
 
 /// Drops abandoned stages, if this node leads.
-pub async fn drop_abandoned(way: &mut ShardClient<'_>, abandoned: &mut AbandonedStages) {
-    if !way.replica().leads() {
+pub async fn drop_abandoned(client: &mut ShardClient<'_>, abandoned: &mut AbandonedStages) {
+    if !client.replica().leads() {
         *abandoned = AbandonedStages::default();
         return;
     }
-    let old = abandoned.find_abandoned(clock::now(), &staged(way.replica()));
+    let old = abandoned.find_abandoned(clock::now(), &staged(client.replica()));
     if old.is_empty() {
         return;
     }
     tracing::warn!("dropping {} large staged arguments whose commands never arrived", old.len());
     let spec = CommandId::InternalDropStages.spec();
-    way.batch().push_encoded(spec, |out| encode_drop_stages(out, &old));
-    way.run().await;
+    client.batch().push_encoded(spec, |out| encode_drop_stages(out, &old));
+    client.run().await;
     // On failure, the next pass retries.
-    way.batch().take_replies(&mut Vec::new());
+    client.batch().take_replies(&mut Vec::new());
 }
 
 /// Returns the length of each stage, by id.
@@ -95,21 +95,21 @@ mod tests {
     #[test]
     fn growing_stages_are_kept_and_idle_ones_dropped() {
         let (mut abandoned, start) = (AbandonedStages::default(), clock::now());
-        let mut judge = |seconds, found: &[(u64, u64)]| {
+        let mut check = |seconds, found: &[(u64, u64)]| {
             let found = found.iter().copied().collect();
             abandoned.find_abandoned(start + Duration::from_secs(seconds), &found)
         };
-        assert!(judge(0, &[]).is_empty());
-        assert!(judge(100, &[]).is_empty());
-        assert!(judge(101, &[(7, 10)]).is_empty());
-        assert!(judge(110, &[(7, 20)]).is_empty());
-        assert!(judge(124, &[(7, 20), (9, 1)]).is_empty());
-        assert!(judge(138, &[(7, 20), (9, 1)]).is_empty());
-        assert_eq!(judge(139, &[(7, 20), (9, 1)]), [7, 9]);
+        assert!(check(0, &[]).is_empty());
+        assert!(check(100, &[]).is_empty());
+        assert!(check(101, &[(7, 10)]).is_empty());
+        assert!(check(110, &[(7, 20)]).is_empty());
+        assert!(check(124, &[(7, 20), (9, 1)]).is_empty());
+        assert!(check(138, &[(7, 20), (9, 1)]).is_empty());
+        assert_eq!(check(139, &[(7, 20), (9, 1)]), [7, 9]);
         // Other stages stay active throughout.
         for second in (140..700).step_by(10) {
-            assert!(judge(second, &[(7, 20), (9, second)]).is_empty());
+            assert!(check(second, &[(7, 20), (9, second)]).is_empty());
         }
-        assert_eq!(judge(701, &[(7, 20), (10, 3)]), [7]);
+        assert_eq!(check(701, &[(7, 20), (10, 3)]), [7]);
     }
 }

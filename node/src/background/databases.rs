@@ -25,20 +25,20 @@ const KEYS_PER_BATCH: usize = 256;
 const TIME_BUDGET: Duration = Duration::from_millis(25);
 
 /// Commits the reads of these databases to the log. Those that fail stay in the set.
-pub async fn log_accesses(way: &mut ShardClient<'_>, read: &mut BTreeSet<Db>) {
+pub async fn log_accesses(client: &mut ShardClient<'_>, read: &mut BTreeSet<Db>) {
     while !read.is_empty() {
         let some: Vec<Db> = read.iter().take(DATABASES_PER_BATCH).copied().collect();
-        some.iter().for_each(|db| push(way, &DatabaseChange::Use, *db));
+        some.iter().for_each(|db| push(client, &DatabaseChange::Use, *db));
         for &db in some.iter().filter(|db| db.member() >= Db::CLASSIC) {
             // A snapshot from before engine version 4 is not marked due while its index awaits
             // backfill.
-            if way.replica().read().needs_backfill(db) {
-                push(way, &DatabaseChange::Tend, db);
+            if client.replica().read().needs_backfill(db) {
+                push(client, &DatabaseChange::Tend, db);
             }
         }
-        way.run().await;
-        let has_failed = way.is_lost() || !way.batch().failed().is_empty();
-        way.batch().take_replies(&mut Vec::new());
+        client.run().await;
+        let has_failed = client.is_lost() || !client.batch().failed().is_empty();
+        client.batch().take_replies(&mut Vec::new());
         if has_failed {
             return;
         }
@@ -50,15 +50,15 @@ pub async fn log_accesses(way: &mut ShardClient<'_>, read: &mut BTreeSet<Db>) {
 
 /// Services due databases within the time budget. `expires` enables active expiry.
 pub(super) async fn maintain(
-    way: &mut ShardClient<'_>,
+    client: &mut ShardClient<'_>,
     stats: &Stats,
     homes: &mut Homes,
     indexer: &mut Indexer,
     expires: bool,
 ) {
     let (start, mut last) = (clock::now(), Vec::new());
-    while start.elapsed() < TIME_BUDGET && !way.is_lost() {
-        let replica = way.replica();
+    while start.elapsed() < TIME_BUDGET && !client.is_lost() {
+        let replica = client.replica();
         let (draw, samples) =
             ((replica.wall_ms(), entropy::random_u64()), replica.eviction().samples);
         let (due, expired, slice, victims) = {
@@ -80,44 +80,44 @@ pub(super) async fn maintain(
         }
         if let Some(slice) = slice.as_ref().filter(|slice| slice.needs_trial) {
             // Speculative execution needs a batch without the other operations.
-            indexer.run(way, slice).await;
+            indexer.run(client, slice).await;
         }
-        expiry::push_expired(way, &expired);
+        expiry::push_expired(client, &expired);
         if let Some(slice) = slice.filter(|slice| !slice.needs_trial) {
-            way.batch().push_encoded(CommandId::InternalIndex.spec(), |out| slice.encode(out));
+            client.batch().push_encoded(CommandId::InternalIndex.spec(), |out| slice.encode(out));
         }
         // Evict from one family at a time. All stay due meanwhile, since others may need eviction
         // too.
         match &victims {
-            Some(victims) => push_evictions(&mut way.batch(), victims),
-            None => push_maintenance(way, homes, &due).await,
+            Some(victims) => push_evictions(&mut client.batch(), victims),
+            None => push_maintenance(client, homes, &due).await,
         }
-        expiry::run_pushed(way, stats).await;
+        expiry::run_pushed(client, stats).await;
         last = due;
     }
 }
 
-async fn push_maintenance(way: &mut ShardClient<'_>, homes: &mut Homes, due: &[Db]) {
+async fn push_maintenance(client: &mut ShardClient<'_>, homes: &mut Homes, due: &[Db]) {
     // User records refer to a home by name, or else by number.
-    let mortal: Vec<Option<Vec<u8>>> = {
-        let engine = way.replica().read();
+    let expiring: Vec<Option<Vec<u8>>> = {
+        let engine = client.replica().read();
         let name = |db: Db| {
             let name = names::name_of(&engine.store().view(), db).ok().flatten();
             name.unwrap_or_else(|| db.0.to_string().into_bytes())
         };
         due.iter().map(|db| engine.may_lose_rules(*db).then(|| name(*db))).collect()
     };
-    if mortal.iter().any(Option::is_some) {
+    if expiring.iter().any(Option::is_some) {
         homes.refresh().await;
     }
-    for (db, name) in due.iter().zip(mortal) {
+    for (db, name) in due.iter().zip(expiring) {
         match name.is_some_and(|name| homes.contains(&name)) {
-            true => push(way, &DatabaseChange::TendHome, *db),
-            false => push(way, &DatabaseChange::Tend, *db),
+            true => push(client, &DatabaseChange::TendHome, *db),
+            false => push(client, &DatabaseChange::Tend, *db),
         }
     }
 }
 
-fn push(way: &mut ShardClient<'_>, change: &DatabaseChange, db: Db) {
-    way.batch().push_encoded(CommandId::InternalDatabase.spec(), |out| change.encode(out, db));
+fn push(client: &mut ShardClient<'_>, change: &DatabaseChange, db: Db) {
+    client.batch().push_encoded(CommandId::InternalDatabase.spec(), |out| change.encode(out, db));
 }

@@ -14,20 +14,20 @@ pub struct Sweep([Option<u64>; 2]);
 
 impl Sweep {
     /// Advances the sweep by one step.
-    pub async fn step(&mut self, way: &mut ShardClient<'_>, tick: u64) {
+    pub async fn step(&mut self, client: &mut ShardClient<'_>, tick: u64) {
         for (kind, cursor) in SenderKind::ALL.into_iter().zip(&mut self.0) {
             *cursor = cursor.or(tick.is_multiple_of(SWEEP_TICKS).then_some(0));
-            let replica = way.replica();
+            let replica = client.replica();
             // The scrubber reports corruption.
             let Ok(Some(op)) = replica.read().sweep_dedup_records(kind, cursor, replica.wall_ms())
             else {
                 continue;
             };
             let spec = CommandId::InternalReceipts.spec();
-            way.batch().push_encoded(spec, |out| out.extend_from_slice(&op));
-            way.run().await;
+            client.batch().push_encoded(spec, |out| out.extend_from_slice(&op));
+            client.run().await;
             // Ignore errors: the next sweep finds the same records.
-            way.batch().take_replies(&mut Vec::new());
+            client.batch().take_replies(&mut Vec::new());
         }
     }
 }

@@ -15,16 +15,16 @@ const TIME_BUDGET: Duration = Duration::from_millis(25);
 /// Bytes evicted per proposal of [`shrink`].
 const SHRINK_BYTES: u64 = 1 << 20;
 /// Evicts keys, as the policy allows, until the data fits `limit_bytes` or `at_most` has elapsed.
-async fn shrink(way: &mut ShardClient<'_>, limit_bytes: u64, at_most: Option<Duration>) {
+async fn shrink(client: &mut ShardClient<'_>, limit_bytes: u64, at_most: Option<Duration>) {
     let start = clock::now();
     while at_most.is_none_or(|most| start.elapsed() < most) {
-        let victims = next_victims(way.replica(), limit_bytes);
-        if victims.is_empty() || way.is_lost() {
+        let victims = next_victims(client.replica(), limit_bytes);
+        if victims.is_empty() || client.is_lost() {
             return;
         }
-        push_evictions(&mut way.batch(), &victims);
-        way.run().await;
-        let effects = way.batch().take_replies(&mut Vec::new());
+        push_evictions(&mut client.batch(), &victims);
+        client.run().await;
+        let effects = client.batch().take_replies(&mut Vec::new());
         if effects.evicted == 0 {
             // The replica has stopped, or the keys were already deleted.
             return;
@@ -45,16 +45,16 @@ fn next_victims(replica: &Replica, limit_bytes: u64) -> Victims {
 }
 
 /// Evicts data above the limit, for example after a restart with a lower limit.
-pub async fn evict_excess(way: &mut ShardClient<'_>) {
-    let limit_bytes = way.replica().read().store().limit_bytes();
-    shrink(way, limit_bytes, Some(TIME_BUDGET)).await;
+pub async fn evict_excess(client: &mut ShardClient<'_>) {
+    let limit_bytes = client.replica().read().store().limit_bytes();
+    shrink(client, limit_bytes, Some(TIME_BUDGET)).await;
 }
 
 /// Changes the memory limit. With an eviction policy, evicts down to a lower limit first, so that
 /// writes keep succeeding.
-pub async fn set_limit(way: &mut ShardClient<'_>, limit_bytes: u64) {
-    shrink(way, limit_bytes, None).await;
+pub async fn set_limit(client: &mut ShardClient<'_>, limit_bytes: u64) {
+    shrink(client, limit_bytes, None).await;
     let spec = CommandId::InternalMemory.spec();
-    way.batch().push_encoded(spec, |out| encode_memory(out, limit_bytes));
-    way.run().await;
+    client.batch().push_encoded(spec, |out| encode_memory(out, limit_bytes));
+    client.run().await;
 }

@@ -23,38 +23,38 @@ const TIME_BUDGET: Duration = Duration::from_millis(25);
 /// State of active expiry between cycles.
 #[derive(Debug, Default)]
 pub struct Reclaimer {
-    passed_over: ExpiryCursor,
-    has_told: bool,
+    cursor: ExpiryCursor,
+    has_logged_corruption: bool,
 }
 
 impl Reclaimer {
     /// Deletes expired keys within the time budget.
-    pub async fn reclaim(&mut self, way: &mut ShardClient<'_>, stats: &Stats) {
+    pub async fn reclaim(&mut self, client: &mut ShardClient<'_>, stats: &Stats) {
         let start = clock::now();
         let mut unreadable = 0;
         while start.elapsed() < TIME_BUDGET && unreadable < MAX_UNREADABLE_KEYS {
-            let expired = self.choose(way);
+            let expired = self.choose(client);
             unreadable += expired.unreadable;
             if !expired.has_more {
                 // The next cycle starts from the beginning.
-                self.passed_over = ExpiryCursor::default();
+                self.cursor = ExpiryCursor::default();
             }
-            let is_in_vain = !expired.is_empty() && !run(way, &expired, stats).await;
-            let is_refused = is_in_vain && (!expired.unlists || way.is_lost());
+            let made_no_progress = !expired.is_empty() && !run(client, &expired, stats).await;
+            let is_refused = made_no_progress && (!expired.unlists || client.is_lost());
             if is_refused || !expired.has_more {
                 break;
             }
         }
     }
 
-    fn choose(&mut self, way: &ShardClient<'_>) -> Expired {
-        let engine = way.replica().read();
-        let now_ms = way.replica().wall_ms().max(engine.store().clock_ms());
-        let expired = engine.expired(now_ms, &mut self.passed_over, KEYS_PER_BATCH);
-        if let Some(damage) = expired.damage.as_ref().filter(|_| !self.has_told) {
-            self.has_told = true;
+    fn choose(&mut self, client: &ShardClient<'_>) -> Expired {
+        let engine = client.replica().read();
+        let now_ms = client.replica().wall_ms().max(engine.store().clock_ms());
+        let expired = engine.expired(now_ms, &mut self.cursor, KEYS_PER_BATCH);
+        if let Some(corruption) = expired.damage.as_ref().filter(|_| !self.has_logged_corruption) {
+            self.has_logged_corruption = true;
             tracing::error!(
-                "skipping an unreadable expired key; the others are reclaimed: {damage}"
+                "skipping an unreadable expired key; the others are reclaimed: {corruption}"
             );
         }
         expired
@@ -63,39 +63,39 @@ impl Reclaimer {
 
 /// Resets the clock of an idle shard if it is far ahead. Every proposal checks the clock, so a
 /// no-op suffices.
-pub async fn correct_clock(way: &mut ShardClient<'_>) {
-    if way.replica().is_clock_ahead() {
-        propose_noop(way).await;
+pub async fn correct_clock(client: &mut ShardClient<'_>) {
+    if client.replica().is_clock_ahead() {
+        propose_noop(client).await;
     }
 }
 
 /// Proposes a no-op, which forces an entry with any pending internal operations.
-pub async fn propose_noop(way: &mut ShardClient<'_>) {
+pub async fn propose_noop(client: &mut ShardClient<'_>) {
     let spec = CommandId::InternalExpire.spec();
-    way.batch().push_encoded(spec, |out| encode_expire(out, Db(0), []));
-    way.run().await;
-    way.batch().take_replies(&mut Vec::new());
+    client.batch().push_encoded(spec, |out| encode_expire(out, Db(0), []));
+    client.run().await;
+    client.batch().take_replies(&mut Vec::new());
 }
 
 /// Deletes the expired keys. Returns false if none was deleted: the replica has stopped or another
 /// leader's clock is behind, so a retry is pointless.
-async fn run(way: &mut ShardClient<'_>, expired: &Expired, stats: &Stats) -> bool {
-    push_expired(way, expired);
-    run_pushed(way, stats).await
+async fn run(client: &mut ShardClient<'_>, expired: &Expired, stats: &Stats) -> bool {
+    push_expired(client, expired);
+    run_pushed(client, stats).await
 }
 
 /// Adds the operations that delete the expired keys and fields.
-pub(super) fn push_expired(way: &mut ShardClient<'_>, expired: &Expired) {
+pub(super) fn push_expired(client: &mut ShardClient<'_>, expired: &Expired) {
     let spec = CommandId::InternalExpire.spec();
-    expired.encode(|encode| way.batch().push_encoded(spec, encode));
+    expired.encode(|encode| client.batch().push_encoded(spec, encode));
     let spec = CommandId::InternalExpireFields.spec();
-    expired.encode_fields(|encode| way.batch().push_encoded(spec, encode));
+    expired.encode_fields(|encode| client.batch().push_encoded(spec, encode));
 }
 
 /// Executes the batch and updates the expiry counters. Returns whether anything expired.
-pub(super) async fn run_pushed(way: &mut ShardClient<'_>, stats: &Stats) -> bool {
-    way.run().await;
-    let effects = way.batch().take_replies(&mut Vec::new());
+pub(super) async fn run_pushed(client: &mut ShardClient<'_>, stats: &Stats) -> bool {
+    client.run().await;
+    let effects = client.batch().take_replies(&mut Vec::new());
     stats.count(Counter::expired_keys, effects.expired.into());
     stats.count(Counter::expired_subkeys, effects.expired_fields.into());
     effects.expired > 0 || effects.expired_fields > 0

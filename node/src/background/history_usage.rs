@@ -28,7 +28,7 @@ const URGENT_DIVISOR: u64 = 8;
 /// Runs the measurements forever.
 pub async fn run(router: Arc<Router>, stats: Arc<Stats>) {
     let (replica, mut submission) = (router.replica(), Arc::default());
-    let (mut waiting, mut resting, mut last) = (BTreeSet::new(), BTreeMap::new(), Db(0));
+    let (mut waiting, mut cooldowns, mut last) = (BTreeSet::new(), BTreeMap::new(), Db(0));
     loop {
         tokio::time::sleep(ROUND_INTERVAL).await;
         replica.wait_for_engine().await;
@@ -37,25 +37,26 @@ pub async fn run(router: Arc<Router>, stats: Arc<Stats>) {
             waiting.clear();
             continue;
         }
-        let (mut way, start) =
+        let (mut client, start) =
             (ShardClient::new(&router, 0, &stats, &mut submission), clock::now());
-        resting.retain(|_, until| *until > start);
-        let (mut turns, others): (Vec<Db>, Vec<Db>) = {
+        cooldowns.retain(|_, until| *until > start);
+        let (mut due, others): (Vec<Db>, Vec<Db>) = {
             let engine = replica.read();
             waiting.retain(|db| engine.owns(*db, b""));
-            let in_turn = waiting.range(Db(last.0 + 1)..).chain(waiting.range(..=last));
-            in_turn.partition(|db| is_urgent(&engine.store().view(), **db).unwrap_or(false))
+            let round_robin = waiting.range(Db(last.0 + 1)..).chain(waiting.range(..=last));
+            round_robin.partition(|db| is_urgent(&engine.store().view(), **db).unwrap_or(false))
         };
-        let urgent = turns.len();
-        turns.extend(others.into_iter().filter(|db| !resting.contains_key(db)));
-        for (number, db) in turns.into_iter().enumerate() {
-            let begun = clock::now();
+        let urgent = due.len();
+        due.extend(others.into_iter().filter(|db| !cooldowns.contains_key(db)));
+        for (number, db) in due.into_iter().enumerate() {
+            let started = clock::now();
             if let Some(change) = measure(&router, &stats, db).await {
-                way.batch()
+                client
+                    .batch()
                     .push_encoded(CommandId::InternalDatabase.spec(), |out| change.encode(out, db));
             }
             waiting.remove(&db);
-            resting.insert(db, begun + begun.elapsed() * BACKOFF_FACTOR);
+            cooldowns.insert(db, started + started.elapsed() * BACKOFF_FACTOR);
             // Always measure at least one non-urgent tenant.
             if number >= urgent {
                 last = db;
@@ -64,10 +65,10 @@ pub async fn run(router: Arc<Router>, stats: Arc<Stats>) {
                 }
             }
         }
-        if !way.batch().is_empty() {
-            way.run().await;
+        if !client.batch().is_empty() {
+            client.run().await;
             // Ignore errors: these tenants are due again within a second.
-            way.batch().take_replies(&mut Vec::new());
+            client.batch().take_replies(&mut Vec::new());
         }
     }
 }
@@ -82,9 +83,9 @@ fn is_urgent(view: &View<'_>, db: Db) -> Result<bool, StoreError> {
 async fn measure(router: &Router, stats: &Stats, db: Db) -> Option<DatabaseChange> {
     let replica = router.replica();
     replica.wait_for_engine().await;
-    let short = measure_within(&replica.read().store().view(), db, MAX_INLINE_BLOCKS);
-    if short.is_some() {
-        return short;
+    let inline = measure_within(&replica.read().store().view(), db, MAX_INLINE_BLOCKS);
+    if inline.is_some() {
+        return inline;
     }
     let root = replica.pin(stats);
     tokio::task::spawn_blocking(move || measure_within(&root.view(), db, u64::MAX)).await.ok()?

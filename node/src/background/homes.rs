@@ -32,7 +32,7 @@ pub struct Homes {
     /// Sorted hashes of the homes' names or numbers. A collision merely retains a root block.
     hashes: Vec<u64>,
     read_at: Instant,
-    rest: Duration,
+    refresh_interval: Duration,
 }
 
 impl Homes {
@@ -44,7 +44,7 @@ impl Homes {
             changes: 0,
             hashes: Vec::new(),
             read_at: clock::now(),
-            rest: Duration::ZERO,
+            refresh_interval: Duration::ZERO,
         }
     }
 
@@ -53,7 +53,7 @@ impl Homes {
         let (first, start, mut cursor) = (self.shards.first().replica(), clock::now(), 0);
         first.wait_for_engine().await;
         let changes = (self.records.changes)(first.read().store().view());
-        if changes == self.changes || self.read_at.elapsed() < self.rest {
+        if changes == self.changes || self.read_at.elapsed() < self.refresh_interval {
             return;
         }
         self.hashes.clear();
@@ -65,7 +65,7 @@ impl Homes {
             }
             cursor = next;
             // Back off only if the users span several pages.
-            self.rest = start.elapsed() * BACKOFF_FACTOR;
+            self.refresh_interval = start.elapsed() * BACKOFF_FACTOR;
             tokio::task::yield_now().await;
         }
         self.hashes.sort_unstable();

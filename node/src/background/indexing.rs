@@ -24,12 +24,12 @@ pub(super) struct Indexer {
 
 impl Indexer {
     /// Indexes slices within the time budget.
-    pub(super) async fn backfill(&mut self, way: &mut ShardClient<'_>) {
+    pub(super) async fn backfill(&mut self, client: &mut ShardClient<'_>) {
         let start = clock::now();
         while start.elapsed() < TIME_BUDGET {
-            let slice = way.replica().read().next_to_index();
+            let slice = client.replica().read().next_to_index();
             let Some(slice) = slice.filter(|slice| self.may_run(slice)) else { return };
-            if !self.run(way, &slice).await {
+            if !self.run(client, &slice).await {
                 // Out of space, or no longer the leader: a later tick retries.
                 return;
             }
@@ -42,14 +42,18 @@ impl Indexer {
     }
 
     /// Proposes a slice in its own batch. Returns false if it is rejected.
-    pub(super) async fn run(&mut self, way: &mut ShardClient<'_>, slice: &BackfillBatch) -> bool {
-        way.batch().push_encoded(CommandId::InternalIndex.spec(), |out| slice.encode(out));
+    pub(super) async fn run(
+        &mut self,
+        client: &mut ShardClient<'_>,
+        slice: &BackfillBatch,
+    ) -> bool {
+        client.batch().push_encoded(CommandId::InternalIndex.spec(), |out| slice.encode(out));
         if slice.needs_trial {
-            way.batch().require_speculation();
+            client.batch().require_speculation();
         }
-        way.run().await;
+        client.run().await;
         let mut replies = Vec::new();
-        way.batch().take_replies(&mut replies);
+        client.batch().take_replies(&mut replies);
         let is_done = replies.starts_with(b"+");
         if slice.needs_trial && !is_done {
             self.refused_at = Some(clock::now());

@@ -12,7 +12,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::abandoned_snapshots::drop_backup_snapshots;
 use super::abandoned_stages::{self, AbandonedStages, drop_abandoned};
 use super::homes::Homes;
-use super::{databases, eviction, expiry, indexing, names};
+use super::{databases, eviction, expiry, indexing, stale_names};
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::routing::client::ShardClient;
 use crate::routing::router::Router;
@@ -31,7 +31,7 @@ struct Maintenance {
     reclaimer: expiry::Reclaimer,
     indexer: indexing::Indexer,
     abandoned: AbandonedStages,
-    receipts: super::dedup::Sweep,
+    dedup_sweep: super::dedup::Sweep,
     /// Databases whose reads are not in the log yet.
     read: BTreeSet<Db>,
 }
@@ -48,33 +48,33 @@ impl Maintenance {
         tick: u64,
     ) {
         let replica = router.replica();
-        let mut way = ShardClient::new(router, 0, stats, &mut self.submission);
+        let mut client = ShardClient::new(router, 0, stats, &mut self.submission);
         self.read.append(&mut replica.read().recency().take_databases());
         if replica.leads() {
-            databases::log_accesses(&mut way, &mut self.read).await;
+            databases::log_accesses(&mut client, &mut self.read).await;
             // A database must not expire because a read could not be logged.
             if self.read.is_empty() {
-                databases::maintain(&mut way, stats, homes, &mut self.indexer, expires).await;
+                databases::maintain(&mut client, stats, homes, &mut self.indexer, expires).await;
             }
             if expires {
-                self.reclaimer.reclaim(&mut way, stats).await;
+                self.reclaimer.reclaim(&mut client, stats).await;
             }
             if tick.is_multiple_of(10) {
-                expiry::correct_clock(&mut way).await;
+                expiry::correct_clock(&mut client).await;
             }
-            eviction::evict_excess(&mut way).await;
-            self.indexer.backfill(&mut way).await;
-            names::sweep(&mut way, tick).await;
-            self.receipts.step(&mut way, tick).await;
+            eviction::evict_excess(&mut client).await;
+            self.indexer.backfill(&mut client).await;
+            stale_names::sweep(&mut client, tick).await;
+            self.dedup_sweep.step(&mut client, tick).await;
             if replica.has_due_claims() {
-                expiry::propose_noop(&mut way).await;
+                expiry::propose_noop(&mut client).await;
             }
         } else {
             self.read.clear();
         }
         if tick.is_multiple_of(CLEANUP_TICKS) {
-            drop_abandoned(&mut way, &mut self.abandoned).await;
-            drop_backup_snapshots(&mut way).await;
+            drop_abandoned(&mut client, &mut self.abandoned).await;
+            drop_backup_snapshots(&mut client).await;
             replica.discard_stale_snapshot(tick > PARTIAL_SNAPSHOT_TICKS);
             replica.abort_idle_backup();
         }
@@ -88,11 +88,11 @@ pub async fn run(
     mut homes: Homes,
     expires: Arc<AtomicBool>,
 ) {
-    let (mut chores, mut ticks) = (Maintenance::default(), interval(expiry::INTERVAL));
+    let (mut maintenance, mut ticks) = (Maintenance::default(), interval(expiry::INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for tick in 1u64.. {
         ticks.tick().await;
         router.replica().wait_for_engine().await;
-        chores.tick(&router, &stats, &mut homes, expires.load(Ordering::Relaxed), tick).await;
+        maintenance.tick(&router, &stats, &mut homes, expires.load(Ordering::Relaxed), tick).await;
     }
 }

@@ -85,7 +85,7 @@ enum RunOrder {
     /// The run contains the first slot, and carries the index definitions.
     First,
     /// The run must wait for the first slot.
-    Early,
+    Deferred,
     /// The target already has slots, or the run has none.
     Later,
 }
@@ -97,7 +97,7 @@ pub struct Migrator {
     stats: Arc<Stats>,
     metrics: Arc<Metrics>,
     /// Targets that already have the shared scripts and settings.
-    told: Vec<ShardId>,
+    prepared_targets: Vec<ShardId>,
     /// The map revision and unit states for which there was nothing to migrate.
     settled: Option<(u64, Arc<Units>)>,
     /// Current chunk size.
@@ -107,8 +107,9 @@ pub struct Migrator {
 impl Migrator {
     /// Creates the migrator for the source `shard`.
     pub fn new(shard: Arc<Router>, shards: Shards, metrics: Arc<Metrics>) -> Migrator {
-        let (stats, told, chunk_bytes) = (metrics.register_thread(), Vec::new(), CHUNK_BYTES);
-        Migrator { shard, shards, stats, metrics, told, settled: None, chunk_bytes }
+        let (stats, prepared_targets, chunk_bytes) =
+            (metrics.register_thread(), Vec::new(), CHUNK_BYTES);
+        Migrator { shard, shards, stats, metrics, prepared_targets, settled: None, chunk_bytes }
     }
 
     /// Runs migrations for as long as the node has a replica of the shard.
@@ -150,11 +151,11 @@ impl Migrator {
     /// Migrates one chunk. Returns false if there is nothing to migrate.
     async fn migrate_chunk(&mut self) -> Result<bool, String> {
         if !self.shards.is_sharded() || !self.replica().leads() || !self.replica().is_in_term() {
-            self.told.clear();
+            self.prepared_targets.clear();
             return Ok(false);
         }
         let units = Arc::clone(self.replica().read().units());
-        let given = units.runs().find_map(|(run, holding)| match holding {
+        let given = units.runs().find_map(|(run, state)| match state {
             UnitState::Given(shard) => Some((run, shard)),
             _ => None,
         });
@@ -179,7 +180,7 @@ impl Migrator {
             return Err("snapshots block the migration: drop them".to_owned());
         }
         let arrival = self.run_order(&self.route(to)?, run).await?;
-        if arrival == RunOrder::Early {
+        if arrival == RunOrder::Deferred {
             return Ok(false);
         }
         let moved = self.migrate_live(run, to, arrival).await;
@@ -231,8 +232,8 @@ impl Migrator {
     }
 
     fn route(&self, to: ShardId) -> Result<ShardRoute, String> {
-        let way = self.shards.table().route(to).cloned();
-        way.ok_or_else(|| format!("shard {to} is not known here yet"))
+        let route = self.shards.table().route(to).cloned();
+        route.ok_or_else(|| format!("shard {to} is not known here yet"))
     }
 
     /// Migrates a run while clients keep using it.
@@ -242,21 +243,21 @@ impl Migrator {
         to: ShardId,
         arrival: RunOrder,
     ) -> Result<(), String> {
-        let (way, term) = (self.route(to)?, self.replica().term());
-        if !self.told.contains(&to) {
-            self.send_settings(&way).await?;
-            self.told.push(to);
+        let (route, term) = (self.route(to)?, self.replica().term());
+        if !self.prepared_targets.contains(&to) {
+            self.send_settings(&route).await?;
+            self.prepared_targets.push(to);
         }
         let attempt = self.executor().seeds().next_seed();
-        if self.change_ownership(&way, UnitsChange::Await(attempt), run, 0).await? == 0 {
-            let told = match arrival {
-                RunOrder::First => Some(self.send_definitions(&way, attempt, run).await?),
+        if self.change_ownership(&route, UnitsChange::Await(attempt), run, 0).await? == 0 {
+            let definitions = match arrival {
+                RunOrder::First => Some(self.send_definitions(&route, attempt, run).await?),
                 _ => None,
             };
             let mut before = None;
             for _ in 0..MAX_PASSES {
                 let now = Arc::new(self.replica().pin(&self.stats));
-                let sent = self.copy(&way, attempt, run, &now, before.as_ref(), true).await?;
+                let sent = self.copy(&route, attempt, run, &now, before.as_ref(), true).await?;
                 before = Some(now);
                 if sent <= CUTOVER_CHANGES {
                     break;
@@ -265,7 +266,9 @@ impl Migrator {
             let start = self.executor().now();
             self.release(run, to).await?;
             // If the definitions changed meanwhile, resend them and copy everything again.
-            let before = before.filter(|_| told.is_none_or(|told| told == self.definitions()));
+            let before = before.filter(|_| {
+                definitions.is_none_or(|definitions| definitions == self.definitions())
+            });
             self.transfer_released(run, to, before.map(|before| (attempt, before, term))).await?;
             let gap = self.executor().now() - start;
             tracing::debug!("{run} migrated to shard {to}; unavailable for {gap:?}");
@@ -289,7 +292,7 @@ impl Migrator {
         to: ShardId,
         known: Option<(u64, Arc<PinnedRoot>, Term)>,
     ) -> Result<(), String> {
-        let way = self.route(to)?;
+        let route = self.route(to)?;
         if let Some((attempt, before, term)) = known {
             if self.replica().term() != term {
                 // Other nodes have led since, so this replica may lack writes they acknowledged, or
@@ -297,17 +300,19 @@ impl Migrator {
                 // all of it.
                 return Err("the leader changed in the meantime".to_owned());
             }
-            return self.cut_over(&way, run, attempt, Some(&before)).await;
+            return self.cut_over(&route, run, attempt, Some(&before)).await;
         }
         let attempt = self.executor().seeds().next_seed();
-        match self.change_ownership(&way, UnitsChange::Await(attempt), run, 0).await? {
+        match self.change_ownership(&route, UnitsChange::Await(attempt), run, 0).await? {
             0 => {
-                match self.run_order(&way, run).await? {
-                    RunOrder::First => drop(self.send_definitions(&way, attempt, run).await?),
-                    RunOrder::Early => return Err(format!("shard {to} waits for its first slot")),
+                match self.run_order(&route, run).await? {
+                    RunOrder::First => drop(self.send_definitions(&route, attempt, run).await?),
+                    RunOrder::Deferred => {
+                        return Err(format!("shard {to} waits for its first slot"));
+                    }
                     RunOrder::Later => {}
                 }
-                self.cut_over(&way, run, attempt, None).await
+                self.cut_over(&route, run, attempt, None).await
             }
             // The target already took ownership, but its reply was lost.
             _ => self.clear(run).await,
@@ -317,20 +322,20 @@ impl Migrator {
     /// Copies the rest of a released run and has the target take ownership.
     async fn cut_over(
         &self,
-        way: &ShardRoute,
+        route: &ShardRoute,
         run: UnitRange,
         attempt: u64,
         before: Option<&Arc<PinnedRoot>>,
     ) -> Result<(), String> {
         let units = Arc::clone(self.replica().read().units());
-        let is_given = run.units().all(|unit| units.of(unit) == UnitState::Given(way.shard()));
+        let is_given = run.units().all(|unit| units.of(unit) == UnitState::Given(route.shard()));
         if !is_given || !self.replica().leads() || !self.replica().is_in_term() {
             return Err("this node is no longer the leader".to_owned());
         }
         // The run can no longer change here.
         let last = Arc::new(self.replica().pin(&self.stats));
-        self.copy(way, attempt, run, &last, before, false).await?;
-        self.change_ownership(way, UnitsChange::Take(attempt), run, 0).await?;
+        self.copy(route, attempt, run, &last, before, false).await?;
+        self.change_ownership(route, UnitsChange::Take(attempt), run, 0).await?;
         drop(last);
         self.clear(run).await
     }
@@ -350,13 +355,13 @@ impl Migrator {
     /// Commits a change of unit ownership in a shard and returns its reply.
     async fn change_ownership(
         &self,
-        way: &ShardRoute,
+        route: &ShardRoute,
         change: UnitsChange,
         run: UnitRange,
         deadlines: u64,
     ) -> Result<i64, String> {
         let reply = self
-            .ask(way, |client| {
+            .ask(route, |client| {
                 let spec = CommandId::InternalUnits.spec();
                 let mut batch = client.batch();
                 batch.push_encoded(spec, |out| encode_units(out, change, run, deadlines));
@@ -368,15 +373,15 @@ impl Migrator {
     /// Executes the batch built by `fill` on a shard and returns the replies.
     async fn ask(
         &self,
-        way: &ShardRoute,
+        route: &ShardRoute,
         fill: impl FnOnce(&mut ShardClient<'_>),
     ) -> Result<Vec<u8>, String> {
         let mut submission = Submission::new();
-        let mut client = ShardClient::to(way, 0, &self.stats, &mut submission);
+        let mut client = ShardClient::to(route, 0, &self.stats, &mut submission);
         fill(&mut client);
         client.run().await;
         if client.is_lost() {
-            return Err(format!("shard {} does not answer", way.shard()));
+            return Err(format!("shard {} does not answer", route.shard()));
         }
         let mut reply = Vec::new();
         client.batch().take_replies(&mut reply);
@@ -386,12 +391,12 @@ impl Migrator {
     /// Copies the changes to a run since `before`, or all of it. Returns the number of keys copied.
     async fn copy(
         &self,
-        way: &ShardRoute,
+        route: &ShardRoute,
         attempt: u64,
         run: UnitRange,
         now: &Arc<PinnedRoot>,
         before: Option<&Arc<PinnedRoot>>,
-        may_rest: bool,
+        may_throttle: bool,
     ) -> Result<usize, String> {
         let read =
             |encode: fn(&View<'_>, Option<&View<'_>>, UnitRange, &mut dyn MigrationSink) -> _| {
@@ -403,39 +408,41 @@ impl Migrator {
             };
         // Dedup records are sent separately: a batch that contains them cannot be executed
         // speculatively.
-        let receipts = read(|now, before, _, bodies| encode_dedup_records(now, before, bodies));
-        let receipts = self.stream_operations(way, attempt, run, may_rest, receipts);
-        let (told, copied) = join(
-            receipts,
-            self.stream_operations(way, attempt, run, may_rest, read(encode_changes)),
+        let dedup_records =
+            read(|now, before, _, bodies| encode_dedup_records(now, before, bodies));
+        let dedup_records =
+            self.stream_operations(route, attempt, run, may_throttle, dedup_records);
+        let (dedup_sent, copied) = join(
+            dedup_records,
+            self.stream_operations(route, attempt, run, may_throttle, read(encode_changes)),
         )
         .await;
-        told.and(copied)
+        dedup_sent.and(copied)
     }
 
     /// Executes the operations produced by `read` on the target, in transactions tagged with
     /// `attempt`. Returns their number.
     async fn stream_operations(
         &self,
-        way: &ShardRoute,
+        route: &ShardRoute,
         attempt: u64,
         run: UnitRange,
-        may_rest: bool,
+        may_throttle: bool,
         read: impl FnOnce(&mut dyn MigrationSink) -> Result<(), String> + Send + 'static,
     ) -> Result<usize, String> {
         let (send, bodies) = channel(4);
         let body_bytes = BATCH_BYTES / self.weight() as usize;
         let cut = move || {
             let put = &mut |body| send.blocking_send(body).map_err(|_| "it was aborted".to_owned());
-            let mut cutter = Batcher {
+            let mut batcher = Batcher {
                 body: MigrationBatch::begin(attempt, run),
                 body_bytes,
                 attempt,
                 run,
                 put,
             };
-            read(&mut cutter)?;
-            if cutter.body.count > 0 { (cutter.put)(cutter.body) } else { Ok(()) }
+            read(&mut batcher)?;
+            if batcher.body.count > 0 { (batcher.put)(batcher.body) } else { Ok(()) }
         };
         let reading = async {
             match Handle::try_current() {
@@ -446,22 +453,22 @@ impl Migrator {
                 Err(_) => self.executor().offload(cut).await.ok_or("reading has panicked")?,
             }
         };
-        let (read, copied) = join(reading, self.send(way, bodies, may_rest)).await;
+        let (read, copied) = join(reading, self.send(route, bodies, may_throttle)).await;
         copied.and_then(|copied| read.map(|()| copied))
     }
 
     async fn send(
         &self,
-        way: &ShardRoute,
+        route: &ShardRoute,
         mut bodies: Receiver<MigrationBatch>,
-        may_rest: bool,
+        may_throttle: bool,
     ) -> Result<usize, String> {
         let mut copied = 0;
         while let Some(MigrationBatch { ops, count }) = bodies.recv().await {
             let start = self.executor().now();
             let mut left = vec![ops];
             while let Some(ops) = left.pop() {
-                match self.put(way, &ops).await {
+                match self.put(route, &ops).await {
                     // A batch with family operations is not executed speculatively, and the
                     // estimate for its indexes may be too high.
                     Err(why) if Cause::of(&why).is_some_and(Cause::is_out_of_space) => {
@@ -472,7 +479,7 @@ impl Migrator {
                 }
             }
             copied += count;
-            if may_rest && self.metrics.instantaneous().ops >= BUSY_OPS {
+            if may_throttle && self.metrics.instantaneous().ops >= BUSY_OPS {
                 self.executor().sleep((self.executor().now() - start) * THROTTLE_FACTOR).await;
             }
         }
@@ -480,9 +487,9 @@ impl Migrator {
     }
 
     /// Executes one batch on the target.
-    async fn put(&self, way: &ShardRoute, ops: &[u8]) -> Result<(), String> {
+    async fn put(&self, route: &ShardRoute, ops: &[u8]) -> Result<(), String> {
         let mut submission = Submission::new();
-        let mut client = ShardClient::to(way, 0, &self.stats, &mut submission);
+        let mut client = ShardClient::to(route, 0, &self.stats, &mut submission);
         let text = |error: WireError| error.text().into_owned();
         // Large values are staged in chunks, like a client's.
         let is_long = ops.len() > staging::OPERATION_BYTES;
@@ -498,7 +505,7 @@ impl Migrator {
             false => client.run().await,
         }
         if client.is_lost() {
-            return Err(format!("shard {} does not answer", way.shard()));
+            return Err(format!("shard {} does not answer", route.shard()));
         }
         let mut reply = Vec::new();
         client.batch().take_replies(&mut reply);
@@ -506,33 +513,33 @@ impl Migrator {
     }
 
     /// Determines whether `run` contains the target shard's first slot of database 0.
-    async fn run_order(&self, way: &ShardRoute, run: UnitRange) -> Result<RunOrder, String> {
-        let to = way.shard();
+    async fn run_order(&self, route: &ShardRoute, run: UnitRange) -> Result<RunOrder, String> {
+        let to = route.shard();
         let first = self.shards.table().map.owned().iter().copied().find(|it| it.shard == to);
         let first = first.filter(|first| first.before != to && run.first.db() == 0);
         // Builds without search have no index definitions and do not support the request.
         let has_search = self.replica().accepts_version(CommandId::FtCreate.spec().engine_version);
         let Some(first) = first.filter(|_| has_search) else { return Ok(RunOrder::Later) };
-        let question = IndexSurvey::request_args(b"");
-        let words: Vec<&[u8]> = question.iter().map(Vec::as_slice).collect();
-        let reply = self.read(way, CommandId::InternalSearch, &words).await?;
+        let request = IndexSurvey::request_args(b"");
+        let words: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
+        let reply = self.read(route, CommandId::InternalSearch, &words).await?;
         let survey =
             IndexSurvey::read(&reply).ok_or_else(|| first_error(&reply).unwrap_or_default())?;
         Ok(match survey.has_keys() {
             true => RunOrder::Later,
             false if run.contains(first.run.first) => RunOrder::First,
-            false => RunOrder::Early,
+            false => RunOrder::Deferred,
         })
     }
 
     /// Runs a read command on a shard's database 0 and returns the reply.
     async fn read(
         &self,
-        way: &ShardRoute,
+        route: &ShardRoute,
         command: CommandId,
         words: &[&[u8]],
     ) -> Result<Vec<u8>, String> {
-        let asker = Fanout {
+        let fanout = Fanout {
             shards: &self.shards,
             stats: &self.stats,
             session: 0,
@@ -543,9 +550,9 @@ impl Migrator {
             means_led_here: false,
             once: None,
         };
-        let asked =
-            asker.ask(way, |batch| batch.push_read(command.spec(), 0, Argv::from(words), false));
-        Ok(asked.await.map_err(|_| format!("shard {} does not answer", way.shard()))?.reply)
+        let response =
+            fanout.ask(route, |batch| batch.push_read(command.spec(), 0, Argv::from(words), false));
+        Ok(response.await.map_err(|_| format!("shard {} does not answer", route.shard()))?.reply)
     }
 
     fn definitions(&self) -> Definitions {
@@ -556,16 +563,16 @@ impl Migrator {
     /// Returns them.
     async fn send_definitions(
         &self,
-        way: &ShardRoute,
+        route: &ShardRoute,
         attempt: u64,
         run: UnitRange,
     ) -> Result<Definitions, String> {
-        let listed = self.read(way, CommandId::FtList, &[b"FT._LIST"]).await?;
+        let listed = self.read(route, CommandId::FtList, &[b"FT._LIST"]).await?;
         let leftovers =
             bulks_in(&listed).ok_or_else(|| first_error(&listed).unwrap_or_default())?;
         let definitions = self.definitions();
         let sent = definitions.clone();
-        self.stream_operations(way, attempt, run, false, move |bodies| {
+        self.stream_operations(route, attempt, run, false, move |bodies| {
             sent.encode(Db(0), &leftovers, bodies)
         })
         .await?;
@@ -573,7 +580,7 @@ impl Migrator {
     }
 
     /// Sends the target the scripts, functions and settings that all shards share.
-    async fn send_settings(&self, way: &ShardRoute) -> Result<(), String> {
+    async fn send_settings(&self, route: &ShardRoute) -> Result<(), String> {
         let mut ops = Vec::new();
         let mut settings = Vec::new();
         {
@@ -596,7 +603,7 @@ impl Migrator {
             }
         }
         for op in operations(&ops).flatten() {
-            let reply = self.ask(way, |client| {
+            let reply = self.ask(route, |client| {
                 client.batch().push_write(op.command.spec(), op.db, op.argv(), false);
             });
             if let Some(error) = first_error(&reply.await?) {
@@ -610,7 +617,7 @@ impl Migrator {
                     .batch()
                     .push_encoded(spec, |out| cairn_engine::encode_limits(out, &settings));
             };
-            self.ask(way, fill).await?;
+            self.ask(route, fill).await?;
         }
         Ok(())
     }

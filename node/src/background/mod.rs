@@ -11,5 +11,5 @@ pub mod homes;
 pub mod indexing;
 pub mod maintenance;
 pub mod migration;
-mod names;
 pub mod recency;
+mod stale_names;

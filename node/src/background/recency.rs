@@ -41,22 +41,22 @@ pub async fn run(router: Arc<Router>) {
 
 async fn maintain_metadata(router: &Router) {
     let replica = router.replica();
-    let mut keeper = RecencyManager::new(Arc::clone(replica));
-    let (mut learned_ms, mut learns_at) = (0, clock::now());
+    let mut manager = RecencyManager::new(Arc::clone(replica));
+    let (mut synced_ms, mut next_sync) = (0, clock::now());
     while replica.stop_reason().is_none() {
-        if keeper.has_work() {
+        if manager.has_work() {
             let work = move || {
-                keeper.work();
-                keeper
+                manager.work();
+                manager
             };
             let Ok(back) = spawn_blocking(work).await else { return };
-            keeper = back;
+            manager = back;
         }
         let start = clock::now();
-        if start >= learns_at && replica.read().needs_recency() {
-            learned_ms =
-                router.sync_recency(learned_ms).await.map_or(learned_ms, |ms| ms - LATE_MS.min(ms));
-            learns_at = clock::now() + SYNC_INTERVAL.max(start.elapsed() * SYNC_BACKOFF_FACTOR);
+        if start >= next_sync && replica.read().needs_recency() {
+            synced_ms =
+                router.sync_recency(synced_ms).await.map_or(synced_ms, |ms| ms - LATE_MS.min(ms));
+            next_sync = clock::now() + SYNC_INTERVAL.max(start.elapsed() * SYNC_BACKOFF_FACTOR);
         }
         sleep(POLL_INTERVAL).await;
         replica.wait_for_engine().await;
@@ -67,30 +67,37 @@ async fn maintain_metadata(router: &Router) {
 struct RecencyManager {
     replica: Arc<Replica>,
     file: Option<RecencyFile>,
-    has_begun: bool,
+    has_started: bool,
     /// The metadata has its final backing storage until it is resized.
     is_placed: bool,
     /// Time of the last change included in the file.
     saved_ms: u64,
     /// Earliest time of the next save.
-    saves_at: Instant,
+    next_save: Instant,
 }
 
 impl RecencyManager {
     fn new(replica: Arc<Replica>) -> RecencyManager {
-        let (file, saves_at) = (replica.location().recency(), clock::now() + SAVE_INTERVAL);
-        RecencyManager { replica, file, has_begun: false, is_placed: false, saved_ms: 0, saves_at }
+        let (file, next_save) = (replica.location().recency(), clock::now() + SAVE_INTERVAL);
+        RecencyManager {
+            replica,
+            file,
+            has_started: false,
+            is_placed: false,
+            saved_ms: 0,
+            next_save,
+        }
     }
 
     fn has_work(&self) -> bool {
         let engine = self.replica.read();
-        let is_apt = || self.is_placed && engine.recency_len() == engine.recency().cells().len();
+        let is_usable = || self.is_placed && engine.recency_len() == engine.recency().cells().len();
         let is_unsaved = !engine.store().is_in_memory() && self.is_due(engine.recency());
-        !self.has_begun || engine.needs_recency() && (is_unsaved || !is_apt())
+        !self.has_started || engine.needs_recency() && (is_unsaved || !is_usable())
     }
 
     fn is_due(&self, recency: &Recency) -> bool {
-        recency.changed_ms() != self.saved_ms && clock::now() >= self.saves_at
+        recency.changed_ms() != self.saved_ms && clock::now() >= self.next_save
     }
 
     fn work(&mut self) {
@@ -101,7 +108,7 @@ impl RecencyManager {
         // The pool and the log have priority for space.
         let spare_bytes = usage.capacity_bytes.saturating_sub(usage.extents_bytes) + SEGMENT_BYTES;
         let file = self.file.as_ref();
-        if !std::mem::replace(&mut self.has_begun, true) {
+        if !std::mem::replace(&mut self.has_started, true) {
             let left = file.and_then(|file| file.open(is_in_memory, usage.capacity_bytes));
             self.is_placed = left.is_some_and(|cells| self.replace(&old, cells));
             if self.is_placed && !self.replica.eviction().is_on() {
@@ -126,7 +133,8 @@ impl RecencyManager {
             file.map(|file| file.save(old.cells(), spare_bytes))
                 .into_iter()
                 .for_each(log_save_error);
-            self.saves_at = clock::now() + SAVE_INTERVAL.max(start.elapsed() * SAVE_BACKOFF_FACTOR);
+            self.next_save =
+                clock::now() + SAVE_INTERVAL.max(start.elapsed() * SAVE_BACKOFF_FACTOR);
         }
     }
 

@@ -133,25 +133,25 @@ struct DiscoveredNode {
 struct Discovery {
     met: BTreeMap<NodeId, DiscoveredNode>,
     /// Advertised addresses to probe.
-    said: BTreeMap<NodeId, (String, Instant)>,
+    advertised: BTreeMap<NodeId, (String, Instant)>,
     /// Why discovery failed in the last round, by address.
-    unmet: BTreeMap<String, String>,
+    failures: BTreeMap<String, String>,
 }
 
 /// A node's bootstrap state.
 pub struct Bootstrap {
-    plan: BootstrapConfig,
+    config: BootstrapConfig,
     own: Mutex<LocalState>,
-    around: Mutex<Discovery>,
+    discovery: Mutex<Discovery>,
     /// Nonces of the latest introductions received from this node's own id.
-    heard_itself: Mutex<VecDeque<NodeId>>,
+    own_nonces: Mutex<VecDeque<NodeId>>,
 }
 
 impl Bootstrap {
     /// Creates the state for the node identified by `file`.
-    pub fn new(plan: BootstrapConfig, file: IdentityFile) -> Bootstrap {
+    pub fn new(config: BootstrapConfig, file: IdentityFile) -> Bootstrap {
         let own = Mutex::new(LocalState { file, founding: None, is_orphan: false });
-        Bootstrap { plan, own, around: Mutex::default(), heard_itself: Mutex::default() }
+        Bootstrap { config, own, discovery: Mutex::default(), own_nonces: Mutex::default() }
     }
 
     /// Returns this node's current identity.
@@ -161,22 +161,22 @@ impl Bootstrap {
 
     /// Returns this node's id and advertised address.
     pub fn me(&self) -> Member {
-        Member { node: self.identity().node, address: self.plan.advertise.clone() }
+        Member { node: self.identity().node, address: self.config.advertise.clone() }
     }
 
     /// Returns the request timeout, which allows for the peer dialing back first.
     pub(super) fn request_timeout(&self) -> Duration {
-        self.plan.timeouts.scale(REQUEST_TIMEOUT, 2 * DIAL_ROUND_TRIPS)
+        self.config.timeouts.scale(REQUEST_TIMEOUT, 2 * DIAL_ROUND_TRIPS)
     }
 
     /// Like [`Self::request_timeout`], with `least` as the timeout for nearby peers.
     pub(super) fn scaled_timeout(&self, least: Duration) -> Duration {
-        self.plan.timeouts.scale(least, 2 * DIAL_ROUND_TRIPS)
+        self.config.timeouts.scale(least, 2 * DIAL_ROUND_TRIPS)
     }
 
     /// Returns the `--join` addresses.
     pub fn join(&self) -> &[String] {
-        &self.plan.join
+        &self.config.join
     }
 
     /// Checks that `node` answers at `address`.
@@ -190,7 +190,7 @@ impl Bootstrap {
         address: &str,
     ) -> Result<(), String> {
         let request = Request::Introduce(self.introduction());
-        let within = self.plan.timeouts.scale(PROBE_TIMEOUT, DIAL_ROUND_TRIPS);
+        let within = self.config.timeouts.scale(PROBE_TIMEOUT, DIAL_ROUND_TRIPS);
         match transport.call_address(address, request, within).await {
             Ok((found, _)) if found == node => Ok(()),
             Ok((found, _)) => Err(format!("node {found} answers there")),
@@ -201,18 +201,18 @@ impl Bootstrap {
     /// Builds this node's introduction.
     pub(super) fn introduction(&self) -> Introduce {
         let me = self.me();
-        let (expect, cluster) = (self.plan.expect, self.identity().cluster);
-        let met = self.first_members();
-        Introduce { member: me, expect, shards: 1, cluster, met }
+        let (expect, cluster) = (self.config.expect, self.identity().cluster);
+        let discovered = self.first_members();
+        Introduce { member: me, expect, shards: 1, cluster, met: discovered }
     }
 
     /// Handles a peer's introduction and returns this node's own.
     pub fn introduce(&self, from: NodeId, other: &Introduce) -> Introduce {
         if from == self.me().node {
-            let mut heard = self.heard_itself.lock();
-            heard.extend(other.met.first().map(|mark| mark.node));
-            let too_many = heard.len().saturating_sub(MAX_OWN_NONCES);
-            heard.drain(..too_many);
+            let mut nonces = self.own_nonces.lock();
+            nonces.extend(other.met.first().map(|mark| mark.node));
+            let too_many = nonces.len().saturating_sub(MAX_OWN_NONCES);
+            nonces.drain(..too_many);
         } else if other.member.node == from {
             self.record_address(from, other);
         }
@@ -221,17 +221,17 @@ impl Bootstrap {
 
     /// Whether this process received its own introduction with the nonce `mark`.
     pub(super) fn has_received_nonce(&self, mark: NodeId) -> bool {
-        self.heard_itself.lock().contains(&mark)
+        self.own_nonces.lock().contains(&mark)
     }
 
     /// Records a node's advertised address, if it can be a founding member.
     fn record_address(&self, node: NodeId, other: &Introduce) {
         if node != self.identity().node && other.cluster.is_none() && other.expect > 0 {
             let address = other.member.address.clone();
-            let mut around = self.around.lock();
+            let mut discovery = self.discovery.lock();
             // The peer may have restarted with a different --advertise.
-            around.met.retain(|id, met| *id != node || met.address == address);
-            around.said.insert(node, (address, Instant::now()));
+            discovery.met.retain(|id, peer| *id != node || peer.address == address);
+            discovery.advertised.insert(node, (address, Instant::now()));
         }
     }
 
@@ -251,11 +251,11 @@ impl Bootstrap {
         let is_free = identity.cluster.is_none()
             && own.founding.is_none()
             && own.binding_promise().is_none_or(is_founder);
-        let is_meant = from != identity.node
+        let is_for_this_node = from != identity.node
             && is_founder(found)
             && found.members.iter().any(|member| member.node == identity.node)
-            && self.plan.expect as usize == found.members.len();
-        if is_free && is_meant {
+            && self.config.expect as usize == found.members.len();
+        if is_free && is_for_this_node {
             own.file.persist(Identity { promised: Some(found.clone()), ..identity })?;
             own.is_orphan = false;
         }
@@ -267,8 +267,8 @@ impl Bootstrap {
     /// # Errors
     /// The identity cannot be persisted, or belongs to a member that lost its data.
     pub async fn discover(&self, transport: &SharedTransport) -> Result<Identity, String> {
-        let (mut told, mut told_at) = (self.progress(), Instant::now());
-        tracing::info!("{told}");
+        let (mut logged, mut logged_at) = (self.progress(), Instant::now());
+        tracing::info!("{logged}");
         loop {
             self.run_round(transport).await?;
             let identity = self.identity();
@@ -277,12 +277,12 @@ impl Bootstrap {
                 return Ok(identity);
             }
             let progress = self.progress();
-            if progress != told {
+            if progress != logged {
                 tracing::info!("{progress}");
-                (told, told_at) = (progress, Instant::now());
-            } else if told_at.elapsed() > LOG_INTERVAL {
-                tracing::warn!("{told}{}", self.failure_details());
-                told_at = Instant::now();
+                (logged, logged_at) = (progress, Instant::now());
+            } else if logged_at.elapsed() > LOG_INTERVAL {
+                tracing::warn!("{logged}{}", self.failure_details());
+                logged_at = Instant::now();
             }
             tokio::time::sleep(ROUND_INTERVAL).await;
         }
@@ -305,14 +305,14 @@ impl Bootstrap {
     /// Introduces this node at every known address. Returns those with a cluster to join.
     async fn introduce_to_all(&self, transport: &SharedTransport) -> Result<Vec<String>, String> {
         let request = Request::Introduce(self.introduction());
-        let asked = self.addresses().into_iter().map(|address| {
+        let calls = self.addresses().into_iter().map(|address| {
             let answer = transport.call_address(&address, request.clone(), self.request_timeout());
             async move { (address, answer.await) }
         });
-        let answers = join_all(asked).await;
+        let answers = join_all(calls).await;
         // Long enough for several rounds with an unresponsive peer.
-        let silent = self.plan.timeouts.scale(PEER_EXPIRY, 6 * DIAL_ROUND_TRIPS);
-        self.around.lock().begin_round(silent);
+        let silent = self.config.timeouts.scale(PEER_EXPIRY, 6 * DIAL_ROUND_TRIPS);
+        self.discovery.lock().begin_round(silent);
         let mut clusters = Vec::new();
         for (address, answer) in answers {
             match answer {
@@ -333,11 +333,11 @@ impl Bootstrap {
     /// Returns all candidate peer addresses.
     fn addresses(&self) -> BTreeSet<String> {
         let promised = self.identity().promised.map_or_else(Vec::new, |found| found.members);
-        let around = self.around.lock();
-        let said = around.said.values().map(|(address, _)| address.clone());
+        let discovery = self.discovery.lock();
+        let advertised = discovery.advertised.values().map(|(address, _)| address.clone());
         let promised = promised.into_iter().map(|member| member.address);
-        let all = self.plan.join.iter().cloned().chain(said).chain(promised);
-        all.filter(|address| *address != self.plan.advertise).collect()
+        let all = self.config.join.iter().cloned().chain(advertised).chain(promised);
+        all.filter(|address| *address != self.config.advertise).collect()
     }
 
     /// Handles the introduction of the node at `address`. Returns true if its cluster may be
@@ -352,20 +352,20 @@ impl Bootstrap {
             return Ok(false);
         }
         if !other.cluster.is_none() {
-            self.around.lock().met.remove(&node);
+            self.discovery.lock().met.remove(&node);
             return self.on_cluster_discovered(node, other.cluster);
         }
-        if other.expect == 0 && self.plan.expect > 0 {
+        if other.expect == 0 && self.config.expect > 0 {
             let why = "that node was started without --expect, so it cannot bootstrap a cluster: \
                        give it the same --expect as this one";
             self.record_failure(address, why.to_owned());
         }
         self.record_address(node, other);
         if other.expect > 0 && other.member.address == address {
-            let met = other.met.iter().map(|member| member.node).collect();
+            let discovered = other.met.iter().map(|member| member.node).collect();
             let (address, at) = (address.to_owned(), Instant::now());
-            let met = DiscoveredNode { address, expect: other.expect, met, at };
-            self.around.lock().met.insert(node, met);
+            let discovered = DiscoveredNode { address, expect: other.expect, met: discovered, at };
+            self.discovery.lock().met.insert(node, discovered);
         }
         Ok(false)
     }
@@ -397,9 +397,9 @@ impl Bootstrap {
         let Some(founder) = founder(&found).cloned() else {
             return self.own.lock().withdraw_promise(cluster);
         };
-        let asked =
+        let calls =
             transport.call_address(&founder.address, Request::Found(found), self.request_timeout());
-        match asked.await {
+        match calls.await {
             // Trust only the founder: another node at its address may have promised too, and know
             // no more.
             Ok((node, answer)) if node == founder.node => match answer {
@@ -428,27 +428,27 @@ impl Bootstrap {
     }
 
     fn record_failure(&self, address: &str, why: String) {
-        self.around.lock().unmet.insert(address.to_owned(), why);
+        self.discovery.lock().failures.insert(address.to_owned(), why);
     }
 
     /// Describes the progress, and any misconfiguration that waiting cannot fix.
     fn progress(&self) -> String {
-        let (around, expect) = (self.around.lock(), self.plan.expect);
-        let tried = self.plan.join.join(", ");
+        let (discovery, expect) = (self.discovery.lock(), self.config.expect);
+        let tried = self.config.join.join(", ");
         if expect == 0 {
             return format!(
                 "looking for a cluster to join at {tried}; to bootstrap a new one, set --expect \
                  to the node count on every node"
             );
         }
-        let met = around.met.len() + 1;
+        let discovered = discovery.met.len() + 1;
         let mut text =
-            format!("waiting for the others: {met} of {expect} nodes have met at {tried}");
-        if met > expect as usize {
+            format!("waiting for the others: {discovered} of {expect} nodes have met at {tried}");
+        if discovered > expect as usize {
             text +=
                 &format!("; more than --expect {expect}: set it to the node count on every node");
         }
-        for other in around.met.values().filter(|other| other.expect != expect) {
+        for other in discovery.met.values().filter(|other| other.expect != expect) {
             text += &format!(
                 "; {} was started with --expect {}, this node with {expect}: use the same value \
                  on all nodes",
@@ -460,25 +460,26 @@ impl Bootstrap {
 
     /// Returns a log suffix that explains why peers were not discovered.
     fn failure_details(&self) -> String {
-        let (me, around) = (self.me(), self.around.lock());
+        let (me, discovery) = (self.me(), self.discovery.lock());
         let mut text = String::new();
-        for (address, why) in &around.unmet {
+        for (address, why) in &discovery.failures {
             text += &format!("; {address}: {why}");
-            let mut said = around.said.iter();
-            if let Some((node, _)) = said.find(|(_, (said, _))| said == address) {
+            let mut advertised = discovery.advertised.iter();
+            if let Some((node, _)) = advertised.find(|(_, (advertised, _))| advertised == address) {
                 text +=
                     &format!(" (node {node} advertises that address: give it another --advertise)");
             }
         }
-        let is_counted = self.plan.expect > 0;
-        for other in around.met.values().filter(|other| !other.met.contains(&me.node) && is_counted)
+        let is_counted = self.config.expect > 0;
+        for other in
+            discovery.met.values().filter(|other| !other.met.contains(&me.node) && is_counted)
         {
             text += &format!(
                 "; {} cannot reach this node at {}: give this one another --advertise",
                 other.address, me.address
             );
         }
-        if !around.unmet.is_empty() {
+        if !discovery.failures.is_empty() {
             text += &format!(
                 "; peers listen on UDP, by default {PEER_PORT_OFFSET} above the port for clients"
             );
@@ -516,7 +517,7 @@ impl Bootstrap {
     async fn ask_to_join(&self, transport: &SharedTransport, address: &str) -> Option<Joined> {
         let join = Join {
             member: self.me(),
-            capacity_bytes: self.plan.capacity_bytes,
+            capacity_bytes: self.config.capacity_bytes,
             zone: String::new(),
             kept: !self.identity().cluster.is_none(),
         };
@@ -536,10 +537,11 @@ impl Bootstrap {
     /// Returns this node and the discovered ones, sorted by id.
     fn first_members(&self) -> Vec<Member> {
         let me = self.me();
-        let around = self.around.lock();
-        let met = around.met.iter();
-        let met = met.map(|(node, met)| Member { node: *node, address: met.address.clone() });
-        let mut members: Vec<Member> = met.chain([me]).collect();
+        let discovery = self.discovery.lock();
+        let discovered = discovery.met.iter();
+        let discovered = discovered
+            .map(|(node, discovered)| Member { node: *node, address: discovered.address.clone() });
+        let mut members: Vec<Member> = discovered.chain([me]).collect();
         members.sort_by_key(|member| member.node);
         members
     }
@@ -550,12 +552,12 @@ impl Bootstrap {
         let members = self.first_members();
         let ids: Vec<NodeId> = members.iter().map(|member| member.node).collect();
         let agrees = |other: &DiscoveredNode| {
-            let mut met = other.met.clone();
-            met.sort();
-            met == ids && other.expect == self.plan.expect
+            let mut discovered = other.met.clone();
+            discovered.sort();
+            discovered == ids && other.expect == self.config.expect
         };
-        let is_founder = self.plan.expect as usize == ids.len() && ids[0] == self.identity().node;
-        (is_founder && self.around.lock().met.values().all(agrees)).then_some(members)
+        let is_founder = self.config.expect as usize == ids.len() && ids[0] == self.identity().node;
+        (is_founder && self.discovery.lock().met.values().all(agrees)).then_some(members)
     }
 
     /// If this node is the founder, proposes a cluster and persists it once all members agree.
@@ -572,9 +574,9 @@ impl Bootstrap {
         }
         let own = self.identity().node;
         let others = found.members.iter().filter(|member| member.node != own);
-        let within = self.plan.timeouts.scale(PERSIST_TIMEOUT, DIAL_ROUND_TRIPS);
-        let asked = others.map(|member| agrees_to(transport, member, &found, within));
-        let agree = join_all(asked).await.into_iter().all(|agrees| agrees);
+        let within = self.config.timeouts.scale(PERSIST_TIMEOUT, DIAL_ROUND_TRIPS);
+        let calls = others.map(|member| agrees_to(transport, member, &found, within));
+        let agree = join_all(calls).await.into_iter().all(|agrees| agrees);
         let mut own = self.own.lock();
         own.founding = None;
         if agree {
@@ -600,7 +602,7 @@ impl Bootstrap {
                 );
                 self.persist_has_voted();
             } else if self.identity().first.is_empty() {
-                for address in self.plan.join.iter().filter(|at| **at != self.plan.advertise) {
+                for address in self.config.join.iter().filter(|at| **at != self.config.advertise) {
                     let _ = self.join_at(transport, address, 3).await;
                 }
             }
@@ -620,9 +622,9 @@ impl Bootstrap {
 impl Discovery {
     /// Forgets silent peers and the last round's failures.
     fn begin_round(&mut self, silent: Duration) {
-        self.met.retain(|_, met| met.at.elapsed() < silent);
-        self.said.retain(|_, (_, at)| at.elapsed() < silent);
-        self.unmet.clear();
+        self.met.retain(|_, peer| peer.at.elapsed() < silent);
+        self.advertised.retain(|_, (_, at)| at.elapsed() < silent);
+        self.failures.clear();
     }
 }
 

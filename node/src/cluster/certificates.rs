@@ -88,7 +88,7 @@ impl Certificates {
 /// Returns the validity warning for `own`'s certificate in `file`, at Unix time `now`.
 pub(super) fn warning(file: &Path, own: &Identity, now: Duration) -> String {
     let until = match own.validation_error(now) {
-        Some(trouble) => format!("is not currently valid, so peers reject this node: {trouble}"),
+        Some(problem) => format!("is not currently valid, so peers reject this node: {problem}"),
         None => {
             let days = own.days_left(now);
             format!("expires in {days} days, after which peers will reject this node")
@@ -168,9 +168,9 @@ mod tests {
         };
         let address = b.transport.local_address().to_string();
         let request = Request::Introduce(introduce);
-        let asked = a.transport.call_address(&address, request, Duration::from_secs(5));
+        let call = a.transport.call_address(&address, request, Duration::from_secs(5));
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-        runtime.block_on(asked).is_ok()
+        runtime.block_on(call).is_ok()
     }
 
     #[test]
@@ -187,9 +187,9 @@ mod tests {
         assert_eq!((a.transport.certificate_days(), of_a.days), (Some(12), Some(12)));
         a.poll(&mut of_a, now + Duration::from_secs(20 * 86_400));
         assert_eq!(a.transport.certificate_days(), Some(0));
-        let trouble = of_a.used.as_ref().and_then(|used| used.validation_error(Duration::ZERO));
+        let problem = of_a.used.as_ref().and_then(|used| used.validation_error(Duration::ZERO));
         assert!(
-            trouble.is_some_and(|why| why.contains("not yet valid, and will be in 18262 days"))
+            problem.is_some_and(|why| why.contains("not yet valid, and will be in 18262 days"))
         );
         a.poll(&mut of_a, Duration::ZERO);
         assert_eq!(a.transport.certificate_days(), Some(0), "it is valid later, and not now");

@@ -26,14 +26,14 @@ pub(super) enum ProbeResult {
     /// This process.
     Itself,
     /// Another process with this node's identity.
-    Twin,
+    Duplicate,
     /// Another node, with its introduction.
     Other(Introduce),
 }
 
 /// Sends an introduction to `address`. Returns `None` without a reply.
 pub(super) async fn introduce(
-    birth: &Bootstrap,
+    bootstrap: &Bootstrap,
     transport: &SharedTransport,
     address: &str,
     within: Duration,
@@ -41,15 +41,15 @@ pub(super) async fn introduce(
     // Members ignore `met`, so it can carry a nonce by which this process recognizes its own
     // request.
     let mark = Member { node: NodeId(entropy::random_u64()), address: String::new() };
-    let mut own = birth.introduction();
+    let mut own = bootstrap.introduction();
     own.met = vec![mark.clone()];
     let answer = transport.call_address(address, Request::Introduce(own), within).await;
     match answer {
-        Ok((node, Reply::Introduce(_))) if node == birth.me().node => {
-            Some(if birth.has_received_nonce(mark.node) {
+        Ok((node, Reply::Introduce(_))) if node == bootstrap.me().node => {
+            Some(if bootstrap.has_received_nonce(mark.node) {
                 ProbeResult::Itself
             } else {
-                ProbeResult::Twin
+                ProbeResult::Duplicate
             })
         }
         Ok((_, Reply::Introduce(other))) => Some(ProbeResult::Other(other)),
@@ -62,48 +62,50 @@ pub(super) async fn introduce(
 /// # Errors
 /// A duplicate is running. The message includes the remedy.
 pub(super) async fn check(
-    birth: &Bootstrap,
+    bootstrap: &Bootstrap,
     transport: &SharedTransport,
     members: Vec<Member>,
 ) -> Result<(), String> {
-    let me = birth.me();
+    let me = bootstrap.me();
     let mut known_at = address_of(me.node, &members);
     let mut waiting: BTreeSet<String> = members.into_iter().map(|member| member.address).collect();
-    waiting.extend(birth.join().iter().cloned().chain([me.address.clone()]));
-    let patience = birth.scaled_timeout(PROBE_TIMEOUT);
+    waiting.extend(bootstrap.join().iter().cloned().chain([me.address.clone()]));
+    let timeout = bootstrap.scaled_timeout(PROBE_TIMEOUT);
     let ask = |address: String| async move {
-        let heard = introduce(birth, transport, &address, patience).await;
-        (address, heard)
+        let result = introduce(bootstrap, transport, &address, timeout).await;
+        (address, result)
     };
     let mut answers: FuturesUnordered<_> = waiting.iter().cloned().map(ask).collect();
-    let (mut asked, mut twins) = (waiting.clone(), BTreeSet::new());
-    let (mut is_known_to_others, until) = (false, Instant::now() + patience * 2);
-    while let Ok(Some((address, heard))) = timeout_at(until, answers.next()).await {
+    let (mut probed, mut duplicates) = (waiting.clone(), BTreeSet::new());
+    let (mut is_known_to_others, until) = (false, Instant::now() + timeout * 2);
+    while let Ok(Some((address, result))) = timeout_at(until, answers.next()).await {
         waiting.remove(&address);
-        match heard {
-            Some(ProbeResult::Twin) => drop(twins.insert(address)),
-            Some(ProbeResult::Other(other)) if other.cluster == birth.identity().cluster => {
+        match result {
+            Some(ProbeResult::Duplicate) => drop(duplicates.insert(address)),
+            Some(ProbeResult::Other(other)) if other.cluster == bootstrap.identity().cluster => {
                 // The peer's record may be newer than this node's pool.
                 known_at = address_of(me.node, &other.met).or(known_at);
                 is_known_to_others = true;
-                if let Some(place) = known_at.clone().filter(|place| asked.insert(place.clone())) {
-                    waiting.insert(place.clone());
-                    answers.push(ask(place));
+                if let Some(known_address) =
+                    known_at.clone().filter(|known_address| probed.insert(known_address.clone()))
+                {
+                    waiting.insert(known_address.clone());
+                    answers.push(ask(known_address));
                 }
             }
             _ => {}
         }
         // Skip the remaining replies: nodes that are down would take the full timeout.
-        let has_place = |place: &String| waiting.contains(place);
+        let is_pending = |known_address: &String| waiting.contains(known_address);
         if is_known_to_others
-            && !has_place(&me.address)
-            && !known_at.as_ref().is_some_and(has_place)
+            && !is_pending(&me.address)
+            && !known_at.as_ref().is_some_and(is_pending)
         {
             break;
         }
     }
-    match twins.first() {
-        Some(at) if !twins.contains(&me.address) && known_at.as_ref() == Some(&me.address) => {
+    match duplicates.first() {
+        Some(at) if !duplicates.contains(&me.address) && known_at.as_ref() == Some(&me.address) => {
             tracing::warn!(
                 "{}; the cluster recognises this process, so it keeps running",
                 duplicate_message(&me, at)

@@ -252,8 +252,9 @@ mod tests {
         let (cluster, first) = (ClusterId([0xa5; 16]), vec![member]);
         let promised = Some(BootstrapRequest { cluster, shards: 1, members: first.clone() });
         let promises = Identity { promised, ..again.identity };
-        let born = Identity { cluster, first, promised: None, has_voted: true, ..promises.clone() };
-        for identity in [promises, born] {
+        let bootstrapped =
+            Identity { cluster, first, promised: None, has_voted: true, ..promises.clone() };
+        for identity in [promises, bootstrapped] {
             file.persist(identity.clone()).expect("kept");
             let kept = IdentityFile::find(dir.path()).expect("read").expect("there");
             assert_eq!(kept.identity, identity);

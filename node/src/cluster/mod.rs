@@ -2,7 +2,6 @@
 //!
 //! Imports `routing` and the layers below it; never the server.
 
-pub mod absent;
 pub mod bootstrap;
 pub mod certificates;
 mod duplicate_node;
@@ -12,6 +11,7 @@ pub mod placement;
 pub mod report;
 pub mod service;
 pub mod shards;
+pub mod unreachable_voters;
 pub mod unsynced;
 pub mod users;
 
@@ -47,7 +47,7 @@ use shards::{ReplicaConfigFactory, ShardManager};
 /// The outcome of cluster discovery.
 pub enum JoinOutcome {
     /// Standalone: the node has no seeds and no stored identity.
-    Alone,
+    Standalone,
     /// This node belongs to a cluster. Includes the signal handlers if it had to wait.
     Member(Peers, Option<Signals>),
     /// The named signal arrived first.
@@ -58,7 +58,7 @@ pub enum JoinOutcome {
 pub struct Peers {
     transport: SharedTransport,
     service: Arc<Service>,
-    birth: Arc<Bootstrap>,
+    bootstrap: Arc<Bootstrap>,
     /// `None` if the cluster uses a shared secret.
     certificates: Option<Certificates>,
     keep_bytes: u64,
@@ -88,7 +88,7 @@ impl Peers {
         // A device is linked in --dir before it holds a pool.
         let holds_data = pool_path(dir, ShardId::FIRST).exists() && dir.join(LOG_DIR).exists();
         if begins && !(settings.expect == 1 && holds_data) {
-            return check_standalone_options(settings).map(|()| JoinOutcome::Alone);
+            return check_standalone_options(settings).map(|()| JoinOutcome::Standalone);
         }
         let proof = Credentials::of(settings)?;
         let mut file = match found {
@@ -137,19 +137,20 @@ impl Peers {
             capacity_bytes,
             timeouts,
         };
-        let birth = Arc::new(Bootstrap::new(plan, file));
-        let service = Service::new(Arc::clone(&birth), Arc::clone(&transport), stats);
+        let bootstrap = Arc::new(Bootstrap::new(plan, file));
+        let service = Service::new(Arc::clone(&bootstrap), Arc::clone(&transport), stats);
         transport.serve(Arc::clone(&service) as _);
         let (keep_bytes, reads) = (settings.log_keep_bytes, settings.reads);
-        let peers = Peers { transport, service, birth, certificates, keep_bytes, reads, timeouts };
-        let is_member = !peers.birth.identity().cluster.is_none();
+        let peers =
+            Peers { transport, service, bootstrap, certificates, keep_bytes, reads, timeouts };
+        let is_member = !peers.bootstrap.identity().cluster.is_none();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| format!("cannot start a runtime: {error}"))?;
         if is_member && !begins {
             let members = PoolFile::new(pool_path(dir, ShardId::FIRST)).members().into_iter();
             let members =
                 members.map(|(node, address)| message::Member { node, address }).collect();
-            runtime.block_on(duplicate_node::check(&peers.birth, &peers.transport, members))?;
+            runtime.block_on(duplicate_node::check(&peers.bootstrap, &peers.transport, members))?;
         }
         quic.set_advertise(&advertise);
         match is_member {
@@ -161,7 +162,7 @@ impl Peers {
     async fn discover(self) -> Result<JoinOutcome, String> {
         let mut signals = Signals::install()?;
         tokio::select! {
-            sought = self.birth.discover(&self.transport) => sought.map(drop)?,
+            sought = self.bootstrap.discover(&self.transport) => sought.map(drop)?,
             name = signals.recv() => return Ok(JoinOutcome::Stopped(name)),
         }
         Ok(JoinOutcome::Member(self, Some(signals)))
@@ -169,7 +170,7 @@ impl Peers {
 
     /// Returns the configuration of the first shard's replica.
     pub fn replica_config(&self) -> ReplicaConfig {
-        let identity = self.birth.identity();
+        let identity = self.bootstrap.identity();
         let first = identity.first.into_iter().map(|member| (member.node, member.address));
         let transport = Arc::clone(&self.transport);
         ReplicaConfig::Member {
@@ -184,15 +185,15 @@ impl Peers {
 
     /// Whether this node is a founding member of the cluster.
     pub fn is_founder(&self) -> bool {
-        !self.birth.identity().first.is_empty()
+        !self.bootstrap.identity().first.is_empty()
     }
 
     /// Returns a factory for the configuration of other shards' replicas.
     pub fn configure(&self) -> ReplicaConfigFactory {
-        let (birth, transport) = (Arc::clone(&self.birth), Arc::clone(&self.transport));
+        let (bootstrap, transport) = (Arc::clone(&self.bootstrap), Arc::clone(&self.transport));
         let (keep_bytes, reads, timeouts) = (self.keep_bytes, self.reads, self.timeouts);
         Box::new(move |is_first| {
-            let own = birth.me();
+            let own = bootstrap.me();
             ReplicaConfig::Member {
                 transport: Arc::clone(&transport),
                 first: is_first.then(|| vec![(own.node, own.address)]),
@@ -205,8 +206,8 @@ impl Peers {
     }
 
     /// Starts serving peers' status requests and forwarded admin commands.
-    pub fn serve_shard_manager(&self, keeper: &Arc<ShardManager>) {
-        self.service.set_shard_manager(Arc::clone(keeper));
+    pub fn serve_shard_manager(&self, manager: &Arc<ShardManager>) {
+        self.service.set_shard_manager(Arc::clone(manager));
     }
 
     /// Starts serving peers' artifact requests.
@@ -225,8 +226,8 @@ impl Peers {
     }
 
     /// Sets the handler for pub/sub messages from other nodes.
-    pub fn set_message_handler(&self, taker: MessageHandler) {
-        self.service.set_message_handler(taker);
+    pub fn set_message_handler(&self, handler: MessageHandler) {
+        self.service.set_message_handler(handler);
     }
 
     /// Sets the callback that reloads users after another node changes them.
@@ -236,7 +237,7 @@ impl Peers {
 
     /// Returns the cluster id.
     pub fn cluster(&self) -> ClusterId {
-        self.birth.identity().cluster
+        self.bootstrap.identity().cluster
     }
 
     /// Returns INFO's `master_replid`: 40 hex digits shared by all nodes of the cluster.
@@ -262,19 +263,19 @@ impl Peers {
         &self,
         replica: &Arc<Replica>,
     ) -> impl Future<Output = ()> + Send + use<> {
-        let (node, birth) = (self.birth.identity().node, Arc::clone(&self.birth));
+        let (node, bootstrap) = (self.bootstrap.identity().node, Arc::clone(&self.bootstrap));
         let (transport, replica) = (Arc::clone(&self.transport), Arc::clone(replica));
         let certificates = self.certificates.clone();
         async move {
             // A joining node keeps asking until its promotion is committed, since the leader may
             // fail first.
-            let is_founder = !birth.identity().first.is_empty();
+            let is_founder = !bootstrap.identity().first.is_empty();
             let is_named = || replica.members().iter().any(|m| m.node == node && m.is_voter);
             let is_member = || is_named() && (is_founder || replica.is_voter());
             futures_util::join!(
-                birth.announce(&transport, is_member),
-                peer_addresses::run(&birth, &transport, &replica),
-                absent::run(&replica),
+                bootstrap.announce(&transport, is_member),
+                peer_addresses::run(&bootstrap, &transport, &replica),
+                unreachable_voters::run(&replica),
                 async {
                     if let Some(certificates) = certificates {
                         certificates.run().await;
@@ -442,18 +443,18 @@ pub fn sentinel_advertise(settings: &Settings, port: Option<u16>) -> String {
 /// remote.
 fn listening_ip(settings: &Settings) -> Result<IpAddr, String> {
     let first = settings.bind.first().copied().unwrap_or(IpAddr::from([127, 0, 0, 1]));
-    let is_near = |ip: &IpAddr| ip.to_canonical().is_loopback();
-    if !is_near(&first) {
+    let is_loopback = |ip: &IpAddr| ip.to_canonical().is_loopback();
+    if !is_loopback(&first) {
         return Ok(first);
     }
     let advertised = Some(&settings.advertise).filter(|given| !given.is_empty());
-    let Some(far) = advertised.into_iter().chain(&settings.join).find(|at| !is_on_loopback(at))
+    let Some(remote) = advertised.into_iter().chain(&settings.join).find(|at| !is_on_loopback(at))
     else {
         return Ok(first);
     };
-    settings.bind.iter().copied().find(|ip| !is_near(ip)).ok_or_else(|| {
+    settings.bind.iter().copied().find(|ip| !is_loopback(ip)).ok_or_else(|| {
         format!(
-            "--bind {first} accepts no connections from other machines, and {far} is not on that \
+            "--bind {first} accepts no connections from other machines, and {remote} is not on that \
              address: give --bind the address at which the other nodes reach this one, or --bind \
              0.0.0.0 and --advertise HOST"
         )
@@ -491,12 +492,12 @@ mod tests {
             settings.join = join.split(',').map(str::to_owned).collect();
             listening_ip(&settings).map(|ip| ip.to_string())
         };
-        let (near, far) = ("127.0.0.1:1,localhost:2,[::1]:3", "127.0.0.1:1,10.0.0.2:1");
-        assert_eq!(ip(&["127.0.0.1"], "", near), Ok("127.0.0.1".to_owned()));
-        assert_eq!(ip(&["127.0.0.1", "10.0.0.1"], "", near), Ok("127.0.0.1".to_owned()));
-        assert_eq!(ip(&["127.0.0.1", "10.0.0.1"], "", far), Ok("10.0.0.1".to_owned()));
-        assert_eq!(ip(&["0.0.0.0"], "10.0.0.1", far), Ok("0.0.0.0".to_owned()));
-        for (advertise, join) in [("", far), ("10.0.0.1", near), ("fd00::5", near)] {
+        let (loopback, remote) = ("127.0.0.1:1,localhost:2,[::1]:3", "127.0.0.1:1,10.0.0.2:1");
+        assert_eq!(ip(&["127.0.0.1"], "", loopback), Ok("127.0.0.1".to_owned()));
+        assert_eq!(ip(&["127.0.0.1", "10.0.0.1"], "", loopback), Ok("127.0.0.1".to_owned()));
+        assert_eq!(ip(&["127.0.0.1", "10.0.0.1"], "", remote), Ok("10.0.0.1".to_owned()));
+        assert_eq!(ip(&["0.0.0.0"], "10.0.0.1", remote), Ok("0.0.0.0".to_owned()));
+        for (advertise, join) in [("", remote), ("10.0.0.1", loopback), ("fd00::5", loopback)] {
             let refusal = ip(&["127.0.0.1"], advertise, join).expect_err("nobody could come");
             assert!(
                 refusal.contains("--bind 127.0.0.1") && refusal.contains("0.0.0.0"),

@@ -23,25 +23,32 @@ const MAX_BACKOFF_POLLS: u64 = 64;
 
 /// Announces this node's address to `replica`'s group and, as leader, commits address changes. Runs
 /// forever.
-pub async fn run(birth: &Bootstrap, transport: &SharedTransport, replica: &Arc<Replica>) {
-    let mut doubted = BTreeSet::new();
-    for look in 1u64.. {
-        let (own, members) = (birth.me(), replica.members());
+pub async fn run(bootstrap: &Bootstrap, transport: &SharedTransport, replica: &Arc<Replica>) {
+    let mut unverified = BTreeSet::new();
+    for round in 1u64.. {
+        let (own, members) = (bootstrap.me(), replica.members());
         let is_known = members.iter().any(|m| m.node == own.node && m.address == own.address);
         // Always announce once: an unchanged host name may resolve to a new address.
-        if look == 1 || !is_known && (look.is_power_of_two() || look % MAX_BACKOFF_POLLS == 0) {
-            let twin = introduce(birth, transport, &members).await;
-            if let Some(at) = twin.filter(|_| !is_known) {
+        if round == 1 || !is_known && (round.is_power_of_two() || round % MAX_BACKOFF_POLLS == 0) {
+            let duplicate = introduce(bootstrap, transport, &members).await;
+            if let Some(at) = duplicate.filter(|_| !is_known) {
                 // Startup missed the duplicate: both started together, or the other was briefly
                 // unreachable.
                 return replica.stop(duplicate_node::refusal(&own, &at));
             }
         }
         if replica.leads() {
-            let mut said =
+            let mut advertised =
                 transport.peers().iter().filter_map(advertised_address).collect::<Vec<_>>();
-            said.push((own.node, own.address));
-            commit_addresses(birth, transport, replica, &mut doubted, moved(&members, said)).await;
+            advertised.push((own.node, own.address));
+            commit_addresses(
+                bootstrap,
+                transport,
+                replica,
+                &mut unverified,
+                moved(&members, advertised),
+            )
+            .await;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -55,48 +62,58 @@ fn advertised_address(peer: &PeerStatus) -> Option<(NodeId, String)> {
 }
 
 /// Returns the members whose advertised address differs from the recorded one.
-fn moved(members: &[GroupMember], said: Vec<(NodeId, String)>) -> Vec<(NodeId, String)> {
+fn moved(members: &[GroupMember], advertised: Vec<(NodeId, String)>) -> Vec<(NodeId, String)> {
     let is_elsewhere = |(node, address): &(NodeId, String)| {
         members.iter().any(|member| member.node == *node && member.address != *address)
     };
-    said.into_iter().filter(is_elsewhere).collect()
+    advertised.into_iter().filter(is_elsewhere).collect()
 }
 
 /// Exchanges addresses with all possible members. Returns the address of another process with this
 /// node's identity, if any.
 async fn introduce(
-    birth: &Bootstrap,
+    bootstrap: &Bootstrap,
     transport: &SharedTransport,
     members: &[GroupMember],
 ) -> Option<String> {
     let known = members.iter().map(|member| member.address.as_str());
-    let addresses: BTreeSet<&str> = known.chain(birth.join().iter().map(String::as_str)).collect();
-    let own = birth.me().address;
-    let asked = addresses.into_iter().filter(|address| *address != own).map(|address| async move {
-        (
-            address,
-            duplicate_node::introduce(birth, transport, address, birth.request_timeout()).await,
-        )
-    });
+    let addresses: BTreeSet<&str> =
+        known.chain(bootstrap.join().iter().map(String::as_str)).collect();
+    let own = bootstrap.me().address;
+    let probes =
+        addresses.into_iter().filter(|address| *address != own).map(|address| async move {
+            (
+                address,
+                duplicate_node::introduce(
+                    bootstrap,
+                    transport,
+                    address,
+                    bootstrap.request_timeout(),
+                )
+                .await,
+            )
+        });
     // A node that is down introduces itself when it starts.
-    let mut heard = join_all(asked).await.into_iter();
-    heard.find(|(_, heard)| matches!(heard, Some(ProbeResult::Twin))).map(|(at, _)| at.to_owned())
+    let mut results = join_all(probes).await.into_iter();
+    results
+        .find(|(_, results)| matches!(results, Some(ProbeResult::Duplicate)))
+        .map(|(at, _)| at.to_owned())
 }
 
 /// Commits the new addresses of moved members that answer there.
 async fn commit_addresses(
-    birth: &Bootstrap,
+    bootstrap: &Bootstrap,
     transport: &SharedTransport,
     replica: &Arc<Replica>,
-    doubted: &mut BTreeSet<(NodeId, String)>,
+    unverified: &mut BTreeSet<(NodeId, String)>,
     moved: Vec<(NodeId, String)>,
 ) {
     let mut found = Vec::new();
     for (node, address) in moved {
         let before = replica.members().into_iter().find(|member| member.node == node);
         let before = before.map(|member| member.address).unwrap_or_default();
-        let doubt = match birth.probe(transport, node, &address).await {
-            Ok(()) if is_still_at(birth, transport, node, &before).await => format!(
+        let problem = match bootstrap.probe(transport, node, &address).await {
+            Ok(()) if is_still_at(bootstrap, transport, node, &before).await => format!(
                 "node {node} advertises {address}, and another process with its identity is still \
                  at {before}: one --dir is a copy of the other's, stop it"
             ),
@@ -109,8 +126,8 @@ async fn commit_addresses(
                  another --advertise"
             ),
         };
-        if doubted.insert((node, address)) {
-            tracing::warn!("{doubt}");
+        if unverified.insert((node, address)) {
+            tracing::warn!("{problem}");
         }
     }
     if found.is_empty() {
@@ -127,13 +144,13 @@ async fn commit_addresses(
 /// Whether `node` answers at `address` and still advertises it. (A node with a new host name also
 /// answers at the old one.)
 async fn is_still_at(
-    birth: &Bootstrap,
+    bootstrap: &Bootstrap,
     transport: &SharedTransport,
     node: NodeId,
     address: &str,
 ) -> bool {
-    let request = Request::Introduce(birth.introduction());
-    match transport.call_address(address, request, birth.request_timeout()).await {
+    let request = Request::Introduce(bootstrap.introduction());
+    match transport.call_address(address, request, bootstrap.request_timeout()).await {
         Ok((found, Reply::Introduce(other))) => found == node && other.member.address == address,
         _ => false,
     }
@@ -155,9 +172,9 @@ mod tests {
             missing_ms: None,
             missed_ms: 1000,
         };
-        let said = |node, address: &str| (NodeId(node), address.to_owned());
+        let advertised = |node, address: &str| (NodeId(node), address.to_owned());
         let members = [member(1, "a:1"), member(2, "b:1")];
-        let all = vec![said(1, "a:1"), said(2, "c:1"), said(3, "d:1")];
-        assert_eq!(moved(&members, all), [said(2, "c:1")]);
+        let all = vec![advertised(1, "a:1"), advertised(2, "c:1"), advertised(3, "d:1")];
+        assert_eq!(moved(&members, all), [advertised(2, "c:1")]);
     }
 }

@@ -29,13 +29,13 @@ pub type MessageHandler =
 
 /// The handler of all peer requests.
 pub struct Service {
-    birth: Arc<Bootstrap>,
+    bootstrap: Arc<Bootstrap>,
     transport: SharedTransport,
     shards: OnceLock<Shards>,
     reporter: OnceLock<Reporter>,
-    message_taker: OnceLock<MessageHandler>,
+    message_handler: OnceLock<MessageHandler>,
     user_follower: OnceLock<UserSync>,
-    keeper: OnceLock<Arc<ShardManager>>,
+    manager: OnceLock<Arc<ShardManager>>,
     artifacts: OnceLock<Arc<Artifacts>>,
     /// Counters of the transport's threads.
     stats: Arc<Stats>,
@@ -44,19 +44,19 @@ pub struct Service {
 impl Service {
     /// Creates a service that initially handles only bootstrap requests.
     pub fn new(
-        birth: Arc<Bootstrap>,
+        bootstrap: Arc<Bootstrap>,
         transport: SharedTransport,
         stats: Arc<Stats>,
     ) -> Arc<Service> {
-        let (shards, reporter, message_taker, keeper, artifacts) = Default::default();
+        let (shards, reporter, message_handler, manager, artifacts) = Default::default();
         Arc::new(Service {
-            birth,
+            bootstrap,
             transport,
             shards,
             reporter,
-            message_taker,
+            message_handler,
             user_follower: OnceLock::new(),
-            keeper,
+            manager,
             artifacts,
             stats,
         })
@@ -80,9 +80,9 @@ impl Service {
     }
 
     /// Sets the handler for pub/sub messages from other nodes.
-    pub fn set_message_handler(&self, taker: MessageHandler) {
+    pub fn set_message_handler(&self, handler: MessageHandler) {
         // As in `set_shards`.
-        let _ = self.message_taker.set(taker);
+        let _ = self.message_handler.set(handler);
     }
 
     /// Sets the callback that reloads users at a member's request.
@@ -92,9 +92,9 @@ impl Service {
     }
 
     /// Starts serving status requests and, on the coordinator, admin commands.
-    pub fn set_shard_manager(&self, keeper: Arc<ShardManager>) {
+    pub fn set_shard_manager(&self, manager: Arc<ShardManager>) {
         // As in `set_shards`.
-        let _ = self.keeper.set(keeper);
+        let _ = self.manager.set(manager);
     }
 
     /// Starts serving artifact requests.
@@ -105,12 +105,12 @@ impl Service {
 
     /// Passes a status request or admin command to the shard manager.
     async fn ask_shard_manager(
-        keeper: Option<Arc<ShardManager>>,
+        manager: Option<Arc<ShardManager>>,
         ask: PeerRequest,
     ) -> Result<Reply, Refused> {
-        let answer = match (keeper, ask) {
-            (Some(keeper), PeerRequest::Order(order)) => keeper.serve_admin(&order).await,
-            (Some(keeper), _) => Some(keeper.status_reply()),
+        let answer = match (manager, ask) {
+            (Some(manager), PeerRequest::Order(command)) => manager.serve_admin(&command).await,
+            (Some(manager), _) => Some(manager.status_reply()),
             _ => None,
         };
         answer.ok_or_else(|| refused(RefusedCode::Unavailable, "not here, or not yet"))
@@ -138,7 +138,7 @@ impl Service {
     /// address, where the other members will dial it.
     async fn join(
         replica: Option<Arc<Replica>>,
-        birth: Arc<Bootstrap>,
+        bootstrap: Arc<Bootstrap>,
         transport: SharedTransport,
         join: Join,
     ) -> Result<Joined, Refused> {
@@ -155,7 +155,7 @@ impl Service {
             return Ok(Joined::Lost);
         }
         if known.is_none_or(|member| !member.is_voter) {
-            birth.probe(&transport, *node, address).await.map_err(|why| {
+            bootstrap.probe(&transport, *node, address).await.map_err(|why| {
                 let text = format!(
                     "it advertises {address}, but is unreachable there ({why}): give it another \
                      --advertise"
@@ -164,7 +164,7 @@ impl Service {
             })?;
             // A node of an older build would stop at the first entry, and might count as a voter.
             if let Some(version) = replica.switched_version()
-                && is_older(&birth, &transport, &join.member, version).await?
+                && is_older(&bootstrap, &transport, &join.member, version).await?
             {
                 if known.is_none() {
                     transport.remove_peer(*node);
@@ -180,13 +180,16 @@ impl Service {
         if join.kept {
             replica.admit(*node, address);
         }
-        Ok(Joined::Accepted { cluster: birth.identity().cluster, members: members_of(&replica) })
+        Ok(Joined::Accepted {
+            cluster: bootstrap.identity().cluster,
+            members: members_of(&replica),
+        })
     }
 }
 
 /// Whether a joining node lacks support for the cluster's engine version.
 async fn is_older(
-    birth: &Bootstrap,
+    bootstrap: &Bootstrap,
     transport: &SharedTransport,
     Member { node, address }: &Member,
     engine_version: u16,
@@ -194,7 +197,7 @@ async fn is_older(
     let feature = if engine_version >= ENGINE_V5 { ENGINE_5 } else { ENGINE_4 };
     // The transport stores the Hello only of registered peers.
     transport.set_peer(*node, address);
-    let found = birth.probe(transport, *node, address).await;
+    let found = bootstrap.probe(transport, *node, address).await;
     found.map_err(|why| refused(RefusedCode::Unavailable, why))?;
     let hello = transport.peers().into_iter().find(|peer| peer.node == *node);
     Ok(hello.and_then(|peer| peer.hello).is_some_and(|hello| hello.features & feature == 0))
@@ -214,7 +217,7 @@ impl Handler for Service {
         };
         match request {
             Request::Introduce(other) => {
-                let mut own = self.birth.introduce(from, &other);
+                let mut own = self.bootstrap.introduce(from, &other);
                 if let Some(replica) = self.first_replica() {
                     // A restarted node's stored addresses may be out of date.
                     own.met = members_of(replica);
@@ -222,13 +225,14 @@ impl Handler for Service {
                 ready(Ok(Reply::Introduce(own)))
             }
             Request::Found(found) => {
-                let founded = self.birth.handle_founding(from, &found);
+                let founded = self.bootstrap.handle_founding(from, &found);
                 let founded = founded.map_err(|error| refused(RefusedCode::Failed, error));
                 ready(founded.map(Reply::Found))
             }
             Request::Join(join) => {
-                let (replica, birth) = (self.first_replica().cloned(), Arc::clone(&self.birth));
-                let joined = Service::join(replica, birth, Arc::clone(&self.transport), join);
+                let (replica, bootstrap) =
+                    (self.first_replica().cloned(), Arc::clone(&self.bootstrap));
+                let joined = Service::join(replica, bootstrap, Arc::clone(&self.transport), join);
                 Box::pin(async move { joined.await.map(Reply::Join) })
             }
             Request::Forward(forward) => {
@@ -237,14 +241,14 @@ impl Handler for Service {
                     return ready(self.report(from));
                 }
                 if matches!(ask, PeerRequest::Standing | PeerRequest::Order(_)) {
-                    return Box::pin(Service::ask_shard_manager(self.keeper.get().cloned(), ask));
+                    return Box::pin(Service::ask_shard_manager(self.manager.get().cloned(), ask));
                 }
-                if let PeerRequest::ReadIndex(asked) = ask {
+                if let PeerRequest::ReadIndex(read_index) = ask {
                     let shards = self.shards.get().cloned();
                     return Box::pin(async move {
                         let shards =
                             shards.ok_or_else(|| refused(RefusedCode::Unavailable, "not yet"))?;
-                        Ok(Reply::Forward(shards.serve_read_indexes(from, &asked).await))
+                        Ok(Reply::Forward(shards.serve_read_indexes(from, &read_index).await))
                     });
                 }
                 let first = self.first_replica();
@@ -253,13 +257,13 @@ impl Handler for Service {
                     let follower = self.user_follower.get().filter(|_| is_member()).cloned();
                     return Box::pin(async move { Ok(users::answer(follower, changes).await) });
                 }
-                if let PeerRequest::Artifacts(question) = ask {
+                if let PeerRequest::Artifacts(encoded) = ask {
                     let artifacts = self.artifacts.get().filter(|_| is_member()).cloned();
                     return Box::pin(async move {
                         let nobody = || refused(RefusedCode::Unavailable, "not yet, or not to you");
                         artifacts
                             .ok_or_else(nobody)?
-                            .answer(from, &question)
+                            .answer(from, &encoded)
                             .await
                             .ok_or_else(nobody)
                     });
@@ -278,7 +282,7 @@ impl Handler for Service {
                 }
             }
             Request::Messages(messages) => {
-                let taken = self.message_taker.get().map(|take| take(from, messages));
+                let taken = self.message_handler.get().map(|take| take(from, messages));
                 Box::pin(async move {
                     let taken = match taken {
                         Some(taken) => taken.await,

@@ -121,17 +121,17 @@ impl RunMarkers {
     /// Whether the machine has stayed up since the previous run.
     fn has_stayed_up(&self, now: Boot) -> bool {
         let path = self.dir.join(RUNNING);
-        let is_here = self.cache.holds(&path).unwrap_or(false) && self.is_cache_honest();
+        let is_present = self.cache.holds(&path).unwrap_or(false) && self.is_cache_honest();
         // Read only after the check, because reading caches the file.
         let then = || Boot::parse(&fs::read_to_string(&path).ok()?);
-        is_here && then().is_some_and(|then| then.is_same_boot(now))
+        is_present && then().is_some_and(|then| then.is_same_boot(now))
     }
 
     /// Whether the kernel reports an uncached file as uncached.
     fn is_cache_honest(&self) -> bool {
         let path = self.dir.join(UNTOUCHED);
-        let asked = File::create(&path).and_then(|file| file.set_len(1));
-        let is_held = asked.and_then(|()| self.cache.holds(&path));
+        let created = File::create(&path).and_then(|file| file.set_len(1));
+        let is_held = created.and_then(|()| self.cache.holds(&path));
         let _ = fs::remove_file(path);
         matches!(is_held, Ok(false))
     }
@@ -209,8 +209,8 @@ mod tests {
         // Another boot, with a clock that always starts at the same time.
         assert!(!BOOT.is_same_boot(later(0, 10_000)));
         // Too soon to tell.
-        let young = Boot { up_ms: 1_000, ..BOOT };
-        assert!(!young.is_same_boot(later(1_900, 2_000)));
+        let recent = Boot { up_ms: 1_000, ..BOOT };
+        assert!(!recent.is_same_boot(later(1_900, 2_000)));
         assert_eq!(Boot::parse(&BOOT.show()), Some(BOOT));
         assert_eq!(Boot::parse("half writ"), None);
     }

@@ -50,13 +50,13 @@ impl Node {
             shared.first_replica().wait_for_engine().await;
             acl::refresh_users(shared);
             if shared.first_replica().leads() {
-                let mut way =
+                let mut client =
                     ShardClient::new(shared.shards.first(), 0, &self.stats, &mut submission);
-                self.maintain_users(&mut way).await;
+                self.maintain_users(&mut client).await;
                 if shared.first_replica().read().store().limit_bytes() == 0 {
                     // A new group's first leader sets the memory limit for all replicas.
-                    eviction::set_limit(&mut way, self.capacity_bytes).await;
-                    way.batch().take_replies(&mut Vec::new());
+                    eviction::set_limit(&mut client, self.capacity_bytes).await;
+                    client.batch().take_replies(&mut Vec::new());
                 }
             }
             limit_compared = limit_compared || self.compare_limit();
@@ -90,23 +90,23 @@ impl Node {
 
     /// Restores the current users after a data rollback, and seeds them from this node's file if
     /// there are none yet.
-    async fn maintain_users(&self, way: &mut ShardClient<'_>) {
+    async fn maintain_users(&self, client: &mut ShardClient<'_>) {
         let shared = &self.shared;
         let is_due = {
-            let engine = way.replica().read();
-            shared.acl.restore_after_rollback(engine.store().view(), &mut way.batch())
+            let engine = client.replica().read();
+            shared.acl.restore_after_rollback(engine.store().view(), &mut client.batch())
         };
         let settings = shared.config.get();
         let is_first = settings.defines_users()
             && shared.acl.changes() == 0
-            && way.replica().accepts_version(2);
+            && client.replica().accepts_version(2);
         if is_first && let Ok(users) = acl::file::configured(&settings) {
-            acl::records::push(&mut way.batch(), &acl::replace_users(shared, users));
+            acl::records::push(&mut client.batch(), &acl::replace_users(shared, users));
         } else if !is_due {
             return;
         }
-        way.run().await;
-        way.batch().take_replies(&mut Vec::new());
+        client.run().await;
+        client.batch().take_replies(&mut Vec::new());
         acl::refresh_users(shared);
     }
 

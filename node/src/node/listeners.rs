@@ -107,7 +107,7 @@ fn bind_all(settings: &mut Settings, mut port: u16) -> Result<Vec<Socket>, Strin
     for ip in settings.bind.clone() {
         let socket = match bind(SocketAddr::new(ip, port)) {
             Err(error)
-                if settings.bind_if_there.contains(&ip)
+                if settings.optional_bind.contains(&ip)
                     && (is_addr_unavailable(&error) || by_default && is_addr_in_use(&error)) =>
             {
                 if is_addr_in_use(&error) {

@@ -23,16 +23,16 @@ pub(super) fn capacity_bytes(settings: &mut Settings, dir: &Path) -> Result<u64,
     let shares = DiskBudget::of(dir).map_err(|error| {
         format!("cannot determine the free space of {}: {error}", dir.display())
     })?;
-    let there = shares.there_bytes;
+    let available = shares.there_bytes;
     let chosen = match settings.memory {
         Some(given) if given < MIN_MEMORY_BYTES => {
             return Err(format!("--memory {given} bytes is too small: the minimum is 16mb"));
         }
         Some(given) => given,
         // A node with data must start even if the device has filled up since.
-        None if there < 2 * MIN_MEMORY_BYTES && !pool.exists() => {
+        None if available < 2 * MIN_MEMORY_BYTES && !pool.exists() => {
             return Err(format!(
-                "{} has {there} bytes free, and a node needs 32 MiB: free some, or choose another --dir",
+                "{} has {available} bytes free, and a node needs 32 MiB: free some, or choose another --dir",
                 dir.display()
             ));
         }
@@ -41,14 +41,14 @@ pub(super) fn capacity_bytes(settings: &mut Settings, dir: &Path) -> Result<u64,
                 return Err(format!("{ram} bytes of memory is not enough: a node needs 32 MiB"));
             }
             ram => {
-                let half = there.min(ram.unwrap_or(u64::MAX)) / 2;
+                let half = available.min(ram.unwrap_or(u64::MAX)) / 2;
                 shares.limit_bytes().min(half).max(MIN_MEMORY_BYTES)
             }
         },
     };
     if chosen > shares.limit_bytes().max(MIN_MEMORY_BYTES) {
         tracing::warn!(
-            "with --memory {chosen} the pool may take {} bytes, and {} has only {there} for it \
+            "with --memory {chosen} the pool may take {} bytes, and {} has only {available} for it \
              and the log",
             pool_bytes(chosen),
             dir.display()
@@ -69,18 +69,18 @@ pub(super) fn no_less_than_before(chosen: u64, store: &Store) -> u64 {
 /// Returns `--memory`, or by default the largest limit whose pool fits on the devdax device.
 pub(super) fn capacity_on_device(wanted: Option<u64>, device: &Path) -> Result<u64, String> {
     let bytes = device_bytes(device).map_err(|error| error.to_string())?;
-    let there = capacity_within(bytes);
-    let chosen = wanted.unwrap_or_else(|| limit_within(there).max(MIN_MEMORY_BYTES));
+    let available = capacity_within(bytes);
+    let chosen = wanted.unwrap_or_else(|| limit_within(available).max(MIN_MEMORY_BYTES));
     match chosen {
-        _ if there < MIN_MEMORY_BYTES => Err(format!(
+        _ if available < MIN_MEMORY_BYTES => Err(format!(
             "{} has {bytes} bytes, too few for a pool of 16mb: use another device",
             device.display()
         )),
         _ if chosen < MIN_MEMORY_BYTES => {
             Err(format!("--memory {chosen} bytes is too small: the minimum is 16mb"))
         }
-        _ if chosen > there => Err(format!(
-            "--memory {chosen} is more than {} can hold: give {there} at most, or leave it out",
+        _ if chosen > available => Err(format!(
+            "--memory {chosen} is more than {} can hold: give {available} at most, or leave it out",
             device.display()
         )),
         _ => Ok(chosen),
@@ -95,8 +95,8 @@ pub(super) fn artifacts_bounds(
     medium: Medium,
     capacity_bytes: u64,
 ) -> HotTierLimits {
-    let is_beside = !is_device(&recovery::pool_path(&settings.dir, ShardId::FIRST));
-    let pools_bytes = if is_beside { pool_bytes(capacity_bytes) } else { 0 };
+    let shares_file_system = !is_device(&recovery::pool_path(&settings.dir, ShardId::FIRST));
+    let pools_bytes = if shares_file_system { pool_bytes(capacity_bytes) } else { 0 };
     let ram_bytes = machine::memory_bytes().filter(|_| medium == Medium::Tmpfs);
     let left_bytes = ram_bytes.map(|ram| (ram - ram / 8).saturating_sub(pools_bytes));
     HotTierLimits { hot_limit_bytes: settings.artifacts_bytes.or(left_bytes), pools_bytes }
@@ -105,12 +105,12 @@ pub(super) fn artifacts_bounds(
 /// Returns `wanted`, capped by the open-file limit.
 pub(super) fn affordable_clients(wanted: u64, files_each: u64, own_files: u64) -> u64 {
     let files = machine::raise_open_files((wanted * files_each).saturating_add(own_files));
-    let affordable = (files.saturating_sub(own_files) / files_each).max(1);
-    if affordable < wanted {
+    let max_clients = (files.saturating_sub(own_files) / files_each).max(1);
+    if max_clients < wanted {
         tracing::warn!(
-            "the limit of open files allows {affordable} clients instead of {wanted}: raise \
+            "the limit of open files allows {max_clients} clients instead of {wanted}: raise \
              ulimit -n"
         );
     }
-    wanted.min(affordable)
+    wanted.min(max_clients)
 }

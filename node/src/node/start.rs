@@ -76,22 +76,24 @@ impl Node {
             &settings,
             users_of_file.as_deref().unwrap_or_default(),
         )?;
-        let ground = Resources::acquire(&mut settings)?;
+        let resources = Resources::acquire(&mut settings)?;
         let metrics = Arc::new(Metrics::new(TABLE.len()));
-        let doors = BoundPorts::bind_configured(&mut settings)?;
-        let (direct_port, sentinel_port) = (doors.direct_port(), doors.sentinel_port());
+        let ports = BoundPorts::bind_configured(&mut settings)?;
+        let (direct_port, sentinel_port) = (ports.direct_port(), ports.sentinel_port());
         // This may create a pool, so every check that rejects a new directory must come first.
         let takeover = take_over(&mut settings, load)?;
-        let (peers, signals) =
-            match Peers::join_cluster(&settings, ground.capacity_bytes, metrics.register_thread())?
-            {
-                JoinOutcome::Alone => (None, takeover.signals),
-                JoinOutcome::Member(peers, signals) => (Some(peers), signals.or(takeover.signals)),
-                JoinOutcome::Stopped(signal) => return Err(NotStarted::Stopped(signal)),
-            };
-        let base = Storage::recover(&mut settings, &ground, peers.as_ref(), &metrics)?;
+        let (peers, signals) = match Peers::join_cluster(
+            &settings,
+            resources.capacity_bytes,
+            metrics.register_thread(),
+        )? {
+            JoinOutcome::Standalone => (None, takeover.signals),
+            JoinOutcome::Member(peers, signals) => (Some(peers), signals.or(takeover.signals)),
+            JoinOutcome::Stopped(signal) => return Err(NotStarted::Stopped(signal)),
+        };
+        let base = Storage::recover(&mut settings, &resources, peers.as_ref(), &metrics)?;
         let late = LateShared::default();
-        let keeper = {
+        let manager = {
             let direct_at = direct_advertise(&settings, direct_port);
             let is_new = (base.found.created || takeover.has_loaded)
                 && peers.as_ref().is_none_or(Peers::is_founder);
@@ -106,8 +108,8 @@ impl Node {
                 metrics.register_thread(),
             )
         };
-        let certificate = doors.certificate.clone();
-        let listening = doors.listen(&settings)?;
+        let certificate = ports.certificate.clone();
+        let listening = ports.listen(&settings)?;
         let unix_socket = UnixSocket::listen(&mut settings)?;
         let ready = base.ready_line(&settings, &listening, started);
         let identity = base.identity(
@@ -131,7 +133,7 @@ impl Node {
             metrics,
             certificate,
             log,
-            keeper: Arc::clone(&keeper),
+            keeper: Arc::clone(&manager),
         };
         let shared = build_shared(settings, &base, identity, peers.as_ref(), ends);
         if let Some(peers) = &peers {
@@ -142,29 +144,29 @@ impl Node {
         let _ = late.set(Arc::downgrade(&shared));
         shard_service::configure_replica(&shared, shared.first_replica());
         init_users(&shared, users_of_file)?;
-        keeper.watch_artifacts(&shared.artifacts);
-        keeper.start_existing_replicas()?;
+        manager.watch_artifacts(&shared.artifacts);
+        manager.start_existing_replicas()?;
         notifications::update_interest(&shared);
-        let (messenger, taker) = Messenger::start(Arc::clone(&shared))
+        let (messenger, handler) = Messenger::start(Arc::clone(&shared))
             .map_err(|error| format!("cannot start the messaging thread: {error}"))?;
         if let Some(peers) = &peers {
-            peers.set_message_handler(taker);
+            peers.set_message_handler(handler);
         }
         let threads = shared.io_threads.start(&shared);
         threads.map_err(|error| format!("cannot start an io thread: {error}"))?;
         let handshakes = start_handshakes(&shared)?;
         if let Some(peers) = &peers {
-            peers.serve_shard_manager(&keeper);
+            peers.serve_shard_manager(&manager);
             peers.serve_artifacts(&shared.artifacts);
         }
-        let keeper_thread = ShardManagerThread::start(keeper)
+        let manager_thread = ShardManagerThread::start(manager)
             .map_err(|error| format!("cannot start the shard management thread: {error}"))?;
         takeover.undo.cancel();
         let Listeners { plain, tls, http, sentinel, addresses: [addresses, _], .. } = listening;
         Ok(Node {
             shared,
             host: base.host,
-            keeper_thread,
+            manager_thread,
             peers,
             messenger,
             kept: base.kept,
@@ -178,9 +180,9 @@ impl Node {
             stats,
             ready,
             capacity_bytes: base.capacity_bytes,
-            memory_given: ground.memory_given,
+            memory_given: resources.memory_given,
             signals,
-            _lock: ground.lock,
+            _lock: resources.lock,
         })
     }
 }
@@ -202,7 +204,7 @@ impl Resources {
         let lock = LockFile::acquire(&dir).map_err(|refusal| refusal.to_string())?;
         systemd_cleanup::deletion_warning(&dir)
             .iter()
-            .for_each(|threat| tracing::warn!("{threat}"));
+            .for_each(|warning| tracing::warn!("{warning}"));
         if let Some(device) = &settings.pool {
             pool_device::link_device(&dir, device)?;
         }
@@ -237,7 +239,7 @@ struct Storage {
 impl Storage {
     fn recover(
         settings: &mut Settings,
-        ground: &Resources,
+        resources: &Resources,
         peers: Option<&Peers>,
         metrics: &Arc<Metrics>,
     ) -> Result<Storage, String> {
@@ -247,7 +249,7 @@ impl Storage {
             dir: &dir,
             shard: ShardId::FIRST,
             durability,
-            capacity_bytes: ground.capacity_bytes,
+            capacity_bytes: resources.capacity_bytes,
             member,
         };
         let mut recovery = match member {
@@ -255,9 +257,9 @@ impl Storage {
             None => recovery::recover(options)?,
         };
         recovery.found.notes.iter().for_each(|note| tracing::warn!("{note}"));
-        let capacity_bytes = match ground.memory_given {
-            true => ground.capacity_bytes,
-            false => no_less_than_before(ground.capacity_bytes, recovery.engine.store()),
+        let capacity_bytes = match resources.memory_given {
+            true => resources.capacity_bytes,
+            false => no_less_than_before(resources.capacity_bytes, recovery.engine.store()),
         };
         settings.memory = Some(capacity_bytes);
         let kept = member.filter(|_| recovery.log.is_lazy()).map(|_| RunMarkers::new(&dir));
@@ -267,19 +269,19 @@ impl Storage {
         let log_medium = recovery.log_medium;
 
         let stop = Arc::<Stop>::default();
-        let asked = Arc::clone(&stop);
+        let stop_handle = Arc::clone(&stop);
         let on_stop: Arc<dyn Fn(&GroupError) + Send + Sync> =
             Arc::new(move |error: &GroupError| {
-                asked.request(StopReason::Failed(error.to_string()))
+                stop_handle.request(StopReason::Failed(error.to_string()))
             });
-        let (alarm, told) = (Arc::<Alarm>::default(), Arc::clone(&on_stop));
-        let (replica, committer, found) = replicas::start(
+        let (alarm, stop_callback) = (Arc::<Alarm>::default(), Arc::clone(&on_stop));
+        let (replica, checkpointer, found) = replicas::start(
             recovery,
             Executor::with_alarm(Arc::clone(&alarm)),
             peers.map_or(ReplicaConfig::Alone, Peers::replica_config),
             capacity_bytes,
             [metrics.register_thread(), metrics.register_thread()],
-            Box::new(move |error: &GroupError| told(error)),
+            Box::new(move |error: &GroupError| stop_callback(error)),
         )?;
         if let Some(kept) = &kept {
             kept.begin()?;
@@ -300,7 +302,7 @@ impl Storage {
             new_stats: Box::new(move || counted.register_thread()),
             on_stop,
         };
-        let host = Arc::new(Host::start(common, &replica, committer)?);
+        let host = Arc::new(Host::start(common, &replica, checkpointer)?);
         Ok(Storage { shards, host, found, kept, stop, capacity_bytes, medium, dax, log_medium })
     }
 
@@ -311,9 +313,9 @@ impl Storage {
         stats: Arc<Stats>,
     ) -> Result<Arc<Artifacts>, String> {
         let bounds = artifacts_bounds(settings, self.log_medium, self.capacity_bytes);
-        let shelf = FileStore::open(&settings.dir, &settings.artifacts_cold, bounds)?;
+        let store = FileStore::open(&settings.dir, &settings.artifacts_cold, bounds)?;
         Ok(Artifacts::new(
-            shelf,
+            store,
             settings.scrub_mib << 20,
             self.shards.clone(),
             peers.map(|peers| Arc::clone(peers.transport())),
@@ -431,14 +433,14 @@ fn users_of_file(settings: &Settings) -> Result<Option<Vec<User>>, String> {
 /// Loads the stored users or, on a standalone node, those of its ACL file.
 fn init_users(shared: &Shared, of_file: Option<Vec<User>>) -> Result<(), String> {
     acl::refresh_users(shared);
-    let (settings, is_alone) = (shared.config.get(), shared.first_replica().is_standalone());
+    let (settings, is_standalone) = (shared.config.get(), shared.first_replica().is_standalone());
     let configured = of_file.as_deref().unwrap_or_default();
     shared.acl.set_configured(configured);
-    if is_alone && of_file.is_some() {
+    if is_standalone && of_file.is_some() {
         store_configured_users(shared, configured.to_vec())?;
     }
     password_check::before_serving(&settings, configured, &shared.acl.default_user(&settings))?;
-    if is_alone {
+    if is_standalone {
         // A standalone node has applied all committed entries.
         shared.acl.set_sync_state(UserSyncState::Current);
         acl::warn_if_open(shared);
@@ -470,8 +472,8 @@ fn store_configured_users(shared: &Shared, users: Vec<User>) -> Result<(), Strin
 fn start_handshakes(shared: &Arc<Shared>) -> Result<Option<Handshakes>, String> {
     let Some(certificate) = shared.certificate.clone() else { return Ok(None) };
     let stats = shared.metrics.register_thread();
-    let dealer = ClientDispatcher::new(Arc::clone(shared), Arc::clone(&stats));
-    let started = Handshakes::start(dealer, Arc::clone(shared), certificate, stats);
+    let dispatcher = ClientDispatcher::new(Arc::clone(shared), Arc::clone(&stats));
+    let started = Handshakes::start(dispatcher, Arc::clone(shared), certificate, stats);
     started.map(Some).map_err(|error| format!("cannot start the TLS thread: {error}"))
 }
 
@@ -489,19 +491,19 @@ fn build_shard_manager(
         let late = Arc::clone(late);
         move || late.get().and_then(Weak::upgrade)
     };
-    let (adopting, attending, losing) = (shared(late), shared(late), shared(late));
-    let adopt = move |replica: &Arc<_>| {
-        if let Some(shared) = adopting() {
+    let (for_start, for_tasks, for_drop) = (shared(late), shared(late), shared(late));
+    let on_start = move |replica: &Arc<_>| {
+        if let Some(shared) = for_start() {
             shard_service::configure_replica(&shared, replica);
         }
     };
-    let attend = move |router: Arc<_>, tasks: &mut JoinSet<()>| {
-        if let Some(shared) = attending() {
+    let spawn_tasks = move |router: Arc<_>, tasks: &mut JoinSet<()>| {
+        if let Some(shared) = for_tasks() {
             shard_service::spawn_replica_tasks(&shared, router, tasks);
         }
     };
-    let lose = move || {
-        if let Some(shared) = losing() {
+    let on_drop = move || {
+        if let Some(shared) = for_drop() {
             shared.tracking.invalidate_if_cached(&shared, &shared.config.get());
         }
     };
@@ -521,6 +523,6 @@ fn build_shard_manager(
     };
     let configure = peers.map_or_else(|| Box::new(|_| ReplicaConfig::Alone) as _, Peers::configure);
     let peers = peers.map(|peers| (Arc::clone(peers.transport()), peers.local_member()));
-    let attended = (Box::new(adopt) as _, Box::new(attend) as _, Box::new(lose) as _);
-    ShardManager::new(Arc::clone(host), shards.clone(), own, peers, configure, attended, stats)
+    let hooks = (Box::new(on_start) as _, Box::new(spawn_tasks) as _, Box::new(on_drop) as _);
+    ShardManager::new(Arc::clone(host), shards.clone(), own, peers, configure, hooks, stats)
 }

@@ -112,8 +112,8 @@ pub(super) fn take_over(settings: &mut Settings, load: Loader) -> Result<Takeove
         && !has_pool(&dir)
         && let Some(source) = present.choose(settings.redis_files.appendonly)?
     {
-        let (heard, originals) = load_and_commit(settings, &present, source, load)?;
-        (has_loaded, signals) = (true, Some(heard));
+        let (load_signals, originals) = load_and_commit(settings, &present, source, load)?;
+        (has_loaded, signals) = (true, Some(load_signals));
         (undo.dir, undo.originals) = (dir.clone(), originals);
     }
     let (present, record) =
@@ -245,7 +245,7 @@ fn check_fits(staging: &Path, limit_bytes: u64) -> Result<(), String> {
         new_hash_key: [0; 2],
         new_uuid: entropy::random_16(),
     };
-    let (store, _committer, _) = PoolFile::new(pool).open_early(&options)?;
+    let (store, _checkpointer, _) = PoolFile::new(pool).open_early(&options)?;
     match store.overflow_bytes(limit_bytes, 0) {
         0 => Ok(()),
         excess_bytes => Err(format!(
@@ -277,14 +277,14 @@ fn check_pool_is_newest(
 ) -> Result<(), String> {
     let unknown = present.rdb.as_deref().filter(|rdb| !record.is_own_file(rdb, dir));
     let Some(path) = present.foreign().next().or(unknown) else { return Ok(()) };
-    let caution = match record.is_current {
+    let warning = match record.is_current {
         true => "",
         false => {
             " This node's last run did not end with a save, so its pool may have data that no file has."
         }
     };
     Err(format!(
-        "{} is not what this node last saved: Redis has run here since, or a backup was put here.{caution} To load \
+        "{} is not what this node last saved: Redis has run here since, or a backup was put here.{warning} To load \
          it, move shard-* and {LOG_DIR} out of {}. To keep this node's data instead, start with \
          `--load-redis-files no`",
         path.display(),

@@ -89,7 +89,7 @@ impl Mount {
 /// Decodes the octal escapes that `mountinfo` uses for whitespace and backslashes.
 fn unescaped(path: &str) -> String {
     let codes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
-    codes.iter().fold(path.to_owned(), |path, (code, meant)| path.replace(code, meant))
+    codes.iter().fold(path.to_owned(), |path, (code, decoded)| path.replace(code, decoded))
 }
 
 #[cfg(test)]

@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 /// # Errors
 /// An I/O operation fails.
 pub fn write(path: &Path, text: &str) -> io::Result<()> {
-    let beside = path.with_added_extension("new");
-    let mut file = File::create(&beside)?;
+    let temp_path = path.with_added_extension("new");
+    let mut file = File::create(&temp_path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(&beside, path)?;
+    fs::rename(&temp_path, path)?;
     File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
 }
 
@@ -27,9 +27,9 @@ pub fn write(path: &Path, text: &str) -> io::Result<()> {
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, ResourceBusy};
     let path = &resolve_symlinks(path);
-    let beside = path.with_added_extension(format!("{:016x}", super::entropy::random_u64()));
+    let temp_path = path.with_added_extension(format!("{:016x}", super::entropy::random_u64()));
     let swap = || {
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&beside)?;
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temp_path)?;
         if let Ok(old) = fs::metadata(path) {
             let new = file.metadata()?;
             if (old.uid(), old.gid()) != (new.uid(), new.gid()) {
@@ -39,13 +39,13 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
         }
         file.write_all(content)?;
         file.sync_all()?;
-        fs::rename(&beside, path)
+        fs::rename(&temp_path, path)
     };
     let Err(error) = swap() else {
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
         return File::open(dir.unwrap_or(Path::new(".")))?.sync_all();
     };
-    let _ = fs::remove_file(&beside);
+    let _ = fs::remove_file(&temp_path);
     if ![PermissionDenied, ReadOnlyFilesystem, ResourceBusy].contains(&error.kind())
         || !path.exists()
     {

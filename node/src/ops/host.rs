@@ -43,7 +43,7 @@ pub fn disk_space(path: &Path) -> io::Result<DiskSpace> {
 
 /// Returns the space available to an unprivileged user on the file system that holds `path`.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
-    disk_space(path).map(|room| room.free_bytes)
+    disk_space(path).map(|space| space.free_bytes)
 }
 
 /// Returns this process's resident set size, or 0 if unknown.
@@ -114,8 +114,8 @@ pub fn raise_open_files(wanted: u64) -> u64 {
         return current;
     }
     let raised = limit.maximum.map_or(wanted, |most| most.min(wanted));
-    let asked = Rlimit { current: Some(raised), maximum: limit.maximum };
-    if setrlimit(Resource::Nofile, asked).is_ok() { raised } else { current }
+    let requested = Rlimit { current: Some(raised), maximum: limit.maximum };
+    if setrlimit(Resource::Nofile, requested).is_ok() { raised } else { current }
 }
 
 /// Returns the number of cores available to this process, at least 1.

@@ -54,11 +54,11 @@ impl std::fmt::Display for LockError {
                 write!(f, "cannot lock {}: {source}; ", path.display())?;
                 let (dir, own) = (path.parent().unwrap_or(path), own_user());
                 // Root may have created the file in a directory owned by this user.
-                let stranger = [path, dir].into_iter().find_map(|at| {
+                let other_owner = [path, dir].into_iter().find_map(|at| {
                     let owner = owner(at).filter(|owner| *owner != own)?;
                     Some((at.display(), owner))
                 });
-                match stranger {
+                match other_owner {
                     Some((at, owner)) => write!(
                         f,
                         "{at} belongs to user {owner}, and user {own}, as whom this process runs, must be able \
@@ -207,8 +207,8 @@ mod tests {
             _ => (Path::new("/").join(LOCK_FILE), 0),
         };
         let text = LockError::Io { path: path.clone(), source }.to_string();
-        let told = format!("belongs to user {other}, and user {},", own_user());
-        assert!(text.contains(&told), "{text}");
+        let expected = format!("belongs to user {other}, and user {},", own_user());
+        assert!(text.contains(&expected), "{text}");
         if other == 4711 {
             std::fs::remove_dir(path.parent().expect("a directory")).expect("it is empty");
         }

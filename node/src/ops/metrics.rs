@@ -448,18 +448,18 @@ impl Metrics {
 
     /// Returns the command count and latency histograms since startup.
     pub fn activity_totals(&self) -> ActivityTotals {
-        let mut pulse = ActivityTotals::default();
+        let mut totals = ActivityTotals::default();
         let add = |buckets: &mut [u64; HISTOGRAM_BUCKETS], histogram: &Histogram| {
             let cells = histogram.buckets.iter().map(|cell| cell.load(Ordering::Relaxed));
             buckets.iter_mut().zip(cells).for_each(|(total, count)| *total += count);
         };
         for shard in self.shards.lock().iter() {
             let commands = shard.counters.cell(Counter::total_commands_processed);
-            pulse.commands += commands.load(Ordering::Relaxed);
-            add(&mut pulse.reads, &shard.read_holds);
-            add(&mut pulse.waits, &shard.waits);
+            totals.commands += commands.load(Ordering::Relaxed);
+            add(&mut totals.reads, &shard.read_holds);
+            add(&mut totals.waits, &shard.waits);
         }
-        pulse
+        totals
     }
 
     /// Takes a throughput sample. `elapsed_ms` is the time since the previous one.

@@ -15,9 +15,10 @@ pub struct Owner {
 impl Owner {
     /// Returns the owner of `dir`, or of its nearest existing ancestor.
     pub fn of(dir: &Path) -> Option<Owner> {
-        let here = Path::new(".");
-        let mut there = dir.ancestors().map(|at| if at.as_os_str().is_empty() { here } else { at });
-        let found = there.find_map(|at| fs::metadata(at).ok())?;
+        let current_dir = Path::new(".");
+        let mut ancestors =
+            dir.ancestors().map(|at| if at.as_os_str().is_empty() { current_dir } else { at });
+        let found = ancestors.find_map(|at| fs::metadata(at).ok())?;
         Some(Owner { user: found.uid(), group: found.gid() })
     }
 
@@ -54,7 +55,7 @@ mod tests {
     #[test]
     fn a_missing_path_has_its_nearest_ancestors_owner() {
         let dir = tempfile::tempdir().expect("a directory");
-        let owner = Owner::of(dir.path()).expect("it is there");
+        let owner = Owner::of(dir.path()).expect("it exists");
         assert_eq!(Owner::of(&dir.path().join("new/deep")), Some(owner));
         assert_eq!(Owner::of(Path::new("nosuch/deep")), Owner::of(Path::new(".")));
     }

@@ -164,20 +164,20 @@ fn is_newer(aof: &Path, rdb: &Path) -> bool {
     let modified = |path: &Path| fs::metadata(path).ok().map(|it| (it.mtime(), it.mtime_nsec()));
     let parts = fs::read_dir(aof).into_iter().flatten().flatten().map(|entry| entry.path());
     let written = parts.filter_map(|part| modified(&part)).max().or_else(|| modified(aof));
-    let begun = save_time(rdb).map(|seconds| (seconds.cast_signed(), i64::MAX));
-    written > modified(rdb) || begun.is_some_and(|begun| written > Some(begun))
+    let saved_at = save_time(rdb).map(|seconds| (seconds.cast_signed(), i64::MAX));
+    written > modified(rdb) || saved_at.is_some_and(|saved_at| written > Some(saved_at))
 }
 
 /// Whether an RDB file was copied without preserving its mtime. Redis creates the file before it
 /// records the save time.
 fn is_copy_without_mtime(rdb: &Path) -> bool {
-    let look = || {
+    let inspect = || {
         let metadata = fs::metadata(rdb).ok()?;
         let (created, modified) = (metadata.created().ok()?, metadata.modified().ok()?);
         let created_seconds = created.duration_since(UNIX_EPOCH).ok()?.as_secs();
         Some(created_seconds > save_time(rdb)? && modified >= created)
     };
-    look().unwrap_or(false)
+    inspect().unwrap_or(false)
 }
 
 /// Returns the pid of a process, visible to this user, that has a file at or below `path` open for
@@ -202,17 +202,17 @@ pub fn writer_of(path: &Path) -> Option<u32> {
 /// # Errors
 /// A file cannot be moved.
 pub fn move_aside(dir: &Path, paths: &[&Path]) -> Result<PathBuf, String> {
-    let place = |kept: &Path, path: &Path| kept.join(path.file_name().unwrap_or_default());
+    let destination = |kept: &Path, path: &Path| kept.join(path.file_name().unwrap_or_default());
     let mut kept = dir.join(ORIGINALS_DIR);
     for number in 2.. {
-        if paths.iter().all(|path| place(&kept, path).symlink_metadata().is_err()) {
+        if paths.iter().all(|path| destination(&kept, path).symlink_metadata().is_err()) {
             break;
         }
         kept = dir.join(format!("{ORIGINALS_DIR}-{number}"));
     }
     for path in paths {
-        let moved =
-            fs::create_dir_all(&kept).and_then(|()| durable::rename(path, &place(&kept, path)));
+        let moved = fs::create_dir_all(&kept)
+            .and_then(|()| durable::rename(path, &destination(&kept, path)));
         moved.map_err(|error| {
             format!(
                 "cannot move {} into {}: {error}; this user must be able to rename it, and it must not be a \

@@ -28,9 +28,9 @@ pub struct SteadyClock {
     /// The TSC's offset from the clock at the last resync, in nanoseconds.
     ahead: AtomicU64,
     /// Clock time of the last resync.
-    looked: AtomicU64,
+    synced_at: AtomicU64,
     /// Total pause time that the clock has missed, in nanoseconds.
-    stood: AtomicU64,
+    paused_ns: AtomicU64,
     measured: Mutex<Calibration>,
 }
 
@@ -65,8 +65,8 @@ impl SteadyClock {
         SteadyClock {
             rate: AtomicU64::new(0),
             ahead: AtomicU64::new(0),
-            looked: AtomicU64::new(0),
-            stood: AtomicU64::new(0),
+            synced_at: AtomicU64::new(0),
+            paused_ns: AtomicU64::new(0),
             measured: Mutex::new(Calibration { from: None, rate: 0 }),
         }
     }
@@ -78,13 +78,14 @@ impl SteadyClock {
         let (at, counted) = (clock(), ticks());
         let (rate, known) = (self.rate.load(Ordering::Acquire), self.ahead.load(Ordering::Acquire));
         let ahead = nanos(counted, rate).wrapping_sub(at);
-        let is_near = ahead.wrapping_sub(known).wrapping_add(MAX_DRIFT_NS) <= 2 * MAX_DRIFT_NS;
+        let is_within_drift =
+            ahead.wrapping_sub(known).wrapping_add(MAX_DRIFT_NS) <= 2 * MAX_DRIFT_NS;
         if rate != 0
-            && is_near
-            && at.wrapping_sub(self.looked.load(Ordering::Relaxed)) < RESYNC_INTERVAL_NS
+            && is_within_drift
+            && at.wrapping_sub(self.synced_at.load(Ordering::Relaxed)) < RESYNC_INTERVAL_NS
         {
-            // `stood` is stored before `ahead`, so it is up to date.
-            return at + self.stood.load(Ordering::Relaxed);
+            // `paused_ns` is stored before `ahead`, so it is up to date.
+            return at + self.paused_ns.load(Ordering::Relaxed);
         }
         self.resync(clock, ticks)
     }
@@ -93,26 +94,27 @@ impl SteadyClock {
     fn resync(&self, clock: impl Fn() -> u64, ticks: impl Fn() -> u64) -> u64 {
         const TRIES: u32 = 8;
         let mut measured = self.measured.lock();
-        let look = || {
+        let sample = || {
             let (before, counted) = (clock(), ticks());
             (before, counted, clock().saturating_sub(before))
         };
-        let is_moment = |(_, _, took): &(u64, u64, u64)| *took <= MAX_SAMPLE_NS;
-        let (at, counted, took) = (1..TRIES).map(|_| look()).find(is_moment).unwrap_or_else(look);
+        let is_precise = |(_, _, took): &(u64, u64, u64)| *took <= MAX_SAMPLE_NS;
+        let (at, counted, took) =
+            (1..TRIES).map(|_| sample()).find(is_precise).unwrap_or_else(sample);
         let rate = self.rate.load(Ordering::Relaxed);
         if rate != 0 {
             let ahead = nanos(counted, rate).wrapping_sub(at);
             let more = ahead.wrapping_sub(self.ahead.load(Ordering::Relaxed)).cast_signed();
-            let since = at.saturating_sub(self.looked.load(Ordering::Relaxed));
+            let since = at.saturating_sub(self.synced_at.load(Ordering::Relaxed));
             // The gap must exceed both normal drift and the sampling error.
             if more > (since >> 9).saturating_add(2 * took.max(MAX_SAMPLE_NS)).cast_signed() {
-                self.stood.fetch_add(more.cast_unsigned(), Ordering::Relaxed);
+                self.paused_ns.fetch_add(more.cast_unsigned(), Ordering::Relaxed);
             }
             self.ahead.store(ahead, Ordering::Release);
         }
-        self.looked.store(at, Ordering::Relaxed);
+        self.synced_at.store(at, Ordering::Relaxed);
         self.measure(&mut measured, (at, counted));
-        at + self.stood.load(Ordering::Relaxed)
+        at + self.paused_ns.load(Ordering::Relaxed)
     }
 
     fn measure(&self, measured: &mut Calibration, (at, counted): (u64, u64)) {
@@ -181,12 +183,12 @@ mod tests {
         assert_eq!(machine.now(), machine.clock.get());
         let before = machine.now();
         machine.count(700);
-        let stood = machine.now() - before;
-        assert!(stood.abs_diff(700 * MS) < MS, "{stood}");
+        let paused_ns = machine.now() - before;
+        assert!(paused_ns.abs_diff(700 * MS) < MS, "{paused_ns}");
         // The pause is added only once.
-        assert_eq!(machine.now() - before, stood);
+        assert_eq!(machine.now() - before, paused_ns);
         machine.run(5_000);
-        assert_eq!(machine.now() - before, stood + 5_000 * MS);
+        assert_eq!(machine.now() - before, paused_ns + 5_000 * MS);
     }
 
     #[test]
@@ -225,7 +227,7 @@ mod tests {
         machine.run(1_000);
         assert_eq!(machine.now() - before, 1_000 * MS);
         machine.count(400);
-        let stood = machine.now() - before - 1_000 * MS;
-        assert!(stood.abs_diff(400 * MS) < MS, "{stood}");
+        let paused_ns = machine.now() - before - 1_000 * MS;
+        assert!(paused_ns.abs_diff(400 * MS) < MS, "{paused_ns}");
     }
 }

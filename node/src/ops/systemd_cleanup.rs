@@ -103,8 +103,9 @@ impl Host {
             let mut fields = line.split(' ').skip(3);
             Some((fields.next()?, fields.next()?))
         });
-        let holding = mounts.filter(|(_, at)| dir.starts_with(at)).max_by_key(|(_, at)| at.len());
-        holding.is_some_and(|(root, _)| root.contains("/systemd-private-"))
+        let containing =
+            mounts.filter(|(_, at)| dir.starts_with(at)).max_by_key(|(_, at)| at.len());
+        containing.is_some_and(|(root, _)| root.contains("/systemd-private-"))
     }
 
     /// Whether this process's unit enables the boolean setting `name`.
@@ -183,8 +184,8 @@ mod tests {
         }
         let runtime_directories = "/run/cairn:/run/other".to_owned();
         let host = Host { root: root.path().into(), uid, runtime_directories };
-        let threat = host.deletion_warning(Path::new(dir))?;
-        Some(threat.split(' ').next().expect("a word").to_owned())
+        let warning = host.deletion_warning(Path::new(dir))?;
+        Some(warning.split(' ').next().expect("a word").to_owned())
     }
 
     #[test]

@@ -106,14 +106,14 @@ pub fn start(level: LogLevel) -> LogControl {
             return;
         }
         let backtrace = Backtrace::force_capture();
-        let tell = move || {
+        let report = move || {
             Output::stderr().enqueue(backtrace.to_string().as_bytes());
             IS_BUSY.store(false, Ordering::Release);
         };
         // The main thread's panic ends the process.
         match name {
-            "main" => tell(),
-            _ => drop(std::thread::Builder::new().spawn(tell)),
+            "main" => report(),
+            _ => drop(std::thread::Builder::new().spawn(report)),
         }
     }));
     LogControl {

@@ -15,8 +15,9 @@ impl TempDir {
     /// # Errors
     /// The directory cannot be created.
     pub fn create(path: PathBuf) -> Result<TempDir, String> {
-        let made = remove(&path).and_then(|()| DirBuilder::new().mode(0o700).create(&path));
-        made.map_err(|error| format!("cannot create the directory {}: {error}", path.display()))?;
+        let created = remove(&path).and_then(|()| DirBuilder::new().mode(0o700).create(&path));
+        created
+            .map_err(|error| format!("cannot create the directory {}: {error}", path.display()))?;
         Ok(TempDir(path))
     }
 

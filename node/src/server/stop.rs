@@ -20,27 +20,27 @@ pub enum StopReason {
 #[derive(Debug, Default)]
 pub struct Stop {
     why: OnceLock<StopReason>,
-    asked: Notify,
-    begun: AtomicBool,
+    requested: Notify,
+    is_draining: AtomicBool,
 }
 
 impl Stop {
     /// Requests a shutdown. The first reason wins.
     pub fn request(&self, why: StopReason) {
         if self.why.set(why).is_ok() {
-            self.asked.notify_one();
+            self.requested.notify_one();
         }
     }
 
     /// Starts draining: each connection closes after answering what it has received. Call this
     /// after transferring leadership, so that reconnecting clients find a leader.
     pub fn begin_draining(&self) {
-        self.begun.store(true, Ordering::Release);
+        self.is_draining.store(true, Ordering::Release);
     }
 
     /// Whether connections are draining.
     pub fn is_draining(&self) -> bool {
-        self.begun.load(Ordering::Acquire)
+        self.is_draining.load(Ordering::Acquire)
     }
 
     /// Waits for a shutdown request.
@@ -49,7 +49,7 @@ impl Stop {
             if let Some(why) = self.why.get() {
                 return why.clone();
             }
-            self.asked.notified().await;
+            self.requested.notified().await;
         }
     }
 }

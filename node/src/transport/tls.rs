@@ -52,16 +52,16 @@ const SECRETS_MAX: usize = 2;
 #[derive(Clone, Copy, Debug)]
 enum ValidationTime {
     /// A fixed time at which all secret-derived certificates are valid: 1 January 2020.
-    AtAnyTime,
+    Fixed,
     /// The system clock.
-    ByClock,
+    SystemClock,
 }
 
 impl TimeProvider for ValidationTime {
     fn current_time(&self) -> Option<UnixTime> {
         Some(UnixTime::since_unix_epoch(match self {
-            ValidationTime::AtAnyTime => Duration::from_secs(1_577_836_800),
-            ValidationTime::ByClock => Duration::from_millis(clock::wall_ms()),
+            ValidationTime::Fixed => Duration::from_secs(1_577_836_800),
+            ValidationTime::SystemClock => Duration::from_millis(clock::wall_ms()),
         }))
     }
 }
@@ -134,7 +134,7 @@ pub struct Identity {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     roots: Arc<RootCertStore>,
-    judged: ValidationTime,
+    validation_time: ValidationTime,
     reset_seed: [u8; 32],
 }
 
@@ -169,8 +169,8 @@ impl Identity {
         let (certificate, key) = authorities[0].issue(vec![name_of(node)])?;
         let reset_seed = derive(secrets[0].as_bytes(), &["reset", &node.to_string()]);
         let chain = vec![certificate];
-        let (roots, judged) = (Arc::new(roots), ValidationTime::AtAnyTime);
-        Ok(Identity { node, chain, key, roots, judged, reset_seed })
+        let (roots, validation_time) = (Arc::new(roots), ValidationTime::Fixed);
+        Ok(Identity { node, chain, key, roots, validation_time, reset_seed })
     }
 
     /// Loads an identity from PEM files: the trusted CAs, this node's certificate chain, and its
@@ -196,8 +196,8 @@ impl Identity {
         let private = key_in(key, "")?;
         check_pair(&chain, &private, [certificate, key])?;
         let reset_seed = derive(private.secret_der(), &["reset", &node.to_string()]);
-        let (key, roots, judged) = (private, Arc::new(roots), ValidationTime::ByClock);
-        Ok(Identity { node, chain, key, roots, judged, reset_seed })
+        let (key, roots, validation_time) = (private, Arc::new(roots), ValidationTime::SystemClock);
+        Ok(Identity { node, chain, key, roots, validation_time, reset_seed })
     }
 
     /// Derives an identity from a secret, with custom names in its certificate.
@@ -252,14 +252,15 @@ impl Identity {
     /// Returns for how many days after Unix time `now` the certificate stays valid, capped at
     /// [`DAYS_MAX`]. Returns 0 if it is invalid.
     pub fn days_left(&self, now: Duration) -> u64 {
-        let is_believed = |days: u64| self.check(now + Duration::from_secs(days * 86_400)).is_ok();
-        if !is_believed(0) {
+        let is_valid_after =
+            |days: u64| self.check(now + Duration::from_secs(days * 86_400)).is_ok();
+        if !is_valid_after(0) {
             return 0;
         }
         let (mut least, mut most) = (0, DAYS_MAX);
         while least < most {
             let days = (least + most).div_ceil(2);
-            match is_believed(days) {
+            match is_valid_after(days) {
                 true => least = days,
                 false => most = days - 1,
             }
@@ -275,15 +276,16 @@ impl Identity {
     /// Returns the server config, which accepts any client signed by a trusted CA. [`node_of`] then
     /// identifies the client.
     pub(super) fn server_config(&self) -> Result<ServerConfig, IdentityError> {
-        let judge = WebPkiClientVerifier::builder_with_provider(self.roots.clone(), provider())
+        let verifier = WebPkiClientVerifier::builder_with_provider(self.roots.clone(), provider())
             .build()
             .map_err(tls_error)?;
-        let mut config = ServerConfig::builder_with_details(provider(), Arc::new(self.judged))
-            .with_protocol_versions(&[&TLS13])
-            .map_err(tls_error)?
-            .with_client_cert_verifier(judge)
-            .with_single_cert(self.chain.clone(), self.key.clone_key())
-            .map_err(tls_error)?;
+        let mut config =
+            ServerConfig::builder_with_details(provider(), Arc::new(self.validation_time))
+                .with_protocol_versions(&[&TLS13])
+                .map_err(tls_error)?
+                .with_client_cert_verifier(verifier)
+                .with_single_cert(self.chain.clone(), self.key.clone_key())
+                .map_err(tls_error)?;
         config.alpn_protocols = vec![ALPN.to_vec()];
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -294,14 +296,15 @@ impl Identity {
     /// Returns the client config, which accepts the requested node ([`name_of`]) or any node
     /// ([`ANY_NODE_NAME`]).
     pub(super) fn client_config(&self) -> Result<ClientConfig, IdentityError> {
-        let judge = PeerVerifier { roots: self.roots.clone(), provider: provider() };
-        let mut config = ClientConfig::builder_with_details(provider(), Arc::new(self.judged))
-            .with_protocol_versions(&[&TLS13])
-            .map_err(tls_error)?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(judge))
-            .with_client_auth_cert(self.chain.clone(), self.key.clone_key())
-            .map_err(tls_error)?;
+        let verifier = PeerVerifier { roots: self.roots.clone(), provider: provider() };
+        let mut config =
+            ClientConfig::builder_with_details(provider(), Arc::new(self.validation_time))
+                .with_protocol_versions(&[&TLS13])
+                .map_err(tls_error)?
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(verifier))
+                .with_client_auth_cert(self.chain.clone(), self.key.clone_key())
+                .map_err(tls_error)?;
         config.alpn_protocols = vec![ALPN.to_vec()];
         config.resumption = Resumption::disabled();
         config.enable_early_data = false;
@@ -383,7 +386,7 @@ fn derive(secret: &[u8], purpose: &[&str]) -> [u8; 32] {
         .extract(secret)
         .expand(&info, Bytes32)
         .and_then(|okm| okm.fill(&mut out))
-        .expect("32 bytes are within what HKDF gives, and as many as are asked for");
+        .expect("32 bytes is a valid HKDF output length");
     out
 }
 
@@ -637,8 +640,8 @@ mod tests {
             let at = Duration::from_secs(years * 365 * 86_400);
             assert_eq!(identity.validation_error(at), None, "{years} years after 1970");
         }
-        let judged = identity.judged.current_time().expect("a time");
-        assert_eq!(judged.as_secs(), 1_577_836_800, "its own judgement asks no clock");
+        let validation_time = identity.validation_time.current_time().expect("a time");
+        assert_eq!(validation_time.as_secs(), 1_577_836_800, "its own judgement asks no clock");
     }
 
     #[test]

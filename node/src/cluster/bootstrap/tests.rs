@@ -34,17 +34,17 @@ impl SharedRng {
 
 /// Network faults: can drop all founding requests, and drops random messages in the fault phase.
 struct NetworkFaults {
-    chance: SharedRng,
-    is_night: AtomicBool,
+    rng: SharedRng,
+    is_lossy: AtomicBool,
     holds_founders: AtomicBool,
     has_held: AtomicBool,
 }
 
 impl NetworkFaults {
-    fn new(seed: u64, is_night: bool) -> Arc<NetworkFaults> {
+    fn new(seed: u64, is_lossy: bool) -> Arc<NetworkFaults> {
         Arc::new(NetworkFaults {
-            chance: SharedRng(Mutex::new(Rng(seed))),
-            is_night: is_night.into(),
+            rng: SharedRng(Mutex::new(Rng(seed))),
+            is_lossy: is_lossy.into(),
             holds_founders: false.into(),
             has_held: false.into(),
         })
@@ -57,8 +57,8 @@ impl Scheduler for NetworkFaults {
             self.has_held.store(true, Ordering::Relaxed);
             return Fate::Lost;
         }
-        let delay = Duration::from_millis(1 + self.chance.below(40));
-        match self.is_night.load(Ordering::Relaxed) && self.chance.below(6) == 0 {
+        let delay = Duration::from_millis(1 + self.rng.below(40));
+        match self.is_lossy.load(Ordering::Relaxed) && self.rng.below(6) == 0 {
             true => Fate::Lost,
             false => Fate::Deliver(delay),
         }
@@ -77,9 +77,9 @@ impl Scheduler for NetworkFaults {
 struct TestNode {
     id: u64,
     dir: PathBuf,
-    birth: Arc<Bootstrap>,
+    bootstrap: Arc<Bootstrap>,
     network: MemNetwork,
-    seeking: JoinHandle<()>,
+    discovery_task: JoinHandle<()>,
 }
 
 impl TestNode {
@@ -98,34 +98,34 @@ impl TestNode {
         let (id, cluster) = (file.identity.node, file.identity.cluster);
         let address = |at: u64| format!("node:{at}");
         let join = (0..count).map(address).collect();
-        let plan = BootstrapConfig {
+        let config = BootstrapConfig {
             advertise: address(at),
             join,
             expect,
             capacity_bytes: 0,
             timeouts: Timeouts::default(),
         };
-        let birth = Arc::new(Bootstrap::new(plan, file));
+        let bootstrap = Arc::new(Bootstrap::new(config, file));
         let transport: SharedTransport = Arc::new(network.join(id, &address(at), cluster));
         let stats = Metrics::new(0).register_thread();
-        transport.serve(Service::new(Arc::clone(&birth), Arc::clone(&transport), stats));
-        let seeks = Arc::clone(&birth);
-        let seeking = tokio::spawn(async move {
-            if seeks.identity().cluster.is_none() {
-                seeks.discover(&transport).await.expect("it seeks until it has a cluster");
+        transport.serve(Service::new(Arc::clone(&bootstrap), Arc::clone(&transport), stats));
+        let discoverer = Arc::clone(&bootstrap);
+        let discovery_task = tokio::spawn(async move {
+            if discoverer.identity().cluster.is_none() {
+                discoverer.discover(&transport).await.expect("discovery ends with a cluster");
             }
         });
-        TestNode { id: id.0, dir, birth, network: network.clone(), seeking }
+        TestNode { id: id.0, dir, bootstrap, network: network.clone(), discovery_task }
     }
 
     /// Simulates a crash.
     fn crash(&self) {
-        self.seeking.abort();
+        self.discovery_task.abort();
         self.network.leave(NodeId(self.id));
     }
 
     fn cluster(&self) -> ClusterId {
-        self.birth.identity().cluster
+        self.bootstrap.identity().cluster
     }
 }
 
@@ -146,16 +146,16 @@ fn clusters(nodes: &[TestNode]) -> BTreeSet<[u8; 16]> {
 fn a_founder_that_crashes_mid_proposal_founds_nothing() {
     with_virtual_time(async {
         let scratch = tempfile::tempdir().expect("a directory");
-        let weather = NetworkFaults::new(7, false);
-        weather.holds_founders.store(true, Ordering::Relaxed);
-        let network = MemNetwork::new(Arc::clone(&weather) as _);
+        let faults = NetworkFaults::new(7, false);
+        faults.holds_founders.store(true, Ordering::Relaxed);
+        let network = MemNetwork::new(Arc::clone(&faults) as _);
         let start = |at: u64| TestNode::start(&network, scratch.path(), at, at + 1, 4, 3);
         let mut nodes: Vec<TestNode> = (0..3).map(start).collect();
-        while !weather.has_held.load(Ordering::Relaxed) {
+        while !faults.has_held.load(Ordering::Relaxed) {
             sleep(ROUND_INTERVAL).await;
         }
         nodes[0].crash();
-        weather.holds_founders.store(false, Ordering::Relaxed);
+        faults.holds_founders.store(false, Ordering::Relaxed);
         nodes.push(start(3));
         sleep(SETTLE_TIME).await;
         assert!(nodes[1..].iter().all(|node| !node.cluster().is_none()), "three have met");
@@ -173,29 +173,29 @@ fn run_with_faults(
 ) -> (Vec<TestNode>, tempfile::TempDir, bool) {
     with_virtual_time(async {
         let scratch = tempfile::tempdir().expect("a directory");
-        let weather = NetworkFaults::new(seed, true);
-        let network = MemNetwork::new(Arc::clone(&weather) as _);
+        let faults = NetworkFaults::new(seed, true);
+        let network = MemNetwork::new(Arc::clone(&faults) as _);
         let start = |at, id| TestNode::start(&network, scratch.path(), at, id, count, 3);
         // Vary the order of the node ids.
         let mut ids: Vec<u64> = (1..=count).collect();
-        ids.rotate_left(weather.chance.below(count) as usize);
+        ids.rotate_left(faults.rng.below(count) as usize);
         let mut nodes: Vec<TestNode> = (0..count).map(|at| start(at, ids[at as usize])).collect();
         let (begin, mut is_wiped) = (Instant::now(), !may_wipe);
         while begin.elapsed() < FAULT_PHASE {
-            sleep(Duration::from_millis(weather.chance.below(1500))).await;
-            let at = weather.chance.below(count);
+            sleep(Duration::from_millis(faults.rng.below(1500))).await;
+            let at = faults.rng.below(count);
             let gone = &nodes[at as usize];
             gone.crash();
             let mut id = gone.id;
-            if !is_wiped && weather.chance.below(4) == 0 {
+            if !is_wiped && faults.rng.below(4) == 0 {
                 std::fs::remove_dir_all(&gone.dir).expect("removed");
-                (id, is_wiped) = (weather.chance.below(1000) + 100, true);
+                (id, is_wiped) = (faults.rng.below(1000) + 100, true);
             }
-            sleep(Duration::from_millis(weather.chance.below(700))).await;
+            sleep(Duration::from_millis(faults.rng.below(700))).await;
             nodes[at as usize] = start(at, id);
             assert!(clusters(&nodes).len() <= 1 || may_wipe, "seed {seed}: two clusters");
         }
-        weather.is_night.store(false, Ordering::Relaxed);
+        faults.is_lossy.store(false, Ordering::Relaxed);
         sleep(SETTLE_TIME).await;
         (nodes, scratch, is_wiped)
     })
@@ -218,14 +218,14 @@ fn a_node_promises_only_one_cluster() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = || {
         let file = IdentityFile::load_or_create(dir.path(), Some(NodeId(3))).expect("an identity");
-        let plan = BootstrapConfig {
+        let config = BootstrapConfig {
             advertise: "node:3".into(),
             join: Vec::new(),
             expect: 3,
             capacity_bytes: 0,
             timeouts: Timeouts::default(),
         };
-        Bootstrap::new(plan, file)
+        Bootstrap::new(config, file)
     };
     let found = |id: u8, members: [u64; 3]| {
         let member = |node| Member { node: NodeId(node), address: format!("node:{node}") };
@@ -235,22 +235,22 @@ fn a_node_promises_only_one_cluster() {
             members: members.map(member).into(),
         }
     };
-    let asked = |birth: &Bootstrap, from, found: BootstrapRequest| {
-        birth.handle_founding(NodeId(from), &found).expect("kept").cluster.0[0]
+    let request = |bootstrap: &Bootstrap, from, found: BootstrapRequest| {
+        bootstrap.handle_founding(NodeId(from), &found).expect("kept").cluster.0[0]
     };
-    let birth = node();
-    assert_eq!(asked(&birth, 2, found(1, [1, 2, 3])), 0, "the least founds, not any");
-    assert_eq!(asked(&birth, 1, found(1, [1, 2, 4])), 0, "it is none of them");
-    assert_eq!(asked(&birth, 1, found(1, [1, 2, 3])), 1);
-    assert_eq!(asked(&birth, 2, found(2, [2, 3, 4])), 1);
-    let birth = node();
-    assert_eq!(asked(&birth, 2, found(2, [2, 3, 4])), 1, "it forgot at its restart");
+    let bootstrap = node();
+    assert_eq!(request(&bootstrap, 2, found(1, [1, 2, 3])), 0, "the least founds, not any");
+    assert_eq!(request(&bootstrap, 1, found(1, [1, 2, 4])), 0, "it is none of them");
+    assert_eq!(request(&bootstrap, 1, found(1, [1, 2, 3])), 1);
+    assert_eq!(request(&bootstrap, 2, found(2, [2, 3, 4])), 1);
+    let bootstrap = node();
+    assert_eq!(request(&bootstrap, 2, found(2, [2, 3, 4])), 1, "it forgot at its restart");
     assert_eq!(
-        asked(&birth, 1, found(3, [1, 3, 4])),
+        request(&bootstrap, 1, found(3, [1, 3, 4])),
         3,
         "its founder has given up the earlier one"
     );
-    assert!(birth.identity().cluster.is_none(), "nothing is born yet");
+    assert!(bootstrap.identity().cluster.is_none(), "nothing is born yet");
 }
 
 /// If the disk is replaced after the cluster formed, that node must join, which needs a Raft group
@@ -259,8 +259,11 @@ fn a_node_promises_only_one_cluster() {
 fn a_lost_disk_does_not_block_bootstrap() {
     for seed in seeds(DEFAULT_SEEDS) {
         let (nodes, _scratch, _) = run_with_faults(seed, 3, true);
-        let born = nodes.iter().filter(|node| !node.cluster().is_none()).count();
-        assert!(born >= 2 && clusters(&nodes).len() == 1, "seed {seed}: {born} nodes are in one");
+        let bootstrapped = nodes.iter().filter(|node| !node.cluster().is_none()).count();
+        assert!(
+            bootstrapped >= 2 && clusters(&nodes).len() == 1,
+            "seed {seed}: {bootstrapped} nodes are in one"
+        );
     }
 }
 
@@ -276,7 +279,7 @@ fn four_nodes_that_expect_three_never_make_two_clusters() {
 #[test]
 fn a_waiting_node_reports_progress_and_obstacles() {
     let dir = tempfile::tempdir().expect("a directory");
-    let birth = |expect| {
+    let bootstrap = |expect| {
         let file = IdentityFile::load_or_create(dir.path(), None).expect("an identity");
         let join = vec!["a:1".to_owned(), "b:2".to_owned()];
         Bootstrap::new(
@@ -291,30 +294,30 @@ fn a_waiting_node_reports_progress_and_obstacles() {
         )
     };
     // A node that answers at one address and advertises another.
-    let hear = |birth: &Bootstrap, node, at: &str, says: &str, expect| {
-        let member = Member { node: NodeId(node), address: says.into() };
+    let receive = |bootstrap: &Bootstrap, node, at: &str, advertised: &str, expect| {
+        let member = Member { node: NodeId(node), address: advertised.into() };
         let cluster = ClusterId::NONE;
         let other = Introduce { member, expect, shards: 1, cluster, met: Vec::new() };
-        birth.on_introduction(at, NodeId(node), &other).expect("heard");
+        bootstrap.on_introduction(at, NodeId(node), &other).expect("heard");
     };
-    assert!(birth(0).progress().contains("--expect"));
-    let two = birth(2);
+    assert!(bootstrap(0).progress().contains("--expect"));
+    let two = bootstrap(2);
     assert_eq!(two.progress(), "waiting for the others: 1 of 2 nodes have met at a:1, b:2");
-    hear(&two, 2, "b:2", "b:3", 2);
-    hear(&two, 3, "c:3", "c:3", 0);
+    receive(&two, 2, "b:2", "b:3", 2);
+    receive(&two, 3, "c:3", "c:3", 0);
     assert_eq!(two.progress(), "waiting for the others: 1 of 2 nodes have met at a:1, b:2");
     assert!(two.addresses().contains("b:3"), "it is asked where it says that it is");
     two.record_failure("b:3", "nobody answers".to_owned());
-    let said = two.failure_details();
-    assert!(said.contains("b:3: nobody answers (node 2 advertises that address"), "{said}");
-    assert!(said.contains("--advertise") && said.contains("10000 above"), "{said}");
-    hear(&two, 2, "b:2", "b:2", 2);
+    let details = two.failure_details();
+    assert!(details.contains("b:3: nobody answers (node 2 advertises that address"), "{details}");
+    assert!(details.contains("--advertise") && details.contains("10000 above"), "{details}");
+    receive(&two, 2, "b:2", "b:2", 2);
     assert_eq!(two.progress(), "waiting for the others: 2 of 2 nodes have met at a:1, b:2");
-    hear(&two, 4, "c:3", "c:3", 3);
-    let said = two.progress();
-    assert!(said.contains("3 of 2") && said.contains("more than --expect 2"), "{said}");
-    assert!(said.contains("c:3 was started with --expect 3, this node with 2"), "{said}");
-    two.around.lock().begin_round(PEER_EXPIRY);
-    let said = two.failure_details();
-    assert!(said.contains("b:2 cannot reach this node at a:1"), "{said}");
+    receive(&two, 4, "c:3", "c:3", 3);
+    let details = two.progress();
+    assert!(details.contains("3 of 2") && details.contains("more than --expect 2"), "{details}");
+    assert!(details.contains("c:3 was started with --expect 3, this node with 2"), "{details}");
+    two.discovery.lock().begin_round(PEER_EXPIRY);
+    let details = two.failure_details();
+    assert!(details.contains("b:2 cannot reach this node at a:1"), "{details}");
 }

@@ -51,7 +51,7 @@ struct Balance<'a> {
     ledger: &'a mut Ledger,
     repairs: &'a mut [PlannedMove],
     /// By shard: whether it is fully replicated and not changing.
-    whole: Vec<bool>,
+    is_settled: Vec<bool>,
     /// For each node, the indexes of the repairs that add a replica to it.
     arrivals: Vec<Vec<usize>>,
     /// (node, zone) pairs with nothing to move: all the node's shards have replicas in that zone.
@@ -88,41 +88,49 @@ impl<'a> Balance<'a> {
         let is_whole = |shard: ShardIndex| {
             !ledger.shards[shard].is_changing && is_fully_replicated(ledger, shard)
         };
-        let whole = (0..ledger.shards.len()).map(is_whole).collect();
+        let is_settled = (0..ledger.shards.len()).map(is_whole).collect();
         let mut arrivals = vec![Vec::new(); ledger.nodes.len()];
         for (index, repair) in repairs.iter().enumerate() {
             repair.to.into_iter().for_each(|to| arrivals[to].push(index));
         }
-        Balance { ledger, repairs, whole, arrivals, closed: BTreeSet::new(), planned: Vec::new() }
+        Balance {
+            ledger,
+            repairs,
+            is_settled,
+            arrivals,
+            closed: BTreeSet::new(),
+            planned: Vec::new(),
+        }
     }
 
     /// Repeatedly moves a replica to the emptiest node from the fullest one that has a candidate.
     fn even_out(&mut self, rules: Thresholds) {
         self.closed.clear();
-        let there = self.ledger.there.iter();
-        let mut takers: BTreeSet<_> = there.map(|node| self.fill_of(*node)).collect();
-        let mut givers = takers.clone();
-        givers.retain(|(_, node)| rules.moves_settled || !self.arrivals[*node].is_empty());
-        while let (Some(&(emptiest, to)), Some(&(fullest, _))) = (takers.first(), givers.last()) {
+        let eligible = self.ledger.eligible.iter();
+        let mut targets: BTreeSet<_> = eligible.map(|node| self.fill_of(*node)).collect();
+        let mut sources = targets.clone();
+        sources.retain(|(_, node)| rules.moves_settled || !self.arrivals[*node].is_empty());
+        while let (Some(&(emptiest, to)), Some(&(fullest, _))) = (targets.first(), sources.last()) {
             let is_far_below = emptiest.0 < 1.0 - rules.even_within;
             let least =
                 if is_far_below { emptiest.0 + rules.gain } else { 1.0 + rules.even_within };
             if fullest.0 <= least {
                 break;
             }
-            let fuller = givers.range((Fill(least), NodeIndex::MAX)..).rev().map(|(_, node)| *node);
+            let fuller =
+                sources.range((Fill(least), NodeIndex::MAX)..).rev().map(|(_, node)| *node);
             let Some(chosen) = self.choose(rules, fuller, to) else {
-                takers.pop_first();
+                targets.pop_first();
                 continue;
             };
             for node in [chosen.from, to] {
-                givers.remove(&self.fill_of(node));
-                takers.remove(&self.fill_of(node));
+                sources.remove(&self.fill_of(node));
+                targets.remove(&self.fill_of(node));
             }
             self.record_move(chosen, to);
             for node in [chosen.from, to] {
-                givers.insert(self.fill_of(node));
-                takers.insert(self.fill_of(node));
+                sources.insert(self.fill_of(node));
+                targets.insert(self.fill_of(node));
             }
         }
     }
@@ -131,12 +139,12 @@ impl<'a> Balance<'a> {
         (Fill(self.ledger.fill(node, 0.0)), node)
     }
 
-    /// Picks the best replica to move to `to`, from the first node in `givers` with a good
+    /// Picks the best replica to move to `to`, from the first node in `sources` with a good
     /// candidate.
     fn choose(
         &mut self,
         rules: Thresholds,
-        givers: impl Iterator<Item = NodeIndex>,
+        sources: impl Iterator<Item = NodeIndex>,
         to: NodeIndex,
     ) -> Option<Candidate> {
         let mut best: Option<Candidate> = None;
@@ -144,8 +152,8 @@ impl<'a> Balance<'a> {
             return None;
         }
         let zone = self.ledger.nodes[to].zone;
-        for (looked_at, from) in givers.enumerate() {
-            if best.is_some_and(|best| best.error == 0.0 || looked_at >= MAX_SOURCES) {
+        for (examined, from) in sources.enumerate() {
+            if best.is_some_and(|best| best.error == 0.0 || examined >= MAX_SOURCES) {
                 break;
             }
             if self.closed.contains(&(from, zone)) {
@@ -184,7 +192,7 @@ impl<'a> Balance<'a> {
         let arriving = self.arrivals[from].iter();
         let arriving = arriving.map(|index| (self.repairs[*index].shard, Some(*index)));
         let settled = if rules.moves_settled { &self.ledger.nodes[from].shards[..] } else { &[] };
-        let settled = settled.iter().filter(|shard| self.whole[**shard]);
+        let settled = settled.iter().filter(|shard| self.is_settled[**shard]);
         arriving.chain(settled.map(|shard| (*shard, None)))
     }
 
@@ -213,7 +221,7 @@ impl<'a> Balance<'a> {
         let Candidate { shard, from, repair, .. } = chosen;
         let next = PlannedMove { shard, from: Some(from), to: Some(to) };
         self.ledger.apply_move(next);
-        self.whole[shard] = false;
+        self.is_settled[shard] = false;
         let Some(repair) = repair else { return self.planned.push(next) };
         // The arriving replica may be redirected to other zones.
         for zone in 0..self.ledger.zone_count {
@@ -228,9 +236,9 @@ impl<'a> Balance<'a> {
     /// unable to hold its share. They return only once there is capacity, since the fill limit for
     /// moves is lower.
     fn relieve(&mut self) {
-        for from in self.ledger.there.clone() {
+        for from in self.ledger.eligible.clone() {
             let shards = self.ledger.nodes[from].shards.iter().copied();
-            let mut shards: Vec<_> = shards.filter(|shard| self.whole[*shard]).collect();
+            let mut shards: Vec<_> = shards.filter(|shard| self.is_settled[*shard]).collect();
             let bytes = |shard: &ShardIndex| self.ledger.shards[*shard].bytes;
             shards.sort_by(|a, b| bytes(a).total_cmp(&bytes(b)));
             let is_nearly_full = |ledger: &Ledger| {
@@ -242,7 +250,7 @@ impl<'a> Balance<'a> {
                 if let Some(to) = self.ledger.best_target(shard, Some(from)) {
                     let next = PlannedMove { shard, from: Some(from), to: Some(to) };
                     self.ledger.apply_move(next);
-                    self.whole[shard] = false;
+                    self.is_settled[shard] = false;
                     self.planned.push(next);
                 }
             }

@@ -16,8 +16,8 @@ const BISECTION_STEPS: usize = 48;
 /// A zone, with lower and upper bounds on its share.
 struct Zone {
     nodes: Vec<NodeIndex>,
-    least: f64,
-    most: f64,
+    min: f64,
+    max: f64,
 }
 
 /// Sets each remaining node's fair share of the shards in `ledger`, plus new shards of total weight
@@ -30,22 +30,22 @@ pub(super) fn assign(ledger: &mut Ledger, new_weight: f64) {
         let node = &ledger.nodes[*node];
         (node.capacity_bytes * level).min(node.limit_bytes).min(copy)
     };
-    let poured =
+    let allocated =
         |zone: &Zone, level: f64| -> f64 { zone.nodes.iter().map(|node| share(node, level)).sum() };
     let mut zones = zones(ledger, copy);
     for zone in &mut zones {
-        let room = poured(zone, 1.0);
-        (zone.least, zone.most) = (zone.least.min(room), zone.most.min(room));
+        let zone_capacity = allocated(zone, 1.0);
+        (zone.min, zone.max) = (zone.min.min(zone_capacity), zone.max.min(zone_capacity));
     }
-    if zones.iter().map(|zone| zone.most).sum::<f64>() < total {
+    if zones.iter().map(|zone| zone.max).sum::<f64>() < total {
         // A zone is too small for its share. The others take the rest, at the cost of zone spread.
-        zones.iter_mut().for_each(|zone| zone.most = f64::INFINITY);
+        zones.iter_mut().for_each(|zone| zone.max = f64::INFINITY);
     }
-    let held = |zone: &Zone, level: f64| poured(zone, level).max(zone.least).min(zone.most);
+    let held = |zone: &Zone, level: f64| allocated(zone, level).max(zone.min).min(zone.max);
     let level = level_of(total, |level| zones.iter().map(|zone| held(zone, level)).sum());
     let mut shares = Vec::new();
     for zone in &zones {
-        let level = level_of(held(zone, level), |level| poured(zone, level));
+        let level = level_of(held(zone, level), |level| allocated(zone, level));
         shares.extend(zone.nodes.iter().map(|node| (*node, share(node, level))));
     }
     for (node, share) in shares {
@@ -57,22 +57,22 @@ pub(super) fn assign(ledger: &mut Ledger, new_weight: f64) {
 fn zones(ledger: &Ledger, copy: f64) -> Vec<Zone> {
     let mut zones = vec![Vec::new(); ledger.zone_count];
     for (index, node) in ledger.nodes.iter().enumerate() {
-        if matches!(node.state, NodeState::There | NodeState::Away) {
+        if matches!(node.state, NodeState::Up | NodeState::Unreachable) {
             zones[node.zone].push(index);
         }
     }
-    // Whether all replicas of a shard fit with at most `most` per zone.
-    let has_places = |most: &usize| {
-        zones.iter().map(|nodes| nodes.len().min(*most)).sum::<usize>() >= ledger.copies
+    // Whether all replicas of a shard fit with at most `max` per zone.
+    let has_slots = |max: &usize| {
+        zones.iter().map(|nodes| nodes.len().min(*max)).sum::<usize>() >= ledger.copies
     };
-    let most = (1..ledger.copies).find(has_places).unwrap_or(ledger.copies);
-    let places = zones.iter().map(|nodes| nodes.len().min(most)).sum::<usize>();
-    let spare = places.saturating_sub(ledger.copies);
+    let max = (1..ledger.copies).find(has_slots).unwrap_or(ledger.copies);
+    let slots = zones.iter().map(|nodes| nodes.len().min(max)).sum::<usize>();
+    let spare = slots.saturating_sub(ledger.copies);
     let zones = zones.into_iter().map(|nodes| {
-        let most_here = nodes.len().min(most);
+        let zone_max = nodes.len().min(max);
         // The number needed here if all other zones are at their maximum.
-        let least_here = nodes.len().min(most - 1).max(most_here.saturating_sub(spare));
-        Zone { nodes, least: least_here as f64 * copy, most: most_here as f64 * copy }
+        let zone_min = nodes.len().min(max - 1).max(zone_max.saturating_sub(spare));
+        Zone { nodes, min: zone_min as f64 * copy, max: zone_max as f64 * copy }
     });
     zones.collect()
 }

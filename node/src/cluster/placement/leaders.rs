@@ -26,9 +26,9 @@ impl Leaders {
             let leader = shard.leader.filter(|leader| shard.members.contains(leader));
             let Some(leader) = leader else { continue };
             surplus[leader] += 1.0;
-            let there = ledger.members_in(index, &[NodeState::There]);
-            let part = 1.0 / there.clone().count().max(1) as f64;
-            there.for_each(|member| surplus[member] -= part);
+            let eligible = ledger.members_in(index, &[NodeState::Up]);
+            let part = 1.0 / eligible.clone().count().max(1) as f64;
+            eligible.for_each(|member| surplus[member] -= part);
         }
         Leaders { surplus }
     }
@@ -64,7 +64,7 @@ impl Leaders {
         for (index, shard) in ledger.shards.iter().enumerate() {
             let Some(leader) = shard.leader.filter(|_| !shard.is_changing) else { continue };
             let Some(to) = self.successor(ledger, index) else { continue };
-            if ledger.state(leader) == NodeState::There
+            if ledger.state(leader) == NodeState::Up
                 && self.surplus[leader] - self.surplus[to] >= GAIN
                 && !is_busy[leader]
                 && !is_busy[to]
@@ -78,8 +78,8 @@ impl Leaders {
 
     /// Returns the member with the lowest surplus.
     fn successor(&self, ledger: &Ledger, shard: ShardIndex) -> Option<NodeIndex> {
-        let there = ledger.members_in(shard, &[NodeState::There]);
-        there.min_by(|a, b| self.surplus[*a].total_cmp(&self.surplus[*b]))
+        let eligible = ledger.members_in(shard, &[NodeState::Up]);
+        eligible.min_by(|a, b| self.surplus[*a].total_cmp(&self.surplus[*b]))
     }
 
     fn transfer_leadership(

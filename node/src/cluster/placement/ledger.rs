@@ -65,7 +65,7 @@ pub(super) struct Ledger {
     pub nodes: Vec<NodeEntry>,
     pub shards: Vec<ShardEntry>,
     /// The nodes eligible for new replicas.
-    pub there: Vec<NodeIndex>,
+    pub eligible: Vec<NodeIndex>,
     pub zone_count: usize,
     /// The replication factor, capped by the available nodes.
     pub copies: usize,
@@ -81,13 +81,13 @@ impl Ledger {
         ids.dedup();
         let mut zones = BTreeMap::new();
         let nodes: Vec<_> = ids.iter().map(|id| node_entry(situation, *id, &mut zones)).collect();
-        let is_there = |index: &NodeIndex| nodes[*index].state == NodeState::There;
-        let there: Vec<_> = (0..nodes.len()).filter(is_there).collect();
-        let away = nodes.iter().filter(|node| node.state == NodeState::Away).count();
+        let is_up = |index: &NodeIndex| nodes[*index].state == NodeState::Up;
+        let eligible: Vec<_> = (0..nodes.len()).filter(is_up).collect();
+        let unreachable = nodes.iter().filter(|node| node.state == NodeState::Unreachable).count();
         let wanted_copies = situation.replicas.max(1);
-        let copies = wanted_copies.min(there.len() + away).max(1);
+        let copies = wanted_copies.min(eligible.len() + unreachable).max(1);
 
-        let capacity_bytes: f64 = there.iter().map(|index| nodes[*index].capacity_bytes).sum();
+        let capacity_bytes: f64 = eligible.iter().map(|index| nodes[*index].capacity_bytes).sum();
         let replica_count = (situation.shards.len() * copies).max(1);
         let empty_weight = (EMPTY_REPLICA * capacity_bytes / replica_count as f64).max(1.0);
         let index_of = |id: &NodeId| ids.binary_search(id).ok();
@@ -109,7 +109,7 @@ impl Ledger {
         });
         let shards = shards.collect();
         let zone_count = zones.len();
-        let mut ledger = Ledger { nodes, shards, there, zone_count, copies, wanted_copies };
+        let mut ledger = Ledger { nodes, shards, eligible, zone_count, copies, wanted_copies };
         ledger.add_replicas();
         fair_share::assign(&mut ledger, 0.0);
         ledger
@@ -143,7 +143,7 @@ impl Ledger {
 
     /// Returns the number of responsive replicas of `shard`.
     pub fn live_count(&self, shard: ShardIndex) -> usize {
-        self.members_in(shard, &[NodeState::There, NodeState::Draining]).count()
+        self.members_in(shard, &[NodeState::Up, NodeState::Draining]).count()
     }
 
     /// Returns the node's weight plus `more`, as a fraction of its fair share.
@@ -160,44 +160,44 @@ impl Ledger {
 
     /// Counts the replicas of `shard` in `zone`, excluding those on draining or dead nodes.
     pub fn count_in_zone(&self, shard: ShardIndex, zone: usize) -> usize {
-        let staying = self.members_in(shard, &[NodeState::There, NodeState::Away]);
-        staying.filter(|member| self.nodes[*member].zone == zone).count()
+        let remaining = self.members_in(shard, &[NodeState::Up, NodeState::Unreachable]);
+        remaining.filter(|member| self.nodes[*member].zone == zone).count()
     }
 
     /// Picks the target for moving a replica of `shard` off `from`. Prefers the zone with the
     /// fewest other replicas, then the node that is least full after the move.
     pub fn best_target(&self, shard: ShardIndex, from: Option<NodeIndex>) -> Option<NodeIndex> {
         let entry = &self.shards[shard];
-        let stays = |member: &NodeIndex| {
+        let remains = |member: &NodeIndex| {
             Some(*member) != from
-                && matches!(self.state(*member), NodeState::There | NodeState::Away)
+                && matches!(self.state(*member), NodeState::Up | NodeState::Unreachable)
         };
-        let staying: Vec<_> = entry.members.iter().copied().filter(stays).collect();
-        let has_room = |node: NodeIndex| self.has_capacity(node, entry.bytes);
-        self.best_node(&entry.members, &staying, entry.weight, has_room)
+        let remaining: Vec<_> = entry.members.iter().copied().filter(remains).collect();
+        let fits = |node: NodeIndex| self.has_capacity(node, entry.bytes);
+        self.best_node(&entry.members, &remaining, entry.weight, fits)
     }
 
     fn best_node(
         &self,
         members: &[NodeIndex],
-        staying: &[NodeIndex],
+        remaining: &[NodeIndex],
         weight: f64,
-        has_room: impl Fn(NodeIndex) -> bool,
+        fits: impl Fn(NodeIndex) -> bool,
     ) -> Option<NodeIndex> {
-        let zones: Vec<_> = staying.iter().map(|member| self.nodes[*member].zone).collect();
+        let zones: Vec<_> = remaining.iter().map(|member| self.nodes[*member].zone).collect();
         let mut best: Option<(usize, f64, NodeIndex)> = None;
-        for &node in &self.there {
+        for &node in &self.eligible {
             let fill = self.fill(node, weight);
             // This cheap check rules out most nodes.
-            if best.is_some_and(|(neighbours, least, _)| neighbours == 0 && least <= fill) {
+            if best.is_some_and(|(in_same_zone, least, _)| in_same_zone == 0 && least <= fill) {
                 continue;
             }
             let zone = self.nodes[node].zone;
-            let neighbours = zones.iter().filter(|other| **other == zone).count();
+            let in_same_zone = zones.iter().filter(|other| **other == zone).count();
             let is_better =
-                best.is_none_or(|(n, f, _)| neighbours < n || neighbours == n && fill < f);
-            if is_better && has_room(node) && !members.contains(&node) {
-                best = Some((neighbours, fill, node));
+                best.is_none_or(|(n, f, _)| in_same_zone < n || in_same_zone == n && fill < f);
+            if is_better && fits(node) && !members.contains(&node) {
+                best = Some((in_same_zone, fill, node));
             }
         }
         best.map(|(.., node)| node)
@@ -263,7 +263,7 @@ fn node_entry<'a>(
     let capacity_bytes = known.map_or(0.0, |node| node.capacity_bytes as f64);
     NodeEntry {
         id,
-        state: known.map_or(NodeState::Gone, |node| node.state),
+        state: known.map_or(NodeState::Lost, |node| node.state),
         zone: *zones.entry(zone).or_insert(next_zone),
         is_known: known.is_some(),
         capacity_bytes,

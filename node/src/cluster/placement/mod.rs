@@ -30,11 +30,11 @@ use throttle::Throttle;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeState {
     /// Reachable, and eligible for replicas.
-    There,
+    Up,
     /// Unreachable, but may return: it neither gains nor loses replicas.
-    Away,
+    Unreachable,
     /// Unresponsive for long enough that its replicas are rebuilt elsewhere.
-    Gone,
+    Lost,
     /// Its replicas are being moved away so that it can leave.
     Draining,
 }
@@ -128,11 +128,11 @@ pub fn step(situation: &ClusterState) -> Vec<Action> {
 pub fn place(situation: &ClusterState, count: usize) -> Vec<Vec<NodeId>> {
     let mut ledger = Ledger::new(situation);
     ledger.expect_new_shards(count);
-    let mut places = Vec::new();
+    let mut placements = Vec::new();
     for _ in 0..count {
-        places.push(ledger.place_new_shard());
+        placements.push(ledger.place_new_shard());
     }
-    places
+    placements
 }
 
 /// Returns the best node for another replica of `shard`, or `None` if none has capacity.

@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 
-use super::NodeState::{Away, Draining, Gone, There};
+use super::NodeState::{Draining, Lost, Unreachable, Up};
 use super::ledger::{Ledger, NodeIndex, PlannedMove, ShardIndex};
 
 /// Plans all repairs, most urgent first, and applies them to `ledger`.
@@ -38,13 +38,13 @@ type Change = (Option<NodeIndex>, Option<NodeIndex>);
 fn replace_lost(ledger: &Ledger, shard: ShardIndex) -> Option<Change> {
     let members = ledger.shards[shard].members.len();
     let count = |states: &[_]| ledger.members_in(shard, states).count();
-    let (there, staying, live) = (count(&[There]), count(&[There, Away]), ledger.live_count(shard));
+    let (up, remaining, live) = (count(&[Up]), count(&[Up, Unreachable]), ledger.live_count(shard));
     if !is_majority(live, members) {
         return None;
     }
-    let gone = ledger.members_in(shard, &[Gone]).next();
+    let gone = ledger.members_in(shard, &[Lost]).next();
     let draining = ledger.members_in(shard, &[Draining]).next();
-    if staying < ledger.copies {
+    if remaining < ledger.copies {
         let missing = members < ledger.copies;
         let from = gone.or(draining.filter(|_| !missing));
         if let Some(to) = ledger.best_target(shard, from) {
@@ -54,14 +54,14 @@ fn replace_lost(ledger: &Ledger, shard: ShardIndex) -> Option<Change> {
     if let Some(gone) = gone {
         // No replacement is available. Keep the dead member, which may return, unless it raises the
         // quorum size or blocks a drain.
-        let is_burden = majority(members - 1) < majority(members) || draining.is_some();
-        let is_surplus = staying >= ledger.copies && members > ledger.wanted_copies;
-        let is_dropped = is_burden || is_surplus || !ledger.nodes[gone].is_known;
+        let should_remove = majority(members - 1) < majority(members) || draining.is_some();
+        let is_surplus = remaining >= ledger.copies && members > ledger.wanted_copies;
+        let is_dropped = should_remove || is_surplus || !ledger.nodes[gone].is_known;
         return is_dropped.then_some((Some(gone), None));
     }
     let surplus = match draining {
-        Some(draining) => (there >= ledger.copies).then_some(draining),
-        None => (there > ledger.copies).then(|| most_dispensable(ledger, shard)).flatten(),
+        Some(draining) => (up >= ledger.copies).then_some(draining),
+        None => (up > ledger.copies).then(|| most_dispensable(ledger, shard)).flatten(),
     };
     // Unreachable members do not count towards the quorum.
     let surplus = surplus.filter(|_| is_majority(live - 1, members - 1));
@@ -85,7 +85,7 @@ fn spread_across_zones(ledger: &Ledger, shard: ShardIndex) -> Option<Change> {
 /// Whether a shard has all its replicas on healthy nodes. Otherwise they move only for repair.
 pub(super) fn is_fully_replicated(ledger: &Ledger, shard: ShardIndex) -> bool {
     let members = ledger.shards[shard].members.len();
-    members == ledger.copies && ledger.members_in(shard, &[There]).count() == members
+    members == ledger.copies && ledger.members_in(shard, &[Up]).count() == members
 }
 
 /// Picks the best replica to remove. Prefers the zone with the most replicas, then a follower, then
@@ -96,7 +96,7 @@ fn most_dispensable(ledger: &Ledger, shard: ShardIndex) -> Option<NodeIndex> {
         (in_zone, ledger.shards[shard].leader != Some(*node))
     };
     let fill = |node: &NodeIndex| ledger.fill(*node, 0.0);
-    let members = ledger.members_in(shard, &[There]);
+    let members = ledger.members_in(shard, &[Up]);
     members.max_by(|a, b| rank(a).cmp(&rank(b)).then(fill(a).total_cmp(&fill(b))))
 }
 

@@ -36,7 +36,7 @@ struct World {
     situation: ClusterState,
     /// Mean shard sizes. Reported sizes jitter around them.
     sizes: BTreeMap<ShardId, u64>,
-    under_way: Vec<PendingMove>,
+    pending_moves: Vec<PendingMove>,
     /// One in this many actions fails.
     fails_once_in: u64,
     /// Replicas that have moved since the last event.
@@ -71,7 +71,7 @@ impl World {
             now: 0,
             situation,
             sizes: BTreeMap::new(),
-            under_way: Vec::new(),
+            pending_moves: Vec::new(),
             fails_once_in: 10,
             arrived: BTreeSet::new(),
             moves: 0,
@@ -98,15 +98,15 @@ impl World {
         let id = NodeId(self.situation.nodes.last_key_value().map_or(1, |(id, _)| id.0 + 1));
         let mut at = id.0 * 7 % 10;
         let zone = kind.zones.iter().position(|size| {
-            let is_here = at < *size;
+            let is_within = at < *size;
             at = at.saturating_sub(*size);
-            is_here
+            is_within
         });
         let capacity_bytes =
             if kind.is_equal { 64 } else { [48, 64, 96][self.rng.below(3) as usize] };
         let zone = zone.map_or(String::new(), |zone| format!("zone-{zone}"));
         let capacity_bytes = capacity_bytes * GIB;
-        self.situation.nodes.insert(id, Node { capacity_bytes, zone, state: NodeState::There });
+        self.situation.nodes.insert(id, Node { capacity_bytes, zone, state: NodeState::Up });
         id
     }
 
@@ -115,15 +115,15 @@ impl World {
         if !self.is_live(node) {
             let shards: Vec<_> = self.situation.shards.keys().copied().collect();
             shards.into_iter().for_each(|shard| self.elect(shard));
-            for under_way in &mut self.under_way {
-                under_way.sender = self.situation.shards[&under_way.shard].leader;
+            for pending in &mut self.pending_moves {
+                pending.sender = self.situation.shards[&pending.shard].leader;
             }
         }
     }
 
     fn is_live(&self, node: NodeId) -> bool {
         let state = self.situation.nodes.get(&node).map(|node| node.state);
-        matches!(state, Some(NodeState::There | NodeState::Draining))
+        matches!(state, Some(NodeState::Up | NodeState::Draining))
     }
 
     /// Elects a new leader if the current one is gone.
@@ -132,7 +132,8 @@ impl World {
         if replicas.leader.is_some_and(|l| self.is_live(l) && replicas.nodes.contains(&l)) {
             return;
         }
-        let is_new = |node| self.under_way.iter().any(|u| u.shard == shard && u.to == Some(node));
+        let is_new =
+            |node| self.pending_moves.iter().any(|u| u.shard == shard && u.to == Some(node));
         let can_lead = |node: &NodeId| self.is_live(*node) && !is_new(*node);
         let live: Vec<_> = replicas.nodes.iter().copied().filter(can_lead).collect();
         let chosen = self.rng.below(live.len() as u64) as usize;
@@ -177,11 +178,11 @@ impl World {
     /// Runs one planning step. Returns false if nothing is left to do.
     fn advance(&mut self) -> bool {
         let actions = step(&self.situation);
-        let is_at_rest = actions.is_empty() && self.under_way.is_empty();
-        let has_begun = !actions.is_empty();
+        let is_at_rest = actions.is_empty() && self.pending_moves.is_empty();
+        let has_started = !actions.is_empty();
         self.begin(actions);
         // The caller may plan again at once, or after an action completes.
-        if !has_begun || self.rng.one_in(2) {
+        if !has_started || self.rng.one_in(2) {
             self.finish();
         }
         !is_at_rest
@@ -189,7 +190,7 @@ impl World {
 
     fn begin(&mut self, actions: Vec<Action>) {
         let mut held = self.held();
-        let (mut givers, mut shards) = (BTreeSet::new(), BTreeSet::new());
+        let (mut sources, mut shards) = (BTreeSet::new(), BTreeSet::new());
         let before = self.situation.clone();
         for action in actions {
             let why = format!("CAIRN_SEED={}: {action:?}", self.seed);
@@ -199,7 +200,7 @@ impl World {
             match action {
                 Action::Lead { to, .. } => {
                     assert!(replicas.nodes.contains(&to) && replicas.leader != Some(to), "{why}");
-                    assert_eq!(before.nodes[&to].state, NodeState::There, "{why}");
+                    assert_eq!(before.nodes[&to].state, NodeState::Up, "{why}");
                     self.leads += 1;
                     if !self.rng.one_in(self.fails_once_in) {
                         self.situation.shards.get_mut(&shard).expect("a shard").leader = Some(to);
@@ -213,11 +214,11 @@ impl World {
                         let is_free = |u: &PendingMove| {
                             u.to != Some(to) && (sender.is_none() || u.sender != sender)
                         };
-                        if let Some(u) = self.under_way.iter().find(|u| !is_free(u)) {
+                        if let Some(u) = self.pending_moves.iter().find(|u| !is_free(u)) {
                             panic!("{why} by {sender:?}: too much at a time: {u:?}");
                         }
-                        let giver = from.filter(|from| self.is_live(*from));
-                        assert!(giver.is_none_or(|from| givers.insert(from)), "{why}: gives two");
+                        let source = from.filter(|from| self.is_live(*from));
+                        assert!(source.is_none_or(|from| sources.insert(from)), "{why}: gives two");
                     }
                     let mut nodes = replicas.nodes.clone();
                     nodes.retain(|node| Some(*node) != from);
@@ -226,7 +227,14 @@ impl World {
                     (entry.nodes, entry.is_changing) = (nodes, true);
                     let ends_at = self.now + 1 + self.rng.below(4);
                     let before = replicas.nodes;
-                    self.under_way.push(PendingMove { ends_at, shard, from, to, before, sender });
+                    self.pending_moves.push(PendingMove {
+                        ends_at,
+                        shard,
+                        from,
+                        to,
+                        before,
+                        sender,
+                    });
                 }
             }
         }
@@ -245,21 +253,22 @@ impl World {
         assert!(live * 2 > replicas.nodes.len(), "{why}: the group cannot agree");
         assert!(from.is_none_or(|from| replicas.nodes.contains(&from)), "{why}: not there");
         let state = from.and_then(|from| nodes.get(&from)).map(|node| node.state);
-        assert_ne!(state, Some(NodeState::Away), "{why}: it may come back");
+        assert_ne!(state, Some(NodeState::Unreachable), "{why}: it may come back");
         let Some(to) = to else {
-            let staying = |node: &&Node| matches!(node.state, NodeState::There | NodeState::Away);
-            let copies = self.situation.replicas.min(nodes.values().filter(staying).count());
+            let remaining =
+                |node: &&Node| matches!(node.state, NodeState::Up | NodeState::Unreachable);
+            let copies = self.situation.replicas.min(nodes.values().filter(remaining).count());
             let is_live = from.is_some_and(|from| self.is_live(from));
             assert!(!is_live || live > copies, "{why}: one live replica less");
             return;
         };
         assert!(!replicas.nodes.contains(&to), "{why}: two replicas on a node");
-        assert_eq!(nodes[&to].state, NodeState::There, "{why}");
+        assert_eq!(nodes[&to].state, NodeState::Up, "{why}");
         assert!(
             (held[&to] + replicas.bytes) as f64 <= nodes[&to].capacity_bytes as f64 * 0.9,
             "{why}: full"
         );
-        if state == Some(NodeState::There) {
+        if state == Some(NodeState::Up) {
             let mut after = replicas.nodes.clone();
             after.retain(|node| Some(*node) != from);
             after.push(to);
@@ -270,9 +279,9 @@ impl World {
     /// Advances time to the end of the next change.
     fn finish(&mut self) {
         self.now =
-            self.under_way.iter().map(|under_way| under_way.ends_at).min().unwrap_or(self.now);
+            self.pending_moves.iter().map(|pending| pending.ends_at).min().unwrap_or(self.now);
         let now = self.now;
-        let ended: Vec<_> = self.under_way.extract_if(.., |u| u.ends_at <= now).collect();
+        let ended: Vec<_> = self.pending_moves.extract_if(.., |u| u.ends_at <= now).collect();
         for PendingMove { shard, from, to, before, .. } in ended {
             let fails =
                 self.rng.one_in(self.fails_once_in) || to.is_some_and(|to| !self.is_live(to));
@@ -298,7 +307,7 @@ impl World {
     /// proportion to its capacity.
     fn zones_bind(&self) -> bool {
         let mut zones: BTreeMap<&str, u64> = BTreeMap::new();
-        for node in self.situation.nodes.values().filter(|node| node.state == NodeState::There) {
+        for node in self.situation.nodes.values().filter(|node| node.state == NodeState::Up) {
             *zones.entry(&node.zone).or_default() += node.capacity_bytes;
         }
         let (most, all) = (zones.values().max().copied(), zones.values().sum::<u64>());
@@ -311,7 +320,7 @@ impl World {
         let (held, zones_bind) = (self.held(), self.zones_bind());
         let mut groups: BTreeMap<&str, Vec<(NodeId, f64)>> = BTreeMap::new();
         for (id, node) in &self.situation.nodes {
-            if node.state == NodeState::There {
+            if node.state == NodeState::Up {
                 let zone = if zones_bind { node.zone.as_str() } else { "" };
                 let fill = held[id] as f64 / node.capacity_bytes as f64;
                 groups.entry(zone).or_default().push((*id, fill));
@@ -340,8 +349,8 @@ impl World {
     /// off its fair share. Returns `None` if the imbalance is due only to shard sizes.
     fn missed_move(&self) -> Option<(ShardId, NodeId, NodeId)> {
         let (held, errors, nodes) = (self.held(), self.errors(), &self.situation.nodes);
-        let is_far = |node: &NodeId| errors[node].abs() > 0.1;
-        if !errors.keys().any(is_far) {
+        let is_unbalanced = |node: &NodeId| errors[node].abs() > 0.1;
+        if !errors.keys().any(is_unbalanced) {
             return None;
         }
         let fill = |node: &NodeId, more: u64| {
@@ -352,7 +361,7 @@ impl World {
                 let others: Vec<_> = replicas.nodes.iter().copied().filter(|n| n != from).collect();
                 let is_missed = |to: &&NodeId| {
                     let after: Vec<_> = others.iter().copied().chain([**to]).collect();
-                    (is_far(from) || is_far(to))
+                    (is_unbalanced(from) || is_unbalanced(to))
                         && !replicas.nodes.contains(to)
                         && fill(to, replicas.bytes) < (fill(from, 0) * 0.95).min(0.9)
                         && self.zones_of(&after) >= self.zones_of(&replicas.nodes)
@@ -379,11 +388,11 @@ impl World {
                 self.moved_twice,
             );
         }
-        let is_there = |node: &NodeId| errors.contains_key(node);
+        let is_up = |node: &NodeId| errors.contains_key(node);
         let zones = self.zones_of(&errors.keys().copied().collect::<Vec<_>>());
         let copies = self.situation.replicas.min(errors.len());
         for (shard, Replicas { nodes, .. }) in &self.situation.shards {
-            assert!(nodes.iter().all(is_there), "{why}: {shard} is at {nodes:?}");
+            assert!(nodes.iter().all(is_up), "{why}: {shard} is at {nodes:?}");
             assert_eq!(nodes.iter().collect::<BTreeSet<_>>().len(), copies, "{why}: {shard}");
             assert_eq!(self.zones_of(nodes), zones.min(copies), "{why}: {shard} is at {nodes:?}");
         }
@@ -400,9 +409,9 @@ impl World {
 
     /// Picks a random healthy node.
     fn any_node(&mut self) -> NodeId {
-        let there = self.situation.nodes.iter().filter(|(_, node)| node.state == NodeState::There);
-        let there: Vec<_> = there.map(|(id, _)| *id).collect();
-        there[self.rng.below(there.len() as u64) as usize]
+        let eligible = self.situation.nodes.iter().filter(|(_, node)| node.state == NodeState::Up);
+        let eligible: Vec<_> = eligible.map(|(id, _)| *id).collect();
+        eligible[self.rng.below(eligible.len() as u64) as usize]
     }
 
     fn grow(&mut self, percent_max: u64) {
@@ -422,13 +431,13 @@ impl World {
 
             let dead = self.any_node();
             let lost = self.replicas_at(dead);
-            self.set(dead, NodeState::Away);
+            self.set(dead, NodeState::Unreachable);
             self.settle("an absence");
             assert!(self.moves < 3, "CAIRN_SEED={}: it may come back", self.seed);
-            self.set(dead, NodeState::Gone);
+            self.set(dead, NodeState::Lost);
             self.settle("a death");
             self.check("a death", Some(lost));
-            self.set(dead, NodeState::There);
+            self.set(dead, NodeState::Up);
             self.settle("a return");
             self.check("a return", Some(self.replicas_at(dead)));
 
@@ -453,24 +462,24 @@ impl World {
         for _ in 0..events {
             let node = self.any_node();
             let others =
-                self.situation.nodes.iter().filter(|(_, node)| node.state != NodeState::There);
+                self.situation.nodes.iter().filter(|(_, node)| node.state != NodeState::Up);
             let others: Vec<_> = others.map(|(id, node)| (*id, node.state)).collect();
             match self.rng.below(6) {
                 0 | 1 => {
                     self.join();
                 }
-                2 if others.len() < 2 => self.set(node, NodeState::Away),
+                2 if others.len() < 2 => self.set(node, NodeState::Unreachable),
                 3 if others.len() < 2 => self.set(node, NodeState::Draining),
                 _ => self.grow(5),
             }
             for (node, state) in others {
                 match state {
-                    NodeState::Away if self.rng.one_in(2) => self.set(node, NodeState::Gone),
+                    NodeState::Unreachable if self.rng.one_in(2) => self.set(node, NodeState::Lost),
                     NodeState::Draining if self.replicas_at(node) > 0 => {}
-                    NodeState::Gone | NodeState::Draining if self.replicas_at(node) == 0 => {
+                    NodeState::Lost | NodeState::Draining if self.replicas_at(node) == 0 => {
                         self.situation.nodes.remove(&node);
                     }
-                    _ => self.set(node, NodeState::There),
+                    _ => self.set(node, NodeState::Up),
                 }
             }
             for _ in 0..self.rng.below(12) {
@@ -481,7 +490,7 @@ impl World {
         // Shards that lost their quorum recover only if their nodes return.
         let nodes: Vec<_> = self.situation.nodes.keys().copied().collect();
         let lost: Vec<_> = nodes.into_iter().filter(|node| !self.is_live(*node)).collect();
-        lost.into_iter().for_each(|node| self.set(node, NodeState::There));
+        lost.into_iter().for_each(|node| self.set(node, NodeState::Up));
         // Add capacity: a node cannot drain while the others are full.
         for _ in 0..3 {
             self.join();
@@ -550,7 +559,7 @@ fn a_full_cluster_does_what_it_can_until_nodes_join() {
         let mut world = World::new(seed, ClusterShape { nodes: 8, full_percent: 80, ..SMALL });
         world.settle("birth");
         let dead = world.any_node();
-        world.set(dead, NodeState::Gone);
+        world.set(dead, NodeState::Lost);
         world.settle("a death without room");
         world.grow(20);
         world.settle("growth without room");

@@ -29,58 +29,46 @@ fn moved(shard: u32, from: impl Into<Option<u64>>, to: impl Into<Option<u64>>) -
     Action::Move { shard: ShardId(shard), from, to }
 }
 
-use NodeState::{Away, Draining, Gone, There};
+use NodeState::{Draining, Lost, Unreachable, Up};
 
 #[test]
 fn faulty_replica_sets_are_repaired() {
     type Row<'a> = (&'a str, usize, &'a [NodeState], &'a [u64], &'a [Action]);
     let lead = |to| Action::Lead { shard: ShardId(0), to: NodeId(to) };
     let rows: &[Row<'_>] = &[
-        ("nothing", 3, &[There; 4], &[1, 2, 3], &[]),
-        ("one is away", 3, &[There, There, Away, There], &[1, 2, 3], &[]),
-        ("one is gone", 3, &[There, There, Gone, There], &[1, 2, 3], &[moved(0, 3, 4)]),
-        ("one is missing", 3, &[There; 3], &[1, 2], &[moved(0, None, 3)]),
-        (
-            "one is too many",
-            3,
-            &[There, There, There, Draining],
-            &[1, 2, 3, 4],
-            &[moved(0, 4, None)],
-        ),
-        ("a draining node leads", 3, &[Draining, There, There, There], &[1, 2, 3], &[lead(2)]),
-        (
-            "a draining node follows",
-            3,
-            &[There, Draining, There, There],
-            &[1, 2, 3],
-            &[moved(0, 2, 4)],
-        ),
-        ("a lone replica leaves with its lead", 1, &[Draining, There], &[1], &[moved(0, 1, 2)]),
-        ("no majority is left", 3, &[There, Gone, Gone, There, There], &[1, 2, 3], &[]),
-        ("nobody can replace the dead", 3, &[There, There, Gone], &[1, 2, 3], &[]),
+        ("nothing", 3, &[Up; 4], &[1, 2, 3], &[]),
+        ("one is away", 3, &[Up, Up, Unreachable, Up], &[1, 2, 3], &[]),
+        ("one is gone", 3, &[Up, Up, Lost, Up], &[1, 2, 3], &[moved(0, 3, 4)]),
+        ("one is missing", 3, &[Up; 3], &[1, 2], &[moved(0, None, 3)]),
+        ("one is too many", 3, &[Up, Up, Up, Draining], &[1, 2, 3, 4], &[moved(0, 4, None)]),
+        ("a draining node leads", 3, &[Draining, Up, Up, Up], &[1, 2, 3], &[lead(2)]),
+        ("a draining node follows", 3, &[Up, Draining, Up, Up], &[1, 2, 3], &[moved(0, 2, 4)]),
+        ("a lone replica leaves with its lead", 1, &[Draining, Up], &[1], &[moved(0, 1, 2)]),
+        ("no majority is left", 3, &[Up, Lost, Lost, Up, Up], &[1, 2, 3], &[]),
+        ("nobody can replace the dead", 3, &[Up, Up, Lost], &[1, 2, 3], &[]),
         (
             "the dead make a majority larger",
             4,
-            &[There, There, There, Gone],
+            &[Up, Up, Up, Lost],
             &[1, 2, 3, 4],
             &[moved(0, 4, None)],
         ),
-        ("the dead were forgotten", 3, &[There, There], &[1, 2, 9], &[moved(0, 9, None)]),
+        ("the dead were forgotten", 3, &[Up, Up], &[1, 2, 9], &[moved(0, 9, None)]),
         (
             "fewer nodes stay than replicas",
             3,
-            &[There, There, Draining],
+            &[Up, Up, Draining],
             &[1, 2, 3],
             &[moved(0, 3, None)],
         ),
         (
             "the dead keep a node from leaving",
             3,
-            &[There, Gone, Draining],
+            &[Up, Lost, Draining],
             &[1, 2, 3],
             &[moved(0, 2, None)],
         ),
-        ("one that stays is away", 3, &[There, Away, Draining], &[1, 2, 3], &[]),
+        ("one that stays is away", 3, &[Up, Unreachable, Draining], &[1, 2, 3], &[]),
         ("the last node drains", 3, &[Draining], &[1], &[]),
     ];
     for (what, replicas, states, nodes, wanted) in rows {
@@ -95,7 +83,7 @@ fn faulty_replica_sets_are_repaired() {
 
 #[test]
 fn shards_with_the_fewest_live_replicas_come_first() {
-    let states = [There, There, There, There, Gone, Gone, There, There];
+    let states = [Up, Up, Up, Up, Lost, Lost, Up, Up];
     let mut situation = situation(5, &states.map(|state| ("", state)));
     add(&mut situation, &[1, 2, 3, 4, 5], 30);
     add(&mut situation, &[1, 2, 3, 5, 6], 10);
@@ -106,7 +94,7 @@ fn shards_with_the_fewest_live_replicas_come_first() {
 
 #[test]
 fn replicas_move_to_zones_that_have_none() {
-    let zones = ["a", "a", "b", "c"].map(|zone| (zone, There));
+    let zones = ["a", "a", "b", "c"].map(|zone| (zone, Up));
     let mut situation = situation(3, &zones);
     add(&mut situation, &[3, 1, 2], 10);
     let [Action::Move { from: Some(from), to, .. }] = step(&situation)[..] else {
@@ -120,7 +108,7 @@ fn replicas_move_to_zones_that_have_none() {
 
 #[test]
 fn a_nearly_full_zone_is_relieved_without_oscillation() {
-    let mut situation = situation(2, &["a", "a", "b"].map(|zone| (zone, There)));
+    let mut situation = situation(2, &["a", "a", "b"].map(|zone| (zone, Up)));
     for shard in 0..12 {
         add(&mut situation, &[1 + shard % 2, 3], 8);
     }
@@ -136,11 +124,11 @@ fn a_nearly_full_zone_is_relieved_without_oscillation() {
 
 #[test]
 fn new_shards_are_placed_evenly_beside_existing_ones() {
-    let mut situation = situation(3, &["a", "b", "c", "a", "b", "c"].map(|zone| (zone, There)));
+    let mut situation = situation(3, &["a", "b", "c", "a", "b", "c"].map(|zone| (zone, Up)));
     add(&mut situation, &[1, 2, 3], 10);
-    let places = place(&situation, 5);
+    let placements = place(&situation, 5);
     let mut counts = BTreeMap::from([(NodeId(1), 1), (NodeId(2), 1), (NodeId(3), 1)]);
-    for nodes in &places {
+    for nodes in &placements {
         let zones: BTreeSet<_> = nodes.iter().map(|node| &situation.nodes[node].zone).collect();
         assert_eq!((nodes.len(), zones.len()), (3, 3));
         nodes.iter().for_each(|node| *counts.entry(*node).or_default() += 1);
@@ -176,7 +164,7 @@ fn arbitrary_states_converge() {
         let mut situation = ClusterState { replicas, ..ClusterState::default() };
         for id in 0..below(9) {
             let capacity_bytes = [0, 1, 1000, 1000, 1200, u64::MAX][below(6) as usize];
-            let state = [There, There, There, Away, Gone, Draining][below(6) as usize];
+            let state = [Up, Up, Up, Unreachable, Lost, Draining][below(6) as usize];
             let zone = ["", "a", "b"][below(3) as usize].to_owned();
             situation.nodes.insert(NodeId(id), Node { capacity_bytes, zone, state });
         }

@@ -84,7 +84,7 @@ fn senders(ledger: &Ledger, planned: PlannedMove) -> Vec<NodeIndex> {
     };
     senders.extend(planned.from);
     let is_live =
-        |node: &NodeIndex| matches!(ledger.state(*node), NodeState::There | NodeState::Draining);
+        |node: &NodeIndex| matches!(ledger.state(*node), NodeState::Up | NodeState::Draining);
     senders.retain(is_live);
     senders
 }

@@ -35,7 +35,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A backup stream of all shards. Dropping it releases the nodes' pins.
 pub struct ShardedBackup {
-    about: BackupHeader,
+    metadata: BackupHeader,
     /// The header, until it is taken.
     header: Option<Vec<u8>>,
     frame: Option<FrameWriter>,
@@ -48,32 +48,32 @@ pub struct ShardedBackup {
 /// One shard's pool and its source.
 struct ShardBackup {
     shard: ShardId,
-    about: BackupHeader,
-    place: BackupSource,
+    metadata: BackupHeader,
+    source: BackupSource,
     /// Chunks read so far.
     taken: u64,
 }
 
 impl ShardBackup {
-    fn new(shard: ShardId, about: BackupHeader, place: BackupSource) -> ShardBackup {
-        ShardBackup { shard, about, place, taken: 0 }
+    fn new(shard: ShardId, metadata: BackupHeader, source: BackupSource) -> ShardBackup {
+        ShardBackup { shard, metadata, source, taken: 0 }
     }
 
     /// Returns the number of chunks, including the header and the trailer.
     fn chunk_count(&self) -> u64 {
-        self.about.chunks + 2
+        self.metadata.chunks + 2
     }
 }
 
 #[derive(Clone)]
 enum BackupSource {
-    Here(Arc<Replica>, Arc<Backup>),
-    There(SharedTransport, NodeId),
+    Local(Arc<Replica>, Arc<Backup>),
+    Remote(SharedTransport, NodeId),
 }
 
 impl std::fmt::Debug for ShardedBackup {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SpreadBackup").field("about", &self.about).finish_non_exhaustive()
+        f.debug_struct("SpreadBackup").field("about", &self.metadata).finish_non_exhaustive()
     }
 }
 
@@ -85,33 +85,33 @@ impl ShardManager {
     pub async fn begin_backup(&self) -> Result<ShardedBackup, String> {
         let first = self.shards.first().replica();
         first.check_no_backup()?;
-        let begun_ms = first.wall_ms();
+        let started_ms = first.wall_ms();
         let (id, taken) = take_backup_snapshot(|action| self.operate(action)).await;
-        let begun = match taken {
+        let started = match taken {
             Ok(()) => self.begin_parts(id).await,
             Err(why) => Err(why),
         };
         // If this fails, the shards drop the snapshot in the background.
         let dropped = self.operate(Action::Drop(backup_snapshot_name(&id))).await;
-        if let (Ok(_), Err(why)) = (&begun, dropped) {
+        if let (Ok(_), Err(why)) = (&started, dropped) {
             tracing::warn!("a backup's snapshot is temporarily retaining space: {why}");
         }
-        let mut parts = begun?;
-        let sum = |of: fn(&BackupHeader) -> u64| parts.iter().map(|part| of(&part.about)).sum();
-        let about = BackupHeader {
+        let mut parts = started?;
+        let sum = |of: fn(&BackupHeader) -> u64| parts.iter().map(|part| of(&part.metadata)).sum();
+        let metadata = BackupHeader {
             id,
             written_by: WRITTEN_BY.to_owned(),
-            begun_ms,
-            keys: sum(|about| about.keys),
-            live_bytes: sum(|about| about.live_bytes),
-            chunks: sum(|about| about.chunks),
+            begun_ms: started_ms,
+            keys: sum(|metadata| metadata.keys),
+            live_bytes: sum(|metadata| metadata.live_bytes),
+            chunks: sum(|metadata| metadata.chunks),
             shards: parts.len() as u64,
-            ..parts[0].about.clone()
+            ..parts[0].metadata.clone()
         };
         parts.reverse();
-        let (frame, header) = FrameWriter::begin(&about);
+        let (frame, header) = FrameWriter::begin(&metadata);
         Ok(ShardedBackup {
-            about,
+            metadata,
             header: Some(header),
             frame: Some(frame),
             parts,
@@ -131,8 +131,9 @@ impl ShardManager {
         let others = map.shards.iter();
         let others = others.map(|(shard, placed)| self.begin_part(*shard, &placed.nodes, id));
         let others = join_all(others).await;
-        let about = backup.metadata().clone();
-        let first = ShardBackup::new(ShardId::FIRST, about, BackupSource::Here(replica, backup));
+        let metadata = backup.metadata().clone();
+        let first =
+            ShardBackup::new(ShardId::FIRST, metadata, BackupSource::Local(replica, backup));
         [Ok(first)].into_iter().chain(others).collect()
     }
 
@@ -145,28 +146,34 @@ impl ShardManager {
         id: [u8; 16],
     ) -> Result<ShardBackup, String> {
         let mut refusal = format!("no node has shard {shard}: see CAIRN.CLUSTER STATUS");
-        let here = self.shards.by_id(shard).map(|router| Arc::clone(router.replica()));
-        if let Some(replica) = here.filter(|own| own.is_populated() && !own.is_removed()) {
+        let local = self.shards.by_id(shard).map(|router| Arc::clone(router.replica()));
+        if let Some(replica) = local.filter(|own| own.is_populated() && !own.is_removed()) {
             match replica.begin_backup(id, BackupPoint::Moment(id)).await {
                 Ok(backup) => {
-                    let about = backup.metadata().clone();
-                    return Ok(ShardBackup::new(shard, about, BackupSource::Here(replica, backup)));
+                    let metadata = backup.metadata().clone();
+                    return Ok(ShardBackup::new(
+                        shard,
+                        metadata,
+                        BackupSource::Local(replica, backup),
+                    ));
                 }
                 Err(why) => refusal = why,
             }
         }
         let Some((transport, _)) = &self.peers else { return Err(refusal) };
         for node in nodes.iter().rev().filter(|node| **node != transport.node()) {
-            let place = BackupSource::There(Arc::clone(transport), *node);
-            let answer = place.ask(shard, id, BackupStep::Begin).await;
-            let about = answer.and_then(|about| {
-                let about = about.as_deref().and_then(|about| about.first_chunk());
-                let about = about.map(|about: &[u8; header::LEN]| BackupHeader::decode(about));
-                let about = about.unwrap_or(Err(BackupError::Other));
-                about.map_err(|error| format!("node {node} sent an invalid backup reply: {error}"))
+            let source = BackupSource::Remote(Arc::clone(transport), *node);
+            let answer = source.ask(shard, id, BackupStep::Begin).await;
+            let metadata = answer.and_then(|metadata| {
+                let metadata = metadata.as_deref().and_then(|metadata| metadata.first_chunk());
+                let metadata =
+                    metadata.map(|metadata: &[u8; header::LEN]| BackupHeader::decode(metadata));
+                let metadata = metadata.unwrap_or(Err(BackupError::Other));
+                metadata
+                    .map_err(|error| format!("node {node} sent an invalid backup reply: {error}"))
             });
-            match about {
-                Ok(about) => return Ok(ShardBackup::new(shard, about, place)),
+            match metadata {
+                Ok(metadata) => return Ok(ShardBackup::new(shard, metadata, source)),
                 Err(why) => refusal = why,
             }
         }
@@ -179,7 +186,7 @@ impl ShardManager {
 /// Each attempt has its own id: a failed one may have left its snapshot in some shards or
 /// checkpoints, and a backup finds its snapshot by name alone.
 async fn take_backup_snapshot<Done>(
-    order: impl Fn(Action) -> Done,
+    execute: impl Fn(Action) -> Done,
 ) -> ([u8; 16], Result<(), String>)
 where
     Done: Future<Output = Result<(), String>>,
@@ -188,7 +195,7 @@ where
     let mut backoff = Backoff::slow();
     loop {
         let id = entropy::random_16();
-        let Err(why) = order(Action::Create(backup_snapshot_name(&id))).await else {
+        let Err(why) = execute(Action::Create(backup_snapshot_name(&id))).await else {
             return (id, Ok(()));
         };
         let (Some(Cause::TryAgain), Some((_, later))) = (Cause::of(&why), why.split_once(' '))
@@ -211,15 +218,15 @@ impl BackupSource {
         step: BackupStep,
     ) -> Result<Option<Vec<u8>>, String> {
         let (transport, to) = match self {
-            BackupSource::There(transport, to) => (transport, *to),
-            BackupSource::Here(replica, backup) => {
+            BackupSource::Remote(transport, to) => (transport, *to),
+            BackupSource::Local(replica, backup) => {
                 let (replica, backup) = (Arc::clone(replica), Arc::clone(backup));
                 if step != BackupStep::Next {
                     backup.keep_alive(&replica);
                     return Ok(None);
                 }
-                let piece = tokio::task::spawn_blocking(move || backup.next(&replica)).await;
-                return piece.map_err(|_| "internal error; see the server's log")?;
+                let chunk = tokio::task::spawn_blocking(move || backup.next(&replica)).await;
+                return chunk.map_err(|_| "internal error; see the server's log")?;
             }
         };
         let deadline = match step {
@@ -240,22 +247,22 @@ impl BackupSource {
 impl ShardedBackup {
     /// Returns the backup's metadata.
     pub fn metadata(&self) -> &BackupHeader {
-        &self.about
+        &self.metadata
     }
 
     /// Returns the other nodes that hold pools for this backup.
     pub fn holders(&self) -> Vec<NodeId> {
-        let there = self.parts.iter().filter_map(|part| match part.place {
-            BackupSource::There(_, node) => Some(node),
-            BackupSource::Here(..) => None,
+        let remote = self.parts.iter().filter_map(|part| match part.source {
+            BackupSource::Remote(_, node) => Some(node),
+            BackupSource::Local(..) => None,
         });
-        there.collect::<std::collections::BTreeSet<_>>().into_iter().collect()
+        remote.collect::<std::collections::BTreeSet<_>>().into_iter().collect()
     }
 
     /// Returns the total number of chunks.
     pub fn chunk_count(&self) -> u64 {
         // Each pool, and the backup as a whole, has a header and a trailer.
-        self.about.chunks + 2 * self.about.shards + 2
+        self.metadata.chunks + 2 * self.metadata.shards + 2
     }
 
     /// Returns how long the last chunk took to produce.
@@ -270,9 +277,9 @@ impl ShardedBackup {
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, String> {
         let start = clock::now();
         self.send_keepalives().await;
-        let piece = self.next_chunk().await;
+        let chunk = self.next_chunk().await;
         self.took = start.elapsed();
-        piece
+        chunk
     }
 
     async fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, String> {
@@ -283,18 +290,18 @@ impl ShardedBackup {
         let Some(part) = self.parts.last_mut() else {
             return Ok(self.frame.take().map(FrameWriter::end));
         };
-        let piece = part.place.ask(part.shard, self.about.id, BackupStep::Next).await;
-        let piece = piece.and_then(|piece| piece.ok_or_else(|| "it ended too soon".to_owned()));
-        let mut piece = piece.map_err(|why| format!("shard {}: {why}", part.shard))?;
+        let chunk = part.source.ask(part.shard, self.metadata.id, BackupStep::Next).await;
+        let chunk = chunk.and_then(|chunk| chunk.ok_or_else(|| "it ended too soon".to_owned()));
+        let mut chunk = chunk.map_err(|why| format!("shard {}: {why}", part.shard))?;
         let number = (part.taken == 0).then(|| frame.shard(part.shard));
-        frame.update(&piece);
-        piece.splice(..0, number.into_iter().flatten());
+        frame.update(&chunk);
+        chunk.splice(..0, number.into_iter().flatten());
         part.taken += 1;
         // The source releases the pool with its last chunk, and is no longer needed.
         if part.taken == part.chunk_count() {
             self.parts.pop();
         }
-        Ok(Some(piece))
+        Ok(Some(chunk))
     }
 
     /// Sends keepalives for the remaining pools.
@@ -303,21 +310,21 @@ impl ShardedBackup {
             return;
         }
         self.kept = clock::now();
-        let id = self.about.id;
+        let id = self.metadata.id;
         let parts = self.parts.iter();
         // A failure surfaces when that pool is read.
-        join_all(parts.map(|part| part.place.ask(part.shard, id, BackupStep::Keep))).await;
+        join_all(parts.map(|part| part.source.ask(part.shard, id, BackupStep::Keep))).await;
     }
 }
 
 impl Drop for ShardedBackup {
     fn drop(&mut self) {
-        let id = self.about.id;
+        let id = self.metadata.id;
         // Without a runtime nothing can be sent, and the remote pins time out.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        for ShardBackup { shard, place, .. } in self.parts.drain(..) {
-            if let BackupSource::There(..) = place {
-                runtime.spawn(async move { place.ask(shard, id, BackupStep::End).await });
+        for ShardBackup { shard, source, .. } in self.parts.drain(..) {
+            if let BackupSource::Remote(..) = source {
+                runtime.spawn(async move { source.ask(shard, id, BackupStep::End).await });
             }
         }
     }
@@ -331,17 +338,17 @@ mod tests {
 
     #[tokio::test]
     async fn each_snapshot_attempt_has_a_new_name() {
-        let orders = RefCell::new(Vec::new());
-        let (id, taken) = take_backup_snapshot(|order| {
-            orders.borrow_mut().push(order);
-            std::future::ready(match orders.borrow().len() {
+        let actions = RefCell::new(Vec::new());
+        let (id, taken) = take_backup_snapshot(|action| {
+            actions.borrow_mut().push(action);
+            std::future::ready(match actions.borrow().len() {
                 1 => Err("TRYAGAIN the shards had no common moment".to_owned()),
                 _ => Ok(()),
             })
         })
         .await;
-        let orders = orders.into_inner();
-        assert_eq!((taken, &orders[1]), (Ok(()), &Action::Create(backup_snapshot_name(&id))));
-        assert_ne!(orders[0], orders[1]);
+        let actions = actions.into_inner();
+        assert_eq!((taken, &actions[1]), (Ok(()), &Action::Create(backup_snapshot_name(&id))));
+        assert_ne!(actions[0], actions[1]);
     }
 }

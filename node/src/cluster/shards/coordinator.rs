@@ -35,7 +35,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an action must stay due before it starts.
 const DEBOUNCE: Duration = Duration::from_secs(1);
 /// Shard sizes are compared in units of the smallest node's memory divided by this.
-pub(super) const GRAINS: u64 = 64;
+pub(super) const GRANULARITY_DIVISOR: u64 = 64;
 /// Timeout of an admin command, which only waits for a commit.
 pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -103,7 +103,7 @@ impl ShardManager {
                 self.create_initial_shards().await;
                 continue;
             }
-            let _alone = self.steering.lock().await;
+            let _guard = self.map_lock.lock().await;
             let Some(known) = self.stored_map() else { continue };
             let mut map = known.clone();
             let lines = self.advance_map(&mut map);
@@ -144,12 +144,12 @@ impl ShardManager {
     pub(super) async fn commit_map(&self, mut map: ShardMap) -> Result<(), String> {
         map.revision += 1;
         let mut submission = Submission::new();
-        let mut way = ShardClient::new(self.shards.first(), 0, &self.stats, &mut submission);
+        let mut client = ShardClient::new(self.shards.first(), 0, &self.stats, &mut submission);
         let spec = CommandId::InternalShardMap.spec();
-        way.batch().push_encoded(spec, |out| encode_shard_map(out, &map));
-        way.run().await;
+        client.batch().push_encoded(spec, |out| encode_shard_map(out, &map));
+        client.run().await;
         let mut reply = Vec::new();
-        way.batch().take_replies(&mut reply);
+        client.batch().take_replies(&mut reply);
         match &reply[..] {
             b":1\r\n" => {
                 self.follow_map();
@@ -200,13 +200,13 @@ impl ShardManager {
     /// Whether every node has a fresh report or has been down for a while. Otherwise a new
     /// coordinator would see healthy nodes as absent.
     fn has_all_statuses(&self) -> bool {
-        let (now, standings) = (self.now(), self.standings.all());
+        let (now, statuses) = (self.now(), self.statuses.all());
         self.shards.first().replica().members().iter().all(|member| {
-            let heard = standings.get(&member.node);
-            let is_new = heard.is_some_and(|(at, _)| now - *at < STATUS_MAX_AGE);
-            let is_away =
+            let report = statuses.get(&member.node);
+            let is_new = report.is_some_and(|(at, _)| now - *at < STATUS_MAX_AGE);
+            let is_unreachable =
                 member.missing_ms.is_some_and(|ms| ms >= STATUS_MAX_AGE.as_millis() as u64);
-            member.is_reachable() && is_new || is_away && !member.is_reachable()
+            member.is_reachable() && is_new || is_unreachable && !member.is_reachable()
         })
     }
 
@@ -230,31 +230,31 @@ impl ShardManager {
     /// Returns this node's current view of the cluster.
     fn cluster_view(&self, map: &ShardMap) -> ClusterView {
         let now = self.now();
-        self.standings.record(self.shards.node(), self.node_status(), now);
-        let standings = self.standings.all();
+        self.statuses.record(self.shards.node(), self.node_status(), now);
+        let statuses = self.statuses.all();
         let members = self.shards.first().replica().members();
         let node = |member: &GroupMember| {
-            let heard = standings.get(&member.node);
-            let is_new = heard.is_some_and(|(at, _)| now - *at < STATUS_MAX_AGE);
-            let standing = heard.map_or_else(NodeStatus::default, |(_, standing)| standing.clone());
+            let report = statuses.get(&member.node);
+            let is_new = report.is_some_and(|(at, _)| now - *at < STATUS_MAX_AGE);
+            let status = report.map_or_else(NodeStatus::default, |(_, status)| status.clone());
             let state = match () {
-                () if member.is_gone() => NodeState::Gone,
+                () if member.is_gone() => NodeState::Lost,
                 () if map.draining.contains(&member.node) => NodeState::Draining,
-                () if member.is_reachable() && is_new => NodeState::There,
-                () => NodeState::Away,
+                () if member.is_reachable() && is_new => NodeState::Up,
+                () => NodeState::Unreachable,
             };
-            let NodeStatus { capacity_bytes, zone, .. } = standing;
+            let NodeStatus { capacity_bytes, zone, .. } = status;
             (member.node, Node { capacity_bytes, zone, state })
         };
         let is_silent = |member: &&GroupMember| {
             !member.is_reachable() && member.missing_ms >= Some(LOST_AFTER.as_millis() as u64)
         };
-        let capacities = standings.values().map(|(_, standing)| standing.capacity_bytes);
+        let capacities = statuses.values().map(|(_, status)| status.capacity_bytes);
         ClusterView {
             nodes: members.iter().map(node).collect(),
             silent: members.iter().filter(is_silent).map(|member| member.node).collect(),
-            led: self.standings.shard_statuses(now, STATUS_MAX_AGE),
-            grain_bytes: capacities.min().unwrap_or_default() / GRAINS,
+            led: self.statuses.shard_statuses(now, STATUS_MAX_AGE),
+            granularity_bytes: capacities.min().unwrap_or_default() / GRANULARITY_DIVISOR,
         }
     }
 
@@ -262,18 +262,18 @@ impl ShardManager {
     ///
     /// # Errors
     /// The command is rejected, or its outcome is unknown.
-    pub async fn submit_admin(&self, order: AdminCommand) -> Result<String, String> {
+    pub async fn submit_admin(&self, command: AdminCommand) -> Result<String, String> {
         let start = self.now();
         let mut backoff = Backoff::request();
         while self.now() - start < ADMIN_TIMEOUT {
             let first = self.shards.first().replica();
             let leader = match first.role() {
-                Role::Leader if first.is_in_term() => return self.execute_admin(order).await,
+                Role::Leader if first.is_in_term() => return self.execute_admin(command).await,
                 Role::Leader => None,
                 Role::Follower(leader) => leader,
             };
             if let Some(to) = leader {
-                match self.send_admin(to, order.encode(), ADMIN_TIMEOUT).await {
+                match self.send_admin(to, command.encode(), ADMIN_TIMEOUT).await {
                     Ok(Some(answer)) => return answer,
                     Err(error) if error.may_be_executed() => {
                         return Err(format!(
@@ -317,8 +317,8 @@ impl ShardManager {
             return None;
         }
         let text = std::str::from_utf8(text).unwrap_or_default();
-        let done = if let Some(order) = AdminCommand::decode(text) {
-            self.execute_admin(order).await
+        let done = if let Some(command) = AdminCommand::decode(text) {
+            self.execute_admin(command).await
         } else if let Some(request) = OperationRequest::decode(text) {
             match self.coordinate(&request).await {
                 Ok(()) => Ok("OK".to_owned()),
@@ -332,22 +332,22 @@ impl ShardManager {
         Some(Reply::Forward(Forwarded::Done { count, flags: ORDER, payload: text.into() }))
     }
 
-    async fn execute_admin(&self, order: AdminCommand) -> Result<String, String> {
+    async fn execute_admin(&self, command: AdminCommand) -> Result<String, String> {
         // No shards are added while a snapshot is taken.
-        let _idle = match order {
+        let _idle = match command {
             AdminCommand::Shards(_) => {
                 Some(self.lock_operations().await.map_err(Failure::into_text)?)
             }
             _ => None,
         };
-        let _alone = self.steering.lock().await;
+        let _guard = self.map_lock.lock().await;
         self.refresh_statuses().await;
-        if matches!(order, AdminCommand::Shards(_)) {
+        if matches!(command, AdminCommand::Shards(_)) {
             self.await_all_statuses().await?;
         }
         let known = self.stored_map();
         let mut map = known.unwrap_or_else(|| ShardMap::unsharded(self.settings.replicas));
-        let done = match order {
+        let done = match command {
             AdminCommand::HandOver => return self.transfer_leadership().await,
             AdminCommand::Remove(node) => return self.remove_checked(node).await,
             AdminCommand::Shards(count) => self.reshard(&mut map, count),
@@ -375,12 +375,12 @@ impl ShardManager {
     }
 
     fn reshard(&self, map: &mut ShardMap, count: usize) -> Result<String, String> {
-        let there = map.shards.len();
+        let existing = map.shards.len();
         let first = self.shards.first().replica();
-        if count <= there || count < 2 {
-            return Err(match there {
+        if count <= existing || count < 2 {
+            return Err(match existing {
                 0 => "the data is already in one shard: give 2 or more".to_owned(),
-                _ => format!("there are {there} shards, and the count can only be increased"),
+                _ => format!("there are {existing} shards, and the count can only be increased"),
             });
         }
         if count > SHARDS_MAX {
@@ -390,7 +390,7 @@ impl ShardManager {
             return Err("other nodes have not been upgraded yet".to_owned());
         }
         let has_some = |shard: &ShardId| {
-            self.standings.shard_status(*shard).is_some_and(|(_, led)| led.snapshots > 0)
+            self.statuses.shard_status(*shard).is_some_and(|(_, led)| led.snapshots > 0)
         };
         let first_has_none = first.read().store().snapshots().is_ok_and(|all| all.is_empty());
         if !first_has_none || map.shards.keys().any(has_some) {
@@ -398,14 +398,14 @@ impl ShardManager {
                 "there are snapshots, which block key migration: drop them first".to_owned()
             );
         }
-        let places = match self.peers {
-            None => vec![vec![self.shards.node()]; count - there],
-            Some(_) => place(&self.cluster_view(map).placement_state(map), count - there),
+        let placements = match self.peers {
+            None => vec![vec![self.shards.node()]; count - existing],
+            Some(_) => place(&self.cluster_view(map).placement_state(map), count - existing),
         };
-        if places.iter().any(Vec::is_empty) {
+        if placements.iter().any(Vec::is_empty) {
             return Err("no node is available to host a shard".to_owned());
         }
-        plan::add_shards(map, places);
+        plan::add_shards(map, placements);
         Ok(format!("resharding to {count} shards"))
     }
 
@@ -420,13 +420,13 @@ impl ShardManager {
                 false => Err(format!("node {node} is not being drained")),
             };
         }
-        let stays =
+        let remains =
             |member: &&GroupMember| member.node != node && !map.draining.contains(&member.node);
-        let left = members.iter().filter(stays).count();
-        let most = map.shards.values().map(|placed| placed.nodes.len()).max().unwrap_or(0);
-        if left < most.min(usize::from(map.replicas)) {
+        let left = members.iter().filter(remains).count();
+        let max_replicas = map.shards.values().map(|placed| placed.nodes.len()).max().unwrap_or(0);
+        if left < max_replicas.min(usize::from(map.replicas)) {
             return Err(format!(
-                "{left} nodes would be left for {most} replicas of each shard: add a node first, or have \
+                "{left} nodes would be left for {max_replicas} replicas of each shard: add a node first, or have \
                  fewer replicas with CAIRN.CLUSTER REPLICAS"
             ));
         }
@@ -450,7 +450,7 @@ impl ShardManager {
         if placed.nodes.contains(&to) {
             return Err(format!("node {to} has a replica of shard {shard} already"));
         }
-        if situation.nodes.get(&to).is_none_or(|node| node.state != NodeState::There) {
+        if situation.nodes.get(&to).is_none_or(|node| node.state != NodeState::Up) {
             return Err(format!("node {to} is unavailable, or is being drained"));
         }
         if situation.shards.get(&shard).is_some_and(|replicas| replicas.is_changing) {
@@ -467,14 +467,14 @@ mod tests {
 
     #[test]
     fn admin_commands_round_trip() {
-        for order in [
+        for command in [
             AdminCommand::Shards(16),
             AdminCommand::Replicas(2),
             AdminCommand::Drain(NodeId(u64::MAX), true),
             AdminCommand::Drain(NodeId(5), false),
             AdminCommand::Move(ShardId(3), NodeId(1), NodeId(2)),
         ] {
-            assert_eq!(AdminCommand::decode(&order.encode()), Some(order));
+            assert_eq!(AdminCommand::decode(&command.encode()), Some(command));
         }
         assert_eq!(AdminCommand::decode("dance"), None);
         assert_eq!(AdminCommand::decode("shards -1"), None);

@@ -12,7 +12,7 @@ use cairn_protocol::slot_map::ShardMap;
 use parking_lot::Mutex;
 
 use super::ShardManager;
-use super::coordinator::GRAINS;
+use super::coordinator::GRANULARITY_DIVISOR;
 use super::node_status::ShardStatus;
 use super::plan::{ClusterView, empty_shards};
 use super::safety::{self, Group};
@@ -35,7 +35,7 @@ pub(super) struct Health {
     first_survey: OnceLock<Instant>,
     /// Whether the shard table is at least as recent as the first shard's replica was when it
     /// became ready.
-    knows_map: AtomicBool,
+    has_map: AtomicBool,
     /// Whether this node has had all its replicas at some point since startup. Replicas assigned
     /// later do not make it unready, because a repair or drain assigns some to every node at once.
     was_complete: AtomicBool,
@@ -60,8 +60,8 @@ impl ShardManager {
 
     /// Returns why this node's replicas are not ready for traffic, if so.
     pub fn unready(&self) -> Option<Unready> {
-        let here = self.shards.local();
-        let counted = here.iter().map(|router| router.replica()).filter_map(|replica| {
+        let routers = self.shards.local();
+        let counted = routers.iter().map(|router| router.replica()).filter_map(|replica| {
             self.unready_replica(replica).filter(|why| self.counts_against_node(replica, why))
         });
         // A transient reason must not hide a persistent one.
@@ -76,9 +76,9 @@ impl ShardManager {
     pub fn is_at_fault(&self, replica: &Replica) -> bool {
         let shard = replica.shard();
         let is_leader_unhealthy = || {
-            let (leader, _) = self.standings.shard_status(shard)?;
-            self.standings
-                .with_report(leader, |_, said| Some(!said.healthy.as_ref()?.contains(&shard)))?
+            let (leader, _) = self.statuses.shard_status(shard)?;
+            self.statuses
+                .with_report(leader, |_, status| Some(!status.healthy.as_ref()?.contains(&shard)))?
         };
         self.has_leader(replica) && (replica.leads() || is_leader_unhealthy() != Some(true))
     }
@@ -125,12 +125,13 @@ impl ShardManager {
         if self.health.is_stopping.load(Ordering::Relaxed) {
             return Vec::new();
         }
-        let here = self.shards.local();
-        let replicas = here.iter().map(|router| router.replica());
+        let routers = self.shards.local();
+        let replicas = routers.iter().map(|router| router.replica());
         let healthy = replicas.filter(|it| self.unready_replica(it).is_none());
         let healthy: Vec<ShardId> = healthy.map(|it| it.shard()).collect();
         let mut were_healthy = self.health.were_healthy.lock();
-        were_healthy.retain(|shard| here.iter().any(|router| router.replica().shard() == *shard));
+        were_healthy
+            .retain(|shard| routers.iter().any(|router| router.replica().shard() == *shard));
         were_healthy.extend(&healthy);
         healthy
     }
@@ -162,13 +163,13 @@ impl ShardManager {
             // The replica was up to date, so it need not wait for the outcome of an election.
             Unready::Behind => {
                 replica.status().hears_leader()
-                    || self.standings.last_quorum_status(shard).is_some_and(is_recent)
+                    || self.statuses.last_quorum_status(shard).is_some_and(is_recent)
             }
         }
     }
 
     fn is_unavailable(&self, shard: ShardId) -> bool {
-        let led = self.standings.last_quorum_status(shard).map(|(at, _)| at);
+        let led = self.statuses.last_quorum_status(shard).map(|(at, _)| at);
         let since = led.or_else(|| self.health.first_survey.get().copied());
         let timeout = self.shards.first().replica().timeouts().scale(UNAVAILABLE_AFTER, 12);
         since.is_some_and(|since| self.now() - since >= timeout)
@@ -183,8 +184,8 @@ impl ShardManager {
         }
         if !self.shards.is_sharded() {
             let is_late =
-                !self.health.knows_map.load(Ordering::Relaxed) && self.stored_map().is_some();
-            self.health.knows_map.store(!is_late, Ordering::Relaxed);
+                !self.health.has_map.load(Ordering::Relaxed) && self.stored_map().is_some();
+            self.health.has_map.store(!is_late, Ordering::Relaxed);
             return is_late.then_some(Unready::Behind);
         }
         let (table, own, seen) = (self.shards.table(), self.shards.node(), self.local_view());
@@ -196,7 +197,7 @@ impl ShardManager {
             }
             let is_due = |(_, led)| is_being_repaired(map, &seen, *shard, &led);
             let is_missing = placed.nodes.contains(&own)
-                || self.standings.last_quorum_status(*shard).is_none_or(is_due);
+                || self.statuses.last_quorum_status(*shard).is_none_or(is_due);
             if is_missing && !self.is_unavailable(*shard) {
                 return Some(Unready::Behind);
             }
@@ -212,36 +213,36 @@ impl ShardManager {
         let node = |node: NodeId| {
             let state = match self.is_responsive(node) {
                 _ if table.map.draining.contains(&node) => NodeState::Draining,
-                true => NodeState::There,
-                false => NodeState::Away,
+                true => NodeState::Up,
+                false => NodeState::Unreachable,
             };
-            let capacity = self.standings.with_report(node, |_, said| said.capacity_bytes);
+            let capacity = self.statuses.with_report(node, |_, status| status.capacity_bytes);
             (node, Node { capacity_bytes: capacity.unwrap_or(0), zone: self.zone(node), state })
         };
         let members = self.shards.first().replica().members();
         let nodes = members.iter().map(|member| node(member.node)).collect();
-        let capacities = self.standings.all().into_values().map(|(_, said)| said.capacity_bytes);
-        let grain_bytes = capacities.min().unwrap_or_default() / GRAINS;
-        let led = self.standings.shard_statuses(self.now(), LIVENESS_TIMEOUT);
-        ClusterView { nodes, led, grain_bytes, ..ClusterView::default() }
+        let capacities = self.statuses.all().into_values().map(|(_, status)| status.capacity_bytes);
+        let granularity_bytes = capacities.min().unwrap_or_default() / GRANULARITY_DIVISOR;
+        let led = self.statuses.shard_statuses(self.now(), LIVENESS_TIMEOUT);
+        ClusterView { nodes, led, granularity_bytes, ..ClusterView::default() }
     }
 
     /// Returns every shard's Raft group, starting with the first shard, based on reports requested
     /// at or after `since`.
     pub(super) fn groups(&self, since: Instant) -> Vec<Group> {
         let (table, seen, mut reports) =
-            (self.shards.table(), self.local_view(), self.standings.all());
+            (self.shards.table(), self.local_view(), self.statuses.all());
         reports.retain(|node, (at, _)| *at >= since && seen.nodes.contains_key(node));
         let group = |shard: ShardId, placed: BTreeSet<NodeId>| {
             // An older build does not say which of its replicas are healthy.
-            let healthy = reports.iter().filter(|(_, (_, said))| {
-                said.healthy.as_ref().is_none_or(|healthy| healthy.contains(&shard))
+            let healthy = reports.iter().filter(|(_, (_, status))| {
+                status.healthy.as_ref().is_none_or(|healthy| healthy.contains(&shard))
             });
             let healthy = healthy.map(|(node, _)| *node).collect();
-            let mut claims = reports.values().filter_map(|(_, said)| said.leads.get(&shard));
+            let mut claims = reports.values().filter_map(|(_, status)| status.leads.get(&shard));
             let Some(led) = claims.find(|led| !led.is_missed) else {
                 let last = self
-                    .standings
+                    .statuses
                     .last_quorum_status(shard)
                     .into_iter()
                     .flat_map(|(_, led)| led.voters);

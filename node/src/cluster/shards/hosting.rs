@@ -96,26 +96,27 @@ impl ShardManager {
         let first = self.shards.first().replica();
         // Offset by one, because log indexes start at 0.
         let applied = first.applied().0 + 1;
-        if self.looked_upto.swap(applied, Ordering::Relaxed) == applied {
+        if self.map_read_index.swap(applied, Ordering::Relaxed) == applied {
             return false;
         }
         let Some(map) = read_shard_map(&first.read().store().view()) else { return false };
-        let is_news = !self.shards.is_sharded() || self.shards.table().map.revision != map.revision;
-        if is_news {
+        let is_newer =
+            !self.shards.is_sharded() || self.shards.table().map.revision != map.revision;
+        if is_newer {
             self.shards.set_map(map);
         }
-        is_news
+        is_newer
     }
 
     /// Fetches and adopts the leader's map. Returns false if no leader answers. `stats` is the
     /// calling thread's.
     pub async fn refresh_map(&self, stats: &Stats) -> bool {
         let mut submission = Submission::new();
-        let mut way = ShardClient::new(self.shards.first(), 0, stats, &mut submission);
-        let Some(told) = way.read_hidden(CommandId::Get, &[&[SHARD_MAP]]).await else {
+        let mut client = ShardClient::new(self.shards.first(), 0, stats, &mut submission);
+        let Some(replies) = client.read_hidden(CommandId::Get, &[&[SHARD_MAP]]).await else {
             return false;
         };
-        let map = told[0].as_bytes().and_then(decode_shard_map);
+        let map = replies[0].as_bytes().and_then(decode_shard_map);
         if let Some(map) = map.filter(|map| map.revision > self.shards.table().map.revision) {
             self.shards.set_map(map);
         }
@@ -145,7 +146,7 @@ impl ShardManager {
         let member = self.peers.as_ref().map(|(_, member)| *member);
         let replica = self.host.start_replica(shard, member, (self.configure)(is_seed))?;
         self.propagate_upgrade(&replica);
-        (self.adopt)(&replica);
+        (self.on_replica_start)(&replica);
         self.shards.add(replica);
         Ok(())
     }
@@ -163,7 +164,7 @@ impl ShardManager {
         let shard = router.replica().shard();
         self.tasks.lock().entry(shard).or_insert_with(|| {
             let mut tasks = JoinSet::new();
-            (self.attend)(router, &mut tasks);
+            (self.spawn_replica_tasks)(router, &mut tasks);
             tasks
         });
     }
@@ -185,8 +186,8 @@ impl ShardManager {
                 // and reinitialize an existing group.
                 let is_current = self.shards.first().replica().has_caught_up();
                 for (shard, placed) in &table.map.shards {
-                    let here = self.shards.by_id(*shard);
-                    if is_current && here.is_none() && placed.nodes.contains(&self.shards.node()) {
+                    let local = self.shards.by_id(*shard);
+                    if is_current && local.is_none() && placed.nodes.contains(&self.shards.node()) {
                         self.start_new_replica(*shard, placed).await;
                     }
                 }
@@ -232,9 +233,9 @@ impl ShardManager {
         // Trust only the leader: the group needs this replica's vote until the removal is
         // committed, and the replica itself sees the removal too early.
         match since {
-            Some(since) => self.standings.have_removed(own, shard, table.map.revision, since),
+            Some(since) => self.statuses.have_removed(own, shard, table.map.revision, since),
             None => {
-                let led = self.standings.shard_status(shard);
+                let led = self.statuses.shard_status(shard);
                 led.is_some_and(|(by, led)| by != own && led.has_removed(own, table.map.revision))
             }
         }
@@ -251,7 +252,7 @@ impl ShardManager {
             return self.shards.put_back(router);
         }
         self.tasks.lock().remove(&shard);
-        (self.lose)();
+        (self.on_replica_drop)();
         // Drain in-flight commands, however busy the machine is. Their outcome would otherwise be
         // unknown, and their clients disconnected.
         self.sleep(DRAIN_TIME.0).await;

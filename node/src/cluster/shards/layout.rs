@@ -24,12 +24,12 @@ pub struct UnhealthyShards {
 impl ShardManager {
     /// Returns the unhealthy shards, according to the last reports.
     pub fn unhealthy_shards(&self) -> UnhealthyShards {
-        let mut troubles = UnhealthyShards::default();
+        let mut unhealthy_shards = UnhealthyShards::default();
         if self.peers.is_none() || !self.shards.is_sharded() {
-            return troubles;
+            return unhealthy_shards;
         }
         let (table, led) =
-            (self.shards.table(), self.standings.shard_statuses(self.now(), LIVENESS_TIMEOUT));
+            (self.shards.table(), self.statuses.shard_statuses(self.now(), LIVENESS_TIMEOUT));
         let members = self.shards.first().replica().members();
         let answering: Vec<NodeId> = members
             .iter()
@@ -40,12 +40,12 @@ impl ShardManager {
         for shard in table.map.shards.keys() {
             let working = led.get(shard).filter(|led| !led.is_missed);
             match working.map(|led| led.voters.iter().filter(|n| answering.contains(n)).count()) {
-                None => troubles.down.push(*shard),
-                Some(voters) if voters < wanted => troubles.short.push(*shard),
+                None => unhealthy_shards.down.push(*shard),
+                Some(voters) if voters < wanted => unhealthy_shards.short.push(*shard),
                 Some(_) => {}
             }
         }
-        troubles
+        unhealthy_shards
     }
 
     /// Surveys all nodes and returns the layout, including whether this node is safe to stop.
@@ -87,10 +87,10 @@ impl ShardManager {
     }
 
     fn node_layout(&self, map: &ShardMap, member: &GroupMember) -> Value {
-        let standings = self.standings.all();
-        let (heard, standing) = standings.get(&member.node).cloned().unzip();
-        let answers = heard.is_some_and(|at| self.now() - at < LIVENESS_TIMEOUT);
-        let standing = standing.unwrap_or_default();
+        let statuses = self.statuses.all();
+        let (reported_at, status) = statuses.get(&member.node).cloned().unzip();
+        let answers = reported_at.is_some_and(|at| self.now() - at < LIVENESS_TIMEOUT);
+        let status = status.unwrap_or_default();
         let (host, port) = match &self.peers {
             Some(_) => member.client_host_port(),
             None => self.settings.address.clone(),
@@ -99,11 +99,11 @@ impl ShardManager {
             // A string, because not all JSON parsers preserve 64-bit integers.
             "node": member.node.to_string(),
             "address": format!("{host}:{port}"),
-            "zone": standing.zone,
-            "capacity_bytes": standing.capacity_bytes,
-            "used_bytes": standing.used_bytes,
-            "replicas": standing.replicas,
-            "leads": standing.leads.len(),
+            "zone": status.zone,
+            "capacity_bytes": status.capacity_bytes,
+            "used_bytes": status.used_bytes,
+            "replicas": status.replicas,
+            "leads": status.leads.len(),
             "answers": answers,
             "is_draining": map.draining.contains(&member.node),
         })
@@ -118,10 +118,10 @@ impl ShardManager {
     ) -> Value {
         let text = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>();
         // A dead node's last report still claims leadership.
-        let led = self.standings.shard_status(shard);
+        let led = self.statuses.shard_status(shard);
         let (leader, led) =
             led.filter(|(by, led)| self.is_responsive(*by) && !led.is_missed).unzip();
-        let last = self.standings.last_quorum_status(shard).map(|(_, last)| last);
+        let last = self.statuses.last_quorum_status(shard).map(|(_, last)| last);
         let units = units.cloned().unwrap_or_default();
         // A leader that has not seen this map does not know about its migrations.
         let leaving = last.as_ref().filter(|last| last.revision >= revision || last.leaving > 0);
@@ -137,7 +137,7 @@ impl ShardManager {
             "slots": units.slots,
             "slots_held": last.as_ref().and_then(|last| last.slots).unwrap_or(units.slots_before),
             "databases": units.databases,
-            "coming": units.coming,
+            "coming": units.incoming,
             "leaving": leaving.map_or(units.leaving, |last| last.leaving),
         })
     }
@@ -151,7 +151,7 @@ struct AssignedUnits {
     /// Whole databases.
     databases: Vec<u64>,
     /// Number of units still to migrate in.
-    coming: u64,
+    incoming: u64,
     /// Number of units to migrate out.
     leaving: u64,
     /// Number of slots owned before the current migration.
@@ -168,7 +168,7 @@ fn units_of(map: &ShardMap) -> BTreeMap<ShardId, AssignedUnits> {
         }
         let units = shards.entry(owned.shard).or_default();
         if owned.shard != owned.before {
-            units.coming += u64::from(owned.run.count());
+            units.incoming += u64::from(owned.run.count());
         }
         let slots: Vec<u16> =
             owned.run.units().filter(|unit| unit.db() == 0).map(|unit| unit.get()).collect();
@@ -200,7 +200,9 @@ mod tests {
         let all = units_of(&map);
         assert_eq!(all[&ShardId(2)].slots, [[4096, 8191]]);
         assert_eq!(all.values().map(|units| units.databases.len()).sum::<usize>(), 15);
-        assert!(all.values().skip(1).all(|units| units.coming >= 4096 && units.slots_before == 0));
+        assert!(
+            all.values().skip(1).all(|units| units.incoming >= 4096 && units.slots_before == 0)
+        );
         assert_eq!(
             (all[&ShardId::FIRST].slots_before, all[&ShardId::FIRST].leaving),
             (16384, 16399)

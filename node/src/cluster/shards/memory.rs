@@ -24,9 +24,9 @@ const FIRST_SHARD_HEADROOM_BYTES: u64 = 4 << 20;
 const TOLERANCE: (u64, u64) = (8, 64 << 10);
 
 /// Returns the limit that one node allows a shard that holds `bytes` and grew by `grown`.
-fn share(standing: &NodeStatus, bytes: u64, grown: u64, grown_in_all: u64) -> u64 {
-    let free = standing.capacity_bytes.saturating_sub(standing.used_bytes);
-    let even = free / 2 / standing.replicas.max(1);
+fn share(status: &NodeStatus, bytes: u64, grown: u64, grown_in_all: u64) -> u64 {
+    let free = status.capacity_bytes.saturating_sub(status.used_bytes);
+    let even = free / 2 / status.replicas.max(1);
     let part = u128::from(free / 2) * u128::from(grown) / u128::from(grown_in_all.max(1));
     let for_growth = if grown_in_all == 0 { even } else { part as u64 };
     bytes + even + for_growth
@@ -41,8 +41,8 @@ impl ShardManager {
         loop {
             self.shards.wait_until_sharded().await;
             self.sleep(POLL_INTERVAL).await;
-            let here = self.shards.local();
-            for router in &here {
+            let routers = self.shards.local();
+            for router in &routers {
                 let bytes = router.replica().read().store().content_bytes();
                 let (last, grown) = held.entry(router.replica().shard()).or_insert((bytes, 0));
                 *grown = (*grown - *grown / 4) + bytes.saturating_sub(*last);
@@ -52,11 +52,11 @@ impl ShardManager {
             let own = NodeStatus {
                 capacity_bytes: self.settings.capacity_bytes,
                 used_bytes: held.values().map(|(bytes, _)| bytes).sum(),
-                replicas: here.len() as u64,
+                replicas: routers.len() as u64,
                 ..NodeStatus::default()
             };
-            let standings = self.standings.all();
-            for router in &here {
+            let statuses = self.statuses.all();
+            for router in &routers {
                 let replica = router.replica();
                 if !replica.leads() || !replica.accepts_version(2) {
                     continue;
@@ -64,26 +64,25 @@ impl ShardManager {
                 let (bytes, grown) = held[&replica.shard()];
                 let members = replica.members();
                 let others = members.iter().filter(|member| member.node != self.shards.node());
-                let others = others.filter_map(|member| standings.get(&member.node));
-                let others =
-                    others.map(|(_, standing)| share(standing, bytes, grown, grown_in_all));
+                let others = others.filter_map(|member| statuses.get(&member.node));
+                let others = others.map(|(_, status)| share(status, bytes, grown, grown_in_all));
                 let own = share(&own, bytes, grown, grown_in_all);
-                let least = match replica.shard() == ShardId::FIRST {
+                let min_bytes = match replica.shard() == ShardId::FIRST {
                     true => bytes + FIRST_SHARD_HEADROOM_BYTES,
                     // 0 would mean unlimited.
                     false => 1,
                 };
-                let wanted = others.chain([own]).min().unwrap_or(own).max(least);
+                let wanted = others.chain([own]).min().unwrap_or(own).max(min_bytes);
                 let limit = replica.read().store().limit_bytes();
                 if limit.abs_diff(wanted) > (wanted - bytes) / TOLERANCE.0 + TOLERANCE.1 {
-                    let mut way = ShardClient::new(router, 0, &self.stats, &mut submission);
+                    let mut client = ShardClient::new(router, 0, &self.stats, &mut submission);
                     let spec = CommandId::InternalMemory.spec();
-                    way.batch().push_encoded(spec, |out| encode_memory(out, wanted));
-                    way.run().await;
-                    way.batch().take_replies(&mut Vec::new());
+                    client.batch().push_encoded(spec, |out| encode_memory(out, wanted));
+                    client.run().await;
+                    client.batch().take_replies(&mut Vec::new());
                 }
             }
-            held.retain(|shard, _| here.iter().any(|router| router.replica().shard() == *shard));
+            held.retain(|shard, _| routers.iter().any(|router| router.replica().shard() == *shard));
         }
     }
 }
@@ -94,15 +93,15 @@ mod tests {
 
     #[test]
     fn free_memory_is_split_evenly_and_by_growth() {
-        let standing = |used_bytes| NodeStatus {
+        let status = |used_bytes| NodeStatus {
             capacity_bytes: 1000,
             used_bytes,
             replicas: 4,
             ..NodeStatus::default()
         };
-        assert_eq!(share(&standing(200), 50, 0, 0), 50 + 100 + 100);
-        assert_eq!(share(&standing(200), 50, 10, 10), 50 + 100 + 400);
-        assert_eq!(share(&standing(200), 50, 0, 10), 50 + 100);
-        assert_eq!(share(&standing(1200), 50, 10, 10), 50, "a node that is full gives nothing");
+        assert_eq!(share(&status(200), 50, 0, 0), 50 + 100 + 100);
+        assert_eq!(share(&status(200), 50, 10, 10), 50 + 100 + 400);
+        assert_eq!(share(&status(200), 50, 0, 10), 50 + 100);
+        assert_eq!(share(&status(1200), 50, 10, 10), 50, "a node that is full gives nothing");
     }
 }

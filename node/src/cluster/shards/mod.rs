@@ -16,7 +16,7 @@ mod layout;
 mod membership;
 mod memory;
 #[cfg(test)]
-mod model;
+mod model_tests;
 pub mod node_status;
 mod operation;
 mod plan;
@@ -100,21 +100,21 @@ pub struct ShardManager {
     /// The peer transport and this node's identity; `None` on a standalone node.
     peers: Option<(SharedTransport, Member)>,
     configure: ReplicaConfigFactory,
-    adopt: OnReplicaStart,
-    attend: SpawnReplicaTasks,
-    lose: OnReplicaDrop,
-    standings: NodeStatuses,
+    on_replica_start: OnReplicaStart,
+    spawn_replica_tasks: SpawnReplicaTasks,
+    on_replica_drop: OnReplicaDrop,
+    statuses: NodeStatuses,
     health: health::Health,
     /// Transfers leadership of the first shard, and handles this node's clients meanwhile.
     switchover: OnceLock<Switchover>,
     /// The first shard's log index at which the map was last read.
-    looked_upto: AtomicU64,
+    map_read_index: AtomicU64,
     /// The background tasks of each replica.
     tasks: Mutex<BTreeMap<ShardId, JoinSet<()>>>,
     /// Serializes changes of the map.
-    steering: tokio::sync::Mutex<()>,
-    /// Held during a cluster-wide operation. Acquired before `steering`.
-    operating: tokio::sync::Mutex<()>,
+    map_lock: tokio::sync::Mutex<()>,
+    /// Held during a cluster-wide operation. Acquired before `map_lock`.
+    operation_lock: tokio::sync::Mutex<()>,
     /// The target node of each pending action, and when it first became due. Used for debouncing.
     due: Mutex<BTreeMap<Option<NodeId>, Instant>>,
     stats: Arc<Stats>,
@@ -135,26 +135,31 @@ impl ShardManager {
         settings: Settings,
         peers: Option<(SharedTransport, Member)>,
         configure: ReplicaConfigFactory,
-        (adopt, attend, lose): (OnReplicaStart, SpawnReplicaTasks, OnReplicaDrop),
+        (on_replica_start, spawn_replica_tasks, on_replica_drop): (
+            OnReplicaStart,
+            SpawnReplicaTasks,
+            OnReplicaDrop,
+        ),
         stats: Arc<Stats>,
     ) -> Arc<ShardManager> {
-        let (standings, looked_upto, tasks, steering, operating, due, stop) = Default::default();
+        let (statuses, map_read_index, tasks, map_lock, operation_lock, due, stop) =
+            Default::default();
         Arc::new(ShardManager {
             host,
             shards,
             settings,
             peers,
             configure,
-            adopt,
-            attend,
-            lose,
-            standings,
+            on_replica_start,
+            spawn_replica_tasks,
+            on_replica_drop,
+            statuses,
             health: health::Health::default(),
             switchover: OnceLock::new(),
-            looked_upto,
+            map_read_index,
             tasks,
-            steering,
-            operating,
+            map_lock,
+            operation_lock,
             due,
             stats,
             stop,
@@ -195,10 +200,10 @@ impl ShardManager {
     /// Polls all nodes and returns one with `requirepass` set, if any.
     pub async fn node_with_password(&self) -> Option<NodeId> {
         self.refresh_statuses().await;
-        self.standings
+        self.statuses
             .all()
             .into_iter()
-            .find(|(_, (_, said))| said.has_password)
+            .find(|(_, (_, status))| status.has_password)
             .map(|(node, _)| node)
     }
 
@@ -213,7 +218,7 @@ impl ShardManager {
         let mut all = vec![(0, 0); cairn_store::Db::CLASSIC as usize];
         let shards = self.shards.table();
         for shard in shards.routes().map(crate::routing::ShardRoute::shard) {
-            let Some((_, led)) = self.standings.last_quorum_status(shard) else { continue };
+            let Some((_, led)) = self.statuses.last_quorum_status(shard) else { continue };
             for (sum, (keys, expires)) in all.iter_mut().zip(led.keys) {
                 *sum = (sum.0 + keys, sum.1 + expires);
             }
@@ -255,11 +260,11 @@ impl ShardManager {
 
     /// Requests the status of all nodes.
     async fn refresh_statuses(&self) {
-        self.standings.record(self.shards.node(), self.node_status(), self.now());
+        self.statuses.record(self.shards.node(), self.node_status(), self.now());
         if let Some((transport, _)) = &self.peers {
             let members = self.shards.first().replica().members();
             let nodes: Vec<NodeId> = members.iter().map(|member| member.node).collect();
-            self.standings.ask(transport, &nodes, self.now()).await;
+            self.statuses.ask(transport, &nodes, self.now()).await;
         }
     }
 
@@ -279,7 +284,7 @@ const UNSHARDED_STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The thread that runs shard management.
 pub struct ShardManagerThread {
-    keeper: Arc<ShardManager>,
+    manager: Arc<ShardManager>,
     handle: JoinHandle<()>,
 }
 
@@ -288,9 +293,9 @@ impl ShardManagerThread {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub fn start(keeper: Arc<ShardManager>) -> std::io::Result<ShardManagerThread> {
+    pub fn start(manager: Arc<ShardManager>) -> std::io::Result<ShardManagerThread> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let kept = Arc::clone(&keeper);
+        let kept = Arc::clone(&manager);
         let thread = crate::ops::threads::named("cairn-shards");
         let handle = thread.spawn(move || {
             runtime.block_on(select(pin!(kept.stop.notified()), pin!(kept.run())));
@@ -298,12 +303,12 @@ impl ShardManagerThread {
             kept.tasks.lock().clear();
             runtime.shutdown_timeout(Duration::from_secs(1));
         })?;
-        Ok(ShardManagerThread { keeper, handle })
+        Ok(ShardManagerThread { manager, handle })
     }
 
     /// Stops the thread. The replicas keep running.
     pub fn stop(self) {
-        self.keeper.stop.notify_one();
+        self.manager.stop.notify_one();
         // The thread panics only if a task's cleanup does, which leaves nothing to stop.
         let _ = self.handle.join();
     }

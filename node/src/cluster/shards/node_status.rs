@@ -86,14 +86,14 @@ pub struct NodeStatus {
 impl NodeStatus {
     /// Returns this node's status.
     pub fn of(shards: &Shards, settings: &Settings, healthy: Vec<ShardId>) -> NodeStatus {
-        let (here, map) = (shards.local(), shards.is_sharded().then(|| shards.table()));
+        let (routers, map) = (shards.local(), shards.is_sharded().then(|| shards.table()));
         let map = map.as_ref().map(|table| &table.map);
         let bytes = |replica: &Arc<Replica>| replica.read().store().content_bytes();
-        let leads = here.iter().map(|router| router.replica()).filter(|replica| replica.leads());
+        let leads = routers.iter().map(|router| router.replica()).filter(|replica| replica.leads());
         NodeStatus {
             capacity_bytes: settings.capacity_bytes,
-            used_bytes: here.iter().map(|router| bytes(router.replica())).sum(),
-            replicas: here.len() as u64,
+            used_bytes: routers.iter().map(|router| bytes(router.replica())).sum(),
+            replicas: routers.len() as u64,
             zone: settings.zone.clone(),
             direct: settings.direct.clone(),
             sentinel: settings.sentinel.clone(),
@@ -123,7 +123,7 @@ impl NodeStatus {
             })
         });
         let numbers = |shards: &Vec<ShardId>| shards.iter().map(|it| it.0).collect::<Vec<_>>();
-        let told = json!({
+        let document = json!({
             "capacity_bytes": self.capacity_bytes,
             "used_bytes": self.used_bytes,
             "replicas": self.replicas,
@@ -134,14 +134,14 @@ impl NodeStatus {
             "healthy": self.healthy.as_ref().map(numbers),
             "has_password": self.has_password,
         });
-        told.to_string().into()
+        document.to_string().into()
     }
 
     /// Decodes a report. Fields that an older build omits get their defaults.
     fn decode(bytes: &[u8]) -> Option<NodeStatus> {
-        let told: Value = serde_json::from_slice(bytes).ok()?;
+        let document: Value = serde_json::from_slice(bytes).ok()?;
         let number = |of: &Value, name: &str| of[name].as_u64().unwrap_or_default();
-        let text = |name: &str| told[name].as_str().unwrap_or_default().to_owned();
+        let text = |name: &str| document[name].as_str().unwrap_or_default().to_owned();
         let ids = |of: &Value| -> Vec<NodeId> {
             let ids = of.as_array().into_iter().flatten();
             ids.filter_map(Value::as_u64).map(NodeId).collect()
@@ -167,15 +167,17 @@ impl NodeStatus {
             Some((shard(&of["shard"])?, led))
         };
         Some(NodeStatus {
-            capacity_bytes: number(&told, "capacity_bytes"),
-            used_bytes: number(&told, "used_bytes"),
-            replicas: number(&told, "replicas"),
+            capacity_bytes: number(&document, "capacity_bytes"),
+            used_bytes: number(&document, "used_bytes"),
+            replicas: number(&document, "replicas"),
             zone: text("zone"),
             direct: text("direct"),
             sentinel: text("sentinel"),
-            leads: told["leads"].as_array().into_iter().flatten().filter_map(led).collect(),
-            healthy: told["healthy"].as_array().map(|all| all.iter().filter_map(shard).collect()),
-            has_password: told["has_password"] == true,
+            leads: document["leads"].as_array().into_iter().flatten().filter_map(led).collect(),
+            healthy: document["healthy"]
+                .as_array()
+                .map(|all| all.iter().filter_map(shard).collect()),
+            has_password: document["has_password"] == true,
         })
     }
 }
@@ -190,8 +192,8 @@ impl ShardStatus {
 
 /// Whether the group is in joint consensus.
 pub(super) fn is_joint_consensus(replica: &Replica, members: &[GroupMember]) -> bool {
-    let agreed = replica.committed_voters();
-    members.iter().any(|member| member.is_voter != agreed.contains(&member.node))
+    let committed = replica.committed_voters();
+    members.iter().any(|member| member.is_voter != committed.contains(&member.node))
 }
 
 fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
@@ -202,20 +204,20 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
     let engine = replica.read();
     let (store, units) = (engine.store(), engine.units());
     let (view, now_ms) = (store.view(), replica.wall_ms().max(store.clock_ms()));
-    let census = |db| {
+    let key_counts = |db| {
         let KeyCounts { keys, expires, .. } = KeyCounts::of(&view, Db(db), now_ms);
         (keys, expires)
     };
     let leaving = |map: &ShardMap| {
         let others = map.owned().iter().filter(|owned| owned.shard != replica.shard());
-        let here = others.flat_map(|owned| {
-            let held = units.runs().filter(|(_, holding)| *holding != UnitState::Nothing);
+        let local = others.flat_map(|owned| {
+            let held = units.runs().filter(|(_, state)| *state != UnitState::Nothing);
             held.map(|(run, _)| u64::from(run.overlap(owned.run)))
         });
-        here.sum::<u64>()
+        local.sum::<u64>()
     };
     let served =
-        units.runs().filter(|(_, holding)| matches!(holding, UnitState::Own | UnitState::Still));
+        units.runs().filter(|(_, state)| matches!(state, UnitState::Own | UnitState::Still));
     let slots = served.map(|(run, _)| slots_in(run)).sum();
     let others = view.totals();
     ShardStatus {
@@ -225,7 +227,7 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
         is_missed: replica.has_lost_quorum(),
         bytes: store.content_bytes(),
         limit_bytes: store.limit_bytes(),
-        keys: (0..Db::CLASSIC).map(census).chain([(others.keys, others.expires)]).collect(),
+        keys: (0..Db::CLASSIC).map(key_counts).chain([(others.keys, others.expires)]).collect(),
         leaving: map.map_or(0, leaving),
         slots: Some(slots),
         revision: map.map_or(0, |map| map.revision),
@@ -259,15 +261,15 @@ impl NodeStatuses {
         node: NodeId,
         part: impl FnOnce(Instant, &NodeStatus) -> T,
     ) -> Option<T> {
-        self.nodes.lock().get(&node).map(|(asked, standing)| part(*asked, standing))
+        self.nodes.lock().get(&node).map(|(requested_at, status)| part(*requested_at, status))
     }
 
     /// Returns a shard's most recently reported leader and status.
     pub fn shard_status(&self, shard: ShardId) -> Option<(NodeId, ShardStatus)> {
         let known = self.nodes.lock();
-        let newest = known.iter().filter(|(_, (_, standing))| standing.leads.contains_key(&shard));
-        let (node, (_, standing)) = newest.max_by_key(|(_, (heard, _))| *heard)?;
-        Some((*node, standing.leads[&shard].clone()))
+        let newest = known.iter().filter(|(_, (_, status))| status.leads.contains_key(&shard));
+        let (node, (_, status)) = newest.max_by_key(|(_, (reported_at, _))| *reported_at)?;
+        Some((*node, status.leads[&shard].clone()))
     }
 
     /// Returns each shard's best report: from a leader with a quorum if any, else the newest. A
@@ -275,12 +277,12 @@ impl NodeStatuses {
     pub fn shard_statuses(&self, now: Instant, old: Duration) -> BTreeMap<ShardId, ShardStatus> {
         let known = self.nodes.lock();
         let mut words = Vec::new();
-        for (heard, standing) in known.values() {
-            let is_old = now - *heard >= old;
-            for (shard, led) in &standing.leads {
+        for (reported_at, status) in known.values() {
+            let is_old = now - *reported_at >= old;
+            for (shard, led) in &status.leads {
                 let is_missed = led.is_missed || is_old;
                 words.push((
-                    (!is_missed, *heard),
+                    (!is_missed, *reported_at),
                     *shard,
                     ShardStatus { is_missed, ..led.clone() },
                 ));
@@ -302,27 +304,28 @@ impl NodeStatuses {
         since: Instant,
     ) -> bool {
         let known = self.nodes.lock();
-        let newer = known.iter().filter(|(_, (asked, _))| *asked >= since);
-        let mut leaders = newer.filter_map(|(by, (_, said))| Some((*by, said.leads.get(&shard)?)));
-        let lets_go =
+        let newer = known.iter().filter(|(_, (requested_at, _))| *requested_at >= since);
+        let mut leaders =
+            newer.filter_map(|(by, (_, status))| Some((*by, status.leads.get(&shard)?)));
+        let has_removed =
             |(by, led): (NodeId, &ShardStatus)| by != node && led.has_removed(node, revision);
-        leaders.next().is_some_and(lets_go) && leaders.all(lets_go)
+        leaders.next().is_some_and(has_removed) && leaders.all(has_removed)
     }
 
-    /// Records a status that was requested at `asked`.
-    pub fn record(&self, node: NodeId, standing: NodeStatus, asked: Instant) {
+    /// Records a status that was requested at `requested_at`.
+    pub fn record(&self, node: NodeId, status: NodeStatus, requested_at: Instant) {
         let mut nodes = self.nodes.lock();
         // Surveys can overlap.
-        if nodes.get(&node).is_some_and(|(newest, _)| *newest > asked) {
+        if nodes.get(&node).is_some_and(|(newest, _)| *newest > requested_at) {
             return;
         }
         let mut last_led = self.last_led.lock();
-        for (shard, led) in standing.leads.iter().filter(|(_, led)| !led.is_missed) {
-            if last_led.get(shard).is_none_or(|(newest, _)| *newest <= asked) {
-                last_led.insert(*shard, (asked, led.clone()));
+        for (shard, led) in status.leads.iter().filter(|(_, led)| !led.is_missed) {
+            if last_led.get(shard).is_none_or(|(newest, _)| *newest <= requested_at) {
+                last_led.insert(*shard, (requested_at, led.clone()));
             }
         }
-        nodes.insert(node, (asked, standing));
+        nodes.insert(node, (requested_at, status));
     }
 
     /// Returns the time and contents of a shard's last report from a leader with a quorum.
@@ -334,10 +337,10 @@ impl NodeStatuses {
     pub async fn ask(&self, transport: &SharedTransport, nodes: &[NodeId], now: Instant) {
         self.nodes.lock().retain(|node, _| nodes.contains(node) || *node == transport.node());
         let others = nodes.iter().filter(|node| **node != transport.node());
-        let told = others.map(|node| async move { (*node, ask(transport, *node).await) });
-        for (node, standing) in join_all(told).await {
-            if let Some(standing) = standing {
-                self.record(node, standing, now);
+        let calls = others.map(|node| async move { (*node, ask(transport, *node).await) });
+        for (node, status) in join_all(calls).await {
+            if let Some(status) = status {
+                self.record(node, status, now);
             }
         }
     }
@@ -355,8 +358,8 @@ async fn ask(transport: &SharedTransport, node: NodeId) -> Option<NodeStatus> {
 }
 
 /// Encodes a status as a reply.
-pub fn answer(standing: &NodeStatus) -> Reply {
-    Reply::Forward(Forwarded::Done { count: 0, flags: STANDING, payload: standing.encode() })
+pub fn answer(status: &NodeStatus) -> Reply {
+    Reply::Forward(Forwarded::Done { count: 0, flags: STANDING, payload: status.encode() })
 }
 
 #[cfg(test)]
@@ -379,24 +382,24 @@ mod tests {
     #[test]
     fn only_a_fresh_report_allows_replica_removal() {
         let (own, shard) = (NodeId(1), ShardId(2));
-        let (standings, asked) = (NodeStatuses::default(), Instant::from_nanos(0));
-        let later = asked + Duration::from_millis(1);
+        let (statuses, requested_at) = (NodeStatuses::default(), Instant::from_nanos(0));
+        let later = requested_at + Duration::from_millis(1);
         let leads = |members: &[u64]| {
             let members = members.iter().copied().map(NodeId).collect();
             let led = ShardStatus { members, revision: 5, ..ShardStatus::default() };
             NodeStatus { leads: [(shard, led)].into(), ..NodeStatus::default() }
         };
-        let lets_go = |since| standings.have_removed(own, shard, 5, since);
-        assert!(!lets_go(asked), "nobody has said anything");
-        standings.record(NodeId(2), leads(&[2]), asked);
-        assert!(lets_go(asked));
-        assert!(!lets_go(later), "it may have been taken in since");
-        standings.record(NodeId(3), leads(&[1, 3]), later);
-        assert!(!lets_go(asked), "another leads, and has taken it in");
-        standings.record(NodeId(3), NodeStatus::default(), later);
-        assert!(lets_go(asked));
-        standings.record(own, leads(&[2]), later);
-        assert!(!lets_go(asked), "it leads itself");
+        let has_removed = |since| statuses.have_removed(own, shard, 5, since);
+        assert!(!has_removed(requested_at), "nobody has said anything");
+        statuses.record(NodeId(2), leads(&[2]), requested_at);
+        assert!(has_removed(requested_at));
+        assert!(!has_removed(later), "it may have been taken in since");
+        statuses.record(NodeId(3), leads(&[1, 3]), later);
+        assert!(!has_removed(requested_at), "another leads, and has taken it in");
+        statuses.record(NodeId(3), NodeStatus::default(), later);
+        assert!(has_removed(requested_at));
+        statuses.record(own, leads(&[2]), later);
+        assert!(!has_removed(requested_at), "it leads itself");
     }
 
     #[test]
@@ -415,7 +418,7 @@ mod tests {
             snapshots: 2,
             is_held: true,
         };
-        let standing = NodeStatus {
+        let status = NodeStatus {
             capacity_bytes: 100,
             used_bytes: 50,
             replicas: 3,
@@ -426,7 +429,7 @@ mod tests {
             healthy: Some(vec![ShardId(0), ShardId(2)]),
             has_password: true,
         };
-        assert_eq!(NodeStatus::decode(&standing.encode()), Some(standing));
+        assert_eq!(NodeStatus::decode(&status.encode()), Some(status));
         assert_eq!(NodeStatus::decode(b"{}"), Some(NodeStatus::default()));
         assert_eq!(NodeStatus::decode(b"no json"), None);
     }

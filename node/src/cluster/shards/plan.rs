@@ -21,7 +21,7 @@ pub(super) struct ClusterView {
     /// The last report of each shard's leader. A silent leader counts as having no quorum.
     pub led: BTreeMap<ShardId, ShardStatus>,
     /// Granularity to which shard sizes are rounded up. A smaller difference is not worth a move.
-    pub grain_bytes: u64,
+    pub granularity_bytes: u64,
 }
 
 impl ClusterView {
@@ -36,7 +36,7 @@ impl ClusterView {
 
     /// Builds the input for placement.
     pub fn placement_state(&self, map: &ShardMap) -> ClusterState {
-        let grain = self.grain_bytes.max(1);
+        let granularity = self.granularity_bytes.max(1);
         let replicas = |(shard, placed): (&ShardId, &ShardPlacement)| {
             let is_as_wanted = |led: &ShardStatus| {
                 all_vote(placed, led) && led.members.len() == placed.nodes.len()
@@ -45,7 +45,8 @@ impl ClusterView {
             let replicas = Replicas {
                 nodes: placed.nodes.clone(),
                 leader: placed.nodes.first().copied(),
-                bytes: (self.led.get(shard).map_or(0, |led| led.bytes) / grain + 1) * grain,
+                bytes: (self.led.get(shard).map_or(0, |led| led.bytes) / granularity + 1)
+                    * granularity,
                 is_changing: placed.seed.is_some() || !working.is_some_and(is_as_wanted),
                 is_down: working.is_none(),
             };
@@ -108,9 +109,9 @@ pub(super) fn record_progress(map: &mut ShardMap, seen: &ClusterView) {
 }
 
 /// Adds one shard per list of nodes. The first node of a list initializes the group.
-pub(super) fn add_shards(map: &mut ShardMap, places: Vec<Vec<NodeId>>) {
+pub(super) fn add_shards(map: &mut ShardMap, placements: Vec<Vec<NodeId>>) {
     let next = map.shards.keys().next_back().map_or(1, |shard| shard.0 + 1);
-    for (shard, nodes) in (next..).map(ShardId).zip(places) {
+    for (shard, nodes) in (next..).map(ShardId).zip(placements) {
         let seed = nodes.first().copied();
         map.shards.insert(shard, ShardPlacement { nodes, seed });
     }
@@ -122,9 +123,9 @@ pub(super) fn roll_back_blocked(map: &mut ShardMap, seen: &ClusterView) -> Vec<S
     for (shard, placed) in &mut map.shards {
         let Some(led) = seen.working(*shard).filter(|led| !led.is_changing) else { continue };
         while placed.seed.is_none()
-            && let Some((lost, stays)) = obstacle(placed, led, seen)
+            && let Some((lost, remains)) = obstacle(placed, led, seen)
         {
-            exchange(placed, Some(lost), stays);
+            exchange(placed, Some(lost), remains);
             lines.push(format!(
                 "node {lost} does not answer: the membership change of shard {shard} continues \
                  without it"
@@ -143,41 +144,41 @@ fn obstacle(
 ) -> Option<(NodeId, Option<NodeId>)> {
     let lost = || placed.nodes.iter().copied().filter(|node| seen.is_lost(*node));
     let leaving = led.voters.iter().copied().filter(|node| !placed.nodes.contains(node));
-    let stays = leaving.min_by_key(|node| seen.is_lost(*node));
+    let remains = leaving.min_by_key(|node| seen.is_lost(*node));
     if let Some(newcomer) = lost().find(|node| !led.voters.contains(node)) {
-        return Some((newcomer, stays));
+        return Some((newcomer, remains));
     }
     // A group never removes a voter that it needs for a majority.
     let is_needed =
         |node: &NodeId| !seen.is_lost(*node) && lost().count() * 2 >= placed.nodes.len();
-    let stays = stays.filter(is_needed)?;
-    Some((lost().next()?, Some(stays)))
+    let remains = remains.filter(is_needed)?;
+    Some((lost().next()?, Some(remains)))
 }
 
 /// Replaces empty shards that wait for a lost node. The replacements get new ids: the lost node may
 /// have initialized the old group, and must not find a second group with that id when it returns.
 fn replace_unformed(map: &mut ShardMap, seen: &ClusterView) -> Vec<String> {
-    let mut unborn = empty_shards(map);
-    unborn.retain(|shard| {
+    let mut empty = empty_shards(map);
+    empty.retain(|shard| {
         let placed = &map.shards[shard];
         let waits = placed.seed.is_some() || seen.working(*shard).is_none();
         waits && placed.nodes.iter().any(|node| seen.is_lost(*node))
     });
-    if unborn.is_empty() {
+    if empty.is_empty() {
         return Vec::new();
     }
     let mut situation = seen.placement_state(map);
-    situation.shards.retain(|shard, _| !unborn.contains(shard));
-    let places = placement::place(&situation, unborn.len());
-    if places.iter().any(Vec::is_empty) {
+    situation.shards.retain(|shard, _| !empty.contains(shard));
+    let placements = placement::place(&situation, empty.len());
+    if placements.iter().any(Vec::is_empty) {
         return Vec::new();
     }
-    add_shards(map, places);
-    map.shards.retain(|shard, _| !unborn.contains(shard));
+    add_shards(map, placements);
+    map.shards.retain(|shard, _| !empty.contains(shard));
     let line = |shard| {
         format!("a node of the new shard {shard} does not answer: another shard takes its place")
     };
-    unborn.iter().map(line).collect()
+    empty.iter().map(line).collect()
 }
 
 /// Applies a placement action to the map.

@@ -25,7 +25,7 @@ impl ShardManager {
         }
         if is_forced {
             let since = self.survey().await;
-            if self.standings.with_report(node, |at, _| at >= since) != Some(true) {
+            if self.statuses.with_report(node, |at, _| at >= since) != Some(true) {
                 return first.remove(node).await;
             }
         }
@@ -47,7 +47,7 @@ impl ShardManager {
             groups.retain(|group| group.shard != ShardId::FIRST && !empty.contains(&group.shard));
             let Some(why) = safety::why_not_removable(&groups, node) else { break };
             if self.now() - start >= REELECTION_TIMEOUT {
-                let remedy = match self.standings.with_report(node, |at, _| at >= since) {
+                let remedy = match self.statuses.with_report(node, |at, _| at >= since) {
                     Some(true) => format!(
                         "start the nodes that are down, or move its replicas first with CAIRN.CLUSTER DRAIN {node}"
                     ),

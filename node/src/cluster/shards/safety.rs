@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn a_node_may_go_only_if_its_shards_keep_a_majority() {
         let all = [1, 2, 3, 4, 5];
-        let unled = |voters| Group { is_led: false, ..group(voters, &all) };
+        let leaderless = |voters| Group { is_led: false, ..group(voters, &all) };
         let rebuilding = Group { is_rebuilding: true, ..group(&[1, 2, 3], &all) };
         // The group, whether node 1 may stop, whether it may be removed.
         for (group, may_stop, may_leave) in [
@@ -79,8 +79,8 @@ mod tests {
             (group(&[1, 2], &all), false, false),
             (group(&[1], &all), false, false),
             (group(&[2], &all), true, true),
-            (unled(&[1, 2, 3]), false, false),
-            (unled(&[2, 3, 4]), false, true),
+            (leaderless(&[1, 2, 3]), false, false),
+            (leaderless(&[2, 3, 4]), false, true),
             (rebuilding, false, true),
         ] {
             let groups = [group];

@@ -13,19 +13,19 @@ pub(super) const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl ShardManager {
     /// Returns a shard's leader, if known.
-    pub fn leader(&self, way: &ShardRoute) -> Option<NodeId> {
-        match way {
+    pub fn leader(&self, route: &ShardRoute) -> Option<NodeId> {
+        match route {
             ShardRoute::Here(router) => {
                 let replica = router.replica();
                 let is_led = match replica.leads() {
                     true => !replica.has_lost_quorum(),
                     false => replica.status().hears_leader(),
                 };
-                way.leader().filter(|_| is_led)
+                route.leader().filter(|_| is_led)
             }
             ShardRoute::There(_) => {
-                let led = self.standings.shard_status(way.shard());
-                let leader = led.map(|(leader, _)| leader).or_else(|| way.leader());
+                let led = self.statuses.shard_status(route.shard());
+                let leader = led.map(|(leader, _)| leader).or_else(|| route.leader());
                 leader.filter(|leader| self.is_responsive(*leader))
             }
         }
@@ -45,38 +45,39 @@ impl ShardManager {
     pub fn silence(&self, node: NodeId) -> Option<Duration> {
         match node == self.shards.node() {
             true => Some(Duration::ZERO),
-            false => self.standings.with_report(node, |at, _| at).map(|at| self.now() - at),
+            false => self.statuses.with_report(node, |at, _| at).map(|at| self.now() - at),
         }
     }
 
     /// Returns a node's `--zone`, or an empty string if it reported none.
     pub fn zone(&self, node: NodeId) -> String {
-        self.reported(node, &self.settings.zone, |said| &said.zone)
+        self.reported(node, &self.settings.zone, |status| &status.zone)
     }
 
     /// Returns a node's address for Redis Cluster clients, if it reported one. An empty host means
     /// the node's usual client host.
     pub fn direct_address(&self, node: NodeId) -> Option<(String, u16)> {
-        self.address(node, &self.reported(node, &self.settings.direct, |said| &said.direct))
+        self.address(node, &self.reported(node, &self.settings.direct, |status| &status.direct))
     }
 
     /// Returns a node's address for Redis Sentinel clients, if it reported one.
     pub fn sentinel_address(&self, node: NodeId) -> Option<(String, u16)> {
-        self.address(node, &self.reported(node, &self.settings.sentinel, |said| &said.sentinel))
+        self.address(node, &self.reported(node, &self.settings.sentinel, |status| &status.sentinel))
     }
 
     /// Returns a field of another node's status, or `own` for this node.
     fn reported(&self, node: NodeId, own: &str, text: fn(&NodeStatus) -> &String) -> String {
         match node == self.shards.node() {
             true => own.to_owned(),
-            false => {
-                self.standings.with_report(node, |_, said| text(said).clone()).unwrap_or_default()
-            }
+            false => self
+                .statuses
+                .with_report(node, |_, status| text(status).clone())
+                .unwrap_or_default(),
         }
     }
 
-    fn address(&self, node: NodeId, said: &str) -> Option<(String, u16)> {
-        let (host, port) = said.rsplit_once(':')?;
+    fn address(&self, node: NodeId, status: &str) -> Option<(String, u16)> {
+        let (host, port) = status.rsplit_once(':')?;
         let port = port.parse().ok()?;
         if !host.is_empty() || self.peers.is_none() {
             return Some((host.to_owned(), port));

@@ -10,7 +10,6 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use super::backup::{
     BackupArgs, RestoreArgs, backup_args, backup_command, restore_args, restore_command,
 };
-use super::call::{CallArgs, call_args};
 use super::client_tools::{ClientToolArgs, client_tool_args, client_tool_commands};
 use super::cluster::{ClusterArgs, cluster_args, cluster_command};
 use super::connect_args::{
@@ -24,6 +23,7 @@ use super::options::{OPTIONS, OptionRow};
 use super::password_hint::PasswordHint;
 use super::redis;
 use super::redis::flags::{SplitCommandLine, is_invoked_as};
+use super::redis_cli::{CallArgs, call_args};
 use super::settings::Settings;
 use super::values::{memory_value, or_auto, path, text_value};
 use crate::ops::versions;
@@ -200,7 +200,7 @@ fn import_invocation(matches: &ArgMatches) -> Result<Invocation, CommandLineErro
     let args = import_args(node, tls_args(matches, own.tls), matches);
     let args = args.map_err(|why| {
         let mut command = command();
-        let import = command.find_subcommand_mut("import").expect("it is there");
+        let import = command.find_subcommand_mut("import").expect("`import` is a subcommand");
         CommandLineError::Usage(import.error(ErrorKind::ValueValidation, why))
     })?;
     Ok(Invocation::Import(Box::new(args)))
@@ -522,13 +522,13 @@ mod tests {
 
     #[test]
     fn connection_flags_may_precede_or_follow_a_cluster_subcommand() {
-        let asked = |args: &[&str]| match parse(args) {
+        let parsed = |args: &[&str]| match parse(args) {
             Ok(Invocation::Cluster(args)) => format!("{args:?}"),
             other => panic!("{args:?} gives {other:?}"),
         };
-        let before = asked(&["cluster", "--port", "7000", "shards", "16"]);
+        let before = parsed(&["cluster", "--port", "7000", "shards", "16"]);
         assert!(before.contains("7000"), "{before}");
-        assert_eq!(asked(&["cluster", "shards", "16", "--port", "7000"]), before);
+        assert_eq!(parsed(&["cluster", "shards", "16", "--port", "7000"]), before);
     }
 
     #[test]

@@ -152,8 +152,8 @@ pub(super) fn connection_args() -> [Arg; 6] {
 /// Returns the connection arguments of `health`, for use by other tools.
 pub(super) fn node_args() -> Vec<Arg> {
     let args = health_command();
-    let is_question = |arg: &Arg| arg.get_id() == "ready" || arg.get_id() == "safe-to-stop";
-    args.get_arguments().filter(|arg| !is_question(arg)).cloned().collect()
+    let is_probe = |arg: &Arg| arg.get_id() == "ready" || arg.get_id() == "safe-to-stop";
+    args.get_arguments().filter(|arg| !is_probe(arg)).cloned().collect()
 }
 
 /// Parses a probe's port, ignoring Kubernetes service links.
@@ -184,8 +184,8 @@ pub(super) fn health_args(matches: &ArgMatches) -> Result<HealthArgs, CommandLin
 pub(super) fn args_without_url(
     matches: &ArgMatches,
 ) -> Result<(HealthArgs, TlsArgs), CommandLineError> {
-    let beside = colocated_node_settings(matches);
-    let own = match (&beside, own_settings(matches)) {
+    let colocated = colocated_node_settings(matches);
+    let own = match (&colocated, own_settings(matches)) {
         (Some(own), _) => own.clone(),
         // A bad edit of a running node's file must not fail the probe and get the node killed.
         (None, Err(_)) if matches.value_source("config") == Some(ValueSource::EnvVariable) => {
@@ -197,7 +197,7 @@ pub(super) fn args_without_url(
     let is_given = |name: &str| match matches.value_source(name) {
         Some(ValueSource::EnvVariable) => {
             let mut words = matches.get_raw(name).into_iter().flatten();
-            beside.is_none() && !words.any(|word| word.to_str().is_some_and(is_service_link))
+            colocated.is_none() && !words.any(|word| word.to_str().is_some_and(is_service_link))
         }
         source => source == Some(ValueSource::CommandLine),
     };
@@ -227,7 +227,7 @@ pub(super) fn args_without_url(
     };
     let tls = tls_args(matches, own.tls);
     // Only the probe has these flags.
-    let asks = |name| matches.try_get_one::<bool>(name).ok().flatten() == Some(&true);
+    let has_flag = |name| matches.try_get_one::<bool>(name).ok().flatten() == Some(&true);
     let args = HealthArgs {
         host: host.unwrap_or_default(),
         port,
@@ -236,8 +236,8 @@ pub(super) fn args_without_url(
         password,
         password_file,
         http_port,
-        ready: asks("ready"),
-        safe_to_stop: asks("safe-to-stop"),
+        ready: has_flag("ready"),
+        safe_to_stop: has_flag("safe-to-stop"),
     };
     Ok((args, tls))
 }

@@ -200,8 +200,9 @@ pub(super) fn import_args(
             let url = ServerUrl::parse(url).map_err(|why| format!("--to: {why}"))?;
             node.apply_url(url, tls.clone());
         }
-        Some(place) => {
-            (node.host, node.port) = host_and_port(place).map_err(|why| format!("--to: {why}"))?;
+        Some(location) => {
+            (node.host, node.port) =
+                host_and_port(location).map_err(|why| format!("--to: {why}"))?;
         }
         None => {}
     }

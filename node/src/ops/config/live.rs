@@ -80,9 +80,10 @@ impl Config {
         let settings = self.get();
         let mut found = Vec::new();
         for (name, value) in parameters(&settings) {
-            if let Some(asked) = patterns.iter().find(|p| glob::matches(p, name.as_bytes(), true)) {
-                let literal = asked.eq_ignore_ascii_case(name.as_bytes());
-                found.push((if literal { asked.to_vec() } else { name.into() }, value));
+            if let Some(pattern) = patterns.iter().find(|p| glob::matches(p, name.as_bytes(), true))
+            {
+                let literal = pattern.eq_ignore_ascii_case(name.as_bytes());
+                found.push((if literal { pattern.to_vec() } else { name.into() }, value));
             }
         }
         found

@@ -4,20 +4,20 @@
 //! Precedence: flag, then a redis.conf, then `CAIRN_*` environment, then the TOML file, then the default.
 
 mod backup;
-mod call;
 mod cli;
 mod client_tools;
 mod cluster;
 mod connect_args;
 mod fixed_params;
 mod import;
-mod inert;
 mod live;
 mod load;
+mod no_op_params;
 mod notify;
 mod options;
 mod password_hint;
 mod redis;
+mod redis_cli;
 mod redis_files;
 mod rewrite;
 mod secret_files;
@@ -26,9 +26,8 @@ mod slot_stats;
 mod url;
 mod values;
 
-pub use crate::ops::config::inert::InertValues;
+pub use crate::ops::config::no_op_params::InertValues;
 pub use backup::{BackupArgs, RestoreArgs};
-pub use call::CallArgs;
 pub use cli::{
     CheckArgs, CommandLineError, DEV_VARIABLE, DevArgs, InspectArgs, Invocation, RepairArgs,
     parse_command_line, unknown_variables,
@@ -43,6 +42,7 @@ pub use notify::NotifyFlags;
 pub use options::{Group, Mutability, OPTIONS, OptionRow};
 pub use password_hint::PasswordHint;
 pub use redis::{Directive, IgnoredDirectives};
+pub use redis_cli::CallArgs;
 pub use redis_files::{RedisFiles, SavePoint};
 pub use rewrite::rewrite;
 pub use secret_files::{read_or_make_secret, read_secret, read_secret_files};

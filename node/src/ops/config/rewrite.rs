@@ -67,17 +67,17 @@ fn replacement(name: &str, value: &str, is_toml: bool) -> Option<Replacement> {
 /// Replaces a parameter's lines, at the position of the last one. Appends instead if there is none,
 /// or if a later `include` could override it.
 fn replace(content: &[u8], new: &Replacement) -> Vec<u8> {
-    let (mut lines, mut place) = (Vec::new(), None);
+    let (mut lines, mut position) = (Vec::new(), None);
     for line in content.split_inclusive(|byte| *byte == b'\n') {
         match name_in(line) {
-            Some(name) if name == new.name => place = Some(lines.len()),
+            Some(name) if name == new.name => position = Some(lines.len()),
             name => {
-                place = place.filter(|_| name.as_deref() != Some("include"));
+                position = position.filter(|_| name.as_deref() != Some("include"));
                 lines.push([line, if line.ends_with(b"\n") { b"" } else { b"\n" }].concat());
             }
         }
     }
-    let at = place.unwrap_or(lines.len());
+    let at = position.unwrap_or(lines.len());
     lines.splice(at..at, new.lines.iter().map(|line| format!("{line}\n").into_bytes()));
     lines.concat()
 }

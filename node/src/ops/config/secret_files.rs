@@ -76,8 +76,8 @@ fn make_secret(path: &Path) -> io::Result<()> {
     // Write a temporary file first, so that no reader sees a partial secret.
     let own = path.with_extension(format!("{:016x}.tmp", entropy::random_u64()));
     let mut file = File::options().create_new(true).write(true).mode(0o600).open(&own)?;
-    let made = writeln!(file, "{secret}").and_then(|()| file.sync_all());
-    let linked = made.and_then(|()| fs::hard_link(&own, path));
+    let written = writeln!(file, "{secret}").and_then(|()| file.sync_all());
+    let linked = written.and_then(|()| fs::hard_link(&own, path));
     fs::remove_file(&own)?;
     match linked {
         // Another node won the race; use its secret.
@@ -104,7 +104,7 @@ mod tests {
         let first = secrets[0].as_ref().expect("a secret");
         assert_eq!(first.len(), 64);
         assert!(secrets.iter().all(|secret| secret.as_ref() == Ok(first)), "{secrets:?}");
-        let mode = fs::metadata(&path).expect("it is there").permissions().mode();
+        let mode = fs::metadata(&path).expect("it exists").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         assert_eq!(fs::read_dir(dir.path()).expect("a directory").count(), 1);
     }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use cairn_engine::{Eviction, EvictionPolicy};
 use cairn_protocol::command::CommandId;
 
-use super::inert::InertValues;
+use super::no_op_params::InertValues;
 use super::notify::NotifyFlags;
 use super::options::OPTIONS;
 use super::password_hint::PasswordHint;
@@ -262,12 +262,12 @@ pub struct Settings {
     /// The listen addresses; empty if the node serves only its Unix socket.
     pub bind: Vec<IpAddr>,
     /// The addresses in `bind` that are skipped if unavailable.
-    pub bind_if_there: Vec<IpAddr>,
+    pub optional_bind: Vec<IpAddr>,
     pub port: u16,
     pub direct_port: DerivedPort,
     pub http_port: DerivedPort,
     pub http_bind: Vec<IpAddr>,
-    pub http_bind_if_there: Vec<IpAddr>,
+    pub optional_http_bind: Vec<IpAddr>,
     /// Whether the console can show and change databases. `None` allows only callers that could use
     /// the client port.
     pub http_data: Option<bool>,
@@ -315,7 +315,7 @@ pub struct Settings {
     pub users: Vec<Directive>,
     pub acllog_max_len: usize,
     /// Whether new users may access all channels by default.
-    pub users_hear_all: bool,
+    pub default_all_channels: bool,
     pub query_buffer_limit: u64,
     /// The memory limit for all connections combined.
     pub maxmemory_clients: ClientMemory,
@@ -339,7 +339,7 @@ pub struct Settings {
     /// Values of parameters that CONFIG SET accepts but that have no effect.
     pub kept: InertValues,
     /// The Redis directives that were given but have no effect.
-    pub needless: IgnoredDirectives,
+    pub ignored_directives: IgnoredDirectives,
 }
 
 impl Settings {
@@ -356,7 +356,7 @@ impl Settings {
     /// Whether the default bind addresses are in use. If so, only 127.0.0.1 is required, and ::1 is
     /// skipped when another server has it.
     pub fn binds_by_default(&self) -> bool {
-        bind_text(&self.bind, &self.bind_if_there) == DEFAULT_BIND
+        bind_text(&self.bind, &self.optional_bind) == DEFAULT_BIND
     }
 
     /// Whether an `aclfile` or a redis.conf defines the users.
@@ -403,12 +403,12 @@ impl Settings {
             approximate_vectors: false,
             redis_files: RedisFiles::default(),
             bind: Vec::new(),
-            bind_if_there: Vec::new(),
+            optional_bind: Vec::new(),
             port: 0,
             direct_port: DerivedPort::default(),
             http_port: DerivedPort::default(),
             http_bind: Vec::new(),
-            http_bind_if_there: Vec::new(),
+            optional_http_bind: Vec::new(),
             http_data: None,
             tls: TlsSettings::default(),
             unixsocket: None,
@@ -444,7 +444,7 @@ impl Settings {
             aclfile: None,
             users: Vec::new(),
             acllog_max_len: 0,
-            users_hear_all: false,
+            default_all_channels: false,
             protected_mode: true,
             query_buffer_limit: 0,
             maxmemory_clients: ClientMemory::Bytes(0),
@@ -464,7 +464,7 @@ impl Settings {
             latency_threshold_ms: 0,
             busy_reply_threshold_ms: 0,
             kept: InertValues::default(),
-            needless: IgnoredDirectives::new(),
+            ignored_directives: IgnoredDirectives::new(),
         }
     }
 }

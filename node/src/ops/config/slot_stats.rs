@@ -58,13 +58,13 @@ mod tests {
 
     #[test]
     fn it_reads_what_redis_and_valkey_read() {
-        let told = |text| SlotMetrics::parse(text).map(SlotMetrics::text);
+        let normalized = |text| SlotMetrics::parse(text).map(SlotMetrics::text);
         for text in ["no", "yes", "cpu", "net", "cpu net"] {
-            assert_eq!(told(text), Ok(text.to_owned()));
+            assert_eq!(normalized(text), Ok(text.to_owned()));
         }
-        assert_eq!(told("NET cpu"), Ok("cpu net".to_owned()));
+        assert_eq!(normalized("NET cpu"), Ok("cpu net".to_owned()));
         for text in ["", "mem", "yes cpu", "no no", "maybe"] {
-            assert!(told(text).is_err(), "{text}");
+            assert!(normalized(text).is_err(), "{text}");
         }
     }
 }

@@ -107,7 +107,7 @@ pub(super) fn one_of<T: Copy>(text: &str, names: &[(&str, T)]) -> Result<T, Stri
 /// Parses bind addresses. Returns all of them and the optional ones: those with a `-` prefix, as in
 /// redis.conf, and those of a name with several addresses, such as `localhost`.
 pub(super) fn addresses(text: &str) -> Result<(Vec<IpAddr>, Vec<IpAddr>), String> {
-    let (mut all, mut if_there) = (Vec::new(), Vec::new());
+    let (mut all, mut optional) = (Vec::new(), Vec::new());
     for word in text.split([' ', ',', '\t', '\r', '\n', '"', '\'']).filter(|word| !word.is_empty())
     {
         let host = word.strip_prefix('-').unwrap_or(word);
@@ -117,14 +117,14 @@ pub(super) fn addresses(text: &str) -> Result<(Vec<IpAddr>, Vec<IpAddr>), String
         for ip in found.into_iter().filter(|ip| !all.contains(ip)).collect::<Vec<_>>() {
             all.push(ip);
             if need_not {
-                if_there.push(ip);
+                optional.push(ip);
             }
         }
     }
     if all.is_empty() {
         return Err("argument must name at least one address".into());
     }
-    Ok((all, if_there))
+    Ok((all, optional))
 }
 
 /// Resolves a host. IPv4 comes first, since that is what peers use.
@@ -142,8 +142,8 @@ fn addresses_of(host: &str) -> Option<Vec<IpAddr>> {
 }
 
 /// Formats addresses in redis.conf syntax. The inverse of [`addresses`].
-pub(super) fn bind_text(all: &[IpAddr], if_there: &[IpAddr]) -> String {
-    let minus = |ip| if if_there.contains(ip) { "-" } else { "" };
+pub(super) fn bind_text(all: &[IpAddr], optional: &[IpAddr]) -> String {
+    let minus = |ip| if optional.contains(ip) { "-" } else { "" };
     let words = all.iter().map(|ip| format!("{}{ip}", minus(ip)));
     words.collect::<Vec<_>>().join(" ")
 }
@@ -240,7 +240,7 @@ mod tests {
     #[test]
     fn addresses_are_written_as_in_redis_conf() {
         let ip = |text: &str| text.parse::<IpAddr>().expect("an address");
-        for (text, all, if_there) in [
+        for (text, all, optional) in [
             ("127.0.0.1 -::1", vec!["127.0.0.1", "::1"], vec!["::1"]),
             ("\"127.0.0.1\" \"::1\"", vec!["127.0.0.1", "::1"], vec![]),
             ("* -::*", vec!["0.0.0.0", "::"], vec!["::"]),
@@ -248,11 +248,11 @@ mod tests {
             ("127.0.0.1 -127.0.0.1", vec!["127.0.0.1"], vec![]),
         ] {
             let wanted: [Vec<IpAddr>; 2] =
-                [all, if_there].map(|ips| ips.into_iter().map(ip).collect());
+                [all, optional].map(|ips| ips.into_iter().map(ip).collect());
             assert_eq!(addresses(text).map(|(a, b)| [a, b]), Ok(wanted), "{text}");
         }
-        let (all, if_there) = addresses("127.0.0.1 -::1").expect("redis.conf's");
-        assert_eq!(bind_text(&all, &if_there), "127.0.0.1 -::1");
+        let (all, optional) = addresses("127.0.0.1 -::1").expect("redis.conf's");
+        assert_eq!(bind_text(&all, &optional), "127.0.0.1 -::1");
         let (localhost, _) = addresses("localhost").expect("a name that every machine knows");
         assert!(localhost[0].is_ipv4() && localhost.iter().all(IpAddr::is_loopback));
     }

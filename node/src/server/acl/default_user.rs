@@ -26,7 +26,7 @@ pub(super) struct DefaultUser {
 struct WithRequirepass {
     of: Arc<User>,
     password: String,
-    made: Arc<User>,
+    user: Arc<User>,
 }
 
 impl DefaultUser {
@@ -43,7 +43,7 @@ impl DefaultUser {
         self.changes_at_start.get_or_init(|| changes);
     }
 
-    /// Returns the effective default user. `usual` is the implicit one, with `requirepass` and all
+    /// Returns the effective default user. `implicit_default` has `requirepass` and all
     /// permissions.
     pub(super) fn choose(
         &self,
@@ -78,21 +78,21 @@ impl DefaultUser {
     fn with_requirepass(&self, user: Arc<User>, requirepass: &str) -> Arc<User> {
         let mut cached = self.cached.lock();
         match &*cached {
-            Some(WithRequirepass { of, password, made })
+            Some(WithRequirepass { of, password, user: derived })
                 if Arc::ptr_eq(of, &user) && password == requirepass =>
             {
-                Arc::clone(made)
+                Arc::clone(derived)
             }
             _ => {
-                let mut made = User::clone(&user).with_password(requirepass);
-                made.set_password_source(PasswordSource::Inherited, 0);
-                let made = Arc::new(made);
+                let mut derived = User::clone(&user).with_password(requirepass);
+                derived.set_password_source(PasswordSource::Inherited, 0);
+                let derived = Arc::new(derived);
                 *cached = Some(WithRequirepass {
                     of: user,
                     password: requirepass.to_owned(),
-                    made: Arc::clone(&made),
+                    user: Arc::clone(&derived),
                 });
-                made
+                derived
             }
         }
     }

@@ -12,12 +12,12 @@ use crate::ops::{durable, text};
 /// # Errors
 /// Lists the invalid lines.
 pub fn configured(settings: &Settings) -> Result<Vec<User>, String> {
-    let hear_all = settings.users_hear_all;
+    let all_channels = settings.default_all_channels;
     if let Some(path) = &settings.aclfile {
-        return read(path, hear_all);
+        return read(path, all_channels);
     }
     collect(settings.users.iter().map(|line| {
-        (line.source.clone(), user_with(line.args.iter().map(String::as_bytes), hear_all))
+        (line.source.clone(), user_with(line.args.iter().map(String::as_bytes), all_channels))
     }))
 }
 
@@ -37,18 +37,18 @@ pub fn refuse_empty(settings: &Settings, users: &[User]) -> Result<(), String> {
     }
 }
 
-/// Reads the users from a file. With `hear_all`, they may use all channels by default.
+/// Reads the users from a file. With `all_channels`, they may use all channels by default.
 ///
 /// # Errors
 /// Lists the invalid lines.
-fn read(path: &Path, hear_all: bool) -> Result<Vec<User>, String> {
+fn read(path: &Path, all_channels: bool) -> Result<Vec<User>, String> {
     let content = text::read_commented(path)
         .map_err(|why| format!("cannot read the users in {}: {why}", path.display()))?;
     let lines = (1..).zip(content.lines().map(str::trim));
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     collect(lines.map(|(number, line)| {
         let user = text::diagnose_unicode_space(line)
-            .map_or_else(|| user_of(line.as_bytes(), hear_all), Err);
+            .map_or_else(|| user_of(line.as_bytes(), all_channels), Err);
         (format!("{}:{number}", path.display()), user)
     }))
 }
@@ -58,39 +58,39 @@ fn collect(
     lines: impl Iterator<Item = (String, Result<User, String>)>,
 ) -> Result<Vec<User>, String> {
     let (mut users, mut wrong) = (Vec::<User>::new(), Vec::new());
-    for (place, user) in lines {
+    for (location, user) in lines {
         match user {
             Ok(user) if users.iter().any(|known| known.name() == user.name()) => {
                 let name = String::from_utf8_lossy(user.name());
-                wrong.push(format!("{place}: the user '{name}' is defined twice"));
+                wrong.push(format!("{location}: the user '{name}' is defined twice"));
             }
             Ok(user) => users.push(user),
-            Err(why) => wrong.push(format!("{place}: {why}")),
+            Err(why) => wrong.push(format!("{location}: {why}")),
         }
     }
     if wrong.is_empty() { Ok(users) } else { Err(wrong.join("; ")) }
 }
 
-fn user_of(line: &[u8], hear_all: bool) -> Result<User, String> {
+fn user_of(line: &[u8], all_channels: bool) -> Result<User, String> {
     let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
     if words.next() != Some(b"user") {
         return Err("a line should begin with 'user', the user's name and its rules".to_owned());
     }
-    user_with(words, hear_all)
+    user_with(words, all_channels)
 }
 
 /// Parses a user name followed by rules.
 fn user_with<'a>(
     mut words: impl Iterator<Item = &'a [u8]>,
-    hear_all: bool,
+    all_channels: bool,
 ) -> Result<User, String> {
     let mut user =
-        User::with_channel_default(hear_all, words.next().ok_or("the user has no name")?);
+        User::with_channel_default(all_channels, words.next().ok_or("the user has no name")?);
     let rules = merge_selectors(words).map_err(|word| {
         format!("the selector '{}' is not closed", String::from_utf8_lossy(&word))
     })?;
     for rule in rules {
-        user.apply_with_channel_default(hear_all, &rule)
+        user.apply_with_channel_default(all_channels, &rule)
             .map_err(|why| format!("'{}': {}", String::from_utf8_lossy(&rule), why.text()))?;
     }
     Ok(user)
@@ -120,7 +120,7 @@ mod tests {
         symlink("users", &link).expect("a link");
         let user = User::with_channel_default(true, b"app");
         let state = || {
-            let found = fs::metadata(&file).expect("it is there");
+            let found = fs::metadata(&file).expect("it exists");
             (found.permissions().mode() & 0o777, found.uid())
         };
         write(&link, &[(user.name().to_vec(), user.describe())].into()).expect("written");
@@ -132,7 +132,7 @@ mod tests {
         std::os::unix::fs::chown(&file, Some(other), None).expect("it may be given away");
         write(&link, &[(user.name().to_vec(), user.describe())].into()).expect("written");
         assert_eq!(state(), (0o640, other));
-        assert!(link.symlink_metadata().expect("it is there").is_symlink());
+        assert!(link.symlink_metadata().expect("it exists").is_symlink());
         assert_eq!(read(&file, true).expect("users").len(), 1);
         assert_eq!(fs::read_dir(dir.path()).expect("a directory").count(), 2);
     }

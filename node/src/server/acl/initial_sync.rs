@@ -32,7 +32,7 @@ pub enum UserSyncState {
     #[default]
     Nothing,
     /// As of the node's last shutdown.
-    Former,
+    Stale,
     /// Synchronized with the cluster.
     Current,
 }
@@ -62,11 +62,11 @@ pub async fn sync_users(shared: &Shared, stats: &Stats) {
     loop {
         // The first message from the leader may predate this start, so a follower can appear
         // caught up and still lack a change of the users.
-        let is_in_touch = replica.is_caught_up_member()
+        let is_caught_up = replica.is_caught_up_member()
             && (replica.leads()
                 || shared.acl.sync_state() == UserSyncState::Current
                 || caught_up_at.get_or_insert_with(clock::now).elapsed() >= CONFIRM_TIMEOUT);
-        let is_told = !is_in_touch
+        let has_fetched = !is_caught_up
             && match timeout(LEADER_TIMEOUT, fetch_users(shared, stats)).await {
                 Ok(FetchOutcome::Users(found)) => {
                     apply_users(shared, found);
@@ -78,15 +78,15 @@ pub async fn sync_users(shared: &Shared, stats: &Stats) {
             && timeout(LEADER_TIMEOUT, shared.keeper.refresh_map(stats)).await == Ok(true);
         refresh_users(shared);
         let before = shared.acl.sync_state();
-        let knows = match is_in_touch || is_told {
+        let sync_state = match is_caught_up || has_fetched {
             _ if awaits_file() => before,
             true => UserSyncState::Current,
             false if before == UserSyncState::Nothing && replica.is_populated() => {
-                UserSyncState::Former
+                UserSyncState::Stale
             }
             false => before,
         };
-        if before == UserSyncState::Nothing && knows != before {
+        if before == UserSyncState::Nothing && sync_state != before {
             let now = clock::now();
             if replica.expects_switch()
                 && now < *switch_deadline.get_or_insert(now + SWITCH_TIMEOUT)
@@ -99,18 +99,18 @@ pub async fn sync_users(shared: &Shared, stats: &Stats) {
             }
             warn_if_open(shared);
         }
-        if knows == UserSyncState::Former && knows != before {
+        if sync_state == UserSyncState::Stale && sync_state != before {
             tracing::warn!(
                 "no leader is available to confirm the ACLs: using the rules from when this node \
                  stopped"
             );
         }
         shared.keeper.follow_map();
-        shared.acl.set_sync_state(knows);
-        if is_in_touch && knows == UserSyncState::Current {
+        shared.acl.set_sync_state(sync_state);
+        if is_caught_up && sync_state == UserSyncState::Current {
             return;
         }
-        match knows {
+        match sync_state {
             UserSyncState::Nothing => backoff.wait().await,
             _ => serving_backoff.wait().await,
         }
@@ -151,35 +151,36 @@ enum FetchOutcome {
 
 async fn fetch_users(shared: &Shared, stats: &Stats) -> FetchOutcome {
     let mut submission = Submission::new();
-    let mut way = ShardClient::new(shared.shards.first(), 0, stats, &mut submission);
-    match changes(&mut way).await {
+    let mut client = ShardClient::new(shared.shards.first(), 0, stats, &mut submission);
+    match changes(&mut client).await {
         Some(changes) if changes <= shared.acl.changes() => FetchOutcome::NothingNew,
-        Some(changes) => {
-            read_users(&mut way, changes).await.map_or(FetchOutcome::Nothing, FetchOutcome::Users)
-        }
+        Some(changes) => read_users(&mut client, changes)
+            .await
+            .map_or(FetchOutcome::Nothing, FetchOutcome::Users),
         None => FetchOutcome::Nothing,
     }
 }
 
 /// Reads the leader's change count.
-async fn changes(way: &mut ShardClient<'_>) -> Option<u64> {
-    let told = way.read_hidden(CommandId::Get, &[&[CHANGES]]).await?.pop()?;
-    Some(told.as_bytes().and_then(parse_u64).unwrap_or(0))
+async fn changes(client: &mut ShardClient<'_>) -> Option<u64> {
+    let reply = client.read_hidden(CommandId::Get, &[&[CHANGES]]).await?.pop()?;
+    Some(reply.as_bytes().and_then(parse_u64).unwrap_or(0))
 }
 
 /// Reads all users. Returns `None` if the change count is no longer `before`.
-async fn read_users(way: &mut ShardClient<'_>, before: u64) -> Option<Users> {
+async fn read_users(client: &mut ShardClient<'_>, before: u64) -> Option<Users> {
     let pattern = [USER, b"*"].concat();
     let (mut users, mut cursor) = (BTreeMap::new(), b"0".to_vec());
     loop {
         let words: [&[u8]; 5] = [&cursor, b"MATCH", &pattern, b"COUNT", SCAN_COUNT];
-        let Value::Array(page) = way.read_hidden(CommandId::Scan, &[&words]).await?.pop()? else {
+        let Value::Array(page) = client.read_hidden(CommandId::Scan, &[&words]).await?.pop()?
+        else {
             return None;
         };
         let [Value::Bulk(next), Value::Array(keys)] = &page[..] else { return None };
         let keys = keys.iter().map(Value::as_bytes).collect::<Option<Vec<&[u8]>>>()?;
-        let asked: Vec<&[&[u8]]> = keys.iter().map(std::slice::from_ref).collect();
-        let rules = way.read_hidden(CommandId::Get, &asked).await?;
+        let requests: Vec<&[&[u8]]> = keys.iter().map(std::slice::from_ref).collect();
+        let rules = client.read_hidden(CommandId::Get, &requests).await?;
         for (key, rules) in keys.iter().zip(&rules) {
             let name = key.strip_prefix(USER)?;
             users.insert(name.to_vec(), rules.as_bytes()?.to_vec());
@@ -189,6 +190,6 @@ async fn read_users(way: &mut ShardClient<'_>, before: u64) -> Option<Users> {
             break;
         }
     }
-    let changes = changes(way).await?;
+    let changes = changes(client).await?;
     (changes == before).then_some(Users { rules: Some(users), changes })
 }

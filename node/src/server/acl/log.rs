@@ -112,13 +112,13 @@ impl Log {
     /// Records a denial and trims the log to `max_len`. Sets the entry's id and times.
     pub fn push(&self, mut entry: Entry, now_ms: u64, max_len: usize) {
         let mut entries = self.entries.lock();
-        let is_alike = |known: &Entry| {
+        let is_similar = |known: &Entry| {
             (known.reason, known.context) == (entry.reason, entry.context)
                 && known.object == entry.object
                 && known.user == entry.user
                 && now_ms.saturating_sub(known.updated_ms) <= MERGE_WINDOW_MS
         };
-        match entries.iter().position(is_alike).and_then(|at| entries.remove(at)) {
+        match entries.iter().position(is_similar).and_then(|at| entries.remove(at)) {
             Some(known) => {
                 entry = Entry { count: known.count + 1, client: entry.client, ..known };
             }

@@ -8,7 +8,6 @@
 pub mod databases;
 mod default_user;
 pub mod file;
-mod foreign;
 pub mod initial_sync;
 pub mod log;
 pub mod metadata;
@@ -18,6 +17,7 @@ pub mod tenant;
 pub mod tenant_store;
 #[cfg(test)]
 mod tests;
+mod unsupported_commands;
 pub mod user;
 
 use std::collections::HashMap;
@@ -77,13 +77,13 @@ pub struct Acl {
     first: OnceLock<Weak<Replica>>,
     parsed: Mutex<HashMap<Vec<u8>, CachedUser>>,
     /// How current this view is.
-    knows: watch::Sender<UserSyncState>,
+    sync_state: watch::Sender<UserSyncState>,
     /// The highest change count seen in the local replica.
     own_changes: AtomicU64,
     /// Incremented on each change, so that sessions reload their user.
     version: AtomicU64,
     /// The implicit default user, and the `requirepass` it was built from.
-    usual: Mutex<Option<(String, Arc<User>)>>,
+    implicit_default: Mutex<Option<(String, Arc<User>)>>,
     default: DefaultUser,
     /// Commands disabled for all users on this node.
     disabled: Vec<CommandId>,
@@ -171,9 +171,9 @@ impl Acl {
         }
         let (mut rules, mut cursor) = (Rules::new(), 0);
         while let Some(first) = self.first.get().and_then(Weak::upgrade) {
-            let most = IN_MEMORY_MAX as usize;
+            let limit = IN_MEMORY_MAX as usize;
             cursor =
-                records::scan_users(first.read_data().store().view(), cursor, most, &mut rules);
+                records::scan_users(first.read_data().store().view(), cursor, limit, &mut rules);
             if cursor == 0 {
                 break;
             }
@@ -182,14 +182,14 @@ impl Acl {
     }
 
     fn implicit_default(&self, settings: &Settings) -> Arc<User> {
-        let mut usual = self.usual.lock();
-        match &*usual {
+        let mut cached = self.implicit_default.lock();
+        match &*cached {
             Some((password, user)) if *password == settings.requirepass => Arc::clone(user),
             _ => {
                 let user = Arc::new(
                     User::implicit_default(&settings.requirepass).without_commands(&self.disabled),
                 );
-                *usual = Some((settings.requirepass.clone(), Arc::clone(&user)));
+                *cached = Some((settings.requirepass.clone(), Arc::clone(&user)));
                 user
             }
         }
@@ -240,21 +240,26 @@ impl Acl {
 
     /// Returns how current this node's view of the users is.
     pub fn sync_state(&self) -> UserSyncState {
-        *self.knows.borrow()
+        *self.sync_state.borrow()
     }
 
     /// Records how current this node's view of the users is.
-    pub fn set_sync_state(&self, knows: UserSyncState) {
-        if knows == UserSyncState::Current {
+    pub fn set_sync_state(&self, sync_state: UserSyncState) {
+        if sync_state == UserSyncState::Current {
             self.default.set_changes_at_start(self.changes());
         }
-        self.knows.send_if_modified(|known| std::mem::replace(known, knows) != knows);
+        self.sync_state
+            .send_if_modified(|known| std::mem::replace(known, sync_state) != sync_state);
     }
 
     /// Waits until the users are loaded and clients can be admitted.
     pub async fn wait_until_loaded(&self) {
         // Fails only if the sender is dropped, and `self` owns it.
-        let _ = self.knows.subscribe().wait_for(|knows| *knows != UserSyncState::Nothing).await;
+        let _ = self
+            .sync_state
+            .subscribe()
+            .wait_for(|sync_state| *sync_state != UserSyncState::Nothing)
+            .await;
     }
 
     /// Installs a newly read set of users.
@@ -304,7 +309,7 @@ pub fn refresh_users(shared: &Shared) {
     let (known, first) = (shared.acl.changes(), shared.first_replica());
     shared.acl.first.get_or_init(|| Arc::downgrade(first));
     shared.keeper.set_has_password(!shared.config.get().requirepass.is_empty());
-    let most = match first.accepts_version(ROLLBACK_KEEPS_USERS) {
+    let limit = match first.accepts_version(ROLLBACK_KEEPS_USERS) {
         true => IN_MEMORY_MAX,
         false => IN_MEMORY_MAX_MIXED_VERSIONS,
     };
@@ -316,7 +321,7 @@ pub fn refresh_users(shared: &Shared) {
         if found <= known {
             return;
         }
-        if count_users(&view) > most {
+        if count_users(&view) > limit {
             Users { rules: None, changes: found }
         } else {
             records::read(view)
@@ -361,7 +366,7 @@ pub fn catch_up_handler(shared: &Arc<Shared>) -> UserSync {
 fn apply_users(shared: &Shared, found: Users) {
     let settings = shared.config.get();
     shared.acl.install(found);
-    let was_former = shared.acl.sync_state() == UserSyncState::Former;
+    let was_stale = shared.acl.sync_state() == UserSyncState::Stale;
     for client in shared.clients.all() {
         // A client without a user yet will look it up after this change.
         let Some(before) = client.user() else { continue };
@@ -385,7 +390,7 @@ fn apply_users(shared: &Shared, found: Users) {
         let monitor = Argv::from(&words);
         let is_shown_all =
             client.monitors() && user.check(CommandId::Monitor.spec(), 0, monitor).is_err();
-        if was_former || is_shown_all {
+        if was_stale || is_shown_all {
             // The client was admitted under stale rules, or has lost permission to MONITOR.
             client.kill();
             continue;
@@ -423,9 +428,9 @@ pub fn warn_if_open(shared: &Shared) {
         );
     }
     let is_reached = settings.bind.iter().any(|ip| !ip.to_canonical().is_loopback());
-    let asks_certificate =
+    let requires_certificate =
         !settings.has_plain_port() && settings.tls.auth_clients == AuthClients::Yes;
-    if !is_reached || asks_certificate || !default.is_open() {
+    if !is_reached || requires_certificate || !default.is_open() {
         return;
     }
     match settings.protected_mode {

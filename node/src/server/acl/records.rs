@@ -137,9 +137,9 @@ pub(super) fn push_remove_if(batch: &mut Batch, name: &[u8], rules: &[u8]) {
 }
 
 /// Adds the operations that restore `rules` after a snapshot rollback reverted the users to
-/// `there`.
-pub fn push_restore(batch: &mut Batch, (rules, changes): (&Rules, u64), there: &Rules) {
-    let gone = there.keys().filter(|name| !rules.contains_key(*name)).cloned();
+/// `existing`.
+pub fn push_restore(batch: &mut Batch, (rules, changes): (&Rules, u64), existing: &Rules) {
+    let gone = existing.keys().filter(|name| !rules.contains_key(*name)).cloned();
     let put = rules.iter().map(|(name, rules)| parse_stored(name, rules)).collect();
     write(batch, CommandId::Set, &[CHANGES, changes.to_string().as_bytes()]);
     push(batch, &UserChange { put, remove: gone.collect() });

@@ -11,7 +11,7 @@ use cairn_protocol::glob;
 use cairn_protocol::resp::Argv;
 
 use super::databases::{Databases, Home};
-use super::foreign::is_known_elsewhere;
+use super::unsupported_commands::is_known_elsewhere;
 
 /// A key pattern with its read and write permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -290,9 +290,9 @@ impl Selector {
     /// Allows or forbids a command and all its subcommands.
     fn set_rows(&mut self, spec: &Spec, allows: bool) {
         self.all_commands &= allows;
-        let is_meant = |row: &&Spec| row.id == spec.id || row.parent == Some(spec.id);
+        let is_match = |row: &&Spec| row.id == spec.id || row.parent == Some(spec.id);
         // In the table, subcommands directly follow their container command.
-        for row in TABLE[spec.id.row()..].iter().take_while(is_meant).map(|row| row.id.row()) {
+        for row in TABLE[spec.id.row()..].iter().take_while(is_match).map(|row| row.id.row()) {
             self.commands[row] = allows;
             self.first_arguments.remove(&row);
         }

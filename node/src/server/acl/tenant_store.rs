@@ -63,14 +63,14 @@ impl Deletion {
 /// Accesses tenants through the shard leaders. All errors are replies for the client.
 pub struct TenantStore<'a> {
     shared: &'a Shared,
-    asker: Fanout<'a>,
+    fanout: Fanout<'a>,
 }
 
 impl<'a> TenantStore<'a> {
-    /// Creates a store that sends requests on behalf of `asker`.
-    pub fn new(shared: &'a Shared, asker: Fanout<'a>) -> TenantStore<'a> {
-        let asker = Fanout { proto: Proto::Resp3, takes_stale: false, once: None, ..asker };
-        TenantStore { shared, asker }
+    /// Creates a store that sends requests on behalf of `fanout`.
+    pub fn new(shared: &'a Shared, fanout: Fanout<'a>) -> TenantStore<'a> {
+        let fanout = Fanout { proto: Proto::Resp3, takes_stale: false, once: None, ..fanout };
+        TenantStore { shared, fanout }
     }
 
     /// Creates a tenant's family or changes its rules; returns its number.
@@ -127,8 +127,8 @@ impl<'a> TenantStore<'a> {
     /// Carries out a deletion. Idempotent, and safe to run on several nodes at once.
     async fn complete(&self, deletion: &Deletion) -> Result<(), WireError> {
         let Deletion { db, name } = deletion;
-        let is_meant = |(user, _): &(User, Vec<u8>)| user.tenant().is_some_and(|it| it.db == *db);
-        while let Some((mut user, rules)) = self.read_user(name).await?.filter(is_meant) {
+        let is_match = |(user, _): &(User, Vec<u8>)| user.tenant().is_some_and(|it| it.db == *db);
+        while let Some((mut user, rules)) = self.read_user(name).await?.filter(is_match) {
             if user.is_on() {
                 user.set_on(false);
                 match self.write_users(|batch| records::push_if(batch, &user, Some(&rules))).await {
@@ -222,17 +222,17 @@ impl<'a> TenantStore<'a> {
         family: Option<u64>,
         fill: impl Fn(&mut Batch),
     ) -> Result<Vec<Value>, WireError> {
-        let asker = &self.asker;
-        let (start, first) = (clock::now(), ShardRoute::Here(Arc::clone(asker.shards.first())));
+        let fanout = &self.fanout;
+        let (start, first) = (clock::now(), ShardRoute::Here(Arc::clone(fanout.shards.first())));
         let mut backoff = Backoff::fast();
         while start.elapsed() < MIGRATION_TIMEOUT {
-            let (table, unit) = (asker.shards.table(), family.map(Unit::of_family));
-            let way = unit.and_then(|unit| table.route(table.holder(unit))).unwrap_or(&first);
-            let answer = asker.ask(way, &fill).await.map_err(|_| IN_DOUBT)?;
+            let (table, unit) = (fanout.shards.table(), family.map(Unit::of_family));
+            let route = unit.and_then(|unit| table.route(table.holder(unit))).unwrap_or(&first);
+            let answer = fanout.ask(route, &fill).await.map_err(|_| IN_DOUBT)?;
             let Some(unit) = unit.filter(|_| answer.is_elsewhere) else {
                 return values_in(&answer.reply);
             };
-            table.record_misroute(unit, way.shard());
+            table.record_misroute(unit, route.shard());
             backoff.wait().await;
         }
         Err(IN_DOUBT)
@@ -242,7 +242,7 @@ impl<'a> TenantStore<'a> {
 /// Completes the deletions that other nodes have begun, whenever this node leads the first shard.
 pub async fn resume_deletions(shared: Arc<Shared>) {
     let (stats, first) = (shared.metrics.register_thread(), shared.first_replica());
-    let asker = Fanout {
+    let fanout = Fanout {
         shards: &shared.shards,
         stats: &stats,
         session: 0,
@@ -253,7 +253,7 @@ pub async fn resume_deletions(shared: Arc<Shared>) {
         means_led_here: false,
         once: None,
     };
-    let (store, mut earlier) = (TenantStore::new(&shared, asker), Vec::new());
+    let (store, mut earlier) = (TenantStore::new(&shared, fanout), Vec::new());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         if !first.leads() || first.is_engine_busy() {

@@ -49,10 +49,10 @@ fn users_are_described_as_they_were_made() {
         ),
     ];
     for (rules, wanted) in rows {
-        let made = if rules.is_empty() { User::new(b"u") } else { user(rules) };
-        let text = made.describe();
+        let created = if rules.is_empty() { User::new(b"u") } else { user(rules) };
+        let text = created.describe();
         assert_eq!(text.escape_ascii().to_string(), wanted, "{rules}");
-        assert_eq!(User::read(b"u", &text).as_ref(), Ok(&made), "{rules}");
+        assert_eq!(User::read(b"u", &text).as_ref(), Ok(&created), "{rules}");
     }
 }
 
@@ -79,8 +79,8 @@ fn invalid_rules_fail_as_in_redis() {
         ("", "+_exec", BadRule::Unknown),
     ];
     for (before, rule, wanted) in rows {
-        let mut made = if before.is_empty() { User::new(b"u") } else { user(before) };
-        assert_eq!(made.apply(rule.as_bytes()), Err(wanted), "{rule}");
+        let mut created = if before.is_empty() { User::new(b"u") } else { user(before) };
+        assert_eq!(created.apply(rule.as_bytes()), Err(wanted), "{rule}");
     }
     let open = |words: &[&str]| merge_selectors(words.iter().map(|word| word.as_bytes()));
     assert_eq!(open(&["(~x", "+get"]), Err(b"(~x".to_vec()));
@@ -89,7 +89,7 @@ fn invalid_rules_fail_as_in_redis() {
 
 #[test]
 fn commands_keys_and_channels_are_allowed_together() {
-    let made = user(
+    let created = user(
         "~a* %R~b* %W~c* &ch* +@read +@write +@pubsub +select|0 +config|get -getex (~x* +flushall +getex)",
     );
     let rows = [
@@ -123,7 +123,7 @@ fn commands_keys_and_channels_are_allowed_together() {
         ("sort a1 get a_*", Err(Denied::Key(3))),
     ];
     for (request, wanted) in rows {
-        assert_eq!(check_request(&made, request), wanted, "{request}");
+        assert_eq!(check_request(&created, request), wanted, "{request}");
     }
 }
 
@@ -146,15 +146,17 @@ fn new_users_may_be_given_all_channels() {
 
 #[test]
 fn login_needs_an_exact_password_and_an_enabled_user() {
-    let mut made = user("on >one >two");
-    assert!(made.authenticates(b"one") && made.authenticates(b"two"));
+    let mut created = user("on >one >two");
+    assert!(created.authenticates(b"one") && created.authenticates(b"two"));
     assert!(
-        !made.authenticates(b"on") && !made.authenticates(b"") && !made.authenticates(b"onetwo")
+        !created.authenticates(b"on")
+            && !created.authenticates(b"")
+            && !created.authenticates(b"onetwo")
     );
-    made.apply(b"<one").expect("it has that");
-    assert!(!made.authenticates(b"one") && made.authenticates(b"two"));
-    made.apply(b"off").expect("a rule");
-    assert!(!made.authenticates(b"two"));
+    created.apply(b"<one").expect("it has that");
+    assert!(!created.authenticates(b"one") && created.authenticates(b"two"));
+    created.apply(b"off").expect("a rule");
+    assert!(!created.authenticates(b"two"));
     let open = user("on nopass");
     assert!(open.authenticates(b"anything") && open.is_open());
     assert!(User::implicit_default("").is_open() && User::implicit_default("").is_unrestricted());

@@ -18,7 +18,7 @@ pub const DEFAULT: &[u8] = b"default";
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Sanitize {
     #[default]
-    Unsaid,
+    Unspecified,
     Always,
     Never,
 }
@@ -51,8 +51,8 @@ impl User {
         User::with_channel_default(false, name)
     }
 
-    /// Creates a user without permissions, except for all channels if `hear_all`.
-    pub fn with_channel_default(hear_all: bool, name: &[u8]) -> User {
+    /// Creates a user without permissions, except for all channels if `all_channels`.
+    pub fn with_channel_default(all_channels: bool, name: &[u8]) -> User {
         User {
             name: name.to_vec(),
             identity: identity(name, 0),
@@ -64,7 +64,7 @@ impl User {
             home: None,
             tenant: None,
             passwords: Vec::new(),
-            selectors: vec![Selector::with_channel_default(hear_all)],
+            selectors: vec![Selector::with_channel_default(all_channels)],
         }
     }
 
@@ -306,13 +306,13 @@ impl User {
         self.apply_with_channel_default(false, rule)
     }
 
-    /// Applies an ACL SETUSER rule. With `hear_all`, new selectors allow all channels.
+    /// Applies an ACL SETUSER rule. With `all_channels`, new selectors allow all channels.
     ///
     /// # Errors
     /// [`BadRule`].
     pub fn apply_with_channel_default(
         &mut self,
-        hear_all: bool,
+        all_channels: bool,
         rule: &[u8],
     ) -> Result<(), BadRule> {
         match rule.to_ascii_lowercase().as_slice() {
@@ -327,19 +327,19 @@ impl User {
             b"reset" if self.tenant.is_some() => return Err(BadRule::Tenant),
             b"reset" => {
                 let (new, metadata) =
-                    (User::with_channel_default(hear_all, &self.name), self.metadata);
+                    (User::with_channel_default(all_channels, &self.name), self.metadata);
                 *self = User { sanitize: Sanitize::Always, metadata, ..new }.with_id(metadata.id);
             }
             _ => match Home::of_rule(rule) {
                 Some(_) if self.tenant.is_some() => return Err(BadRule::Tenant),
                 Some(home) => self.home = home?,
-                None => return self.apply_other(hear_all, rule),
+                None => return self.apply_other(all_channels, rule),
             },
         }
         Ok(())
     }
 
-    fn apply_other(&mut self, hear_all: bool, rule: &[u8]) -> Result<(), BadRule> {
+    fn apply_other(&mut self, all_channels: bool, rule: &[u8]) -> Result<(), BadRule> {
         let rest = &rule[1..];
         match rule[0] {
             b'>' => self.add_password(hash(rest)),
@@ -348,7 +348,7 @@ impl User {
             b'!' => self.remove_password(&checked_hash(rest)?)?,
             b'(' => {
                 let rules = rest.strip_suffix(b")").ok_or(BadRule::Syntax)?;
-                let mut selector = Selector::with_channel_default(hear_all);
+                let mut selector = Selector::with_channel_default(all_channels);
                 for rule in rules.split(u8::is_ascii_whitespace).filter(|rule| !rule.is_empty()) {
                     selector.apply(rule)?;
                 }
@@ -407,8 +407,8 @@ impl User {
 
     /// Returns the key patterns that the user may read with this command.
     pub fn readable(&self, spec: &Spec, db: u64, argv: Argv<'_>) -> Vec<Vec<u8>> {
-        let there = self.selectors.iter().filter(|it| it.databases().allow(self.home(), db));
-        let patterns = there.flat_map(|selector| selector.readable(spec, argv));
+        let applicable = self.selectors.iter().filter(|it| it.databases().allow(self.home(), db));
+        let patterns = applicable.flat_map(|selector| selector.readable(spec, argv));
         patterns.map(<[u8]>::to_vec).collect()
     }
 
@@ -425,7 +425,7 @@ impl User {
     /// Returns the flags for ACL GETUSER.
     pub fn flags(&self) -> Vec<&'static str> {
         let sanitize = match self.sanitize {
-            Sanitize::Unsaid => None,
+            Sanitize::Unspecified => None,
             Sanitize::Always => Some("sanitize-payload"),
             Sanitize::Never => Some("skip-sanitize-payload"),
         };

@@ -48,7 +48,7 @@ pub struct Account {
     pub name: String,
     pub(super) state: Mutex<State>,
     /// FIFO queue of throttled connections.
-    line: tokio::sync::Mutex<()>,
+    throttle_queue: tokio::sync::Mutex<()>,
     /// FIFO queue of connections with large messages to send.
     senders: tokio::sync::Mutex<()>,
     /// The last observed size of the tenant's data.
@@ -58,38 +58,39 @@ pub struct Account {
     kept_bytes: AtomicU64,
     client_bytes: AtomicU64,
     cursor_bytes: AtomicU64,
-    pub(super) holdings: super::reservations::Reservations,
+    pub(super) reservations: super::reservations::Reservations,
 }
 
 #[derive(Debug)]
 pub(super) struct State {
     pub limits: Tenant,
     pub clients: BTreeMap<u64, Arc<Client>>,
-    pace: RateLimiter,
+    rate_limiter: RateLimiter,
     counts: [u64; UsageCounter::ThrottledNs as usize + 1],
     /// The limit hit most recently, and when.
-    met: Option<(&'static str, u64)>,
+    last_limit_hit: Option<(&'static str, u64)>,
 }
 
 impl Account {
     /// Creates an account with no usage.
     pub fn new(name: &[u8], limits: Tenant) -> Account {
-        let (clients, pace, counts) = Default::default();
+        let (clients, rate_limiter, counts) = Default::default();
         let (line, data_bytes, remote_keys, kept_bytes, client_bytes, cursor_bytes) =
             Default::default();
-        let state = Mutex::new(State { limits, clients, pace, counts, met: None });
+        let state =
+            Mutex::new(State { limits, clients, rate_limiter, counts, last_limit_hit: None });
         let name = String::from_utf8_lossy(name).into_owned();
         Account {
             name,
             state,
-            line,
+            throttle_queue: line,
             senders: Default::default(),
             data_bytes,
             remote_keys,
             kept_bytes,
             client_bytes,
             cursor_bytes,
-            holdings: Default::default(),
+            reservations: Default::default(),
         }
     }
 
@@ -120,7 +121,9 @@ impl Account {
 
     /// Returns the memory held by the tenant's connections, cursors, drafts and CAIRN.ONCE ids.
     pub fn buffer_bytes(&self) -> u64 {
-        self.client_bytes.load(Relaxed) + self.cursor_bytes.load(Relaxed) + self.holdings.bytes()
+        self.client_bytes.load(Relaxed)
+            + self.cursor_bytes.load(Relaxed)
+            + self.reservations.bytes()
     }
 
     /// Returns the buffer bytes plus the data bytes.
@@ -136,27 +139,29 @@ impl Account {
     fn record_limit_hit(&self, limit: &'static str, count: UsageCounter, amount: u64) {
         let mut state = self.state.lock();
         state.counts[count as usize] += amount;
-        state.met = Some((limit, clock::wall_ms()));
+        state.last_limit_hit = Some((limit, clock::wall_ms()));
     }
 
     /// Returns the limit hit in the last few seconds, if any.
     pub fn at_limit(&self) -> Option<&'static str> {
-        let (limit, met_ms) = self.state.lock().met?;
-        (clock::wall_ms().abs_diff(met_ms) < AT_LIMIT_MS).then_some(limit)
+        let (limit, hit_ms) = self.state.lock().last_limit_hit?;
+        (clock::wall_ms().abs_diff(hit_ms) < AT_LIMIT_MS).then_some(limit)
     }
 
     /// Admits commands unless the tenant is throttled or has connections queued. `expected_ns` is
     /// charged up front; otherwise every connection could start a slow command before the first one
     /// ends.
     pub fn try_begin(&self, ops: u64, expected_ns: u64) -> bool {
-        self.line.try_lock().is_ok_and(|_first| self.begin_or_wait(ops, expected_ns).is_none())
+        self.throttle_queue
+            .try_lock()
+            .is_ok_and(|_first| self.begin_or_wait(ops, expected_ns).is_none())
     }
 
     fn begin_or_wait(&self, ops: u64, expected_ns: u64) -> Option<Duration> {
         let state = &mut *self.state.lock();
-        let wait = state.pace.wait(clock::now(), &state.limits);
+        let wait = state.rate_limiter.wait(clock::now(), &state.limits);
         if wait.is_none() {
-            state.pace.take(ops, expected_ns as i64);
+            state.rate_limiter.take(ops, expected_ns as i64);
             state.counts[UsageCounter::Operations as usize] += ops;
         }
         wait
@@ -164,7 +169,7 @@ impl Account {
 
     /// Waits until the commands are admitted. Throttling stops during shutdown.
     pub async fn begin(&self, ops: u64, expected_ns: u64, stop: &Stop) {
-        let _first = self.line.lock().await;
+        let _first = self.throttle_queue.lock().await;
         while let Some(wait) = self.begin_or_wait(ops, expected_ns).filter(|_| !stop.is_draining())
         {
             if wait.is_zero() {
@@ -175,7 +180,7 @@ impl Account {
                 tokio::time::sleep(wait.min(LIMIT_POLL_INTERVAL)).await;
                 self.record_limit_hit("rate", UsageCounter::ThrottledNs, clock::nanos_since(start));
             }
-            self.state.lock().pace.end_turn();
+            self.state.lock().rate_limiter.end_turn();
         }
     }
 
@@ -188,7 +193,7 @@ impl Account {
     /// Charges the actual CPU time, less the `expected_ns` already charged.
     pub fn charge(&self, spent_ns: u64, expected_ns: u64) {
         let mut state = self.state.lock();
-        state.pace.take(0, spent_ns as i64 - expected_ns as i64);
+        state.rate_limiter.take(0, spent_ns as i64 - expected_ns as i64);
         state.counts[UsageCounter::CpuNs as usize] += spent_ns;
     }
 
@@ -200,13 +205,13 @@ impl Account {
     pub fn check_quota(&self, bytes: u64) -> Result<(), WireError> {
         let limits = self.limits();
         let left_bytes = limits.memory_bytes.saturating_sub(self.data_bytes.load(Relaxed));
-        let most = left_bytes.max(limits.buffer_bytes_max() / RETAINED_QUOTA_DIVISOR);
-        if self.kept_bytes.load(Relaxed) + self.cursor_bytes.load(Relaxed) + bytes <= most {
+        let max_bytes = left_bytes.max(limits.buffer_bytes_max() / RETAINED_QUOTA_DIVISOR);
+        if self.kept_bytes.load(Relaxed) + self.cursor_bytes.load(Relaxed) + bytes <= max_bytes {
             return Ok(());
         }
         self.record_rejection("memory");
         Err(WireError::Custom(format!(
-            "OOM this tenant has a quota of {most} bytes for subscriptions, watched keys, open \
+            "OOM this tenant has a quota of {max_bytes} bytes for subscriptions, watched keys, open \
              transactions and cursors: release some, or have its MAXMEMORY raised"
         )))
     }

@@ -102,9 +102,9 @@ impl Cursors {
         node: NodeId,
         now: Instant,
     ) -> Result<Cursor, WireError> {
-        let is_meant =
+        let is_match =
             |_: &u64, cursor: &mut Cursor| cursor.owner == *owner && !cursor.is_idle(now);
-        let found = self.0.lock().extract_if(id..=id, is_meant).next();
+        let found = self.0.lock().extract_if(id..=id, is_match).next();
         found.map(|(_, cursor)| cursor).ok_or_else(|| {
             let why = match id >> RANDOM_BITS {
                 other @ 1..=NODE_MARKS if other != mark(node) => {

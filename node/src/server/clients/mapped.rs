@@ -70,9 +70,9 @@ fn sealed(value: Value<'_>) -> io::Result<File> {
     let file = memfd_create("cairn-value", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
     let (mut out, mut written) =
         (io::BufWriter::with_capacity(WRITE_BYTES, File::from(file)), Ok(()));
-    let read = value.read(0..value.len(), |piece| {
+    let read = value.read(0..value.len(), |chunk| {
         if written.is_ok() {
-            written = out.write_all(piece);
+            written = out.write_all(chunk);
         }
     });
     read.map_err(io::Error::other).and(written)?;
@@ -114,9 +114,9 @@ impl Files {
                 *used = now;
                 return true;
             }
-            let stays = now.saturating_duration_since(*used) < kept;
-            self.bytes -= if stays { 0 } else { value.len_bytes.next_multiple_of(PAGE_BYTES) };
-            stays
+            let is_fresh = now.saturating_duration_since(*used) < kept;
+            self.bytes -= if is_fresh { 0 } else { value.len_bytes.next_multiple_of(PAGE_BYTES) };
+            is_fresh
         });
     }
 }
@@ -138,7 +138,7 @@ impl Mapped {
     pub(crate) fn reserve(
         &self,
         (source, len_bytes): (Source, u64),
-        room: MappedSize,
+        capacity: MappedSize,
         now: Instant,
     ) -> Result<Arc<MappedValue>, MapLimit> {
         let (mut files, bytes) = (self.0.lock(), len_bytes.next_multiple_of(PAGE_BYTES));
@@ -148,14 +148,14 @@ impl Mapped {
             }
             return Ok(Arc::clone(value));
         }
-        let short = |files: &Files| match () {
-            () if files.bytes + bytes > room.bytes => Some(MapLimit::Bytes),
-            () if files.all.len() as u64 >= room.files => Some(MapLimit::Files),
+        let exceeded_limit = |files: &Files| match () {
+            () if files.bytes + bytes > capacity.bytes => Some(MapLimit::Bytes),
+            () if files.all.len() as u64 >= capacity.files => Some(MapLimit::Files),
             () => None,
         };
-        if short(&files).is_some() {
+        if exceeded_limit(&files).is_some() {
             files.drop_unread(now, Duration::ZERO);
-            short(&files).map_or(Ok(()), Err)?;
+            exceeded_limit(&files).map_or(Ok(()), Err)?;
         }
         let value = Arc::new(MappedValue { len_bytes, file: OnceLock::new() });
         files.all.insert(source, (Arc::clone(&value), now));
@@ -182,10 +182,10 @@ mod tests {
     use super::*;
     use crate::ops::clock;
 
-    const ROOM: MappedSize = MappedSize { bytes: 2 * PAGE_BYTES, files: 10 };
+    const CAPACITY: MappedSize = MappedSize { bytes: 2 * PAGE_BYTES, files: 10 };
 
-    fn read(mapped: &Mapped, number: u64, room: MappedSize) -> Result<File, MapLimit> {
-        let value = mapped.reserve((Source::Fetched(number), 5), room, clock::now())?;
+    fn read(mapped: &Mapped, number: u64, capacity: MappedSize) -> Result<File, MapLimit> {
+        let value = mapped.reserve((Source::Fetched(number), 5), capacity, clock::now())?;
         value.fill(Value::Inline(b"bytes"));
         Ok(value.open().expect("it was copied"))
     }
@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn a_reader_cannot_change_what_others_read() {
         let mapped = Mapped::default();
-        let mut file = read(&mapped, 1, ROOM).expect("room");
+        let mut file = read(&mapped, 1, CAPACITY).expect("enough capacity");
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
         let reopened = File::options().write(true).open(path);
         assert!(
@@ -207,8 +207,9 @@ mod tests {
     #[test]
     fn a_file_counts_until_its_last_reader_is_gone() {
         let mapped = Mapped::default();
-        let readers = [1, 1, 2].map(|number| read(&mapped, number, ROOM).expect("room"));
-        assert_eq!(read(&mapped, 3, ROOM).err(), Some(MapLimit::Bytes));
+        let readers =
+            [1, 1, 2].map(|number| read(&mapped, number, CAPACITY).expect("enough capacity"));
+        assert_eq!(read(&mapped, 3, CAPACITY).err(), Some(MapLimit::Bytes));
         assert_eq!(
             read(&mapped, 3, MappedSize { bytes: u64::MAX, files: 2 }).err(),
             Some(MapLimit::Files)

@@ -139,9 +139,9 @@ pub enum PutOutcome {
     /// Queued behind others that the connection is sending or about to send.
     Behind,
     /// The high-water mark was crossed; the caller must wake the connection immediately.
-    Prompt,
+    HighWater,
     /// The limit was exceeded; the caller must close the client.
-    TooMuch,
+    OverLimit,
     /// The client is being closed.
     Closed,
 }
@@ -164,12 +164,14 @@ impl Outbox {
         if most > 0 && now > most {
             state.is_closed = true;
             state.messages = VecDeque::new();
-            return PutOutcome::TooMuch;
+            return PutOutcome::OverLimit;
         }
         message.append_to(&mut state.messages);
         match before {
             0 => PutOutcome::First,
-            _ if before < WAKE_THRESHOLD_BYTES && now >= WAKE_THRESHOLD_BYTES => PutOutcome::Prompt,
+            _ if before < WAKE_THRESHOLD_BYTES && now >= WAKE_THRESHOLD_BYTES => {
+                PutOutcome::HighWater
+            }
             _ => PutOutcome::Behind,
         }
     }
@@ -215,10 +217,10 @@ impl Outbox {
         }
     }
 
-    fn move_chunks(&self, pieces: VecDeque<OutboxChunk>, out: &mut Vec<u8>) {
-        for piece in pieces {
-            out.extend_from_slice(piece.bytes());
-            self.note_sent(piece.bytes().len());
+    fn move_chunks(&self, chunks: VecDeque<OutboxChunk>, out: &mut Vec<u8>) {
+        for chunk in chunks {
+            out.extend_from_slice(chunk.bytes());
+            self.note_sent(chunk.bytes().len());
         }
     }
 }
@@ -231,9 +233,9 @@ mod tests {
 
     #[test]
     fn a_message_is_encoded_once_for_each_protocol() {
-        let asked = Cell::new(0);
+        let calls = Cell::new(0);
         let encode = |w: &mut Writer<'_>| {
-            asked.set(asked.get() + 1);
+            calls.set(calls.get() + 1);
             w.push(1);
             w.bulk(b"x");
         };
@@ -243,7 +245,7 @@ mod tests {
         for outbox in [&old, &new, &other] {
             assert_eq!(outbox.put(&mut message, 0), PutOutcome::First);
         }
-        assert_eq!(asked.get(), 2);
+        assert_eq!(calls.get(), 2);
         assert_eq!(old.take()[0].bytes(), b"*1\r\n$1\r\nx\r\n");
         assert_eq!(new.take()[0].bytes(), b">1\r\n$1\r\nx\r\n");
         assert_eq!(other.take()[0].bytes(), b"*1\r\n$1\r\nx\r\n");
@@ -261,7 +263,7 @@ mod tests {
         assert_eq!(outbox.take().len(), 0);
         outbox.note_sent(5);
         assert_eq!(outbox.put(&mut message, 10), PutOutcome::Behind);
-        assert_eq!(outbox.put(&mut message, 10), PutOutcome::TooMuch);
+        assert_eq!(outbox.put(&mut message, 10), PutOutcome::OverLimit);
         assert_eq!(outbox.put(&mut message, 0), PutOutcome::Closed);
         assert!(outbox.take().is_empty(), "nobody will send them");
     }
@@ -284,7 +286,7 @@ mod tests {
             wanted.extend(text);
         }
         let mut wanted_put = [PutOutcome::Behind; 7];
-        (wanted_put[0], wanted_put[5]) = (PutOutcome::First, PutOutcome::Prompt);
+        (wanted_put[0], wanted_put[5]) = (PutOutcome::First, PutOutcome::HighWater);
         assert_eq!(put, wanted_put);
         let mut sent = Vec::new();
         outbox.move_to(&mut sent);

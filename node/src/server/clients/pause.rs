@@ -16,7 +16,7 @@ pub struct Pause {
     is_on: AtomicBool,
     until: Mutex<Option<Until>>,
     /// Notified when the pause ends early.
-    over: Notify,
+    ended: Notify,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +42,7 @@ impl Pause {
     pub fn end(&self) {
         *self.until.lock() = None;
         self.is_on.store(false, Ordering::Release);
-        self.over.notify_waiters();
+        self.ended.notify_waiters();
     }
 
     /// Whether a pause may be active.
@@ -73,7 +73,7 @@ impl Pause {
     pub async fn wait(&self, writes: bool) {
         loop {
             // Register before checking, or a wakeup could be lost.
-            let over = self.over.notified();
+            let over = self.ended.notified();
             let Some(left) = self.remaining(writes) else { return };
             let _ = timeout(left, over).await;
         }

@@ -31,7 +31,7 @@ pub(super) struct RateLimiter {
     refilled: Option<Instant>,
     ops: Bucket,
     cpu_ns: Bucket,
-    turn_ns: i64,
+    time_slice_ns: i64,
 }
 
 impl RateLimiter {
@@ -39,7 +39,7 @@ impl RateLimiter {
     pub fn take(&mut self, ops: u64, cpu_ns: i64) {
         self.ops.taken += ops as f64;
         self.cpu_ns.taken += cpu_ns as f64;
-        self.turn_ns = self.turn_ns.saturating_add(cpu_ns).max(0);
+        self.time_slice_ns = self.time_slice_ns.saturating_add(cpu_ns).max(0);
     }
 
     /// Returns how long commands must wait: `None` if they can start now, or zero if they can after
@@ -50,12 +50,13 @@ impl RateLimiter {
         self.refilled = Some(before + passed);
         let for_cpu = self.cpu_ns.wait(passed, limits.cpu_ms as f64 * 1e6);
         let seconds = self.ops.wait(passed, limits.ops as f64).max(for_cpu);
-        (seconds > 0.0 || self.turn_ns > TIME_SLICE_NS).then(|| Duration::from_secs_f64(seconds))
+        (seconds > 0.0 || self.time_slice_ns > TIME_SLICE_NS)
+            .then(|| Duration::from_secs_f64(seconds))
     }
 
     /// Starts a new time slice after yielding.
     pub fn end_turn(&mut self) {
-        self.turn_ns = 0;
+        self.time_slice_ns = 0;
     }
 }
 
@@ -65,23 +66,23 @@ mod tests {
 
     #[test]
     fn allows_a_one_second_burst_then_the_stricter_rate() {
-        let (start, mut pace) = (crate::ops::clock::now(), RateLimiter::default());
+        let (start, mut limiter) = (crate::ops::clock::now(), RateLimiter::default());
         let limits = Tenant { ops: 100, cpu_ms: 10, ..Tenant::new(0) };
         let seconds = Duration::from_secs;
-        pace.take(100, 0);
-        assert_eq!(pace.wait(start, &limits), None);
-        pace.take(200, 0);
-        assert_eq!(pace.wait(start, &limits), Some(seconds(2)));
-        pace.take(0, 60_000_000);
-        assert_eq!(pace.wait(start + seconds(1), &limits), Some(seconds(4)));
-        assert_eq!(pace.wait(start + seconds(60), &limits), Some(Duration::ZERO));
-        pace.end_turn();
-        pace.take(200, 0);
+        limiter.take(100, 0);
+        assert_eq!(limiter.wait(start, &limits), None);
+        limiter.take(200, 0);
+        assert_eq!(limiter.wait(start, &limits), Some(seconds(2)));
+        limiter.take(0, 60_000_000);
+        assert_eq!(limiter.wait(start + seconds(1), &limits), Some(seconds(4)));
+        assert_eq!(limiter.wait(start + seconds(60), &limits), Some(Duration::ZERO));
+        limiter.end_turn();
+        limiter.take(200, 0);
         assert_eq!(
-            pace.wait(start + seconds(60), &limits),
+            limiter.wait(start + seconds(60), &limits),
             Some(seconds(1)),
             "idle time is not saved up"
         );
-        assert_eq!(pace.wait(start + seconds(60), &Tenant::new(0)), None);
+        assert_eq!(limiter.wait(start + seconds(60), &Tenant::new(0)), None);
     }
 }

@@ -63,29 +63,29 @@ pub struct DraftReservation(Arc<Account>, u64);
 
 impl Drop for DraftReservation {
     fn drop(&mut self) {
-        self.0.holdings.draft_bytes.fetch_sub(self.1, Relaxed);
+        self.0.reservations.draft_bytes.fetch_sub(self.1, Relaxed);
     }
 }
 
 impl Account {
-    /// Charges a draft until the result is dropped. `room_bytes` is the quota for all drafts.
+    /// Charges a draft until the result is dropped. `capacity_bytes` is the quota for all drafts.
     ///
     /// # Errors
     /// The quota would be exceeded.
     pub fn reserve_draft(
         self: &Arc<Self>,
         bytes: u64,
-        room_bytes: u64,
+        capacity_bytes: u64,
     ) -> Result<DraftReservation, WireError> {
-        let add = |held: u64| held.checked_add(bytes).filter(|sum| *sum <= room_bytes);
-        let Err(held) = self.holdings.draft_bytes.fetch_update(Relaxed, Relaxed, add) else {
+        let add = |held: u64| held.checked_add(bytes).filter(|sum| *sum <= capacity_bytes);
+        let Err(held) = self.reservations.draft_bytes.fetch_update(Relaxed, Relaxed, add) else {
             return Ok(DraftReservation(Arc::clone(self), bytes));
         };
         self.record_rejection("memory");
         Err(WireError::Custom(format!(
             "OOM this tenant has quota left for an artifact of {} bytes: delete keys, or have its \
              MAXMEMORY raised",
-            room_bytes.saturating_sub(held)
+            capacity_bytes.saturating_sub(held)
         )))
     }
 
@@ -100,15 +100,17 @@ impl Account {
         step: u32,
         limit_bytes: u64,
     ) -> Result<(), WireError> {
-        let (room_bytes, now_ms) = (tenant_dedup_bytes(limit_bytes), clock::wall_ms());
-        let ids = &mut *self.holdings.ids.lock();
+        let (capacity_bytes, now_ms) = (tenant_dedup_bytes(limit_bytes), clock::wall_ms());
+        let ids = &mut *self.reservations.ids.lock();
         if step == 0 {
             ids.sweep(now_ms);
         }
         let old_bytes = ids.known.get(&id).map_or(0, |it| it.0);
         let bytes = old_bytes.max(DEDUP_RECORD_BYTES + (u64::from(step) + 1) * STEP_BYTES);
         let sum = ids.bytes + bytes - old_bytes;
-        if bytes > old_bytes && sum > room_bytes.saturating_mul(if old_bytes > 0 { 2 } else { 1 }) {
+        if bytes > old_bytes
+            && sum > capacity_bytes.saturating_mul(if old_bytes > 0 { 2 } else { 1 })
+        {
             self.record_rejection("memory");
             return Err(WireError::Static(
                 "NOONCE this tenant's quota for deduplication records is used up: reuse ids, or \

@@ -159,18 +159,19 @@ pub(super) fn dry_run(
     let user = cx.shared.acl.user(&argv[2], &cx.shared.config.get());
     let user = user.ok_or_else(|| no_such("User", &argv[2]))?;
     let user = user.with_numbers(|name| {
-        let mut here = cx.shared.shards.local().into_iter();
-        here.find_map(|shard| in_replica(shard.replica(), name))
+        let mut routers = cx.shared.shards.local().into_iter();
+        routers
+            .find_map(|shard| in_replica(shard.replica(), name))
             .or_else(|| cx.shared.name_cache.get(name))
     });
-    let asked = argv.slice_from(3);
-    let spec = resolve(asked).map_err(|error| match error {
+    let requested = argv.slice_from(3);
+    let spec = resolve(requested).map_err(|error| match error {
         WireError::WrongArity(_) => error,
         _ => no_such("Command", &argv[3]),
     })?;
-    match user.check(spec, user.home().unwrap_or(cx.session.db), asked) {
+    match user.check(spec, user.home().unwrap_or(cx.session.db), requested) {
         Ok(()) => w.ok(),
-        Err(denied) => w.bulk(denied_text(denied, user.name(), spec, asked, true).as_bytes()),
+        Err(denied) => w.bulk(denied_text(denied, user.name(), spec, requested, true).as_bytes()),
     }
     Ok(())
 }
@@ -236,8 +237,9 @@ pub(super) fn set_user(
         WireError::Custom(format!("ERR {text} '{}'.", lossy(&word)))
     })?;
     let settings = cx.shared.config.get();
-    let (known, hear_all) = (cx.shared.acl.user(name, &settings), settings.users_hear_all);
-    let new = || User::with_channel_default(hear_all, name).with_id(acl::new_id(cx.shared));
+    let (known, all_channels) =
+        (cx.shared.acl.user(name, &settings), settings.default_all_channels);
+    let new = || User::with_channel_default(all_channels, name).with_id(acl::new_id(cx.shared));
     let mut user = known.map_or_else(new, Arc::unwrap_or_clone);
     if name == DEFAULT {
         let change = cx.shared.acl.changes() + 1;
@@ -248,7 +250,7 @@ pub(super) fn set_user(
         }
     }
     for rule in rules {
-        user.apply_with_channel_default(hear_all, &rule).map_err(|why| {
+        user.apply_with_channel_default(all_channels, &rule).map_err(|why| {
             let (rule, why) = (lossy(&rule), why.text());
             WireError::Custom(format!("ERR Error in ACL SETUSER modifier '{rule}': {why}"))
         })?;

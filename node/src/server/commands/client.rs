@@ -53,8 +53,8 @@ fn databases(cx: &Context<'_>) -> u64 {
 
 /// Checks that the users in a filter exist. Skipped for tenants, which must not learn that.
 fn check_users(cx: &Context<'_>, filter: &Filter) -> Result<(), WireError> {
-    for asked in filter.wanted.iter().chain(&filter.unwanted) {
-        if let ClientPredicate::User(user) = asked
+    for predicate in filter.wanted.iter().chain(&filter.unwanted) {
+        if let ClientPredicate::User(user) = predicate
             && cx.session.seat.is_none()
             && cx.shared.acl.user(user, &cx.shared.config.get()).is_none()
         {
@@ -77,7 +77,7 @@ const FLAGS: &str = "bcdeirtuxABEIMNOPRSTU";
 
 impl FilterArgs {
     fn parse(argv: Argv<'_>, is_list: bool, databases: u64) -> Result<FilterArgs, WireError> {
-        let (mut asked, mut at) = (FilterArgs::default(), 2);
+        let (mut parsed, mut at) = (FilterArgs::default(), 2);
         while let Some(word) = argv.get(at) {
             let option = word.to_ascii_lowercase();
             let stripped = option.strip_prefix(b"not-");
@@ -94,26 +94,26 @@ impl FilterArgs {
                     ClientPredicate::Ids(ids)
                 }
                 b"skipme" if !is_unwanted => {
-                    asked.skips_me = Some(yes_no(value)?);
+                    parsed.skips_me = Some(yes_no(value)?);
                     continue;
                 }
                 b"maxage" if !is_unwanted => {
-                    asked.filter.age_seconds = Some(seconds("maxage", value)?);
+                    parsed.filter.age_seconds = Some(seconds("maxage", value)?);
                     continue;
                 }
                 b"idle" if !is_unwanted => {
-                    asked.filter.idle_seconds = Some(seconds("idle", value)?);
+                    parsed.filter.idle_seconds = Some(seconds("idle", value)?);
                     continue;
                 }
                 option => parse_predicate(option, value, is_unwanted, databases)?,
             };
-            let filter = &mut asked.filter;
-            let them = if is_unwanted { &mut filter.unwanted } else { &mut filter.wanted };
+            let filter = &mut parsed.filter;
+            let predicates = if is_unwanted { &mut filter.unwanted } else { &mut filter.wanted };
             // A repeated filter replaces the earlier one.
-            them.retain(|other| discriminant(other) != discriminant(&what));
-            them.push(what);
+            predicates.retain(|other| discriminant(other) != discriminant(&what));
+            predicates.push(what);
         }
-        Ok(asked)
+        Ok(parsed)
     }
 }
 

@@ -27,8 +27,8 @@ pub(super) fn answer(
     w: &mut Writer<'_>,
 ) -> Result<(), WireError> {
     use CommandId as Id;
-    let leads_there = matches!(spec.id, Id::ClusterSlots | Id::ClusterShards | Id::ClusterKeySlot);
-    if !cx.session.is_direct && (cx.shared.peers.is_none() || !leads_there) {
+    let is_discovery = matches!(spec.id, Id::ClusterSlots | Id::ClusterShards | Id::ClusterKeySlot);
+    if !cx.session.is_direct && (cx.shared.peers.is_none() || !is_discovery) {
         return Err(replication::no_cluster());
     }
     let seen = || Topology::of(cx.shared, cx.client);
@@ -56,9 +56,9 @@ pub(super) fn answer(
             let (slot, count) = (parse_i64(&argv[2]), parse_i64(&argv[3]));
             let (slot, count) = slot.zip(count).ok_or(WireError::NotInteger)?;
             let slot = u16::try_from(slot).ok().and_then(SlotId::new);
-            let asked = slot.zip(usize::try_from(count).ok());
+            let requested = slot.zip(usize::try_from(count).ok());
             let invalid = WireError::Static("ERR Invalid slot or number of keys");
-            let (slot, count) = asked.ok_or(invalid)?;
+            let (slot, count) = requested.ok_or(invalid)?;
             let keys = keys_in(cx, slot, count)?;
             w.array(keys.len());
             keys.iter().for_each(|key| w.bulk(key));
@@ -133,7 +133,7 @@ fn shards(seen: &Topology, w: &mut Writer<'_>) {
         w.array(nodes.len());
         for node in nodes {
             let role = if node.master.is_some() { "replica" } else { "master" };
-            let health = if node.is_there { "online" } else { "failed" };
+            let health = if node.is_reachable { "online" } else { "failed" };
             w.map(7 + usize::from(!node.zone.is_empty()));
             w.bulk(b"id");
             w.bulk(node.id.as_bytes());
@@ -171,13 +171,13 @@ fn all_lines(seen: &Topology) -> String {
 fn line(seen: &Topology, node: &Node) -> String {
     let own = if seen.own == Some(node.node) { "myself," } else { "" };
     let role = if node.master.is_some() { "slave" } else { "master" };
-    let failed = if node.is_there { "" } else { ",fail" };
+    let failed = if node.is_reachable { "" } else { ",fail" };
     let master = node.master.and_then(|master| seen.node(master)).map_or("-", |node| &node.id);
-    let heard_ms = if own.is_empty() && node.is_there { clock::wall_ms() } else { 0 };
-    let link = if node.is_there { "connected" } else { "disconnected" };
+    let pong_ms = if own.is_empty() && node.is_reachable { clock::wall_ms() } else { 0 };
+    let link = if node.is_reachable { "connected" } else { "disconnected" };
     let Node { id, host, port, peer_port, .. } = node;
     let mut line = format!(
-        "{id} {host}:{port}@{peer_port} {own}{role}{failed} {master} 0 {heard_ms} {} {link}",
+        "{id} {host}:{port}@{peer_port} {own}{role}{failed} {master} 0 {pong_ms} {} {link}",
         seen.epoch
     );
     for Slots { first, last, .. } in seen.slots_of(node.node) {
@@ -212,7 +212,7 @@ enum SlotSelection {
     /// An inclusive range.
     Range(u16, u16),
     /// The top or bottom slots by a metric.
-    Ordered { by: Metric, most: usize, is_rising: bool },
+    Ordered { by: Metric, limit: usize, is_ascending: bool },
 }
 
 /// A per-slot metric.
@@ -282,18 +282,19 @@ impl SlotSelection {
         let Some((by, _)) = by else {
             return Err(WireError::Static("ERR Unrecognized sort metric for ORDERBY."));
         };
-        let (mut most, mut is_rising, mut at) = (None, None, 4);
+        let (mut max_slots, mut is_ascending, mut at) = (None, None, 4);
         while at < argv.len() {
             let is_again = if is(at, b"LIMIT") && at + 1 < argv.len() {
                 at += 1;
                 let limit = parse_i64(&argv[at]).and_then(|limit| usize::try_from(limit).ok());
                 let limit = limit.filter(|limit| (1..=usize::from(SLOTS)).contains(limit));
-                most.replace(limit.ok_or(WireError::Static(
-                    "ERR Limit has to lie in between 1 and 16384 (maximum number of slots).",
-                ))?)
-                .is_some()
+                max_slots
+                    .replace(limit.ok_or(WireError::Static(
+                        "ERR Limit has to lie in between 1 and 16384 (maximum number of slots).",
+                    ))?)
+                    .is_some()
             } else if is(at, b"ASC") || is(at, b"DESC") {
-                is_rising.replace(is(at, b"ASC")).is_some()
+                is_ascending.replace(is(at, b"ASC")).is_some()
             } else {
                 return Err(WireError::Syntax);
             };
@@ -304,8 +305,12 @@ impl SlotSelection {
             }
             at += 1;
         }
-        let most = most.unwrap_or(usize::from(SLOTS));
-        Ok(SlotSelection::Ordered { by, most, is_rising: is_rising.unwrap_or(false) })
+        let max_slots = max_slots.unwrap_or(usize::from(SLOTS));
+        Ok(SlotSelection::Ordered {
+            by,
+            limit: max_slots,
+            is_ascending: is_ascending.unwrap_or(false),
+        })
     }
 }
 
@@ -321,21 +326,21 @@ fn slot_stats(
     let master = seen.own.and_then(|own| seen.node(own)).map(|own| own.master.unwrap_or(own.node));
     let own = master.into_iter().flat_map(|master| seen.slots_of(master));
     let own = own.flat_map(|slots| slots.first..=slots.last).filter_map(SlotId::new);
-    let is_asked = |slot: &SlotId| match counted {
+    let is_requested = |slot: &SlotId| match counted {
         SlotSelection::Range(first, last) => (first..=last).contains(&slot.get()),
         SlotSelection::Ordered { .. } => true,
     };
     let mut counts = Vec::new();
-    for slot in own.filter(is_asked) {
+    for slot in own.filter(is_requested) {
         counts.push((slot.get(), count_keys(cx, slot)?, cx.shared.slot_stats.of(slot)));
     }
     counts.sort_unstable_by_key(|(slot, ..)| *slot);
-    if let SlotSelection::Ordered { by, most, is_rising } = counted {
+    if let SlotSelection::Ordered { by, limit, is_ascending } = counted {
         counts.sort_by_key(|(_, keys, used)| {
             let count = by.of(*keys, *used);
-            if is_rising { count } else { -count }
+            if is_ascending { count } else { -count }
         });
-        counts.truncate(most);
+        counts.truncate(limit);
     }
     w.array(counts.len());
     for (slot, keys, used) in counts {
@@ -375,25 +380,25 @@ fn replica_with(cx: &Context<'_>, slot: SlotId) -> Option<std::sync::Arc<Replica
 fn count_keys(cx: &Context<'_>, slot: SlotId) -> Result<i64, WireError> {
     let Some(replica) = replica_with(cx, slot) else { return Ok(0) };
     let count = replica.read_data().store().view().slot_len(Db(0), slot);
-    let count = count.map_err(|damage| WireError::Corrupt(damage.to_string()))?;
+    let count = count.map_err(|corruption| WireError::Corrupt(corruption.to_string()))?;
     Ok(i64::try_from(count).unwrap_or(i64::MAX))
 }
 
-fn keys_in(cx: &Context<'_>, slot: SlotId, most: usize) -> Result<Vec<Vec<u8>>, WireError> {
+fn keys_in(cx: &Context<'_>, slot: SlotId, limit: usize) -> Result<Vec<Vec<u8>>, WireError> {
     let (mut keys, from) = (Vec::new(), cursor_at(u64::from(slot.get()), 0));
-    let Some(replica) = replica_with(cx, slot).filter(|_| most > 0) else { return Ok(keys) };
+    let Some(replica) = replica_with(cx, slot).filter(|_| limit > 0) else { return Ok(keys) };
     let engine = replica.read_data();
     let scanned = engine.store().view().scan(Db(0), from, &mut |record| {
         let key = record.key()?;
-        let is_there = slot_of(&key) == slot;
-        if is_there {
+        let is_in_slot = slot_of(&key) == slot;
+        if is_in_slot {
             keys.push(key.to_vec());
         }
-        Ok(is_there && keys.len() < most)
+        Ok(is_in_slot && keys.len() < limit)
     });
-    scanned.map_err(|damage| WireError::Corrupt(damage.to_string()))?;
+    scanned.map_err(|corruption| WireError::Corrupt(corruption.to_string()))?;
     // A scan always finishes its leaf, so it may overshoot.
-    keys.truncate(most);
+    keys.truncate(limit);
     Ok(keys)
 }
 
@@ -409,7 +414,8 @@ mod tests {
             SlotSelection::parse(Argv::from(&words[..]), time)
                 .map_err(|error| error.text().into_owned())
         };
-        let ordered = |by, most, is_rising| Ok(SlotSelection::Ordered { by, most, is_rising });
+        let ordered =
+            |by, limit, is_ascending| Ok(SlotSelection::Ordered { by, limit, is_ascending });
         let (keys, time) = (Metric::Keys, Metric::Time);
         let stats = "CLUSTER SLOT-STATS";
         assert_eq!(
@@ -422,7 +428,7 @@ mod tests {
         );
         assert_eq!(counted(&format!("{stats} ORDERBY key-count LIMIT 9")), ordered(keys, 9, false));
         assert_eq!(counted(&format!("{stats} ORDERBY CPU-USEC LIMIT 9")), ordered(time, 9, false));
-        for (asked, wanted) in [
+        for (requested, wanted) in [
             ("SLOTSRANGE 5 1", "ERR Start slot number 5 is greater than end slot number 1"),
             ("SLOTSRANGE 0 16384", "ERR Invalid or out of range slot"),
             ("SLOTSRANGE x 1", "ERR Invalid or out of range slot"),
@@ -438,7 +444,11 @@ mod tests {
                  HELP.",
             ),
         ] {
-            assert_eq!(counted(&format!("{stats} {asked}")), Err(wanted.to_owned()), "{asked}");
+            assert_eq!(
+                counted(&format!("{stats} {requested}")),
+                Err(wanted.to_owned()),
+                "{requested}"
+            );
         }
     }
 }

@@ -140,8 +140,8 @@ fn renew_certificate(
     settings: &TlsSettings,
 ) -> Result<(), SetError> {
     let is_of_tls = |name: &[u8]| name.to_ascii_lowercase().starts_with(b"tls-");
-    let about_tls = pairs.iter().find(|(name, _)| is_of_tls(name));
-    let (Some((name, _)), Some(certificate)) = (about_tls, &cx.shared.certificate) else {
+    let tls_pair = pairs.iter().find(|(name, _)| is_of_tls(name));
+    let (Some((name, _)), Some(certificate)) = (tls_pair, &cx.shared.certificate) else {
         return Ok(());
     };
     let name = String::from_utf8_lossy(name).to_ascii_lowercase();
@@ -181,9 +181,9 @@ fn memory_value(cx: &Context<'_>, text: &[u8]) -> Result<u64, WireError> {
         ));
     }
     let pool = pool_path(&cx.shared.identity.dir, ShardId::FIRST);
-    let there = pool_free_space(&pool).saturating_add(usage.extents_bytes);
-    if bytes > limit && bytes > there {
-        return refuse(format!("{} can grow to {there} bytes", pool.display()));
+    let available = pool_free_space(&pool).saturating_add(usage.extents_bytes);
+    if bytes > limit && bytes > available {
+        return refuse(format!("{} can grow to {available} bytes", pool.display()));
     }
     Ok(bytes)
 }
@@ -308,10 +308,10 @@ mod tests {
         let [device, file] = ["device", "file"].map(|name| logs.path().join(name));
         symlink("/dev/zero", &device).unwrap();
         assert_eq!(pool_free_space(&device), u64::MAX);
-        let there = pool_path(elsewhere.path(), ShardId::FIRST);
-        std::fs::write(&there, "").unwrap();
-        symlink(&there, &file).unwrap();
-        let far_from = |at: &Path| pool_free_space(&file).abs_diff(host::free_bytes(at).unwrap());
-        assert!(far_from(elsewhere.path()) <= far_from(logs.path()));
+        let other_pool = pool_path(elsewhere.path(), ShardId::FIRST);
+        std::fs::write(&other_pool, "").unwrap();
+        symlink(&other_pool, &file).unwrap();
+        let difference = |at: &Path| pool_free_space(&file).abs_diff(host::free_bytes(at).unwrap());
+        assert!(difference(elsewhere.path()) <= difference(logs.path()));
     }
 }

@@ -132,22 +132,23 @@ fn replica_of(cx: &Context<'_>, key: &[u8]) -> Result<Arc<Replica>, WireError> {
         return Ok(Arc::clone(shards.first().replica()));
     }
     let table = shards.table();
-    let way = table.route(table.holder(Unit::of(cx.session.db, key)));
-    way.and_then(|way| way.replica().cloned()).ok_or(NO_LOCAL_REPLICA)
+    let route = table.route(table.holder(Unit::of(cx.session.db, key)));
+    route.and_then(|route| route.replica().cloned()).ok_or(NO_LOCAL_REPLICA)
 }
 
 /// DEBUG DIGEST-VALUE key ...
 fn digest_values(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Result<(), WireError> {
     let db = Db(cx.session.db);
-    let damaged = |damage: StoreError| WireError::Corrupt(damage.to_string());
+    let to_wire_error = |corruption: StoreError| WireError::Corrupt(corruption.to_string());
     let replicas = argv.iter().skip(2).map(|key| replica_of(cx, key));
     let replicas = replicas.collect::<Result<Vec<_>, _>>()?;
     w.array(argv.len() - 2);
     for (key, replica) in argv.iter().skip(2).zip(replicas) {
         let engine = replica.read();
         let view = engine.store().view();
-        let found = view.get(db, &view.key(key)).map_err(damaged)?;
-        let digest = found.map_or(Ok(0), |record| value_hash(&view, &record)).map_err(damaged)?;
+        let found = view.get(db, &view.key(key)).map_err(to_wire_error)?;
+        let digest =
+            found.map_or(Ok(0), |record| value_hash(&view, &record)).map_err(to_wire_error)?;
         w.simple(&format!("{digest:040x}"));
     }
     Ok(())
@@ -159,7 +160,8 @@ fn object(cx: &Context<'_>, key: &[u8], w: &mut Writer<'_>) -> Result<(), WireEr
     let engine = replica.read();
     let (view, db) = (engine.store().view(), Db(cx.session.db));
     let key = view.key(key);
-    let found = view.get(db, &key).map_err(|damage| WireError::Corrupt(damage.to_string()))?;
+    let found =
+        view.get(db, &key).map_err(|corruption| WireError::Corrupt(corruption.to_string()))?;
     let record = found.ok_or(WireError::Static("ERR no such key"))?;
     let idle = engine.recency().idle_seconds(key.hash, cx.shared.first_replica().wall_ms());
     w.simple(&format!(

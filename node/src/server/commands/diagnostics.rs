@@ -119,7 +119,7 @@ pub(super) fn latency_doctor(cx: &Context<'_>, w: &mut Writer<'_>) {
 /// LATENCY HISTOGRAM [command ...]
 pub(super) fn histogram(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) {
     let totals = cx.shared.metrics.totals();
-    let is_asked = |spec: &Spec| {
+    let is_requested = |spec: &Spec| {
         let container = spec.parent.map(|parent| parent.spec().name);
         let names = [Some(spec.name), container];
         let is_named = |name: &[u8]| {
@@ -128,7 +128,7 @@ pub(super) fn histogram(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) {
         argv.len() == 2 || argv.iter().skip(2).any(is_named)
     };
     let rows = TABLE.iter().zip(&totals.commands);
-    let rows: Vec<_> = rows.filter(|(spec, of)| of.calls > 0 && is_asked(spec)).collect();
+    let rows: Vec<_> = rows.filter(|(spec, of)| of.calls > 0 && is_requested(spec)).collect();
     w.map(rows.len());
     for (spec, CommandTotals { calls, buckets, .. }) in rows {
         w.bulk(spec.name.as_bytes());

@@ -25,8 +25,8 @@ pub(super) fn start(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Res
     if cx.shared.hot_keys.session().as_ref().is_some_and(Session::is_active) {
         return Err(RUNS);
     }
-    let wish = parse_start_args(argv, cx.session.is_direct)?;
-    match cx.shared.hot_keys.start(wish) {
+    let options = parse_start_args(argv, cx.session.is_direct)?;
+    match cx.shared.hot_keys.start(options) {
         true => w.ok(),
         false => return Err(RUNS),
     }
@@ -58,7 +58,7 @@ fn parse_start_args(argv: Argv<'_>, has_slots: bool) -> Result<HotKeysOptions, W
         _ => {}
     }
     let (by_time, by_bytes) = (by_time > 0, by_bytes > 0);
-    let mut wish =
+    let mut options =
         HotKeysOptions { by_time, by_bytes, count: COUNT, sample: 1, ..HotKeysOptions::default() };
     while at < argv.len() {
         if at + 1 == argv.len() {
@@ -69,17 +69,17 @@ fn parse_start_args(argv: Argv<'_>, has_slots: bool) -> Result<HotKeysOptions, W
             let Some(count @ 1..=COUNT_MAX) = value else {
                 return refuse("ERR COUNT must be between 1 and 64");
             };
-            wish.count = count as usize;
+            options.count = count as usize;
         } else if is(at, b"DURATION") {
             let Some(seconds @ 1..=SECONDS_MAX) = value else {
                 return refuse("ERR DURATION must be between 1 and 1000000");
             };
-            wish.longest = Some(Duration::from_secs(seconds as u64));
+            options.longest = Some(Duration::from_secs(seconds as u64));
         } else if is(at, b"SAMPLE") {
             let Some(ratio @ 1..) = value else {
                 return refuse("ERR SAMPLE ratio must be positive");
             };
-            wish.sample = ratio as u64;
+            options.sample = ratio as u64;
         } else if is(at, b"SLOTS") {
             if !has_slots {
                 return refuse("ERR SLOTS parameter cannot be used in non-cluster mode");
@@ -97,7 +97,7 @@ fn parse_start_args(argv: Argv<'_>, has_slots: bool) -> Result<HotKeysOptions, W
                 let Some(slot) = slot.and_then(SlotId::new) else {
                     return refuse("ERR Invalid or out of range slot");
                 };
-                if !wish.slots.insert(slot) {
+                if !options.slots.insert(slot) {
                     return refuse("ERR duplicate slot number");
                 }
             }
@@ -108,7 +108,7 @@ fn parse_start_args(argv: Argv<'_>, has_slots: bool) -> Result<HotKeysOptions, W
         }
         at += 2;
     }
-    Ok(wish)
+    Ok(options)
 }
 
 /// HOTKEYS RESET
@@ -128,7 +128,7 @@ pub(super) fn reset(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<(), WireErro
 pub(super) fn get(cx: &Context<'_>, w: &mut Writer<'_>) {
     let session = cx.shared.hot_keys.session();
     let Some(session) = session.as_ref() else { return w.null() };
-    let HotKeysOptions { by_time, by_bytes, sample, slots, .. } = &session.wish;
+    let HotKeysOptions { by_time, by_bytes, sample, slots, .. } = &session.options;
     let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
     let (is_part, is_sampled) = (!slots.is_empty(), !slots.is_empty() && *sample > 1);
     let [user_ms, kernel_ms] = session.cpu_ms();
@@ -145,9 +145,9 @@ pub(super) fn get(cx: &Context<'_>, w: &mut Writer<'_>) {
         (*by_time, "total-cpu-time-sys-ms", kernel_ms),
         (*by_bytes, "total-net-bytes", session.key_bytes),
     ];
-    let told = fields.iter().filter(|(is_told, ..)| *is_told);
+    let included = fields.iter().filter(|(is_included, ..)| *is_included);
     w.array(1);
-    w.map(3 + told.clone().count() + usize::from(*by_time) + usize::from(*by_bytes));
+    w.map(3 + included.clone().count() + usize::from(*by_time) + usize::from(*by_bytes));
     w.bulk(b"tracking-active");
     w.int(session.is_active().into());
     w.bulk(b"sample-ratio");
@@ -160,11 +160,11 @@ pub(super) fn get(cx: &Context<'_>, w: &mut Writer<'_>) {
         w.array(ends.len());
         ends.iter().for_each(|slot| w.int((*slot).into()));
     }
-    for (_, name, value) in told {
+    for (_, name, value) in included {
         w.bulk(name.as_bytes());
         w.int(number(*value));
     }
-    let mut tell = |name: &str, keys: Vec<(&[u8], u64)>| {
+    let mut write_keys = |name: &str, keys: Vec<(&[u8], u64)>| {
         w.bulk(name.as_bytes());
         w.array(keys.len() * 2);
         for (key, weight) in keys {
@@ -174,10 +174,10 @@ pub(super) fn get(cx: &Context<'_>, w: &mut Writer<'_>) {
     };
     if *by_time {
         let us = session.top_by_time().into_iter().map(|(key, nanos)| (key, nanos / 1000));
-        tell("by-cpu-time-us", us.filter(|(_, us)| *us > 0).collect());
+        write_keys("by-cpu-time-us", us.filter(|(_, us)| *us > 0).collect());
     }
     if *by_bytes {
-        tell("by-net-bytes", session.top_by_bytes());
+        write_keys("by-net-bytes", session.top_by_bytes());
     }
 }
 
@@ -217,9 +217,9 @@ mod tests {
         assert_eq!(read(all, true), Ok(wanted));
         assert!(read(all, false).is_err_and(|error| error.contains("non-cluster mode")));
         // An unknown metric is ignored if a known one is also given.
-        let wish = read("HOTKEYS START METRICS 2 CPU X", false).expect("it is asked for");
-        assert_eq!((wish.by_time, wish.by_bytes, wish.count), (true, false, COUNT));
-        assert_eq!(ranges(&wish.slots), [(0, 16383)]);
+        let options = read("HOTKEYS START METRICS 2 CPU X", false).expect("it is asked for");
+        assert_eq!((options.by_time, options.by_bytes, options.count), (true, false, COUNT));
+        assert_eq!(ranges(&options.slots), [(0, 16383)]);
         for (words, error) in [
             ("", "METRICS parameter is required"),
             (" METRICS", "METRICS parameter is required"),

@@ -307,8 +307,8 @@ fn run(
         Id::Save => return persistence::save(argv, Save::Foreground),
         Id::BgSave => return persistence::save(argv, Save::Background),
         Id::BgRewriteAof => {
-            let said = "Background append only file rewriting scheduled";
-            return persistence::save(argv, Save::LogOnly(said));
+            let message = "Background append only file rewriting scheduled";
+            return persistence::save(argv, Save::LogOnly(message));
         }
         Id::ReplicaOf | Id::SlaveOf => persistence::replica_of(cx, argv, w)?,
         Id::Failover => return persistence::failover(cx, argv),

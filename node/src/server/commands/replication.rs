@@ -44,8 +44,8 @@ pub(super) fn role(cx: &mut Context<'_>, w: &mut Writer<'_>) {
     w.bulk(b"slave");
     w.bulk(host.as_bytes());
     w.int(port.into());
-    let is_heard = leader.is_some() && replica.status().hears_leader();
-    w.bulk(if is_heard { b"connected" } else { &b"connect"[..] });
+    let is_link_up = leader.is_some() && replica.status().hears_leader();
+    w.bulk(if is_link_up { b"connected" } else { &b"connect"[..] });
     w.int(offset);
 }
 
@@ -86,7 +86,7 @@ pub(super) fn remove(cx: &mut Context<'_>, argv: Argv<'_>) -> Result<FollowUp, W
 
 /// Finds a member by id, peer address or client address, as shown by CAIRN.RAFT STATUS.
 pub(super) fn find_member(text: &str, members: &[GroupMember]) -> Result<NodeId, String> {
-    let is_meant = |member: &&GroupMember| {
+    let is_match = |member: &&GroupMember| {
         let (host, port) = member.client_host_port();
         member.node.to_string() == text
             || member.address.eq_ignore_ascii_case(text)
@@ -96,14 +96,14 @@ pub(super) fn find_member(text: &str, members: &[GroupMember]) -> Result<NodeId,
         let each = members.iter().map(|member| format!("{} at {}", member.node, member.address));
         each.collect::<Vec<_>>().join(", ")
     };
-    let meant: Vec<&GroupMember> = members.iter().filter(is_meant).collect();
-    match meant[..] {
+    let matching: Vec<&GroupMember> = members.iter().filter(is_match).collect();
+    match matching[..] {
         [member] => Ok(member.node),
         [] => {
             let all: Vec<&GroupMember> = members.iter().collect();
             Err(format!("ERR there is no member '{text}'; there are {}", list(&all)))
         }
-        _ => Err(format!("ERR '{text}' may be any of {}: give the node ID", list(&meant))),
+        _ => Err(format!("ERR '{text}' may be any of {}: give the node ID", list(&matching))),
     }
 }
 

@@ -171,15 +171,15 @@ impl Session {
     }
 
     /// Switches to another tenant, or none, and drops all state tied to the previous one.
-    pub fn switch_tenant(&mut self, seat: Option<ConnectionPermit>) {
+    pub fn switch_tenant(&mut self, permit: Option<ConnectionPermit>) {
         (self.subscriber, self.tracked, self.monitoring) = (None, None, None);
-        (self.watching, self.draft, self.backup, self.seat) = (None, None, None, seat);
+        (self.watching, self.draft, self.backup, self.seat) = (None, None, None, permit);
     }
 
     /// Returns the authenticated tenant's account, if any.
     #[inline]
     pub fn account(&self) -> Option<&Arc<Account>> {
-        self.seat.as_ref().map(|seat| &seat.account)
+        self.seat.as_ref().map(|permit| &permit.account)
     }
 
     /// Returns the tenant that owns the current database, if any.

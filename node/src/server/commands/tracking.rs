@@ -30,11 +30,11 @@ impl Options {
                     return refuse("A client can only redirect to a single other client");
                 }
                 let id = parse_i64(id).ok_or(WireError::NotInteger)?;
-                let there = u64::try_from(id).ok().filter(|id| {
+                let existing = u64::try_from(id).ok().filter(|id| {
                     cx.shared.clients.get(*id).is_some_and(|other| cx.client.may_reach(&other))
                 });
                 let missing = "ERR The client ID you want redirect to does not exist";
-                options.redirect = there.ok_or(WireError::Static(missing))?;
+                options.redirect = existing.ok_or(WireError::Static(missing))?;
             } else if let Some(prefix) = args.keyword_with_value("PREFIX") {
                 options.prefixes.push(prefix.into());
             } else {
@@ -130,12 +130,12 @@ pub(super) fn tracking(
     match argv[2].to_ascii_lowercase().as_slice() {
         b"on" => {
             let before = cx.session.tracked.as_ref().map(|tracked| &tracked.tracker.wishes.mode);
-            let wishes = options.validate(before)?;
+            let validated = options.validate(before)?;
             let number = session_of(cx.shared.clients.incarnation(), cx.client.id);
             let is_direct = cx.session.is_direct;
             // Keys already tracked stay registered under the same session id.
             cx.session.tracked =
-                Some(cx.shared.tracking.begin((cx.client, number), is_direct, wishes));
+                Some(cx.shared.tracking.begin((cx.client, number), is_direct, validated));
         }
         b"off" => (cx.session.tracked, cx.session.caching) = (None, 0),
         _ => return Err(WireError::Syntax),
@@ -190,16 +190,16 @@ pub(super) fn get_redir(cx: &Context<'_>, w: &mut Writer<'_>) {
 pub(super) fn info(cx: &Context<'_>, w: &mut Writer<'_>) {
     let tracker = cx.session.tracked.as_ref().map(|tracked| &tracked.tracker);
     let mode = tracker.map(|tracker| &tracker.wishes.mode);
-    let said = cx.session.has_caching_flag();
+    let has_flag = cx.session.has_caching_flag();
     let (opt_in, opt_out) = (mode == Some(&Mode::OptIn), mode == Some(&Mode::OptOut));
     let flags = [
         (tracker.is_none(), "off"),
         (tracker.is_some(), "on"),
         (matches!(mode, Some(Mode::Broadcast(_))), "bcast"),
         (opt_in, "optin"),
-        (opt_in && said, "caching-yes"),
+        (opt_in && has_flag, "caching-yes"),
         (opt_out, "optout"),
-        (opt_out && said, "caching-no"),
+        (opt_out && has_flag, "caching-no"),
         (tracker.is_some_and(|tracker| tracker.wishes.no_loop), "noloop"),
         (cx.client.is_redirect_broken(), "broken_redirect"),
     ];

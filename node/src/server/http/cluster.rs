@@ -7,7 +7,7 @@ use cairn_protocol::ids::NodeId;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use super::guard;
+use super::access_control;
 use super::problems::{self, Level, MemberLiveness, Problem};
 use super::report::{merge_snapshots, report};
 use crate::cluster::report::{NoReport, ask};
@@ -35,13 +35,13 @@ impl MemberReport {
 /// Gathers the status of all members.
 pub async fn status(shared: &Shared) -> Value {
     let own = shared.first_replica().status().node;
-    let asked = shared.first_replica().members().into_iter().map(|member| async {
+    let calls = shared.first_replica().members().into_iter().map(|member| async {
         let report = match &shared.peers {
             Some(peers) if member.node != own => {
-                let asked =
+                let calls =
                     ask(peers, shared.first_replica().shard(), member.node, REPORT_TIMEOUT).await;
                 // Even an unparsable report shows that the node is up.
-                asked.and_then(|text| {
+                calls.and_then(|text| {
                     serde_json::from_slice(&text).map_err(|_| NoReport::OtherBuild)
                 })
             }
@@ -49,8 +49,8 @@ pub async fn status(shared: &Shared) -> Value {
         };
         MemberReport { member, report }
     });
-    let mut told = join_all(asked).await;
-    if !told.iter().any(|told| told.member.node == own) {
+    let mut reports = join_all(calls).await;
+    if !reports.iter().any(|reports| reports.member.node == own) {
         // A node that was removed or has not joined yet still has a console.
         let address = String::new();
         let member = GroupMember {
@@ -63,13 +63,13 @@ pub async fn status(shared: &Shared) -> Value {
             missed_ms: 1000,
             missing_ms: None,
         };
-        told.push(MemberReport { member, report: Ok(report(shared)) });
+        reports.push(MemberReport { member, report: Ok(report(shared)) });
     }
     let leader = match shared.first_replica().role() {
         Role::Leader => Some(own),
         Role::Follower(leader) => leader,
     };
-    let mut status = assemble(own, leader, &told);
+    let mut status = assemble(own, leader, &reports);
     if shared.shards.is_sharded() {
         status["layout"] = shared.keeper.known_layout();
         if let Some(found) = status["problems"].as_array_mut() {
@@ -77,8 +77,9 @@ pub async fn status(shared: &Shared) -> Value {
                 problems::of_shards(&shared.keeper.unhealthy_shards()).iter().map(Problem::json),
             );
         }
-        let parts =
-            told.iter().filter_map(|told| Some(told.report.as_ref().ok()?["snapshots"].clone()));
+        let parts = reports
+            .iter()
+            .filter_map(|reports| Some(reports.report.as_ref().ok()?["snapshots"].clone()));
         status["snapshots"] = merge_snapshots(parts).into();
     }
     status
@@ -86,18 +87,18 @@ pub async fn status(shared: &Shared) -> Value {
 
 /// Redacts what `user` could not learn through commands.
 pub fn redact(status: &mut Value, user: Option<&User>) {
-    let may = |command| user.is_some_and(|user| guard::may_run(user, command));
+    let may = |command| user.is_some_and(|user| access_control::may_run(user, command));
     let sees_other_homes = user.is_some_and(|user| user.home().is_none());
-    let told = [
+    let sections = [
         ("slow", may(CommandId::SlowLogGet)),
         ("snapshots", may(CommandId::SnapshotList)),
         ("clients_by_name", may(CommandId::ClientList)),
-        ("holders", user.is_some_and(guard::may_see_keys)),
-        ("tenants", user.is_some_and(guard::may_see_tenants)),
+        ("holders", user.is_some_and(access_control::may_see_keys)),
+        ("tenants", user.is_some_and(access_control::may_see_tenants)),
     ];
     let nodes = status["nodes"].as_array_mut().into_iter().flatten();
     for report in nodes.filter_map(|node| node["report"].as_object_mut()) {
-        for (name, _) in told.iter().filter(|(_, is_told)| !is_told) {
+        for (name, _) in sections.iter().filter(|(_, is_visible)| !is_visible) {
             report.insert((*name).to_owned(), Value::Null);
         }
         if !sees_other_homes {
@@ -118,84 +119,87 @@ pub fn redact(status: &mut Value, user: Option<&User>) {
 }
 
 /// Builds the status document for the page.
-fn assemble(own: NodeId, leader: Option<NodeId>, told: &[MemberReport]) -> Value {
-    let voters = || told.iter().filter(|told| told.member.is_voter);
+fn assemble(own: NodeId, leader: Option<NodeId>, reports: &[MemberReport]) -> Value {
+    let voters = || reports.iter().filter(|reports| reports.member.is_voter);
     // A node may still send reports while it is too slow for the leader, or partitioned only from
     // it.
-    let report = told.iter().find(|told| Some(told.member.node) == leader).map(|told| &told.report);
+    let report = reports
+        .iter()
+        .find(|reports| Some(reports.member.node) == leader)
+        .map(|reports| &reports.report);
     let is_missed = matches!(report, Some(Ok(report)) if report["misses_majority"] == true);
     let has_majority =
-        !is_missed && voters().filter(|told| told.answers()).count() * 2 > voters().count();
+        !is_missed && voters().filter(|reports| reports.answers()).count() * 2 > voters().count();
     // Ignore the last known leader if it has no quorum.
     let leader = leader.filter(|_| has_majority);
-    let nodes: Vec<Value> = told.iter().map(|one| node(one, own, leader, told)).collect();
+    let nodes: Vec<Value> = reports.iter().map(|one| node(one, own, leader, reports)).collect();
     json!({
         "now_ms": clock::wall_ms(),
-        "is_cluster": told.iter().any(|told| !told.member.address.is_empty()),
+        "is_cluster": reports.iter().any(|reports| !reports.member.address.is_empty()),
         "has_majority": has_majority,
-        "problems": problems(told).iter().map(Problem::json).collect::<Vec<_>>(),
+        "problems": problems(reports).iter().map(Problem::json).collect::<Vec<_>>(),
         "nodes": nodes,
     })
 }
 
-fn node(told: &MemberReport, own: NodeId, leader: Option<NodeId>, all: &[MemberReport]) -> Value {
-    let MemberReport { member, report } = told;
+fn node(entry: &MemberReport, own: NodeId, leader: Option<NodeId>, all: &[MemberReport]) -> Value {
+    let MemberReport { member, report } = entry;
     // Only the leader knows each member's lag and last contact.
-    let known = all.iter().filter_map(|told| told.report.as_ref().ok()?["members"].as_array());
+    let known = all.iter().filter_map(|entry| entry.report.as_ref().ok()?["members"].as_array());
     let id = member.node.to_string();
     let known = known.flatten().find(|known| known["node"] == id.as_str());
     let known = |field| known.map_or(Value::Null, |known| known[field].clone());
     json!({
         "node": id,
-        "address": address(told),
+        "address": address(entry),
         "is_own": member.node == own,
         "is_voter": member.is_voter,
-        "leads": Some(member.node) == leader && told.answers(),
-        "answers": told.answers(),
+        "leads": Some(member.node) == leader && entry.answers(),
+        "answers": entry.answers(),
         "lag": known("lag"),
         "silent_ms": known("silent_ms"),
-        "console": console(told),
+        "console": console(entry),
         "report": report.as_ref().ok(),
     })
 }
 
 /// Returns a member's client address.
-fn address(told: &MemberReport) -> String {
-    if told.member.address.is_empty() {
-        let said = told.report.as_ref().ok().and_then(|report| report["address"].as_str());
-        return said.unwrap_or("this node").to_owned();
+fn address(entry: &MemberReport) -> String {
+    if entry.member.address.is_empty() {
+        let advertised = entry.report.as_ref().ok().and_then(|report| report["address"].as_str());
+        return advertised.unwrap_or("this node").to_owned();
     }
-    let (host, port) = told.member.client_host_port();
+    let (host, port) = entry.member.client_host_port();
     format!("{host}:{port}")
 }
 
 /// Returns the address of a member's console, if it is reachable remotely or all members share one
 /// machine.
-fn console(told: &MemberReport) -> Option<String> {
-    let http = &told.report.as_ref().ok()?["http"];
-    if told.member.client_address.is_some() {
+fn console(entry: &MemberReport) -> Option<String> {
+    let http = &entry.report.as_ref().ok()?["http"];
+    if entry.member.client_address.is_some() {
         // If the client port is published elsewhere, assume that the HTTP port keeps its usual
         // offset.
-        let (host, port) = told.member.client_host_port();
+        let (host, port) = entry.member.client_host_port();
         return Some(format!("http://{host}:{}/", port.checked_add(HTTP_PORT_OFFSET)?));
     }
-    let host = told.member.address.rsplit_once(':')?.0;
-    let is_near = host == "127.0.0.1" || host == "[::1]" || host == "localhost";
+    let host = entry.member.address.rsplit_once(':')?.0;
+    let is_loopback = host == "127.0.0.1" || host == "[::1]" || host == "localhost";
     let port = http["port"].as_u64()?;
-    (is_near || http["is_local"] == false).then(|| format!("http://{host}:{port}/"))
+    (is_loopback || http["is_local"] == false).then(|| format!("http://{host}:{port}/"))
 }
 
-fn problems(told: &[MemberReport]) -> Vec<Problem> {
-    let seen = |told: &MemberReport| MemberLiveness {
-        address: address(told),
-        is_voter: told.member.is_voter,
-        answers: told.answers(),
+fn problems(reports: &[MemberReport]) -> Vec<Problem> {
+    let seen = |reports: &MemberReport| MemberLiveness {
+        address: address(reports),
+        is_voter: reports.member.is_voter,
+        answers: reports.answers(),
     };
-    let is_member = |told: &&MemberReport| !told.member.address.is_empty();
-    let members: Vec<MemberLiveness> = told.iter().filter(is_member).map(seen).collect();
+    let is_member = |reports: &&MemberReport| !reports.member.address.is_empty();
+    let members: Vec<MemberLiveness> = reports.iter().filter(is_member).map(seen).collect();
     let mut found = problems::of_cluster(&members);
-    let is_old = |told: &&MemberReport| matches!(told.report, Err(NoReport::OtherBuild));
-    let old: Vec<String> = told.iter().filter(is_old).map(address).collect();
+    let is_old = |reports: &&MemberReport| matches!(reports.report, Err(NoReport::OtherBuild));
+    let old: Vec<String> = reports.iter().filter(is_old).map(address).collect();
     if !old.is_empty() {
         found.push(Problem::new(
             Level::Note,

@@ -32,16 +32,17 @@ pub struct Point {
 /// The recorded time series.
 #[derive(Debug)]
 pub struct History {
-    lately: Mutex<Series>,
+    recent: Mutex<Series>,
     today: Mutex<Series>,
 }
 
 impl Default for History {
     fn default() -> History {
-        let series =
-            |step, most| Mutex::new(Series { step, most, last: None, points: VecDeque::new() });
+        let series = |step, max_points| {
+            Mutex::new(Series { step, max_points, last: None, points: VecDeque::new() })
+        };
         History {
-            lately: series(Duration::from_secs(2), 150),
+            recent: series(Duration::from_secs(2), 150),
             today: series(Duration::from_secs(300), 288),
         }
     }
@@ -52,7 +53,7 @@ struct Series {
     /// The sampling interval.
     step: Duration,
     /// Maximum number of points.
-    most: usize,
+    max_points: usize,
     last: Option<(Instant, ActivityTotals, f64)>,
     points: VecDeque<Point>,
 }
@@ -60,13 +61,13 @@ struct Series {
 impl History {
     /// Takes any samples that are due. Must be called at least once per interval.
     pub fn note(&self, metrics: &Metrics, now: Instant) {
-        self.lately.lock().note(metrics, now);
+        self.recent.lock().note(metrics, now);
         self.today.lock().note(metrics, now);
     }
 
     /// Returns the points of the last five minutes, oldest first.
     pub fn recent(&self) -> Vec<Point> {
-        self.lately.lock().points.iter().copied().collect()
+        self.recent.lock().points.iter().copied().collect()
     }
 
     /// The points of the last day, the oldest first.
@@ -82,19 +83,19 @@ impl Series {
         if since.is_some_and(|since| since + JITTER_TOLERANCE < self.step) {
             return;
         }
-        let (pulse, (user, system)) = (metrics.activity_totals(), host::cpu_seconds());
+        let (totals, (user, system)) = (metrics.activity_totals(), host::cpu_seconds());
         let cpu = user + system;
-        let last = self.last.replace((now, pulse.clone(), cpu));
+        let last = self.last.replace((now, totals.clone(), cpu));
         if let Some(((_, old, old_cpu), since)) = last.zip(since) {
             let seconds = since.as_secs_f64();
             let point = Point {
                 at_ms: clock::wall_ms(),
-                commands: (pulse.commands - old.commands) as f64 / seconds,
-                read_us: p99_us(&pulse.reads, &old.reads),
-                wait_us: p99_us(&pulse.waits, &old.waits),
+                commands: (totals.commands - old.commands) as f64 / seconds,
+                read_us: p99_us(&totals.reads, &old.reads),
+                wait_us: p99_us(&totals.waits, &old.waits),
                 cpu: (cpu - old_cpu).max(0.0) / seconds,
             };
-            if self.points.len() == self.most {
+            if self.points.len() == self.max_points {
                 self.points.pop_front();
             }
             self.points.push_back(point);

@@ -35,9 +35,9 @@ pub(super) struct LargestFamilies {
     shard: ShardId,
     cursor: u64,
     /// Results of the current scan, largest first.
-    now: Vec<Family>,
+    current: Vec<Family>,
     /// Results of the last complete scan.
-    whole: Option<Vec<Family>>,
+    last_complete: Option<Vec<Family>>,
 }
 
 impl LargestFamilies {
@@ -48,18 +48,18 @@ impl LargestFamilies {
             let found = replicas.iter().find(|shard| shard.replica().shard() >= self.shard);
             let Some(replica) = found.map(|shard| shard.replica()) else {
                 *self = LargestFamilies {
-                    whole: Some(std::mem::take(&mut self.now)),
+                    last_complete: Some(std::mem::take(&mut self.current)),
                     ..LargestFamilies::default()
                 };
                 return;
             };
-            let (mut looked, mut next) = (0, None);
+            let (mut scanned, mut next) = (0, None);
             let cursor = if replica.shard() == self.shard { self.cursor } else { 0 };
             // The scrubber reports corruption.
             let _ = replica.read_data().store().view().databases(cursor, &mut |db, view| {
                 self.add(db, view)?;
-                looked += 1;
-                next = (looked == DATABASES_PER_LOCK).then(|| cursor_of(db) + 1);
+                scanned += 1;
+                next = (scanned == DATABASES_PER_LOCK).then(|| cursor_of(db) + 1);
                 Ok(next.is_none())
             });
             self.shard = ShardId(replica.shard().0 + u32::from(next.is_none()));
@@ -72,26 +72,26 @@ impl LargestFamilies {
             return Ok(());
         }
         let bytes = view.family_bytes(db)?;
-        let place = self.now.partition_point(|family| family.bytes >= bytes);
-        if place < TOP_COUNT {
+        let position = self.current.partition_point(|family| family.bytes >= bytes);
+        if position < TOP_COUNT {
             let limit_bytes = view.db_info(db)?.map_or(0, |facts| facts.rules.limit_bytes);
             let (keys, relatives) = (view.len(db), view.relatives(db)?.0);
             let name = name_of(view, db)?.map(|name| name.escape_ascii().to_string());
-            self.now.insert(place, Family { db, name, bytes, keys, relatives, limit_bytes });
-            self.now.truncate(TOP_COUNT);
+            self.current.insert(position, Family { db, name, bytes, keys, relatives, limit_bytes });
+            self.current.truncate(TOP_COUNT);
         }
         Ok(())
     }
 
     /// Returns the results as JSON.
     pub(super) fn to_json(&self) -> Value {
-        let told = |family: &Family| {
+        let to_json = |family: &Family| {
             let Family { db, name, bytes, keys, relatives, limit_bytes } = family;
             json!({
                 "db": db.0, "name": name,
                 "bytes": bytes, "keys": keys, "relatives": relatives, "limit_bytes": limit_bytes,
             })
         };
-        self.whole.as_ref().unwrap_or(&self.now).iter().map(told).collect()
+        self.last_complete.as_ref().unwrap_or(&self.current).iter().map(to_json).collect()
     }
 }

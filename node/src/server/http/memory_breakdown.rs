@@ -40,9 +40,9 @@ struct KeyScan {
     shard: ShardId,
     db: Db,
     cursor: u64,
-    now: ScanResults,
+    current: ScanResults,
     /// Results of the last complete scan.
-    whole: Option<ScanResults>,
+    last_complete: Option<ScanResults>,
 }
 
 /// A key count and total size.
@@ -70,7 +70,7 @@ struct LargeKey {
 #[derive(Debug, Default)]
 struct ScanResults {
     keys: u64,
-    beginnings: HashMap<Vec<u8>, Sum>,
+    prefixes: HashMap<Vec<u8>, Sum>,
     /// Largest first.
     largest: Vec<LargeKey>,
 }
@@ -89,9 +89,9 @@ impl MemoryBreakdown {
             .iter()
             .map(|shard| shard.replica().read_data().store().view().all_keys())
             .sum();
-        let mut told = walk.whole.as_ref().unwrap_or(&walk.now).to_json(all);
-        told["databases"] = heaviest.to_json();
-        told
+        let mut report = walk.last_complete.as_ref().unwrap_or(&walk.current).to_json(all);
+        report["databases"] = heaviest.to_json();
+        report
     }
 }
 
@@ -101,19 +101,19 @@ impl KeyScan {
         while start.elapsed() < STEP_DURATION {
             let found = replicas.iter().find(|shard| shard.replica().shard() >= self.shard);
             let Some(replica) = found.map(|shard| shard.replica()) else {
-                self.whole = Some(std::mem::take(&mut self.now));
+                self.last_complete = Some(std::mem::take(&mut self.current));
                 (self.shard, self.db, self.cursor) = Default::default();
                 return;
             };
             if replica.shard() > self.shard {
                 (self.shard, self.db, self.cursor) = (replica.shard(), Db(0), 0);
             }
-            let (mut looked, db) = (0, self.db);
+            let (mut scanned, db) = (0, self.db);
             let engine = replica.read_data();
             let next = engine.store().view().scan(db, self.cursor, &mut |record| {
-                looked += 1;
-                self.now.add(db.0, record)?;
-                Ok(looked < KEYS_PER_LOCK)
+                scanned += 1;
+                self.current.add(db.0, record)?;
+                Ok(scanned < KEYS_PER_LOCK)
             });
             // Skip corruption; the scrubber reports it.
             self.cursor = next.unwrap_or(0);
@@ -132,17 +132,17 @@ impl ScanResults {
         let (key, bytes) = (record.key()?, record.bytes());
         self.keys += 1;
         let one = Sum { keys: 1, bytes };
-        match self.beginnings.get_mut(key_prefix(&key)) {
+        match self.prefixes.get_mut(key_prefix(&key)) {
             Some(sum) => sum.add(one),
-            None => drop(self.beginnings.insert(key_prefix(&key).to_vec(), one)),
+            None => drop(self.prefixes.insert(key_prefix(&key).to_vec(), one)),
         }
-        if self.beginnings.len() > MAX_PREFIXES {
+        if self.prefixes.len() > MAX_PREFIXES {
             self.shorten();
         }
-        let place = self.largest.partition_point(|large| large.bytes >= bytes);
-        if place < TOP_COUNT {
+        let position = self.largest.partition_point(|large| large.bytes >= bytes);
+        if position < TOP_COUNT {
             let (key, ty) = (key.into_owned(), record.ty().name(record.encoding()));
-            self.largest.insert(place, LargeKey { bytes, db, key, ty });
+            self.largest.insert(position, LargeKey { bytes, db, key, ty });
             self.largest.truncate(TOP_COUNT);
         }
         Ok(())
@@ -150,12 +150,12 @@ impl ScanResults {
 
     /// Merges the smaller half of the prefixes by dropping their last segment.
     fn shorten(&mut self) {
-        let mut sizes: Vec<u64> = self.beginnings.values().map(|sum| sum.bytes).collect();
+        let mut sizes: Vec<u64> = self.prefixes.values().map(|sum| sum.bytes).collect();
         let at = sizes.len() / 2;
         let middle = *sizes.select_nth_unstable(at).1;
-        for (name, sum) in std::mem::take(&mut self.beginnings) {
+        for (name, sum) in std::mem::take(&mut self.prefixes) {
             let name = if sum.bytes <= middle { parent_prefix(&name).to_vec() } else { name };
-            self.beginnings.entry(name).or_default().add(sum);
+            self.prefixes.entry(name).or_default().add(sum);
         }
     }
 
@@ -165,9 +165,9 @@ impl ScanResults {
             let part = u128::from(part) * u128::from(all) / u128::from(self.keys.max(1));
             u64::try_from(part).unwrap_or(u64::MAX)
         };
-        let mut beginnings: Vec<_> = self.beginnings.iter().collect();
-        beginnings.sort_by_key(|(name, sum)| (std::cmp::Reverse(sum.bytes), *name));
-        let beginnings = beginnings.into_iter().take(TOP_COUNT).map(|(name, sum)| {
+        let mut prefixes: Vec<_> = self.prefixes.iter().collect();
+        prefixes.sort_by_key(|(name, sum)| (std::cmp::Reverse(sum.bytes), *name));
+        let prefixes = prefixes.into_iter().take(TOP_COUNT).map(|(name, sum)| {
             json!({
                 "name": sanitize_text(&String::from_utf8_lossy(name)),
                 "keys": share(sum.keys),
@@ -185,7 +185,7 @@ impl ScanResults {
         json!({
             "seen": self.keys.min(all),
             "all": all,
-            "beginnings": beginnings.collect::<Vec<_>>(),
+            "beginnings": prefixes.collect::<Vec<_>>(),
             "largest": largest.collect::<Vec<_>>(),
         })
     }
@@ -242,17 +242,17 @@ mod tests {
             let letters: String =
                 number.to_string().bytes().map(|digit| char::from(digit - b'0' + b'a')).collect();
             let name = format!("session:{letters}:");
-            seen.beginnings.insert(name.into_bytes(), Sum { keys: 1, bytes: 10 });
-            if seen.beginnings.len() > MAX_PREFIXES {
+            seen.prefixes.insert(name.into_bytes(), Sum { keys: 1, bytes: 10 });
+            if seen.prefixes.len() > MAX_PREFIXES {
                 seen.shorten();
             }
         }
         seen.keys = 3000;
-        assert!(seen.beginnings.len() <= MAX_PREFIXES);
-        let told = seen.to_json(6000);
-        let first = &told["beginnings"][0];
+        assert!(seen.prefixes.len() <= MAX_PREFIXES);
+        let report = seen.to_json(6000);
+        let first = &report["beginnings"][0];
         assert_eq!(first["name"], "session:");
         assert!(first["keys"].as_u64().is_some_and(|keys| keys > 4000), "{first}");
-        assert_eq!((&told["seen"], &told["all"]), (&json!(3000), &json!(6000)));
+        assert_eq!((&report["seen"], &report["all"]), (&json!(3000), &json!(6000)));
     }
 }

@@ -9,22 +9,23 @@
 //! | `/safe-to-stop` | 200 while every shard keeps a majority without this node, else 503 |
 //! | `/console/*`, `/login`, `/api/*` | internal to the console, and not stable |
 //!
-//! [`derived_port`] chooses the port, [`serve`] limits each caller's resources, and [`guard`]
-//! controls access. [`report`] and [`problems`] describe this node, and [`cluster`] gathers the
-//! reports of all nodes. [`history`] stores the plots' samples, [`memory_breakdown`] breaks down memory
-//! usage, and [`prometheus`] renders the metrics. [`relay`] executes the database pages' commands
-//! for the callers that [`exposure`] allows.
+//! [`derived_port`] chooses the port, [`serve`] limits each caller's resources, and
+//! [`access_control`] controls access. [`report`] and [`problems`] describe this node, and
+//! [`cluster`] gathers the reports of all nodes. [`history`] stores the plots' samples,
+//! [`memory_breakdown`] breaks down memory usage, and [`prometheus`] renders the metrics.
+//! [`console_commands`] executes the database pages' commands for the callers that [`data_access`]
+//! allows.
 
+mod access_control;
 mod cluster;
-mod exposure;
-mod guard;
+mod console_assets;
+mod console_commands;
+mod data_access;
 pub mod history;
 mod largest_families;
 pub mod memory_breakdown;
-mod page;
 pub mod problems;
 mod prometheus;
-mod relay;
 mod report;
 mod serve;
 
@@ -54,8 +55,8 @@ use super::stats::info::{self, Snapshot};
 use super::stats::readiness;
 use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
 use crate::ops::{clock, host};
-use guard::{AccessDenial, Caller, RequestKind};
-use relay::Accept;
+use access_control::{AccessDenial, Caller, RequestKind};
+use console_commands::Accept;
 
 /// How long the cluster status is cached, since computing it queries all nodes.
 const STATUS_CACHE_TTL: Duration = Duration::from_secs(1);
@@ -100,28 +101,30 @@ impl Site {
     ) -> Response<Full<Bytes>> {
         let (head, mut body) = request.into_parts();
         let path = head.uri.path();
-        let asked = match path {
+        let kind = match path {
             "/health" | "/ready" | "/safe-to-stop" => RequestKind::Probe,
             "/login" => RequestKind::Login,
             "/api/commands" if head.method == Method::POST => RequestKind::Commands,
-            _ if path == "/api/session" || page::file(path).is_some() => RequestKind::Page,
-            _ => RequestKind::Figures,
+            _ if path == "/api/session" || console_assets::file(path).is_some() => {
+                RequestKind::Page
+            }
+            _ => RequestKind::Statistics,
         };
         let authority = head.uri.authority().map(|authority| authority.as_str());
-        let caller =
-            Caller { method: &head.method, authority, headers: &head.headers, peer, asked };
+        let caller = Caller { method: &head.method, authority, headers: &head.headers, peer, kind };
         let settings = self.shared.config.get();
         let why_closed =
-            |user: &User| exposure::data_denial_reason(caller, local.ip(), user, &settings);
-        let mut response = match guard::check(caller, &self.shared.acl, &settings, &self.hostname) {
-            Ok(Some(user)) if asked == RequestKind::Commands => match why_closed(&user) {
-                Some(why) => answer(StatusCode::FORBIDDEN, TEXT, why),
-                None => self.execute(caller, local, &user, &mut body).await,
-            },
-            Ok(Some(user)) if path == "/api/session" => session(&user, why_closed(&user)),
-            Ok(user) => self.route(path, user.as_deref()).await,
-            Err(refusal) => self.refuse(&refusal).await,
-        };
+            |user: &User| data_access::data_denial_reason(caller, local.ip(), user, &settings);
+        let mut response =
+            match access_control::check(caller, &self.shared.acl, &settings, &self.hostname) {
+                Ok(Some(user)) if kind == RequestKind::Commands => match why_closed(&user) {
+                    Some(why) => answer(StatusCode::FORBIDDEN, TEXT, why),
+                    None => self.execute(caller, local, &user, &mut body).await,
+                },
+                Ok(Some(user)) if path == "/api/session" => session(&user, why_closed(&user)),
+                Ok(user) => self.route(path, user.as_deref()).await,
+                Err(refusal) => self.refuse(&refusal).await,
+            };
         if !body.is_end_stream() {
             // Otherwise the unread body would be parsed as the next request.
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -136,10 +139,10 @@ impl Site {
         user: &User,
         body: &mut Incoming,
     ) -> Response<Full<Bytes>> {
-        let (_, password) = guard::name_and_password(caller.headers).unwrap_or_default();
+        let (_, password) = access_control::name_and_password(caller.headers).unwrap_or_default();
         // The port identifies console connections in CLIENT LIST and in the logs.
         let address = SocketAddr::new(caller.peer.ip(), local.port());
-        match relay::execute(&self.accept, address, user, &password, body).await {
+        match console_commands::execute(&self.accept, address, user, &password, body).await {
             Ok(replies) => answer(StatusCode::OK, JSON, replies.to_string()),
             Err((status, why)) => answer(status, TEXT, why),
         }
@@ -147,11 +150,11 @@ impl Site {
 
     /// Routes a request, showing only what `user` may see.
     async fn route(&self, path: &str, user: Option<&User>) -> Response<Full<Bytes>> {
-        if let Some((kind, text)) = page::file(path) {
+        if let Some((kind, text)) = console_assets::file(path) {
             let mut response = answer(StatusCode::OK, kind, text);
             response
                 .headers_mut()
-                .insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(page::POLICY));
+                .insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(console_assets::POLICY));
             return response;
         }
         match path {
@@ -163,7 +166,7 @@ impl Site {
             "/metrics" => {
                 let mut seen = gather_status(&self.shared);
                 seen.totals = self.shared.metrics.totals_since_start();
-                if !user.is_some_and(guard::may_see_tenants) {
+                if !user.is_some_and(access_control::may_see_tenants) {
                     seen.tenants.clear();
                 }
                 if let Some(user) = user {
@@ -209,7 +212,7 @@ impl Site {
     async fn refuse(&self, refusal: &AccessDenial) -> Response<Full<Bytes>> {
         if *refusal == (AccessDenial::Password { was_given: true }) {
             self.stats.count(Counter::acl_access_denied_auth, 1);
-            tokio::time::sleep(guard::WRONG_PASSWORD_DELAY).await;
+            tokio::time::sleep(access_control::WRONG_PASSWORD_DELAY).await;
         }
         let mut response = answer(refusal.status(), TEXT, refusal.text() + "\n");
         let headers = response.headers_mut();
@@ -218,8 +221,9 @@ impl Site {
                 headers.insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
             }
             AccessDenial::Password { .. } => {
-                let asks = HeaderValue::from_static("Basic realm=\"cairn\", charset=\"UTF-8\"");
-                headers.insert(WWW_AUTHENTICATE, asks);
+                let challenge =
+                    HeaderValue::from_static("Basic realm=\"cairn\", charset=\"UTF-8\"");
+                headers.insert(WWW_AUTHENTICATE, challenge);
             }
             _ => {}
         }
@@ -229,7 +233,7 @@ impl Site {
 
 /// Describes the user to the page, so that it offers only permitted actions.
 fn session(user: &User, why_closed: Option<&str>) -> Response<Full<Bytes>> {
-    let commands = relay::CHANGES.iter().chain(&[CommandId::Info]);
+    let commands = console_commands::CHANGES.iter().chain(&[CommandId::Info]);
     let allowed = commands.map(|id| id.spec()).filter(|spec| user.has_command(spec));
     let session = json!({
         "user": String::from_utf8_lossy(user.name()),

@@ -68,23 +68,24 @@ pub(super) const END_LONG_COMMAND: &str =
 /// Diagnoses this node's problems.
 pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
     let mut found = Vec::new();
-    let mut say = |level, what: String, remedy: &str| found.push(Problem::new(level, what, remedy));
+    let mut report =
+        |level, what: String, remedy: &str| found.push(Problem::new(level, what, remedy));
     if !s.last_voided.is_empty() {
-        say(
+        report(
             Level::Note,
             format!("A command failed on all replicas, and got an error: {}", s.last_voided),
             "No data is lost. If it panicked, report the backtrace in this node's log.",
         );
     }
     for work in s.long_work.iter().filter(|work| work.is_notable()) {
-        say(
+        report(
             if work.millis() >= 1000 { Level::Bad } else { Level::Warning },
             format!("{work}."),
             END_LONG_COMMAND,
         );
     }
     if !s.stopped.is_empty() {
-        say(
+        report(
             Level::Bad,
             format!("It no longer accepts writes: {}", s.stopped),
             "See its log. In a cluster, give the node another disk and start it without data: it \
@@ -92,20 +93,20 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
         );
     }
     if s.is_taken_out {
-        say(
+        report(
             Level::Bad,
             "It was taken out of its cluster, and takes no commands.".into(),
             "To rejoin, start it with an empty data directory. Otherwise disable its service.",
         );
     } else if !s.is_voter {
-        say(
+        report(
             Level::Note,
             "It is still syncing: its vote does not count yet.".into(),
             "Wait before you stop another node.",
         );
     }
     if s.is_member && s.stopped.is_empty() && !hears_leader(s) {
-        say(
+        report(
             Level::Bad,
             "It cannot reach a leader: commands wait, and fail after ten seconds.".into(),
             "Start the nodes that are down, or repair the network between them: more than half of \
@@ -113,7 +114,7 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
         );
     }
     if s.artifacts.damaged > 0 {
-        say(
+        report(
             Level::Warning,
             format!("The files of {} artifacts are corrupt on this node.", s.artifacts.damaged),
             "A cluster member fetches them again. If this persists, put them again or delete \
@@ -121,7 +122,7 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
         );
     }
     if s.artifacts_missing > 0 {
-        say(
+        report(
             Level::Note,
             format!(
                 "It lacks the files of {} artifacts, and tries to fetch them.",
@@ -131,7 +132,7 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
         );
     }
     if let Some(why @ Unready::Behind) = &s.unready {
-        say(
+        report(
             Level::Note,
             format!("It is not ready: {}.", why.text()),
             "Wait before you stop another node.",
@@ -145,13 +146,13 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
             true => "Check its disk and the leader's, and whether a slow command is running.",
             false => "Fix the reported cause: the node resumes automatically.",
         };
-        say(Level::Bad, format!("It is refusing writes: {why}"), remedy);
+        report(Level::Bad, format!("It is refusing writes: {why}"), remedy);
     }
-    memory(s, &mut say);
-    if s.scrub_damaged > 0 {
-        say(
+    memory(s, &mut report);
+    if s.scrub_corrupt > 0 {
+        report(
             Level::Bad,
-            format!("{} blocks of its pool are corrupt on {}.", s.scrub_damaged, s.medium),
+            format!("{} blocks of its pool are corrupt on {}.", s.scrub_corrupt, s.medium),
             "In a cluster, replace the disk and start the node without data: it resyncs from its \
              peers. A standalone node: stop it and run `cairn check --deep`.",
         );
@@ -162,14 +163,14 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
     ];
     for (days, who, option) in certificates {
         let Some(days) = days.filter(|days| *days <= CERTIFICATE_DAYS) else { continue };
-        say(
+        report(
             Level::Warning,
             format!("{who} will accept its certificate for {days} more days."),
             &format!("Replace the file given in {option}; no restart is needed."),
         );
     }
     if s.connected_clients * 10 >= s.maxclients * 9 {
-        say(
+        report(
             Level::Warning,
             format!(
                 "{} of {} clients are connected: more are refused.",
@@ -179,10 +180,10 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
         );
     }
     let is_open = settings.bind.iter().any(|ip| !ip.to_canonical().is_loopback())
-        && !s.asks_password
+        && !s.requires_password
         && !settings.protected_mode;
     if is_open {
-        say(
+        report(
             Level::Warning,
             "Anyone who can reach its port can read and change everything.".into(),
             "Set a cluster-wide password (ACL SETUSER default resetpass >PASSWORD), unless only \
@@ -209,19 +210,19 @@ pub fn of_memory(s: &Snapshot) -> Vec<Problem> {
 const DROP_SNAPSHOTS: &str = "Drop those that are not needed (CAIRN.SNAPSHOT LIST, CAIRN.SNAPSHOT DROP), or raise \
                               the limit (CONFIG SET maxmemory).";
 
-fn memory(s: &Snapshot, say: &mut impl FnMut(Level, String, &str)) {
+fn memory(s: &Snapshot, report: &mut impl FnMut(Level, String, &str)) {
     let pool_bytes = pool_bytes(s.maxmemory);
     let taken_bytes = s.used_memory + s.snapshots_kept_bytes;
     let free_bytes = pool_bytes.saturating_sub(taken_bytes);
     let refused_writes = s.totals.errors.iter().any(|(code, count)| code == "OOM" && *count > 0);
     // Slab fragmentation can make writes fail before the pool is nearly full.
-    let is_full_soon = refused_writes || taken_bytes * 100 >= pool_bytes * MEMORY_WARNING_PERCENT;
-    if s.filled_by_snapshots && is_full_soon {
+    let is_nearly_full = refused_writes || taken_bytes * 100 >= pool_bytes * MEMORY_WARNING_PERCENT;
+    if s.filled_by_snapshots && is_nearly_full {
         let then = match s.maxmemory_policy {
             "noeviction" => "writes are refused",
             _ => "keys are evicted, and writes are refused",
         };
-        say(
+        report(
             Level::Warning,
             format!(
                 "Snapshots retain {} in addition to the data, and {} are free: {then} when memory \
@@ -232,7 +233,7 @@ fn memory(s: &Snapshot, say: &mut impl FnMut(Level, String, &str)) {
             DROP_SNAPSHOTS,
         );
     } else if s.snapshots > 0 && s.maxmemory_policy != "noeviction" && refused_writes {
-        say(
+        report(
             Level::Warning,
             "Writes were refused despite eviction: evicting keys that a snapshot retains frees no \
              memory."
@@ -248,7 +249,7 @@ fn memory(s: &Snapshot, say: &mut impl FnMut(Level, String, &str)) {
         0 => String::new(),
         bytes => format!(", drop snapshots (they hold {} more)", human_bytes(bytes)),
     };
-    say(
+    report(
         if percent >= MEMORY_CRITICAL_PERCENT { Level::Bad } else { Level::Warning },
         format!(
             "Its memory is {percent} % full ({} of {}): writes are refused at the limit.",
@@ -263,7 +264,7 @@ fn memory(s: &Snapshot, say: &mut impl FnMut(Level, String, &str)) {
 }
 
 /// Diagnoses shard problems.
-pub fn of_shards(troubles: &UnhealthyShards) -> Vec<Problem> {
+pub fn of_shards(unhealthy_shards: &UnhealthyShards) -> Vec<Problem> {
     let named = |shards: &[ShardId]| {
         let first: Vec<String> = shards.iter().take(SHARDS_NAMED).map(ShardId::to_string).collect();
         match shards.len() - first.len() {
@@ -272,20 +273,20 @@ pub fn of_shards(troubles: &UnhealthyShards) -> Vec<Problem> {
         }
     };
     let mut found = Vec::new();
-    if !troubles.down.is_empty() {
+    if !unhealthy_shards.down.is_empty() {
         found.push(Problem::new(
             Level::Bad,
             format!(
                 "These shards have no leader, so their keys are unavailable: {}.",
-                named(&troubles.down)
+                named(&unhealthy_shards.down)
             ),
             "Start the nodes that have their replicas: `cairn cluster status` names them.",
         ));
     }
-    if !troubles.short.is_empty() {
+    if !unhealthy_shards.short.is_empty() {
         found.push(Problem::new(
             Level::Warning,
-            format!("These shards have too few replicas: {}.", named(&troubles.short)),
+            format!("These shards have too few replicas: {}.", named(&unhealthy_shards.short)),
             "Start or replace the nodes that are down, and wait before you stop another.",
         ));
     }
@@ -306,9 +307,9 @@ pub struct MemberLiveness {
 /// Diagnoses cluster problems from which members respond.
 pub fn of_cluster(members: &[MemberLiveness]) -> Vec<Problem> {
     let voters = members.iter().filter(|member| member.is_voter).count();
-    let there = members.iter().filter(|member| member.is_voter && member.answers).count();
-    let has_majority = there * 2 > voters;
-    let spare = there.saturating_sub(voters / 2 + 1);
+    let reachable = members.iter().filter(|member| member.is_voter && member.answers).count();
+    let has_majority = reachable * 2 > voters;
+    let spare = reachable.saturating_sub(voters / 2 + 1);
     let mut found = Vec::new();
     for silent in members.iter().filter(|member| !member.answers) {
         let address = &silent.address;
@@ -394,7 +395,7 @@ mod tests {
             s.totals.errors.insert("OOM".to_owned(), 3);
         };
         assert_eq!(levels(refuses), [Level::Warning]);
-        assert_eq!(levels(|s| s.scrub_damaged = 1), [Level::Bad]);
+        assert_eq!(levels(|s| s.scrub_corrupt = 1), [Level::Bad]);
         assert_eq!(levels(|s| s.peer_certificate_days = Some(14)), [Level::Warning]);
         assert_eq!(levels(|s| s.tls_certificate_days = Some(14)), [Level::Warning]);
         assert_eq!(levels(|s| s.connected_clients = 90), [Level::Warning]);
@@ -403,9 +404,11 @@ mod tests {
     #[test]
     fn unhealthy_shards_are_listed() {
         assert_eq!(of_shards(&UnhealthyShards::default()), []);
-        let troubles =
+        let unhealthy_shards =
             UnhealthyShards { down: vec![ShardId(3)], short: (4..24).map(ShardId).collect() };
-        let [down, short] = &of_shards(&troubles)[..] else { panic!("there are two kinds") };
+        let [down, short] = &of_shards(&unhealthy_shards)[..] else {
+            panic!("there are two kinds")
+        };
         assert_eq!((down.level, short.level), (Level::Bad, Level::Warning));
         assert!(down.what.ends_with(": 3.") && short.what.ends_with("19 and 4 more."));
     }
@@ -417,7 +420,7 @@ mod tests {
         assert_eq!(of_node(&healthy(), &settings), []);
         settings.protected_mode = false;
         assert_eq!(of_node(&healthy(), &settings)[0].level, Level::Warning);
-        let closed = Snapshot { asks_password: true, ..healthy() };
+        let closed = Snapshot { requires_password: true, ..healthy() };
         assert_eq!(of_node(&closed, &settings), []);
     }
 

@@ -312,7 +312,7 @@ static FAMILIES: &[Family] = &[
         let [done, extents] = s.scrub_extents;
         one(if extents == 0 { 1.0 } else { done as f64 / extents as f64 })
     }),
-    gauge("cairn_damaged_blocks", "Corrupt blocks found by scrubbing.", |s| one(s.scrub_damaged)),
+    gauge("cairn_damaged_blocks", "Corrupt blocks found by scrubbing.", |s| one(s.scrub_corrupt)),
     // Raft.
     gauge("cairn_raft_leader", "1 if this node is the leader.", |s| one(s.role == Role::Leader)),
     gauge(
@@ -387,12 +387,12 @@ static FAMILIES: &[Family] = &[
     )
     .by("shard"),
     gauge("cairn_shards_down", "Shards in the cluster without a leader that has a quorum.", |s| {
-        one(s.troubles.down.len() as u64)
+        one(s.unhealthy_shards.down.len() as u64)
     }),
     gauge(
         "cairn_shards_short_of_replicas",
         "Available but under-replicated shards in the cluster.",
-        |s| one(s.troubles.short.len() as u64),
+        |s| one(s.unhealthy_shards.short.len() as u64),
     ),
     gauge("cairn_shards_moving", "1 while keys are migrating between shards.", |s| {
         if s.shards.is_empty() { Vec::new() } else { one(s.is_moving) }
@@ -654,12 +654,12 @@ mod tests {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/metrics.md");
         let text = std::fs::read_to_string(&path).expect("the documentation");
         let (before, rest) = text.split_once(MARKS[0]).expect("where the table begins");
-        let (there, after) = rest.split_once(MARKS[1]).expect("where it ends");
+        let (documented, after) = rest.split_once(MARKS[1]).expect("where it ends");
         if std::env::var_os("CAIRN_WRITE_DOCS").is_some() {
             let text = [before, MARKS[0], &table(), MARKS[1], after].concat();
             return std::fs::write(&path, text).expect("it can be written");
         }
-        assert_eq!(there, table(), "regenerate it with CAIRN_WRITE_DOCS=1");
+        assert_eq!(documented, table(), "regenerate it with CAIRN_WRITE_DOCS=1");
     }
 
     #[test]

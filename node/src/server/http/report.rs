@@ -98,8 +98,11 @@ fn points(points: &[Point]) -> Vec<Value> {
 
 /// Reports the capacity and free space of the data directory's file system.
 fn disk(dir: &Path) -> Value {
-    let room = host::disk_space(dir).ok().filter(|room| room.total_bytes < u64::MAX);
-    room.map_or(Value::Null, |room| json!({ "free": room.free_bytes, "total": room.total_bytes }))
+    let space = host::disk_space(dir).ok().filter(|space| space.total_bytes < u64::MAX);
+    space.map_or(
+        Value::Null,
+        |space| json!({ "free": space.free_bytes, "total": space.total_bytes }),
+    )
 }
 
 /// Returns the commands with the most execution time since startup or CONFIG RESETSTAT.
@@ -107,7 +110,7 @@ fn commands(s: &Snapshot) -> Vec<Value> {
     let mut all: Vec<_> = TABLE.iter().zip(&s.totals.commands).collect();
     all.retain(|(_, totals)| totals.calls > 0);
     all.sort_by_key(|(_, totals)| Reverse(totals.nanos));
-    let told = all.into_iter().take(COMMANDS).map(|(spec, totals)| {
+    let rows = all.into_iter().take(COMMANDS).map(|(spec, totals)| {
         json!({
             "name": spec.name,
             "calls": totals.calls,
@@ -115,7 +118,7 @@ fn commands(s: &Snapshot) -> Vec<Value> {
             "slow_us": totals.quantile_us(0.99),
         })
     });
-    told.collect()
+    rows.collect()
 }
 
 /// Groups clients by name, source IP and user.
@@ -143,7 +146,7 @@ fn clients(shared: &Shared) -> Vec<Value> {
     }
     let mut groups: Vec<_> = groups.into_iter().collect();
     groups.sort_by_key(|(_, group)| Reverse((group.waiting_bytes, group.count)));
-    let told = groups.iter().take(CLIENTS).map(|((name, ip, user), group)| {
+    let rows = groups.iter().take(CLIENTS).map(|((name, ip, user), group)| {
         json!({
             "name": sanitize_text(name),
             "from": ip,
@@ -154,7 +157,7 @@ fn clients(shared: &Shared) -> Vec<Value> {
             "last": group.last,
         })
     });
-    told.collect()
+    rows.collect()
 }
 
 /// Reports the memory breakdown of the shards that this node leads, so that each shard is counted
@@ -179,7 +182,7 @@ fn http(at: &[SocketAddr]) -> Value {
 
 fn cache(s: &Snapshot) -> Value {
     use crate::ops::metrics::Counter::*;
-    let told = [
+    let rows = [
         keyspace_hits,
         keyspace_misses,
         evicted_keys,
@@ -187,7 +190,7 @@ fn cache(s: &Snapshot) -> Value {
         room_waits,
         room_wait_usec,
     ];
-    told.into_iter().map(|counter| (counter.name(), s.totals.get(counter))).collect()
+    rows.into_iter().map(|counter| (counter.name(), s.totals.get(counter))).collect()
 }
 
 fn memory(s: &Snapshot) -> Value {
@@ -229,22 +232,22 @@ fn slow(entry: &Entry) -> Value {
 
 /// Lists snapshots. With several shards, each leader reports its shard's part.
 fn snapshots(shared: &Shared) -> Vec<Value> {
-    let mut here = shared.shards.with_data();
-    here.retain(|shard| !shared.shards.is_sharded() || shard.replica().leads());
-    let told = here.iter().map(|shard| {
+    let mut routers = shared.shards.with_data();
+    routers.retain(|shard| !shared.shards.is_sharded() || shard.replica().leads());
+    let rows = routers.iter().map(|shard| {
         // CAIRN.SNAPSHOT LIST reports a corrupt catalog.
         let all = shard.replica().read_data().store().snapshots().unwrap_or_default();
         let all = all.iter().rev().filter(|snapshot| !snapshot.name.starts_with(SNAPSHOT_PREFIX));
-        let told = all.take(SNAPSHOTS).map(|snapshot| {
+        let rows = all.take(SNAPSHOTS).map(|snapshot| {
             json!({
                 "name": sanitize_text(&String::from_utf8_lossy(&snapshot.name)),
                 "taken_ms": snapshot.taken_ms,
                 "live": snapshot.live_bytes,
             })
         });
-        Value::Array(told.collect())
+        Value::Array(rows.collect())
     });
-    merge_snapshots(told)
+    merge_snapshots(rows)
 }
 
 /// Merges snapshot lists, summing the sizes of snapshots with the same name.
@@ -270,10 +273,10 @@ fn members(s: &Snapshot) -> Vec<Value> {
         return Vec::new();
     }
     let lag = |member: &GroupMember| Some(s.raft.last?.0.saturating_sub(member.matched?.0));
-    let told = s.members.iter().map(|member| {
+    let rows = s.members.iter().map(|member| {
         json!({ "node": member.node.to_string(), "lag": lag(member), "silent_ms": member.seen_ms })
     });
-    told.collect()
+    rows.collect()
 }
 
 /// Truncates untrusted text for display, and replaces control and bidirectional formatting

@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
 use super::Site;
-use super::relay::Accept;
+use super::console_commands::Accept;
 use crate::server::Shared;
 use crate::server::net::ACCEPT_RETRY_INTERVAL;
 use crate::server::net::port_thread::{PortThread, register};
@@ -47,24 +47,24 @@ pub fn start(
     let shared = Arc::clone(shared);
     let spawn = move |listeners| {
         let site = Rc::new(Site::new(shared, accept));
-        let room = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         for listener in listeners {
-            tokio::task::spawn_local(accept_all(listener, Rc::clone(&site), Arc::clone(&room)));
+            tokio::task::spawn_local(accept_all(listener, Rc::clone(&site), Arc::clone(&permits)));
         }
     };
     PortThread::start("cairn-http", || register(listeners), spawn).map(Some)
 }
 
-async fn accept_all(listener: TcpListener, site: Rc<Site>, room: Arc<Semaphore>) {
+async fn accept_all(listener: TcpListener, site: Rc<Site>, permits: Arc<Semaphore>) {
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
                 // At the limit, close the connection immediately.
-                let Ok(place) = Arc::clone(&room).try_acquire_owned() else { continue };
+                let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
                 let site = Rc::clone(&site);
                 tokio::task::spawn_local(async move {
                     serve(stream, peer, site).await;
-                    drop(place);
+                    drop(permit);
                 });
             }
             Err(error) => {

@@ -43,8 +43,8 @@ pub struct Departure {
     own: Endpoint,
     leader: Endpoint,
     /// Hosts whose clients get no notice.
-    spared: BTreeSet<IpAddr>,
-    told: Mutex<BTreeSet<u64>>,
+    exempt_hosts: BTreeSet<IpAddr>,
+    notified: Mutex<BTreeSet<u64>>,
 }
 
 impl Departure {
@@ -53,7 +53,7 @@ impl Departure {
     /// next command.
     pub fn notify(&self, shared: &Shared, client: &Client) {
         let Some(notice) = self.notice(shared, client) else { return };
-        if !self.told.lock().insert(client.id) {
+        if !self.notified.lock().insert(client.id) {
             return;
         }
         let endpoint = (notice == Notice::ToLeader).then_some(&self.leader);
@@ -65,7 +65,7 @@ impl Departure {
     /// leader's gets no notice, since it may not handle a null.
     fn notice(&self, shared: &Shared, client: &Client) -> Option<Notice> {
         let wanted = wanted_endpoint(client)?;
-        if self.spared.contains(&client.address.ip()) {
+        if self.exempt_hosts.contains(&client.address.ip()) {
             return None;
         }
         if wanted == EndpointType::None {
@@ -96,8 +96,8 @@ fn wanted_endpoint(client: &Client) -> Option<EndpointType> {
 /// if there were none.
 pub async fn redirect_clients(shared: &Shared) -> bool {
     let Some((own, leader)) = own_and_leader(shared) else { return false };
-    let (number, spared) = (clock::wall_ms(), hosts_of_subscribers(shared));
-    let departure = Departure { number, own, leader, spared, told: Mutex::default() };
+    let (number, exempt_hosts) = (clock::wall_ms(), hosts_of_subscribers(shared));
+    let departure = Departure { number, own, leader, exempt_hosts, notified: Mutex::default() };
     let (start, departure) = (clock::now(), shared.departure.get_or_init(|| departure));
     let mut has_waited = false;
     while start.elapsed() < GRACE {

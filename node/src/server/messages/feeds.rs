@@ -40,9 +40,9 @@ const UNSUPPORTED_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     /// This node's replica.
-    Here,
+    Local,
     /// Another node.
-    There,
+    Remote,
 }
 
 /// Deduplicates a shard's events while both sources supply them, as when a replica is added or
@@ -55,21 +55,21 @@ pub struct EventDedup {
 
 impl EventDedup {
     fn new() -> EventDedup {
-        EventDedup { last: Mutex::new((LogIndex(0), Source::Here)) }
+        EventDedup { last: Mutex::new((LogIndex(0), Source::Local)) }
     }
 
-    /// Records that a remote feed starts after `begun`. `known` is the previous feed's last entry.
-    fn begin_remote(&self, begun: LogIndex, known: Option<LogIndex>) {
-        if known.is_some_and(|known| begun < known) {
+    /// Records that a remote feed starts after `start`. `known` is the previous feed's last entry.
+    fn begin_remote(&self, start: LogIndex, known: Option<LogIndex>) {
+        if known.is_some_and(|known| start < known) {
             // The shard lost its last entries in a crash, and their indexes are being reused.
-            *self.last.lock() = (begun, Source::There);
+            *self.last.lock() = (start, Source::Remote);
         }
     }
 
     /// Records that the remote feed has covered the entries up to `upto`, which a new local replica
     /// may replay.
     fn advance_remote(&self, upto: LogIndex) {
-        self.should_deliver(upto, Source::There);
+        self.should_deliver(upto, Source::Remote);
     }
 
     /// Whether `by` should deliver an entry's events. The first source to see an entry delivers all
@@ -88,44 +88,44 @@ impl EventDedup {
 struct ShardFeedState {
     classes: EventClasses,
     /// The leader runs an older build without feeds.
-    is_older: bool,
-    told: Option<Arc<EventDedup>>,
+    is_unsupported: bool,
+    dedup: Option<Arc<EventDedup>>,
 }
 
 /// The remote feeds of all shards.
 #[derive(Debug, Default)]
 pub struct Feeds {
-    hearings: Mutex<BTreeMap<ShardId, ShardFeedState>>,
+    states: Mutex<BTreeMap<ShardId, ShardFeedState>>,
     /// Signals that the set of needed events may have changed.
-    wishes: watch::Sender<()>,
+    demand_changes: watch::Sender<()>,
     /// Signals that a feed's state has changed.
-    news: watch::Sender<()>,
+    state_changes: watch::Sender<()>,
 }
 
 impl Feeds {
     /// Must be called when the set of events that clients need may have changed.
     pub fn notify_interest_changed(&self) {
-        self.wishes.send_replace(());
+        self.demand_changes.send_replace(());
     }
 
     /// Returns a shard's deduplication state; `None` if it never had a remote feed.
     pub fn dedup(&self, shard: ShardId) -> Option<Arc<EventDedup>> {
-        self.hearings.lock().get(&shard)?.told.clone()
+        self.states.lock().get(&shard)?.dedup.clone()
     }
 
     fn begin(&self, shard: ShardId) -> Arc<EventDedup> {
-        let mut hearings = self.hearings.lock();
-        let told = &mut hearings.entry(shard).or_default().told;
-        Arc::clone(told.get_or_insert_with(|| Arc::new(EventDedup::new())))
+        let mut states = self.states.lock();
+        let dedup = &mut states.entry(shard).or_default().dedup;
+        Arc::clone(dedup.get_or_insert_with(|| Arc::new(EventDedup::new())))
     }
 
-    fn note(&self, shard: ShardId, classes: EventClasses, is_older: bool) {
-        let mut hearings = self.hearings.lock();
-        let hearing = hearings.entry(shard).or_default();
-        if (hearing.classes, hearing.is_older) != (classes, is_older) {
-            (hearing.classes, hearing.is_older) = (classes, is_older);
-            drop(hearings);
-            self.news.send_replace(());
+    fn note(&self, shard: ShardId, classes: EventClasses, is_unsupported: bool) {
+        let mut states = self.states.lock();
+        let state = states.entry(shard).or_default();
+        if (state.classes, state.is_unsupported) != (classes, is_unsupported) {
+            (state.classes, state.is_unsupported) = (classes, is_unsupported);
+            drop(states);
+            self.state_changes.send_replace(());
         }
     }
 
@@ -135,9 +135,9 @@ impl Feeds {
         if remote.has_local_feed() {
             return Ok(true);
         }
-        match self.hearings.lock().get(&remote.shard()) {
-            Some(hearing) if hearing.is_older => Err(FeedUnsupported),
-            Some(hearing) => Ok(hearing.classes.contains(wanted)),
+        match self.states.lock().get(&remote.shard()) {
+            Some(state) if state.is_unsupported => Err(FeedUnsupported),
+            Some(state) => Ok(state.classes.contains(wanted)),
             None => Ok(false),
         }
     }
@@ -165,23 +165,24 @@ fn needed_classes(shared: &Shared) -> EventClasses {
 /// [`FeedUnsupported`].
 pub async fn wait_until_ready(shared: &Shared) -> Result<(), FeedUnsupported> {
     let until = Instant::now() + READY_TIMEOUT;
-    let mut news = shared.feeds.news.subscribe();
+    let mut state_changes = shared.feeds.state_changes.subscribe();
     let mut is_noted = false;
     while shared.shards.is_sharded() {
-        news.borrow_and_update();
+        state_changes.borrow_and_update();
         let (table, wanted) = (shared.shards.table(), needed_classes(shared));
-        let mut hears_all = true;
+        let mut has_all_feeds = true;
         for remote in table.remotes() {
-            hears_all &= wanted == EventClasses::NONE || shared.feeds.covers(remote, wanted)?;
+            has_all_feeds &= wanted == EventClasses::NONE || shared.feeds.covers(remote, wanted)?;
         }
-        if hears_all || Instant::now() >= until {
+        if has_all_feeds || Instant::now() >= until {
             break;
         }
         if !std::mem::replace(&mut is_noted, true) {
             shared.feeds.notify_interest_changed();
         }
         // Also poll, since a local replica catches up without a signal.
-        let _ = timeout_at(until.min(Instant::now() + POLL_INTERVAL), news.changed()).await;
+        let _ =
+            timeout_at(until.min(Instant::now() + POLL_INTERVAL), state_changes.changed()).await;
     }
     Ok(())
 }
@@ -193,8 +194,8 @@ pub async fn follow_all(shared: &Arc<Shared>) {
     loop {
         changes.borrow_and_update();
         for remote in shared.shards.remotes() {
-            let hear = || tokio::spawn(Arc::clone(&remote).poll_deliveries());
-            waits.entry(remote.shard()).or_insert_with(hear);
+            let spawn_poll = || tokio::spawn(Arc::clone(&remote).poll_deliveries());
+            waits.entry(remote.shard()).or_insert_with(spawn_poll);
         }
         for remote in shared.shards.table().remotes() {
             if let Entry::Vacant(new) = followed.entry(remote.shard()) {
@@ -202,9 +203,9 @@ pub async fn follow_all(shared: &Arc<Shared>) {
             }
         }
         // A new shard may be removed before it gets any keys.
-        let is_there = |shard: &ShardId| shared.shards.remote(*shard).is_some();
-        waits.extract_if(.., |shard, _| !is_there(shard)).for_each(|(_, task)| task.abort());
-        followed.extract_if(.., |shard, _| !is_there(shard)).for_each(|(_, task)| task.abort());
+        let exists = |shard: &ShardId| shared.shards.remote(*shard).is_some();
+        waits.extract_if(.., |shard, _| !exists(shard)).for_each(|(_, task)| task.abort());
+        followed.extract_if(.., |shard, _| !exists(shard)).for_each(|(_, task)| task.abort());
         if changes.changed().await.is_err() {
             return;
         }
@@ -217,57 +218,58 @@ struct FeedPosition {
     /// The last entry delivered, if any.
     upto: Option<LogIndex>,
     /// Client caches have been invalidated up to this entry.
-    forgotten: LogIndex,
+    invalidated: LogIndex,
 }
 
 async fn follow(shared: Arc<Shared>, remote: Arc<RemoteShard>) {
-    let (shard, mut wishes) = (remote.shard(), shared.feeds.wishes.subscribe());
-    let (mut place, mut reminded) = (FeedPosition::default(), None::<Instant>);
+    let (shard, mut demand_changes) = (remote.shard(), shared.feeds.demand_changes.subscribe());
+    let (mut position, mut retention_sent_at) = (FeedPosition::default(), None::<Instant>);
     let (mut map_changes, mut was_local) = (shared.shards.changes(), false);
     let mut backoff = Backoff::fast();
     loop {
-        wishes.borrow_and_update();
+        demand_changes.borrow_and_update();
         map_changes.borrow_and_update();
         let classes = needed_classes(&shared);
         if classes == EventClasses::NONE || remote.has_local_feed() {
-            (place, reminded) = Default::default();
+            (position, retention_sent_at) = Default::default();
             shared.feeds.note(shard, EventClasses::NONE, false);
             let is_idle = classes == EventClasses::NONE;
             let wait = if is_idle { Duration::MAX } else { POLL_INTERVAL };
             was_local = !is_idle;
             // The remote feed must start before a departing replica stops getting entries.
             tokio::select! {
-                _ = timeout(wait, wishes.changed()) => {}
+                _ = timeout(wait, demand_changes.changed()) => {}
                 Ok(()) = map_changes.changed() => {}
             }
             continue;
         }
-        let told = shared.feeds.begin(shard);
-        let others_are_wanted =
-            async { while needed_classes(&shared) == classes && wishes.changed().await.is_ok() {} };
-        let heard = tokio::select! {
-            biased;
-            heard = remote.poll_feed(classes, place.upto) => heard,
-            () = others_are_wanted => continue,
+        let dedup = shared.feeds.begin(shard);
+        let classes_changed = async {
+            while needed_classes(&shared) == classes && demand_changes.changed().await.is_ok() {}
         };
-        match heard {
-            Ok(heard) => {
+        let update = tokio::select! {
+            biased;
+            update = remote.poll_feed(classes, position.upto) => update,
+            () = classes_changed => continue,
+        };
+        match update {
+            Ok(update) => {
                 backoff.reset();
-                let upto = heard.upto;
-                if reminded.is_none_or(|last| last.elapsed() >= RETENTION_INTERVAL) {
-                    reminded = Some(Instant::now());
+                let upto = update.upto;
+                if retention_sent_at.is_none_or(|last| last.elapsed() >= RETENTION_INTERVAL) {
+                    retention_sent_at = Some(Instant::now());
                     tokio::spawn(timeout(
                         RETENTION_INTERVAL,
                         Arc::clone(&remote).request_feed_retention(classes, upto),
                     ));
                 }
-                if was_local && heard.is_new {
+                if was_local && update.is_new {
                     // A failover can restart the feed while the replica is still departing.
                     let drained = timeout(HANDOVER_TIMEOUT, drain_local(&shared, &remote, upto));
                     was_local = drained.await.is_ok();
                 }
                 was_local = was_local && remote.local_applied().is_some();
-                deliver_batch(&shared, &told, &mut place, heard, (shard, classes)).await;
+                deliver_batch(&shared, &dedup, &mut position, update, (shard, classes)).await;
             }
             Err(FeedError::Soon) => backoff.wait().await,
             Err(FeedError::Older) => {
@@ -292,25 +294,25 @@ async fn drain_local(shared: &Shared, remote: &RemoteShard, upto: LogIndex) {
 /// Delivers a batch of feed events to clients.
 async fn deliver_batch(
     shared: &Shared,
-    told: &EventDedup,
-    place: &mut FeedPosition,
-    heard: FeedUpdate,
+    dedup: &EventDedup,
+    position: &mut FeedPosition,
+    update: FeedUpdate,
     (shard, classes): (ShardId, EventClasses),
 ) {
-    let FeedUpdate { is_new, since, upto, happenings } = heard;
+    let FeedUpdate { is_new, since, upto, happenings: records } = update;
     if is_new {
-        told.begin_remote(upto, place.upto);
-        place.upto = None;
+        dedup.begin_remote(upto, position.upto);
+        position.upto = None;
     }
-    if place.upto.is_none_or(|known| since > known.max(place.forgotten)) {
+    if position.upto.is_none_or(|known| since > known.max(position.invalidated)) {
         // Earlier events may have been missed.
         shared.tracking.invalidate_if_cached(shared, &shared.config.get());
-        place.forgotten = since.max(upto);
+        position.invalidated = since.max(upto);
     }
-    place.upto = Some(upto);
+    position.upto = Some(upto);
     shared.feeds.note(shard, classes, false);
-    notifications::deliver(shared, happenings, Some((told, Source::There)), false).await;
-    told.advance_remote(upto);
+    notifications::deliver(shared, records, Some((dedup, Source::Remote)), false).await;
+    dedup.advance_remote(upto);
 }
 
 #[cfg(test)]
@@ -319,26 +321,26 @@ mod tests {
 
     #[test]
     fn each_entry_is_delivered_once_by_the_first_source() {
-        let told = EventDedup::new();
-        let says = |rows: &[(u64, Source, bool)]| {
+        let dedup = EventDedup::new();
+        let check = |rows: &[(u64, Source, bool)]| {
             for (index, by, wanted) in rows {
                 assert_eq!(
-                    told.should_deliver(LogIndex(*index), *by),
+                    dedup.should_deliver(LogIndex(*index), *by),
                     *wanted,
                     "{index} by {by:?}"
                 );
             }
         };
-        use Source::{Here, There};
-        says(&[(3, Here, true), (3, Here, true)]);
-        told.begin_remote(LogIndex(5), None);
-        told.advance_remote(LogIndex(5));
-        says(&[(3, Here, false), (5, Here, false)]);
-        says(&[(6, There, true), (6, There, true), (6, Here, false)]);
+        use Source::{Local, Remote};
+        check(&[(3, Local, true), (3, Local, true)]);
+        dedup.begin_remote(LogIndex(5), None);
+        dedup.advance_remote(LogIndex(5));
+        check(&[(3, Local, false), (5, Local, false)]);
+        check(&[(6, Remote, true), (6, Remote, true), (6, Local, false)]);
         // A new local replica may replay from the first entry.
-        says(&[(3, Here, false), (6, Here, false)]);
-        says(&[(7, Here, true), (7, There, false), (7, Here, true), (8, There, true)]);
-        told.begin_remote(LogIndex(7), Some(LogIndex(8)));
-        says(&[(8, There, true)]);
+        check(&[(3, Local, false), (6, Local, false)]);
+        check(&[(7, Local, true), (7, Remote, false), (7, Local, true), (8, Remote, true)]);
+        dedup.begin_remote(LogIndex(7), Some(LogIndex(8)));
+        check(&[(8, Remote, true)]);
     }
 }

@@ -38,11 +38,11 @@ impl Messenger {
         let stop = Arc::new(Notify::new());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let stopped = Arc::clone(&stop);
-        let (begun, beginning) = std::sync::mpsc::channel();
+        let (started_tx, started_rx) = std::sync::mpsc::channel();
         let work = move || {
             runtime.block_on(async {
                 tokio::select! {
-                    () = notifications::dispatch_all(&shared, begun) => {}
+                    () = notifications::dispatch_all(&shared, started_tx) => {}
                     () = feeds::follow_all(&shared) => {}
                     () = exchange::discover_peers(&shared) => {}
                     () = exchange::receive(&shared, arrivals) => {}
@@ -51,7 +51,7 @@ impl Messenger {
                 // The sender tasks keep running meanwhile.
                 let _ = timeout(FLUSH_TIMEOUT, async {
                     let mut backoff = Backoff::fast();
-                    while !shared.pubsub.neighbours.are_flushed() {
+                    while !shared.pubsub.peers.are_flushed() {
                         backoff.wait().await;
                     }
                 })
@@ -61,7 +61,7 @@ impl Messenger {
         let thread = crate::ops::threads::named("cairn-messages").spawn(work)?;
         // Wait before admitting clients, or the events of their writes would be discarded with
         // those of log replay.
-        let _ = beginning.recv();
+        let _ = started_rx.recv();
         Ok((Messenger { stop, thread }, exchange::batch_handler(sender)))
     }
 

@@ -16,7 +16,7 @@ use cairn_engine::{EventBatch, EventClasses, EventPayload, EventRecord, Events};
 use cairn_protocol::cluster::pubsub::Channel;
 use cairn_protocol::database;
 use cairn_store::Db;
-use tokio::sync::Notify as Bell;
+use tokio::sync::Notify;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::sleep;
 
@@ -49,7 +49,7 @@ fn needed_classes(shared: &Shared) -> EventClasses {
 /// may have changed.
 pub fn update_interest(shared: &Shared) {
     // Serialize updates, so that the latest state wins.
-    let _alone = shared.listening.lock();
+    let _guard = shared.listening.lock();
     for router in shared.shards.local() {
         update_replica_interest(shared, router.replica());
     }
@@ -69,28 +69,28 @@ pub fn update_replica_interest(shared: &Shared, replica: &Replica) {
     replica.listen(needed_classes(shared));
 }
 
-/// Delivers the events of all local replicas, forever. `begun` is dropped once new events can no
+/// Delivers the events of all local replicas, forever. `started` is dropped once new events can no
 /// longer be mistaken for replayed ones.
-pub async fn dispatch_all(shared: &Arc<Shared>, begun: Sender<()>) {
-    let mut begun = Some(begun);
-    let (mut changes, mut telling) =
+pub async fn dispatch_all(shared: &Arc<Shared>, started: Sender<()>) {
+    let mut started = Some(started);
+    let (mut changes, mut dispatchers) =
         (shared.shards.changes(), Vec::<(Arc<Replica>, JoinSet<()>)>::new());
     loop {
         changes.borrow_and_update();
-        let here = shared.shards.local();
+        let routers = shared.shards.local();
         let is =
             |replica: &Arc<Replica>, other: &Arc<Router>| Arc::ptr_eq(replica, other.replica());
-        telling.retain(|(replica, _)| here.iter().any(|router| is(replica, router)));
-        for router in &here {
-            if !telling.iter().any(|(replica, _)| is(replica, router)) {
+        dispatchers.retain(|(replica, _)| routers.iter().any(|router| is(replica, router)));
+        for router in &routers {
+            if !dispatchers.iter().any(|(replica, _)| is(replica, router)) {
                 let (shared, replica) = (Arc::clone(shared), Arc::clone(router.replica()));
                 discard_replayed_events(&shared, &replica);
-                let (told, mut task) = (Arc::clone(&replica), JoinSet::new());
-                task.spawn(async move { dispatch_replica(&shared, &told).await });
-                telling.push((replica, task));
+                let (task_replica, mut task) = (Arc::clone(&replica), JoinSet::new());
+                task.spawn(async move { dispatch_replica(&shared, &task_replica).await });
+                dispatchers.push((replica, task));
             }
         }
-        drop(begun.take());
+        drop(started.take());
         if changes.changed().await.is_err() {
             return;
         }
@@ -108,28 +108,28 @@ fn discard_replayed_events(shared: &Shared, replica: &Replica) {
 
 /// Delivers the events of one replica.
 async fn dispatch_replica(shared: &Shared, replica: &Replica) {
-    let bell = Arc::new(Bell::new());
+    let wakeup = Arc::new(Notify::new());
     let watches = Arc::clone(replica.read().watches());
-    let ringing = Arc::clone(&bell);
-    watches.events.set_waker(Box::new(move || ringing.notify_one()));
-    let telling = shared.tracking.register_source(&watches);
+    let waker = Arc::clone(&wakeup);
+    watches.events.set_waker(Box::new(move || waker.notify_one()));
+    let source = shared.tracking.register_source(&watches);
     loop {
         let round = dispatch_pending(shared, replica, &watches.events).await;
-        telling.mark_delivered(round);
+        source.mark_delivered(round);
         replica.forget_silent_readers();
         match replica.feed_is_behind() {
             true => sleep(PARTIAL_ENTRY_INTERVAL).await,
-            false => bell.notified().await,
+            false => wakeup.notified().await,
         }
     }
 }
 
 /// Delivers the queued events and returns their [`EventBatch::round`].
 async fn dispatch_pending(shared: &Shared, replica: &Replica, events: &Events) -> u64 {
-    let EventBatch { happenings, lost, round, .. } = replica.take_events(events);
-    let told = shared.feeds.dedup(replica.shard());
-    let source = told.as_deref().map(|told| (told, Source::Here));
-    deliver(shared, happenings, source, replica.is_standalone() || replica.leads()).await;
+    let EventBatch { happenings: records, lost, round, .. } = replica.take_events(events);
+    let dedup = shared.feeds.dedup(replica.shard());
+    let source = dedup.as_deref().map(|dedup| (dedup, Source::Local));
+    deliver(shared, records, source, replica.is_standalone() || replica.leads()).await;
     if lost > 0 {
         tracing::warn!(
             "{lost} keyspace events were dropped: keys change faster than clients can be notified"
@@ -145,25 +145,25 @@ async fn dispatch_pending(shared: &Shared, replica: &Replica, events: &Events) -
 /// Delivers a shard's events to this node's clients, deduplicated if the shard has two sources.
 pub async fn deliver(
     shared: &Shared,
-    happenings: Vec<EventRecord>,
+    records: Vec<EventRecord>,
     source: Option<(&EventDedup, Source)>,
     leads: bool,
 ) {
     let (settings, wake_list) = (shared.config.get(), WakeList::default());
     let events = events(shared);
-    let is_news = |class, index| {
+    let is_new = |class, index| {
         // Key misses belong to no log entry.
         class == EventClasses::MISSED
-            || source.is_none_or(|(told, source)| told.should_deliver(index, source))
+            || source.is_none_or(|(dedup, source)| dedup.should_deliver(index, source))
     };
     // BCAST clients get each changed key once.
     let mut changed = BTreeMap::<_, BTreeMap<_, _>>::new();
     let tenant_of = |db: Option<Db>| database::tenant(db?.0);
-    for (number, EventRecord { index, class, what }) in happenings.into_iter().enumerate() {
+    for (number, EventRecord { index, class, what }) in records.into_iter().enumerate() {
         match what {
             EventPayload::Event { name, db, key } => {
                 // Other classes were recorded only for other nodes.
-                if events.contains(class) && is_news(class, index) {
+                if events.contains(class) && is_new(class, index) {
                     // A key miss is reported by the node that served the read.
                     let is_for_all = leads || class == EventClasses::MISSED;
                     publish(shared, &settings, &wake_list, (class, &name, db, &key), is_for_all);
@@ -182,7 +182,7 @@ pub async fn deliver(
                     .or_insert(origin);
             }
             EventPayload::Published { tenant, is_sharded, channel, payload } => {
-                if is_news(class, index) {
+                if is_new(class, index) {
                     let limits = &settings.output_limits;
                     let channel = Channel { tenant, is_sharded, name: &channel };
                     shared.pubsub.deliver(channel, &payload, limits, &wake_list);
@@ -227,14 +227,14 @@ fn publish(
         if !notify.enabled_classes().contains(class) {
             continue;
         }
-        let is_told = |client: &Client| {
+        let is_recipient = |client: &Client| {
             (is_for_all || client.local.port() != direct_port)
                 && client.user().is_some_and(|user| user.home() == home && user.may_use(db.0))
         };
         let send = |channel: &[u8], payload: &[u8]| {
             let limits = &settings.output_limits;
             let channel = Channel { tenant, is_sharded: false, name: channel };
-            shared.pubsub.deliver_to(&is_told, (channel, payload), limits, wake_list);
+            shared.pubsub.deliver_to(&is_recipient, (channel, payload), limits, wake_list);
         };
         let number = database::visible_number(home, db.0);
         if notify.by_key {

@@ -37,11 +37,11 @@ impl TrackedKeys {
         self.items += 1;
     }
 
-    /// Retains only the key's clients for which `stays` returns true.
-    pub fn retain(&mut self, name: &[u8], stays: impl FnMut(&u64) -> bool) {
+    /// Retains only the key's clients for which `keep` returns true.
+    pub fn retain(&mut self, name: &[u8], keep: impl FnMut(&u64) -> bool) {
         let Some(clients) = self.clients.get_mut(name) else { return };
         self.items -= clients.len();
-        clients.retain(stays);
+        clients.retain(keep);
         self.items += clients.len();
         if clients.is_empty() {
             self.name_bytes -= name.len();

@@ -132,7 +132,7 @@ pub struct Tracking {
 struct Source {
     watches: Arc<Watches>,
     /// The last [`EventBatch::round`](cairn_engine::EventBatch) that was fully delivered.
-    told: watch::Sender<u64>,
+    delivered_round: watch::Sender<u64>,
 }
 
 /// Keeps a replica registered as an event source until dropped.
@@ -145,7 +145,9 @@ pub struct EventSourceGuard<'t> {
 impl EventSourceGuard<'_> {
     /// Records that `round` was fully delivered.
     pub fn mark_delivered(&self, round: u64) {
-        self.source.told.send_if_modified(|told| std::mem::replace(told, round) != round);
+        self.source
+            .delivered_round
+            .send_if_modified(|delivered_round| std::mem::replace(delivered_round, round) != round);
     }
 }
 
@@ -187,9 +189,9 @@ impl Tracking {
         self: &Arc<Self>,
         (client, session): (&Arc<Client>, u64),
         is_direct: bool,
-        wishes: TrackingOptions,
+        options: TrackingOptions,
     ) -> Tracked {
-        client.note_tracking(Some(wishes.redirect), matches!(wishes.mode, Mode::Broadcast(_)));
+        client.note_tracking(Some(options.redirect), matches!(options.mode, Mode::Broadcast(_)));
         let tenant = client.tenant();
         let bytes_max = client
             .user()
@@ -201,7 +203,7 @@ impl Tracking {
             bytes_max,
             session,
             is_direct,
-            wishes,
+            wishes: options,
         });
         self.trackers.write().insert((tenant, client.id), Arc::clone(&tracker));
         Tracked { tracking: Arc::clone(self), tracker }
@@ -209,8 +211,8 @@ impl Tracking {
 
     /// Registers a replica as an event source.
     pub fn register_source(&self, watches: &Arc<Watches>) -> EventSourceGuard<'_> {
-        let (watches, told) = (Arc::clone(watches), watch::Sender::new(0));
-        let source = Arc::new(Source { watches, told });
+        let (watches, delivered_round) = (Arc::clone(watches), watch::Sender::new(0));
+        let source = Arc::new(Source { watches, delivered_round });
         self.sources.write().push(Arc::clone(&source));
         EventSourceGuard { tracking: self, source }
     }
@@ -220,9 +222,13 @@ impl Tracking {
         let sources: Vec<Arc<Source>> = self.sources.read().clone();
         for source in sources {
             let round = source.watches.events.covering_round();
-            if *source.told.borrow() < round {
+            if *source.delivered_round.borrow() < round {
                 // Cannot fail: `source` owns the sender.
-                let _ = source.told.subscribe().wait_for(|told| *told >= round).await;
+                let _ = source
+                    .delivered_round
+                    .subscribe()
+                    .wait_for(|delivered_round| *delivered_round >= round)
+                    .await;
             }
         }
     }
@@ -327,21 +333,21 @@ impl Tracking {
         origin: u64,
     ) {
         let trackers = self.trackers.read();
-        let mut told = Vec::new();
+        let mut recipients = Vec::new();
         if let Some(keys) = self.keys.lock().get_mut(&tenant) {
             // A skipped client stays tracked: it may have read the key later in the same pipeline.
             keys.retain(key, |id| {
                 let Some(tracker) = trackers.get(&(tenant, *id)) else { return false };
-                let is_spared =
+                let is_exempt =
                     tracker.skips_own_change(origin) || db.is_some_and(|db| !tracker.may_use(db));
-                if !is_spared && !matches!(tracker.wishes.mode, Mode::Broadcast(_)) {
-                    told.push(tracker);
+                if !is_exempt && !matches!(tracker.wishes.mode, Mode::Broadcast(_)) {
+                    recipients.push(tracker);
                 }
-                is_spared
+                is_exempt
             });
         }
-        if !told.is_empty() {
-            send_invalidation(shared, settings, Some(&[key]), told.into_iter());
+        if !recipients.is_empty() {
+            send_invalidation(shared, settings, Some(&[key]), recipients.into_iter());
         }
     }
 
@@ -349,13 +355,15 @@ impl Tracking {
     /// stands for the first sixteen.
     pub fn invalidate_all(&self, shared: &Shared, settings: &Settings, family: Option<Db>) {
         let trackers = self.trackers.read();
-        let is_told = |tracker: &&Arc<Tracker>| match family {
+        let is_recipient = |tracker: &&Arc<Tracker>| match family {
             None => true,
             Some(Db(0)) => Db::classic().any(|db| tracker.may_use(db)),
             Some(family) => tracker.may_use(family),
         };
-        self.keys.lock().retain(|tenant, _| !of_tenant(&trackers, *tenant).all(|it| is_told(&it)));
-        send_invalidation(shared, settings, None, trackers.values().filter(is_told));
+        self.keys
+            .lock()
+            .retain(|tenant, _| !of_tenant(&trackers, *tenant).all(|it| is_recipient(&it)));
+        send_invalidation(shared, settings, None, trackers.values().filter(is_recipient));
     }
 
     /// Invalidates all caches after changes may have been missed, unless nothing is cached.
@@ -372,8 +380,8 @@ impl Tracking {
     /// receives all changes.
     pub fn disconnect_trackers(&self) {
         let trackers = self.trackers.read();
-        let told = trackers.values().filter(|tracker| !tracker.is_direct);
-        told.for_each(|tracker| tracker.client.kill());
+        let delivered_round = trackers.values().filter(|tracker| !tracker.is_direct);
+        delivered_round.for_each(|tracker| tracker.client.kill());
     }
 
     /// Sends invalidations to BCAST clients. `changed` maps each key to the session that changed

@@ -30,9 +30,10 @@ impl LargeBufferCache {
             return None;
         }
         let mut all = self.0.borrow_mut();
-        let rooms = all.iter().map(|(buffer, _)| buffer.capacity()).zip(0..);
-        let (_, at) =
-            rooms.filter(|(room, _)| *room >= len_bytes && room / 2 <= len_bytes).min()?;
+        let capacities = all.iter().map(|(buffer, _)| buffer.capacity()).zip(0..);
+        let (_, at) = capacities
+            .filter(|(capacity, _)| *capacity >= len_bytes && capacity / 2 <= len_bytes)
+            .min()?;
         Some(all.swap_remove(at).0)
     }
 
@@ -51,7 +52,7 @@ mod tests {
         let buffers = LargeBufferCache::default();
         [400, 150, 120, CACHED_BYTES_MAX]
             .into_iter()
-            .for_each(|room| buffers.keep(Vec::with_capacity(room)));
+            .for_each(|capacity| buffers.keep(Vec::with_capacity(capacity)));
         assert_eq!(buffers.take(5, 100), None);
         let take =
             |len_bytes| buffers.take(len_bytes / 16, len_bytes).map(|buffer| buffer.capacity());

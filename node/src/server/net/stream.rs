@@ -44,15 +44,20 @@ pub(crate) struct Tls {
     /// Bytes of the last write that are encrypted but not fully sent. The caller passes them again.
     encrypted: Cell<usize>,
     /// Bytes sent since the last yield.
-    turn: Cell<usize>,
+    sent_since_yield: Cell<usize>,
 }
 
 impl Stream {
     pub fn new(socket: TcpStream, session: Option<Box<ServerConnection>>) -> Stream {
         let Some(mut session) = session else { return Stream::Plain(socket) };
         session.set_buffer_limit(Some(ENCRYPTED_BYTES_MAX));
-        let (encrypted, turn) = (Cell::new(0), Cell::new(0));
-        Stream::Tls(Box::new(Tls { socket, session: RefCell::new(*session), encrypted, turn }))
+        let (encrypted, sent_since_yield) = (Cell::new(0), Cell::new(0));
+        Stream::Tls(Box::new(Tls {
+            socket,
+            session: RefCell::new(*session),
+            encrypted,
+            sent_since_yield,
+        }))
     }
 
     /// Detaches the stream from this thread. All output must have [been sent](Self::has_sent_all).
@@ -99,9 +104,9 @@ impl Stream {
         match self {
             Stream::Plain(socket) => poll_uninterrupted(|| pin!(socket.read_buf(buffer)).poll(cx)),
             Stream::Tls(tls) => {
-                let room = buffer.capacity() - buffer.len();
+                let spare_bytes = buffer.capacity() - buffer.len();
                 let mut socket = Polled { socket: &mut tls.socket, cx };
-                match decrypt(tls.session.get_mut(), &mut socket, buffer, room) {
+                match decrypt(tls.session.get_mut(), &mut socket, buffer, spare_bytes) {
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
                     read => Poll::Ready(read),
                 }
@@ -114,12 +119,12 @@ impl Stream {
         match self {
             Stream::Plain(socket) => uninterrupted(|| socket.try_read_buf(buffer)),
             Stream::Tls(tls) => {
-                let room = buffer.capacity() - buffer.len();
+                let spare_bytes = buffer.capacity() - buffer.len();
                 decrypt(
                     &mut tls.session.borrow_mut(),
                     &mut NonBlockingIo(&tls.socket),
                     buffer,
-                    room,
+                    spare_bytes,
                 )
             }
         }
@@ -143,10 +148,10 @@ impl Stream {
     }
 
     /// The vectored form of `try_write`.
-    pub fn try_write_vectored(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+    pub fn try_write_vectored(&self, chunks: &[IoSlice<'_>]) -> io::Result<usize> {
         match self {
-            Stream::Plain(socket) => uninterrupted(|| socket.try_write_vectored(pieces)),
-            Stream::Tls(tls) => tls.try_write_by(|session| session.writer().write_vectored(pieces)),
+            Stream::Plain(socket) => uninterrupted(|| socket.try_write_vectored(chunks)),
+            Stream::Tls(tls) => tls.try_write_by(|session| session.writer().write_vectored(chunks)),
         }
     }
 
@@ -155,10 +160,10 @@ impl Stream {
         let Stream::Plain(socket) = self else { return Err(io::ErrorKind::Unsupported.into()) };
         let (files, mut space) =
             ([file], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
-        let mut beside = SendAncillaryBuffer::new(&mut space);
-        beside.push(SendAncillaryMessage::ScmRights(&files));
+        let mut ancillary = SendAncillaryBuffer::new(&mut space);
+        ancillary.push(SendAncillaryMessage::ScmRights(&files));
         let mut send =
-            || Ok(sendmsg(socket, &[IoSlice::new(bytes)], &mut beside, SendFlags::NOSIGNAL)?);
+            || Ok(sendmsg(socket, &[IoSlice::new(bytes)], &mut ancillary, SendFlags::NOSIGNAL)?);
         uninterrupted(|| socket.try_io(Interest::WRITABLE, &mut send))
     }
 
@@ -175,7 +180,7 @@ impl Stream {
         match self {
             Stream::Plain(socket) => socket.poll_write_ready(cx),
             Stream::Tls(tls) => {
-                if tls.turn.replace(0) >= YIELD_AFTER_BYTES {
+                if tls.sent_since_yield.replace(0) >= YIELD_AFTER_BYTES {
                     cx.waker().wake_by_ref();
                     return Poll::Pending;
                 }
@@ -207,7 +212,7 @@ impl Tls {
         &self,
         write: impl FnOnce(&mut ServerConnection) -> io::Result<usize>,
     ) -> io::Result<usize> {
-        if self.turn.get() >= YIELD_AFTER_BYTES {
+        if self.sent_since_yield.get() >= YIELD_AFTER_BYTES {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         let mut session = self.session.borrow_mut();
@@ -218,7 +223,7 @@ impl Tls {
             session.write_tls(&mut NonBlockingIo(&self.socket))?;
         }
         let sent = self.encrypted.take();
-        self.turn.set(self.turn.get() + sent);
+        self.sent_since_yield.set(self.sent_since_yield.get() + sent);
         Ok(sent)
     }
 }
@@ -233,15 +238,15 @@ fn poll_uninterrupted<T>(mut poll: impl FnMut() -> Poll<io::Result<T>>) -> Poll<
     }
 }
 
-/// Decrypts up to `room` bytes from `socket` into `buffer`. Returns 0 at EOF.
+/// Decrypts up to `spare_bytes` bytes from `socket` into `buffer`. Returns 0 at EOF.
 fn decrypt(
     session: &mut ServerConnection,
     socket: &mut dyn Read,
     buffer: &mut impl BufMut,
-    room: usize,
+    spare_bytes: usize,
 ) -> io::Result<usize> {
-    debug_assert!(room > 0, "whoever reads makes room, or takes what is there for the end");
-    let mut left = room;
+    debug_assert!(spare_bytes > 0, "whoever reads makes room, or takes what is there for the end");
+    let mut left = spare_bytes;
     loop {
         let mut reader = session.reader();
         let outcome = match reader.fill_buf() {
@@ -268,7 +273,7 @@ fn decrypt(
             Err(error) => Err(error),
         };
         // An error after valid bytes recurs on the next read.
-        return if left < room { Ok(room - left) } else { outcome.map(|()| 0) };
+        return if left < spare_bytes { Ok(spare_bytes - left) } else { outcome.map(|()| 0) };
     }
 }
 
@@ -303,8 +308,8 @@ impl Write for NonBlockingIo<'_> {
         uninterrupted(|| self.0.try_write(bytes))
     }
 
-    fn write_vectored(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
-        uninterrupted(|| self.0.try_write_vectored(pieces))
+    fn write_vectored(&mut self, chunks: &[IoSlice<'_>]) -> io::Result<usize> {
+        uninterrupted(|| self.0.try_write_vectored(chunks))
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -56,7 +56,7 @@ impl UnixSocket {
     fn at(path: &Path, settings: &Settings) -> io::Result<UnixSocket> {
         let path = std::path::absolute(path)?;
         let is_socket =
-            fs::symlink_metadata(&path).is_ok_and(|there| there.file_type().is_socket());
+            fs::symlink_metadata(&path).is_ok_and(|existing| existing.file_type().is_socket());
         let is_refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
         if is_socket && UnixStream::connect(&path).is_err_and(is_refused) {
             // A stale socket, left by a killed process.

@@ -37,14 +37,14 @@ pub struct Saves {
     /// Metrics for the thread that pins a root.
     stats: Mutex<Arc<Stats>>,
     /// Serializes SYNC commands, since each needs disk space for a whole file.
-    sync_turn: Arc<tokio::sync::Mutex<()>>,
+    sync_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Debug)]
 struct State {
     record: Option<RdbRecord>,
     /// When the running save began.
-    begun: Option<Instant>,
+    started_at: Option<Instant>,
     /// When the last save ended, or the node started.
     ended: Instant,
     /// The position covered by the file. `earlier_changes` estimates the unsaved changes that
@@ -85,8 +85,8 @@ struct Position {
 
 impl Position {
     fn of(shards: &Shards) -> Position {
-        let here = shards.local();
-        let replicas = || here.iter().map(|router| router.replica());
+        let routers = shards.local();
+        let replicas = || routers.iter().map(|router| router.replica());
         Position {
             ops: replicas().map(|replica| replica.applied_ops()).sum(),
             entries: replicas().map(|replica| replica.applied().0).sum(),
@@ -111,7 +111,7 @@ impl Saves {
         let saved_at = last.map_or(clock::wall_ms() / 1000, |last| last.saved_at);
         let state = State {
             record,
-            begun: None,
+            started_at: None,
             ended: clock::now(),
             saved: Position::of(shards),
             earlier_changes: if last.is_some_and(|last| last.is_current) { 0 } else { keys.max(1) },
@@ -122,7 +122,7 @@ impl Saves {
             state: Mutex::new(state),
             ended: Condvar::new(),
             stats: Mutex::new(stats),
-            sync_turn: Arc::default(),
+            sync_lock: Arc::default(),
         }
     }
 
@@ -136,7 +136,7 @@ impl Saves {
             (now.ops.abs_diff(state.saved.ops), now.entries.abs_diff(state.saved.entries));
         Status {
             changes: (ops.max(entries) + state.earlier_changes).max(unseen),
-            running: state.begun.map(|begun| begun.elapsed()),
+            running: state.started_at.map(|started_at| started_at.elapsed()),
             ..state.status
         }
     }
@@ -170,10 +170,10 @@ pub struct RunningSave {
 pub fn begin_save(shared: &Arc<Shared>) -> Result<RunningSave, String> {
     {
         let mut state = shared.saves.state.lock();
-        if state.begun.is_some() {
+        if state.started_at.is_some() {
             return Err("Background save already in progress".to_owned());
         }
-        state.begun = Some(clock::now());
+        state.started_at = Some(clock::now());
     }
     let ((on_capture, captured), (on_end, done)) = (oneshot::channel(), oneshot::channel());
     let own = Arc::clone(shared);
@@ -182,7 +182,7 @@ pub fn begin_save(shared: &Arc<Shared>) -> Result<RunningSave, String> {
         let on_capture = || on_capture.send(()).unwrap_or_default();
         let _ = on_end.send(save(&own, on_capture, &|| own.stop.is_draining()));
     });
-    started.inspect_err(|_| shared.saves.state.lock().begun = None)?;
+    started.inspect_err(|_| shared.saves.state.lock().started_at = None)?;
     Ok(RunningSave { captured, done })
 }
 
@@ -216,7 +216,7 @@ pub fn save_at_stop(shared: &Shared) -> Result<(), String> {
     let by_default = saves.is_automatic(shared) && shared.first_replica().is_standalone();
     let mut state = saves.state.lock();
     // Shutdown cancels a running save; wait for it to end.
-    saves.ended.wait_while(&mut state, |state| state.begun.is_some());
+    saves.ended.wait_while(&mut state, |state| state.started_at.is_some());
     if !files.writes_rdb || !state.saves_at_stop.unwrap_or(by_default) {
         return Ok(());
     }
@@ -249,8 +249,8 @@ fn link_or_copy(from: &Path, to: &Path, dir: &Path) -> Result<(), String> {
     let work = TempDir::create(dir.join(SAVE_DIR))?;
     let new = work.path().join("aof");
     let copy = |_| fs::copy(from, &new).and_then(|_| File::open(&new)?.sync_all());
-    let made = fs::hard_link(from, &new).or_else(copy).and_then(|()| durable::rename(&new, to));
-    made.map_err(|error| format!("cannot write {}: {error}", to.display()))
+    let created = fs::hard_link(from, &new).or_else(copy).and_then(|()| durable::rename(&new, to));
+    created.map_err(|error| format!("cannot write {}: {error}", to.display()))
 }
 
 /// Writes the RDB file, and records the outcome.
@@ -265,7 +265,7 @@ fn save(
         publish(shared, &write::write(shared, work.path(), on_capture, is_cancelled)?)
     });
     let mut state = shared.saves.state.lock();
-    (state.begun, state.ended) = (None, clock::now());
+    (state.started_at, state.ended) = (None, clock::now());
     (state.status.has_failed, state.status.took) = (outcome.is_err(), Some(start.elapsed()));
     match &outcome {
         Ok(()) => {
@@ -322,7 +322,7 @@ pub struct Snapshot {
     /// The file's length.
     pub len_bytes: u64,
     _work: TempDir,
-    _turn: OwnedMutexGuard<()>,
+    _sync_guard: OwnedMutexGuard<()>,
 }
 
 /// Writes a snapshot, once the previous one has been dropped.
@@ -330,19 +330,19 @@ pub struct Snapshot {
 /// # Errors
 /// The snapshot cannot be written.
 pub async fn snapshot(shared: &Arc<Shared>) -> Result<Snapshot, String> {
-    let turn = Arc::clone(&shared.saves.sync_turn).lock_owned().await;
+    let sync_guard = Arc::clone(&shared.saves.sync_lock).lock_owned().await;
     let (shared, (sender, outcome)) = (Arc::clone(shared), oneshot::channel());
     spawn(move || {
-        let made = without_panic(|| {
+        let created = without_panic(|| {
             let work = TempDir::create(shared.identity.dir.join(SYNC_DIR))?;
             let is_cancelled = || shared.stop.is_draining() || sender.is_closed();
             let Written { path, len_bytes, .. } =
                 write::write(&shared, work.path(), || (), &is_cancelled)?;
             let file = File::open(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-            Ok(Snapshot { file, len_bytes, _work: work, _turn: turn })
+            Ok(Snapshot { file, len_bytes, _work: work, _sync_guard: sync_guard })
         });
         // The client may have disconnected.
-        let _ = sender.send(made);
+        let _ = sender.send(created);
     })?;
     outcome.await.map_err(|_| PANICKED.to_owned())?
 }

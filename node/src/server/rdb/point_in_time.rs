@@ -71,11 +71,11 @@ impl PointInTime {
         let backup = runtime.block_on(shared.keeper.begin_backup())?;
         on_capture();
         let now_ms = backup.metadata().begun_ms.max(backup.metadata().clock_ms);
-        let piece = Cursor::default();
-        let mut pieces =
-            BackupStream { runtime: &runtime, backup, piece, is_cancelled, failed: None };
-        let copied = copy(&mut pieces, work_dir);
-        let data = copied.map_err(|why| pieces.failed.take().unwrap_or(why))?;
+        let chunk = Cursor::default();
+        let mut chunks =
+            BackupStream { runtime: &runtime, backup, chunk, is_cancelled, failed: None };
+        let copied = copy(&mut chunks, work_dir);
+        let data = copied.map_err(|why| chunks.failed.take().unwrap_or(why))?;
         Ok(PointInTime { now_ms, units: Units::default(), data })
     }
 
@@ -155,7 +155,7 @@ fn copy(from: impl Read, dir: &Path) -> Result<Data, String> {
 struct BackupStream<'a> {
     runtime: &'a Runtime,
     backup: ShardedBackup,
-    piece: Cursor<Vec<u8>>,
+    chunk: Cursor<Vec<u8>>,
     is_cancelled: &'a dyn Fn() -> bool,
     /// The error that ended the stream early, if any.
     failed: Option<String>,
@@ -163,14 +163,14 @@ struct BackupStream<'a> {
 
 impl Read for BackupStream<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        if self.piece.position() == self.piece.get_ref().len() as u64 {
+        if self.chunk.position() == self.chunk.get_ref().len() as u64 {
             let next = match (self.is_cancelled)() {
                 true => Err(CANCELLED.to_owned()),
                 false => self.runtime.block_on(self.backup.next()),
             };
             let next = next.inspect_err(|why| self.failed = Some(why.clone()));
-            self.piece = Cursor::new(next.map_err(io::Error::other)?.unwrap_or_default());
+            self.chunk = Cursor::new(next.map_err(io::Error::other)?.unwrap_or_default());
         }
-        self.piece.read(into)
+        self.chunk.read(into)
     }
 }

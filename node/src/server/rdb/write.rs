@@ -38,20 +38,20 @@ pub(super) fn write(
     let path = work_dir.join("rdb");
     let failed = |error| format!("cannot write {}: {error}", path.display());
     let mut file = File::create_new(&path).map_err(failed)?;
-    let moment = PointInTime::capture(shared, work_dir, on_capture, is_cancelled)?;
-    let time_seconds = moment.now_ms / 1000;
+    let snapshot = PointInTime::capture(shared, work_dir, on_capture, is_cancelled)?;
+    let time_seconds = snapshot.now_ms / 1000;
     let time = time_seconds.to_string();
-    let about = [(CAIRN_FIELD, env!("CARGO_PKG_VERSION")), (TIME_FIELD, time.as_str())];
+    let aux_fields = [(CAIRN_FIELD, env!("CARGO_PKG_VERSION")), (TIME_FIELD, time.as_str())];
     let (mut len_bytes, mut synced_bytes) = (0, 0);
-    let mut put = |piece: &[u8], _| {
+    let mut put = |chunk: &[u8], _| {
         if is_cancelled() {
             return Err(CANCELLED.to_owned());
         }
-        if moment.blocks_writers() {
+        if snapshot.blocks_writers() {
             return Err(BLOCKS_WRITERS.to_owned());
         }
-        file.write_all(piece).map_err(failed)?;
-        len_bytes += piece.len() as u64;
+        file.write_all(chunk).map_err(failed)?;
+        len_bytes += chunk.len() as u64;
         if len_bytes - synced_bytes >= SYNC_BYTES {
             synced_bytes = len_bytes;
             file.sync_data().map_err(failed)?;
@@ -59,8 +59,8 @@ pub(super) fn write(
         Ok(())
     };
     let options = ExportOptions { has_field_ttls: true, ..ExportOptions::default() };
-    let exported = export(&moment.shards(), moment.now_ms, &about, options, &mut put)?;
-    drop(moment);
+    let exported = export(&snapshot.shards(), snapshot.now_ms, &aux_fields, options, &mut put)?;
+    drop(snapshot);
     check_complete(&exported)?;
     if exported.indexes > 0 {
         tracing::warn!(

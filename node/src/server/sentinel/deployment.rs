@@ -77,9 +77,10 @@ impl Deployment {
         let status = first.status();
         let mut others: Vec<Instance> =
             first.members().iter().map(|member| instance(shared, member, local)).collect();
-        let place = |node| others.iter().position(|other| Some(other.node) == node);
-        let at =
-            [leader, last_master, others.first().map(|any| any.node)].into_iter().find_map(place);
+        let position = |node| others.iter().position(|other| Some(other.node) == node);
+        let at = [leader, last_master, others.first().map(|any| any.node)]
+            .into_iter()
+            .find_map(position);
         let mut master = others.remove(at?);
         master.is_up = leader == Some(master.node);
         Some(Deployment {
@@ -156,7 +157,7 @@ pub(super) fn id(shared: &Shared, node: NodeId) -> String {
 }
 
 fn instance(shared: &Shared, member: &GroupMember, local: IpAddr) -> Instance {
-    let (node, keeper) = (member.node, &shared.keeper);
+    let (node, manager) = (member.node, &shared.keeper);
     let address = match shared.peers {
         Some(_) => member.client_host_port(),
         None => client_advertise(&shared.config.get())
@@ -168,11 +169,13 @@ fn instance(shared: &Shared, member: &GroupMember, local: IpAddr) -> Instance {
         node,
         id: id(shared, node),
         address: Address::new(address),
-        sentinel: keeper.sentinel_address(node).map(Address::new),
+        sentinel: manager.sentinel_address(node).map(Address::new),
         // Prefer Raft's view: the leader hears from members more often than they poll each other.
-        is_up: member.seen_ms.map_or_else(|| keeper.is_responsive(node), |_| member.is_reachable()),
+        is_up: member
+            .seen_ms
+            .map_or_else(|| manager.is_responsive(node), |_| member.is_reachable()),
         is_voter: member.is_voter,
-        silent_ms: keeper.silence(node).unwrap_or(shared.identity.started.elapsed()).as_millis()
+        silent_ms: manager.silence(node).unwrap_or(shared.identity.started.elapsed()).as_millis()
             as u64,
         offset: member.matched.map_or(0, |index| index.0),
     }

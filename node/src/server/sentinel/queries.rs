@@ -261,10 +261,12 @@ pub(super) fn info(monitor: &Monitor, local: SocketAddr, argv: Argv<'_>, w: &mut
         u8::from(master.is_some()),
         master.unwrap_or_default(),
     );
-    let is_asked = |name: &str| argv.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-    let wants_all = argv.len() == 1 || ["all", "default", "everything"].into_iter().any(is_asked);
+    let is_requested =
+        |name: &str| argv.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
+    let wants_all =
+        argv.len() == 1 || ["all", "default", "everything"].into_iter().any(is_requested);
     let sections = [("Server", server), ("Sentinel", sentinel)].into_iter();
-    let wanted = sections.filter(|(name, _)| wants_all || is_asked(name));
+    let wanted = sections.filter(|(name, _)| wants_all || is_requested(name));
     let texts: Vec<String> = wanted.map(|(name, lines)| format!("# {name}\r\n{lines}")).collect();
     w.bulk(texts.join("\r\n").as_bytes());
 }

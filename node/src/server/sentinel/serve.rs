@@ -52,20 +52,20 @@ pub fn start(
     }));
     let shared = Arc::clone(shared);
     let spawn = move |listeners| {
-        let places = Arc::new(Semaphore::new(shared.config.get().maxclients as usize));
+        let permits = Arc::new(Semaphore::new(shared.config.get().maxclients as usize));
         let monitor = Rc::new(Monitor::new(shared));
         for listener in listeners {
-            spawn_local(accept_all(listener, Rc::clone(&monitor), Arc::clone(&places)));
+            spawn_local(accept_all(listener, Rc::clone(&monitor), Arc::clone(&permits)));
         }
         spawn_local(async move { monitor.watch().await });
     };
     PortThread::start("cairn-sentinel", || register(listeners), spawn).map(Some)
 }
 
-async fn accept_all(listener: TcpListener, monitor: Rc<Monitor>, places: Arc<Semaphore>) {
+async fn accept_all(listener: TcpListener, monitor: Rc<Monitor>, permits: Arc<Semaphore>) {
     loop {
         let Some((socket, _)) = accepted(listener.accept().await).await else { continue };
-        let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
             // Does not block, since the socket's send buffer is empty.
             let _ = SockRef::from(&socket).send(TOO_MANY_CLIENTS);
             continue;
@@ -83,7 +83,7 @@ async fn accept_all(listener: TcpListener, monitor: Rc<Monitor>, places: Arc<Sem
                     }
                 }
             }
-            drop(place);
+            drop(permit);
         });
     }
 }

@@ -48,7 +48,7 @@ impl CommandCost {
 #[derive(Debug)]
 pub struct Session {
     /// The session's options.
-    pub wish: HotKeysOptions,
+    pub options: HotKeysOptions,
     /// The session's start time, in Unix milliseconds.
     pub started_ms: u64,
     /// The cost of all commands with keys.
@@ -65,14 +65,14 @@ pub struct Session {
     /// The final duration, once the session has ended.
     took: Option<Duration>,
     /// The process's user and system CPU seconds at the start.
-    worked: (f64, f64),
+    cpu_at_start: (f64, f64),
     seeds: Seeds,
 }
 
 impl Session {
-    fn new(wish: HotKeysOptions) -> Session {
+    fn new(options: HotKeysOptions) -> Session {
         Session {
-            wish,
+            options,
             started_ms: clock::wall_ms(),
             all: CommandCost::default(),
             selected: CommandCost::default(),
@@ -82,7 +82,7 @@ impl Session {
             by_bytes: TopKeys::default(),
             started: clock::now(),
             took: None,
-            worked: host::cpu_seconds(),
+            cpu_at_start: host::cpu_seconds(),
             seeds: Seeds::new(),
         }
     }
@@ -100,17 +100,18 @@ impl Session {
     /// Returns the process's user and system CPU time since the session began.
     pub fn cpu_ms(&self) -> [u64; 2] {
         let (user, kernel) = host::cpu_seconds();
-        [user - self.worked.0, kernel - self.worked.1].map(|seconds| (seconds * 1000.0) as u64)
+        [user - self.cpu_at_start.0, kernel - self.cpu_at_start.1]
+            .map(|seconds| (seconds * 1000.0) as u64)
     }
 
     /// Returns the top keys by execution time, in nanoseconds.
     pub fn top_by_time(&self) -> Vec<(&[u8], u64)> {
-        self.by_time.heaviest(self.wish.count)
+        self.by_time.heaviest(self.options.count)
     }
 
     /// Returns the top keys by network bytes.
     pub fn top_by_bytes(&self) -> Vec<(&[u8], u64)> {
-        self.by_bytes.heaviest(self.wish.count)
+        self.by_bytes.heaviest(self.options.count)
     }
 
     fn note<'a>(&mut self, keys: impl ExactSizeIterator<Item = &'a [u8]>, taken: CommandCost) {
@@ -118,20 +119,20 @@ impl Session {
         let mut keys = keys.peekable();
         let Some(first) = keys.peek() else { return };
         self.all.add(taken);
-        let slots = &self.wish.slots;
+        let slots = &self.options.slots;
         if !slots.is_empty() && !slots.contains(&slot_of(first)) {
             return;
         }
         self.selected.add(taken);
-        if self.wish.sample > 1 && !self.seeds.next_seed().is_multiple_of(self.wish.sample) {
+        if self.options.sample > 1 && !self.seeds.next_seed().is_multiple_of(self.options.sample) {
             return;
         }
         self.sampled.add(taken);
         for key in keys {
-            if self.wish.by_time {
+            if self.options.by_time {
                 self.by_time.add(key, taken.nanos / count);
             }
-            if self.wish.by_bytes {
+            if self.options.by_bytes {
                 self.by_bytes.add(key, taken.bytes / count);
                 self.key_bytes += taken.bytes / count;
             }
@@ -158,7 +159,7 @@ impl HotKeys {
     pub fn session(&self) -> MutexGuard<'_, Option<Session>> {
         let mut session = self.session.lock();
         if let Some(session) = session.as_mut()
-            && let Some(longest) = session.wish.longest
+            && let Some(longest) = session.options.longest
             && session.is_active()
             && session.started.elapsed() >= longest
         {
@@ -169,12 +170,12 @@ impl HotKeys {
     }
 
     /// Starts a session. Returns false if one is running.
-    pub fn start(&self, wish: HotKeysOptions) -> bool {
+    pub fn start(&self, options: HotKeysOptions) -> bool {
         let mut session = self.session();
         if session.as_ref().is_some_and(Session::is_active) {
             return false;
         }
-        *session = Some(Session::new(wish));
+        *session = Some(Session::new(options));
         self.is_on.store(true, Ordering::Relaxed);
         true
     }

@@ -128,7 +128,7 @@ pub struct Snapshot {
     /// A key migration is in progress.
     pub is_moving: bool,
     /// The cluster's unhealthy shards.
-    pub troubles: UnhealthyShards,
+    pub unhealthy_shards: UnhealthyShards,
     /// This node is a voter in a shard other than the first that has no reachable leader.
     pub misses_shard_leader: bool,
     pub totals: Totals,
@@ -176,8 +176,8 @@ pub struct Snapshot {
     pub commit_us_max: u64,
     pub scrub_passes: u64,
     pub scrub_extents: [u64; 2],
-    pub scrub_damaged: u64,
-    pub scrub_damaged_at: u64,
+    pub scrub_corrupt: u64,
+    pub scrub_corrupt_at: u64,
     pub scrub_trusted: bool,
     pub recovered_entries: u64,
     pub recovered_scanned_bytes: u64,
@@ -205,7 +205,7 @@ pub struct Snapshot {
     /// The node is a voter in the committed membership.
     pub is_voter: bool,
     /// Clients must authenticate.
-    pub asks_password: bool,
+    pub requires_password: bool,
     pub members: Vec<GroupMember>,
     pub peers: Vec<PeerStatus>,
     pub peers_refused: RefusedCounts,
@@ -288,14 +288,14 @@ pub fn gather(shared: &Shared, names: &ClientNames) -> Snapshot {
         unready: readiness::unready(shared),
         is_sharded: shared.shards.is_sharded(),
         write_wait_ms: clock::millis(shared.waits.longest(clock::now())),
-        troubles: shared.keeper.unhealthy_shards(),
+        unhealthy_shards: shared.keeper.unhealthy_shards(),
         role: shared.first_replica().role(),
         is_master: is_master(shared.first_replica().role(), &settings, names),
         is_member: shared.first_replica().is_member(),
         is_taken_out: shared.first_replica().is_removed(),
         is_voter: shared.first_replica().is_voter(),
         raft,
-        asks_password: !shared.acl.default_user(&settings).is_open(),
+        requires_password: !shared.acl.default_user(&settings).is_open(),
         members: shared.first_replica().members(),
         peers: shared.peers.as_ref().map_or_else(Vec::new, |peers| peers.peers()),
         peers_refused: shared.peers.as_ref().map(|peers| peers.refused()).unwrap_or_default(),
@@ -315,8 +315,8 @@ pub fn gather(shared: &Shared, names: &ClientNames) -> Snapshot {
     let (scrubbing, scrubbed) = (&shared.scrubbing, shared.scrubbing.total());
     snapshot.scrub_passes = scrubbing.passes.load(Ordering::Relaxed);
     snapshot.scrub_extents = [scrubbed.extents_done, scrubbed.extents];
-    snapshot.scrub_damaged = scrubbed.damaged;
-    snapshot.scrub_damaged_at = scrubbed.first_damaged_at;
+    snapshot.scrub_corrupt = scrubbed.damaged;
+    snapshot.scrub_corrupt_at = scrubbed.first_damaged_at;
     snapshot.scrub_trusted = scrubbing.trusted.load(Ordering::Relaxed);
     from_store(shared, settings.databases, &mut snapshot);
     snapshot
@@ -540,8 +540,8 @@ fn search(info: &Snapshot, lines: &mut Lines) {
 
 pub(super) fn modules<T>(_: &T, lines: &mut Lines) {
     for (name, version) in MODULES {
-        let about = "api=1,filters=0,usedby=[],using=[],options=[]";
-        lines.field("module", format_args!("name={name},ver={version},{about}"));
+        let attributes = "api=1,filters=0,usedby=[],using=[],options=[]";
+        lines.field("module", format_args!("name={name},ver={version},{attributes}"));
     }
 }
 
@@ -726,8 +726,8 @@ fn replication(s: &Snapshot, lines: &mut Lines) {
     lines.field("role", if s.is_master { "master" } else { "slave" });
     match &s.role {
         Role::Leader => {
-            let there = others.iter().filter(|member| member.is_reachable());
-            lines.field("connected_slaves", there.count());
+            let reachable = others.iter().filter(|member| member.is_reachable());
+            lines.field("connected_slaves", reachable.count());
             for (at, member) in others.iter().enumerate() {
                 let (host, port) = member.client_host_port();
                 let offset = member.matched.map_or(0, |index| index.0);
@@ -809,10 +809,11 @@ fn commandstats(s: &Snapshot, lines: &mut Lines) {
 /// Writes the `latency-tracking-info-percentiles`, interpolated linearly within buckets.
 fn latencystats(s: &Snapshot, lines: &mut Lines) {
     for (spec, totals) in TABLE.iter().zip(&s.totals.commands).filter(|(_, of)| of.calls > 0) {
-        let told = s.latency_percentiles.iter();
-        let told = told.map(|share| format!("p{share}={:.3}", totals.quantile_us(share / 100.0)));
-        let told: Vec<String> = told.collect();
-        lines.field(&format!("latency_percentiles_usec_{}", spec.name), told.join(","));
+        let percentiles = s.latency_percentiles.iter();
+        let percentiles =
+            percentiles.map(|share| format!("p{share}={:.3}", totals.quantile_us(share / 100.0)));
+        let percentiles: Vec<String> = percentiles.collect();
+        lines.field(&format!("latency_percentiles_usec_{}", spec.name), percentiles.join(","));
     }
 }
 
@@ -877,8 +878,8 @@ fn cairn(s: &Snapshot, lines: &mut Lines) {
     lines.field("scrub_passes", s.scrub_passes);
     lines.field("scrub_progress_percent", (done * 100).checked_div(extents).unwrap_or(100));
     lines.field("scrub_checks_reads", u8::from(!s.scrub_trusted));
-    lines.field("scrub_damaged_blocks", s.scrub_damaged);
-    lines.field("scrub_first_damaged_at", s.scrub_damaged_at);
+    lines.field("scrub_damaged_blocks", s.scrub_corrupt);
+    lines.field("scrub_first_damaged_at", s.scrub_corrupt_at);
     lines.field("recovered_epoch", s.recovered_epoch);
     lines.field("recovered_log_entries", s.recovered_entries);
     lines.field("recovered_log_bytes_scanned", s.recovered_scanned_bytes);
@@ -895,8 +896,8 @@ fn cairn(s: &Snapshot, lines: &mut Lines) {
     }
     lines.field("stopped", sanitize_value(&s.stopped));
     lines.field("write_wait_ms", s.write_wait_ms);
-    lines.field("shards_down", s.troubles.down.len());
-    lines.field("shards_short_of_replicas", s.troubles.short.len());
+    lines.field("shards_down", s.unhealthy_shards.down.len());
+    lines.field("shards_short_of_replicas", s.unhealthy_shards.short.len());
     lines.field("last_voided", sanitize_value(&s.last_voided));
     for work in &s.long_work {
         let (user, db, command, ms) =

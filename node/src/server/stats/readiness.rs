@@ -32,7 +32,7 @@ pub struct WriteStalls(Mutex<StallState>);
 struct StallState {
     /// For each replica with pending work at the last check: its applied index, and since when that
     /// is unchanged.
-    standing: BTreeMap<ShardId, (LogIndex, Instant)>,
+    stalled: BTreeMap<ShardId, (LogIndex, Instant)>,
     /// The longest wait of a client for any shard at that check.
     of_clients: Duration,
 }
@@ -41,26 +41,26 @@ impl WriteStalls {
     /// Returns the longest ongoing stall.
     pub fn longest(&self, now: Instant) -> Duration {
         let waiting = self.0.lock();
-        let of_replicas = waiting.standing.values().map(|(_, since)| now.duration_since(*since));
+        let of_replicas = waiting.stalled.values().map(|(_, since)| now.duration_since(*since));
         of_replicas.fold(waiting.of_clients, Duration::max)
     }
 
     /// Returns the longest stall among the replicas selected by `counts`.
     fn longest_at(&self, now: Instant, counts: impl Fn(ShardId) -> bool) -> Duration {
-        let standing = self.0.lock().standing.clone();
-        let counted = standing.into_iter().filter(|(shard, _)| counts(*shard));
+        let stalled = self.0.lock().stalled.clone();
+        let counted = stalled.into_iter().filter(|(shard, _)| counts(*shard));
         counted.map(|(_, (_, since))| now.duration_since(since)).max().unwrap_or_default()
     }
 
     /// Records the replicas that have pending work, with their applied indexes.
     fn note(&self, busy: Vec<(ShardId, LogIndex)>, of_clients: Duration, now: Instant) {
         let mut waiting = self.0.lock();
-        let standing = busy.into_iter().map(|(shard, applied)| {
-            let before = waiting.standing.get(&shard).filter(|(before, _)| *before == applied);
+        let stalled = busy.into_iter().map(|(shard, applied)| {
+            let before = waiting.stalled.get(&shard).filter(|(before, _)| *before == applied);
             (shard, before.copied().unwrap_or((applied, now)))
         });
-        let standing = standing.collect();
-        *waiting = StallState { standing, of_clients };
+        let stalled = stalled.collect();
+        *waiting = StallState { stalled, of_clients };
     }
 }
 
@@ -68,8 +68,8 @@ impl WriteStalls {
 pub async fn monitor_stalls(shared: &Shared) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let (here, now) = (shared.shards.local(), clock::now());
-        let busy = here.iter().map(|shard| shard.replica()).filter(|one| one.has_waiting());
+        let (routers, now) = (shared.shards.local(), clock::now());
+        let busy = routers.iter().map(|shard| shard.replica()).filter(|one| one.has_waiting());
         let clients = shared.clients.all();
         let of_clients = clients.iter().map(|client| client.shard_wait_ms(now)).max();
         shared.waits.note(
@@ -114,14 +114,14 @@ pub async fn why_not_ready(shared: &Shared, stats: &Stats) -> Option<String> {
     // A cheap read that succeeds only on the leader or through it.
     let spec = CommandId::DbSize.spec();
     let mut submission = Submission::new();
-    let mut way = ShardClient::new(shared.shards.first(), 0, stats, &mut submission);
-    way.batch().push_read(spec, 0, Argv::from(&[&b"DBSIZE"[..]][..]), false);
-    if tokio::time::timeout(PROBE_TIMEOUT, way.run()).await.is_err() {
+    let mut client = ShardClient::new(shared.shards.first(), 0, stats, &mut submission);
+    client.batch().push_read(spec, 0, Argv::from(&[&b"DBSIZE"[..]][..]), false);
+    if tokio::time::timeout(PROBE_TIMEOUT, client.run()).await.is_err() {
         return Some(format!("no leader answered within {} s", PROBE_TIMEOUT.as_secs()));
     }
     let mut reply = Vec::new();
-    way.batch().take_replies(&mut reply);
-    let is_answered = !way.is_lost() && reply.first() == Some(&b':');
+    client.batch().take_replies(&mut reply);
+    let is_answered = !client.is_lost() && reply.first() == Some(&b':');
     (!is_answered).then(|| match error_code(&reply) {
         Some(_) => String::from_utf8_lossy(&reply).trim_start_matches('-').trim_end().to_owned(),
         None => "the leader was lost while it answered".to_owned(),
@@ -135,17 +135,17 @@ mod tests {
     #[test]
     fn a_replica_waits_for_as_long_as_it_has_work_and_applies_none() {
         let (waits, start) = (WriteStalls::default(), clock::now());
-        let look = |seconds, busy: &[(u32, u64)], client_seconds| {
+        let check = |seconds, busy: &[(u32, u64)], client_seconds| {
             let now = start + Duration::from_secs(seconds);
             let busy = busy.iter().map(|(shard, index)| (ShardId(*shard), LogIndex(*index)));
             waits.note(busy.collect(), Duration::from_secs(client_seconds), now);
             waits.longest(now).as_secs()
         };
-        assert_eq!(look(0, &[(0, 1), (3, 7)], 0), 0);
-        assert_eq!(look(20, &[(0, 2), (3, 7)], 0), 20, "the progress of another shard is no help");
-        assert_eq!(look(21, &[(0, 3), (3, 8)], 0), 0);
-        assert_eq!(look(22, &[], 0), 0);
-        assert_eq!(look(60, &[(3, 8)], 0), 0, "it was idle in between");
-        assert_eq!(look(61, &[(3, 8)], 30), 30, "a client waits for another node");
+        assert_eq!(check(0, &[(0, 1), (3, 7)], 0), 0);
+        assert_eq!(check(20, &[(0, 2), (3, 7)], 0), 20, "the progress of another shard is no help");
+        assert_eq!(check(21, &[(0, 3), (3, 8)], 0), 0);
+        assert_eq!(check(22, &[], 0), 0);
+        assert_eq!(check(60, &[(3, 8)], 0), 0, "it was idle in between");
+        assert_eq!(check(61, &[(3, 8)], 30), 30, "a client waits for another node");
     }
 }

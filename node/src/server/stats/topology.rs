@@ -34,7 +34,7 @@ pub struct Node {
     /// The node's `--zone`; empty if unset.
     pub zone: String,
     /// Whether it has responded recently.
-    pub is_there: bool,
+    pub is_reachable: bool,
     /// Its master, if it is a replica.
     pub master: Option<NodeId>,
 }
@@ -88,13 +88,14 @@ impl Topology {
                     port,
                     peer_port: peer_port(shared, &known, *node),
                     zone: shared.keeper.zone(*node),
-                    is_there: shared.keeper.is_responsive(*node),
+                    is_reachable: shared.keeper.is_responsive(*node),
                     master: None,
                 })
             })
             .collect();
-        let leader =
-            |way: &ShardRoute| shared.keeper.leader(way).filter(|leader| is_in(&nodes, *leader));
+        let leader = |route: &ShardRoute| {
+            shared.keeper.leader(route).filter(|leader| is_in(&nodes, *leader))
+        };
         let mut slots: Vec<Slots> = Vec::new();
         match &table {
             None => {
@@ -225,7 +226,7 @@ mod tests {
             port: 7379,
             peer_port: 16379,
             zone: String::new(),
-            is_there: true,
+            is_reachable: true,
             master: None,
         }
     }

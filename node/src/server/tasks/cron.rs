@@ -22,15 +22,16 @@ const ACCOUNTS_PER_SWEEP: usize = 200;
 enum Verdict {
     Keep,
     Idle,
-    TakesNothing,
+    OutputStalled,
 }
 
 /// Closes connections that were idle past `timeout`, or whose replies have waited too long.
 pub fn sweep(shared: &Shared, stats: &Stats, now: Instant) {
     shared.history.note(&shared.metrics, now);
     // Skip busy replicas: this thread also handles signals and must not block.
-    let here = shared.shards.local();
-    let idle = here.iter().map(|shard| shard.replica()).filter(|replica| !replica.is_engine_busy());
+    let routers = shared.shards.local();
+    let idle =
+        routers.iter().map(|shard| shard.replica()).filter(|replica| !replica.is_engine_busy());
     shared.note_memory(idle.map(|replica| replica.read().store().usage().live_bytes).sum());
     let settings = shared.config.get();
     shared.tracking.enforce_key_limit(shared, &settings);
@@ -42,7 +43,7 @@ pub fn sweep(shared: &Shared, stats: &Stats, now: Instant) {
         match check_client(&client, &settings, now) {
             Verdict::Keep => {}
             Verdict::Idle => client.kill(),
-            Verdict::TakesNothing => {
+            Verdict::OutputStalled => {
                 stats.count(Counter::client_output_buffer_limit_disconnections, 1);
                 tracing::warn!("closing client {}: it does not read its replies", client.address);
                 client.kill();
@@ -112,10 +113,10 @@ fn check_client(client: &Client, settings: &Settings, now: Instant) -> Verdict {
     let over_soft = soft.soft_bytes > 0
         && client.waiting_bytes() > soft.soft_bytes
         && past(soft.soft_seconds.max(1), stalled_ms);
-    let is_crowded =
+    let is_over_limit =
         past(soft.soft_seconds.max(1), client.over_soft_limit_ms(now, soft.soft_bytes));
-    if over_soft || is_crowded || past(settings.output_stall_seconds, stalled_ms) {
-        return Verdict::TakesNothing;
+    if over_soft || is_over_limit || past(settings.output_stall_seconds, stalled_ms) {
+        return Verdict::OutputStalled;
     }
     // Subscribers are exempt from the idle timeout.
     let may_idle = stalled_ms > 0 || client.class() == Class::PubSub;
@@ -149,7 +150,7 @@ mod tests {
         assert_eq!(check_client(&client, &settings, later), Verdict::Idle);
         assert_eq!(check_client(&client, &settings, start), Verdict::Keep);
         client.note_output(start, 10);
-        assert_eq!(check_client(&client, &settings, later), Verdict::TakesNothing);
+        assert_eq!(check_client(&client, &settings, later), Verdict::OutputStalled);
         settings.output_stall_seconds = 0;
         assert_eq!(
             check_client(&client, &settings, later),
@@ -158,7 +159,7 @@ mod tests {
         );
         settings.output_limits.normal.soft_bytes = 9;
         settings.output_limits.normal.soft_seconds = 50;
-        assert_eq!(check_client(&client, &settings, later), Verdict::TakesNothing);
+        assert_eq!(check_client(&client, &settings, later), Verdict::OutputStalled);
         client.note_output(start, 9);
         assert_eq!(check_client(&client, &settings, later), Verdict::Keep);
     }
@@ -198,7 +199,7 @@ mod tests {
             "since when is not known"
         );
         assert_eq!(check_client(&client, &settings, after(209)), Verdict::Keep);
-        assert_eq!(check_client(&client, &settings, after(210)), Verdict::TakesNothing);
+        assert_eq!(check_client(&client, &settings, after(210)), Verdict::OutputStalled);
         client.outbox.note_sent(1);
         assert_eq!(check_client(&client, &settings, after(211)), Verdict::Keep);
         client.outbox.note_sent(3);

@@ -16,9 +16,9 @@ pub struct PortSpec {
     /// The offset from the client port.
     offset: u16,
     /// Log text for running without the port.
-    lacking: &'static str,
+    unavailable_text: &'static str,
     /// Error text for failing to bind an explicit port.
-    doing: &'static str,
+    action: &'static str,
     choice: fn(&Settings) -> DerivedPort,
     /// Returns all bind addresses, and the optional ones.
     addresses: fn(&Settings) -> (&[IpAddr], &[IpAddr]),
@@ -28,28 +28,28 @@ pub struct PortSpec {
 pub const HTTP: PortSpec = PortSpec {
     option: "--http-port",
     offset: HTTP_PORT_OFFSET,
-    lacking: "no console and no metrics",
-    doing: "answer HTTP",
+    unavailable_text: "no console and no metrics",
+    action: "answer HTTP",
     choice: |settings| settings.http_port,
-    addresses: |settings| (&settings.http_bind, &settings.http_bind_if_there),
+    addresses: |settings| (&settings.http_bind, &settings.optional_http_bind),
 };
 
 /// The port for Redis Cluster clients.
 pub const DIRECT: PortSpec = PortSpec {
     option: "--direct-port",
     offset: DIRECT_PORT_OFFSET,
-    lacking: "no port for Redis Cluster clients",
-    doing: "listen for Redis Cluster clients",
+    unavailable_text: "no port for Redis Cluster clients",
+    action: "listen for Redis Cluster clients",
     choice: |settings| settings.direct_port,
-    addresses: |settings| (&settings.bind, &settings.bind_if_there),
+    addresses: |settings| (&settings.bind, &settings.optional_bind),
 };
 
 /// The port for Redis Sentinel clients.
 pub const SENTINEL: PortSpec = PortSpec {
     option: "--sentinel-port",
     offset: 20_000,
-    lacking: "no port for Redis Sentinel clients",
-    doing: "listen for Redis Sentinel clients",
+    unavailable_text: "no port for Redis Sentinel clients",
+    action: "listen for Redis Sentinel clients",
     choice: |settings| settings.sentinel.port,
     ..DIRECT
 };
@@ -80,9 +80,9 @@ impl Bound {
             DerivedPort::Auto => match clients.checked_add(purpose.offset) {
                 Some(port) => (port, false),
                 None => {
-                    let PortSpec { lacking, option, .. } = purpose;
+                    let PortSpec { unavailable_text, option, .. } = purpose;
                     tracing::warn!(
-                        "{lacking}: the port derived from {clients} is out of range; set one with \
+                        "{unavailable_text}: the port derived from {clients} is out of range; set one with \
                          {option}"
                     );
                     return Ok(nothing);
@@ -90,7 +90,7 @@ impl Bound {
             },
         };
         let (mut sockets, mut missing) = (Vec::new(), None);
-        let (addresses, if_there) = (purpose.addresses)(settings);
+        let (addresses, optional) = (purpose.addresses)(settings);
         for ip in addresses {
             let address = SocketAddr::new(*ip, port);
             match bind(address) {
@@ -102,7 +102,7 @@ impl Bound {
                     sockets.push(socket);
                 }
                 Err(error)
-                    if if_there.contains(ip)
+                    if optional.contains(ip)
                         && (is_addr_unavailable(&error)
                             || !is_given
                             || settings.binds_by_default()) =>
@@ -140,8 +140,9 @@ impl Bound {
             match listen(socket, backlog) {
                 Ok(listener) => listeners.push(listener),
                 Err(error) => {
-                    let goes_on = self.purpose.handle_bind_error(&error, address, self.is_given);
-                    return goes_on.map(|()| Vec::new());
+                    let can_continue =
+                        self.purpose.handle_bind_error(&error, address, self.is_given);
+                    return can_continue.map(|()| Vec::new());
                 }
             }
         }
@@ -157,18 +158,18 @@ impl PortSpec {
         address: SocketAddr,
         is_given: bool,
     ) -> Result<(), String> {
-        let PortSpec { option, offset, lacking, doing, .. } = self;
+        let PortSpec { option, offset, unavailable_text, action, .. } = self;
         let is_taken = error.kind() == ErrorKind::AddrInUse;
         if is_taken && !is_given {
             tracing::warn!(
-                "{lacking}: {address} (client port + {offset}) is in use; set {option} to another \
+                "{unavailable_text}: {address} (client port + {offset}) is in use; set {option} to another \
                  port, or to `no`"
             );
             return Ok(());
         }
         let why = if is_taken { "the port is in use".to_owned() } else { error.to_string() };
         Err(format!(
-            "cannot {doing} at {address}: {why}; set {option} to another port, or to `no` to \
+            "cannot {action} at {address}: {why}; set {option} to another port, or to `no` to \
              disable it"
         ))
     }
@@ -192,8 +193,8 @@ mod tests {
         let mut settings = Settings { port: port - HTTP_PORT_OFFSET, ..Settings::defaults() };
         assert_eq!(listeners(&settings), Ok(vec![SocketAddr::from(([127, 0, 0, 1], port))]));
         (settings.port, settings.tls.port) = (0, settings.port);
-        let beside_tls = listeners(&settings);
-        assert_eq!(beside_tls, Ok(vec![SocketAddr::from(([127, 0, 0, 1], port))]), "TLS alone");
+        let with_tls = listeners(&settings);
+        assert_eq!(with_tls, Ok(vec![SocketAddr::from(([127, 0, 0, 1], port))]), "TLS alone");
         let _taken = TcpListener::bind(("127.0.0.1", port)).expect("it was free");
         assert_eq!(listeners(&settings), Ok(vec![]), "it was derived");
         settings.http_port = DerivedPort::Given(port);
@@ -210,11 +211,12 @@ mod tests {
     #[test]
     fn an_optional_address_may_be_missing() {
         // A TEST-NET-1 address, which no machine has.
-        let (nowhere, here) = ([192, 0, 2, 1].into(), [127, 0, 0, 1].into());
+        let (unassigned, loopback) = ([192, 0, 2, 1].into(), [127, 0, 0, 1].into());
         let mut settings = Settings { port: 0, ..Settings::defaults() };
-        (settings.http_bind, settings.http_bind_if_there) = (vec![nowhere, here], vec![nowhere]);
+        (settings.http_bind, settings.optional_http_bind) =
+            (vec![unassigned, loopback], vec![unassigned]);
         assert_eq!(listeners(&settings).expect("one of them is here").len(), 1);
-        settings.http_bind = vec![nowhere];
+        settings.http_bind = vec![unassigned];
         assert!(listeners(&settings).expect_err("nothing is left").contains("192.0.2.1"));
     }
 

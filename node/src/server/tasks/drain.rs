@@ -25,19 +25,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Waits for the I/O threads, each of which exits when its last connection closes.
 pub fn drain(shared: &Shared, threads: &[JoinHandle<()>]) {
     let start = clock::now();
-    let (mut looked, mut closed, mut sent) = (start, 0, BTreeMap::new());
+    let (mut checked_at, mut closed, mut sent) = (start, 0, BTreeMap::new());
     while !threads.iter().all(JoinHandle::is_finished) {
-        let here = shared.shards.local();
-        here.iter().for_each(|shard| shard.replica().drive());
+        let routers = shared.shards.local();
+        routers.iter().for_each(|shard| shard.replica().drive());
         let now = clock::now();
         if now - start > DRAIN_TIMEOUT + POLL_INTERVAL * 5 {
             // Uninterruptible work ends when the process exits.
             break;
         }
-        if now - looked >= POLL_INTERVAL {
-            looked = now;
+        if now - checked_at >= POLL_INTERVAL {
+            checked_at = now;
             // Also stop scripts that were queued behind the last one.
-            here.iter().for_each(|shard| shard.replica().kill_script());
+            routers.iter().for_each(|shard| shard.replica().kill_script());
             let clients = shared.clients.all();
             detect_read_progress(&clients, &mut sent, now);
             for client in clients {
@@ -76,9 +76,9 @@ fn detect_read_progress(clients: &[Arc<Client>], sent: &mut BTreeMap<u64, u64>, 
 }
 
 fn has_timed_out(client: &Client, start: Instant, now: Instant) -> bool {
-    let (held_up, takes) = client.stall_time(now);
-    let most = if takes { READ_STALL_TIMEOUT } else { REPLY_TIMEOUT };
-    held_up.min(now - start) >= most || now - start >= DRAIN_TIMEOUT
+    let (stalled, has_output) = client.stall_time(now);
+    let timeout = if has_output { READ_STALL_TIMEOUT } else { REPLY_TIMEOUT };
+    stalled.min(now - start) >= timeout || now - start >= DRAIN_TIMEOUT
 }
 
 #[cfg(test)]

@@ -59,12 +59,12 @@ pub struct Handshakes {
 }
 
 impl Handshakes {
-    /// Starts the thread. Established connections go to `dealer`, which records into `stats`.
+    /// Starts the thread. Established connections go to `dispatcher`, which records into `stats`.
     ///
     /// # Errors
     /// The thread or its runtime cannot be created.
     pub fn start(
-        dealer: ClientDispatcher,
+        dispatcher: ClientDispatcher,
         shared: Arc<Shared>,
         certificate: Arc<Certificate>,
         stats: Arc<Stats>,
@@ -73,8 +73,8 @@ impl Handshakes {
         let (sender, arrivals) = channel(1);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let work = move || {
-            let said = Cell::new(None);
-            let host = HandshakeContext { dealer, shared, certificate, stats, said };
+            let logged_at = Cell::new(None);
+            let host = HandshakeContext { dispatcher, shared, certificate, stats, logged_at };
             LocalSet::new().block_on(&runtime, run_handshakes(arrivals, Rc::new(host)));
         };
         let thread = crate::ops::threads::named("cairn-tls").spawn(work)?;
@@ -108,18 +108,18 @@ impl HandshakeSender {
 
 /// State shared by all handshakes.
 struct HandshakeContext {
-    dealer: ClientDispatcher,
+    dispatcher: ClientDispatcher,
     shared: Arc<Shared>,
     certificate: Arc<Certificate>,
     stats: Arc<Stats>,
     /// When a rejection was last logged.
-    said: Cell<Option<Instant>>,
+    logged_at: Cell<Option<Instant>>,
 }
 
 /// Why a handshake failed.
 enum Failure {
     /// The peer disconnected, as load balancer probes and port scans do.
-    Gone,
+    Disconnected,
     /// The client sent plaintext.
     Plain,
     /// TLS negotiation failed.
@@ -128,14 +128,14 @@ enum Failure {
 
 impl From<io::Error> for Failure {
     fn from(_: io::Error) -> Failure {
-        Failure::Gone
+        Failure::Disconnected
     }
 }
 
 async fn run_handshakes(mut arrivals: Receiver<Arrival>, host: Rc<HandshakeContext>) {
     let mut tasks = JoinSet::new();
     let mut open: BTreeMap<u64, (AbortHandle, SocketAddr)> = BTreeMap::new();
-    let mut looks = interval(CERT_POLL_INTERVAL);
+    let mut ticks = interval(CERT_POLL_INTERVAL);
     for number in 0.. {
         let (stream, address) = loop {
             tokio::select! {
@@ -148,7 +148,7 @@ async fn run_handshakes(mut arrivals: Receiver<Arrival>, host: Rc<HandshakeConte
                         open.remove(&ended);
                     }
                 }
-                _ = looks.tick() => host.certificate.check_for_updates(),
+                _ = ticks.tick() => host.certificate.check_for_updates(),
             }
         };
         if open.len() >= HANDSHAKES_MAX
@@ -173,12 +173,12 @@ impl HandshakeContext {
         // A failure only makes the handshake slower.
         let _ = socket.set_nodelay(true);
         match timeout(HANDSHAKE_TIMEOUT, complete_handshake(&socket, &mut session)).await {
-            Ok(Ok(())) => match self.dealer.admit(&socket, address) {
+            Ok(Ok(())) => match self.dispatcher.admit(&socket, address) {
                 Ok(client) => return self.dispatch(socket, session, client),
                 // Both error replies fit in the socket's empty send buffer.
                 Err(refusal) => drop(session.writer().write(refusal)),
             },
-            Ok(Err(Failure::Gone)) => return,
+            Ok(Err(Failure::Disconnected)) => return,
             Ok(Err(Failure::Plain)) => {
                 self.refuse(address, "it does not speak TLS");
                 drop(socket.try_write(PLAIN));
@@ -196,7 +196,7 @@ impl HandshakeContext {
         match socket.into_std() {
             Ok(stream) => {
                 let tls = Some(Box::new(session));
-                self.dealer.dispatch(Accepted { stream, tls, client });
+                self.dispatcher.dispatch(Accepted { stream, tls, client });
             }
             Err(_) => self.shared.clients.remove(client.id),
         }
@@ -207,8 +207,12 @@ impl HandshakeContext {
     fn refuse(&self, address: SocketAddr, why: &str) {
         self.stats.count(Counter::rejected_connections, 1);
         let now = clock::now();
-        if self.said.get().is_none_or(|said| now.duration_since(said) >= LOG_INTERVAL) {
-            self.said.set(Some(now));
+        if self
+            .logged_at
+            .get()
+            .is_none_or(|logged_at| now.duration_since(logged_at) >= LOG_INTERVAL)
+        {
+            self.logged_at.set(Some(now));
             tracing::info!("refused {address} on the TLS port: {why}");
         }
     }
@@ -229,7 +233,7 @@ async fn complete_handshake(
 ) -> Result<(), Failure> {
     let mut first = [0];
     if socket.peek(&mut first).await? == 0 {
-        return Err(Failure::Gone);
+        return Err(Failure::Disconnected);
     }
     if first[0] != HANDSHAKE {
         return Err(Failure::Plain);
@@ -245,7 +249,7 @@ async fn complete_handshake(
             return Ok(());
         }
         match session.read_tls(&mut NonBlockingIo(socket)) {
-            Ok(0) => return Err(Failure::Gone),
+            Ok(0) => return Err(Failure::Disconnected),
             Ok(_) => {
                 session.process_new_packets().map_err(|error| Failure::Refused(reason(&error)))?;
             }

@@ -41,10 +41,10 @@ impl IoThread {
     pub fn start(number: usize, shared: Arc<Shared>) -> std::io::Result<IoThread> {
         let (sender, receiver) = unbounded_channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (tell, told) = channel();
+        let (started_tx, started_rx) = channel();
         let work = move || {
             // Cannot fail, since the spawning thread is waiting to receive.
-            let _ = tell.send(host::thread_proc_dir());
+            let _ = started_tx.send(host::thread_proc_dir());
             if number == 0 {
                 // The other threads serve only under load, and may be left without connections.
                 enable_fast_path();
@@ -52,7 +52,7 @@ impl IoThread {
             LocalSet::new().block_on(&runtime, serve_all(receiver, Thread::new(number, shared)));
         };
         let handle = crate::ops::threads::named(format!("cairn-io-{number}")).spawn(work)?;
-        let directory = told.recv().map_err(std::io::Error::other)?;
+        let directory = started_rx.recv().map_err(std::io::Error::other)?;
         Ok(IoThread { sender, handle, directory })
     }
 

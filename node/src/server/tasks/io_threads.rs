@@ -42,7 +42,7 @@ pub struct IoThreads {
     version: AtomicU64,
     /// Round-robin counter for new connections.
     next: AtomicUsize,
-    look: Mutex<Autoscaler>,
+    autoscaler: Mutex<Autoscaler>,
 }
 
 /// The last load sample and the scaling state.
@@ -54,7 +54,7 @@ struct Autoscaler {
     /// Total CPU idle time, if it was sampled.
     idle: Option<Duration>,
     /// Consecutive samples that allowed scaling down, and the highest thread count among them.
-    fewer: (u32, usize),
+    scale_down_streak: (u32, usize),
     /// A thread count that could not be started.
     refused: Option<usize>,
 }
@@ -70,20 +70,20 @@ impl IoThreads {
 
     /// Adjusts the number of active threads. Called periodically.
     pub fn autoscale(&self, shared: &Arc<Shared>) {
-        let mut look = self.look.lock();
+        let mut autoscaler = self.autoscaler.lock();
         let serving = self.serving();
         let wanted = match shared.config.get().io_threads {
             Some(count) => count,
-            None => match look.sample(serving, &self.threads.read()) {
+            None => match autoscaler.sample(serving, &self.threads.read()) {
                 Some(count) => count.min(host::cores()),
                 None => return,
             },
         };
-        if wanted == serving || look.refused.is_some_and(|count| count <= wanted) {
+        if wanted == serving || autoscaler.refused.is_some_and(|count| count <= wanted) {
             return;
         }
         if let Err(error) = self.serve_with(wanted, shared) {
-            look.refused = Some(wanted);
+            autoscaler.refused = Some(wanted);
             tracing::warn!("{serving} threads serve connections, and not {wanted}: {error}");
         }
     }
@@ -155,14 +155,14 @@ impl Autoscaler {
         let idle_before = self.idle.replace(idle)?;
         let idle = idle.saturating_sub(idle_before).as_secs_f64() / since.as_secs_f64();
         let fitting = desired_threads(serving, busy, idle);
-        self.fewer = match self.fewer {
+        self.scale_down_streak = match self.scale_down_streak {
             _ if fitting >= serving => (0, 0),
-            (looks, most) => (looks + 1, most.max(fitting)),
+            (samples, most) => (samples + 1, most.max(fitting)),
         };
-        match self.fewer {
+        match self.scale_down_streak {
             (0, _) => Some(fitting),
             (SCALE_DOWN_SAMPLES.., most) => {
-                self.fewer = (0, 0);
+                self.scale_down_streak = (0, 0);
                 Some(most)
             }
             _ => None,

@@ -95,7 +95,7 @@ pub enum AcceptTarget {
     /// An I/O thread.
     Serve(ClientDispatcher),
     /// The TLS handshake thread.
-    Shake(HandshakeSender),
+    Handshake(HandshakeSender),
 }
 
 /// Accepts connections until this future is dropped or its task is aborted.
@@ -104,19 +104,19 @@ pub async fn accept_all(listener: TcpListener, next: AcceptTarget) {
         let Some((stream, address)) = accepted(listener.accept().await).await else { continue };
         let Ok(stream) = stream.into_std() else { continue };
         match &next {
-            AcceptTarget::Serve(dealer) => dealer.accept(stream, address),
-            AcceptTarget::Shake(shaking) => shaking.submit(stream, address).await,
+            AcceptTarget::Serve(dispatcher) => dispatcher.accept(stream, address),
+            AcceptTarget::Handshake(handshakes) => handshakes.submit(stream, address).await,
         }
     }
 }
 
 /// Accepts on the Unix socket. Its clients count as loopback clients of the TCP port.
-pub async fn accept_local(listener: UnixListener, dealer: ClientDispatcher) {
-    let address = SocketAddr::from(([127, 0, 0, 1], dealer.shared.identity.port));
+pub async fn accept_local(listener: UnixListener, dispatcher: ClientDispatcher) {
+    let address = SocketAddr::from(([127, 0, 0, 1], dispatcher.shared.identity.port));
     loop {
         let Some((stream, _)) = accepted(listener.accept().await).await else { continue };
         let Ok(stream) = stream.into_std() else { continue };
-        dealer.accept(OwnedFd::from(stream).into(), address);
+        dispatcher.accept(OwnedFd::from(stream).into(), address);
     }
 }
 
@@ -181,8 +181,8 @@ impl ClientDispatcher {
         tune(&socket, &settings);
         let id = shared.clients.next_id();
         // An already closed socket has no local address.
-        let here = local.as_ref().and_then(SockAddr::as_socket).unwrap_or(address);
-        let mut client = Client::new(id, address, here, stream.as_raw_fd());
+        let local_address = local.as_ref().and_then(SockAddr::as_socket).unwrap_or(address);
+        let mut client = Client::new(id, address, local_address, stream.as_raw_fd());
         client.unixsocket =
             local.and_then(|local| Some(local.as_pathname()?.display().to_string()));
         let peer = client.unixsocket.as_ref().and_then(|_| socket_peercred(&*socket).ok());

@@ -13,7 +13,7 @@ use crate::server::Shared;
 
 /// Renews the names periodically, forever.
 pub async fn run(shared: &Shared, stats: &Stats) {
-    let asker = Fanout {
+    let fanout = Fanout {
         shards: &shared.shards,
         stats,
         session: 0,
@@ -29,8 +29,8 @@ pub async fn run(shared: &Shared, stats: &Stats) {
         shared.name_cache.drop_old();
         let held: BTreeSet<u64> =
             shared.clients.all().iter().flat_map(|client| client.named_families()).collect();
-        let questions: Vec<_> = held.iter().copied().map(NameLookup::of_number).collect();
-        let answers = held.into_iter().zip(asker.find_numbers(&questions).await);
+        let lookups: Vec<_> = held.iter().copied().map(NameLookup::of_number).collect();
+        let answers = held.into_iter().zip(fanout.find_numbers(&lookups).await);
         let gone: BTreeSet<u64> =
             answers.filter(|(_, it)| *it == Ok(None)).map(|(db, _)| db).collect();
         // A name expires only if the node was partitioned for minutes. A reconnecting client gets

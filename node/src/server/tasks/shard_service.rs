@@ -31,20 +31,20 @@ pub fn configure_replica(shared: &Arc<Shared>, replica: &Arc<Replica>) {
         let channel = Channel { tenant: database::tenant(db.0), is_sharded, name: channel };
         counting.upgrade().map_or(0, |shared| shared.pubsub.receivers(channel))
     }));
-    let asked = Arc::downgrade(shared);
+    let weak = Arc::downgrade(shared);
     replica.scripting.set_permission_check(Box::new(move |view, user, command, is_tried| {
-        asked.upgrade().map_or(Ok(None), |shared| {
+        weak.upgrade().map_or(Ok(None), |shared| {
             acl::check_script_command(&shared, view, user, command, is_tried)
         })
     }));
-    let asked = Arc::downgrade(shared);
+    let weak = Arc::downgrade(shared);
     replica.scripting.set_server_handler(Box::new(move |replica, command, user, proto| {
-        let shared = asked.upgrade()?;
+        let shared = weak.upgrade()?;
         commands::answer_script(&shared, replica, command, user, proto)
     }));
-    let asked = Arc::downgrade(shared);
+    let weak = Arc::downgrade(shared);
     replica.read().time_limits().set_lookup(Box::new(move |name| {
-        let user = asked.upgrade().and_then(|shared| shared.acl.user(name, &shared.config.get()));
+        let user = weak.upgrade().and_then(|shared| shared.acl.user(name, &shared.config.get()));
         let tenant = user.as_ref().and_then(|user| user.tenant());
         TimeRules {
             time_limit_ms: tenant.map_or(UNKNOWN_TIME_LIMIT_MS, |it| it.time_limit_ms),
@@ -52,9 +52,9 @@ pub fn configure_replica(shared: &Arc<Shared>, replica: &Arc<Replica>) {
             is_shut_out: user.as_ref().map_or(name.is_empty(), |user| !user.is_on()),
         }
     }));
-    let (asked, monitors) = (Arc::downgrade(shared), Arc::clone(&shared.monitors));
+    let (weak, monitors) = (Arc::downgrade(shared), Arc::clone(&shared.monitors));
     replica.scripting.set_monitor(Box::new(move || {
-        let shared = monitors.is_active().then(|| asked.upgrade())??;
+        let shared = monitors.is_active().then(|| weak.upgrade())??;
         let (monitors, limits) = (Arc::clone(&monitors), shared.config.get().output_limits);
         Some(Box::new(move |op| {
             monitors.feed(
@@ -75,8 +75,8 @@ pub fn spawn_replica_tasks(shared: &Arc<Shared>, router: Arc<Router>, tasks: &mu
     }
     tasks.spawn(recency::run(Arc::clone(&router)));
     let metrics = Arc::clone(&shared.metrics);
-    let mover = Migrator::new(Arc::clone(&router), shared.shards.clone(), metrics);
-    tasks.spawn(mover.run());
+    let migrator = Migrator::new(Arc::clone(&router), shared.shards.clone(), metrics);
+    tasks.spawn(migrator.run());
     let stats = shared.metrics.register_thread();
     let users = UserRecords { changes: records::changes, homes: records::homes };
     let homes = Homes::new(shared.shards.clone(), users);

@@ -49,16 +49,16 @@ const STAGGER: Duration = Duration::from_millis(150);
 /// the class's I/O runtime. Returns the connection and the peer's Hello once both sides have
 /// accepted each other.
 ///
-/// `places` lists HOST:PORT candidates, most likely first. All their addresses are tried with
+/// `addresses` lists HOST:PORT candidates, most likely first. All their addresses are tried with
 /// staggered starts, and the first successful handshake wins.
 pub(super) async fn dial(
     net: &Arc<Net>,
     to: Option<NodeId>,
-    places: &[String],
+    addresses: &[String],
     class: Option<Class>,
 ) -> Result<(Connection, Hello), DialError> {
     let endpoint = class.map_or(&net.main, |class| net.runtime_for(class)).endpoint();
-    dial_from(net, endpoint, to, places, class).await
+    dial_from(net, endpoint, to, addresses, class).await
 }
 
 /// Like `dial`, from the given endpoint and on its runtime. `endpoint` is `None` during shutdown.
@@ -66,13 +66,14 @@ pub(super) async fn dial_from(
     net: &Arc<Net>,
     endpoint: Option<Endpoint>,
     to: Option<NodeId>,
-    places: &[String],
+    addresses: &[String],
     class: Option<Class>,
 ) -> Result<(Connection, Hello), DialError> {
     let endpoint =
         endpoint.ok_or_else(|| DialError::Failed("this node is shutting down".to_owned()))?;
     let mut failure = DialError::Failed("there is no address that this node can reach".to_owned());
-    let mut found: FuturesUnordered<_> = places.iter().map(|place| resolve(net, place)).collect();
+    let mut found: FuturesUnordered<_> =
+        addresses.iter().map(|address| resolve(net, address)).collect();
     let (mut waiting, mut tried) = (VecDeque::new(), Vec::new());
     let (mut connecting, mut next) = (FuturesUnordered::new(), Instant::now());
     loop {
@@ -106,10 +107,10 @@ pub(super) async fn dial_from(
 
 /// Resolves HOST:PORT to addresses that this node's socket can reach. Names are resolved on every
 /// call, falling back to the cached result if that fails or is slow.
-async fn resolve(net: &Arc<Net>, place: &str) -> Result<Vec<SocketAddr>, DialError> {
-    let found = match place.parse::<SocketAddr>() {
+async fn resolve(net: &Arc<Net>, host: &str) -> Result<Vec<SocketAddr>, DialError> {
+    let found = match host.parse::<SocketAddr>() {
         Ok(address) => vec![address],
-        Err(_) => look_up(net, place).await?,
+        Err(_) => look_up(net, host).await?,
     };
     let is_v6 = net.address.is_ipv6();
     Ok(found.into_iter().filter(|found| found.is_ipv4() || is_v6).collect())
@@ -117,16 +118,16 @@ async fn resolve(net: &Arc<Net>, place: &str) -> Result<Vec<SocketAddr>, DialErr
 
 async fn look_up(net: &Arc<Net>, name: &str) -> Result<Vec<SocketAddr>, DialError> {
     let before = net.names.lock().get(name).cloned();
-    let (notes, asked) = (net.clone(), name.to_owned());
+    let (task_net, host_name) = (net.clone(), name.to_owned());
     // The lookup outlives its caller. If the first name server is down, it exceeds the connect
     // timeout, but its result is cached for the next attempt.
     let answer = tokio::spawn(async move {
-        let found: Vec<SocketAddr> = tokio::net::lookup_host(&asked).await?.collect();
-        notes.names.lock().insert(asked, found.clone());
+        let found: Vec<SocketAddr> = tokio::net::lookup_host(&host_name).await?.collect();
+        task_net.names.lock().insert(host_name, found.clone());
         Ok::<_, io::Error>(found)
     });
-    let patience = if before.is_some() { STAGGER } else { Duration::MAX };
-    let answer = time::timeout(patience, answer).await;
+    let timeout = if before.is_some() { STAGGER } else { Duration::MAX };
+    let answer = time::timeout(timeout, answer).await;
     let why = match answer {
         Ok(Ok(Ok(found))) => return Ok(found),
         Ok(Ok(Err(error))) => error.to_string(),
@@ -199,8 +200,8 @@ async fn greet(
         | CallError::BadReply { why, .. } => DialError::Failed(why),
         error => DialError::Failed(error.to_string()),
     };
-    let question = EncodedRequest::new(net.stamp(node, ShardId::NONE), &hello).map_err(failed)?;
-    match net.send_request(connection, node, question).await.map_err(failed)? {
+    let request = EncodedRequest::new(net.stamp(node, ShardId::NONE), &hello).map_err(failed)?;
+    match net.send_request(connection, node, request).await.map_err(failed)? {
         (Reply::Hello(hello), _) => {
             validate_hello(&hello, node).map_err(DialError::Refused)?;
             Ok(hello)

@@ -85,16 +85,16 @@ pub(super) fn stream_to(
     if !IS_OFFERED.get() {
         return None;
     }
-    let mut shortcut = peer.shortcut.lock();
-    match &shortcut.open {
-        Some((open, made_in)) if *made_in == generation && open.close_reason().is_none() => {
-            return net.mux_stream(open.stable_id()).filter(|trunk| !trunk.is_late());
+    let mut fast_path = peer.fast_path.lock();
+    match &fast_path.open {
+        Some((open, opened_in)) if *opened_in == generation && open.close_reason().is_none() => {
+            return net.mux_stream(open.stable_id()).filter(|mux| !mux.is_late());
         }
-        _ => shortcut.close(),
+        _ => fast_path.close(),
     }
     let now = Instant::now();
-    if shortcut.dials_from.is_none_or(|from| now >= from) {
-        shortcut.dials_from = Some(now + net.limits.connect_timeout + net.limits.pause_max);
+    if fast_path.dials_from.is_none_or(|from| now >= from) {
+        fast_path.dials_from = Some(now + net.limits.connect_timeout + net.limits.backoff_max);
         tokio::spawn(connect(Arc::clone(net), Arc::clone(peer), generation));
     }
     None
@@ -102,11 +102,11 @@ pub(super) fn stream_to(
 
 /// Opens a fast-path connection. Failures are silent: calls keep using the link.
 async fn connect(net: Arc<Net>, peer: Arc<Peer>, generation: u64) {
-    let places = peer.addresses();
-    let endpoint = net.shortcuts.endpoint(&net);
-    let dialled = dial::dial_from(&net, endpoint, Some(peer.node()), &places, None);
+    let addresses = peer.addresses();
+    let endpoint = net.fast_path_endpoint.endpoint(&net);
+    let dialled = dial::dial_from(&net, endpoint, Some(peer.node()), &addresses, None);
     if let Ok(Ok((connection, _))) = time::timeout(net.limits.connect_timeout, dialled).await {
-        peer.shortcut.lock().open = Some((connection.clone(), generation));
+        peer.fast_path.lock().open = Some((connection.clone(), generation));
         serve::serve(Arc::clone(&net), peer.node(), None, connection).await;
     }
 }

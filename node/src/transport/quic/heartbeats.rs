@@ -57,12 +57,13 @@ pub(super) async fn send_heartbeat(
 ) -> Answer {
     let (to, (answer, answered)) = (peer.node(), oneshot::channel());
     let is_first = {
-        let mut waiting = peer.beats.0.lock();
+        let mut waiting = peer.heartbeats.0.lock();
         waiting.calls.push(QueuedHeartbeat { shard, heartbeat, deadline, answer });
         waiting.calls.len() == 1
     };
     if is_first {
-        let (lane, gathering) = (net.beat.runtime.clone(), CoalesceGuard { peer, is_over: false });
+        let (lane, gathering) =
+            (net.heartbeat_io.runtime.clone(), CoalesceGuard { peer, is_over: false });
         lane.spawn(send_all(net, gathering));
     }
     let stopped = |_| Err(CallError::Broken { to, why: "this node is shutting down".to_owned() });
@@ -78,10 +79,10 @@ struct CoalesceGuard {
 
 impl CoalesceGuard {
     async fn end(mut self) -> Vec<QueuedHeartbeat> {
-        if self.peer.beats.0.lock().were_several {
+        if self.peer.heartbeats.0.lock().were_several {
             time::sleep(COALESCE_WINDOW).await;
         }
-        let mut waiting = self.peer.beats.0.lock();
+        let mut waiting = self.peer.heartbeats.0.lock();
         self.is_over = true;
         waiting.were_several = waiting.calls.len() > 1;
         std::mem::take(&mut waiting.calls)
@@ -91,7 +92,7 @@ impl CoalesceGuard {
 impl Drop for CoalesceGuard {
     fn drop(&mut self) {
         if !self.is_over {
-            self.peer.beats.0.lock().calls.clear();
+            self.peer.heartbeats.0.lock().calls.clear();
         }
     }
 }
@@ -101,9 +102,9 @@ async fn send_all(net: Arc<Net>, gathering: CoalesceGuard) {
     let calls = gathering.end().await;
     let Some(newest) = calls.last() else { return };
     let shard = if calls.len() == 1 { newest.shard } else { ShardId::NONE };
-    let groups = calls.iter().flat_map(|asked| asked.heartbeat.groups.iter().cloned()).collect();
+    let groups = calls.iter().flat_map(|queued| queued.heartbeat.groups.iter().cloned()).collect();
     let request = Request::Heartbeat(Heartbeat { groups, ..newest.heartbeat });
-    let deadline = calls.iter().map(|asked| asked.deadline).min().unwrap_or_default();
+    let deadline = calls.iter().map(|queued| queued.deadline).min().unwrap_or_default();
     let (to, class) = (peer.node(), Class::Heartbeat);
     let reply = net.call_peer(&peer, Call { to, class, shard, request, deadline }).await;
     for QueuedHeartbeat { heartbeat, answer, .. } in calls {
@@ -114,15 +115,17 @@ async fn send_all(net: Arc<Net>, gathering: CoalesceGuard) {
 
 /// Extracts one heartbeat's part of a coalesced reply.
 fn extract_reply(reply: &Answer, to: NodeId, heartbeat: &Heartbeat) -> Answer {
-    let Ok(Reply::Heartbeat(whole)) = reply else { return reply.clone() };
-    let is_asked = |shard: ShardId| heartbeat.groups.iter().any(|beat| beat.shard == shard);
+    let Ok(Reply::Heartbeat(combined)) = reply else { return reply.clone() };
+    let is_requested = |shard: ShardId| {
+        heartbeat.groups.iter().any(|group_heartbeat| group_heartbeat.shard == shard)
+    };
     let groups: Vec<GroupHeartbeatReply> =
-        whole.groups.iter().filter(|answer| is_asked(answer.shard)).cloned().collect();
+        combined.groups.iter().filter(|answer| is_requested(answer.shard)).cloned().collect();
     if groups.is_empty() {
         return Err(CallError::Timeout { to, after: GROUP_REPLY_TIMEOUT });
     }
     let sequence = heartbeat.sequence;
-    Ok(Reply::Heartbeat(HeartbeatReply { sequence, now_ms: whole.now_ms, groups }))
+    Ok(Reply::Heartbeat(HeartbeatReply { sequence, now_ms: combined.now_ms, groups }))
 }
 
 /// Dispatches a coalesced heartbeat to each group, and merges the replies that arrive in time.
@@ -132,24 +135,26 @@ pub(super) async fn handle_coalesced(
     heartbeat: Heartbeat,
 ) -> Reply {
     let Heartbeat { sequence, now_ms, groups } = heartbeat;
-    let ask = |beat: GroupHeartbeat| {
-        let shard = beat.shard;
-        let request = Request::Heartbeat(Heartbeat { sequence, now_ms, groups: vec![beat] });
+    let ask = |group_heartbeat: GroupHeartbeat| {
+        let shard = group_heartbeat.shard;
+        let request =
+            Request::Heartbeat(Heartbeat { sequence, now_ms, groups: vec![group_heartbeat] });
         // Spawned so that it runs to completion even after the timeout.
         let answered = tokio::spawn(handler.handle(Incoming { from, shard, request }));
         async move { (shard, time::timeout(GROUP_REPLY_TIMEOUT, answered).await) }
     };
-    let asked: Vec<_> = groups.into_iter().map(ask).collect();
-    let mut whole = HeartbeatReply { sequence, now_ms: 0, groups: Vec::with_capacity(asked.len()) };
-    for (shard, answered) in join_all(asked).await {
+    let calls: Vec<_> = groups.into_iter().map(ask).collect();
+    let mut combined =
+        HeartbeatReply { sequence, now_ms: 0, groups: Vec::with_capacity(calls.len()) };
+    for (shard, answered) in join_all(calls).await {
         match answered {
             Ok(Ok(Ok(Reply::Heartbeat(one)))) => {
-                whole.now_ms = one.now_ms;
-                whole.groups.extend(one.groups);
+                combined.now_ms = one.now_ms;
+                combined.groups.extend(one.groups);
             }
-            Ok(_) => whole.groups.push(GroupHeartbeatReply { shard, outcome: None }),
+            Ok(_) => combined.groups.push(GroupHeartbeatReply { shard, outcome: None }),
             Err(_) => {}
         }
     }
-    Reply::Heartbeat(whole)
+    Reply::Heartbeat(combined)
 }

@@ -49,7 +49,7 @@ struct Inner {
     /// Consecutive failed attempts.
     failures: u32,
     /// Failed attempts since the peer was last heard from. Determines the backoff.
-    pauses: u32,
+    backoff_level: u32,
     was_up: bool,
 }
 
@@ -93,10 +93,10 @@ pub(super) async fn connection(net: &Arc<Net>, link: &Arc<Link>) -> Result<Conne
 /// Dials once, on the class's I/O runtime, and notifies the waiting callers.
 async fn attempt_once(net: Arc<Net>, link: Arc<Link>) {
     let peer = net.peer(link.node);
-    let places = peer.as_ref().map(|peer| peer.addresses()).unwrap_or_default();
-    let address = places.join(" and ");
+    let addresses = peer.as_ref().map(|peer| peer.addresses()).unwrap_or_default();
+    let address = addresses.join(" and ");
     let limit = net.limits.connect_timeout;
-    let dialled = dial::dial(&net, Some(link.node), &places, Some(link.class));
+    let dialled = dial::dial(&net, Some(link.node), &addresses, Some(link.class));
     let outcome = match time::timeout(limit, dialled).await {
         Ok(Ok((connection, hello))) => {
             if let Some(peer) = peer {
@@ -142,7 +142,7 @@ pub(super) struct SilenceMonitor {
     /// At the last check: datagrams received on this connection, and the peer's replies on all
     /// connections.
     before: Option<(u64, u64)>,
-    doubts: u32,
+    silent_probes: u32,
 }
 
 impl SilenceMonitor {
@@ -151,9 +151,10 @@ impl SilenceMonitor {
         let now = (connection.stats().udp_rx.datagrams, answers.load(Ordering::Relaxed));
         let before = self.before.replace(now).unwrap_or(now);
         let is_silent = before.0 == now.0;
-        self.doubts = if is_silent { self.doubts + u32::from(before.1 != now.1) } else { 0 };
-        let far = (connection.rtt() * 3).div_duration_f32(PROBE_INTERVAL) as u32;
-        if self.doubts >= MAX_SILENT_INTERVALS + far {
+        self.silent_probes =
+            if is_silent { self.silent_probes + u32::from(before.1 != now.1) } else { 0 };
+        let rtt_probes = (connection.rtt() * 3).div_duration_f32(PROBE_INTERVAL) as u32;
+        if self.silent_probes >= MAX_SILENT_INTERVALS + rtt_probes {
             connection.close(close_code::REPLACED, b"the peer answers on others");
         } else if is_silent {
             send_probe(connection);
@@ -179,8 +180,8 @@ pub(super) async fn close_if_dead(connection: Connection) {
             backoff.wait().await;
         }
     };
-    let patience = PROBE_TIMEOUT.max(connection.rtt() * 3);
-    if time::timeout(patience, answer).await.is_err() {
+    let timeout = PROBE_TIMEOUT.max(connection.rtt() * 3);
+    if time::timeout(timeout, answer).await.is_err() {
         connection.close(close_code::REPLACED, b"the peer has come from another address");
     }
 }
@@ -188,14 +189,14 @@ pub(super) async fn close_if_dead(connection: Connection) {
 /// Returns the backoff after `failures` consecutive failures.
 fn backoff(failures: u32, limits: &Limits) -> Duration {
     let doubled = 1u32.checked_shl(failures.saturating_sub(1)).unwrap_or(u32::MAX);
-    limits.pause_min.saturating_mul(doubled).min(limits.pause_max)
+    limits.backoff_min.saturating_mul(doubled).min(limits.backoff_max)
 }
 
 impl Link {
     pub fn new(node: NodeId, class: Class) -> Link {
         let (state, status) = (State::Idle, LinkStatus::default());
         let inner =
-            Inner { state, status, waiting_bytes: 0, failures: 0, pauses: 0, was_up: false };
+            Inner { state, status, waiting_bytes: 0, failures: 0, backoff_level: 0, was_up: false };
         Link { node, class, inner: Mutex::new(inner) }
     }
 
@@ -264,7 +265,7 @@ impl Link {
 
     /// Adopts an incoming connection from the peer, ending any backoff. Heartbeats still use an
     /// outgoing connection, because incoming ones are driven by the thread that carries bulk data.
-    pub fn adopt_inbound(&self, guest: &Connection) {
+    pub fn adopt_inbound(&self, inbound: &Connection) {
         let mut inner = self.inner.lock();
         match &inner.state {
             State::Down(_) if self.class == Class::Heartbeat => inner.state = State::Idle,
@@ -272,7 +273,7 @@ impl Link {
                 if self.class != Class::Heartbeat =>
             {
                 self.log_recovery(inner.failures);
-                inner.up(guest.clone());
+                inner.up(inbound.clone());
             }
             _ => {}
         }
@@ -308,7 +309,7 @@ impl Link {
     /// Resets the backoff, including that of an attempt in progress.
     pub fn reset_backoff(&self) {
         let mut inner = self.inner.lock();
-        inner.pauses = 0;
+        inner.backoff_level = 0;
         if let State::Down(_) = inner.state {
             inner.state = State::Idle;
         }
@@ -363,7 +364,7 @@ impl Inner {
             self.status.reconnects += 1;
         }
         self.was_up = true;
-        (self.failures, self.pauses) = (0, 0);
+        (self.failures, self.backoff_level) = (0, 0);
         let before = std::mem::replace(&mut self.state, State::Up(connection.clone()));
         if let State::Connecting(attempt) = before {
             attempt.send_replace(Some(Ok(connection)));
@@ -376,8 +377,8 @@ impl Inner {
         if let State::Connecting(attempt) = &self.state {
             attempt.send_replace(Some(Err(why)));
             self.failures = self.failures.saturating_add(1);
-            self.pauses = self.pauses.saturating_add(1);
-            self.state = State::Down(Instant::now() + backoff(self.pauses, limits));
+            self.backoff_level = self.backoff_level.saturating_add(1);
+            self.state = State::Down(Instant::now() + backoff(self.backoff_level, limits));
         }
     }
 }
@@ -427,7 +428,7 @@ mod tests {
         assert!(matches!(link.step(), ConnectStep::Start(_)));
         link.finish_attempt(Err("host:1: nobody is there".to_owned()), &limits);
         for _ in 0..3 {
-            let ticket = link.admit(&limits, 10).expect("there is room");
+            let ticket = link.admit(&limits, 10).expect("enough capacity");
             let ConnectStep::Fail(why) = link.step() else { panic!("it is tried again at once") };
             let error = unreachable(link.node, why);
             assert_eq!(error.to_string(), "node 7 cannot be reached: host:1: nobody is there");

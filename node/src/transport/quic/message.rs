@@ -89,18 +89,18 @@ impl MessageReader {
         if self.arrived.len() >= wanted {
             return Ok(self.arrived.split_to(wanted));
         }
-        let mut whole = Vec::with_capacity(wanted.min(RESERVE_BYTES_MAX));
-        whole.extend_from_slice(&std::mem::take(&mut self.arrived));
-        while whole.len() < wanted {
+        let mut buffer = Vec::with_capacity(wanted.min(RESERVE_BYTES_MAX));
+        buffer.extend_from_slice(&std::mem::take(&mut self.arrived));
+        while buffer.len() < wanted {
             let Some(mut bytes) = self.next().await? else { break };
-            let fits = bytes.len().min(wanted - whole.len());
-            if whole.len() + fits > whole.capacity() {
-                whole.reserve_exact(wanted.min((whole.len() + fits) * GROWTH) - whole.len());
+            let fits = bytes.len().min(wanted - buffer.len());
+            if buffer.len() + fits > buffer.capacity() {
+                buffer.reserve_exact(wanted.min((buffer.len() + fits) * GROWTH) - buffer.len());
             }
-            whole.extend_from_slice(&bytes.split_to(fits));
+            buffer.extend_from_slice(&bytes.split_to(fits));
             self.arrived = bytes;
         }
-        Ok(whole.into())
+        Ok(buffer.into())
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, ReadError> {
@@ -128,8 +128,8 @@ impl MessageWriter {
     }
 
     /// Sends the chunks and finishes the stream.
-    pub async fn send(&mut self, mut pieces: Vec<Bytes>) -> Result<(), WriteError> {
-        self.stream.write_all_chunks(&mut pieces).await?;
+    pub async fn send(&mut self, mut chunks: Vec<Bytes>) -> Result<(), WriteError> {
+        self.stream.write_all_chunks(&mut chunks).await?;
         // Cannot fail, since the stream has not been finished or reset.
         let _ = self.stream.finish();
         self.is_complete = true;

@@ -22,7 +22,7 @@
 
 mod dial;
 mod fast_path;
-mod gate;
+mod handshake_gate;
 mod heartbeats;
 mod link;
 mod message;
@@ -55,7 +55,7 @@ use tokio::time::{self, Instant};
 use self::dial::DialError;
 pub use self::fast_path::enable_fast_path;
 use self::fast_path::{FastPath, FastPathEndpoint};
-use self::gate::HandshakeGate;
+use self::handshake_gate::HandshakeGate;
 use self::heartbeats::HeartbeatQueue;
 use self::link::Link;
 use self::message::{MessageReader, MessageWriter, ReadMessageError};
@@ -122,9 +122,9 @@ pub struct Limits {
     /// Timeout for connecting to a peer.
     pub connect_timeout: Duration,
     /// Backoff after the first failure. Doubles with each further one.
-    pub pause_min: Duration,
+    pub backoff_min: Duration,
     /// Maximum backoff.
-    pub pause_max: Duration,
+    pub backoff_max: Duration,
     /// Keep-alive interval for idle connections.
     pub keep_alive: Duration,
     /// A connection that is silent for this long is closed.
@@ -153,8 +153,8 @@ impl Default for Limits {
             calls_max: 1024,
             calls_bytes_max: 64 << 20,
             connect_timeout: Duration::from_secs(1),
-            pause_min: Duration::from_millis(50),
-            pause_max: Duration::from_secs(2),
+            backoff_min: Duration::from_millis(50),
+            backoff_max: Duration::from_secs(2),
             keep_alive: Duration::from_secs(1),
             idle_timeout: Duration::from_secs(5),
             message_timeout: Duration::from_secs(10),
@@ -254,8 +254,8 @@ struct Peer {
     links: [Arc<Link>; CLASSES],
     /// Number of calls that the peer has answered.
     answers: AtomicU64,
-    beats: HeartbeatQueue,
-    shortcut: Mutex<FastPath>,
+    heartbeats: HeartbeatQueue,
+    fast_path: Mutex<FastPath>,
 }
 
 /// An incoming connection, from a node that may not be a registered peer yet.
@@ -272,15 +272,16 @@ impl Peer {
     /// Permanently closes all links to the peer.
     fn disconnect(&self) {
         self.links.iter().for_each(|link| link.close());
-        self.shortcut.lock().close();
+        self.fast_path.lock().close();
     }
 
     /// Returns the addresses to dial: the advertised one, then the configured one.
     fn addresses(&self) -> Vec<String> {
         let named = self.address.lock().clone();
-        let told = self.hello.lock().as_ref().map(|hello| hello.peer_address().to_owned());
-        let told = told.filter(|told| !told.is_empty() && *told != named);
-        told.into_iter().chain([named]).collect()
+        let advertised = self.hello.lock().as_ref().map(|hello| hello.peer_address().to_owned());
+        let advertised =
+            advertised.filter(|advertised| !advertised.is_empty() && *advertised != named);
+        advertised.into_iter().chain([named]).collect()
     }
 
     /// Records the peer's Hello and ends the backoff on all its links. Logs when its features
@@ -344,9 +345,9 @@ struct Net {
     /// Cached DNS results for peers' HOST:PORT names.
     names: Mutex<HashMap<String, Vec<SocketAddr>>>,
     /// The latest inbound connection for each peer and traffic class.
-    guests: Mutex<HashMap<(NodeId, Class), InboundConnection>>,
+    inbound_connections: Mutex<HashMap<(NodeId, Class), InboundConnection>>,
     /// Multiplexed streams, by connection id.
-    trunks: Mutex<BTreeMap<usize, Arc<MuxStream>>>,
+    mux_streams: Mutex<BTreeMap<usize, Arc<MuxStream>>>,
     refused: Mutex<RefusedCounts>,
     /// The refusal that was logged last.
     warned: Mutex<Option<LastWarning>>,
@@ -355,14 +356,14 @@ struct Net {
     connections: AtomicUsize,
     gate: HandshakeGate,
     /// Number of incoming requests in progress.
-    answering: AtomicUsize,
+    active_requests: AtomicUsize,
     is_closed: AtomicBool,
     client: Mutex<quinn::ClientConfig>,
     /// Days until this node's certificate expires, if it does.
     certificate_days: Mutex<Option<u64>>,
     main: IoRuntime,
-    beat: IoRuntime,
-    shortcuts: FastPathEndpoint,
+    heartbeat_io: IoRuntime,
+    fast_path_endpoint: FastPathEndpoint,
 }
 
 /// A runtime and the endpoint it drives.
@@ -433,11 +434,11 @@ impl IoRuntime {
     /// the thread.
     async fn close(&self) {
         if let Some(endpoint) = self.endpoint() {
-            let farewell = self.runtime.spawn(async move {
+            let closing = self.runtime.spawn(async move {
                 endpoint.close(close_code::STOPPING, b"the node stops");
                 let _ = time::timeout(CLOSE_TIMEOUT, endpoint.wait_idle()).await;
             });
-            let _ = farewell.await;
+            let _ = closing.await;
         }
         self.stop();
         while self.ended.clone().changed().await.is_ok() {}
@@ -467,7 +468,8 @@ impl QuicTransport {
         let setup = EndpointSetup::new(&identity, &limits)?;
         let (main, main_thread) = IoRuntime::start("cairn-net", listen, &setup, true)?;
         let any_port = SocketAddr::new(listen.ip(), 0);
-        let (beat, beat_thread) = IoRuntime::start("cairn-beat", any_port, &setup, false)?;
+        let (heartbeat_io, heartbeat_thread) =
+            IoRuntime::start("cairn-beat", any_port, &setup, false)?;
         let address =
             main.local_address().map_err(|source| NetError::Bind { address: listen, source })?;
         let net = Arc::new(Net {
@@ -481,23 +483,23 @@ impl QuicTransport {
             handler: Mutex::default(),
             peers: Mutex::default(),
             names: Mutex::default(),
-            guests: Mutex::default(),
-            trunks: Mutex::default(),
+            inbound_connections: Mutex::default(),
+            mux_streams: Mutex::default(),
             refused: Mutex::default(),
             warned: Mutex::default(),
             request_ids: AtomicU64::new(0),
             connections: AtomicUsize::new(0),
             gate: HandshakeGate::default(),
-            answering: AtomicUsize::new(0),
+            active_requests: AtomicUsize::new(0),
             is_closed: AtomicBool::new(false),
             client: Mutex::new(setup.client.clone()),
             certificate_days: Mutex::default(),
             main,
-            beat,
-            shortcuts: FastPathEndpoint::new(setup),
+            heartbeat_io,
+            fast_path_endpoint: FastPathEndpoint::new(setup),
         });
         net.main.runtime.spawn(serve::accept(net.clone()));
-        Ok(QuicTransport { net, threads: vec![main_thread, beat_thread] })
+        Ok(QuicTransport { net, threads: vec![main_thread, heartbeat_thread] })
     }
 
     /// Replaces this node's certificate and trusted CAs. Existing connections stay open.
@@ -533,7 +535,7 @@ impl Drop for QuicTransport {
     fn drop(&mut self) {
         self.net.is_closed.store(true, Ordering::Relaxed);
         self.net.main.stop();
-        self.net.beat.stop();
+        self.net.heartbeat_io.stop();
         self.threads.clear();
         self.net.drop_connections();
     }
@@ -561,7 +563,7 @@ fn unreachable(to: NodeId, why: impl Into<String>) -> CallError {
 impl Net {
     fn runtime_for(&self, class: Class) -> &IoRuntime {
         match class {
-            Class::Heartbeat => &self.beat,
+            Class::Heartbeat => &self.heartbeat_io,
             Class::Replication | Class::Snapshot | Class::Messages => &self.main,
         }
     }
@@ -570,7 +572,7 @@ impl Net {
     async fn drain_requests(&self) {
         let answered = async {
             let mut backoff = Backoff::fast();
-            while self.answering.load(Ordering::Relaxed) > 0 {
+            while self.active_requests.load(Ordering::Relaxed) > 0 {
                 backoff.wait().await;
             }
         };
@@ -579,9 +581,9 @@ impl Net {
 
     /// Drops all connections, which keep the sockets open.
     fn drop_connections(&self) {
-        self.guests.lock().clear();
+        self.inbound_connections.lock().clear();
         self.peers.lock().values().for_each(|peer| peer.disconnect());
-        self.shortcuts.close();
+        self.fast_path_endpoint.close();
     }
 
     fn is_closed(&self) -> bool {
@@ -597,7 +599,7 @@ impl Net {
     }
 
     fn mux_stream(&self, connection_id: usize) -> Option<Arc<MuxStream>> {
-        self.trunks.lock().get(&connection_id).cloned()
+        self.mux_streams.lock().get(&connection_id).cloned()
     }
 
     /// Returns the multiplexed stream for this thread's small calls of `class`, if any.
@@ -635,8 +637,8 @@ impl Net {
     /// Builds this node's Hello for a connection of `class`, to a peer known to have `features`.
     fn hello(&self, class: u8, features: u64) -> Hello {
         let mut address = self.advertise.lock().clone();
-        let is_told = !address.is_empty() && !self.client_advertise.is_empty();
-        if features & envelope::FEATURE_CLIENT_ADDRESS != 0 && is_told {
+        let is_advertised = !address.is_empty() && !self.client_advertise.is_empty();
+        if features & envelope::FEATURE_CLIENT_ADDRESS != 0 && is_advertised {
             address = format!("{address} {}", self.client_advertise);
         }
         Hello {
@@ -670,15 +672,15 @@ impl Net {
         let Call { to, class, shard, request, deadline } = call;
         let link = &peer.links[class.index()];
         let stamp = self.stamp(to, shard);
-        let question = EncodedRequest::new(stamp, &request)?;
-        let ticket = link.admit(&self.limits, question.len_bytes).ok_or(CallError::Full { to })?;
-        let is_short = question.len_bytes <= mux::MAX_MESSAGE_BYTES;
+        let encoded = EncodedRequest::new(stamp, &request)?;
+        let ticket = link.admit(&self.limits, encoded.len_bytes).ok_or(CallError::Full { to })?;
+        let is_short = encoded.len_bytes <= mux::MAX_MESSAGE_BYTES;
         let outcome = match is_short.then(|| self.mux_stream_to(peer, class)).flatten() {
-            Some(trunk) => {
-                let reply = trunk.call(&question, deadline).await;
-                reply.and_then(|(envelope, body)| self.decode(&question, &envelope, body))
+            Some(mux) => {
+                let reply = mux.call(&encoded, deadline).await;
+                reply.and_then(|(envelope, body)| self.decode(&encoded, &envelope, body))
             }
-            None => self.call_on_new_stream(peer, class, question, deadline).await,
+            None => self.call_on_new_stream(peer, class, encoded, deadline).await,
         };
         ticket.finish(&outcome);
         if outcome.is_ok() {
@@ -692,23 +694,25 @@ impl Net {
         self: &Arc<Self>,
         peer: &Arc<Peer>,
         class: Class,
-        question: EncodedRequest,
+        request: EncodedRequest,
         deadline: Duration,
     ) -> Result<(Reply, usize), CallError> {
         let (to, due) = (peer.node(), Instant::now() + deadline);
-        let (net, asked) = (self.clone(), peer.clone());
-        let asking = async move {
-            let link = &asked.links[class.index()];
+        let (net, task_peer) = (self.clone(), peer.clone());
+        let call_task = async move {
+            let link = &task_peer.links[class.index()];
             let waited = time::timeout_at(due, link::connection(&net, link)).await;
             let connection = waited.unwrap_or_else(|_| {
                 let why = format!("no connection within {} ms", deadline.as_millis());
                 Err(unreachable(to, why))
             })?;
-            let answer = net.send_request(&connection, to, question);
+            let answer = net.send_request(&connection, to, request);
             let late = CallError::Timeout { to, after: deadline };
-            link::await_reply(due, &connection, &asked.answers, answer).await.unwrap_or(Err(late))
+            link::await_reply(due, &connection, &task_peer.answers, answer)
+                .await
+                .unwrap_or(Err(late))
         };
-        let task = self.runtime_for(class).runtime.spawn(asking);
+        let task = self.runtime_for(class).runtime.spawn(call_task);
         let _guard = AbortOnDrop(task.abort_handle());
         let stopped =
             |_| Err(CallError::Broken { to, why: "this node is shutting down".to_owned() });
@@ -720,13 +724,13 @@ impl Net {
         &self,
         connection: &Connection,
         to: NodeId,
-        mut question: EncodedRequest,
+        mut request: EncodedRequest,
     ) -> Result<(Reply, usize), CallError> {
         let (send, receive) =
             connection.open_bi().await.map_err(|error| unreachable(to, dial::why(&error)))?;
-        let pieces = std::mem::take(&mut question.pieces);
+        let chunks = std::mem::take(&mut request.chunks);
         let (mut outbox, mut inbox) = (MessageWriter::new(send), MessageReader::new(receive));
-        if let Err(quinn::WriteError::ConnectionLost(error)) = outbox.send(pieces).await {
+        if let Err(quinn::WriteError::ConnectionLost(error)) = outbox.send(chunks).await {
             return Err(CallError::Broken { to, why: dial::why(&error) });
         }
         // Other errors mean that the peer has stopped reading. Its reply gives the reason.
@@ -739,17 +743,17 @@ impl Net {
         };
         let envelope = inbox.envelope().await.map_err(bad)?;
         let body = inbox.body(&envelope).await.map_err(bad)?;
-        self.decode(&question, &envelope, body)
+        self.decode(&request, &envelope, body)
     }
 
     /// Decodes and validates a reply. Returns it with its size in bytes.
     fn decode(
         &self,
-        question: &EncodedRequest,
+        request: &EncodedRequest,
         envelope: &Envelope,
         body: Bytes,
     ) -> Result<(Reply, usize), CallError> {
-        let (stamp, kind, to) = (question.stamp, question.kind, question.stamp.to);
+        let (stamp, kind, to) = (request.stamp, request.kind, request.stamp.to);
         let len_bytes = envelope::BYTES + body.len();
         let checked =
             envelope.check_addressing(self.cluster(), to, self.node).map_err(WireError::from);
@@ -779,8 +783,8 @@ impl Net {
         let due = Instant::now() + deadline;
         let net = self.clone();
         let task = self.main.runtime.spawn(async move {
-            let places = std::slice::from_ref(&address);
-            let dialled = time::timeout_at(due, dial::dial(&net, None, places, None)).await;
+            let addresses = std::slice::from_ref(&address);
+            let dialled = time::timeout_at(due, dial::dial(&net, None, addresses, None)).await;
             let (connection, hello) = match dialled {
                 Ok(Ok(dialled)) => dialled,
                 Ok(Err(DialError::Refused(refused))) => {
@@ -797,8 +801,8 @@ impl Net {
             if let Some(peer) = net.peer(to) {
                 peer.record_hello(hello);
             }
-            let question = EncodedRequest::new(net.stamp(to, ShardId::NONE), &request)?;
-            let answer = time::timeout_at(due, net.send_request(&connection, to, question)).await;
+            let encoded = EncodedRequest::new(net.stamp(to, ShardId::NONE), &request)?;
+            let answer = time::timeout_at(due, net.send_request(&connection, to, encoded)).await;
             connection.close(close_code::DONE, b"");
             let (reply, _) = answer.unwrap_or(Err(CallError::Timeout { to, after: deadline }))?;
             Ok((to, reply))
@@ -813,16 +817,16 @@ impl Net {
 struct EncodedRequest {
     stamp: Addressing,
     kind: Kind,
-    pieces: Vec<Bytes>,
+    chunks: Vec<Bytes>,
     len_bytes: usize,
 }
 
 impl EncodedRequest {
     fn new(stamp: Addressing, request: &Request) -> Result<EncodedRequest, CallError> {
-        let pieces = wire::encode_request(&stamp, request)
+        let chunks = wire::encode_request(&stamp, request)
             .map_err(|error| CallError::TooLong { to: stamp.to, why: error.to_string() })?;
-        let len_bytes = pieces.iter().map(Bytes::len).sum();
-        Ok(EncodedRequest { stamp, kind: request.kind(), pieces, len_bytes })
+        let len_bytes = chunks.iter().map(Bytes::len).sum();
+        Ok(EncodedRequest { stamp, kind: request.kind(), chunks, len_bytes })
     }
 }
 
@@ -849,8 +853,8 @@ impl Transport for QuicTransport {
                 hello,
                 links: Class::ALL.map(link),
                 answers: AtomicU64::new(0),
-                beats: HeartbeatQueue::default(),
-                shortcut: Mutex::default(),
+                heartbeats: HeartbeatQueue::default(),
+                fast_path: Mutex::default(),
             });
             serve::adopt_inbound_connections(&self.net, &peer);
             peer
@@ -870,10 +874,10 @@ impl Transport for QuicTransport {
         if let Some(peer) = peer {
             peer.disconnect();
         }
-        let mut guests = self.net.guests.lock();
+        let mut inbound_connections = self.net.inbound_connections.lock();
         for class in Class::ALL {
-            if let Some(guest) = guests.remove(&(node, class)) {
-                guest.connection.close(close_code::PEER_REMOVED, b"the peer was removed");
+            if let Some(inbound) = inbound_connections.remove(&(node, class)) {
+                inbound.connection.close(close_code::PEER_REMOVED, b"the peer was removed");
             }
         }
     }
@@ -930,15 +934,15 @@ impl Transport for QuicTransport {
         let net = self.net.clone();
         Box::pin(async move {
             // Run on the transport's runtime: the caller's executor may have no timers.
-            let answering = net.clone();
+            let active_requests = net.clone();
             let answered = async move {
-                answering.drain_requests().await;
+                active_requests.drain_requests().await;
                 // Closing discards unsent data, so give recent replies time to leave. Otherwise the
                 // peer would not learn its request's outcome.
                 time::sleep(LINGER).await;
             };
             let _ = net.main.runtime.spawn(answered).await;
-            futures_util::join!(net.main.close(), net.beat.close());
+            futures_util::join!(net.main.close(), net.heartbeat_io.close());
             net.drop_connections();
         })
     }

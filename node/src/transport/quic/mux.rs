@@ -64,7 +64,7 @@ struct PendingCall {
 /// Owns an open multiplexed stream. Dropping it fails the pending calls, including at runtime
 /// shutdown.
 pub(super) struct MuxGuard {
-    pub trunk: Arc<MuxStream>,
+    pub mux: Arc<MuxStream>,
     net: Arc<Net>,
     _tasks: [AbortOnDrop; 2],
 }
@@ -75,22 +75,22 @@ impl MuxGuard {
         let stream = connection.open_uni().now_or_never()?.ok()?;
         let (state, has_unsent, has_earlier_deadline) = Default::default();
         let connection = connection.clone();
-        let trunk = Arc::new(MuxStream { connection, to, state, has_unsent, has_earlier_deadline });
+        let mux = Arc::new(MuxStream { connection, to, state, has_unsent, has_earlier_deadline });
         let tasks = [
-            tokio::spawn(Arc::clone(&trunk).write_loop(stream)),
-            tokio::spawn(Arc::clone(&trunk).deadline_loop(Arc::clone(net))),
+            tokio::spawn(Arc::clone(&mux).write_loop(stream)),
+            tokio::spawn(Arc::clone(&mux).deadline_loop(Arc::clone(net))),
         ];
-        net.trunks.lock().insert(trunk.connection.stable_id(), Arc::clone(&trunk));
+        net.mux_streams.lock().insert(mux.connection.stable_id(), Arc::clone(&mux));
         let _tasks = tasks.map(|task| AbortOnDrop(task.abort_handle()));
-        Some(MuxGuard { trunk, net: Arc::clone(net), _tasks })
+        Some(MuxGuard { mux, net: Arc::clone(net), _tasks })
     }
 }
 
 impl Drop for MuxGuard {
     fn drop(&mut self) {
-        self.net.trunks.lock().remove(&self.trunk.connection.stable_id());
+        self.net.mux_streams.lock().remove(&self.mux.connection.stable_id());
         let ended = State { has_ended: true, ..State::default() };
-        let before = std::mem::replace(&mut *self.trunk.state.lock(), ended);
+        let before = std::mem::replace(&mut *self.mux.state.lock(), ended);
         // Wake the callers outside the lock.
         drop(before);
     }
@@ -114,10 +114,10 @@ impl MuxStream {
     /// Sends a small request and returns the undecoded reply. Any executor may poll it.
     pub async fn call(
         &self,
-        question: &EncodedRequest,
+        request: &EncodedRequest,
         deadline: Duration,
     ) -> Result<(Envelope, Bytes), CallError> {
-        let (to, id, due) = (self.to, question.stamp.request_id, Instant::now() + deadline);
+        let (to, id, due) = (self.to, request.stamp.request_id, Instant::now() + deadline);
         let (reply, replied) = oneshot::channel();
         {
             let mut state = self.state.lock();
@@ -129,9 +129,9 @@ impl MuxStream {
                 state.next_check = Some(due);
                 self.has_earlier_deadline.notify_one();
             }
-            self.queue(state, &question.pieces);
+            self.queue(state, &request.chunks);
         }
-        let _asked = CallGuard(self, id);
+        let _guard = CallGuard(self, id);
         match replied.await {
             Ok(reply) => reply.ok_or(CallError::Timeout { to, after: deadline }),
             Err(_) => Err(CallError::Broken { to, why: self.close_reason() }),
@@ -163,24 +163,24 @@ impl MuxStream {
     }
 
     /// Sends a small reply.
-    pub fn send(&self, pieces: &[Bytes]) {
-        self.queue(self.state.lock(), pieces);
+    pub fn send(&self, chunks: &[Bytes]) {
+        self.queue(self.state.lock(), chunks);
     }
 
     /// Sends a reply on a dedicated stream. Returns `None` if the peer has disconnected or stopped
     /// the stream.
-    pub async fn send_on_new_stream(&self, pieces: Vec<Bytes>) -> Option<MessageWriter> {
+    pub async fn send_on_new_stream(&self, chunks: Vec<Bytes>) -> Option<MessageWriter> {
         let mut outbox = MessageWriter::new(self.connection.open_uni().await.ok()?);
-        outbox.send(pieces).await.ok().map(|()| outbox)
+        outbox.send(chunks).await.ok().map(|()| outbox)
     }
 
-    fn queue(&self, mut state: MutexGuard<'_, State>, pieces: &[Bytes]) {
+    fn queue(&self, mut state: MutexGuard<'_, State>, chunks: &[Bytes]) {
         let before_bytes = state.unsent.len();
         if before_bytes > UNSENT_BYTES_MAX {
             drop(state);
             return self.connection.close(close_code::REFUSED, b"the peer does not read");
         }
-        pieces.iter().for_each(|piece| state.unsent.extend_from_slice(piece));
+        chunks.iter().for_each(|chunk| state.unsent.extend_from_slice(chunk));
         drop(state);
         if before_bytes == 0 {
             self.has_unsent.notify_one();
@@ -206,11 +206,11 @@ impl MuxStream {
     async fn deadline_loop(self: Arc<Self>, net: Arc<Net>) {
         loop {
             self.has_earlier_deadline.notified().await;
-            let (mut silence, mut next_look) =
+            let (mut silence, mut next_probe) =
                 (SilenceMonitor::default(), Instant::now() + PROBE_INTERVAL);
-            while let Some(next) = self.expire_calls(next_look) {
-                if Instant::now() >= next_look {
-                    next_look = Instant::now() + PROBE_INTERVAL;
+            while let Some(next) = self.expire_calls(next_probe) {
+                if Instant::now() >= next_probe {
+                    next_probe = Instant::now() + PROBE_INTERVAL;
                     net.peer(self.to)
                         .inspect(|peer| silence.check(&self.connection, &peer.answers));
                 }

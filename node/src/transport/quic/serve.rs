@@ -12,7 +12,7 @@ use quinn::{Connection, ConnectionError, RecvStream, SendStream};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time;
 
-use super::gate::GateDecision;
+use super::handshake_gate::GateDecision;
 use super::link::close_if_dead;
 use super::mux::{self, MuxGuard, MuxStream};
 use super::{
@@ -27,10 +27,10 @@ struct ConnectionPermit(Arc<Net>);
 impl ConnectionPermit {
     /// Takes a slot, unless the limit is reached.
     fn new(net: &Arc<Net>) -> Option<ConnectionPermit> {
-        let place = ConnectionPermit(net.clone());
+        let permit = ConnectionPermit(net.clone());
         // Dropping the permit undoes the increment, also when over the limit.
         let before = net.connections.fetch_add(1, Ordering::Relaxed);
-        (before < net.limits.connections_max).then_some(place)
+        (before < net.limits.connections_max).then_some(permit)
     }
 }
 
@@ -45,14 +45,14 @@ struct RequestGuard(Arc<Net>);
 
 impl RequestGuard {
     fn new(net: &Arc<Net>) -> RequestGuard {
-        net.answering.fetch_add(1, Ordering::Relaxed);
+        net.active_requests.fetch_add(1, Ordering::Relaxed);
         RequestGuard(net.clone())
     }
 }
 
 impl Drop for RequestGuard {
     fn drop(&mut self) {
-        self.0.answering.fetch_sub(1, Ordering::Relaxed);
+        self.0.active_requests.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -75,20 +75,20 @@ pub(super) async fn accept(net: Arc<Net>) {
         let from = incoming.remote_address().ip();
         let is_proven = incoming.remote_address_validated() || !incoming.may_retry();
         let handshake = match net.gate.enter(from, is_proven, &net.limits) {
-            GateDecision::Welcome => Some(HandshakePermit { net: net.clone(), from }),
-            GateDecision::Prove => {
+            GateDecision::Admit => Some(HandshakePermit { net: net.clone(), from }),
+            GateDecision::ValidateAddress => {
                 // A retry costs one packet and no memory. A spoofed source cannot answer it.
                 let _ = incoming.retry();
                 continue;
             }
             GateDecision::Full => None,
         };
-        let (Some(handshake), Some(place)) = (handshake, ConnectionPermit::new(&net)) else {
+        let (Some(handshake), Some(permit)) = (handshake, ConnectionPermit::new(&net)) else {
             net.count(|refused| refused.busy += 1);
             incoming.refuse();
             continue;
         };
-        tokio::spawn(receive(net.clone(), incoming, handshake, place));
+        tokio::spawn(receive(net.clone(), incoming, handshake, permit));
     }
 }
 
@@ -97,19 +97,19 @@ async fn receive(
     net: Arc<Net>,
     incoming: quinn::Incoming,
     handshake: HandshakePermit,
-    _place: ConnectionPermit,
+    _permit: ConnectionPermit,
 ) {
     let (limit, address) = (net.limits.handshake_timeout, incoming.remote_address());
     let welcomed = time::timeout(limit, complete_handshake(&net, incoming)).await;
     drop(handshake);
     match welcomed {
-        Ok(Ok(guest)) => {
-            let (node, class) = (guest.hello.node, Class::from_number(guest.hello.class));
-            let connection = guest.connection.clone();
+        Ok(Ok(inbound)) => {
+            let (node, class) = (inbound.hello.node, Class::from_number(inbound.hello.class));
+            let connection = inbound.connection.clone();
             net.gate.add_known(address.ip());
             probe_other_addresses(&net, node, address.ip());
             if let Some(class) = class {
-                register_inbound(&net, node, class, guest);
+                register_inbound(&net, node, class, inbound);
             }
             serve(net, node, class, connection).await;
         }
@@ -146,9 +146,9 @@ async fn complete_handshake(
     };
     let (send, receive) = connection.accept_bi().await.map_err(AcceptError::Failed)?;
     let (mut outbox, mut inbox) = (MessageWriter::new(send), MessageReader::new(receive));
-    let heard = read_hello(net, node, &mut inbox).await;
+    let received = read_hello(net, node, &mut inbox).await;
     let mut stamp = net.stamp(node, ShardId::NONE);
-    let (reply, outcome) = match heard {
+    let (reply, outcome) = match received {
         Ok((request_id, hello)) => {
             stamp.request_id = request_id;
             record_hello(net, &hello);
@@ -183,7 +183,7 @@ async fn read_hello(
     node: NodeId,
     inbox: &mut MessageReader,
 ) -> Result<(u64, Hello), HelloError> {
-    let judged = async {
+    let validation = async {
         let envelope = inbox.envelope().await?;
         envelope.check_addressing(net.cluster(), node, net.node)?;
         if envelope.kind != Kind::Hello {
@@ -193,7 +193,7 @@ async fn read_hello(
         let body = inbox.body(&envelope).await?;
         Ok((envelope.request_id, wire::decode_request(&envelope, body)?))
     };
-    match judged.await {
+    match validation.await {
         Ok((request_id, Request::Hello(hello))) => {
             dial::validate_hello(&hello, node).map_err(|refused| {
                 net.count(|counts| match refused.code {
@@ -228,14 +228,14 @@ fn record_hello(net: &Net, hello: &Hello) {
 }
 
 /// Registers an incoming connection, replacing the previous one, and notifies the link.
-fn register_inbound(net: &Net, node: NodeId, class: Class, guest: InboundConnection) {
+fn register_inbound(net: &Net, node: NodeId, class: Class, inbound: InboundConnection) {
     // Lock the peers first, as `set_peer` does, so a link sees each incoming connection at least
     // once.
     let peers = net.peers.lock();
     if let Some(peer) = peers.get(&node) {
-        peer.links[class.index()].adopt_inbound(&guest.connection);
+        peer.links[class.index()].adopt_inbound(&inbound.connection);
     }
-    let before = net.guests.lock().insert((node, class), guest);
+    let before = net.inbound_connections.lock().insert((node, class), inbound);
     drop(peers);
     if let Some(before) = before {
         before.connection.close(close_code::REPLACED, b"a newer connection took its place");
@@ -244,11 +244,11 @@ fn register_inbound(net: &Net, node: NodeId, class: Class, guest: InboundConnect
 
 /// Gives a new peer's links the connections it opened before it was registered.
 pub(super) fn adopt_inbound_connections(net: &Net, peer: &Peer) {
-    let guests = net.guests.lock();
+    let inbound_connections = net.inbound_connections.lock();
     for link in &peer.links {
-        if let Some(guest) = guests.get(&link.key()) {
-            peer.record_hello(guest.hello.clone());
-            link.adopt_inbound(&guest.connection);
+        if let Some(inbound) = inbound_connections.get(&link.key()) {
+            peer.record_hello(inbound.hello.clone());
+            link.adopt_inbound(&inbound.connection);
         }
     }
 }
@@ -267,35 +267,33 @@ pub(super) async fn serve(
         net: net.clone(),
     });
     let runtime = &net.runtime_for(class.unwrap_or(Class::Replication)).runtime;
-    let has_trunk = class.is_none_or(|class| class == Class::Replication);
-    let open = has_trunk.then(|| MuxGuard::new(&net, node, &connection)).flatten();
+    let has_mux = class.is_none_or(|class| class == Class::Replication);
+    let open = has_mux.then(|| MuxGuard::new(&net, node, &connection)).flatten();
     let accept_calls = async {
         while let Ok((send, receive)) = connection.accept_bi().await {
             runtime.spawn(session.clone().answer(send, receive));
         }
     };
-    let accept_trunk = async {
+    let accept_mux = async {
         while let Some(open) = &open
             && let Ok(stream) = connection.accept_uni().await
         {
-            tokio::spawn(
-                session.clone().listen(Arc::clone(&open.trunk), MessageReader::new(stream)),
-            );
+            tokio::spawn(session.clone().listen(Arc::clone(&open.mux), MessageReader::new(stream)));
         }
     };
-    futures_util::join!(accept_calls, accept_trunk);
+    futures_util::join!(accept_calls, accept_mux);
     let error = connection.closed().await;
     // Let replies received before the close reach their callers first.
     tokio::task::yield_now().await;
     drop(open);
     let Some(class) = class else { return };
-    let mut guests = net.guests.lock();
-    let is_guest =
-        |guest: &InboundConnection| guest.connection.stable_id() == connection.stable_id();
-    if guests.get(&(node, class)).is_some_and(is_guest) {
-        guests.remove(&(node, class));
+    let mut inbound_connections = net.inbound_connections.lock();
+    let is_current =
+        |inbound: &InboundConnection| inbound.connection.stable_id() == connection.stable_id();
+    if inbound_connections.get(&(node, class)).is_some_and(is_current) {
+        inbound_connections.remove(&(node, class));
     }
-    drop(guests);
+    drop(inbound_connections);
     if let Some(peer) = net.peer(node) {
         peer.links[class.index()].lost(&connection, &dial::why(&error));
     }
@@ -314,16 +312,16 @@ struct Session {
 
 impl Session {
     /// Reads the peer's multiplexed stream, or a large reply.
-    async fn listen(self: Arc<Self>, trunk: Arc<MuxStream>, mut inbox: MessageReader) {
-        if let Err(ReadMessageError::Wire(error)) = self.read_messages(&trunk, &mut inbox).await {
+    async fn listen(self: Arc<Self>, mux: Arc<MuxStream>, mut inbox: MessageReader) {
+        if let Err(ReadMessageError::Wire(error)) = self.read_messages(&mux, &mut inbox).await {
             // Framing is lost, so close the connection.
-            trunk.connection.close(close_code::REFUSED, self.net.refuse(&error).text.as_bytes());
+            mux.connection.close(close_code::REFUSED, self.net.refuse(&error).text.as_bytes());
         }
     }
 
     async fn read_messages(
         self: &Arc<Self>,
-        trunk: &Arc<MuxStream>,
+        mux: &Arc<MuxStream>,
         inbox: &mut MessageReader,
     ) -> Result<(), ReadMessageError> {
         while inbox.has_more().await? {
@@ -333,13 +331,13 @@ impl Session {
             if kind == Kind::Hello || is_long && !is_reply {
                 return Err(WireError::Unexpected { kind, is_reply }.into());
             }
-            if is_long && !trunk.awaits(&envelope) {
+            if is_long && !mux.awaits(&envelope) {
                 break;
             }
             let body = inbox.take(envelope.body_len()).await?;
             match is_reply {
-                true => trunk.complete(envelope, body),
-                false => self.dispatch(trunk, &envelope, body),
+                true => mux.complete(envelope, body),
+                false => self.dispatch(mux, &envelope, body),
             }
         }
         Ok(())
@@ -347,36 +345,36 @@ impl Session {
 
     /// Dispatches a multiplexed request. Never waits for a permit, because replies follow on the
     /// same stream.
-    fn dispatch(self: &Arc<Self>, trunk: &Arc<MuxStream>, envelope: &Envelope, body: Bytes) {
+    fn dispatch(self: &Arc<Self>, mux: &Arc<MuxStream>, envelope: &Envelope, body: Bytes) {
         let (net, cluster) = (&self.net, self.net.cluster());
         let stamp =
             Addressing { to: self.node, ..Addressing::reply_to(envelope, cluster, net.node) };
-        let refuse = |refused| trunk.send(&encode(&stamp, Reply::Refused(refused)));
+        let refuse = |refused| mux.send(&encode(&stamp, Reply::Refused(refused)));
         let checked =
             envelope.check_addressing(cluster, self.node, net.node).map_err(WireError::from);
         let request = match checked.and_then(|()| wire::decode_request(envelope, body)) {
             Ok(request) => request,
             Err(error) => return refuse(net.refuse(&error)),
         };
-        let Ok(place) = Arc::clone(&self.calls).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.calls).try_acquire_owned() else {
             net.count(|refused| refused.busy += 1);
             return refuse(refused(RefusedCode::Busy, "too many of its requests are unanswered"));
         };
-        let (this, trunk, answering) =
-            (Arc::clone(self), Arc::clone(trunk), RequestGuard::new(net));
+        let (this, mux, active_requests) =
+            (Arc::clone(self), Arc::clone(mux), RequestGuard::new(net));
         tokio::spawn(async move {
-            let _held = (place, answering);
+            let _held = (permit, active_requests);
             let handled = AssertUnwindSafe(this.handle(stamp.shard, request)).catch_unwind().await;
             let failed =
                 |_| Err(refused(RefusedCode::Failed, "internal error; see the node's log"));
-            let pieces =
+            let chunks =
                 encode(&stamp, handled.unwrap_or_else(failed).unwrap_or_else(Reply::Refused));
-            let len_bytes: usize = pieces.iter().map(Bytes::len).sum();
+            let len_bytes: usize = chunks.iter().map(Bytes::len).sum();
             if len_bytes <= mux::MAX_MESSAGE_BYTES && !this.net.is_closed() {
-                return trunk.send(&pieces);
+                return mux.send(&chunks);
             }
             let sending = async {
-                if let Some(mut sent) = trunk.send_on_new_stream(pieces).await
+                if let Some(mut sent) = mux.send_on_new_stream(chunks).await
                     && this.net.is_closed()
                 {
                     // Shutdown waits for this.
@@ -395,8 +393,8 @@ impl Session {
         stamp.request_id = 0;
         let _answering = RequestGuard::new(&self.net);
         // The memory permit is held until the reply is sent.
-        let mut room = None;
-        let reply = match self.open(&mut inbox, &mut room).await {
+        let mut bytes_permit = None;
+        let reply = match self.open(&mut inbox, &mut bytes_permit).await {
             ReadOutcome::Request(envelope, request) => {
                 stamp = Addressing::reply_to(&envelope, self.net.cluster(), self.net.node);
                 self.handle(envelope.shard, request).await
@@ -407,9 +405,9 @@ impl Session {
             }
             ReadOutcome::Lost => return,
         };
-        let pieces = encode(&stamp, reply.unwrap_or_else(Reply::Refused));
+        let chunks = encode(&stamp, reply.unwrap_or_else(Reply::Refused));
         // A peer that does not read its reply in time has cancelled, or should have.
-        let _ = time::timeout(self.net.limits.message_timeout, outbox.send(pieces)).await;
+        let _ = time::timeout(self.net.limits.message_timeout, outbox.send(chunks)).await;
         if self.net.is_closed.load(Ordering::Relaxed) {
             // Data still undelivered at shutdown is lost.
             let _ = time::timeout(self.net.limits.message_timeout, outbox.delivered()).await;
@@ -420,10 +418,10 @@ impl Session {
     async fn open<'a>(
         &'a self,
         inbox: &mut MessageReader,
-        room: &mut Option<SemaphorePermit<'a>>,
+        bytes_permit: &mut Option<SemaphorePermit<'a>>,
     ) -> ReadOutcome {
         let limit = self.net.limits.message_timeout;
-        match time::timeout(limit, self.read(inbox, room)).await {
+        match time::timeout(limit, self.read(inbox, bytes_permit)).await {
             Ok(Ok((envelope, request))) => ReadOutcome::Request(envelope, request),
             Ok(Err(ReadMessageError::Wire(error))) => ReadOutcome::Refused(self.net.refuse(&error)),
             Ok(Err(ReadMessageError::Lost(_))) => ReadOutcome::Lost,
@@ -438,7 +436,7 @@ impl Session {
     async fn read<'a>(
         &'a self,
         inbox: &mut MessageReader,
-        room: &mut Option<SemaphorePermit<'a>>,
+        bytes_permit: &mut Option<SemaphorePermit<'a>>,
     ) -> Result<(Envelope, Request), ReadMessageError> {
         let envelope = inbox.envelope().await?;
         envelope.check_addressing(self.net.cluster(), self.node, self.net.node)?;
@@ -449,7 +447,7 @@ impl Session {
         let wanted = envelope.body_len().min(self.net.limits.calls_bytes_max);
         let wanted = u32::try_from(wanted).unwrap_or(u32::MAX);
         // The semaphore is never closed.
-        *room = self.bytes.acquire_many(wanted).await.ok();
+        *bytes_permit = self.bytes.acquire_many(wanted).await.ok();
         let body = inbox.body(&envelope).await?;
         Ok((envelope, wire::decode_request(&envelope, body)?))
     }

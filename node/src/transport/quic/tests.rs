@@ -172,14 +172,14 @@ fn a_call_of_each_class_is_answered() {
 /// support it.
 #[test]
 fn nodes_tell_each_other_where_clients_reach_them() {
-    let told = |node: u64, clients: &str| {
+    let advertises = |node: u64, clients: &str| {
         let client_advertise = clients.to_owned();
         let options = Options { client_advertise, ..options(node) };
         let transport = QuicTransport::start(options).expect("a transport");
         transport.set_advertise(&address(&transport));
         transport
     };
-    let (a, b) = (told(1, "outside:6379"), told(2, "outside:6380"));
+    let (a, b) = (advertises(1, "outside:6379"), advertises(2, "outside:6380"));
     a.set_peer(NodeId(2), &address(&b));
     b.set_peer(NodeId(1), &address(&a));
     b.serve(echo_handler());
@@ -198,10 +198,13 @@ fn nodes_tell_each_other_where_clients_reach_them() {
 
 /// Returns a heartbeat call for `shard`.
 fn beat(shard: u32) -> Call {
-    let beat =
+    let heartbeat =
         GroupHeartbeat { shard: ShardId(shard), vote: Vote::default(), prev: None, commit: None };
-    let request =
-        Request::Heartbeat(Heartbeat { sequence: shard.into(), now_ms: 7, groups: vec![beat] });
+    let request = Request::Heartbeat(Heartbeat {
+        sequence: shard.into(),
+        now_ms: 7,
+        groups: vec![heartbeat],
+    });
     Call { shard: ShardId(shard), class: Class::Heartbeat, request, ..read_index_call() }
 }
 
@@ -231,8 +234,8 @@ fn the_heartbeats_of_all_groups_travel_together_and_none_waits_for_a_slow_one() 
     b.serve(Arc::new(handler));
     let rounds = 5;
     for round in 0..rounds {
-        let asked = futures_util::future::join_all((0..GROUPS).map(|shard| a.call(beat(shard))));
-        for (shard, answer) in (0..).zip(wait(asked)) {
+        let pending = futures_util::future::join_all((0..GROUPS).map(|shard| a.call(beat(shard))));
+        for (shard, answer) in (0..).zip(wait(pending)) {
             match (shard, answer) {
                 (3, answer) => {
                     assert!(matches!(answer, Err(CallError::Timeout { .. })), "{answer:?}");
@@ -291,7 +294,7 @@ fn the_handler_gets_the_sender_from_the_certificate() {
 #[test]
 #[ignore = "slow"]
 fn the_fast_path_bypasses_the_io_thread_and_survives_a_peer_restart() {
-    let limits = Limits { pause_max: Duration::from_millis(50), ..Limits::default() };
+    let limits = Limits { backoff_max: Duration::from_millis(50), ..Limits::default() };
     let (a, b) =
         (QuicTransport::start(Options { limits, ..options(1) }).expect("a transport"), start(2));
     a.set_peer(NodeId(2), &address(&b));
@@ -306,13 +309,13 @@ fn the_fast_path_bypasses_the_io_thread_and_survives_a_peer_restart() {
         })
     };
     let peer = a.net.peer(NodeId(2)).expect("it was set");
-    let shortcut = || async {
+    let fast_path = || async {
         let start = Instant::now();
         loop {
             let is_answered = append().await.is_ok();
             let link = peer.links[0].in_use().filter(|_| is_answered);
             match link.and_then(|(_, generation)| fast_path::stream_to(&a.net, &peer, generation)) {
-                Some(shortcut) => return shortcut.connection.clone(),
+                Some(fast_path) => return fast_path.connection.clone(),
                 None => assert!(start.elapsed() < DEADLINE, "there is no shortcut"),
             }
             time::sleep(Duration::from_millis(5)).await;
@@ -321,7 +324,7 @@ fn the_fast_path_bypasses_the_io_thread_and_survives_a_peer_restart() {
     enable_fast_path();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime").block_on(async {
-        let first = shortcut().await;
+        let first = fast_path().await;
         let (release, released) = std::sync::mpsc::channel::<()>();
         let (hold, held) = oneshot::channel();
         a.net.main.runtime.spawn(async move { hold.send(()).map(|()| released.recv()) });
@@ -333,7 +336,7 @@ fn the_fast_path_bypasses_the_io_thread_and_survives_a_peer_restart() {
         drop(b);
         let b = QuicTransport::start(Options { listen, ..options(2) }).expect("a transport");
         b.serve(echo_handler());
-        assert_ne!(shortcut().await.stable_id(), first.stable_id());
+        assert_ne!(fast_path().await.stable_id(), first.stable_id());
         assert!(append().await.is_ok());
     });
 }
@@ -374,12 +377,12 @@ fn calling_an_address_returns_the_node_id() {
 fn closing_tells_the_peers_and_frees_the_port() {
     let (a, b) = pair();
     wait(a.call(read_index_call())).expect("an answer");
-    let there = b.local_address();
+    let target = b.local_address();
     wait(b.close());
     eventually("the peer knows", || a.peers()[0].links[0].state == LinkState::BackingOff);
     let why = &a.peers()[0].links[0].last_error;
     assert!(why.contains("the node stops"), "{why}");
-    UdpSocket::bind(there).expect("the port is free");
+    UdpSocket::bind(target).expect("the port is free");
     let off = wait(b.call(Call { to: NodeId(1), ..read_index_call() }));
     assert!(matches!(off, Err(CallError::Unreachable { .. })), "{off:?}");
 }

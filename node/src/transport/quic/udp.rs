@@ -79,7 +79,7 @@ impl Socket {
 
 impl AsyncUdpSocket for Socket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Poller { socket: self, room: None })
+        Box::pin(Poller { socket: self, writable: None })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -133,7 +133,7 @@ impl AsyncUdpSocket for Socket {
 /// Polls the socket for writability on behalf of one connection.
 struct Poller {
     socket: Arc<Socket>,
-    room: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
+    writable: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
 }
 
 impl fmt::Debug for Poller {
@@ -145,13 +145,13 @@ impl fmt::Debug for Poller {
 impl UdpPoller for Poller {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.socket.is_full.load(Ordering::Relaxed) {
-            self.room = None;
+            self.writable = None;
             return Poll::Ready(Ok(()));
         }
         let socket = Arc::clone(&self.socket);
-        let room = self.room.get_or_insert_with(|| Box::pin(socket.await_writable()));
-        let outcome = ready!(room.as_mut().poll(cx));
-        self.room = None;
+        let writable = self.writable.get_or_insert_with(|| Box::pin(socket.await_writable()));
+        let outcome = ready!(writable.as_mut().poll(cx));
+        self.writable = None;
         Poll::Ready(outcome)
     }
 }

@@ -92,7 +92,7 @@ impl ShardManager {
             if !self.is_coordinator() {
                 continue;
             }
-            let _running = self.operating.lock().await;
+            let _running = self.operation_lock.lock().await;
             let Some(mut run) = Coordination::new(self) else { continue };
             if run.map.operation.is_none() {
                 run.release_held().await;
@@ -109,7 +109,7 @@ impl ShardManager {
     pub(super) async fn lock_operations(&self) -> Result<MutexGuard<'_, ()>, Failure> {
         tokio::select! {
             biased;
-            guard = self.operating.lock() => Ok(guard),
+            guard = self.operation_lock.lock() => Ok(guard),
             () = self.sleep(QUEUE_TIMEOUT) => Err(Failure::Error(
                 "TRYAGAIN other operations on all shards are still under way; nothing was changed".to_owned(),
             )),
@@ -146,7 +146,7 @@ enum State {
 
 /// The coordinator's view of one operation.
 struct Coordination<'k> {
-    keeper: &'k ShardManager,
+    manager: &'k ShardManager,
     /// The map as it was last read or written. A write fails if another operation was recorded since.
     map: ShardMap,
     has_fences: bool,
@@ -154,9 +154,9 @@ struct Coordination<'k> {
 
 impl<'k> Coordination<'k> {
     /// Returns `None` unless this node is the coordinator.
-    fn new(keeper: &'k ShardManager) -> Option<Coordination<'k>> {
-        let map = keeper.stored_map().filter(|_| keeper.is_coordinator())?;
-        Some(Coordination { keeper, map, has_fences: keeper.has_fences() })
+    fn new(manager: &'k ShardManager) -> Option<Coordination<'k>> {
+        let map = manager.stored_map().filter(|_| manager.is_coordinator())?;
+        Some(Coordination { manager, map, has_fences: manager.has_fences() })
     }
 
     /// Returns the shards that own or are receiving keys, in ascending order. Other shards must not
@@ -214,9 +214,9 @@ impl<'k> Coordination<'k> {
             .map(|fence| Fence::new(fence.id() - 1, FenceStep::Release));
         let ask = |shard: ShardId| async move {
             if probe.is_some() {
-                self.keeper.release(shard, probe).await?;
+                self.manager.release(shard, probe).await?;
             }
-            self.keeper.snapshots_of(shard).await
+            self.manager.snapshots_of(shard).await
         };
         let lists = join_all(shards.into_iter().map(ask)).await;
         let checks = lists.into_iter().map(|names| check(action, &names?));
@@ -237,28 +237,29 @@ impl<'k> Coordination<'k> {
     /// sources go first, in order: each waits for its keys in transit, which a blocked target could
     /// not accept.
     async fn hold(&self) -> Result<(), Failure> {
-        let gives = |shard: &ShardId| {
+        let is_migration_source = |shard: &ShardId| {
             self.map.owned().iter().any(|owned| owned.before == *shard && owned.shard != *shard)
         };
-        let (sources, others): (Vec<_>, Vec<_>) = self.shards().into_iter().partition(gives);
+        let (sources, others): (Vec<_>, Vec<_>) =
+            self.shards().into_iter().partition(is_migration_source);
         for shard in sources {
-            self.keeper.hold(shard, self.fence(FenceStep::Hold)).await?;
+            self.manager.hold(shard, self.fence(FenceStep::Hold)).await?;
         }
         let fence = self.fence(FenceStep::Hold);
-        all(others.into_iter().map(|shard| self.keeper.hold(shard, fence))).await
+        all(others.into_iter().map(|shard| self.manager.hold(shard, fence))).await
     }
 
     async fn create(&mut self, name: &[u8], request: u64) -> Result<(), Failure> {
         let action = Action::Create(name.to_vec());
         self.record(State::Running(action.clone()), None).await?;
-        let (keeper, shards) = (self.keeper, self.shards());
+        let (manager, shards) = (self.manager, self.shards());
         let (execute, release) = (self.fence(FenceStep::Execute), self.fence(FenceStep::Release));
         let created = async {
             self.hold().await?;
-            all(shards.iter().map(|shard| keeper.execute(*shard, &action, execute))).await
+            all(shards.iter().map(|shard| manager.execute(*shard, &action, execute))).await
         };
         let created = created.await;
-        let released = join_all(shards.iter().map(|shard| keeper.release(*shard, release))).await;
+        let released = join_all(shards.iter().map(|shard| manager.release(*shard, release))).await;
         // Without tokens, a successor may have unblocked clients before all shards took their
         // snapshots.
         let is_atomic = self.has_fences || released.iter().all(|was_held| *was_held == Ok(true));
@@ -302,9 +303,9 @@ impl<'k> Coordination<'k> {
     /// first participating shard to reject it if later snapshots exist.
     async fn is_possible(&self, action: &Action) -> Result<bool, String> {
         let Action::Rollback { name, drops_later } = action else { return Ok(true) };
-        for (shard, place) in self.shards().into_iter().zip(0..) {
-            let names = self.keeper.snapshots_of(shard).await?;
-            if check_rollback(name, *drops_later || place > 0, &names).is_err() {
+        for (shard, position) in self.shards().into_iter().zip(0..) {
+            let names = self.manager.snapshots_of(shard).await?;
+            if check_rollback(name, *drops_later || position > 0, &names).is_err() {
                 return Ok(false);
             }
         }
@@ -314,13 +315,13 @@ impl<'k> Coordination<'k> {
     /// Executes a committed action on every shard. An unavailable shard stays blocked without
     /// delaying the others.
     async fn complete(&mut self, action: &Action) -> Result<(), Failure> {
-        let (keeper, release) = (self.keeper, self.fence(FenceStep::Release));
+        let (manager, release) = (self.manager, self.fence(FenceStep::Release));
         let execute = self.fence(FenceStep::Execute);
         let parts = self.shards().into_iter().map(|shard| async move {
-            keeper.execute(shard, action, execute).await?;
+            manager.execute(shard, action, execute).await?;
             // Without tokens a successor would repeat the action, so clients wait until the record is cleared.
             if release.is_some() {
-                keeper.release(shard, release).await?;
+                manager.release(shard, release).await?;
             }
             Ok(())
         });
@@ -342,8 +343,8 @@ impl<'k> Coordination<'k> {
     /// Releases the shards that an aborted operation has left blocked.
     async fn release_held(&self) {
         let is_held = |shard: &ShardId| {
-            self.keeper
-                .standings
+            self.manager
+                .statuses
                 .shard_status(*shard)
                 .is_some_and(|(_, led)| led.is_held && !led.is_missed)
         };
@@ -352,18 +353,18 @@ impl<'k> Coordination<'k> {
 
     async fn release(&self, shards: Vec<ShardId>) {
         let fence = self.fence(FenceStep::Release);
-        join_all(shards.into_iter().map(|shard| self.keeper.release(shard, fence))).await;
+        join_all(shards.into_iter().map(|shard| self.manager.release(shard, fence))).await;
     }
 
     /// Commits the next state to the map. Passing a `request` id also decides that request's
     /// outcome.
     async fn record(&mut self, state: State, request: Option<u64>) -> Result<(), Failure> {
-        let keeper = self.keeper;
-        keeper.shards.first().replica().executor().may_pause(PausePoint::BeforeStep).await;
-        let _steering = keeper.steering.lock().await;
+        let manager = self.manager;
+        manager.shards.first().replica().executor().may_pause(PausePoint::BeforeStep).await;
+        let _map_guard = manager.map_lock.lock().await;
         // The order matters: a node that has applied its successor's map knows that it does not lead.
         let mut map =
-            keeper.stored_map().filter(|_| keeper.is_coordinator()).ok_or(Failure::Deposed)?;
+            manager.stored_map().filter(|_| manager.is_coordinator()).ok_or(Failure::Deposed)?;
         if (&map.operation, map.committed) != (&self.map.operation, self.map.committed) {
             return Err(Failure::Deposed);
         }
@@ -382,7 +383,7 @@ impl<'k> Coordination<'k> {
             map.committed = Committed { revision, request };
         }
         if map.operation != self.map.operation {
-            keeper.commit_map(map.clone()).await.map_err(|why| match Cause::of(&why) {
+            manager.commit_map(map.clone()).await.map_err(|why| match Cause::of(&why) {
                 Some(cause) if cause.is_out_of_space() => Failure::Error(why),
                 _ => Failure::Deposed,
             })?;

@@ -139,11 +139,11 @@ impl ShardManager {
         fence: Option<Fence>,
         fill: &impl Fn(&mut Batch),
     ) -> Option<Value> {
-        let way = self.shards.table().route(shard)?.clone();
+        let route = self.shards.table().route(shard)?.clone();
         let (mut submission, mut reply) = (Submission::new(), Vec::new());
         fill(&mut submission.batch());
         fence.inspect(|fence| submission.batch().fence_last(*fence));
-        way.run(&mut submission, 0, &self.stats).await.ok()?;
+        route.run(&mut submission, 0, &self.stats).await.ok()?;
         self.stats.count_effects(&submission.batch().take_replies(&mut reply));
         ValueDecoder::new(Limits::AUTHENTICATED).decode(&reply).ok()?.1
     }

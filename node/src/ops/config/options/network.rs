@@ -16,10 +16,10 @@ pub(super) const ROWS: &[OptionRow] = &[
         change: Mutability::AtStart,
         several: true,
         set: |s, text| {
-            (s.bind, s.bind_if_there) = addresses(text)?;
+            (s.bind, s.optional_bind) = addresses(text)?;
             Ok(())
         },
-        get: |s| bind_text(&s.bind, &s.bind_if_there),
+        get: |s| bind_text(&s.bind, &s.optional_bind),
     },
     OptionRow {
         name: "port",
@@ -117,10 +117,10 @@ pub(super) const ROWS: &[OptionRow] = &[
         change: Mutability::AtStart,
         several: true,
         set: |s, text| {
-            (s.http_bind, s.http_bind_if_there) = addresses(text)?;
+            (s.http_bind, s.optional_http_bind) = addresses(text)?;
             Ok(())
         },
-        get: |s| bind_text(&s.http_bind, &s.http_bind_if_there),
+        get: |s| bind_text(&s.http_bind, &s.optional_http_bind),
     },
     OptionRow {
         name: "http-data",

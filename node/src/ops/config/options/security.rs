@@ -113,11 +113,11 @@ pub(super) const ROWS: &[OptionRow] = &[
         change: Mutability::Live,
         several: false,
         set: |s, text| {
-            s.users_hear_all = one_of(text, &PUBSUB_DEFAULTS)?;
+            s.default_all_channels = one_of(text, &PUBSUB_DEFAULTS)?;
             Ok(())
         },
         get: |s| {
-            let named = PUBSUB_DEFAULTS.iter().find(|(_, all)| *all == s.users_hear_all);
+            let named = PUBSUB_DEFAULTS.iter().find(|(_, all)| *all == s.default_all_channels);
             named.map_or("resetchannels", |(name, _)| name).into()
         },
     },

@@ -15,8 +15,8 @@ use cairn_engine::LIMITS;
 use cairn_protocol::command::lookup;
 
 use super::fixed_params::FIXED_PARAMS;
-use super::inert::{InertValues, LATENCY_PERCENTILES};
 use super::load::ConfigError;
+use super::no_op_params::{InertValues, LATENCY_PERCENTILES};
 use super::options::{OPTIONS, OptionRow};
 use super::password_hint::PasswordHint;
 use super::settings::{DerivedPort, MIN_MEMORY_BYTES, Settings};
@@ -257,7 +257,7 @@ fn apply_other(settings: &mut Settings, directive: &Directive) -> Result<(), Str
         );
     }
     if !settings.redis_files.apply(name, &value)? {
-        settings.needless.entry(reason).or_default().insert(name.to_owned());
+        settings.ignored_directives.entry(reason).or_default().insert(name.to_owned());
     }
     Ok(())
 }

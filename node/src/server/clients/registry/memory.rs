@@ -35,9 +35,9 @@ impl Client {
 pub fn close_largest(
     clients: Vec<Arc<Client>>,
     bytes_max: u64,
-    is_spared: fn(&Client) -> bool,
+    is_exempt: fn(&Client) -> bool,
 ) -> u64 {
-    let open = clients.into_iter().filter(|client| !client.is_killed() && !is_spared(client));
+    let open = clients.into_iter().filter(|client| !client.is_killed() && !is_exempt(client));
     let mut sized: Vec<_> = open.map(|client| (client.memory_bytes(), client)).collect();
     let (mut held_bytes, mut closed) = (sized.iter().map(|(bytes, _)| bytes).sum::<u64>(), 0);
     if held_bytes > bytes_max {

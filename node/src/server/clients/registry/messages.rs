@@ -97,8 +97,8 @@ impl Client {
         match self.outbox.put(message, self.output_limit(limits).hard_bytes) {
             PutOutcome::First => have_woken(),
             PutOutcome::Behind => {}
-            PutOutcome::Prompt => self.wake(),
-            PutOutcome::TooMuch => self.kill(),
+            PutOutcome::HighWater => self.wake(),
+            PutOutcome::OverLimit => self.kill(),
             PutOutcome::Closed => return false,
         }
         !self.is_killed()
@@ -108,13 +108,13 @@ impl Client {
     /// called periodically.
     pub fn over_soft_limit_ms(&self, now: Instant, most: u64) -> u64 {
         if most == 0 || self.outbox.waiting_bytes() <= most {
-            self.crowded_since_ms.store(0, Ordering::Relaxed);
+            self.over_soft_limit_since_ms.store(0, Ordering::Relaxed);
             return 0;
         }
         let now_ms = self.age_ms(now).max(1);
-        match self.crowded_since_ms.load(Ordering::Relaxed) {
+        match self.over_soft_limit_since_ms.load(Ordering::Relaxed) {
             0 => {
-                self.crowded_since_ms.store(now_ms, Ordering::Relaxed);
+                self.over_soft_limit_since_ms.store(now_ms, Ordering::Relaxed);
                 0
             }
             since_ms => now_ms - since_ms,

@@ -65,7 +65,7 @@ pub struct Client {
     /// Counts of channel, pattern and shard channel subscriptions, indexed by `SubscriptionKind`.
     subscriptions: [AtomicU32; 3],
     /// When the outbox exceeded the soft limit, in milliseconds after `since`; 0 while below it.
-    crowded_since_ms: AtomicU64,
+    over_soft_limit_since_ms: AtomicU64,
     /// The client that receives its invalidations: 0 for itself, -1 if tracking is off.
     redirect: AtomicI64,
     /// The redirect target has disconnected.
@@ -88,7 +88,7 @@ pub struct Client {
     /// The blocking state; see [`Client::block`].
     blocked: AtomicU8,
     /// The user's permissions changed, so a blocking command must be rechecked.
-    is_to_judge: AtomicBool,
+    needs_acl_recheck: AtomicBool,
     /// Suspended by CLIENT PAUSE.
     paused: AtomicBool,
     no_evict: AtomicBool,
@@ -181,7 +181,7 @@ impl Client {
             since: clock::now(),
             outbox: Outbox::default(),
             subscriptions: Default::default(),
-            crowded_since_ms: AtomicU64::new(0),
+            over_soft_limit_since_ms: AtomicU64::new(0),
             shard_wait_since_ms: AtomicU64::new(0),
             redirect: AtomicI64::new(-1),
             is_redirect_broken: AtomicBool::new(false),
@@ -196,7 +196,7 @@ impl Client {
             killed: AtomicBool::new(false),
             is_hung_up: AtomicBool::new(false),
             blocked: AtomicU8::new(FREE),
-            is_to_judge: AtomicBool::new(false),
+            needs_acl_recheck: AtomicBool::new(false),
             paused: AtomicBool::new(false),
             no_evict: AtomicBool::new(false),
             no_touch: AtomicBool::new(false),
@@ -256,10 +256,10 @@ impl Client {
     }
 
     /// Records a named database in which the client blocks or watches. Replaces earlier ones unless
-    /// `beside`.
-    pub fn note_awaited(&self, db: u64, beside: bool) {
+    /// `appends`.
+    pub fn note_awaited(&self, db: u64, appends: bool) {
         let mut awaited = self.awaited.lock();
-        if !beside {
+        if !appends {
             awaited.clear();
         }
         awaited.insert(db);
@@ -389,10 +389,10 @@ impl Client {
     /// Returns how long the connection has been stalled, and whether the node is waiting for the
     /// client to read (true) or the client for a reply (false).
     pub fn stall_time(&self, now: Instant) -> (Duration, bool) {
-        let takes = self.waiting_bytes() > 0;
-        let since_ms = if takes { &self.output_since_ms } else { &self.active_ms };
+        let has_output = self.waiting_bytes() > 0;
+        let since_ms = if has_output { &self.output_since_ms } else { &self.active_ms };
         let ms = self.age_ms(now).saturating_sub(since_ms.load(Ordering::Relaxed));
-        (Duration::from_millis(ms), takes)
+        (Duration::from_millis(ms), has_output)
     }
 
     /// Registers the waker of the connection's task.
@@ -469,29 +469,30 @@ impl Client {
 
     /// Asks the connection to recheck the permissions of its blocking command.
     pub fn request_acl_recheck(&self) {
-        self.is_to_judge.store(true, Ordering::Release);
+        self.needs_acl_recheck.store(true, Ordering::Release);
         self.wake();
     }
 
     /// Whether a permission recheck is pending.
     pub fn needs_acl_recheck(&self) -> bool {
-        self.is_to_judge.load(Ordering::Acquire)
+        self.needs_acl_recheck.load(Ordering::Acquire)
     }
 
     /// Marks the permission recheck as done.
     pub fn finish_acl_recheck(&self) {
-        self.is_to_judge.store(false, Ordering::Release);
+        self.needs_acl_recheck.store(false, Ordering::Release);
     }
 
     /// Unblocks and wakes the client. Returns false if it is not blocked or is already being
     /// unblocked.
     pub fn unblock(&self, how: Unblock) -> bool {
         let to = if how == Unblock::Error { TO_FAIL } else { TO_TIME_OUT };
-        let told = self.blocked.compare_exchange(BLOCKED, to, Ordering::Relaxed, Ordering::Relaxed);
-        if told.is_ok() {
+        let exchanged =
+            self.blocked.compare_exchange(BLOCKED, to, Ordering::Relaxed, Ordering::Relaxed);
+        if exchanged.is_ok() {
             self.wake();
         }
-        told.is_ok()
+        exchanged.is_ok()
     }
 
     /// Returns the pending CLIENT UNBLOCK request, if any.
@@ -681,18 +682,18 @@ pub struct Registry {
     clients: Mutex<BTreeMap<u64, Arc<Client>>>,
     last_id: AtomicU64,
     /// Distinguishes this run of the node from others, which reuse client ids.
-    life: u32,
+    incarnation: u32,
 }
 
 impl Registry {
-    /// Creates a registry. `life` is a random incarnation number.
-    pub fn new(life: u32) -> Registry {
-        Registry { life, ..Registry::default() }
+    /// Creates a registry. `incarnation` must be random.
+    pub fn new(incarnation: u32) -> Registry {
+        Registry { incarnation, ..Registry::default() }
     }
 
     /// Returns the incarnation number.
     pub fn incarnation(&self) -> u32 {
-        self.life
+        self.incarnation
     }
 
     /// Allocates a client id.

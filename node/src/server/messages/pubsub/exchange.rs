@@ -48,8 +48,8 @@ pub async fn receive(shared: &Shared, mut arrivals: UnboundedReceiver<IncomingBa
     while let Some(IncomingBatch { from, messages, answer }) = arrivals.recv().await {
         let limits = shared.config.get().output_limits;
         let wake_list = WakeList::default();
-        let taken = match shared.pubsub.neighbours.get(from) {
-            Some(neighbour) => neighbour.receive(&messages, |channel, payload| {
+        let taken = match shared.pubsub.peers.get(from) {
+            Some(peer) => peer.receive(&messages, |channel, payload| {
                 shared.pubsub.deliver(channel, payload, &limits, &wake_list);
             }),
             // The peer is not registered yet, and restarts its stream until it is.
@@ -71,29 +71,25 @@ pub async fn discover_peers(shared: &Arc<Shared>) {
             |hello: &cairn_protocol::cluster::message::Hello| hello.features & FEATURE_PUBSUB != 0;
         let peers = peers.filter(|peer| peer.hello.as_ref().is_some_and(carries));
         let nodes: Vec<NodeId> = peers.map(|peer| peer.node).collect();
-        for neighbour in shared.pubsub.neighbours.set(&nodes) {
-            tokio::spawn(stream_to_peer(Arc::clone(shared), Arc::clone(transport), neighbour));
+        for pubsub_peer in shared.pubsub.peers.set(&nodes) {
+            tokio::spawn(stream_to_peer(Arc::clone(shared), Arc::clone(transport), pubsub_peer));
         }
         sleep(PEER_REFRESH_INTERVAL).await;
     }
 }
 
 /// Streams to a peer for as long as it is in the peer list.
-async fn stream_to_peer(
-    shared: Arc<Shared>,
-    transport: SharedTransport,
-    neighbour: Arc<PubSubPeer>,
-) {
-    let is_there = || {
-        let known = shared.pubsub.neighbours.get(neighbour.node);
-        known.is_some_and(|known| Arc::ptr_eq(&known, &neighbour))
+async fn stream_to_peer(shared: Arc<Shared>, transport: SharedTransport, peer: Arc<PubSubPeer>) {
+    let is_current = || {
+        let known = shared.pubsub.peers.get(peer.node);
+        known.is_some_and(|known| Arc::ptr_eq(&known, &peer))
     };
-    while is_there() {
-        shared.pubsub.open(&neighbour);
+    while is_current() {
+        shared.pubsub.open(&peer);
         let mut answered = true;
-        while let Some(messages) = neighbour.next() {
+        while let Some(messages) = peer.next() {
             let call = Call {
-                to: neighbour.node,
+                to: peer.node,
                 class: Class::Messages,
                 shard: ShardId::NONE,
                 request: Request::Messages(messages),
@@ -101,17 +97,18 @@ async fn stream_to_peer(
             };
             let reply = transport.call(call).await;
             answered = matches!(reply, Ok(Reply::Messages(_)));
-            if !matches!(reply, Ok(Reply::Messages(MessagesAck { in_step: true }))) || !is_there() {
+            if !matches!(reply, Ok(Reply::Messages(MessagesAck { in_step: true }))) || !is_current()
+            {
                 break;
             }
-            neighbour.mark_acknowledged();
+            peer.mark_acknowledged();
             // On timeout, the next batch is an empty keepalive.
-            let _ = timeout(KEEPALIVE_INTERVAL, neighbour.wait()).await;
+            let _ = timeout(KEEPALIVE_INTERVAL, peer.wait()).await;
         }
-        neighbour.close();
+        peer.close();
         if !answered {
             // An unreachable peer's subscribers must not be counted.
-            neighbour.forget();
+            peer.forget();
         }
         sleep(RESTART_INTERVAL).await;
     }

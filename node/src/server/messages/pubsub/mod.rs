@@ -33,7 +33,7 @@ pub struct PubSub {
     /// Subscribers are ordered by client id.
     table: RwLock<Table<BTreeMap<u64, Arc<Client>>>>,
     /// The Pub/Sub state of the other nodes.
-    pub neighbours: PubSubPeers,
+    pub peers: PubSubPeers,
 }
 
 impl PubSub {
@@ -41,14 +41,14 @@ impl PubSub {
         let mut table = self.table.write();
         let clients = table.entry(space, name.clone());
         clients.insert(client.id, Arc::clone(client));
-        self.neighbours.announce_subscribers(space, name, clients.len());
+        self.peers.announce_subscribers(space, name, clients.len());
     }
 
     fn unsubscribe(&self, space: Space, name: &Bytes, client: &Client) {
         let mut table = self.table.write();
         let clients = table.entry(space, name.clone());
         clients.remove(&client.id);
-        self.neighbours.announce_subscribers(space, name, clients.len());
+        self.peers.announce_subscribers(space, name, clients.len());
         if clients.is_empty() {
             table.remove(space, name);
         }
@@ -63,8 +63,7 @@ impl PubSub {
         limits: &OutputLimits,
         wake_list: &WakeList,
     ) -> usize {
-        self.deliver(channel, payload, limits, wake_list)
-            + self.neighbours.publish(channel, payload)
+        self.deliver(channel, payload, limits, wake_list) + self.peers.publish(channel, payload)
     }
 
     /// Queues a message for the local subscribers of `channel`.
@@ -78,10 +77,10 @@ impl PubSub {
         self.deliver_to(&|_| true, (channel, payload), limits, wake_list)
     }
 
-    /// Like `deliver`, but only to subscribers for which `is_told` holds.
+    /// Like `deliver`, but only to subscribers for which `is_recipient` holds.
     pub fn deliver_to(
         &self,
-        is_told: &dyn Fn(&Client) -> bool,
+        is_recipient: &dyn Fn(&Client) -> bool,
         (channel, payload): (Channel<'_>, &[u8]),
         limits: &OutputLimits,
         wake_list: &WakeList,
@@ -102,24 +101,25 @@ impl PubSub {
                 w.bulk(payload);
             };
             let mut message = Message::new(&encode);
-            let mut tell = |client: &Arc<Client>| {
-                is_told(client) && client.push_message_deferred(&mut message, limits, wake_list)
+            let mut deliver = |client: &Arc<Client>| {
+                is_recipient(client)
+                    && client.push_message_deferred(&mut message, limits, wake_list)
             };
-            count += clients.values().filter(|client| tell(client)).count();
+            count += clients.values().filter(|client| deliver(client)).count();
         }
         count
     }
 
     /// Counts the clients across the cluster that would receive a message on `channel`.
     pub fn receivers(&self, channel: Channel<'_>) -> usize {
-        let here: usize =
+        let local: usize =
             self.table.read().matching(channel).map(|(_, clients)| clients.len()).sum();
-        here + self.neighbours.receivers(channel)
+        local + self.peers.receivers(channel)
     }
 
     /// Returns the subscribed names across the cluster that match `pattern`.
     pub fn names(&self, space: Space, pattern: Option<&[u8]>) -> BTreeSet<Bytes> {
-        let mut names = self.neighbours.names(space);
+        let mut names = self.peers.names(space);
         names.extend(self.table.read().names(space).map(|(name, _)| name.clone()));
         if let Some(pattern) = pattern {
             names.retain(|name| {
@@ -168,15 +168,15 @@ impl PubSub {
 
     /// Returns the cluster-wide number of subscribers to `name`.
     pub fn subscribers(&self, space: Space, name: &[u8]) -> usize {
-        let here = self.table.read().get(space, name).map_or(0, BTreeMap::len);
-        here + self.neighbours.subscribers(space, name)
+        let local = self.table.read().get(space, name).map_or(0, BTreeMap::len);
+        local + self.peers.subscribers(space, name)
     }
 
     /// Starts a stream to a peer with the current subscriptions. Changes and messages follow.
-    fn open(&self, neighbour: &PubSubPeer) {
+    fn open(&self, peer: &PubSubPeer) {
         // Holding the lock prevents concurrent subscription changes.
         let table = self.table.read();
-        neighbour.open(table.spaces().flat_map(|((tenant, subject), names)| {
+        peer.open(table.spaces().flat_map(|((tenant, subject), names)| {
             names
                 .iter()
                 .map(|(name, clients)| encode_subscribers(*tenant, *subject, name, clients.len()))

@@ -40,9 +40,9 @@ pub struct PubSubPeer {
     pub node: NodeId,
     outgoing: Mutex<Outgoing>,
     /// Notified when there is something to send.
-    bell: Notify,
+    wakeup: Notify,
     incoming: Mutex<Incoming>,
-    told: RwLock<SubscriberCounts>,
+    subscriber_counts: RwLock<SubscriberCounts>,
 }
 
 /// A peer's subscriber counts.
@@ -96,8 +96,8 @@ impl PubSubPeers {
             return 0;
         }
         let item = encode_message(channel, payload);
-        let send = |neighbour: &Arc<PubSubPeer>| {
-            if neighbour.enqueue(&item, channel.tenant) { neighbour.receivers(channel) } else { 0 }
+        let send = |peer: &Arc<PubSubPeer>| {
+            if peer.enqueue(&item, channel.tenant) { peer.receivers(channel) } else { 0 }
         };
         all.iter().map(send).sum()
     }
@@ -107,34 +107,34 @@ impl PubSubPeers {
         let all = self.0.read();
         if !all.is_empty() {
             let item = encode_subscribers(space.0, space.1, name, count);
-            for neighbour in &*all {
-                neighbour.enqueue(&item, None);
+            for peer in &*all {
+                peer.enqueue(&item, None);
             }
         }
     }
 
     /// Returns the number of remote subscribers to `name`.
     pub fn subscribers(&self, space: Space, name: &[u8]) -> usize {
-        let count = |neighbour: &Arc<PubSubPeer>| neighbour.subscribers(space, name);
+        let count = |peer: &Arc<PubSubPeer>| peer.subscribers(space, name);
         self.0.read().iter().map(count).sum()
     }
 
     /// Counts the clients of all peers that would receive a message on `channel`.
     pub fn receivers(&self, channel: Channel<'_>) -> usize {
-        let count = |neighbour: &Arc<PubSubPeer>| neighbour.receivers(channel);
+        let count = |peer: &Arc<PubSubPeer>| peer.receivers(channel);
         self.0.read().iter().map(count).sum()
     }
 
     /// Whether nothing is queued or in flight for any peer.
     pub fn are_flushed(&self) -> bool {
-        self.0.read().iter().all(|neighbour| neighbour.is_flushed())
+        self.0.read().iter().all(|peer| peer.is_flushed())
     }
 
     /// Returns the names subscribed to on other nodes, possibly with duplicates.
     pub fn names(&self, space: Space) -> Vec<Bytes> {
         let mut names = Vec::new();
-        for neighbour in &*self.0.read() {
-            names.extend(neighbour.told.read().names(space).map(|(name, _)| name.clone()));
+        for peer in &*self.0.read() {
+            names.extend(peer.subscriber_counts.read().names(space).map(|(name, _)| name.clone()));
         }
         names
     }
@@ -142,17 +142,17 @@ impl PubSubPeers {
 
 impl PubSubPeer {
     fn new(node: NodeId) -> PubSubPeer {
-        let (outgoing, bell, incoming, told) = Default::default();
-        PubSubPeer { node, outgoing, bell, incoming, told }
+        let (outgoing, wakeup, incoming, subscriber_counts) = Default::default();
+        PubSubPeer { node, outgoing, wakeup, incoming, subscriber_counts }
     }
 
     fn subscribers(&self, space: Space, name: &[u8]) -> usize {
-        self.told.read().get(space, name).map_or(0, |count| *count as usize)
+        self.subscriber_counts.read().get(space, name).map_or(0, |count| *count as usize)
     }
 
     /// Counts the peer's clients that would receive a message on `channel`.
     fn receivers(&self, channel: Channel<'_>) -> usize {
-        self.told.read().matching(channel).map(|(_, count)| *count as usize).sum()
+        self.subscriber_counts.read().matching(channel).map(|(_, count)| *count as usize).sum()
     }
 
     /// Opens a new stream, starting with `items`.
@@ -172,7 +172,7 @@ impl PubSubPeer {
     /// Clears the state received from an unreachable peer.
     pub fn forget(&self) {
         *self.incoming.lock() = Incoming::default();
-        *self.told.write() = SubscriberCounts::default();
+        *self.subscriber_counts.write() = SubscriberCounts::default();
     }
 
     /// Queues an item. Returns false if it was dropped or the peer has not acknowledged this stream
@@ -202,7 +202,7 @@ impl PubSubPeer {
         }
         let is_taken = outgoing.is_taken;
         drop(outgoing);
-        self.bell.notify_one();
+        self.wakeup.notify_one();
         is_taken
     }
 
@@ -251,7 +251,7 @@ impl PubSubPeer {
         let has_more = self.outgoing.lock().bytes > 0;
         async move {
             if !has_more {
-                self.bell.notified().await;
+                self.wakeup.notified().await;
             }
         }
     }
@@ -265,7 +265,7 @@ impl PubSubPeer {
         let mut incoming = self.incoming.lock();
         if messages.sequence == 0 {
             *incoming = Incoming { stream: Some(messages.stream), ..Incoming::default() };
-            *self.told.write() = SubscriberCounts::default();
+            *self.subscriber_counts.write() = SubscriberCounts::default();
         }
         let in_step =
             incoming.stream == Some(messages.stream) && incoming.next_sequence == messages.sequence;
@@ -280,12 +280,14 @@ impl PubSubPeer {
                     deliver(Channel { tenant, is_sharded, name: &channel }, &payload);
                 }
                 Ok(Some(PubSubItem::Subscribers { tenant, subject, name, count: 0 })) => {
-                    self.told.write().remove((tenant, subject), &name);
+                    self.subscriber_counts.write().remove((tenant, subject), &name);
                 }
                 Ok(Some(PubSubItem::Subscribers { tenant, subject, name, count })) => {
                     // Copy the name, since a slice would keep the whole buffer alive.
-                    *self.told.write().entry((tenant, subject), Bytes::copy_from_slice(&name)) =
-                        count;
+                    *self
+                        .subscriber_counts
+                        .write()
+                        .entry((tenant, subject), Bytes::copy_from_slice(&name)) = count;
                 }
                 Ok(None) => return MessagesAck { in_step },
                 Err(malformed) => {
@@ -310,27 +312,27 @@ mod tests {
 
     #[test]
     fn a_tenant_that_floods_loses_only_its_own_messages() {
-        let (here, there, seen) = pair();
-        there.open(std::iter::empty());
+        let (local, remote, seen) = pair();
+        remote.open(std::iter::empty());
         let of = |tenant, name| Channel { tenant: Some(tenant), ..to(false, name) };
-        here.publish(of(2, b"before"), b"");
+        local.publish(of(2, b"before"), b"");
         for _ in 0..10 {
-            here.publish(of(1, b"flood"), &vec![0; TENANT_BYTES_MAX]);
+            local.publish(of(1, b"flood"), &vec![0; TENANT_BYTES_MAX]);
         }
-        here.publish(of(2, b"after"), b"");
+        local.publish(of(2, b"after"), b"");
         let mut read = Vec::new();
-        while !there.is_flushed() {
-            assert!(carry(&there, &seen, &mut read));
+        while !remote.is_flushed() {
+            assert!(carry(&remote, &seen, &mut read));
         }
         assert_eq!(read, ["before 0", &format!("flood {TENANT_BYTES_MAX}"), "after 0"]);
-        assert!(there.outgoing.lock().tenant_bytes.is_empty());
+        assert!(remote.outgoing.lock().tenant_bytes.is_empty());
     }
 
     /// Creates the state of two connected peers.
     fn pair() -> (PubSubPeers, Arc<PubSubPeer>, Arc<PubSubPeer>) {
-        let here = PubSubPeers::default();
-        let there = here.set(&[NodeId(2)]).remove(0);
-        (here, there, Arc::new(PubSubPeer::new(NodeId(1))))
+        let local = PubSubPeers::default();
+        let remote = local.set(&[NodeId(2)]).remove(0);
+        (local, remote, Arc::new(PubSubPeer::new(NodeId(1))))
     }
 
     /// Transfers one batch, collecting its messages in `read`.
@@ -347,57 +349,57 @@ mod tests {
 
     #[test]
     fn messages_arrive_in_order_after_the_subscriptions() {
-        let (here, there, seen) = pair();
-        here.publish(to(false, b"early"), b"lost");
-        there.open([encode_subscribers(None, SubscriptionKind::Pattern, b"n*", 3)].into_iter());
-        here.publish(to(false, b"a"), &vec![b'x'; BATCH_BYTES * 2]);
-        here.publish(to(true, b"b"), b"y");
+        let (local, remote, seen) = pair();
+        local.publish(to(false, b"early"), b"lost");
+        remote.open([encode_subscribers(None, SubscriptionKind::Pattern, b"n*", 3)].into_iter());
+        local.publish(to(false, b"a"), &vec![b'x'; BATCH_BYTES * 2]);
+        local.publish(to(true, b"b"), b"y");
         let mut read = Vec::new();
-        while there.outgoing.lock().bytes > 0 {
-            assert!(carry(&there, &seen, &mut read));
+        while remote.outgoing.lock().bytes > 0 {
+            assert!(carry(&remote, &seen, &mut read));
         }
         assert_eq!(read, [format!("a {}", BATCH_BYTES * 2), "b 1".to_owned()]);
         assert_eq!((seen.receivers(to(false, b"news")), seen.receivers(to(true, b"news"))), (3, 0));
-        here.announce_subscribers((None, SubscriptionKind::Channel), b"news", 2);
-        here.announce_subscribers((None, SubscriptionKind::Pattern), b"n*", 0);
-        assert!(carry(&there, &seen, &mut read));
+        local.announce_subscribers((None, SubscriptionKind::Channel), b"news", 2);
+        local.announce_subscribers((None, SubscriptionKind::Pattern), b"n*", 0);
+        assert!(carry(&remote, &seen, &mut read));
         assert_eq!(seen.receivers(to(false, b"news")), 2);
     }
 
     #[test]
     fn a_gap_is_detected_and_a_new_stream_resets_state() {
-        let (here, there, seen) = pair();
+        let (local, remote, seen) = pair();
         let mut read = Vec::new();
-        there.open([encode_subscribers(None, SubscriptionKind::Channel, b"old", 1)].into_iter());
-        assert!(carry(&there, &seen, &mut read));
-        here.publish(to(false, b"a"), b"");
-        assert!(there.next().is_some(), "and it never arrives");
-        here.publish(to(false, b"b"), b"");
-        assert!(!carry(&there, &seen, &mut read));
-        there.close();
-        here.publish(to(false, b"c"), b"");
-        assert!(there.next().is_none() && read.is_empty());
-        there.open(std::iter::empty());
-        here.publish(to(false, b"d"), b"");
-        assert!(carry(&there, &seen, &mut read));
+        remote.open([encode_subscribers(None, SubscriptionKind::Channel, b"old", 1)].into_iter());
+        assert!(carry(&remote, &seen, &mut read));
+        local.publish(to(false, b"a"), b"");
+        assert!(remote.next().is_some(), "and it never arrives");
+        local.publish(to(false, b"b"), b"");
+        assert!(!carry(&remote, &seen, &mut read));
+        remote.close();
+        local.publish(to(false, b"c"), b"");
+        assert!(remote.next().is_none() && read.is_empty());
+        remote.open(std::iter::empty());
+        local.publish(to(false, b"d"), b"");
+        assert!(carry(&remote, &seen, &mut read));
         assert_eq!((read, seen.receivers(to(false, b"old"))), (vec!["d 0".to_owned()], 0));
         seen.forget();
-        assert!(!carry(&there, &seen, &mut Vec::new()), "it is told to begin anew");
+        assert!(!carry(&remote, &seen, &mut Vec::new()), "it is told to begin anew");
     }
 
     #[test]
     fn the_queue_of_a_stalled_peer_is_bounded() {
-        let (here, there, _) = pair();
-        there.open(std::iter::empty());
+        let (local, remote, _) = pair();
+        remote.open(std::iter::empty());
         let payload = vec![0; QUEUE_BYTES_MAX / 4];
         for _ in 0..4 {
-            here.publish(to(false, b"a"), &payload);
+            local.publish(to(false, b"a"), &payload);
         }
-        assert!(there.next().is_none(), "all was dropped");
-        there.open(std::iter::empty());
-        here.publish(to(false, b"a"), &vec![0; QUEUE_BYTES_MAX + 1]);
-        assert!(there.next().is_some(), "one is let through whatever its length");
-        assert!(here.set(&[NodeId(2), NodeId(3)]).len() == 1 && here.set(&[]).is_empty());
-        assert_eq!(here.publish(to(false, b"a"), b""), 0);
+        assert!(remote.next().is_none(), "all was dropped");
+        remote.open(std::iter::empty());
+        local.publish(to(false, b"a"), &vec![0; QUEUE_BYTES_MAX + 1]);
+        assert!(remote.next().is_some(), "one is let through whatever its length");
+        assert!(local.set(&[NodeId(2), NodeId(3)]).len() == 1 && local.set(&[]).is_empty());
+        assert_eq!(local.publish(to(false, b"a"), b""), 0);
     }
 }

@@ -68,7 +68,7 @@ struct Watched {
     /// The last valid settings.
     settings: TlsSettings,
     /// The last warnings, to avoid repeating them.
-    said: LastWarnings,
+    last_warnings: LastWarnings,
 }
 
 #[derive(Clone, Debug)]
@@ -93,7 +93,8 @@ impl Certificate {
     /// A file or option is missing or invalid.
     pub fn read(settings: &TlsSettings) -> Result<Certificate, String> {
         let used = RwLock::new(Files::read(settings)?.into_config(settings)?);
-        let watched = Watched { settings: settings.clone(), said: LastWarnings::default() };
+        let watched =
+            Watched { settings: settings.clone(), last_warnings: LastWarnings::default() };
         Ok(Certificate { used, watched: Mutex::new(watched) })
     }
 
@@ -110,29 +111,29 @@ impl Certificate {
         let mut watched = self.watched.lock();
         let used = Files::read(settings)?.into_config(settings)?;
         *self.used.write() = used;
-        *watched = Watched { settings: settings.clone(), said: LastWarnings::default() };
+        *watched = Watched { settings: settings.clone(), last_warnings: LastWarnings::default() };
         Ok(())
     }
 
     /// Reloads the files if they changed, and warns if the certificate expires soon.
     pub fn check_for_updates(&self) {
         let mut watched = self.watched.lock();
-        let Watched { settings, said } = &mut *watched;
+        let Watched { settings, last_warnings } = &mut *watched;
         match self.reload_if_changed(settings) {
-            Ok(false) => said.failed.clear(),
+            Ok(false) => last_warnings.failed.clear(),
             Ok(true) => {
                 tracing::info!("reloaded the TLS certificate for clients");
-                *said = LastWarnings::default();
+                *last_warnings = LastWarnings::default();
             }
             // The files may be in the middle of an update.
-            Err(why) if why != said.failed => {
+            Err(why) if why != last_warnings.failed => {
                 tracing::warn!("cannot reload the TLS certificate for clients: {why}");
-                said.failed = why;
+                last_warnings.failed = why;
             }
             Err(_) => {}
         }
         let Some(days) = self.days_left().filter(|days| *days <= WARN_DAYS) else { return };
-        if said.days.replace(days) != Some(days) {
+        if last_warnings.days.replace(days) != Some(days) {
             tracing::warn!(
                 "the certificate in {} expires in {days} days, after which clients will reject \
                  this node: replace the file, which is reloaded without a restart",
@@ -171,7 +172,7 @@ struct Files {
     key: PrivateKeyDer<'static>,
     authorities: Vec<CertificateDer<'static>>,
     /// Errors for the skipped files in the CA directory.
-    passed_over: Vec<String>,
+    skipped: Vec<String>,
 }
 
 impl Files {
@@ -181,7 +182,7 @@ impl Files {
         };
         let chain = file(&settings.cert_file, "tls-cert-file")?;
         let key = file(&settings.key_file, "tls-key-file")?;
-        let (authorities, passed_over) = match settings.auth_clients {
+        let (authorities, skipped) = match settings.auth_clients {
             AuthClients::No => Default::default(),
             AuthClients::Yes | AuthClients::Optional => authorities(settings)?,
         };
@@ -189,7 +190,7 @@ impl Files {
             chain: certificates_in(&chain).map_err(|error| error.to_string())?,
             key: key_in(&key, &settings.key_file_pass).map_err(|error| error.to_string())?,
             authorities,
-            passed_over,
+            skipped,
         })
     }
 
@@ -204,7 +205,7 @@ impl Files {
     }
 
     fn into_config(self, settings: &TlsSettings) -> Result<LoadedConfig, String> {
-        for why in &self.passed_over {
+        for why in &self.skipped {
             tracing::warn!("skipped in --tls-ca-cert-dir: {why}");
         }
         let digest = self.digest();
@@ -222,18 +223,18 @@ impl Files {
                         .map_err(|error| format!("invalid CA certificate for clients: {error}"))?;
                 }
                 let roots = Arc::new(roots);
-                let usual = WebPkiClientVerifier::builder_with_provider(
+                let standard = WebPkiClientVerifier::builder_with_provider(
                     Arc::clone(&roots),
                     Arc::clone(&provider),
                 );
-                let usual = match settings.auth_clients {
-                    AuthClients::Optional => usual.allow_unauthenticated(),
-                    _ => usual,
+                let standard = match settings.auth_clients {
+                    AuthClients::Optional => standard.allow_unauthenticated(),
+                    _ => standard,
                 };
-                let usual = usual.build().map_err(|error| error.to_string())?;
+                let standard = standard.build().map_err(|error| error.to_string())?;
                 let algorithms = provider.signature_verification_algorithms;
                 builder.with_client_cert_verifier(Arc::new(V1ClientVerifier {
-                    usual,
+                    standard,
                     roots,
                     algorithms,
                 }))
@@ -257,7 +258,7 @@ impl Files {
 fn authorities(
     settings: &TlsSettings,
 ) -> Result<(Vec<CertificateDer<'static>>, Vec<String>), String> {
-    let (mut found, mut passed_over) = (Vec::new(), Vec::new());
+    let (mut found, mut skipped) = (Vec::new(), Vec::new());
     if let Some(file) = &settings.ca_cert_file {
         found.extend(certificates_in(file).map_err(|error| error.to_string())?);
     }
@@ -269,12 +270,12 @@ fn authorities(
         }
         for file in files.iter().filter(|file| file.is_file()) {
             match certificates_in(file) {
-                Ok(there) => {
+                Ok(loaded) => {
                     let usable =
                         |found: &CertificateDer<'_>| anchor_from_trusted_cert(found).is_ok();
-                    found.extend(there.into_iter().filter(usable));
+                    found.extend(loaded.into_iter().filter(usable));
                 }
-                Err(why) if is_certificate_by_name(file) => passed_over.push(why.to_string()),
+                Err(why) if is_certificate_by_name(file) => skipped.push(why.to_string()),
                 // Silently skip files that are not named like certificates.
                 Err(_) => {}
             }
@@ -290,7 +291,7 @@ fn authorities(
             settings.auth_clients.name()
         ));
     }
-    Ok((found, passed_over))
+    Ok((found, skipped))
 }
 
 /// Whether a file has a certificate extension, or is named like an OpenSSL hash link.
@@ -337,26 +338,26 @@ fn provider(settings: &TlsSettings) -> Result<CryptoProvider, String> {
     let mut provider = ring_provider::default_provider();
     let mut wanted = suites("tls-ciphersuites", &settings.ciphersuites, &CIPHERSUITES)?;
     wanted.extend(suites("tls-ciphers", &settings.ciphers, &CIPHERS)?);
-    let place = |suite: CipherSuite| wanted.iter().position(|wanted| *wanted == suite);
-    provider.cipher_suites.retain(|suite| place(suite.suite()).is_some());
-    provider.cipher_suites.sort_by_key(|suite| place(suite.suite()));
+    let rank = |suite: CipherSuite| wanted.iter().position(|wanted| *wanted == suite);
+    provider.cipher_suites.retain(|suite| rank(suite.suite()).is_some());
+    provider.cipher_suites.sort_by_key(|suite| rank(suite.suite()));
     Ok(provider)
 }
 
-/// Selects from `there` by an OpenSSL cipher list. Unknown suites are skipped, as in OpenSSL.
+/// Selects from `known` by an OpenSSL cipher list. Unknown suites are skipped, as in OpenSSL.
 fn suites(
     option: &str,
     given: &str,
-    there: &[(CipherSuite, &str)],
+    known: &[(CipherSuite, &str)],
 ) -> Result<Vec<CipherSuite>, String> {
-    let names = || there.iter().map(|(_, name)| *name).collect::<Vec<_>>().join(":");
+    let names = || known.iter().map(|(_, name)| *name).collect::<Vec<_>>().join(":");
     let mut chosen = Vec::new();
     let words = given.split([':', ',', ' ']).filter(|word| !word.is_empty());
     for word in words.clone().map(str::to_ascii_uppercase) {
-        if let Some((suite, _)) = there.iter().find(|(_, name)| *name == word) {
+        if let Some((suite, _)) = known.iter().find(|(_, name)| *name == word) {
             chosen.push(*suite);
         } else if SUPPORTED_CLASSES.contains(&word.as_str()) {
-            chosen.extend(there.iter().map(|(suite, _)| *suite));
+            chosen.extend(known.iter().map(|(suite, _)| *suite));
         } else if !(word.starts_with(|c: char| c.is_ascii_alphanumeric())
             && word.contains(['-', '_'])
             || word
@@ -370,7 +371,7 @@ fn suites(
         }
     }
     if words.clone().next().is_none() {
-        chosen.extend(there.iter().map(|(suite, _)| *suite));
+        chosen.extend(known.iter().map(|(suite, _)| *suite));
     }
     if chosen.is_empty() {
         return Err(format!(
@@ -512,15 +513,18 @@ mod tests {
         std::fs::copy(at("second/tls.key"), at("first/tls.key")).expect("half of the new ones");
         certificate.check_for_updates();
         assert!(Arc::ptr_eq(&before, &certificate.config()));
-        let said = certificate.watched.lock().said.failed.clone();
-        assert!(said.contains("tls.key is not the key of the certificate in"), "{said}");
+        let last_warnings = certificate.watched.lock().last_warnings.failed.clone();
+        assert!(
+            last_warnings.contains("tls.key is not the key of the certificate in"),
+            "{last_warnings}"
+        );
 
         symlink("second", at("..new")).expect("a link");
         std::fs::rename(at("..new"), at("..data")).expect("the new ones at once");
         certificate.check_for_updates();
         assert_eq!(certificate.expires_at(), "2080-01-01T00:00:00Z");
         assert!(certificate.days_left().expect("an end") > 10_000);
-        assert_eq!(certificate.watched.lock().said.failed, "");
+        assert_eq!(certificate.watched.lock().last_warnings.failed, "");
     }
 
     #[test]
@@ -538,7 +542,7 @@ mod tests {
         certificate.renew(&pair("none")).expect_err("there are no such files");
         certificate.check_for_updates();
         assert!(Arc::ptr_eq(&set, &certificate.config()));
-        assert_eq!(certificate.watched.lock().said.failed, "");
+        assert_eq!(certificate.watched.lock().last_warnings.failed, "");
     }
 
     #[test]
@@ -565,8 +569,8 @@ mod tests {
         let auth_clients = AuthClients::Yes;
         let mut settings = TlsSettings { ca_cert_dir, auth_clients, ..defaults() };
         std::fs::write(dir.path().join("cut.pem"), "-----BEGIN CERTIFICATE-----").expect("written");
-        let (found, passed_over) = authorities(&settings).expect("one");
-        assert_eq!((found.len(), passed_over.len()), (1, 1), "{passed_over:?}");
+        let (found, skipped) = authorities(&settings).expect("one");
+        assert_eq!((found.len(), skipped.len()), (1, 1), "{skipped:?}");
         settings.ca_cert_dir = None;
         let refusal = authorities(&settings).expect_err("none is given");
         assert!(refusal.contains("--tls-auth-clients no"), "{refusal}");
@@ -577,7 +581,7 @@ mod tests {
         let chosen = |given: &str| {
             let chosen = suites("tls-ciphers", given, &CIPHERS)?;
             let name = |suite: CipherSuite| {
-                CIPHERS.iter().find(|(there, _)| *there == suite).map(|(_, n)| *n)
+                CIPHERS.iter().find(|(known, _)| *known == suite).map(|(_, n)| *n)
             };
             Ok::<_, String>(chosen.into_iter().filter_map(name).collect::<Vec<_>>())
         };

@@ -20,25 +20,25 @@ use webpki::RawPublicKeyEntity;
 
 use super::decode_time;
 
-/// Verifies v1 client certificates, and delegates all others to `usual`.
+/// Verifies v1 client certificates, and delegates all others to `standard`.
 #[derive(Debug)]
 pub(super) struct V1ClientVerifier {
-    pub(super) usual: Arc<dyn ClientCertVerifier>,
+    pub(super) standard: Arc<dyn ClientCertVerifier>,
     pub(super) roots: Arc<RootCertStore>,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ClientCertVerifier for V1ClientVerifier {
     fn offer_client_auth(&self) -> bool {
-        self.usual.offer_client_auth()
+        self.standard.offer_client_auth()
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.usual.client_auth_mandatory()
+        self.standard.client_auth_mandatory()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.usual.root_hint_subjects()
+        self.standard.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -48,7 +48,7 @@ impl ClientCertVerifier for V1ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let Ok(own) = VersionOne::read(own) else {
-            return self.usual.verify_client_cert(own, between, now);
+            return self.standard.verify_client_cert(own, between, now);
         };
         let (time, not_before, not_after) = (now, own.begin, own.end);
         if time < not_before {
@@ -70,11 +70,12 @@ impl ClientCertVerifier for V1ClientVerifier {
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let Ok(own) = VersionOne::read(own) else {
-            return self.usual.verify_tls12_signature(message, own, signed);
+            return self.standard.verify_tls12_signature(message, own, signed);
         };
-        let unasked = PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme;
+        let unadvertised = PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme;
         let mut schemes = self.algorithms.mapping.iter();
-        let (_, possible) = schemes.find(|(scheme, _)| *scheme == signed.scheme).ok_or(unasked)?;
+        let (_, possible) =
+            schemes.find(|(scheme, _)| *scheme == signed.scheme).ok_or(unadvertised)?;
         let key =
             RawPublicKeyEntity::try_from(&own.key).map_err(|_| CertificateError::BadEncoding)?;
         let mut possible = possible.iter();
@@ -96,12 +97,12 @@ impl ClientCertVerifier for V1ClientVerifier {
             Ok(own) => {
                 verify_tls13_signature_with_raw_key(message, &own.key, signed, &self.algorithms)
             }
-            Err(_) => self.usual.verify_tls13_signature(message, own, signed),
+            Err(_) => self.standard.verify_tls13_signature(message, own, signed),
         }
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.usual.supported_verify_schemes()
+        self.standard.supported_verify_schemes()
     }
 }
 

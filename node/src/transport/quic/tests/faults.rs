@@ -33,9 +33,9 @@ fn restart(node: u64, listen: SocketAddr) -> QuicTransport {
 
 /// Simulates a power-off: drops the node and keeps its port bound but silent.
 fn silence(node: QuicTransport) -> UdpSocket {
-    let there = node.local_address();
+    let target = node.local_address();
     drop(node);
-    UdpSocket::bind(there).expect("the port is free")
+    UdpSocket::bind(target).expect("the port is free")
 }
 
 fn introduction(node: u64) -> Request {
@@ -119,7 +119,7 @@ fn calls_over_the_limit_fail_immediately() {
 fn an_absent_peer_is_unreachable_and_retried_with_backoff() {
     let mut options = options(1);
     options.limits.connect_timeout = Duration::from_millis(200);
-    options.limits.pause_min = Duration::from_millis(300);
+    options.limits.backoff_min = Duration::from_millis(300);
     let a = QuicTransport::start(options).expect("a transport");
     let port = UdpSocket::bind(any_port()).expect("a socket that never answers");
     a.set_peer(NodeId(2), &port.local_addr().expect("an address").to_string());
@@ -147,23 +147,23 @@ fn an_absent_peer_is_unreachable_and_retried_with_backoff() {
 fn node_in_backoff() -> (QuicTransport, SocketAddr) {
     let mut long = options(1);
     long.limits.connect_timeout = Duration::from_millis(200);
-    (long.limits.pause_min, long.limits.pause_max) = (DEADLINE * 20, DEADLINE * 20);
+    (long.limits.backoff_min, long.limits.backoff_max) = (DEADLINE * 20, DEADLINE * 20);
     let a = QuicTransport::start(long).expect("a transport");
     a.serve(echo_handler());
     let port = UdpSocket::bind(any_port()).expect("a port");
-    let there = port.local_addr().expect("an address");
-    a.set_peer(NodeId(2), &there.to_string());
+    let target = port.local_addr().expect("an address");
+    a.set_peer(NodeId(2), &target.to_string());
     for class in Class::ALL {
         wait(a.call(Call { class, ..read_index_call() })).expect_err("nobody is there");
     }
     drop(port);
-    (a, there)
+    (a, target)
 }
 
 #[test]
 fn an_incoming_connection_ends_the_backoff() {
-    let (a, there) = node_in_backoff();
-    let b = restart(2, there);
+    let (a, target) = node_in_backoff();
+    let b = restart(2, target);
     b.set_peer(NodeId(1), &address(&a));
     for class in Class::ALL {
         wait(b.call(Call { to: NodeId(1), class, ..read_index_call() })).expect("an answer");
@@ -178,8 +178,8 @@ fn an_incoming_connection_ends_the_backoff() {
 /// A returning follower opens no heartbeat connection. It waits for the leader's.
 #[test]
 fn any_contact_ends_the_backoff_of_all_classes() {
-    let (a, there) = node_in_backoff();
-    let b = restart(2, there);
+    let (a, target) = node_in_backoff();
+    let b = restart(2, target);
     wait(b.call_address(&address(&a), introduction(2), DEADLINE)).expect("an answer");
     for class in Class::ALL {
         assert_eq!(
@@ -193,9 +193,9 @@ fn any_contact_ends_the_backoff_of_all_classes() {
 /// The old address is silent, so its connection would otherwise last until the idle timeout.
 #[test]
 fn a_peer_is_dialled_at_its_new_address() {
-    let mut patient = options(1);
-    patient.limits.idle_timeout = DEADLINE * 4;
-    let (a, b) = (QuicTransport::start(patient).expect("a transport"), start(2));
+    let mut long_timeouts = options(1);
+    long_timeouts.limits.idle_timeout = DEADLINE * 4;
+    let (a, b) = (QuicTransport::start(long_timeouts).expect("a transport"), start(2));
     a.serve(echo_handler());
     b.serve(echo_handler());
     a.set_peer(NodeId(2), &address(&b));
@@ -245,45 +245,45 @@ impl RelayPath {
 
 /// Relays packets between any client and `to`. Its threads run until the process exits.
 fn relay(to: SocketAddr) -> (SocketAddr, Arc<RelayPath>) {
-    let (front, way) =
+    let (front, path) =
         (UdpSocket::bind(any_port()).expect("a port"), Arc::new(RelayPath::default()));
-    let (here, between) = (front.local_addr().expect("an address"), way.clone());
+    let (front_address, relay_address) = (front.local_addr().expect("an address"), path.clone());
     std::thread::spawn(move || {
-        let (mut packet, mut guests, mut first) = ([0; 65_536], HashMap::new(), None);
-        while let Ok((len, guest)) = front.recv_from(&mut packet) {
-            let is_first = *first.get_or_insert(guest) == guest;
-            if is_first && between.is_moved.swap(false, Ordering::Relaxed) {
-                guests.remove(&guest);
+        let (mut packet, mut clients, mut first) = ([0; 65_536], HashMap::new(), None);
+        while let Ok((len, client)) = front.recv_from(&mut packet) {
+            let is_first = *first.get_or_insert(client) == client;
+            if is_first && relay_address.is_moved.swap(false, Ordering::Relaxed) {
+                clients.remove(&client);
             }
-            let back = guests.entry(guest).or_insert_with(|| {
+            let back = clients.entry(client).or_insert_with(|| {
                 let back = Arc::new(UdpSocket::bind(any_port()).expect("a port"));
                 back.connect(to).expect("an address");
                 let (from, front) = (Arc::downgrade(&back), front.try_clone().expect("a socket"));
-                let way = between.clone();
-                std::thread::spawn(move || carry_back(&from, &front, guest, &way));
+                let path = relay_address.clone();
+                std::thread::spawn(move || carry_back(&from, &front, client, &path));
                 back
             });
-            if !between.is_closed.load(Ordering::Relaxed) {
+            if !relay_address.is_closed.load(Ordering::Relaxed) {
                 let back = Arc::downgrade(back);
-                between.carry(&packet[..len], move |packet| {
+                relay_address.carry(&packet[..len], move |packet| {
                     // A failed send counts as packet loss.
                     let _ = back.upgrade().map(|back| back.send(packet));
                 });
             }
         }
     });
-    (here, way)
+    (front_address, path)
 }
 
-fn carry_back(from: &Weak<UdpSocket>, front: &UdpSocket, guest: SocketAddr, way: &RelayPath) {
+fn carry_back(from: &Weak<UdpSocket>, front: &UdpSocket, client: SocketAddr, path: &RelayPath) {
     let mut packet = [0; 65_536];
     while let Some(from) = from.upgrade() {
         let len = from.recv(&mut packet).unwrap_or_default();
         let is_current = Arc::strong_count(&from) > 1;
-        if is_current && !way.is_closed.load(Ordering::Relaxed) {
+        if is_current && !path.is_closed.load(Ordering::Relaxed) {
             let Ok(front) = front.try_clone() else { return };
-            way.carry(&packet[..len], move |packet| {
-                let _ = front.send_to(packet, guest);
+            path.carry(&packet[..len], move |packet| {
+                let _ = front.send_to(packet, client);
             });
         }
     }
@@ -295,14 +295,14 @@ fn carry_back(from: &Weak<UdpSocket>, front: &UdpSocket, guest: SocketAddr, way:
 fn a_call_made_during_an_outage_completes_soon_after_it() {
     let (a, b) = (start(1), start(2));
     b.serve(echo_handler());
-    let (between, way) = relay(b.local_address());
-    a.set_peer(NodeId(2), &between.to_string());
+    let (relay_address, path) = relay(b.local_address());
+    a.set_peer(NodeId(2), &relay_address.to_string());
     wait(a.call(read_index_call())).expect("an answer");
     for _ in 0..2 {
-        way.is_closed.store(true, Ordering::Relaxed);
+        path.is_closed.store(true, Ordering::Relaxed);
         let call = spawn_call(&a, Call { deadline: DEADLINE * 2, ..read_index_call() });
         std::thread::sleep(Duration::from_millis(2600));
-        way.is_closed.store(false, Ordering::Relaxed);
+        path.is_closed.store(false, Ordering::Relaxed);
         let since = Instant::now();
         let outcome = call.join().expect("a thread");
         // A slightly longer outage would close the connection.
@@ -317,17 +317,17 @@ fn a_call_made_during_an_outage_completes_soon_after_it() {
 #[ignore = "slow"]
 fn a_peer_on_another_continent_is_reached() {
     const ROUND_TRIP: Duration = Duration::from_millis(700);
-    let near = options(1).limits;
-    let far = near.clone().with_extra_rtt(ROUND_TRIP);
+    let lan = options(1).limits;
+    let wan = lan.clone().with_extra_rtt(ROUND_TRIP);
     // Both sides use the same limits, as in a real cluster.
     let b =
-        QuicTransport::start(Options { limits: far.clone(), ..options(2) }).expect("a transport");
+        QuicTransport::start(Options { limits: wan.clone(), ..options(2) }).expect("a transport");
     b.serve(echo_handler());
-    let (between, way) = relay(b.local_address());
-    way.delay_ms.store(ROUND_TRIP.as_millis() as u64 / 2, Ordering::Relaxed);
-    for (limits, is_reached) in [(near, false), (far, true)] {
+    let (relay_address, path) = relay(b.local_address());
+    path.delay_ms.store(ROUND_TRIP.as_millis() as u64 / 2, Ordering::Relaxed);
+    for (limits, is_reached) in [(lan, false), (wan, true)] {
         let a = QuicTransport::start(Options { limits, ..options(1) }).expect("a transport");
-        a.set_peer(NodeId(2), &between.to_string());
+        a.set_peer(NodeId(2), &relay_address.to_string());
         let outcome = wait(a.call(Call { deadline: DEADLINE, ..read_index_call() }));
         assert!(outcome.is_ok() || !is_reached, "{outcome:?}");
         assert_eq!(outcome.is_ok(), is_reached);
@@ -338,13 +338,13 @@ fn a_peer_on_another_continent_is_reached() {
 fn a_silent_connection_is_replaced_when_the_peer_answers_on_another() {
     let (a, b) = (Arc::new(start(1)), start(2));
     b.serve(echo_handler());
-    let (between, way) = relay(b.local_address());
-    a.set_peer(NodeId(2), &between.to_string());
+    let (relay_address, path) = relay(b.local_address());
+    a.set_peer(NodeId(2), &relay_address.to_string());
     let brief = |class| Call { class, deadline: Duration::from_millis(90), ..read_index_call() };
     for class in [Class::Replication, Class::Heartbeat] {
         eventually("it answers", || wait(a.call(brief(class))).is_ok());
     }
-    way.is_moved.store(true, Ordering::Relaxed);
+    path.is_moved.store(true, Ordering::Relaxed);
     let since = Instant::now();
     let long = spawn_call(&a, Call { deadline: DEADLINE * 2, ..read_index_call() });
     eventually("it answers", || {
@@ -381,10 +381,10 @@ fn a_peer_that_restarts_says_so_and_is_reached_again() {
     wait(a.call(read_index_call())).expect("an answer");
     b.serve(silent());
     let call = spawn_call(&a, read_index_call());
-    let there = b.local_address();
+    let target = b.local_address();
     let start = Instant::now();
     drop(b);
-    let _b = restart(2, there);
+    let _b = restart(2, target);
     let outcome = call.join().expect("a thread");
     assert!(
         matches!(&outcome, Err(CallError::Broken { why, .. }) if why == "it was restarted"),
@@ -400,7 +400,7 @@ fn a_peer_that_restarts_says_so_and_is_reached_again() {
 #[ignore = "slow"]
 fn calls_during_restarts_are_answered_broken_or_unreachable() {
     let (a, b) = pair();
-    let there = b.local_address();
+    let target = b.local_address();
     let (a, mut b) = (Arc::new(a), Some(b));
     let stop = Arc::new(AtomicBool::new(false));
     let caller = {
@@ -426,7 +426,7 @@ fn calls_during_restarts_are_answered_broken_or_unreachable() {
             wait(old.close());
         }
         drop(old);
-        b = Some(restart(2, there));
+        b = Some(restart(2, target));
     }
     eventually("it is reached again", || wait(a.call(read_index_call())).is_ok());
     stop.store(true, Ordering::Relaxed);
@@ -439,11 +439,11 @@ fn a_silent_address_does_not_block_the_next() {
     let (a, b) = pair();
     let port = UdpSocket::bind(any_port()).expect("a socket that never answers");
     let silent = port.local_addr().expect("its address").to_string();
-    let places = [silent, address(&b)];
+    let addresses = [silent, address(&b)];
     let net = a.net.clone();
     let limit = net.limits.connect_timeout;
     let dialled = a.net.main.runtime.spawn(async move {
-        let dialled = dial::dial(&net, Some(NodeId(2)), &places, Some(Class::Replication));
+        let dialled = dial::dial(&net, Some(NodeId(2)), &addresses, Some(Class::Replication));
         time::timeout(limit, dialled).await.map(|dialled| dialled.map(|(_, hello)| hello.node))
     });
     let node = wait(dialled).expect("it ends").expect("in time").expect("connected");

@@ -36,10 +36,10 @@ impl Impostor {
     fn connect(client: quinn::ClientConfig, to: &QuicTransport) -> Impostor {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let there = to.local_address();
+        let target = to.local_address();
         let (endpoint, connection) = runtime.block_on(async {
             let endpoint = Endpoint::client(any_port()).expect("an endpoint");
-            let connecting = endpoint.connect_with(client, there, tls::ANY_NODE_NAME);
+            let connecting = endpoint.connect_with(client, target, tls::ANY_NODE_NAME);
             let connection = connecting.expect("a way").await.expect("a handshake");
             (endpoint, connection)
         });
@@ -141,11 +141,11 @@ impl TestRng {
 fn garbage_datagrams_do_not_disturb_calls() {
     let (a, b) = pair();
     wait(a.call(read_index_call())).expect("an answer");
-    let mut chance = TestRng::new();
+    let mut rng = TestRng::new();
     let socket = UdpSocket::bind(any_port()).expect("a socket");
     for round in 0..20_000 {
-        let len = 8 + chance.below(1400);
-        let mut bytes = chance.bytes(len);
+        let len = 8 + rng.below(1400);
+        let mut bytes = rng.bytes(len);
         // One in five resembles the start of a handshake, and another a packet of an established
         // connection.
         match round % 5 {
@@ -173,8 +173,8 @@ fn first_packets(count: usize) -> Vec<Vec<u8>> {
     let one = |_| {
         // Use a new socket each time, to capture only the first packet.
         let sink = runtime.block_on(tokio::net::UdpSocket::bind(any_port())).expect("a socket");
-        let there = sink.local_addr().expect("its address");
-        let connecting = endpoint.connect_with(client.clone(), there, tls::ANY_NODE_NAME);
+        let target = sink.local_addr().expect("its address");
+        let connecting = endpoint.connect_with(client.clone(), target, tls::ANY_NODE_NAME);
         let _connecting = connecting.expect("a way");
         let received = runtime.block_on(time::timeout(DEADLINE, sink.recv(&mut packet)));
         let len = received.expect("in time").expect("a packet");
@@ -225,17 +225,17 @@ fn handshakes_above_the_bound_are_refused() {
 /// Relays a client's packets to `to` from an unknown address, and passes back only Retry packets.
 fn retry_only_relay(to: SocketAddr) -> SocketAddr {
     let stranger = UdpSocket::bind("127.0.0.2:0").expect("a socket");
-    let near = UdpSocket::bind(any_port()).expect("a socket");
-    let address = near.local_addr().expect("its address");
+    let local_socket = UdpSocket::bind(any_port()).expect("a socket");
+    let address = local_socket.local_addr().expect("its address");
     let client = Arc::<Mutex<Option<SocketAddr>>>::default();
-    for socket in [&stranger, &near] {
+    for socket in [&stranger, &local_socket] {
         socket.set_read_timeout(Some(DEADLINE)).expect("a timeout");
     }
-    let (back, known) = (near.try_clone().expect("a socket"), client.clone());
+    let (back, known) = (local_socket.try_clone().expect("a socket"), client.clone());
     let sender = stranger.try_clone().expect("a socket");
     std::thread::spawn(move || {
         let mut packet = [0; 2000];
-        while let Ok((len, from)) = near.recv_from(&mut packet) {
+        while let Ok((len, from)) = local_socket.recv_from(&mut packet) {
             *known.lock() = Some(from);
             let _ = sender.send_to(&packet[..len], to);
         }
@@ -275,10 +275,10 @@ fn stalled_handshakes_do_not_lock_out_a_peer() {
         Endpoint::client(any_port()).expect("an endpoint")
     };
     let since = std::time::Instant::now();
-    let ways: Vec<SocketAddr> = (0..32).map(|_| retry_only_relay(b.local_address())).collect();
+    let relays: Vec<SocketAddr> = (0..32).map(|_| retry_only_relay(b.local_address())).collect();
     let _connecting: Vec<_> = runtime.block_on(async {
-        let connect = |way| endpoint.connect_with(client.clone(), way, tls::ANY_NODE_NAME);
-        let connecting = ways.into_iter().map(|way| connect(way).expect("a way")).collect();
+        let connect = |relay| endpoint.connect_with(client.clone(), relay, tls::ANY_NODE_NAME);
+        let connecting = relays.into_iter().map(|relay| connect(relay).expect("a way")).collect();
         time::sleep(Duration::from_millis(500)).await;
         connecting
     });
@@ -442,10 +442,10 @@ fn a_node_of_another_cluster_is_refused_and_both_are_named() {
     assert!(text.contains(&CLUSTER.to_string()) && text.contains(&elsewhere.to_string()), "{text}");
     assert_eq!(b.refused(), RefusedCounts { clusters: 1, ..RefusedCounts::default() });
     let request = Request::ReadIndex(ReadIndexRequest);
-    let asked = wait(other.call_address(&address(&b), request, DEADLINE));
+    let response = wait(other.call_address(&address(&b), request, DEADLINE));
     assert!(
-        matches!(&asked, Err(CallError::Refused { refused, .. }) if refused.code == RefusedCode::Cluster),
-        "{asked:?}"
+        matches!(&response, Err(CallError::Refused { refused, .. }) if refused.code == RefusedCode::Cluster),
+        "{response:?}"
     );
     still_answers(&a);
 }
@@ -464,9 +464,9 @@ fn a_node_of_no_cluster_may_introduce_itself_and_no_more() {
         met: Vec::new(),
     };
     let request = Request::Introduce(introduce.clone());
-    let met = wait(newcomer.call(Call { request, ..read_index_call() }));
+    let reply = wait(newcomer.call(Call { request, ..read_index_call() }));
     // The reply carries a cluster id, which is allowed.
-    assert_eq!(met, Ok(Reply::Introduce(introduce)));
+    assert_eq!(reply, Ok(Reply::Introduce(introduce)));
     let refused = wait(newcomer.call(read_index_call()));
     assert!(
         matches!(&refused, Err(CallError::Refused { refused, .. }) if refused.code == RefusedCode::Cluster),
@@ -545,8 +545,8 @@ fn announced_lengths_are_bounded_and_enforced() {
     assert_eq!(impostor.refusal_of(&less.encode()).code, RefusedCode::Malformed);
     let more = [&read[..], b"and more"].concat();
     assert_eq!(impostor.refusal_of(&more).code, RefusedCode::Malformed);
-    let endless = [read, vec![0; 40 << 20]].concat();
-    assert_eq!(impostor.refusal_of(&endless).code, RefusedCode::Malformed);
+    let oversized = [read, vec![0; 40 << 20]].concat();
+    assert_eq!(impostor.refusal_of(&oversized).code, RefusedCode::Malformed);
     assert_eq!(b.refused(), RefusedCounts { malformed: 5, ..RefusedCounts::default() });
     still_answers(&a);
 }
@@ -557,16 +557,16 @@ fn garbage_streams_are_refused_individually() {
     let impostor = Impostor::of_node(9, &b);
     impostor.introduce(hello_of(9));
     let good = request(9, CLUSTER, &echo(Bytes::from(vec![1; 300])).request);
-    let mut chance = TestRng::new();
+    let mut rng = TestRng::new();
     for round in 0..500 {
         let bytes = if round % 2 == 0 {
-            let len = chance.below(300);
-            chance.bytes(len)
+            let len = rng.below(300);
+            rng.bytes(len)
         } else {
             let mut bytes = good.clone();
             // Even a flip in the shard field (56..60), where any value is valid, breaks the
             // checksum.
-            bytes[chance.below(good.len())] ^= 1 << chance.below(8);
+            bytes[rng.below(good.len())] ^= 1 << rng.below(8);
             bytes
         };
         let refused = impostor.refusal_of(&bytes);
@@ -574,7 +574,7 @@ fn garbage_streams_are_refused_individually() {
     }
     let counts = b.refused();
     assert_eq!(counts.malformed + counts.versions, 500, "{counts:?}");
-    impostor.send_raw(&good).expect("what is no rubbish is answered");
+    impostor.send_raw(&good).expect("a well-formed request is answered");
     still_answers(&a);
 }
 

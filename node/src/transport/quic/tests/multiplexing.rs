@@ -7,9 +7,9 @@ use super::*;
 
 fn mux_stream_of(a: &QuicTransport) -> Arc<MuxStream> {
     let peer = a.net.peer(NodeId(2)).expect("it was set");
-    let trunk = || a.net.mux_stream_to(&peer, Class::Replication);
-    eventually("there is a trunk", || wait(a.call(read_index_call())).is_ok() && trunk().is_some());
-    trunk().expect("it was there")
+    let mux = || a.net.mux_stream_to(&peer, Class::Replication);
+    eventually("there is a trunk", || wait(a.call(read_index_call())).is_ok() && mux().is_some());
+    mux().expect("it exists")
 }
 
 fn call_for_shard(shard: u32) -> Call {
@@ -32,9 +32,9 @@ fn faulty_handler() -> Arc<dyn Handler> {
 #[test]
 fn concurrent_calls_and_their_replies_are_coalesced() {
     let (a, _b) = pair();
-    let trunk = mux_stream_of(&a);
+    let mux = mux_stream_of(&a);
     let frames = || {
-        let stats = trunk.connection.stats();
+        let stats = mux.connection.stats();
         [stats.frame_tx.stream, stats.frame_rx.stream]
     };
     // A busy machine may send a frame twice.
@@ -51,7 +51,7 @@ fn concurrent_calls_and_their_replies_are_coalesced() {
 #[test]
 fn multiplexed_calls_complete_independently() {
     let (a, b) = pair();
-    let trunk = mux_stream_of(&a);
+    let mux = mux_stream_of(&a);
     b.serve(faulty_handler());
     let mut slow = a.call(Call { deadline: 100 * DEADLINE, ..call_for_shard(0) });
     assert_eq!((&mut slow).now_or_never(), None);
@@ -59,11 +59,11 @@ fn multiplexed_calls_complete_independently() {
     let after = Duration::from_millis(20);
     let late = wait(a.call(Call { deadline: after, ..call_for_shard(0) }));
     assert_eq!(late, Err(CallError::Timeout { to: NodeId(2), after }));
-    assert!(trunk.is_late());
+    assert!(mux.is_late());
 
     let failed = wait(a.call(call_for_shard(1))).expect_err("it panics");
     assert!(matches!(failed, CallError::Refused { .. }) && failed.may_be_executed());
-    assert!(!trunk.is_late());
+    assert!(!mux.is_late());
 
     let long = || a.call(Call { shard: ShardId(2), ..echo(Bytes::new()) });
     drop(long().now_or_never());
@@ -101,11 +101,11 @@ fn a_false_sender_is_refused_and_garbage_closes_the_connection() {
     assert_eq!((envelope.kind, b.refused().identities), (Kind::Refused, 1));
 
     let long = EncodedRequest::new(stamp, &echo(vec![0; mux::MAX_MESSAGE_BYTES].into()).request);
-    for (count, pieces) in (1..).zip([vec![Bytes::from(vec![1; 100])], long.expect("fits").pieces])
+    for (count, chunks) in (1..).zip([vec![Bytes::from(vec![1; 100])], long.expect("fits").chunks])
     {
-        let trunk = mux_stream_of(&a);
-        trunk.send(&pieces);
-        eventually("it is closed", || trunk.connection.close_reason().is_some());
+        let mux = mux_stream_of(&a);
+        mux.send(&chunks);
+        eventually("it is closed", || mux.connection.close_reason().is_some());
         assert_eq!(b.refused().malformed, count);
     }
 }
@@ -120,5 +120,5 @@ fn a_peer_without_multiplexing_gets_a_stream_per_call() {
     server.transport_config(Arc::new(as_released));
     b.net.main.endpoint().expect("it listens").set_server_config(Some(server));
     (0..3).for_each(|_| assert_eq!(wait(a.call(read_index_call())), read_index_reply()));
-    assert!(a.net.trunks.lock().is_empty());
+    assert!(a.net.mux_streams.lock().is_empty());
 }

@@ -16,29 +16,29 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Warns about long-absent voters of `replica`'s group while this node leads. Runs forever.
 pub async fn run(replica: &Arc<Replica>) {
-    let mut told = BTreeSet::new();
+    let mut warned = BTreeSet::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         // The next leader warns again.
         let members = if replica.leads() { replica.members() } else { Vec::new() };
-        for line in new_warnings(&members, &mut told) {
+        for line in new_warnings(&members, &mut warned) {
             tracing::warn!("{line}");
         }
     }
 }
 
 /// Returns a warning for each absent voter not yet reported.
-fn new_warnings(members: &[GroupMember], told: &mut BTreeSet<NodeId>) -> Vec<String> {
+fn new_warnings(members: &[GroupMember], warned: &mut BTreeSet<NodeId>) -> Vec<String> {
     let voters = members.iter().filter(|member| member.is_voter);
-    let (count, there) =
+    let (count, reachable) =
         (voters.clone().count(), voters.clone().filter(|m| m.is_reachable()).count());
-    told.retain(|node| voters.clone().any(|voter| voter.node == *node && voter.is_gone()));
-    let gone = voters.filter(|voter| voter.is_gone() && told.insert(voter.node));
+    warned.retain(|node| voters.clone().any(|voter| voter.node == *node && voter.is_gone()));
+    let gone = voters.filter(|voter| voter.is_gone() && warned.insert(voter.node));
     let line = |voter: &GroupMember| {
         let GroupMember { node, address, .. } = voter;
         format!(
             "node {node} ({address}) has not answered for {} minutes but is still a voter: {} of \
-             {count} must be up, and {there} are. If it is permanently lost, or was never meant \
+             {count} must be up, and {reachable} are. If it is permanently lost, or was never meant \
              to join, remove it: CAIRN.RAFT REMOVE {node}",
             voter.missing_ms.unwrap_or_default() / 60_000,
             count / 2 + 1
@@ -63,17 +63,17 @@ mod tests {
             missing_ms: Some(missing_ms),
             missed_ms: 1000,
         };
-        let (mut told, mut members) = (BTreeSet::new(), [1, 2, 3, 4].map(|node| member(node, 0)));
-        assert!(new_warnings(&members, &mut told).is_empty());
+        let (mut warned, mut members) = (BTreeSet::new(), [1, 2, 3, 4].map(|node| member(node, 0)));
+        assert!(new_warnings(&members, &mut warned).is_empty());
         members[3] = member(4, 60_000);
-        assert!(new_warnings(&members, &mut told).is_empty(), "it may be starting anew");
+        assert!(new_warnings(&members, &mut warned).is_empty(), "it may be starting anew");
         members[3] = member(4, 700_000);
-        let [line] = &new_warnings(&members, &mut told)[..] else { panic!("one is gone") };
+        let [line] = &new_warnings(&members, &mut warned)[..] else { panic!("one is gone") };
         for part in ["node 4 (host-4:16379)", "11 minutes", "3 of 4", "and 3 are", "REMOVE 4"] {
             assert!(line.contains(part), "{line}");
         }
-        assert!(new_warnings(&members, &mut told).is_empty(), "that was said");
+        assert!(new_warnings(&members, &mut warned).is_empty(), "that was said");
         members[3] = member(4, 0);
-        assert!(new_warnings(&members, &mut told).is_empty() && told.is_empty());
+        assert!(new_warnings(&members, &mut warned).is_empty() && warned.is_empty());
     }
 }

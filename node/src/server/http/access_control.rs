@@ -34,7 +34,7 @@ pub enum RequestKind {
     /// A health probe, which needs no authentication.
     Probe,
     /// Statistics that INFO also reports.
-    Figures,
+    Statistics,
     /// The console's static files and session information.
     Page,
     /// Triggers the browser's login prompt, even if the default user needs no password.
@@ -55,7 +55,7 @@ pub struct Caller<'a> {
     /// The caller's address.
     pub peer: SocketAddr,
     /// The kind of request.
-    pub asked: RequestKind,
+    pub kind: RequestKind,
 }
 
 /// Why a request is denied.
@@ -64,7 +64,7 @@ pub enum AccessDenial {
     /// The method is not allowed.
     Method,
     /// The users have not been loaded yet.
-    TooEarly,
+    NotReady,
     /// A cross-site request.
     OtherSite,
     /// The host name is not one of this node's.
@@ -84,7 +84,7 @@ impl AccessDenial {
         match self {
             AccessDenial::Method => StatusCode::METHOD_NOT_ALLOWED,
             AccessDenial::Password { .. } => StatusCode::UNAUTHORIZED,
-            AccessDenial::TooEarly => StatusCode::SERVICE_UNAVAILABLE,
+            AccessDenial::NotReady => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::FORBIDDEN,
         }
     }
@@ -93,7 +93,7 @@ impl AccessDenial {
     pub fn text(&self) -> String {
         match self {
             AccessDenial::Method => "Only GET and HEAD: nothing can be changed here.".into(),
-            AccessDenial::TooEarly => {
+            AccessDenial::NotReady => {
                 "This node has just started and has not received the cluster's ACLs yet: try \
                  again."
                     .into()
@@ -128,7 +128,7 @@ pub fn check(
     settings: &Settings,
     hostname: &str,
 ) -> Result<Option<Arc<User>>, AccessDenial> {
-    let has_commands = caller.asked == RequestKind::Commands;
+    let has_commands = caller.kind == RequestKind::Commands;
     if !has_commands && ![Method::GET, Method::HEAD].contains(caller.method) {
         return Err(AccessDenial::Method);
     }
@@ -138,27 +138,28 @@ pub fn check(
     if !is_own_page(caller.headers) || has_commands && !is_marked {
         return Err(AccessDenial::OtherSite);
     }
-    if caller.asked == RequestKind::Probe {
+    if caller.kind == RequestKind::Probe {
         return Ok(None);
     }
     if acl.sync_state() == UserSyncState::Nothing {
-        return Err(AccessDenial::TooEarly);
+        return Err(AccessDenial::NotReady);
     }
-    let usual = acl.default_user(settings);
+    let default_user = acl.default_user(settings);
     let named = name_and_password(caller.headers).and_then(|(name, password)| {
         acl.user(&name, settings).filter(|user| user.authenticates(&password))
     });
-    let named =
-        named.filter(|user| caller.asked != RequestKind::Figures || may_run(user, CommandId::Info));
-    let is_open =
-        caller.asked != RequestKind::Login && usual.is_open() && may_run(&usual, CommandId::Info);
-    let Some(user) = named.or_else(|| is_open.then(|| Arc::clone(&usual))) else {
+    let named = named
+        .filter(|user| caller.kind != RequestKind::Statistics || may_run(user, CommandId::Info));
+    let is_open = caller.kind != RequestKind::Login
+        && default_user.is_open()
+        && may_run(&default_user, CommandId::Info);
+    let Some(user) = named.or_else(|| is_open.then(|| Arc::clone(&default_user))) else {
         return Err(AccessDenial::Password {
             was_given: caller.headers.contains_key(AUTHORIZATION),
         });
     };
     // Any web page could authenticate as a user without a password.
-    let lacks_password = usual.is_open() || has_commands && user.is_open();
+    let lacks_password = default_user.is_open() || has_commands && user.is_open();
     if !lacks_password {
         return Ok(Some(user));
     }
@@ -207,13 +208,13 @@ pub fn may_see_keys(user: &User) -> bool {
 /// Whether the browser's headers show no cross-site request. Following a link is allowed, since the
 /// linking page cannot read the result.
 fn is_own_page(headers: &HeaderMap) -> bool {
-    let says = |name: &'static str| {
+    let header_value = |name: &'static str| {
         headers.get(HeaderName::from_static(name)).map(|value| value.to_str().unwrap_or("?"))
     };
-    let is_followed_link =
-        says("sec-fetch-mode") == Some("navigate") && says("sec-fetch-dest") == Some("document");
+    let is_followed_link = header_value("sec-fetch-mode") == Some("navigate")
+        && header_value("sec-fetch-dest") == Some("document");
     let is_own_site =
-        says("sec-fetch-site").is_none_or(|site| ["none", "same-origin"].contains(&site));
+        header_value("sec-fetch-site").is_none_or(|site| ["none", "same-origin"].contains(&site));
     let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let is_own_origin = headers.get_all(ORIGIN).iter().all(|origin| {
         let origin = origin.to_str().unwrap_or_default();
@@ -280,7 +281,7 @@ mod tests {
             authority: None,
             headers: &map,
             peer,
-            asked: RequestKind::Figures,
+            kind: RequestKind::Statistics,
         };
         check(caller, &acl(), settings, "Machine-1").map(drop)
     }
@@ -412,14 +413,14 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(HOST, HeaderValue::from_static("load-balancer.example"));
         let peer = SocketAddr::from(([192, 0, 2, 1], 1));
-        let ask = |method: &Method, asked: RequestKind| {
-            let caller = Caller { method, authority: None, headers: &headers, peer, asked };
+        let ask = |method: &Method, kind: RequestKind| {
+            let caller = Caller { method, authority: None, headers: &headers, peer, kind };
             check(caller, &acl(), &settings, "").map(drop)
         };
         assert_eq!(ask(&Method::GET, RequestKind::Probe), Ok(()));
         assert_eq!(ask(&Method::POST, RequestKind::Probe), Err(AccessDenial::Method));
         assert_eq!(
-            ask(&Method::GET, RequestKind::Figures),
+            ask(&Method::GET, RequestKind::Statistics),
             Err(AccessDenial::Password { was_given: false })
         );
     }

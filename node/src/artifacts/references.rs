@@ -64,13 +64,13 @@ impl Artifacts {
         self: &Arc<Self>,
         is_proven: bool,
     ) -> Result<NeededArtifacts, String> {
-        let here = self.shards.local();
+        let routers = self.shards.local();
         let proves = async |router: &Arc<Router>| {
             !is_proven
                 || tokio::time::timeout(CATCH_UP_TIMEOUT, router.catch_up()).await.unwrap_or(false)
         };
-        let proven = join_all(here.iter().map(proves)).await;
-        let shards = here
+        let proven = join_all(routers.iter().map(proves)).await;
+        let shards = routers
             .iter()
             .zip(proven)
             .filter(|(_, is)| *is)
@@ -81,15 +81,15 @@ impl Artifacts {
             all.entry(artifact.id).or_insert((artifact, false)).1 |= has_key
         };
         // This thread also handles signals, so it must not block on an engine.
-        if here.iter().any(|router| router.replica().may_have_artifacts()) {
+        if routers.iter().any(|router| router.replica().may_have_artifacts()) {
             let this = Arc::clone(self);
-            let named = run_blocking(move || this.references(&here)).await?;
+            let named = run_blocking(move || this.references(&routers)).await?;
             named.into_iter().for_each(|reference| add(reference.artifact, !reference.is_staged));
         }
         self.fetches.lock().values().for_each(|fetch| add(fetch.artifact, false));
-        let borrowed: Vec<_> =
-            self.borrowed.lock().iter().filter_map(std::sync::Weak::upgrade).collect();
-        borrowed.iter().flat_map(|borrowed| &borrowed.0).for_each(|artifact| add(*artifact, false));
+        let pinned: Vec<_> =
+            self.pinned.lock().iter().filter_map(std::sync::Weak::upgrade).collect();
+        pinned.iter().flat_map(|pinned| &pinned.0).for_each(|artifact| add(*artifact, false));
         let need = |(artifact, has_key): (Artifact, bool)| NeededArtifact {
             artifact,
             has_key,
@@ -98,14 +98,14 @@ impl Artifacts {
         Ok(NeededArtifacts { shards, artifacts: all.into_values().map(need).collect() })
     }
 
-    fn references(&self, here: &[Arc<Router>]) -> Result<Vec<Reference>, String> {
-        let (mut searches, mut all) = (self.searches.lock(), Vec::new());
-        searches
+    fn references(&self, routers: &[Arc<Router>]) -> Result<Vec<Reference>, String> {
+        let (mut reference_cache, mut all) = (self.reference_cache.lock(), Vec::new());
+        reference_cache
             .last
-            .retain(|shard, _| here.iter().any(|router| router.replica().shard() == *shard));
-        for replica in here.iter().map(|router| router.replica()) {
+            .retain(|shard, _| routers.iter().any(|router| router.replica().shard() == *shard));
+        for replica in routers.iter().map(|router| router.replica()) {
             if replica.read().store().has_artifacts() {
-                all.extend(searches.of(replica)?);
+                all.extend(reference_cache.of(replica)?);
             }
         }
         Ok(all)

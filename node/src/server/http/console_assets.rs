@@ -7,7 +7,7 @@ pub const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self
 
 macro_rules! modules {
     ($($name:literal)*) => {
-        &[$((concat!("/console/", $name, ".js"), include_str!(concat!("page/", $name, ".js")))),*]
+        &[$((concat!("/console/", $name, ".js"), include_str!(concat!("console_assets/", $name, ".js")))),*]
     };
 }
 
@@ -20,9 +20,9 @@ const MODULES: &[(&str, &str)] = modules!(
 /// Returns the media type and contents of the file at `path`.
 pub fn file(path: &str) -> Option<(&'static str, &'static str)> {
     match path {
-        "/" => Some(("text/html; charset=utf-8", include_str!("page/console.html"))),
+        "/" => Some(("text/html; charset=utf-8", include_str!("console_assets/console.html"))),
         "/console/console.css" => {
-            Some(("text/css; charset=utf-8", include_str!("page/console.css")))
+            Some(("text/css; charset=utf-8", include_str!("console_assets/console.css")))
         }
         _ => {
             let (_, text) = MODULES.iter().find(|(known, _)| *known == path)?;

@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use super::guard::Caller;
+use super::access_control::Caller;
 use crate::ops::config::{AuthClients, Settings};
 use crate::server::acl::user::User;
 
@@ -32,9 +32,9 @@ pub fn data_denial_reason(
     let is_proxied = PROXY_HEADERS.iter().any(|name| caller.headers.contains_key(*name));
     let is_remote = is_proxied || !caller.peer.ip().to_canonical().is_loopback();
     let is_reached = |bound: &IpAddr| {
-        let is_here =
+        let is_local =
             *bound == local || bound.is_unspecified() && bound.is_ipv4() == local.is_ipv4();
-        !is_remote || is_here && !bound.is_loopback()
+        !is_remote || is_local && !bound.is_loopback()
     };
     if !settings.bind.iter().any(is_reached) {
         Some(OTHER_ADDRESS)
@@ -53,27 +53,27 @@ pub fn data_denial_reason(
 mod tests {
     use hyper::{HeaderMap, Method};
 
-    use super::super::guard::RequestKind;
+    use super::super::access_control::RequestKind;
     use super::*;
     use crate::ops::config::OPTIONS;
 
     // Promise: operations/console.md#data-access
     #[test]
     fn the_console_is_no_way_around_the_client_port() {
-        let (near, far) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([192, 0, 2, 1]));
+        let (loopback, remote) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([192, 0, 2, 1]));
         for (options, ip, password, wanted) in [
-            ("", near, "", None),
-            ("http-data=no", near, "pw", Some(OFF)),
-            ("", far, "pw", Some(OTHER_ADDRESS)),
-            ("bind=192.0.2.2", far, "pw", Some(OTHER_ADDRESS)),
-            ("bind=::", far, "pw", Some(OTHER_ADDRESS)),
-            ("bind=192.0.2.1", far, "pw", None),
-            ("bind=0.0.0.0", far, "pw", None),
-            ("bind=0.0.0.0 protected-mode=no", far, "", Some(NO_PASSWORD)),
-            ("http-data=yes", far, "", None),
-            ("port=0 tls-port=1", near, "pw", Some(TLS)),
-            ("port=0 tls-port=1 tls-auth-clients=no", near, "", None),
-            ("port=0 tls-port=1 tls-auth-clients=no bind=0.0.0.0", far, "pw", Some(TLS)),
+            ("", loopback, "", None),
+            ("http-data=no", loopback, "pw", Some(OFF)),
+            ("", remote, "pw", Some(OTHER_ADDRESS)),
+            ("bind=192.0.2.2", remote, "pw", Some(OTHER_ADDRESS)),
+            ("bind=::", remote, "pw", Some(OTHER_ADDRESS)),
+            ("bind=192.0.2.1", remote, "pw", None),
+            ("bind=0.0.0.0", remote, "pw", None),
+            ("bind=0.0.0.0 protected-mode=no", remote, "", Some(NO_PASSWORD)),
+            ("http-data=yes", remote, "", None),
+            ("port=0 tls-port=1", loopback, "pw", Some(TLS)),
+            ("port=0 tls-port=1 tls-auth-clients=no", loopback, "", None),
+            ("port=0 tls-port=1 tls-auth-clients=no bind=0.0.0.0", remote, "pw", Some(TLS)),
         ] {
             let mut settings = Settings::defaults();
             for (name, value) in options.split(' ').filter_map(|option| option.split_once('=')) {
@@ -86,7 +86,7 @@ mod tests {
                 authority: None,
                 headers,
                 peer,
-                asked: RequestKind::Commands,
+                kind: RequestKind::Commands,
             };
             assert_eq!(
                 data_denial_reason(caller, ip, &User::implicit_default(password), &settings),

@@ -12,10 +12,10 @@ use crate::routing::client::ShardClient;
 const SLOTS_PER_TICK: u64 = 16;
 
 /// Sweeps the slots scheduled for `tick`.
-pub async fn sweep(way: &mut ShardClient<'_>, tick: u64) {
+pub async fn sweep(client: &mut ShardClient<'_>, tick: u64) {
     let first = (tick * SLOTS_PER_TICK % u64::from(SLOTS)) as u16;
     for slot in (first..first + SLOTS_PER_TICK as u16).filter_map(SlotId::new) {
-        let (replica, db) = (way.replica(), database::placeholder(slot));
+        let (replica, db) = (client.replica(), database::placeholder(slot));
         let engine = replica.read();
         let now_ms = replica.wall_ms().max(engine.store().clock_ms());
         // The scrubber reports corruption.
@@ -23,12 +23,12 @@ pub async fn sweep(way: &mut ShardClient<'_>, tick: u64) {
             && matches!(names::swept(engine.store(), slot, now_ms), Ok(Some(_)))
         {
             let spec = CommandId::InternalNames.spec();
-            way.batch().push_encoded(spec, |out| NamesChange::Sweep.encode(out, db));
+            client.batch().push_encoded(spec, |out| NamesChange::Sweep.encode(out, db));
         }
     }
-    if !way.batch().is_empty() {
-        way.run().await;
+    if !client.batch().is_empty() {
+        client.run().await;
         // Ignore errors: the next sweep finds the same names.
-        way.batch().take_replies(&mut Vec::new());
+        client.batch().take_replies(&mut Vec::new());
     }
 }

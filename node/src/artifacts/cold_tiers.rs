@@ -58,17 +58,17 @@ pub(super) fn claim(dir: &Path, given: &[PathBuf]) -> Result<Vec<(PathBuf, File)
 }
 
 fn claim_one(path: &Path, own: &Path) -> Result<(PathBuf, File), String> {
-    let made = make_tier(&path.join(own)).and_then(|()| {
+    let result = make_tier(&path.join(own)).and_then(|()| {
         let tier = fs::canonicalize(path.join(own))?;
-        let trial = new_draft_path(&tier);
+        let probe = new_draft_path(&tier);
         // A full device must not prevent startup.
-        match File::create_new(&trial) {
+        match File::create_new(&probe) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
-            created => created.and_then(|_| fs::remove_file(&trial))?,
+            created => created.and_then(|_| fs::remove_file(&probe))?,
         }
         Ok((File::open(&tier)?, tier))
     });
-    let (lock, tier) = made.map_err(|error| {
+    let (lock, tier) = result.map_err(|error| {
         format!(
             "cannot write in {}: {error}; choose another --artifacts-cold, or name it in ReadWritePaths= of the service",
             path.display()

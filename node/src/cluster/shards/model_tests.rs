@@ -57,7 +57,7 @@ struct World {
     dead: BTreeMap<NodeId, u64>,
     groups: BTreeMap<ShardId, Group>,
     /// The coordinator's last report on each shard, and its sender.
-    heard: BTreeMap<ShardId, (NodeId, ShardStatus)>,
+    reports: BTreeMap<ShardId, (NodeId, ShardStatus)>,
     last_node: u64,
 }
 
@@ -65,9 +65,9 @@ impl World {
     fn new(seed: u64) -> World {
         let mut rng = Rng(seed);
         let (nodes, replicas) = (3 + rng.below(4), [1, 2, 3, 3, 3, 5][rng.below(6) as usize]);
-        let (members, dead, groups, heard) = Default::default();
+        let (members, dead, groups, reports) = Default::default();
         let map = ShardMap::unsharded(replicas);
-        let mut world = World { rng, now: 0, map, members, dead, groups, heard, last_node: 0 };
+        let mut world = World { rng, now: 0, map, members, dead, groups, reports, last_node: 0 };
         (0..nodes).for_each(|_| world.join());
         world
     }
@@ -89,10 +89,10 @@ impl World {
         let silence = |node: &NodeId| self.dead.get(node).map(|since| self.now - since);
         let node = |id: &NodeId| {
             let state = match silence(id) {
-                Some(GONE_TICKS..) => NodeState::Gone,
+                Some(GONE_TICKS..) => NodeState::Lost,
                 _ if self.map.draining.contains(id) => NodeState::Draining,
-                Some(_) => NodeState::Away,
-                None => NodeState::There,
+                Some(_) => NodeState::Unreachable,
+                None => NodeState::Up,
             };
             (*id, Node { capacity_bytes: 1 << 30, zone: String::new(), state })
         };
@@ -106,8 +106,8 @@ impl World {
         ClusterView {
             nodes: nodes.clone().map(node).collect(),
             silent: nodes.filter(|node| silence(node) >= Some(LOST_TICKS)).copied().collect(),
-            led: self.heard.iter().map(led).collect(),
-            grain_bytes: 1 << 20,
+            led: self.reports.iter().map(led).collect(),
+            granularity_bytes: 1 << 20,
         }
     }
 
@@ -139,8 +139,8 @@ impl World {
                 self.members.get(seed).is_some_and(|map| map.shards.contains_key(&shard))
             };
             if let Some(seed) = placed.seed.filter(|seed| self.is_up(*seed) && knows(seed)) {
-                let begun = || Group { voters: [seed].into(), ..Group::default() };
-                self.groups.entry(shard).or_insert_with(begun);
+                let new_group = || Group { voters: [seed].into(), ..Group::default() };
+                self.groups.entry(shard).or_insert_with(new_group);
             }
             let leaving = self.leaving();
             if let Some(mut group) = self.groups.remove(&shard) {
@@ -155,7 +155,7 @@ impl World {
             leaving: self.leaving(),
             ..ShardStatus::default()
         };
-        self.heard.insert(ShardId::FIRST, (NodeId(0), first));
+        self.reports.insert(ShardId::FIRST, (NodeId(0), first));
     }
 
     /// Models migration, which takes time and advances only while all shards are available.
@@ -188,7 +188,7 @@ impl World {
             leaving,
             ..ShardStatus::default()
         };
-        self.heard.insert(shard, (leader, led));
+        self.reports.insert(shard, (leader, led));
         if !works {
             return;
         }
@@ -210,9 +210,9 @@ impl World {
             Some(MembershipStep::Admit { nodes, leaving }) => {
                 let are_filled = nodes.iter().all(|node| group.learners.contains(node));
                 if are_filled && nodes.iter().all(|node| self.is_up(*node)) {
-                    let stays = |node: &&NodeId| self.is_up(**node) || !leaving.contains(node);
+                    let remains = |node: &&NodeId| self.is_up(**node) || !leaving.contains(node);
                     group.next =
-                        Some(group.voters.iter().filter(stays).chain(&nodes).copied().collect());
+                        Some(group.voters.iter().filter(remains).chain(&nodes).copied().collect());
                     group.learners.retain(|node| !nodes.contains(node));
                 } else {
                     group.learners.extend(nodes);
@@ -254,17 +254,17 @@ impl World {
 
     fn add_shards(&mut self, count: u64) {
         self.change_map(|map, seen| {
-            let places = placement::place(&seen.placement_state(map), count as usize);
-            if !places.iter().any(Vec::is_empty) {
-                plan::add_shards(map, places);
+            let placements = placement::place(&seen.placement_state(map), count as usize);
+            if !placements.iter().any(Vec::is_empty) {
+                plan::add_shards(map, placements);
             }
         });
     }
 
     /// Returns the members that are up and not draining.
     fn staying(&self) -> Vec<NodeId> {
-        let stays = |node: &NodeId| self.is_up(*node) && !self.map.draining.contains(node);
-        self.members.keys().copied().filter(stays).collect()
+        let remains = |node: &NodeId| self.is_up(*node) && !self.map.draining.contains(node);
+        self.members.keys().copied().filter(remains).collect()
     }
 
     /// Kills a random node, unless the cluster or a shard that has or is about to get keys would
@@ -273,14 +273,15 @@ impl World {
         let Some(victim) = self.pick(self.members.keys().copied().collect()) else { return };
         let is_up = |node: &NodeId| *node != victim && self.is_up(*node);
         let first = Group { voters: self.members.keys().copied().collect(), ..Group::default() };
-        let is_born = |(shard, placed): &(&ShardId, &ShardPlacement)| {
+        let is_initialized = |(shard, placed): &(&ShardId, &ShardPlacement)| {
             let all_vote =
                 |led: &ShardStatus| placed.nodes.iter().all(|node| led.voters.contains(node));
-            placed.seed.is_none() || self.heard.get(shard).is_some_and(|(_, led)| all_vote(led))
+            placed.seed.is_none() || self.reports.get(shard).is_some_and(|(_, led)| all_vote(led))
         };
-        let born = self.map.shards.iter().filter(is_born).map(|(shard, _)| &self.groups[shard]);
-        let goes_on = born.chain([&first]).all(|group| group.has_majority(is_up));
-        if goes_on && self.staying().len() > 1 {
+        let initialized =
+            self.map.shards.iter().filter(is_initialized).map(|(shard, _)| &self.groups[shard]);
+        let is_available = initialized.chain([&first]).all(|group| group.has_majority(is_up));
+        if is_available && self.staying().len() > 1 {
             self.dead.entry(victim).or_insert(self.now);
         }
     }
@@ -302,16 +303,16 @@ impl World {
         if self.map.is_migrating() || !plan::empty_shards(&self.map).is_empty() {
             return Some("keys have yet to move".to_owned());
         }
-        let staying = self.staying();
-        let wanted = staying.len().min(usize::from(self.map.replicas));
+        let remaining = self.staying();
+        let wanted = remaining.len().min(usize::from(self.map.replicas));
         self.map.shards.iter().find_map(|(shard, placed)| {
             let group = &self.groups[shard];
-            let is_sound = group.voters == placed.nodes.iter().copied().collect()
+            let is_converged = group.voters == placed.nodes.iter().copied().collect()
                 && group.next.is_none()
                 && group.learners.is_empty()
                 && group.voters.iter().all(|node| self.members.contains_key(node))
-                && group.voters.iter().filter(|node| staying.contains(node)).count() == wanted;
-            (!is_sound).then(|| format!("shard {shard} is {group:?}, with {wanted} wanted"))
+                && group.voters.iter().filter(|node| remaining.contains(node)).count() == wanted;
+            (!is_converged).then(|| format!("shard {shard} is {group:?}, with {wanted} wanted"))
         })
     }
 }
@@ -392,8 +393,8 @@ fn a_shard_without_a_majority_holds_up_no_repair_of_another() {
     world.members.clear();
     (world.last_node, world.map.replicas) = (0, 3);
     (0..5).for_each(|_| world.join());
-    let places = [[1, 2, 3], [3, 4, 1]].map(|nodes| nodes.map(NodeId).to_vec());
-    for (shard, nodes) in (1..).map(ShardId).zip(places) {
+    let placements = [[1, 2, 3], [3, 4, 1]].map(|nodes| nodes.map(NodeId).to_vec());
+    for (shard, nodes) in (1..).map(ShardId).zip(placements) {
         let voters = nodes.iter().copied().collect();
         world.groups.insert(shard, Group { voters, ..Group::default() });
         world.map.shards.insert(shard, ShardPlacement { nodes, seed: None });

@@ -29,9 +29,9 @@ struct State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum GateDecision {
     /// Admitted. It holds a slot until [`HandshakeGate::leave`].
-    Welcome,
+    Admit,
     /// Address validation is required first.
-    Prove,
+    ValidateAddress,
     /// No slot is free.
     Full,
 }
@@ -49,7 +49,7 @@ impl HandshakeGate {
     pub(super) fn enter(&self, address: IpAddr, is_proven: bool, limits: &Limits) -> GateDecision {
         let mut state = self.0.lock();
         let entry = state.decide(source(address), is_proven, limits);
-        if entry == GateDecision::Welcome {
+        if entry == GateDecision::Admit {
             state.waiting += 1;
             *state.from.entry(source(address)).or_default() += 1;
         }
@@ -82,13 +82,13 @@ impl State {
         let is_trusted = is_known || limits.trusts_loopback && address.is_loopback();
         let own = self.from.get(&address).copied().unwrap_or_default();
         let reserved = if is_known { 0 } else { limits.handshakes_max / 4 };
-        let is_crowded = !is_trusted && own >= limits.handshakes_each;
-        if !is_proven && (is_crowded || self.waiting >= limits.handshakes_trusted) {
-            GateDecision::Prove
-        } else if is_crowded || self.waiting >= limits.handshakes_max - reserved {
+        let is_over_limit = !is_trusted && own >= limits.handshakes_each;
+        if !is_proven && (is_over_limit || self.waiting >= limits.handshakes_trusted) {
+            GateDecision::ValidateAddress
+        } else if is_over_limit || self.waiting >= limits.handshakes_max - reserved {
             GateDecision::Full
         } else {
-            GateDecision::Welcome
+            GateDecision::Admit
         }
     }
 }
@@ -127,24 +127,28 @@ mod tests {
         let enter = |address: &str, proven| gate.enter(ip(address), proven, &limits);
         gate.add_known(ip("10.0.0.1"));
         for _ in 0..3 {
-            assert_eq!(enter("10.0.0.9", false), GateDecision::Welcome);
+            assert_eq!(enter("10.0.0.9", false), GateDecision::Admit);
         }
-        assert_eq!(enter("10.0.0.9", false), GateDecision::Prove, "perhaps it is not there at all");
+        assert_eq!(
+            enter("10.0.0.9", false),
+            GateDecision::ValidateAddress,
+            "perhaps it is not there at all"
+        );
         assert_eq!(enter("10.0.0.9", true), GateDecision::Full);
         for last in 0..9 {
-            assert_eq!(enter(&format!("10.0.1.{last}"), true), GateDecision::Welcome);
+            assert_eq!(enter(&format!("10.0.1.{last}"), true), GateDecision::Admit);
         }
-        assert_eq!(enter("10.0.2.1", false), GateDecision::Prove);
+        assert_eq!(enter("10.0.2.1", false), GateDecision::ValidateAddress);
         assert_eq!(enter("10.0.2.1", true), GateDecision::Full, "a quarter is not for strangers");
-        assert_eq!(enter("10.0.0.1", false), GateDecision::Prove);
+        assert_eq!(enter("10.0.0.1", false), GateDecision::ValidateAddress);
         for _ in 0..4 {
-            assert_eq!(enter("10.0.0.1", true), GateDecision::Welcome);
+            assert_eq!(enter("10.0.0.1", true), GateDecision::Admit);
         }
         assert_eq!(enter("10.0.0.1", true), GateDecision::Full);
         assert_eq!(gate.waiting(), 16);
         (0..4).for_each(|_| gate.leave(ip("10.0.0.1")));
         gate.leave(ip("10.0.0.9"));
-        assert_eq!(enter("10.0.0.9", true), GateDecision::Welcome);
+        assert_eq!(enter("10.0.0.9", true), GateDecision::Admit);
         assert_eq!(enter("10.0.0.9", true), GateDecision::Full);
     }
 
@@ -153,16 +157,16 @@ mod tests {
         let (gate, limits) = (HandshakeGate::default(), limits());
         let enter = |address: &str| gate.enter(ip(address), true, &limits);
         for address in ["2001:db8:0:1::1", "2001:db8:0:1:2::3", "2001:db8:0:1:f:f:f:f"] {
-            assert_eq!(enter(address), GateDecision::Welcome);
+            assert_eq!(enter(address), GateDecision::Admit);
         }
         assert_eq!(enter("2001:db8:0:1::4"), GateDecision::Full);
-        assert_eq!(enter("2001:db8:0:2::4"), GateDecision::Welcome);
+        assert_eq!(enter("2001:db8:0:2::4"), GateDecision::Admit);
         for _ in 0..3 {
-            assert_eq!(enter("::ffff:10.0.0.9"), GateDecision::Welcome);
+            assert_eq!(enter("::ffff:10.0.0.9"), GateDecision::Admit);
         }
         assert_eq!(enter("10.0.0.9"), GateDecision::Full);
         for _ in 0..5 {
-            assert_eq!(enter("127.0.0.1"), GateDecision::Welcome, "nodes of one machine");
+            assert_eq!(enter("127.0.0.1"), GateDecision::Admit, "nodes of one machine");
         }
     }
 }
