@@ -16,8 +16,9 @@ use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::command_stats::{note_call, note_failure};
-use super::shard_routing::migrating_error;
+use super::shard_routing::{Rerouting, migrating_error};
 use super::{BATCH_REQUESTS, Connection, Disconnected, Requests};
+use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::routing::blocking::{BlockingCaller, WaitOutcome};
 use crate::routing::router::UnknownOutcome;
@@ -27,9 +28,6 @@ use crate::server::connection::thread::Scratch;
 use crate::server::row;
 use crate::shard::batch::ExecutedCommand;
 
-/// Initial and maximum backoff while the keys are migrating between shards.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(1);
-const MAX_BACKOFF: Duration = Duration::from_millis(50);
 /// Effectively forever, but safe to add to an `Instant`.
 const MAX_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
@@ -103,7 +101,7 @@ impl Connection {
         let BlockingRequest { op, longest, shape } = attempt;
         let proto = self.session.proto;
         let waits_from = Cell::new(None);
-        let (mut op, mut pause) = (op, INITIAL_BACKOFF);
+        let (mut op, mut backoff) = (op, Backoff::request());
         let (waited, interrupt) = loop {
             let left = longest.map(|longest| longest.saturating_sub(since.elapsed()));
             let (waited, interrupt) = self.wait_in_queue(op, left, &waits_from).await;
@@ -113,7 +111,8 @@ impl Connection {
             }
             let wanted = OpRef::decode(&awaited).map(|op| target::of_operation(&op));
             match wanted {
-                Ok(Ok(Target::Unit(unit))) if self.reroute(unit, clock::now()).await => {}
+                Ok(Ok(Target::Unit(unit))) if self.reroute(unit, &mut Rerouting::begin()).await => {
+                }
                 // The keys were in one shard when the client blocked, but no longer are.
                 Ok(Err(refusal)) => {
                     break (Ok(WaitOutcome::Refused(refusal.text().into_owned())), None);
@@ -122,8 +121,8 @@ impl Connection {
             }
             // Back off: the keys may briefly be in neither shard, and each attempt costs a log
             // entry.
-            tokio::time::sleep(pause).await;
-            (op, pause) = (awaited, MAX_BACKOFF.min(pause * 2));
+            backoff.wait().await;
+            op = awaited;
         };
         self.client.end_block();
         if matches!(interrupt, Some(Interrupt::Cut)) {

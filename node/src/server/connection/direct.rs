@@ -13,8 +13,8 @@ use cairn_protocol::slot::slot_of;
 use cairn_protocol::slot_map::Unit;
 
 use super::Connection;
+use crate::ops::backoff::Backoff;
 use crate::ops::clock;
-use crate::routing::multi_shard::MIGRATION_RETRY_DELAY;
 use crate::routing::{ShardRoute, target};
 use crate::server::stats::topology::address_of;
 
@@ -93,8 +93,9 @@ impl Connection {
             None => has_leader(&ShardRoute::Here(shared.shards.first().clone())),
             Some(table) => table.routes_of(0).all(has_leader),
         };
+        let mut backoff = Backoff::fast();
         while start.elapsed() < LEADER_WAIT_TIMEOUT && !is_led() {
-            tokio::time::sleep(MIGRATION_RETRY_DELAY * 10).await;
+            backoff.wait().await;
         }
     }
 }

@@ -7,9 +7,10 @@ use cairn_protocol::resp::{Argv, Writer};
 use super::command_stats::{note_call, note_failure};
 use super::shard_routing::for_client;
 use super::{Connection, Disconnected};
+use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::routing::ShardRoute;
-use crate::routing::multi_shard::{Fanout, MIGRATION_RETRY_DELAY, MIGRATION_TIMEOUT, ShardReply};
+use crate::routing::multi_shard::{Fanout, MIGRATION_TIMEOUT, ShardReply};
 use crate::routing::target::Target;
 use crate::server::connection::thread::Scratch;
 use crate::shard::batch::{Batch, ExecutedCommand};
@@ -64,7 +65,7 @@ impl Connection {
 
     /// Refreshes the shard map. Returns false if the request was rejected instead.
     pub(super) async fn refresh_map(&mut self, scratch: &mut Scratch, spec: &'static Spec) -> bool {
-        let start = clock::now();
+        let (start, mut backoff) = (clock::now(), Backoff::request());
         // Changes to functions need a current map so that they miss no shard. Other commands
         // proceed without the first shard.
         while !self.thread.shared.keeper.refresh_map(&self.thread.stats).await
@@ -78,7 +79,7 @@ impl Connection {
                 }
                 return false;
             }
-            tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
+            backoff.wait().await;
         }
         self.session.has_current_map = true;
         true

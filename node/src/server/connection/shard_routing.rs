@@ -4,6 +4,8 @@
 //! request targets another shard, the batch is parked in a *lane*. When replies are needed, all
 //! lanes execute concurrently.
 
+use std::time::Instant;
+
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -13,10 +15,9 @@ use futures_util::future::join_all;
 
 use super::command_stats::take_replies;
 use super::{Connection, Disconnected};
+use crate::ops::backoff::Backoff;
 use crate::ops::clock;
-use crate::routing::multi_shard::{
-    LaneReplies, MIGRATION_RETRY_DELAY, MIGRATION_TIMEOUT, take_lane,
-};
+use crate::routing::multi_shard::{LaneReplies, MIGRATION_TIMEOUT, take_lane};
 use crate::routing::target::{self, Target};
 use crate::routing::{RoutingTable, ShardRoute};
 use crate::server::connection::thread::{Lane, Scratch};
@@ -49,6 +50,18 @@ pub(super) enum Located {
     Several(Target),
 }
 
+/// The timeout and backoff of one command whose keys are migrating.
+pub(super) struct Rerouting {
+    start: Instant,
+    backoff: Backoff,
+}
+
+impl Rerouting {
+    pub(super) fn begin() -> Rerouting {
+        Rerouting { start: clock::now(), backoff: Backoff::fast() }
+    }
+}
+
 impl Connection {
     /// Refreshes the cached routing table.
     pub(super) fn refresh_table(&mut self) {
@@ -66,11 +79,11 @@ impl Connection {
     /// Waits for this node to get a routing table, after another node has shown that the data is
     /// sharded.
     async fn await_table(&mut self) {
-        let start = clock::now();
+        let (start, mut backoff) = (clock::now(), Backoff::fast());
         while self.table.is_none() && start.elapsed() < MIGRATION_TIMEOUT {
             self.thread.shared.keeper.follow_map();
             self.refresh_table();
-            tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
+            backoff.wait().await;
         }
         self.current = Some(self.current_route());
     }
@@ -138,7 +151,7 @@ impl Connection {
 
     /// Records that the current shard does not own `unit`, and switches to the next candidate.
     /// Called in a retry loop; returns false on timeout.
-    pub(super) async fn reroute(&mut self, unit: Unit, since: std::time::Instant) -> bool {
+    pub(super) async fn reroute(&mut self, unit: Unit, rerouting: &mut Rerouting) -> bool {
         if self.current.is_none() {
             self.await_table().await;
         }
@@ -147,8 +160,8 @@ impl Connection {
         }
         self.refresh_table();
         self.current = self.route_of(unit);
-        tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
-        self.current.is_some() && since.elapsed() < MIGRATION_TIMEOUT
+        rerouting.backoff.wait().await;
+        self.current.is_some() && rerouting.start.elapsed() < MIGRATION_TIMEOUT
     }
 
     /// Like `reroute`, for the keys of a single command.
@@ -156,10 +169,10 @@ impl Connection {
         &mut self,
         spec: &'static Spec,
         argv: Argv<'_>,
-        since: std::time::Instant,
+        rerouting: &mut Rerouting,
     ) -> bool {
         match target::of(spec, self.session.db, argv) {
-            Ok(Target::Unit(unit)) => self.reroute(unit, since).await,
+            Ok(Target::Unit(unit)) => self.reroute(unit, rerouting).await,
             _ => false,
         }
     }
@@ -171,7 +184,7 @@ impl Connection {
         unit: Unit,
         fill: impl Fn(&mut Batch),
     ) -> Result<Vec<u8>, Disconnected> {
-        let start = clock::now();
+        let mut rerouting = Rerouting::begin();
         self.refresh_table();
         self.current = self.route_of(unit);
         loop {
@@ -179,7 +192,7 @@ impl Connection {
             if !asked.is_elsewhere {
                 return Ok(asked.reply);
             }
-            if !self.reroute(unit, start).await {
+            if !self.reroute(unit, &mut rerouting).await {
                 return Ok(self.encode_reply(|w| w.error(&migrating_error())));
             }
         }
@@ -275,8 +288,8 @@ impl Connection {
             Ok(_) => return refuse(&migrating_error(), proto),
             Err(error) => return refuse(&error, proto),
         };
-        let start = clock::now();
-        while self.reroute(unit, start).await {
+        let mut rerouting = Rerouting::begin();
+        while self.reroute(unit, &mut rerouting).await {
             let Some(way) = self.current.clone() else { break };
             let asked = self.execute_on_shard(&way, |batch| batch.push_again(sent)).await?;
             if !asked.is_elsewhere {

@@ -11,7 +11,7 @@ use tokio::time::timeout_at;
 
 use super::command_stats::{note_call, take_replies};
 use super::large_reads::Deferred;
-use super::shard_routing::migrating_error;
+use super::shard_routing::{Rerouting, migrating_error};
 use super::{Connection, Disconnected, Requests};
 use crate::ops::clock;
 use crate::routing::staging;
@@ -120,7 +120,7 @@ impl Connection {
             silent: self.session.is_silent(),
             once: self.session.once,
         };
-        let start = clock::now();
+        let mut rerouting = Rerouting::begin();
         let proposed = loop {
             let mut way = self.shard_client(&mut scratch.submission);
             let proposed = staging::propose(&mut way, how).await;
@@ -131,7 +131,7 @@ impl Connection {
                 break proposed;
             }
             scratch.submission.batch().take_replies(&mut Vec::new());
-            if !self.reroute_command(spec, argv, start).await {
+            if !self.reroute_command(spec, argv, &mut rerouting).await {
                 break Err(migrating_error());
             }
         };
@@ -164,6 +164,7 @@ impl Connection {
         self.last_command = spec.id;
         let (start, from) = (clock::now(), scratch.out.len());
         let (argv, mut done) = (requests.argv(at), (0, Effects::default()));
+        let mut rerouting = Rerouting::begin();
         let deleted = loop {
             let mut way = self.shard_client(&mut scratch.submission);
             let deleted =
@@ -174,7 +175,7 @@ impl Connection {
             if !deleted.as_ref().is_err_and(WireError::is_elsewhere) {
                 break deleted;
             }
-            if !self.reroute_command(spec, argv, start).await {
+            if !self.reroute_command(spec, argv, &mut rerouting).await {
                 break Err(migrating_error());
             }
         };

@@ -19,7 +19,7 @@ use super::advance::SUBMIT_BYTES;
 use super::command_stats::{note_call, note_failure, take_replies};
 use super::large_reads::INTERNAL_ERROR_REPLY;
 use super::read_run::ReadAuthority;
-use super::shard_routing::migrating_error;
+use super::shard_routing::{Rerouting, migrating_error};
 use crate::ops::clock;
 use crate::ops::metrics::LockKind;
 use crate::routing::{ShardRoute, staging, target};
@@ -222,7 +222,7 @@ impl Connection {
             }
             self.current = self.current.take().map(|_| watched);
         }
-        let start = clock::now();
+        let mut rerouting = Rerouting::begin();
         let executed = loop {
             let executed =
                 match queue.writes() || self.session.once.is_some() || !self.can_read_locally() {
@@ -240,7 +240,7 @@ impl Connection {
                     }
                     let unit = target::of_transaction(queue.ops()).ok().flatten();
                     match unit {
-                        Some(unit) if self.reroute(unit, start).await => {}
+                        Some(unit) if self.reroute(unit, &mut rerouting).await => {}
                         _ => break ExecOutcome::Elsewhere,
                     }
                 }

@@ -8,8 +8,9 @@ use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::Unit;
 
 use super::first_error;
+use crate::ops::backoff::Backoff;
 use crate::ops::clock;
-use crate::routing::multi_shard::{MIGRATION_RETRY_DELAY, MIGRATION_TIMEOUT};
+use crate::routing::multi_shard::MIGRATION_TIMEOUT;
 use crate::server::commands::PopulateArgs;
 use crate::server::connection::{Connection, Disconnected};
 use crate::shard::batch::{Batch, Submission};
@@ -81,7 +82,7 @@ impl Connection {
         &self,
         mut due: Vec<(Vec<u8>, Vec<u8>)>,
     ) -> Result<Option<Vec<u8>>, Disconnected> {
-        let start = clock::now();
+        let (start, mut backoff) = (clock::now(), Backoff::fast());
         while !due.is_empty() {
             let table = self.thread.shared.shards.table();
             let mut parts = BTreeMap::<_, Vec<_>>::new();
@@ -110,7 +111,7 @@ impl Connection {
                 }
             }
             if !due.is_empty() {
-                tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
+                backoff.wait().await;
             }
         }
         Ok(None)

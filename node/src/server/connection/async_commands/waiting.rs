@@ -1,21 +1,11 @@
 //! WAIT and WAITAOF: block a client until enough replicas have its writes.
 
-use std::time::Duration;
-
 use cairn_protocol::resp::Writer;
 
+use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::server::commands::WaitRequest;
 use crate::server::connection::{Connection, Disconnected};
-
-/// Backoff schedule for polling the replicas' progress.
-const POLL_INTERVALS: [Duration; 5] = [
-    Duration::from_millis(1),
-    Duration::from_millis(1),
-    Duration::from_millis(2),
-    Duration::from_millis(5),
-    Duration::from_millis(10),
-];
 
 impl Connection {
     /// Waits for the acknowledgments requested by WAIT or WAITAOF, then replies.
@@ -43,7 +33,8 @@ impl Connection {
         // Later writes are not waited for.
         let (mut found, mut upto) = (replica.replicas_in_sync(), None);
         let is_over = || !longest.is_zero() && start.elapsed() >= longest;
-        for look in 0.. {
+        let mut backoff = Backoff::fast();
+        loop {
             if let Some((now, index)) = shard.replica_acks(upto).await {
                 // Keep the maximum: replicas retain acknowledged writes, but a new leader must
                 // rediscover their progress.
@@ -59,7 +50,7 @@ impl Connection {
                 return Err(Disconnected);
             }
             let left = longest.saturating_sub(start.elapsed());
-            let pause = POLL_INTERVALS[POLL_INTERVALS.len().min(look + 1) - 1];
+            let pause = backoff.next_delay();
             tokio::time::sleep(if longest.is_zero() { pause } else { pause.min(left) }).await;
         }
         self.answer_waiting(local, found, out);
