@@ -4,76 +4,86 @@
 //! reads shares one acquisition of the shard's read lock, a batch's writes are encoded straight
 //! into one submission, and all replies are sent in one write.
 //!
-//! [`socket`] does the I/O. [`classify`] decides how to handle a request. [`advance`] executes
-//! requests until it would have to wait, and tells the loop here what to await: [`submit`] for
-//! writes, [`async_commands`] for asynchronous server commands, [`large_reads`] and [`zero_copy`] for large reads.
-//! Beforehand, [`page_prefetch`] prefetches pages if the pool is larger than memory.
+//! [`classify`] decides how to handle a request. [`advance`] executes requests until it would have
+//! to wait, and tells [`steps`] what to await: [`submit`] and [`lanes`] for batches, [`exec`] for
+//! transactions, [`async_commands`] for asynchronous server commands.
+//!
+//! The main parts are the [`Socket`], which does the I/O, the [`Caller`], on whose behalf commands
+//! run, and the [`Routes`] to the shards. The other modules borrow only the parts that they need.
 
+mod admission;
 mod advance;
 mod async_commands;
+mod batch_limits;
+mod batches;
 mod blocking;
 mod blocking_fast_path;
+mod caller;
 mod classify;
 mod command_hooks;
 mod command_stats;
+mod cpu_usage;
 mod db_access;
 mod direct;
+mod exec;
 mod fan_out;
 mod follower_reads;
 mod input_backlog;
+mod interrupt;
+mod lanes;
 mod large_reads;
-pub(crate) mod many_deletes;
+mod local_reads;
+mod many_deletes;
 mod names;
 mod once;
 mod other_database;
 mod page_prefetch;
-mod read_run;
 mod restore_compat;
+mod routes;
+mod scratch;
 mod search;
-mod shard_routing;
 mod socket;
+mod steps;
 mod submit;
 mod tenant_limits;
 pub mod thread;
 mod thread_handoff;
 mod transaction;
+mod watch;
 mod zero_copy;
 
-use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
-use std::time::Instant;
 
-use cairn_protocol::command::CommandId;
 use cairn_protocol::command::databases::prefix_len;
-use cairn_protocol::ids::ShardId;
 use cairn_protocol::once::PREFIX_WORDS;
-use cairn_protocol::resp::{Argv, Frames, ProtocolError, RequestDecoder, Writer};
-use cairn_protocol::slot_map::Unit;
-use tokio::task::{JoinHandle, yield_now};
+use cairn_protocol::resp::{Argv, Frames, ProtocolError, RequestDecoder};
+use tokio::task::yield_now;
 
-use super::clients::registry::{Activity, Client};
-use super::commands::Context;
-use super::commands::session::Session;
-use super::connection::thread::{Scratch, Thread};
-use super::net::stream::Stream;
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
-use crate::routing::client::ShardClient;
-use crate::routing::{RoutingTable, ShardRoute, session_of};
-use crate::server::connection::classify::NextStep;
-use crate::shard::batch::Submission;
+use crate::server::clients::registry::Client;
+use crate::server::commands::session::Session;
+use crate::server::net::stream::Stream;
 use crate::shard::group_commit::yield_to_ready_tasks;
-use crate::shard::replica::Replica;
-use blocking::{Blocked, attempt_of};
+use blocking::Blocked;
+use caller::Caller;
+use command_hooks::Hooks;
+use command_stats::CommandStats;
+use db_access::AccessLogger;
 pub use input_backlog::TotalBacklogBytes;
-pub(super) use read_run::CompletedRead;
+use names::BranchCache;
+use page_prefetch::fetch_pages;
+use routes::Routes;
+use scratch::Scratch;
 use socket::Socket;
+use tenant_limits::SLICE_REQUESTS;
+use thread::Thread;
 pub use thread_handoff::DetachedConnection;
+use watch::LeaderWatch;
 pub use zero_copy::CopyBudget;
 
 /// Buffer size for one socket read.
@@ -110,6 +120,7 @@ struct Requests<'a> {
 }
 
 impl<'a> Requests<'a> {
+    #[inline]
     fn len(self) -> usize {
         self.frames.len()
     }
@@ -120,11 +131,13 @@ impl<'a> Requests<'a> {
     }
 
     /// Whether the command has a CAIRN.ONCE or CAIRN.IN prefix.
+    #[inline]
     fn has_prefix(self, at: usize) -> bool {
         self.frames.hidden(at) > 0
     }
 
     /// Whether the command has a CAIRN.ONCE prefix, the only one with an odd number of arguments.
+    #[inline]
     fn has_once_prefix(self, at: usize) -> bool {
         self.frames.hidden(at) % 2 == 1
     }
@@ -141,40 +154,19 @@ impl<'a> Requests<'a> {
     }
 }
 
-/// A client connection: its socket and session state.
+/// A client connection. It orchestrates its parts, none of which refers back to it.
 pub(super) struct Connection {
     socket: Socket,
-    thread: Rc<Thread>,
-    client: Arc<Client>,
-    session: Session,
     decoder: RequestDecoder,
-    last_command: CommandId,
-    spent: tenant_limits::CpuUsage,
+    caller: Caller,
+    routes: Routes,
+    watch: LeaderWatch,
+    branch_cache: BranchCache,
+    db_access: AccessLogger,
     /// The blocking command that must finish before later requests are served.
     blocked: Option<Blocked>,
-    /// The blocking command as sent, and its database.
-    waits_for: Vec<Vec<u8>>,
-    waits_in: u64,
-    last_branch: Option<Box<names::LastBranch>>,
-    /// Another node may hold WATCH state for this client.
-    told_to_watch: Cell<bool>,
-    /// The task that clears the WATCH state on that node.
-    forgetting: Option<JoinHandle<()>>,
-    /// The cached routing table and its [`Shards::version`](crate::routing::Shards::version);
-    /// `None` with a single shard.
-    table: Option<(u64, Arc<RoutingTable>)>,
-    /// The route of the current commands; `None` with a single shard.
-    current: Option<ShardRoute>,
-    /// During a migration, the shard to which each unit's pending requests were routed.
-    taken_ways: BTreeMap<Unit, ShardId>,
-    /// The shard of the watched keys.
-    watched: Option<ShardRoute>,
-    /// The [`Shards::version`](crate::routing::Shards::version) at the time of the WATCH.
-    watched_version: u64,
     /// The connection has awaited writes since it last sent replies.
-    has_settled: bool,
-    /// The current request has already waited for its database access to be logged.
-    has_waited_for_uses: bool,
+    has_awaited_writes: bool,
     /// The [`IoThreads::version`](super::tasks::io_threads::IoThreads::version) at which the
     /// connection was assigned its thread.
     placed_version: u64,
@@ -195,24 +187,13 @@ impl Connection {
         let mut connection = Connection {
             decoder: RequestDecoder::new(session.limits(&settings)),
             socket,
-            thread,
-            client,
-            session,
-            last_command: CommandId::Command,
-            spent: tenant_limits::CpuUsage::default(),
+            routes: Routes::new(Arc::clone(&thread.shared)),
+            caller: Caller::new(thread, client, session),
+            watch: LeaderWatch::default(),
+            branch_cache: BranchCache::default(),
+            db_access: AccessLogger::default(),
             blocked: None,
-            waits_for: Vec::new(),
-            waits_in: 0,
-            last_branch: None,
-            told_to_watch: Cell::new(false),
-            forgetting: None,
-            table: None,
-            current: None,
-            taken_ways: BTreeMap::new(),
-            watched: None,
-            watched_version: 0,
-            has_settled: false,
-            has_waited_for_uses: false,
+            has_awaited_writes: false,
             placed_version,
         };
         connection.apply_session_limits();
@@ -221,50 +202,50 @@ impl Connection {
 
     /// Applies the session's request limits to the socket and decoder.
     fn apply_session_limits(&mut self) {
-        let limits = self.session.limits(&self.thread.settings());
+        let limits = self.caller.session.limits(&self.caller.thread.settings());
         self.socket.set_limits(&limits);
-        self.socket.account = self.session.account().cloned();
-        self.client.lacks_login.store(!self.session.authenticated, Ordering::Relaxed);
+        self.socket.account = self.caller.session.account().cloned();
+        self.caller.client.lacks_login.store(!self.caller.session.authenticated, Ordering::Relaxed);
         self.decoder.set_limits(limits);
     }
 
     /// Serves the client until it disconnects or is killed.
     pub async fn serve(mut self) {
         std::future::poll_fn(|cx| {
-            self.client.set_waker(cx.waker().clone());
+            self.caller.client.set_waker(cx.waker().clone());
             Poll::Ready(())
         })
         .await;
-        let client = Arc::clone(&self.client);
+        let client = Arc::clone(&self.caller.client);
         while let Some(mut scratch) = self.socket.receive(&self.decoder).await {
             // A full buffer means that more input is probably waiting.
             let is_full = scratch.input.len() == scratch.input.capacity();
-            self.client.set_serving(true);
-            let is_told = match self.session.tracked.is_some() {
+            self.caller.client.set_serving(true);
+            let flushed = match self.caller.session.tracked.is_some() {
                 // Boxed to keep every connection's future small.
-                true => Box::pin(self.flush_invalidations()).await,
+                true => Box::pin(self.hooks().flush_invalidations(&self.socket)).await,
                 false => Ok(()),
             };
-            if let Some(departure) = self.thread.shared.departure.get() {
-                departure.notify(&self.thread.shared, &self.client);
-                self.client.outbox.move_to(&mut scratch.out);
+            if let Some(departure) = self.caller.thread.shared.departure.get() {
+                departure.notify(&self.caller.thread.shared, &self.caller.client);
+                self.caller.client.outbox.move_to(&mut scratch.out);
             }
-            let outcome = match is_told {
+            let outcome = match flushed {
                 Ok(()) => unless_hung_up(&client, pin!(self.answer(&mut scratch))).await,
                 gone => gone,
             };
             if outcome.is_err() {
                 // The buffers may hold writes that were never submitted.
-                self.thread.drop_scratch(scratch);
+                self.caller.thread.drop_scratch(scratch);
                 break;
             }
-            self.thread.put_scratch(scratch);
-            if self.wait_if_blocked().await.is_err() {
+            self.caller.thread.put_scratch(scratch);
+            if self.blocked.is_some() && self.wait_if_blocked().await.is_err() {
                 break;
             }
-            self.client.set_serving(false);
-            if self.session.watching.is_none() {
-                self.unwatch_remote();
+            self.caller.client.set_serving(false);
+            if self.caller.session.watching.is_none() {
+                self.watch.clear_remote(&self.caller);
             }
             match self.rebalance() {
                 Some(stays) => self = stays,
@@ -275,13 +256,16 @@ impl Connection {
                 yield_now().await;
             }
         }
-        self.unwatch_remote();
+        self.watch.clear_remote(&self.caller);
         self.socket.stream.close();
-        self.client.clear_task();
-        self.thread.shared.clients.remove(self.client.id);
-        if self.client.outbox.has_overflowed() {
-            self.thread.stats.count(Counter::client_output_buffer_limit_disconnections, 1);
-            tracing::warn!("closed client {}: it reads messages too slowly", self.client.address);
+        self.caller.client.clear_task();
+        self.caller.thread.shared.clients.remove(self.caller.client.id);
+        if self.caller.client.outbox.has_overflowed() {
+            self.caller.thread.stats.count(Counter::client_output_buffer_limit_disconnections, 1);
+            tracing::warn!(
+                "closed client {}: it reads messages too slowly",
+                self.caller.client.address
+            );
         }
     }
 
@@ -293,35 +277,19 @@ impl Connection {
         scratch.input = input;
         let consumed = outcome?;
         let left = scratch.input.len() - consumed;
-        self.client.note_query(left + self.socket.backlog_bytes());
-        self.note_activity(now);
-        let queued = self.session.queue.as_ref().map_or(0, |queue| queue.bytes());
-        if (left + queued) as u64 > self.thread.settings().query_buffer_limit {
-            self.thread.stats.count(Counter::client_query_buffer_limit_disconnections, 1);
-            tracing::warn!("closing client {}: its query buffer is full", self.client.address);
+        self.caller.client.note_query(left + self.socket.backlog_bytes());
+        self.caller.note_activity(now);
+        let queued = self.caller.session.queue.as_ref().map_or(0, |queue| queue.bytes());
+        if (left + queued) as u64 > self.caller.thread.settings().query_buffer_limit {
+            self.caller.thread.stats.count(Counter::client_query_buffer_limit_disconnections, 1);
+            tracing::warn!(
+                "closing client {}: its query buffer is full",
+                self.caller.client.address
+            );
             return Err(Disconnected);
         }
         self.socket.keep_partial(&mut scratch.input, consumed);
         Ok(())
-    }
-
-    fn note_activity(&self, now: Instant) {
-        self.note_activity_of(self.last_command, now);
-    }
-
-    fn note_activity_of(&self, last: CommandId, now: Instant) {
-        self.update_retained_bytes();
-        let Session { db, proto, queue, watching, .. } = &self.session;
-        self.client.note(
-            now,
-            Activity {
-                db: *db,
-                proto: *proto,
-                last,
-                queued: queue.as_ref().map(|queue| (queue.len(), queue.bytes())),
-                watched: watching.as_ref().map_or(0, |watching| watching.watch.len()),
-            },
-        );
     }
 
     /// Serves the requests in `input`, and returns the number of bytes consumed.
@@ -343,24 +311,24 @@ impl Connection {
         input: &[u8],
     ) -> Result<usize, Disconnected> {
         let mut consumed = 0;
-        let larger_than = self.thread.settings().request_larger_than;
+        let larger_than = self.caller.thread.settings().request_larger_than;
         loop {
             // Before authentication, each request may change the limits for the next.
-            let most = match &self.session.seat {
-                Some(_) => tenant_limits::SLICE_REQUESTS,
-                None if self.session.authenticated => BATCH_REQUESTS,
+            let limit = match &self.caller.session.seat {
+                Some(_) => SLICE_REQUESTS,
+                None if self.caller.session.authenticated => BATCH_REQUESTS,
                 None => 1,
             };
             frames.clear();
             let rest = &input[consumed..];
-            let decoded = self.decoder.decode(rest, frames, most);
+            let decoded = self.decoder.decode(rest, frames, limit);
             if !frames.is_empty() {
                 frames.hide_prefixes(rest, prefix_len);
                 let requests = Requests { frames, input: rest };
-                if self.thread.shared.first_replica().paging.is_on() {
-                    Box::pin(self.fetch_pages(requests)).await;
+                if self.caller.thread.shared.first_replica().paging.is_on() {
+                    Box::pin(fetch_pages(&self.caller.session, &mut self.routes, requests)).await;
                 }
-                match self.session.account().cloned() {
+                match self.caller.session.account().cloned() {
                     None => self.run_requests(scratch, requests).await?,
                     Some(account) => {
                         let bytes = *decoded.as_ref().unwrap_or(&0);
@@ -369,7 +337,7 @@ impl Connection {
                 }
                 // Usually the whole batch is below the command log's threshold.
                 if decoded.as_ref().is_ok_and(|bytes| *bytes as u64 >= larger_than) {
-                    self.note_large_requests(requests);
+                    self.stats().note_large_requests(requests);
                 }
             }
             match decoded {
@@ -381,212 +349,41 @@ impl Connection {
                 Err(error) => {
                     if error == ProtocolError::Tls {
                         // A TLS client will not display the error reply, so log it.
-                        let address = self.client.address;
+                        let address = self.caller.client.address;
                         tracing::info!(
                             "closing client {address}: it speaks TLS to a plaintext port"
                         );
                     }
-                    Writer::new(&mut scratch.out, self.session.proto)
-                        .error_text(&error.to_string());
-                    self.thread.shared.metrics.error("ERR");
+                    self.caller.writer(&mut scratch.out).error_text(&error.to_string());
+                    self.caller.thread.shared.metrics.error("ERR");
                     self.socket.flush(&mut scratch.out).await?;
                     return Err(Disconnected);
                 }
             }
         }
-        let has_waited = std::mem::take(&mut self.has_settled);
-        if !has_waited && !scratch.out.is_empty() && self.thread.has_scratches_to_spare() {
+        let has_waited = std::mem::take(&mut self.has_awaited_writes);
+        if !has_waited && !scratch.out.is_empty() && self.caller.thread.has_scratches_to_spare() {
             // Sending replies back to back lets one client wakeup handle many of them.
             yield_to_ready_tasks().await;
         }
-        if has_waited && let Some(tracked) = &self.session.tracked {
+        if has_waited && let Some(tracked) = &self.caller.session.tracked {
             // Send invalidations caused by the client's own writes with the reply, so that its next
             // read stays cached.
-            let shared = &self.thread.shared;
+            let shared = &self.caller.thread.shared;
             Box::pin(shared.tracking.wait_for_invalidations(shared, &tracked.tracker)).await;
-            self.client.outbox.move_to(&mut scratch.out);
+            self.caller.client.outbox.move_to(&mut scratch.out);
         }
         self.socket.flush(&mut scratch.out).await?;
         Ok(consumed)
     }
 
-    /// Runs all `requests`, writing their replies to `scratch.out`.
-    async fn run_requests(
-        &mut self,
-        scratch: &mut Scratch,
-        requests: Requests<'_>,
-    ) -> Result<(), Disconnected> {
-        let mut at = 0;
-        let mut may_ask = true;
-        loop {
-            if self.has_used_time_slice()
-                && let Some(account) = self.session.account()
-                && (1..requests.len()).contains(&at)
-                && !scratch.is_busy()
-            {
-                self.await_rate_limit(account, scratch, 0, 0).await?;
-            }
-            if may_ask && self.needs_read_indexes(scratch, requests, at) {
-                self.fetch_read_indexes(scratch).await;
-            }
-            let next = self.advance(scratch, requests, &mut at);
-            // Reads after a large reply need new read indexes, since the client may be slow to
-            // receive it.
-            may_ask = !scratch.read_indexes.is_empty()
-                && matches!(next, NextStep::Flush | NextStep::PinnedRead(_));
-            if scratch.is_busy() || !matches!(next, NextStep::PinnedRead(_)) {
-                scratch.read_indexes.clear();
-            }
-            match next {
-                NextStep::Done => {
-                    self.submit_pending(scratch).await?;
-                    return Ok(());
-                }
-                NextStep::Submit => self.submit_pending(scratch).await?,
-                NextStep::FanOut(spec, target) => {
-                    self.submit_pending(scratch).await?;
-                    self.feed_monitors(spec, requests.argv(at));
-                    self.fan_out(scratch, requests.argv(at), spec, target).await?;
-                    self.session.end_command();
-                    at += 1;
-                }
-                NextStep::Flush => self.socket.flush(&mut scratch.out).await?,
-                NextStep::LogUses => Box::pin(self.log_db_access(requests, at)).await,
-                NextStep::Newer => {
-                    self.submit_pending(scratch).await?;
-                    return self.run_with_converted_payloads(scratch, requests, at).await;
-                }
-                NextStep::RefreshMap(spec) => {
-                    self.submit_pending(scratch).await?;
-                    if !Box::pin(self.refresh_map(scratch, spec)).await {
-                        self.session.end_command();
-                        at += 1;
-                    }
-                }
-                NextStep::Find(sought) => {
-                    self.submit_pending(scratch).await?;
-                    let is_answered =
-                        Box::pin(self.find_names(scratch, sought, (requests, at))).await?;
-                    at += usize::from(is_answered);
-                }
-                NextStep::Claim(spec) => {
-                    self.submit_pending(scratch).await?;
-                    if !Box::pin(self.claim(scratch, spec, requests.argv(at))).await? {
-                        self.session.end_command();
-                        at += 1;
-                    }
-                }
-                NextStep::Instead(words) => {
-                    self.run_instead(scratch, &words).await?;
-                    at += 1;
-                }
-                NextStep::Http => {
-                    // Earlier requests were accepted; finish them without replying.
-                    self.submit_pending(scratch).await?;
-                    self.warn_of_http();
-                    return Err(Disconnected);
-                }
-                NextStep::Pause(spec) => {
-                    self.submit_pending(scratch).await?;
-                    self.socket.flush(&mut scratch.out).await?;
-                    self.wait_for_pause(spec, requests.argv(at)).await?;
-                }
-                NextStep::Server(spec) => {
-                    self.submit_pending(scratch).await?;
-                    if spec.id == CommandId::Exec {
-                        self.run_transaction_hooks();
-                    }
-                    if let Some(replica) = self.replica().filter(|_| spec.id == CommandId::Watch) {
-                        replica.await_entry().await;
-                    }
-                    self.run_server_command(scratch, requests, spec, at).await?;
-                    self.feed_monitors(spec, requests.argv(at));
-                    self.session.end_command();
-                    at += 1;
-                }
-                NextStep::Block(spec) => {
-                    self.submit_pending(scratch).await?;
-                    self.feed_monitors(spec, requests.argv(at));
-                    let attempt = attempt_of(spec, self.session.db, requests.argv(at));
-                    let answered = match &attempt {
-                        Ok(found) => {
-                            self.serve_without_blocking(scratch, requests, spec, at, found).await?
-                        }
-                        Err(_) => 0,
-                    };
-                    if answered > 0 {
-                        (1..answered).for_each(|_| self.feed_monitors(spec, requests.argv(at)));
-                        self.last_command = spec.id;
-                        self.session.end_command();
-                        at += answered;
-                        continue;
-                    }
-                    self.block(scratch, requests, spec, at, attempt).await?;
-                    self.session.end_command();
-                    at += 1;
-                }
-                NextStep::PinnedRead(spec) => {
-                    self.submit_pending(scratch).await?;
-                    self.feed_monitors(spec, requests.argv(at));
-                    self.read_on_pinned_root(scratch, requests, spec, at).await?;
-                    self.session.end_command();
-                    at += 1;
-                }
-                NextStep::Part(spec) => {
-                    self.submit_pending(scratch).await?;
-                    self.feed_monitors(spec, requests.argv(at));
-                    self.delete_in_parts(scratch, requests, spec, at).await?;
-                    self.session.end_command();
-                    at += 1;
-                }
-                NextStep::Stage(spec) => {
-                    self.submit_pending(scratch).await?;
-                    self.feed_monitors(spec, requests.argv(at));
-                    self.stage(scratch, requests, spec, at).await?;
-                    self.session.end_command();
-                    at += 1;
-                }
-            }
-        }
+    #[inline(always)]
+    fn hooks(&self) -> Hooks<'_> {
+        Hooks::new(&self.caller)
     }
 
-    /// Returns a client for the first shard, which stores keyless state such as users.
-    fn first_shard_client<'a>(&'a self, submission: &'a mut Arc<Submission>) -> ShardClient<'a> {
-        let first = self.thread.shared.shards.first();
-        ShardClient::new(first, self.session_id(), &self.thread.stats, submission)
-    }
-
-    fn shard_client<'a>(&'a self, submission: &'a mut Arc<Submission>) -> ShardClient<'a> {
-        match &self.current {
-            None => self.first_shard_client(submission),
-            Some(current) => {
-                ShardClient::to(current, self.session_id(), &self.thread.stats, submission)
-            }
-        }
-    }
-
-    /// Returns the route to the shard of the most recent commands.
-    fn current_route(&self) -> ShardRoute {
-        let first = || ShardRoute::Here(Arc::clone(self.thread.shared.shards.first()));
-        self.current.clone().unwrap_or_else(first)
-    }
-
-    /// Returns the local replica of the current shard, if any.
-    fn replica(&self) -> Option<&Arc<Replica>> {
-        match &self.current {
-            None => Some(self.thread.shared.first_replica()),
-            Some(current) => current.replica(),
-        }
-    }
-
-    /// Returns the session id, which is unique across nodes and restarts.
-    fn session_id(&self) -> u64 {
-        session_of(self.thread.shared.clients.incarnation(), self.client.id)
-    }
-
-    fn context<'a>(&'a mut self, thread: &'a Thread) -> Context<'a> {
-        let Thread { shared, stats, wake_list, .. } = thread;
-        let (session, client, current) = (&mut self.session, &self.client, self.current.as_ref());
-        Context { settings: thread.settings(), wake_list, shared, stats, session, client, current }
+    #[inline(always)]
+    fn stats(&self) -> CommandStats<'_> {
+        CommandStats::new(&self.caller)
     }
 }

@@ -2,43 +2,30 @@
 //! batch, until it would have to wait.
 
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 
-use cairn_engine::redefines;
-use cairn_protocol::WireError;
 use cairn_protocol::command::blocking::may_block;
 use cairn_protocol::command::spec::{Merge, Shards};
-use cairn_protocol::command::{AnsweredBy, CommandId, Spec, keys};
-use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::Db;
-use parking_lot::MutexGuard;
+use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
 
+use super::batch_limits::{
+    SUBMIT_BYTES, exceeds_low_space_limit, may_add_indexes, may_unblock_clients, weight_bytes,
+};
+use super::classify::{Detour, NextStep};
 use super::command_stats::{note_call, note_failure};
-use super::read_run::{CompletedRead, Lookahead, ReadRun, prefetch_from_shards};
-use super::{Connection, FLUSH_BYTES, Requests};
+use super::exec::exec_is_plain;
+use super::local_reads::{
+    CompletedRead, Lookahead, ReadRun, can_read_locally, prefetch_from_shards,
+};
+use super::once::claim_before;
+use super::scratch::Scratch;
+use super::search::needs_search_coordination;
+use super::{Connection, FLUSH_BYTES, Requests, many_deletes};
 use crate::ops::clock;
-use crate::ops::metrics::Counter;
 use crate::routing::target::Target;
 use crate::routing::{ShardRoute, staging};
 use crate::server::acl::selector::is_search;
-use crate::server::connection::classify::{Detour, NextStep};
-use crate::server::connection::many_deletes;
-use crate::server::connection::thread::Scratch;
-use crate::server::{commands, row};
-use crate::shard::batch::{Batch, ExecutedCommand, READS_PER_LOCK, is_brief, is_long};
-
-/// The size at which a batch is submitted, counting its writes, reads and ready replies.
-pub(super) const SUBMIT_BYTES: usize = 1 << 20;
-/// Batch limits while free space is low. They are small because a batch of deletes must fit in the
-/// space that compaction leaves.
-const LOW_SPACE_BATCH_WRITES: u32 = 8;
-const LOW_SPACE_BATCH_BYTES: usize = 8 << 10;
-
-/// Returns a batch's size in bytes. A batch that fills its tenant's time slice counts as full.
-#[inline]
-pub(super) fn weight_bytes(batch: &Batch) -> usize {
-    if batch.fills_turn() { SUBMIT_BYTES } else { batch.held_bytes() }
-}
+use crate::server::commands;
+use crate::shard::batch::{ExecutedCommand, READS_PER_LOCK, is_brief, is_long};
 
 /// The state shared by all requests of one [`Connection::advance`].
 struct Pass<'g, 'r> {
@@ -48,7 +35,7 @@ struct Pass<'g, 'r> {
     fetched_upto: usize,
     requests: Requests<'r>,
     /// Whether each command is timed individually.
-    is_exact: bool,
+    times_each: bool,
     reply_larger_than: u64,
 }
 
@@ -60,61 +47,66 @@ impl Connection {
         requests: Requests<'_>,
         at: &mut usize,
     ) -> NextStep {
-        let thread = Rc::clone(&self.thread);
-        self.refresh_table();
-        let (current, table) = (self.current.clone(), self.table.clone());
+        let thread = Rc::clone(&self.caller.thread);
+        self.routes.refresh_table();
+        let (current, table) = (self.routes.current().cloned(), self.routes.clone_table());
         let replica = match &current {
             None => Some(thread.shared.first_replica()),
             Some(current) => current.replica(),
         };
         let mut pass = Pass {
-            run: ReadRun { thread: &thread, replica, reading: None },
+            run: ReadRun::new(&thread, replica),
             ahead: Lookahead::default(),
             fetched_upto: 0,
             requests,
-            is_exact: self.times_each_command(),
+            times_each: self.stats().times_each_command(),
             reply_larger_than: thread.settings().reply_larger_than,
         };
-        let (is_attended, mut checked_db, mut next) = (self.has_command_hooks(), 0, None);
-        self.session.refresh_user(&thread.shared.acl, &thread.settings());
+        let (has_hooks, mut checked_db, mut next) = (self.hooks().are_active(), 0, None);
+        self.caller.session.refresh_user(&thread.shared.acl, &thread.settings());
         while next.is_none() && *at < requests.len() {
             let known = pass.ahead.spec(*at);
-            let taken = self.classify(scratch, (requests, *at), known, is_attended).and_then(
-                |(spec, turn)| {
-                    if let (Some(way), Some((_, table))) = (turn, &table) {
-                        self.finish_read_run(&mut pass.run, scratch, requests);
-                        pass.run.replica = table.route(way.shard()).and_then(ShardRoute::replica);
+            let taken = self.classify(scratch, (requests, *at), known, has_hooks).and_then(
+                |(spec, other_shard)| {
+                    if let (Some(route), Some(table)) = (other_shard, &table) {
+                        pass.run.finish(&self.caller, scratch, requests);
+                        pass.run.switch_replica(
+                            table.route(route.shard()).and_then(ShardRoute::replica),
+                        );
                         pass.ahead.forget();
                         checked_db = 0;
-                        self.switch_shard(scratch, way);
+                        self.routes.switch_shard(&mut scratch.batches, route);
                     }
-                    if self.needs_access_logged(&pass.run, spec, &mut checked_db) {
-                        return Err(NextStep::LogUses.into());
+                    if self.db_access.is_due(&self.caller.session, &pass.run, spec, &mut checked_db)
+                    {
+                        return Err(NextStep::LogAccess.into());
                     }
-                    if is_attended {
-                        self.track_read_keys(spec, requests.argv(*at));
+                    if has_hooks {
+                        self.hooks().track_read_keys(&self.routes, spec, requests.argv(*at));
                     }
                     next = self.dispatch(&mut pass, scratch, spec, *at)?;
-                    if is_attended {
-                        self.feed_monitors(spec, requests.argv(*at));
+                    if has_hooks {
+                        self.hooks().feed_monitors(spec, requests.argv(*at));
                     }
-                    self.last_command = spec.id;
+                    self.caller.last_command = spec.id;
                     Ok(())
                 },
             );
             if let Err(detour) = taken {
-                self.finish_read_run(&mut pass.run, scratch, requests);
+                pass.run.finish(&self.caller, scratch, requests);
                 match detour {
-                    Detour::Stop(next) if self.session.once.is_none() => return next,
-                    Detour::Stop(next) => return self.claim_before(next, requests.argv(*at)),
+                    Detour::Stop(next) if self.caller.session.once.is_none() => return next,
+                    Detour::Stop(next) => {
+                        return claim_before(&self.caller.session, next, requests.argv(*at));
+                    }
                     Detour::Queue(spec) => self.enqueue(scratch, spec, requests.argv(*at)),
-                    Detour::Refuse(spec, refusal) => self.refuse(scratch, spec, &refusal),
+                    Detour::Refuse(spec, refusal) => scratch.refuse(&self.caller, spec, &refusal),
                 }
             }
-            self.session.end_command();
+            self.caller.session.end_command();
             *at += 1;
         }
-        self.finish_read_run(&mut pass.run, scratch, requests);
+        pass.run.finish(&self.caller, scratch, requests);
         next.unwrap_or(NextStep::Done)
     }
 
@@ -132,29 +124,34 @@ impl Connection {
         match if may_block(spec, argv) { AnsweredBy::Attempt } else { spec.answered_by } {
             AnsweredBy::Read => self.dispatch_read(pass, scratch, spec, at),
             AnsweredBy::Write | AnsweredBy::Script => self.dispatch_write(pass, scratch, spec, at),
-            AnsweredBy::Server if spec.id == CommandId::Exec && self.exec_is_plain() => {
-                self.finish_read_run(&mut pass.run, scratch, pass.requests);
-                let queued = self.session.queue.as_ref().map_or(&[][..], |queue| queue.commands());
-                if scratch.pending && scratch.submission.is_closed_to(queued) {
+            AnsweredBy::Server
+                if spec.id == CommandId::Exec && exec_is_plain(&self.caller.session) =>
+            {
+                pass.run.finish(&self.caller, scratch, pass.requests);
+                let queued =
+                    self.caller.session.queue.as_ref().map_or(&[][..], |queue| queue.commands());
+                if scratch.batches.is_closed_to(queued) {
                     return Err(NextStep::Submit.into());
                 }
-                self.run_transaction_hooks();
-                let enough = self.queue_exec(scratch) >= SUBMIT_BYTES;
-                Ok((enough || pass.is_exact).then_some(NextStep::Submit))
+                self.hooks().before_transaction(&self.routes);
+                let must_submit = self.queue_exec(scratch) >= SUBMIT_BYTES;
+                Ok((must_submit || pass.times_each).then_some(NextStep::Submit))
             }
-            AnsweredBy::Server if spec.timing.is_immediate() && self.session.once.is_none() => {
-                let is_timed = pass.is_exact || self.session.seat.is_some();
+            AnsweredBy::Server
+                if spec.timing.is_immediate() && self.caller.session.once.is_none() =>
+            {
+                let is_timed = pass.times_each || self.caller.session.seat.is_some();
                 let (start, from) = (is_timed.then(clock::now), scratch.out.len());
                 self.run_in_place(scratch, pass.requests, spec, at);
                 // Zero after a pending write, since the reply then goes into the batch.
                 let reply_bytes = scratch.out.len() - from;
                 if start.is_some() || reply_bytes as u64 >= pass.reply_larger_than {
                     let nanos = start.map_or(0, clock::nanos_since);
-                    self.record_execution(nanos, reply_bytes, || {
+                    self.stats().record_execution(nanos, reply_bytes, || {
                         [ExecutedCommand { spec, argv, reply_bytes }]
                     });
                 }
-                Ok(self.has_used_time_slice().then_some(NextStep::Submit))
+                Ok(self.caller.cpu().has_used_time_slice().then_some(NextStep::Submit))
             }
             AnsweredBy::Server => Err(NextStep::Server(spec).into()),
             AnsweredBy::Attempt => Err(NextStep::Block(spec).into()),
@@ -170,37 +167,36 @@ impl Connection {
         at: usize,
     ) -> Result<Option<NextStep>, Detour> {
         let (requests, argv) = (pass.requests, pass.requests.argv(at));
-        if is_search(spec) && self.needs_search_coordination(spec, argv) {
+        if is_search(spec) && needs_search_coordination(&self.caller, spec, argv) {
             return Err(NextStep::FanOut(spec, Target::Database(Merge::Documents)).into());
         }
-        if self.session.once.is_some() {
+        if self.caller.session.once.is_some() {
             return match staging::is_needed(argv) {
                 true => Err(NextStep::Claim(spec).into()),
                 false => self.dispatch_write(pass, scratch, spec, at),
             };
         }
-        if is_long(spec) && self.can_read_locally() {
+        if is_long(spec) && can_read_locally(&self.caller.session, &self.routes) {
             return Err(NextStep::PinnedRead(spec).into());
         }
-        if scratch.is_busy() || !pass.run.open(&self.session, scratch) {
+        if scratch.batches.is_busy() || !pass.run.open(&self.caller.session, scratch) {
             // It may be too large to forward. Submit first, so that only this read is rejected.
-            if scratch.is_busy() && staging::is_needed(argv) {
+            if scratch.batches.is_busy() && staging::is_needed(argv) {
                 return Err(NextStep::Submit.into());
             }
-            let silent = self.drops_reply(scratch);
-            let mut batch = self.open_batch(scratch);
-            batch.push_read(spec, self.session.db, argv, silent);
-            return Ok(
-                (weight_bytes(&batch) >= SUBMIT_BYTES || pass.is_exact).then_some(NextStep::Submit)
-            );
+            let silent = scratch.batches.drops_reply(&self.caller.session, &self.routes);
+            let mut batch = scratch.batches.open(&self.caller);
+            batch.push_read(spec, self.caller.session.db, argv, silent);
+            return Ok((weight_bytes(&batch) >= SUBMIT_BYTES || pass.times_each)
+                .then_some(NextStep::Submit));
         }
-        let looks_ahead = !self.session.is_restricted
-            && self.session.selected.is_none()
+        let looks_ahead = !self.caller.session.is_restricted
+            && self.caller.session.selected.is_none()
             && at + 1 < requests.len();
         if looks_ahead && pass.ahead.spec(at).is_none() {
             // In database 0 the next key usually belongs to another shard.
-            match self.table().filter(|_| self.session.db == 0) {
-                None => pass.ahead = pass.run.look_ahead(&self.session, requests, at),
+            match self.routes.table().filter(|_| self.caller.session.db == 0) {
+                None => pass.ahead = pass.run.look_ahead(&self.caller.session, requests, at),
                 Some(table) if at >= pass.fetched_upto => {
                     pass.fetched_upto = prefetch_from_shards(table, requests, at)
                 }
@@ -208,15 +204,15 @@ impl Connection {
             }
         }
         let from = scratch.out.len();
-        if !pass.run.read(&self.session, spec, argv, pass.ahead.key(at), &mut scratch.out) {
+        if !pass.run.read(&self.caller.session, spec, argv, pass.ahead.key(at), &mut scratch.out) {
             return Err(NextStep::PinnedRead(spec).into());
         }
         let reply = from..scratch.out.len();
-        scratch.run.push(CompletedRead { spec, db: self.session.db, at, reply });
+        scratch.run.push(CompletedRead { spec, db: self.caller.session.db, at, reply });
         // Release the lock so that writers can run and a slow command is timed separately.
-        if pass.is_exact || !is_brief(spec, argv) || scratch.run.len() >= READS_PER_LOCK {
-            self.finish_read_run(&mut pass.run, scratch, requests);
-            if self.has_used_time_slice() {
+        if pass.times_each || !is_brief(spec, argv) || scratch.run.len() >= READS_PER_LOCK {
+            pass.run.finish(&self.caller, scratch, requests);
+            if self.caller.cpu().has_used_time_slice() {
                 return Ok(Some(NextStep::Flush));
             }
         }
@@ -238,49 +234,30 @@ impl Connection {
         if is_script && staging::is_too_long(argv) {
             return Err(NextStep::Stage(spec).into());
         }
-        if scratch.pending && scratch.submission.is_closed_to(&[spec]) {
+        if scratch.batches.is_closed_to(&[spec]) {
             return Err(NextStep::Submit.into());
         }
-        self.finish_read_run(&mut pass.run, scratch, pass.requests);
-        if let Some(damage) = self.find_corruption(spec, self.session.db, argv) {
-            return Err(Detour::Refuse(Some(spec), damage));
+        pass.run.finish(&self.caller, scratch, pass.requests);
+        if let Some(corruption) = self.routes.find_corruption(spec, self.caller.session.db, argv) {
+            return Err(Detour::Refuse(Some(spec), corruption));
         }
-        if many_deletes::is_needed(self.replica(), spec, argv) {
-            return Err(NextStep::Part(spec).into());
+        if many_deletes::is_needed(self.routes.replica(), spec, argv) {
+            return Err(NextStep::DeleteInParts(spec).into());
         }
         if staging::is_needed(argv) && spec.is_write() {
             return Err(NextStep::Stage(spec).into());
         }
         let held = self.queue_write(scratch, pass.requests, spec, at);
-        let enough = held >= SUBMIT_BYTES
-            || self.exceeds_low_space_limit(scratch, held)
-            || self.may_unblock_clients(spec, argv)
-            || self.may_add_indexes(spec);
+        let must_submit = held >= SUBMIT_BYTES
+            || exceeds_low_space_limit(&self.routes, &scratch.batches, held)
+            || may_unblock_clients(&self.caller.session, &self.routes, spec, argv)
+            || may_add_indexes(&self.routes, spec);
         // CLIENT CACHING may differ for the next script.
-        let is_noted = is_script && self.session.tracked.is_some();
-        if is_noted {
-            scratch.submission.batch().set_read_hook(self.script_read_hook());
+        let is_tracked = is_script && self.caller.session.tracked.is_some();
+        if is_tracked {
+            scratch.batches.current().set_read_hook(self.hooks().script_read_hook());
         }
-        Ok((enough || pass.is_exact || is_noted).then_some(NextStep::Submit))
-    }
-
-    /// Checks the paths to a write's keys for corruption, until scrubbing has verified the pool.
-    /// This must precede logging, because a logged write that cannot be applied halts the shard.
-    pub(super) fn find_corruption(
-        &self,
-        spec: &'static Spec,
-        db: u64,
-        argv: Argv<'_>,
-    ) -> Option<WireError> {
-        if self.thread.shared.scrubbing.trusted.load(Ordering::Relaxed) {
-            return None;
-        }
-        let engine = self.replica()?.read_data();
-        let found = keys::keys_of(spec, argv).find_map(|position| {
-            let key = engine.hash(&argv[position]);
-            engine.store().get(Db(db), &key).err()
-        });
-        found.map(|damage| WireError::Corrupt(damage.to_string()))
+        Ok((must_submit || pass.times_each || is_tracked).then_some(NextStep::Submit))
     }
 
     /// Adds a write to the pending batch and returns the batch's new size in bytes.
@@ -292,85 +269,15 @@ impl Connection {
         spec: &'static Spec,
         at: usize,
     ) -> usize {
-        let silent = self.drops_reply(scratch);
-        let mut batch = self.open_batch(scratch);
-        let (argv, db) = (requests.argv(at), self.session.db);
-        match spec.answered_by == AnsweredBy::Script && self.session.is_restricted {
-            true => batch.push_script_as(spec, db, argv, self.session.user.name(), silent),
+        let silent = scratch.batches.drops_reply(&self.caller.session, &self.routes);
+        let mut batch = scratch.batches.open(&self.caller);
+        let (argv, db) = (requests.argv(at), self.caller.session.db);
+        match spec.answered_by == AnsweredBy::Script && self.caller.session.is_restricted {
+            true => batch.push_script_as(spec, db, argv, self.caller.session.user.name(), silent),
             false => batch.push_write(spec, db, argv, silent),
         }
-        batch.set_last_dedup_id(self.session.once);
+        batch.set_last_dedup_id(self.caller.session.once);
         weight_bytes(&batch)
-    }
-
-    /// Whether the pending batch has reached its limit under low free space: the whole batch must
-    /// fit before any of it frees space.
-    #[inline(always)]
-    fn exceeds_low_space_limit(&self, scratch: &Scratch, held_bytes: usize) -> bool {
-        if !self.replica().is_some_and(|replica| replica.is_space_low()) {
-            return false;
-        }
-        let writes = scratch.submission.batch().write_count();
-        writes >= LOW_SPACE_BATCH_WRITES || held_bytes >= LOW_SPACE_BATCH_BYTES
-    }
-
-    /// Whether the command may add indexes that the space estimates of later writes in the batch
-    /// would miss.
-    #[inline(always)]
-    fn may_add_indexes(&self, spec: &Spec) -> bool {
-        let has_indexes = || self.replica().is_none_or(|it| it.read_data().has_derived());
-        redefines(spec.id)
-            || matches!(spec.id, CommandId::DbMerge | CommandId::DbBranch) && has_indexes()
-    }
-
-    /// Whether a write may unblock clients that are blocked on its keys.
-    #[inline(always)]
-    fn may_unblock_clients(&self, spec: &'static Spec, argv: Argv<'_>) -> bool {
-        let Some(replica) = self.replica() else { return false };
-        let (waiters, db) = (&replica.waiters, self.session.db);
-        !waiters.is_idle() && waiters.may_be_served_by(&replica.read_data(), spec, db, argv)
-    }
-
-    /// Whether the next batched command can skip producing its reply. With several shards a muted
-    /// reply is still produced, since it may redirect the command to another shard.
-    #[inline(always)]
-    pub(super) fn drops_reply(&self, scratch: &mut Scratch) -> bool {
-        let is_silent = self.session.is_silent();
-        if is_silent && self.current.is_some() {
-            let at = if scratch.pending { scratch.submission.batch().len() } else { 0 };
-            scratch.muted.push(at);
-            return false;
-        }
-        is_silent
-    }
-
-    /// Locks the pending batch, starting one if necessary.
-    #[inline(always)]
-    pub(super) fn open_batch<'s>(&self, scratch: &'s mut Scratch) -> MutexGuard<'s, Batch> {
-        let Scratch { submission, pending, .. } = scratch;
-        let mut batch = submission.batch();
-        if !*pending {
-            *pending = true;
-            batch.set_proto(self.session.proto);
-            batch.set_touch(self.session.touch);
-            batch.set_origin(self.session_id());
-        }
-        batch
-    }
-
-    /// Appends a ready reply, preserving request order.
-    pub(super) fn push_ready_reply(
-        &self,
-        scratch: &mut Scratch,
-        write: impl FnOnce(&mut Writer<'_>),
-    ) {
-        let (proto, silent) = (self.session.proto, self.session.is_silent());
-        if scratch.is_busy() {
-            let mut batch = self.open_batch(scratch);
-            batch.push_reply(silent, |out| write(&mut Writer::new(out, proto)));
-        } else if !silent {
-            write(&mut Writer::new(&mut scratch.out, proto));
-        }
     }
 
     /// Runs a server command that does not depend on pending writes.
@@ -381,45 +288,28 @@ impl Connection {
         spec: &'static Spec,
         at: usize,
     ) {
-        let is_busy = scratch.is_busy();
+        let is_busy = scratch.batches.is_busy();
         if is_busy {
-            drop(self.open_batch(scratch));
+            drop(scratch.batches.open(&self.caller));
         }
-        let Scratch { submission, out, .. } = scratch;
+        let Scratch { batches, out, .. } = scratch;
         let argv = requests.argv(at);
-        let silent = self.session.is_silent();
-        let thread = Rc::clone(&self.thread);
-        let mut context = self.context(&thread);
+        let silent = self.caller.session.is_silent();
+        let mut context = self.caller.context(self.routes.current());
         let from = out.len();
         // These commands neither close the connection nor wait, so there is no follow-up action.
         let mut run = |out: &mut Vec<u8>| {
             commands::execute(&mut context, spec, argv, out);
         };
         if is_busy {
-            submission.batch().push_reply(silent, run);
+            batches.current().push_reply(silent, run);
         } else {
             run(out);
-            note_failure(&thread, spec, &out[from..]);
+            note_failure(&self.caller.thread, spec, &out[from..]);
             if silent {
                 out.truncate(from);
             }
         }
-        note_call(&thread, spec, 0);
-    }
-
-    /// Rejects a request without executing it. `spec` is its command, if known.
-    pub(super) fn refuse(
-        &self,
-        scratch: &mut Scratch,
-        spec: Option<&'static Spec>,
-        refusal: &WireError,
-    ) {
-        self.push_ready_reply(scratch, |w| w.error(refusal));
-        let thread = &self.thread;
-        thread.stats.count(Counter::total_error_replies, 1);
-        thread.shared.metrics.error(&refusal.code());
-        if let Some(spec) = spec {
-            thread.stats.command_rejected(row(spec));
-        }
+        note_call(&self.caller.thread, spec, 0);
     }
 }

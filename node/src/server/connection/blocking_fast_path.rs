@@ -7,10 +7,12 @@ use cairn_protocol::command::blocking::{BlockingRequest, is_null_reply};
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::frame::reply_end;
 
+use super::caller::Caller;
 use super::command_stats::{note_call, note_failure};
+use super::routes::Routes;
+use super::scratch::Scratch;
 use super::{Connection, Disconnected, Requests};
 use crate::ops::clock;
-use crate::server::connection::thread::Scratch;
 use crate::shard::batch::ExecutedCommand;
 
 impl Connection {
@@ -24,7 +26,7 @@ impl Connection {
         at: usize,
         attempt: &BlockingRequest,
     ) -> Result<usize, Disconnected> {
-        if !self.can_serve_without_blocking(attempt) {
+        if !can_serve_without_blocking(&self.caller, &self.routes, attempt) {
             return Ok(0);
         }
         let argv = requests.argv(at);
@@ -38,27 +40,31 @@ impl Connection {
         let op = OpRef::decode(&attempt.op).map_err(|_| Disconnected)?;
         let start = clock::now();
         {
-            let (command, mut batch) = (op.command.spec(), self.open_batch(scratch));
+            let (command, mut batch) = (op.command.spec(), scratch.batches.open(&self.caller));
             (0..count).for_each(|_| batch.push_write(command, op.db, op.argv(), false));
         }
-        self.has_settled = true;
-        let mut way = self.shard_client(&mut scratch.submission);
-        way.run().await;
-        let is_lost = way.is_lost();
-        scratch.pending = false;
+        self.has_awaited_writes = true;
+        let mut shard = self.routes.shard_client(&self.caller, scratch.batches.submission());
+        shard.run().await;
+        let is_lost = shard.is_lost();
+        scratch.batches.finish();
         if is_lost {
             return Err(Disconnected);
         }
-        self.thread.stats.record_wait(clock::nanos_since(start));
+        self.caller.thread.stats.record_wait(clock::nanos_since(start));
         let (mut replies, is_elsewhere, rest, nanos) = {
-            let mut batch = scratch.submission.batch();
+            let mut batch = scratch.batches.current();
             let (is_elsewhere, nanos) = (batch.is_misrouted(), batch.apply_nanos());
             let (mut replies, rest) = (Vec::new(), batch.take_rest());
-            self.thread.stats.count_effects(&batch.take_replies(&mut replies));
+            self.caller.thread.stats.count_effects(&batch.take_replies(&mut replies));
             (replies, is_elsewhere, rest, nanos)
         };
         // If another leader executed them, fetch the remainder of large replies from it.
-        self.current_route().fetch_all(rest, &mut replies).await.map_err(|_| Disconnected)?;
+        self.routes
+            .current_route()
+            .fetch_all(rest, &mut replies)
+            .await
+            .map_err(|_| Disconnected)?;
         if is_elsewhere {
             return Ok(0);
         }
@@ -70,27 +76,27 @@ impl Connection {
             }
             let from = scratch.out.len();
             attempt.shape.write(reply, &mut scratch.out);
-            note_call(&self.thread, spec, nanos / count as u64);
-            note_failure(&self.thread, spec, &scratch.out[from..]);
+            note_call(&self.caller.thread, spec, nanos / count as u64);
+            note_failure(&self.caller.thread, spec, &scratch.out[from..]);
             (answered, left) = (answered + 1, behind);
         }
         let reply_bytes = scratch.out.len() - begin;
         let each = reply_bytes.checked_div(answered).unwrap_or_default();
         let ran = || (0..answered).map(|_| ExecutedCommand { spec, argv, reply_bytes: each });
-        self.record_execution(nanos, reply_bytes, ran);
+        self.stats().record_execution(nanos, reply_bytes, ran);
         Ok(answered)
     }
+}
 
-    /// Whether this node leads the shard and the data is available.
-    fn can_serve_without_blocking(&self, attempt: &BlockingRequest) -> bool {
-        let Some(replica) = self.replica().filter(|replica| replica.leads()) else { return false };
-        // Until the pool is verified, use the slow path, which checks for corruption.
-        let is_plain = !self.session.is_silent()
-            && self.thread.shared.scrubbing.trusted.load(Ordering::Relaxed);
-        let op = OpRef::decode(&attempt.op).ok();
-        let Some(op) = op.filter(|op| is_plain && op.command.spec().is_write()) else {
-            return false;
-        };
-        replica.waiters.finds_at_once(&replica.read_data(), &op, replica.wall_ms())
-    }
+/// Whether this node leads the shard and the data is available.
+fn can_serve_without_blocking(caller: &Caller, routes: &Routes, attempt: &BlockingRequest) -> bool {
+    let Some(replica) = routes.replica().filter(|replica| replica.leads()) else { return false };
+    // Until the pool is verified, use the slow path, which checks for corruption.
+    let is_plain = !caller.session.is_silent()
+        && caller.thread.shared.scrubbing.trusted.load(Ordering::Relaxed);
+    let op = OpRef::decode(&attempt.op).ok();
+    let Some(op) = op.filter(|op| is_plain && op.command.spec().is_write()) else {
+        return false;
+    };
+    replica.waiters.finds_at_once(&replica.read_data(), &op, replica.wall_ms())
 }

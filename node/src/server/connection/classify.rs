@@ -1,6 +1,5 @@
 //! Classifies a request: whether it is permitted, and whether it can execute inline.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use cairn_protocol::WireError;
@@ -10,19 +9,22 @@ use cairn_protocol::command::{
 };
 use cairn_protocol::resp::Argv;
 
+use super::admission::Admission;
+use super::caller::Caller;
+use super::direct::redirect;
+use super::once::enter_once;
+use super::other_database::{DatabasePrefix, confine_to_family};
 use super::restore_compat::has_newer_value;
-use super::shard_routing::Located;
-use super::thread::Scratch;
+use super::routes::{Located, Routes};
+use super::scratch::Scratch;
 use super::{Connection, Requests};
 use crate::ops::clock;
-use crate::ops::metrics::Counter;
 use crate::routing::ShardRoute;
 use crate::routing::target::Target;
+use crate::server::Shared;
 use crate::server::acl::databases::{is_about_running_script, needs_resolved_names};
-use crate::server::acl::log::{self, Entry};
-use crate::server::acl::selector::{Denied, denied_text};
-use crate::server::acl::user::User;
-use crate::server::commands;
+use crate::server::clients::registry::Client;
+use crate::server::commands::session::Session;
 
 /// Minimum interval between warnings about HTTP requests, so that a client cannot flood the log.
 const HTTP_WARNING_MS: u64 = 60_000;
@@ -44,24 +46,24 @@ pub(super) enum NextStep {
     /// A write whose arguments are too large for one log record.
     Stage(&'static Spec),
     /// A delete that must be split because it does not fit as one operation.
-    Part(&'static Spec),
+    DeleteInParts(&'static Spec),
     /// A potentially slow read, which must run without the lock.
     PinnedRead(&'static Spec),
     /// A command suspended by CLIENT PAUSE.
     Pause(&'static Spec),
     /// Log the current request's database access, then continue.
-    LogUses,
+    LogAccess,
     /// RESTORE with a payload from a newer server, which must first be converted to an older
     /// format.
-    Newer,
+    ConvertPayload,
     /// Refresh the shard map, since the request needs all shards, then continue.
     RefreshMap(&'static Spec),
     /// Resolve the request's database names.
-    Find(NameLookup),
+    ResolveNames(NameLookup),
     /// The request has a CAIRN.ONCE id that no operation can carry: log that it was started.
     Claim(&'static Spec),
     /// Run this command instead of the current request.
-    Instead(Vec<Vec<u8>>),
+    Rewrite(Vec<Vec<u8>>),
     /// An HTTP request line: execute nothing after it.
     Http,
 }
@@ -101,233 +103,150 @@ impl Connection {
         scratch: &mut Scratch,
         (requests, at): (Requests<'_>, usize),
         known: Option<&'static Spec>,
-        is_attended: bool,
+        has_hooks: bool,
     ) -> Result<(&'static Spec, Option<ShardRoute>), Detour> {
         let (argv, mut entered, mut resolved) = (requests.argv(at), Ok(()), None);
-        if self.session.lacks_numbers
-            && self.session.authenticated
+        if self.caller.session.lacks_numbers
+            && self.caller.session.authenticated
             && resolve(argv).is_ok_and(needs_resolved_names)
         {
-            return Err(NextStep::Find(NameLookup::User).into());
+            return Err(NextStep::ResolveNames(NameLookup::User).into());
         }
         if requests.has_prefix(at) {
-            if requests.has_once_prefix(at) && !self.session.has_entered_once {
-                entered = self
-                    .enter_once(requests.with_prefixes(at), argv)
+            if requests.has_once_prefix(at) && !self.caller.session.has_entered_once {
+                entered = enter_once(&mut self.caller, requests.with_prefixes(at), argv)
                     .map(|spec| resolved = Some(spec));
             }
             if let Some(words) = requests.in_database(at)
-                && self.session.selected.is_none()
+                && self.caller.session.selected.is_none()
             {
-                entered = entered.and_then(|()| self.enter_database(words, (requests, at)));
+                entered = entered.and_then(|()| {
+                    DatabasePrefix::new(&mut self.caller, &mut self.routes, &mut self.branch_cache)
+                        .enter_database(words, (requests, at))
+                });
                 if entered.is_ok()
-                    && (self.session.selected.is_none() || words.len() - argv.len() > 2)
+                    && (self.caller.session.selected.is_none() || words.len() - argv.len() > 2)
                 {
-                    return Err(NextStep::Find(NameLookup::Prefix).into());
+                    return Err(NextStep::ResolveNames(NameLookup::Prefix).into());
                 }
             }
         }
-        let spec = match known.map_or_else(|| entered.and_then(|()| self.admit(resolved, argv)), Ok)
-        {
+        let spec = match known.map_or_else(
+            || entered.and_then(|()| Admission::new(&self.caller).admit(resolved, argv)),
+            Ok,
+        ) {
             Ok(spec) => spec,
             Err(_) if is_http(argv) => return Err(NextStep::Http.into()),
             Err(refusal) => {
                 return Err(Detour::Refuse(
                     rejected_command(&refusal, argv),
-                    self.fail_transaction(refusal),
+                    fail_transaction(&mut self.caller.session, refusal),
                 ));
             }
         };
-        if is_attended && self.is_paused(spec, argv) {
+        if has_hooks && self.hooks().is_paused(spec, argv) {
             return Err(NextStep::Pause(spec).into());
         }
-        if databases::has_names(spec.id, argv) && !self.session.has_replaced_names {
-            return Err(NextStep::Find(NameLookup::Arguments(spec)).into());
+        if databases::has_names(spec.id, argv) && !self.caller.session.has_replaced_names {
+            return Err(NextStep::ResolveNames(NameLookup::Arguments(spec)).into());
         }
-        if self.session.is_restricted
-            && let Some(home) = self.session.user.home()
+        if self.caller.session.is_restricted
+            && let Some(home) = self.caller.session.user.home()
             && let Some(words) = databases::rewrite_for_home(home, spec.id, argv)
             // Older builds do not support KEEPRULES.
-            && (spec.id != CommandId::DbForget || self.thread.shared.first_replica().all_support_engine_v4())
+            && (spec.id != CommandId::DbForget || self.caller.thread.shared.first_replica().all_support_engine_v4())
         {
-            return Err(NextStep::Instead(words).into());
+            return Err(NextStep::Rewrite(words).into());
         }
-        if self.session.is_restricted && is_about_running_script(spec) {
-            self.confine_to_family();
+        if self.caller.session.is_restricted && is_about_running_script(spec) {
+            confine_to_family(&mut self.caller);
         }
         if has_newer_value(spec, argv) {
-            return Err(NextStep::Newer.into());
+            return Err(NextStep::ConvertPayload.into());
         }
         // A Redis Cluster client cannot know which shard has the database of CAIRN.IN.
-        if self.session.is_direct
-            && self.session.selected.is_none()
-            && let Some(elsewhere) = self.redirect(spec, argv)
+        if self.caller.session.is_direct
+            && self.caller.session.selected.is_none()
+            && let Some(elsewhere) = redirect(&self.caller, &self.routes, spec, argv)
         {
-            let elsewhere = self.fail_transaction(elsewhere);
-            return Err(self.reject_misrouted(spec, elsewhere));
+            let elsewhere = fail_transaction(&mut self.caller.session, elsewhere);
+            return Err(reject_misrouted(&mut self.caller.session, spec, elsewhere));
         }
-        if self.session.queue.is_some() && spec.timing.is_queued() {
+        if self.caller.session.queue.is_some() && spec.timing.is_queued() {
             return Err(Detour::Queue(spec));
         }
-        if needs_all_shards(spec) && self.may_have_old_map(spec) {
+        if needs_all_shards(spec) && may_have_old_map(&self.caller, &self.routes, spec) {
             return Err(NextStep::RefreshMap(spec).into());
         }
-        if self.table.is_none() {
+        if self.routes.table().is_none() {
             return Ok((spec, None));
         }
-        match self.locate(scratch, spec, argv) {
+        match self.routes.locate(&self.caller.session, &scratch.batches, spec, argv) {
             Ok(Located::Here) => Ok((spec, None)),
-            Ok(Located::There(way)) => Ok((spec, Some(way))),
+            Ok(Located::There(route)) => Ok((spec, Some(route))),
             Ok(Located::Several(target)) => {
-                if is_attended {
-                    self.track_read_keys(spec, argv);
+                if has_hooks {
+                    self.hooks().track_read_keys(&self.routes, spec, argv);
                 }
                 Err(NextStep::FanOut(spec, target).into())
             }
-            Err(refusal) => Err(self.reject_misrouted(spec, refusal)),
+            Err(refusal) => Err(reject_misrouted(&mut self.caller.session, spec, refusal)),
         }
     }
+}
 
-    /// Whether the request could miss shards that were added while this node was paused or
-    /// partitioned.
-    #[cold]
-    fn may_have_old_map(&self, spec: &Spec) -> bool {
-        let is_read = spec.answered_by == AnsweredBy::Read;
-        // Multi-shard reads detect a missing shard by checking slot coverage. Databases other than
-        // 0 are on a single shard.
-        let is_checked = is_read
-            && (self.table.is_some() && spec.shards != Shards::All(Merge::Any)
-                || self.session.db != 0
-                || self.session.allows_stale_reads());
-        !is_checked
-            && !self.session.has_current_map
-            && !self.thread.shared.first_replica().is_standalone()
-    }
+/// Whether the request could miss shards that were added while this node was paused or
+/// partitioned.
+#[cold]
+fn may_have_old_map(caller: &Caller, routes: &Routes, spec: &Spec) -> bool {
+    let is_read = spec.answered_by == AnsweredBy::Read;
+    // Multi-shard reads detect a missing shard by checking slot coverage. Databases other than
+    // 0 are on a single shard.
+    let is_checked = is_read
+        && (routes.table().is_some() && spec.shards != Shards::All(Merge::Any)
+            || caller.session.db != 0
+            || caller.session.allows_stale_reads());
+    !is_checked
+        && !caller.session.has_current_map
+        && !caller.thread.shared.first_replica().is_standalone()
+}
 
-    /// Rejects a request because of its keys' location. A rejected EXEC still ends its transaction.
-    fn reject_misrouted(&mut self, spec: &'static Spec, refusal: WireError) -> Detour {
-        if spec.id == CommandId::Exec {
-            self.session.queue = None;
-            self.session.watching = None;
-        }
-        Detour::Refuse(Some(spec), refusal)
+/// Rejects a request because of its keys' location. A rejected EXEC still ends its transaction.
+fn reject_misrouted(session: &mut Session, spec: &'static Spec, refusal: WireError) -> Detour {
+    if spec.id == CommandId::Exec {
+        session.queue = None;
+        session.watching = None;
     }
+    Detour::Refuse(Some(spec), refusal)
+}
 
-    /// Resolves a request's command and checks that this session may run it.
-    fn admit(
-        &self,
-        resolved: Option<&'static Spec>,
-        argv: Argv<'_>,
-    ) -> Result<&'static Spec, WireError> {
-        let spec = resolved.map_or_else(|| resolve(argv), Ok)?;
-        if !self.session.authenticated && !spec.flags.contains(Flags::NO_AUTH) {
-            return Err(WireError::NoAuth);
-        }
-        let db = self.session.db_of_command();
-        self.check_version(spec, db, argv)?;
-        if self.session.monitoring.is_some() && spec.answered_by != AnsweredBy::Server {
-            return Err(WireError::Static("ERR Replica can't interact with the keyspace"));
-        }
-        if self.session.is_in_subscribed_mode() && !commands::is_for_subscribers(spec.id) {
-            return Err(commands::not_for_subscribers(spec.name));
-        }
-        if self.session.is_restricted && !self.defers_key_check_to_shards(spec, argv) {
-            self.check_permission(&self.session.user, spec, db, argv)?;
-            if let Some(account) = self.session.account() {
-                self.check_limits(account, spec, argv)?;
-            }
-        }
-        Ok(spec)
+/// Warns, at most once a minute, that a client sent HTTP.
+pub(super) fn warn_of_http(shared: &Shared, client: &Client) {
+    let warned_ms = &shared.http_told_ms;
+    let (now_ms, last_ms) = (clock::wall_ms(), warned_ms.load(Ordering::Relaxed));
+    if now_ms.abs_diff(last_ms) < HTTP_WARNING_MS {
+        return;
     }
+    warned_ms.store(now_ms, Ordering::Relaxed);
+    tracing::warn!(
+        "closing client {}: it sends HTTP, possibly a cross-protocol attack from a web page",
+        client.address
+    );
+}
 
-    /// Checks that all cluster members support a command and its database.
-    #[inline(always)]
-    pub(super) fn check_version(
-        &self,
-        spec: &'static Spec,
-        db: u64,
-        argv: Argv<'_>,
-    ) -> Result<(), WireError> {
-        let needed = match spec.answered_by {
-            AnsweredBy::Server if spec.keys.is_empty() => spec.engine_version_of(argv),
-            _ => spec.engine_version_in(db, argv),
-        };
-        match needed <= 1 || self.thread.shared.first_replica().accepts_version(needed) {
-            true => Ok(()),
-            false => Err(WireError::NotUpgraded(spec.name)),
-        }
+/// Fails the open transaction because a request was rejected, and returns the error to send.
+pub(super) fn fail_transaction(session: &mut Session, refusal: WireError) -> WireError {
+    if refusal == WireError::WrongArity(CommandId::Exec.spec().name) {
+        session.queue = None;
+        session.watching = None;
+        let text = refusal.text();
+        let cause = text.strip_prefix("ERR ").unwrap_or(&text);
+        return WireError::Custom(format!("EXECABORT Transaction discarded because of: {cause}"));
     }
-
-    /// Checks `user`'s permissions for a command, and records a denial.
-    pub(super) fn check_permission(
-        &self,
-        user: &User,
-        spec: &'static Spec,
-        db: u64,
-        argv: Argv<'_>,
-    ) -> Result<(), WireError> {
-        user.check(spec, db, argv).map_err(|denied| self.deny(user, denied, spec, argv))
+    if let Some(queue) = &mut session.queue {
+        queue.fail();
     }
-
-    /// Counts and logs a denial, and returns its error.
-    pub(super) fn deny(
-        &self,
-        user: &User,
-        denied: Denied,
-        spec: &'static Spec,
-        argv: Argv<'_>,
-    ) -> WireError {
-        self.thread.stats.count(
-            match denied {
-                Denied::Command => Counter::acl_access_denied_cmd,
-                Denied::Key(_) | Denied::Database(_) | Denied::DatabaseName(_) => {
-                    Counter::acl_access_denied_key
-                }
-                Denied::Channel(_) => Counter::acl_access_denied_channel,
-            },
-            1,
-        );
-        let (reason, object) = log::reason(denied, spec, argv);
-        let context = if self.session.queue.is_some() { "multi" } else { "toplevel" };
-        let now = clock::now();
-        self.note_activity_of(spec.id, now);
-        let entry = Entry::new(reason, context, &object, user.name(), self.client.line(now));
-        let max_len = self.thread.settings().acllog_max_len;
-        self.thread.shared.acl.log.push(entry, clock::wall_ms(), max_len);
-        WireError::NoPerm(denied_text(denied, user.name(), spec, argv, false))
-    }
-
-    /// Rechecks the pending blocking command against the user's current permissions.
-    pub(super) fn recheck_blocked_permission(&self) -> Result<(), WireError> {
-        let (name, settings) = (self.session.user.name(), self.thread.settings());
-        // A deleted user has no permissions; its connection is about to be closed.
-        let gone = || Arc::new(User::new(name));
-        let user = self.thread.shared.acl.user(name, &settings).unwrap_or_else(gone);
-        let user = user.with_numbers_from(&self.session.user);
-        let words: Vec<&[u8]> = self.waits_for.iter().map(Vec::as_slice).collect();
-        self.check_permission(
-            &user,
-            self.last_command.spec(),
-            self.waits_in,
-            Argv::from(&words[..]),
-        )?;
-        self.client.finish_acl_recheck();
-        Ok(())
-    }
-
-    /// Warns, at most once a minute, that a client sent HTTP.
-    pub(super) fn warn_of_http(&self) {
-        let told = &self.thread.shared.http_told_ms;
-        let (now_ms, last_ms) = (clock::wall_ms(), told.load(Ordering::Relaxed));
-        if now_ms.abs_diff(last_ms) < HTTP_WARNING_MS {
-            return;
-        }
-        told.store(now_ms, Ordering::Relaxed);
-        tracing::warn!(
-            "closing client {}: it sends HTTP, possibly a cross-protocol attack from a web page",
-            self.client.address
-        );
-    }
+    refusal
 }
 
 /// Whether a command would silently return a partial result if a shard were omitted.

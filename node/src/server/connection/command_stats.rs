@@ -4,10 +4,12 @@ use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::{Flags, Spec, resolve};
 use cairn_protocol::slot::slot_of;
 
-use super::{Connection, Requests};
+use super::Requests;
+use super::caller::Caller;
+use super::tenant_limits::record_limit_rejections;
+use super::thread::Thread;
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
-use crate::server::connection::thread::Thread;
 use crate::server::row;
 use crate::server::stats::command_log::{Entry, is_loggable, request_bytes, truncate_args};
 use crate::server::stats::hot_keys::CommandCost;
@@ -18,105 +20,122 @@ use crate::shard::batch::{Batch, ExecutedCommand, error_code};
 /// If the slow log threshold is below this, every command is timed individually.
 const EXACT_BELOW_US: i64 = 1000;
 
-impl Connection {
-    pub(super) fn times_each_command(&self) -> bool {
-        let threshold = self.thread.settings().slowlog_slower_than_us;
+/// Records one client's commands in the node's logs and statistics.
+#[derive(Clone, Copy)]
+pub(super) struct CommandStats<'a> {
+    caller: &'a Caller,
+}
+
+impl<'a> CommandStats<'a> {
+    #[inline(always)]
+    pub(super) fn new(caller: &'a Caller) -> Self {
+        CommandStats { caller }
+    }
+
+    #[inline]
+    pub(super) fn times_each_command(self) -> bool {
+        let threshold = self.caller.thread.settings().slowlog_slower_than_us;
         (0..EXACT_BELOW_US).contains(&threshold)
     }
 
     /// Charges and records commands that took `nanos` and produced `reply_bytes` in total.
     /// `commands` is called only if a log or statistic needs the details.
-    pub(super) fn record_execution<'a, C>(
-        &self,
+    #[inline]
+    pub(super) fn record_execution<'c, C>(
+        self,
         nanos: u64,
         reply_bytes: usize,
         commands: impl FnOnce() -> C,
     ) where
-        C: IntoIterator<Item = ExecutedCommand<'a>>,
+        C: IntoIterator<Item = ExecutedCommand<'c>>,
     {
-        self.charge(nanos);
+        self.caller.charge(nanos);
         self.record_elapsed(nanos, reply_bytes, commands);
     }
 
     /// Like `record_execution`, but does not charge the time, which may be mostly waiting.
-    pub(super) fn record_elapsed<'a, C>(
-        &self,
+    #[inline]
+    pub(super) fn record_elapsed<'c, C>(
+        self,
         nanos: u64,
         reply_bytes: usize,
         commands: impl FnOnce() -> C,
     ) where
-        C: IntoIterator<Item = ExecutedCommand<'a>>,
+        C: IntoIterator<Item = ExecutedCommand<'c>>,
     {
-        let (is_used, is_told) = (
+        let (has_usage, is_slow) = (
             self.records_usage(reply_bytes),
             self.is_slow(nanos) || self.exceeds_latency_threshold(nanos),
         );
-        if !is_used && !is_told {
+        if !has_usage && !is_slow {
             return;
         }
-        let commands: Vec<ExecutedCommand<'a>> = commands().into_iter().collect();
-        if is_used {
+        let commands: Vec<ExecutedCommand<'c>> = commands().into_iter().collect();
+        if has_usage {
             self.record_usage(nanos, &commands);
         }
-        if is_told {
+        if is_slow {
             self.note_slow(nanos, commands);
         }
     }
 
     /// Charges and records a finished batch.
-    pub(super) fn record_batch(&self, batch: &Batch) {
-        self.record_limit_rejections(batch);
+    #[inline]
+    pub(super) fn record_batch(self, batch: &Batch) {
+        record_limit_rejections(&self.caller.session, batch);
         self.record_execution(batch.apply_nanos(), batch.reply_bytes(), || {
             batch.executed_commands()
         });
     }
 
     /// Whether the large reply log, slot statistics or hot key tracking need per-command details.
-    pub(super) fn records_usage(&self, reply_bytes: usize) -> bool {
-        let settings = self.thread.settings();
+    #[inline]
+    pub(super) fn records_usage(self, reply_bytes: usize) -> bool {
+        let settings = self.caller.thread.settings();
         reply_bytes as u64 >= settings.reply_larger_than
             || settings.slot_metrics.is_enabled()
-            || self.thread.shared.hot_keys.is_on()
+            || self.caller.thread.shared.hot_keys.is_on()
     }
 
     /// Logs large replies for COMMANDLOG, and records usage for CLUSTER SLOT-STATS and HOTKEYS.
     /// `nanos` is divided evenly among the commands.
     #[cold]
-    pub(super) fn record_usage(&self, nanos: u64, commands: &[ExecutedCommand<'_>]) {
-        let (settings, shared) = (self.thread.settings(), &self.thread.shared);
-        for ran in commands {
-            let bytes = ran.reply_bytes as u64;
+    pub(super) fn record_usage(self, nanos: u64, commands: &[ExecutedCommand<'_>]) {
+        let (settings, shared) = (self.caller.thread.settings(), &self.caller.thread.shared);
+        for command in commands {
+            let bytes = command.reply_bytes as u64;
             // A command without a reply is never logged as a large reply.
-            if bytes > 0 && bytes >= settings.reply_larger_than && is_loggable(ran.spec) {
-                let entry = self.entry(bytes, truncate_args(ran.spec, ran.argv));
+            if bytes > 0 && bytes >= settings.reply_larger_than && is_loggable(command.spec) {
+                let entry = self.entry(bytes, truncate_args(command.spec, command.argv));
                 shared.command_logs.push(
                     |it| &it.large_replies,
-                    self.client.tenant(),
+                    self.caller.client.tenant(),
                     entry,
                     settings.large_reply_max_len,
                 );
             }
         }
         let each = nanos / commands.len().max(1) as u64;
-        let keys = |ran: &ExecutedCommand<'_>| keys_of(ran.spec, ran.argv).collect::<Vec<_>>();
+        let keys =
+            |command: &ExecutedCommand<'_>| keys_of(command.spec, command.argv).collect::<Vec<_>>();
         if settings.slot_metrics.is_enabled() {
-            for ran in commands {
-                let mut slots = keys(ran).into_iter().map(|at| slot_of(&ran.argv[at]));
+            for command in commands {
+                let mut slots = keys(command).into_iter().map(|at| slot_of(&command.argv[at]));
                 // As in Redis Cluster, a command counts for at most one slot.
                 if let Some(slot) = slots.next()
                     && slots.all(|other| other == slot)
                 {
-                    let bytes_in = request_bytes(ran.argv);
+                    let bytes_in = request_bytes(command.argv);
                     let used =
-                        SlotUsage { nanos: each, bytes_in, bytes_out: ran.reply_bytes as u64 };
+                        SlotUsage { nanos: each, bytes_in, bytes_out: command.reply_bytes as u64 };
                     shared.slot_stats.add(slot, used);
                 }
             }
         }
         if shared.hot_keys.is_on() {
-            shared.hot_keys.note(commands.iter().map(|ran| {
-                let bytes = request_bytes(ran.argv) + ran.reply_bytes as u64;
-                let keys = keys(ran).into_iter().map(|at| &ran.argv[at]);
+            shared.hot_keys.note(commands.iter().map(|command| {
+                let bytes = request_bytes(command.argv) + command.reply_bytes as u64;
+                let keys = keys(command).into_iter().map(|at| &command.argv[at]);
                 (keys, CommandCost { nanos: each, bytes })
             }));
         }
@@ -124,9 +143,9 @@ impl Connection {
 
     /// Logs large requests for COMMANDLOG.
     #[cold]
-    pub(super) fn note_large_requests(&self, requests: Requests<'_>) {
-        let settings = self.thread.settings();
-        if !self.session.authenticated {
+    pub(super) fn note_large_requests(self, requests: Requests<'_>) {
+        let settings = self.caller.thread.settings();
+        if !self.caller.session.authenticated {
             return;
         }
         for argv in (0..requests.len()).map(|at| requests.argv(at)) {
@@ -135,10 +154,10 @@ impl Connection {
             let spec = resolve(argv).ok().filter(|spec| is_loggable(spec));
             if let Some(spec) = spec.filter(|_| bytes >= settings.request_larger_than) {
                 let entry = self.entry(bytes, truncate_args(spec, argv));
-                let logs = &self.thread.shared.command_logs;
+                let logs = &self.caller.thread.shared.command_logs;
                 logs.push(
                     |it| &it.large_requests,
-                    self.client.tenant(),
+                    self.caller.client.tenant(),
                     entry,
                     settings.large_request_max_len,
                 );
@@ -147,22 +166,22 @@ impl Connection {
     }
 
     /// Builds a command log entry for this client.
-    fn entry(&self, amount: u64, args: Vec<Vec<u8>>) -> Entry {
+    pub(super) fn entry(self, amount: u64, args: Vec<Vec<u8>>) -> Entry {
         Entry {
             id: 0,
             at_seconds: clock::wall_ms() / 1000,
             amount,
             args,
-            address: self.client.address.to_string(),
-            name: self.client.names().name,
+            address: self.caller.client.address.to_string(),
+            name: self.caller.client.names().name,
         }
     }
 
     /// Records `commands`, which took `nanos` in total, for SLOWLOG and LATENCY. Logs each if their
     /// average is slow, and otherwise only the first, annotated with the run's length.
     #[cold]
-    fn note_slow(&self, nanos: u64, mut commands: Vec<ExecutedCommand<'_>>) {
-        commands.retain(|ran| is_loggable(ran.spec));
+    fn note_slow(self, nanos: u64, mut commands: Vec<ExecutedCommand<'_>>) {
+        commands.retain(|command| is_loggable(command.spec));
         let count = commands.len();
         let each = nanos.checked_div(count as u64).unwrap_or_default();
         if let Some(first) = commands.first() {
@@ -176,12 +195,14 @@ impl Connection {
         if !self.is_slow(nanos) {
             return;
         }
-        let (most, logs) =
-            (self.thread.settings().slowlog_max_len, &self.thread.shared.command_logs);
-        let push = |entry| logs.push(|it| &it.slow, self.client.tenant(), entry, most);
+        let (max_len, logs) = (
+            self.caller.thread.settings().slowlog_max_len,
+            &self.caller.thread.shared.command_logs,
+        );
+        let push = |entry| logs.push(|it| &it.slow, self.caller.client.tenant(), entry, max_len);
         if self.is_slow(each) {
-            for ran in commands {
-                push(self.entry(each / 1000, truncate_args(ran.spec, ran.argv)));
+            for command in commands {
+                push(self.entry(each / 1000, truncate_args(command.spec, command.argv)));
             }
         } else if let Some(first) = commands.first() {
             let mut args = truncate_args(first.spec, first.argv);
@@ -191,20 +212,22 @@ impl Connection {
     }
 
     /// Records a LATENCY sample if it reaches the threshold.
-    pub(super) fn note_latency(&self, event: Event, nanos: u64) {
-        let threshold_ms = self.thread.settings().latency_threshold_ms;
-        self.thread.shared.latency.note(event, nanos, threshold_ms);
+    pub(super) fn note_latency(self, event: Event, nanos: u64) {
+        let threshold_ms = self.caller.thread.settings().latency_threshold_ms;
+        self.caller.thread.shared.latency.note(event, nanos, threshold_ms);
     }
 
     /// Whether `nanos` reaches the latency monitor's threshold.
-    pub(super) fn exceeds_latency_threshold(&self, nanos: u64) -> bool {
-        let threshold_ms = self.thread.settings().latency_threshold_ms;
+    #[inline]
+    pub(super) fn exceeds_latency_threshold(self, nanos: u64) -> bool {
+        let threshold_ms = self.caller.thread.settings().latency_threshold_ms;
         threshold_ms > 0 && nanos / 1_000_000 >= threshold_ms
     }
 
     /// Whether `nanos` reaches the slow log's threshold.
-    pub(super) fn is_slow(&self, nanos: u64) -> bool {
-        let threshold = u64::try_from(self.thread.settings().slowlog_slower_than_us);
+    #[inline]
+    pub(super) fn is_slow(self, nanos: u64) -> bool {
+        let threshold = u64::try_from(self.caller.thread.settings().slowlog_slower_than_us);
         threshold.is_ok_and(|threshold| nanos / 1000 >= threshold)
     }
 }

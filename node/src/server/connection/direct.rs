@@ -12,7 +12,8 @@ use cairn_protocol::resp::Argv;
 use cairn_protocol::slot::slot_of;
 use cairn_protocol::slot_map::Unit;
 
-use super::Connection;
+use super::caller::Caller;
+use super::routes::Routes;
 use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::routing::{ShardRoute, target};
@@ -25,78 +26,79 @@ const CROSS_SLOT: WireError =
 /// How long a topology request waits for leaderless shards.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Connection {
-    /// Returns the redirect or error that a Redis Cluster client gets instead of executing a
-    /// command.
-    pub(super) fn redirect(&self, spec: &'static Spec, argv: Argv<'_>) -> Option<WireError> {
-        let db = self.session.db;
-        if let Some(refusal) = refusal(spec, argv).filter(|_| db == 0) {
-            return Some(refusal);
-        }
-        if let (Some(queue), CommandId::Exec) = (&self.session.queue, spec.id) {
-            let of_one = target::of_transaction(queue.ops());
-            return of_one.err().filter(|error| *error == WireError::CrossSlot).map(|_| CROSS_SLOT);
-        }
-        let shared = &self.thread.shared;
-        if db == 0 && matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb) {
-            let leads = shared.shards.local().iter().any(|router| router.replica().leads());
-            return (!leads).then_some(WireError::ReadOnly);
-        }
-        let mut slots = keys_of(spec, argv).map(|at| slot_of(&argv[at]));
-        let slot = slots.next()?;
-        // A home is entirely on one shard.
-        if db == 0 && slots.any(|other| other != slot) {
-            return Some(CROSS_SLOT);
-        }
-        let way = match self.table() {
-            None => &ShardRoute::Here(shared.shards.first().clone()),
-            Some(table) => table.route(table.holder(Unit::of_slot(db, slot)))?,
+/// Returns the redirect or error that a Redis Cluster client gets instead of executing a
+/// command.
+pub(super) fn redirect(
+    caller: &Caller,
+    routes: &Routes,
+    spec: &'static Spec,
+    argv: Argv<'_>,
+) -> Option<WireError> {
+    let db = caller.session.db;
+    if let Some(refusal) = refusal(spec, argv).filter(|_| db == 0) {
+        return Some(refusal);
+    }
+    if let (Some(queue), CommandId::Exec) = (&caller.session.queue, spec.id) {
+        let of_one = target::of_transaction(queue.ops());
+        return of_one.err().filter(|error| *error == WireError::CrossSlot).map(|_| CROSS_SLOT);
+    }
+    let shared = &caller.thread.shared;
+    if db == 0 && matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb) {
+        let leads = shared.shards.local().iter().any(|router| router.replica().leads());
+        return (!leads).then_some(WireError::ReadOnly);
+    }
+    let mut slots = keys_of(spec, argv).map(|at| slot_of(&argv[at]));
+    let slot = slots.next()?;
+    // A home is entirely on one shard.
+    if db == 0 && slots.any(|other| other != slot) {
+        return Some(CROSS_SLOT);
+    }
+    let route = match routes.table() {
+        None => &ShardRoute::Here(shared.shards.first().clone()),
+        Some(table) => table.route(table.holder(Unit::of_slot(db, slot)))?,
+    };
+    if let Some(replica) = route.replica() {
+        let may_stay = match spec.answered_by {
+            AnsweredBy::Read => replica.is_populated(),
+            // A read-only script runs on the leader, but the client need not be redirected.
+            _ => spec.flags.contains(Flags::READONLY),
         };
-        if let Some(replica) = way.replica() {
-            let may_stay = match spec.answered_by {
-                AnsweredBy::Read => replica.is_populated(),
-                // A read-only script runs on the leader, but the client need not be redirected.
-                _ => spec.flags.contains(Flags::READONLY),
-            };
-            if replica.leads() || self.session.readonly && may_stay {
-                return None;
-            }
-        }
-        let leader = shared.keeper.leader(way)?;
-        if leader == shared.first_replica().status().node {
+        if replica.leads() || caller.session.readonly && may_stay {
             return None;
         }
-        let (host, port) = address_of(shared, leader, self.client.local.ip())?;
-        Some(WireError::Moved { slot, address: format!("{host}:{port}") })
     }
-
-    /// Whether a command reports the slot topology.
-    pub(super) fn asks_for_slots(&self, spec: &'static Spec) -> bool {
-        match spec.id {
-            CommandId::ClusterSlots | CommandId::ClusterShards => {
-                self.thread.shared.peers.is_some()
-            }
-            CommandId::ClusterNodes => self.session.is_direct,
-            _ => false,
-        }
+    let leader = shared.keeper.leader(route)?;
+    if leader == shared.first_replica().status().node {
+        return None;
     }
+    let (host, port) = address_of(shared, leader, caller.client.local.ip())?;
+    Some(WireError::Moved { slot, address: format!("{host}:{port}") })
+}
 
-    /// Waits briefly for every shard to have a leader, so that clients do not see uncovered slots.
-    pub(super) async fn await_leaders(&self) {
-        let (start, shared) = (clock::now(), &self.thread.shared);
-        // A leader's direct port becomes known shortly after the leader does.
-        let is_reached = |leader| {
-            !self.session.is_direct || address_of(shared, leader, self.client.local.ip()).is_some()
-        };
-        let has_leader = |way: &ShardRoute| shared.keeper.leader(way).is_some_and(is_reached);
-        let is_led = || match self.table() {
-            None => has_leader(&ShardRoute::Here(shared.shards.first().clone())),
-            Some(table) => table.routes_of(0).all(has_leader),
-        };
-        let mut backoff = Backoff::fast();
-        while start.elapsed() < LEADER_WAIT_TIMEOUT && !is_led() {
-            backoff.wait().await;
-        }
+/// Whether a command reports the slot topology.
+pub(super) fn asks_for_slots(caller: &Caller, spec: &'static Spec) -> bool {
+    match spec.id {
+        CommandId::ClusterSlots | CommandId::ClusterShards => caller.thread.shared.peers.is_some(),
+        CommandId::ClusterNodes => caller.session.is_direct,
+        _ => false,
+    }
+}
+
+/// Waits briefly for every shard to have a leader, so that clients do not see uncovered slots.
+pub(super) async fn await_leaders(caller: &Caller, routes: &Routes) {
+    let (start, shared) = (clock::now(), &caller.thread.shared);
+    // A leader's direct port becomes known shortly after the leader does.
+    let is_reached = |leader| {
+        !caller.session.is_direct || address_of(shared, leader, caller.client.local.ip()).is_some()
+    };
+    let has_leader = |route: &ShardRoute| shared.keeper.leader(route).is_some_and(is_reached);
+    let is_led = || match routes.table() {
+        None => has_leader(&ShardRoute::Here(shared.shards.first().clone())),
+        Some(table) => table.routes_of(0).all(has_leader),
+    };
+    let mut backoff = Backoff::fast();
+    while start.elapsed() < LEADER_WAIT_TIMEOUT && !is_led() {
+        backoff.wait().await;
     }
 }
 

@@ -8,42 +8,60 @@ use cairn_protocol::command::resolve;
 use cairn_protocol::slot_map::Unit;
 use cairn_store::Db;
 
-use super::thread::Scratch;
-use super::{Connection, Requests};
+use super::Requests;
+use super::caller::Caller;
+use super::routes::Routes;
+use super::scratch::Scratch;
 use crate::routing::follower_reads::is_use_due;
-use crate::routing::target::{self, Target};
+use crate::server::commands::session::Session;
 use crate::shard::batch::is_long;
 use crate::shard::replica::Replica;
 
-impl Connection {
-    /// Whether read indexes would let this node serve all requests from `from` on. If so, queues
-    /// the read index requests in `scratch`.
-    #[inline]
-    pub(super) fn needs_read_indexes(
-        &mut self,
-        scratch: &mut Scratch,
-        requests: Requests<'_>,
-        from: usize,
-    ) -> bool {
-        let (shared, session) = (&self.thread.shared, &self.session);
-        let first = shared.first_replica();
-        let leads_all = first.is_standalone() || first.leads() && !shared.shards.is_sharded();
-        // A tracked key must be registered before the read index request, since another node may
-        // report its change.
-        let is_plain =
-            session.authenticated && session.queue.is_none() && session.tracked.is_none();
-        if leads_all || !is_plain || session.readonly || session.is_direct || scratch.is_busy() {
-            return false;
-        }
-        self.refresh_table();
-        if self.add_read_index_requests(scratch, requests, from).is_none() {
-            scratch.read_indexes.clear();
-        }
-        !scratch.read_indexes.is_empty()
+/// Whether read indexes would let this node serve all requests from `from` on. If so, queues
+/// the read index requests in `scratch`.
+#[inline]
+pub(super) fn needs_read_indexes(
+    caller: &Caller,
+    routes: &mut Routes,
+    scratch: &mut Scratch,
+    requests: Requests<'_>,
+    from: usize,
+) -> bool {
+    let (shared, session) = (&caller.thread.shared, &caller.session);
+    let first = shared.first_replica();
+    let leads_all = first.is_standalone() || first.leads() && !shared.shards.is_sharded();
+    // A tracked key must be registered before the read index request, since another node may
+    // report its change.
+    let is_plain = session.authenticated && session.queue.is_none() && session.tracked.is_none();
+    if leads_all || !is_plain || session.readonly || session.is_direct || scratch.batches.is_busy()
+    {
+        return false;
+    }
+    routes.refresh_table();
+    if FollowerReads::new(&caller.session, routes)
+        .add_read_index_requests(scratch, requests, from)
+        .is_none()
+    {
+        scratch.read_indexes.clear();
+    }
+    !scratch.read_indexes.is_empty()
+}
+
+/// Obtains the read indexes for one client's pipeline.
+#[derive(Clone, Copy)]
+pub(super) struct FollowerReads<'a> {
+    session: &'a Session,
+    routes: &'a Routes,
+}
+
+impl<'a> FollowerReads<'a> {
+    #[inline(always)]
+    pub(super) fn new(session: &'a Session, routes: &'a Routes) -> Self {
+        FollowerReads { session, routes }
     }
 
     fn add_read_index_requests(
-        &self,
+        self,
         scratch: &mut Scratch,
         requests: Requests<'_>,
         from: usize,
@@ -59,35 +77,26 @@ impl Connection {
     }
 
     /// Returns the local replica for a request, if it is a plain key read.
-    fn reader_of(&self, requests: Requests<'_>, at: usize) -> Option<&Arc<Replica>> {
+    fn reader_of(self, requests: Requests<'_>, at: usize) -> Option<&'a Arc<Replica>> {
         let argv = requests.argv(at);
         let spec = resolve(argv).ok().filter(|spec| spec.is_read_at_any_replica())?;
         if spec.keys.is_empty() || is_long(spec) || requests.has_prefix(at) {
             return None;
         }
-        if self.table.is_none() {
-            return Some(self.thread.shared.first_replica());
-        }
-        let Ok(Target::Unit(unit)) = target::of(spec, self.session.db, argv) else { return None };
-        self.replica_of(unit)
-    }
-
-    fn replica_of(&self, unit: Unit) -> Option<&Arc<Replica>> {
-        let Some(table) = self.table() else { return Some(self.thread.shared.first_replica()) };
-        table.route(table.holder(unit))?.replica()
+        self.routes.replica_for(spec, self.session.db, argv)
     }
 
     /// Whether the leader must serve the read, so that the database access is logged.
-    fn leader_must_log_access(&self, now_ms: impl Fn(&Replica) -> Option<u64>) -> bool {
+    fn leader_must_log_access(self, now_ms: impl Fn(&Replica) -> Option<u64>) -> bool {
         let db = self.session.db;
         let is_due = |replica: &Arc<Replica>| {
             now_ms(replica).is_none_or(|now_ms| is_use_due(replica, &[Db(db)], now_ms))
         };
-        db != 0 && self.replica_of(Unit::of(db, b"")).is_none_or(is_due)
+        db != 0 && self.routes.replica_of(Unit::of(db, b"")).is_none_or(is_due)
     }
 
     /// Fetches the queued read indexes.
-    pub(super) async fn fetch_read_indexes(&self, scratch: &mut Scratch) {
+    pub(super) async fn fetch_read_indexes(self, scratch: &mut Scratch) {
         scratch.read_indexes.ask().await;
         if self.leader_must_log_access(|replica| scratch.read_indexes.now_ms(replica)) {
             scratch.read_indexes.clear();

@@ -34,9 +34,9 @@ impl Backlog {
         self.bytes.len()
     }
 
-    /// Whether the backlog is below both `most` and the global limit.
-    pub(super) fn has_capacity(&self, most: usize) -> bool {
-        self.len() < most && self.all.load(Ordering::Relaxed) < TOTAL_BACKLOG_BYTES_MAX
+    /// Whether the backlog is below both `limit` and the global limit.
+    pub(super) fn has_capacity(&self, limit: usize) -> bool {
+        self.len() < limit && self.all.load(Ordering::Relaxed) < TOTAL_BACKLOG_BYTES_MAX
     }
 
     /// Appends input through `read` and returns the number of bytes received.

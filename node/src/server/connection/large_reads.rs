@@ -1,6 +1,7 @@
 //! Slow reads and large replies: reads on a pinned root in a blocking thread, and replies streamed
 //! in chunks from another node.
 
+use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,23 +9,28 @@ use std::sync::atomic::Ordering;
 use cairn_engine::{Effects, OpEnv, ZeroCopyReply};
 use cairn_protocol::command::Spec;
 use cairn_store::Db;
+use tokio::time::timeout_at;
 
-use super::command_stats::{note_call, note_failure};
-use super::read_run::ReadAuthority;
+use super::caller::Caller;
+use super::command_stats::{CommandStats, note_call, note_failure};
+use super::local_reads::ReadAuthority;
+use super::scratch::Scratch;
+use super::socket::Socket;
+use super::thread::Thread;
 use super::zero_copy::{Copied, END, SharedReply};
 use super::{Connection, Disconnected, FLUSH_BYTES, Requests};
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
-use crate::server::connection::thread::{Scratch, Thread};
+use crate::routing::ShardRoute;
 use crate::shard::batch::{ExecutedCommand, Ticket};
-use crate::shard::pinned_read::{PinnedRead, PinnedReply};
+use crate::shard::pinned_read::{MAX_PIN_TIME, PinnedRead, PinnedReply};
 
 /// The reply when a command panics on a blocking thread.
 pub(super) const INTERNAL_ERROR_REPLY: &[u8] =
     b"-ERR the command failed inside; see the server's log\r\n";
 
 /// A read deferred until the client has received the earlier replies.
-pub(super) enum Deferred<'a> {
+enum Deferred<'a> {
     /// Yet to run, on a pinned root.
     Pinned(PinnedRead),
     /// Already executed; the reply no longer references the pool.
@@ -33,13 +39,10 @@ pub(super) enum Deferred<'a> {
 
 impl<'a> Deferred<'a> {
     /// Executes the read into a copy and releases its pin.
-    pub(super) async fn copy_out(
-        &mut self,
-        connection: &'a Connection,
-    ) -> Result<(), Disconnected> {
+    async fn copy_out(&mut self, replies: LargeReplies<'a>) -> Result<(), Disconnected> {
         let pinned = std::mem::replace(self, Deferred::Copied(Copied::default()));
         *self = match pinned {
-            Deferred::Pinned(read) => Deferred::Copied(connection.copy_out(read).await?),
+            Deferred::Pinned(read) => Deferred::Copied(replies.copy_out(read).await?),
             copied => copied,
         };
         Ok(())
@@ -55,48 +58,90 @@ impl Connection {
         spec: &'static Spec,
         at: usize,
     ) -> Result<(), Disconnected> {
-        self.last_command = spec.id;
+        self.caller.last_command = spec.id;
         let start = clock::now();
-        let command = (spec, self.session.db, requests.argv(at));
-        let argv = requests.argv(at);
-        let (proto, silent) = (self.session.proto, self.session.is_silent());
-        let pinned = self.replica().and_then(|replica| {
+        let Caller { thread, session, .. } = &self.caller;
+        let (db, argv) = (session.db, requests.argv(at));
+        let (proto, silent) = (session.proto, session.is_silent());
+        let pinned = self.routes.replica().and_then(|replica| {
             // A follower that has just found corruption forwards the read to its leader.
-            let right = ReadAuthority::with_read_index(replica, &self.session, scratch)
-                .filter(|right| !right.is_index() || replica.leader_to_ask().is_some())?;
-            let time = OpEnv { now_ms: right.now_ms(replica), seed: self.thread.next_seed() };
-            let pinned = replica.pin(&self.thread.stats).touching(right.touch(&self.session));
-            let is_here = !pinned.lacks(spec, Db(self.session.db), argv);
-            (is_here && right.holds(replica)).then_some((pinned, time, right))
+            let authority = ReadAuthority::with_read_index(replica, session, scratch)
+                .filter(|authority| !authority.is_index() || replica.leader_to_ask().is_some())?;
+            let time = OpEnv { now_ms: authority.now_ms(replica), seed: thread.next_seed() };
+            let pinned = replica.pin(&thread.stats).touching(authority.touch(session));
+            let is_here = !pinned.lacks(spec, Db(db), argv);
+            (is_here && authority.holds(replica)).then_some((pinned, time, authority))
         });
         scratch.read_indexes.clear();
-        let Some((pinned, time, right)) = pinned else {
-            let (db, argv) = (self.session.db, requests.argv(at));
-            self.open_batch(scratch).push_read(spec, db, argv, silent);
+        let Some((pinned, time, authority)) = pinned else {
+            scratch.batches.open(&self.caller).push_read(spec, db, argv, silent);
             return self.submit_pending(scratch).await;
         };
-        self.thread.stats.count(Counter::follower_reads, right.is_index().into());
-        let read = PinnedRead::new(pinned, command, time, proto, silent);
-        self.answer_pinned_read(scratch, read).await?;
-        note_call(&self.thread, spec, clock::nanos_since(start));
+        self.caller.thread.stats.count(Counter::follower_reads, authority.is_index().into());
+        let read = PinnedRead::new(pinned, (spec, db, argv), time, proto, silent);
+        LargeReplies::new(&self.caller, &self.socket).answer_pinned_read(scratch, read).await?;
+        note_call(&self.caller.thread, spec, clock::nanos_since(start));
+        Ok(())
+    }
+}
+
+/// Sends replies that are slow to produce or too large to buffer, at the client's speed.
+#[derive(Clone, Copy)]
+pub(super) struct LargeReplies<'a> {
+    caller: &'a Caller,
+    socket: &'a Socket,
+}
+
+impl<'a> LargeReplies<'a> {
+    pub(super) fn new(caller: &'a Caller, socket: &'a Socket) -> Self {
+        LargeReplies { caller, socket }
+    }
+
+    /// Appends a batch's `replies`, serving each deferred read at its offset in them.
+    pub(super) async fn answer_with_deferred(
+        self,
+        scratch: &mut Scratch,
+        replies: &[u8],
+        deferred: Vec<(usize, PinnedRead)>,
+    ) -> Result<(), Disconnected> {
+        let (mut from, until) = (0, clock::now() + MAX_PIN_TIME);
+        let mut waiting: VecDeque<(usize, Deferred<'_>)> =
+            deferred.into_iter().map(|(at, read)| (at, Deferred::Pinned(read))).collect();
+        while let Some((at, next)) = waiting.pop_front() {
+            scratch.out.extend_from_slice(&replies[from..at]);
+            from = at;
+            let mut answered = pin!(self.answer_deferred(scratch, next));
+            if let Ok(answered) = timeout_at(until.into(), &mut answered).await {
+                answered?;
+                continue;
+            }
+            // The client is slow; copy out the later replies to release their pins.
+            for (_, behind) in &mut waiting {
+                behind.copy_out(self).await?;
+            }
+            answered.await?;
+        }
+        scratch.out.extend_from_slice(&replies[from..]);
         Ok(())
     }
 
     /// Serves a read from its pinned root on a blocking thread, so that it holds no lock and does
     /// not stall this thread's other connections.
-    pub(super) async fn answer_pinned_read(
-        &self,
+    async fn answer_pinned_read(
+        self,
         scratch: &mut Scratch,
         read: PinnedRead,
     ) -> Result<(), Disconnected> {
-        let (read, (mut reply, lent)) = self.run_deferred(read).await;
+        let (read, (mut reply, borrowed)) = self.run_deferred(read).await;
         if read.silent {
             return Ok(());
         }
         if reply.len() < FLUSH_BYTES {
             scratch.out.extend_from_slice(&reply);
-            return match lent {
-                Some(lent) => self.socket.send_zero_copy(&mut scratch.out, read, lent).await,
+            return match borrowed {
+                Some(borrowed) => {
+                    self.socket.send_zero_copy(&mut scratch.out, read, borrowed).await
+                }
                 None => Ok(()),
             };
         }
@@ -108,25 +153,30 @@ impl Connection {
     }
 
     /// Runs a slow read and records its statistics.
-    pub(super) async fn run_deferred(
-        &self,
+    async fn run_deferred(
+        self,
         read: PinnedRead,
     ) -> (Arc<PinnedRead>, (Vec<u8>, Option<ZeroCopyReply>)) {
-        let (_turn, start) = (read.turn().await, clock::now());
-        let (read, (reply, effects, lent)) = run_pinned_read(read, &self.thread).await;
-        self.thread.stats.count_effects(&effects);
-        note_failure(&self.thread, read.spec(), &reply);
-        let lent_bytes =
-            |lent: &ZeroCopyReply| (lent.range.end - lent.range.start) as usize + END.len();
-        let reply_bytes = reply.len() + lent.as_ref().map_or(0, lent_bytes);
+        let (_permit, start) = (read.turn().await, clock::now());
+        let (read, (reply, effects, borrowed)) = run_pinned_read(read, &self.caller.thread).await;
+        self.caller.thread.stats.count_effects(&effects);
+        note_failure(&self.caller.thread, read.spec(), &reply);
+        let borrowed_bytes = |borrowed: &ZeroCopyReply| {
+            (borrowed.range.end - borrowed.range.start) as usize + END.len()
+        };
+        let reply_bytes = reply.len() + borrowed.as_ref().map_or(0, borrowed_bytes);
         let ran = || [ExecutedCommand { spec: read.spec(), argv: read.argv(), reply_bytes }];
-        self.record_execution(clock::nanos_since(start), reply_bytes, ran);
-        (read, (reply, lent))
+        CommandStats::new(self.caller).record_execution(
+            clock::nanos_since(start),
+            reply_bytes,
+            ran,
+        );
+        (read, (reply, borrowed))
     }
 
     /// Serves a deferred read and flushes if enough output has accumulated.
-    pub(super) async fn answer_deferred(
-        &self,
+    async fn answer_deferred(
+        self,
         scratch: &mut Scratch,
         deferred: Deferred<'_>,
     ) -> Result<(), Disconnected> {
@@ -144,33 +194,33 @@ impl Connection {
     }
 
     /// Executes a deferred read and copies its whole reply.
-    pub(super) async fn copy_out(&self, read: PinnedRead) -> Result<Copied<'_>, Disconnected> {
-        let (read, (reply, lent)) = self.run_deferred(read).await;
+    async fn copy_out(self, read: PinnedRead) -> Result<Copied<'a>, Disconnected> {
+        let (read, (reply, borrowed)) = self.run_deferred(read).await;
         if read.silent {
             return Ok(Copied::default());
         }
-        let (bytes, room) = match lent {
-            Some(lent) => self.socket.copy(SharedReply::new(reply, lent), read).await?,
+        let (bytes, reservation) = match borrowed {
+            Some(borrowed) => self.socket.copy(SharedReply::new(reply, borrowed), read).await?,
             None => {
-                let room = self.socket.reserve_copy(reply.len() as u64)?;
-                (reply, room)
+                let reservation = self.socket.reserve_copy(reply.len() as u64)?;
+                (reply, reservation)
             }
         };
-        Ok(Copied::new(bytes, room))
+        Ok(Copied::new(bytes, reservation))
     }
 
     /// Streams the remainder of a reply from another node, chunk by chunk as the client reads.
     pub(super) async fn send_rest(
-        &self,
+        self,
         scratch: &mut Scratch,
+        route: &ShardRoute,
         rest: Ticket,
     ) -> Result<(), Disconnected> {
         let mut rest = Some(rest);
         while let Some(ticket) = rest {
-            self.flush_before(&mut scratch.out, ticket).await?;
+            self.flush_before(&mut scratch.out, route, ticket).await?;
             // On failure the reply would be truncated, so close the connection.
-            let fetched =
-                self.current_route().fetch_rest(ticket).await.map_err(|_| Disconnected)?;
+            let fetched = route.fetch_rest(ticket).await.map_err(|_| Disconnected)?;
             scratch.out.extend_from_slice(&fetched.0);
             rest = fetched.1;
         }
@@ -178,18 +228,18 @@ impl Connection {
     }
 
     /// Flushes `out` while keeping the remainder alive on the other node.
-    pub(super) async fn flush_before(
-        &self,
+    async fn flush_before(
+        self,
         out: &mut Vec<u8>,
+        route: &ShardRoute,
         rest: Ticket,
     ) -> Result<(), Disconnected> {
-        let current = self.current_route();
         let mut flushed = pin!(self.socket.flush(out));
         loop {
             tokio::select! {
                 biased;
                 flushed = &mut flushed => return flushed,
-                () = current.keep_reply_alive(rest) => {}
+                () = route.keep_reply_alive(rest) => {}
             }
         }
     }

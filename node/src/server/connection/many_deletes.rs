@@ -59,37 +59,37 @@ fn fitting(replica: &Replica, mut count: usize) -> usize {
 /// # Errors
 /// A part was rejected. Earlier parts have taken effect.
 pub(crate) async fn delete(
-    way: &mut ShardClient<'_>,
+    shard: &mut ShardClient<'_>,
     spec: &'static Spec,
     db: u64,
     argv: Argv<'_>,
     done: &mut (i64, Effects),
 ) -> Result<(), WireError> {
     let names: Vec<&[u8]> = argv.iter().skip(1).collect();
-    let (mut left, mut most) = (&names[..], MAX_PART_KEYS);
+    let (mut left, mut limit) = (&names[..], MAX_PART_KEYS);
     while !left.is_empty() {
-        let some = &left[..left.len().min(most)];
-        let fits = way.local().map_or(some.len(), |replica| fitting(replica, some.len()));
+        let some = &left[..left.len().min(limit)];
+        let fits = shard.local().map_or(some.len(), |replica| fitting(replica, some.len()));
         let (now, later) = left.split_at(fits.max(MIN_PART_KEYS).min(some.len()));
         for names in now.chunks(KEYS_PER_OP) {
             let words: Vec<&[u8]> =
                 std::iter::once(&argv[0]).chain(names.iter().copied()).collect();
-            way.batch().push_write(spec, db, Argv::from(&words[..]), false);
+            shard.batch().push_write(spec, db, Argv::from(&words[..]), false);
         }
-        way.run().await;
-        if way.is_lost() {
+        shard.run().await;
+        if shard.is_lost() {
             break;
         }
-        let (mut replies, is_elsewhere) = (Vec::new(), way.batch().is_misrouted());
-        done.1 += way.batch().take_replies(&mut replies);
+        let (mut replies, is_elsewhere) = (Vec::new(), shard.batch().is_misrouted());
+        done.1 += shard.batch().take_replies(&mut replies);
         let refusal = sum_replies(&replies, &mut done.0);
         match refusal {
             Some(_) if is_elsewhere => return Err(WireError::Elsewhere),
-            None => (left, most) = (later, MAX_PART_KEYS.min(most * 2)),
+            None => (left, limit) = (later, MAX_PART_KEYS.min(limit * 2)),
             // The leader may have less free space than this node. Retrying is safe: each key counts
             // once.
             Some(refusal) if now.len() <= MIN_PART_KEYS => return Err(refusal),
-            Some(_) => most = (now.len() / 4).max(MIN_PART_KEYS),
+            Some(_) => limit = (now.len() / 4).max(MIN_PART_KEYS),
         }
     }
     Ok(())

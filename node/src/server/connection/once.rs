@@ -12,153 +12,164 @@ use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::Unit;
 use cairn_store::hash::siphash13;
 
+use super::Disconnected;
+use super::admission::Admission;
+use super::caller::Caller;
 use super::classify::NextStep;
-use super::thread::Scratch;
-use super::{Connection, Disconnected};
+use super::routes::Routes;
+use super::scratch::Scratch;
 use crate::routing::multi_shard::DEDUP_ARGS_MAX;
 use crate::routing::target::{self, Target};
 use crate::server::commands::check_once_supported;
+use crate::server::commands::session::Session;
 
 const ID_BYTES_MAX: usize = 128;
 
-impl Connection {
-    /// Applies the prefix `CAIRN.ONCE id time` to the next command and returns that command's spec.
-    ///
-    /// # Errors
-    /// The reply for the client. A rejected EXEC still ends its transaction.
-    pub(super) fn enter_once(
-        &mut self,
-        whole: Argv<'_>,
-        command: Argv<'_>,
-    ) -> Result<&'static Spec, WireError> {
-        if !self.session.authenticated {
-            return Err(WireError::NoAuth);
-        }
-        let spec = resolve(command);
-        let ends = matches!(spec, Ok(Spec { id: CommandId::Exec | CommandId::Discard, .. }));
-        let (user, db) = (&self.session.user, self.session.db);
-        let allowed = match self.session.is_restricted {
-            true => self.check_permission(user, CommandId::Once.spec(), db, whole.up_to(1)),
-            false => Ok(()),
-        };
-        let once = allowed
-            .and(spec)
-            .and_then(|spec| Ok((spec, self.parse_once_prefix(whole, spec, ends)?)));
-        let (spec, once) = once.inspect_err(|_| {
-            if ends {
-                (self.session.queue, self.session.watching) = (None, None);
-            }
-        })?;
-        // Without a transaction, or with a failed one, EXEC and DISCARD execute nothing.
-        let is_void = ends && self.session.queue.as_ref().is_none_or(|queue| queue.has_failed());
-        (self.session.once, self.session.has_entered_once) = ((!is_void).then_some(once), true);
-        Ok(spec)
+/// Applies the prefix `CAIRN.ONCE id time` to the next command and returns that command's spec.
+///
+/// # Errors
+/// The reply for the client. A rejected EXEC still ends its transaction.
+#[inline]
+pub(super) fn enter_once(
+    caller: &mut Caller,
+    whole: Argv<'_>,
+    command: Argv<'_>,
+) -> Result<&'static Spec, WireError> {
+    if !caller.session.authenticated {
+        return Err(WireError::NoAuth);
     }
+    let spec = resolve(command);
+    let ends = matches!(spec, Ok(Spec { id: CommandId::Exec | CommandId::Discard, .. }));
+    let (user, db) = (&caller.session.user, caller.session.db);
+    let allowed = match caller.session.is_restricted {
+        true => Admission::new(caller).check_permission(
+            user,
+            CommandId::Once.spec(),
+            db,
+            whole.up_to(1),
+        ),
+        false => Ok(()),
+    };
+    let once = allowed
+        .and(spec)
+        .and_then(|spec| Ok((spec, parse_once_prefix(caller, whole, spec, ends)?)));
+    let (spec, once) = once.inspect_err(|_| {
+        if ends {
+            (caller.session.queue, caller.session.watching) = (None, None);
+        }
+    })?;
+    // Without a transaction, or with a failed one, EXEC and DISCARD execute nothing.
+    let is_aborted = ends && caller.session.queue.as_ref().is_none_or(|queue| queue.has_failed());
+    (caller.session.once, caller.session.has_entered_once) = ((!is_aborted).then_some(once), true);
+    Ok(spec)
+}
 
-    fn parse_once_prefix(
-        &self,
-        whole: Argv<'_>,
-        spec: &Spec,
-        ends_transaction: bool,
-    ) -> Result<DedupId, WireError> {
-        use CommandId::{Auth, Hello, Multi, Reset, Select, Watch};
-        if self.session.queue.is_some() && !ends_transaction {
-            return Err(WireError::Static("ERR in a transaction CAIRN.ONCE must precede EXEC"));
-        }
-        if matches!(spec.id, Auth | Hello | Multi | CommandId::Once | Reset | Select | Watch) {
-            let name = spec.name.to_ascii_uppercase();
-            return Err(WireError::Custom(format!("ERR {name} cannot follow CAIRN.ONCE")));
-        }
-        if !(1..=ID_BYTES_MAX).contains(&whole[1].len()) {
-            return Err(WireError::Static("ERR the id of CAIRN.ONCE must have 1 to 128 bytes"));
-        }
-        let (time_us, step) = parse_time(&whole[2]).ok_or(WireError::Static(
-            "ERR the time of CAIRN.ONCE must be microseconds since 1970, with an optional -step",
-        ))?;
-        check_once_supported(&self.thread.shared)?;
-        if let Some((account, tenant)) = self.session.account().zip(self.session.user.tenant()) {
-            account.reserve_dedup_record(
-                siphash13(&[self.session.user.identity(), 0], &whole[1]),
-                step,
-                tenant.memory_bytes,
-            )?;
-        }
-        // Keyed by user, so that none gets another's replies. A long pipeline uses several small
-        // dedup records.
-        let key = [self.session.user.identity(), (step >> 8).into()];
-        Ok(DedupId {
-            kind: SenderKind::Client,
-            sender: siphash13(&key, &whole[1]),
-            time_us,
-            step: step as u8,
-            part: 0,
-            proto: self.session.proto,
-            is_binding: true,
-            peeks: self.session.touch == Touch::Peek,
-        })
+fn parse_once_prefix(
+    caller: &Caller,
+    whole: Argv<'_>,
+    spec: &Spec,
+    ends_transaction: bool,
+) -> Result<DedupId, WireError> {
+    use CommandId::{Auth, Hello, Multi, Reset, Select, Watch};
+    if caller.session.queue.is_some() && !ends_transaction {
+        return Err(WireError::Static("ERR in a transaction CAIRN.ONCE must precede EXEC"));
     }
+    if matches!(spec.id, Auth | Hello | Multi | CommandId::Once | Reset | Select | Watch) {
+        let name = spec.name.to_ascii_uppercase();
+        return Err(WireError::Custom(format!("ERR {name} cannot follow CAIRN.ONCE")));
+    }
+    if !(1..=ID_BYTES_MAX).contains(&whole[1].len()) {
+        return Err(WireError::Static("ERR the id of CAIRN.ONCE must have 1 to 128 bytes"));
+    }
+    let (time_us, step) = parse_time(&whole[2]).ok_or(WireError::Static(
+        "ERR the time of CAIRN.ONCE must be microseconds since 1970, with an optional -step",
+    ))?;
+    check_once_supported(&caller.thread.shared)?;
+    if let Some((account, tenant)) = caller.session.account().zip(caller.session.user.tenant()) {
+        account.reserve_dedup_record(
+            siphash13(&[caller.session.user.identity(), 0], &whole[1]),
+            step,
+            tenant.memory_bytes,
+        )?;
+    }
+    // Keyed by user, so that none gets another's replies. A long pipeline uses several small
+    // dedup records.
+    let key = [caller.session.user.identity(), (step >> 8).into()];
+    Ok(DedupId {
+        kind: SenderKind::Client,
+        sender: siphash13(&key, &whole[1]),
+        time_us,
+        step: step as u8,
+        part: 0,
+        proto: caller.session.proto,
+        is_binding: true,
+        peeks: caller.session.touch == Touch::Peek,
+    })
+}
 
-    /// For a command with a request id, returns the claim step if one must precede `next`.
-    pub(super) fn claim_before(&self, next: NextStep, argv: Argv<'_>) -> NextStep {
-        let is_logged = self.session.queue.as_ref().is_some_and(|queue| queue.is_all_engine());
-        match next {
-            NextStep::Server(spec) if spec.id == CommandId::Exec && is_logged => next,
-            NextStep::FanOut(_, Target::Keys(_)) if argv.len() <= DEDUP_ARGS_MAX => next,
-            NextStep::Server(spec)
-            | NextStep::FanOut(spec, _)
-            | NextStep::Block(spec)
-            | NextStep::Part(spec) => NextStep::Claim(spec),
-            _ => next,
-        }
+/// For a command with a request id, returns the claim step if one must precede `next`.
+pub(super) fn claim_before(session: &Session, next: NextStep, argv: Argv<'_>) -> NextStep {
+    let is_logged = session.queue.as_ref().is_some_and(|queue| queue.is_all_engine());
+    match next {
+        NextStep::Server(spec) if spec.id == CommandId::Exec && is_logged => next,
+        NextStep::FanOut(_, Target::Keys(_)) if argv.len() <= DEDUP_ARGS_MAX => next,
+        NextStep::Server(spec)
+        | NextStep::FanOut(spec, _)
+        | NextStep::Block(spec)
+        | NextStep::DeleteInParts(spec) => NextStep::Claim(spec),
+        _ => next,
     }
+}
 
-    /// Logs that the current command has started. If an earlier attempt did so, replies to the
-    /// client and returns false. DISCARD is always answered here: with the reply of the EXEC that
-    /// had the same id, or with a null.
-    pub(super) async fn claim(
-        &mut self,
-        scratch: &mut Scratch,
-        spec: &'static Spec,
-        argv: Argv<'_>,
-    ) -> Result<bool, Disconnected> {
-        let key = keys_of(spec, argv).next().map_or(&[][..], |at| &argv[at]);
-        let unit = match &self.session.queue {
-            Some(queue) => unit_of(queue.ops()),
-            None => Unit::of(self.session.db, key),
-        };
-        let reply = match spec.id {
-            CommandId::Discard => self.abandon_transaction(unit).await?,
-            _ => self.recall(unit, SavedOutcome::Nothing).await?,
-        };
-        if reply == CLAIMED {
-            return Ok(true);
-        }
-        if self.session.queue.take().is_some() {
-            self.session.watching = None;
-        }
-        self.push_ready_reply(scratch, |w| w.raw(&reply));
-        Ok(false)
+/// Logs that the current command has started. If an earlier attempt did so, replies to the
+/// client and returns false. DISCARD is always answered here: with the reply of the EXEC that
+/// had the same id, or with a null.
+pub(super) async fn claim(
+    caller: &mut Caller,
+    routes: &mut Routes,
+    scratch: &mut Scratch,
+    spec: &'static Spec,
+    argv: Argv<'_>,
+) -> Result<bool, Disconnected> {
+    let key = keys_of(spec, argv).next().map_or(&[][..], |at| &argv[at]);
+    let unit = match &caller.session.queue {
+        Some(queue) => unit_of(queue.ops()),
+        None => Unit::of(caller.session.db, key),
+    };
+    let reply = match spec.id {
+        CommandId::Discard => abandon_transaction(caller, routes, unit).await?,
+        _ => recall(caller, routes, unit, SavedOutcome::Nothing).await?,
+    };
+    if reply == CLAIMED {
+        return Ok(true);
     }
+    if caller.session.queue.take().is_some() {
+        caller.session.watching = None;
+    }
+    scratch.push_ready_reply(caller, |w| w.raw(&reply));
+    Ok(false)
+}
 
-    /// Abandons a transaction that has a request id. Returns an earlier attempt's reply, or records
-    /// a null as the reply to all attempts.
-    pub(super) async fn abandon_transaction(
-        &mut self,
-        unit: Unit,
-    ) -> Result<Vec<u8>, Disconnected> {
-        let null = self.encode_reply(|w| w.null_array());
-        self.recall(unit, SavedOutcome::Reply(self.session.proto, &null)).await
-    }
+/// Abandons a transaction that has a request id. Returns an earlier attempt's reply, or records
+/// a null as the reply to all attempts.
+pub(super) async fn abandon_transaction(
+    caller: &mut Caller,
+    routes: &mut Routes,
+    unit: Unit,
+) -> Result<Vec<u8>, Disconnected> {
+    let null = caller.encode_reply(|w| w.null_array());
+    recall(caller, routes, unit, SavedOutcome::Reply(caller.session.proto, &null)).await
+}
 
-    /// Consumes the current request id at the shard that owns `unit`.
-    async fn recall(
-        &mut self,
-        unit: Unit,
-        instead: SavedOutcome<'_>,
-    ) -> Result<Vec<u8>, Disconnected> {
-        let once = self.session.once.take().ok_or(Disconnected)?;
-        self.execute_on_owner(unit, |batch| batch.push_recall(once, instead, unit)).await
-    }
+/// Consumes the current request id at the shard that owns `unit`.
+async fn recall(
+    caller: &mut Caller,
+    routes: &mut Routes,
+    unit: Unit,
+    instead: SavedOutcome<'_>,
+) -> Result<Vec<u8>, Disconnected> {
+    let once = caller.session.once.take().ok_or(Disconnected)?;
+    routes.execute_on_owner(caller, unit, |batch| batch.push_recall(once, instead, unit)).await
 }
 
 /// Returns the unit whose shard stores a transaction's dedup record.

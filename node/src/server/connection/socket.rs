@@ -16,13 +16,14 @@ use futures_util::future::{Either, select};
 use tokio::task::yield_now;
 
 use super::input_backlog::Backlog;
+use super::scratch::Scratch;
+use super::thread::Thread;
 use super::{Disconnected, READ_BYTES, READ_BYTES_MAX, READ_REQUESTS};
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
 use crate::server::clients::account::{Account, UsageCounter};
 use crate::server::clients::outbox::OutboxChunk;
 use crate::server::clients::registry::Client;
-use crate::server::connection::thread::{Scratch, Thread};
 use crate::server::net::stream::Stream;
 
 /// A partial request larger than this is kept by swapping buffers instead of copying.
@@ -57,7 +58,7 @@ pub(super) struct Socket {
     /// The mean size of recent requests.
     pub(super) request_bytes: usize,
     /// Further input, received while waiting to send replies.
-    ahead: RefCell<Backlog>,
+    backlog: RefCell<Backlog>,
     /// Size limit for one request, and for the backlog.
     request_bytes_max: Cell<usize>,
     /// Nothing more may be sent, because a write's outcome is unknown.
@@ -73,7 +74,7 @@ impl Socket {
             account: None,
             partial: Vec::new(),
             request_bytes: 0,
-            ahead: RefCell::new(Backlog::new(&thread.shared.sent_ahead)),
+            backlog: RefCell::new(Backlog::new(&thread.shared.sent_ahead)),
             request_bytes_max: Cell::new(0),
             broken: Cell::new(false),
         }
@@ -115,7 +116,7 @@ impl Socket {
     }
 
     async fn next_bytes(&mut self, decoder: &RequestDecoder, reads_first: bool) -> WakeReason {
-        let mut looked_again = false;
+        let mut has_yielded = false;
         std::future::poll_fn(|cx| {
             if self.client.is_killed() {
                 return Poll::Ready(WakeReason::End);
@@ -126,8 +127,8 @@ impl Socket {
             // Borrow the buffers only for this poll, so that idle connections hold none.
             let mut scratch = self.thread.take_scratch();
             self.restore_partial(&mut scratch.input, decoder);
-            let room = self.request_bytes.saturating_mul(READ_REQUESTS).min(READ_BYTES_MAX);
-            scratch.input.reserve_exact(room.saturating_sub(scratch.input.len()));
+            let wanted_bytes = self.request_bytes.saturating_mul(READ_REQUESTS).min(READ_BYTES_MAX);
+            scratch.input.reserve_exact(wanted_bytes.saturating_sub(scratch.input.len()));
             if self.take_backlog(&mut scratch.input) {
                 self.partial = Vec::new();
                 return Poll::Ready(WakeReason::Bytes(scratch));
@@ -156,7 +157,7 @@ impl Socket {
                     }
                     // `Pending` may be due to cooperative scheduling or stale readiness. Yield once
                     // before concluding that there is no input.
-                    if std::mem::replace(&mut looked_again, true) {
+                    if std::mem::replace(&mut has_yielded, true) {
                         return Poll::Ready(WakeReason::End);
                     }
                     let _ = pin!(yield_now()).poll(cx);
@@ -208,21 +209,21 @@ impl Socket {
     /// Reads available input into the backlog and registers for more. Stops at the request size
     /// limit, which applies backpressure.
     pub(super) fn fill_backlog(&self, cx: &mut Context<'_>) {
-        let mut ahead = self.ahead.borrow_mut();
-        let before = ahead.len();
-        let most = self.request_bytes_max.get();
-        while ahead.has_capacity(most) && self.stream.poll_read_ready(cx).is_ready() {
-            match ahead.fill(|bytes| self.stream.try_read(bytes)) {
+        let mut backlog = self.backlog.borrow_mut();
+        let before = backlog.len();
+        let max_bytes = self.request_bytes_max.get();
+        while backlog.has_capacity(max_bytes) && self.stream.poll_read_ready(cx).is_ready() {
+            match backlog.fill(|bytes| self.stream.try_read(bytes)) {
                 Ok(1..) => self.thread.stats.count(Counter::total_reads_processed, 1),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 // EOF or an error is noticed again after the backlog has been served.
                 Ok(0) | Err(_) => break,
             }
         }
-        let received = ahead.len() - before;
+        let received = backlog.len() - before;
         if received > 0 {
             self.thread.stats.count(Counter::total_net_input_bytes, received as u64);
-            self.client.note_query(ahead.len());
+            self.client.note_query(backlog.len());
             // A client that is still sending does not count as stalled, except at shutdown.
             if !self.thread.shared.stop.is_draining() {
                 self.client.note_output(clock::now(), self.client.waiting_bytes() as usize);
@@ -232,12 +233,12 @@ impl Socket {
 
     /// Moves as much of the backlog as fits into `input`. Returns false if it is empty.
     fn take_backlog(&mut self, input: &mut Vec<u8>) -> bool {
-        self.ahead.get_mut().take(input)
+        self.backlog.get_mut().take(input)
     }
 
     /// Returns the size of the backlog.
     pub(super) fn backlog_bytes(&mut self) -> usize {
-        self.ahead.get_mut().len()
+        self.backlog.get_mut().len()
     }
 
     /// Sends all of `out`, waiting for the socket to become writable as needed.

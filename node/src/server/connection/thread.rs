@@ -4,27 +4,17 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use cairn_protocol::resp::Frames;
 use rustls::ServerConnection;
 
+use super::scratch::Scratch;
+use super::thread_handoff::DetachedConnection;
 use crate::ops::config::Settings;
 use crate::ops::entropy::Seeds;
 use crate::ops::metrics::ThreadMetrics as Stats;
-use crate::routing::ShardRoute;
-use crate::routing::follower_reads::ReadIndexes;
 use crate::server::Shared;
 use crate::server::clients::registry::Client;
 use crate::server::clients::wake_list::WakeList;
-use crate::server::connection::{CompletedRead, DetachedConnection, READ_BYTES};
 use crate::server::net::buffer_cache::LargeBufferCache;
-use crate::shard::batch::Submission;
-
-/// Buffers with more capacity than this are not pooled with their set.
-const KEEP_BYTES: usize = 1 << 20;
-
-/// The maximum number and size of the lanes that a buffer set retains for reuse.
-const KEEP_LANES: usize = 16;
-const KEEP_LANE_BYTES: usize = 8 << 10;
 
 /// Maximum number of idle buffer sets per thread.
 const KEEP_SCRATCHES: usize = 64;
@@ -47,110 +37,6 @@ pub enum IncomingConnection {
     New(Accepted),
     /// Moved from another thread.
     Moved(Box<DetachedConnection>),
-}
-
-/// Buffers that a connection borrows while it processes a batch.
-#[derive(Debug, Default)]
-pub(crate) struct Scratch {
-    /// Raw input.
-    pub input: Vec<u8>,
-    /// The positions of the requests in `input`.
-    pub frames: Frames,
-    /// Replies to be sent.
-    pub out: Vec<u8>,
-    /// The pending batch.
-    pub submission: Arc<Submission>,
-    /// Whether the submission's batch is non-empty.
-    pub pending: bool,
-    /// Indexes of batched commands whose replies are dropped afterwards. Used only with several
-    /// shards.
-    pub muted: Vec<usize>,
-    /// Parked batches for other shards.
-    pub lanes: Vec<Lane>,
-    /// The reply order, as pairs of a lane and an end index in that lane.
-    pub order: Vec<(usize, usize)>,
-    /// Empty submissions whose capacity later lanes reuse.
-    spare: Vec<Arc<Submission>>,
-    /// Read indexes for the current requests.
-    pub read_indexes: ReadIndexes,
-    /// The completed reads of the current run.
-    pub(super) run: Vec<CompletedRead>,
-}
-
-/// The parked batch of one shard.
-#[derive(Debug)]
-pub(crate) struct Lane {
-    pub way: ShardRoute,
-    pub submission: Arc<Submission>,
-    /// Indexes of the commands whose replies are discarded.
-    pub muted: Vec<usize>,
-}
-
-impl Scratch {
-    /// Whether replies are outstanding, so that later ones must wait.
-    #[inline]
-    pub fn is_busy(&self) -> bool {
-        self.pending || !self.lanes.is_empty()
-    }
-
-    /// Parks the pending batch in the lane of `current`.
-    pub fn park(&mut self, current: &ShardRoute) {
-        let at = self.lanes.iter().position(|lane| lane.way.shard() == current.shard());
-        let at = at.unwrap_or_else(|| {
-            let (way, submission) = (current.clone(), self.spare.pop().unwrap_or_default());
-            self.lanes.push(Lane { way, submission, muted: Vec::new() });
-            self.lanes.len() - 1
-        });
-        let lane = &mut self.lanes[at];
-        std::mem::swap(&mut lane.submission, &mut self.submission);
-        std::mem::swap(&mut lane.muted, &mut self.muted);
-        let upto = lane.submission.batch().len();
-        match self.order.last_mut() {
-            Some((last, before)) if *last == at => *before = upto,
-            _ => self.order.push((at, upto)),
-        }
-        self.pending = false;
-    }
-
-    /// Resumes a shard's parked batch, if any.
-    pub fn unpark(&mut self, way: &ShardRoute) {
-        let lane = self.lanes.iter_mut().find(|lane| lane.way.shard() == way.shard());
-        if let Some(lane) = lane {
-            std::mem::swap(&mut lane.submission, &mut self.submission);
-            std::mem::swap(&mut lane.muted, &mut self.muted);
-            self.pending = !self.submission.batch().is_empty();
-        }
-    }
-
-    /// Retains a finished lane's submission for reuse, if it is small.
-    pub fn keep_spare(&mut self, submission: Arc<Submission>) {
-        if self.spare.len() < KEEP_LANES && submission.batch().capacity_bytes() <= KEEP_LANE_BYTES {
-            self.spare.push(submission);
-        }
-    }
-
-    fn fresh() -> Box<Scratch> {
-        Box::new(Scratch { input: Vec::with_capacity(READ_BYTES), ..Scratch::default() })
-    }
-
-    fn reset(&mut self, long_buffers: &LargeBufferCache) {
-        if self.input.capacity() > KEEP_BYTES {
-            long_buffers.keep(std::mem::take(&mut self.input));
-        }
-        if self.out.capacity() > KEEP_BYTES {
-            self.out = Vec::new();
-        }
-        self.input.clear();
-        self.out.clear();
-        self.input.reserve(READ_BYTES);
-        self.frames.clear();
-        self.run.clear();
-        self.read_indexes.clear();
-        self.pending = false;
-        self.muted.clear();
-        self.lanes.clear();
-        self.order.clear();
-    }
 }
 
 /// State shared by the connections of one I/O thread.

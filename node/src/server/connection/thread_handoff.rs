@@ -1,22 +1,19 @@
 //! Moves a connection to another I/O thread between requests.
 
-use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use cairn_protocol::command::CommandId;
-use cairn_protocol::ids::ShardId;
 use cairn_protocol::resp::RequestDecoder;
-use cairn_protocol::slot_map::Unit;
 
 use super::Connection;
+use super::routes::Routes;
 use super::socket::Socket;
-use crate::routing::{RoutingTable, ShardRoute};
+use super::thread::{IncomingConnection, Thread};
+use super::watch::LeaderWatch;
 use crate::server::clients::registry::Client;
 use crate::server::commands::session::Session;
-use crate::server::connection::thread::{IncomingConnection, Thread};
 use crate::server::net::stream::{DetachedStream, Stream};
 
 /// A connection's thread-independent state.
@@ -29,12 +26,8 @@ pub struct DetachedConnection {
     session: Session,
     decoder: RequestDecoder,
     last_command: CommandId,
-    told_to_watch: bool,
-    table: Option<(u64, Arc<RoutingTable>)>,
-    current: Option<ShardRoute>,
-    taken_ways: BTreeMap<Unit, ShardId>,
-    watched: Option<ShardRoute>,
-    watched_version: u64,
+    routes: Routes,
+    watch: LeaderWatch,
 }
 
 impl DetachedConnection {
@@ -48,15 +41,11 @@ impl DetachedConnection {
         let stream = Stream::attach(self.stream?)?;
         let mut connection = Connection::new(thread, stream, self.client);
         connection.socket.partial = self.partial;
-        connection.session = self.session;
+        connection.caller.session = self.session;
         connection.decoder = self.decoder;
-        connection.last_command = self.last_command;
-        connection.told_to_watch = Cell::new(self.told_to_watch);
-        connection.table = self.table;
-        connection.current = self.current;
-        connection.taken_ways = self.taken_ways;
-        connection.watched = self.watched;
-        connection.watched_version = self.watched_version;
+        connection.caller.last_command = self.last_command;
+        connection.routes = self.routes;
+        connection.watch = self.watch;
         connection.apply_session_limits();
         Ok(connection)
     }
@@ -66,15 +55,16 @@ impl Connection {
     /// Rebalances the connection if the set of I/O threads has changed. Returns `None` if it moved
     /// to another thread.
     pub(super) fn rebalance(mut self) -> Option<Connection> {
-        let version = self.thread.shared.io_threads.version();
+        let version = self.caller.thread.shared.io_threads.version();
         if self.placed_version == version
-            || self.forgetting.is_some()
+            || self.watch.has_unwatch_task()
             || !self.socket.is_quiescent()
         {
             return Some(self);
         }
         self.placed_version = version;
-        let (thread, number) = (Rc::clone(&self.thread), self.thread.next_target_thread());
+        let (thread, number) =
+            (Rc::clone(&self.caller.thread), self.caller.thread.next_target_thread());
         if number == thread.number {
             return Some(self);
         }
@@ -87,21 +77,17 @@ impl Connection {
 
     fn detach(self) -> DetachedConnection {
         // Wakeups are lost from here on; the connection rechecks its state when it resumes.
-        self.client.clear_task();
+        self.caller.client.clear_task();
         let Socket { stream, partial, .. } = self.socket;
         DetachedConnection {
             stream: stream.detach(),
             partial,
-            client: self.client,
-            session: self.session,
+            client: self.caller.client,
+            session: self.caller.session,
             decoder: self.decoder,
-            last_command: self.last_command,
-            told_to_watch: self.told_to_watch.get(),
-            table: self.table,
-            current: self.current,
-            taken_ways: self.taken_ways,
-            watched: self.watched,
-            watched_version: self.watched_version,
+            last_command: self.caller.last_command,
+            routes: self.routes,
+            watch: self.watch,
         }
     }
 }

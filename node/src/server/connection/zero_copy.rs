@@ -57,51 +57,51 @@ impl Drop for CopyReservation<'_> {
 #[derive(Default)]
 pub(super) struct Copied<'a> {
     pub(super) bytes: Vec<u8>,
-    _room: Option<CopyReservation<'a>>,
+    _reservation: Option<CopyReservation<'a>>,
 }
 
 impl<'a> Copied<'a> {
-    pub(super) fn new(bytes: Vec<u8>, room: CopyReservation<'a>) -> Copied<'a> {
-        Copied { bytes, _room: Some(room) }
+    pub(super) fn new(bytes: Vec<u8>, reservation: CopyReservation<'a>) -> Copied<'a> {
+        Copied { bytes, _reservation: Some(reservation) }
     }
 }
 
 /// A reply being sent: `before`, the borrowed bytes, then [`END`].
 pub(super) struct SharedReply {
     before: Vec<u8>,
-    lent: ZeroCopyReply,
+    borrowed: ZeroCopyReply,
     /// Total bytes sent so far.
     sent: u64,
 }
 
 impl SharedReply {
-    pub(super) fn new(before: Vec<u8>, lent: ZeroCopyReply) -> SharedReply {
-        SharedReply { before, lent, sent: 0 }
+    pub(super) fn new(before: Vec<u8>, borrowed: ZeroCopyReply) -> SharedReply {
+        SharedReply { before, borrowed, sent: 0 }
     }
 
-    fn lent_end(&self) -> u64 {
-        self.before.len() as u64 + self.lent.range.end - self.lent.range.start
+    fn borrowed_end(&self) -> u64 {
+        self.before.len() as u64 + self.borrowed.range.end - self.borrowed.range.start
     }
 
     fn left(&self) -> u64 {
-        self.lent_end() + END.len() as u64 - self.sent
+        self.borrowed_end() + END.len() as u64 - self.sent
     }
 
-    /// Passes the next slices to `sink`, up to about `most` bytes.
+    /// Passes the next slices to `sink`, up to about `limit` bytes.
     fn next<'b>(
         &'b self,
         read: &'b PinnedRead,
-        most: u64,
+        limit: u64,
         mut sink: impl FnMut(&'b [u8]),
     ) -> cairn_store::Result<()> {
-        let (before, end) = (self.before.len() as u64, self.lent_end());
+        let (before, end) = (self.before.len() as u64, self.borrowed_end());
         if self.sent < before {
             sink(&self.before[self.sent as usize..]);
         }
-        let at = self.lent.range.start + self.sent.clamp(before, end) - before;
-        let to = at.saturating_add(most).min(self.lent.range.end);
-        read.zero_copy_value(&self.lent).read(at..to, &mut sink)?;
-        if to == self.lent.range.end {
+        let at = self.borrowed.range.start + self.sent.clamp(before, end) - before;
+        let to = at.saturating_add(limit).min(self.borrowed.range.end);
+        read.zero_copy_value(&self.borrowed).read(at..to, &mut sink)?;
+        if to == self.borrowed.range.end {
             sink(&END[self.sent.saturating_sub(end) as usize..]);
         }
         Ok(())
@@ -114,9 +114,9 @@ impl Socket {
         &self,
         out: &mut Vec<u8>,
         mut read: Arc<PinnedRead>,
-        lent: ZeroCopyReply,
+        borrowed: ZeroCopyReply,
     ) -> Result<(), Disconnected> {
-        let mut parts = SharedReply::new(std::mem::take(out), lent);
+        let mut parts = SharedReply::new(std::mem::take(out), borrowed);
         self.check_output(parts.left())?;
         self.count_sent(parts.left());
         self.thread.stats.count(Counter::total_writes_processed, 1);
@@ -140,7 +140,7 @@ impl Socket {
             if now >= until && parts.left() > 0 {
                 let here = self.thread.shared.shards.local();
                 let renew = |shard: &Arc<Router>| {
-                    read.renewed(shard.replica().pin(&self.thread.stats), &parts.lent)
+                    read.renewed(shard.replica().pin(&self.thread.stats), &parts.borrowed)
                 };
                 let Some(fresh) = here.iter().find_map(renew) else {
                     self.send_copied(parts, read).await?;
@@ -159,12 +159,12 @@ impl Socket {
     fn send_part(&self, parts: &SharedReply, read: &PinnedRead) -> io::Result<usize> {
         let mut slices = [IoSlice::new(&[]); MAX_IO_SLICES];
         let mut count = 0;
-        let most = PART_BYTES.min(self.stream.max_write_bytes());
-        let gathered = parts.next(read, most, |piece| {
+        let limit = PART_BYTES.min(self.stream.max_write_bytes());
+        let gathered = parts.next(read, limit, |piece| {
             slices[count] = IoSlice::new(piece);
             count += 1;
         });
-        gathered.map_err(|damage| self.report_corruption(&damage))?;
+        gathered.map_err(|corruption| self.report_corruption(&corruption))?;
         self.stream.try_write_vectored(&slices[..count])
     }
 
@@ -174,7 +174,7 @@ impl Socket {
         parts: SharedReply,
         read: Arc<PinnedRead>,
     ) -> Result<(), Disconnected> {
-        let (rest, _room) = self.copy(parts, read).await?;
+        let (rest, _reservation) = self.copy(parts, read).await?;
         self.send(&rest).await
     }
 
@@ -185,7 +185,7 @@ impl Socket {
         read: Arc<PinnedRead>,
     ) -> Result<(Vec<u8>, CopyReservation<'_>), Disconnected> {
         let left = parts.left();
-        let room = self.reserve_copy(left)?;
+        let reservation = self.reserve_copy(left)?;
         // A large copy is slow, so run it on a blocking thread.
         let copy = move || {
             let mut rest = Vec::with_capacity(left as usize);
@@ -193,11 +193,11 @@ impl Socket {
             all.map(|()| rest)
         };
         let copied = tokio::task::spawn_blocking(copy).await.map_err(|_| Disconnected)?;
-        let rest = copied.map_err(|damage| {
-            self.report_corruption(&damage);
+        let rest = copied.map_err(|corruption| {
+            self.report_corruption(&corruption);
             Disconnected
         })?;
-        Ok((rest, room))
+        Ok((rest, reservation))
     }
 
     /// Reserves budget for copying a slow client's reply. Closes the client if none is left.
@@ -215,8 +215,8 @@ impl Socket {
     }
 
     /// Reports corruption found in the middle of a reply, which cannot be completed.
-    fn report_corruption(&self, damage: &cairn_store::StoreError) -> io::Error {
-        tracing::error!("closing client {} inside a reply: {damage}", self.client.address);
+    fn report_corruption(&self, corruption: &cairn_store::StoreError) -> io::Error {
+        tracing::error!("closing client {} inside a reply: {corruption}", self.client.address);
         io::ErrorKind::InvalidData.into()
     }
 }
@@ -228,12 +228,12 @@ mod tests {
     #[test]
     fn copies_are_bounded_together_and_given_back() {
         let all = CopyBudget::default();
-        let most = all.reserve(COPIED_OUT_BYTES_MAX - 10).expect("nothing is held yet");
-        let rest = all.reserve(10).expect("so much is left");
+        let limit = all.reserve(COPIED_OUT_BYTES_MAX - 10).expect("nothing is held yet");
+        let rest = all.reserve(10).expect("10 bytes are left");
         assert!(all.reserve(1).is_none());
         drop(rest);
         assert!(all.reserve(11).is_none());
-        drop(most);
+        drop(limit);
         assert!(all.reserve(COPIED_OUT_BYTES_MAX).is_some());
     }
 }

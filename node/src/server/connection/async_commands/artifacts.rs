@@ -15,12 +15,16 @@ use cairn_protocol::resp::{Argv, Value};
 use cairn_protocol::{Cause, WireError};
 use cairn_store::Db;
 
-use super::key_ops::KeyOpError;
+use super::key_ops::{KeyOpError, KeyOps};
+use super::tenants::TenantCommands;
 use crate::artifacts::{Draft, run_blocking};
 use crate::server::clients::reservations::DraftReservation;
 use crate::server::commands::session::SessionDraft;
-use crate::server::connection::thread::Scratch;
-use crate::server::connection::{Connection, Disconnected};
+use crate::server::connection::Disconnected;
+use crate::server::connection::caller::Caller;
+use crate::server::connection::routes::Routes;
+use crate::server::connection::scratch::Scratch;
+use crate::server::connection::socket::Socket;
 use crate::shard::batch::Batch;
 
 /// Maximum reply size of CAIRN.READ.
@@ -35,13 +39,28 @@ const NOT_OWN_USER: &str = "NOADOPT only a client on the Unix socket that runs a
 
 impl From<WireError> for KeyOpError {
     fn from(error: WireError) -> KeyOpError {
-        KeyOpError::Told(error.text().into_owned())
+        KeyOpError::Reply(error.text().into_owned())
     }
 }
 
-impl Connection {
+/// Executes one client's artifact commands.
+pub(super) struct ArtifactCommands<'a> {
+    caller: &'a mut Caller,
+    routes: &'a mut Routes,
+    socket: &'a Socket,
+}
+
+impl<'a> ArtifactCommands<'a> {
+    pub(super) fn new(caller: &'a mut Caller, routes: &'a mut Routes, socket: &'a Socket) -> Self {
+        ArtifactCommands { caller, routes, socket }
+    }
+
+    fn keys(&mut self) -> KeyOps<'_> {
+        KeyOps::new(self.caller, self.routes)
+    }
+
     /// Executes an artifact command.
-    pub(super) async fn run_artifact_command(
+    pub(in crate::server::connection) async fn run(
         &mut self,
         scratch: &mut Scratch,
         spec: &'static Spec,
@@ -57,8 +76,8 @@ impl Connection {
         };
         match done {
             Ok(()) => {}
-            Err(KeyOpError::Told(text)) => self.writer(&mut scratch.out).error_text(&text),
-            Err(KeyOpError::Gone) => return Err(Disconnected),
+            Err(KeyOpError::Reply(text)) => self.caller.writer(&mut scratch.out).error_text(&text),
+            Err(KeyOpError::Closed) => return Err(Disconnected),
         }
         Ok(())
     }
@@ -70,21 +89,25 @@ impl Connection {
         argv: Argv<'_>,
     ) -> Result<(), KeyOpError> {
         let (key, len_bytes) = (checked_key(&argv[1])?, number(&argv[2])?);
-        self.session.draft = None;
+        self.caller.session.draft = None;
         let held = self.reserve_draft(len_bytes).await?;
-        let shelf = Arc::clone(&self.thread.shared.artifacts.shelf);
+        let shelf = Arc::clone(&self.caller.thread.shared.artifacts.shelf);
         // A descriptor would let a tenant grow the file, and keep it after the draft is dropped.
-        let passes = self.client.unixsocket.is_some()
-            && self.session.user.tenant().is_none()
-            && !self.session.is_silent();
+        let passes = self.caller.client.unixsocket.is_some()
+            && self.caller.session.user.tenant().is_none()
+            && !self.caller.session.is_silent();
         let made = run_blocking(move || {
             let draft = Draft::create(&shelf, len_bytes)?;
             Ok((passes.then(|| draft.writer()).transpose()?, Arc::new(draft)))
         });
         let (file, draft) = made.await?;
-        self.session.draft =
-            Some(Box::new(SessionDraft { db: self.session.db, key: key.to_vec(), draft, held }));
-        self.writer(&mut scratch.out).ok();
+        self.caller.session.draft = Some(Box::new(SessionDraft {
+            db: self.caller.session.db,
+            key: key.to_vec(),
+            draft,
+            held,
+        }));
+        self.caller.writer(&mut scratch.out).ok();
         if let Some(file) = file {
             self.socket.flush_with(&mut scratch.out, file.as_fd()).await?;
         }
@@ -94,18 +117,26 @@ impl Connection {
     /// Charges a draft against the tenant's memory quota. With an eviction policy, existing data
     /// does not count, since sealing evicts as needed.
     async fn reserve_draft(&self, len_bytes: u64) -> Result<Option<DraftReservation>, WireError> {
-        let limited = self.session.user.tenant().filter(|tenant| tenant.memory_bytes > 0);
-        let Some((account, tenant)) = self.session.account().zip(limited) else { return Ok(None) };
+        let limited = self.caller.session.user.tenant().filter(|tenant| tenant.memory_bytes > 0);
+        let Some((account, tenant)) = self.caller.session.account().zip(limited) else {
+            return Ok(None);
+        };
         let data_bytes = match tenant.policy {
-            EvictionPolicy::NoEviction => self.read_family_bytes(tenant.db).await?,
+            EvictionPolicy::NoEviction => {
+                TenantCommands::new(self.caller).read_family_bytes(tenant.db).await?
+            }
             _ => 0,
         };
         account.reserve_draft(len_bytes, tenant.memory_bytes.saturating_sub(data_bytes)).map(Some)
     }
 
     fn draft_for(&self, key: &[u8]) -> Result<Arc<Draft>, String> {
-        let own =
-            self.session.draft.as_ref().filter(|own| own.db == self.session.db && own.key == key);
+        let own = self
+            .caller
+            .session
+            .draft
+            .as_ref()
+            .filter(|own| own.db == self.caller.session.db && own.key == key);
         own.map(|own| Arc::clone(&own.draft)).ok_or_else(|| NO_DRAFT.to_owned())
     }
 
@@ -114,7 +145,7 @@ impl Connection {
         let (draft, offset, bytes) =
             (self.draft_for(&argv[1])?, number(&argv[2])?, argv[3].to_vec());
         run_blocking(move || draft.write(offset, &bytes)).await?;
-        self.writer(out).ok();
+        self.caller.writer(out).ok();
         Ok(())
     }
 
@@ -122,7 +153,7 @@ impl Connection {
     async fn seal_draft(&mut self, out: &mut Vec<u8>, argv: Argv<'_>) -> Result<(), KeyOpError> {
         let (step, draft) = (last_step(argv, 2)?, self.draft_for(&argv[1])?);
         let artifact = run_blocking(move || draft.seal()).await?;
-        let _held = self.session.draft.take().map(|own| own.held);
+        let _held = self.caller.session.draft.take().map(|own| own.held);
         let is_set = self.set_artifact(&argv[1], artifact, step).await?;
         self.answer_set(out, is_set);
         Ok(())
@@ -131,16 +162,16 @@ impl Connection {
     /// CAIRN.ADOPT key path [NX]
     async fn adopt_file(&mut self, out: &mut Vec<u8>, argv: Argv<'_>) -> Result<(), KeyOpError> {
         let (key, step) = (checked_key(&argv[1])?, last_step(argv, 3)?);
-        if !self.client.is_own_user || self.session.user.tenant().is_some() {
+        if !self.caller.client.is_own_user || self.caller.session.user.tenant().is_some() {
             return Err(NOT_OWN_USER.to_owned().into());
         }
-        let shelf = Arc::clone(&self.thread.shared.artifacts.shelf);
+        let shelf = Arc::clone(&self.caller.thread.shared.artifacts.shelf);
         let (path, taking) = (PathBuf::from(OsStr::from_bytes(&argv[2])), Arc::clone(&shelf));
         let (artifact, source) = run_blocking(move || Draft::adopt(&taking, &path)).await?;
         let set = self.set_artifact(key, artifact, step).await;
         // If the outcome is unknown, the file stays read-only under both names.
         let is_set = match set {
-            Err(KeyOpError::Gone) => return Err(KeyOpError::Gone),
+            Err(KeyOpError::Closed) => return Err(KeyOpError::Closed),
             _ => matches!(set, Ok(true)),
         };
         run_blocking(move || {
@@ -157,8 +188,8 @@ impl Connection {
 
     fn answer_set(&self, out: &mut Vec<u8>, is_set: bool) {
         match is_set {
-            true => self.writer(out).ok(),
-            false => self.writer(out).null(),
+            true => self.caller.writer(out).ok(),
+            false => self.caller.writer(out).null(),
         }
     }
 
@@ -170,10 +201,11 @@ impl Connection {
         artifact: Artifact,
         last: ArtifactStep,
     ) -> Result<bool, KeyOpError> {
-        let (artifacts, db) = (Arc::clone(&self.thread.shared.artifacts), Db(self.session.db));
+        let (artifacts, db) =
+            (Arc::clone(&self.caller.thread.shared.artifacts), Db(self.caller.session.db));
         // Protect the file from garbage collection while waiting for a leader.
         let shelf = Arc::clone(&artifacts.shelf);
-        let _keeper = run_blocking(move || Ok(shelf.pin_file(artifact.id))).await?;
+        let _pin = run_blocking(move || Ok(shelf.pin_file(artifact.id))).await?;
         let spec = CommandId::InternalArtifact.spec();
         let push = |step: ArtifactStep| {
             move |batch: &mut Batch| {
@@ -182,30 +214,26 @@ impl Connection {
         };
         let mut lost = String::new();
         for _ in 0..SEAL_ATTEMPTS {
-            self.execute_on_key(key, push(ArtifactStep::Stage)).await?;
-            let (way, shards) = (self.current_route(), &self.thread.shared.shards);
-            match self.socket.wait_sending_messages(artifacts.replicate(artifact, &way)).await? {
+            self.keys().execute_on_key(key, push(ArtifactStep::Stage)).await?;
+            let (route, shards) = (self.routes.current_route(), &self.caller.thread.shared.shards);
+            match self.socket.wait_sending_messages(artifacts.replicate(artifact, &route)).await? {
                 // The shard was removed meanwhile, and another one owns the key.
-                Err(why) if shards.is_sharded() && shards.table().route(way.shard()).is_none() => {
+                Err(why)
+                    if shards.is_sharded() && shards.table().route(route.shard()).is_none() =>
+                {
                     lost = why;
                     continue;
                 }
                 outcome => outcome?,
             }
-            match self.execute_on_key(key, push(last)).await {
-                Err(KeyOpError::Told(text)) if Cause::of(&text) == Some(Cause::ArtifactLost) => {
+            match self.keys().execute_on_key(key, push(last)).await {
+                Err(KeyOpError::Reply(text)) if Cause::of(&text) == Some(Cause::ArtifactLost) => {
                     lost = text
                 }
                 reply => return Ok(reply? != Value::Null),
             }
         }
         Err(lost.into())
-    }
-
-    /// Returns the artifact at a key, reflecting all acknowledged writes.
-    pub(super) async fn artifact_at(&mut self, key: &[u8]) -> Result<Option<Artifact>, KeyOpError> {
-        let reply = self.read_key_value(CommandId::InternalArtifactOf, key).await?;
-        Ok(reply.as_bytes().and_then(Artifact::decode))
     }
 
     /// CAIRN.READ key offset count [ID id]
@@ -216,8 +244,8 @@ impl Connection {
             6 if argv[4].eq_ignore_ascii_case(b"ID") => Some(&argv[5]),
             _ => return Err(WireError::Syntax.into()),
         };
-        let Some(artifact) = self.artifact_at(&argv[1]).await? else {
-            self.writer(out).null();
+        let Some(artifact) = self.keys().artifact_at(&argv[1]).await? else {
+            self.caller.writer(out).null();
             return Ok(());
         };
         if wanted.is_some_and(|id| id != artifact.id.to_string().as_bytes()) {
@@ -229,15 +257,16 @@ impl Connection {
             )
             .into());
         }
-        let bytes = self.thread.shared.artifacts.read(artifact, offset, count, offset == 0).await?;
-        self.writer(out).bulk(&bytes);
+        let bytes =
+            self.caller.thread.shared.artifacts.read(artifact, offset, count, offset == 0).await?;
+        self.caller.writer(out).bulk(&bytes);
         Ok(())
     }
 
     /// CAIRN.STAT key
     async fn describe_artifact(&mut self, out: &mut Vec<u8>, key: &[u8]) -> Result<(), KeyOpError> {
-        let found = self.artifact_at(key).await?;
-        let mut w = self.writer(out);
+        let found = self.keys().artifact_at(key).await?;
+        let mut w = self.caller.writer(out);
         let Some(Artifact { id, len_bytes, crc32 }) = found else {
             w.null();
             return Ok(());
@@ -250,7 +279,7 @@ impl Connection {
         w.bulk(b"crc32");
         w.int(crc32.into());
         w.bulk(b"tier");
-        w.bulk(match self.thread.shared.artifacts.shelf.tier_of(id) {
+        w.bulk(match self.caller.thread.shared.artifacts.shelf.tier_of(id) {
             Some(0) => b"hot",
             Some(_) => b"cold",
             None => b"none",

@@ -9,8 +9,7 @@ use crate::artifacts::ArtifactsBackup;
 use crate::ops::entropy;
 use crate::server::Shared;
 use crate::server::commands::BackupStep;
-use crate::server::commands::session::{BackupPools, SessionBackup};
-use crate::server::connection::Connection;
+use crate::server::commands::session::{BackupPools, Session, SessionBackup};
 use crate::shard::backup::BackupPoint;
 
 /// While the node is busy, sleep this multiple of each chunk's duration, to leave CPU time for
@@ -19,9 +18,19 @@ const SLEEP_FACTOR: u32 = 8;
 /// Commands per second from which the node counts as busy.
 const BUSY_OPS: u64 = 1000;
 
-impl Connection {
+/// Executes CAIRN.BACKUP for one session.
+pub(super) struct BackupCommand<'a> {
+    shared: &'a Shared,
+    session: &'a mut Session,
+}
+
+impl<'a> BackupCommand<'a> {
+    pub(super) fn new(shared: &'a Shared, session: &'a mut Session) -> Self {
+        BackupCommand { shared, session }
+    }
+
     /// Starts a backup, or returns the next chunk of this connection's backup.
-    pub(super) async fn back_up(&mut self, step: BackupStep, out: &mut Vec<u8>) {
+    pub(in crate::server::connection) async fn run(&mut self, step: BackupStep, out: &mut Vec<u8>) {
         let answered = match step {
             BackupStep::Begin => self.begin_backup(out).await,
             BackupStep::Next => self.next_backup_chunk(out).await,
@@ -35,7 +44,7 @@ impl Connection {
 
     async fn begin_backup(&mut self, out: &mut Vec<u8>) -> Result<(), String> {
         self.session.backup = None;
-        let (shards, keeper) = (&self.thread.shared.shards, &self.thread.shared.keeper);
+        let (shards, keeper) = (&self.shared.shards, &self.shared.keeper);
         let mut backup = None;
         if !shards.is_sharded() {
             let router = shards.first();
@@ -52,7 +61,7 @@ impl Connection {
             Some(backup) => backup,
             None => BackupPools::Spread(Box::new(keeper.begin_backup().await?)),
         };
-        let (about, pieces, holders) = match &backup {
+        let (header, chunks, holders) = match &backup {
             // Plus the header and the trailer.
             BackupPools::One(backup) => {
                 (backup.metadata(), backup.metadata().chunks + 2, Vec::new())
@@ -61,25 +70,25 @@ impl Connection {
                 (backup.metadata(), backup.chunk_count(), backup.holders())
             }
         };
-        let artifacts = self.thread.shared.artifacts.begin_backup(about, &holders).await?;
+        let artifacts = self.shared.artifacts.begin_backup(header, &holders).await?;
         self.describe(
-            about,
-            pieces + artifacts.as_ref().map_or(0, ArtifactsBackup::chunk_count),
+            header,
+            chunks + artifacts.as_ref().map_or(0, ArtifactsBackup::chunk_count),
             out,
         );
         self.session.backup = Some(Box::new(SessionBackup { pools: Some(backup), artifacts }));
         Ok(())
     }
 
-    fn describe(&self, about: &BackupHeader, pieces: u64, out: &mut Vec<u8>) {
-        let id: String = about.id.iter().map(|byte| format!("{byte:02x}")).collect();
+    fn describe(&self, header: &BackupHeader, chunks: u64, out: &mut Vec<u8>) {
+        let id: String = header.id.iter().map(|byte| format!("{byte:02x}")).collect();
         let numbers = [
-            (&b"begun_ms"[..], about.begun_ms),
-            (b"term", about.applied.0.0),
-            (b"index", about.applied.1.0),
-            (b"keys", about.keys),
-            (b"live_bytes", about.live_bytes),
-            (b"pieces", pieces),
+            (&b"begun_ms"[..], header.begun_ms),
+            (b"term", header.applied.0.0),
+            (b"index", header.applied.1.0),
+            (b"keys", header.keys),
+            (b"live_bytes", header.live_bytes),
+            (b"pieces", chunks),
         ];
         let mut w = Writer::new(out, self.session.proto);
         w.map(numbers.len() + 1);
@@ -94,22 +103,22 @@ impl Connection {
     async fn next_backup_chunk(&mut self, out: &mut Vec<u8>) -> Result<(), String> {
         let none = "no backup is being taken on this connection: CAIRN.BACKUP BEGIN begins one";
         let SessionBackup { pools, artifacts } = &mut **self.session.backup.as_mut().ok_or(none)?;
-        let mut piece = artifacts.as_mut().and_then(ArtifactsBackup::take_header);
-        if let (None, Some(taken)) = (&piece, pools.as_mut()) {
-            piece = next_pool_chunk(&self.thread.shared, taken).await?;
-            match &piece {
-                Some(piece) => {
-                    artifacts.iter_mut().for_each(|frame| frame.record_pool_chunk(piece))
+        let mut chunk = artifacts.as_mut().and_then(ArtifactsBackup::take_header);
+        if let (None, Some(taken)) = (&chunk, pools.as_mut()) {
+            chunk = next_pool_chunk(self.shared, taken).await?;
+            match &chunk {
+                Some(chunk) => {
+                    artifacts.iter_mut().for_each(|frame| frame.record_pool_chunk(chunk))
                 }
                 None => *pools = None,
             }
         }
-        if let (None, Some(artifacts)) = (&piece, artifacts) {
-            piece = artifacts.next().await?;
+        if let (None, Some(artifacts)) = (&chunk, artifacts) {
+            chunk = artifacts.next().await?;
         }
         let mut w = Writer::new(out, self.session.proto);
-        match piece {
-            Some(piece) => w.bulk(&piece),
+        match chunk {
+            Some(chunk) => w.bulk(&chunk),
             None => w.null(),
         }
         Ok(())
@@ -121,16 +130,17 @@ async fn next_pool_chunk(
     shared: &Shared,
     pools: &mut BackupPools,
 ) -> Result<Option<Vec<u8>>, String> {
-    let rests = if shared.metrics.instantaneous().ops >= BUSY_OPS { SLEEP_FACTOR } else { 0 };
+    let sleep_factor =
+        if shared.metrics.instantaneous().ops >= BUSY_OPS { SLEEP_FACTOR } else { 0 };
     match pools {
         BackupPools::One(backup) => {
-            tokio::time::sleep(backup.last_chunk_duration() * rests).await;
+            tokio::time::sleep(backup.last_chunk_duration() * sleep_factor).await;
             let (backup, replica) = (Arc::clone(backup), Arc::clone(shared.first_replica()));
-            let piece = tokio::task::spawn_blocking(move || backup.next(&replica)).await;
-            piece.map_err(|_| "internal error; see the server's log")?
+            let chunk = tokio::task::spawn_blocking(move || backup.next(&replica)).await;
+            chunk.map_err(|_| "internal error; see the server's log")?
         }
         BackupPools::Spread(backup) => {
-            tokio::time::sleep(backup.last_chunk_duration() * rests).await;
+            tokio::time::sleep(backup.last_chunk_duration() * sleep_factor).await;
             backup.next().await
         }
     }

@@ -11,14 +11,17 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Value as Reply, Writer};
 use cairn_store::{Db, Record, Type, Value, View};
 
-use super::key_ops::KeyOpError;
+use super::key_ops::{KeyOpError, KeyOps};
 use crate::ops::{clock, entropy};
 use crate::routing::ShardRoute;
 use crate::routing::router::Router;
 use crate::server::clients::mapped::{MapLimit, MappedSize, MappedValue, Source};
-use crate::server::connection::read_run::ReadAuthority;
-use crate::server::connection::thread::Scratch;
-use crate::server::connection::{Connection, Disconnected};
+use crate::server::connection::Disconnected;
+use crate::server::connection::caller::Caller;
+use crate::server::connection::local_reads::ReadAuthority;
+use crate::server::connection::routes::Routes;
+use crate::server::connection::scratch::Scratch;
+use crate::server::connection::socket::Socket;
 use crate::shard::replica::Replica;
 
 const NOT_LOCAL: &str = "ERR CAIRN.MAP passes a descriptor, which requires the Unix socket: \
@@ -33,48 +36,63 @@ enum LocalLookup {
     Unknown,
 }
 
-impl Connection {
+/// Executes CAIRN.MAP for one client.
+pub(super) struct MapCommand<'a> {
+    caller: &'a Caller,
+    routes: &'a mut Routes,
+    socket: &'a Socket,
+}
+
+impl<'a> MapCommand<'a> {
+    pub(super) fn new(caller: &'a Caller, routes: &'a mut Routes, socket: &'a Socket) -> Self {
+        MapCommand { caller, routes, socket }
+    }
+
+    fn keys(&mut self) -> KeyOps<'_> {
+        KeyOps::new(self.caller, self.routes)
+    }
+
     /// Replies with the length of a string or artifact, and attaches its file descriptor.
-    pub(super) async fn map(
+    pub(in crate::server::connection) async fn run(
         &mut self,
         scratch: &mut Scratch,
         key: &[u8],
     ) -> Result<(), Disconnected> {
         let opened = self.open_mapped(key).await;
-        let mut w = Writer::new(&mut scratch.out, self.session.proto);
+        let mut w = self.caller.writer(&mut scratch.out);
         match opened {
-            Ok(Some((file, len_bytes))) if !self.session.is_silent() => {
+            Ok(Some((file, len_bytes))) if !self.caller.session.is_silent() => {
                 w.int(len_bytes as i64);
                 self.socket.flush_with(&mut scratch.out, file.as_fd()).await?;
             }
             Ok(_) => w.null(),
-            Err(KeyOpError::Told(text)) => w.error_text(&text),
-            Err(KeyOpError::Gone) => return Err(Disconnected),
+            Err(KeyOpError::Reply(text)) => w.error_text(&text),
+            Err(KeyOpError::Closed) => return Err(Disconnected),
         }
         Ok(())
     }
 
     async fn open_mapped(&mut self, key: &[u8]) -> Result<Option<(File, u64)>, KeyOpError> {
-        if self.client.unixsocket.is_none() {
+        if self.caller.client.unixsocket.is_none() {
             return Err(NOT_LOCAL.to_owned().into());
         }
-        let look = match &self.current_route() {
+        let lookup = match &self.routes.current_route() {
             ShardRoute::Here(router) => self.lookup_mapped(router, key).await?,
             ShardRoute::There(_) => LocalLookup::Unknown,
         };
-        let value = match look {
+        let value = match lookup {
             LocalLookup::Found(value) => value,
             LocalLookup::Artifact(artifact) => return self.open_artifact(artifact).await,
             LocalLookup::Missing => return Ok(None),
-            LocalLookup::Unknown => match self.read_key_value(CommandId::Get, key).await {
+            LocalLookup::Unknown => match self.keys().read_key_value(CommandId::Get, key).await {
                 Ok(Reply::Bulk(bytes)) => {
                     let source = Source::Fetched(entropy::random_u64());
                     let value = self.reserve(source, bytes.len() as u64)?;
                     fill_in_background(value, move |value| value.fill(Value::Inline(&bytes)))
                         .await?
                 }
-                Err(KeyOpError::Told(text)) if Cause::of(&text) == Some(Cause::WrongType) => {
-                    match self.artifact_at(key).await? {
+                Err(KeyOpError::Reply(text)) if Cause::of(&text) == Some(Cause::WrongType) => {
+                    match self.keys().artifact_at(key).await? {
                         Some(artifact) => return self.open_artifact(artifact).await,
                         None => return Ok(None),
                     }
@@ -87,29 +105,33 @@ impl Connection {
     }
 
     async fn open_artifact(&self, artifact: Artifact) -> Result<Option<(File, u64)>, KeyOpError> {
-        let opened =
-            self.socket.wait_sending_messages(self.thread.shared.artifacts.open(artifact)).await;
+        let opened = self
+            .socket
+            .wait_sending_messages(self.caller.thread.shared.artifacts.open(artifact))
+            .await;
         Ok(Some((opened??, artifact.len_bytes)))
     }
 
     /// Looks up the value in the local replica, once that has all acknowledged writes.
     async fn lookup_mapped(&self, router: &Router, key: &[u8]) -> Result<LocalLookup, KeyOpError> {
         let replica = router.replica();
-        let right = ReadAuthority::of(replica, &self.session);
-        if right.is_none() && !router.catch_up().await {
+        let authority = ReadAuthority::of(replica, &self.caller.session);
+        if authority.is_none() && !router.catch_up().await {
             return Ok(LocalLookup::Unknown);
         }
-        let (mapped, db) = (&self.thread.shared.mapped, Db(self.session.db));
-        let still_holds = || right.is_none_or(|right| right.holds(replica));
+        let (mapped, db) = (&self.caller.thread.shared.mapped, Db(self.caller.session.db));
+        let still_holds = || authority.is_none_or(|authority| authority.holds(replica));
         let (pool, now_ms) = {
             let engine = replica.read_data();
             let now_ms = replica.wall_ms().max(engine.store().clock_ms());
             // STRLEN records the access, and checks that this shard still owns the key.
             let (words, at) = ([&b"STRLEN"[..], key], OpEnv { now_ms, seed: 0 });
-            let (spec, touch) = (CommandId::StrLen.spec(), self.session.touch);
+            let (spec, touch) = (CommandId::StrLen.spec(), self.caller.session.touch);
             let w = &mut Writer::suppressed();
             match engine.read_or_defer(spec, db, Argv::from(&words), None, touch, &at, w) {
-                Ok(effects) if effects.elsewhere == 0 => self.thread.stats.count_effects(&effects),
+                Ok(effects) if effects.elsewhere == 0 => {
+                    self.caller.thread.stats.count_effects(&effects)
+                }
                 _ => return Ok(LocalLookup::Unknown),
             }
             let (view, pool) = (engine.store().view(), engine.store().uuid());
@@ -123,8 +145,8 @@ impl Connection {
                 },
                 Err(()) => Some(LocalLookup::Unknown),
             };
-            if let Some(look) = found {
-                return Ok(if still_holds() { look } else { LocalLookup::Unknown });
+            if let Some(lookup) = found {
+                return Ok(if still_holds() { lookup } else { LocalLookup::Unknown });
             }
             (pool, now_ms)
         };
@@ -140,7 +162,7 @@ impl Connection {
         key: &[u8],
         still_holds: impl Fn() -> bool,
     ) -> Result<LocalLookup, KeyOpError> {
-        let (pinned, db) = (replica.pin(&self.thread.stats), Db(self.session.db));
+        let (pinned, db) = (replica.pin(&self.caller.thread.stats), Db(self.caller.session.db));
         let is_here = pinned.has(db, key) && replica.read_data().store().uuid() == pool;
         let (id, len_bytes) = match find(&pinned.view(), db, key, now_ms) {
             Ok(Some((record, id))) if record.ty() == Type::String && is_here && still_holds() => {
@@ -159,8 +181,12 @@ impl Connection {
 
     /// Reserves a file for a value. Mapped values share the memory limit with the data, and the
     /// open file limit with the clients.
-    fn reserve(&self, source: Source, len_bytes: u64) -> Result<Arc<MappedValue>, String> {
-        let (shared, settings) = (&self.thread.shared, self.thread.settings());
+    pub(in crate::server::connection) fn reserve(
+        &self,
+        source: Source,
+        len_bytes: u64,
+    ) -> Result<Arc<MappedValue>, String> {
+        let (shared, settings) = (&self.caller.thread.shared, self.caller.thread.settings());
         let used = |router: &Arc<Router>| router.replica().read_data().store().usage().live_bytes;
         let limit_bytes = match shared.shards.is_sharded() {
             true => settings.memory.unwrap_or_default(),
@@ -210,5 +236,5 @@ async fn fill_in_background(
         fill(&value);
         value
     });
-    filled.await.map_err(|_| KeyOpError::Gone)
+    filled.await.map_err(|_| KeyOpError::Closed)
 }

@@ -10,18 +10,22 @@ use std::time::Duration;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::number::IntText;
 use cairn_protocol::resp::encode::push_request;
-use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder, Writer};
+use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
 use cairn_protocol::slot_map::Unit;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::key_ops::KeyOpError;
+use super::key_ops::{KeyOpError, KeyOps};
 use crate::server::clients::queue::Queue;
 use crate::server::commands::MigrateArgs;
-use crate::server::connection::thread::Scratch;
-use crate::server::connection::transaction::ExecOutcome;
-use crate::server::connection::{Connection, Disconnected};
+use crate::server::connection::Disconnected;
+use crate::server::connection::caller::Caller;
+use crate::server::connection::routes::Routes;
+use crate::server::connection::scratch::Scratch;
+use crate::server::connection::socket::Socket;
+use crate::server::connection::transaction::{ExecOutcome, TransactionRunner};
+use crate::server::connection::watch::LeaderWatch;
 
 /// Limits on the keys and value bytes per batch.
 const BATCH_KEYS: usize = 64;
@@ -39,26 +43,47 @@ struct DumpedKey<'a> {
     ttl_ms: u64,
 }
 
-impl Connection {
+/// Executes MIGRATE for one client.
+pub(super) struct MigrateCommand<'a> {
+    caller: &'a mut Caller,
+    routes: &'a mut Routes,
+    socket: &'a Socket,
+    watch: &'a mut LeaderWatch,
+}
+
+impl<'a> MigrateCommand<'a> {
+    pub(super) fn new(
+        caller: &'a mut Caller,
+        routes: &'a mut Routes,
+        socket: &'a Socket,
+        watch: &'a mut LeaderWatch,
+    ) -> Self {
+        MigrateCommand { caller, routes, socket, watch }
+    }
+
+    fn keys(&mut self) -> KeyOps<'_> {
+        KeyOps::new(self.caller, self.routes)
+    }
+
     /// Sends keys to another server, then replies.
-    pub(super) async fn migrate(
+    pub(in crate::server::connection) async fn run(
         &mut self,
         scratch: &mut Scratch,
         migration: &MigrateArgs,
     ) -> Result<(), Disconnected> {
         // A write must not be based on stale reads.
-        let readonly = std::mem::take(&mut self.session.readonly);
+        let readonly = std::mem::take(&mut self.caller.session.readonly);
         let moved = self.move_keys(scratch, migration).await;
-        self.session.readonly = readonly;
-        self.session.watching = None;
-        self.unwatch_remote();
+        self.caller.session.readonly = readonly;
+        self.caller.session.watching = None;
+        self.watch.clear_remote(self.caller);
         scratch.out.clear();
-        let mut w = Writer::new(&mut scratch.out, self.session.proto);
+        let mut w = self.caller.writer(&mut scratch.out);
         match moved {
             Ok(true) => w.ok(),
             Ok(false) => w.simple("NOKEY"),
-            Err(KeyOpError::Told(text)) => w.error_text(&text),
-            Err(KeyOpError::Gone) => return Err(Disconnected),
+            Err(KeyOpError::Reply(text)) => w.error_text(&text),
+            Err(KeyOpError::Closed) => return Err(Disconnected),
         }
         Ok(())
     }
@@ -69,7 +94,7 @@ impl Connection {
         scratch: &mut Scratch,
         migration: &MigrateArgs,
     ) -> Result<bool, KeyOpError> {
-        let (mut target, mut first_error) = (None, None);
+        let (mut target, mut target_error) = (None, None);
         let (mut left, mut tries) = (&migration.keys[..], 0);
         // Keys that the target received in an earlier attempt. Its own keys are overwritten only
         // with REPLACE.
@@ -79,9 +104,9 @@ impl Connection {
             if !migration.copies {
                 self.watch_keys(scratch, group).await?;
             }
-            let watched_in = self.current_route().shard();
+            let watched_in = self.routes.current_route().shard();
             let (taken, sent) = self.read_keys(group).await?;
-            if self.current_route().shard() != watched_in {
+            if self.routes.current_route().shard() != watched_in {
                 // The keys have moved, and are not watched in their new shard.
                 continue;
             }
@@ -99,7 +124,7 @@ impl Connection {
             for (sent, error) in sent.iter().zip(replies) {
                 match error {
                     None => arrived.push(sent.key),
-                    Some(error) => drop(first_error.get_or_insert(error)),
+                    Some(error) => drop(target_error.get_or_insert(error)),
                 }
             }
             if !migration.copies
@@ -109,7 +134,7 @@ impl Connection {
                 outdated.extend(arrived);
                 tries += 1;
                 if tries == MAX_ATTEMPTS {
-                    return Err(KeyOpError::Told(
+                    return Err(KeyOpError::Reply(
                         "ERR the keys were modified during every transfer attempt: they are still \
                          here, and the target instance has an older version of them"
                             .to_owned(),
@@ -119,9 +144,9 @@ impl Connection {
             }
             (left, tries) = (&left[taken..], 0);
         }
-        match first_error {
+        match target_error {
             Some(text) => {
-                Err(KeyOpError::Told(format!("ERR Target instance replied with error: {text}")))
+                Err(KeyOpError::Reply(format!("ERR Target instance replied with error: {text}")))
             }
             None => Ok(target.is_some()),
         }
@@ -130,8 +155,8 @@ impl Connection {
     /// Returns the leading keys that one shard can delete together. The data may have been sharded
     /// since the command began.
     fn next_group<'k>(&self, keys: &'k [Vec<u8>]) -> &'k [Vec<u8>] {
-        let is_spread = self.thread.shared.shards.is_sharded();
-        let unit = |key: &[u8]| is_spread.then(|| Unit::of(self.session.db, key));
+        let is_sharded = self.caller.thread.shared.shards.is_sharded();
+        let unit = |key: &[u8]| is_sharded.then(|| Unit::of(self.caller.session.db, key));
         let first = &keys[..keys.len().min(BATCH_KEYS)];
         first.chunk_by(|one, other| unit(one) == unit(other)).next().unwrap_or_default()
     }
@@ -141,11 +166,11 @@ impl Connection {
         scratch: &mut Scratch,
         keys: &[Vec<u8>],
     ) -> Result<(), KeyOpError> {
-        self.session.watching = None;
+        self.caller.session.watching = None;
         let mut words: Vec<&[u8]> = vec![b"WATCH"];
         words.extend(keys.iter().map(Vec::as_slice));
         scratch.out.clear();
-        self.watch(scratch, Argv::from(&words[..])).await;
+        self.watch.add(self.caller, self.routes, scratch, Argv::from(&words[..])).await;
         match scratch.out.strip_prefix(b"-") {
             Some(error) => Err(String::from_utf8_lossy(error).trim_end().to_owned().into()),
             None => Ok(()),
@@ -162,12 +187,13 @@ impl Connection {
         while taken < keys.len() && bytes < BATCH_BYTES {
             let key = &keys[taken][..];
             taken += 1;
-            let Value::Bulk(payload) = self.read_key_value(CommandId::Dump, key).await? else {
+            let Value::Bulk(payload) = self.keys().read_key_value(CommandId::Dump, key).await?
+            else {
                 continue;
             };
-            let ttl_ms = match self.read_key_value(CommandId::PExpireTime, key).await? {
+            let ttl_ms = match self.keys().read_key_value(CommandId::PExpireTime, key).await? {
                 Value::Int(deadline @ 0..) => {
-                    let now_ms = self.thread.shared.first_replica().wall_ms();
+                    let now_ms = self.caller.thread.shared.first_replica().wall_ms();
                     deadline.unsigned_abs().saturating_sub(now_ms).max(1)
                 }
                 // The key expired in the meantime.
@@ -186,17 +212,19 @@ impl Connection {
         scratch: &mut Scratch,
         keys: &[&[u8]],
     ) -> Result<bool, KeyOpError> {
-        let (spec, db) = (CommandId::Del.spec(), self.session.db);
+        let (spec, db) = (CommandId::Del.spec(), self.caller.session.db);
         let words = [&[&b"DEL"[..]][..], keys].concat();
         let mut queue = Queue::new(db);
         let queued = queue.push(spec, Argv::from(&words[..]), queue.db(), None);
         queued.map_err(|error| error.text().into_owned())?;
-        let watching = self.session.watching.take();
-        let executed = self.exec_writes(scratch, &queue, watching.as_ref()).await;
+        let watching = self.caller.session.watching.take();
+        let executed = TransactionRunner::new(self.caller, self.routes)
+            .exec_writes(self.socket, self.watch, scratch, &queue, watching.as_ref())
+            .await;
         match executed {
             ExecOutcome::Done(_) => Ok(true),
             // Keys that moved to another shard may have changed there.
-            ExecOutcome::Broken | ExecOutcome::Elsewhere => Ok(false),
+            ExecOutcome::WatchConflict | ExecOutcome::Elsewhere => Ok(false),
             ExecOutcome::Refused(reply) => {
                 let text = String::from_utf8_lossy(&reply).trim_end().to_owned();
                 Err(text.trim_start_matches('-').to_owned().into())
@@ -208,7 +236,7 @@ impl Connection {
 /// A connection to the target server.
 struct Target {
     stream: TcpStream,
-    patience: Duration,
+    io_timeout: Duration,
     decoder: ValueDecoder,
     received: Vec<u8>,
     /// The AUTH and SELECT requests that precede the first key, and their count.
@@ -218,9 +246,9 @@ struct Target {
 impl Target {
     async fn connect(migration: &MigrateArgs) -> Result<Target, String> {
         let failed = || "IOERR error or timeout connecting to the client".to_owned();
-        let patience = migration.timeout;
+        let io_timeout = migration.timeout;
         let connecting = TcpStream::connect((migration.host.as_str(), migration.port));
-        let stream = timeout(patience, connecting).await.map_err(|_| failed())?;
+        let stream = timeout(io_timeout, connecting).await.map_err(|_| failed())?;
         let stream = stream.map_err(|_| failed())?;
         let _ = stream.set_nodelay(true);
         let (mut bytes, mut count) = (Vec::new(), 1);
@@ -234,7 +262,7 @@ impl Target {
         let db = IntText::signed(migration.db);
         push_request(&mut bytes, [&b"SELECT"[..], db.as_bytes()].into_iter());
         let (decoder, received) = (ValueDecoder::new(Limits::AUTHENTICATED), Vec::new());
-        Ok(Target { stream, patience, decoder, received, greeting: (bytes, count) })
+        Ok(Target { stream, io_timeout, decoder, received, greeting: (bytes, count) })
     }
 
     /// Sends RESTORE for each key and returns each one's error, if any.
@@ -252,7 +280,7 @@ impl Target {
         }
         // The timeout applies per chunk.
         for piece in requests.chunks(CHUNK_BYTES) {
-            let written = timeout(self.patience, self.stream.write_all(piece)).await;
+            let written = timeout(self.io_timeout, self.stream.write_all(piece)).await;
             if !matches!(written, Ok(Ok(()))) {
                 return Err("IOERR error or timeout writing to target instance".to_owned());
             }
@@ -281,7 +309,7 @@ impl Target {
                 Some(_) => return Ok(None),
                 None => {}
             }
-            let read = timeout(self.patience, self.stream.read_buf(&mut self.received)).await;
+            let read = timeout(self.io_timeout, self.stream.read_buf(&mut self.received)).await;
             if !matches!(read, Ok(Ok(1..))) {
                 return Err(failed());
             }

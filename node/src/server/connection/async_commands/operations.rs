@@ -7,33 +7,31 @@ use cairn_protocol::resp::Argv;
 use cairn_store::layout::backup::SNAPSHOT_PREFIX;
 
 use crate::routing::multi_shard::MergedReply;
-use crate::server::connection::Connection;
+use crate::server::Shared;
 
-impl Connection {
-    /// Runs a command through the coordinator. Returns `None` if it is not a cluster-wide
-    /// operation.
-    pub(in crate::server::connection) async fn run_operation(
-        &self,
-        spec: &'static Spec,
-        argv: Argv<'_>,
-    ) -> Option<MergedReply> {
-        let keeper = &self.thread.shared.keeper;
-        let action = match spec.id {
-            // With an older build in the cluster, each shard is flushed separately.
-            CommandId::FlushAll | CommandId::FlushDb if keeper.has_fences() => flush(spec, argv),
-            CommandId::SnapshotCreate => name(argv).map(Action::Create),
-            CommandId::SnapshotDrop => name(argv).map(Action::Drop),
-            CommandId::SnapshotRollback => rollback(argv),
-            _ => return None,
-        };
-        let done = match action {
-            Ok(action) => {
-                keeper.operate(action).await.map_err(|why| WireError::Custom(with_error_code(why)))
-            }
-            Err(refusal) => Err(refusal),
-        };
-        Some(done.map_or_else(MergedReply::Refused, |()| MergedReply::Done))
-    }
+/// Runs a command through the coordinator. Returns `None` if it is not a cluster-wide
+/// operation.
+pub(in crate::server::connection) async fn run_operation(
+    shared: &Shared,
+    spec: &'static Spec,
+    argv: Argv<'_>,
+) -> Option<MergedReply> {
+    let keeper = &shared.keeper;
+    let action = match spec.id {
+        // With an older build in the cluster, each shard is flushed separately.
+        CommandId::FlushAll | CommandId::FlushDb if keeper.has_fences() => flush(spec, argv),
+        CommandId::SnapshotCreate => name(argv).map(Action::Create),
+        CommandId::SnapshotDrop => name(argv).map(Action::Drop),
+        CommandId::SnapshotRollback => rollback(argv),
+        _ => return None,
+    };
+    let done = match action {
+        Ok(action) => {
+            keeper.operate(action).await.map_err(|why| WireError::Custom(with_error_code(why)))
+        }
+        Err(refusal) => Err(refusal),
+    };
+    Some(done.map_or_else(MergedReply::Refused, |()| MergedReply::Done))
 }
 
 fn flush(spec: &Spec, argv: Argv<'_>) -> Result<Action, WireError> {

@@ -12,55 +12,75 @@ use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::routing::multi_shard::MIGRATION_TIMEOUT;
 use crate::server::commands::PopulateArgs;
-use crate::server::connection::{Connection, Disconnected};
+use crate::server::connection::Disconnected;
+use crate::server::connection::caller::Caller;
+use crate::server::connection::routes::Routes;
+use crate::server::connection::socket::Socket;
 use crate::shard::batch::{Batch, Submission};
 
 /// Limits on the keys and value bytes per log entry.
 const BATCH_KEYS: u64 = 1000;
 const BATCH_BYTES: usize = 512 << 10;
 
-impl Connection {
+/// Executes DEBUG POPULATE for one client.
+#[derive(Clone, Copy)]
+pub(super) struct PopulateCommand<'a> {
+    caller: &'a Caller,
+    routes: &'a Routes,
+    socket: &'a Socket,
+}
+
+impl<'a> PopulateCommand<'a> {
+    pub(super) fn new(caller: &'a Caller, routes: &'a Routes, socket: &'a Socket) -> Self {
+        PopulateCommand { caller, routes, socket }
+    }
+
     /// Creates the keys that do not exist yet, and returns the reply.
-    pub(super) async fn populate(
-        &self,
+    pub(in crate::server::connection) async fn run(
+        self,
         submission: &mut Arc<Submission>,
         population: &PopulateArgs,
     ) -> Result<Vec<u8>, Disconnected> {
-        if self.thread.shared.shards.is_sharded() {
+        if self.caller.thread.shared.shards.is_sharded() {
             return self.populate_shards(population).await;
         }
         let mut replies = Vec::new();
         let mut next = 0;
         while next < population.count {
-            let mut way = self.shard_client(submission);
+            let mut shard = self.routes.shard_client(self.caller, submission);
             let (first, mut bytes) = (next, 0);
             while next < population.count && next - first < BATCH_KEYS && bytes < BATCH_BYTES {
-                bytes += self.push_set_nx(&mut way.batch(), &population.pair(next));
+                bytes += self.push_set_nx(&mut shard.batch(), &population.pair(next));
                 next += 1;
             }
-            way.run().await;
-            if way.is_lost() {
+            shard.run().await;
+            if shard.is_lost() {
                 self.socket.abort_output();
                 return Err(Disconnected);
             }
             replies.clear();
-            way.batch().take_replies(&mut replies);
+            shard.batch().take_replies(&mut replies);
             if let Some(refusal) = first_error(&replies) {
                 return Ok(refusal.to_vec());
             }
         }
-        Ok(self.encode_reply(|w| w.ok()))
+        Ok(self.caller.encode_reply(|w| w.ok()))
     }
 
     /// Appends a SET NX and returns the value's length.
-    fn push_set_nx(&self, batch: &mut Batch, (key, value): &(Vec<u8>, Vec<u8>)) -> usize {
+    fn push_set_nx(self, batch: &mut Batch, (key, value): &(Vec<u8>, Vec<u8>)) -> usize {
         let words = [b"SET", &key[..], value, b"NX"];
-        batch.push_write(CommandId::Set.spec(), self.session.db, Argv::from(&words[..]), false);
+        batch.push_write(
+            CommandId::Set.spec(),
+            self.caller.session.db,
+            Argv::from(&words[..]),
+            false,
+        );
         value.len()
     }
 
     /// Populates a sharded data set, routing each key to its shard.
-    async fn populate_shards(&self, population: &PopulateArgs) -> Result<Vec<u8>, Disconnected> {
+    async fn populate_shards(self, population: &PopulateArgs) -> Result<Vec<u8>, Disconnected> {
         let (mut next, mut bytes, mut due) = (0, 0, Vec::new());
         while next < population.count {
             let (key, value) = population.pair(next);
@@ -74,33 +94,33 @@ impl Connection {
                 bytes = 0;
             }
         }
-        Ok(self.encode_reply(|w| w.ok()))
+        Ok(self.caller.encode_reply(|w| w.ok()))
     }
 
     /// Writes keys to their shards. Returns the first error reply, if any.
     async fn put_in_shards(
-        &self,
+        self,
         mut due: Vec<(Vec<u8>, Vec<u8>)>,
     ) -> Result<Option<Vec<u8>>, Disconnected> {
         let (start, mut backoff) = (clock::now(), Backoff::fast());
         while !due.is_empty() {
-            let table = self.thread.shared.shards.table();
+            let table = self.caller.thread.shared.shards.table();
             let mut parts = BTreeMap::<_, Vec<_>>::new();
             for pair in std::mem::take(&mut due) {
-                let unit = Unit::of(self.session.db, &pair.0);
+                let unit = Unit::of(self.caller.session.db, &pair.0);
                 // During a migration, batch per unit: a wrong-shard reply does not say which unit
                 // moved.
                 let part = (table.holder(unit), table.is_moving.then_some(unit));
                 parts.entry(part).or_default().push(pair);
             }
             for ((shard, unit), pairs) in parts {
-                let way = table.route(shard).ok_or(Disconnected)?;
+                let route = table.route(shard).ok_or(Disconnected)?;
                 let fill = |batch: &mut Batch| {
                     for pair in &pairs {
                         self.push_set_nx(batch, pair);
                     }
                 };
-                let answered = self.execute_on_shard(way, fill).await?;
+                let answered = self.caller.execute_on_shard(route, fill).await?;
                 match first_error(&answered.reply) {
                     Some(_) if answered.is_elsewhere && start.elapsed() < MIGRATION_TIMEOUT => {
                         unit.into_iter().for_each(|unit| table.record_misroute(unit, shard));

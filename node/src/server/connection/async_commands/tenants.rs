@@ -6,18 +6,18 @@ use std::time::Duration;
 use cairn_protocol::command::{Args, CommandId, Spec};
 use cairn_protocol::database::{self, CLASSIC};
 use cairn_protocol::number::parse_u64;
-use cairn_protocol::resp::{Argv, Value, Writer};
+use cairn_protocol::resp::{Argv, Value};
 use cairn_protocol::{WireError, database_name};
 
 use crate::ops::config::NotifyFlags;
-use crate::server::acl;
 use crate::server::acl::records::{self, Rules};
 use crate::server::acl::tenant::{Tenant, is_tenant};
 use crate::server::acl::tenant_store::{IN_DOUBT, NO_SUCH_TENANT, TenantStore, count_in};
 use crate::server::acl::user::{DEFAULT, User};
+use crate::server::acl::{self};
 use crate::server::clients::account::UsageCounter;
 use crate::server::commands::random_password;
-use crate::server::connection::Connection;
+use crate::server::connection::caller::Caller;
 use crate::server::stats::tenant_info::local_data_bytes;
 use crate::shard::batch::Batch;
 
@@ -38,10 +38,26 @@ const NO_PASSWORD_WARNING: &str = "the user 'default' has no password, so any cl
 
 type Reply = Result<Value, WireError>;
 
-impl Connection {
+/// Reads and changes tenants on one client's behalf.
+#[derive(Clone, Copy)]
+pub(super) struct TenantCommands<'a> {
+    caller: &'a Caller,
+}
+
+impl<'a> TenantCommands<'a> {
+    pub(super) fn new(caller: &'a Caller) -> Self {
+        TenantCommands { caller }
+    }
+
     /// Executes a subcommand of CAIRN.TENANT, or the CONFIG SET of a tenant.
-    pub(super) async fn run_tenant_command(&self, spec: &Spec, argv: Argv<'_>, out: &mut Vec<u8>) {
-        let (name, args) = (argv.get(2).unwrap_or(self.session.user.name()), Args::new(argv, 3));
+    pub(in crate::server::connection) async fn run(
+        self,
+        spec: &Spec,
+        argv: Argv<'_>,
+        out: &mut Vec<u8>,
+    ) {
+        let (name, args) =
+            (argv.get(2).unwrap_or(self.caller.session.user.name()), Args::new(argv, 3));
         let reply = match spec.id {
             CommandId::TenantCreate => self.create_tenant(name, args).await,
             CommandId::TenantSet => self.set_limits(name, argv).await,
@@ -51,18 +67,18 @@ impl Connection {
             CommandId::TenantResume => self.change_tenant(name, |user| user.set_on(true)).await,
             CommandId::TenantRenew => self.renew_token(name, args).await,
             CommandId::TenantDelete => {
-                self.tenants().delete(name).await.map(|was_there| Value::Int(was_there.into()))
+                self.store().delete(name).await.map(|was_there| Value::Int(was_there.into()))
             }
             _ => self.configure_tenant(argv).await,
         };
-        let mut w = Writer::new(out, self.session.proto);
+        let mut w = self.caller.writer(out);
         match reply {
             Ok(value) => value.encode(&mut w),
             Err(refusal) => w.error(&refusal),
         }
     }
 
-    async fn create_tenant(&self, name: &[u8], args: Args<'_>) -> Reply {
+    async fn create_tenant(self, name: &[u8], args: Args<'_>) -> Reply {
         // The name must be valid as the user part of a URL.
         let is_plain =
             name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(byte));
@@ -72,27 +88,29 @@ impl Connection {
                  least one letter",
             ));
         }
-        if self.thread.settings().databases < CLASSIC {
+        if self.caller.thread.settings().databases < CLASSIC {
             return Err(WireError::Static("ERR tenants need a node with --databases 16"));
         }
         let defaults: Vec<&[u8]> = Tenant::DEFAULTS.split(' ').map(str::as_bytes).collect();
         let mut tenant = Tenant::new(0);
         let rules = [tenant.apply(Args::new(Argv::from(&defaults[..]), 0))?, tenant.apply(args)?];
-        if name == DEFAULT || self.tenants().read_rules(name).await?.is_some() {
+        if name == DEFAULT || self.store().read_rules(name).await?.is_some() {
             return Err(EXISTS);
         }
-        tenant.db = self.tenants().put_family(name, &rules.concat()).await?;
-        let mut user = User::of_tenant(name, tenant).with_id(acl::new_id(&self.thread.shared));
+        tenant.db = self.store().put_family(name, &rules.concat()).await?;
+        let mut user =
+            User::of_tenant(name, tenant).with_id(acl::new_id(&self.caller.thread.shared));
         let token = random_password(TOKEN_DIGITS)?;
         user.renew_password(&token, 0);
-        match self.tenants().write_users(|batch| records::push_if(batch, &user, None)).await? {
+        match self.store().write_users(|batch| records::push_if(batch, &user, None)).await? {
             true => Ok(self.credentials(name, &token)),
             false => Err(EXISTS),
         }
     }
 
-    fn credentials(&self, name: &[u8], token: &str) -> Value {
-        let is_open = self.thread.shared.acl.default_user(&self.thread.settings()).is_open();
+    fn credentials(self, name: &[u8], token: &str) -> Value {
+        let is_open =
+            self.caller.thread.shared.acl.default_user(&self.caller.thread.settings()).is_open();
         map([
             ("name", text(name)),
             ("token", text(token)),
@@ -101,10 +119,14 @@ impl Connection {
         ])
     }
 
-    async fn set_limits(&self, name: &[u8], argv: Argv<'_>) -> Reply {
+    pub(in crate::server::connection) async fn set_limits(
+        self,
+        name: &[u8],
+        argv: Argv<'_>,
+    ) -> Reply {
         let rules = Tenant::new(0).apply(Args::new(argv, 3))?;
-        self.tenants().read_tenant(name).await?;
-        let db = self.tenants().put_family(name, &rules).await?;
+        self.store().read_tenant(name).await?;
+        let db = self.store().put_family(name, &rules).await?;
         self.change_tenant(name, |user| {
             if let Some(mut tenant) = user.tenant().copied()
                 && tenant.apply(Args::new(argv, 3)).is_ok()
@@ -115,7 +137,7 @@ impl Connection {
         .await
     }
 
-    async fn renew_token(&self, name: &[u8], mut args: Args<'_>) -> Reply {
+    async fn renew_token(self, name: &[u8], mut args: Args<'_>) -> Reply {
         let (kept, token) = (usize::from(args.keyword("KEEP")), random_password(TOKEN_DIGITS)?);
         args.expect_end()?;
         self.change_tenant(name, |user| user.renew_password(&token, kept)).await?;
@@ -123,29 +145,30 @@ impl Connection {
     }
 
     /// CONFIG SET for a tenant, which can change only `notify-keyspace-events`.
-    async fn configure_tenant(&self, argv: Argv<'_>) -> Reply {
+    async fn configure_tenant(self, argv: Argv<'_>) -> Reply {
         if argv.len() != 4 || !argv[2].eq_ignore_ascii_case(b"notify-keyspace-events") {
             return Err(WireError::Static("NOPERM a tenant can set only notify-keyspace-events"));
         }
         let notify = NotifyFlags::parse(&String::from_utf8_lossy(&argv[3]));
         let notify = notify.map_err(|why| WireError::Custom(format!("ERR {why}")))?;
-        let own = &self.session.user;
+        let own = &self.caller.session.user;
         self.change_tenant(own.name(), |user| {
             if let Some(&tenant) =
                 user.tenant().filter(|it| it.notify != notify && Some(it.db) == own.home())
             {
-                self.charge(CHANGE_COST.as_nanos() as u64);
+                self.caller.charge(CHANGE_COST.as_nanos() as u64);
                 user.set_tenant(Tenant { notify, ..tenant });
             }
         })
         .await
     }
 
-    fn list_tenants(&self, mut args: Args<'_>) -> Reply {
+    fn list_tenants(self, mut args: Args<'_>) -> Reply {
         let cursor = args.uint()?;
         let count = if args.keyword("COUNT") { args.uint()?.clamp(1, PAGE_MAX) } else { PAGE };
         args.expect_end()?;
-        let (mut users, engine) = (Rules::new(), self.thread.shared.first_replica().read_data());
+        let (mut users, engine) =
+            (Rules::new(), self.caller.thread.shared.first_replica().read_data());
         let next = records::scan_users(engine.store().view(), cursor, count as usize, &mut users);
         let names = users
             .into_iter()
@@ -154,15 +177,15 @@ impl Connection {
         Ok(Value::Array(vec![text(next.to_string()), Value::Array(names.collect())]))
     }
 
-    async fn describe_tenant(&self, name: &[u8], args: Args<'_>) -> Reply {
+    async fn describe_tenant(self, name: &[u8], args: Args<'_>) -> Reply {
         args.expect_end()?;
-        if self.session.seat.is_some() && name != self.session.user.name() {
+        if self.caller.session.seat.is_some() && name != self.caller.session.user.name() {
             return Err(NO_SUCH_TENANT);
         }
-        let (user, _) = self.tenants().read_tenant(name).await?;
+        let (user, _) = self.store().read_tenant(name).await?;
         let tenant = user.tenant().ok_or(NO_SUCH_TENANT)?;
         let (family, keys) = self.read_family(tenant.db).await?;
-        let account = self.thread.shared.accounts.get_or_empty(tenant);
+        let account = self.caller.thread.shared.accounts.get_or_empty(tenant);
         let number = |number: u64| Value::Int(number as i64);
         Ok(map([
             ("name", text(name)),
@@ -191,9 +214,10 @@ impl Connection {
     }
 
     /// Fetches the tenant's data size for INFO, if this node has no replica of the data.
-    pub(super) async fn fetch_remote_family_size(&self) {
-        if let Some((account, db)) = self.session.account().zip(self.session.user.home())
-            && local_data_bytes(&self.thread.shared, db).is_none()
+    pub(super) async fn fetch_remote_family_size(self) {
+        if let Some((account, db)) =
+            self.caller.session.account().zip(self.caller.session.user.home())
+            && local_data_bytes(&self.caller.thread.shared, db).is_none()
             && let Ok((family, keys)) = self.read_family(db).await
         {
             account.data_bytes.store(count_in(&field(&family, "family-bytes")), Relaxed);
@@ -202,12 +226,12 @@ impl Connection {
     }
 
     /// Fetches from the leader the bytes that count against a tenant's limit.
-    pub(super) async fn read_family_bytes(&self, db: u64) -> Result<u64, WireError> {
+    pub(super) async fn read_family_bytes(self, db: u64) -> Result<u64, WireError> {
         Ok(count_in(&field(&self.read_family(db).await?.0, "family-bytes")))
     }
 
     /// Fetches a family's CAIRN.DB INFO reply and the key counts of its first 16 databases.
-    async fn read_family(&self, db: u64) -> Result<(Value, Vec<u64>), WireError> {
+    async fn read_family(self, db: u64) -> Result<(Value, Vec<u64>), WireError> {
         let fill = |batch: &mut Batch| {
             for db in (0..CLASSIC).map(|member| database::relative(db, member)) {
                 batch.push_read(CommandId::DbSize.spec(), db, Argv::from(&[&b"dbsize"[..]]), false);
@@ -219,33 +243,34 @@ impl Connection {
                 false,
             );
         };
-        let mut replies = self.tenants().execute_on_shard(Some(db), fill).await?;
+        let mut replies = self.store().execute_on_shard(Some(db), fill).await?;
         Ok((replies.pop().ok_or(IN_DOUBT)?, replies.iter().map(count_in).collect()))
     }
 
-    async fn change_tenant(&self, name: &[u8], change: impl Fn(&mut User)) -> Reply {
-        self.tenants().change(name, change).await?;
+    async fn change_tenant(self, name: &[u8], change: impl Fn(&mut User)) -> Reply {
+        self.store().change(name, change).await?;
         Ok(Value::Simple("OK".to_owned()))
     }
 
     /// Returns a [`TenantStore`] that acts on this client's behalf.
-    pub(super) fn tenants(&self) -> TenantStore<'_> {
-        TenantStore::new(&self.thread.shared, self.multi_shard_executor())
+    pub(in crate::server::connection) fn store(self) -> TenantStore<'a> {
+        TenantStore::new(&self.caller.thread.shared, self.caller.multi_shard_executor())
     }
 
     /// Catches up on users before failing a login, in case the user was just created on another
     /// node.
-    pub(super) async fn catch_up_users(&self) {
-        let tenants = self.tenants();
+    pub(super) async fn catch_up_users(self) {
+        let tenants = self.store();
         let asked = tokio::time::timeout(
             USER_SYNC_TIMEOUT,
             tenants.execute_on_shard(None, records::push_read_changes),
         );
         let changes =
             asked.await.ok().and_then(|replies| parse_u64(replies.ok()?.first()?.as_bytes()?));
-        if let Some(changes) = changes.filter(|changes| *changes > self.thread.shared.acl.changes())
+        if let Some(changes) =
+            changes.filter(|changes| *changes > self.caller.thread.shared.acl.changes())
         {
-            acl::catch_up(&self.thread.shared, changes).await;
+            acl::catch_up(&self.caller.thread.shared, changes).await;
         }
     }
 }

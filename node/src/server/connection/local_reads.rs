@@ -1,11 +1,14 @@
-//! Read runs: consecutive reads are served under one acquisition of the shard's lock, with their
-//! keys prefetched. The authority to read locally is checked before and after.
+//! Reads from the local replica. Consecutive reads form a *run*, which is served under one
+//! acquisition of the shard's lock with its keys prefetched. The authority to read locally is
+//! checked before and after.
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_engine::{OpEnv, Prefetch, Touch, fetch_members, member_of, prefetch_across_shards};
+use cairn_engine::{
+    Engine, OpEnv, Prefetch, Touch, fetch_members, member_of, prefetch_across_shards,
+};
 use cairn_protocol::WireError;
 use cairn_protocol::command::{AnsweredBy, Spec, resolve};
 use cairn_protocol::resp::frame::reply_end;
@@ -13,27 +16,30 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot_map::Unit;
 use cairn_store::{Db, Key};
 
-use super::command_stats::{note_call, note_failure};
-use super::{Connection, Requests};
+use super::Requests;
+use super::caller::Caller;
+use super::command_stats::{CommandStats, note_call, note_failure};
+use super::routes::Routes;
+use super::scratch::Scratch;
+use super::thread::Thread;
 use crate::ops::clock;
 use crate::ops::metrics::{Counter, LockKind};
 use crate::raft::lease::Lease;
 use crate::routing::RoutingTable;
 use crate::routing::follower_reads::{is_confirmed, reported};
 use crate::server::commands::session::Session;
-use crate::server::connection::thread::{Scratch, Thread};
 use crate::shard::batch::{Batch, ExecutedCommand, first_key, is_long};
 use crate::shard::replica::{DataGuard, Replica};
 
 /// A run of reads under one acquisition of the shard's lock.
-pub(super) struct Reading<'g> {
-    pub(super) engine: DataGuard<'g>,
-    pub(super) at: OpEnv,
-    pub(super) start: Instant,
+struct Reading<'g> {
+    engine: DataGuard<'g>,
+    at: OpEnv,
+    start: Instant,
     /// The offset of the run's first reply in the output buffer.
-    pub(super) from: usize,
+    from: usize,
     /// The authority for serving them locally.
-    pub(super) right: ReadAuthority,
+    authority: ReadAuthority,
 }
 
 /// The basis on which a node may serve reads locally.
@@ -93,7 +99,7 @@ impl ReadAuthority {
 
 /// A read that has completed within a run.
 #[derive(Debug)]
-pub(in crate::server) struct CompletedRead {
+pub(super) struct CompletedRead {
     pub(super) spec: &'static Spec,
     pub(super) db: u64,
     /// The request's index.
@@ -112,12 +118,12 @@ const LOOKAHEAD_REQUESTS: usize = 16;
 /// prefetched.
 #[derive(Default)]
 pub(super) struct Lookahead<'a> {
-    pub(super) first: usize,
-    pub(super) reads: [Option<(&'static Spec, Option<Key<'a>>)>; LOOKAHEAD_REQUESTS],
+    first: usize,
+    reads: [Option<(&'static Spec, Option<Key<'a>>)>; LOOKAHEAD_REQUESTS],
 }
 
 impl<'a> Lookahead<'a> {
-    pub(super) fn get(&self, at: usize) -> Option<&(&'static Spec, Option<Key<'a>>)> {
+    fn get(&self, at: usize) -> Option<&(&'static Spec, Option<Key<'a>>)> {
         self.reads.get(at.wrapping_sub(self.first))?.as_ref()
     }
 
@@ -159,13 +165,35 @@ pub(super) fn prefetch_from_shards(
 
 /// Manages the currently open read run, if any.
 pub(super) struct ReadRun<'g> {
-    pub(super) thread: &'g Thread,
+    thread: &'g Thread,
     /// The local replica of the shard being read, if any.
-    pub(super) replica: Option<&'g Arc<Replica>>,
-    pub(super) reading: Option<Reading<'g>>,
+    replica: Option<&'g Arc<Replica>>,
+    reading: Option<Reading<'g>>,
 }
 
-impl ReadRun<'_> {
+impl<'g> ReadRun<'g> {
+    #[inline(always)]
+    pub(super) fn new(thread: &'g Thread, replica: Option<&'g Arc<Replica>>) -> Self {
+        ReadRun { thread, replica, reading: None }
+    }
+
+    #[inline]
+    pub(super) fn replica(&self) -> Option<&'g Arc<Replica>> {
+        self.replica
+    }
+
+    /// Directs later reads to another shard. The run must be finished.
+    #[inline]
+    pub(super) fn switch_replica(&mut self, replica: Option<&'g Arc<Replica>>) {
+        self.replica = replica;
+    }
+
+    /// Returns the engine, if the run holds its lock.
+    #[inline]
+    pub(super) fn locked_engine(&self) -> Option<&Engine> {
+        self.reading.as_ref().map(|reading| &*reading.engine)
+    }
+
     /// Opens the run if necessary. Returns false if this node may not serve reads locally.
     #[inline]
     pub(super) fn open(&mut self, session: &Session, scratch: &Scratch) -> bool {
@@ -173,14 +201,14 @@ impl ReadRun<'_> {
             return true;
         }
         let Some(replica) = self.replica else { return false };
-        let Some(right) = ReadAuthority::with_read_index(replica, session, scratch) else {
+        let Some(authority) = ReadAuthority::with_read_index(replica, session, scratch) else {
             return false;
         };
         let (engine, from) = (replica.read_data(), scratch.out.len());
         // The shard's clock never goes back, even if the wall clock does.
-        let now_ms = right.now_ms(replica).max(engine.store().clock_ms());
+        let now_ms = authority.now_ms(replica).max(engine.store().clock_ms());
         let at = OpEnv { now_ms, seed: self.thread.next_seed() };
-        self.reading = Some(Reading { engine, at, start: clock::now(), from, right });
+        self.reading = Some(Reading { engine, at, start: clock::now(), from, authority });
         true
     }
 
@@ -228,8 +256,8 @@ impl ReadRun<'_> {
         let from = out.len();
         let db = Db(session.db);
         let mut writer = Writer::new(out, session.proto);
-        let Reading { engine, at, right, .. } = reading;
-        match engine.read_or_defer(spec, db, argv, key, right.touch(session), at, &mut writer) {
+        let Reading { engine, at, authority, .. } = reading;
+        match engine.read_or_defer(spec, db, argv, key, authority.touch(session), at, &mut writer) {
             Ok(effects) if effects.deferred => return false,
             Ok(effects) if effects.elsewhere > 0 => {
                 // The slow path reroutes it to the right shard.
@@ -238,7 +266,7 @@ impl ReadRun<'_> {
             }
             Ok(effects) => self.thread.stats.count_effects(&effects),
             // The leader's pool may be intact.
-            Err(_) if right.is_index() => {
+            Err(_) if authority.is_index() => {
                 out.truncate(from);
                 self.replica.inspect(|replica| replica.record_read_miss(CORRUPTION_PENALTY));
                 return false;
@@ -255,30 +283,30 @@ impl ReadRun<'_> {
         }
         true
     }
-}
 
-impl Connection {
-    /// Whether this node may serve reads locally.
-    pub(super) fn can_read_locally(&self) -> bool {
-        self.replica().is_some_and(|replica| ReadAuthority::of(replica, &self.session).is_some())
-    }
-
-    /// Ends a read run: releases the lock and records statistics.
-    pub(super) fn finish_read_run(
-        &self,
-        run: &mut ReadRun<'_>,
+    /// Ends the run, if it is open: releases the lock and records statistics.
+    #[inline(always)]
+    pub(super) fn finish(
+        &mut self,
+        caller: &Caller,
         scratch: &mut Scratch,
         requests: Requests<'_>,
     ) {
-        let Some(reading) = run.reading.take() else { return };
-        let Reading { engine, start, from, right, .. } = reading;
+        if self.reading.is_some() {
+            self.finish_open(caller, scratch, requests);
+        }
+    }
+
+    fn finish_open(&mut self, caller: &Caller, scratch: &mut Scratch, requests: Requests<'_>) {
+        let Some(reading) = self.reading.take() else { return };
+        let Reading { engine, start, from, authority, .. } = reading;
         drop(engine);
         let nanos = clock::nanos_since(start);
-        self.thread.stats.record_lock_hold(LockKind::Read, nanos);
-        if !run.replica.is_some_and(|replica| right.holds(replica)) {
-            return self.retry_at_leader(scratch, requests, from);
+        caller.thread.stats.record_lock_hold(LockKind::Read, nanos);
+        if !self.replica.is_some_and(|replica| authority.holds(replica)) {
+            return retry_at_leader(caller, scratch, requests, from);
         }
-        self.record_execution(nanos, scratch.out.len() - from, || {
+        CommandStats::new(caller).record_execution(nanos, scratch.out.len() - from, || {
             scratch.run.iter().map(move |read| ExecutedCommand {
                 spec: read.spec,
                 argv: requests.argv(read.at),
@@ -286,37 +314,42 @@ impl Connection {
             })
         });
         let count = scratch.run.len();
-        if right.is_index() {
-            self.thread.stats.count(Counter::follower_reads, count as u64);
+        if authority.is_index() {
+            caller.thread.stats.count(Counter::follower_reads, count as u64);
         }
         for CompletedRead { spec, .. } in scratch.run.drain(..) {
-            note_call(&self.thread, spec, nanos / count as u64);
+            note_call(&caller.thread, spec, nanos / count as u64);
         }
     }
+}
 
-    /// Requeues a run's reads for the leader, because this node lost its read authority and the
-    /// replies, which start at `from`, may be stale.
-    pub(super) fn retry_at_leader(
-        &self,
-        scratch: &mut Scratch,
-        requests: Requests<'_>,
-        mut from: usize,
-    ) {
-        let (begin, run) = (from, std::mem::take(&mut scratch.run));
-        let replies = scratch.out.split_off(begin);
-        let between = |from: usize, to: usize| &replies[from - begin..to - begin];
-        if run.is_empty() {
-            return scratch.out.extend_from_slice(&replies);
-        }
-        let mut batch = self.open_batch(scratch);
-        for CompletedRead { spec, db, at, reply } in run {
-            push_replies(&mut batch, between(from, reply.start));
-            // Only a suppressed reply is empty.
-            batch.push_read(spec, db, requests.argv(at), reply.is_empty());
-            from = reply.end;
-        }
-        push_replies(&mut batch, between(from, begin + replies.len()));
+/// Whether this node may serve reads locally.
+pub(super) fn can_read_locally(session: &Session, routes: &Routes) -> bool {
+    routes.replica().is_some_and(|replica| ReadAuthority::of(replica, session).is_some())
+}
+
+/// Requeues a run's reads for the leader, because this node lost its read authority and the
+/// replies, which start at `from`, may be stale.
+fn retry_at_leader(
+    caller: &Caller,
+    scratch: &mut Scratch,
+    requests: Requests<'_>,
+    mut from: usize,
+) {
+    let (begin, run) = (from, std::mem::take(&mut scratch.run));
+    let replies = scratch.out.split_off(begin);
+    let between = |from: usize, to: usize| &replies[from - begin..to - begin];
+    if run.is_empty() {
+        return scratch.out.extend_from_slice(&replies);
     }
+    let mut batch = scratch.batches.open(caller);
+    for CompletedRead { spec, db, at, reply } in run {
+        push_replies(&mut batch, between(from, reply.start));
+        // Only a suppressed reply is empty.
+        batch.push_read(spec, db, requests.argv(at), reply.is_empty());
+        from = reply.end;
+    }
+    push_replies(&mut batch, between(from, begin + replies.len()));
 }
 
 /// Adds ready replies one at a time, since a lane needs one step per reply.

@@ -1,0 +1,99 @@
+//! Replicates the settings and users that CONFIG SET and ACL commands change.
+
+use cairn_engine::encode_limits;
+use cairn_protocol::command::CommandId;
+use cairn_protocol::ids::ShardId;
+
+use super::first_error;
+use super::tenants::TenantCommands;
+use crate::background::eviction;
+use crate::routing::client::ShardClient;
+use crate::server::acl::records::{self, UserChange};
+use crate::server::acl::{self};
+use crate::server::commands::SharedSettings;
+use crate::server::connection::caller::Caller;
+use crate::server::connection::scratch::Scratch;
+use crate::server::connection::socket::Socket;
+use crate::shard::batch::Batch;
+
+/// Proposes a change of replicated settings. On failure, the error replaces the reply at
+/// `from`.
+pub(in crate::server::connection) async fn change_shared_settings(
+    caller: &Caller,
+    socket: &Socket,
+    scratch: &mut Scratch,
+    from: usize,
+    changes: &SharedSettings,
+) {
+    let mut shard = caller.first_shard_client(scratch.batches.submission());
+    if !changes.limits.is_empty() {
+        let spec = CommandId::InternalLimits.spec();
+        shard.batch().push_encoded(spec, |out| encode_limits(out, &changes.limits));
+        shard.run().await;
+        replace_by_error(&shard, &mut scratch.out, from);
+        // This node's map may lack recently added shards.
+        caller.thread.shared.keeper.refresh_map(&caller.thread.stats).await;
+        for other in
+            caller.thread.shared.shards.table().routes().filter(|it| it.shard() != ShardId::FIRST)
+        {
+            // All shards have the same limits.
+            let fill = |batch: &mut Batch| {
+                batch.push_encoded(spec, |out| encode_limits(out, &changes.limits));
+            };
+            let Ok(answer) = caller.execute_on_shard(other, fill).await else {
+                return socket.abort_output();
+            };
+            replace_by_error_in(&answer.reply, &mut scratch.out, from);
+        }
+    }
+    if let Some(limit_bytes) = changes.memory {
+        eviction::set_limit(&mut shard, limit_bytes).await;
+        replace_by_error(&shard, &mut scratch.out, from);
+    }
+    if shard.is_lost() {
+        return socket.abort_output();
+    }
+    if changes.users != UserChange::default() {
+        change_users(caller, socket, scratch, from, &changes.users).await;
+    }
+}
+
+/// Commits a change of the users and waits until this node enforces it. On failure, the error
+/// replaces the reply at `from`.
+async fn change_users(
+    caller: &Caller,
+    socket: &Socket,
+    scratch: &mut Scratch,
+    from: usize,
+    change: &UserChange,
+) {
+    let before = caller.thread.shared.acl.changes();
+    let mut shard = caller.first_shard_client(scratch.batches.submission());
+    records::push(&mut shard.batch(), change);
+    shard.run().await;
+    replace_by_error(&shard, &mut scratch.out, from);
+    if shard.is_lost() {
+        return socket.abort_output();
+    }
+    acl::catch_up(&caller.thread.shared, before + 1).await;
+    if change.put.iter().any(|user| user.tenant().is_some()) {
+        TenantCommands::new(caller)
+            .store()
+            .announce_users(caller.thread.shared.acl.changes())
+            .await;
+    }
+}
+
+/// Takes an internal batch's replies. The first error among them replaces the reply at `from`.
+fn replace_by_error(shard: &ShardClient<'_>, out: &mut Vec<u8>, from: usize) {
+    let mut reply = Vec::new();
+    shard.batch().take_replies(&mut reply);
+    replace_by_error_in(&reply, out, from);
+}
+
+fn replace_by_error_in(replies: &[u8], out: &mut Vec<u8>, from: usize) {
+    if let Some(error) = first_error(replies) {
+        out.truncate(from);
+        out.extend_from_slice(error);
+    }
+}

@@ -1,0 +1,82 @@
+//! Executes the batches of several shards concurrently, and returns their replies in request order.
+
+use futures_util::future::join_all;
+
+use super::batches::Lane;
+use super::command_stats::take_replies;
+use super::scratch::Scratch;
+use super::thread::Thread;
+use super::{Connection, Disconnected};
+use crate::ops::clock;
+use crate::routing::multi_shard::{LaneReplies, take_lane};
+use crate::shard::batch::Batch;
+
+impl Connection {
+    /// Executes all lanes and collects their replies in request order.
+    pub(super) async fn submit_lanes(&mut self, scratch: &mut Scratch) -> Result<(), Disconnected> {
+        let (mut lanes, order) = scratch.batches.take_lanes(&self.routes.current_route());
+        let (start, session, stats) =
+            (clock::now(), self.caller.session_id(), &self.caller.thread.stats);
+        self.caller.client.note_shard_wait(Some(start));
+        let each =
+            lanes.iter_mut().map(|lane| lane.route.run(&mut lane.submission, session, stats));
+        let ran = join_all(each).await;
+        self.caller.client.note_shard_wait(None);
+        self.caller.thread.stats.record_wait(clock::nanos_since(start));
+        self.has_awaited_writes = true;
+        if ran.iter().any(Result::is_err) {
+            return Err(Disconnected);
+        }
+        self.assemble(scratch, lanes, order).await
+    }
+
+    /// Collects the replies of a single executed batch one by one.
+    pub(super) async fn collect_single_lane(
+        &mut self,
+        scratch: &mut Scratch,
+    ) -> Result<(), Disconnected> {
+        self.routes.await_table().await;
+        let (lanes, order) = scratch.batches.take_lanes(&self.routes.current_route());
+        self.assemble(scratch, lanes, order).await
+    }
+
+    /// Interleaves the replies of executed lanes according to `order`.
+    async fn assemble(
+        &mut self,
+        scratch: &mut Scratch,
+        lanes: Vec<Lane>,
+        order: Vec<(usize, usize)>,
+    ) -> Result<(), Disconnected> {
+        let mut answers = Vec::with_capacity(lanes.len());
+        for lane in &lanes {
+            self.stats().record_batch(&lane.submission.batch());
+            answers.push((lane_replies(&self.caller.thread, lane).await?, 0));
+        }
+        for (lane, upto) in order {
+            let muted = lanes.get(lane).map_or(&[][..], |lane| &lane.muted);
+            let Some((answer, taken)) = answers.get_mut(lane) else { return Err(Disconnected) };
+            for at in *taken..upto {
+                let from = at.checked_sub(1).map_or(0, |before| answer.ends[before]);
+                let asked = match answer.again.get_mut(at).and_then(Option::take) {
+                    Some(sent) => Some(self.routes.retry_on_owner(&self.caller, &sent).await?),
+                    None => None,
+                };
+                if !muted.contains(&at) {
+                    let known = &answer.replies[from..answer.ends[at]];
+                    scratch.out.extend_from_slice(asked.as_deref().unwrap_or(known));
+                }
+            }
+            *taken = upto;
+        }
+        lanes.into_iter().for_each(|lane| scratch.batches.keep_spare(lane.submission));
+        Ok(())
+    }
+}
+
+/// Returns a lane's replies, their boundaries and the commands to reroute.
+async fn lane_replies(thread: &Thread, lane: &Lane) -> Result<LaneReplies, Disconnected> {
+    let take = |batch: &mut Batch, replies: &mut Vec<u8>| {
+        take_replies(thread, batch, replies);
+    };
+    take_lane(&lane.route, &lane.submission, take).await.map_err(|_| Disconnected)
+}

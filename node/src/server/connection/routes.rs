@@ -1,0 +1,340 @@
+//! Routes a connection's requests to shards, and reroutes them when their keys migrate.
+//!
+//! A connection has one *current* shard, to which its local reads and its pending batch belong.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use cairn_protocol::command::{CommandId, Spec, keys};
+use cairn_protocol::ids::ShardId;
+use cairn_protocol::resp::{Argv, Proto, Writer};
+use cairn_protocol::slot_map::Unit;
+use cairn_protocol::{Cause, WireError};
+use cairn_store::Db;
+
+use super::Disconnected;
+use super::batches::ShardBatches;
+use super::caller::Caller;
+use crate::ops::backoff::Backoff;
+use crate::ops::clock;
+use crate::routing::client::ShardClient;
+use crate::routing::multi_shard::MIGRATION_TIMEOUT;
+use crate::routing::target::{self, Target};
+use crate::routing::{RoutingTable, ShardRoute};
+use crate::server::Shared;
+use crate::server::commands::session::Session;
+use crate::shard::batch::replies::SentCommand;
+use crate::shard::batch::{Batch, Submission};
+use crate::shard::replica::Replica;
+
+/// The error for keys that have been unavailable for too long during a migration.
+pub(super) fn migrating_error() -> WireError {
+    WireError::Static(
+        "TRYAGAIN these keys are being migrated between shards: send the command again",
+    )
+}
+
+/// Replaces the internal wrong-shard error with one meant for clients.
+pub(super) fn for_client(mut reply: Vec<u8>) -> Vec<u8> {
+    if Cause::of_reply(&reply) == Some(Cause::Elsewhere) {
+        reply.clear();
+        Writer::new(&mut reply, Proto::Resp2).error(&migrating_error());
+    }
+    reply
+}
+
+/// Where a request must execute, relative to the connection's current shard.
+pub(super) enum Located {
+    /// On the current shard, or the request has no keys.
+    Here,
+    /// On another shard.
+    There(ShardRoute),
+    /// On several shards.
+    Several(Target),
+}
+
+/// The timeout and backoff of one command whose keys are migrating.
+pub(super) struct Rerouting {
+    start: Instant,
+    backoff: Backoff,
+}
+
+impl Rerouting {
+    pub(super) fn begin() -> Rerouting {
+        Rerouting { start: clock::now(), backoff: Backoff::fast() }
+    }
+}
+
+/// A connection's view of the shards.
+#[derive(Debug)]
+pub(super) struct Routes {
+    shared: Arc<Shared>,
+    /// The cached routing table and its [`Shards::version`](crate::routing::Shards::version);
+    /// `None` with a single shard.
+    table: Option<(u64, Arc<RoutingTable>)>,
+    /// The route of the current commands; `None` with a single shard.
+    current: Option<ShardRoute>,
+    /// During a migration, the shard to which each unit's pending requests were routed.
+    sticky: BTreeMap<Unit, ShardId>,
+}
+
+impl Routes {
+    pub(super) fn new(shared: Arc<Shared>) -> Routes {
+        Routes { shared, table: None, current: None, sticky: BTreeMap::new() }
+    }
+
+    #[inline(always)]
+    pub(super) fn current(&self) -> Option<&ShardRoute> {
+        self.current.as_ref()
+    }
+
+    /// Makes `route` current, if there are several shards. No batch may be pending.
+    pub(super) fn return_to(&mut self, route: ShardRoute) {
+        self.current = self.current.take().map(|_| route);
+    }
+
+    #[inline(always)]
+    pub(super) fn clone_table(&self) -> Option<Arc<RoutingTable>> {
+        self.table.as_ref().map(|(_, table)| Arc::clone(table))
+    }
+
+    #[inline]
+    pub(super) fn table(&self) -> Option<&RoutingTable> {
+        self.table.as_ref().map(|(_, table)| &**table)
+    }
+
+    /// Refreshes the cached routing table.
+    #[inline]
+    pub(super) fn refresh_table(&mut self) {
+        let shards = &self.shared.shards;
+        if self.table.as_ref().map_or(0, |(version, _)| *version) == shards.version() {
+            return;
+        }
+        let version = shards.version();
+        self.table = shards.is_sharded().then(|| (version, shards.table()));
+        // The route to the current shard may have changed.
+        let current = self.current.take();
+        self.current = current.and_then(|current| self.table()?.route(current.shard()).cloned());
+    }
+
+    /// Waits for this node to get a routing table, after another node has shown that the data is
+    /// sharded. Returns at once if the connection already has a current shard.
+    pub(super) async fn await_table(&mut self) {
+        if self.current.is_some() {
+            return;
+        }
+        let (start, mut backoff) = (clock::now(), Backoff::fast());
+        while self.table.is_none() && start.elapsed() < MIGRATION_TIMEOUT {
+            self.shared.keeper.follow_map();
+            self.refresh_table();
+            backoff.wait().await;
+        }
+        self.current = Some(self.current_route());
+    }
+
+    /// Returns the route to the shard of the most recent commands.
+    pub(super) fn current_route(&self) -> ShardRoute {
+        let first = || ShardRoute::Here(Arc::clone(self.shared.shards.first()));
+        self.current.clone().unwrap_or_else(first)
+    }
+
+    /// Returns the local replica of the current shard, if any.
+    #[inline]
+    pub(super) fn replica(&self) -> Option<&Arc<Replica>> {
+        match &self.current {
+            None => Some(self.shared.first_replica()),
+            Some(current) => current.replica(),
+        }
+    }
+
+    /// Returns the local replica that has all keys of a command, if any.
+    #[inline]
+    pub(super) fn replica_for(
+        &self,
+        spec: &'static Spec,
+        db: u64,
+        argv: Argv<'_>,
+    ) -> Option<&Arc<Replica>> {
+        if self.table().is_none() {
+            return Some(self.shared.first_replica());
+        }
+        let Ok(Target::Unit(unit)) = target::of(spec, db, argv) else { return None };
+        self.replica_of(unit)
+    }
+
+    #[inline]
+    pub(super) fn replica_of(&self, unit: Unit) -> Option<&Arc<Replica>> {
+        let Some(table) = self.table() else { return Some(self.shared.first_replica()) };
+        table.route(table.holder(unit))?.replica()
+    }
+
+    /// Returns the route to the shard that owns `unit`.
+    fn route_of(&self, unit: Unit) -> Option<ShardRoute> {
+        let table = self.table()?;
+        table.route(table.holder(unit)).cloned()
+    }
+
+    /// Checks the paths to a write's keys for corruption, until scrubbing has verified the pool.
+    /// This must precede logging, because a logged write that cannot be applied halts the shard.
+    #[inline]
+    pub(super) fn find_corruption(
+        &self,
+        spec: &'static Spec,
+        db: u64,
+        argv: Argv<'_>,
+    ) -> Option<WireError> {
+        if self.shared.scrubbing.trusted.load(Ordering::Relaxed) {
+            return None;
+        }
+        let engine = self.replica()?.read_data();
+        let found = keys::keys_of(spec, argv).find_map(|position| {
+            let key = engine.hash(&argv[position]);
+            engine.store().get(Db(db), &key).err()
+        });
+        found.map(|corruption| WireError::Corrupt(corruption.to_string()))
+    }
+
+    /// Returns a client for the current shard.
+    #[inline]
+    pub(super) fn shard_client<'a>(
+        &'a self,
+        caller: &'a Caller,
+        submission: &'a mut Arc<Submission>,
+    ) -> ShardClient<'a> {
+        match &self.current {
+            None => caller.first_shard_client(submission),
+            Some(current) => {
+                ShardClient::to(current, caller.session_id(), &caller.thread.stats, submission)
+            }
+        }
+    }
+
+    /// Returns the shard for `unit`. Pending requests for one unit keep the same route even if its
+    /// owner changes, which preserves their order.
+    #[inline]
+    fn sticky_shard_of(&mut self, batches: &ShardBatches, unit: Unit) -> Option<ShardId> {
+        let table = self.table()?;
+        let holder = table.holder(unit);
+        if !table.is_moving {
+            return Some(holder);
+        }
+        if !batches.is_busy() {
+            self.sticky.clear();
+        }
+        Some(*self.sticky.entry(unit).or_insert(holder))
+    }
+
+    /// Determines where a request executes.
+    ///
+    /// # Errors
+    /// The request cannot be routed.
+    #[inline]
+    pub(super) fn locate(
+        &mut self,
+        session: &Session,
+        batches: &ShardBatches,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+    ) -> Result<Located, WireError> {
+        let target = match (&session.queue, spec.id) {
+            (Some(queue), CommandId::Exec) => {
+                target::of_transaction(queue.ops())?.map_or(Target::Node, Target::Unit)
+            }
+            _ => target::of(spec, session.db, argv)?,
+        };
+        Ok(match target {
+            Target::Node => Located::Here,
+            Target::Unit(unit) => {
+                let current = self.current.as_ref().map(ShardRoute::shard);
+                let other = self.sticky_shard_of(batches, unit).filter(|it| Some(*it) != current);
+                let route = other.and_then(|other| self.table()?.route(other).cloned());
+                route.map_or(Located::Here, Located::There)
+            }
+            several => Located::Several(several),
+        })
+    }
+
+    /// Switches the current shard, parking the pending batch.
+    #[inline]
+    pub(super) fn switch_shard(&mut self, batches: &mut ShardBatches, route: ShardRoute) {
+        if batches.is_busy() {
+            batches.park(&self.current.take().unwrap_or_else(|| self.current_route()));
+            batches.unpark(&route);
+        }
+        self.current = Some(route);
+    }
+
+    /// Records that the current shard does not own `unit`, and switches to the next candidate.
+    /// Called in a retry loop; returns false on timeout.
+    pub(super) async fn reroute(&mut self, unit: Unit, rerouting: &mut Rerouting) -> bool {
+        self.await_table().await;
+        if let (Some(table), Some(current)) = (self.table(), &self.current) {
+            table.record_misroute(unit, current.shard());
+        }
+        self.refresh_table();
+        self.current = self.route_of(unit);
+        rerouting.backoff.wait().await;
+        self.current.is_some() && rerouting.start.elapsed() < MIGRATION_TIMEOUT
+    }
+
+    /// Like `reroute`, for the keys of a single command.
+    pub(super) async fn reroute_command(
+        &mut self,
+        session: &Session,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+        rerouting: &mut Rerouting,
+    ) -> bool {
+        match target::of(spec, session.db, argv) {
+            Ok(Target::Unit(unit)) => self.reroute(unit, rerouting).await,
+            _ => false,
+        }
+    }
+
+    /// Executes the single command built by `fill` on the shard that owns `unit`, and returns its
+    /// reply.
+    pub(super) async fn execute_on_owner(
+        &mut self,
+        caller: &Caller,
+        unit: Unit,
+        fill: impl Fn(&mut Batch),
+    ) -> Result<Vec<u8>, Disconnected> {
+        let mut rerouting = Rerouting::begin();
+        self.refresh_table();
+        self.current = self.route_of(unit);
+        loop {
+            let asked = caller.execute_on_shard(&self.current_route(), &fill).await?;
+            if !asked.is_elsewhere {
+                return Ok(asked.reply);
+            }
+            if !self.reroute(unit, &mut rerouting).await {
+                return Ok(caller.encode_reply(|w| w.error(&migrating_error())));
+            }
+        }
+    }
+
+    /// Retries a command on the shard that now owns its keys, and returns the reply.
+    pub(super) async fn retry_on_owner(
+        &mut self,
+        caller: &Caller,
+        sent: &SentCommand,
+    ) -> Result<Vec<u8>, Disconnected> {
+        let refuse = |error: &WireError| Ok(caller.encode_reply(|w| w.error(error)));
+        let unit = match target::of_operation(&sent.operation()) {
+            Ok(Target::Unit(unit)) => unit,
+            Ok(_) => return refuse(&migrating_error()),
+            Err(error) => return refuse(&error),
+        };
+        let mut rerouting = Rerouting::begin();
+        while self.reroute(unit, &mut rerouting).await {
+            let Some(route) = self.current.clone() else { break };
+            let asked = caller.execute_on_shard(&route, |batch| batch.push_again(sent)).await?;
+            if !asked.is_elsewhere {
+                return Ok(asked.reply);
+            }
+        }
+        refuse(&migrating_error())
+    }
+}
