@@ -284,16 +284,18 @@ impl Consensus {
     /// # Errors
     /// The request is not a Raft message, or openraft has stopped.
     pub async fn answer(&self, own: ShardId, request: Request) -> Result<Reply, Refused> {
-        let (_held, untold) = match request {
+        let (_held, pending_append) = match request {
             Request::Append(_) | Request::Heartbeat(_) => self.steady.hold(),
             _ => (self.steady.pause().await, None),
         };
-        match (untold, &request) {
-            (Some(mut untold), Request::Append(next)) if fast_append::continues(&untold, next) => {
-                fast_append::extend(&mut untold, next);
-                return self.feed_logged_entries(untold).await.map(Reply::Append);
+        match (pending_append, &request) {
+            (Some(mut pending_append), Request::Append(next))
+                if fast_append::continues(&pending_append, next) =>
+            {
+                fast_append::extend(&mut pending_append, next);
+                return self.feed_logged_entries(pending_append).await.map(Reply::Append);
             }
-            (Some(untold), _) => drop(self.feed_logged_entries(untold).await?),
+            (Some(pending_append), _) => drop(self.feed_logged_entries(pending_append).await?),
             (None, _) => {}
         }
         network::answer(&self.raft, own, request).await
@@ -325,9 +327,9 @@ impl Consensus {
     /// Passes already logged entries to openraft, which cannot reject them unless it has stopped.
     async fn feed_logged_entries(
         &self,
-        untold: m::AppendEntries,
+        pending_append: m::AppendEntries,
     ) -> Result<m::AppendReply, Refused> {
-        let reply = network::append_entries(&self.raft, untold).await;
+        let reply = network::append_entries(&self.raft, pending_append).await;
         if !matches!(reply, Ok(m::AppendReply::Success)) {
             if let Ok(refusal) = &reply {
                 tracing::error!("raft has refused entries that are in the log: {refusal:?}");
@@ -428,8 +430,8 @@ impl Consensus {
     /// This node does not lead, or the change was not committed.
     pub async fn remove(&self, node: NodeId) -> Result<(), String> {
         let (own, mut voters) = {
-            let look = self.status();
-            (look.node(), look.voters())
+            let status = self.status();
+            (status.node(), status.voters())
         };
         if voters.remove(&node) {
             let changed = self.raft.change_membership(voters, node != own).await;

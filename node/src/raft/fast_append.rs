@@ -19,6 +19,7 @@ use cairn_store::log::{self, Log};
 use parking_lot::Mutex;
 
 use super::{pacing, runtime};
+use crate::ops::backoff::Backoff;
 
 /// Maximum delay before openraft learns of an entry.
 pub(super) const TICK: Duration = Duration::from_millis(4);
@@ -40,7 +41,7 @@ struct State {
     /// Number of messages that openraft is processing. Each disables the fast path.
     holds: usize,
     /// The appends not yet passed to openraft, merged into one.
-    untold: Option<AppendEntries>,
+    pending_append: Option<AppendEntries>,
     /// Logged entries that openraft has yet to append, whether or not they were passed to it.
     ahead: usize,
     /// Whether a task is waiting for the next tick.
@@ -75,7 +76,7 @@ impl FastAppend {
             && state.holds == 0
             && (state.vote, Some(state.last?)) == (Some(append.vote), append.prev)
             && has_only_operations(append)
-            && !state.untold.iter().chain([append]).any(pacing::is_full);
+            && !state.pending_append.iter().chain([append]).any(pacing::is_full);
         if !is_steady {
             return None;
         }
@@ -89,9 +90,9 @@ impl FastAppend {
         self.log.append_now(&entries.collect::<Vec<_>>()).ok()?;
         state.last = Some(last);
         state.ahead += append.entries.len();
-        match &mut state.untold {
-            Some(untold) => extend(untold, append),
-            None => state.untold = Some(append.clone()),
+        match &mut state.pending_append {
+            Some(pending_append) => extend(pending_append, append),
+            None => state.pending_append = Some(append.clone()),
         }
         Some(!std::mem::replace(&mut state.has_timer, true))
     }
@@ -100,7 +101,7 @@ impl FastAppend {
     pub(super) fn tick(&self) -> Option<AppendEntries> {
         let mut state = self.state.lock();
         state.has_timer = false;
-        state.untold.take()
+        state.pending_append.take()
     }
 
     /// Disables the fast path for a leader's message. Also returns the pending append, which
@@ -108,7 +109,7 @@ impl FastAppend {
     pub(super) fn hold(&self) -> (Hold<'_>, Option<AppendEntries>) {
         let mut state = self.state.lock();
         state.holds += 1;
-        (Hold { steady: self, is_pause: false }, state.untold.take())
+        (Hold { steady: self, is_pause: false }, state.pending_append.take())
     }
 
     /// Disables the fast path for an election or a snapshot, and waits until openraft knows the
@@ -116,8 +117,9 @@ impl FastAppend {
     pub(super) async fn pause(&self) -> Hold<'_> {
         self.state.lock().holds += 1;
         let hold = Hold { steady: self, is_pause: true };
+        let mut backoff = Backoff::fast();
         while self.state.lock().ahead > 0 {
-            runtime::sleep(TICK / 4).await;
+            runtime::sleep(backoff.next_delay()).await;
         }
         hold
     }

@@ -34,7 +34,7 @@ struct LeaderContact {
     /// Time and commit index of a later message, possibly not applied yet.
     next: Option<(Instant, u64)>,
     /// The highest commit index received. A delayed message carries a lower one.
-    agreed_max: u64,
+    committed_max: u64,
     /// When contact resumed after the last long silence.
     back: Option<Instant>,
 }
@@ -49,9 +49,9 @@ impl LeaderContact {
             Some((last, back)) => back + (now - last).saturating_sub(MAX_MESSAGE_GAP),
             None => now,
         });
-        self.agreed_max = self.agreed_max.max(agreed);
+        self.committed_max = self.committed_max.max(agreed);
         if self.next.is_none() {
-            self.next = Some((now, self.agreed_max));
+            self.next = Some((now, self.committed_max));
         }
         self.apply(applied);
     }
@@ -80,9 +80,9 @@ pub struct LeaderView {
     /// The lease's expiry time, in executor nanoseconds; 0 without a lease.
     lease_until: AtomicU64,
     /// Contact with the current leader.
-    told: Mutex<LeaderContact>,
+    leader_contact: Mutex<LeaderContact>,
     /// When the group lost its leader, in executor nanoseconds; 0 if it has one.
-    unled_since: AtomicU64,
+    leaderless_since: AtomicU64,
     /// The term in which a leadership transfer started. That term has no lease any more.
     handed_over: Mutex<Option<u64>>,
 }
@@ -147,11 +147,11 @@ impl LeaderView {
     /// index is in the leader's own term, and so covers all earlier commits. `applied` is the local
     /// applied index.
     pub fn on_leader_message(&self, now: Instant, agreed: u64, is_whole: bool, applied: u64) {
-        let mut told = self.told.lock();
-        told.record(now, agreed, applied);
+        let mut leader_contact = self.leader_contact.lock();
+        leader_contact.record(now, agreed, applied);
         if !self.has_caught_up() {
-            told.whole = told.whole.or(is_whole.then_some(agreed));
-            if told.whole.is_some_and(|whole| whole <= applied) {
+            leader_contact.whole = leader_contact.whole.or(is_whole.then_some(agreed));
+            if leader_contact.whole.is_some_and(|whole| whole <= applied) {
                 self.mark_caught_up();
             }
         }
@@ -186,39 +186,41 @@ impl LeaderView {
 
     /// Returns the time since the leader's last message, if any.
     pub fn heard_ago(&self, now: Instant) -> Option<Duration> {
-        self.told.lock().last.map(|at| now - at)
+        self.leader_contact.lock().last.map(|at| now - at)
     }
 
     /// Returns the time since the leader's last message, and the maximum staleness of the state at
     /// `applied`. They are `None` if the leader was never heard, or the follower never caught up.
     pub fn silence(&self, now: Instant, applied: u64) -> (Option<Duration>, Option<Duration>) {
-        let mut told = self.told.lock();
-        told.apply(applied);
-        (told.last.map(|at| now - at), told.fresh.map(|at| now - at))
+        let mut leader_contact = self.leader_contact.lock();
+        leader_contact.apply(applied);
+        (leader_contact.last.map(|at| now - at), leader_contact.fresh.map(|at| now - at))
     }
 
     /// Whether the state at `applied` recently matched the leader's commit index.
     pub fn is_in_sync(&self, now: Instant, applied: u64) -> bool {
-        let mut told = self.told.lock();
-        told.apply(applied);
-        let Some((fresh, back)) = told.fresh.zip(told.back) else { return false };
+        let mut leader_contact = self.leader_contact.lock();
+        leader_contact.apply(applied);
+        let Some((fresh, back)) = leader_contact.fresh.zip(leader_contact.back) else {
+            return false;
+        };
         now - fresh <= SILENCE_TIMEOUT && fresh >= back + BACKLOG_WINDOW
     }
 
     /// Records whether the group has a leader with a quorum at `now`.
     pub fn set_has_leader(&self, is_led: bool, now: Instant) {
-        let since = self.unled_since.load(Ordering::Relaxed);
+        let since = self.leaderless_since.load(Ordering::Relaxed);
         let since = match (is_led, since) {
             (true, _) => 0,
             (false, 0) => now.nanos(),
             (false, since) => since,
         };
-        self.unled_since.store(since, Ordering::Relaxed);
+        self.leaderless_since.store(since, Ordering::Relaxed);
     }
 
     /// Returns how long the group has had no leader.
     pub fn leaderless_for(&self, now: Instant) -> Duration {
-        match self.unled_since.load(Ordering::Relaxed) {
+        match self.leaderless_since.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
             since => now - Instant::from_nanos(since),
         }
@@ -250,11 +252,11 @@ mod tests {
 
     #[test]
     fn a_message_that_comes_late_does_not_make_a_follower_fresh() {
-        let mut told = LeaderContact::default();
+        let mut leader_contact = LeaderContact::default();
         for (at, agreed, applied) in [(1, 5, 0), (2, 9, 0), (3, 6, 7)] {
-            told.record(Instant::from_nanos(at), agreed, applied);
+            leader_contact.record(Instant::from_nanos(at), agreed, applied);
         }
-        assert_eq!(told.fresh, Some(Instant::from_nanos(1)));
+        assert_eq!(leader_contact.fresh, Some(Instant::from_nanos(1)));
     }
 
     fn at(nanos: u64) -> impl FnOnce() -> Instant {

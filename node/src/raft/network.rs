@@ -89,8 +89,8 @@ impl Network {
             class,
             beats: 0,
             limits: self.timeouts.append(),
-            patience: self.timeouts.append().0,
-            is_away: false,
+            timeout: self.timeouts.append().0,
+            is_unreachable: false,
             pacing: Arc::clone(&self.pacing),
             positions: Arc::clone(&self.positions),
             steady: Arc::clone(&self.steady),
@@ -130,9 +130,9 @@ pub struct Peer {
     /// Minimum and maximum append timeout.
     limits: (Duration, Duration),
     /// Timeout of the next append, excluding transfer time.
-    patience: Duration,
+    timeout: Duration,
     /// The member was unreachable at the last attempt.
-    is_away: bool,
+    is_unreachable: bool,
     /// Pacing state, shared with this peer's append stream.
     pace: Arc<Mutex<FollowerPace>>,
 }
@@ -175,9 +175,9 @@ impl Peer {
     async fn append(&mut self, append: AppendEntries) -> Result<Reply, RPCError<TypeConfig>> {
         let executor = runtime::current();
         let len_bytes: usize = append.entries.iter().map(|entry| entry.payload.len()).sum();
-        let deadline = match self.is_away {
+        let deadline = match self.is_unreachable {
             true => self.limits.0,
-            false => self.patience + Duration::from_micros(len_bytes as u64 / MIN_BYTES_PER_US),
+            false => self.timeout + Duration::from_micros(len_bytes as u64 / MIN_BYTES_PER_US),
         };
         let (last, is_full) =
             (append.entries.last().map(|entry| entry.id), pacing::is_full(&append));
@@ -188,7 +188,7 @@ impl Peer {
         let late = CallError::Timeout { to: self.to, after: deadline };
         let reply = runtime::within(2 * deadline, reply).await.unwrap_or(Err(late));
         let took = executor.now() - start;
-        self.is_away = matches!(reply, Err(CallError::Unreachable { .. }));
+        self.is_unreachable = matches!(reply, Err(CallError::Unreachable { .. }));
         let has_succeeded = matches!(reply, Ok(Reply::Append(AppendReply::Success)));
         match reached.filter(|_| has_succeeded) {
             Some(reached) if self.positions.record_match(self.to, reached.index) => {}
@@ -203,9 +203,9 @@ impl Peer {
             acknowledged.is_some_and(|last| self.pacing.record_ack(self.to, last, start));
         *self.pace.lock() = FollowerPace { round_trip: took, is_spare: is_spare && !is_full };
         match &reply {
-            Ok(_) => self.patience = (took * 4).clamp(self.limits.0, self.limits.1),
+            Ok(_) => self.timeout = (took * 4).clamp(self.limits.0, self.limits.1),
             Err(CallError::Timeout { .. }) => {
-                self.patience = (self.patience * 2).min(self.limits.1);
+                self.timeout = (self.timeout * 2).min(self.limits.1);
             }
             Err(_) => {}
         }
@@ -277,14 +277,14 @@ async fn worth_sending(
     pace: FollowerPace,
 ) -> Option<AppendEntriesRequest<TypeConfig>> {
     let next_tick = || runtime::current().sleep_until(pace.tick_after(runtime::now()));
-    let mut patience = pace.is_spare.then(next_tick);
-    if let Some(tick) = &mut patience {
+    let mut timeout = pace.is_spare.then(next_tick);
+    if let Some(tick) = &mut timeout {
         tick.await;
     }
     let mut request = input.next().await?;
     while request.entries.is_empty() {
-        let patience = patience.get_or_insert_with(next_tick);
-        match select(input.next(), patience).await {
+        let timeout = timeout.get_or_insert_with(next_tick);
+        match select(input.next(), timeout).await {
             Either::Left((Some(next), _)) => request = next,
             Either::Left((None, _)) | Either::Right(_) => break,
         }

@@ -58,15 +58,15 @@ pub struct Pacing {
     /// The last entry that each voter has acknowledged to this node.
     voters: Mutex<BTreeMap<NodeId, Option<(Term, LogIndex)>>>,
     /// Batching is off until this time, in nanoseconds.
-    hurried_until: AtomicU64,
+    unbatched_until: AtomicU64,
 }
 
 impl Pacing {
     /// With `wait_for_disk`, batching is always off: any disk may be the slow one, including the
     /// leader's.
     pub fn new(wait_for_disk: bool) -> Pacing {
-        let hurried_until = AtomicU64::new(if wait_for_disk { u64::MAX } else { 0 });
-        Pacing { voters: Mutex::default(), hurried_until }
+        let unbatched_until = AtomicU64::new(if wait_for_disk { u64::MAX } else { 0 });
+        Pacing { voters: Mutex::default(), unbatched_until }
     }
 
     /// Resets the state for these voters, which include the leader.
@@ -76,7 +76,7 @@ impl Pacing {
 
     /// Turns batching off for a while.
     pub fn pause_batching(&self, now: Instant) {
-        self.hurried_until.fetch_max((now + BATCHING_PAUSE).nanos(), Ordering::Relaxed);
+        self.unbatched_until.fetch_max((now + BATCHING_PAUSE).nanos(), Ordering::Relaxed);
     }
 
     /// Records that `node` has the entries up to `last`. Returns true if no client was waiting for
@@ -85,7 +85,7 @@ impl Pacing {
         let (mut voters, last) = (self.voters.lock(), Some((last.term, last.index)));
         let quicker = voters.iter().filter(|(other, has)| **other != node && **has >= last).count();
         voters.entry(node).and_modify(|has| *has = last);
-        quicker >= voters.len() / 2 && now.nanos() >= self.hurried_until.load(Ordering::Relaxed)
+        quicker >= voters.len() / 2 && now.nanos() >= self.unbatched_until.load(Ordering::Relaxed)
     }
 }
 

@@ -15,9 +15,9 @@ use super::timeouts::Timeouts;
 #[derive(Debug)]
 pub struct QuorumCheck {
     /// How long a leader keeps sending without a quorum: two election timeouts.
-    speak: Duration,
+    send_for: Duration,
     /// How long it then stays silent: enough for timeout, pre-vote and election.
-    keep_still: Duration,
+    silent_for: Duration,
     /// When it became leader or sent the latest quorum-acknowledged message, in executor
     /// nanoseconds; 0 if it does not lead.
     at: AtomicU64,
@@ -26,8 +26,8 @@ pub struct QuorumCheck {
 impl QuorumCheck {
     /// Derives both periods from the election timeout.
     pub fn new(timeouts: Timeouts) -> QuorumCheck {
-        let [speak, keep_still] = [2, 3].map(|times| times * timeouts.election());
-        QuorumCheck { speak, keep_still, at: AtomicU64::new(0) }
+        let [send_for, silent_for] = [2, 3].map(|times| times * timeouts.election());
+        QuorumCheck { send_for, silent_for, at: AtomicU64::new(0) }
     }
 
     /// Records whether this node leads, and the send time of the latest quorum-acknowledged
@@ -47,7 +47,7 @@ impl QuorumCheck {
     pub fn quorum_lost_for(&self, now: Instant) -> Option<Duration> {
         let at = self.at.load(Ordering::Relaxed);
         let unheard = now - Instant::from_nanos(at);
-        (at != 0 && unheard >= self.speak).then_some(unheard)
+        (at != 0 && unheard >= self.send_for).then_some(unheard)
     }
 
     /// Whether this node leads but has lost its quorum.
@@ -59,8 +59,9 @@ impl QuorumCheck {
     pub fn may_send(&self, now: Instant) -> bool {
         let at = self.at.load(Ordering::Relaxed);
         let unheard = now.nanos().saturating_sub(at);
-        let [speak, keep_still] = [self.speak, self.keep_still].map(|part| part.as_nanos() as u64);
-        at == 0 || unheard % (speak + keep_still) < speak
+        let [send_for, silent_for] =
+            [self.send_for, self.silent_for].map(|part| part.as_nanos() as u64);
+        at == 0 || unheard % (send_for + silent_for) < send_for
     }
 }
 
@@ -77,21 +78,21 @@ mod tests {
         let heard = QuorumCheck::new(Timeouts::default());
         assert!(heard.may_send(at(5000)), "no leader: nothing is held back");
         heard.update(true, None, || at(10_000));
-        let [speak, keep_still] =
-            [heard.speak, heard.keep_still].map(|part| part.as_millis() as u64);
+        let [send_for, silent_for] =
+            [heard.send_for, heard.silent_for].map(|part| part.as_millis() as u64);
         let mut turn = 10_000;
         for _ in 0..3 {
-            assert!(heard.may_send(at(turn)) && heard.may_send(at(turn + speak - 1)));
-            turn += speak;
-            assert!(!heard.may_send(at(turn)) && !heard.may_send(at(turn + keep_still - 1)));
+            assert!(heard.may_send(at(turn)) && heard.may_send(at(turn + send_for - 1)));
+            turn += send_for;
+            assert!(!heard.may_send(at(turn)) && !heard.may_send(at(turn + silent_for - 1)));
             assert!(heard.has_lost_quorum(at(turn)));
-            turn += keep_still;
+            turn += silent_for;
         }
         heard.update(true, Some(at(turn)), || at(turn + 50));
-        assert!(heard.may_send(at(turn + speak - 1)) && !heard.may_send(at(turn + speak)));
-        assert!(!heard.has_lost_quorum(at(turn + speak - 1)));
-        heard.update(false, Some(at(turn)), || at(turn + speak));
-        assert!(heard.may_send(at(turn + speak)));
+        assert!(heard.may_send(at(turn + send_for - 1)) && !heard.may_send(at(turn + send_for)));
+        assert!(!heard.has_lost_quorum(at(turn + send_for - 1)));
+        heard.update(false, Some(at(turn)), || at(turn + send_for));
+        assert!(heard.may_send(at(turn + send_for)));
     }
 
     #[test]

@@ -219,7 +219,7 @@ pub struct Executor {
     seeds: Mutex<Seeds>,
     /// Randomizes the task order in a simulation.
     shuffle: Option<Mutex<Seeds>>,
-    bell: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    wake_hook: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// The thread parked in [`Executor::block_on`], if any.
     blocked: Mutex<Option<Thread>>,
     /// All spawned tasks; tracked only in a simulation.
@@ -279,7 +279,7 @@ impl Executor {
             seeds: Mutex::new(seeds),
             simulated: shuffle.is_some().then(Mutex::default),
             shuffle: shuffle.map(Mutex::new),
-            bell: OnceLock::new(),
+            wake_hook: OnceLock::new(),
             blocked: Mutex::default(),
             machine: OnceLock::new(),
             itself: Weak::clone(itself),
@@ -293,9 +293,9 @@ impl Executor {
 
     /// Sets the hook that is called when a task is woken from outside the executor. Set it once. It
     /// must not run tasks, since the waker may hold locks.
-    pub fn set_wake_hook(&self, bell: Box<dyn Fn() + Send + Sync>) {
+    pub fn set_wake_hook(&self, wake_hook: Box<dyn Fn() + Send + Sync>) {
         // A second call would be a wiring bug; the first hook stays.
-        let _ = self.bell.set(bell);
+        let _ = self.wake_hook.set(wake_hook);
     }
 
     /// Returns the current time on the executor's clock.
@@ -342,11 +342,12 @@ impl Executor {
     pub fn block_on<T>(self: &Arc<Self>, future: impl Future<Output = T>) -> T {
         let mut future = pin!(unconstrained(future));
         *self.blocked.lock() = Some(std::thread::current());
-        let unblock = Arc::new(Unblock { executor: Arc::clone(self), rung: AtomicBool::new(true) });
+        let unblock =
+            Arc::new(Unblock { executor: Arc::clone(self), is_signaled: AtomicBool::new(true) });
         let waker = Waker::from(Arc::clone(&unblock));
         loop {
             self.run();
-            if unblock.rung.swap(false, Ordering::AcqRel) {
+            if unblock.is_signaled.swap(false, Ordering::AcqRel) {
                 let _inside = self.enter();
                 if let Poll::Ready(done) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
                     *self.blocked.lock() = None;
@@ -365,7 +366,7 @@ impl Executor {
         if self.work_machine() {
             return;
         }
-        if !self.has_ready() && !unblock.rung.load(Ordering::Acquire) {
+        if !self.has_ready() && !unblock.is_signaled.load(Ordering::Acquire) {
             let until_next = self.next_timer().map_or(LONGEST, |at| at - self.now());
             std::thread::park_timeout(until_next.min(LONGEST));
         }
@@ -428,7 +429,7 @@ impl Executor {
 
     /// Wakes the timer thread, or cancels its next wait.
     pub fn wake_timer_thread(&self) {
-        self.alarm.ring();
+        self.alarm.signal();
     }
 
     /// Wakes the timer thread for a task that no client awaits. A [low-priority](low_priority)
@@ -436,7 +437,7 @@ impl Executor {
     pub fn wake_timer_thread_lazily(&self) {
         match IS_PATIENT.get() {
             true => self.alarm.ring_by(self.now() + LAZY_WAKE_DELAY),
-            false => self.alarm.ring(),
+            false => self.alarm.signal(),
         }
     }
 
@@ -463,17 +464,17 @@ impl Executor {
 
     fn push(&self, task: Arc<Task>) {
         self.ready.lock().push_back(task);
-        self.ring();
+        self.signal();
     }
 
-    fn ring(&self) {
+    fn signal(&self) {
         if self.is_current() {
             return;
         }
         if let Some(blocked) = self.blocked.lock().as_ref() {
             blocked.unpark();
-        } else if let Some(bell) = self.bell.get() {
-            bell();
+        } else if let Some(wake_hook) = self.wake_hook.get() {
+            wake_hook();
         }
     }
 
@@ -532,13 +533,13 @@ impl Wake for Task {
 /// Wakes a thread in [`Executor::block_on`].
 struct Unblock {
     executor: Arc<Executor>,
-    rung: AtomicBool,
+    is_signaled: AtomicBool,
 }
 
 impl Wake for Unblock {
     fn wake(self: Arc<Self>) {
-        self.rung.store(true, Ordering::Release);
-        self.executor.ring();
+        self.is_signaled.store(true, Ordering::Release);
+        self.executor.signal();
     }
 }
 
@@ -718,8 +719,8 @@ mod tests {
     pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         runtime.expect("a runtime").block_on(async {
-            let patience = std::time::Duration::from_secs(30);
-            tokio::time::timeout(patience, future).await.expect("no wake-up is lost")
+            let timeout = std::time::Duration::from_secs(30);
+            tokio::time::timeout(timeout, future).await.expect("no wake-up is lost")
         })
     }
 
@@ -778,8 +779,8 @@ mod tests {
     #[test]
     fn the_wake_hook_runs_only_for_external_wakeups() {
         let executor = Executor::new();
-        let rung = Arc::<AtomicU64>::default();
-        let count = Arc::clone(&rung);
+        let is_signaled = Arc::<AtomicU64>::default();
+        let count = Arc::clone(&is_signaled);
         executor.set_wake_hook(Box::new(move || {
             count.fetch_add(1, Ordering::Relaxed);
         }));
@@ -788,11 +789,11 @@ mod tests {
             GroupRuntime::spawn(async {}).await.expect("runs");
             receiver.await.expect("sent");
         });
-        assert_eq!(rung.load(Ordering::Relaxed), 1, "for the task itself");
+        assert_eq!(is_signaled.load(Ordering::Relaxed), 1, "for the task itself");
         executor.run();
-        assert_eq!(rung.load(Ordering::Relaxed), 1, "for nothing inside");
+        assert_eq!(is_signaled.load(Ordering::Relaxed), 1, "for nothing inside");
         sender.send(()).expect("awaited");
-        assert_eq!(rung.load(Ordering::Relaxed), 2);
+        assert_eq!(is_signaled.load(Ordering::Relaxed), 2);
         assert!(executor.has_ready());
         executor.run();
         assert!(!executor.has_ready());

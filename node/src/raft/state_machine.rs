@@ -59,8 +59,9 @@ pub enum SnapshotData {
 /// The completion of a slow apply that was offloaded to another thread.
 pub type OffloadedApply = Pin<Box<dyn Future<Output = Result<(), GroupError>> + Send>>;
 
-/// Poll interval while an apply is offloaded.
-const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Poll interval while an apply is offloaded. No backoff: a waiter must catch the short gaps
+/// between consecutive slow entries.
+pub(crate) const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Waits while an apply is offloaded, or applying is not yet allowed. openraft's tasks must not
 /// block on the engine, which would stall all of them. No new apply starts until the calling task

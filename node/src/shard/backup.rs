@@ -18,8 +18,10 @@ use cairn_store::{BackupHeader, BackupWriter, Export, Store, StoreError, Transfe
 use parking_lot::Mutex;
 
 use super::replica::Replica;
+use crate::ops::backoff::Backoff;
 use crate::ops::count_guard::CountGuard;
-use crate::raft::runtime::Instant;
+use crate::raft::runtime::{Executor, Instant};
+use crate::raft::snapshot::source::read_chunk;
 
 /// How long the reader may take for one chunk.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,7 +29,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same wait for a cluster-wide snapshot, which holds space on all nodes meanwhile.
 pub const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The build name recorded in a backup.
 pub const WRITTEN_BY: &str = concat!("cairn ", env!("CARGO_PKG_VERSION"));
 
@@ -35,15 +36,15 @@ const BACKUP_IN_PROGRESS: &str =
     "another backup is being taken from this node: wait for it to finish, or ask another node";
 
 /// A replica's backup state. Only one backup runs at a time, since each costs time and space.
-#[derive(Debug, Default)]
-pub(crate) struct Backups {
+pub struct Backups {
+    executor: Arc<Executor>,
     current: Mutex<Weak<Backup>>,
     /// Number of backups waiting for a checkpoint.
     beginning: AtomicUsize,
-    /// See [`Replica::pin_shortages`].
+    /// See [`Self::pin_shortages`].
     shortages: AtomicUsize,
     /// The current backup and its reader, if that is another node.
-    lent: Mutex<Option<(NodeId, Arc<Backup>)>>,
+    remote: Mutex<Option<(NodeId, Arc<Backup>)>>,
 }
 
 /// The state that a backup must include.
@@ -67,16 +68,16 @@ impl BackupPoint {
 
 /// A backup of one checkpoint. Dropping it releases the pin.
 pub struct Backup {
-    about: BackupHeader,
+    header: BackupHeader,
     state: Mutex<State>,
 }
 
 enum State {
-    Begun(ChunkCursor),
+    Running(ChunkCursor),
     /// Fully read.
-    Whole,
+    Complete,
     /// Aborted, for this reason.
-    LetGo(String),
+    Aborted(String),
 }
 
 /// The read position of a running backup.
@@ -92,19 +93,73 @@ struct ChunkCursor {
 
 impl std::fmt::Debug for Backup {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Backup").field("about", &self.about).finish_non_exhaustive()
+        f.debug_struct("Backup").field("about", &self.header).finish_non_exhaustive()
     }
 }
 
 impl Backups {
+    pub(super) fn new(executor: &Arc<Executor>) -> Backups {
+        Backups {
+            executor: Arc::clone(executor),
+            current: Mutex::default(),
+            beginning: AtomicUsize::new(0),
+            shortages: AtomicUsize::new(0),
+            remote: Mutex::default(),
+        }
+    }
+
+    /// Checks that a backup can start. Call it before any waiting, to fail fast.
+    ///
+    /// # Errors
+    /// Another backup is running.
+    pub fn check_none_running(&self) -> Result<(), String> {
+        self.current().map_or(Ok(()), |_| Err(BACKUP_IN_PROGRESS.to_owned()))
+    }
+
+    /// Whether a backup is running or starting.
+    pub fn is_running(&self) -> bool {
+        self.current().is_some() || self.beginning.load(Ordering::Relaxed) > 0
+    }
+
+    /// Aborts a backup whose reader is gone or stuck.
+    pub fn abort_idle(&self) {
+        let Some(backup) = self.current() else { return };
+        let is_silent = match &*backup.state.lock() {
+            State::Running(cursor) => self.executor.now() - cursor.used > IDLE_TIMEOUT,
+            _ => false,
+        };
+        if is_silent {
+            let seconds = IDLE_TIMEOUT.as_secs();
+            backup
+                .abort(format!("the client read nothing for {seconds} s: start the backup again"));
+            self.remote.lock().take_if(|(_, remote)| Arc::ptr_eq(remote, &backup));
+        }
+    }
+
+    /// Returns how many times writers have needed space held by a pinned root. A save aborts when
+    /// this increases.
+    pub fn pin_shortages(&self) -> usize {
+        self.shortages.load(Ordering::Relaxed)
+    }
+
+    /// Aborts the running backup to free space for writers. Returns false if there is none.
+    pub(crate) fn abort_for_space(&self) -> bool {
+        self.shortages.fetch_add(1, Ordering::Relaxed);
+        let Some(backup) = self.current() else { return false };
+        let text = "writers needed the space that the backup was retaining: retry under a lighter \
+                    write load or from another node, or give this one more --memory";
+        backup.abort(text.to_owned());
+        true
+    }
+
     fn current(&self) -> Option<Arc<Backup>> {
         self.current.lock().upgrade().filter(|backup| backup.is_running())
     }
 
     /// Returns the backup `id` that `node` is reading.
     fn read_by(&self, node: NodeId, id: [u8; 16]) -> Result<Arc<Backup>, String> {
-        let lent = self.lent.lock();
-        let found = lent.as_ref().filter(|(to, backup)| *to == node && backup.about.id == id);
+        let remote = self.remote.lock();
+        let found = remote.as_ref().filter(|(to, backup)| *to == node && backup.header.id == id);
         found.map(|(_, backup)| Arc::clone(backup)).ok_or_else(|| {
             "this node has restarted or released the backup: start the backup again".to_owned()
         })
@@ -113,25 +168,25 @@ impl Backups {
 
 impl Backup {
     fn new(export: Export, replica: &Replica, id: [u8; 16]) -> Backup {
-        let mut about = BackupHeader::of(&export, id, WRITTEN_BY, replica.wall_ms());
+        let mut header = BackupHeader::of(&export, id, WRITTEN_BY, replica.wall_ms());
         if let Ok(Some(pin)) = replica.read().store().pin_snapshot(&backup_snapshot_name(&id)) {
             // Count the snapshot's keys, since later writes are not restored.
-            about.keys = pin.view().all_keys();
+            header.keys = pin.view().all_keys();
         }
         let (export, used) = (Arc::new(export), replica.executor().now());
-        let pieces = ChunkCursor { export, writer: None, next: 0, used, took: Duration::ZERO };
-        Backup { about, state: Mutex::new(State::Begun(pieces)) }
+        let cursor = ChunkCursor { export, writer: None, next: 0, used, took: Duration::ZERO };
+        Backup { header, state: Mutex::new(State::Running(cursor)) }
     }
 
     /// Returns the backup's metadata.
     pub fn metadata(&self) -> &BackupHeader {
-        &self.about
+        &self.header
     }
 
     /// Returns how long the last chunk took to produce.
     pub fn last_chunk_duration(&self) -> Duration {
         match &*self.state.lock() {
-            State::Begun(pieces) => pieces.took,
+            State::Running(cursor) => cursor.took,
             _ => Duration::ZERO,
         }
     }
@@ -139,27 +194,27 @@ impl Backup {
     /// Whether the data is sharded, so that this pool is only a part.
     pub fn is_sharded(&self) -> bool {
         match &*self.state.lock() {
-            State::Begun(pieces) => read_shard_map(&pieces.export.view()).is_some(),
+            State::Running(cursor) => read_shard_map(&cursor.export.view()).is_some(),
             _ => false,
         }
     }
 
     /// Renews the idle timeout.
     pub fn keep_alive(&self, replica: &Replica) {
-        if let State::Begun(pieces) = &mut *self.state.lock() {
-            pieces.used = replica.executor().now();
+        if let State::Running(cursor) = &mut *self.state.lock() {
+            cursor.used = replica.executor().now();
         }
     }
 
     fn is_running(&self) -> bool {
-        matches!(*self.state.lock(), State::Begun(_))
+        matches!(*self.state.lock(), State::Running(_))
     }
 
     fn abort(&self, why: String) {
         let mut state = self.state.lock();
-        if let State::Begun(_) = *state {
+        if let State::Running(_) = *state {
             tracing::warn!("a backup was aborted: {why}");
-            *state = State::LetGo(why);
+            *state = State::Aborted(why);
         }
     }
 
@@ -170,49 +225,43 @@ impl Backup {
     pub fn next(&self, replica: &Replica) -> Result<Option<Vec<u8>>, String> {
         let start = replica.executor().now();
         let (export, number) = match &*self.state.lock() {
-            State::Begun(ChunkCursor { export, writer, next, .. }) => {
+            State::Running(ChunkCursor { export, writer, next, .. }) => {
                 (Arc::clone(export), writer.is_some().then_some(*next))
             }
-            State::Whole => return Ok(None),
-            State::LetGo(why) => return Err(why.clone()),
+            State::Complete => return Ok(None),
+            State::Aborted(why) => return Err(why.clone()),
         };
-        let chunk = number.map_or(Ok(None), |number| gather(&export, replica, number));
-        let chunk = chunk.inspect_err(|why| self.abort(why.clone()))?;
+        let chunk = number.map_or(Ok(None), |number| read_chunk(&export, replica, number));
+        let chunk =
+            chunk.map_err(|error| failed(&error)).inspect_err(|why| self.abort(why.clone()))?;
         drop(export);
         let mut state = self.state.lock();
-        let pieces = match &mut *state {
-            State::Begun(pieces) => pieces,
-            State::Whole => return Ok(None),
+        let cursor = match &mut *state {
+            State::Running(cursor) => cursor,
+            State::Complete => return Ok(None),
             // Aborted while the chunk was gathered.
-            State::LetGo(why) => return Err(why.clone()),
+            State::Aborted(why) => return Err(why.clone()),
         };
         let mut out = Vec::with_capacity(chunk.as_ref().map_or(0, |chunk| chunk.len() + 4));
-        pieces.used = replica.executor().now();
-        pieces.took = pieces.used - start;
-        match (pieces.writer.take(), chunk) {
+        cursor.used = replica.executor().now();
+        cursor.took = cursor.used - start;
+        match (cursor.writer.take(), chunk) {
             (None, _) => {
-                let head = pieces.export.head();
-                pieces.writer = Some(BackupWriter::begin(&self.about, head, &mut out));
+                let head = cursor.export.head();
+                cursor.writer = Some(BackupWriter::begin(&self.header, head, &mut out));
             }
             (Some(mut writer), Some(chunk)) => {
                 writer.put(&chunk, &mut out);
-                pieces.writer = Some(writer);
-                pieces.next += 1;
+                cursor.writer = Some(writer);
+                cursor.next += 1;
             }
             (Some(writer), None) => {
                 writer.end(&mut out);
-                *state = State::Whole;
+                *state = State::Complete;
             }
         }
         Ok(Some(out))
     }
-}
-
-/// Reads a chunk one slab at a time, to keep the engine's lock hold times short.
-fn gather(export: &Export, replica: &Replica, number: u64) -> Result<Option<Vec<u8>>, String> {
-    let Some(mut chunk) = export.begin(number) else { return Ok(None) };
-    while export.gather(replica.read().store(), &mut chunk).map_err(|error| failed(&error))? {}
-    export.seal(chunk).map(Some).map_err(|error| failed(&error))
 }
 
 fn failed(error: &TransferError) -> String {
@@ -228,14 +277,6 @@ fn failed(error: &TransferError) -> String {
 }
 
 impl Replica {
-    /// Checks that a backup can start. Call it before any waiting, to fail fast.
-    ///
-    /// # Errors
-    /// Another backup is running.
-    pub fn check_no_backup(&self) -> Result<(), String> {
-        self.backups.current().map_or(Ok(()), |_| Err(BACKUP_IN_PROGRESS.to_owned()))
-    }
-
     /// Starts a backup of this node's pool. A follower can serve it too, which offloads the leader.
     ///
     /// # Errors
@@ -243,10 +284,10 @@ impl Replica {
     pub async fn begin_backup(
         self: &Arc<Self>,
         id: [u8; 16],
-        holds: BackupPoint,
+        point: BackupPoint,
     ) -> Result<Arc<Backup>, String> {
         let _begins = CountGuard::begin(&self.backups.beginning);
-        let export = self.await_checkpoint(holds).await?;
+        let export = self.await_checkpoint(point).await?;
         let mut current = self.backups.current.lock();
         if current.upgrade().is_some_and(|backup| backup.is_running()) {
             return Err(BACKUP_IN_PROGRESS.to_owned());
@@ -256,30 +297,31 @@ impl Replica {
         Ok(backup)
     }
 
-    /// Waits for a checkpoint that contains `holds`, and pins it.
-    async fn await_checkpoint(&self, holds: BackupPoint) -> Result<Export, String> {
+    /// Waits for a checkpoint that contains `point`, and pins it.
+    async fn await_checkpoint(&self, point: BackupPoint) -> Result<Export, String> {
         let (start, mut is_asked) = (self.executor().now(), false);
+        let mut backoff = Backoff::fast();
         loop {
             let export = self.read().store().export();
             let held = export.head().applied().1;
             let snapshots = || export.view().snapshots().unwrap_or_default();
-            if holds.is_in(held, |name| snapshots().iter().any(|there| there.name == name)) {
+            if point.is_in(held, |name| snapshots().iter().any(|there| there.name == name)) {
                 return Ok(export);
             }
             drop(export);
             let is_applied = |store: &Store| {
-                holds.is_in(self.applied(), |name| matches!(store.pin_snapshot(name), Ok(Some(_))))
+                point.is_in(self.applied(), |name| matches!(store.pin_snapshot(name), Ok(Some(_))))
             };
             if !is_asked && is_applied(self.read().store()) {
-                self.request_checkpoint();
+                self.pool.pace.request_checkpoint();
                 is_asked = true;
             }
-            let within = match holds {
+            let within = match point {
                 BackupPoint::Upto(_) => CHECKPOINT_TIMEOUT,
                 BackupPoint::Moment(_) => SNAPSHOT_TIMEOUT,
             };
             if self.executor().now() - start > within || self.stop_reason().is_some() {
-                let lacks = match holds {
+                let lacks = match point {
                     BackupPoint::Upto(upto) => format!("those up to {upto} were acknowledged"),
                     BackupPoint::Moment(_) => {
                         format!("the snapshot of shard {} was taken", self.shard())
@@ -290,7 +332,7 @@ impl Replica {
                      again, or ask another node"
                 ));
             }
-            self.executor().sleep(POLL_INTERVAL).await;
+            self.executor().sleep(backoff.next_delay()).await;
         }
     }
 
@@ -306,71 +348,35 @@ impl Replica {
         step: BackupStep,
     ) -> Result<Option<Vec<u8>>, String> {
         if matches!(step, BackupStep::Begin | BackupStep::BeginBehind) {
-            if !self.is_populated() {
+            if !self.raft.is_populated() {
                 return Err("this node has not synced the shard yet".to_owned());
             }
             // A node reads one backup at a time, so its previous one is over.
-            self.backups.lent.lock().take_if(|(node, _)| *node == to);
+            self.backups.remote.lock().take_if(|(node, _)| *node == to);
             // The lower half of the id holds the index.
             let upto = BackupPoint::Upto(LogIndex(u128::from_le_bytes(id) as u64));
-            let holds = if step == BackupStep::Begin { BackupPoint::Moment(id) } else { upto };
-            let backup = self.begin_backup(id, holds).await?;
-            let about = backup.metadata().encode().to_vec();
-            *self.backups.lent.lock() = Some((to, backup));
-            return Ok(Some(about));
+            let point = if step == BackupStep::Begin { BackupPoint::Moment(id) } else { upto };
+            let backup = self.begin_backup(id, point).await?;
+            let header = backup.metadata().encode().to_vec();
+            *self.backups.remote.lock() = Some((to, backup));
+            return Ok(Some(header));
         }
         let backup = self.backups.read_by(to, id)?;
         if step == BackupStep::Keep {
             backup.keep_alive(self);
             return Ok(None);
         }
-        let piece = match step {
+        let chunk = match step {
             BackupStep::Next => {
                 let (backup, replica) = (Arc::clone(&backup), Arc::clone(self));
-                let piece = self.executor().offload(move || backup.next(&replica)).await;
-                piece.ok_or("internal error; see the server's log")?
+                let chunk = self.executor().offload(move || backup.next(&replica)).await;
+                chunk.ok_or("internal error; see the server's log")?
             }
             _ => Ok(None),
         };
         if step == BackupStep::End || !backup.is_running() {
-            self.backups.lent.lock().take_if(|(_, lent)| Arc::ptr_eq(lent, &backup));
+            self.backups.remote.lock().take_if(|(_, remote)| Arc::ptr_eq(remote, &backup));
         }
-        piece
-    }
-
-    /// Whether a backup is running or starting.
-    pub fn has_running_backup(&self) -> bool {
-        self.backups.current().is_some() || self.backups.beginning.load(Ordering::Relaxed) > 0
-    }
-
-    /// Aborts a backup whose reader is gone or stuck.
-    pub fn abort_idle_backup(&self) {
-        let Some(backup) = self.backups.current() else { return };
-        let is_silent = match &*backup.state.lock() {
-            State::Begun(pieces) => self.executor().now() - pieces.used > IDLE_TIMEOUT,
-            _ => false,
-        };
-        if is_silent {
-            let seconds = IDLE_TIMEOUT.as_secs();
-            backup
-                .abort(format!("the client read nothing for {seconds} s: start the backup again"));
-            self.backups.lent.lock().take_if(|(_, lent)| Arc::ptr_eq(lent, &backup));
-        }
-    }
-
-    /// Returns how many times writers have needed space held by a pinned root. A save aborts when
-    /// this increases.
-    pub fn pin_shortages(&self) -> usize {
-        self.backups.shortages.load(Ordering::Relaxed)
-    }
-
-    /// Aborts the running backup to free space for writers. Returns false if there is none.
-    pub(crate) fn abort_backup_for_space(&self) -> bool {
-        self.backups.shortages.fetch_add(1, Ordering::Relaxed);
-        let Some(backup) = self.backups.current() else { return false };
-        let text = "writers needed the space that the backup was retaining: retry under a lighter \
-                    write load or from another node, or give this one more --memory";
-        backup.abort(text.to_owned());
-        true
+        chunk
     }
 }

@@ -106,7 +106,7 @@ pub struct Batch {
     /// Some operations use snapshots or branches, which cannot be executed speculatively.
     forks: bool,
     /// The preferred engine version, used if every member has it; 0 for none.
-    better_with: u16,
+    preferred_version: u16,
     /// The required engine version; 0 for any.
     engine_version: u16,
     /// The stage that holds its operations, if they exceed one log record.
@@ -126,7 +126,7 @@ pub struct Batch {
     /// The replies from that dry run.
     told: RecordedReplies,
     /// Total time of its speculative executions, including discarded ones.
-    rehearsal_nanos: u64,
+    speculation_nanos: u64,
     /// The tenant that sent it, if any.
     tenant: Option<TenantState>,
     /// The request for speculative execution, and its result.
@@ -154,7 +154,7 @@ pub struct Batch {
     elsewhere: Misrouted,
     apply_nanos: u64,
     /// Delivery attempts for blocked clients, interleaved with its steps.
-    hand_overs: Vec<DeliveryAttempt>,
+    delivery_attempts: Vec<DeliveryAttempt>,
     /// Cached slot and hash of the key of a single-step batch.
     located: Option<(SlotId, u64)>,
 }
@@ -204,7 +204,7 @@ impl Batch {
 
     /// Returns the bytes that the batch adds to a log entry.
     pub fn write_bytes(&self) -> usize {
-        self.writes.len() + self.hand_overs.iter().map(|next| next.ops.len()).sum::<usize>()
+        self.writes.len() + self.delivery_attempts.iter().map(|next| next.ops.len()).sum::<usize>()
     }
 
     /// Returns the total size of the batch's writes, reads and ready replies.
@@ -219,7 +219,7 @@ impl Batch {
 
     /// Returns the number of operations that the batch adds to a log entry.
     pub fn write_count(&self) -> u32 {
-        self.write_count + self.hand_overs.iter().map(|next| next.count).sum::<u32>()
+        self.write_count + self.delivery_attempts.iter().map(|next| next.count).sum::<u32>()
     }
 
     /// Returns the number of operations to execute, including those nested in transactions.
@@ -245,7 +245,7 @@ impl Batch {
 
     /// Returns the preferred engine version, used if every member has it.
     pub(crate) fn preferred_engine_version(&self) -> u16 {
-        self.better_with
+        self.preferred_version
     }
 
     /// Returns the required engine version; 0 for any.
@@ -260,11 +260,11 @@ impl Batch {
 
     /// Returns the operations as logged, with delivery attempts interleaved.
     pub(crate) fn logged(&self) -> Cow<'_, [u8]> {
-        if self.hand_overs.is_empty() {
+        if self.delivery_attempts.is_empty() {
             return Cow::Borrowed(&self.writes);
         }
         let (mut all, mut writes) = (Vec::with_capacity(self.write_bytes()), &self.writes[..]);
-        let mut given = self.hand_overs.iter().peekable();
+        let mut given = self.delivery_attempts.iter().peekable();
         for behind in 0..=self.steps.len() {
             if let Some(step) = behind.checked_sub(1).map(|last| self.steps[last])
                 && step.source == Source::Write
@@ -279,22 +279,24 @@ impl Batch {
     }
 
     /// Attaches delivery attempts, each positioned after a given number of steps.
-    pub(crate) fn set_deliveries(&mut self, hand_overs: Vec<DeliveryAttempt>) {
-        debug_assert!(hand_overs.is_sorted_by_key(|next| next.behind));
-        self.wide |=
-            hand_overs.iter().flat_map(DeliveryAttempt::operations).any(|op| is_amplifying(&op));
-        let tried = hand_overs.iter().flat_map(DeliveryAttempt::operations);
+    pub(crate) fn set_deliveries(&mut self, delivery_attempts: Vec<DeliveryAttempt>) {
+        debug_assert!(delivery_attempts.is_sorted_by_key(|next| next.behind));
+        self.wide |= delivery_attempts
+            .iter()
+            .flat_map(DeliveryAttempt::operations)
+            .any(|op| is_amplifying(&op));
+        let tried = delivery_attempts.iter().flat_map(DeliveryAttempt::operations);
         let needed = tried.map(|op| op.engine_version());
         self.engine_version = needed.fold(self.engine_version, u16::max);
-        let better = hand_overs.iter().flat_map(DeliveryAttempt::operations);
+        let better = delivery_attempts.iter().flat_map(DeliveryAttempt::operations);
         let better = better.map(|op| op.command.spec().better_with);
-        self.better_with = better.fold(self.better_with, u16::max);
-        self.hand_overs = hand_overs;
+        self.preferred_version = better.fold(self.preferred_version, u16::max);
+        self.delivery_attempts = delivery_attempts;
     }
 
     /// Whether it has delivery attempts for blocked clients.
     pub(crate) fn has_deliveries(&self) -> bool {
-        !self.hand_overs.is_empty()
+        !self.delivery_attempts.is_empty()
     }
 
     /// Cancels the delivery attempts attached to its steps, because the batch is not proposed yet.
@@ -305,7 +307,7 @@ impl Batch {
     }
 
     fn release_deliveries(&mut self, outcome: SubmissionOutcome) {
-        std::mem::take(&mut self.hand_overs).iter().for_each(|tried| tried.release(outcome));
+        std::mem::take(&mut self.delivery_attempts).iter().for_each(|tried| tried.release(outcome));
     }
 
     /// Iterates over the write operations, each with its 1-based step number.
@@ -364,7 +366,7 @@ impl Batch {
         self.wide |= !staged.is_empty() || is_amplifying_command(spec, argv);
         self.scripts |= spec.answered_by == AnsweredBy::Script;
         self.forks |= forks(spec.id);
-        self.better_with = self.better_with.max(spec.better_with);
+        self.preferred_version = self.preferred_version.max(spec.better_with);
         self.engine_version = self.engine_version.max(spec.engine_version_in(db, argv));
         self.write_count += 1;
         self.push_step(Source::Write, silent, self.writes.len() - start);
@@ -409,7 +411,7 @@ impl Batch {
         let needed = operations(body).flatten().map(|op| op.engine_version());
         self.engine_version = needed.fold(self.engine_version, u16::max);
         let better = commands.iter().map(|spec| spec.better_with);
-        self.better_with = better.fold(self.better_with, u16::max);
+        self.preferred_version = better.fold(self.preferred_version, u16::max);
         self.write_count += 1;
         self.inner_count += commands.len() as u32;
         self.push_step(Source::Write, silent, self.writes.len() - start);
@@ -506,7 +508,7 @@ impl Batch {
 
     /// Replaces all replies with the error `text`, since none of the batch is known to be durable.
     pub(crate) fn fail(&mut self, text: &str) {
-        std::mem::take(&mut self.hand_overs).iter().for_each(|tried| tried.fail(text));
+        std::mem::take(&mut self.delivery_attempts).iter().for_each(|tried| tried.fail(text));
         self.is_unlogged = true;
         self.undo_dry_run();
         self.replies.clear();
@@ -572,7 +574,7 @@ impl Batch {
     /// Returns the time spent on speculative execution and apply. For a forwarded batch this is the
     /// round trip, unless it is a tenant's.
     pub fn apply_nanos(&self) -> u64 {
-        self.apply_nanos + self.rehearsal_nanos
+        self.apply_nanos + self.speculation_nanos
     }
 
     /// Takes the deferred reads, each with its offset in the replies.
@@ -602,11 +604,11 @@ impl Batch {
         if std::mem::take(&mut self.scripts) || is_tried || self.tenant.is_some() {
             self.undo_dry_run();
             self.trial = SpeculationState::default();
-            (self.note_read, self.tenant, self.rehearsal_nanos) = (None, None, 0);
+            (self.note_read, self.tenant, self.speculation_nanos) = (None, None, 0);
         }
         self.steps.clear();
         (self.write_count, self.inner_count, self.wide, self.forks) = (0, 0, false, false);
-        (self.engine_version, self.better_with) = (0, 0);
+        (self.engine_version, self.preferred_version) = (0, 0);
         (self.located, self.staged, self.estimate) = (None, None, None);
         (self.guard, self.split, self.rest) = (None, None, None);
         (self.sender, self.logs_reads, self.is_unlogged) = (None, false, false);
@@ -620,7 +622,7 @@ impl Batch {
             }
         }
         self.apply_nanos = 0;
-        self.hand_overs.clear();
+        self.delivery_attempts.clear();
         self.elsewhere = Misrouted::default();
         std::mem::take(&mut self.effects)
     }

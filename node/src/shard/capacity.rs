@@ -105,10 +105,10 @@ pub(crate) fn demand_of_stage(len_bytes: usize, is_staged: bool) -> Demand {
 pub(crate) fn demand_if_ample(engine: &Engine, most: Demand, before: Demand) -> Option<Demand> {
     let most =
         engine.store().demand_with_dead_lists(most).and(engine.store().snapshot_demand_bound());
-    let room = before
+    let free_space = before
         .and(most)
         .and(Demand::of_any_size(most.bytes.saturating_mul(QUICK_BOUND_FACTOR - 1)));
-    engine.store().fits_free_slabs(&room, SpaceReserve::Deletes).then_some(most)
+    engine.store().fits_free_slabs(&free_space, SpaceReserve::Deletes).then_some(most)
 }
 
 /// Checks each operation's [required space](required) against the free space, of which `before` is
@@ -117,7 +117,7 @@ pub(crate) fn demand_if_ample(engine: &Engine, most: Demand, before: Demand) -> 
 pub(crate) fn check_space(
     engine: &Engine,
     writes: &[u8],
-    room: &FreeSpace,
+    free_space: &FreeSpace,
     before: Demand,
     is_full: bool,
 ) -> SpaceCheck {
@@ -137,12 +137,12 @@ pub(crate) fn check_space(
             }
             let mut sum = admitted;
             sum.add(engine, &op);
-            if room.fits(&before.and(required(&sum)), spare) {
+            if free_space.fits(&before.and(required(&sum)), spare) {
                 admitted = sum;
                 continue;
             }
             weighed.denied.push(number);
-            if room.fits_empty_pool(&required(&sum), spare) {
+            if free_space.fits_empty_pool(&required(&sum), spare) {
                 all = if weighed.wanted.is_some() { all } else { admitted };
                 all.add(engine, &op);
                 weighed.wanted = Some(before.and(required(&all)));
@@ -258,7 +258,7 @@ pub(super) fn leaf_operations(ops: Ops<'_>) -> impl Iterator<Item = OpRef<'_>> {
 pub(crate) struct SpaceWait {
     rounds: u32,
     /// The pool's usage when waiting last proved futile.
-    in_vain: Option<[u64; 4]>,
+    futile_at: Option<[u64; 4]>,
 }
 
 impl SpaceWait {
@@ -266,14 +266,14 @@ impl SpaceWait {
     pub(crate) fn should_wait(&mut self, usage: &Usage) -> bool {
         let Usage { used_bytes, live_bytes, dead_bytes, kept_bytes, .. } = *usage;
         let state = [used_bytes, live_bytes, dead_bytes, kept_bytes];
-        if self.in_vain == Some(state) {
+        if self.futile_at == Some(state) {
             return false;
         }
         self.rounds += 1;
         if self.rounds <= MAX_WAIT_ROUNDS {
             return true;
         }
-        *self = SpaceWait { rounds: 0, in_vain: Some(state) };
+        *self = SpaceWait { rounds: 0, futile_at: Some(state) };
         false
     }
 

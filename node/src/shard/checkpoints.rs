@@ -120,7 +120,7 @@ impl Checkpoints {
     pub(crate) fn begin(&mut self) -> Result<(), StoreError> {
         if !self.committer.is_writable() {
             self.committer.begin()?;
-            self.replica.hold_applies(false);
+            self.replica.progress.set_offloaded(false);
         }
         Ok(())
     }
@@ -160,7 +160,7 @@ impl Checkpoints {
         let published = self.committer.checkpoint(sealed)?;
         let (term, index) = published.purge_upto;
         let applied = published.applied.1;
-        if !self.replica.release(published) {
+        if !self.replica.pool.release(published) {
             return Ok(());
         }
         if index.0 > 0 {
@@ -182,7 +182,7 @@ impl Checkpoints {
 
     /// Switches to the replica's new pool, if it was replaced.
     fn switch_pool(&mut self) {
-        if let Some(committer) = self.replica.take_checkpointer() {
+        if let Some(committer) = self.replica.pool.take_checkpointer() {
             self.committer = committer;
         }
     }

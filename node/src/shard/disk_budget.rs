@@ -32,10 +32,10 @@ impl DiskBudget {
     /// # Errors
     /// I/O errors.
     pub fn of(dir: &Path) -> io::Result<DiskBudget> {
-        let room = host::disk_space(dir)?;
+        let free_space = host::disk_space(dir)?;
         Ok(DiskBudget {
-            there_bytes: room.free_bytes.saturating_add(own_files_bytes(dir)),
-            segment_bytes: segment_bytes(room),
+            there_bytes: free_space.free_bytes.saturating_add(own_files_bytes(dir)),
+            segment_bytes: segment_bytes(free_space),
         })
     }
 
@@ -55,8 +55,8 @@ impl DiskBudget {
 }
 
 /// Returns the segment size of a new log on this device.
-pub fn segment_bytes(room: DiskSpace) -> u64 {
-    if room.total_bytes < SMALL_BYTES { SMALL_SEGMENT_BYTES } else { SEGMENT_BYTES }
+pub fn segment_bytes(free_space: DiskSpace) -> u64 {
+    if free_space.total_bytes < SMALL_BYTES { SMALL_SEGMENT_BYTES } else { SEGMENT_BYTES }
 }
 
 /// Returns the allocated size of the node's files in `dir`, many of which are sparse.

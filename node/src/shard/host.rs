@@ -149,7 +149,7 @@ impl Host {
             threads.committer.remove(shard);
         }
         self.commits.remove(shard);
-        replica.release_pool();
+        replica.pool.close();
         drop(replica);
         self.remove_pool(shard);
     }

@@ -26,8 +26,6 @@ pub mod recency_file;
 pub mod recovery;
 pub(crate) mod replay;
 pub mod replica;
-pub mod snapshot_install;
-pub(crate) mod snapshot_receive;
 pub mod start;
 pub mod stuck_note;
 pub mod tenant_scheduler;

@@ -33,7 +33,7 @@ pub struct PinnedRoot {
     recency: Arc<Recency>,
     /// The units that the shard owned.
     units: Arc<Units>,
-    has_fourth_engine: bool,
+    has_engine_v4: bool,
     /// The shard's clock when the root was pinned. Reads must not use an earlier time.
     clock_ms: u64,
     /// Whether reads update the access metadata.
@@ -52,7 +52,7 @@ impl PinnedRoot {
         let clock_ms = store.clock_ms();
         PinnedRoot {
             clock_ms,
-            has_fourth_engine: store.has_engine_v4(),
+            has_engine_v4: store.has_engine_v4(),
             pin: store.pin(),
             recency,
             units,
@@ -85,7 +85,7 @@ impl PinnedRoot {
     /// Whether another shard owned any of a command's keys at pin time. The root may hold stale
     /// copies of them.
     pub fn lacks(&self, spec: &Spec, db: Db, argv: Argv<'_>) -> bool {
-        self.units.is_misrouted(spec, db, argv, self.has_fourth_engine)
+        self.units.is_misrouted(spec, db, argv, self.has_engine_v4)
     }
 
     /// Returns a hash of all data, which is equal on all replicas.

@@ -8,169 +8,142 @@
 //! background thread drives timers and other work that no client waits for.
 //!
 //! A write passes three parts, each with private state: [`scripting`] dry-runs scripts,
-//! [`proposing`] builds the entry, and [`applying`] applies it. `Replica` holds their shared state;
-//! its other modules manage the group and the pool.
+//! [`proposing`] builds the entry, and [`applying`] applies it. They share the Raft [`group`], the
+//! [`pool`], the [`queue`], the entries [in flight](in_flight) and the apply [`progress`], none of
+//! which knows the replica. `Replica`'s own methods coordinate several parts.
 //!
 //! Lock order: driver, engine, a submission's batch, the entries in flight, the queue (held only
 //! for a push or swap). Readers take only the engine lock.
 
 mod applying;
+mod checkpointing;
+mod confirmation;
+mod delegates;
 mod engine_lock;
 mod epoch_pace;
 mod feed;
-mod full_disk;
+mod full_sync;
+mod group;
 mod in_flight;
-mod initial_sync;
 mod leadership;
 mod log_retention;
 mod long_work;
-mod maintenance;
-mod members;
 mod membership_change;
 mod peer_requests;
+mod pool;
 mod pool_space;
 mod progress;
 pub(crate) mod proposing;
+mod queue;
 mod read_index;
+mod readiness;
 mod scripting;
 mod start;
 #[cfg(test)]
 pub(crate) mod tests;
 mod versions;
 
-use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
-use std::sync::{OnceLock, Weak};
-use std::time::Duration;
+use std::sync::{Arc, Weak};
 
-use cairn_engine::{Engine, Eviction, Recency};
+use cairn_engine::{Engine, Eviction};
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
+use cairn_store::Db;
 use cairn_store::log::Log;
-use cairn_store::media::HeapMedia;
-use cairn_store::persist::Mem;
-use cairn_store::{Checkpointer, PoolOptions, Store};
 use parking_lot::{Mutex, RwLockReadGuard};
 
 use self::applying::Failures;
+use self::confirmation::Confirmations;
 pub use self::engine_lock::DataGuard;
-use self::engine_lock::EngineLock;
-use self::epoch_pace::EpochPace;
 pub(crate) use self::epoch_pace::EpochSize;
-use self::feed::Feed;
+use self::feed::FeedBuffer;
 pub(crate) use self::feed::ReaderStatus;
-pub use self::feed::decode as decode_happening;
-pub use self::full_disk::Unready;
-use self::in_flight::InFlight;
-use self::initial_sync::InitialSync;
-use self::leadership::Leadership;
-pub use self::leadership::Role;
+pub use self::feed::{Feed, decode as decode_happening};
+use self::full_sync::Receiver;
+pub use self::group::{GroupMember, GroupStatus, RaftGroup, Role};
+use self::in_flight::InFlightEntries;
 use self::log_retention::LogRetention;
 pub use self::long_work::LongWork;
-use self::members::Membership;
-pub use self::members::{GroupMember, GroupStatus};
-use self::pool_space::PoolSpace;
+use self::long_work::LongWorkTracker;
+use self::membership_change::MembershipChange;
+use self::pool::Pool;
 use self::progress::Progress;
 use self::proposing::Proposer;
+use self::queue::SubmissionQueue;
 use self::read_index::FollowerReads;
 pub(crate) use self::read_index::ReadIndexGuard;
-use self::scripting::Scripting;
+pub use self::readiness::Unready;
+use self::scripting::{MAX_LOCK_HOLD, Scripting};
 pub use self::start::{ReplicaConfig, ReplicaParts};
 use super::backup::Backups;
 use super::batch::once::Senders;
 use super::batch::{Batch, Submission, SubmissionOutcome};
-use super::message_throttle::MessageThrottle;
 use super::paging::Paging;
+use super::pinned_read::PinnedRoot;
 use super::pool_file::PoolLocation;
-use super::snapshot_receive::IncomingSnapshot;
 use super::tenant_scheduler::TenantScheduler;
 use super::waiters::{WaitEnd, Waiters};
-use crate::ops::config::MIN_MEMORY_BYTES;
-use crate::ops::metrics::ThreadMetrics as Stats;
-use crate::raft::consensus::Consensus;
+use crate::ops::clock;
+use crate::ops::metrics::{LockKind, ThreadMetrics as Stats};
 use crate::raft::lease::LeaderView;
-use crate::raft::pacing::Pacing;
-use crate::raft::quorum_check::QuorumCheck;
 use crate::raft::runtime::Executor;
-use crate::raft::standalone::StandaloneLeader;
-use crate::raft::state_machine::GroupError;
+use crate::raft::state_machine::{APPLY_POLL_INTERVAL, GroupError};
 use crate::raft::timeouts::Timeouts;
 use crate::transport::SharedTransport;
-
-/// Poll interval while a slow entry is being applied.
-const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// One replica of one shard.
 pub struct Replica {
     itself: Weak<Replica>,
     shard: ShardId,
-    /// The apply progress.
-    progress: Progress,
-    follower_reads: FollowerReads,
-    engine: EngineLock,
-    /// Operations that could not be applied.
-    pub(crate) failures: Failures,
-    location: Arc<dyn PoolLocation>,
-    filling: InitialSync,
-    log: Arc<Log>,
-    queue: Mutex<VecDeque<Arc<Submission>>>,
-    driver: Mutex<Proposer>,
-    /// The newest engine version that all members have advertised.
-    common_version: AtomicU16,
-    /// Local proposals that are not applied yet, in order.
-    in_flight: Mutex<VecDeque<InFlight>>,
     /// Runs the Raft tasks.
     executor: Arc<Executor>,
-    /// Set on a cluster member.
-    consensus: OnceLock<Consensus>,
-    /// Replaces `consensus` on a standalone node.
-    alone: OnceLock<Arc<StandaloneLeader>>,
-    view: LeaderView,
-    /// Tracks whether this leader still has a quorum.
-    quorum: Arc<QuorumCheck>,
-    pacing: Arc<Pacing>,
-    timeouts: Timeouts,
-    /// The peer transport.
-    transport: OnceLock<SharedTransport>,
-    membership: Membership,
-    leadership: Leadership,
-    /// The snapshot being received.
-    pub(crate) arriving: Mutex<Option<IncomingSnapshot>>,
-    /// Throttles log messages about rejected snapshots.
-    pub(crate) refused_pool: MessageThrottle,
-    /// The state of the pool's backups.
-    pub(crate) backups: Backups,
+
+    pub(crate) pool: Pool,
+    log: Arc<Log>,
+    retention: LogRetention,
     /// Prefetch state for pools larger than memory.
     pub(crate) paging: Paging,
-    stopped: AtomicBool,
-    reason: OnceLock<GroupError>,
-    on_stop: Box<dyn Fn(&GroupError) + Send + Sync>,
-    /// The checkpointer of a newly installed pool, until the checkpoint thread takes it.
-    replaced: Mutex<Option<Checkpointer>>,
-    /// Key events for other nodes.
-    feed: Feed,
-    /// This node has left the shard, so requests are redirected.
-    has_left: AtomicBool,
-    /// An entry too large for one record is being staged in chunks.
-    has_long: AtomicBool,
-    /// Throttles log messages about a full disk.
-    said_full: MessageThrottle,
-    pace: EpochPace,
-    pool_room: PoolSpace,
-    retention: LogRetention,
     eviction: Mutex<Eviction>,
-    /// Blocked clients.
-    pub(crate) waiters: Arc<Waiters>,
+
     /// Assigns dedup ids to the batches that this node forwards.
     senders: Senders,
-    /// Schedules tenants' batches.
-    pub(crate) turns: TenantScheduler,
+    pub(crate) tenant_scheduler: TenantScheduler,
+    queue: SubmissionQueue,
+    driver: Mutex<Proposer>,
+    /// An entry too large for one record is being staged in chunks.
+    has_large_entry: AtomicBool,
     /// Runs scripts.
     pub scripting: Scripting,
+    pub(crate) in_flight: InFlightEntries,
+    pub(crate) progress: Progress,
+    pub(crate) long_work: LongWorkTracker,
+    /// Operations that could not be applied.
+    pub(crate) failures: Failures,
+    /// Blocked clients.
+    pub(crate) waiters: Arc<Waiters>,
+    /// Key events for other nodes.
+    feed: FeedBuffer,
     /// Counters of the applying thread.
     stats: Arc<Stats>,
-    /// Counters of the checkpoint thread.
-    upkeep: Arc<Stats>,
+
+    /// Leadership and membership.
+    pub raft: RaftGroup,
+    pub(crate) membership_change: MembershipChange,
+    confirmations: Mutex<Confirmations>,
+    pub(crate) follower_reads: FollowerReads,
+    /// Receives a peer's pool in a full sync.
+    receiver: Receiver,
+    /// The pool's running backup.
+    pub backups: Backups,
+    /// The newest engine version that all members have advertised.
+    common_version: AtomicU16,
+    /// The engine version that the first shard has switched to, which every node therefore
+    /// supports.
+    cluster_version: AtomicU16,
+
+    /// This node has left the shard, so requests are redirected.
+    has_left: AtomicBool,
+    on_stop: Box<dyn Fn(&GroupError) + Send + Sync>,
 }
 
 impl std::fmt::Debug for Replica {
@@ -181,11 +154,11 @@ impl std::fmt::Debug for Replica {
 
 impl Replica {
     pub(crate) fn transport(&self) -> Option<&SharedTransport> {
-        self.transport.get()
+        self.raft.transport()
     }
 
     pub(crate) fn timeouts(&self) -> Timeouts {
-        self.timeouts
+        self.raft.timeouts()
     }
 
     pub(crate) fn executor(&self) -> &Arc<Executor> {
@@ -199,12 +172,14 @@ impl Replica {
         self.executor.wall_ms()
     }
 
+    #[inline]
     pub(crate) fn location(&self) -> &dyn PoolLocation {
-        &*self.location
+        self.pool.location()
     }
 
+    #[inline]
     pub(crate) fn view(&self) -> &LeaderView {
-        &self.view
+        self.raft.view()
     }
 
     /// Assigns dedup ids that make a batch safe to retry, if it writes and all nodes support that.
@@ -217,7 +192,22 @@ impl Replica {
 
     /// Whether this is a standalone node's replica.
     pub fn is_standalone(&self) -> bool {
-        self.view.is_standalone()
+        self.view().is_standalone()
+    }
+
+    /// Whether this node leads.
+    pub fn leads(&self) -> bool {
+        self.view().leads()
+    }
+
+    /// Returns the group's members, as known to this node.
+    pub fn members(&self) -> Vec<GroupMember> {
+        self.raft.members()
+    }
+
+    /// Returns the group's Raft status.
+    pub fn status(&self) -> GroupStatus {
+        self.raft.status()
     }
 
     /// Fires timers and runs pending background work. Called by the driver thread or a simulation.
@@ -228,27 +218,32 @@ impl Replica {
         self.check_consensus();
     }
 
-    /// Wakes the driver thread.
-    pub(crate) fn wake_driver_thread(&self) {
-        self.executor.wake_timer_thread();
-    }
-
     /// Locks the engine for reading. Hold the guard only for a bounded run of reads, and never
     /// across an await.
     pub fn read(&self) -> RwLockReadGuard<'_, Engine> {
-        self.engine.read()
+        self.pool.engine.read()
     }
 
     /// Like [`Self::read`], for callers that need only the data and not the slabs. During a slow
     /// write it returns a read snapshot from before that write.
     #[inline]
     pub fn read_data(&self) -> DataGuard<'_> {
-        self.engine.read_data()
+        self.pool.engine.read_data()
     }
 
     /// Non-blocking [`Self::read_data`], for callers that may already hold an engine lock.
     pub fn try_read_data(&self) -> Option<DataGuard<'_>> {
-        self.engine.try_read_recursive()
+        self.pool.engine.try_read_recursive()
+    }
+
+    /// Pins the current root for a slow, lock-free read. `stats` belong to the calling thread.
+    pub fn pin(&self, stats: &Stats) -> PinnedRoot {
+        self.pool.engine.pin(|engine| {
+            let start = clock::now();
+            let pinned = PinnedRoot::of(engine);
+            stats.record_lock_hold(LockKind::Write, clock::nanos_since(start));
+            pinned
+        })
     }
 
     /// Returns the shard's id.
@@ -275,31 +270,23 @@ impl Replica {
 
     /// The term of the last entry applied.
     pub fn term(&self) -> Term {
-        Term(self.progress.term.load(Ordering::Acquire))
-    }
-
-    /// Returns " of shard N" for log messages; empty for the first shard.
-    fn shard_suffix(&self) -> String {
-        match self.shard {
-            ShardId::FIRST => String::new(),
-            shard => format!(" of shard {shard}"),
-        }
+        self.progress.term()
     }
 
     /// Whether an entry of the current term, and so every earlier commit, has been applied.
     pub fn is_in_term(&self) -> bool {
-        self.is_standalone() || self.term() == self.view.term()
+        self.is_standalone() || self.term() == self.view().term()
     }
 
     /// Returns the index of the last applied entry.
     pub fn applied(&self) -> LogIndex {
-        LogIndex(self.progress.index.load(Ordering::Acquire))
+        self.progress.applied()
     }
 
     /// Whether this node leads but has yet to apply entries of earlier terms, which may have been
     /// acknowledged.
     fn has_inherited_entries(&self) -> bool {
-        !self.is_standalone() && self.leads() && self.view.term() != self.term()
+        !self.is_standalone() && self.leads() && self.view().term() != self.term()
     }
 
     /// On a leader: returns an index that covers all acknowledged writes.
@@ -311,15 +298,17 @@ impl Replica {
         }
     }
 
-    fn itself(&self) -> Arc<Replica> {
-        // The caller holds a strong reference.
-        self.itself.upgrade().expect("it is in use")
+    /// Returns how many other members have all acknowledged writes: counted on the leader, inferred
+    /// from the quorum size elsewhere.
+    pub fn replicas_in_sync(&self) -> usize {
+        match self.leads() {
+            true => self.raft.replicas_with(self.acknowledged()),
+            false => self.members().iter().filter(|member| member.is_voter).count() / 2,
+        }
     }
 
-    /// Whether the pool has ever referenced an artifact. Never blocks: returns true while the
-    /// engine is write-locked.
-    pub fn may_have_artifacts(&self) -> bool {
-        self.engine.try_read().is_none_or(|engine| engine.store().has_artifacts())
+    fn itself(&self) -> Arc<Replica> {
+        self.itself.upgrade().expect("the caller holds a strong reference")
     }
 
     /// Waits asynchronously while the [engine is busy](Self::is_engine_busy), for threads that
@@ -332,38 +321,62 @@ impl Replica {
 
     /// Waits asynchronously until [`Replica::read_data`] would not block.
     pub async fn wait_for_data(&self) {
-        while self.is_apply_offloaded() && self.engine.read_snapshot().is_none() {
+        while self.progress.is_offloaded() && self.pool.engine.read_snapshot().is_none() {
             self.executor.sleep(APPLY_POLL_INTERVAL).await;
         }
     }
 
     /// Waits while an offloaded entry is partly applied, which makes the readable data outdated.
     pub async fn await_entry(&self) {
-        while self.is_apply_offloaded() && self.progress.is_halfway.load(Ordering::Relaxed) {
+        while self.progress.is_offloaded() && self.progress.is_halfway() {
             self.executor.sleep(APPLY_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Whether a reader would block for long: an apply is offloaded, or a dry run is in a slow
+    /// command.
+    pub(crate) fn is_engine_busy(&self) -> bool {
+        self.progress.is_offloaded()
+            || self.scripting.is_running() && !self.pool.engine.is_free_within(4 * MAX_LOCK_HOLD)
+    }
+
+    /// Whether any work is waiting for an entry to be applied. Never blocks on the engine lock.
+    pub(crate) fn has_waiting(&self) -> bool {
+        self.progress.is_offloaded() || self.has_pending_submissions()
+    }
+
+    /// Kills the running slow script, if any, like SCRIPT KILL.
+    pub fn kill_script(&self) {
+        self.read_data().running().kill(Db(0));
+    }
+
+    /// Publishes the last applied entry.
+    fn publish_applied(&self, term: Term, index: LogIndex) {
+        let before = self.progress.replace_term(term);
+        // A thread that sees an entry applied also sees its deliveries.
+        let has_found = self.waiters.on_applied(index);
+        self.progress.set_applied(index);
+        if has_found {
+            self.waiters.publish_deliveries();
+        }
+        if before != term {
+            if !self.is_standalone() {
+                self.in_flight.reject_older_terms(term);
+            }
+            self.waiters.begin_term(term);
         }
     }
 
     /// Locks the engine for a caller that must be notified of every later change.
     pub fn read_to_watch(&self) -> DataGuard<'_> {
         // A read snapshot is safe during speculative execution, which changes nothing.
-        let stand_in = self.engine.read_snapshot().filter(|_| !self.is_apply_offloaded());
-        stand_in.unwrap_or_else(|| RwLockReadGuard::map(self.read(), |engine| engine))
-    }
-
-    /// Suspends or resumes applying, for a pool that is not writable yet.
-    pub(crate) fn hold_applies(&self, is_held: bool) {
-        self.progress.is_aside.store(is_held, Ordering::SeqCst);
-    }
-
-    /// Returns the number of operations applied since startup.
-    pub fn applied_ops(&self) -> u64 {
-        self.pace.applied_ops()
+        let snapshot = self.pool.engine.read_snapshot().filter(|_| !self.progress.is_offloaded());
+        snapshot.unwrap_or_else(|| RwLockReadGuard::map(self.read(), |engine| engine))
     }
 
     /// Why the replica stopped, if it did.
     pub fn stop_reason(&self) -> Option<&GroupError> {
-        self.reason.get()
+        self.raft.stop_reason()
     }
 
     /// Returns the eviction settings.
@@ -379,31 +392,11 @@ impl Replica {
         engine.set_evicts(rules.is_on());
     }
 
-    /// Replaces the engine's access metadata.
-    pub(crate) fn set_recency(&self, recency: Arc<Recency>) {
-        self.engine.write().set_recency(recency);
-    }
-
-    /// Releases the pool of a stopped replica, which idle connections may still reference.
-    pub(crate) fn release_pool(&self) {
-        let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(MIN_MEMORY_BYTES))));
-        let options = PoolOptions {
-            capacity_bytes: MIN_MEMORY_BYTES,
-            new_hash_key: [0; 2],
-            new_uuid: [0; 16],
-        };
-        if let Ok((store, ..)) = Store::open(mem, &options) {
-            let mut engine = Engine::new(store);
-            engine.start_without_units();
-            *self.engine.write() = engine;
-        }
-    }
-
     /// Stops the replica permanently and notifies the node. Pending and later requests fail with
     /// `reason`.
     pub fn stop(&self, reason: String) {
         if self.refuse_writes(reason)
-            && let Some(reason) = self.reason.get()
+            && let Some(reason) = self.raft.stop_reason()
         {
             (self.on_stop)(reason);
         }
@@ -414,7 +407,7 @@ impl Replica {
     pub fn halt(&self, reason: String) {
         tracing::error!("{reason}; readable data is still served");
         self.refuse_writes(reason);
-        if let Some(consensus) = self.consensus.get().cloned() {
+        if let Some(consensus) = self.raft.consensus().cloned() {
             // A leader that cannot apply would block the election of another.
             drop(self.executor.spawn(async move { consensus.stop().await }));
         }
@@ -422,18 +415,13 @@ impl Replica {
 
     /// Stops accepting writes. Returns false if they were already stopped for another reason.
     fn refuse_writes(&self, reason: String) -> bool {
-        if self.reason.set(GroupError { reason }).is_err() {
+        if !self.raft.mark_stopped(reason) {
             return false;
         }
-        self.stopped.store(true, Ordering::Release);
-        if !self.is_standalone() {
-            self.view.update(false, None, 0, None);
-        }
-        self.pace.resume();
-        self.abandon_in_flight();
-        let queued = std::mem::take(&mut *self.queue.lock());
-        queued.iter().for_each(|submission| self.refuse(submission));
-        let why = self.reason.get().map_or("", |error| &error.reason);
+        self.pool.pace.resume();
+        self.in_flight.abandon(|submission| self.abandon_submission(submission));
+        self.queue.reject(|submission| self.refuse(submission));
+        let why = self.raft.stop_reason().map_or("", |error| &error.reason);
         self.waiters.dismiss(&match self.has_left.load(Ordering::Acquire) {
             // Other replicas will serve these clients.
             true => WaitEnd::Dismissed,
@@ -455,7 +443,7 @@ impl Replica {
             // Redirect to the remaining replicas.
             return submission.end(SubmissionOutcome::NotLeader);
         }
-        let reason = self.reason.get().map_or("the shard has stopped", |error| &error.reason);
+        let reason = self.raft.stop_reason().map_or("the shard has stopped", |error| &error.reason);
         refuse(submission, &format!("MISCONF {reason}"));
     }
 }
@@ -464,4 +452,12 @@ impl Replica {
 fn refuse(submission: &Arc<Submission>, text: &str) {
     submission.batch().fail(text);
     submission.finish();
+}
+
+/// Returns " of shard N" for log messages; empty for the first shard.
+fn shard_suffix(shard: ShardId) -> String {
+    match shard {
+        ShardId::FIRST => String::new(),
+        shard => format!(" of shard {shard}"),
+    }
 }

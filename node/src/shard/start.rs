@@ -51,7 +51,7 @@ pub fn start(
     let replica = Replica::start(parts, config, stats, on_stop)?;
     if !committer.is_writable() {
         // No peer knows of this node yet, so nothing has been applied.
-        replica.hold_applies(true);
+        replica.progress.set_offloaded(true);
     }
     if replica.is_standalone() && replica.read().store().limit_bytes() != capacity_bytes {
         propose_limit(&replica, capacity_bytes)?;
@@ -62,7 +62,7 @@ pub fn start(
             let durable = replica.log().wait_durable(shard, sealed.applied().1);
             durable.map_err(|error| error.to_string())?;
             let published = committer.checkpoint(sealed).map_err(|error| error.to_string())?;
-            replica.release(published);
+            replica.pool.release(published);
             replica.resume();
         }
     }

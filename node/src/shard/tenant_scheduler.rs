@@ -51,12 +51,12 @@ struct TenantQueue {
 
 /// A tenant's permit to run, released on drop.
 pub struct TenantPermit {
-    line: Arc<TenantQueue>,
+    queue: Arc<TenantQueue>,
     _share: Option<OwnedSemaphorePermit>,
     /// It waited behind other batches of its tenant.
     has_waited: bool,
     /// The backoff after a slow batch, as a multiple of its duration.
-    rest_times: u32,
+    backoff_factor: u32,
 }
 
 impl TenantScheduler {
@@ -84,7 +84,7 @@ impl TenantScheduler {
     fn queue_of(&self, tenant: u64) -> Arc<TenantQueue> {
         let TenantQueues { all, swept_len } = &mut *self.0.lock();
         if all.len() > 2 * *swept_len + 2048 {
-            all.retain(|_, line| Arc::strong_count(line) > 1);
+            all.retain(|_, queue| Arc::strong_count(queue) > 1);
             *swept_len = all.len();
         }
         Arc::clone(all.entry(tenant).or_insert_with(|| {
@@ -97,12 +97,12 @@ impl TenantScheduler {
 impl TenantPermit {
     /// Acquires a permit for a slow read, waiting for the tenant's other slow reads to finish.
     pub async fn for_read(tenant: Option<u64>) -> Option<TenantPermit> {
-        let line = LONG_READS.queue_of(tenant?);
+        let queue = LONG_READS.queue_of(tenant?);
         Some(TenantPermit {
-            _share: Arc::clone(&line.share).acquire_many_owned(SHARE_US).await.ok(),
-            line,
+            _share: Arc::clone(&queue.share).acquire_many_owned(SHARE_US).await.ok(),
+            queue,
             has_waited: false,
-            rest_times: 1,
+            backoff_factor: 1,
         })
     }
 
@@ -133,7 +133,7 @@ impl TenantPermit {
             let limits = Arc::clone(engine.time_limits());
             drop(engine);
             let TimeRules { time_limit_ms, cpu_ms, is_shut_out } = limits.of(&allowance.name);
-            turn.rest_times = 1000u64.checked_div(cpu_ms).unwrap_or(0).max(2) as u32 - 1;
+            turn.backoff_factor = 1000u64.checked_div(cpu_ms).unwrap_or(0).max(2) as u32 - 1;
             let mut batch = submission.batch();
             batch.limit_to(CommandLimits { time_limit_ms, ..allowance });
             // The operator may still work on a suspended tenant's data.
@@ -145,13 +145,13 @@ impl TenantPermit {
     }
 
     async fn acquire(replica: &Replica, tenant: u64, least_us: u32) -> TenantPermit {
-        let (line, executor) = (replica.turns.queue_of(tenant), replica.executor());
-        let is_behind = line.front.try_lock().is_err();
-        let front = line.front.lock().await;
-        let weight = line.last.lock().0.max(least_us).min(SHARE_US);
-        let waits = line.share.available_permits() < weight as usize;
-        let share = Arc::clone(&line.share).acquire_many_owned(weight).await.ok();
-        let rests_until = line.last.lock().1.take();
+        let (queue, executor) = (replica.tenant_scheduler.queue_of(tenant), replica.executor());
+        let is_behind = queue.front.try_lock().is_err();
+        let front = queue.front.lock().await;
+        let weight = queue.last.lock().0.max(least_us).min(SHARE_US);
+        let waits = queue.share.available_permits() < weight as usize;
+        let share = Arc::clone(&queue.share).acquire_many_owned(weight).await.ok();
+        let rests_until = queue.last.lock().1.take();
         match rests_until.map(|until| (until, executor.now())) {
             Some((until, now)) if until > now => executor.sleep(until - now).await,
             // Let the thread poll other clients first.
@@ -160,10 +160,10 @@ impl TenantPermit {
         }
         drop(front);
         TenantPermit {
-            line,
+            queue,
             _share: share,
             has_waited: is_behind || waits || rests_until.is_some(),
-            rest_times: 1,
+            backoff_factor: 1,
         }
     }
 
@@ -174,12 +174,12 @@ impl TenantPermit {
             return true;
         }
         let took = Duration::from_nanos(submission.batch().apply_nanos());
-        let (last_us, rests_until) = &mut *self.line.last.lock();
+        let (last_us, rests_until) = &mut *self.queue.last.lock();
         *last_us = took.as_micros().try_into().unwrap_or(u32::MAX);
-        let has_others = self.line.front.try_lock().is_err() || Arc::strong_count(&self.line) > 2;
+        let has_others = self.queue.front.try_lock().is_err() || Arc::strong_count(&self.queue) > 2;
         if took >= SLOW_BATCH && has_others {
             *rests_until =
-                Some(replica.executor().now() + (took * self.rest_times).min(MAX_BACKOFF));
+                Some(replica.executor().now() + (took * self.backoff_factor).min(MAX_BACKOFF));
         }
         false
     }

@@ -75,10 +75,10 @@ pub struct Waiters {
     /// The log is replicated, so each attempt records its client.
     is_shared: AtomicBool,
     /// The last applied entry, whose deliveries local clients have received.
-    told: AtomicU64,
+    delivered_upto: AtomicU64,
     /// Tracks changed keys.
     watches: Arc<Watches>,
-    line: Mutex<WaitQueue>,
+    wait_queue: Mutex<WaitQueue>,
     deliveries: Mutex<Deliveries>,
     /// The entry being applied has deliveries that cannot be reported yet.
     has_found: AtomicBool,
@@ -108,13 +108,13 @@ struct WaitQueue {
     ended: VecDeque<Recipient>,
     /// Tasks to wake after the engine lock is released.
     woken: Vec<Waker>,
-    rations: DeliveryQuotas,
+    quotas: DeliveryQuotas,
 }
 
 /// Another node with clients queued here.
 #[derive(Debug)]
 struct RemoteNode {
-    life: u64,
+    incarnation: u64,
     list: u64,
     heard: Instant,
 }
@@ -292,17 +292,18 @@ impl WaitQueue {
 
     /// Selects the first client that a ready key can serve. `groups` holds the consumer groups
     /// already served, by key.
-    fn select_waiter(&mut self, gift: &ReadyKey, groups: &mut Groups) -> Option<Arc<Waiter>> {
+    fn select_waiter(&mut self, ready_key: &ReadyKey, groups: &mut Groups) -> Option<Arc<Waiter>> {
         let WaitQueue { queues, waiters, .. } = self;
         let may_be = |waiter: &Arc<Waiter>| {
             let tried = waiter.decoded_op();
-            let group = group_of(&tried).map(|group| (gift.place, group.to_vec()));
-            gift.may_serve(&tried) && group.is_none_or(|group| !groups.contains(&group))
+            let group = group_of(&tried).map(|group| (ready_key.place, group.to_vec()));
+            ready_key.may_serve(&tried) && group.is_none_or(|group| !groups.contains(&group))
         };
         let number =
-            queues.schedule(gift.place, |number| waiters.get(&number).is_some_and(may_be))?;
+            queues.schedule(ready_key.place, |number| waiters.get(&number).is_some_and(may_be))?;
         let waiter = Arc::clone(waiters.get(&number)?);
-        groups.extend(group_of(&waiter.decoded_op()).map(|group| (gift.place, group.to_vec())));
+        groups
+            .extend(group_of(&waiter.decoded_op()).map(|group| (ready_key.place, group.to_vec())));
         waiter.state.lock().is_tried = true;
         Some(waiter)
     }
@@ -359,26 +360,30 @@ impl WaitQueue {
     /// steps of a batch. Keys that these attempts make ready are handled next.
     fn plan_deliveries(
         &mut self,
-        line: &Arc<Waiters>,
+        wait_queue: &Arc<Waiters>,
         engine: &Engine,
-        mut gifts: Vec<ReadyKey>,
+        mut ready_keys: Vec<ReadyKey>,
         written: &mut WrittenKeys,
         behind: usize,
     ) -> Vec<DeliveryAttempt> {
         let (mut given, mut at, mut groups) = (Vec::new(), 0, Groups::new());
         let tries_all = engine.store().has_engine_v4();
         let mut of_tenants = BTreeMap::<u64, usize>::new();
-        while let Some(gift) = gifts.get(at).copied() {
-            let tenant = database::tenant(gift.place.0.0);
+        while let Some(ready_key) = ready_keys.get(at).copied() {
+            let tenant = database::tenant(ready_key.place.0.0);
             if let Some(tenant) = tenant
-                && (self.rations.defer_if_exhausted(tenant, gift.place)
+                && (self.quotas.defer_if_exhausted(tenant, ready_key.place)
                     || of_tenants.get(&tenant) == Some(&MAX_ATTEMPTS_PER_TENANT))
             {
-                line.watches.mark_ready(gift.place);
+                wait_queue.watches.mark_ready(ready_key.place);
                 at += 1;
                 continue;
             }
-            let called = if gift.count > 0 { self.select_waiter(&gift, &mut groups) } else { None };
+            let called = if ready_key.count > 0 {
+                self.select_waiter(&ready_key, &mut groups)
+            } else {
+                None
+            };
             let Some(waiter) = called else {
                 at += 1;
                 continue;
@@ -387,19 +392,20 @@ impl WaitQueue {
                 *of_tenants.entry(tenant).or_default() += 1;
             }
             let places = waiter.awaited_keys(engine);
-            let called_for = places.iter().position(|(place, _)| *place == gift.place);
+            let called_for = places.iter().position(|(place, _)| *place == ready_key.place);
             let (keys, taken) = match called_for {
                 Some(key) if !tries_all => (AttemptScope::One(places[key].1), None),
-                key => {
-                    (AttemptScope::All, taken_instead(&waiter, &places[..key.unwrap_or(0)], &gifts))
-                }
+                key => (
+                    AttemptScope::All,
+                    taken_instead(&waiter, &places[..key.unwrap_or(0)], &ready_keys),
+                ),
             };
-            gifts[taken.unwrap_or(at)].count -= 1;
-            let next = DeliveryAttempt::new(line, waiter, behind, keys);
+            ready_keys[taken.unwrap_or(at)].count -= 1;
+            let next = DeliveryAttempt::new(wait_queue, waiter, behind, keys);
             let mut more = Vec::new();
             let mut add = |op| collect_ready_keys(engine, &self.queues, &op, written, &mut more);
             next.operations().for_each(&mut add);
-            gifts.append(&mut more);
+            ready_keys.append(&mut more);
             given.push(next);
         }
         given
@@ -409,11 +415,17 @@ impl WaitQueue {
 /// Returns the index of an earlier-listed ready key that the client will take from instead. The key
 /// it was selected for then keeps its element for the next client. Stream readers read all their
 /// keys.
-fn taken_instead(waiter: &Waiter, before: &[(KeyId, usize)], gifts: &[ReadyKey]) -> Option<usize> {
+fn taken_instead(
+    waiter: &Waiter,
+    before: &[(KeyId, usize)],
+    ready_keys: &[ReadyKey],
+) -> Option<usize> {
     let tried = waiter.decoded_op();
-    let serves = |gift: &ReadyKey| gift.count > 0 && gift.may_serve(&tried);
+    let serves = |ready_key: &ReadyKey| ready_key.count > 0 && ready_key.may_serve(&tried);
     let mut before = before.iter().filter(|_| !reads_streams(tried.command));
-    before.find_map(|(place, _)| gifts.iter().position(|gift| gift.place == *place && serves(gift)))
+    before.find_map(|(place, _)| {
+        ready_keys.iter().position(|ready_key| ready_key.place == *place && serves(ready_key))
+    })
 }
 
 /// Consumer groups, by stream key and group name.
@@ -452,9 +464,9 @@ impl Waiters {
             has_news: AtomicBool::new(false),
             node,
             is_shared: AtomicBool::new(false),
-            told: AtomicU64::new(applied.0),
+            delivered_upto: AtomicU64::new(applied.0),
             watches,
-            line: Mutex::new(WaitQueue { term, ..WaitQueue::default() }),
+            wait_queue: Mutex::new(WaitQueue { term, ..WaitQueue::default() }),
             deliveries: Mutex::new(Deliveries::starting_after(applied)),
             has_found: AtomicBool::new(false),
             news: Notify::new(),
@@ -479,14 +491,16 @@ impl Waiters {
 
     /// Returns the number of awaited keys, and how many of them have group readers.
     pub fn keys(&self) -> [usize; 2] {
-        let line = self.line.lock();
+        let wait_queue = self.wait_queue.lock();
         let reads_for_group = |place: KeyId| {
-            let mut waiting =
-                line.queues.waiting(place).filter_map(|number| line.waiters.get(&number));
+            let mut waiting = wait_queue
+                .queues
+                .waiting(place)
+                .filter_map(|number| wait_queue.waiters.get(&number));
             waiting.any(|waiter| waiter.decoded_op().command == CommandId::XReadGroup)
         };
-        let grouped = line.queues.keys().filter(|place| reads_for_group(*place));
-        [line.queues.keys().count(), grouped.count()]
+        let grouped = wait_queue.queues.keys().filter(|place| reads_for_group(*place));
+        [wait_queue.queues.keys().count(), grouped.count()]
     }
 
     /// Whether a blocking operation would be served immediately: data exists and no client is
@@ -501,9 +515,9 @@ impl Waiters {
         if !is_there || self.is_idle() {
             return is_there;
         }
-        let line = self.line.lock();
+        let wait_queue = self.wait_queue.lock();
         !blocking_key_positions(op)
-            .any(|at| line.queues.is_awaited((db, engine.hash(&argv[at]).hash)))
+            .any(|at| wait_queue.queues.is_awaited((db, engine.hash(&argv[at]).hash)))
     }
 
     /// Whether follow-up attempts are pending.
@@ -530,24 +544,24 @@ impl Waiters {
         let tenant = OpRef::decode(&op).ok().and_then(|op| database::tenant(op.db));
         let waiter =
             Arc::new(Waiter { who, tenant, op, settled_op, proto, reads_log, claim_ms, state });
-        self.line.lock().clients.insert(who, Arc::clone(&waiter));
+        self.wait_queue.lock().clients.insert(who, Arc::clone(&waiter));
         self.count.fetch_add(1, Ordering::Relaxed);
         waiter
     }
 
     /// Unregisters a client. An attempt in flight will not requeue it.
     pub fn forget(&self, waiter: &Arc<Waiter>) {
-        let mut line = self.line.lock();
+        let mut wait_queue = self.wait_queue.lock();
         let mut state = waiter.state.lock();
         state.leaves = true;
-        line.dequeue(&mut state, &self.watches);
+        wait_queue.dequeue(&mut state, &self.watches);
         drop(state);
-        self.unregister(&mut line, waiter);
+        self.unregister(&mut wait_queue, waiter);
     }
 
-    fn unregister(&self, line: &mut WaitQueue, waiter: &Arc<Waiter>) {
-        if line.clients.get(&waiter.who).is_some_and(|known| Arc::ptr_eq(known, waiter)) {
-            line.clients.remove(&waiter.who);
+    fn unregister(&self, wait_queue: &mut WaitQueue, waiter: &Arc<Waiter>) {
+        if wait_queue.clients.get(&waiter.who).is_some_and(|known| Arc::ptr_eq(known, waiter)) {
+            wait_queue.clients.remove(&waiter.who);
             self.count.fetch_sub(1, Ordering::Relaxed);
         }
     }
@@ -573,16 +587,22 @@ impl Waiters {
         batch: &mut Batch,
         is_up_to_date: bool,
     ) {
-        let (mut line, mut given) = (self.line.lock(), Vec::new());
-        if line.waiters.is_empty() || batch.has_deliveries() {
+        let (mut wait_queue, mut given) = (self.wait_queue.lock(), Vec::new());
+        if wait_queue.waiters.is_empty() || batch.has_deliveries() {
             return;
         }
         let mut written =
             if is_up_to_date { WrittenKeys::nothing() } else { WrittenKeys::anything() };
         for (behind, op) in batch.steps_that_write() {
-            let mut gifts = Vec::new();
-            collect_ready_keys(engine, &line.queues, &op, &mut written, &mut gifts);
-            given.append(&mut line.plan_deliveries(self, engine, gifts, &mut written, behind));
+            let mut ready_keys = Vec::new();
+            collect_ready_keys(engine, &wait_queue.queues, &op, &mut written, &mut ready_keys);
+            given.append(&mut wait_queue.plan_deliveries(
+                self,
+                engine,
+                ready_keys,
+                &mut written,
+                behind,
+            ));
         }
         batch.set_deliveries(given);
     }
@@ -598,12 +618,13 @@ impl Waiters {
     ) -> bool {
         let names_databases =
             matches!(spec.id, CommandId::SwapDb | CommandId::Move | CommandId::Copy);
-        let line = self.line.lock();
+        let wait_queue = self.wait_queue.lock();
         let is_awaited = |(at, flags): (usize, KeyFlags)| {
             !flags.contains(KeyFlags::RO)
-                && line.queues.waiting((Db(db), engine.hash(&argv[at]).hash)).next().is_some()
+                && wait_queue.queues.waiting((Db(db), engine.hash(&argv[at]).hash)).next().is_some()
         };
-        !line.waiters.is_empty() && (names_databases || keys_and_flags(spec, argv).any(is_awaited))
+        !wait_queue.waiters.is_empty()
+            && (names_databases || keys_and_flags(spec, argv).any(is_awaited))
     }
 
     /// Checks the keys changed by an applied entry for blocked clients to serve.
@@ -612,19 +633,23 @@ impl Waiters {
         if changed.is_empty() {
             return;
         }
-        let mut line = self.line.lock();
+        let mut wait_queue = self.wait_queue.lock();
         for place in changed {
-            self.check_key(&mut line, engine, place, now_ms);
+            self.check_key(&mut wait_queue, engine, place, now_ms);
         }
     }
 
     /// Marks a key as ready if it can serve a blocked client.
-    fn check_key(&self, line: &mut WaitQueue, engine: &Engine, place: KeyId, now_ms: u64) {
-        for waiter in line.queues.waiting(place).filter_map(|number| line.waiters.get(&number)) {
+    fn check_key(&self, wait_queue: &mut WaitQueue, engine: &Engine, place: KeyId, now_ms: u64) {
+        for waiter in
+            wait_queue.queues.waiting(place).filter_map(|number| wait_queue.waiters.get(&number))
+        {
             waiter.claim_ms.store(0, Ordering::Relaxed);
         }
-        if !line.news.contains(&place) && line.ready_key(engine, place, now_ms).is_some() {
-            line.news.push(place);
+        if !wait_queue.news.contains(&place)
+            && wait_queue.ready_key(engine, place, now_ms).is_some()
+        {
+            wait_queue.news.push(place);
             self.has_news.store(true, Ordering::Relaxed);
         }
     }
@@ -635,24 +660,25 @@ impl Waiters {
         if self.is_idle() {
             return false;
         }
-        let mut line = self.line.lock();
-        let due = line.waiters.values().filter(|waiter| waiter.has_due_claim(engine, now_ms));
+        let mut wait_queue = self.wait_queue.lock();
+        let due = wait_queue.waiters.values().filter(|waiter| waiter.has_due_claim(engine, now_ms));
         let places: Vec<KeyId> =
             due.flat_map(|waiter| waiter.awaited_keys(engine)).map(|(place, _)| place).collect();
-        for place in places.into_iter().chain(line.rations.refill(now_ms)) {
-            self.check_key(&mut line, engine, place, now_ms);
+        for place in places.into_iter().chain(wait_queue.quotas.refill(now_ms)) {
+            self.check_key(&mut wait_queue, engine, place, now_ms);
         }
-        !line.news.is_empty()
+        !wait_queue.news.is_empty()
     }
 
     /// Builds the delivery attempts for keys that became ready unpredictably.
     pub fn follow_up(self: &Arc<Self>, engine: &Engine, now_ms: u64) -> Option<Arc<Submission>> {
-        let mut line = self.line.lock();
+        let mut wait_queue = self.wait_queue.lock();
         self.has_news.store(false, Ordering::Relaxed);
-        let news = std::mem::take(&mut line.news);
-        let gifts =
-            news.iter().filter_map(|place| line.ready_key(engine, *place, now_ms)).collect();
-        let given = line.plan_deliveries(self, engine, gifts, &mut WrittenKeys::anything(), 0);
+        let news = std::mem::take(&mut wait_queue.news);
+        let ready_keys =
+            news.iter().filter_map(|place| wait_queue.ready_key(engine, *place, now_ms)).collect();
+        let given =
+            wait_queue.plan_deliveries(self, engine, ready_keys, &mut WrittenKeys::anything(), 0);
         (!given.is_empty()).then(|| {
             let submission = Submission::new();
             submission.batch().set_deliveries(given);
@@ -669,13 +695,13 @@ impl Waiters {
         found: Option<DeliveryResult>,
     ) {
         let waiter = &tried.waiter;
-        let mut line = self.line.lock();
+        let mut wait_queue = self.wait_queue.lock();
         let mut state = waiter.state.lock();
         state.is_tried = false;
         let end = match found {
             Some(found) => {
                 if let (Some(tenant), DeliveryResult::Reply(reply)) = (waiter.tenant, &found) {
-                    line.rations.charge(tenant, reply.len());
+                    wait_queue.quotas.charge(tenant, reply.len());
                 }
                 self.retain_delivery(waiter, &found);
                 WaitEnd::Found(found)
@@ -690,12 +716,12 @@ impl Waiters {
                             &DeliveryResult::Ids(Bytes::copy_from_slice(op)),
                         );
                     }
-                    return line.enqueue(waiter, &mut state, engine);
+                    return wait_queue.enqueue(waiter, &mut state, engine);
                 };
-                line.queues.requeue(number);
+                wait_queue.queues.requeue(number);
                 // Another of its keys may have become ready during the attempt.
-                for place in line.queues.keys_of(number).to_vec() {
-                    self.check_key(&mut line, engine, place, 0);
+                for place in wait_queue.queues.keys_of(number).to_vec() {
+                    self.check_key(&mut wait_queue, engine, place, 0);
                 }
                 return;
             }
@@ -705,17 +731,18 @@ impl Waiters {
             end => matches!(end, WaitEnd::Found(DeliveryResult::Elsewhere)),
         };
         let number = state.number.filter(|_| is_error);
-        let places = number.map_or(Vec::new(), |number| line.queues.keys_of(number).to_vec());
+        let places = number.map_or(Vec::new(), |number| wait_queue.queues.keys_of(number).to_vec());
         // The client may have taken from a different key, leaving the selected one ready but
         // unchanged.
-        if let Some(place) = state.number.and_then(|number| line.queues.scheduled_key(number)) {
+        if let Some(place) = state.number.and_then(|number| wait_queue.queues.scheduled_key(number))
+        {
             self.watches.mark_ready(place);
         }
-        self.finish(&mut line, waiter, &mut state, end);
+        self.finish(&mut wait_queue, waiter, &mut state, end);
         drop(state);
         // A client that got an error consumed nothing, so try the next one.
         for place in places {
-            self.check_key(&mut line, engine, place, 0);
+            self.check_key(&mut wait_queue, engine, place, 0);
         }
     }
 
@@ -725,21 +752,21 @@ impl Waiters {
     /// No replica keeps the resolved `$`. A node that misses the reply has no id, and restarts its
     /// wait.
     fn enqueue_unlogged(&self, engine: &Engine, waiter: &Arc<Waiter>, term: Term) -> bool {
-        let mut line = self.line.lock();
+        let mut wait_queue = self.wait_queue.lock();
         let mut state = waiter.state.lock();
-        if line.term != term || waiter.reads_log || state.leaves {
+        if wait_queue.term != term || waiter.reads_log || state.leaves {
             return false;
         }
         state.is_tried = false;
         waiter.resolve_ids(engine, 0);
-        line.enqueue(waiter, &mut state, engine);
+        wait_queue.enqueue(waiter, &mut state, engine);
         true
     }
 
     /// Handles an attempt that will not be applied here.
     pub fn release(&self, tried: &DeliveryAttempt, outcome: SubmissionOutcome) {
         let waiter = &tried.waiter;
-        let mut line = self.line.lock();
+        let mut wait_queue = self.wait_queue.lock();
         let mut state = waiter.state.lock();
         if !std::mem::take(&mut state.is_tried) {
             // It was applied before a later operation of its entry failed.
@@ -748,54 +775,60 @@ impl Waiters {
         let end = match (outcome, state.number) {
             (SubmissionOutcome::Unknown, _) => WaitEnd::Doubted,
             (SubmissionOutcome::NotLeader, Some(number)) if !state.leaves => {
-                return line.queues.requeue(number);
+                return wait_queue.queues.requeue(number);
             }
             (SubmissionOutcome::NotLeader, Some(_)) => WaitEnd::Left,
             _ => WaitEnd::Dismissed,
         };
-        self.finish(&mut line, waiter, &mut state, end);
-        drop((state, line));
+        self.finish(&mut wait_queue, waiter, &mut state, end);
+        drop((state, wait_queue));
         self.wake();
     }
 
     /// Fails an attempt after the shard has stopped. It may or may not have been executed.
     pub fn fail(&self, tried: &DeliveryAttempt, why: &str) {
-        let mut line = self.line.lock();
+        let mut wait_queue = self.wait_queue.lock();
         let mut state = tried.waiter.state.lock();
         if !std::mem::take(&mut state.is_tried) {
             return;
         }
-        self.finish(&mut line, &tried.waiter, &mut state, WaitEnd::Failed(why.to_owned()));
-        drop((state, line));
+        self.finish(&mut wait_queue, &tried.waiter, &mut state, WaitEnd::Failed(why.to_owned()));
+        drop((state, wait_queue));
         self.wake();
     }
 
     /// Ends a wait. A remote client learns the result through its own node.
-    fn finish(&self, line: &mut WaitQueue, waiter: &Arc<Waiter>, state: &mut State, end: WaitEnd) {
-        line.dequeue(state, &self.watches);
+    fn finish(
+        &self,
+        wait_queue: &mut WaitQueue,
+        waiter: &Arc<Waiter>,
+        state: &mut State,
+        end: WaitEnd,
+    ) {
+        wait_queue.dequeue(state, &self.watches);
         state.end = Some(end);
-        line.woken.extend(state.waker.take());
+        wait_queue.woken.extend(state.waker.take());
         if waiter.who.node != self.node {
-            self.unregister(line, waiter);
+            self.unregister(wait_queue, waiter);
         }
     }
 
     /// Wakes the clients whose waits have ended.
     pub fn wake(&self) {
-        let woken = std::mem::take(&mut self.line.lock().woken);
+        let woken = std::mem::take(&mut self.wait_queue.lock().woken);
         woken.into_iter().for_each(Waker::wake);
     }
 
     /// Cancels a wait. It ends immediately unless an attempt is in flight.
     pub fn leave(&self, waiter: &Arc<Waiter>) {
-        let mut line = self.line.lock();
+        let mut wait_queue = self.wait_queue.lock();
         let mut state = waiter.state.lock();
         state.leaves = true;
         if state.end.is_none() && !state.is_tried && state.number.is_some() {
-            self.finish(&mut line, waiter, &mut state, WaitEnd::Left);
+            self.finish(&mut wait_queue, waiter, &mut state, WaitEnd::Left);
         }
         let waker = state.waker.take();
-        drop((state, line));
+        drop((state, wait_queue));
         self.wake();
         waker.into_iter().for_each(Waker::wake);
     }
@@ -803,36 +836,36 @@ impl Waiters {
     /// Dismisses all queued clients, once a new term's first entry and all earlier commits are
     /// applied.
     pub fn begin_term(&self, term: Term) {
-        let mut line = self.line.lock();
-        line.term = term;
-        self.dismiss_all(line, &WaitEnd::Dismissed);
+        let mut wait_queue = self.wait_queue.lock();
+        wait_queue.term = term;
+        self.dismiss_all(wait_queue, &WaitEnd::Dismissed);
         self.news.notify_waiters();
     }
 
     /// Ends all waits because the replica has stopped.
     pub fn dismiss(&self, why: &WaitEnd) {
-        self.dismiss_all(self.line.lock(), why);
+        self.dismiss_all(self.wait_queue.lock(), why);
     }
 
-    fn dismiss_all(&self, mut line: MutexGuard<'_, WaitQueue>, why: &WaitEnd) {
-        for waiter in line.clients.values().cloned().collect::<Vec<_>>() {
+    fn dismiss_all(&self, mut wait_queue: MutexGuard<'_, WaitQueue>, why: &WaitEnd) {
+        for waiter in wait_queue.clients.values().cloned().collect::<Vec<_>>() {
             let mut state = waiter.state.lock();
             if state.number.is_some() && !state.is_tried && state.end.is_none() {
-                self.finish(&mut line, &waiter, &mut state, why.clone());
+                self.finish(&mut wait_queue, &waiter, &mut state, why.clone());
             }
         }
-        drop(line);
+        drop(wait_queue);
         self.wake();
     }
 
     /// Looks up a client by id.
     pub fn client(&self, who: Recipient) -> Option<Arc<Waiter>> {
-        self.line.lock().clients.get(&who).cloned()
+        self.wait_queue.lock().clients.get(&who).cloned()
     }
 
     /// Records the withdrawal of a wait whose request has not arrived.
     pub fn withdraw_early(&self, who: Recipient) {
-        let ended = &mut self.line.lock().ended;
+        let ended = &mut self.wait_queue.lock().ended;
         if ended.len() == ENDED_MAX {
             ended.pop_front();
         }
@@ -841,7 +874,7 @@ impl Waiters {
 
     /// Whether a wait was withdrawn before its request arrived.
     pub fn was_withdrawn_early(&self, who: Recipient) -> bool {
-        self.line.lock().ended.contains(&who)
+        self.wait_queue.lock().ended.contains(&who)
     }
 
     /// Retains a remote client's delivery until its node has it.
@@ -873,7 +906,7 @@ impl Waiters {
     /// Records that entry `index` is applied. Returns whether it has deliveries for other nodes.
     #[inline]
     pub fn on_applied(&self, index: LogIndex) -> bool {
-        self.told.store(index.0, Ordering::Relaxed);
+        self.delivered_upto.store(index.0, Ordering::Relaxed);
         let has_found = self.has_found.load(Ordering::Relaxed);
         if has_found {
             self.deliveries.lock().publish(index);
@@ -906,9 +939,10 @@ impl Waiters {
     /// retain nothing.
     fn received(&self, waiter: &Waiter) -> Option<DeliveryAck> {
         let received = || match waiter.who.node == self.node {
-            true => {
-                DeliveryAck { upto: LogIndex(self.told.load(Ordering::Relaxed)), below: u64::MAX }
-            }
+            true => DeliveryAck {
+                upto: LogIndex(self.delivered_upto.load(Ordering::Relaxed)),
+                below: u64::MAX,
+            },
             false => self.deliveries.lock().received(waiter.who.node),
         };
         (!waiter.reads_log).then(received)
@@ -924,30 +958,30 @@ impl Waiters {
         term: Term,
         now: Instant,
     ) -> Option<WaitQueueId> {
-        let (mut line, life) = (self.line.lock(), wait >> INCARNATION_SHIFT);
-        if line.term != term {
+        let (mut wait_queue, incarnation) = (self.wait_queue.lock(), wait >> INCARNATION_SHIFT);
+        if wait_queue.term != term {
             return None;
         }
-        let known = line.nodes.get(&node).filter(|known| known.life == life);
+        let known = wait_queue.nodes.get(&node).filter(|known| known.incarnation == incarnation);
         let list = match known.map(|known| known.list) {
             Some(list) => list,
             None => {
-                self.forget_node(&mut line, node);
-                let is_tried = line.clients.range(clients_of(node)).next().is_some();
+                self.forget_node(&mut wait_queue, node);
+                let is_tried = wait_queue.clients.range(clients_of(node)).next().is_some();
                 if is_tried || self.has_found.load(Ordering::Acquire) {
                     return None;
                 }
-                line.lists += 1;
-                line.lists
+                wait_queue.lists += 1;
+                wait_queue.lists
             }
         };
-        line.nodes.insert(node, RemoteNode { life, list, heard: now });
+        wait_queue.nodes.insert(node, RemoteNode { incarnation, list, heard: now });
         Some(WaitQueueId { term, number: list })
     }
 
     /// Returns a follower's placeholder queue id, which supersedes those of earlier terms.
     pub fn follower_queue_id(&self) -> WaitQueueId {
-        WaitQueueId { term: self.line.lock().term, number: 0 }
+        WaitQueueId { term: self.wait_queue.lock().term, number: 0 }
     }
 
     /// Drops the clients of nodes that have been silent for `silence`, since deliveries to them
@@ -956,22 +990,22 @@ impl Waiters {
         if self.is_idle() {
             return;
         }
-        let mut line = self.line.lock();
-        let silent = line.nodes.iter().filter(|(_, node)| now - node.heard >= silence);
+        let mut wait_queue = self.wait_queue.lock();
+        let silent = wait_queue.nodes.iter().filter(|(_, node)| now - node.heard >= silence);
         for node in silent.map(|(node, _)| *node).collect::<Vec<_>>() {
-            self.forget_node(&mut line, node);
+            self.forget_node(&mut wait_queue, node);
         }
     }
 
-    fn forget_node(&self, line: &mut WaitQueue, node: NodeId) {
-        line.nodes.remove(&node);
-        let clients = line.clients.range(clients_of(node));
+    fn forget_node(&self, wait_queue: &mut WaitQueue, node: NodeId) {
+        wait_queue.nodes.remove(&node);
+        let clients = wait_queue.clients.range(clients_of(node));
         for waiter in clients.map(|(_, waiter)| Arc::clone(waiter)).collect::<Vec<_>>() {
             let mut state = waiter.state.lock();
             // A client with an attempt in flight is dropped when that completes.
             state.leaves = true;
             if !state.is_tried {
-                self.finish(line, &waiter, &mut state, WaitEnd::Left);
+                self.finish(wait_queue, &waiter, &mut state, WaitEnd::Left);
             }
         }
     }

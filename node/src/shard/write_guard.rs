@@ -39,7 +39,7 @@ pub(crate) struct WriteGuard<'g> {
     work_nanos: u64,
     /// Readers use a read snapshot, so the lock must not yield: they would see newer data and then
     /// older data again.
-    pub has_stand_in: bool,
+    pub has_read_snapshot: bool,
 }
 
 impl<'g> WriteGuard<'g> {
@@ -61,7 +61,7 @@ impl<'g> WriteGuard<'g> {
             before,
             lapped: since,
             work_nanos,
-            has_stand_in: false,
+            has_read_snapshot: false,
         }
     }
 
@@ -96,7 +96,7 @@ impl<'g> WriteGuard<'g> {
     fn pause(&mut self, now: Instant) {
         self.stats.record_lock_hold(LockKind::Write, nanos(self.since, now));
         self.before += nanos(self.lapped, now);
-        if !self.has_stand_in {
+        if !self.has_read_snapshot {
             RwLockWriteGuard::bump(&mut self.engine);
         }
         self.since = clock::now();

@@ -15,21 +15,21 @@ const SCANNING: u64 = u64::MAX;
 pub struct Alarm {
     /// The thread's planned wake-up time, on the executors' clock; 0 while it runs.
     until: AtomicU64,
-    rung: Mutex<bool>,
-    ring: Condvar,
+    is_signaled: Mutex<bool>,
+    wakeup: Condvar,
 }
 
 impl Alarm {
     /// Wakes the timer thread. If it is not waiting, its next wait returns immediately.
-    pub fn ring(&self) {
-        *self.rung.lock() = true;
-        self.ring.notify_one();
+    pub fn signal(&self) {
+        *self.is_signaled.lock() = true;
+        self.wakeup.notify_one();
     }
 
     /// Rings if a new timer is due before the planned wake-up.
     pub(super) fn on_timer_set(&self, at: Instant) {
         if at.0 < self.until.load(Ordering::SeqCst) {
-            self.ring();
+            self.signal();
         }
     }
 
@@ -38,7 +38,7 @@ impl Alarm {
     pub(super) fn ring_by(&self, at: Instant) {
         let until = self.until.load(Ordering::SeqCst);
         if until == 0 || at.0 < until {
-            self.ring();
+            self.signal();
         }
     }
 
@@ -54,12 +54,12 @@ impl Alarm {
         let latest = now() + longest;
         let until = next().map_or(latest, |at| at.min(latest));
         self.until.store(until.0, Ordering::SeqCst);
-        let mut rung = self.rung.lock();
+        let mut is_signaled = self.is_signaled.lock();
         let rest = until - now();
-        if !*rung && !rest.is_zero() {
-            self.ring.wait_for(&mut rung, rest);
+        if !*is_signaled && !rest.is_zero() {
+            self.wakeup.wait_for(&mut is_signaled, rest);
         }
-        *rung = false;
+        *is_signaled = false;
         self.until.store(0, Ordering::SeqCst);
     }
 }
@@ -74,7 +74,7 @@ mod tests {
         let is_rung_by = |at, until| {
             alarm.until.store(until, Ordering::SeqCst);
             alarm.ring_by(Instant(at));
-            std::mem::take(&mut *alarm.rung.lock())
+            std::mem::take(&mut *alarm.is_signaled.lock())
         };
         assert!(!is_rung_by(20, 10));
         assert!(is_rung_by(20, 30));

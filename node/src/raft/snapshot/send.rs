@@ -13,17 +13,16 @@ use cairn_store::{Export, Head, StoreError, TransferError};
 use openraft::type_config::TypeConfigExt;
 
 use super::offer::Offer;
-use crate::raft::messages;
+use super::source::read_chunk;
+use crate::ops::backoff::Backoff;
 use crate::raft::network::Peer;
-use crate::raft::runtime;
 use crate::raft::state_machine::{Applier, wait_for_engine};
 use crate::raft::types::TypeConfig;
+use crate::raft::{messages, runtime};
 use crate::transport::CallError;
 
 /// Timeout of one chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Poll interval while the member verifies and installs the pool.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Maximum sleep after a chunk. The sender sleeps as long as the chunk took, leaving half its time
 /// to clients; the cap avoids penalizing a slow link.
@@ -52,7 +51,7 @@ pub async fn send(
         reserve_bytes: head.pool_bytes(),
         head: Bytes::from(encoded),
     };
-    let mut progress = ask(peer, Request::SnapshotBegin(begin), CHUNK_TIMEOUT).await?;
+    let mut progress = ask(peer, Request::SnapshotBegin(begin)).await?;
     let (from, chunks) = (progress.next_chunk, head.chunks());
     sending.record_progress(from);
     tracing::info!("sending a snapshot to node {to}, from chunk {from} of {chunks}");
@@ -68,12 +67,12 @@ pub async fn send(
         if offer.is_withdrawn() {
             return Err(broken("this snapshot is no longer available".to_owned()));
         }
-        let payload = gather(offer.export(), &group, chunk).map_err(|why| {
+        let payload = read_payload(offer.export(), &group, chunk).map_err(|why| {
             offer.withdraw();
             broken(why)
         })?;
         let piece = SnapshotChunk { id, vote, chunk, records: 1, payload };
-        let next = ask(peer, Request::SnapshotChunk(piece), CHUNK_TIMEOUT).await?;
+        let next = ask(peer, Request::SnapshotChunk(piece)).await?;
         if next.next_chunk <= chunk {
             return Err(broken(format!(
                 "the snapshot transfer to node {to} is stalled at chunk {chunk}"
@@ -84,9 +83,9 @@ pub async fn send(
         TypeConfig::sleep((runtime::current().now() - start).min(MAX_THROTTLE)).await;
     }
     let end = SnapshotEnd { id, vote, chunks: head.chunks() };
-    let (mut was_silent, mut steps) = (false, chunks);
+    let (mut was_silent, mut steps, mut backoff) = (false, chunks, Backoff::slow());
     loop {
-        match ask(peer, Request::SnapshotEnd(end), CHUNK_TIMEOUT).await {
+        match ask(peer, Request::SnapshotEnd(end)).await {
             Ok(progress) if progress.installed => {
                 sending.arrived();
                 return Ok(progress.vote);
@@ -102,7 +101,7 @@ pub async fn send(
             Err(CallError::Timeout { .. }) if !was_silent => was_silent = true,
             Err(error) => return Err(error),
         }
-        TypeConfig::sleep(POLL_INTERVAL).await;
+        TypeConfig::sleep(backoff.next_delay()).await;
     }
 }
 
@@ -117,35 +116,19 @@ fn id_of(encoded: &[u8], head: &Head) -> SnapshotId {
     SnapshotId(id)
 }
 
-/// Reads a chunk one slab at a time, to keep the engine's lock hold times short.
-fn gather(export: &Export, group: &Weak<dyn Applier>, number: u64) -> Result<Bytes, String> {
-    let gone = || "the Raft group is gone".to_owned();
-    let mut chunk = export.begin(number).ok_or_else(|| format!("there is no chunk {number}"))?;
-    let group = group.upgrade().ok_or_else(gone)?;
-    loop {
-        let more = export.gather(group.engine().store(), &mut chunk);
-        if !more.map_err(|error| unreadable(&*group, &error))? {
-            break;
-        }
-    }
-    export.seal(chunk).map(Bytes::from).map_err(|error| unreadable(&*group, &error))
-}
-
-/// Describes a read error. Corruption is also reported to the replica, since a retry would fail
-/// too.
-fn unreadable(group: &dyn Applier, error: &TransferError) -> String {
-    if let TransferError::Store(damage @ StoreError::Corrupt(_)) = error {
+/// Reads a chunk. Corruption is also reported to the replica, since a retry would fail too.
+fn read_payload(export: &Export, group: &Weak<dyn Applier>, number: u64) -> Result<Bytes, String> {
+    let group = group.upgrade().ok_or("the Raft group is gone")?;
+    let chunk = read_chunk(export, &*group, number);
+    if let Err(TransferError::Store(damage @ StoreError::Corrupt(_))) = &chunk {
         group.cannot_send(damage);
     }
-    error.to_string()
+    let chunk = chunk.map_err(|error| error.to_string())?;
+    chunk.map(Bytes::from).ok_or_else(|| format!("there is no chunk {number}"))
 }
 
-async fn ask(
-    peer: &Peer,
-    request: Request,
-    deadline: Duration,
-) -> Result<SnapshotProgress, CallError> {
-    match peer.ask(request, deadline).await? {
+async fn ask(peer: &Peer, request: Request) -> Result<SnapshotProgress, CallError> {
+    match peer.ask(request, CHUNK_TIMEOUT).await? {
         Reply::SnapshotBegin(progress)
         | Reply::SnapshotChunk(progress)
         | Reply::SnapshotEnd(progress) => Ok(progress),

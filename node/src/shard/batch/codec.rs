@@ -183,14 +183,14 @@ impl Batch {
         self.logs_reads |= is_read;
         self.wide |= is_amplifying(&op);
         self.scripts |= holds_scripts(&op);
-        self.better_with = self.better_with.max(spec.better_with);
+        self.preferred_version = self.preferred_version.max(spec.better_with);
         self.engine_version = self.engine_version.max(op.engine_version());
         if op.command == CommandId::InternalExec {
             let parts = Transaction::new(&op, &OpEnv { now_ms: 0, seed: 0 }).map_err(unreadable)?;
             for (part, _) in parts {
                 let spec = part.command.spec();
                 self.engine_version = self.engine_version.max(part.engine_version());
-                self.better_with = self.better_with.max(spec.better_with);
+                self.preferred_version = self.preferred_version.max(spec.better_with);
                 self.commands.push(spec);
                 self.inner_count += 1;
             }

@@ -68,7 +68,7 @@ impl DryRunContext<'_> {
     }
 
     /// Drops the staged arguments of a rejected command.
-    fn drop_stages(&mut self, rehearsal: &mut DryRun, op: &OpRef<'_>) -> Result<(), Fatal> {
+    fn drop_stages(&mut self, dry_run: &mut DryRun, op: &OpRef<'_>) -> Result<(), Fatal> {
         if !op.has_staged() {
             return Ok(());
         }
@@ -77,7 +77,7 @@ impl DryRunContext<'_> {
         let mut words = vec![spec.name.as_bytes()];
         words.extend(staged.map(|(_, id)| id));
         let command = (spec, Db::STAGE, Argv::from(&words[..]));
-        self.stage.execute(rehearsal, command, &mut Writer::suppressed())
+        self.stage.execute(dry_run, command, &mut Writer::suppressed())
     }
 }
 
@@ -222,7 +222,7 @@ impl Batch {
     /// Records the time that a long run spent on writes and on rollback.
     pub(crate) fn record_long_speculation(&mut self, write_nanos: u64, undo_nanos: u64) {
         self.trial.write_nanos = write_nanos;
-        self.rehearsal_nanos += undo_nanos;
+        self.speculation_nanos += undo_nanos;
     }
 
     /// Whether speculative execution showed that it is slow to apply.
@@ -277,9 +277,10 @@ impl Batch {
         at: &OpEnv,
     ) -> Result<DryRunEnd, Fatal> {
         let start = clock::now();
-        let rehearsed = catch_panic(|| self.dry_run_steps(with, at));
-        self.rehearsal_nanos += clock::nanos_since(start);
-        let ended = rehearsed.unwrap_or_else(|source| Err(Fatal { command: "script", source }));
+        let dry_run_result = catch_panic(|| self.dry_run_steps(with, at));
+        self.speculation_nanos += clock::nanos_since(start);
+        let ended =
+            dry_run_result.unwrap_or_else(|source| Err(Fatal { command: "script", source }));
         let refusal = match ended.as_ref().map_err(|fatal| &fatal.source) {
             Err(StoreError::Panicked(_)) => WireError::Static(PANICKED),
             Err(StoreError::Refused(reply)) => WireError::Custom(reply.clone()),
@@ -359,29 +360,29 @@ impl Batch {
                 continue;
             }
             let now_us = with.scripts.next_time_us(at.now_ms, clock::wall_us());
-            let mut rehearsal =
+            let mut dry_run =
                 DryRun::new(at, with.engine_version).with_clock(now_us).with_buffer(buffer);
             if let Some(refusal) = self.growth_refusal(&op) {
-                rehearsal.deny_growth(refusal);
+                dry_run.deny_growth(refusal);
             }
             match meter.run(counts, || {
-                self.record_step(with, &mut rehearsal, &op, (refusal, is_cut_off), &mut told)
+                self.record_step(with, &mut dry_run, &op, (refusal, is_cut_off), &mut told)
             }) {
                 Ok(told) => told?,
                 Err(why) => return Ok(self.end_at(why, with)),
             }
             let is_transaction = op.command == CommandId::InternalExec;
-            let shortage = rehearsal.shortage(with.stage.engine()?.store(), is_transaction)?;
+            let shortage = dry_run.shortage(with.stage.engine()?.store(), is_transaction)?;
             if let Some(refusal) = with.refusal_for(shortage)? {
                 self.refuse_last_step(refusal);
                 return Ok(DryRunEnd::Again);
             }
-            let body = rehearsal.operations();
+            let body = dry_run.operations();
             needs_entry |= !body.is_empty() || once.is_some_and(|once| once.is_binding);
             if !body.is_empty() || once.is_some() {
                 let reply = once.map(|_| told.last_reply(is_transaction, self.proto));
                 let kept = reply.as_deref().map(|reply| match reply.len() {
-                    _ if body.is_empty() && rehearsal.effects().elsewhere > 0 => {
+                    _ if body.is_empty() && dry_run.effects().elsewhere > 0 => {
                         SavedOutcome::Elsewhere
                     }
                     len if len > SMALL_REPLY_BYTES && from + len > LOGGED_REPLY_BYTES_MAX => {
@@ -397,20 +398,21 @@ impl Batch {
                         .speculate(&outcome.expect("encode_op and OpRef::decode agree"), &at)?;
                     made.writes.truncate(from);
                 }
-                rehearsal.encode_all(&mut made.writes, kept);
+                dry_run.encode_all(&mut made.writes, kept);
                 set_dedup_id(&mut made.writes, from, once);
                 with.check_space(body, made.writes.len())?;
                 made.write_count += 1;
                 for part in operations(body).flatten() {
                     made.inner_count += 1;
                     needed = needed.max(part.engine_version());
-                    self.better_with = self.better_with.max(part.command.spec().better_with);
+                    self.preferred_version =
+                        self.preferred_version.max(part.command.spec().better_with);
                 }
             }
             let len = (made.writes.len() - from) as u32;
             made.steps.push(Step { source: Source::Rehearsed, len, ..*step });
-            told.is_final &= rehearsal.is_final();
-            buffer = rehearsal.into_buffer();
+            told.is_final &= dry_run.is_final();
+            buffer = dry_run.into_buffer();
         }
         if !needs_entry {
             // Scripts that wrote nothing can be rerun, and need no dedup records.
@@ -446,7 +448,7 @@ impl Batch {
     fn record_step(
         &self,
         with: &mut DryRunContext<'_>,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         op: &OpRef<'_>,
         (refusal, is_cut_off): (Option<&WireError>, bool),
         told: &mut RecordedReplies,
@@ -467,15 +469,15 @@ impl Batch {
                 .filter(|_| is_cut_off || part.command.spec().answered_by != AnsweredBy::Read)
             {
                 Some(refusal) => {
-                    with.drop_stages(rehearsal, &part)?;
+                    with.drop_stages(dry_run, &part)?;
                     Writer::new(replies, self.proto).error(refusal);
                 }
-                None => self.record_command(with, rehearsal, &part, replies)?,
+                None => self.record_command(with, dry_run, &part, replies)?,
             }
             fuel::check_size(replies.len());
             ends.push(replies.len());
         }
-        let (ends, effects) = (first..ends.len(), rehearsal.effects());
+        let (ends, effects) = (first..ends.len(), dry_run.effects());
         steps.push(RecordedStep { start, from, ends, counts_exec, effects });
         Ok(())
     }
@@ -483,7 +485,7 @@ impl Batch {
     fn record_command(
         &self,
         with: &mut DryRunContext<'_>,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         op: &OpRef<'_>,
         reply: &mut Vec<u8>,
     ) -> Result<(), Fatal> {
@@ -491,27 +493,27 @@ impl Batch {
         if op.command == CommandId::InternalAs {
             let script = operations(&argv[2]).flatten().next();
             return match script {
-                Some(script) => self.record_script(with, rehearsal, &script, Some(&argv[1]), reply),
+                Some(script) => self.record_script(with, dry_run, &script, Some(&argv[1]), reply),
                 None => Ok(()),
             };
         }
         let (spec, db, proto) = (op.command.spec(), Db(op.db), self.proto);
         if spec.answered_by == AnsweredBy::Script {
-            return self.record_script(with, rehearsal, op, None, reply);
+            return self.record_script(with, dry_run, op, None, reply);
         }
         let mut w = Writer::new(reply, proto);
-        if let Some(refusal) = rehearsal.admit(with.stage, (spec, db, argv))? {
+        if let Some(refusal) = dry_run.admit(with.stage, (spec, db, argv))? {
             w.error(&refusal);
             return Ok(());
         }
-        with.stage.execute(rehearsal, (spec, db, argv), &mut w)
+        with.stage.execute(dry_run, (spec, db, argv), &mut w)
     }
 
     /// Executes a script. `user` is set for a restricted user.
     fn record_script(
         &self,
         with: &mut DryRunContext<'_>,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         op: &OpRef<'_>,
         user: Option<&[u8]>,
         reply: &mut Vec<u8>,
@@ -525,7 +527,7 @@ impl Batch {
             || runs_in_family && with.stage.is_misrouted(any_key)
         {
             Writer::new(reply, proto).error(&WireError::Elsewhere);
-            rehearsal.count_misrouted();
+            dry_run.count_misrouted();
             return Ok(());
         }
         let DryRunContext { databases, engine_version, .. } = *with;
@@ -533,7 +535,7 @@ impl Batch {
         let note_read = note.map(|note| &*note.0 as &dyn Fn(&'static Spec, Argv<'_>));
         let asks =
             ScriptRequest { spec, db, argv, proto, databases, engine_version, user, note_read };
-        with.scripts.execute(with.stage, rehearsal, &asks, reply)
+        with.scripts.execute(with.stage, dry_run, &asks, reply)
     }
 
     /// Returns the text of the last error reply of its scripts.

@@ -26,7 +26,7 @@ pub(crate) struct BatchProgress {
     /// Number of those steps that had a dry run.
     answers: usize,
     /// Completed delivery attempts, and completed operations of the next one.
-    hand_overs: (usize, usize),
+    delivery_attempts: (usize, usize),
 }
 
 /// The unconsumed part of each of a batch's buffers.
@@ -141,8 +141,9 @@ impl Batch {
         applying: &mut EntryApplier,
         done: &mut BatchProgress,
     ) -> Result<(), ApplyError> {
-        let (given, ops) = &mut done.hand_overs;
-        while let Some(next) = self.hand_overs.get(*given).filter(|next| next.behind == done.steps)
+        let (given, ops) = &mut done.delivery_attempts;
+        while let Some(next) =
+            self.delivery_attempts.get(*given).filter(|next| next.behind == done.steps)
         {
             self.effects += next.apply(turn, applying, ops)?;
             (*given, *ops) = (*given + 1, 0);

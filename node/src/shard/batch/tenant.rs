@@ -187,7 +187,7 @@ impl Batch {
 
     /// Returns the time spent on speculative execution so far.
     pub(crate) fn speculation_time(&self) -> Duration {
-        Duration::from_nanos(self.rehearsal_nanos)
+        Duration::from_nanos(self.speculation_nanos)
     }
 
     /// Marks it as requeued, if it belongs to `family` and still awaits a timed run.

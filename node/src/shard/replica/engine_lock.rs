@@ -21,7 +21,7 @@ pub type DataGuard<'g> = MappedRwLockReadGuard<'g, Engine>;
 /// An engine and its lock.
 pub(super) struct EngineLock {
     lock: RwLock<Engine>,
-    stand_in: RwLock<Option<Box<(Engine, Pin)>>>,
+    snapshot: RwLock<Option<Box<(Engine, Pin)>>>,
     /// An operation failed midway. A flag, because another thread may roll it back and guards
     /// cannot move between threads. Changed only under the write lock.
     is_torn: AtomicBool,
@@ -31,7 +31,7 @@ impl EngineLock {
     pub(super) fn new(engine: Engine) -> EngineLock {
         EngineLock {
             lock: RwLock::new(engine),
-            stand_in: RwLock::default(),
+            snapshot: RwLock::default(),
             is_torn: AtomicBool::new(false),
         }
     }
@@ -48,7 +48,7 @@ impl EngineLock {
             Some(engine) => RwLockReadGuard::map(engine, |engine| engine),
             None => {
                 // Queue fairly, so that a stream of readers cannot block the snapshot's withdrawal.
-                drop(self.stand_in.read());
+                drop(self.snapshot.read());
                 self.await_data(&|| self.lock.try_read_for(POLL_INTERVAL))
             }
         }
@@ -65,8 +65,8 @@ impl EngineLock {
         wait: &dyn Fn() -> Option<RwLockReadGuard<'g, Engine>>,
     ) -> DataGuard<'g> {
         loop {
-            if let Some(stand_in) = self.read_snapshot() {
-                return stand_in;
+            if let Some(snapshot) = self.read_snapshot() {
+                return snapshot;
             }
             if let Some(engine) = self.lock_consistent(wait) {
                 return RwLockReadGuard::map(engine, |engine| engine);
@@ -75,8 +75,8 @@ impl EngineLock {
     }
 
     pub(super) fn read_snapshot(&self) -> Option<DataGuard<'_>> {
-        let stand_in = self.stand_in.read_recursive();
-        RwLockReadGuard::try_map(stand_in, |it| it.as_ref().map(|it| &it.0)).ok()
+        let snapshot = self.snapshot.read_recursive();
+        RwLockReadGuard::try_map(snapshot, |it| it.as_ref().map(|it| &it.0)).ok()
     }
 
     /// Calls `pin` on the read snapshot, or else on the engine.
@@ -84,8 +84,8 @@ impl EngineLock {
         // Readers get in after each timeout, so the wait must grow to outlast them.
         let mut wait = POLL_INTERVAL;
         loop {
-            if let Some(stand_in) = &mut *self.stand_in.write() {
-                return pin(&mut stand_in.0);
+            if let Some(snapshot) = &mut *self.snapshot.write() {
+                return pin(&mut snapshot.0);
             }
             if let Some(mut engine) = self.lock_consistent(|| self.lock.try_write_for(wait)) {
                 return pin(&mut engine);
@@ -96,13 +96,13 @@ impl EngineLock {
 
     /// Publishes a read snapshot of the engine. Not allowed during speculative execution.
     pub(super) fn publish_read_snapshot(&self, engine: &mut Engine) {
-        let stand_in = Box::new(engine.read_snapshot());
-        *self.stand_in.write() = Some(stand_in);
+        let snapshot = Box::new(engine.read_snapshot());
+        *self.snapshot.write() = Some(snapshot);
     }
 
     /// Withdraws the read snapshot once its readers are done. The caller holds the write lock.
     pub(super) fn withdraw_read_snapshot(&self) {
-        *self.stand_in.write() = None;
+        *self.snapshot.write() = None;
     }
 
     /// Tries to lock the engine itself, without blocking.
@@ -148,9 +148,9 @@ impl EngineLock {
     }
 
     /// Restores the engine's consistency and unblocks access.
-    pub(super) fn repair(&self, mend: impl FnOnce(&mut Engine)) {
+    pub(super) fn repair(&self, restore: impl FnOnce(&mut Engine)) {
         let mut engine = self.lock.write();
-        mend(&mut engine);
+        restore(&mut engine);
         self.is_torn.store(false, Ordering::Relaxed);
     }
 }

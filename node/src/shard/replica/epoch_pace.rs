@@ -31,7 +31,7 @@ impl EpochSize {
 
 /// How far writers are ahead of the pool's checkpoints.
 #[derive(Default)]
-pub(super) struct EpochPace {
+pub(crate) struct EpochPace {
     /// Totals applied since the start, in the order of [`EpochSize::each`].
     applied: [AtomicU64; 4],
     /// The totals when the last epoch was sealed.
@@ -48,15 +48,15 @@ pub(super) struct EpochPace {
 /// An epoch's limits, and the callback that requests a checkpoint.
 struct EpochLimits {
     size: Mutex<EpochSize>,
-    hurry: Box<dyn Fn() + Send + Sync>,
+    on_full: Box<dyn Fn() + Send + Sync>,
 }
 
 impl EpochPace {
-    /// Registers `hurry` to be called whenever an epoch reaches `size`. Call once, before the first
-    /// write.
-    pub(super) fn begin(&self, size: EpochSize, hurry: Box<dyn Fn() + Send + Sync>) {
+    /// Registers `on_full` to be called whenever an epoch reaches `size`. Call once, before the
+    /// first write.
+    pub(super) fn begin(&self, size: EpochSize, on_full: Box<dyn Fn() + Send + Sync>) {
         // A second call would be a wiring bug; the first value stays.
-        let _ = self.epoch.set(EpochLimits { size: size.into(), hurry });
+        let _ = self.epoch.set(EpochLimits { size: size.into(), on_full });
     }
 
     /// Whether a checkpointer is attached.
@@ -65,21 +65,21 @@ impl EpochPace {
     }
 
     /// Changes the epoch size limits.
-    pub(super) fn set_epoch_size(&self, size: EpochSize) {
+    pub(crate) fn set_epoch_size(&self, size: EpochSize) {
         if let Some(epoch) = self.epoch.get() {
             *epoch.size.lock() = size;
         }
     }
 
     /// Requests an immediate checkpoint.
-    pub(super) fn request_checkpoint(&self) {
+    pub(crate) fn request_checkpoint(&self) {
         if let Some(epoch) = self.epoch.get() {
-            (epoch.hurry)();
+            (epoch.on_full)();
         }
     }
 
     /// Returns the number of operations applied since startup.
-    pub(super) fn applied_ops(&self) -> u64 {
+    pub(crate) fn applied_ops(&self) -> u64 {
         self.applied[0].load(Ordering::Relaxed)
     }
 
@@ -89,7 +89,7 @@ impl EpochPace {
     }
 
     /// Pauses writers until a checkpoint.
-    pub(super) fn pause(&self) {
+    pub(crate) fn pause(&self) {
         self.paused_at.lock().get_or_insert_with(clock::now);
         self.is_paused.store(true, Ordering::SeqCst);
     }
@@ -140,13 +140,13 @@ impl EpochPace {
             self.pause();
         }
         if tight || epochs >= 1 && !self.is_committing.load(Ordering::SeqCst) {
-            return (epoch.hurry)();
+            return (epoch.on_full)();
         }
         if epochs >= 1 {
             self.pause();
             if !self.is_committing.load(Ordering::SeqCst) {
                 // The checkpoint ended in between, and may have missed the pause.
-                (epoch.hurry)();
+                (epoch.on_full)();
             }
         }
     }

@@ -4,7 +4,6 @@
 //! in log order, so it can resume at the next leader. Nothing is retained without subscribers.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_engine::{Engine, EventBatch, EventClasses, EventPayload, EventRecord, Events};
@@ -16,7 +15,9 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use super::Replica;
-use crate::raft::runtime::Instant;
+use super::engine_lock::EngineLock;
+use super::progress::Progress;
+use crate::raft::runtime::{Executor, Instant};
 
 /// Buffer limit. Beyond it the oldest events are dropped.
 const BUFFER_BYTES_MAX: usize = 16 << 20;
@@ -27,10 +28,10 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Recent events and their readers.
 #[derive(Debug, Default)]
-pub(super) struct Feed {
+pub(super) struct FeedBuffer {
     state: Mutex<State>,
     /// Notified on new events.
-    news: Notify,
+    changed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -40,10 +41,10 @@ struct State {
     readers: BTreeMap<NodeId, Reader>,
     /// For each event class, by bit: the entry after which the buffer is complete.
     since: [LogIndex; 32],
-    kept: VecDeque<EventRecord>,
+    records: VecDeque<EventRecord>,
     bytes: usize,
     /// The last entry whose events are all buffered.
-    whole: LogIndex,
+    complete_upto: LogIndex,
 }
 
 /// How a poll relates to the reader's previous subscription.
@@ -63,7 +64,7 @@ struct Reader {
     classes: EventClasses,
     /// The last entry that it has received.
     upto: LogIndex,
-    heard: Instant,
+    heard_at: Instant,
 }
 
 impl State {
@@ -94,7 +95,7 @@ impl State {
     fn trim(&mut self) {
         let read =
             self.readers.values().map(|reader| reader.upto).min().unwrap_or(LogIndex(u64::MAX));
-        while let Some(first) = self.kept.front() {
+        while let Some(first) = self.records.front() {
             let (index, len_bytes) = (first.index, first.len_bytes());
             if index > read {
                 if self.bytes <= BUFFER_BYTES_MAX {
@@ -103,26 +104,28 @@ impl State {
                 self.record_gap(index);
             }
             self.bytes -= len_bytes;
-            self.kept.pop_front();
+            self.records.pop_front();
         }
     }
 
     /// Encodes the page of events after `upto`.
     fn page(&self, classes: EventClasses, upto: LogIndex) -> Vec<u8> {
-        let (mut items, mut told) = (Vec::new(), upto.max(self.whole));
-        let first = self.kept.partition_point(|noted| noted.index <= upto);
+        let (mut items, mut covered) = (Vec::new(), upto.max(self.complete_upto));
+        let first = self.records.partition_point(|record| record.index <= upto);
         let mut last = upto;
-        for noted in self.kept.range(first..).take_while(|noted| noted.index <= self.whole) {
-            if items.len() >= PAGE_BYTES && noted.index > last {
-                told = last;
+        for record in
+            self.records.range(first..).take_while(|record| record.index <= self.complete_upto)
+        {
+            if items.len() >= PAGE_BYTES && record.index > last {
+                covered = last;
                 break;
             }
-            last = noted.index;
-            if classes.contains(noted.class) {
-                encode(noted, &mut items);
+            last = record.index;
+            if classes.contains(record.class) {
+                encode(record, &mut items);
             }
         }
-        [&encode_head(self.since(classes), told)[..], &items].concat()
+        [&encode_head(self.since(classes), covered)[..], &items].concat()
     }
 }
 
@@ -130,9 +133,9 @@ fn bits(classes: EventClasses) -> impl Iterator<Item = usize> {
     (0..32).filter(move |bit| classes.bits() & 1 << bit != 0)
 }
 
-fn encode(noted: &EventRecord, out: &mut Vec<u8>) {
+fn encode(record: &EventRecord, out: &mut Vec<u8>) {
     let db_bytes;
-    let (what, name, rest) = match &noted.what {
+    let (what, name, rest) = match &record.what {
         EventPayload::Event { name, db, key } => {
             (FeedItemKind::Event(db.0), name.as_bytes(), &**key)
         }
@@ -147,7 +150,7 @@ fn encode(noted: &EventRecord, out: &mut Vec<u8>) {
             (FeedItemKind::Published(*is_sharded, *tenant), &**channel, &**payload)
         }
     };
-    FeedItem { what, class: noted.class.bits(), index: noted.index, name, rest }.encode(out);
+    FeedItem { what, class: record.class.bits(), index: record.index, name, rest }.encode(out);
 }
 
 /// Decodes an event from another node's feed.
@@ -172,44 +175,65 @@ pub fn decode(item: &FeedItem<'_>) -> EventRecord {
     EventRecord { index: item.index, class: EventClasses::from_bits(item.class), what }
 }
 
+/// A shard's event buffer, with the engine that records the events.
+pub struct Feed<'r> {
+    buffer: &'r FeedBuffer,
+    engine: &'r EngineLock,
+    progress: &'r Progress,
+    executor: &'r Executor,
+}
+
 impl Replica {
+    /// Returns the shard's key events.
+    #[inline]
+    pub fn feed(&self) -> Feed<'_> {
+        Feed {
+            buffer: &self.feed,
+            engine: &self.pool.engine,
+            progress: &self.progress,
+            executor: &self.executor,
+        }
+    }
+}
+
+impl<'r> Feed<'r> {
     /// Sets the event classes that local clients subscribe to.
     pub fn listen(&self, own: EventClasses) {
-        let engine = self.read();
-        let mut state = self.feed.state.lock();
+        let engine = self.engine.read();
+        let mut state = self.buffer.state.lock();
         state.own = own;
         state.listen(&engine);
     }
 
     /// Returns the event classes that local clients subscribe to.
     pub fn listened(&self) -> EventClasses {
-        self.feed.state.lock().own
+        self.buffer.state.lock().own
     }
 
     /// Returns the last entry whose events a new subscription would partly miss.
     fn last_incomplete_entry(&self, engine: &Engine) -> LogIndex {
         let (_, applied) = engine.store().applied();
-        if self.progress.is_halfway.load(Ordering::Relaxed) { applied.next() } else { applied }
+        if self.progress.is_halfway() { applied.next() } else { applied }
     }
 
     /// Registers or refreshes a reader that has received all events up to `upto`.
-    pub(crate) fn register_feed_reader(
+    pub(crate) fn register_reader(
         &self,
         node: NodeId,
         classes: EventClasses,
         upto: Option<LogIndex>,
     ) -> ReaderStatus {
-        let heard = self.executor.now();
+        let heard_at = self.executor.now();
         let reads_this = |reader: &&mut Reader| reader.classes == classes;
-        if let Some(reader) = self.feed.state.lock().readers.get_mut(&node).filter(reads_this) {
-            reader.heard = heard;
+        if let Some(reader) = self.buffer.state.lock().readers.get_mut(&node).filter(reads_this) {
+            reader.heard_at = heard_at;
             reader.upto = upto.unwrap_or_default().max(reader.upto);
             return ReaderStatus::Same;
         }
-        let engine = self.read();
-        let mut state = self.feed.state.lock();
+        let engine = self.engine.read();
+        let mut state = self.buffer.state.lock();
         let (begin, before) = (self.last_incomplete_entry(&engine), state.read_classes());
-        let reader = Reader { classes, upto: upto.unwrap_or_default(), heard };
+        let reader = Reader { classes, upto: upto.unwrap_or_default(), heard_at };
         let is_new = state.readers.insert(node, reader).is_none();
         for bit in bits(classes.without(before)) {
             state.since[bit] = begin;
@@ -219,66 +243,68 @@ impl Replica {
     }
 
     /// Returns the page after `upto`; `None` starts from now.
-    pub(crate) fn feed_page(&self, classes: EventClasses, upto: Option<LogIndex>) -> Vec<u8> {
-        let upto = upto.unwrap_or_else(|| self.applied());
-        self.feed.state.lock().page(classes, upto)
+    pub(crate) fn page(&self, classes: EventClasses, upto: Option<LogIndex>) -> Vec<u8> {
+        let upto = upto.unwrap_or_else(|| self.progress.applied());
+        self.buffer.state.lock().page(classes, upto)
     }
 
     /// Whether there are events of `classes` after `upto`.
-    pub(crate) fn has_feed_events(&self, classes: EventClasses, upto: LogIndex) -> bool {
-        let state = self.feed.state.lock();
-        let first = state.kept.partition_point(|noted| noted.index <= upto);
-        let mut news = state.kept.range(first..).take_while(|noted| noted.index <= state.whole);
-        news.any(|noted| classes.contains(noted.class))
+    pub(crate) fn has_events(&self, classes: EventClasses, upto: LogIndex) -> bool {
+        let state = self.buffer.state.lock();
+        let first = state.records.partition_point(|record| record.index <= upto);
+        let mut changed =
+            state.records.range(first..).take_while(|record| record.index <= state.complete_upto);
+        changed.any(|record| classes.contains(record.class))
     }
 
     /// Completes when new events are buffered.
-    pub(crate) fn feed_changed(&self) -> Notified<'_> {
-        self.feed.news.notified()
+    pub(crate) fn changed(&self) -> Notified<'r> {
+        self.buffer.changed.notified()
     }
 
     /// Drains this replica's `events` for local clients, and buffers them for other nodes.
     pub fn take_events(&self, events: &Events) -> EventBatch {
-        let is_read = !self.feed.state.lock().readers.is_empty();
+        let is_read = !self.buffer.state.lock().readers.is_empty();
         // All events of these entries have been emitted.
-        let whole = if is_read { self.read().store().applied().1 } else { self.applied() };
-        let mut state = self.feed.state.lock();
+        let complete_upto =
+            if is_read { self.engine.read().store().applied().1 } else { self.progress.applied() };
+        let mut state = self.buffer.state.lock();
         // Under the lock, so that a concurrent new reader misses nothing.
-        let happened = events.take();
+        let batch = events.take();
         if state.readers.is_empty() {
-            return happened;
+            return batch;
         }
         let classes = state.read_classes();
-        for noted in happened.happenings.iter().filter(|noted| classes.contains(noted.class)) {
-            state.bytes += noted.len_bytes();
-            state.kept.push_back(noted.clone());
+        for record in batch.happenings.iter().filter(|record| classes.contains(record.class)) {
+            state.bytes += record.len_bytes();
+            state.records.push_back(record.clone());
         }
-        if happened.lost > 0 {
-            state.record_gap(happened.lost_upto);
+        if batch.lost > 0 {
+            state.record_gap(batch.lost_upto);
         }
-        state.whole = whole.max(state.whole);
+        state.complete_upto = complete_upto.max(state.complete_upto);
         state.trim();
         drop(state);
-        self.feed.news.notify_waiters();
-        happened
+        self.buffer.changed.notify_waiters();
+        batch
     }
 
     /// Whether the last buffered entry is not yet marked complete. Its end triggers no
     /// notification.
-    pub fn feed_is_behind(&self) -> bool {
-        let state = self.feed.state.lock();
-        state.kept.back().is_some_and(|last| last.index > state.whole)
+    pub fn is_behind(&self) -> bool {
+        let state = self.buffer.state.lock();
+        state.records.back().is_some_and(|last| last.index > state.complete_upto)
     }
 
     /// Drops readers that have been silent for too long.
     pub fn forget_silent_readers(&self) {
         let now = self.executor.now();
-        let is_silent = |reader: &Reader| now - reader.heard > SILENCE_MAX;
-        if !self.feed.state.lock().readers.values().any(is_silent) {
+        let is_silent = |reader: &Reader| now - reader.heard_at > SILENCE_MAX;
+        if !self.buffer.state.lock().readers.values().any(is_silent) {
             return;
         }
-        let engine = self.read();
-        let mut state = self.feed.state.lock();
+        let engine = self.engine.read();
+        let mut state = self.buffer.state.lock();
         state.readers.retain(|_, reader| !is_silent(reader));
         state.trim();
         state.listen(&engine);
@@ -298,13 +324,13 @@ mod tests {
         EventRecord { index: LogIndex(index), class: CLASSES, what }
     }
 
-    fn with(noted: impl IntoIterator<Item = EventRecord>, whole: u64, read: u64) -> State {
-        let mut state = State { whole: LogIndex(whole), ..State::default() };
+    fn with(record: impl IntoIterator<Item = EventRecord>, complete_upto: u64, read: u64) -> State {
+        let mut state = State { complete_upto: LogIndex(complete_upto), ..State::default() };
         let reader =
-            Reader { classes: CLASSES, upto: LogIndex(read), heard: Instant::from_nanos(0) };
+            Reader { classes: CLASSES, upto: LogIndex(read), heard_at: Instant::from_nanos(0) };
         state.readers.insert(NodeId(2), reader);
-        state.kept.extend(noted);
-        state.bytes = state.kept.iter().map(EventRecord::len_bytes).sum();
+        state.records.extend(record);
+        state.bytes = state.records.iter().map(EventRecord::len_bytes).sum();
         state
     }
 
@@ -336,13 +362,13 @@ mod tests {
     fn trimming_unread_events_records_a_gap() {
         let mut state = with((1..=4).map(|index| changed(index, b"key")), 4, 2);
         state.trim();
-        assert_eq!((state.kept.len(), state.since(CLASSES)), (2, LogIndex(0)));
+        assert_eq!((state.records.len(), state.since(CLASSES)), (2, LogIndex(0)));
         let long = vec![b'k'; BUFFER_BYTES_MAX / 4];
         let mut state = with((1..=5).map(|index| changed(index, &long)), 5, 0);
         state.trim();
-        assert_eq!((state.kept.len(), state.since(CLASSES)), (3, LogIndex(2)));
+        assert_eq!((state.records.len(), state.since(CLASSES)), (3, LogIndex(2)));
         state.readers.clear();
         state.trim();
-        assert_eq!((state.kept.len(), state.bytes), (0, 0));
+        assert_eq!((state.records.len(), state.bytes), (0, 0));
     }
 }

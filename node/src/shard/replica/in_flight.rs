@@ -1,18 +1,19 @@
 //! Tracks entries that have been proposed but not yet applied.
 
 use std::collections::VecDeque;
-use std::ops::Range;
+use std::ops::{Deref, Range};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_engine::{ENGINE_VERSION_BASE, StagedOps};
 use cairn_protocol::checksum::ChecksummedBytes;
 use cairn_protocol::ids::Term;
 use cairn_protocol::op::EntryHeader;
 use cairn_store::Demand;
+use parking_lot::Mutex;
 
 use crate::shard::batch::{Submission, SubmissionOutcome};
 use crate::shard::eviction::ProjectedUsage;
-use crate::shard::replica::Replica;
 
 /// An entry that was proposed here and is not applied yet.
 #[derive(Debug)]
@@ -26,7 +27,7 @@ pub(super) struct InFlight {
     pub(super) seed: u64,
     /// The submissions that it contains, in order.
     pub(super) submissions: Vec<Arc<Submission>>,
-    pub(super) foreseen: ProjectedUsage,
+    pub(super) projected: ProjectedUsage,
     /// It has potentially slow operations, or many.
     pub(super) may_take_long: bool,
     /// The stage that holds its last submission's operations, if any.
@@ -57,7 +58,7 @@ impl InFlight {
     pub(super) fn new(now_ms: u64, seed: u64, submissions: Vec<Arc<Submission>>) -> InFlight {
         let needed = submissions.iter().map(|submission| submission.batch().engine_version());
         let engine_version = needed.fold(ENGINE_VERSION_BASE, u16::max);
-        let foreseen = ProjectedUsage::default();
+        let projected = ProjectedUsage::default();
         let (may_take_long, staged, evicts_behind) = (false, None, false);
         InFlight {
             term: Term(0),
@@ -65,7 +66,7 @@ impl InFlight {
             engine_version,
             seed,
             submissions,
-            foreseen,
+            projected,
             may_take_long,
             staged,
             evicts_behind,
@@ -80,60 +81,94 @@ impl InFlight {
     }
 }
 
-impl Replica {
-    /// Removes and returns an in-flight entry that will not be applied here.
-    pub(super) fn take_in_flight(&self, seed: u64) -> Option<InFlight> {
-        self.take_from(&mut self.in_flight.lock(), seed)
+/// This node's unapplied entries, in order, and the pool space reserved for them.
+#[derive(Default)]
+pub(crate) struct InFlightEntries {
+    entries: Mutex<VecDeque<InFlight>>,
+    /// The pool space reserved for the entry being applied.
+    applying_demand: Mutex<Demand>,
+    /// Proposals wait for the next apply: entries in flight have reserved too much, and usually
+    /// need far less.
+    is_saturated: AtomicBool,
+}
+
+impl InFlightEntries {
+    /// Locks the entries for inspection.
+    #[inline]
+    pub(super) fn lock(&self) -> impl Deref<Target = VecDeque<InFlight>> {
+        self.entries.lock()
     }
 
-    /// Takes an entry that is about to be applied. Its pool space stays reserved until then.
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.lock().is_empty()
+    }
+
+    #[inline]
+    pub(super) fn push(&self, entry: InFlight) {
+        self.entries.lock().push_back(entry);
+    }
+
+    /// Whether proposals must wait for an entry to leave.
+    #[inline]
+    pub(super) fn is_saturated(&self) -> bool {
+        self.is_saturated.load(Ordering::SeqCst)
+    }
+
+    /// Makes proposals wait until an entry leaves.
+    pub(super) fn mark_saturated(&self) {
+        self.is_saturated.store(true, Ordering::SeqCst);
+    }
+
+    /// Removes and returns an entry that will not be applied here.
+    pub(super) fn take(&self, seed: u64) -> Option<InFlight> {
+        self.take_from(&mut self.entries.lock(), seed)
+    }
+
+    /// Takes an entry that is about to be applied. Its pool space stays reserved until
+    /// [`Self::end_applying`].
     pub(super) fn begin_applying(&self, seed: u64) -> Option<InFlight> {
-        let mut in_flight = self.in_flight.lock();
-        let own = self.take_from(&mut in_flight, seed)?;
-        *self.progress.demand.lock() = own.foreseen.demand;
+        let mut entries = self.entries.lock();
+        let own = self.take_from(&mut entries, seed)?;
+        *self.applying_demand.lock() = own.projected.demand;
         Some(own)
     }
 
-    fn take_from(&self, in_flight: &mut VecDeque<InFlight>, seed: u64) -> Option<InFlight> {
-        let at = in_flight.iter().position(|entry| entry.seed == seed)?;
-        self.pool_room.set_reserved(false);
-        in_flight.remove(at)
+    #[inline]
+    pub(super) fn end_applying(&self) {
+        *self.applying_demand.lock() = Demand::default();
+    }
+
+    fn take_from(&self, entries: &mut VecDeque<InFlight>, seed: u64) -> Option<InFlight> {
+        let at = entries.iter().position(|entry| entry.seed == seed)?;
+        self.is_saturated.store(false, Ordering::SeqCst);
+        entries.remove(at)
     }
 
     /// Returns the batches proposed before `term` for retry, once an entry of that term is applied.
     /// No log can hold them after it, so they never execute.
     pub(super) fn reject_older_terms(&self, term: Term) {
-        let is_older = |entry: &mut InFlight| entry.term < term && !self.is_standalone();
-        let next = || self.in_flight.lock().pop_front_if(is_older);
+        let next = || self.entries.lock().pop_front_if(|entry| entry.term < term);
         for entry in std::iter::from_fn(next) {
-            self.pool_room.set_reserved(false);
-            entry
-                .submissions
-                .iter()
-                .for_each(|submission| submission.end(SubmissionOutcome::NotLeader));
+            self.is_saturated.store(false, Ordering::SeqCst);
+            for submission in &entry.submissions {
+                submission.end(SubmissionOutcome::NotLeader);
+            }
         }
     }
 
-    /// Returns the queued batches, so that they search for the leader again.
-    pub(super) fn reject_queued(&self) {
-        let queued = std::mem::take(&mut *self.queue.lock());
-        queued.iter().for_each(|submission| submission.end(SubmissionOutcome::NotLeader));
+    /// Removes all entries, whose outcome this replica will not learn, and calls `end` on their
+    /// submissions.
+    pub(super) fn abandon(&self, end: impl FnMut(&Arc<Submission>)) {
+        let entries = std::mem::take(&mut *self.entries.lock());
+        self.is_saturated.store(false, Ordering::SeqCst);
+        entries.iter().flat_map(|entry| &entry.submissions).for_each(end);
     }
 
-    /// Ends all entries in flight, when this replica will not learn their outcome.
-    pub(super) fn abandon_in_flight(&self) {
-        let in_flight = std::mem::take(&mut *self.in_flight.lock());
-        self.pool_room.set_reserved(false);
-        in_flight
-            .iter()
-            .flat_map(|entry| &entry.submissions)
-            .for_each(|left| self.abandon_submission(left));
-    }
-
-    /// Returns the pool space reserved for this node's unapplied entries.
-    pub(super) fn in_flight_demand(&self) -> Demand {
-        let in_flight = self.in_flight.lock();
-        let demands = in_flight.iter().map(|entry| entry.foreseen.demand);
-        demands.fold(*self.progress.demand.lock(), Demand::and)
+    /// Returns the reserved pool space.
+    pub(super) fn demand(&self) -> Demand {
+        let entries = self.entries.lock();
+        let demands = entries.iter().map(|entry| entry.projected.demand);
+        demands.fold(*self.applying_demand.lock(), Demand::and)
     }
 }

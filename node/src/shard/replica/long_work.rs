@@ -1,6 +1,7 @@
 //! Reports the slow script or write that is blocking a shard's other writes.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_engine::{CommandLimits, Engine, Risk};
@@ -11,8 +12,8 @@ use cairn_protocol::op::{OpRef, Ops, operations};
 use cairn_store::Db;
 use parking_lot::Mutex;
 
-use super::Replica;
 use crate::ops::clock;
+use crate::raft::runtime::Executor;
 use crate::shard::capacity::leaf_operations;
 use crate::shard::message_throttle::MessageThrottle;
 
@@ -58,10 +59,11 @@ impl fmt::Display for LongWork {
 }
 
 /// Holds the slow work that is running.
-#[derive(Debug, Default)]
-pub(super) struct LongWorkTracker {
-    now: Mutex<Option<LongWork>>,
-    said: MessageThrottle,
+pub(crate) struct LongWorkTracker {
+    shard: ShardId,
+    executor: Arc<Executor>,
+    current: Mutex<Option<LongWork>>,
+    throttle: MessageThrottle,
 }
 
 /// Unwraps a script that runs as a user into the script and that user. Returns other operations
@@ -72,21 +74,30 @@ pub(super) fn with_user<'a>(op: OpRef<'a>) -> (OpRef<'a>, Option<&'a [u8]>) {
     script.map_or((op, None), |script| (script, op.argv().get(1)))
 }
 
-impl Replica {
+impl LongWorkTracker {
+    pub(super) fn new(shard: ShardId, executor: &Arc<Executor>) -> LongWorkTracker {
+        LongWorkTracker {
+            shard,
+            executor: Arc::clone(executor),
+            current: Mutex::default(),
+            throttle: MessageThrottle::default(),
+        }
+    }
+
     /// Returns the running slow script or write. Never blocks on the engine.
-    pub fn long_work(&self) -> Option<LongWork> {
-        self.progress.long_work.now.lock().clone()
+    pub fn current(&self) -> Option<LongWork> {
+        self.current.lock().clone()
     }
 
     /// Records the first client operation that looks slow, or else the first one.
-    pub(super) fn begin_long_work(&self, engine: &Engine, ops: Ops<'_>) {
+    pub(super) fn begin(&self, engine: &Engine, ops: Ops<'_>) {
         let all = || {
             leaf_operations(ops.clone())
                 .map(with_user)
                 .filter(|(op, _)| !op.command.spec().is_internal())
         };
         let named = all().find(|(op, _)| Risk::of(op) >= Risk::LONG).or_else(|| all().next());
-        *self.progress.long_work.now.lock() = named.map(|(op, user)| {
+        *self.current.lock() = named.map(|(op, user)| {
             let tenant = database::tenant(op.db)
                 .map(|db| CommandLimits::of(&engine.store().view(), Db(db)).name);
             let user = tenant.as_deref().or(user).unwrap_or_default().escape_ascii().to_string();
@@ -101,20 +112,17 @@ impl Replica {
     }
 
     /// Logs the running work, throttled by database family.
-    pub(super) fn log_long_work(&self) {
+    pub(super) fn log(&self) {
         let is_news = |work: &LongWork| {
-            self.progress
-                .long_work
-                .said
-                .should_log(self.executor.now(), &database::family(work.db).to_string())
+            self.throttle.should_log(self.executor.now(), &database::family(work.db).to_string())
         };
-        if let Some(work) = self.long_work().filter(|work| work.is_notable() && is_news(work)) {
+        if let Some(work) = self.current().filter(|work| work.is_notable() && is_news(work)) {
             tracing::info!("{work}");
         }
     }
 
-    pub(super) fn end_long_work(&self) {
-        self.log_long_work();
-        *self.progress.long_work.now.lock() = None;
+    pub(super) fn end(&self) {
+        self.log();
+        *self.current.lock() = None;
     }
 }

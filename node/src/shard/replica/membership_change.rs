@@ -5,14 +5,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use cairn_protocol::ids::NodeId;
+use cairn_protocol::ids::{NodeId, ShardId};
+use parking_lot::Mutex;
 
+use crate::ops::backoff::Backoff;
 use crate::raft::consensus::Consensus;
-use crate::raft::runtime::{self, Instant};
-use crate::shard::replica::{GroupMember, Replica};
+use crate::raft::runtime::{self, Executor, Instant};
+use crate::shard::message_throttle::MessageThrottle;
+use crate::shard::replica::{GroupMember, Replica, shard_suffix};
 
-/// Poll interval during a change, and retry delay for completing one.
-const RETRY: Duration = Duration::from_millis(100);
+/// Minimum interval between attempts to complete a previous leader's change.
+const LEAVE_JOINT_INTERVAL: Duration = Duration::from_millis(100);
 /// A learner is promoted once it lags by at most this many entries.
 const MAX_LAG_ENTRIES: u64 = 1000;
 /// A learner is promoted only if it has replied within this time.
@@ -28,8 +31,12 @@ const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
 const READDRESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Tracks the membership change in progress. Only one runs at a time.
-#[derive(Debug, Default)]
-pub(super) struct MembershipChange(parking_lot::Mutex<ChangeState>);
+pub(crate) struct MembershipChange {
+    shard: ShardId,
+    executor: Arc<Executor>,
+    state: Mutex<ChangeState>,
+    failure_log: MessageThrottle,
+}
 
 #[derive(Debug, Default)]
 struct ChangeState {
@@ -50,10 +57,27 @@ struct Newcomer {
 }
 
 impl MembershipChange {
+    pub(super) fn new(shard: ShardId, executor: &Arc<Executor>) -> MembershipChange {
+        MembershipChange {
+            shard,
+            executor: Arc::clone(executor),
+            state: Mutex::default(),
+            failure_log: MessageThrottle::default(),
+        }
+    }
+
+    /// Throttled, because the node keeps asking.
+    pub(crate) fn log_not_admitted(&self, node: NodeId, error: &dyn std::fmt::Display) {
+        let text = format!("node {node} is not a voter{} yet: {error}", shard_suffix(self.shard));
+        if self.failure_log.should_log(self.executor.now(), &text) {
+            tracing::warn!("{text}");
+        }
+    }
+
     /// Starts a change. Returns `None` if `node` was recently abandoned or another change is
     /// running; that one is flagged if `node` replaces its learner.
-    fn begin(&self, node: NodeId, address: &str, now: Instant) -> Option<Arc<Newcomer>> {
-        let mut changes = self.0.lock();
+    fn begin(&self, node: NodeId, address: &str) -> Option<Arc<Newcomer>> {
+        let mut changes = self.state.lock();
         if let Some(other) = changes.under_way.clone() {
             let is_replaced = !address.is_empty() && other.address == address && other.node != node;
             other.is_replaced.fetch_or(is_replaced, Ordering::Relaxed);
@@ -63,6 +87,7 @@ impl MembershipChange {
             }
             return None;
         }
+        let now = self.executor.now();
         changes.stuck.retain(|_, at| now - *at < STUCK_AFTER);
         if changes.stuck.contains_key(&node) {
             return None;
@@ -73,14 +98,14 @@ impl MembershipChange {
     }
 
     fn end(&self) {
-        let mut changes = self.0.lock();
+        let mut changes = self.state.lock();
         changes.under_way = None;
         changes.waiting.clear();
     }
 
     /// Bars `node` for a while, so that others can join.
-    fn mark_stalled(&self, node: NodeId, now: Instant) {
-        self.0.lock().stuck.insert(node, now);
+    fn mark_stalled(&self, node: NodeId) {
+        self.state.lock().stuck.insert(node, self.executor.now());
     }
 }
 
@@ -103,13 +128,13 @@ impl Newcomer {
     /// # Errors
     /// It is unreachable, stalled or replaced, or this node no longer leads.
     async fn catch_up(&self, consensus: &Consensus, replica: &Weak<Replica>) -> Result<(), String> {
-        let mut seen = runtime::now();
+        let (mut seen, mut backoff) = (runtime::now(), Backoff::slow());
         let (mut moved, mut had) = (seen, None);
         loop {
             let (leads, answered, matched, last) = {
-                let look = consensus.status();
-                let (answered, matched) = (look.acked_by(self.node), look.matched(self.node));
-                (look.leads(), answered, matched, look.last().unwrap_or_default())
+                let status = consensus.status();
+                let (answered, matched) = (status.acked_by(self.node), status.matched(self.node));
+                (status.leads(), answered, matched, status.last().unwrap_or_default())
             };
             if !leads {
                 return Err("this node is no longer the leader".to_owned());
@@ -122,7 +147,7 @@ impl Newcomer {
                 return Err("the Raft group is gone".to_owned());
             };
             moved = moved.max(replica.retention.offers.last_progress(self.node).unwrap_or(moved));
-            let lately = replica.timeouts.scale(MAX_ACK_AGE, 3);
+            let lately = replica.timeouts().scale(MAX_ACK_AGE, 3);
             let answers = answered.is_some_and(|at| runtime::now() - at < lately);
             if answers && matched.is_some_and(|index| index.0 + MAX_LAG_ENTRIES >= last.0) {
                 return Ok(());
@@ -130,17 +155,17 @@ impl Newcomer {
             if self.is_replaced.load(Ordering::Relaxed) {
                 return Err("another node has replaced it".to_owned());
             }
-            let lost_after = replica.timeouts.scale(LOST_AFTER, 3);
+            let lost_after = replica.timeouts().scale(LOST_AFTER, 3);
             if runtime::now() - seen > lost_after {
                 return Err(format!("it has not answered for {} s", lost_after.as_secs()));
             }
             if runtime::now() - moved > STUCK_AFTER {
-                replica.membership.changing.mark_stalled(self.node, replica.executor.now());
+                replica.membership_change.mark_stalled(self.node);
                 let s = STUCK_AFTER.as_secs();
                 return Err(format!("it has made no progress for {s} s: its own log says why"));
             }
             drop(replica);
-            runtime::sleep(RETRY).await;
+            runtime::sleep(backoff.next_delay()).await;
         }
     }
 }
@@ -183,6 +208,46 @@ fn in_place_of(gone: &BTreeSet<NodeId>) -> String {
     if each.is_empty() { String::new() } else { format!(", replacing {}", each.join(", ")) }
 }
 
+fn log_admitted(shard: ShardId, members: &[GroupMember], node: NodeId, gone: &BTreeSet<NodeId>) {
+    let voters = members.iter().filter(|member| member.is_voter).count();
+    tracing::info!(
+        "node {node} is a voter{} now{}: the quorum is {} of {voters}",
+        shard_suffix(shard),
+        in_place_of(gone),
+        voters / 2 + 1
+    );
+}
+
+/// Checks that a majority of the remaining voters is healthy. Otherwise neither the removal nor
+/// any later entry could commit.
+fn check_quorum_without(node: NodeId, members: &[GroupMember], last: u64) -> Result<(), String> {
+    let stay = members.iter().filter(|member| member.is_voter && member.node != node);
+    // A member with a hung disk still replies, but accepts no entries.
+    let follows = |member: &GroupMember| {
+        member.matched.is_some_and(|matched| matched.0 + MAX_LAG_ENTRIES >= last)
+    };
+    let (mut there, mut away) = (0, Vec::new());
+    for member in stay {
+        match member.is_reachable() && follows(member) {
+            true => there += 1,
+            false => away.push(member.node.to_string()),
+        }
+    }
+    if there + away.len() == 0 {
+        return Err("the last voter cannot be removed".to_owned());
+    }
+    if there <= away.len() {
+        return Err(format!(
+            "removing node {node} would lose the quorum: of the remaining voters, {there} are \
+                 up and {} are unreachable or lagging ({}). Start or remove them first; or try \
+                 again if the leader has just changed",
+            away.len(),
+            away.join(", ")
+        ));
+    }
+    Ok(())
+}
+
 impl Replica {
     /// On the leader: adds a node in the background, as a learner and then as a voter. An
     /// unreachable member with the same address lost its disk, and is replaced. A reachable one has
@@ -205,38 +270,24 @@ impl Replica {
             leaving.extend(before().map(|member| member.node));
         }
         let Some(((node, address), others)) = nodes.split_first() else { return };
-        let now = self.executor.now();
-        let Some(first) = self.membership.changing.begin(*node, address, now) else { return };
+        let Some(first) = self.membership_change.begin(*node, address) else { return };
         let others = others.iter().map(|(node, address)| Newcomer::new(*node, address));
         let newcomers: Vec<_> = [first].into_iter().chain(others).collect();
         let weak = Arc::downgrade(self);
         drop(self.with_consensus(move |consensus| async move {
             let admitted = add_voters(&newcomers, leaving, &consensus, &weak).await;
             let Some(replica) = weak.upgrade() else { return };
-            replica.membership.changing.end();
+            replica.membership_change.end();
             match admitted {
-                Ok(gone) => newcomers.iter().for_each(|new| replica.log_admitted(new.node, &gone)),
-                Err((node, error)) => replica.log_not_admitted(node, &error),
+                Ok(gone) => {
+                    let members = replica.members();
+                    for newcomer in &newcomers {
+                        log_admitted(replica.shard, &members, newcomer.node, &gone);
+                    }
+                }
+                Err((node, error)) => replica.membership_change.log_not_admitted(node, &error),
             }
         }));
-    }
-
-    fn log_admitted(&self, node: NodeId, gone: &BTreeSet<NodeId>) {
-        let voters = self.members().iter().filter(|member| member.is_voter).count();
-        tracing::info!(
-            "node {node} is a voter{} now{}: the quorum is {} of {voters}",
-            self.shard_suffix(),
-            in_place_of(gone),
-            voters / 2 + 1
-        );
-    }
-
-    /// Throttled, because the node keeps asking.
-    pub(crate) fn log_not_admitted(&self, node: NodeId, error: &dyn std::fmt::Display) {
-        let text = format!("node {node} is not a voter{} yet: {error}", self.shard_suffix());
-        if self.membership.not_admitted.should_log(self.executor.now(), &text) {
-            tracing::warn!("{text}");
-        }
     }
 
     /// On the leader: commits new member addresses. Never re-adds a removed member.
@@ -244,10 +295,10 @@ impl Replica {
     /// # Errors
     /// The change failed and may be retried.
     pub async fn readdress(self: &Arc<Self>, moved: Vec<(NodeId, String)>) -> Result<(), String> {
-        let within = self.timeouts.scale(READDRESS_TIMEOUT, 2);
+        let within = self.timeouts().scale(READDRESS_TIMEOUT, 2);
         let asked = self.with_consensus(move |consensus| async move {
-            let agreed = runtime::within(within, consensus.readdress(moved)).await;
-            agreed.unwrap_or_else(|| Err(format!("not committed within {} s", within.as_secs())))
+            let committed = runtime::within(within, consensus.readdress(moved)).await;
+            committed.unwrap_or_else(|| Err(format!("not committed within {} s", within.as_secs())))
         });
         asked.await.unwrap_or_else(|| Err("the Raft group has stopped".to_owned()))
     }
@@ -267,12 +318,12 @@ impl Replica {
             return Err(format!("there is no member {node}"));
         };
         if leaves.is_voter {
-            self.check_quorum_without(node, &members)?;
+            check_quorum_without(node, &members, self.status().last.map_or(0, |last| last.0))?;
         }
         if Some(node) == self.transport().map(|transport| transport.node()) {
-            self.view.revoke_lease();
+            self.view().revoke_lease();
         }
-        let within = self.timeouts.scale(REMOVE_TIMEOUT, 6);
+        let within = self.timeouts().scale(REMOVE_TIMEOUT, 6);
         let asked = self.with_consensus(move |consensus| async move {
             let removed = runtime::within(within, consensus.remove(node)).await;
             removed.unwrap_or_else(|| {
@@ -284,49 +335,18 @@ impl Replica {
         });
         let removed = asked.await.unwrap_or_else(|| Err("the Raft group has stopped".to_owned()));
         if removed.is_ok() {
-            tracing::info!("node {node} was removed as a member{}", self.shard_suffix());
+            tracing::info!("node {node} was removed as a member{}", shard_suffix(self.shard));
         }
         removed
-    }
-
-    /// Checks that a majority of the remaining voters is healthy. Otherwise neither the removal nor
-    /// any later entry could commit.
-    fn check_quorum_without(&self, node: NodeId, members: &[GroupMember]) -> Result<(), String> {
-        let stay = members.iter().filter(|member| member.is_voter && member.node != node);
-        // A member with a hung disk still replies, but accepts no entries.
-        let last = self.status().last.map_or(0, |last| last.0);
-        let follows = |member: &GroupMember| {
-            member.matched.is_some_and(|matched| matched.0 + MAX_LAG_ENTRIES >= last)
-        };
-        let (mut there, mut away) = (0, Vec::new());
-        for member in stay {
-            match member.is_reachable() && follows(member) {
-                true => there += 1,
-                false => away.push(member.node.to_string()),
-            }
-        }
-        if there + away.len() == 0 {
-            return Err("the last voter cannot be removed".to_owned());
-        }
-        if there <= away.len() {
-            return Err(format!(
-                "removing node {node} would lose the quorum: of the remaining voters, {there} are \
-                 up and {} are unreachable or lagging ({}). Start or remove them first; or try \
-                 again if the leader has just changed",
-                away.len(),
-                away.join(", ")
-            ));
-        }
-        Ok(())
     }
 
     /// Completes, in the background, a joint consensus left by a previous leader. Until then two
     /// majorities are needed, one possibly of dead members.
     pub(super) fn finish_joint_consensus(self: &Arc<Self>) {
-        if self.is_standalone() || !self.leads() || !self.has_committed_joint_config() {
+        if self.is_standalone() || !self.leads() || !self.raft.has_committed_joint_config() {
             return;
         }
-        if self.membership.changing.begin(NodeId::default(), "", self.executor.now()).is_none() {
+        if self.membership_change.begin(NodeId::default(), "").is_none() {
             return;
         }
         let weak = Arc::downgrade(self);
@@ -334,17 +354,11 @@ impl Replica {
             if let Err(error) = consensus.leave_joint_config().await {
                 tracing::warn!("a membership change could not be completed: {error}");
                 // Back off before the next attempt.
-                runtime::sleep(RETRY).await;
+                runtime::sleep(LEAVE_JOINT_INTERVAL).await;
             }
             if let Some(replica) = weak.upgrade() {
-                replica.membership.changing.end();
+                replica.membership_change.end();
             }
         }));
-    }
-
-    fn has_committed_joint_config(&self) -> bool {
-        self.consensus
-            .get()
-            .is_some_and(|consensus| consensus.status().has_committed_joint_config())
     }
 }

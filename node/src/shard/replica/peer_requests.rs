@@ -4,9 +4,8 @@ use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use cairn_protocol::cluster::message::{AppendReply, Refused, RefusedCode, Vote};
+use cairn_protocol::cluster::message::{AppendReply, Refused, RefusedCode};
 use cairn_protocol::cluster::{Reply, Request};
-use cairn_store::Imported;
 use cairn_store::log::LogError;
 use tokio::sync::oneshot;
 
@@ -22,14 +21,14 @@ const REVERTED: &str = "entries that this node had acknowledged to its leader ar
 
 /// Returns a request's commit index, or 0, and whether it is in the leader's own term.
 fn leader_commit(request: &Request) -> (u64, bool) {
-    let said = match request {
+    let sent = match request {
         Request::Append(append) => append.commit.map(|commit| (commit, append.vote)),
         Request::Heartbeat(heartbeat) => {
             heartbeat.groups.iter().find_map(|beat| beat.commit.map(|commit| (commit, beat.vote)))
         }
         _ => None,
     };
-    said.map_or((0, false), |(commit, vote)| (commit.index.0, commit.term == vote.term))
+    sent.map_or((0, false), |(commit, vote)| (commit.index.0, commit.term == vote.term))
 }
 
 /// Whether a heartbeat conflicted. It refers to this member's last acknowledged entry, so that
@@ -58,16 +57,16 @@ impl Replica {
             Box::pin(std::future::ready(Err(refused))) as BoxFuture<_>
         };
         if let Some(stopped) = self.stop_reason() {
-            self.record_leader_hint(&request);
+            self.raft.record_leader_hint(&request);
             return unavailable(&stopped.reason);
         }
         let is_refused = match request {
             Request::TransferLeader(_) => {
-                self.progress.is_aside.load(Ordering::SeqCst) || self.stuck().is_some()
+                self.progress.is_offloaded() || self.failures.stuck().is_some()
             }
             // openraft would queue the installation behind the stuck entry.
             Request::SnapshotBegin(_) | Request::SnapshotChunk(_) | Request::SnapshotEnd(_) => {
-                self.stuck().is_some()
+                self.failures.stuck().is_some()
             }
             _ => false,
         };
@@ -81,10 +80,10 @@ impl Replica {
             // The remaining log space is reserved for votes.
             return unavailable(&refusal.to_string());
         }
-        if self.abstains(&request) {
+        if self.raft.abstains(&request) {
             return unavailable("just started: earlier leases may still be valid");
         }
-        let Some(consensus) = self.consensus.get() else {
+        let Some(consensus) = self.raft.consensus() else {
             return unavailable("the Raft group is starting");
         };
         if let Request::SnapshotBegin(_) | Request::SnapshotChunk(_) | Request::SnapshotEnd(_) =
@@ -94,13 +93,14 @@ impl Replica {
         }
         let shard = self.shard;
         let is_promise = matches!(request, Request::Append(_) | Request::Vote(_));
-        let (agreed, is_whole) = leader_commit(&request);
-        let request = self.hold_back_commit(request);
+        let (committed, is_in_term) = leader_commit(&request);
+        let request =
+            self.follower_reads.hold_back_commit(request, |held| self.release_commits(held));
         if let Request::Append(append) = &request
             && self.log.is_inherited_durable()
             && consensus.accept(&self.executor, append)
         {
-            self.on_leader_contact(agreed, is_whole);
+            self.raft.on_leader_contact(committed, is_in_term, self.location());
             self.drive();
             return Box::pin(std::future::ready(Ok(Reply::Append(AppendReply::Success))));
         }
@@ -118,18 +118,13 @@ impl Replica {
                 replica.sync_recovered_log().await?;
             }
             if reply.as_ref().is_ok_and(is_followed) {
-                replica.on_leader_contact(agreed, is_whole);
+                replica.raft.on_leader_contact(committed, is_in_term, replica.location());
             }
             if reply.as_ref().is_ok_and(has_lost) {
                 replica.stop(REVERTED.to_owned());
             }
             reply
         })
-    }
-
-    fn on_leader_contact(&self, agreed: u64, is_whole: bool) {
-        self.advance_initial_sync(agreed, is_whole);
-        self.view.on_leader_message(self.executor.now(), agreed, is_whole, self.known_applied());
     }
 
     /// Waits until the log read at startup is durable. openraft assumes that it is, and would
@@ -148,31 +143,12 @@ impl Replica {
         Err(transport::refused(RefusedCode::Unavailable, "the log has failed"))
     }
 
-    /// Returns openraft's applied index.
-    pub(super) fn known_applied(&self) -> u64 {
-        let applied = self.consensus.get().and_then(|consensus| consensus.status().applied());
-        applied.map_or(0, |index| index.0)
-    }
-
-    /// Installs a received snapshot through openraft, and returns the resulting vote.
-    pub(crate) fn install_through_raft(
-        self: &Arc<Self>,
-        imported: Imported,
-        vote: Vote,
-    ) -> impl Future<Output = Result<Vote, String>> + Send + 'static {
-        let asked =
-            self.with_consensus(
-                move |consensus| async move { consensus.install(imported, vote).await },
-            );
-        async move { asked.await.unwrap_or_else(|| Err("the Raft group has stopped".to_owned())) }
-    }
-
     /// Runs `ask` on the executor with the group's consensus, and awaits its result.
     pub(super) fn with_consensus<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         self: &Arc<Self>,
         ask: impl FnOnce(Consensus) -> F,
     ) -> impl Future<Output = Option<T>> + Send + 'static {
-        let task = self.consensus.get().cloned().map(|consensus| {
+        let task = self.raft.consensus().cloned().map(|consensus| {
             let answer = self.executor.within(|| self.executor.spawn(ask(consensus)));
             self.drive();
             answer
@@ -188,7 +164,7 @@ impl Replica {
 
     /// Whether any submission is queued or in flight.
     pub(crate) fn has_pending_submissions(&self) -> bool {
-        !self.queue.lock().is_empty() || !self.in_flight.lock().is_empty()
+        !self.queue.is_empty() || !self.in_flight.is_empty()
     }
 
     /// Shuts the replica down gracefully, releasing its log handles. Does not report a failure to

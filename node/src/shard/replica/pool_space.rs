@@ -13,12 +13,9 @@ const SCARCE_SPACE_BYTES: u64 = 8 << 20;
 /// Free-space flags, updated on each change so that readers need no engine lock.
 #[derive(Default)]
 pub(super) struct PoolSpace {
-    /// Proposals wait for the next apply: entries in flight have reserved too much, and usually
-    /// need far less.
-    is_promised: AtomicBool,
     is_scarce: AtomicBool,
     /// The device is too full for the pool to grow.
-    is_medium_full: AtomicBool,
+    is_disk_full: AtomicBool,
     /// The space that writers wait for.
     wanted: Mutex<Option<Demand>>,
     /// Counts completed checkpoints, for threads that wait for space.
@@ -31,7 +28,7 @@ impl PoolSpace {
         let little = Demand::of_any_size(SCARCE_SPACE_BYTES);
         let is_scarce = !engine.store().fits_free_slabs(&little, SpaceReserve::Deletes);
         self.is_scarce.store(is_scarce, Ordering::Relaxed);
-        self.is_medium_full.store(engine.store().is_storage_full(), Ordering::Relaxed);
+        self.is_disk_full.store(engine.store().is_storage_full(), Ordering::Relaxed);
     }
 
     /// Whether space was scarce after the last entry or checkpoint.
@@ -41,16 +38,7 @@ impl PoolSpace {
 
     /// Whether the device is too full for the pool to grow.
     pub(super) fn is_disk_full(&self) -> bool {
-        self.is_medium_full.load(Ordering::Relaxed)
-    }
-
-    /// Whether entries in flight have reserved the free space.
-    pub(super) fn is_reserved(&self) -> bool {
-        self.is_promised.load(Ordering::SeqCst)
-    }
-
-    pub(super) fn set_reserved(&self, is_promised: bool) {
-        self.is_promised.store(is_promised, Ordering::SeqCst);
+        self.is_disk_full.load(Ordering::Relaxed)
     }
 
     /// Records the space that writers wait for.

@@ -1,113 +1,129 @@
 //! A replica's apply progress, readable without the engine lock.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use cairn_engine::Engine;
 use cairn_protocol::ids::{LogIndex, Term};
-use cairn_store::{Db, Demand};
-use parking_lot::Mutex;
+use parking_lot::RwLockWriteGuard;
 use tokio::sync::Notify;
 
-use super::Replica;
-use super::scripting::MAX_LOCK_HOLD;
+use crate::ops::metrics::ThreadMetrics as Stats;
+use crate::raft::runtime::Executor;
+use crate::shard::write_guard::WriteGuard;
 
 /// The last applied entry, and the one being applied.
-#[derive(Debug)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
+    executor: Arc<Executor>,
     /// The term of the last applied entry.
-    pub(super) term: AtomicU64,
+    term: AtomicU64,
     /// The index of the last applied entry.
-    pub(super) index: AtomicU64,
+    index: AtomicU64,
     /// The index of the last entry that has started applying. Readers may have seen part of it.
-    pub(super) begun: AtomicU64,
+    begun: AtomicU64,
     /// Notified when `index` advances.
-    risen: Notify,
+    advanced: Notify,
     /// An apply is offloaded to another thread, or applying is suspended.
-    pub(super) is_aside: AtomicBool,
+    is_offloaded: AtomicBool,
     /// An entry is partly applied, and the engine lock may be released meanwhile.
-    pub(super) is_halfway: AtomicBool,
-    /// The pool space reserved for the entry being applied.
-    pub(super) demand: Mutex<Demand>,
-    /// Tracks the slow script or write that is blocking other writes.
-    pub(super) long_work: super::long_work::LongWorkTracker,
+    is_halfway: AtomicBool,
 }
 
 impl Progress {
     /// Starts at the given applied entry.
-    pub(super) fn new((term, index): (Term, LogIndex)) -> Progress {
+    pub(super) fn new((term, index): (Term, LogIndex), executor: &Arc<Executor>) -> Progress {
         Progress {
             term: AtomicU64::new(term.0),
             index: AtomicU64::new(index.0),
             begun: AtomicU64::new(index.0),
-            risen: Notify::new(),
-            is_aside: AtomicBool::new(false),
+            advanced: Notify::new(),
+            is_offloaded: AtomicBool::new(false),
             is_halfway: AtomicBool::new(false),
-            demand: Mutex::default(),
-            long_work: Default::default(),
+            executor: Arc::clone(executor),
         }
     }
-}
 
-impl Replica {
+    #[inline]
+    pub(super) fn term(&self) -> Term {
+        Term(self.term.load(Ordering::Acquire))
+    }
+
+    #[inline]
+    pub(super) fn applied(&self) -> LogIndex {
+        LogIndex(self.index.load(Ordering::Acquire))
+    }
+
+    /// Records that the entry `index` starts to take effect.
+    #[inline]
+    pub(super) fn begin_entry(&self, index: LogIndex) {
+        self.begun.store(index.0, Ordering::Release);
+    }
+
+    /// Publishes an applied entry's term, and returns the previous one. Call before
+    /// [`Self::set_applied`].
+    #[inline]
+    pub(super) fn replace_term(&self, term: Term) -> Term {
+        Term(self.term.swap(term.0, Ordering::AcqRel))
+    }
+
+    #[inline]
+    pub(super) fn set_applied(&self, index: LogIndex) {
+        self.index.store(index.0, Ordering::Release);
+        self.advanced.notify_waiters();
+    }
+
     /// Whether a slow entry is being applied on another thread, or applying is suspended.
-    pub(crate) fn is_apply_offloaded(&self) -> bool {
-        self.progress.is_aside.load(Ordering::SeqCst)
+    #[inline]
+    pub(crate) fn is_offloaded(&self) -> bool {
+        self.is_offloaded.load(Ordering::SeqCst)
     }
 
-    /// Whether any work is waiting for an entry to be applied. Never blocks on the engine lock.
-    pub(crate) fn has_waiting(&self) -> bool {
-        self.is_apply_offloaded() || self.has_pending_submissions()
+    /// Marks an apply as offloaded. Also suspends applying for a pool that is not writable yet.
+    pub(crate) fn set_offloaded(&self, is_offloaded: bool) {
+        self.is_offloaded.store(is_offloaded, Ordering::SeqCst);
     }
 
-    /// Publishes the last applied entry.
-    pub(crate) fn publish_applied(&self, term: Term, index: LogIndex) {
-        let before = self.progress.term.swap(term.0, Ordering::AcqRel);
-        // A thread that sees an entry applied also sees its deliveries.
-        let has_found = self.waiters.on_applied(index);
-        self.progress.index.store(index.0, Ordering::Release);
-        self.progress.risen.notify_waiters();
-        if has_found {
-            self.waiters.publish_deliveries();
-        }
-        if before != term.0 {
-            self.reject_older_terms(term);
-            self.waiters.begin_term(term);
-        }
+    #[inline]
+    pub(super) fn is_halfway(&self) -> bool {
+        self.is_halfway.load(Ordering::Relaxed)
+    }
+
+    /// Marks an entry as partly applied until [`WriteGuard::end`].
+    #[inline]
+    pub(super) fn begin_write<'g>(
+        &'g self,
+        engine: RwLockWriteGuard<'g, Engine>,
+        stats: &'g Stats,
+    ) -> WriteGuard<'g> {
+        WriteGuard::begin(engine, &self.is_halfway, stats)
+    }
+
+    /// Forgets a partly applied entry, whose pool is about to be replaced.
+    pub(super) fn abandon_entry(&self) {
+        self.is_halfway.store(false, Ordering::Relaxed);
     }
 
     /// Returns the last index whose effects a local reader may have seen, even partially.
     pub(super) fn visible(&self) -> LogIndex {
-        LogIndex(self.progress.begun.load(Ordering::Acquire)).max(self.applied())
+        LogIndex(self.begun.load(Ordering::Acquire)).max(self.applied())
     }
 
-    /// Waits until the entry `upto` is applied. Returns false if the timeout `patience` expires
-    /// first.
-    pub(crate) async fn applies_within(&self, upto: LogIndex, patience: Duration) -> bool {
+    /// Waits until the entry `upto` is applied. Returns false if `timeout` expires first.
+    pub(crate) async fn applies_within(&self, upto: LogIndex, timeout: Duration) -> bool {
         let applied = async {
             loop {
-                let risen = self.progress.risen.notified();
+                let advanced = self.advanced.notified();
                 if self.applied() >= upto {
                     return;
                 }
-                risen.await;
+                advanced.await;
             }
         };
         tokio::select! {
             biased;
             () = applied => true,
-            () = self.executor.sleep(patience) => false,
+            () = self.executor.sleep(timeout) => false,
         }
-    }
-
-    /// Whether a reader would block for long: an apply is offloaded, or a dry run is in a slow
-    /// command.
-    pub(crate) fn is_engine_busy(&self) -> bool {
-        self.is_apply_offloaded()
-            || self.scripting.is_running() && !self.engine.is_free_within(4 * MAX_LOCK_HOLD)
-    }
-
-    /// Kills the running slow script, if any, like SCRIPT KILL.
-    pub fn kill_script(&self) {
-        self.read_data().running().kill(Db(0));
     }
 }

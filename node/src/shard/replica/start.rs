@@ -1,7 +1,7 @@
 //! Replica configuration and startup.
 
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU16};
+use std::sync::{Arc, Weak};
 
 use cairn_engine::{ENGINE_VERSION_BASE, Engine};
 use cairn_protocol::ids::{NodeId, ShardId};
@@ -9,35 +9,29 @@ use cairn_store::log::{Log, LogError};
 use parking_lot::Mutex;
 
 use super::applying::Failures;
-use super::engine_lock::EngineLock;
-use super::epoch_pace::EpochPace;
-use super::leadership::Leadership;
+use super::group::RaftGroup;
 use super::log_retention::LogRetention;
-use super::members::Membership;
-use super::pool_space::PoolSpace;
+use super::long_work::LongWorkTracker;
+use super::membership_change::MembershipChange;
+use super::pool::Pool;
 use super::progress::Progress;
 use super::proposing::Proposer;
-use super::scripting::Scripting;
+use super::read_index::FollowerReads;
 use crate::ops::config::Reads;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::raft::consensus::Consensus;
-use crate::raft::lease::LeaderView;
 use crate::raft::log_store::LogStore;
-use crate::raft::network::Network;
 use crate::raft::pacing::Pacing;
-use crate::raft::quorum_check::QuorumCheck;
 use crate::raft::runtime::Executor;
 use crate::raft::standalone::StandaloneLeader;
-use crate::raft::state_machine::GroupError;
-use crate::raft::state_machine::StateMachine;
+use crate::raft::state_machine::{GroupError, StateMachine};
 use crate::raft::timeouts::Timeouts;
 use crate::raft::vote;
 use crate::raft::vote::Vote;
-use crate::shard::message_throttle::MessageThrottle;
+use crate::shard::backup::Backups;
 use crate::shard::pool_file::PoolLocation;
 use crate::shard::replay::Entries;
 use crate::shard::replica::Replica;
-use crate::shard::replica::initial_sync::InitialSync;
 use crate::shard::waiters::Waiters;
 use crate::transport::SharedTransport;
 
@@ -139,46 +133,41 @@ impl Replica {
         replica.executor.block_on(async {
             let (transport, first) = match config {
                 ReplicaConfig::Alone => {
-                    // Only set here.
-                    let _ = replica.alone.set(StandaloneLeader::lead(log, node, weak).await?);
-                    replica.view.set_standalone();
+                    replica.raft.set_standalone(StandaloneLeader::lead(log, node, weak).await?);
                     return Ok(());
                 }
                 ReplicaConfig::Member {
                     transport, first, has_voted, keep_bytes, reads, ..
                 } => {
                     is_gone = has_voted && is_new;
-                    replica.membership.has_voted.store(has_voted, Ordering::Relaxed);
+                    if has_voted {
+                        replica.raft.set_has_voted();
+                    }
                     let (_, applied) = replica.read().store().applied();
                     let kept =
                         replica.retention.set_retention(keep_bytes, (&kept_in, shard), applied);
                     kept.map_err(|error| error.to_string())?;
-                    replica.view.allow_lease(reads == Reads::Lease);
+                    replica.view().allow_lease(reads == Reads::Lease);
                     (transport, first)
                 }
             };
             replica.waiters.share();
-            // Only set here.
-            let _ = replica.transport.set(Arc::clone(&transport));
-            let (quorum, pacing) = (Arc::clone(&replica.quorum), Arc::clone(&replica.pacing));
             let positions = Arc::clone(&replica.retention.positions);
-            let network =
-                Network::new(shard, transport, quorum, pacing, positions, log.steady(), timeouts);
+            let network = replica.raft.connect(transport, positions, &log);
             let machine = StateMachine::new(weak);
             let consensus = Consensus::start(node, timeouts, network, log, machine).await?;
             let [votes_alone, is_only] = consensus.sole_voter_and_member(node).await;
             // No peer depends on the unsynced log tail of a sole member.
             vote::check_no_data_loss(is_gone, kept, boot_id, is_lazy && !is_only && !has_all)?;
             vote::update_boot_id(&kept_in, shard, boot_id)?;
-            if let Some(first) = first.filter(|_| is_unborn && !replica.filling.is_on()) {
+            if let Some(first) = first.filter(|_| is_unborn && !replica.raft.is_in_initial_sync()) {
                 consensus.initialize(first).await?;
             }
-            // Only set here.
-            let _ = replica.consensus.set(consensus);
+            replica.raft.set_consensus(consensus);
             if has_voted {
-                replica.abstain(votes_alone && !replica.filling.is_on());
-            } else if replica.filling.is_on() {
-                replica.may_campaign_again();
+                replica.abstain(votes_alone && !replica.raft.is_in_initial_sync());
+            } else if replica.raft.is_in_initial_sync() {
+                replica.raft.resume_elections();
             }
             replica.spawn_heartbeats();
             Ok::<(), String>(())
@@ -196,7 +185,7 @@ impl Replica {
         reason: String,
     ) -> Arc<Replica> {
         let replica = Replica::new(parts, Timeouts::default(), stats, on_stop);
-        replica.view.set_standalone();
+        replica.view().set_standalone();
         replica.halt(reason);
         replica
     }
@@ -204,58 +193,45 @@ impl Replica {
     fn new(
         parts: ReplicaParts,
         timeouts: Timeouts,
-        [stats, upkeep]: [Arc<Stats>; 2],
+        [stats, checkpoint_stats]: [Arc<Stats>; 2],
         on_stop: Box<dyn Fn(&GroupError) + Send + Sync>,
     ) -> Arc<Replica> {
         let ReplicaParts { shard, node, engine, location, log, executor, .. } = parts;
         let (term, index) = engine.store().applied();
         let waiters = Arc::new(Waiters::new(node, Arc::clone(engine.watches()), (term, index)));
+        let pacing = Pacing::new(!log.is_immediate());
         Arc::new_cyclic(|itself| Replica {
             itself: Weak::clone(itself),
             shard,
-            progress: Progress::new((term, index)),
-            follower_reads: Default::default(),
-            engine: EngineLock::new(engine),
-            failures: Failures::new(Entries { log: &log, shard }.end()),
-            filling: InitialSync::new(location.is_in_initial_sync()),
-            pacing: Arc::new(Pacing::new(!log.is_immediate())),
-            location,
-            log,
-            queue: Mutex::default(),
-            driver: Mutex::new(Proposer::new(&executor)),
-            common_version: AtomicU16::new(ENGINE_VERSION_BASE),
-            in_flight: Mutex::default(),
-            senders: Default::default(),
+            raft: RaftGroup::new(shard, &executor, timeouts, pacing, location.is_in_initial_sync()),
+            pool: Pool::new(engine, location, &log, &executor, checkpoint_stats),
             retention: LogRetention::new(&executor),
-            backups: Default::default(),
-            paging: Default::default(),
-            executor,
-            consensus: OnceLock::new(),
-            alone: OnceLock::new(),
-            view: LeaderView::default(),
-            quorum: Arc::new(QuorumCheck::new(timeouts)),
-            timeouts,
-            transport: OnceLock::new(),
-            membership: Membership::default(),
-            leadership: Leadership::default(),
-            pace: EpochPace::default(),
-            pool_room: PoolSpace::default(),
-            arriving: Mutex::default(),
-            refused_pool: MessageThrottle::default(),
-            stopped: AtomicBool::new(false),
-            reason: OnceLock::new(),
-            on_stop,
-            replaced: Mutex::default(),
-            feed: Default::default(),
+            driver: Mutex::new(Proposer::new(&executor)),
+            progress: Progress::new((term, index), &executor),
+            long_work: LongWorkTracker::new(shard, &executor),
+            failures: Failures::new(shard, Entries { log: &log, shard }.end()),
+            membership_change: MembershipChange::new(shard, &executor),
+            follower_reads: FollowerReads::new(shard, &executor),
+            backups: Backups::new(&executor),
+            common_version: AtomicU16::new(ENGINE_VERSION_BASE),
+            cluster_version: AtomicU16::new(0),
+            has_large_entry: AtomicBool::new(false),
             has_left: AtomicBool::new(false),
-            has_long: AtomicBool::new(false),
-            said_full: MessageThrottle::default(),
-            eviction: Mutex::default(),
+            paging: Default::default(),
+            eviction: Default::default(),
+            senders: Default::default(),
+            tenant_scheduler: Default::default(),
+            queue: Default::default(),
+            scripting: Default::default(),
+            in_flight: Default::default(),
+            feed: Default::default(),
+            confirmations: Default::default(),
+            receiver: Default::default(),
+            executor,
+            log,
             waiters,
-            turns: Default::default(),
-            scripting: Scripting::default(),
             stats,
-            upkeep,
+            on_stop,
         })
     }
 
@@ -265,8 +241,7 @@ impl Replica {
         let (weak, executor) = (Arc::downgrade(self), Arc::downgrade(&self.executor));
         self.executor.set_wake_hook(Box::new(move || {
             // During an offloaded apply, the waiting connection may be blocked on the engine lock.
-            let replica =
-                weak.upgrade().filter(|replica| !replica.progress.is_aside.load(Ordering::SeqCst));
+            let replica = weak.upgrade().filter(|replica| !replica.progress.is_offloaded());
             let waiting = replica.and_then(|replica| {
                 replica
                     .in_flight

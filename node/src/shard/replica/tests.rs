@@ -11,20 +11,19 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{EntryHeader, encode_entry_header, encode_op};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::log::LogId;
-use cairn_store::{Db, Demand};
+use cairn_store::{Checkpointer, Db, Demand};
 
+use super::in_flight::InFlight;
 use super::*;
 use crate::ops::config::Durability;
 use crate::ops::metrics::Metrics;
 use crate::raft::state_machine::{Applier, CommittedEntry};
 use crate::shard::checkpoints::Checkpoints;
 use crate::shard::eviction::ProjectedUsage;
-use crate::shard::recovery;
 use crate::shard::recovery::Options;
-use crate::shard::start;
 use crate::shard::threads::driver::DriverThread;
 use crate::shard::waiters::delivery_attempt::Recipient;
-use crate::shard::write_guard::WriteGuard;
+use crate::shard::{recovery, start};
 
 fn group(dir: &std::path::Path) -> Arc<Replica> {
     group_and_checkpointer(dir).0
@@ -83,19 +82,18 @@ fn no_epoch_ends_inside_an_entry() {
     let group = group(dir.path());
     let sealed = AtomicUsize::new(0);
     std::thread::scope(|scope| {
-        let mut turn =
-            WriteGuard::begin(group.engine.write(), &group.progress.is_halfway, &group.stats);
+        let mut guard = group.progress.begin_write(group.pool.engine.write(), &group.stats);
         let committer_thread = scope.spawn(|| {
             group.seal();
             sealed.fetch_add(1, Ordering::SeqCst);
         });
         for _ in 0..20 {
-            turn.lap();
-            turn.yield_if_due();
+            guard.lap();
+            guard.yield_if_due();
             std::thread::sleep(Duration::from_millis(2));
             assert_eq!(sealed.load(Ordering::SeqCst), 0);
         }
-        turn.end();
+        guard.end();
         committer_thread.join().expect("seals in the end");
     });
     assert_eq!(sealed.into_inner(), 1);
@@ -120,7 +118,8 @@ fn a_partially_applied_entry_completes_all_submissions() {
     let id = LogId::new(Term(1), LogIndex(group.applied().0 + 1));
     let applying = applying::begin_entry(&group, id, &entry.header(3)).expect("of this build");
     let mut run = applying::EntryRun::new(applying, applying::EntrySource::own(entry));
-    run.apply_or_roll_back(&group, group.engine.write()).expect_err("what it holds cannot be read");
+    run.apply_or_roll_back(&group, group.pool.engine.write())
+        .expect_err("what it holds cannot be read");
     let reply = |submission: &Arc<Submission>| {
         assert!(submission.is_done(), "its client waits for ever");
         reply_to(submission)
@@ -185,17 +184,17 @@ fn in_flight_demand_delays_a_write_without_rejecting_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let group = group(dir.path());
     const SEED: u64 = 77;
-    let foreseen =
+    let projected =
         ProjectedUsage { demand: Demand::of_any_size(1 << 40), ..ProjectedUsage::default() };
-    let ahead = InFlight { foreseen, term: Term(1), ..InFlight::new(0, SEED, Vec::new()) };
-    group.in_flight.lock().push_back(ahead);
+    let ahead = InFlight { projected, term: Term(1), ..InFlight::new(0, SEED, Vec::new()) };
+    group.in_flight.push(ahead);
     let submission = set(b"key", b"value");
     group.submit(&submission);
     for _ in 0..20 {
         group.drive();
     }
     assert!(!submission.is_done(), "it may find room when that is applied");
-    assert!(group.take_in_flight(SEED).is_some());
+    assert!(group.in_flight.take(SEED).is_some());
     start::block_on(submission.wait(&group));
     assert_eq!(reply_to(&submission), b"+OK\r\n");
 }
@@ -206,11 +205,11 @@ fn a_submission_racing_with_stop_is_rejected_immediately() {
     let group = group(dir.path());
     group.stop("the medium is gone".to_owned());
     // Both the wait for space and the new submission checked the state before the stop.
-    group.pool_room.set_reserved(true);
-    group.pace.pause();
+    group.in_flight.mark_saturated();
+    group.pool.pace.pause();
     let submission = set(b"key", b"value");
     submission.start();
-    group.queue.lock().push_back(Arc::clone(&submission));
+    group.queue.extend(std::iter::once(Arc::clone(&submission)));
     group.drive();
     assert!(submission.is_done());
     let reply = reply_to(&submission);
@@ -231,21 +230,21 @@ fn low_space_is_detected_after_a_restart() {
         start::block_on(submission.wait(&group));
         reply_to(&submission).starts_with(b"+")
     };
-    assert!(fill() && !group.is_space_low());
+    assert!(fill() && !group.pool.is_space_low());
     while fill() {}
-    assert!(group.is_space_low());
+    assert!(group.pool.is_space_low());
     drop((group, committer));
     let (group, _committer) = group_and_checkpointer(dir.path());
     let size = EpochSize { ops: 1000, bytes: 1 << 20, dead_bytes: u64::MAX, work_nanos: u64::MAX };
-    group.set_pace(size, Box::new(|| ()));
-    assert!(group.is_space_low());
+    group.pool.set_pace(size, Box::new(|| ()));
+    assert!(group.pool.is_space_low());
 }
 
 #[test]
 fn a_partially_applied_entry_is_never_sealed() {
     let dir = tempfile::tempdir().expect("a directory");
     let group = group(dir.path());
-    drop(WriteGuard::begin(group.engine.write(), &group.progress.is_halfway, &group.stats));
+    drop(group.progress.begin_write(group.pool.engine.write(), &group.stats));
     group.stop("damage".into());
     assert!(group.seal().is_none());
 }
@@ -264,9 +263,9 @@ fn a_clock_that_was_ahead_is_set_back_by_the_next_write() {
     before.submit(&first);
     start::block_on(first.wait(&before));
     let (term, index) = before.read().store().applied();
-    before.engine.write().finish_entry(term, index, ahead_ms);
+    before.pool.engine.write().finish_entry(term, index, ahead_ms);
     let published = committer.checkpoint(before.seal().expect("it has changed")).expect("commits");
-    before.release(published);
+    before.pool.release(published);
     before.resume();
     let submission = Submission::new();
     let argv = [&b"SET"[..], b"k", b"v", b"PX", b"60000"];
@@ -309,14 +308,14 @@ fn directly_staged_chunks_are_logged_normally() {
     let (own, other) = (group(dirs[0].path()), group(dirs[1].path()));
     let value: Vec<u8> = (0..500_003u32).map(|at| (at % 251) as u8).collect();
     let stage = |offset: usize, bytes: &[u8]| {
-        let (piece, mut reply) = (StageChunk { id: 7, offset: offset as u64, bytes }, Vec::new());
-        own.try_stage_directly(piece, &mut Writer::new(&mut reply, Proto::Resp2)).then_some(reply)
+        let (chunk, mut reply) = (StageChunk { id: 7, offset: offset as u64, bytes }, Vec::new());
+        own.try_stage_directly(chunk, &mut Writer::new(&mut reply, Proto::Resp2)).then_some(reply)
     };
     let first = LogIndex(own.applied().0 + 1);
     assert_eq!(stage(0, &value[..300_001]).expect("there is room"), b":300001\r\n");
     assert!(stage(5, &value[5..]).expect("it is logged").starts_with(b"-TRYAGAIN"));
     assert_eq!(stage(300_001, &value[300_001..]).expect("there is room"), b":500003\r\n");
-    own.engine.write().store_mut().set_limit_bytes(1 << 20);
+    own.pool.engine.write().store_mut().set_limit_bytes(1 << 20);
     assert_eq!(stage(500_003, &value), None, "the ordinary way evicts, or refuses");
     let entries = own.log.read(ShardId::FIRST, first..LogIndex(own.applied().0 + 1), usize::MAX);
     let entries = entries.expect("they are whole");

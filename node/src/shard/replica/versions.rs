@@ -39,7 +39,7 @@ impl Replica {
     /// once supported, so a member that is down need not announce its version again.
     pub(super) fn refresh_common_version(&self) -> u16 {
         // The caller may already hold the read lock.
-        let engine = self.engine.read_recursive();
+        let engine = self.pool.engine.read_recursive();
         let store = engine.store();
         let (switched, had_third, is_filled) =
             (engine.upgraded_version(), store.needs_engine_v3(), store.uses_full_limit());
@@ -72,7 +72,8 @@ impl Replica {
         if known == Some(ENGINE_VERSION) {
             return known;
         }
-        known.max(self.engine.try_read_recursive().and_then(|engine| engine.upgraded_version()))
+        known
+            .max(self.pool.engine.try_read_recursive().and_then(|engine| engine.upgraded_version()))
     }
 
     /// Returns true if no switch has been applied yet and no member is known to be too old for one.
@@ -86,19 +87,19 @@ impl Replica {
         let is_known = self.engine_version() >= ENGINE_V4 || self.is_cluster_upgraded();
         // Block on a busy engine: a false negative would reject a database name, or send a batch
         // that cannot be retried.
-        let has_switched = || self.engine.read_recursive().store().has_engine_v4();
+        let has_switched = || self.pool.engine.read_recursive().store().has_engine_v4();
         is_known || has_switched() && self.refresh_common_version() >= ENGINE_V4
     }
 
     /// Records that the first shard has switched to `version`. All cluster nodes support it,
     /// including those that are down, and older nodes cannot join.
     pub(crate) fn record_cluster_version(&self, version: u16) {
-        self.membership.cluster_version.fetch_max(version, Ordering::Relaxed);
+        self.cluster_version.fetch_max(version, Ordering::Relaxed);
     }
 
     /// Returns the recorded cluster version, or 0.
     pub(super) fn cluster_version(&self) -> u16 {
-        self.membership.cluster_version.load(Ordering::Relaxed)
+        self.cluster_version.load(Ordering::Relaxed)
     }
 
     fn is_cluster_upgraded(&self) -> bool {
@@ -108,7 +109,7 @@ impl Replica {
     /// Returns whether all other members support `feature`. `unheard` decides for members that have
     /// not sent a hello.
     pub(super) fn peers_support(&self, feature: u64, unheard: impl Fn() -> bool) -> bool {
-        let Some(transport) = self.transport.get().filter(|_| !self.is_standalone()) else {
+        let Some(transport) = self.transport().filter(|_| !self.is_standalone()) else {
             return true;
         };
         let (peers, own) = (transport.peers(), transport.node());

@@ -160,19 +160,19 @@ struct Requests {
 #[derive(Default)]
 struct Mailbox {
     asked: Mutex<Requests>,
-    ring: Condvar,
+    wakeup: Condvar,
 }
 
 impl Mailbox {
     fn post(&self, ask: impl FnOnce(&mut Requests)) {
         ask(&mut self.asked.lock());
-        self.ring.notify_one();
+        self.wakeup.notify_one();
     }
 }
 
 /// The thread that checkpoints the pools of all the node's replicas.
 pub struct CheckpointerThread {
-    bell: Arc<Mailbox>,
+    mailbox: Arc<Mailbox>,
     /// Statistics of the first replica.
     stats: Arc<CheckpointStats>,
     handle: JoinHandle<Result<(), StoreError>>,
@@ -222,13 +222,13 @@ impl CheckpointerThread {
         committer: Checkpointer,
         pace: CheckpointPolicy,
     ) -> std::io::Result<CheckpointerThread> {
-        let bell = Arc::<Mailbox>::default();
-        let first = Worker::new(replica, committer, pace, &bell);
+        let mailbox = Arc::<Mailbox>::default();
+        let first = Worker::new(replica, committer, pace, &mailbox);
         let stats = Arc::clone(&first.commits.stats);
-        let asked = Arc::clone(&bell);
+        let asked = Arc::clone(&mailbox);
         let thread = crate::ops::threads::named("cairn-epochs");
         let handle = thread.spawn(move || run_all(vec![first], &asked))?;
-        Ok(CheckpointerThread { bell, stats, handle })
+        Ok(CheckpointerThread { mailbox, stats, handle })
     }
 
     /// Adds another replica and returns its checkpoint statistics.
@@ -238,18 +238,18 @@ impl CheckpointerThread {
         committer: Checkpointer,
         pace: CheckpointPolicy,
     ) -> Arc<CheckpointStats> {
-        let worker = Worker::new(replica, committer, pace, &self.bell);
+        let worker = Worker::new(replica, committer, pace, &self.mailbox);
         let stats = Arc::clone(&worker.commits.stats);
-        self.bell.post(|asked| asked.joining.push(worker));
+        self.mailbox.post(|asked| asked.joining.push(worker));
         stats
     }
 
     /// Removes a stopped replica without a final checkpoint. Blocks until its pool is released.
     pub fn remove(&self, shard: ShardId) {
-        let (tell, told) = channel();
-        self.bell.post(|asked| asked.leaving.push((shard, tell)));
+        let (tell, logged) = channel();
+        self.mailbox.post(|asked| asked.leaving.push((shard, tell)));
         // An error means that the thread has exited.
-        let _ = told.recv();
+        let _ = logged.recv();
     }
 
     /// Returns the first replica's checkpoint statistics.
@@ -263,7 +263,7 @@ impl CheckpointerThread {
     /// # Errors
     /// A final checkpoint failed. Its data is still in the log.
     pub fn stop(self) -> Result<(), StoreError> {
-        self.bell.post(|asked| asked.stop = true);
+        self.mailbox.post(|asked| asked.stop = true);
         match self.handle.join() {
             Ok(outcome) => outcome,
             Err(_) => Err(StoreError::Stopped("the checkpointer thread panicked".into())),
@@ -282,12 +282,12 @@ fn keep_first_error(first: &mut Result<(), StoreError>, outcome: Result<(), Stor
 }
 
 /// Checkpoints each pool when it is due, until asked to stop.
-fn run_all(mut workers: Vec<Worker>, bell: &Mailbox) -> Result<(), StoreError> {
+fn run_all(mut workers: Vec<Worker>, mailbox: &Mailbox) -> Result<(), StoreError> {
     let mut failed = Ok(());
     workers.retain_mut(|worker| keep_first_error(&mut failed, worker.begin()));
     loop {
         let (joining, leaving, is_last) = {
-            let mut asked = bell.asked.lock();
+            let mut asked = mailbox.asked.lock();
             asked.commit = false;
             let joining = std::mem::take(&mut asked.joining);
             (joining, std::mem::take(&mut asked.leaving), asked.stop)
@@ -323,10 +323,10 @@ fn run_all(mut workers: Vec<Worker>, bell: &Mailbox) -> Result<(), StoreError> {
             std::thread::yield_now();
             continue;
         }
-        let mut asked = bell.asked.lock();
+        let mut asked = mailbox.asked.lock();
         let is_awaited = asked.commit || asked.stop;
         if !is_awaited && asked.joining.is_empty() && asked.leaving.is_empty() {
-            bell.ring.wait_for(&mut asked, pause);
+            mailbox.wakeup.wait_for(&mut asked, pause);
         }
     }
 }
@@ -346,13 +346,13 @@ struct Worker {
     slices: u32,
     pass: Compaction,
     /// No pass starts before this time, unless writers are waiting for space.
-    churns_until: Instant,
+    next_pass_at: Instant,
     /// End of the writers' time slice.
-    presses_at: Instant,
+    time_slice_end: Instant,
     /// Checkpoints still needed to free the slabs of a pass run under pressure.
     commits_owed: u32,
-    told: LoggedErrors,
-    asked_medium: Instant,
+    logged: LoggedErrors,
+    disk_checked_at: Instant,
 }
 
 /// Errors already logged, so that recurring corruption is logged only once.
@@ -378,8 +378,8 @@ impl LoggedErrors {
 }
 
 /// Logs a maintenance failure once. It is not fatal: serving and checkpoints continue.
-fn log_once(told: &mut bool, what: &str, error: &StoreError) {
-    if !std::mem::replace(told, true) {
+fn log_once(logged: &mut bool, what: &str, error: &StoreError) {
+    if !std::mem::replace(logged, true) {
         tracing::error!("{what}: {error}");
     }
 }
@@ -402,19 +402,19 @@ impl Worker {
         replica: Arc<Replica>,
         committer: Checkpointer,
         pace: CheckpointPolicy,
-        bell: &Arc<Mailbox>,
+        mailbox: &Arc<Mailbox>,
     ) -> Worker {
         let is_asked = Arc::<AtomicBool>::default();
-        let (bell, asks) = (Arc::clone(bell), Arc::clone(&is_asked));
+        let (mailbox, asks) = (Arc::clone(mailbox), Arc::clone(&is_asked));
         let hurry = move || {
             asks.store(true, Ordering::Release);
-            bell.post(|asked| asked.commit = true);
+            mailbox.post(|asked| asked.commit = true);
         };
         let size = epoch_size(&replica, pace);
-        replica.set_pace(size, Box::new(hurry));
+        replica.pool.set_pace(size, Box::new(hurry));
         let commits = Checkpoints::new(Arc::clone(&replica), committer);
         // Reserve disk space before the first write.
-        replica.retry_disk_reservation();
+        replica.pool.retry_disk_reservation();
         Worker {
             replica,
             commits,
@@ -424,11 +424,11 @@ impl Worker {
             since: (clock::now(), 0),
             slices: 0,
             pass: Compaction::default(),
-            churns_until: clock::now(),
-            presses_at: clock::now(),
+            next_pass_at: clock::now(),
+            time_slice_end: clock::now(),
             commits_owed: 0,
-            told: LoggedErrors::default(),
-            asked_medium: clock::now(),
+            logged: LoggedErrors::default(),
+            disk_checked_at: clock::now(),
         }
     }
 
@@ -460,7 +460,7 @@ impl Worker {
 
     /// Returns the epoch's remaining time, extending it while writers are busy.
     fn remaining_time(&mut self) -> Duration {
-        let (now, applied) = (clock::now(), self.replica.applied_ops());
+        let (now, applied) = (clock::now(), self.replica.pool.pace.applied_ops());
         if now >= self.until {
             let ops = applied - std::mem::replace(&mut self.since.1, applied);
             if self.pace.should_extend(self.last_checkpoint_duration(), now - self.since.0, ops) {
@@ -485,14 +485,14 @@ impl Worker {
             (self.slices, self.commits_owed) = (0, self.commits_owed.saturating_sub(1));
             let worked = self.checkpoint_and_maintain();
             self.or_stop(worked)?;
-            self.since = (clock::now(), self.replica.applied_ops());
+            self.since = (clock::now(), self.replica.pool.pace.applied_ops());
             self.until = clock::now() + self.interval();
         } else if has_pressed {
             self.replica.resume();
         } else {
             return Ok(if has_more { COMPACTION_PAUSE.min(rest) } else { rest });
         }
-        self.presses_at = clock::now() + WRITER_TIME_SLICE;
+        self.time_slice_end = clock::now() + WRITER_TIME_SLICE;
         Ok(if self.pass.is_running() { COMPACTION_PAUSE } else { self.remaining_time() })
     }
 
@@ -501,10 +501,10 @@ impl Worker {
     /// for the whole pass.
     fn compact_under_pressure(&mut self) -> bool {
         let (start, percent) = (clock::now(), self.replica.read().store().pressure_percent());
-        if percent == 0 || start < self.presses_at {
+        if percent == 0 || start < self.time_slice_end {
             return false;
         }
-        self.replica.pause();
+        self.replica.pool.pace.pause();
         let mut has_more = true;
         while has_more && start.elapsed() < COMPACTION_TIME_SLICE * percent / 100 {
             has_more = self.compact_some();
@@ -556,15 +556,16 @@ impl Worker {
         let usage = engine.store().usage();
         let is_roomy = usage.extents_bytes < usage.capacity_bytes / 2;
         if is_roomy && usage.dead_bytes > usage.extents_bytes / CHURN_DIVISOR {
-            self.churns_until = now + CHURN_COOLDOWN;
+            self.next_pass_at = now + CHURN_COOLDOWN;
         }
-        (!is_roomy || now >= self.churns_until) && engine.store().should_compact(false)
+        (!is_roomy || now >= self.next_pass_at) && engine.store().should_compact(false)
     }
 
     fn compact(&mut self, last_resort: bool) -> CompactionProgress {
-        self.replica.compact(&mut self.pass, last_resort).unwrap_or_else(|error| {
-            log_once(&mut self.told.evacuation, "compaction was aborted", &error);
-            self.replica.abandon_compaction(&mut self.pass);
+        let Replica { pool, in_flight, .. } = &*self.replica;
+        pool.compact(&mut self.pass, last_resort, in_flight).unwrap_or_else(|error| {
+            log_once(&mut self.logged.evacuation, "compaction was aborted", &error);
+            pool.abandon_compaction(&mut self.pass);
             CompactionProgress::Done
         })
     }
@@ -594,7 +595,7 @@ impl Worker {
             }
         }
         if waits == MAX_COMPACTION_WAITS {
-            self.replica.stop_compaction(&mut self.pass);
+            self.replica.pool.stop_compaction(&mut self.pass);
         }
         self.publish_compaction_stats();
         Ok(())
@@ -604,8 +605,12 @@ impl Worker {
         let Some(wanted) = wanted else {
             return !self.replica.read().store().is_nearly_out_of_slabs();
         };
-        self.replica.find_space(wanted).unwrap_or_else(|error| {
-            log_once(&mut self.told.room, "some of the pool's free space cannot be found", &error);
+        self.replica.pool.find_space(wanted).unwrap_or_else(|error| {
+            log_once(
+                &mut self.logged.room,
+                "some of the pool's free space cannot be found",
+                &error,
+            );
             // Do not leave writers waiting forever.
             true
         })
@@ -618,7 +623,7 @@ impl Worker {
 
     fn recycle(&self) {
         // No yielding here: writers may be waiting, and another process could take the CPU.
-        while self.replica.recycle() {}
+        while self.replica.pool.recycle() {}
     }
 
     fn checkpoint_and_maintain(&mut self) -> Result<(), StoreError> {
@@ -629,13 +634,13 @@ impl Worker {
         }
         self.relieve_space_pressure()?;
         let log = self.replica.log();
-        if self.replica.is_disk_full() || log.disk_full_error().is_some() {
+        if self.replica.pool.is_disk_full() || log.disk_full_error().is_some() {
             // Writers may be waiting for purged log space, which is free once the purge is flushed.
             // The next append reports any log error.
             let _ = log.flush();
-            self.replica.retry_disk_reservation();
+            self.replica.pool.retry_disk_reservation();
         }
-        self.replica.set_epoch_size(epoch_size(&self.replica, self.pace));
+        self.replica.pool.pace.set_epoch_size(epoch_size(&self.replica, self.pace));
         self.replica.resume();
         while self.reclaim_some() {
             std::thread::yield_now();
@@ -643,14 +648,14 @@ impl Worker {
                 break;
             }
         }
-        self.told.log_leak(self.replica.read().store().leaked());
+        self.logged.log_leak(self.replica.read().store().leaked());
         self.shrink_file();
-        if self.asked_medium.elapsed() >= DISK_RESERVE_INTERVAL {
-            self.asked_medium = clock::now();
-            self.replica.retry_disk_reservation();
+        if self.disk_checked_at.elapsed() >= DISK_RESERVE_INTERVAL {
+            self.disk_checked_at = clock::now();
+            self.replica.pool.retry_disk_reservation();
         }
         if let Err(error) = self.commits.committer.sweep(SWEEP_EXTENTS) {
-            log_once(&mut self.told.sweep, "old slab records were not relocated", &error);
+            log_once(&mut self.logged.sweep, "old slab records were not relocated", &error);
         }
         Ok(())
     }
@@ -658,7 +663,7 @@ impl Worker {
     /// Truncates the file's free tail in steps.
     fn shrink_file(&self) {
         loop {
-            match self.replica.shrink() {
+            match self.replica.pool.shrink() {
                 Ok(true) if !self.is_asked.load(Ordering::Acquire) => std::thread::yield_now(),
                 Ok(_) => return,
                 // Only space is lost. The store backs off before retrying.
@@ -672,12 +677,12 @@ impl Worker {
     /// When space is low, recovers dead blocks (which the fallback root pins for one more
     /// checkpoint), then compacts.
     fn relieve_space_pressure(&mut self) -> Result<(), StoreError> {
-        let wanted = self.replica.requested_space();
+        let wanted = self.replica.pool.requested_space();
         if wanted.is_some() || self.replica.read().store().needs_backpressure() {
             self.commits.checkpoint()?;
             self.recycle();
             if self.replica.read().store().is_blocked_by_pin()
-                && self.replica.abort_backup_for_space()
+                && self.replica.backups.abort_for_space()
             {
                 self.commits.checkpoint()?;
                 self.recycle();
@@ -709,7 +714,7 @@ impl Worker {
     }
 
     fn can_reclaim(&self) -> bool {
-        !self.told.reclaiming && self.replica.read().store().has_dropped()
+        !self.logged.reclaiming && self.replica.read().store().has_dropped()
     }
 
     /// Frees some dropped data. Returns whether more can be done immediately.
@@ -717,9 +722,13 @@ impl Worker {
         if !self.can_reclaim() {
             return false;
         }
-        self.replica.reclaim().unwrap_or_else(|error| {
+        self.replica.pool.reclaim().unwrap_or_else(|error| {
             if let StoreError::Corrupt(_) = error {
-                log_once(&mut self.told.reclaiming, "deleted data is not being reclaimed", &error);
+                log_once(
+                    &mut self.logged.reclaiming,
+                    "deleted data is not being reclaimed",
+                    &error,
+                );
             }
             // Freeing itself needs space, which later checkpoints may provide.
             false

@@ -20,7 +20,7 @@ type ReplicaList = Mutex<Arc<[Arc<Replica>]>>;
 
 /// The thread that drives all of a node's replicas.
 pub struct DriverThread {
-    attended: Arc<ReplicaList>,
+    driven: Arc<ReplicaList>,
     stop: Arc<AtomicBool>,
     handle: JoinHandle<()>,
 }
@@ -31,8 +31,8 @@ impl DriverThread {
     /// # Errors
     /// The thread cannot be spawned.
     pub fn start(replicas: impl Into<Arc<[Arc<Replica>]>>) -> std::io::Result<DriverThread> {
-        let attended = Arc::new(Mutex::new(replicas.into()));
-        let (known, stop) = (Arc::clone(&attended), Arc::<AtomicBool>::default());
+        let driven = Arc::new(Mutex::new(replicas.into()));
+        let (known, stop) = (Arc::clone(&driven), Arc::<AtomicBool>::default());
         let asked = Arc::clone(&stop);
         let thread = crate::ops::threads::named("cairn-raft");
         let handle = thread.spawn(move || {
@@ -44,28 +44,28 @@ impl DriverThread {
             // Finish the work that arrived before the stop request.
             known.lock().iter().for_each(Replica::run_due_work);
         })?;
-        Ok(DriverThread { attended, stop, handle })
+        Ok(DriverThread { driven, stop, handle })
     }
 
     /// Adds a replica, whose executor must share the alarm.
     pub fn add(&self, replica: Arc<Replica>) {
-        let mut attended = self.attended.lock();
-        *attended = attended.iter().cloned().chain([Arc::clone(&replica)]).collect();
-        drop(attended);
-        replica.wake_driver_thread();
+        let mut driven = self.driven.lock();
+        *driven = driven.iter().cloned().chain([Arc::clone(&replica)]).collect();
+        drop(driven);
+        replica.executor().wake_timer_thread();
     }
 
     /// Stops driving a shard's replica.
     pub fn remove(&self, shard: ShardId) {
-        let mut attended = self.attended.lock();
-        *attended = attended.iter().filter(|one| one.shard() != shard).cloned().collect();
+        let mut driven = self.driven.lock();
+        *driven = driven.iter().filter(|one| one.shard() != shard).cloned().collect();
     }
 
     /// Stops and joins the thread.
     pub fn stop(self) {
         self.stop.store(true, Ordering::Release);
-        if let Some(any) = self.attended.lock().first() {
-            any.wake_driver_thread();
+        if let Some(any) = self.driven.lock().first() {
+            any.executor().wake_timer_thread();
         }
         // The thread panics only if a task's cleanup does, which leaves nothing to stop.
         let _ = self.handle.join();

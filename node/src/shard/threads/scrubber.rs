@@ -83,12 +83,12 @@ struct Requests {
 #[derive(Default)]
 struct Mailbox {
     asked: Mutex<Requests>,
-    ring: Condvar,
+    wakeup: Condvar,
 }
 
 /// The thread that scrubs all of the node's pools in turn.
 pub struct Scrubber {
-    bell: Arc<Mailbox>,
+    mailbox: Arc<Mailbox>,
     stats: Arc<ScrubStats>,
     handle: JoinHandle<()>,
 }
@@ -99,25 +99,25 @@ impl Scrubber {
     /// # Errors
     /// The thread cannot be spawned.
     pub fn start(replica: Arc<Replica>, rate: u64) -> std::io::Result<Scrubber> {
-        let (bell, stats) = (Arc::<Mailbox>::default(), Arc::<ScrubStats>::default());
-        let (asked, told) = (Arc::clone(&bell), Arc::clone(&stats));
+        let (mailbox, stats) = (Arc::<Mailbox>::default(), Arc::<ScrubStats>::default());
+        let (asked, told) = (Arc::clone(&mailbox), Arc::clone(&stats));
         let thread = crate::ops::threads::named("cairn-scrub");
         let handle = thread.spawn(move || run_all(replica, rate, &asked, &told))?;
-        Ok(Scrubber { bell, stats, handle })
+        Ok(Scrubber { mailbox, stats, handle })
     }
 
     /// Adds a replica's pool to those being scrubbed.
     pub fn add(&self, replica: Arc<Replica>) {
-        let mut asked = self.bell.asked.lock();
+        let mut asked = self.mailbox.asked.lock();
         self.stats.trusted.store(false, Ordering::Relaxed);
         asked.joining.push(replica);
-        self.bell.ring.notify_one();
+        self.mailbox.wakeup.notify_one();
     }
 
     /// Stops scrubbing a shard's pool after the current round.
     pub fn remove(&self, shard: ShardId) {
-        self.bell.asked.lock().leaving.push(shard);
-        self.bell.ring.notify_one();
+        self.mailbox.asked.lock().leaving.push(shard);
+        self.mailbox.wakeup.notify_one();
     }
 
     /// Returns the scrub progress.
@@ -127,8 +127,8 @@ impl Scrubber {
 
     /// Stops and joins the thread.
     pub fn stop(self) {
-        self.bell.asked.lock().stop = true;
-        self.bell.ring.notify_one();
+        self.mailbox.asked.lock().stop = true;
+        self.mailbox.wakeup.notify_one();
         if self.handle.join().is_err() {
             tracing::error!("the scrubbing thread panicked");
         }
@@ -136,21 +136,21 @@ impl Scrubber {
 }
 
 /// Scrubs the pools repeatedly until asked to stop.
-fn run_all(first: Arc<Replica>, rate: u64, bell: &Arc<Mailbox>, stats: &Arc<ScrubStats>) {
+fn run_all(first: Arc<Replica>, rate: u64, mailbox: &Arc<Mailbox>, stats: &Arc<ScrubStats>) {
     let worker = |replica| Worker {
         replica,
         rate,
-        bell: Arc::clone(bell),
+        mailbox: Arc::clone(mailbox),
         stats: Arc::clone(stats),
         pool: [0; 16],
         slower: 1,
-        is_through: false,
+        is_pass_complete: false,
     };
     let mut workers = vec![worker(first)];
     loop {
         let is_trusted = |worker: &Worker| worker.replica.read().store().is_trusted();
         let are_trusted = workers.iter().all(is_trusted);
-        let asked = bell.asked.lock();
+        let asked = mailbox.asked.lock();
         // Set under the lock: a pool that is being added has not been scrubbed.
         stats.trusted.store(are_trusted && asked.joining.is_empty(), Ordering::Relaxed);
         drop(asked);
@@ -158,12 +158,12 @@ fn run_all(first: Arc<Replica>, rate: u64, bell: &Arc<Mailbox>, stats: &Arc<Scru
         if !workers.iter_mut().all(Worker::scrub) {
             return;
         }
-        if workers.iter().all(|worker| worker.is_through) && stats.total().extents > 0 {
+        if workers.iter().all(|worker| worker.is_pass_complete) && stats.total().extents > 0 {
             stats.passes.fetch_add(1, Ordering::Relaxed);
         }
-        let mut asked = bell.asked.lock();
+        let mut asked = mailbox.asked.lock();
         if !asked.stop && asked.joining.is_empty() {
-            bell.ring.wait_for(&mut asked, IDLE_INTERVAL);
+            mailbox.wakeup.wait_for(&mut asked, IDLE_INTERVAL);
         }
         if asked.stop {
             return;
@@ -179,14 +179,14 @@ fn run_all(first: Arc<Replica>, rate: u64, bell: &Arc<Mailbox>, stats: &Arc<Scru
 struct Worker {
     replica: Arc<Replica>,
     rate: u64,
-    bell: Arc<Mailbox>,
+    mailbox: Arc<Mailbox>,
     stats: Arc<ScrubStats>,
     /// UUID of the pool scrubbed last.
     pool: [u8; 16],
     /// Slowdown factor of the next pass.
     slower: u32,
     /// The last pass reached the end of the pool.
-    is_through: bool,
+    is_pass_complete: bool,
 }
 
 impl Worker {
@@ -198,8 +198,8 @@ impl Worker {
             (self.slower, self.pool) = (1, uuid);
             self.update_stats(|pool| *pool = PoolScrub::default());
         }
-        self.is_through = self.rate == 0 || self.replica.read().store().extents() == 0;
-        if self.is_through {
+        self.is_pass_complete = self.rate == 0 || self.replica.read().store().extents() == 0;
+        if self.is_pass_complete {
             return true;
         }
         let goes_on = self.pass(self.slower);
@@ -247,7 +247,7 @@ impl Worker {
             if self.sleep_or_stop(pause) {
                 return false;
             }
-            if slower > 1 && !self.bell.asked.lock().joining.is_empty() {
+            if slower > 1 && !self.mailbox.asked.lock().joining.is_empty() {
                 // Pools that have never been scrubbed take priority.
                 return true;
             }
@@ -260,7 +260,7 @@ impl Worker {
             pool.damaged = damaged;
             pool.first_damaged_at = if damaged == 0 { 0 } else { pool.first_damaged_at };
         });
-        self.is_through = true;
+        self.is_pass_complete = true;
         true
     }
 
@@ -316,9 +316,9 @@ impl Worker {
 
     /// Sleeps for up to `pause`. Returns true if the thread must stop.
     fn sleep_or_stop(&self, pause: Duration) -> bool {
-        let mut asked = self.bell.asked.lock();
+        let mut asked = self.mailbox.asked.lock();
         if !asked.stop {
-            self.bell.ring.wait_for(&mut asked, pause);
+            self.mailbox.wakeup.wait_for(&mut asked, pause);
         }
         asked.stop
     }

@@ -24,7 +24,7 @@ use crate::shard::write_guard::WriteGuard;
 #[derive(Debug)]
 pub struct DeliveryAttempt {
     /// The shard's blocked clients.
-    line: Arc<Waiters>,
+    waiters: Arc<Waiters>,
     /// Number of batch steps that precede the attempt.
     pub behind: usize,
     /// The encoded operations: the recipient header if the log is replicated, then the client's
@@ -52,15 +52,15 @@ pub enum AttemptScope {
 impl DeliveryAttempt {
     /// Creates an attempt for `waiter`.
     pub fn new(
-        line: &Arc<Waiters>,
+        waiters: &Arc<Waiters>,
         waiter: Arc<Waiter>,
         behind: usize,
         keys: AttemptScope,
     ) -> DeliveryAttempt {
         let (mut ops, is_first) = (Vec::new(), keys == AttemptScope::AllAtFirst);
-        let is_shared = line.is_shared();
+        let is_shared = waiters.is_shared();
         if is_shared {
-            let kept = line
+            let kept = waiters
                 .received(&waiter)
                 .map(|received| ResultRetention { proto: waiter.proto(), received });
             DeliveryHeader { to: waiter.id(), is_first, kept }.encode(&mut ops);
@@ -69,8 +69,8 @@ impl DeliveryAttempt {
             AttemptScope::One(at) => encode_for_key(&waiter.decoded_op(), at, &mut ops),
             AttemptScope::All | AttemptScope::AllAtFirst => ops.extend_from_slice(waiter.op()),
         }
-        let (line, count) = (Arc::clone(line), 1 + u32::from(is_shared));
-        DeliveryAttempt { line, behind, ops, count, waiter, is_first }
+        let (waiters, count) = (Arc::clone(waiters), 1 + u32::from(is_shared));
+        DeliveryAttempt { waiters, behind, ops, count, waiter, is_first }
     }
 
     /// Executes the attempt as the entry's next operations and records the result. `done` counts
@@ -99,24 +99,24 @@ impl DeliveryAttempt {
             }
             *done += 1;
         }
-        self.line.complete_attempt(turn.engine(), self, found);
+        self.waiters.complete_attempt(turn.engine(), self, found);
         turn.after_operation(self.waiter.decoded_op().command.spec(), self.ops.len());
         Ok(sum)
     }
 
     /// See [`Waiters::enqueue_unlogged`].
     pub(crate) fn enqueue_unlogged(&self, engine: &Engine, term: Term) -> bool {
-        self.line.enqueue_unlogged(engine, &self.waiter, term)
+        self.waiters.enqueue_unlogged(engine, &self.waiter, term)
     }
 
     /// Releases an attempt that will not be applied here, or whose outcome is unknown.
     pub fn release(&self, outcome: SubmissionOutcome) {
-        self.line.release(self, outcome);
+        self.waiters.release(self, outcome);
     }
 
     /// Fails the attempt because the shard has stopped.
     pub fn fail(&self, why: &str) {
-        self.line.fail(self, why);
+        self.waiters.fail(self, why);
     }
 
     /// Returns the decoded operations.

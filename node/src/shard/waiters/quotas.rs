@@ -18,7 +18,7 @@ pub(super) struct DeliveryQuotas {
     used_bytes: BTreeMap<u64, u64>,
     refilled_ms: u64,
     /// Keys whose deliveries are deferred until their tenant's quota refills.
-    put_off: BTreeSet<KeyId>,
+    throttled: BTreeSet<KeyId>,
 }
 
 impl DeliveryQuotas {
@@ -29,7 +29,7 @@ impl DeliveryQuotas {
     /// Defers a key if its tenant is over quota, and returns whether it did.
     pub(super) fn defer_if_exhausted(&mut self, tenant: u64, place: KeyId) -> bool {
         let is_used_up = self.used_bytes.get(&tenant).is_some_and(|bytes| *bytes > BURST_BYTES);
-        self.put_off.extend(is_used_up.then_some(place));
+        self.throttled.extend(is_used_up.then_some(place));
         is_used_up
     }
 
@@ -40,6 +40,6 @@ impl DeliveryQuotas {
             *bytes = bytes.saturating_sub(passed_ms.saturating_mul(REFILL_BYTES_PER_MS));
             *bytes > 0
         });
-        std::mem::take(&mut self.put_off)
+        std::mem::take(&mut self.throttled)
     }
 }

@@ -110,23 +110,24 @@ pub fn collect_ready_keys(
     queues: &Queues,
     op: &OpRef<'_>,
     written: &mut WrittenKeys,
-    gifts: &mut Vec<ReadyKey>,
+    ready_keys: &mut Vec<ReadyKey>,
 ) {
     let (spec, argv) = (op.command.spec(), op.argv());
     if op.command == CommandId::InternalExec {
         let body = operations(argv.get(1).unwrap_or_default()).flatten();
-        return body.for_each(|part| collect_ready_keys(engine, queues, &part, written, gifts));
+        return body
+            .for_each(|part| collect_ready_keys(engine, queues, &part, written, ready_keys));
     }
     let databases = other_databases(op);
     if op.command == CommandId::SwapDb {
         written.add(engine, op);
         let places = databases.flat_map(|db| queues.keys_in(db)).take(ASSUMED_COUNT);
-        return gifts
+        return ready_keys
             .extend(places.map(|place| ReadyKey::new(place, ASSUMED_COUNT, ValueType::Any)));
     }
     // MOVE and COPY give their target database only as a number.
     let moved = argv.get(if op.command == CommandId::Copy { 2 } else { 1 }).unwrap_or_default();
-    gifts.extend(databases.map(|db| {
+    ready_keys.extend(databases.map(|db| {
         let place = (db, engine.hash(moved).hash);
         ReadyKey::new(place, ASSUMED_COUNT, ValueType::Any)
     }));
@@ -150,9 +151,12 @@ pub fn collect_ready_keys(
         if queues.waiting(place).next().is_none() || written.adds_nothing(engine, op, at) {
             continue;
         }
-        match gifts.iter_mut().find(|gift| gift.place == place && gift.from == spec.value_type) {
-            Some(gift) => gift.count += count,
-            None => gifts.push(ReadyKey::new(place, count, spec.value_type)),
+        match ready_keys
+            .iter_mut()
+            .find(|ready_key| ready_key.place == place && ready_key.from == spec.value_type)
+        {
+            Some(ready_key) => ready_key.count += count,
+            None => ready_keys.push(ReadyKey::new(place, count, spec.value_type)),
         }
     }
     written.add(engine, op);

@@ -72,7 +72,7 @@ impl Batch {
     fn record_poll(
         &self,
         engine: &mut Engine,
-        mut rehearsal: DryRun,
+        mut dry_run: DryRun,
         op: &OpRef<'_>,
         told: &mut RecordedReplies,
     ) -> bool {
@@ -87,15 +87,13 @@ impl Batch {
         let from = replies.len();
         for part in parts().chain(iter::once(*op).filter(|_| body.is_none())) {
             // The normal path hits the same failure and handles it.
-            if !rehearsal
-                .poll(engine, &part, &mut Writer::new(replies, self.proto))
-                .unwrap_or(false)
+            if !dry_run.poll(engine, &part, &mut Writer::new(replies, self.proto)).unwrap_or(false)
             {
                 return false;
             }
             ends.push(replies.len());
         }
-        let (ends, effects) = (first..ends.len(), rehearsal.effects());
+        let (ends, effects) = (first..ends.len(), dry_run.effects());
         steps.push(RecordedStep { start, from, ends, counts_exec, effects });
         true
     }
@@ -110,7 +108,7 @@ impl Batch {
 
     /// Returns the first attempt of a blocking command, if the batch contains nothing else.
     pub(crate) fn first_attempt(&self) -> Option<&DeliveryAttempt> {
-        match &self.hand_overs[..] {
+        match &self.delivery_attempts[..] {
             [only] if only.is_first && self.steps.is_empty() => Some(only),
             _ => None,
         }
@@ -131,7 +129,7 @@ impl Batch {
     pub(crate) fn enqueue_unlogged(&mut self, engine: &Engine, term: Term) -> bool {
         let is_queued = self.first_attempt().is_some_and(|it| it.enqueue_unlogged(engine, term));
         if is_queued {
-            self.hand_overs.clear();
+            self.delivery_attempts.clear();
         }
         is_queued
     }

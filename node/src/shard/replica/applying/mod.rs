@@ -1,20 +1,18 @@
 //! Applies committed entries to the engine, and completes the submissions of those proposed by this
 //! node.
 
-mod pull;
 mod run;
 mod stuck;
 mod verdict;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_engine::{ApplyError, Engine, EntryApplier, Fatal, catch_panic, staged_for};
 use cairn_protocol::checksum::ChecksummedBytes;
 use cairn_protocol::op::{EntryHeader, EntryRef as Operations};
 use cairn_store::log::LogId;
-use cairn_store::{Demand, Imported, StoreError};
+use cairn_store::{Imported, StoreError};
 use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 
 pub(super) use self::run::{EntryRun, EntrySource};
@@ -22,13 +20,12 @@ pub(super) use self::stuck::Failures;
 use self::stuck::{Failure, Resumption, roll_back};
 use crate::raft::responder::ProposalFailure;
 use crate::raft::snapshot::offer::Offer;
-use crate::raft::state_machine::GroupError;
-use crate::raft::state_machine::{Applier, CommittedEntry, OffloadedApply};
+use crate::raft::state_machine::{Applier, CommittedEntry, GroupError, OffloadedApply};
 use crate::shard::batch::SubmissionOutcome;
 use crate::shard::capacity;
-use crate::shard::replica::EpochSize;
-use crate::shard::replica::Replica;
 use crate::shard::replica::in_flight::InFlight;
+use crate::shard::replica::pool::adjust_capacity_to_limit;
+use crate::shard::replica::{EpochSize, Replica};
 use crate::shard::stuck_note::StuckNote;
 use crate::shard::write_guard::WriteGuard;
 
@@ -41,9 +38,9 @@ enum OffloadedWork {
     /// Apply the whole entry, given its log payload.
     Begin(ChecksummedBytes),
     /// Roll back the failed operation.
-    GoBack(Failure),
+    RollBack(Failure),
     /// Apply the rest of the entry.
-    GoOn,
+    Resume,
 }
 
 fn apply_committed(
@@ -51,9 +48,7 @@ fn apply_committed(
     id: LogId,
     entry: CommittedEntry,
 ) -> Result<Option<OffloadedApply>, GroupError> {
-    if replica.failures.is_held()
-        && id.index.0 <= replica.failures.pulled_upto.load(Ordering::Relaxed)
-    {
+    if replica.failures.is_held() && id.index <= replica.failures.pulled_upto() {
         // The pool pulled from a peer already includes this entry.
         replica.failures.end_hold(replica, id.index);
         return Ok(None);
@@ -61,12 +56,12 @@ fn apply_committed(
     match entry {
         CommittedEntry::Operations(payload) => return apply_operations(replica, id, payload),
         CommittedEntry::Members(members) => {
-            let set = replica.engine.write().store_mut().set_membership(&members);
+            let set = replica.pool.engine.write().store_mut().set_membership(&members);
             set.map_err(|error| halt_at(replica, id.index.0, &error))?;
         }
         CommittedEntry::Nothing => {}
     }
-    replica.engine.write().finish_entry(id.term, id.index, 0);
+    replica.pool.engine.write().finish_entry(id.term, id.index, 0);
     replica.publish_applied(id.term, id.index);
     Ok(None)
 }
@@ -79,21 +74,21 @@ fn apply_operations(
     let operations = read_entry(replica, id, &payload)?;
     let applying = begin_entry(replica, id, operations.header())?;
     replica.scripting.preempt(replica);
-    let own = replica.begin_applying(operations.header().seed);
-    let (goes_aside, is_long) =
+    let own = replica.in_flight.begin_applying(operations.header().seed);
+    let (is_offloaded, is_long) =
         choose_apply_mode(replica, own.as_ref(), &operations, payload.len() as u64);
     let source = own.map_or_else(|| EntrySource::Foreign(payload.clone(), None), EntrySource::own);
     let mut run = EntryRun { is_long, ..EntryRun::new(applying, source) };
-    if goes_aside {
+    if is_offloaded {
         return Ok(Some(run.apply_offloaded(replica, OffloadedWork::Begin(payload))));
     }
     run.expand_staged(replica, id)?;
     let failure = match replica.is_standalone() {
-        true => run.apply_or_roll_back(replica, replica.engine.write())?,
-        false => run.attempt(replica, replica.engine.write())?,
+        true => run.apply_or_roll_back(replica, replica.pool.engine.write())?,
+        false => run.attempt(replica, replica.pool.engine.write())?,
     };
     // Offload the rollback: its replay could delay heartbeats.
-    Ok(failure.map(|failure| run.apply_offloaded(replica, OffloadedWork::GoBack(failure))))
+    Ok(failure.map(|failure| run.apply_offloaded(replica, OffloadedWork::RollBack(failure))))
 }
 
 /// Returns a cursor at the entry's first operation.
@@ -140,14 +135,15 @@ fn choose_apply_mode(
         return (true, true);
     }
     // Locally proposed entries have already passed the space check.
-    let may_lack_room = replica.is_disk_full() || own.is_none() && !replica.is_standalone();
-    if may_lack_room && !has_space_for(replica, operations) {
+    let may_lack_space = replica.pool.is_disk_full() || own.is_none() && !replica.is_standalone();
+    if may_lack_space && !has_space_for(replica, operations) {
         return (true, false);
     }
     let is_quick = match own {
         Some(own) => !own.may_take_long,
         None => {
-            replica.is_standalone() || capacity::is_quick(&replica.engine.read(), operations, bytes)
+            replica.is_standalone()
+                || capacity::is_quick(&replica.pool.engine.read(), operations, bytes)
         }
     };
     if is_quick {
@@ -155,13 +151,13 @@ fn choose_apply_mode(
     }
     let was_slow =
         own.and_then(|own| own.submissions.last()).is_some_and(|last| last.batch().was_slow());
-    let engine = replica.engine.read();
+    let engine = replica.pool.engine.read();
     let is_long = was_slow || capacity::has_long_write(&engine, operations);
     (is_long || !replica.is_standalone() && capacity::takes_long(&engine, operations), is_long)
 }
 
 fn has_space_for(replica: &Replica, operations: &Operations<'_>) -> bool {
-    capacity::fit(&replica.engine.read(), operations).is_ok()
+    capacity::fit(&replica.pool.engine.read(), operations).is_ok()
 }
 
 /// Waits for checkpoints and compaction to free space for a remote entry: what fit in the leader's
@@ -169,18 +165,20 @@ fn has_space_for(replica: &Replica, operations: &Operations<'_>) -> bool {
 /// be offloaded.
 fn await_space(replica: &Replica, operations: &Operations<'_>) {
     let mut round = 0;
-    while round < SPACE_WAIT_ROUNDS || replica.is_disk_full() && replica.stop_reason().is_none() {
+    while round < SPACE_WAIT_ROUNDS
+        || replica.pool.is_disk_full() && replica.stop_reason().is_none()
+    {
         round += 1;
-        let lacks_room = || {
-            let Err(wanted) = capacity::fit(&replica.engine.read(), operations) else {
+        let lacks_space = || {
+            let Err(wanted) = capacity::fit(&replica.pool.engine.read(), operations) else {
                 return false;
             };
-            replica.pool_room.want(wanted);
+            replica.pool.space.want(wanted);
             // If the entry still does not fit, the pool grows beyond its capacity.
-            replica.pace.request_checkpoint();
-            replica.pace.has_begun()
+            replica.pool.pace.request_checkpoint();
+            replica.pool.pace.has_begun()
         };
-        if !replica.pool_room.await_checkpoint(SPACE_WAIT_TIMEOUT, lacks_room) {
+        if !replica.pool.space.await_checkpoint(SPACE_WAIT_TIMEOUT, lacks_space) {
             return;
         }
     }
@@ -214,34 +212,34 @@ impl EntryRun<'static> {
     /// meanwhile, because proposing reads the engine.
     fn apply_offloaded(mut self, replica: &Replica, mut work: OffloadedWork) -> OffloadedApply {
         let replica = replica.itself();
-        replica.progress.is_aside.store(true, Ordering::SeqCst);
+        replica.progress.set_offloaded(true);
         Box::pin(async move {
             loop {
                 let (applying, is_urgent) =
-                    (Arc::clone(&replica), matches!(work, OffloadedWork::GoBack(_)));
+                    (Arc::clone(&replica), matches!(work, OffloadedWork::RollBack(_)));
                 let job = move || (self.perform(&applying, work), self);
                 let done = match is_urgent {
                     true => replica.executor.offload_eagerly(job).await,
                     false => replica.executor.offload(job).await,
                 };
-                replica.progress.is_aside.store(false, Ordering::SeqCst);
+                replica.progress.set_offloaded(false);
                 let failure;
                 (failure, self) =
                     done.ok_or_else(|| halt_at(&replica, 0, &"its thread has ended"))?;
                 let Some(failure) = failure.inspect_err(|_| self.abandon(&replica))? else {
                     return Ok(());
                 };
-                let way = replica.failures.wait_until_resolved(&replica, &failure).await;
-                if way.inspect_err(|_| self.abandon(&replica))? == Resumption::Replaced {
+                let resumption = replica.failures.wait_until_resolved(&replica, &failure).await;
+                if resumption.inspect_err(|_| self.abandon(&replica))? == Resumption::Replaced {
                     // Not earlier: if no pool arrives, the rest of the entry is still executed from
                     // its batches.
                     self.abandon(&replica);
-                    *replica.progress.demand.lock() = Demand::default();
+                    replica.in_flight.end_applying();
                     replica.failures.end_hold(&replica, failure.at.entry);
                     return Ok(());
                 }
-                replica.progress.is_aside.store(true, Ordering::SeqCst);
-                work = OffloadedWork::GoOn;
+                replica.progress.set_offloaded(true);
+                work = OffloadedWork::Resume;
             }
         })
     }
@@ -264,7 +262,7 @@ impl EntryRun<'_> {
     ) -> Result<Option<Failure>, GroupError> {
         let id = LogId::new(self.applying.term(), self.applying.position().entry);
         match work {
-            OffloadedWork::GoBack(failure) => {
+            OffloadedWork::RollBack(failure) => {
                 roll_back(replica, &failure);
                 return Ok(Some(failure));
             }
@@ -274,19 +272,20 @@ impl EntryRun<'_> {
                     EntrySource::Foreign(whole, _) => {
                         await_space(replica, &read_entry(replica, id, whole)?)
                     }
-                    _ if replica.is_disk_full() => {
+                    _ if replica.pool.is_disk_full() => {
                         await_space(replica, &read_entry(replica, id, &payload)?)
                     }
                     _ => {}
                 }
                 if self.is_long {
                     replica
-                        .begin_long_work(&replica.read(), read_entry(replica, id, &payload)?.ops());
+                        .long_work
+                        .begin(&replica.read(), read_entry(replica, id, &payload)?.ops());
                 }
             }
-            OffloadedWork::GoOn => {}
+            OffloadedWork::Resume => {}
         }
-        self.apply_or_roll_back(replica, replica.engine.write())
+        self.apply_or_roll_back(replica, replica.pool.engine.write())
     }
 
     /// Applies the rest of the entry. If an operation fails, a standalone node aborts it and
@@ -299,12 +298,12 @@ impl EntryRun<'_> {
         let mut failed = self.attempt(replica, engine)?;
         while let Some(failure) = failed {
             roll_back(replica, &failure);
-            let Some(alone) = replica.alone.get() else { return Ok(Some(failure)) };
+            let Some(standalone) = replica.raft.standalone() else { return Ok(Some(failure)) };
             replica
                 .failures
-                .abort_standalone(replica, alone, &failure)
+                .abort_standalone(replica, standalone, &failure)
                 .inspect_err(|_| self.abandon(replica))?;
-            failed = self.attempt(replica, replica.engine.write())?;
+            failed = self.attempt(replica, replica.pool.engine.write())?;
         }
         Ok(None)
     }
@@ -318,31 +317,31 @@ impl EntryRun<'_> {
     ) -> Result<Option<Failure>, GroupError> {
         let dead_before =
             self.dead_before.take().unwrap_or_else(|| engine.store().epoch_dead_bytes());
-        replica.progress.begun.store(self.applying.position().entry.0, Ordering::Release);
-        let mut turn = WriteGuard::begin(engine, &replica.progress.is_halfway, &replica.stats);
-        turn.has_stand_in = std::mem::take(&mut self.is_long);
-        if turn.has_stand_in {
-            replica.engine.publish_read_snapshot(turn.engine());
-            turn.engine().hold_events(true);
+        replica.progress.begin_entry(self.applying.position().entry);
+        let mut guard = replica.progress.begin_write(engine, &replica.stats);
+        guard.has_read_snapshot = std::mem::take(&mut self.is_long);
+        if guard.has_read_snapshot {
+            replica.pool.engine.publish_read_snapshot(guard.engine());
+            guard.engine().hold_events(true);
         }
-        turn.engine().set_checksums(self.source.checksums().cloned());
-        let executed = catch_panic(|| self.execute(replica, &mut turn));
-        turn.engine().set_checksums(None);
-        if turn.has_stand_in {
-            replica.engine.withdraw_read_snapshot();
-            turn.engine().hold_events(false);
-            replica.end_long_work();
+        guard.engine().set_checksums(self.source.checksums().cloned());
+        let executed = catch_panic(|| self.execute(replica, &mut guard));
+        guard.engine().set_checksums(None);
+        if guard.has_read_snapshot {
+            replica.pool.engine.withdraw_read_snapshot();
+            guard.engine().hold_events(false);
+            replica.long_work.end();
         }
         let (at, term) = (self.applying.position(), self.applying.term());
         let halted = match executed {
-            Ok(Ok(())) => match self.finish(replica, turn, dead_before) {
+            Ok(Ok(())) => match self.finish(replica, guard, dead_before) {
                 Ok(()) => return Ok(None),
                 Err(fatal) => fail_at(replica, at.entry.0, &fatal),
             },
             Ok(Err(why)) => {
                 let failure = replica.failures.begin(
                     replica,
-                    turn.engine(),
+                    guard.engine(),
                     (at, term),
                     &why,
                     self.may_have_scripts(),
@@ -350,10 +349,10 @@ impl EntryRun<'_> {
                 if failure.is_some() {
                     return Ok(failure);
                 }
-                drop(turn);
+                drop(guard);
                 match why {
                     ApplyError::Failed(fatal) if replica.is_standalone() => {
-                        replica.location.set_stuck(Some(&StuckNote::new(at, &fatal)));
+                        replica.location().set_stuck(Some(&StuckNote::new(at, &fatal)));
                         fail_at(replica, at.entry.0, &fatal)
                     }
                     ApplyError::Failed(fatal) => fail_at(replica, at.entry.0, &fatal),
@@ -362,7 +361,7 @@ impl EntryRun<'_> {
             }
             // A panic between operations cannot be attributed to either.
             Err(panic) => {
-                drop(turn);
+                drop(guard);
                 halt_at(replica, at.entry.0, &panic)
             }
         };
@@ -375,27 +374,27 @@ impl EntryRun<'_> {
     fn finish(
         &self,
         replica: &Replica,
-        mut turn: WriteGuard<'_>,
+        mut guard: WriteGuard<'_>,
         dead_before: u64,
     ) -> Result<(), Fatal> {
         let ((ops, bytes), now_ms) = (self.size, self.applying.at().now_ms);
         // Count only this entry's dead bytes, not those from new reader generations or compaction.
-        let dead_bytes = turn.engine().store().epoch_dead_bytes().saturating_sub(dead_before);
-        self.applying.finish(turn.engine())?;
-        Replica::adjust_capacity_to_limit(turn.engine());
-        let tight = turn.engine().store().needs_backpressure();
-        replica.pool_room.refresh(turn.engine());
+        let dead_bytes = guard.engine().store().epoch_dead_bytes().saturating_sub(dead_before);
+        self.applying.finish(guard.engine())?;
+        adjust_capacity_to_limit(guard.engine());
+        let tight = guard.engine().store().needs_backpressure();
+        replica.pool.space.refresh(guard.engine());
         let has_waiters = !replica.waiters.is_idle();
         if has_waiters {
-            replica.waiters.check_changed_keys(turn.engine(), now_ms);
+            replica.waiters.check_changed_keys(guard.engine(), now_ms);
         }
-        let work_nanos = turn.end();
+        let work_nanos = guard.end();
         if has_waiters {
             replica.waiters.wake();
         }
-        replica.pace.on_applied(EpochSize { ops, bytes, dead_bytes, work_nanos }, tight);
+        replica.pool.pace.on_applied(EpochSize { ops, bytes, dead_bytes, work_nanos }, tight);
         self.complete_submissions();
-        *replica.progress.demand.lock() = Demand::default();
+        replica.in_flight.end_applying();
         let index = self.applying.position().entry;
         replica.publish_applied(self.applying.term(), index);
         if replica.failures.is_held() {
@@ -426,7 +425,7 @@ impl Applier for Replica {
     }
 
     fn is_offloaded(&self) -> bool {
-        self.progress.is_aside.load(Ordering::SeqCst)
+        self.progress.is_offloaded()
     }
 
     fn purge_upto(&self) -> Option<LogId> {
@@ -434,11 +433,11 @@ impl Applier for Replica {
     }
 
     fn offer(&self) -> Arc<Offer> {
-        self.retention.offer(self.pace.applied_bytes(), || self.read().store().export())
+        self.retention.offer(self.pool.pace.applied_bytes(), || self.read().store().export())
     }
 
     fn cannot_send(&self, damage: &StoreError) {
-        self.step_down_for_corruption(damage);
+        self.raft.step_down_for_corruption(damage, self.applied());
     }
 
     fn install(&self, imported: Imported) -> Result<(), String> {
@@ -451,14 +450,14 @@ impl Applier for Replica {
             ProposalFailure::Discarded => return,
             ProposalFailure::Unknown => SubmissionOutcome::Unknown,
         };
-        for submission in self.take_in_flight(proposal).iter().flat_map(|entry| &entry.submissions)
+        for submission in self.in_flight.take(proposal).iter().flat_map(|entry| &entry.submissions)
         {
             if self.is_standalone() { self.refuse(submission) } else { submission.end(outcome) }
         }
         // Batches may be queued behind an internal entry, such as an eviction. During a leadership
         // transfer the leader would otherwise re-propose it in a busy loop.
         if outcome == SubmissionOutcome::NotLeader && !self.is_standalone() {
-            self.reject_queued();
+            self.queue.redirect();
         }
     }
 }

@@ -38,7 +38,7 @@ pub(crate) enum EntrySource<'p> {
     /// The payload of an entry from another node or an earlier run.
     Foreign(ChecksummedBytes, Option<DeliveryHeader>),
     /// A chunk in a connection's buffer, with its checksums and reply buffer.
-    Piece(StageChunk<'p>, Arc<Checksums>, Vec<u8>),
+    Chunk(StageChunk<'p>, Arc<Checksums>, Vec<u8>),
 }
 
 /// The batches of an entry proposed by this node.
@@ -60,7 +60,7 @@ impl EntrySource<'_> {
         match self {
             EntrySource::Own(own) => own.entry.long_values.as_ref()?.payload.chunks(),
             EntrySource::Foreign(payload, _) => payload.chunks(),
-            EntrySource::Piece(_, checksums, _) => Some(checksums),
+            EntrySource::Chunk(_, checksums, _) => Some(checksums),
         }
     }
 }
@@ -74,27 +74,27 @@ impl<'p> EntryRun<'p> {
     pub(super) fn execute(
         &mut self,
         replica: &Replica,
-        turn: &mut WriteGuard<'_>,
+        guard: &mut WriteGuard<'_>,
     ) -> Result<(), ApplyError> {
         let applying = &mut self.applying;
         match &mut self.source {
-            EntrySource::Own(own) => return own.execute(replica, turn, applying, &mut self.size),
+            EntrySource::Own(own) => return own.execute(replica, guard, applying, &mut self.size),
             EntrySource::Foreign(payload, next_for) => {
                 let operations = Operations::decode(payload).map_err(ApplyError::Damaged)?;
                 let count = operations.header().count;
                 let (waiters, each_bytes) =
                     (&*replica.waiters, payload.len() / count.max(1) as usize);
-                let mut following = RemoteApplier { turn, waiters, next_for, each_bytes };
+                let mut following = RemoteApplier { guard, waiters, next_for, each_bytes };
                 apply_entry(&mut following, &operations, applying, None)?;
                 self.size = (count.into(), payload.len() as u64);
             }
-            EntrySource::Piece(piece, _, reply) => {
+            EntrySource::Chunk(chunk, _, reply) => {
                 let mut w = Writer::new(reply, Proto::Resp2);
-                piece.with_op(|op| applying.next(turn.engine(), op, None, &mut w))?;
-                self.size = (1, piece.bytes.len() as u64);
+                chunk.with_op(|op| applying.next(guard.engine(), op, None, &mut w))?;
+                self.size = (1, chunk.bytes.len() as u64);
             }
         }
-        turn.lap();
+        guard.lap();
         Ok(())
     }
 
@@ -129,26 +129,26 @@ impl LocalBatches {
     fn execute(
         &mut self,
         replica: &Replica,
-        turn: &mut WriteGuard<'_>,
+        guard: &mut WriteGuard<'_>,
         applying: &mut EntryApplier,
         (ops, bytes): &mut (u64, u64),
     ) -> Result<(), ApplyError> {
         if let (Some(staged), None) = (self.entry.staged, self.has_staged) {
-            let has_staged = turn.engine().has_staged(staged);
+            let has_staged = guard.engine().has_staged(staged);
             self.has_staged =
                 Some(has_staged.map_err(|source| Fatal { command: "_long", source })?);
         }
         let submissions = &self.entry.submissions;
         for (at, submission) in submissions.iter().enumerate().skip(self.done.0) {
             if at % PREFETCH_WINDOW == 0 {
-                prefetch(turn.engine(), &submissions[at..]);
+                prefetch(guard.engine(), &submissions[at..]);
             }
             let (mut batch, is_last) = (submission.batch(), at + 1 == submissions.len());
             let writes = self.entry.long_values.as_ref().and_then(|long| long.writes_of(at));
             match self.has_staged {
                 // The other replicas lack these operations too.
                 Some(false) if is_last => batch.fail(LOST_STAGE),
-                _ => batch.apply(turn, applying, &mut self.done.1, writes)?,
+                _ => batch.apply(guard, applying, &mut self.done.1, writes)?,
             }
             self.done = (at + 1, BatchProgress::default());
             *bytes += batch.write_bytes() as u64;
@@ -158,11 +158,11 @@ impl LocalBatches {
                 let idle_ms = batch.victims_idle_ms * u64::from(batch.evicted());
                 replica.stats.count(Counter::evicted_keys_idle_ms, idle_ms);
             }
-            batch.set_apply_nanos(turn.lap());
+            batch.set_apply_nanos(guard.lap());
             drop(batch);
             if !is_last {
                 // Yield the lock to waiting readers between batches.
-                turn.yield_if_due();
+                guard.yield_if_due();
             }
         }
         Ok(())
@@ -171,7 +171,7 @@ impl LocalBatches {
 
 /// Applies a remote entry and retains the results intended for blocked clients.
 struct RemoteApplier<'f, 'g> {
-    turn: &'f mut WriteGuard<'g>,
+    guard: &'f mut WriteGuard<'g>,
     waiters: &'f Waiters,
     /// The blocked client that the next operation serves.
     next_for: &'f mut Option<DeliveryHeader>,
@@ -180,11 +180,11 @@ struct RemoteApplier<'f, 'g> {
 
 impl OpExecutor for RemoteApplier<'_, '_> {
     fn engine(&mut self) -> &mut Engine {
-        self.turn.engine()
+        self.guard.engine()
     }
 
     fn execute(&mut self, op: &OpRef<'_>, applying: &mut EntryApplier) -> Result<(), ApplyError> {
-        let engine = self.turn.engine();
+        let engine = self.guard.engine();
         match self.next_for.and_then(|to| Some((to, to.kept?))) {
             Some((to, kept)) => {
                 let (found, _) =
@@ -194,7 +194,7 @@ impl OpExecutor for RemoteApplier<'_, '_> {
             None => drop(applying.next(engine, op, None, &mut Writer::suppressed())?),
         }
         *self.next_for = DeliveryHeader::decode(op);
-        self.turn.after_operation(op.command.spec(), self.each_bytes);
+        self.guard.after_operation(op.command.spec(), self.each_bytes);
         Ok(())
     }
 }

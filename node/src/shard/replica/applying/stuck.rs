@@ -5,7 +5,7 @@
 //! 2. The leader polls the members and logs an abort record if the [verdict](super::verdict) allows
 //!    it. A standalone node does so immediately.
 //! 3. The replica finds the abort record ahead in its log, skips the operation, and continues. If
-//!    another member has applied the operation instead, the replica [pulls its pool](super::pull).
+//!    another member has applied the operation instead, the replica pulls its pool.
 //!
 //! From the failure until the abort record is applied, nothing is proposed and no epoch ends. So a
 //! pool whose last entry is between the two has executed the operation.
@@ -20,27 +20,24 @@ use cairn_protocol::checksum::ChecksummedBytes;
 use cairn_protocol::cluster::forward::{PeerRequest, STUCK};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
-use cairn_protocol::ids::{LogIndex, NodeId, Term};
+use cairn_protocol::ids::{LogIndex, NodeId, ShardId, Term};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
-use super::pull::pull_pool_from;
 use super::verdict::{Leaders, MemberReport, OpStatus, Verdict, decide_verdict};
+use crate::ops::backoff::Backoff;
 use crate::ops::metrics::Counter;
 use crate::raft::consensus::Consensus;
 use crate::raft::runtime::{self, Instant};
 use crate::raft::standalone::StandaloneLeader;
 use crate::raft::state_machine::GroupError;
 use crate::shard::replay::{Entries, Lookahead, Replayed, abort_cause, widen};
-use crate::shard::replica::GroupMember;
-use crate::shard::replica::Replica;
+use crate::shard::replica::full_sync::pull_pool_from;
+use crate::shard::replica::{GroupMember, Replica, shard_suffix};
 use crate::shard::stuck_note::StuckNote;
 use crate::transport::{Call, Class};
 
-/// Minimum and maximum interval for polling the log.
-const POLL_INTERVAL_RANGE: (Duration, Duration) =
-    (Duration::from_millis(2), Duration::from_millis(200));
 /// Timeout for a member's reply. Also how long a follower waits for the leader's abort record
 /// before polling the members itself.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(300);
@@ -79,12 +76,13 @@ pub(super) enum Resumption {
 /// A replica's state for handling failed operations.
 #[derive(Debug)]
 pub(crate) struct Failures {
+    shard: ShardId,
     /// Whether proposing entries and sealing epochs are suspended.
     is_held: AtomicBool,
     /// The failure it is stalled on, and the status it reports to peers.
-    stands: Mutex<Option<(Failure, OpStatus)>>,
+    stalled: Mutex<Option<(Failure, OpStatus)>>,
     /// Last index covered by a pool pulled from a peer. openraft has yet to deliver these entries.
-    pub(crate) pulled_upto: AtomicU64,
+    pulled_upto: AtomicU64,
     /// Entries before this index may have been applied by a previous run.
     new_from: LogIndex,
     /// The last operation retried with more space, and whether that was the most it could ever have
@@ -92,25 +90,52 @@ pub(crate) struct Failures {
     widened: Mutex<Option<(OpPosition, bool)>>,
     leaders: Mutex<VecDeque<(Term, NodeId)>>,
     /// Description of the last aborted operation.
-    last_void: Mutex<Option<String>>,
+    last_aborted: Mutex<Option<String>>,
 }
 
 impl Failures {
-    pub(crate) fn new(new_from: LogIndex) -> Failures {
+    pub(crate) fn new(shard: ShardId, new_from: LogIndex) -> Failures {
         Failures {
+            shard,
             is_held: AtomicBool::new(false),
-            stands: Mutex::default(),
+            stalled: Mutex::default(),
             pulled_upto: AtomicU64::new(0),
             new_from,
             widened: Mutex::default(),
             leaders: Mutex::default(),
-            last_void: Mutex::default(),
+            last_aborted: Mutex::default(),
         }
     }
 
     #[inline]
     pub(crate) fn is_held(&self) -> bool {
         self.is_held.load(Ordering::SeqCst)
+    }
+
+    /// Describes the operation the replica is stalled on, and what it waits for.
+    pub fn stuck(&self) -> Option<String> {
+        let stalled = self.stalled.lock();
+        let (Failure { at, reason, .. }, _) = stalled.as_ref()?;
+        Some(format!(
+            "{at}{} cannot be applied: {reason}; the shard waits for a member that has applied \
+             it, or for all later leaders to fail there too: start those that are down, or see \
+             `cairn repair`",
+            shard_suffix(self.shard)
+        ))
+    }
+
+    /// Describes the last operation aborted since startup.
+    pub fn last_aborted(&self) -> Option<String> {
+        self.last_aborted.lock().clone()
+    }
+
+    /// Returns the last index covered by a pool pulled from a peer, or 0.
+    pub(crate) fn pulled_upto(&self) -> LogIndex {
+        LogIndex(self.pulled_upto.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_pulled_upto(&self, upto: LogIndex) {
+        self.pulled_upto.store(upto.0, Ordering::Relaxed);
     }
 
     pub(crate) fn record_leader(&self, term: Term, leader: NodeId) {
@@ -148,15 +173,15 @@ impl Failures {
             ApplyError::Executed(void) if !replica.is_standalone() => (None, Some(*void)),
             _ => return None,
         };
-        let had_all_room = *self.widened.lock() == Some((at, true));
-        cause = cause.filter(|cause| *cause != AbortCause::NoRoom || !is_replay || had_all_room);
+        let had_all_space = *self.widened.lock() == Some((at, true));
+        cause = cause.filter(|cause| *cause != AbortCause::NoRoom || !is_replay || had_all_space);
         let reason = why.to_string();
-        tracing::error!("{at}{} could not be applied: {reason}", replica.shard_suffix());
+        tracing::error!("{at}{} could not be applied: {reason}", shard_suffix(replica.shard));
         let failure = Failure { at, term, cause, executed, may_have_scripts, reason };
-        let word = if cause.is_some() { OpStatus::Fails } else { OpStatus::Stuck };
-        *self.stands.lock() = Some((failure.clone(), word));
+        let status = if cause.is_some() { OpStatus::Fails } else { OpStatus::Stuck };
+        *self.stalled.lock() = Some((failure.clone(), status));
         self.is_held.store(true, Ordering::SeqCst);
-        replica.engine.mark_torn();
+        replica.pool.engine.mark_torn();
         Some(failure)
     }
 
@@ -164,15 +189,15 @@ impl Failures {
     pub(super) fn abort_standalone(
         &self,
         replica: &Replica,
-        alone: &Arc<StandaloneLeader>,
+        standalone: &Arc<StandaloneLeader>,
         failure: &Failure,
     ) -> Result<(), GroupError> {
         let void = failure.abort_record(failure.cause.unwrap_or(AbortCause::Panic));
         if replica.log.disk_full_error().is_none() {
-            alone.propose(ChecksummedBytes::new(void.entry(0)));
-            let is_durable = replica.log.wait_durable(replica.shard, alone.last()).is_ok();
+            standalone.propose(ChecksummedBytes::new(void.entry(0)));
+            let is_durable = replica.log.wait_durable(replica.shard, standalone.last()).is_ok();
             if is_durable && replica.stop_reason().is_none() {
-                self.register_aborts(replica, failure, &[(void, alone.last())]);
+                self.register_aborts(replica, failure, &[(void, standalone.last())]);
                 return Ok(());
             }
         }
@@ -191,7 +216,7 @@ impl Failures {
         failure: &Failure,
         voids: &[(AbortedOp, LogIndex)],
     ) {
-        let mut engine = replica.engine.write();
+        let mut engine = replica.pool.engine.write();
         for (void, logged_at) in voids {
             // An abort record for an earlier operation is detected as a conflict when its entry is
             // applied.
@@ -201,10 +226,11 @@ impl Failures {
             }
         }
         drop(engine);
-        let text = format!("{}{} is void: {}", failure.at, replica.shard_suffix(), failure.reason);
+        let text =
+            format!("{}{} is void: {}", failure.at, shard_suffix(replica.shard), failure.reason);
         tracing::warn!("{text}");
-        *self.last_void.lock() = Some(text);
-        *self.stands.lock() = None;
+        *self.last_aborted.lock() = Some(text);
+        *self.stalled.lock() = None;
     }
 
     /// Waits until a stalled member can resume. Must run on the executor.
@@ -216,27 +242,27 @@ impl Failures {
         replica: &Arc<Replica>,
         failure: &Failure,
     ) -> Result<Resumption, GroupError> {
-        let mut stand = Stall::new(failure, replica.executor.now());
-        let mut is_told = false;
+        let mut stall = Stall::new(failure, replica.executor.now());
+        let (mut is_logged, mut backoff) = (false, Backoff::request());
         loop {
             if let Some(stopped) = replica.stop_reason() {
                 return Err(stopped.clone());
             }
-            if let Some(consensus) = replica.consensus.get()
-                && let Some(way) = stand.try_resolve(replica, consensus).await
+            if let Some(consensus) = replica.raft.consensus()
+                && let Some(resumption) = stall.try_resolve(replica, consensus).await
             {
-                *self.stands.lock() = None;
-                replica.location.set_stuck(None);
-                return Ok(way);
+                *self.stalled.lock() = None;
+                replica.location().set_stuck(None);
+                return Ok(resumption);
             }
             if !replica.leads() {
-                replica.reject_queued();
+                replica.queue.redirect();
             }
-            let stood = replica.executor.now() - stand.since;
-            if stood >= LONG_STALL && failure.executed.is_none() {
-                self.sync_marker(replica, failure, !std::mem::replace(&mut is_told, true));
+            let stalled_for = replica.executor.now() - stall.since;
+            if stalled_for >= LONG_STALL && failure.executed.is_none() {
+                self.sync_marker(replica, failure, !std::mem::replace(&mut is_logged, true));
             }
-            runtime::sleep((stood / 16).clamp(POLL_INTERVAL_RANGE.0, POLL_INTERVAL_RANGE.1)).await;
+            runtime::sleep(backoff.next_delay()).await;
         }
     }
 
@@ -244,14 +270,14 @@ impl Failures {
     /// operation.
     fn sync_marker(&self, replica: &Replica, failure: &Failure, is_first: bool) {
         if is_first {
-            tracing::error!("{}", replica.stuck().unwrap_or_default());
+            tracing::error!("{}", self.stuck().unwrap_or_default());
         }
-        match replica.location.stuck().filter(|note| note.at == failure.at) {
+        match replica.location().stuck().filter(|note| note.at == failure.at) {
             Some(note) if note.is_given_up => {
-                self.stands.lock().iter_mut().for_each(|(_, word)| *word = OpStatus::GivenUp);
+                self.stalled.lock().iter_mut().for_each(|(_, status)| *status = OpStatus::GivenUp);
             }
             None if is_first => {
-                replica.location.set_stuck(Some(&StuckNote::new(failure.at, &failure.reason)))
+                replica.location().set_stuck(Some(&StuckNote::new(failure.at, &failure.reason)))
             }
             _ => {}
         }
@@ -265,23 +291,23 @@ impl Failures {
         if is_tried || failure.cause.is_some() || failure.executed.is_some() {
             return false;
         }
-        *widened = Some((failure.at, widen(replica.engine.write().store_mut())));
+        *widened = Some((failure.at, widen(replica.pool.engine.write().store_mut())));
         true
     }
 
     /// Polls all members until their replies yield a verdict.
     async fn poll_members(&self, replica: &Replica, at: OpPosition, leaders: &Leaders) -> Verdict {
-        let Some(transport) = replica.transport.get() else { return Verdict::Wait };
+        let Some(transport) = replica.transport() else { return Verdict::Wait };
         let own = transport.node();
-        let witness = |member: &GroupMember| {
-            let word =
+        let report = |member: &GroupMember| {
+            let status =
                 if member.node == own { self.status_at(replica, at) } else { OpStatus::Nothing };
-            MemberReport { node: member.node, is_voter: member.is_voter, word }
+            MemberReport { node: member.node, is_voter: member.is_voter, status }
         };
-        let mut members: Vec<MemberReport> = replica.members().iter().map(witness).collect();
+        let mut members: Vec<MemberReport> = replica.members().iter().map(report).collect();
         let ask = |(number, member): (usize, &MemberReport)| {
             let request = Request::Forward(PeerRequest::Stuck(at.encode().into()).into());
-            let (to, deadline) = (member.node, replica.timeouts.scale(REPLY_TIMEOUT, 2));
+            let (to, deadline) = (member.node, replica.timeouts().scale(REPLY_TIMEOUT, 2));
             let call = Call { to, class: Class::Snapshot, shard: replica.shard, request, deadline };
             let reply = transport.call(call);
             async move { (number, reply.await) }
@@ -294,7 +320,7 @@ impl Failures {
             if let Ok(Reply::Forward(Forwarded::Done { count, flags, payload })) = reply
                 && let (true, Some(applied)) = (flags & STUCK != 0, payload.first_chunk())
             {
-                members[number].word =
+                members[number].status =
                     OpStatus::from_code(count, LogIndex(u64::from_le_bytes(*applied)));
             }
         }
@@ -305,8 +331,8 @@ impl Failures {
         // Read the applied index first: the hold is set before anything is skipped.
         let applied = replica.applied();
         let is_past = applied >= at.entry && !self.is_held() && replica.stop_reason().is_none();
-        match &*self.stands.lock() {
-            Some((failure, word)) if failure.at == at => *word,
+        match &*self.stalled.lock() {
+            Some((failure, status)) if failure.at == at => *status,
             _ if is_past => OpStatus::Past(applied),
             _ => OpStatus::Nothing,
         }
@@ -314,16 +340,16 @@ impl Failures {
 
     /// Replies to a member that is stuck at the encoded position `at`.
     pub(crate) fn answer_stuck_query(&self, replica: &Replica, at: &[u8]) -> Forwarded {
-        let word =
+        let status =
             OpPosition::decode(at).map_or(OpStatus::Nothing, |at| self.status_at(replica, at));
-        let applied = if let OpStatus::Past(applied) = word { applied } else { LogIndex(0) };
+        let applied = if let OpStatus::Past(applied) = status { applied } else { LogIndex(0) };
         let payload = applied.0.to_le_bytes().to_vec().into();
-        Forwarded::Done { count: word.code(), flags: STUCK, payload }
+        Forwarded::Done { count: status.code(), flags: STUCK, payload }
     }
 
     /// Re-enables sealing and proposing if nothing is pending after entry `index`.
     pub(crate) fn end_hold(&self, replica: &Replica, index: LogIndex) {
-        let is_ahead = index.0 < self.pulled_upto.load(Ordering::Relaxed);
+        let is_ahead = index < self.pulled_upto();
         if is_ahead || replica.read().has_pending_abort() {
             return;
         }
@@ -331,31 +357,16 @@ impl Failures {
         // clears the cache itself.
         replica.scripting.try_invalidate_cache();
         // Stall writers until a checkpoint, to shorten the replay after the next failure.
-        let waits = replica.pace.has_begun();
+        let waits = replica.pool.pace.has_begun();
         if waits {
-            replica.pace.pause();
+            replica.pool.pace.pause();
         }
         self.is_held.store(false, Ordering::SeqCst);
-        if waits { replica.pace.request_checkpoint() } else { replica.wake_driver_thread() }
-    }
-}
-
-impl Replica {
-    /// Describes the operation the replica is stalled on, and what it waits for.
-    pub fn stuck(&self) -> Option<String> {
-        let stands = self.failures.stands.lock();
-        let (Failure { at, reason, .. }, _) = stands.as_ref()?;
-        Some(format!(
-            "{at}{} cannot be applied: {reason}; the shard waits for a member that has applied \
-             it, or for all later leaders to fail there too: start those that are down, or see \
-             `cairn repair`",
-            self.shard_suffix()
-        ))
-    }
-
-    /// Describes the last operation aborted since startup.
-    pub fn last_aborted(&self) -> Option<String> {
-        self.failures.last_void.lock().clone()
+        if waits {
+            replica.pool.pace.request_checkpoint()
+        } else {
+            replica.executor().wake_timer_thread()
+        }
     }
 }
 
@@ -365,7 +376,7 @@ fn entries(replica: &Replica) -> Entries<'_> {
 
 /// Rolls the engine back to just before the failed operation. Takes as long as a replay.
 pub(super) fn roll_back(replica: &Replica, failure: &Failure) {
-    replica.engine.repair(|engine| {
+    replica.pool.engine.repair(|engine| {
         if let Some(void) = failure.executed {
             if engine.store().sealed_applied().1 >= void.at.entry {
                 // A sealed epoch includes its writes, so only a peer's pool can help.
@@ -408,7 +419,7 @@ struct Stall<'f> {
     failure: &'f Failure,
     since: Instant,
     /// Summary of the committed entries after it, up to `seen_upto`.
-    agreed: Lookahead,
+    committed_ahead: Lookahead,
     seen_upto: LogIndex,
     /// When this member last proposed the abort record or failed to pull a pool.
     tried: Option<Instant>,
@@ -419,7 +430,7 @@ impl<'f> Stall<'f> {
         Stall {
             failure,
             since,
-            agreed: Lookahead::default(),
+            committed_ahead: Lookahead::default(),
             seen_upto: failure.at.entry,
             tried: None,
         }
@@ -429,11 +440,13 @@ impl<'f> Stall<'f> {
     fn scan_log(&mut self, replica: &Replica, consensus: &Consensus) -> Lookahead {
         let committed = consensus.status().committed().unwrap_or_default();
         let entries = entries(replica);
-        let mut agreed = self.agreed.clone();
-        if entries.look_ahead(self.seen_upto.next()..committed.next(), &mut agreed).is_ok() {
-            (self.agreed, self.seen_upto) = (agreed, self.seen_upto.max(committed));
+        let mut committed_ahead = self.committed_ahead.clone();
+        if entries.look_ahead(self.seen_upto.next()..committed.next(), &mut committed_ahead).is_ok()
+        {
+            (self.committed_ahead, self.seen_upto) =
+                (committed_ahead, self.seen_upto.max(committed));
         }
-        let mut all = self.agreed.clone();
+        let mut all = self.committed_ahead.clone();
         // Entries overwritten by a new leader cannot be read. The set of leaders is then unknown.
         all.has_members |=
             entries.look_ahead(self.seen_upto.next()..entries.end(), &mut all).is_err();
@@ -453,9 +466,9 @@ impl<'f> Stall<'f> {
         if failure.executed.is_some_and(|void| replica.read().is_aborted(void.at)) {
             return Some(Resumption::Again);
         }
-        let (term, ahead) = (replica.view.term(), self.scan_log(replica, consensus));
-        if self.has_abort_record(&self.agreed) {
-            replica.failures.register_aborts(replica, failure, &self.agreed.voids);
+        let (term, ahead) = (replica.view().term(), self.scan_log(replica, consensus));
+        if self.has_abort_record(&self.committed_ahead) {
+            replica.failures.register_aborts(replica, failure, &self.committed_ahead.voids);
             return Some(Resumption::Again);
         }
         let is_due = replica.leads() || now - self.since >= REPLY_TIMEOUT;
@@ -483,12 +496,12 @@ impl<'f> Stall<'f> {
             Verdict::GiveUp if may_declare => AbortCause::Operator,
             // The peer may have skipped the operation because of an abort record that has not
             // arrived here yet.
-            Verdict::TakePool(_, upto)
+            Verdict::PullPool(_, upto)
                 if upto > self.seen_upto && now - self.since < LONG_STALL =>
             {
                 return None;
             }
-            Verdict::TakePool(from, _) => {
+            Verdict::PullPool(from, _) => {
                 let is_taken = pull_pool_from(replica, from, failure.at.entry).await;
                 self.tried = Some(replica.executor.now());
                 return is_taken.then_some(Resumption::Replaced);

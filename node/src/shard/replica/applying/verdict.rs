@@ -31,8 +31,9 @@ impl OpStatus {
     }
 
     pub(super) fn from_code(number: u32, applied: LogIndex) -> OpStatus {
-        let words = [OpStatus::Stuck, OpStatus::Fails, OpStatus::GivenUp, OpStatus::Past(applied)];
-        words.into_iter().find(|word| word.code() == number).unwrap_or(OpStatus::Nothing)
+        let statuses =
+            [OpStatus::Stuck, OpStatus::Fails, OpStatus::GivenUp, OpStatus::Past(applied)];
+        statuses.into_iter().find(|status| status.code() == number).unwrap_or(OpStatus::Nothing)
     }
 }
 
@@ -41,7 +42,7 @@ impl OpStatus {
 pub(super) struct MemberReport {
     pub(super) node: NodeId,
     pub(super) is_voter: bool,
-    pub(super) word: OpStatus,
+    pub(super) status: OpStatus,
 }
 
 /// The nodes that may have acknowledged the operation or exposed its writes to a client.
@@ -66,29 +67,29 @@ pub(super) enum Verdict {
     GiveUp,
     /// The operation stands. The stuck member pulls the pool of this node, which has applied up to
     /// this index.
-    TakePool(NodeId, LogIndex),
+    PullPool(NodeId, LogIndex),
 }
 
 pub(super) fn decide_verdict(members: &[MemberReport], leaders: &Leaders) -> Verdict {
-    let past = members.iter().find_map(|member| match member.word {
-        OpStatus::Past(applied) => Some(Verdict::TakePool(member.node, applied)),
+    let past = members.iter().find_map(|member| match member.status {
+        OpStatus::Past(applied) => Some(Verdict::PullPool(member.node, applied)),
         _ => None,
     });
     let voters = || members.iter().filter(|member| member.is_voter);
     let is_majority = |says: fn(OpStatus) -> bool| {
-        2 * voters().filter(|voter| says(voter.word)).count() > voters().count()
+        2 * voters().filter(|voter| says(voter.status)).count() > voters().count()
     };
-    let fails = |word| matches!(word, OpStatus::Fails | OpStatus::GivenUp);
-    let fails_at = |node| members.iter().any(|member| member.node == node && fails(member.word));
+    let fails = |status| matches!(status, OpStatus::Fails | OpStatus::GivenUp);
+    let fails_at = |node| members.iter().any(|member| member.node == node && fails(member.status));
     let is_unacknowledged = match leaders {
         Leaders::Known(leaders) => leaders.iter().copied().all(fails_at),
-        Leaders::AmongVoters => voters().all(|voter| fails(voter.word)),
+        Leaders::AmongVoters => voters().all(|voter| fails(voter.status)),
         Leaders::Unknown => false,
     };
-    let is_given_up = members.iter().any(|member| member.word == OpStatus::GivenUp);
+    let is_given_up = members.iter().any(|member| member.status == OpStatus::GivenUp);
     match past {
         Some(take) => take,
-        None if is_given_up && is_majority(|word| word != OpStatus::Nothing) => Verdict::GiveUp,
+        None if is_given_up && is_majority(|status| status != OpStatus::Nothing) => Verdict::GiveUp,
         None if is_unacknowledged && is_majority(fails) => Verdict::Void,
         None => Verdict::Wait,
     }
@@ -103,7 +104,7 @@ mod tests {
     #[test]
     fn a_possibly_acknowledged_operation_is_never_aborted() {
         let known = |nodes: &[u64]| Leaders::Known(nodes.iter().copied().map(NodeId).collect());
-        let take = Verdict::TakePool(NodeId(3), LogIndex(9));
+        let take = Verdict::PullPool(NodeId(3), LogIndex(9));
         let rows = [
             ([Fails, Fails, Nothing], known(&[1]), Verdict::Void),
             ([Fails, Nothing, Nothing], known(&[1]), Verdict::Wait),
@@ -120,13 +121,14 @@ mod tests {
             ([Fails, Fails, Past(LogIndex(9))], known(&[1]), take),
             ([GivenUp, Fails, Past(LogIndex(9))], known(&[1]), take),
         ];
-        for (words, leaders, wanted) in rows {
-            let witness = |(node, word)| MemberReport { node: NodeId(node), is_voter: true, word };
-            let members: Vec<MemberReport> = (1..).zip(words).map(witness).collect();
-            assert_eq!(decide_verdict(&members, &leaders), wanted, "{words:?} {leaders:?}");
-            words
-                .iter()
-                .for_each(|word| assert_eq!(OpStatus::from_code(word.code(), LogIndex(9)), *word));
+        for (statuses, leaders, wanted) in rows {
+            let report =
+                |(node, status)| MemberReport { node: NodeId(node), is_voter: true, status };
+            let members: Vec<MemberReport> = (1..).zip(statuses).map(report).collect();
+            assert_eq!(decide_verdict(&members, &leaders), wanted, "{statuses:?} {leaders:?}");
+            statuses.iter().for_each(|status| {
+                assert_eq!(OpStatus::from_code(status.code(), LogIndex(9)), *status)
+            });
         }
     }
 }

@@ -4,7 +4,6 @@
 //! speculatively and admitted by its measured usage.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use cairn_engine::{Engine, Forecast, ForecastContext, can_speculate};
 use cairn_protocol::op::operations;
@@ -13,18 +12,17 @@ use cairn_store::{Demand, SpaceReserve};
 
 use super::Proposer;
 use crate::shard::batch::{Batch, Submission, SubmissionOutcome};
-use crate::shard::capacity;
-use crate::shard::eviction;
 use crate::shard::eviction::ProjectedUsage;
 use crate::shard::replica::in_flight::InFlight;
 use crate::shard::replica::{Replica, refuse};
+use crate::shard::{capacity, eviction};
 
 /// The admission decision for a submission.
 pub(super) enum Admission {
     /// The operations fit, and need at most this much space.
     Fits(Demand),
     /// The estimate does not fit but may be far too high, so speculative execution must decide.
-    NeedsTrial,
+    NeedsSpeculation,
     /// It may fit once the submissions before it are applied.
     Later,
     /// It may fit after the in-flight entries are applied, or after a checkpoint and compaction.
@@ -39,7 +37,7 @@ pub(super) enum Admission {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum LimitRisk {
     /// Speculative execution will decide.
-    NeedsTrial,
+    NeedsSpeculation,
     /// Its transactions may need too much, and cannot be executed speculatively.
     IsFull,
 }
@@ -59,32 +57,31 @@ impl Proposer {
         {
             let in_flight = replica.in_flight.lock();
             if !in_flight.is_empty() {
-                return replica.pool_room.set_reserved(true);
+                return replica.in_flight.mark_saturated();
             }
         }
-        if !replica.pace.has_begun() {
+        if !replica.pool.pace.has_begun() {
             return;
         }
-        replica.pace.pause();
-        if replica.stopped.load(Ordering::Acquire) {
+        replica.pool.pace.pause();
+        if replica.raft.is_stopped() {
             // The thread that stopped the replica may have drained the queue already.
-            replica.pace.resume();
-            let queued = std::mem::take(&mut *replica.queue.lock());
-            return queued.iter().for_each(|submission| replica.refuse(submission));
+            replica.pool.pace.resume();
+            return replica.queue.reject(|submission| replica.refuse(submission));
         }
-        replica.pace.request_checkpoint();
+        replica.pool.pace.request_checkpoint();
     }
 
     /// Handles waiting batches when the log has no free segment. Waits for a checkpoint to free
     /// one, or else transfers leadership or rejects them.
     pub(super) fn await_segment(&mut self, replica: &Replica, refusal: &LogError) {
         let usage = replica.read().store().usage();
-        if replica.pace.has_begun() && self.room_wait.should_wait(&usage) {
+        if replica.pool.pace.has_begun() && self.space_wait.should_wait(&usage) {
             // A checkpoint releases the entries covered by the previous one.
-            replica.pool_room.want(Demand::default());
+            replica.pool.space.want(Demand::default());
             return self.wait_for_space(replica);
         }
-        let is_elsewhere = replica.step_down_for_full_disk();
+        let is_elsewhere = replica.raft.step_down_for_full_disk(replica.applied());
         for submission in self.taken.drain(..) {
             if is_elsewhere {
                 submission.end(SubmissionOutcome::NotLeader);
@@ -102,7 +99,7 @@ impl Proposer {
         batch: &Batch,
         ahead: &ProjectedUsage,
     ) -> Option<Admission> {
-        let in_flight = replica.in_flight_demand().and(ahead.demand);
+        let in_flight = replica.in_flight.demand().and(ahead.demand);
         let demand = capacity::quick_demand(engine, batch, in_flight).or_else(|| {
             let store = engine.store();
             let demand =
@@ -110,7 +107,7 @@ impl Proposer {
             let sum = in_flight.and(store.demand_of_snapshots()).and(demand);
             store.fits_free_slabs(&sum, SpaceReserve::Deletes).then_some(demand)
         })?;
-        self.room_wait.reset();
+        self.space_wait.reset();
         Some(Admission::Fits(demand))
     }
 
@@ -122,12 +119,13 @@ impl Proposer {
         engine: &Engine,
         wanted: Demand,
     ) -> bool {
-        if !replica.in_flight.lock().is_empty() {
+        if !replica.in_flight.is_empty() {
             return true;
         }
-        let waits = replica.pace.has_begun() && self.room_wait.should_wait(&engine.store().usage());
+        let waits =
+            replica.pool.pace.has_begun() && self.space_wait.should_wait(&engine.store().usage());
         if waits {
-            replica.pool_room.want(wanted);
+            replica.pool.space.want(wanted);
         }
         waits
     }
@@ -145,28 +143,28 @@ impl Proposer {
         if has_ahead {
             return Admission::Later;
         }
-        if !replica.in_flight.lock().is_empty() {
+        if !replica.in_flight.is_empty() {
             // In-flight entries usually use far less than their estimate, and may free more than
             // they add.
             return Admission::Waits;
         }
         let (store, stage) = (engine.store(), batch.demand_of_stage());
-        let before = replica.in_flight_demand().and(store.demand_of_snapshots()).and(stage);
-        let (writes, room, estimate) =
+        let before = replica.in_flight.demand().and(store.demand_of_snapshots()).and(stage);
+        let (writes, free_space, estimate) =
             (batch.logged(), store.free_space(), capacity::estimate(engine, batch));
         let demand = estimate.demand(store);
-        if !is_full && room.fits(&before.and(demand), SpaceReserve::Deletes) {
-            self.room_wait.reset();
+        if !is_full && free_space.fits(&before.and(demand), SpaceReserve::Deletes) {
+            self.space_wait.reset();
             return Admission::Fits(demand.and(stage));
         }
         let is_loose = demand != capacity::required(&estimate, store) && !is_full;
         let is_tried = is_loose && !batch.has_deliveries() && can_speculate(operations(&writes));
-        if is_tried && room.fits(&before, SpaceReserve::Deletes) {
-            return Admission::NeedsTrial;
+        if is_tried && free_space.fits(&before, SpaceReserve::Deletes) {
+            return Admission::NeedsSpeculation;
         }
-        let mut weighed = capacity::check_space(engine, &writes, &room, before, is_full);
+        let mut weighed = capacity::check_space(engine, &writes, &free_space, before, is_full);
         if weighed.denied.is_empty() {
-            self.room_wait.reset();
+            self.space_wait.reset();
             return Admission::Fits(weighed.demand.and(stage));
         }
         if is_tried {
@@ -182,9 +180,9 @@ impl Proposer {
         match self.evict_for_space(
             replica,
             engine,
-            room.shortfall_bytes(&wanted, SpaceReserve::Deletes),
+            free_space.shortfall_bytes(&wanted, SpaceReserve::Deletes),
         ) {
-            Some((evicting, foreseen)) => Admission::Evicts(evicting, foreseen),
+            Some((evicting, projected)) => Admission::Evicts(evicting, projected),
             None => Admission::Denied(weighed.denied, weighed.demand),
         }
     }
@@ -203,8 +201,8 @@ impl Proposer {
             return None;
         }
         let evicted =
-            eviction::evict(engine, victims, replica.in_flight_demand(), SpaceReserve::Snapshots);
-        evicted.inspect(|_| self.room_wait.reset()).ok()
+            eviction::evict(engine, victims, replica.in_flight.demand(), SpaceReserve::Snapshots);
+        evicted.inspect(|_| self.space_wait.reset()).ok()
     }
 }
 
@@ -225,16 +223,16 @@ pub(super) fn check_limit_risk(
     let (known, coming_bytes, demand_bytes) = (batch.estimate(), ahead_bytes, ahead.demand.bytes);
     let mut outlook =
         ForecastContext { known, coming_bytes, demand_bytes, going_bytes, evicts_behind };
-    for InFlight { foreseen, may_take_long, .. } in replica.in_flight.lock().iter() {
-        let wide_bytes = if *may_take_long { foreseen.demand.bytes } else { 0 };
-        outlook.coming_bytes = outlook.coming_bytes.saturating_add(foreseen.need.max(wide_bytes));
-        outlook.demand_bytes = outlook.demand_bytes.saturating_add(foreseen.demand.bytes);
-        outlook.going_bytes += foreseen.freed;
+    for InFlight { projected, may_take_long, .. } in replica.in_flight.lock().iter() {
+        let wide_bytes = if *may_take_long { projected.demand.bytes } else { 0 };
+        outlook.coming_bytes = outlook.coming_bytes.saturating_add(projected.need.max(wide_bytes));
+        outlook.demand_bytes = outlook.demand_bytes.saturating_add(projected.demand.bytes);
+        outlook.going_bytes += projected.freed;
     }
     let ops = operations(batch.writes());
     match engine.forecast(ops.clone(), &outlook) {
         Forecast::Fits => None,
-        _ if can_speculate(ops) => Some(LimitRisk::NeedsTrial),
+        _ if can_speculate(ops) => Some(LimitRisk::NeedsSpeculation),
         Forecast::Unknown if !batch.has_forks() => None,
         Forecast::Unknown | Forecast::Overshoots => Some(LimitRisk::IsFull),
     }

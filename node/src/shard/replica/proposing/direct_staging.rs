@@ -24,11 +24,11 @@ impl Replica {
     /// Logs and applies a chunk, and writes the reply. Returns false if it did nothing.
     pub(crate) fn try_stage_directly(
         self: &Arc<Self>,
-        piece: StageChunk<'_>,
+        chunk: StageChunk<'_>,
         w: &mut Writer<'_>,
     ) -> bool {
         let Some(mut driver) = self.driver.try_lock() else { return false };
-        let is_done = driver.log_and_apply(self, piece, w).is_some();
+        let is_done = driver.log_and_apply(self, chunk, w).is_some();
         drop(driver);
         // Other threads may have failed to take the driver lock meanwhile.
         self.drive_for_replies();
@@ -40,14 +40,15 @@ impl Proposer {
     fn log_and_apply(
         &mut self,
         replica: &Replica,
-        piece: StageChunk<'_>,
+        chunk: StageChunk<'_>,
         w: &mut Writer<'_>,
     ) -> Option<()> {
-        let alone = replica.alone.get().filter(|alone| alone.commits_immediately())?;
+        let standalone =
+            replica.raft.standalone().filter(|standalone| standalone.commits_immediately())?;
         let is_busy =
             replica.is_proposing_paused() || replica.scripting.has_ended() || self.long.is_some();
         let has_failed = replica.stop_reason().is_some() || replica.log.disk_full_error().is_some();
-        if is_busy || has_failed || !has_space_for(replica, piece) {
+        if is_busy || has_failed || !has_space_for(replica, chunk) {
             return None;
         }
         // A chunk does not need the time, so its entry does not advance the shard's clock.
@@ -61,16 +62,16 @@ impl Proposer {
         };
         let mut head = Vec::with_capacity(128);
         encode_entry_header(&mut head, &header);
-        piece.encode_head(&mut head);
-        let checksums = Arc::new(Checksums::of_value(&head, piece.bytes));
-        let id = alone.commit_now(&[&head, piece.bytes], Some(checksums.crc()))?;
+        chunk.encode_head(&mut head);
+        let checksums = Arc::new(Checksums::of_value(&head, chunk.bytes));
+        let id = standalone.commit_now(&[&head, chunk.bytes], Some(checksums.crc()))?;
         replica.executor.cover("pieces staged in place");
         let applied = begin_entry(replica, id, &header).and_then(|applying| {
-            let mut run = EntryRun::new(applying, EntrySource::Piece(piece, checksums, Vec::new()));
-            run.apply_or_roll_back(replica, replica.engine.write()).map(|_| run.source)
+            let mut run = EntryRun::new(applying, EntrySource::Chunk(chunk, checksums, Vec::new()));
+            run.apply_or_roll_back(replica, replica.pool.engine.write()).map(|_| run.source)
         });
         match applied {
-            Ok(EntrySource::Piece(.., reply)) => w.raw(&reply),
+            Ok(EntrySource::Chunk(.., reply)) => w.raw(&reply),
             Ok(_) => unreachable!("a run keeps its source"),
             Err(halted) => w.error_text(&format!("MISCONF {halted}")),
         }
@@ -79,14 +80,14 @@ impl Proposer {
 }
 
 /// Returns whether the chunk fits easily within the limit and the pool, without eviction.
-fn has_space_for(replica: &Replica, piece: StageChunk<'_>) -> bool {
+fn has_space_for(replica: &Replica, chunk: StageChunk<'_>) -> bool {
     let (evicts, engine) = (replica.eviction().is_on(), replica.read());
-    let need = content_bytes(piece.bytes.len(), 1);
+    let need = content_bytes(chunk.bytes.len(), 1);
     let most = demand_at_most(0, 1).and(Demand::of_any_size(need));
     // A cache reserves space for its next snapshot.
     let keeps_reserve = evicts && engine.store().newest_snapshot() != Epoch(0);
     !keeps_reserve
-        && !replica.is_disk_full()
+        && !replica.pool.is_disk_full()
         && engine.store().fits_limit(need)
         && capacity::demand_if_ample(&engine, most, Demand::default()).is_some()
 }

@@ -21,9 +21,9 @@ impl Replica {
 
     /// Queues started submissions, or rejects them if the replica has stopped.
     pub(crate) fn submit_all(&self, submissions: impl Iterator<Item = Arc<Submission>>) {
-        match self.stopped.load(Ordering::Acquire) {
+        match self.raft.is_stopped() {
             true => submissions.for_each(|submission| self.refuse(&submission)),
-            false => self.queue.lock().extend(submissions),
+            false => self.queue.extend(submissions),
         }
     }
 
@@ -40,15 +40,13 @@ impl Replica {
 
     /// Wakes the owners of the queued batches to drive next. Returns false if none is waiting.
     fn wake_submitters(&self) -> bool {
-        // Wake all: an owner's thread may be busy, or its client gone.
-        !self.is_proposing_paused()
-            && self.queue.lock().iter().filter(|queued| queued.wake()).count() > 0
+        !self.is_proposing_paused() && self.queue.wake_owners()
     }
 
     /// Drives until no work is left, or until `goes_on` reports after a round that another thread
     /// takes over.
     fn drive_until(self: &Arc<Self>, goes_on: impl Fn() -> bool) {
-        while self.has_work() {
+        while self.executor.has_ready() || self.has_queued() {
             let Some(mut driver) = self.driver.try_lock() else { return };
             if self.executor.has_ready() && self.is_accumulating() {
                 // The acknowledgement that the queue is waiting for may have arrived.
@@ -74,9 +72,9 @@ impl Replica {
             return self.drive_briefly();
         }
         let has_unanswered = || {
-            !self.in_flight.lock().is_empty()
+            !self.in_flight.is_empty()
                 || self.scripting.is_running()
-                || self.is_apply_offloaded()
+                || self.progress.is_offloaded()
         };
         while self.has_queued() || self.executor.has_ready() && has_unanswered() {
             let Some(mut driver) = self.driver.try_lock() else { return };
@@ -89,29 +87,25 @@ impl Replica {
         }
     }
 
-    fn has_work(&self) -> bool {
-        self.executor.has_ready() || self.has_queued()
-    }
-
     /// Returns whether there is work that can be proposed now.
     pub(super) fn has_queued(&self) -> bool {
-        let is_long = self.has_long.load(Ordering::SeqCst);
+        let is_long = self.has_large_entry.load(Ordering::SeqCst);
         let has_more = self.waiters.has_ready_keys() || self.scripting.has_ended() || is_long;
-        !self.is_proposing_paused() && (has_more || !self.queue.lock().is_empty())
+        !self.is_proposing_paused() && (has_more || !self.queue.is_empty())
     }
 
     /// Returns whether proposing is paused. It waits for a checkpoint, or for in-flight, offloaded
     /// or inherited entries, whose effects it needs to see.
     pub(super) fn is_proposing_paused(&self) -> bool {
-        let waits = self.pace.is_paused()
-            || self.pool_room.is_reserved() && (self.is_standalone() || self.leads())
-            || self.progress.is_aside.load(Ordering::SeqCst)
+        let waits = self.pool.pace.is_paused()
+            || self.in_flight.is_saturated() && (self.is_standalone() || self.leads())
+            || self.progress.is_offloaded()
             || self.failures.is_held()
             || self.scripting.is_running()
             || self.has_inherited_entries()
             || self.is_accumulating();
         // After a stop nothing would end the wait, so let submissions through to be rejected.
-        waits && !self.stopped.load(Ordering::Acquire)
+        waits && !self.raft.is_stopped()
     }
 
     /// Returns whether to accumulate batches while an entry is being replicated. Followers get one
@@ -122,7 +116,7 @@ impl Replica {
         }
         let proposed_ms = self.in_flight.lock().front().map(|oldest| oldest.now_ms);
         proposed_ms.is_some_and(|at_ms| at_ms.abs_diff(self.wall_ms()) < MAX_ACCUMULATE_MS)
-            && self.queue.lock().len() < MAX_ACCUMULATED_BATCHES
+            && self.queue.len() < MAX_ACCUMULATED_BATCHES
     }
 
     /// Returns whether a blocked client is due to claim idle pending stream entries. The next log

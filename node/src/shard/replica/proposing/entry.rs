@@ -19,7 +19,7 @@ use crate::shard::replica::refuse;
 #[derive(Debug, Default)]
 struct EntryEvictions {
     evicting: Option<Arc<Submission>>,
-    foreseen: ProjectedUsage,
+    projected: ProjectedUsage,
     /// More evictions are needed before the writes fit.
     goes_alone: bool,
 }
@@ -30,7 +30,7 @@ impl Proposer {
     /// for pool space.
     pub(super) fn build_entry(&mut self, replica: &Replica) -> Option<(InFlight, u32)> {
         // Wait for in-flight index changes, which estimates cannot see yet.
-        self.awaits_indexes = self.awaits_indexes && !replica.in_flight.lock().is_empty();
+        self.awaits_indexes = self.awaits_indexes && !replica.in_flight.is_empty();
         if self.awaits_indexes {
             return None;
         }
@@ -38,7 +38,7 @@ impl Proposer {
         let (mut bytes, mut count, mut work, mut wide) = (0, 0u32, 0u32, false);
         let (mut engine_version, mut reads_long) = (ENGINE_VERSION_BASE, false);
         let evicts = replica.eviction().is_on();
-        let EntryEvictions { evicting, mut foreseen, goes_alone: mut is_closed } =
+        let EntryEvictions { evicting, mut projected, goes_alone: mut is_closed } =
             self.plan_evictions(replica)?;
         if let Some(evicting) = evicting {
             count += evicting.batch().write_count();
@@ -85,47 +85,48 @@ impl Proposer {
                 }
                 batch = submission.batch();
             }
-            let engine = held.get_or_insert_with(|| replica.engine.read());
-            let wide_bytes = if wide { foreseen.demand.bytes } else { 0 };
+            let engine = held.get_or_insert_with(|| replica.pool.engine.read());
+            let wide_bytes = if wide { projected.demand.bytes } else { 0 };
             let ahead_bytes = content_bytes(bytes, work).max(wide_bytes);
-            let doubt = check_limit_risk(
+            let risk = check_limit_risk(
                 replica,
                 engine,
                 &batch,
-                &foreseen,
+                &projected,
                 (ahead_bytes, self.evicts_behind),
             );
-            if doubt == Some(LimitRisk::NeedsTrial) {
+            if risk == Some(LimitRisk::NeedsSpeculation) {
                 batch.require_speculation();
                 drop(batch);
                 self.taken.push_front(submission);
                 continue;
             }
             if !replica.waiters.is_idle() {
-                let is_up_to_date = submissions.is_empty() && replica.in_flight.lock().is_empty();
+                let is_up_to_date = submissions.is_empty() && replica.in_flight.is_empty();
                 // Nothing may follow staged operations. Blocked clients are served after they are
                 // applied.
                 if batch.staged().is_none() {
                     replica.waiters.add_deliveries(engine, &mut batch, is_up_to_date);
                 }
             }
-            let is_full = doubt == Some(LimitRisk::IsFull);
-            let glance =
-                if is_full { None } else { self.admit_fast(replica, engine, &batch, &foreseen) };
-            let admission = glance.unwrap_or_else(|| {
-                let engine = held.take().unwrap_or_else(|| replica.engine.read());
+            let is_full = risk == Some(LimitRisk::IsFull);
+            let fast_admission =
+                if is_full { None } else { self.admit_fast(replica, engine, &batch, &projected) };
+            let admission = fast_admission.unwrap_or_else(|| {
+                let engine = held.take().unwrap_or_else(|| replica.pool.engine.read());
                 self.admit(replica, &engine, &batch, !submissions.is_empty(), is_full)
             });
             match admission {
-                Admission::Fits(demand) => foreseen.demand = foreseen.demand.and(demand),
-                Admission::NeedsTrial => {
+                Admission::Fits(demand) => projected.demand = projected.demand.and(demand),
+                Admission::NeedsSpeculation => {
                     batch.require_speculation();
                     drop(batch);
                     self.taken.push_front(submission);
                     continue;
                 }
                 Admission::Denied(..)
-                    if replica.is_disk_full() && replica.step_down_for_full_disk() =>
+                    if replica.pool.is_disk_full()
+                        && replica.raft.step_down_for_full_disk(replica.applied()) =>
                 {
                     drop(batch);
                     submission.end(SubmissionOutcome::NotLeader);
@@ -138,7 +139,7 @@ impl Proposer {
                     continue;
                 }
                 Admission::Denied(denied, demand) => {
-                    foreseen.demand = foreseen.demand.and(demand);
+                    projected.demand = projected.demand.and(demand);
                     let denying = capacity::denying(&denied);
                     count += denying.batch().write_count();
                     submissions.push(denying);
@@ -150,7 +151,7 @@ impl Proposer {
                     match later {
                         Admission::Waits => return None,
                         Admission::Evicts(evicting, evicted) => {
-                            foreseen = evicted;
+                            projected = evicted;
                             count += evicting.batch().write_count();
                             submissions.push(evicting);
                         }
@@ -177,13 +178,13 @@ impl Proposer {
         let may_take_long = wide || reads_long || sum_bytes >= capacity::SLOW_BYTES;
         if !evicts || bytes == 0 {
             // Eviction has computed a better estimate, unless the entry has no writes.
-            foreseen.need = content_bytes(bytes, work);
+            projected.need = content_bytes(bytes, work);
         }
         let (evicts_behind, empty) = (self.evicts_behind, InFlight::new(now_ms, seed, Vec::new()));
         let entry = InFlight {
             engine_version,
             submissions,
-            foreseen,
+            projected,
             may_take_long,
             evicts_behind,
             ..empty
@@ -195,21 +196,21 @@ impl Proposer {
     /// themselves must wait for pool space.
     fn plan_evictions(&mut self, replica: &Replica) -> Option<EntryEvictions> {
         let rules = replica.eviction();
-        let engine = replica.engine.read();
+        let engine = replica.pool.engine.read();
         self.evicts_behind = engine.store().has_engine_v4() && engine.has_victims(rules.policy);
         if !rules.is_on() && !engine.has_family_over_quota() {
             return Some(EntryEvictions::default());
         }
         let EvictionPlan { need, short, victims, for_reserve_bytes } =
             self.choose_victims(replica, &engine, rules);
-        let foreseen = ProjectedUsage { need, ..ProjectedUsage::default() };
-        let nothing = EntryEvictions { foreseen, ..EntryEvictions::default() };
+        let projected = ProjectedUsage { need, ..ProjectedUsage::default() };
+        let nothing = EntryEvictions { projected, ..EntryEvictions::default() };
         if victims.is_empty() {
             // The remaining keys are unreadable or already being evicted.
             self.evicts_behind &= short == 0;
             return Some(nothing);
         }
-        let in_flight = replica.in_flight_demand();
+        let in_flight = replica.in_flight.demand();
         // Leave the last free space for compaction. Without it much space would stay dead, and
         // writers would wait for a few evictions at a time.
         let evicted = match eviction::evict(&engine, victims, in_flight, SpaceReserve::AChange) {
@@ -224,13 +225,13 @@ impl Proposer {
             evicted => evicted,
         };
         // If nothing can be evicted, the writes go through normal admission.
-        let Ok((evicting, mut foreseen)) = evicted else { return Some(nothing) };
-        self.room_wait.reset();
-        self.reserve.record_evicted(for_reserve_bytes.min(foreseen.freed));
+        let Ok((evicting, mut projected)) = evicted else { return Some(nothing) };
+        self.space_wait.reset();
+        self.reserve.record_evicted(for_reserve_bytes.min(projected.freed));
         // The writes wait for the remaining evictions.
-        let goes_alone = foreseen.freed < short;
-        foreseen.need = if goes_alone { 0 } else { need };
-        Some(EntryEvictions { evicting: Some(evicting), foreseen, goes_alone })
+        let goes_alone = projected.freed < short;
+        projected.need = if goes_alone { 0 } else { need };
+        Some(EntryEvictions { evicting: Some(evicting), projected, goes_alone })
     }
 
     /// Chooses the keys to evict for the entry that `build_entry` will build.
@@ -249,7 +250,7 @@ impl Proposer {
             (!is_full).then(|| eviction::need(engine, &batch, self.evicts_behind))
         });
         let in_flight = replica.in_flight.lock();
-        let in_flight = in_flight.iter().map(|entry| &entry.foreseen);
+        let in_flight = in_flight.iter().map(|entry| &entry.projected);
         let mut wanted = match rules.is_on() {
             true => {
                 eviction::choose(engine, rules, &mut self.reserve, draw, entry, in_flight.clone())
@@ -275,7 +276,7 @@ impl Proposer {
         let in_flight = in_flight.iter().flat_map(|entry| &entry.submissions);
         let mut before = in_flight.chain(ahead);
         guard.term != replica.term()
-            || !replica.is_standalone() && guard.term != replica.view.term()
+            || !replica.is_standalone() && guard.term != replica.view().term()
             || guard.watch.is_dirty(self.now_ms)
             || before.any(|submission| submission.batch().may_touch(&guard.watch))
     }

@@ -21,11 +21,12 @@ pub(super) fn log_speculation(
     engine: &Engine,
     entry: &mut InFlight,
 ) -> Option<EntryApplier> {
-    let alone = replica.alone.get().filter(|alone| alone.commits_immediately())?;
+    let standalone =
+        replica.raft.standalone().filter(|standalone| standalone.commits_immediately())?;
     // After the switch to engine version 4, speculation and replay follow the same rules regardless
     // of the entry's version.
     let may_keep = engine.may_keep_speculation() && engine.store().has_engine_v4();
-    if !may_keep || !replica.waiters.is_idle() || replica.is_disk_full() {
+    if !may_keep || !replica.waiters.is_idle() || replica.pool.is_disk_full() {
         return None;
     }
     let mut count = 0;
@@ -37,7 +38,7 @@ pub(super) fn log_speculation(
         count += batch.write_count();
     }
     let payload = (count > 0).then(|| encode_payload(replica, entry, count))?;
-    let id = alone.commit_now(&[&payload], payload.crc())?;
+    let id = standalone.commit_now(&[&payload], payload.crc())?;
     begin_entry(replica, id, &entry.header(count)).ok()
 }
 

@@ -56,7 +56,7 @@ impl Proposer {
         }
         let id = stage_id(|| self.seeds.next_seed());
         self.long = Some(LargeEntry { entry, count, id, sent_bytes: 0 });
-        replica.has_long.store(true, Ordering::SeqCst);
+        replica.has_large_entry.store(true, Ordering::SeqCst);
     }
 
     /// Proposes more chunks of the pending large entry, if any. Returns false if the rest must
@@ -64,7 +64,7 @@ impl Proposer {
     pub(super) fn continue_large_entry(&mut self, replica: &Arc<Replica>) -> bool {
         while let Some(mut long) = self.long.take() {
             if replica.stop_reason().is_some() || replica.log.disk_full_error().is_some() {
-                replica.has_long.store(false, Ordering::SeqCst);
+                replica.has_large_entry.store(false, Ordering::SeqCst);
                 self.discard_dry_runs(replica, long.entry.submissions.into_iter());
                 return true;
             }
@@ -74,16 +74,16 @@ impl Proposer {
             if rest.is_empty() {
                 drop(batch);
                 last.batch().set_staged(long.id);
-                replica.has_long.store(false, Ordering::SeqCst);
+                replica.has_large_entry.store(false, Ordering::SeqCst);
                 propose(replica, long.entry, long.count);
                 return true;
             }
-            let piece = &rest[..rest.len().min(STAGE_CHUNK_BYTES)];
+            let chunk = &rest[..rest.len().min(STAGE_CHUNK_BYTES)];
             let submission = Submission::new();
             let spec = CommandId::InternalStage.spec();
             let offset = long.sent_bytes as u64;
-            submission.batch().push_encoded(spec, |out| encode_stage(out, long.id, offset, piece));
-            long.sent_bytes += piece.len();
+            submission.batch().push_encoded(spec, |out| encode_stage(out, long.id, offset, chunk));
+            long.sent_bytes += chunk.len();
             drop(batch);
             let seed = self.seeds.next_seed();
             let staging = InFlight::new(long.entry.now_ms, seed, vec![submission]);
@@ -91,7 +91,7 @@ impl Proposer {
             propose(replica, InFlight { engine_version: ENGINE_VERSION_LARGE_OPS, ..staging }, 1);
             if replica.in_flight.lock().len() >= MAX_CHUNKS_IN_FLIGHT {
                 // Pause until one of them is applied.
-                replica.pool_room.set_reserved(true);
+                replica.in_flight.mark_saturated();
                 return false;
             }
             if replica.log.lacks_spare() {

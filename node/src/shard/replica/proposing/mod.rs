@@ -55,7 +55,7 @@ pub(super) struct Proposer {
     /// Batches taken from the queue but not yet placed in an entry.
     taken: VecDeque<Arc<Submission>>,
     /// Tracks the wait for pool space.
-    room_wait: SpaceWait,
+    space_wait: SpaceWait,
     /// Space kept free for the next snapshot under an eviction policy.
     reserve: Reserve,
     /// Keys are evicted after the entry being built. Its speculative execution follows the same
@@ -79,7 +79,7 @@ impl Proposer {
             upgrade_due: Some(executor.now()),
             seeds: executor.seeds(),
             taken: VecDeque::new(),
-            room_wait: SpaceWait::default(),
+            space_wait: SpaceWait::default(),
             reserve: Reserve::default(),
             evicts_behind: false,
             script_evictions: 0,
@@ -105,18 +105,18 @@ impl Proposer {
                 return;
             }
         }
-        std::mem::swap(&mut self.taken, &mut *replica.queue.lock());
+        replica.queue.swap(&mut self.taken);
         if replica.waiters.has_ready_keys() {
             // Serve blocked clients before other writes can take their data.
             let now_ms = replica.executor.wall_ms();
-            let follow_up = replica.waiters.follow_up(&replica.engine.read(), now_ms);
+            let follow_up = replica.waiters.follow_up(&replica.pool.engine.read(), now_ms);
             follow_up.into_iter().for_each(|first| self.taken.push_front(first));
         }
         while !self.taken.is_empty() {
             if replica.scripting.is_running() {
                 return self.requeue(replica);
             }
-            if replica.stopped.load(Ordering::Acquire) {
+            if replica.raft.is_stopped() {
                 self.taken.drain(..).for_each(|submission| replica.refuse(&submission));
                 return;
             }
@@ -143,10 +143,7 @@ impl Proposer {
 
     /// Returns the dequeued submissions to the front of the queue.
     fn requeue(&mut self, replica: &Replica) {
-        let mut queue = replica.queue.lock();
-        while let Some(submission) = self.taken.pop_back() {
-            queue.push_front(submission);
-        }
+        replica.queue.put_back(&mut self.taken);
     }
 }
 
@@ -161,11 +158,11 @@ fn propose(replica: &Arc<Replica>, mut entry: InFlight, mut count: u32) {
         entry.engine_version = entry.engine_version.max(ENGINE_VERSION_LARGE_OPS);
     }
     let (payload, seed) = (encode_payload(replica, &mut entry, count), entry.seed);
-    let term = replica.view.term();
-    replica.in_flight.lock().push_back(InFlight { term, ..entry });
-    if let Some(alone) = replica.alone.get() {
-        alone.propose(payload);
-    } else if let Some(consensus) = replica.consensus.get() {
+    let term = replica.view().term();
+    replica.in_flight.push(InFlight { term, ..entry });
+    if let Some(standalone) = replica.raft.standalone() {
+        standalone.propose(payload);
+    } else if let Some(consensus) = replica.raft.consensus() {
         // The entry's admission checks are valid only in this term.
         let answers: Weak<Replica> = Arc::downgrade(replica);
         consensus.propose(payload, term, answers, seed);
@@ -174,20 +171,20 @@ fn propose(replica: &Arc<Replica>, mut entry: InFlight, mut count: u32) {
 
 /// Encodes an entry of `count` operations, using the best engine version that all members support.
 fn encode_payload(replica: &Replica, entry: &mut InFlight, count: u32) -> ChecksummedBytes {
-    let (mut bytes, mut better_with) = (0, 0);
+    let (mut bytes, mut preferred_version) = (0, 0);
     for submission in &entry.submissions {
         let batch = submission.batch();
         bytes += if batch.staged().is_none() { batch.write_bytes() } else { 0 };
-        better_with = better_with.max(batch.preferred_engine_version());
+        preferred_version = preferred_version.max(batch.preferred_engine_version());
     }
-    if better_with > entry.engine_version && replica.all_support_version(better_with) {
-        entry.engine_version = better_with;
+    if preferred_version > entry.engine_version && replica.all_support_version(preferred_version) {
+        entry.engine_version = preferred_version;
     }
     let mut payload = Vec::with_capacity(ENTRY_HEADER_BYTES + bytes);
     let mut header = entry.header(count);
     if replica.common_version.load(Ordering::Relaxed) >= ENGINE_V4 {
         header.room_kib =
-            entry.foreseen.demand.bytes.div_ceil(1 << 10).try_into().unwrap_or(u32::MAX);
+            entry.projected.demand.bytes.div_ceil(1 << 10).try_into().unwrap_or(u32::MAX);
     }
     encode_entry_header(&mut payload, &header);
     let mut writes = Vec::new();

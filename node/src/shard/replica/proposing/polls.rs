@@ -27,33 +27,34 @@ impl Proposer {
         // data.
         let is_likely = batch.first_attempt().is_some()
             || batch.may_be_polls() && replica.executor.now() >= self.polls_from;
-        is_likely && replica.in_flight.lock().is_empty() && replica.pace.has_begun()
+        is_likely && replica.in_flight.is_empty() && replica.pool.pace.has_begun()
     }
 
     /// Completes the submission if it changes nothing. Otherwise leaves it untouched and returns
     /// false.
     pub(super) fn skip_log(&mut self, replica: &Replica, submission: &Arc<Submission>) -> bool {
-        let Some(lease) = replica.lease() else { return false };
+        let Some(lease) = replica.raft.lease() else { return false };
         let (start, term) = (replica.executor.now(), replica.term());
         let (at, version) =
             (OpEnv { now_ms: self.now_ms, seed: self.seeds.next_seed() }, replica.engine_version());
-        let mut engine = replica.engine.write();
+        let mut engine = replica.pool.engine.write();
         let mut batch = submission.batch();
         let is_attempt = batch.first_attempt().is_some();
         engine.set_evicts_after(self.evicts_behind);
         engine.begin_speculation(false);
-        let rehearsed = catch_panic(|| match is_attempt {
+        let dry_run_result = catch_panic(|| match is_attempt {
             true => batch.dry_run_attempt(&mut engine, at, version),
             false => batch.dry_run_polls(&mut engine, at, version),
         });
-        let mut is_unchanged = rehearsed.unwrap_or(false);
+        let mut is_unchanged = dry_run_result.unwrap_or(false);
         if let Err(damage) = engine.end_speculation() {
             replica.halt(format!("{damage}; this shard no longer accepts writes"));
             is_unchanged = false;
         }
         if is_attempt {
-            let is_queued =
-                is_unchanged && replica.still_holds(lease) && batch.enqueue_unlogged(&engine, term);
+            let is_queued = is_unchanged
+                && replica.raft.still_holds(lease)
+                && batch.enqueue_unlogged(&engine, term);
             drop((batch, engine));
             if is_queued {
                 submission.finish();
@@ -63,7 +64,7 @@ impl Proposer {
         drop((batch, engine));
         if is_unchanged {
             reply_without_entry(replica, std::slice::from_ref(submission), at);
-            if replica.still_holds(lease) {
+            if replica.raft.still_holds(lease) {
                 submission.finish();
                 return true;
             }

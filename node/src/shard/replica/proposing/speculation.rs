@@ -14,20 +14,17 @@ use parking_lot::RwLockWriteGuard;
 
 use super::keep_speculation::{adopt_speculation, log_speculation};
 use super::{MAX_ENTRY_BYTES, MAX_ENTRY_OPS, Proposer, propose};
-use crate::shard::batch::SubmissionOutcome;
 use crate::shard::batch::dry_run::{DryRunContext, DryRunEnd};
-use crate::shard::batch::{BatchProgress, Submission};
+use crate::shard::batch::{BatchProgress, Submission, SubmissionOutcome};
 use crate::shard::eviction;
 use crate::shard::eviction::ProjectedUsage;
-use crate::shard::replica::Replica;
 use crate::shard::replica::in_flight::InFlight;
-use crate::shard::replica::refuse;
 use crate::shard::replica::scripting::inline::{Interruption, LockedEngine};
 use crate::shard::replica::scripting::long::{FinishedScript, ScriptOutcome};
 use crate::shard::replica::scripting::{
     MAX_LOCK_HOLD, SpeculationUsage, is_out_of_space, script_error_reply,
 };
-use crate::shard::write_guard::WriteGuard;
+use crate::shard::replica::{Replica, refuse};
 
 /// Eviction rounds for the scripts at the head of the queue before they get an OOM error.
 const MAX_EVICTION_ROUNDS: u32 = 8;
@@ -53,12 +50,12 @@ impl Proposer {
     /// submissions is not proposed. Returns `None` if the scripts must wait for in-flight entries
     /// or for space.
     pub(super) fn speculate(&mut self, replica: &Replica) -> Option<(InFlight, u32)> {
-        if !replica.in_flight.lock().is_empty() || !replica.is_standalone() && !replica.leads() {
+        if !replica.in_flight.is_empty() || !replica.is_standalone() && !replica.leads() {
             return None;
         }
         let at = OpEnv { now_ms: self.now_ms, seed: self.seeds.next_seed() };
         let entry = |submissions| InFlight::new(at.now_ms, at.seed, submissions);
-        let mut engine = replica.engine.write();
+        let mut engine = replica.pool.engine.write();
         let dead_bytes = engine.store().epoch_dead_bytes();
         engine.set_evicts_after(self.evicts_behind);
         engine.begin_speculation(false);
@@ -71,7 +68,7 @@ impl Proposer {
         let is_whole = stopped.is_none() && fatal.is_none();
         if is_whole && let Some(applying) = log_speculation(replica, &engine, &mut tried) {
             self.script_evictions = 0;
-            self.room_wait.reset();
+            self.space_wait.reset();
             adopt_speculation(replica, engine, applying, tried, dead_bytes);
             return Some((entry(Vec::new()), 0));
         }
@@ -134,17 +131,17 @@ impl Proposer {
         let entry = |submissions| InFlight::new(at.now_ms, at.seed, submissions);
         let count = submissions.iter().map(|submission| submission.batch().write_count()).sum();
         if count > 0 {
-            self.room_wait.reset();
+            self.space_wait.reset();
             let stages = submissions.iter().map(|submission| submission.batch().demand_of_stage());
             let demand = stages.fold(Demand::of_nodes(taken.pool_bytes), Demand::and);
-            let foreseen =
+            let projected =
                 ProjectedUsage { need: taken.content_bytes, demand, ..ProjectedUsage::default() };
-            return (InFlight { foreseen, ..entry(submissions) }, count);
+            return (InFlight { projected, ..entry(submissions) }, count);
         }
         drop(engine);
-        let lease = replica.lease();
+        let lease = replica.raft.lease();
         reply_without_entry(replica, &submissions, at);
-        if lease.is_some_and(|lease| replica.still_holds(lease)) {
+        if lease.is_some_and(|lease| replica.raft.still_holds(lease)) {
             submissions.iter().for_each(|submission| submission.finish());
             return (entry(Vec::new()), 0);
         }
@@ -205,18 +202,18 @@ impl Proposer {
                 engine_version,
                 hold: Some(MAX_LOCK_HOLD),
             };
-            let rehearsed = batch.dry_run(&mut with, &at);
-            held.stopped = held.stopped.or(match rehearsed {
+            let dry_run_result = batch.dry_run(&mut with, &at);
+            held.stopped = held.stopped.or(match dry_run_result {
                 Ok(DryRunEnd::Again) => Some(Interruption::Again),
                 Ok(DryRunEnd::Late) => Some(Interruption::Late),
                 _ => None,
             });
-            if rehearsed.is_err() || held.stopped.is_some() {
+            if dry_run_result.is_err() || held.stopped.is_some() {
                 batch.undo_dry_run();
                 drop(batch);
                 scripts.discard_pending();
                 self.taken.push_front(submission);
-                fatal = rehearsed.err();
+                fatal = dry_run_result.err();
                 break;
             }
             self.awaits_indexes |= batch.redefines();
@@ -258,12 +255,12 @@ impl Proposer {
         let tenant = ended.submission.batch().tenant();
         if let Some(tenant) = tenant {
             let took = ended.submission.batch().speculation_time();
-            self.taken.append(&mut replica.queue.lock());
-            replica.turns.record_speculation(tenant, took, &mut self.taken);
+            replica.queue.drain_into(&mut self.taken);
+            replica.tenant_scheduler.record_speculation(tenant, took, &mut self.taken);
         }
         self.propose_ended(replica, ended);
         if let Some(tenant) = tenant {
-            self.taken.append(&mut replica.queue.lock());
+            replica.queue.drain_into(&mut self.taken);
             move_tenant_to_back(&mut self.taken, tenant);
         }
     }
@@ -273,17 +270,17 @@ impl Proposer {
         replica: &Arc<Replica>,
         FinishedScript { submission, at, term, how }: FinishedScript,
     ) {
-        let leads = replica.is_standalone() || term == replica.view.term() && replica.leads();
+        let leads = replica.is_standalone() || term == replica.view().term() && replica.leads();
         let taken = match how {
             ScriptOutcome::Refused(text) => return refuse(&submission, &text),
             ScriptOutcome::Full(_) | ScriptOutcome::NoRoom(_) | ScriptOutcome::Again => {
                 return self.retry_script(replica, submission, &how);
             }
-            ScriptOutcome::Rehearsed(taken) if leads => taken,
+            ScriptOutcome::Completed(taken) if leads => taken,
             _ => return submission.end(SubmissionOutcome::NotLeader),
         };
         self.script_evictions = 0;
-        let engine = replica.engine.write();
+        let engine = replica.pool.engine.write();
         let (entry, count) = self.finish_speculation(replica, engine, vec![submission], at, taken);
         if !entry.submissions.is_empty() {
             self.send(replica, InFlight { may_take_long: true, ..entry }, count);
@@ -300,10 +297,10 @@ impl Proposer {
         self.taken.push_front(script);
         let evicting = match *how {
             ScriptOutcome::Full(taken) => {
-                self.evict_for_script(replica, &replica.engine.read(), taken.content_bytes)
+                self.evict_for_script(replica, &replica.pool.engine.read(), taken.content_bytes)
             }
             ScriptOutcome::NoRoom(taken) => {
-                self.find_space_for_speculation(replica, &replica.engine.read(), taken)
+                self.find_space_for_speculation(replica, &replica.pool.engine.read(), taken)
             }
             _ => return,
         };
@@ -359,13 +356,13 @@ impl Proposer {
             }
         };
         let (now_ms, seed) = draw;
-        let Some((evicting, foreseen)) = evicted else {
+        let Some((evicting, projected)) = evicted else {
             self.script_evictions = MAX_EVICTION_ROUNDS;
             return Some((InFlight::new(now_ms, seed, Vec::new()), 0));
         };
-        self.reserve.record_evicted(wanted.for_reserve_bytes.min(foreseen.freed));
+        self.reserve.record_evicted(wanted.for_reserve_bytes.min(projected.freed));
         let count = evicting.batch().write_count();
-        Some((InFlight { foreseen, ..InFlight::new(now_ms, seed, vec![evicting]) }, count))
+        Some((InFlight { projected, ..InFlight::new(now_ms, seed, vec![evicting]) }, count))
     }
 
     /// Handles a first batch that filled the pool during speculation. If it used a lot, the pool
@@ -383,10 +380,10 @@ impl Proposer {
             || store.fits_limit(taken.content_bytes) && store.usage().kept_bytes == 0;
         let may_exceed = first.batch().may_exceed();
         let is_large = taken.pool_bytes > LARGE_BYTES && store.free_bytes() > 4 * LARGE_BYTES;
-        if !may_exceed && is_admitted && is_large && replica.pace.has_begun() {
+        if !may_exceed && is_admitted && is_large && replica.pool.pace.has_begun() {
             first.batch().allow_excess();
             // Reclaim dead blocks first.
-            replica.pool_room.want(Demand::default());
+            replica.pool.space.want(Demand::default());
             return None;
         }
         if !may_exceed || taken.pool_bytes < store.usage().capacity_bytes / 2 {
@@ -399,10 +396,10 @@ impl Proposer {
             ) {
                 return None;
             }
-            if let Some((evicting, foreseen)) = self.evict_for_space(replica, engine, more_bytes) {
+            if let Some((evicting, projected)) = self.evict_for_space(replica, engine, more_bytes) {
                 let count = evicting.batch().write_count();
                 let entry = InFlight::new(self.now_ms, self.seeds.next_seed(), vec![evicting]);
-                return Some((InFlight { foreseen, ..entry }, count));
+                return Some((InFlight { projected, ..entry }, count));
             }
         }
         let is_new = first.batch().refuse_last_step(engine.oom_error());
@@ -428,20 +425,19 @@ fn move_tenant_to_back(batches: &mut VecDeque<Arc<Submission>>, tenant: u64) {
 
 /// Writes the replies of submissions that made no changes.
 pub(super) fn reply_without_entry(replica: &Replica, submissions: &[Arc<Submission>], at: OpEnv) {
-    let mut turn =
-        WriteGuard::begin(replica.engine.write(), &replica.progress.is_halfway, &replica.stats);
+    let mut guard = replica.progress.begin_write(replica.pool.engine.write(), &replica.stats);
     for submission in submissions {
         let mut batch = submission.batch();
         if let Err(fatal) = batch.apply(
-            &mut turn,
+            &mut guard,
             &mut EntryApplier::without_entry(at),
             &mut BatchProgress::default(),
             None,
         ) {
             batch.fail(&format!("CORRUPT {fatal}"));
         }
-        batch.set_apply_nanos(turn.lap());
+        batch.set_apply_nanos(guard.lap());
     }
-    turn.lap();
-    turn.end();
+    guard.lap();
+    guard.end();
 }

@@ -41,7 +41,7 @@ impl Proposer {
     pub(super) fn next_timestamp_ms(&mut self, replica: &Arc<Replica>) -> u64 {
         let wall_ms = replica.executor.wall_ms();
         let before_ms = replica.in_flight.lock().back().map(|entry| entry.now_ms);
-        let before_ms = before_ms.unwrap_or_else(|| replica.engine.read().store().clock_ms());
+        let before_ms = before_ms.unwrap_or_else(|| replica.pool.engine.read().store().clock_ms());
         if !is_far_ahead(before_ms, wall_ms) {
             self.ahead_since = None;
             return wall_ms.max(before_ms);
@@ -78,7 +78,7 @@ impl Proposer {
         let is_overdue = || {
             replica.cluster_version() > replica.engine_version()
                 && replica.leads()
-                && replica.in_flight.lock().is_empty()
+                && replica.in_flight.is_empty()
         };
         if now < due && !is_overdue() {
             return;
@@ -99,7 +99,7 @@ impl Proposer {
             (CommandId::InternalUpgrade5, encode_upgrade_5)
         } else if common < ENGINE_V4 && all_have(ENGINE_V4, ENGINE_4) {
             (CommandId::InternalUpgrade, encode_upgrade)
-        } else if common >= 2 && !replica.engine.read().store().uses_full_limit() {
+        } else if common >= 2 && !replica.pool.engine.read().store().uses_full_limit() {
             (CommandId::InternalFillLimit, encode_fill_limit)
         } else {
             return;

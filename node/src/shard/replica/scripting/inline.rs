@@ -47,7 +47,7 @@ impl LockedEngine<'_> {
 impl ScriptEnv for LockedEngine<'_> {
     fn execute(
         &mut self,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         (spec, db, argv): (&'static Spec, Db, Argv<'_>),
         w: &mut Writer<'_>,
     ) -> Result<(), Fatal> {
@@ -55,7 +55,7 @@ impl ScriptEnv for LockedEngine<'_> {
             return Err(self.stop(Interruption::Late));
         }
         if spec.answered_by == AnsweredBy::Read {
-            return match rehearsal.read_or_defer(self.engine, spec, db, argv, w)? {
+            return match dry_run.read_or_defer(self.engine, spec, db, argv, w)? {
                 true => Ok(()),
                 false => Err(self.stop(Interruption::Late)),
             };
@@ -63,7 +63,7 @@ impl ScriptEnv for LockedEngine<'_> {
         if self.engine.effort(&OpRef::new(spec.id, db.0, argv)) >= SLOW_BYTES {
             return Err(self.stop(Interruption::Late));
         }
-        rehearsal.execute(self.engine, spec, db, argv, w)
+        dry_run.execute(self.engine, spec, db, argv, w)
     }
 
     fn speculate(&mut self, op: &OpRef<'_>, at: &OpEnv) -> Result<Option<Shortage>, Fatal> {

@@ -73,7 +73,7 @@ pub(crate) struct FinishedScript {
 #[derive(Debug)]
 pub(crate) enum ScriptOutcome {
     /// Its writes can be proposed.
-    Rehearsed(SpeculationUsage),
+    Completed(SpeculationUsage),
     /// It hit the memory limit, and keys may be evicted for it.
     Full(SpeculationUsage),
     /// It ran out of pool space.
@@ -97,7 +97,7 @@ struct TimeSlicedEngine<'r> {
     /// Time spent in writes.
     write_nanos: u64,
     /// The long run has been logged.
-    is_told: bool,
+    is_logged: bool,
     busy_after: Option<Duration>,
     /// The data has changed, so the run's results are invalid.
     is_overtaken: bool,
@@ -111,7 +111,7 @@ struct TimeSlicedEngine<'r> {
 impl<'r> TimeSlicedEngine<'r> {
     fn lock_engine(&mut self) -> Result<&mut Engine, Fatal> {
         if self.engine.is_none() {
-            let mut engine = self.replica.engine.write();
+            let mut engine = self.replica.pool.engine.write();
             self.since = clock::now();
             self.is_overtaken |= !engine.is_speculating();
             if self.is_overtaken {
@@ -149,12 +149,12 @@ impl<'r> TimeSlicedEngine<'r> {
 impl ScriptEnv for TimeSlicedEngine<'_> {
     fn execute(
         &mut self,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         (spec, db, argv): (&'static Spec, Db, Argv<'_>),
         w: &mut Writer<'_>,
     ) -> Result<(), Fatal> {
         let (engine, start) = (self.lock_engine()?, spec.is_write().then(clock::now));
-        rehearsal.execute(engine, spec, db, argv, w)?;
+        dry_run.execute(engine, spec, db, argv, w)?;
         start.map(|start| self.charge_write(start)).transpose()?;
         self.yield_if_due();
         Ok(())
@@ -206,8 +206,8 @@ impl ScriptEnv for TimeSlicedEngine<'_> {
             return Err("ERR the script was overtaken".to_owned());
         }
         let elapsed = self.began.elapsed();
-        if elapsed >= LOG_AFTER && !std::mem::replace(&mut self.is_told, true) {
-            self.replica.log_long_work();
+        if elapsed >= LOG_AFTER && !std::mem::replace(&mut self.is_logged, true) {
+            self.replica.long_work.log();
         }
         if self.busy_after.is_some_and(|after| elapsed >= after) && !fuel::has_deadline() {
             self.unlock_engine();
@@ -297,7 +297,7 @@ impl Scripting {
         evicts: (bool, bool),
     ) {
         let executor = &replica.executor;
-        let (replica, term) = (replica.itself(), replica.view.term());
+        let (replica, term) = (replica.itself(), replica.view().term());
         self.long.runs.store(true, Ordering::SeqCst);
         drop(executor.spawn(async move {
             let (executing, script) = (Arc::clone(&replica), Arc::clone(&submission));
@@ -324,9 +324,9 @@ impl Scripting {
     ) -> ScriptOutcome {
         let may_exceed = submission.batch().may_exceed();
         let (running, mut scripts, before) = {
-            let mut engine = replica.engine.write();
+            let mut engine = replica.pool.engine.write();
             engine.set_evicts_after(evicts_behind);
-            replica.engine.publish_read_snapshot(&mut engine);
+            replica.pool.engine.publish_read_snapshot(&mut engine);
             engine.begin_speculation(true);
             engine.set_speculation_may_exceed(may_exceed);
             let before = SpeculationUsage::of(&engine);
@@ -334,7 +334,7 @@ impl Scripting {
             (Arc::clone(engine.running()), self.scripts(replica, &engine), before)
         };
         let mut batch = submission.batch();
-        replica.begin_long_work(&replica.read_data(), operations(batch.writes()));
+        replica.long_work.begin(&replica.read_data(), operations(batch.writes()));
         let is_script = |op: &OpRef<'_>| op.command.spec().answered_by == AnsweredBy::Script;
         if let Some((script, _)) =
             leaf_operations(operations(batch.writes())).find(is_script).map(with_user)
@@ -350,7 +350,7 @@ impl Scripting {
             since: began,
             began,
             write_nanos: 0,
-            is_told: false,
+            is_logged: false,
             busy_after: (busy_after_ms > 0).then(|| Duration::from_millis(busy_after_ms)),
             is_overtaken: false,
             evicts,
@@ -365,7 +365,7 @@ impl Scripting {
             engine_version,
             hold: None,
         };
-        let rehearsed = batch.dry_run(&mut with, &at);
+        let dry_run_result = batch.dry_run(&mut with, &at);
         let taken =
             stage.lock_engine().map_or(SpeculationUsage::default(), |engine| before.since(engine));
         stage.unlock_engine();
@@ -375,23 +375,23 @@ impl Scripting {
         let (is_overtaken, is_full) =
             (!end_speculation(replica) || stage.is_overtaken, stage.is_full);
         batch.record_long_speculation(stage.write_nanos, clock::nanos_since(undoing));
-        let how = match rehearsed {
+        let how = match dry_run_result {
             _ if is_overtaken => ScriptOutcome::Overtaken,
             Err(_) if is_full => ScriptOutcome::Full(taken),
             // All its writes are rolled back.
             Ok(_) if is_killed => {
                 ScriptOutcome::Refused(batch.last_error().unwrap_or(KILLED.to_owned()))
             }
-            Ok(DryRunEnd::Whole) => ScriptOutcome::Rehearsed(taken),
+            Ok(DryRunEnd::Whole) => ScriptOutcome::Completed(taken),
             Ok(DryRunEnd::Again | DryRunEnd::Late) => ScriptOutcome::Again,
             Err(fatal) if is_out_of_space(&fatal) => ScriptOutcome::NoRoom(taken),
             Err(fatal) => ScriptOutcome::Refused(script_error_reply(&fatal)),
         };
-        if matches!(how, ScriptOutcome::Rehearsed(_) | ScriptOutcome::Refused(_)) {
+        if matches!(how, ScriptOutcome::Completed(_) | ScriptOutcome::Refused(_)) {
             stage.trace.flush();
         }
         match how {
-            ScriptOutcome::Rehearsed(_) => scripts.confirm_pending(),
+            ScriptOutcome::Completed(_) => scripts.confirm_pending(),
             ScriptOutcome::Overtaken => scripts.invalidate(),
             ScriptOutcome::Refused(_)
             | ScriptOutcome::Full(_)
@@ -404,19 +404,18 @@ impl Scripting {
 
 /// Rolls back the long run. Returns false if it was already rolled back.
 fn end_speculation(replica: &Replica) -> bool {
-    let mut engine = replica.engine.write();
-    let (was_on_trial, ended) = (engine.is_speculating(), engine.end_speculation());
-    replica.engine.withdraw_read_snapshot();
+    let mut engine = replica.pool.engine.write();
+    let (was_speculating, ended) = (engine.is_speculating(), engine.end_speculation());
+    replica.pool.engine.withdraw_read_snapshot();
     drop(engine);
-    replica.end_long_work();
+    replica.long_work.end();
     if let Err(damage) = ended {
         replica.halt(format!("{damage}; this shard no longer accepts writes"));
     }
-    was_on_trial
+    was_speculating
 }
 
 /// Rejects the queued writes with a BUSY error.
 fn reject_as_busy(replica: &Replica) {
-    let waiting = std::mem::take(&mut *replica.queue.lock());
-    waiting.iter().for_each(|submission| refuse(submission, &WireError::Busy.text()));
+    replica.queue.reject(|submission| refuse(submission, &WireError::Busy.text()));
 }

@@ -159,7 +159,7 @@ impl Scripting {
     ) -> MappedMutexGuard<'_, Scripts> {
         replica.record_version_switch(engine);
         let mut scripts = self.machine.lock();
-        let term = if replica.is_standalone() { Term(0) } else { replica.view.term() };
+        let term = if replica.is_standalone() { Term(0) } else { replica.view().term() };
         if scripts.as_ref().is_none_or(|(known_in, _)| *known_in != term) {
             let mut machine = scripts.take().map(|(_, scripts)| scripts);
             // Other nodes may have been leader in between.

@@ -6,7 +6,6 @@
 
 use std::io::{self, Read};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -16,8 +15,10 @@ use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{LogIndex, NodeId};
 use cairn_store::{BackupReader, Imported};
 
+use super::receiver::{Phase, Receiver, TransferId, verify};
 use crate::ops::entropy;
-use crate::shard::replica::Replica;
+use crate::shard::replica::pool::Pool;
+use crate::shard::replica::{Replica, shard_suffix};
 use crate::shard::start::block_on;
 use crate::transport::{Call, Class};
 
@@ -29,7 +30,7 @@ struct PeerPoolReader<'r> {
     replica: &'r Replica,
     from: NodeId,
     id: [u8; 16],
-    piece: Bytes,
+    chunk: Bytes,
 }
 
 impl PeerPoolReader<'_> {
@@ -49,29 +50,29 @@ impl PeerPoolReader<'_> {
 
 impl Read for PeerPoolReader<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        if self.piece.is_empty() {
-            self.piece = self.request(BackupStep::Next).map_err(io::Error::other)?;
+        if self.chunk.is_empty() {
+            self.chunk = self.request(BackupStep::Next).map_err(io::Error::other)?;
         }
-        let len = into.len().min(self.piece.len());
-        self.piece.copy_to_slice(&mut into[..len]);
+        let len = into.len().min(self.chunk.len());
+        self.chunk.copy_to_slice(&mut into[..len]);
         Ok(len)
     }
 }
 
 /// Replaces the local pool with that of `from`, which must cover `upto`. On failure, logs the
 /// reason and returns false. Must run on the executor.
-pub(super) async fn pull_pool_from(replica: &Arc<Replica>, from: NodeId, upto: LogIndex) -> bool {
+pub(crate) async fn pull_pool_from(replica: &Arc<Replica>, from: NodeId, upto: LogIndex) -> bool {
     if replica.leads() {
-        replica.start_leadership_transfer(from);
+        replica.raft.start_leadership_transfer(from);
     }
-    replica.abandon_in_flight();
-    let what = replica.shard_suffix();
+    replica.in_flight.abandon(|submission| replica.abandon_submission(submission));
+    let what = shard_suffix(replica.shard);
     tracing::warn!("node {from} has applied log entry {upto}{what}: starting a full sync from it");
     let (executor, replica) = (&replica.executor, Arc::clone(replica));
     let take = move || {
         let imported = fetch_pool(&replica, from, upto)?;
-        replica.failures.pulled_upto.store(imported.head().applied().1.0, Ordering::Relaxed);
-        replica.progress.is_halfway.store(false, Ordering::Relaxed);
+        replica.failures.set_pulled_upto(imported.head().applied().1);
+        replica.progress.abandon_entry();
         replica.install_pool(imported)
     };
     let taken = executor.offload(take).await;
@@ -80,35 +81,36 @@ pub(super) async fn pull_pool_from(replica: &Arc<Replica>, from: NodeId, upto: L
 }
 
 fn fetch_pool(replica: &Replica, from: NodeId, upto: LogIndex) -> Result<Imported, String> {
-    replica.location.check_replaceable()?;
-    // A snapshot transfer from the leader would use the same file.
-    *replica.arriving.lock() = None;
+    replica.location().check_replaceable()?;
+    // A pushed snapshot cannot be installed: openraft queues it behind the stuck entry.
+    replica.receiver.cancel();
     let mut id = entropy::random_16();
     id[..8].copy_from_slice(&upto.0.to_le_bytes());
-    let mut pieces = PeerPoolReader { replica, from, id, piece: Bytes::new() };
-    pieces.request(BackupStep::BeginBehind)?;
-    let imported = import(replica, &mut pieces);
+    let mut stream = PeerPoolReader { replica, from, id, chunk: Bytes::new() };
+    stream.request(BackupStep::BeginBehind)?;
+    let imported = receive(&replica.receiver, &replica.pool, &mut stream);
     // If this fails, the peer releases the backup after a minute.
-    let _ = pieces.request(BackupStep::End);
+    let _ = stream.request(BackupStep::End);
     imported.map_err(|error| error.to_string())
 }
 
-fn import(
-    replica: &Replica,
-    pieces: &mut PeerPoolReader<'_>,
+/// Feeds the receiver from a backup stream.
+fn receive(
+    receiver: &Receiver,
+    pool: &Pool,
+    stream: impl Read,
 ) -> Result<Imported, Box<dyn std::error::Error>> {
-    let mut backup = BackupReader::open(pieces)?;
-    let (head, mut options) = (backup.head().clone(), replica.pool_options());
-    // The operation may have grown the peer's pool beyond the limit.
-    options.capacity_bytes = options.capacity_bytes.max(head.pool_bytes());
-    let mut import = replica.location.begin_import(head, &options)?;
-    // The end marker is not read, because finishing the import verifies the whole pool.
-    while import.next_chunk() < import.head().chunks()
+    let (id, mut backup) = (TransferId::Pulled, BackupReader::open(stream)?);
+    let mut next_chunk = receiver.begin(id, backup.head().clone(), pool)?;
+    let _guard = receiver.guard(id);
+    // The end marker is not read, because the whole pool is verified.
+    while next_chunk < backup.head().chunks()
         && let Some((number, chunk)) = backup.next_chunk()?
     {
-        if number >= import.next_chunk() {
-            import.put(number, chunk)?;
+        if number >= next_chunk {
+            next_chunk = receiver.put(id, number, chunk)?;
         }
     }
-    Ok(import.finish(&mut |_, _| {})?)
+    let Phase::Receiving(import) = receiver.end(id)? else { unreachable!("a pull ends once") };
+    Ok(verify(import)?)
 }

@@ -8,8 +8,6 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::shard::replica::Replica;
-
 /// The state of a replica's initial sync.
 #[derive(Debug, Default)]
 pub(super) struct InitialSync {
@@ -29,26 +27,16 @@ impl InitialSync {
         self.is_on.load(Ordering::Acquire)
     }
 
-    /// Whether a log that ends at `last` completes the sync. `agreed` is the leader's commit index.
-    fn ends_with(&self, agreed: u64, last: u64) -> bool {
-        let first = self.upto.compare_exchange(0, agreed, Ordering::AcqRel, Ordering::Acquire);
-        last >= first.map_or_else(|upto| upto, |_| agreed)
+    /// Marks the initial sync as complete.
+    pub fn end(&self) {
+        self.is_on.store(false, Ordering::Release);
     }
-}
 
-impl Replica {
-    /// Advances the initial sync with the leader's commit index. `is_whole`: that index is in the
-    /// leader's own term, and so covers all earlier commits.
-    pub(super) fn advance_initial_sync(&self, agreed: u64, is_whole: bool) {
-        if !self.filling.is_on() || !is_whole {
-            return;
-        }
-        let last = self.consensus.get().and_then(|consensus| consensus.status().last());
-        if self.filling.ends_with(agreed, last.map_or(0, |last| last.0)) {
-            self.location.end_initial_sync();
-            self.filling.is_on.store(false, Ordering::Release);
-            self.may_campaign_again();
-        }
+    /// Whether a log that ends at `last` completes the sync. `committed` is the leader's commit
+    /// index.
+    pub fn ends_with(&self, committed: u64, last: u64) -> bool {
+        let first = self.upto.compare_exchange(0, committed, Ordering::AcqRel, Ordering::Acquire);
+        last >= first.map_or_else(|upto| upto, |_| committed)
     }
 }
 
@@ -58,9 +46,9 @@ mod tests {
 
     #[test]
     fn it_ends_at_the_first_commit_index_received() {
-        let filling = InitialSync::new(true);
-        assert!(!filling.ends_with(47, 3));
-        assert!(!filling.ends_with(60, 46));
-        assert!(filling.ends_with(90, 47));
+        let sync = InitialSync::new(true);
+        assert!(!sync.ends_with(47, 3));
+        assert!(!sync.ends_with(60, 46));
+        assert!(sync.ends_with(90, 47));
     }
 }

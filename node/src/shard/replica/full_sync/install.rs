@@ -4,8 +4,8 @@ use cairn_protocol::ids::LogIndex;
 use cairn_store::Imported;
 use cairn_store::log::LogId;
 
-use super::recovery::boot_id;
-use super::replica::Replica;
+use crate::shard::recovery::boot_id;
+use crate::shard::replica::Replica;
 
 impl Replica {
     /// Replaces the pool with a received snapshot, and purges the entries that it covers. Existing
@@ -16,21 +16,26 @@ impl Replica {
     /// openraft already considers the snapshot installed.
     pub fn install(&self, imported: Imported) -> Result<(), String> {
         let (term, index) = imported.head().applied();
-        match self.has_pulled(index) {
+        match index < self.failures.pulled_upto() {
             true => self.location().discard_incoming(),
             false => self.install_pool(imported)?,
         }
-        self.restart_log_after(LogId::new(term, index))
-            .inspect_err(|error| self.stop_halfway(error))
+        let upto = LogId::new(term, index);
+        self.retention.reset_to(upto);
+        if self.failures.is_held() {
+            self.failures.end_hold(self, index);
+        }
+        let purged = self.log.purge(self.shard, upto).map_err(|error| error.to_string());
+        purged.inspect_err(|error| self.stop_halfway(error))
     }
 
     /// Replaces the pool without changing the log.
-    pub(crate) fn install_pool(&self, imported: Imported) -> Result<(), String> {
-        let brought = imported.head().applied();
-        let mut options = self.pool_options();
+    pub(super) fn install_pool(&self, imported: Imported) -> Result<(), String> {
+        let received = imported.head().applied();
+        let mut options = self.pool.import_options();
         options.capacity_bytes = options.capacity_bytes.max(imported.head().pool_bytes());
         let put =
-            self.check_installable(brought.1).and_then(|()| self.location().install(imported));
+            self.check_installable(received.1).and_then(|()| self.location().install(imported));
         put.inspect_err(|error| {
             self.stop(format!(
                 "a peer's snapshot could not replace {}: {error}; the old pool is intact: fix the \
@@ -41,7 +46,14 @@ impl Replica {
         let opened = self.location().open(&options);
         let (mut store, committer, _) = opened.inspect_err(|error| self.stop_halfway(error))?;
         store.enable_resume(boot_id());
-        self.replace(store, committer);
+        let (term, index) = store.applied();
+        self.in_flight.abandon(|submission| self.abandon_submission(submission));
+        let engine = self.pool.engine.write();
+        assert!(!self.progress.is_halfway(), "a pool replaced inside an entry");
+        self.pool.replace(engine, store, committer, || {
+            self.waiters.skip_to(index);
+            self.publish_applied(term, index);
+        });
         Ok(())
     }
 
@@ -52,15 +64,15 @@ impl Replica {
         ));
     }
 
-    fn check_installable(&self, brought: LogIndex) -> Result<(), String> {
+    fn check_installable(&self, received: LogIndex) -> Result<(), String> {
         if let Some(stopped) = self.stop_reason() {
             return Err(stopped.reason.clone());
         }
         self.location().check_replaceable()?;
         let (_, applied) = self.read().store().applied();
-        if brought < applied {
+        if received < applied {
             return Err(format!(
-                "a peer sent a snapshot with entries up to {brought}, older than the {applied} \
+                "a peer sent a snapshot with entries up to {received}, older than the {applied} \
                  that are applied here",
             ));
         }
@@ -136,7 +148,7 @@ mod tests {
 
     fn checkpoint(replica: &Replica, committer: &mut Checkpointer) {
         let published = committer.checkpoint(replica.seal().expect("new")).expect("commits");
-        assert!(replica.release(published));
+        assert!(replica.pool.release(published));
         replica.resume();
     }
 
@@ -222,13 +234,14 @@ mod tests {
         let sealed = replica.seal().expect("something has changed");
         replica.install(imported).expect("it takes the place");
         let published = committer.checkpoint(sealed).expect("the old pool is there still");
-        assert!(!replica.release(published), "it is not the new one's");
+        assert!(!replica.pool.release(published), "it is not the new one's");
         replica.resume();
         set(&replica, "ours", "ours");
         let sealed = replica.seal().expect("something has changed");
         assert!(!committer.is_same_pool(&sealed));
-        let mut committer = replica.take_checkpointer().expect("the new pool has one of its own");
-        assert!(replica.release(committer.checkpoint(sealed).expect("commits")));
+        let mut committer =
+            replica.pool.take_checkpointer().expect("the new pool has one of its own");
+        assert!(replica.pool.release(committer.checkpoint(sealed).expect("commits")));
         replica.resume();
         drop((replica, committer));
         let report = check_file(&pool, true, &mut |_, _| {}).expect("it opens");

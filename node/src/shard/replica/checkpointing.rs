@@ -1,0 +1,68 @@
+//! The steps of a checkpoint that involve more than the pool: sealing between entries, resuming
+//! writers, and purging the log.
+
+use cairn_store::SealedEpoch;
+use cairn_store::log::LogId;
+use parking_lot::RwLockWriteGuard;
+
+use crate::shard::replica::Replica;
+
+/// Bytes of entries relocated to the log tail after a checkpoint, when a few entries pin much of
+/// the log.
+const RELOCATED_BYTES: usize = 4 << 20;
+
+impl Replica {
+    /// Seals the current epoch for a checkpoint. Returns `None` if nothing has changed. Until
+    /// [`Replica::resume`], writers stall once they have filled another epoch.
+    pub(crate) fn seal(&self) -> Option<SealedEpoch> {
+        let mut engine = self.pool.engine.write();
+        // Epochs must end on entry boundaries, because replay applies whole entries.
+        while self.progress.is_halfway() || self.failures.is_held() {
+            if self.raft.is_stopped() || self.failures.is_held() {
+                return None;
+            }
+            RwLockWriteGuard::bump(&mut engine);
+        }
+        self.pool.seal(engine)
+    }
+
+    /// Resumes stalled writers after a checkpoint.
+    pub(crate) fn resume(&self) {
+        self.pool.pace.on_checkpoint();
+        self.pool.space.notify_checkpoint();
+        if let Some(nanos) = self.pool.pace.resume() {
+            // The checkpointer must not drive the replica: writers would keep it busy and starve
+            // checkpoints.
+            if let Some(first) = self.queue.first() {
+                self.pool.count_stall(nanos);
+                first.wake();
+            }
+        }
+    }
+
+    /// Allows purging the log up to `upto`, which the last two checkpoints no longer need.
+    pub(crate) fn purge(&self, upto: LogId) {
+        if self.log.is_sparse() && !self.log.lacks_spare() {
+            // The next append reports any log error.
+            let _ = self.log.relocate(RELOCATED_BYTES);
+        }
+        self.retention.on_checkpoint(upto, self.pool.pace.applied_bytes());
+        self.purge_unneeded();
+    }
+
+    /// Purges the entries that neither the pool nor any member needs.
+    pub(crate) fn purge_unneeded(&self) {
+        let is_full = self.pool.is_disk_full() || self.log.disk_full_error().is_some();
+        let pool_bytes = self.read().store().usage().extents_bytes;
+        let Some(upto) =
+            self.retention.advance(self.pool.pace.applied_bytes(), pool_bytes, is_full)
+        else {
+            return;
+        };
+        if let Some(standalone) = self.raft.standalone() {
+            standalone.purge(upto);
+        } else if let Some(consensus) = self.raft.consensus() {
+            consensus.on_checkpoint();
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Stores the chunks of a peer's pool beside the local pool, so that an interrupted transfer can
+//! resume, and verifies the result.
+
+use cairn_protocol::cluster::message::{SnapshotId, Vote};
+use cairn_protocol::ids::LogIndex;
+use cairn_store::{Head, Import, Imported};
+use parking_lot::Mutex;
+
+use crate::raft::runtime::Instant;
+use crate::shard::message_throttle::MessageThrottle;
+use crate::shard::replica::pool::Pool;
+
+/// Identifies a transfer. A replica pulls from one peer at a time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TransferId {
+    Pushed(SnapshotId),
+    Pulled,
+}
+
+/// The state of a transfer.
+pub(super) enum Phase {
+    Receiving(Import),
+    /// Being verified and installed.
+    Finishing,
+    /// Installed by openraft, with the resulting vote.
+    Installed(Vote),
+}
+
+/// Why a step of a transfer failed.
+#[derive(Debug)]
+pub(super) enum ReceiveError {
+    Busy,
+    UnknownTransfer,
+    /// The local pool can never be replaced.
+    Irreplaceable(String),
+    Failed(String),
+}
+
+impl std::fmt::Display for ReceiveError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            ReceiveError::Busy => "another snapshot is being installed",
+            ReceiveError::UnknownTransfer => "no such snapshot transfer is in progress",
+            ReceiveError::Irreplaceable(why) | ReceiveError::Failed(why) => why,
+        })
+    }
+}
+
+impl std::error::Error for ReceiveError {}
+
+/// Owns the incoming file, which one transfer uses at a time.
+#[derive(Default)]
+pub(crate) struct Receiver {
+    transfer: Mutex<Option<(TransferId, Phase)>>,
+    rejection_log: MessageThrottle,
+}
+
+impl Receiver {
+    /// Starts or resumes a transfer. Returns the number of the next chunk.
+    pub(super) fn begin(
+        &self,
+        id: TransferId,
+        head: Head,
+        pool: &Pool,
+    ) -> Result<u64, ReceiveError> {
+        let mut transfer = self.transfer.lock();
+        match &*transfer {
+            Some((own, Phase::Receiving(import))) if *own == id => return Ok(import.next_chunk()),
+            Some((own, _)) if *own == id => return Ok(head.chunks()),
+            Some((_, Phase::Finishing)) => return Err(ReceiveError::Busy),
+            _ => {}
+        }
+        pool.location().check_replaceable().map_err(ReceiveError::Irreplaceable)?;
+        // Free the space of an earlier transfer first.
+        *transfer = None;
+        let (mut options, pool_bytes) = (pool.import_options(), head.pool_bytes());
+        if id == TransferId::Pulled {
+            // The operation that failed here may have grown the peer's pool beyond the limit.
+            options.capacity_bytes = options.capacity_bytes.max(pool_bytes);
+        }
+        let import = pool.location().begin_import(head, &options).map_err(ReceiveError::Failed)?;
+        tracing::info!("receiving a snapshot of {pool_bytes} bytes from a peer");
+        let next_chunk = import.next_chunk();
+        *transfer = Some((id, Phase::Receiving(import)));
+        Ok(next_chunk)
+    }
+
+    /// Stores a chunk. Returns the number of the next one.
+    pub(super) fn put(
+        &self,
+        id: TransferId,
+        number: u64,
+        chunk: &[u8],
+    ) -> Result<u64, ReceiveError> {
+        match &mut *self.transfer.lock() {
+            Some((own, Phase::Receiving(import))) if *own == id => {
+                import
+                    .put(number, chunk)
+                    .map_err(|error| ReceiveError::Failed(error.to_string()))?;
+                Ok(import.next_chunk())
+            }
+            _ => Err(ReceiveError::UnknownTransfer),
+        }
+    }
+
+    /// Stops accepting chunks, and returns the previous phase. The caller that gets the import must
+    /// hold a [guard](Self::guard).
+    pub(super) fn end(&self, id: TransferId) -> Result<Phase, ReceiveError> {
+        match self.transfer.lock().as_mut().filter(|(own, _)| *own == id) {
+            Some((_, Phase::Installed(vote))) => Ok(Phase::Installed(*vote)),
+            Some((_, phase)) => Ok(std::mem::replace(phase, Phase::Finishing)),
+            None => Err(ReceiveError::UnknownTransfer),
+        }
+    }
+
+    pub(super) fn guard(&self, id: TransferId) -> TransferGuard<'_> {
+        TransferGuard { receiver: self, id, vote: None }
+    }
+
+    /// Forgets the current transfer, whatever its phase.
+    pub(super) fn cancel(&self) {
+        *self.transfer.lock() = None;
+    }
+
+    /// Deletes the incoming file if `applied` has overtaken its transfer. With `is_settled`, also
+    /// deletes a file that no transfer uses.
+    pub(super) fn discard_stale(&self, pool: &Pool, applied: LogIndex, is_settled: bool) {
+        let mut transfer = self.transfer.lock();
+        match transfer.as_ref().map(|(_, phase)| phase) {
+            Some(Phase::Receiving(import)) if import.head().applied().1 <= applied => {
+                *transfer = None
+            }
+            Some(Phase::Installed(_)) | None if is_settled => {}
+            _ => return,
+        }
+        pool.location().discard_incoming();
+    }
+
+    /// Throttled, because the leader keeps trying.
+    pub(super) fn log_rejection(&self, now: Instant, why: &str) {
+        if self.rejection_log.should_log(now, why) {
+            tracing::warn!("rejected a peer's snapshot: {why}");
+        }
+    }
+}
+
+/// Verifies a complete pool. Slow: call it on a blocking thread.
+pub(super) fn verify(import: Import) -> Result<Imported, String> {
+    import.finish(&mut |_, _| {}).map_err(|error| error.to_string())
+}
+
+/// Unblocks the next transfer, however this one ends.
+pub(super) struct TransferGuard<'r> {
+    receiver: &'r Receiver,
+    id: TransferId,
+    vote: Option<Vote>,
+}
+
+impl TransferGuard<'_> {
+    /// Keeps the result for a sender that repeats its last request.
+    pub(super) fn mark_installed(mut self, vote: Vote) {
+        self.vote = Some(vote);
+    }
+}
+
+impl Drop for TransferGuard<'_> {
+    fn drop(&mut self) {
+        let mut transfer = self.receiver.transfer.lock();
+        // A pull may have taken over in the meantime.
+        if transfer.as_ref().is_none_or(|(id, _)| *id == self.id) {
+            *transfer = self.vote.map(|vote| (self.id, Phase::Installed(vote)));
+        }
+    }
+}

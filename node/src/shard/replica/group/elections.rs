@@ -1,0 +1,83 @@
+//! When this node may vote and campaign.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use cairn_protocol::cluster::Request;
+
+use super::RaftGroup;
+use super::initial_sync::InitialSync;
+use crate::raft::runtime::Instant;
+use crate::shard::pool_file::PoolLocation;
+
+/// The reasons to stay out of elections.
+pub(super) struct Elections {
+    /// No vote is granted before this time, since a promise from before the restart may still bind.
+    votes_from: OnceLock<Instant>,
+    initial_sync: InitialSync,
+}
+
+impl Elections {
+    pub(super) fn new(is_in_initial_sync: bool) -> Elections {
+        Elections {
+            votes_from: OnceLock::new(),
+            initial_sync: InitialSync::new(is_in_initial_sync),
+        }
+    }
+}
+
+impl RaftGroup {
+    pub(crate) fn is_in_initial_sync(&self) -> bool {
+        self.elections.initial_sync.is_on()
+    }
+
+    /// Suspends voting for `delay`, and campaigning until [`Self::resume_elections`]. Call once.
+    pub(crate) fn suspend_elections(&self, delay: Duration) {
+        let _ = self.elections.votes_from.set(self.executor.now() + delay);
+        if let Some(consensus) = self.consensus.get() {
+            consensus.enable_elections(false);
+        }
+    }
+
+    /// Enables elections, unless the startup delay or the initial sync still forbids them.
+    pub(crate) fn resume_elections(&self) {
+        if let Some(consensus) = self.consensus.get() {
+            consensus.enable_elections(!self.is_voting_suspended() && !self.is_in_initial_sync());
+        }
+    }
+
+    /// Whether a vote request must be rejected for now.
+    pub(crate) fn abstains(&self, request: &Request) -> bool {
+        let (Request::Vote(vote) | Request::PreVote(vote)) = request else { return false };
+        !vote.leadership_transfer && self.is_voting_suspended()
+    }
+
+    fn is_voting_suspended(&self) -> bool {
+        self.elections.votes_from.get().is_some_and(|from| self.executor.now() < *from)
+    }
+
+    /// Records the leader's commit index, which may complete the initial sync. `is_in_term`: that
+    /// index is in the leader's own term, and so covers all earlier commits.
+    pub(crate) fn on_leader_contact(
+        &self,
+        committed: u64,
+        is_in_term: bool,
+        location: &dyn PoolLocation,
+    ) {
+        let initial_sync = &self.elections.initial_sync;
+        if initial_sync.is_on() && is_in_term {
+            let last = self.consensus.get().and_then(|consensus| consensus.status().last());
+            if initial_sync.ends_with(committed, last.map_or(0, |last| last.0)) {
+                location.end_initial_sync();
+                initial_sync.end();
+                self.resume_elections();
+            }
+        }
+        self.view.on_leader_message(
+            self.executor.now(),
+            committed,
+            is_in_term,
+            self.known_applied(),
+        );
+    }
+}

@@ -1,0 +1,319 @@
+//! A replica's pool: its engine, its free space, and the maintenance steps of background threads.
+//! Each step holds the engine lock briefly.
+//!
+//! A full disk is not fatal, since space may return at any time: committed entries wait, new writes
+//! are rejected, a leader transfers leadership, and the node reports itself unready.
+
+use std::sync::Arc;
+
+use cairn_engine::{Engine, Recency};
+use cairn_store::log::Log;
+use cairn_store::media::HeapMedia;
+use cairn_store::persist::Mem;
+use cairn_store::{
+    Checkpointer, Compaction, CompactionProgress, Demand, DurableEpoch, PoolOptions, SealedEpoch,
+    SpaceReserve, Store, StoreError, pool_bytes,
+};
+use parking_lot::{Mutex, RwLockWriteGuard};
+
+use super::engine_lock::EngineLock;
+use super::epoch_pace::EpochPace;
+use super::in_flight::InFlightEntries;
+use super::pool_space::PoolSpace;
+use crate::ops::config::MIN_MEMORY_BYTES;
+use crate::ops::metrics::{Counter, LockKind, ThreadMetrics as Stats};
+use crate::ops::{clock, entropy};
+use crate::raft::runtime::Executor;
+use crate::shard::eviction;
+use crate::shard::message_throttle::MessageThrottle;
+use crate::shard::pool_file::PoolLocation;
+use crate::shard::replica::EpochSize;
+
+/// Dead blocks recycled per lock hold: about 100 us.
+const RECYCLE_BLOCKS: usize = 1024;
+/// Nodes of dropped trees freed between clock checks, and the time budget per lock hold.
+const RECLAIM_NODES: usize = 8;
+const RECLAIM_NANOS: u64 = 100_000;
+/// Blocks that compaction visits between clock checks.
+const COMPACT_BLOCKS: usize = 56;
+
+/// A replica's data. It knows nothing of Raft.
+pub(crate) struct Pool {
+    pub(super) engine: EngineLock,
+    pub(super) space: PoolSpace,
+    pub(crate) pace: EpochPace,
+    location: Arc<dyn PoolLocation>,
+    /// The log, which usually shares the pool's disk.
+    log: Arc<Log>,
+    executor: Arc<Executor>,
+    /// The checkpointer of a newly installed pool, until the checkpoint thread takes it.
+    replaced: Mutex<Option<Checkpointer>>,
+    disk_full_log: MessageThrottle,
+    /// Counters of the checkpoint thread.
+    stats: Arc<Stats>,
+}
+
+impl Pool {
+    pub(super) fn new(
+        engine: Engine,
+        location: Arc<dyn PoolLocation>,
+        log: &Arc<Log>,
+        executor: &Arc<Executor>,
+        stats: Arc<Stats>,
+    ) -> Pool {
+        Pool {
+            engine: EngineLock::new(engine),
+            space: PoolSpace::default(),
+            pace: EpochPace::default(),
+            location,
+            log: Arc::clone(log),
+            executor: Arc::clone(executor),
+            replaced: Mutex::default(),
+            disk_full_log: MessageThrottle::default(),
+            stats,
+        }
+    }
+
+    #[inline]
+    pub(super) fn location(&self) -> &dyn PoolLocation {
+        &*self.location
+    }
+
+    /// Runs `step` under the write lock, and records the hold time.
+    fn timed<T>(
+        &self,
+        mut engine: RwLockWriteGuard<'_, Engine>,
+        step: impl FnOnce(&mut Engine) -> T,
+    ) -> T {
+        let start = clock::now();
+        let result = step(&mut engine);
+        self.stats.record_lock_hold(LockKind::Write, clock::nanos_since(start));
+        result
+    }
+
+    /// Seals the current epoch, unless it is empty. No entry may be partly applied.
+    pub(super) fn seal(&self, engine: RwLockWriteGuard<'_, Engine>) -> Option<SealedEpoch> {
+        self.timed(engine, |engine| engine.store_mut().seal().inspect(|_| self.pace.on_sealed()))
+    }
+
+    /// Records that a checkpoint is durable. Returns false if the pool has been replaced since.
+    pub(crate) fn release(&self, published: DurableEpoch) -> bool {
+        self.timed(self.engine.write(), |engine| {
+            let is_same_pool = engine.store_mut().release(published);
+            self.space.refresh(engine);
+            is_same_pool
+        })
+    }
+
+    /// Counts a stall of writers that waited for a checkpoint.
+    pub(super) fn count_stall(&self, nanos: u64) {
+        self.stats.count(Counter::room_waits, 1);
+        self.stats.count(Counter::room_wait_usec, nanos / 1000);
+    }
+
+    /// Replaces the store, and calls `publish` before it unlocks the engine.
+    pub(super) fn replace(
+        &self,
+        engine: RwLockWriteGuard<'_, Engine>,
+        store: Store,
+        checkpointer: Checkpointer,
+        publish: impl FnOnce(),
+    ) {
+        let old = self.timed(engine, |engine| {
+            self.engine.withdraw_read_snapshot();
+            let store = engine.replace_store(store);
+            self.space.refresh(engine);
+            let checkpointer = self.replaced.lock().replace(checkpointer);
+            publish();
+            (store, checkpointer)
+        });
+        // Unmapping is slow, so it happens outside the lock.
+        drop(old);
+    }
+
+    /// Takes the new pool's checkpointer, if the pool was replaced since the last call.
+    pub(crate) fn take_checkpointer(&self) -> Option<Checkpointer> {
+        self.replaced.lock().take()
+    }
+
+    /// Returns the options for opening a pool received from a peer.
+    pub(crate) fn import_options(&self) -> PoolOptions {
+        let engine = self.engine.read();
+        // The peer's pool may have switched to filling the limit in the meantime.
+        let capacity_bytes = pool_bytes(engine.store().limit_bytes());
+        PoolOptions {
+            capacity_bytes: capacity_bytes.max(engine.store().usage().capacity_bytes),
+            // The hash key comes with the peer's pool.
+            new_hash_key: [0, 0],
+            new_uuid: entropy::random_16(),
+        }
+    }
+
+    /// Releases the pool of a stopped replica, which idle connections may still reference.
+    pub(crate) fn close(&self) {
+        let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(MIN_MEMORY_BYTES))));
+        let options = PoolOptions {
+            capacity_bytes: MIN_MEMORY_BYTES,
+            new_hash_key: [0; 2],
+            new_uuid: [0; 16],
+        };
+        if let Ok((store, ..)) = Store::open(mem, &options) {
+            let mut engine = Engine::new(store);
+            engine.start_without_units();
+            *self.engine.write() = engine;
+        }
+    }
+
+    /// Replaces the engine's access metadata.
+    pub(crate) fn set_recency(&self, recency: Arc<Recency>) {
+        self.engine.write().set_recency(recency);
+    }
+
+    /// Whether the pool has ever referenced an artifact. Never blocks: returns true while the
+    /// engine is write-locked.
+    pub fn may_have_artifacts(&self) -> bool {
+        self.engine.try_read().is_none_or(|engine| engine.store().has_artifacts())
+    }
+
+    /// Frees part of the dropped trees. Returns whether more remain.
+    pub(crate) fn reclaim(&self) -> Result<bool, StoreError> {
+        let mut engine = self.engine.write();
+        let start = clock::now();
+        let (mut more, borrowed_bytes) = (true, eviction::borrowed_bytes(&engine));
+        while more && clock::nanos_since(start) < RECLAIM_NANOS {
+            more = engine.store_mut().reclaim(RECLAIM_NODES)?;
+        }
+        if eviction::borrowed_bytes(&engine) < borrowed_bytes {
+            // The last snapshot is gone, and there may be no further entry to update the capacity.
+            adjust_capacity_to_limit(&mut engine);
+        }
+        self.stats.record_lock_hold(LockKind::Write, clock::nanos_since(start));
+        Ok(more)
+    }
+
+    /// Runs one step of a compaction pass, starting a pass if needed. With `last_resort`, uses
+    /// space normally reserved for writers.
+    pub(crate) fn compact(
+        &self,
+        pass: &mut Compaction,
+        last_resort: bool,
+        in_flight: &InFlightEntries,
+    ) -> Result<CompactionProgress, StoreError> {
+        let mut engine = self.engine.write();
+        let start = clock::now();
+        let promised = in_flight.demand();
+        engine.store_mut().reserve_for_committed(&promised);
+        let mut progress = CompactionProgress::More;
+        while progress == CompactionProgress::More && clock::nanos_since(start) < RECLAIM_NANOS {
+            progress = engine.store_mut().compact(pass, COMPACT_BLOCKS, last_resort)?;
+        }
+        self.stats.record_lock_hold(LockKind::Write, clock::nanos_since(start));
+        Ok(progress)
+    }
+
+    /// Cancels a compaction pass.
+    pub(crate) fn stop_compaction(&self, pass: &mut Compaction) {
+        self.engine.write().store_mut().stop_compaction(pass);
+    }
+
+    /// Abandons a compaction pass after a failure that the next pass would hit too.
+    pub(crate) fn abandon_compaction(&self, pass: &mut Compaction) {
+        self.engine.write().store_mut().abandon_compaction(pass);
+    }
+
+    /// Truncates part of the pool file's free tail. Returns whether more remains.
+    pub(crate) fn shrink(&self) -> Result<bool, StoreError> {
+        self.timed(self.engine.write(), |engine| engine.store_mut().shrink_step())
+    }
+
+    /// Recycles some dead blocks released by checkpoints. Returns whether more remain.
+    pub(crate) fn recycle(&self) -> bool {
+        self.timed(self.engine.write(), |engine| engine.store_mut().recycle_dead(RECYCLE_BLOCKS))
+    }
+
+    /// Registers `on_full` to be called whenever an epoch reaches `size`. Call once, before the
+    /// first write.
+    pub(crate) fn set_pace(&self, size: EpochSize, on_full: Box<dyn Fn() + Send + Sync>) {
+        self.pace.begin(size, on_full);
+        self.space.refresh(&self.engine.read());
+    }
+
+    /// Returns whether space was low after the last entry or checkpoint. If so, batches should be
+    /// small.
+    #[inline]
+    pub fn is_space_low(&self) -> bool {
+        self.space.is_scarce()
+    }
+
+    /// Returns the space that writers are waiting for, if any. While they wait, checkpoints free
+    /// dead blocks as early as possible.
+    pub(crate) fn requested_space(&self) -> Option<Demand> {
+        let wanted = self.space.take_wanted();
+        let mut engine = self.engine.write();
+        let evicts = engine.evicts();
+        engine.store_mut().set_is_cache(evicts);
+        engine.store_mut().set_space_wanted(wanted.is_some());
+        if wanted.is_some() {
+            // A node that has just started has applied no entry yet.
+            adjust_capacity_to_limit(&mut engine);
+        }
+        wanted
+    }
+
+    /// Returns whether the pool can satisfy `wanted` now.
+    pub(crate) fn find_space(&self, wanted: &Demand) -> Result<bool, StoreError> {
+        self.engine.write().store_mut().find_space(wanted, SpaceReserve::Deletes)
+    }
+
+    /// Whether the pool's device is too full for the pool to grow.
+    #[inline]
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.space.is_disk_full()
+    }
+
+    /// Tries to reserve the pool's missing space on the device. Call periodically, since freed
+    /// space triggers no notification.
+    pub(crate) fn retry_disk_reservation(&self) {
+        if self.engine.read().store().needs_preallocation() {
+            if self.is_disk_full() {
+                self.log.release_spares();
+            }
+            let mut engine = self.engine.write();
+            engine.store_mut().preallocate();
+            self.space.refresh(&engine);
+        }
+        let full = self.disk_full_error();
+        if let Some(why) =
+            full.filter(|why| self.disk_full_log.should_log(self.executor.now(), why))
+        {
+            tracing::error!("{why}; writes are limited to what fits until space is freed");
+        }
+    }
+
+    /// Returns the out-of-space error of the pool's or the log's disk, if any.
+    pub(super) fn disk_full_error(&self) -> Option<String> {
+        let refusal =
+            self.engine.read().store().storage_full_error().map(|refusal| refusal.to_string());
+        refusal.or_else(|| self.log.disk_full_error().map(|refusal| refusal.to_string()))
+    }
+}
+
+/// Adjusts the pool's capacity to the memory limit. Not for replay: acknowledged writes were
+/// admitted under the limit of their time.
+pub(super) fn adjust_capacity_to_limit(engine: &mut Engine) {
+    let (limit_bytes, usage) = (engine.store().limit_bytes(), engine.store().usage());
+    // A lower limit admits less data, but the pool still needs working space.
+    let capacity_bytes = engine.store().capacity_under(limit_bytes.max(MIN_MEMORY_BYTES))
+        + eviction::borrowed_bytes(engine);
+    if limit_bytes != 0 && capacity_bytes != usage.capacity_bytes {
+        let most_bytes = engine.store().capacity_bytes_max();
+        if limit_bytes > most_bytes {
+            tracing::warn!(
+                "the shard's memory limit is {limit_bytes} bytes now, and this process can \
+                     map {most_bytes} of its pool: restart it with a larger --memory, or its pool \
+                     will fill up before the other replicas'"
+            );
+        }
+        engine.store_mut().set_capacity_bytes(capacity_bytes);
+    }
+}
