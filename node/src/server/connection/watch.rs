@@ -34,7 +34,7 @@ impl LeaderWatch {
     }
 
     pub(super) fn has_unwatch_task(&self) -> bool {
-        self.unwatch_task.is_some()
+        self.unwatch_task.as_ref().is_some_and(|task| !task.is_finished())
     }
 
     /// Records that the leader has cleared the watches itself.
