@@ -105,7 +105,10 @@ fn restore_into<R: Read>(
         (None, 0) => head.pool_bytes().max(MIN_MEMORY_BYTES),
         (None, limit) => limit,
     };
-    check_memory(backup.header().live_bytes, limit_bytes)?;
+    // A pool fits the limit that it ran under, even if its snapshots exceed that.
+    if is_spread || !(1..=limit_bytes).contains(&head.limit_bytes()) {
+        check_memory(backup.header().live_bytes, limit_bytes)?;
+    }
     let owner = Owner::of(dir).filter(|_| is_running_as_root());
     fs::create_dir_all(dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
     let _lock = LockFile::acquire(dir).map_err(|refusal| refusal.to_string())?;
@@ -132,8 +135,7 @@ fn restore_into<R: Read>(
     Ok(())
 }
 
-/// Allows 10% over the limit, since blocks take up to that much more than the limit counts. A full
-/// node then restores under the same limit.
+/// Allows 10% over the limit, since blocks take up to that much more than the limit counts.
 fn check_memory(live_bytes: u64, limit_bytes: u64) -> Result<(), String> {
     if live_bytes <= limit_bytes / 10 * 11 {
         return Ok(());

@@ -68,6 +68,44 @@ fn a_backup_taken_through_a_follower_begins_a_cluster_of_its_own() {
     cluster.assert_equal();
 }
 
+/// A snapshot lets a full cache's pool grow beyond the size that its limit usually allows.
+#[test]
+#[ignore = "slow"]
+fn a_full_cache_with_a_snapshot_is_synced_and_restored_under_the_same_limit() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut plan = Cluster::plan(scratch.path());
+    plan.set("memory", "64mb");
+    plan.set("maxmemory-policy", "allkeys-lru");
+    plan.set("log-keep", "1mb");
+    let mut cluster = plan.started();
+    let leader = cluster.leader();
+    let (address, lagging) = (cluster.node(leader).address(), (leader + 1) % 3);
+    let value = "v".repeat(20_000);
+    let fill = |address, prefix: &str| {
+        (0..4000).for_each(|n| drop(call_ok(address, &["SET", &format!("{prefix}:{n}"), &value])));
+    };
+    fill(address, "old");
+    cluster.kill9(lagging);
+    call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "full"]);
+    fill(address, "new");
+
+    cluster.up(lagging);
+    let member = cluster.node(lagging);
+    let is_synced = || member.log().contains("took the place of this node");
+    assert!(process::eventually(TIMEOUT, is_synced), "{}", member.log());
+    fill(address, "later");
+
+    let port = address.port().to_string();
+    let file = cairn(&["backup", "-q", "--port", &port, "--to", text(scratch.path())]);
+    let dir = scratch.path().join("restored");
+    cairn(&["restore", "-q", "--from", &file, "--dir", text(&dir)]);
+    let restored = NodeOptions::new(&dir).set("memory", "64mb");
+    let restored = restored.set("maxmemory-policy", "allkeys-lru").start();
+    assert_eq!(call_ok(restored.address(), &["GET", "later:3999"]).text(), value);
+    fill(restored.address(), "restored");
+    cluster.assert_equal();
+}
+
 /// A restored standalone node stays separate, whatever cluster options it gets.
 #[test]
 fn a_restored_standalone_node_does_not_join_its_source_cluster() {

@@ -11,8 +11,8 @@ use cairn_store::log::Log;
 use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
 use cairn_store::{
-    Checkpointer, Compaction, CompactionProgress, Demand, DurableEpoch, PoolOptions, SealedEpoch,
-    SpaceReserve, Store, StoreError, pool_bytes,
+    Checkpointer, Compaction, CompactionProgress, Demand, DurableEpoch, Head, PoolOptions,
+    SealedEpoch, SpaceReserve, Store, StoreError, pool_bytes,
 };
 use parking_lot::{Mutex, RwLockWriteGuard};
 
@@ -136,11 +136,12 @@ impl Pool {
         self.replaced.lock().take()
     }
 
-    /// Returns the options for opening a pool received from a peer.
-    pub(crate) fn import_options(&self) -> PoolOptions {
+    /// Returns the options for opening a pool received from a peer. It may exceed the limit here,
+    /// which applies again after installation: snapshots and failed operations grow a pool.
+    pub(crate) fn import_options(&self, head: &Head) -> PoolOptions {
         let engine = self.engine.read();
         // The peer's pool may have switched to filling the limit in the meantime.
-        let capacity_bytes = pool_bytes(engine.store().limit_bytes());
+        let capacity_bytes = pool_bytes(engine.store().limit_bytes()).max(head.pool_bytes());
         PoolOptions {
             capacity_bytes: capacity_bytes.max(engine.store().usage().capacity_bytes),
             // The hash key comes with the peer's pool.

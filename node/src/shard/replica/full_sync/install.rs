@@ -32,8 +32,7 @@ impl Replica {
     /// Replaces the pool without changing the log.
     pub(super) fn install_pool(&self, imported: Imported) -> Result<(), String> {
         let received = imported.head().applied();
-        let mut options = self.pool.import_options();
-        options.capacity_bytes = options.capacity_bytes.max(imported.head().pool_bytes());
+        let options = self.pool.import_options(imported.head());
         let put =
             self.check_installable(received.1).and_then(|()| self.location().install(imported));
         put.inspect_err(|error| {

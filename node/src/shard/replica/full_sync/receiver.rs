@@ -73,11 +73,7 @@ impl Receiver {
         pool.location().check_replaceable().map_err(ReceiveError::Irreplaceable)?;
         // Free the space of an earlier transfer first.
         *transfer = None;
-        let (mut options, pool_bytes) = (pool.import_options(), head.pool_bytes());
-        if id == TransferId::Pulled {
-            // The operation that failed here may have grown the peer's pool beyond the limit.
-            options.capacity_bytes = options.capacity_bytes.max(pool_bytes);
-        }
+        let (options, pool_bytes) = (pool.import_options(&head), head.pool_bytes());
         let import = pool.location().begin_import(head, &options).map_err(ReceiveError::Failed)?;
         tracing::info!("receiving a snapshot of {pool_bytes} bytes from a peer");
         let next_chunk = import.next_chunk();
