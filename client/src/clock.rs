@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 use cairn_protocol::error::code_of;
 use cairn_protocol::resp::Value;
 
+use crate::compat;
+
 /// Refresh interval, because clocks drift and get adjusted.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// Refresh interval while `CAIRN.ONCE` is unavailable, as it briefly is during startup or an
@@ -27,7 +29,7 @@ impl Clock {
     /// Returns `None` if the reply shows that this connection can never use `CAIRN.ONCE`.
     pub(crate) fn new(reply: &Value, now: Instant) -> Option<Self> {
         if let Value::Error(text) = reply
-            && (text.starts_with("ERR unknown command") || code_of(text) == "NOPERM")
+            && (compat::lacks_command(text) || code_of(text) == "NOPERM")
         {
             return None;
         }

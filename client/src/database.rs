@@ -6,6 +6,7 @@ use cairn_protocol::resp::Value;
 
 use crate::client::Client;
 use crate::cmd::Cmd;
+use crate::compat;
 use crate::database_id::DatabaseId;
 use crate::error::Error;
 
@@ -49,7 +50,7 @@ impl Client {
     /// Turns the rejection of the implicit `CAIRN.IN` prefix into a usage error.
     pub(crate) fn check_prefix(&self, reply: &Value) -> Result<(), Error> {
         match (&self.database, reply) {
-            (Some(_), Value::Error(text)) if text.starts_with("ERR unknown command 'CAIRN.IN'") => {
+            (Some(_), Value::Error(text)) if compat::lacks_database_prefix(text) => {
                 let why = "Client::database needs Cairn: open a client for each database instead";
                 Err(Error::Usage(why.into()))
             }

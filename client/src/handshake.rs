@@ -7,6 +7,7 @@ use cairn_protocol::resp::Value;
 
 use crate::clock::Clock;
 use crate::cmd::Cmd;
+use crate::compat;
 use crate::database_id::DatabaseId;
 use crate::error::Error;
 use crate::options::Options;
@@ -16,7 +17,7 @@ use crate::socket::Socket;
 /// Performs the handshake. Falls back to RESP2 if the server lacks HELLO or RESP3.
 pub(crate) async fn perform_handshake(socket: &mut Socket, options: &Options) -> Result<(), Error> {
     let refused = match socket.round_trip(&[hello(options)]).await?.pop() {
-        Some(Value::Error(text)) if is_resp3_unsupported(&text) => true,
+        Some(Value::Error(text)) if compat::lacks_resp3(&text) => true,
         Some(reply) => {
             read::<Value>(reply)?;
             false
@@ -73,8 +74,4 @@ fn resp2_handshake(options: &Options) -> impl Iterator<Item = Cmd> {
         .map(|password| Cmd::new("AUTH").args(options.username.as_ref()).arg(password));
     let name = options.name.as_ref().map(|name| Cmd::new("CLIENT SETNAME").arg(name));
     auth.into_iter().chain(name)
-}
-
-fn is_resp3_unsupported(text: &str) -> bool {
-    text.starts_with("NOPROTO") || text.to_ascii_lowercase().starts_with("err unknown command")
 }

@@ -8,6 +8,7 @@ mod client;
 mod clock;
 mod cmd;
 pub mod commands;
+mod compat;
 mod connect;
 mod connection;
 mod database;

@@ -3,9 +3,11 @@
 //! Once an attempt is in doubt (it may have been executed), all retries reuse its stamp. A rejected
 //! retry says nothing about that attempt, so the rejection is never returned to the caller.
 
+use cairn_protocol::Cause;
 use cairn_protocol::error::code_of;
 use cairn_protocol::resp::Value;
 
+use crate::compat;
 use crate::error::Error;
 use crate::request::Request;
 use crate::retry::{is_transient_error, may_retry};
@@ -110,9 +112,8 @@ fn after_retry(request: &Request, outcome: &Outcome) -> NextAction {
 }
 
 fn refuses_stamp(reply: &Value) -> bool {
-    // Match the text too: a script may return its own TOOLATE after writing.
-    has_code(reply, &["NOONCE"])
-        || matches!(reply, Value::Error(text) if text.starts_with("TOOLATE the time is over a minute"))
+    let Value::Error(text) = reply else { return false };
+    matches!(compat::cause_of(text), Some(Cause::NoReceipt | Cause::StaleStamp))
 }
 
 fn has_code(reply: &Value, codes: &[&str]) -> bool {

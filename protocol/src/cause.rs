@@ -1,4 +1,4 @@
-//! Classifies the shard errors that the requesting node acts on.
+//! Classifies the shard errors that the requesting node or client library acts on.
 //!
 //! Shards send each other the same replies that clients get, and released builds parse them too, so
 //! each cause has fixed text in its reply. Only this module knows that text: it builds and
@@ -8,7 +8,7 @@ use std::fmt::Display;
 
 use crate::error::{WireError, code_of};
 
-/// An error cause that affects a node's control flow.
+/// An error cause that affects the requester's control flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// An index or alias with this name already exists.
@@ -39,10 +39,13 @@ pub enum Cause {
     WrongType,
     /// The shard has applied a step of a later cluster operation.
     Superseded,
+    /// The request's dedup id is too old, so this attempt was not executed. The subcode tells this
+    /// from a `TOOLATE` that a script returns after writing.
+    StaleStamp,
 }
 
 /// Each cause's error code, and a suffix if the code is shared. The first matching row wins.
-const ERROR_PATTERNS: [(Cause, &str, &str); 14] = [
+const ERROR_PATTERNS: [(Cause, &str, &str); 15] = [
     (Cause::NameTaken, "ERR", " already exists"),
     (Cause::KeysLeft, "ERR", ": send the same command again until it answers OK"),
     (Cause::ArtifactLost, "TRYAGAIN", ": seal it again"),
@@ -57,6 +60,7 @@ const ERROR_PATTERNS: [(Cause, &str, &str); 14] = [
     (Cause::NoReceipt, "NOONCE", ""),
     (Cause::WrongType, "WRONGTYPE", ""),
     (Cause::Superseded, "SUPERSEDED", ""),
+    (Cause::StaleStamp, "TOOLATE", " [STALESTAMP]"),
 ];
 
 impl Cause {

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import redis
 
-from . import _forks
+from . import _compat, _forks
 from ._repeats import unrepeatable
 from ._wire import Key, Wire
 
@@ -86,7 +86,7 @@ class Draft:
             try:
                 return self._ask_to_seal(nx)
             except redis.ResponseError as error:
-                if "for writing" not in str(error):
+                if not _compat.is_draft_still_writable(error):
                     raise
             self._copy(source)
         return self._ask_to_seal(nx)

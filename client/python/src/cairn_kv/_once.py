@@ -7,6 +7,8 @@ import secrets
 import time
 from typing import NamedTuple
 
+from . import _compat
+
 # Resync periodically: clocks drift, and the server may be upgraded.
 _ASK_AFTER_S = 60
 _ASK_AFTER_REFUSAL_S = 1
@@ -64,14 +66,9 @@ class Clock:
     def learn(self, reply: object) -> None:
         """Update the clock from the server's timestamp or error reply."""
         self._offset_us = reply - _monotonic_us() if isinstance(reply, int) else None
-        self.is_unsupported = is_unknown_prefix(reply)
+        self.is_unsupported = _compat.lacks_once_prefix(reply)
         is_refused = self._offset_us is None and not self.is_unsupported
         self._ask_at_s = time.monotonic() + (_ASK_AFTER_REFUSAL_S if is_refused else _ASK_AFTER_S)
-
-
-def is_unknown_prefix(error: object) -> bool:
-    text = str(error).lower()
-    return text.startswith("unknown command") and "cairn.once" in text[:32]
 
 
 def _monotonic_us() -> int:

@@ -8,8 +8,9 @@ from contextlib import contextmanager
 import redis
 from redis import exceptions
 
+from . import _compat
 from ._commands import Batch, Words
-from ._once import Clock, Stamp, is_unknown_prefix
+from ._once import Clock, Stamp
 
 
 class OutcomeUnknownError(redis.ConnectionError):
@@ -37,8 +38,8 @@ _CODES: dict[type, str] = {
     exceptions.TryAgainError: "TRYAGAIN",
 }
 # In reply to a retry, none of these errors reveals the outcome of the first attempt.
-_PASSING = ("CLUSTERDOWN", "TRYAGAIN", "BUSY", "NOONCE")
-_LASTING = ("NOREPLY", "TOOLATE", "OOM", "TIMELIMIT", "MISCONF", "NOPERM", "CROSSSLOT")
+_TRANSIENT = ("CLUSTERDOWN", "TRYAGAIN", "BUSY", "NOONCE")
+_PERMANENT = ("NOREPLY", "TOOLATE", "OOM", "TIMELIMIT", "MISCONF", "NOPERM", "CROSSSLOT")
 
 
 class Session:
@@ -80,7 +81,7 @@ class Request:
     def __init__(self, session: Session) -> None:
         self._session = session
         self._stamp: Stamp | None = None
-        self._places: list[int] = []
+        self._positions: list[int] = []
         self._is_transaction = self._has_lost_watch = False
         # Set when an attempt got no reply, or was rejected after possible partial execution.
         self._is_in_doubt = self._has_begun = False
@@ -102,8 +103,8 @@ class Request:
     def sending(self, batch: Batch) -> list[Words]:
         """Return the commands to send in the next attempt."""
         if self._stamp is None:
-            self._places, self._is_transaction = batch.places_of_prefix(), batch.is_transaction
-            self._stamp = self._session.stamp() if self._places else None
+            self._positions, self._is_transaction = batch.places_of_prefix(), batch.is_transaction
+            self._stamp = self._session.stamp() if self._positions else None
         self._sent, self._errors = batch, []
         self._session.note(batch)
         words: list[Words] = [command.words for command in batch.commands]
@@ -111,8 +112,8 @@ class Request:
             # Fetches the original EXEC's reply, or prevents it from executing later.
             words[-1] = ("DISCARD",)
         if self._stamp is not None:
-            for step, place in enumerate(self._places):
-                words[place] = (*self._stamp.prefix(step), *words[place])
+            for step, position in enumerate(self._positions):
+                words[position] = (*self._stamp.prefix(step), *words[position])
         return words
 
     def heard(self, error: Exception | None) -> None:
@@ -123,7 +124,7 @@ class Request:
         if len(self._errors) < len(self._sent.commands):
             return
         if any(self._errors):
-            self._judge()
+            self._check_errors()
         self._stamp.free()
         self._stamp, self._is_in_doubt, self._has_begun = None, False, False
         self._session.refused_stamps = 0
@@ -137,7 +138,7 @@ class Request:
             return True
         if isinstance(error, REFUSALS) and sent.is_refused_whole:
             return True
-        if self._stamp is None and self._keeps_rule_of_redis_py(sent, error):
+        if self._stamp is None and self._retries_like_redis_py(sent, error):
             return True
         self._is_in_doubt |= isinstance(error, BREAKS)
         return self._stamp is not None
@@ -149,32 +150,28 @@ class Request:
         self._is_in_doubt |= self._has_begun and not self._is_transaction
         return self._has_lost_watch
 
-    def _keeps_rule_of_redis_py(self, sent: Batch, error: Exception) -> bool:
+    def _retries_like_redis_py(self, sent: Batch, error: Exception) -> bool:
         """Whether to retry as redis-py does, for restarts and long blocking calls on one host."""
         has_waited = sent.only_blocks and isinstance(error, redis.TimeoutError)
         return self._session.has_one_host and (self._session.clock.is_unsupported or has_waited)
 
-    def _judge(self) -> None:
+    def _check_errors(self) -> None:
         if self._is_in_doubt or self._has_begun:
-            for error in filter(None, self._errors[: self._places[-1] + 1]):
-                if _code(error) in _LASTING:
+            for error in filter(None, self._errors[: self._positions[-1] + 1]):
+                if _code(error) in _PERMANENT:
                     raise _unknown(error) from error
-                if _code(error) in _PASSING:
+                if _code(error) in _TRANSIENT:
                     raise RefusedError(error)
                 if self._has_lost_watch:
                     # After a rejected command, DISCARD does not reveal the original EXEC's outcome.
                     raise _unknown(error) from error
             return
         # Do not retry a partially rejected pipeline: that would reorder its commands.
-        errors = [one for place in self._places if (one := self._errors[place])]
-        if len(errors) < len(self._places):
+        errors = [one for position in self._positions if (one := self._errors[position])]
+        if len(errors) < len(self._positions):
             return
         codes = set(map(_code, errors))
-        # Match the message: a script may return its own TOOLATE after writing.
-        if all(
-            _code(one) == "NOONCE" or "TOOLATE the time is over a minute" in str(one)
-            for one in errors
-        ):
+        if all(_code(one) == "NOONCE" or _compat.is_stale_stamp(one) for one in errors):
             self._stamp = None
             self._session.refused_stamps += 1
             raise RefusedError(errors[0])
@@ -193,7 +190,7 @@ def unrepeatable() -> Iterator[None]:
 
 
 def _code(error: Exception) -> str:
-    if is_unknown_prefix(error):
+    if _compat.lacks_once_prefix(error):
         return "NOONCE"
     return _CODES.get(type(error)) or str(error).partition(" ")[0]
 

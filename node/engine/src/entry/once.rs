@@ -2,7 +2,6 @@
 //! time; retries are answered from its [dedup record](crate::keyspace::dedup). Every replica
 //! decides at apply time, so attempts need no coordination.
 
-use cairn_protocol::WireError;
 use cairn_protocol::command::spec::Effort;
 use cairn_protocol::command::{AnsweredBy, CommandId};
 use cairn_protocol::error::{Retry, code_of, retry_of};
@@ -11,6 +10,7 @@ use cairn_protocol::op::{OpRef, encode_op, operations, set_dedup_id};
 use cairn_protocol::resp::frame::{elements, reply_end};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot_map::Unit;
+use cairn_protocol::{Cause, WireError};
 use cairn_store::{Db, StoreError};
 
 use crate::base::effects::Effects;
@@ -36,9 +36,10 @@ const IN_FLIGHT_SLACK_MS: u64 = 2000;
 
 const NO_REPLY: &str =
     "NOREPLY the command was begun before, and its reply is not kept: it is not executed again";
-/// Client libraries match its first words, since a script may use the same error code.
-const TOO_LATE: &str = "TOOLATE the time is over a minute old, or its id has had a later one: the command is not \
-                        executed now, and may have been before";
+/// Released client libraries match the words up to "minute". The length is fixed too: it counts
+/// towards [`REPLY_BYTES`], which decides whether a later read's reply is saved.
+const TOO_LATE: &str = "the time is over a minute old, or its id has had a later one: not executed \
+                        now, but it may have run before";
 const TOO_EARLY: &str =
     "NOONCE the time is over a minute ahead: CAIRN.ONCE alone tells the cluster's";
 const CLOSED: &str =
@@ -121,7 +122,7 @@ impl Engine {
                 }
                 DedupRejection::Seen(SavedOutcome::Elsewhere) => w.error(&WireError::Elsewhere),
                 DedupRejection::Seen(_) => w.error_text(NO_REPLY),
-                DedupRejection::TooLate => w.error_text(TOO_LATE),
+                DedupRejection::TooLate => w.error(&Cause::StaleStamp.error(TOO_LATE)),
                 DedupRejection::TooEarly => w.error_text(TOO_EARLY),
                 DedupRejection::Closed => w.error_text(CLOSED),
             }
@@ -285,5 +286,19 @@ impl Engine {
             self.receipts
                 .move_horizon(door, kind, |it| it.forgotten_us = it.forgotten_us.min(latest_us))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stale_stamp_error_is_compatible_with_released_builds() {
+        let released = "TOOLATE the time is over a minute old, or its id has had a later one: the \
+                        command is not executed now, and may have been before";
+        let error = Cause::StaleStamp.error(TOO_LATE);
+        assert!(error.text().starts_with("TOOLATE the time is over a minute"));
+        assert_eq!(error.text().len(), released.len());
     }
 }

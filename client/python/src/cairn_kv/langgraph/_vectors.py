@@ -19,6 +19,7 @@ from typing import Any
 from langgraph.store.base import IndexConfig, PutOp, ensure_embeddings, get_text_at_path
 from redis.exceptions import ResponseError
 
+from .. import _compat
 from .._commands import Idempotent
 from .._names import glob
 from .._steps import Call, Keys, Local, Steps, Word, pause
@@ -91,11 +92,11 @@ class Vectors:
                 *("$.vectors[*]", "AS", "vectors", *vector, "DISTANCE_METRIC", "COSINE"),
             )
         except ResponseError as error:
-            if "unknown command" in str(error):
+            if _compat.lacks_command(error):
                 raise NotImplementedError(
                     "This server has no vector search: use Cairn, or leave `index` out."
                 ) from error
-            if "already exists" not in str(error):
+            if not _compat.is_duplicate_index(error):
                 raise
 
     def _can_search(self) -> Steps[bool]:
@@ -148,7 +149,7 @@ class Vectors:
         try:
             reply = yield search
         except ResponseError as error:
-            if "no such index" not in str(error).lower():
+            if not _compat.is_missing_index(error):
                 raise
             # FLUSHDB drops the index, and so may a rollback.
             if not (yield from self._can_search()):
