@@ -19,11 +19,13 @@ use cairn_protocol::ids::{LogIndex, NodeId};
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Proto;
 
-use super::forwarder::{AttemptError, LEADER_BUSY, classify_error};
+use super::forwarder::{AttemptError, LEADER_BUSY, LeaderReply, NO_LEADER};
+use super::locator::{Leader, Locator};
 use super::remote::RemoteShard;
 use super::remote_waits::{RemoteWaitResult, WaitGuard};
-use super::router::{NODE_REMOVED, Router, UnknownOutcome};
+use super::router::{Router, UnknownOutcome};
 use super::serve_waits::LONG_POLL_TIMEOUT;
+use crate::ops::backoff::Backoff;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::shard::batch::replies::SentCommand;
 use crate::shard::batch::{Batch, Submission};
@@ -32,11 +34,12 @@ use crate::shard::waiters::delivery_attempt::Recipient;
 use crate::shard::waiters::{WaitEnd, Waiter};
 use crate::transport::{CallError, Class};
 
-/// Initial and maximum delay between searches for a leader. All blocked clients search at the same
-/// time.
-const MIN_BACKOFF: Duration = Duration::from_millis(5);
-const MAX_BACKOFF: Duration = Duration::from_millis(100);
-
+/// Minimum time between a client's dismissal from a queue and its next attempt.
+const REQUEUE_INTERVAL: Duration = Duration::from_millis(5);
+/// Interval between attempts at a leader that cannot queue remote clients.
+const OLD_LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Interval between checks for cancellation meanwhile.
+const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum timeout of a request for deliveries.
 const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -91,35 +94,31 @@ impl RemoteShard {
         asked: &BlockingCaller<'_>,
         on_wait: impl Fn(),
     ) -> Result<WaitOutcome, UnknownOutcome> {
-        let (line, mut pause) = (self.forwarder(), MIN_BACKOFF);
+        let (line, mut backoff) = (self.forwarder(), Backoff::request());
         let mut patience = line.search_deadline();
         while !asked.leaves.load(Ordering::Relaxed) {
             let here = self.local();
+            let locator = here.as_deref().map_or(Locator::Hints(self), Locator::Raft);
+            if let Some(text) = locator.permanent_error() {
+                return Ok(WaitOutcome::Refused(text));
+            }
             let wait = self.waits.begin(asked.session, self.applied_here());
-            let tried = match &here {
-                Some(here) if here.replica().is_removed() => {
-                    return Ok(WaitOutcome::Refused(format!("CLUSTERDOWN {NODE_REMOVED}")));
-                }
-                Some(here) => match (here.replica().role(), here.replica().stop_reason()) {
-                    (Role::Leader, Some(stopped)) | (Role::Follower(None), Some(stopped)) => {
-                        return Ok(WaitOutcome::Refused(format!("MISCONF {stopped}")));
+            let attempt = match locator.leader() {
+                Leader::Local(router) => match router.replica().stop_reason() {
+                    Some(stopped) => return Ok(WaitOutcome::Refused(format!("MISCONF {stopped}"))),
+                    None if router.replica().is_standalone() || router.has_majority().await => {
+                        self.wait_local(router, &wait, &op, asked, &on_wait).await?
                     }
-                    (Role::Leader, _)
-                        if here.replica().is_standalone() || here.has_majority().await =>
-                    {
-                        self.wait_local(here, &wait, &op, asked, &on_wait).await?
-                    }
-                    (Role::Follower(Some(leader)), _) => {
-                        self.wait_remote(leader, &wait, &op, asked, &on_wait).await?
-                    }
-                    _ => WaitAttempt::NotTaken,
+                    None => WaitAttempt::NotTaken,
                 },
-                None => self.wait_remote(self.leader(), &wait, &op, asked, &on_wait).await?,
+                Leader::Remote(leader) => {
+                    self.wait_remote(leader, &wait, &op, asked, &on_wait).await?
+                }
+                Leader::Unknown => WaitAttempt::NotTaken,
             };
             op = wait.take_op().unwrap_or(op);
             drop(wait);
-            let is_unled = || here.as_ref().is_some_and(|here| here.is_long_leaderless());
-            match tried {
+            match attempt {
                 WaitAttempt::Over(waited) => return Ok(waited),
                 WaitAttempt::Found(DeliveryResult::Reply(reply)) => {
                     return Ok(WaitOutcome::Served(reply));
@@ -130,23 +129,22 @@ impl RemoteShard {
                 WaitAttempt::Dismissed if !asked.leaves.load(Ordering::Relaxed) => {
                     // A leader in a leadership transfer dismisses immediately, so avoid spinning on
                     // its thread.
-                    line.sleep(MIN_BACKOFF).await;
-                    (patience, pause) = (line.search_deadline(), MIN_BACKOFF);
+                    line.sleep(REQUEUE_INTERVAL).await;
+                    (patience, backoff) = (line.search_deadline(), Backoff::request());
                 }
                 WaitAttempt::Found(DeliveryResult::Ids(_)) | WaitAttempt::Dismissed => {
-                    (patience, pause) = (line.search_deadline(), MIN_BACKOFF);
+                    (patience, backoff) = (line.search_deadline(), Backoff::request());
                 }
-                WaitAttempt::NotTaken if patience.has_expired(line.now()) || is_unled() => {
-                    let text = "CLUSTERDOWN no leader is known for this shard: a majority of its \
-                                nodes cannot be reached";
-                    return Ok(WaitOutcome::Refused(text.to_owned()));
+                WaitAttempt::NotTaken
+                    if patience.has_expired(line.now()) || locator.is_long_leaderless() =>
+                {
+                    return Ok(WaitOutcome::Refused(NO_LEADER.to_owned()));
                 }
                 WaitAttempt::Busy if patience.has_expired(line.now()) => {
                     return Ok(WaitOutcome::Refused(LEADER_BUSY.to_owned()));
                 }
                 WaitAttempt::NotTaken | WaitAttempt::Busy => {
-                    line.sleep(pause).await;
-                    pause = MAX_BACKOFF.min(pause * 2);
+                    line.sleep(backoff.next_delay()).await;
                 }
             }
         }
@@ -162,7 +160,7 @@ impl RemoteShard {
     /// Waits at the local leader.
     async fn wait_local(
         &self,
-        here: &Arc<Router>,
+        here: &Router,
         wait: &WaitGuard<'_>,
         op: &[u8],
         asked: &BlockingCaller<'_>,
@@ -211,8 +209,10 @@ impl RemoteShard {
         batch.push_encoded(tried, |out| out.extend_from_slice(op));
         let ask = PeerRequest::Enqueue(batch.pack(wait.number()), self.waits.received());
         self.waits.mark_requested(wait);
-        let place = match self.ask(leader, Class::Replication, ask).await {
-            Ok(Forwarded::Done { flags, count, payload }) if flags & ENQUEUE != 0 => {
+        let locator = Locator::Hints(self);
+        let response = locator.ask(leader, Class::Replication, ask).await;
+        let place = match locator.handle_response(leader, response, false) {
+            Ok(LeaderReply { flags, count, payload }) if flags & ENQUEUE != 0 => {
                 match (self.forwarder().fetch_whole(leader, flags, payload).await, count) {
                     (Ok(payload), 0) => QueuePosition::decode(payload).ok_or(UnknownOutcome)?,
                     (Ok(payload), _) => {
@@ -223,22 +223,13 @@ impl RemoteShard {
                     (Err(_), _) => return self.withdraw_and_resolve(wait).await,
                 }
             }
-            Ok(Forwarded::Done { .. }) => return Err(UnknownOutcome),
-            Ok(Forwarded::NotLeader { leader: known }) => {
-                self.skip_node(leader, known);
-                return Ok(WaitAttempt::NotTaken);
+            Ok(_) => return Err(UnknownOutcome),
+            Err(AttemptError::Rejected(why)) => {
+                return Ok(WaitAttempt::Over(WaitOutcome::Refused(why)));
             }
-            Err(error) => match classify_error(&error, false) {
-                AttemptError::Never(why) => {
-                    return Ok(WaitAttempt::Over(WaitOutcome::Refused(why)));
-                }
-                AttemptError::Full => return Ok(WaitAttempt::Busy),
-                AttemptError::Soon => {
-                    self.skip_node(leader, None);
-                    return Ok(WaitAttempt::NotTaken);
-                }
-                AttemptError::Unknown => return self.withdraw_and_resolve(wait).await,
-            },
+            Err(AttemptError::Overloaded) => return Ok(WaitAttempt::Busy),
+            Err(AttemptError::NoLeader) => return Ok(WaitAttempt::NotTaken),
+            Err(AttemptError::Unknown) => return self.withdraw_and_resolve(wait).await,
         };
         self.waits.mark_queued(wait, place);
         on_wait();
@@ -256,7 +247,7 @@ impl RemoteShard {
         &self,
         wait: &WaitGuard<'_>,
     ) -> Result<WaitAttempt, UnknownOutcome> {
-        let (line, mut pause) = (self.forwarder(), MIN_BACKOFF);
+        let (line, mut backoff) = (self.forwarder(), Backoff::request());
         let (start, mut longest) = (line.now(), LONG_POLL_TIMEOUT + line.probe_timeout());
         loop {
             let leader = self.likely_leader();
@@ -292,8 +283,7 @@ impl RemoteShard {
             if line.now() - start > line.request_timeout() {
                 return Err(UnknownOutcome);
             }
-            line.sleep(pause).await;
-            pause = MAX_BACKOFF.min(pause * 2);
+            line.sleep(backoff.next_delay()).await;
         }
     }
 
@@ -372,17 +362,17 @@ impl RemoteShard {
             return Ok(WaitAttempt::Found(DeliveryResult::Reply(reply.into())));
         }
         on_wait();
-        let end = self.forwarder().now() + MAX_BACKOFF / 2;
+        let end = self.forwarder().now() + OLD_LEADER_POLL_INTERVAL;
         while self.forwarder().now() < end && !asked.leaves.load(Ordering::Relaxed) {
-            self.forwarder().sleep(MIN_BACKOFF).await;
+            self.forwarder().sleep(CANCEL_CHECK_INTERVAL).await;
         }
         Ok(WaitAttempt::Dismissed)
     }
 
     /// Long-polls forever for deliveries to local clients that are queued at another node.
     pub async fn poll_deliveries(self: Arc<Self>) {
-        let (mut pause, shortest) =
-            (MIN_BACKOFF, LONG_POLL_TIMEOUT + self.forwarder().probe_timeout());
+        let (mut backoff, shortest) =
+            (Backoff::request(), LONG_POLL_TIMEOUT + self.forwarder().probe_timeout());
         // The timeout grows after each expiry, since the leader may be busy.
         let mut longest = shortest;
         loop {
@@ -416,10 +406,9 @@ impl RemoteShard {
                 self.waits.apply_page(page);
             }
             if leads {
-                pause = MIN_BACKOFF;
+                backoff.reset();
             } else {
-                self.forwarder().sleep(pause).await;
-                pause = MAX_BACKOFF.min(pause * 2);
+                self.forwarder().sleep(backoff.next_delay()).await;
             }
         }
     }

@@ -8,6 +8,7 @@ use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
 use cairn_store::Db;
 use parking_lot::MutexGuard;
 
+use super::locator::Locator;
 use super::router::{Router, UnknownOutcome};
 use super::shards::ShardRoute;
 use crate::ops::metrics::ThreadMetrics as Stats;
@@ -15,16 +16,9 @@ use crate::shard::batch::staged::stage_id;
 use crate::shard::batch::{Batch, Submission};
 use crate::shard::replica::Replica;
 
-/// The target shard.
-enum Destination<'a> {
-    /// A shard with a local replica.
-    Here(&'a Arc<Router>),
-    Any(&'a ShardRoute),
-}
-
 /// A reusable submission and the route to its shard's leader.
 pub struct ShardClient<'a> {
-    to: Destination<'a>,
+    to: Locator<'a>,
     /// The client's session id.
     session: u64,
     /// The calling thread's counters.
@@ -41,7 +35,7 @@ impl<'a> ShardClient<'a> {
         stats: &'a Stats,
         submission: &'a mut Arc<Submission>,
     ) -> ShardClient<'a> {
-        ShardClient { to: Destination::Here(router), session, stats, submission, lost: false }
+        ShardClient { to: Locator::Raft(router), session, stats, submission, lost: false }
     }
 
     /// Creates a client of a local or remote shard.
@@ -51,20 +45,20 @@ impl<'a> ShardClient<'a> {
         stats: &'a Stats,
         submission: &'a mut Arc<Submission>,
     ) -> ShardClient<'a> {
-        ShardClient { to: Destination::Any(way), session, stats, submission, lost: false }
+        ShardClient { to: way.locator(), session, stats, submission, lost: false }
     }
 
     /// This node's own replica of the shard, if it has one.
     pub fn local(&self) -> Option<&'a Arc<Replica>> {
         match self.to {
-            Destination::Here(router) => Some(router.replica()),
-            Destination::Any(way) => way.replica(),
+            Locator::Raft(router) => Some(router.replica()),
+            Locator::Hints(_) => None,
         }
     }
 
     /// Returns the local replica, which background work always has.
     pub fn replica(&self) -> &'a Arc<Replica> {
-        self.local().expect("the node works on its own replicas")
+        self.local().expect("background work runs on local replicas")
     }
 
     /// Locks the batch, to fill it or take its replies.
@@ -83,12 +77,7 @@ impl<'a> ShardClient<'a> {
 
     /// Returns this node's replica of the shard, falling back to its replica of another shard.
     fn any_local_replica(&self) -> &'a Arc<Replica> {
-        match self.to {
-            Destination::Here(router) | Destination::Any(ShardRoute::Here(router)) => {
-                router.replica()
-            }
-            Destination::Any(ShardRoute::There(remote)) => &remote.near,
-        }
+        self.to.forwarder().near
     }
 
     /// Executes the batch. After an unknown outcome, later batches are discarded, so that their
@@ -99,10 +88,8 @@ impl<'a> ShardClient<'a> {
             return;
         }
         let ran: Result<(), UnknownOutcome> = match self.to {
-            Destination::Here(router) => {
-                router.run(self.submission, self.session, self.stats).await
-            }
-            Destination::Any(way) => way.run(self.submission, self.session, self.stats).await,
+            Locator::Raft(router) => router.run(self.submission, self.session, self.stats).await,
+            Locator::Hints(remote) => remote.run(self.submission, self.session, self.stats).await,
         };
         self.lost = ran.is_err();
     }

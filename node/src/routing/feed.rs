@@ -12,7 +12,8 @@ use cairn_protocol::cluster::message::{Forwarded, Refused};
 use cairn_protocol::ids::{LogIndex, NodeId};
 use futures_util::future::join_all;
 
-use super::forwarder::{AttemptError, classify_error};
+use super::forwarder::LeaderReply;
+use super::locator::Locator;
 use super::remote::RemoteShard;
 use super::router::Router;
 use crate::shard::batch::answer::{Answer, Part};
@@ -92,26 +93,16 @@ impl RemoteShard {
         classes: EventClasses,
         upto: Option<LogIndex>,
     ) -> Result<FeedUpdate, FeedError> {
-        let leader = self.leader();
+        let (locator, leader) = (Locator::Hints(self), self.leader());
         let ask = PeerRequest::Feed { classes: classes.bits(), upto };
-        let heard = match self.ask(leader, Class::Messages, ask).await {
-            Ok(Forwarded::Done { flags, .. }) if flags & FEED == 0 => return Err(FeedError::Older),
-            Ok(Forwarded::Done { count, flags, payload }) => {
-                let whole = self.forwarder().fetch_whole(leader, flags, payload).await.ok();
-                whole.and_then(|payload| read(&payload, count > 0))
-            }
-            Ok(Forwarded::NotLeader { leader: known }) => {
-                self.skip_node(leader, known);
-                None
-            }
-            Err(error) => {
-                if !matches!(classify_error(&error, true), AttemptError::Full) {
-                    self.skip_node(leader, None);
-                }
-                None
-            }
-        };
-        heard.ok_or(FeedError::Soon)
+        let response = locator.ask(leader, Class::Messages, ask).await;
+        let LeaderReply { count, flags, payload } =
+            locator.handle_response(leader, response, true).map_err(|_| FeedError::Soon)?;
+        if flags & FEED == 0 {
+            return Err(FeedError::Older);
+        }
+        let page = self.forwarder().fetch_whole(leader, flags, payload).await.ok();
+        page.and_then(|page| decode_update(&page, count > 0)).ok_or(FeedError::Soon)
     }
 
     /// Asks the followers to retain the same events, in case of a failover.
@@ -124,7 +115,7 @@ impl RemoteShard {
     }
 }
 
-fn read(payload: &Bytes, is_new: bool) -> Option<FeedUpdate> {
+fn decode_update(payload: &Bytes, is_new: bool) -> Option<FeedUpdate> {
     let FeedPage { since, upto, items } = FeedPage::decode(payload)?;
     Some(FeedUpdate {
         is_new,

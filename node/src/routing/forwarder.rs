@@ -8,9 +8,10 @@ use cairn_protocol::cluster::forward::{MORE, PeerRequest, TIMED};
 use cairn_protocol::cluster::message::{ForwardKind, Forwarded, RefusedCode};
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{NodeId, ShardId};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
+use super::compat::{NODE_REMOVED, refusal_code};
 use super::reply_parts::split_ticket;
-use super::router::NODE_REMOVED;
 use crate::raft::runtime::Instant;
 use crate::shard::batch::{Submission, Ticket};
 use crate::shard::replica::Replica;
@@ -21,6 +22,7 @@ use crate::transport::{Call, CallError, Class};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node tries to resolve an unknown outcome. Dedup records are kept much longer.
 const IN_DOUBT_TIMEOUT: Duration = Duration::from_secs(30);
+/// A gap this long between attempts means that the node was paused, and extends the deadline.
 const GRACE: Duration = Duration::from_secs(3);
 /// Timeout of a client's command. The caller stops waiting sooner if the leader is gone.
 const CLIENT_COMMAND_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
@@ -30,19 +32,47 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(8);
 /// Bytes of a large reply that are fetched before any is sent to the client.
 const PREFETCH_BYTES: usize = 64 << 20;
+/// Permits for batches in flight to the leader; slightly below the transport's limit, so that
+/// control messages always get through. A batch takes one per started `PERMIT_BYTES`.
+const PERMITS: u32 = 1000;
+const PERMIT_BYTES: usize = 64 << 10;
 
 /// The error for a batch that timed out because its leader was overloaded.
 pub(super) const LEADER_BUSY: &str =
     "TRYAGAIN this shard's leader is overloaded: retry the command";
+/// The error for a request that found no leader in time.
+pub(super) const NO_LEADER: &str =
+    "CLUSTERDOWN no leader is known for this shard: a majority of its nodes cannot be reached";
+
+/// Returns the error for the clients of a removed node.
+#[cold]
+pub(super) fn removed_error() -> String {
+    format!("CLUSTERDOWN {NODE_REMOVED}")
+}
+
+/// The fields of [`Forwarded::Done`].
+pub(super) struct LeaderReply {
+    pub count: u32,
+    pub flags: u32,
+    pub payload: Bytes,
+}
+
+/// The properties of a forwarded batch that determine how its reply is handled.
+#[derive(Clone, Copy)]
+pub(super) struct BatchKind {
+    pub is_read: bool,
+    is_transaction: bool,
+}
 
 /// Why an attempt ended without replies.
+#[derive(Debug, PartialEq, Eq)]
 pub(super) enum AttemptError {
     /// Not executed, and a retry would fail too.
-    Never(String),
-    /// Safe to retry.
-    Soon,
+    Rejected(String),
+    /// Safe to retry: no working leader was reached.
+    NoLeader,
     /// Safe to retry after a backoff: too much is in flight to the leader.
-    Full,
+    Overloaded,
     /// The request may have been executed.
     Unknown,
 }
@@ -67,6 +97,25 @@ impl RetryDeadline {
             self.until = now + GRACE;
         }
         now > self.until
+    }
+}
+
+/// Backpressure for forwarded batches: a fair semaphore.
+#[derive(Debug)]
+pub(super) struct ForwardLimit(Semaphore);
+
+impl Default for ForwardLimit {
+    fn default() -> ForwardLimit {
+        ForwardLimit(Semaphore::new(PERMITS as usize))
+    }
+}
+
+impl ForwardLimit {
+    /// Acquires the permits for a batch of `len_bytes`.
+    pub async fn take(&self, len_bytes: usize) -> Option<SemaphorePermit<'_>> {
+        let begun = u32::try_from(len_bytes / PERMIT_BYTES + 1).unwrap_or(PERMITS);
+        // The semaphore is never closed.
+        self.0.acquire_many(begun.min(PERMITS)).await.ok()
     }
 }
 
@@ -120,7 +169,7 @@ impl Forwarder<'_> {
     ) -> Result<Forwarded, CallError> {
         if let PeerRequest::Several(mut own) = ask {
             // A client has one batch at a time.
-            let own = own.pop().expect("what is packed is there");
+            let own = own.pop().expect("`pack` adds one batch");
             return self.send_coalesced(to, own).await;
         }
         let Some(transport) = self.near.transport() else {
@@ -155,14 +204,11 @@ impl Forwarder<'_> {
         &self,
         node: NodeId,
         submission: &Arc<Submission>,
-        (is_read, is_alone): (bool, bool),
-        forwarded: Forwarded,
+        BatchKind { is_read, is_transaction }: BatchKind,
+        LeaderReply { count, flags, payload }: LeaderReply,
     ) -> Result<(), AttemptError> {
-        let Forwarded::Done { count, flags, payload } = forwarded else {
-            return Err(AttemptError::Soon);
-        };
         // A transaction's replies must be split before any is sent.
-        let most = if is_alone { usize::MAX } else { PREFETCH_BYTES };
+        let most = if is_transaction { usize::MAX } else { PREFETCH_BYTES };
         let (payload, rest) = match flags & MORE {
             0 => (payload, None),
             _ => {
@@ -231,13 +277,13 @@ impl Forwarder<'_> {
         let _ = self.send(node, Class::Snapshot, PeerRequest::KeepPiece { ticket: number }).await;
     }
 
-    /// Builds the request for a batch. Also returns whether it is read-only, and whether it is a
-    /// single transaction. A small batch may be coalesced with others.
-    pub fn pack(&self, submission: &Submission, session: u64) -> (PeerRequest, (bool, bool)) {
+    /// Builds the request for a batch. A small batch may be coalesced with others.
+    pub fn pack(&self, submission: &Submission, session: u64) -> (PeerRequest, BatchKind) {
         let mut batch = submission.batch();
         self.near.assign_dedup_ids(&mut batch, false);
         let commands = batch.pack(session);
-        let kind = (commands.kind == ForwardKind::Read, commands.is_alone);
+        let is_read = commands.kind == ForwardKind::Read;
+        let kind = BatchKind { is_read, is_transaction: commands.is_alone };
         let ask = match batch.is_short() {
             true => PeerRequest::Several(vec![commands]),
             false => PeerRequest::Commands(commands),
@@ -249,31 +295,31 @@ impl Forwarder<'_> {
 /// Classifies a failed call by whether it can be retried.
 pub(super) fn classify_error(error: &CallError, is_read: bool) -> AttemptError {
     match error {
-        CallError::TooLong { .. } => AttemptError::Never(
+        CallError::TooLong { .. } => AttemptError::Rejected(
             "ERR a command is too large to forward to the leader: split it".to_owned(),
         ),
-        CallError::Refused { refused, .. } if refused.text == NODE_REMOVED => {
-            AttemptError::Never(format!("CLUSTERDOWN {NODE_REMOVED}"))
+        CallError::Refused { refused, .. } if refusal_code(refused) == RefusedCode::Removed => {
+            AttemptError::Rejected(removed_error())
         }
         CallError::Refused { refused, .. } if refused.code == RefusedCode::Malformed => {
-            AttemptError::Never(format!(
+            AttemptError::Rejected(format!(
                 "ERR the leader cannot decode this request, perhaps because it runs an older \
                  build: {}",
                 refused.text
             ))
         }
         CallError::Refused { refused, .. } if is_read && refused.code == RefusedCode::Failed => {
-            AttemptError::Never(format!("ERR {}", refused.text))
+            AttemptError::Rejected(format!("ERR {}", refused.text))
         }
         error if error.may_be_executed() && !is_read => {
             tracing::debug!("a write may have been executed: {error}");
             AttemptError::Unknown
         }
-        CallError::Full { .. } => AttemptError::Full,
+        CallError::Full { .. } => AttemptError::Overloaded,
         CallError::Refused { refused, .. } if refused.code == RefusedCode::Busy => {
-            AttemptError::Full
+            AttemptError::Overloaded
         }
-        _ => AttemptError::Soon,
+        _ => AttemptError::NoLeader,
     }
 }
 
@@ -294,4 +340,36 @@ fn split_chunk(
     let no_ticket = || CallError::BadReply { to: node, why: "no ticket".into() };
     let (number, bytes) = split_ticket(&piece).ok_or_else(no_ticket)?;
     Ok((piece.slice_ref(bytes), Some(Ticket { node, number })))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::routing::compat::removed_refusal;
+    use crate::transport::refused;
+
+    #[test]
+    fn a_removal_is_recognised_by_its_code_or_its_old_text() {
+        for refused in [refused(RefusedCode::Removed, "any text"), removed_refusal()] {
+            let error = CallError::Refused { to: NodeId(2), refused };
+            assert_eq!(classify_error(&error, false), AttemptError::Rejected(removed_error()));
+        }
+    }
+
+    #[test]
+    fn batches_take_permits_by_size() {
+        let limit = ForwardLimit::default();
+        let take = |len_bytes| limit.take(len_bytes).now_or_never().flatten();
+        let mut taken: Vec<_> = (1..PERMITS).map(|_| take(100).expect("a permit")).collect();
+        assert!(take(PERMIT_BYTES).is_none(), "it needs two");
+        let last = take(0).expect("the last");
+        assert!(take(0).is_none());
+        drop(last);
+        taken.pop();
+        assert!(take(PERMIT_BYTES).is_some());
+        taken.clear();
+        assert!(take(usize::MAX).is_some(), "alone, whatever its length");
+    }
 }

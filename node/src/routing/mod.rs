@@ -1,7 +1,8 @@
 //! Routes a client's batch to its shard's leader, local or remote, and the replies back.
 //!
 //! [`Shards`] has the route to each shard and the key ownership. A [`client::ShardClient`] passes
-//! batches to a [`router::Router`], which executes them at the leader; [`blocking`] blocks clients
+//! batches to a [`router::Router`] or, without a local replica, a [`remote::RemoteShard`]. For both,
+//! [`dispatch`] executes them at the leader that [`locator`] finds; [`blocking`] blocks clients
 //! there. [`retry`] retries batches whose outcome is unknown. [`follower_reads`] serves
 //! linearizable reads locally. [`coalesce`] coalesces the small batches of several clients.
 //!
@@ -15,10 +16,13 @@
 pub mod blocking;
 pub mod client;
 mod coalesce;
+pub mod compat;
 mod database_access;
+mod dispatch;
 pub mod feed;
 pub mod follower_reads;
 mod forwarder;
+mod locator;
 pub mod multi_shard;
 pub mod names;
 mod recency;

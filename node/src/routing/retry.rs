@@ -2,60 +2,36 @@
 //! so the shard answers those already executed from its dedup record.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use cairn_protocol::error::{Retry, retry_of};
 
-use super::forwarder::Forwarder;
-use super::remote::RemoteShard;
-use super::router::{Router, UnknownOutcome};
+use super::locator::Locator;
+use super::router::UnknownOutcome;
+use crate::ops::backoff::Backoff;
 use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
 use crate::shard::batch::Submission;
 
-/// Initial and maximum retry delay.
-const MIN_BACKOFF: Duration = Duration::from_millis(2);
-const MAX_BACKOFF: Duration = Duration::from_millis(200);
-
-/// The shard to which a batch was sent.
-#[derive(Clone, Copy)]
-pub(super) enum RetryTarget<'a> {
-    Here(&'a Router),
-    There(&'a RemoteShard),
-}
-
-impl<'a> RetryTarget<'a> {
-    fn forwarder(self) -> Forwarder<'a> {
-        match self {
-            RetryTarget::Here(router) => router.forwarder(),
-            RetryTarget::There(remote) => remote.forwarder(),
-        }
-    }
-
+impl Locator<'_> {
     /// Resolves the outcome of a submission, executing it if that has not happened.
     ///
     /// # Errors
     /// [`UnknownOutcome`]; the submission is replaced by an empty one.
-    pub(super) async fn retry(
+    pub async fn retry(
         self,
         submission: &mut Arc<Submission>,
         session: u64,
         stats: &Stats,
     ) -> Result<(), UnknownOutcome> {
-        let (line, mut pause, mut recall) = (self.forwarder(), MIN_BACKOFF, None);
+        let (line, mut backoff, mut recall) = (self.forwarder(), Backoff::request(), None);
         let mut patience = line.in_doubt_deadline();
         while !patience.has_expired(line.now()) {
             let next = Arc::clone(recall.as_ref().unwrap_or(&*submission));
             if !next.batch().has_dedup_ids() {
                 break;
             }
-            line.sleep(pause).await;
-            pause = MAX_BACKOFF.min(pause * 2);
+            line.sleep(backoff.next_delay()).await;
             next.batch().reset_for_retry();
-            let delivered = match self {
-                RetryTarget::Here(router) => router.deliver(&next, session, stats).await,
-                RetryTarget::There(remote) => remote.deliver(&next, session, stats).await,
-            };
-            if delivered.is_err() {
+            if self.deliver(&next, session, stats).await.is_err() {
                 continue;
             }
             let mut batch = next.batch();

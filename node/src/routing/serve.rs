@@ -17,9 +17,10 @@ use cairn_store::Db;
 use futures_util::future::join_all;
 use tokio::task::yield_now;
 
+use super::compat::removed_refusal;
 use super::forwarder::AttemptError;
 use super::reply_parts::REPLY_CHUNK_BYTES;
-use super::router::{NODE_REMOVED, Router};
+use super::router::Router;
 use crate::ops::count_guard::CountGuard;
 use crate::ops::entropy;
 use crate::ops::metrics::ThreadMetrics as Stats;
@@ -93,7 +94,6 @@ impl Router {
             return self.serve_waits(from, ask).await;
         }
         let _served = CountGuard::begin(&self.serving);
-        let nobody = || self.not_leader();
         match ask {
             PeerRequest::NextPiece { ticket } => self.next_chunk((from, ticket)).await,
             PeerRequest::KeepPiece { ticket } => {
@@ -109,11 +109,11 @@ impl Router {
             PeerRequest::Stuck(at) => {
                 Ok(self.replica.failures.answer_stuck_query(&self.replica, &at))
             }
-            _ if !self.replica.leads() => Ok(nobody()),
+            _ if !self.replica.leads() => Ok(self.not_leader()),
             // The sender was removed while it was down, and has no other way to find out. Other
             // shards also serve non-members.
             _ if self.replica.shard() == ShardId::FIRST && !self.replica.has_member(from) => {
-                Err(refused(RefusedCode::Malformed, NODE_REMOVED))
+                Err(removed_refusal())
             }
             PeerRequest::Recency { since_ms, from } => {
                 self.replica.wait_for_engine().await;
@@ -130,7 +130,7 @@ impl Router {
             PeerRequest::InStep { is_proven: true, .. }
                 if !self.replica.confirm_leadership().await =>
             {
-                Ok(nobody())
+                Ok(self.not_leader())
             }
             PeerRequest::InStep { upto, is_proven } => Ok(self.count_replica_acks(upto, is_proven)),
             PeerRequest::Forget { session } => {
@@ -149,7 +149,7 @@ impl Router {
                 self.serve_waits(from, ask).await
             }
             PeerRequest::Enqueue(..) | PeerRequest::Wait(_) if !self.has_majority().await => {
-                Ok(nobody())
+                Ok(self.not_leader())
             }
             PeerRequest::Enqueue(..) | PeerRequest::Wait(_) => self.serve_waits(from, ask).await,
             // These are handled by a higher layer, or above. Here they are empty batches.
@@ -184,8 +184,8 @@ impl Router {
             return Ok(self.not_leader());
         }
         match self.execute(from, &commands, stats).await {
-            Err(AttemptError::Soon | AttemptError::Full) => Ok(self.not_leader()),
-            Err(AttemptError::Never(why)) => Err(refused(RefusedCode::Malformed, why)),
+            Err(AttemptError::NoLeader | AttemptError::Overloaded) => Ok(self.not_leader()),
+            Err(AttemptError::Rejected(why)) => Err(refused(RefusedCode::Malformed, why)),
             Err(AttemptError::Unknown) => {
                 Err(refused(RefusedCode::Failed, "the outcome is unknown"))
             }
@@ -255,7 +255,7 @@ impl Router {
         match staged_in(commands) {
             None => {
                 let unpacked = submission.batch().unpack(commands, guard);
-                unpacked.map_err(|error| AttemptError::Never(error.0))?;
+                unpacked.map_err(|error| AttemptError::Rejected(error.0))?;
             }
             Some(staged) => {
                 let (replica, to) = (Arc::clone(&self.replica), Arc::clone(&submission));
@@ -271,8 +271,10 @@ impl Router {
         if !self.replica.accepts_version(needed) {
             // A new shard or leader switches to the engine version shortly.
             return Err(match self.replica.all_support_engine_v4() || !self.replica.is_in_term() {
-                true => AttemptError::Soon,
-                false => AttemptError::Never("another node has not been upgraded yet".to_owned()),
+                true => AttemptError::NoLeader,
+                false => {
+                    AttemptError::Rejected("another node has not been upgraded yet".to_owned())
+                }
             });
         }
         if self.replica.paging.is_on() && submission.batch().is_read_only() {
@@ -403,10 +405,10 @@ fn unpack_staged(
     batch: &mut Batch,
 ) -> Result<(), AttemptError> {
     let ops = replica.read_data().staged_operations(staged);
-    let ops = ops.map_err(|damage| AttemptError::Never(format!("CORRUPT {damage}")))?;
-    let ops = ops.ok_or_else(|| AttemptError::Never(LOST_STAGE.to_owned()))?;
+    let ops = ops.map_err(|damage| AttemptError::Rejected(format!("CORRUPT {damage}")))?;
+    let ops = ops.ok_or_else(|| AttemptError::Rejected(LOST_STAGE.to_owned()))?;
     let unpacked = batch.unpack(&with_staged(commands, &ops), guard);
-    unpacked.map_err(|error| AttemptError::Never(error.0))?;
+    unpacked.map_err(|error| AttemptError::Rejected(error.0))?;
     batch.set_staged(staged.id);
     Ok(())
 }

@@ -16,6 +16,7 @@ use cairn_protocol::ids::{LogIndex, NodeId};
 use cairn_protocol::op::OpRef;
 
 use super::router::{Router, UnknownOutcome};
+use crate::ops::backoff::Backoff;
 use crate::shard::batch::answer::{Answer, Part};
 use crate::shard::batch::{Batch, Submission};
 use crate::shard::replica::Role;
@@ -29,7 +30,6 @@ pub(super) const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(500);
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between checks for silent nodes.
 const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-const PAUSE: Duration = Duration::from_millis(2);
 
 /// Results of [`PeerRequest::Withdraw`]: no delivery, a delivery, or unknown.
 const NOT_DELIVERED: u32 = 0;
@@ -97,7 +97,7 @@ impl Router {
 
     /// Returns the wait queue for the node that owns `wait`, or `None` if this node does not lead.
     async fn queue_of(&self, from: NodeId, wait: u64) -> Option<WaitQueueId> {
-        let (replica, start) = (&self.replica, self.now());
+        let (replica, start, mut backoff) = (&self.replica, self.now(), Backoff::fast());
         loop {
             let term = replica.view().term();
             if !replica.leads() || self.now() - start > self.request_timeout() {
@@ -106,7 +106,7 @@ impl Router {
             if let Some(line) = replica.waiters.touch_node(from, wait, term, self.now()) {
                 return Some(line);
             }
-            self.sleep(PAUSE).await;
+            self.sleep(backoff.next_delay()).await;
         }
     }
 
@@ -202,7 +202,7 @@ impl Router {
     ) -> Result<Forwarded, Refused> {
         let (replica, waiters) = (&self.replica, &self.replica.waiters);
         waiters.deliveries().acknowledge(from, wait, received);
-        let until = self.now() + LONG_POLL_TIMEOUT;
+        let (until, mut backoff) = (self.now() + LONG_POLL_TIMEOUT, Backoff::fast());
         loop {
             let news = waiters.changed();
             let line = match replica.leads() && !self.is_own(from) {
@@ -233,7 +233,7 @@ impl Router {
             } else if self.now() >= until {
                 return Ok(self.not_leader());
             }
-            let pause = if line.is_some() { until - self.now() } else { PAUSE };
+            let pause = if line.is_some() { until - self.now() } else { backoff.next_delay() };
             tokio::select! {
                 biased;
                 () = news => {}

@@ -9,10 +9,12 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use cairn_protocol::ids::{NodeId, ShardId};
+use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::{ShardMap, Unit};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
+use super::locator::Locator;
 use super::remote::RemoteShard;
 use super::router::{Router, UnknownOutcome};
 use crate::ops::metrics::ThreadMetrics as Stats;
@@ -45,6 +47,14 @@ impl ShardRoute {
         match self {
             ShardRoute::Here(router) => Some(router.replica()),
             ShardRoute::There(_) => None,
+        }
+    }
+
+    #[inline]
+    pub(super) fn locator(&self) -> Locator<'_> {
+        match self {
+            ShardRoute::Here(router) => Locator::Raft(router),
+            ShardRoute::There(remote) => Locator::Hints(remote),
         }
     }
 
@@ -86,15 +96,23 @@ impl ShardRoute {
         may
     }
 
-    /// As [`Router::fetch_rest`].
+    /// Registers `session`'s WATCH at the leader, waiting for one if needed; `is_first` replaces
+    /// earlier keys. On false, its transaction must abort.
+    pub async fn watch(&self, session: u64, db: u64, argv: Argv<'_>, is_first: bool) -> bool {
+        self.locator().watch(session, db, argv, is_first).await
+    }
+
+    /// Clears `session`'s WATCH at the leader.
+    pub async fn unwatch(&self, session: u64) {
+        self.locator().unwatch(session).await;
+    }
+
+    /// Fetches a reply's next chunk, and the ticket for the rest.
     ///
     /// # Errors
     /// The rest is unavailable. The commands were still executed.
     pub async fn fetch_rest(&self, from: Ticket) -> Result<(Bytes, Option<Ticket>), CallError> {
-        match self {
-            ShardRoute::Here(router) => router.fetch_rest(from).await,
-            ShardRoute::There(remote) => remote.fetch_rest(from).await,
-        }
+        self.locator().forwarder().fetch_rest(from).await
     }
 
     /// Fetches the rest of a reply from the node that holds it, and appends it to `out`.
@@ -114,12 +132,10 @@ impl ShardRoute {
         Ok(())
     }
 
-    /// See [`Router::keep_reply_alive`].
+    /// Sleeps, then sends a keepalive for the rest of a reply. Call in a loop while the client
+    /// reads the earlier part.
     pub async fn keep_reply_alive(&self, rest: Ticket) {
-        match self {
-            ShardRoute::Here(router) => router.keep_reply_alive(rest).await,
-            ShardRoute::There(remote) => remote.keep_reply_alive(rest).await,
-        }
+        self.locator().forwarder().keep_reply_alive(rest).await;
     }
 }
 

@@ -29,6 +29,7 @@ use cairn_store::{Db, log};
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 
+use super::ShardRoute;
 use super::remote::RemoteShard;
 use super::router::Router;
 use crate::ops::config::{Durability, Reads};
@@ -866,6 +867,33 @@ fn a_node_without_a_replica_tells_a_busy_leader_from_none() {
     scene.peer_behaviour().gone.extend(OTHERS);
     let reply = write();
     assert!(reply.starts_with("-CLUSTERDOWN"), "{reply}");
+}
+
+#[test]
+fn a_batch_switches_to_a_replica_that_is_added_during_its_search() {
+    let scene = Scenario::new();
+    scene.lead();
+    let remote = RemoteShard::new(ShardId(3), Arc::clone(&scene.replica));
+    remote.set_replicas(&OTHERS, None);
+    scene.peer_behaviour().busy.extend(OTHERS);
+    let (mut submission, argv) = (Submission::new(), [&b"SET"[..], b"k", b"v"]);
+    submission.batch().push_write(CommandId::Set.spec(), 0, Argv::from(&argv), false);
+    let mut run = Box::pin(remote.run(&mut submission, 1, &scene.stats));
+    assert_eq!(scene.wait(Duration::from_millis(50), &mut run), None);
+    assert_eq!(remote.leader(), OTHERS[0], "an overloaded leader is not skipped");
+    remote.set_replicas(&OTHERS, Some(&scene.router));
+    assert_eq!(scene.wait(SOON, run), Some(Ok(())));
+    assert_eq!(scene.value("k"), b"$1\r\nv\r\n");
+}
+
+#[test]
+fn a_watch_with_an_unknown_outcome_is_not_resent_and_skips_the_node() {
+    let scene = Scenario::new();
+    let remote = Arc::new(RemoteShard::new(ShardId(3), Arc::clone(&scene.replica)));
+    remote.set_replicas(&OTHERS, None);
+    let (route, argv) = (ShardRoute::There(remote), [&b"WATCH"[..], b"k"]);
+    assert_eq!(scene.wait(SOON, route.watch(17, 0, Argv::from(&argv), true)), Some(false));
+    assert_eq!(route.leader(), Some(OTHERS[1]));
 }
 
 /// An uncommitted proposal would have an unknown outcome. After a long time without a quorum,

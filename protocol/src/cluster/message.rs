@@ -446,6 +446,9 @@ pub enum RefusedCode {
     Unavailable,
     /// Processing the request failed.
     Failed,
+    /// The sender was removed from the cluster. Older builds cannot decode this code, so it must
+    /// not be sent while they are supported.
+    Removed,
 }
 
 /// A rejection, sent instead of a reply.

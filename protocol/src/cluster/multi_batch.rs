@@ -24,7 +24,7 @@ const BATCH_HEADER_BYTES: usize = 22;
 const OUTCOME_HEADER_BYTES: usize = 17;
 
 /// Indexed by wire value.
-const CODES: [RefusedCode; 7] = [
+const CODES: [RefusedCode; 8] = [
     RefusedCode::Version,
     RefusedCode::Cluster,
     RefusedCode::Identity,
@@ -32,6 +32,7 @@ const CODES: [RefusedCode; 7] = [
     RefusedCode::Busy,
     RefusedCode::Unavailable,
     RefusedCode::Failed,
+    RefusedCode::Removed,
 ];
 
 /// The outcome of one client's batch.

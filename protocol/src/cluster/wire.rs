@@ -546,6 +546,7 @@ choice! {
         4 => Busy,
         5 => Unavailable,
         6 => Failed,
+        7 => Removed,
     }
 }
 

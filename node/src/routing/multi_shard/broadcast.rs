@@ -13,9 +13,8 @@ use cairn_store::databases::unit_at;
 
 use super::super::router::UnknownOutcome;
 use super::super::{RoutingTable, ShardRoute};
-use super::{
-    CommandPart, Fanout, MIGRATION_RETRY_DELAY, MIGRATION_TIMEOUT, MergedReply, ShardReply,
-};
+use super::{CommandPart, Fanout, MIGRATION_TIMEOUT, MergedReply, ShardReply};
+use crate::ops::backoff::Backoff;
 use crate::ops::{clock, entropy};
 use crate::shard::batch::error_code;
 
@@ -59,7 +58,7 @@ impl Fanout<'_> {
         let mut replies = self.ask_all(spec, &parts).await?;
         // A shard in a migration cutover is retried afterwards. Keys that moved meanwhile may be
         // missed, so a flush goes to all shards twice.
-        let start = clock::now();
+        let (start, mut backoff) = (clock::now(), Backoff::fast());
         let is_flush = merge == Merge::Ok && self.shards.table().is_moving;
         let mut is_due = is_flush;
         while start.elapsed() < MIGRATION_TIMEOUT {
@@ -71,7 +70,7 @@ impl Fanout<'_> {
                 break;
             }
             is_due = is_flush && again.iter().any(|(answered, _)| answered.is_elsewhere);
-            tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
+            backoff.wait().await;
             let again: Vec<CommandPart> = again.into_iter().map(|(_, part)| part).collect();
             replies.extend(self.ask_all(spec, &again).await?);
             parts.extend(again);
@@ -106,7 +105,7 @@ impl Fanout<'_> {
             };
             (unit, words[1]) = (next, from.to_string().into_bytes());
         }
-        let start = clock::now();
+        let (start, mut backoff) = (clock::now(), Backoff::fast());
         loop {
             let table = self.shards.table();
             let way = table.route(table.holder(unit)).ok_or(UnknownOutcome)?;
@@ -124,7 +123,7 @@ impl Fanout<'_> {
             if start.elapsed() > MIGRATION_TIMEOUT {
                 return Ok(MergedReply::Refused(WireError::TryAgain));
             }
-            tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
+            backoff.wait().await;
         }
     }
 
@@ -185,13 +184,13 @@ impl Fanout<'_> {
         spec: &'static Spec,
         parts: Vec<CommandPart>,
     ) -> Result<Option<Vec<Vec<u8>>>, UnknownOutcome> {
-        let start = clock::now();
+        let (start, mut backoff) = (clock::now(), Backoff::fast());
         while start.elapsed() < MIGRATION_TIMEOUT {
             let replies = self.ask_all(spec, &parts).await?;
             if !replies.iter().any(|answered| answered.is_elsewhere) {
                 return Ok(Some(replies.into_iter().map(|answered| answered.reply).collect()));
             }
-            tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
+            backoff.wait().await;
         }
         Ok(None)
     }

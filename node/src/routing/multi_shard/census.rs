@@ -15,7 +15,8 @@ use futures_util::future::join_all;
 use super::super::ShardRoute;
 use super::super::router::UnknownOutcome;
 use super::broadcast::merged;
-use super::{Fanout, MIGRATION_RETRY_DELAY, MIGRATION_TIMEOUT, MergedReply, ShardReply};
+use super::{Fanout, MIGRATION_TIMEOUT, MergedReply, ShardReply};
+use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 
 /// One shard's reply and the slot ranges that it covers; none for an error.
@@ -41,7 +42,7 @@ impl Fanout<'_> {
         argv: Argv<'_>,
         merge: Merge,
     ) -> Result<MergedReply, UnknownOutcome> {
-        let start = clock::now();
+        let (start, mut backoff) = (clock::now(), Backoff::fast());
         while start.elapsed() < MIGRATION_TIMEOUT {
             let ways = self.database_routes();
             let shares = join_all(ways.iter().map(|way| self.share_of(way, spec, argv))).await;
@@ -53,7 +54,7 @@ impl Fanout<'_> {
             {
                 return Ok(merged(merge, shares.into_iter().map(|share| share.reply).collect()));
             }
-            tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
+            backoff.wait().await;
         }
         Ok(MergedReply::Refused(WireError::TryAgain))
     }

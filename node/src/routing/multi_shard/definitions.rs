@@ -13,13 +13,12 @@ use futures_util::future::join_all;
 
 use super::super::ShardRoute;
 use super::super::router::UnknownOutcome;
-use super::{
-    CommandPart, Fanout, MIGRATION_RETRY_DELAY, MIGRATION_TIMEOUT, MergedReply, ShardReply,
-};
+use super::{CommandPart, Fanout, MIGRATION_TIMEOUT, MergedReply, ShardReply};
+use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 
 /// How long FT.CREATE and FT.ALTER wait for the backfill, since libraries search right afterwards.
-const BACKFILL_WAIT: Duration = Duration::from_secs(2);
+const BACKFILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Fanout<'_> {
     /// Applies a definition change on all shards of the database.
@@ -39,10 +38,11 @@ impl Fanout<'_> {
             let is_filling = |it: &ShardReply| {
                 IndexSurvey::read(&it.reply).is_some_and(|it| it.is_backfilling())
             };
-            while start.elapsed() < BACKFILL_WAIT
+            let mut backoff = Backoff::request();
+            while start.elapsed() < BACKFILL_TIMEOUT
                 && asker.survey(&self.database_routes(), &question).await?.iter().any(is_filling)
             {
-                tokio::time::sleep(10 * MIGRATION_RETRY_DELAY).await;
+                backoff.wait().await;
             }
         }
         Ok(MergedReply::One(reply))
@@ -53,7 +53,7 @@ impl Fanout<'_> {
         &self,
         change: &mut Redefinition,
     ) -> Result<Option<Vec<u8>>, UnknownOutcome> {
-        let mut last_step = clock::now();
+        let (mut last_step, mut backoff) = (clock::now(), Backoff::fast());
         while last_step.elapsed() < MIGRATION_TIMEOUT {
             let ways = self.database_routes();
             let answers = self.survey(&ways, &change.survey_args()).await?;
@@ -74,8 +74,8 @@ impl Fanout<'_> {
                 return Ok(Some(reply));
             }
             match has_stepped {
-                true => last_step = clock::now(),
-                false => tokio::time::sleep(MIGRATION_RETRY_DELAY).await,
+                true => (last_step, backoff) = (clock::now(), Backoff::fast()),
+                false => backoff.wait().await,
             }
         }
         Ok(None)
@@ -135,6 +135,7 @@ impl Fanout<'_> {
         let has_keys = |it: &ShardReply| {
             !it.is_elsewhere && IndexSurvey::read(&it.reply).is_none_or(|survey| survey.has_keys())
         };
+        let mut backoff = Backoff::fast();
         while start.elapsed() < MIGRATION_TIMEOUT {
             for way in self.database_routes() {
                 if self.survey(std::slice::from_ref(&way), &question).await?.iter().any(has_keys) {
@@ -145,7 +146,7 @@ impl Fanout<'_> {
                     }
                 }
             }
-            tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
+            backoff.wait().await;
         }
         Ok(MergedReply::Refused(WireError::TryAgain))
     }

@@ -16,9 +16,8 @@ use futures_util::future::join_all;
 
 use super::super::RoutingTable;
 use super::super::router::UnknownOutcome;
-use super::{
-    CommandPart, Fanout, MIGRATION_RETRY_DELAY, MIGRATION_TIMEOUT, MergedReply, ShardReply,
-};
+use super::{CommandPart, Fanout, MIGRATION_TIMEOUT, MergedReply, ShardReply};
+use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 
 /// Maximum keys per part.
@@ -43,7 +42,7 @@ impl Fanout<'_> {
         argv: Argv<'_>,
         merge: Merge,
     ) -> Result<MergedReply, UnknownOutcome> {
-        let start = clock::now();
+        let (start, mut backoff) = (clock::now(), Backoff::fast());
         if !(argv.len() - 1).is_multiple_of(args_per_key(spec)) {
             return Ok(MergedReply::Refused(WireError::WrongArity(spec.name)));
         }
@@ -96,7 +95,7 @@ impl Fanout<'_> {
                 if start.elapsed() > MIGRATION_TIMEOUT {
                     return Ok(MergedReply::Refused(WireError::TryAgain));
                 }
-                tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
+                backoff.wait().await;
             }
         }
         Ok(match merge {

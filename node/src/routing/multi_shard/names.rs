@@ -11,7 +11,8 @@ use cairn_protocol::slot_map::Unit;
 use cairn_protocol::{WireError, database_name};
 use futures_util::future::join_all;
 
-use super::{Fanout, MIGRATION_RETRY_DELAY, MIGRATION_TIMEOUT};
+use super::{Fanout, MIGRATION_TIMEOUT};
+use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::routing::ShardRoute;
 use crate::shard::batch::Batch;
@@ -96,6 +97,7 @@ impl Fanout<'_> {
         let (start, first) = (clock::now(), ShardRoute::Here(Arc::clone(self.shards.first())));
         let unit = |at: usize| Unit::of_family(questions[at].db);
         open.iter().for_each(|&at| answers[at] = Err(NO_ANSWER));
+        let mut backoff = Backoff::fast();
         while !open.is_empty() && start.elapsed() < MIGRATION_TIMEOUT {
             let (table, mut parts) = (self.shards.table(), BTreeMap::<_, Vec<usize>>::new());
             open.drain(..).for_each(|at| parts.entry(table.holder(unit(at))).or_default().push(at));
@@ -121,7 +123,7 @@ impl Fanout<'_> {
                 }
             }
             if !open.is_empty() {
-                tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
+                backoff.wait().await;
             }
         }
     }

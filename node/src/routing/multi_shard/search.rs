@@ -6,7 +6,8 @@ use cairn_protocol::resp::Argv;
 
 use super::super::ShardRoute;
 use super::super::router::UnknownOutcome;
-use super::{CommandPart, Fanout, MIGRATION_RETRY_DELAY, MIGRATION_TIMEOUT, MergedReply};
+use super::{CommandPart, Fanout, MIGRATION_TIMEOUT, MergedReply};
+use crate::ops::backoff::Backoff;
 use crate::ops::{clock, entropy};
 
 /// Partial results above this size are merged on a blocking thread.
@@ -46,6 +47,7 @@ impl Fanout<'_> {
     ) -> Result<SearchOutcome, UnknownOutcome> {
         let (mut inquiry, start) =
             (DistributedSearch::new(spec, self.db, argv, readable), clock::now());
+        let mut backoff = Backoff::fast();
         loop {
             let ways = self.database_routes();
             let words = inquiry.shard_args(ways.len());
@@ -70,7 +72,7 @@ impl Fanout<'_> {
             match progress {
                 SearchProgress::Again => {}
                 SearchProgress::Unsettled(_) if start.elapsed() < MIGRATION_TIMEOUT => {
-                    tokio::time::sleep(MIGRATION_RETRY_DELAY).await
+                    backoff.wait().await
                 }
                 SearchProgress::Unsettled(error) => {
                     return Ok(SearchOutcome::Answered(MergedReply::Refused(error)));

@@ -255,7 +255,8 @@ fn leader() -> impl Strategy<Value = Option<NodeId>> {
 }
 
 fn small_replies() -> impl Strategy<Value = Reply> {
-    let codes = [RefusedCode::Version, RefusedCode::Cluster, RefusedCode::Failed];
+    let codes =
+        [RefusedCode::Version, RefusedCode::Cluster, RefusedCode::Failed, RefusedCode::Removed];
     let refused = (prop::sample::select(codes.to_vec()), text())
         .prop_map(|(code, text)| Reply::Refused(Refused { code, text }));
     let joined = prop_oneof![
