@@ -122,11 +122,11 @@ impl Client {
         let mut attempts = RetryState::new(self.options(), request.effect);
         let mut in_doubt = None;
         while last.next != NextAction::Answer {
-            let goes_on = last.next != NextAction::GiveUp
+            let should_retry = last.next != NextAction::GiveUp
                 && attempts.back_off(last.outcome.as_ref().err()).await;
             match last.next {
-                NextAction::Repeat if goes_on => in_doubt = Some(last),
-                _ if goes_on => {}
+                NextAction::Repeat if should_retry => in_doubt = Some(last),
+                _ if should_retry => {}
                 NextAction::Repeat => break,
                 _ => return in_doubt.unwrap_or(last).outcome,
             }

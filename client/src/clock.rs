@@ -21,8 +21,8 @@ pub(crate) struct Clock {
     /// Cluster time in µs, and the local time of that reading. `None` while `CAIRN.ONCE` is
     /// unavailable.
     reading: Option<(u64, Instant)>,
-    asked: Instant,
-    is_asking: bool,
+    last_refresh: Instant,
+    is_refreshing: bool,
 }
 
 impl Clock {
@@ -33,7 +33,7 @@ impl Clock {
         {
             return None;
         }
-        let mut clock = Self { reading: None, asked: now, is_asking: false };
+        let mut clock = Self { reading: None, last_refresh: now, is_refreshing: false };
         clock.set(reply, now);
         Some(clock)
     }
@@ -47,17 +47,17 @@ impl Clock {
     pub(crate) fn begin_refresh(&mut self, now: Instant) -> bool {
         let period =
             if self.reading.is_some() { REFRESH_INTERVAL } else { UNAVAILABLE_REFRESH_INTERVAL };
-        if now - self.asked < period || mem::replace(&mut self.is_asking, true) {
+        if now - self.last_refresh < period || mem::replace(&mut self.is_refreshing, true) {
             return false;
         }
-        self.asked = now;
+        self.last_refresh = now;
         true
     }
 
     pub(crate) fn set(&mut self, reply: &Value, now: Instant) {
-        self.is_asking = false;
+        self.is_refreshing = false;
         if let Value::Int(time_us @ 0..) = *reply
-            && (self.reading.is_none() || now - self.asked < DELAY_MAX)
+            && (self.reading.is_none() || now - self.last_refresh < DELAY_MAX)
         {
             self.reading = Some((time_us as u64, now));
         }

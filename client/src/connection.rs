@@ -55,7 +55,7 @@ struct Submission {
 struct ConnectionShared {
     /// Backpressure: bounds the queued and in-flight commands, so the channel can be unbounded.
     /// Permits are released with the reply, even if the caller has cancelled.
-    room: Semaphore,
+    queue_permits: Semaphore,
     capacity: usize,
     is_usable: AtomicBool,
     /// Number of requests completed by the last socket read.
@@ -82,7 +82,7 @@ impl Connection {
     pub(crate) fn start(mut socket: Socket, capacity: usize) -> Self {
         let capacity = capacity.clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize));
         let shared = Arc::new(ConnectionShared {
-            room: Semaphore::new(capacity),
+            queue_permits: Semaphore::new(capacity),
             capacity,
             is_usable: AtomicBool::new(true),
             answered: AtomicUsize::new(0),
@@ -152,10 +152,11 @@ impl Connection {
     pub(crate) async fn send(&self, request: Arc<Request>, stamp: Option<Stamp>) -> Outcome {
         let Handle { submit, shared, .. } = &*self.handle;
         let permits = request.cmds().len().min(shared.capacity) as u32;
-        let room = shared.room.acquire_many(permits).await.map_err(|_| Error::NotSent)?;
+        let queue_permits =
+            shared.queue_permits.acquire_many(permits).await.map_err(|_| Error::NotSent)?;
         let (reply, replies) = oneshot::channel();
         submit.send(Submission { request, stamp, reply }).map_err(|_| Error::NotSent)?;
-        room.forget();
+        queue_permits.forget();
         replies.await.unwrap_or(Err(Error::NotSent))
     }
 }
@@ -188,7 +189,7 @@ async fn run(
     let Err(error) = ended else { return };
     tracing::info!(%error, "a connection has ended");
     shared.is_usable.store(false, Relaxed);
-    shared.room.close();
+    shared.queue_permits.close();
     submissions.close();
     {
         let mut state = lock(&shared.state);
@@ -263,6 +264,6 @@ fn deliver(incoming: &mut Incoming, shared: &ConnectionShared) -> Result<(), Err
         }
     }
     shared.answered.store(answered, Relaxed);
-    shared.room.add_permits(permits);
+    shared.queue_permits.add_permits(permits);
     Ok(())
 }

@@ -87,11 +87,11 @@ impl Incoming {
             self.buf.shrink_to(READ_BYTES * 4);
         }
         self.buf.reserve(READ_BYTES);
-        let (room, into) = match &mut self.long {
+        let (max_bytes, into) = match &mut self.long {
             Some((bytes, len)) => (*len - bytes.len(), bytes),
             None => (usize::MAX, &mut self.buf),
         };
-        match self.reader.read_buf(&mut into.limit(room)).await.map_err(connection_lost)? {
+        match self.reader.read_buf(&mut into.limit(max_bytes)).await.map_err(connection_lost)? {
             0 => Err(connection_lost(io::ErrorKind::UnexpectedEof.into())),
             _ => Ok(()),
         }

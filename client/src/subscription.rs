@@ -146,9 +146,9 @@ async fn resubscribe(hosts: &Arc<Hosts>, topics: &Topics) -> Result<(Socket, Vec
             Err(error) => error,
             listening => return listening,
         };
-        let is_passing = matches!(error, Error::ConnectionLost(_) | Error::Timeout)
+        let is_transient = matches!(error, Error::ConnectionLost(_) | Error::Timeout)
             || matches!(error.action(), Action::Refresh | Action::Retry);
-        if !is_passing {
+        if !is_transient {
             return Err(error);
         }
         sleep(pause).await;

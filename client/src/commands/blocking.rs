@@ -38,7 +38,7 @@ use crate::dedicated::Undo;
 use crate::error::Error;
 use crate::reply::{FromValue, List, Pairs, read};
 
-/// `patience` is the blocking timeout, with millisecond precision; `None` blocks indefinitely.
+/// `timeout` is the blocking timeout, with millisecond precision; `None` blocks indefinitely.
 /// [`Options::reply_timeout`](crate::Options::reply_timeout) applies on top of it.
 ///
 /// # Errors
@@ -50,20 +50,20 @@ impl Client {
     pub async fn blpop(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<Option<(Vec<u8>, Vec<u8>)>, Error> {
-        let cmd = Cmd::new("BLPOP").args(keys).arg(seconds(patience));
-        self.wait(cmd, patience, |reply| push_back("LPUSH", reply)).await
+        let cmd = Cmd::new("BLPOP").args(keys).arg(seconds(timeout));
+        self.wait(cmd, timeout, |reply| push_back("LPUSH", reply)).await
     }
 
     /// BRPOP: like [`Client::blpop`], but pops the last element.
     pub async fn brpop(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<Option<(Vec<u8>, Vec<u8>)>, Error> {
-        let cmd = Cmd::new("BRPOP").args(keys).arg(seconds(patience));
-        self.wait(cmd, patience, |reply| push_back("RPUSH", reply)).await
+        let cmd = Cmd::new("BRPOP").args(keys).arg(seconds(timeout));
+        self.wait(cmd, timeout, |reply| push_back("RPUSH", reply)).await
     }
 
     /// BLMPOP: pops up to `count` elements from the first non-empty list. Returns the key and the
@@ -73,15 +73,15 @@ impl Client {
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
         end: End,
         count: u64,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<Option<(Vec<u8>, Vec<Vec<u8>>)>, Error> {
-        let cmd = with_keys(Cmd::new("BLMPOP").arg(seconds(patience)), keys);
+        let cmd = with_keys(Cmd::new("BLMPOP").arg(seconds(timeout)), keys);
         let cmd = cmd.arg(end.word()).arg("COUNT").uint(count);
         let undo: Undo = match end {
             End::Left => |reply| push_all_back("LPUSH", reply),
             End::Right => |reply| push_all_back("RPUSH", reply),
         };
-        let popped: Option<(Vec<u8>, List<_>)> = self.wait(cmd, patience, undo).await?;
+        let popped: Option<(Vec<u8>, List<_>)> = self.wait(cmd, timeout, undo).await?;
         Ok(popped.map(|(key, elements)| (key, elements.0)))
     }
 
@@ -93,10 +93,10 @@ impl Client {
         destination: impl AsRef<[u8]>,
         from: End,
         to: End,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<Option<Vec<u8>>, Error> {
         let cmd = Cmd::new("BLMOVE").arg(source).arg(destination).arg(from.word()).arg(to.word());
-        self.wait(cmd.arg(seconds(patience)), patience, |_| None).await
+        self.wait(cmd.arg(seconds(timeout)), timeout, |_| None).await
     }
 
     /// BLMOVEM: like [`Client::lmove_many`], but waits for enough elements. The result is empty on
@@ -108,11 +108,11 @@ impl Client {
         from: End,
         to: End,
         how: MoveOptions,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<Vec<Vec<u8>>, Error> {
         let cmd = Cmd::new("BLMOVEM").arg(source).arg(destination).arg(from.word()).arg(to.word());
-        let cmd = how.add_to(cmd.arg(seconds(patience)));
-        let moved: Option<List<_>> = self.wait(cmd, patience, |_| None).await?;
+        let cmd = how.add_to(cmd.arg(seconds(timeout)));
+        let moved: Option<List<_>> = self.wait(cmd, timeout, |_| None).await?;
         Ok(moved.map(|list| list.0).unwrap_or_default())
     }
 
@@ -121,32 +121,32 @@ impl Client {
     pub async fn bzpop_min(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<Option<(Vec<u8>, Scored)>, Error> {
-        self.bzpop("BZPOPMIN", keys, patience).await
+        self.bzpop("BZPOPMIN", keys, timeout).await
     }
 
     /// BZPOPMAX: like [`Client::bzpop_min`], but pops the member with the highest score.
     pub async fn bzpop_max(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<Option<(Vec<u8>, Scored)>, Error> {
-        self.bzpop("BZPOPMAX", keys, patience).await
+        self.bzpop("BZPOPMAX", keys, timeout).await
     }
 
     async fn bzpop(
         &self,
         name: &str,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<Option<(Vec<u8>, Scored)>, Error> {
-        let cmd = Cmd::new(name).args(keys).arg(seconds(patience));
+        let cmd = Cmd::new(name).args(keys).arg(seconds(timeout));
         let undo = |reply: Value| {
             let Popped { key, member, score } = read(reply).ok()?;
             Some(add_back(key, [(member, score)]))
         };
-        let popped: Option<Popped> = self.wait(cmd, patience, undo).await?;
+        let popped: Option<Popped> = self.wait(cmd, timeout, undo).await?;
         Ok(popped.map(|popped| (popped.key, (popped.member, popped.score))))
     }
 
@@ -157,15 +157,15 @@ impl Client {
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
         end: ZEnd,
         count: u64,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<Option<(Vec<u8>, Vec<Scored>)>, Error> {
-        let cmd = with_keys(Cmd::new("BZMPOP").arg(seconds(patience)), keys);
+        let cmd = with_keys(Cmd::new("BZMPOP").arg(seconds(timeout)), keys);
         let cmd = cmd.arg(end.word()).arg("COUNT").uint(count);
         let undo = |reply: Value| {
             let (key, members): (Vec<u8>, Pairs<Vec<u8>, f64>) = read(reply).ok()?;
             Some(add_back(key, members.0))
         };
-        let popped: Option<(Vec<u8>, Pairs<_, _>)> = self.wait(cmd, patience, undo).await?;
+        let popped: Option<(Vec<u8>, Pairs<_, _>)> = self.wait(cmd, timeout, undo).await?;
         Ok(popped.map(|(key, members)| (key, members.0)))
     }
 
@@ -178,17 +178,17 @@ impl Client {
     async fn wait<T: FromValue>(
         &self,
         cmd: Cmd,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
         undo: Undo,
     ) -> Result<T, Error> {
-        let limit = patience.zip(self.options().reply_timeout);
+        let limit = timeout.zip(self.options().reply_timeout);
         self.call_dedicated(cmd, limit.map(|(wait, reply)| wait.saturating_add(reply)), undo).await
     }
 }
 
 /// Formats a timeout argument in seconds, where 0 means no timeout.
-fn seconds(patience: Option<Duration>) -> String {
-    let ms = patience.map_or(0, |patience| millis(patience).max(1));
+fn seconds(timeout: Option<Duration>) -> String {
+    let ms = timeout.map_or(0, |timeout| millis(timeout).max(1));
     format!("{}.{:03}", ms / 1000, ms % 1000)
 }
 
@@ -254,8 +254,8 @@ mod tests {
             (Some(Duration::from_micros(1500)), "0.002"),
             (Some(Duration::from_millis(61_250)), "61.250"),
         ];
-        for (patience, wanted) in rows {
-            assert_eq!(seconds(patience), wanted, "{patience:?}");
+        for (timeout, wanted) in rows {
+            assert_eq!(seconds(timeout), wanted, "{timeout:?}");
         }
     }
 

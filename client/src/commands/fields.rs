@@ -62,14 +62,14 @@ impl Client {
             Expiry::AtMs(at) => Cmd::new("HPEXPIREAT").arg(key).uint(at),
         };
         let cmd = add_fields(condition.add_to(cmd), fields);
-        let List(told) = self.call::<List<i64>>(cmd).await?;
-        let became = |told| match told {
+        let List(codes) = self.call::<List<i64>>(cmd).await?;
+        let became = |code| match code {
             ..=-1 => FieldExpiry::Missing,
             0 => FieldExpiry::Unchanged,
             1 => FieldExpiry::Set,
             _ => FieldExpiry::Deleted,
         };
-        Ok(told.into_iter().map(became).collect())
+        Ok(codes.into_iter().map(became).collect())
     }
 
     /// HPTTL: returns each field's TTL, with millisecond precision.
@@ -79,13 +79,13 @@ impl Client {
         fields: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Vec<Ttl>, Error> {
         let cmd = add_fields(Cmd::new("HPTTL").arg(key), fields);
-        let List(told) = self.call::<List<i64>>(cmd).await?;
-        let left = |told| match told {
+        let List(codes) = self.call::<List<i64>>(cmd).await?;
+        let left = |code| match code {
             ..=-2 => Ttl::Missing,
             -1 => Ttl::Unlimited,
             left => Ttl::Left(Duration::from_millis(left as u64)),
         };
-        Ok(told.into_iter().map(left).collect())
+        Ok(codes.into_iter().map(left).collect())
     }
 
     /// HPEXPIRETIME: returns each field's expiry time in ms since the Unix epoch, or `None` if the
@@ -96,8 +96,8 @@ impl Client {
         fields: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Vec<Option<u64>>, Error> {
         let cmd = add_fields(Cmd::new("HPEXPIRETIME").arg(key), fields);
-        let List(told) = self.call::<List<i64>>(cmd).await?;
-        Ok(told.into_iter().map(|at| u64::try_from(at).ok()).collect())
+        let List(codes) = self.call::<List<i64>>(cmd).await?;
+        Ok(codes.into_iter().map(|at| u64::try_from(at).ok()).collect())
     }
 
     /// HPERSIST: returns whether each field's TTL was removed.
@@ -107,8 +107,8 @@ impl Client {
         fields: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Vec<bool>, Error> {
         let cmd = add_fields(Cmd::new("HPERSIST").arg(key), fields);
-        let List(told) = self.call::<List<i64>>(cmd).await?;
-        Ok(told.into_iter().map(|told| told == 1).collect())
+        let List(codes) = self.call::<List<i64>>(cmd).await?;
+        Ok(codes.into_iter().map(|code| code == 1).collect())
     }
 
     /// HGETEX: returns each field's value (`None` if missing), and sets or removes its TTL.

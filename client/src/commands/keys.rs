@@ -219,14 +219,14 @@ impl Client {
         expiry: Option<Expiry>,
         replace: bool,
     ) -> Result<(), Error> {
-        let (time, is_moment) = match expiry {
+        let (time, is_absolute) = match expiry {
             None => (0, false),
             // 0 would mean no expiry.
             Some(Expiry::In(time)) => (millis(time).max(1), false),
             Some(Expiry::AtMs(at)) => (at.max(1), true),
         };
         let cmd = Cmd::new("RESTORE").arg(key).uint(time).arg(payload);
-        self.call(cmd.flag("REPLACE", replace).flag("ABSTTL", is_moment)).await
+        self.call(cmd.flag("REPLACE", replace).flag("ABSTTL", is_absolute)).await
     }
 
     /// MIGRATE: moves keys to a database of another server; `timeout` applies to each exchange with

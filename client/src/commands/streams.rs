@@ -40,9 +40,9 @@ pub struct Claimed {
 impl FromValue for Claimed {
     fn from_value(value: Value) -> Result<Self, Error> {
         let mut parts = List::<Value>::from_value(value)?.0;
-        let beside = parts.split_off(parts.len().min(2));
-        let mut beside = beside.into_iter();
-        let mut number = || read(beside.next().unwrap_or(Value::Null));
+        let extra = parts.split_off(parts.len().min(2));
+        let mut extra = extra.into_iter();
+        let mut number = || read(extra.next().unwrap_or(Value::Null));
         let (idle_ms, deliveries) = (number()?, number()?);
         Ok(Claimed { entry: read(Value::Array(parts))?, idle_ms, deliveries })
     }

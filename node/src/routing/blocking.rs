@@ -71,15 +71,15 @@ pub enum WaitOutcome {
 /// The outcome of waiting at one leader.
 enum WaitAttempt {
     /// The wait is over.
-    Over(WaitOutcome),
+    Done(WaitOutcome),
     /// A delivery arrived.
     Found(DeliveryResult),
     /// The client left this leader's queue without a delivery, as after a leader change.
     Dismissed,
     /// The node was unreachable or rejected the request.
-    NotTaken,
+    NoLeader,
     /// The leader is overloaded.
-    Busy,
+    Overloaded,
 }
 
 impl RemoteShard {
@@ -91,60 +91,60 @@ impl RemoteShard {
     pub async fn wait_for_key(
         &self,
         mut op: Vec<u8>,
-        asked: &BlockingCaller<'_>,
+        caller: &BlockingCaller<'_>,
         on_wait: impl Fn(),
     ) -> Result<WaitOutcome, UnknownOutcome> {
-        let (line, mut backoff) = (self.forwarder(), Backoff::request());
-        let mut patience = line.search_deadline();
-        while !asked.leaves.load(Ordering::Relaxed) {
-            let here = self.local();
-            let locator = here.as_deref().map_or(Locator::Hints(self), Locator::Raft);
+        let (forwarder, mut backoff) = (self.forwarder(), Backoff::request());
+        let mut deadline = forwarder.search_deadline();
+        while !caller.leaves.load(Ordering::Relaxed) {
+            let router = self.local();
+            let locator = router.as_deref().map_or(Locator::Hints(self), Locator::Raft);
             if let Some(text) = locator.permanent_error() {
                 return Ok(WaitOutcome::Refused(text));
             }
-            let wait = self.waits.begin(asked.session, self.applied_here());
+            let wait = self.waits.begin(caller.session, self.applied_locally());
             let attempt = match locator.leader() {
                 Leader::Local(router) => match router.replica().stop_reason() {
                     Some(stopped) => return Ok(WaitOutcome::Refused(format!("MISCONF {stopped}"))),
                     None if router.replica().is_standalone() || router.has_majority().await => {
-                        self.wait_local(router, &wait, &op, asked, &on_wait).await?
+                        self.wait_local(router, &wait, &op, caller, &on_wait).await?
                     }
-                    None => WaitAttempt::NotTaken,
+                    None => WaitAttempt::NoLeader,
                 },
                 Leader::Remote(leader) => {
-                    self.wait_remote(leader, &wait, &op, asked, &on_wait).await?
+                    self.wait_remote(leader, &wait, &op, caller, &on_wait).await?
                 }
-                Leader::Unknown => WaitAttempt::NotTaken,
+                Leader::Unknown => WaitAttempt::NoLeader,
             };
             op = wait.take_op().unwrap_or(op);
             drop(wait);
             match attempt {
-                WaitAttempt::Over(waited) => return Ok(waited),
+                WaitAttempt::Done(outcome) => return Ok(outcome),
                 WaitAttempt::Found(DeliveryResult::Reply(reply)) => {
                     return Ok(WaitOutcome::Served(reply));
                 }
                 WaitAttempt::Found(DeliveryResult::Elsewhere) => {
                     return Ok(WaitOutcome::Elsewhere(op));
                 }
-                WaitAttempt::Dismissed if !asked.leaves.load(Ordering::Relaxed) => {
+                WaitAttempt::Dismissed if !caller.leaves.load(Ordering::Relaxed) => {
                     // A leader in a leadership transfer dismisses immediately, so avoid spinning on
                     // its thread.
-                    line.sleep(REQUEUE_INTERVAL).await;
-                    (patience, backoff) = (line.search_deadline(), Backoff::request());
+                    forwarder.sleep(REQUEUE_INTERVAL).await;
+                    (deadline, backoff) = (forwarder.search_deadline(), Backoff::request());
                 }
                 WaitAttempt::Found(DeliveryResult::Ids(_)) | WaitAttempt::Dismissed => {
-                    (patience, backoff) = (line.search_deadline(), Backoff::request());
+                    (deadline, backoff) = (forwarder.search_deadline(), Backoff::request());
                 }
-                WaitAttempt::NotTaken
-                    if patience.has_expired(line.now()) || locator.is_long_leaderless() =>
+                WaitAttempt::NoLeader
+                    if deadline.has_expired(forwarder.now()) || locator.is_long_leaderless() =>
                 {
                     return Ok(WaitOutcome::Refused(NO_LEADER.to_owned()));
                 }
-                WaitAttempt::Busy if patience.has_expired(line.now()) => {
+                WaitAttempt::Overloaded if deadline.has_expired(forwarder.now()) => {
                     return Ok(WaitOutcome::Refused(LEADER_BUSY.to_owned()));
                 }
-                WaitAttempt::NotTaken | WaitAttempt::Busy => {
-                    line.sleep(backoff.next_delay()).await;
+                WaitAttempt::NoLeader | WaitAttempt::Overloaded => {
+                    forwarder.sleep(backoff.next_delay()).await;
                 }
             }
         }
@@ -153,31 +153,31 @@ impl RemoteShard {
 
     /// Returns the local replica's applied index, or 0. Any delivery to a new client comes after
     /// it.
-    fn applied_here(&self) -> LogIndex {
-        self.local().map_or(LogIndex(0), |here| here.replica().applied())
+    fn applied_locally(&self) -> LogIndex {
+        self.local().map_or(LogIndex(0), |router| router.replica().applied())
     }
 
     /// Waits at the local leader.
     async fn wait_local(
         &self,
-        here: &Router,
+        router: &Router,
         wait: &WaitGuard<'_>,
         op: &[u8],
-        asked: &BlockingCaller<'_>,
+        caller: &BlockingCaller<'_>,
         on_wait: &impl Fn(),
     ) -> Result<WaitAttempt, UnknownOutcome> {
-        let replica = here.replica();
+        let replica = router.replica();
         let who = Recipient { node: replica.waiters.node, wait: wait.number() };
-        let waiter = replica.waiters.add(who, op.to_vec(), asked.proto);
-        let end = here.wait_in_queue(&waiter, asked, on_wait).await;
+        let waiter = replica.waiters.add(who, op.to_vec(), caller.proto);
+        let end = router.wait_in_queue(&waiter, caller, on_wait).await;
         replica.waiters.forget(&waiter);
         if let Some(op) = waiter.resolved_op() {
             wait.deliver(DeliveryResult::Ids(op.clone().into()));
         }
         Ok(match end? {
             WaitEnd::Found(found) => WaitAttempt::Found(found),
-            WaitEnd::Left => WaitAttempt::Over(WaitOutcome::Left),
-            WaitEnd::Failed(why) => WaitAttempt::Over(WaitOutcome::Refused(why)),
+            WaitEnd::Left => WaitAttempt::Done(WaitOutcome::Left),
+            WaitEnd::Failed(why) => WaitAttempt::Done(WaitOutcome::Refused(why)),
             WaitEnd::Dismissed => WaitAttempt::Dismissed,
             WaitEnd::Doubted => {
                 self.waits.mark_requested(wait);
@@ -192,26 +192,26 @@ impl RemoteShard {
         leader: NodeId,
         wait: &WaitGuard<'_>,
         op: &[u8],
-        asked: &BlockingCaller<'_>,
+        caller: &BlockingCaller<'_>,
         on_wait: &impl Fn(),
     ) -> Result<WaitAttempt, UnknownOutcome> {
         match self.keeps_deliveries(leader).await {
             Some(true) => {}
-            Some(false) => return self.poll_old_leader(op, asked, on_wait).await,
+            Some(false) => return self.poll_old_leader(op, caller, on_wait).await,
             None => {
                 self.skip_node(leader, None);
-                return Ok(WaitAttempt::NotTaken);
+                return Ok(WaitAttempt::NoLeader);
             }
         }
         let mut batch = Batch::default();
-        batch.set_proto(asked.proto);
-        let tried = OpRef::decode(op).map_err(|_| UnknownOutcome)?.command.spec();
-        batch.push_encoded(tried, |out| out.extend_from_slice(op));
-        let ask = PeerRequest::Enqueue(batch.pack(wait.number()), self.waits.received());
+        batch.set_proto(caller.proto);
+        let spec = OpRef::decode(op).map_err(|_| UnknownOutcome)?.command.spec();
+        batch.push_encoded(spec, |out| out.extend_from_slice(op));
+        let request = PeerRequest::Enqueue(batch.pack(wait.number()), self.waits.received());
         self.waits.mark_requested(wait);
         let locator = Locator::Hints(self);
-        let response = locator.ask(leader, Class::Replication, ask).await;
-        let place = match locator.handle_response(leader, response, false) {
+        let response = locator.ask(leader, Class::Replication, request).await;
+        let position = match locator.handle_response(leader, response, false) {
             Ok(LeaderReply { flags, count, payload }) if flags & ENQUEUE != 0 => {
                 match (self.forwarder().fetch_whole(leader, flags, payload).await, count) {
                     (Ok(payload), 0) => QueuePosition::decode(payload).ok_or(UnknownOutcome)?,
@@ -225,15 +225,15 @@ impl RemoteShard {
             }
             Ok(_) => return Err(UnknownOutcome),
             Err(AttemptError::Rejected(why)) => {
-                return Ok(WaitAttempt::Over(WaitOutcome::Refused(why)));
+                return Ok(WaitAttempt::Done(WaitOutcome::Refused(why)));
             }
-            Err(AttemptError::Overloaded) => return Ok(WaitAttempt::Busy),
-            Err(AttemptError::NoLeader) => return Ok(WaitAttempt::NotTaken),
+            Err(AttemptError::Overloaded) => return Ok(WaitAttempt::Overloaded),
+            Err(AttemptError::NoLeader) => return Ok(WaitAttempt::NoLeader),
             Err(AttemptError::Unknown) => return self.withdraw_and_resolve(wait).await,
         };
-        self.waits.mark_queued(wait, place);
+        self.waits.mark_queued(wait, position);
         on_wait();
-        match wait.wait(asked.leaves).await {
+        match wait.wait(caller.leaves).await {
             Some(RemoteWaitResult::Found(found)) => Ok(WaitAttempt::Found(found)),
             Some(RemoteWaitResult::Dismissed) => Ok(WaitAttempt::Dismissed),
             Some(RemoteWaitResult::Lost) => Err(UnknownOutcome),
@@ -247,16 +247,17 @@ impl RemoteShard {
         &self,
         wait: &WaitGuard<'_>,
     ) -> Result<WaitAttempt, UnknownOutcome> {
-        let (line, mut backoff) = (self.forwarder(), Backoff::request());
-        let (start, mut longest) = (line.now(), LONG_POLL_TIMEOUT + line.probe_timeout());
+        let (forwarder, mut backoff) = (self.forwarder(), Backoff::request());
+        let (start, mut timeout) = (forwarder.now(), LONG_POLL_TIMEOUT + forwarder.probe_timeout());
         loop {
             let leader = self.likely_leader();
-            let ask = PeerRequest::Withdraw { wait: wait.number(), since: self.waits.since(wait) };
-            let said = self.ask_for_waits(leader, ask, longest).await;
+            let request =
+                PeerRequest::Withdraw { wait: wait.number(), since: self.waits.since(wait) };
+            let response = self.ask_for_waits(leader, request, timeout).await;
             // A slow leader may be busy or waiting for entries in flight.
-            longest = MAX_POLL_TIMEOUT.min(longest * 2);
+            timeout = MAX_POLL_TIMEOUT.min(timeout * 2);
             // A result received meanwhile takes precedence: the replicas no longer keep it.
-            match (wait.take_end(), said) {
+            match (wait.take_end(), response) {
                 (Some(RemoteWaitResult::Found(found)), _) => return Ok(WaitAttempt::Found(found)),
                 (Some(RemoteWaitResult::Dismissed), _) => return Ok(WaitAttempt::Dismissed),
                 (Some(RemoteWaitResult::Lost), _) => return Err(UnknownOutcome),
@@ -276,22 +277,22 @@ impl RemoteShard {
                         _ => return Err(UnknownOutcome),
                     }
                 }
-                (None, Ok(Forwarded::NotLeader { leader: known })) => self.skip_node(leader, known),
+                (None, Ok(Forwarded::NotLeader { leader: hint })) => self.skip_node(leader, hint),
                 // An older build keeps no deliveries. Another node may have them.
                 (None, _) => self.skip_node(leader, None),
             }
-            if line.now() - start > line.request_timeout() {
+            if forwarder.now() - start > forwarder.request_timeout() {
                 return Err(UnknownOutcome);
             }
-            line.sleep(backoff.next_delay()).await;
+            forwarder.sleep(backoff.next_delay()).await;
         }
     }
 
     /// Returns the presumed leader.
     fn likely_leader(&self) -> NodeId {
-        let here = self.local();
-        match here.as_ref().map(|here| here.replica().role()) {
-            Some(Role::Leader) => self.near.transport().map_or(NodeId(0), |own| own.node()),
+        let router = self.local();
+        match router.as_ref().map(|router| router.replica().role()) {
+            Some(Role::Leader) => self.any_replica.transport().map_or(NodeId(0), |own| own.node()),
             Some(Role::Follower(Some(leader))) => leader,
             _ => self.leader(),
         }
@@ -301,37 +302,37 @@ impl RemoteShard {
     async fn ask_for_waits(
         &self,
         node: NodeId,
-        ask: PeerRequest,
-        longest: Duration,
+        request: PeerRequest,
+        timeout: Duration,
     ) -> Result<Forwarded, CallError> {
-        let is_own = self.near.transport().is_some_and(|own| own.node() == node);
-        if let Some(here) = self.local().filter(|_| is_own) {
-            let answered = here.serve_waits(node, ask).await;
+        let is_own = self.any_replica.transport().is_some_and(|own| own.node() == node);
+        if let Some(router) = self.local().filter(|_| is_own) {
+            let answered = router.serve_waits(node, request).await;
             return answered.map_err(|refused| CallError::Refused { to: node, refused });
         }
-        let line = self.forwarder();
+        let forwarder = self.forwarder();
         tokio::select! {
             biased;
-            said = line.send(node, Class::Messages, ask) => said,
-            () = line.sleep(longest) => Err(CallError::Timeout { to: node, after: longest }),
+            response = forwarder.send(node, Class::Messages, request) => response,
+            () = forwarder.sleep(timeout) => Err(CallError::Timeout { to: node, after: timeout }),
         }
     }
 
     /// Whether a node's build keeps deliveries for remote clients; `None` if it is unreachable.
     async fn keeps_deliveries(&self, node: NodeId) -> Option<bool> {
-        if self.known.load(Ordering::Relaxed) == node.0 && node.0 != 0 {
+        if self.delivery_node.load(Ordering::Relaxed) == node.0 && node.0 != 0 {
             return Some(true);
         }
-        let transport = self.near.transport()?;
-        for is_asked in [false, true] {
-            if is_asked && !self.forwarder().is_alive(node).await {
+        let transport = self.any_replica.transport()?;
+        for must_probe in [false, true] {
+            if must_probe && !self.forwarder().is_alive(node).await {
                 return None;
             }
             let peer = transport.peers().into_iter().find(|peer| peer.node == node);
             if let Some(hello) = peer.and_then(|peer| peer.hello) {
                 let keeps = hello.features & FEATURE_DELIVERIES != 0;
                 if keeps {
-                    self.known.store(node.0, Ordering::Relaxed);
+                    self.delivery_node.store(node.0, Ordering::Relaxed);
                 }
                 return Some(keeps);
             }
@@ -343,16 +344,16 @@ impl RemoteShard {
     async fn poll_old_leader(
         &self,
         op: &[u8],
-        asked: &BlockingCaller<'_>,
+        caller: &BlockingCaller<'_>,
         on_wait: &impl Fn(),
     ) -> Result<WaitAttempt, UnknownOutcome> {
         let mut submission = Submission::new();
         {
             let mut batch = submission.batch();
-            batch.set_proto(asked.proto);
+            batch.set_proto(caller.proto);
             batch.push_again(&SentCommand { op: op.to_vec(), writes: true });
         }
-        self.run(&mut submission, asked.session, asked.stats).await?;
+        self.run(&mut submission, caller.session, caller.stats).await?;
         let (mut reply, is_elsewhere) = (Vec::new(), submission.batch().is_misrouted());
         submission.batch().take_replies(&mut reply);
         if is_elsewhere {
@@ -363,7 +364,7 @@ impl RemoteShard {
         }
         on_wait();
         let end = self.forwarder().now() + OLD_LEADER_POLL_INTERVAL;
-        while self.forwarder().now() < end && !asked.leaves.load(Ordering::Relaxed) {
+        while self.forwarder().now() < end && !caller.leaves.load(Ordering::Relaxed) {
             self.forwarder().sleep(CANCEL_CHECK_INTERVAL).await;
         }
         Ok(WaitAttempt::Dismissed)
@@ -371,26 +372,26 @@ impl RemoteShard {
 
     /// Long-polls forever for deliveries to local clients that are queued at another node.
     pub async fn poll_deliveries(self: Arc<Self>) {
-        let (mut backoff, shortest) =
+        let (mut backoff, min_timeout) =
             (Backoff::request(), LONG_POLL_TIMEOUT + self.forwarder().probe_timeout());
         // The timeout grows after each expiry, since the leader may be busy.
-        let mut longest = shortest;
+        let mut timeout = min_timeout;
         loop {
-            let (wait, received, line) = self.waits.next_poll().await;
+            let (wait, received, queue) = self.waits.next_poll().await;
             let leader = self.likely_leader();
-            let ask = PeerRequest::Deliveries { wait, received, line };
-            let said = self.ask_for_waits(leader, ask, longest).await;
-            longest = match &said {
-                Err(CallError::Timeout { .. }) => MAX_POLL_TIMEOUT.min(longest * 2),
-                _ => shortest,
+            let request = PeerRequest::Deliveries { wait, received, queue };
+            let response = self.ask_for_waits(leader, request, timeout).await;
+            timeout = match &response {
+                Err(CallError::Timeout { .. }) => MAX_POLL_TIMEOUT.min(timeout * 2),
+                _ => min_timeout,
             };
-            let page = match said {
+            let page = match response {
                 Ok(Forwarded::Done { flags, payload, .. }) if flags & DELIVERIES != 0 => {
                     let whole = self.forwarder().fetch_whole(leader, flags, payload).await.ok();
                     whole.and_then(DeliveryPage::decode)
                 }
-                Ok(Forwarded::NotLeader { leader: known }) => {
-                    self.skip_node(leader, known);
+                Ok(Forwarded::NotLeader { leader: hint }) => {
+                    self.skip_node(leader, hint);
                     None
                 }
                 _ => {
@@ -419,7 +420,7 @@ impl Router {
     async fn wait_in_queue(
         &self,
         waiter: &Arc<Waiter>,
-        asked: &BlockingCaller<'_>,
+        caller: &BlockingCaller<'_>,
         on_wait: &impl Fn(),
     ) -> Result<WaitEnd, UnknownOutcome> {
         let first = self.replica.waiters.first_attempt(waiter);
@@ -430,7 +431,7 @@ impl Router {
         if !waiter.has_ended() {
             on_wait();
         }
-        if let Some(end) = waiter.end_or_leave(asked.leaves).await {
+        if let Some(end) = waiter.end_or_leave(caller.leaves).await {
             return Ok(end);
         }
         self.replica.waiters.leave(waiter);

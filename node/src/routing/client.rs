@@ -40,12 +40,12 @@ impl<'a> ShardClient<'a> {
 
     /// Creates a client of a local or remote shard.
     pub fn to(
-        way: &'a ShardRoute,
+        route: &'a ShardRoute,
         session: u64,
         stats: &'a Stats,
         submission: &'a mut Arc<Submission>,
     ) -> ShardClient<'a> {
-        ShardClient { to: way.locator(), session, stats, submission, lost: false }
+        ShardClient { to: route.locator(), session, stats, submission, lost: false }
     }
 
     /// This node's own replica of the shard, if it has one.
@@ -77,7 +77,7 @@ impl<'a> ShardClient<'a> {
 
     /// Returns this node's replica of the shard, falling back to its replica of another shard.
     fn any_local_replica(&self) -> &'a Arc<Replica> {
-        self.to.forwarder().near
+        self.to.forwarder().any_replica
     }
 
     /// Executes the batch. After an unknown outcome, later batches are discarded, so that their

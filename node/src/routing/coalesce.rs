@@ -39,7 +39,7 @@ struct CoalescedRequest {
 
 #[derive(Default)]
 struct ThreadState {
-    gathering: Vec<(RouteKey, Arc<Mutex<CoalescedRequest>>)>,
+    pending: Vec<(RouteKey, Arc<Mutex<CoalescedRequest>>)>,
     /// Nodes of an older build, with the time of detection.
     old: Vec<(NodeId, Instant)>,
 }
@@ -52,47 +52,47 @@ impl ThreadState {
     /// Adds commands to this turn's open request. Returns it and their position in it.
     fn add(
         &mut self,
-        way: RouteKey,
+        route: RouteKey,
         commands: ForwardedCommands,
     ) -> (Arc<Mutex<CoalescedRequest>>, usize) {
-        let open = self.gathering.iter().position(|(other, _)| *other == way);
+        let open = self.pending.iter().position(|(other, _)| *other == route);
         let open = open.unwrap_or_else(|| {
-            self.gathering.push((way, Arc::default()));
-            self.gathering.len() - 1
+            self.pending.push((route, Arc::default()));
+            self.pending.len() - 1
         });
-        let gathering = Arc::clone(&self.gathering[open].1);
-        let mut gathered = gathering.lock();
-        let at = gathered.commands.len();
-        gathered.commands.push(commands);
-        drop(gathered);
+        let pending = Arc::clone(&self.pending[open].1);
+        let mut coalesced = pending.lock();
+        let at = coalesced.commands.len();
+        coalesced.commands.push(commands);
+        drop(coalesced);
         if at + 1 == CLIENTS_MAX {
-            self.gathering.swap_remove(open);
+            self.pending.swap_remove(open);
         }
-        (gathering, at)
+        (pending, at)
     }
 
-    fn close(&mut self, gathering: &Arc<Mutex<CoalescedRequest>>) {
-        self.gathering.retain(|(_, open)| !Arc::ptr_eq(open, gathering));
+    fn close(&mut self, pending: &Arc<Mutex<CoalescedRequest>>) {
+        self.pending.retain(|(_, open)| !Arc::ptr_eq(open, pending));
     }
 }
 
 impl Forwarder<'_> {
     /// Forwards cheap commands to `to`, coalesced with those of this thread's other clients.
     pub async fn send_coalesced(&self, to: NodeId, commands: ForwardedCommands) -> ForwardResult {
-        let Some(transport) = self.near.transport() else {
+        let Some(transport) = self.any_replica.transport() else {
             return Err(CallError::Unreachable { to, why: "a group of one".into() });
         };
-        let (way, now) = ((transport.node(), to, self.shard), self.now());
-        let (gathering, at) = THREAD.with_borrow_mut(|thread| {
+        let (route, now) = ((transport.node(), to, self.shard), self.now());
+        let (pending, at) = THREAD.with_borrow_mut(|thread| {
             thread.old.retain(|(_, since)| now - *since < FALLBACK_DURATION);
-            thread.add(way, commands)
+            thread.add(route, commands)
         });
         yield_to_ready_tasks().await;
         let sent = {
-            let mut gathered = gathering.lock();
-            if gathered.sent.is_none() {
-                THREAD.with_borrow_mut(|thread| thread.close(&gathering));
-                let all = std::mem::take(&mut gathered.commands);
+            let mut coalesced = pending.lock();
+            if coalesced.sent.is_none() {
+                THREAD.with_borrow_mut(|thread| thread.close(&pending));
+                let all = std::mem::take(&mut coalesced.commands);
                 let (transport, shard, deadline) =
                     (transport.clone(), self.shard, self.request_timeout());
                 let ask = move |ask: PeerRequest| {
@@ -103,9 +103,9 @@ impl Forwarder<'_> {
                         as BoxFuture<ForwardResult>
                 };
                 let sending = send(ask, to, all, now);
-                gathered.sent = Some((Box::pin(sending) as BoxFuture<_>).shared());
+                coalesced.sent = Some((Box::pin(sending) as BoxFuture<_>).shared());
             }
-            gathered.sent.clone()
+            coalesced.sent.clone()
         };
         let nothing = || Err(CallError::BadReply { to, why: "an answer is missing".into() });
         let Some(sent) = sent else { return nothing() };
@@ -143,7 +143,7 @@ async fn send(
                 refused: Refused { code: RefusedCode::Malformed, .. },
                 ..
             }) => THREAD.with_borrow_mut(|thread| thread.old.push((to, now))),
-            said => return vec![said; all.len()].into(),
+            response => return vec![response; all.len()].into(),
         }
     }
     join_all(all.into_iter().map(|commands| ask(PeerRequest::Commands(commands)))).await.into()
@@ -178,8 +178,8 @@ mod tests {
         to: u64,
         answer: fn(Vec<ForwardedCommands>) -> ForwardResult,
     ) -> (Vec<ForwardResult>, usize) {
-        let questions = Arc::<Mutex<usize>>::default();
-        let counted = Arc::clone(&questions);
+        let requests = Arc::<Mutex<usize>>::default();
+        let counted = Arc::clone(&requests);
         let ask = move |ask: PeerRequest| {
             *counted.lock() += 1;
             Box::pin(ready(match ask {
@@ -190,8 +190,8 @@ mod tests {
         };
         let all = (7..10).map(commands).collect();
         let sent = send(ask, NodeId(to), all, Instant::from_nanos(0)).now_or_never();
-        let questions = *questions.lock();
-        (sent.expect("all is answered").to_vec(), questions)
+        let requests = *requests.lock();
+        (sent.expect("all is answered").to_vec(), requests)
     }
 
     #[test]
@@ -216,10 +216,10 @@ mod tests {
     #[test]
     fn every_client_gets_the_calls_error() {
         let late = |_| Err(CallError::Timeout { to: NodeId(4), after: Duration::from_secs(1) });
-        let (told, questions) = asked(4, late);
-        assert!(told.iter().all(|said| matches!(said, Err(CallError::Timeout { .. }))));
+        let (results, requests) = asked(4, late);
+        assert!(results.iter().all(|response| matches!(response, Err(CallError::Timeout { .. }))));
         assert_eq!(
-            (told.len(), questions),
+            (results.len(), requests),
             (3, 1),
             "what may have been executed is not sent again"
         );

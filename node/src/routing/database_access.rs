@@ -21,7 +21,7 @@ impl Router {
     /// Logs the accesses that must precede reads of these databases. A stalled log delays reads
     /// only once, until it recovers.
     pub async fn log_accesses(&self, read: &[Db]) {
-        if self.late_uses.lock().as_ref().is_some_and(|late| !late.is_done()) {
+        if self.late_accesses.lock().as_ref().is_some_and(|late| !late.is_done()) {
             return;
         }
         self.replica.wait_for_data().await;
@@ -38,7 +38,7 @@ impl Router {
                 biased;
                 () = submission.execute(&self.replica) => {}
                 () = self.sleep(LOG_TIMEOUT) => {
-                    *self.late_uses.lock() = Some(Arc::clone(&submission));
+                    *self.late_accesses.lock() = Some(Arc::clone(&submission));
                     return;
                 }
             }

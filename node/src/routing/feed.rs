@@ -67,7 +67,7 @@ impl Router {
             if !replica.leads() || replica.has_lost_quorum() {
                 return Ok(self.not_leader());
             }
-            let news = replica.feed_changed();
+            let changed = replica.feed_changed();
             is_due |= self.now() >= until;
             if is_due || upto.is_some_and(|upto| replica.has_feed_events(classes, upto)) {
                 let page = Part::Ready(replica.feed_page(classes, upto).into());
@@ -76,7 +76,7 @@ impl Router {
                 return self.pending.first_chunk(from, answer, self.now());
             }
             tokio::select! {
-                () = news => {}
+                () = changed => {}
                 () = self.sleep(LEADER_CHECK_INTERVAL) => {}
             }
         }
@@ -94,8 +94,8 @@ impl RemoteShard {
         upto: Option<LogIndex>,
     ) -> Result<FeedUpdate, FeedError> {
         let (locator, leader) = (Locator::Hints(self), self.leader());
-        let ask = PeerRequest::Feed { classes: classes.bits(), upto };
-        let response = locator.ask(leader, Class::Messages, ask).await;
+        let request = PeerRequest::Feed { classes: classes.bits(), upto };
+        let response = locator.ask(leader, Class::Messages, request).await;
         let LeaderReply { count, flags, payload } =
             locator.handle_response(leader, response, true).map_err(|_| FeedError::Soon)?;
         if flags & FEED == 0 {
@@ -107,11 +107,11 @@ impl RemoteShard {
 
     /// Asks the followers to retain the same events, in case of a failover.
     pub async fn request_feed_retention(self: Arc<Self>, classes: EventClasses, upto: LogIndex) {
-        let (leader, line) = (self.leader(), self.forwarder());
+        let (leader, forwarder) = (self.leader(), self.forwarder());
         let others = self.nodes().into_iter().filter(|node| *node != leader);
-        let ask = || PeerRequest::Feed { classes: classes.bits(), upto: Some(upto) };
+        let request = || PeerRequest::Feed { classes: classes.bits(), upto: Some(upto) };
         // If this fails, a later gap in the feed is detected.
-        join_all(others.map(|node| line.send(node, Class::Messages, ask()))).await;
+        join_all(others.map(|node| forwarder.send(node, Class::Messages, request()))).await;
     }
 }
 

@@ -55,40 +55,42 @@ impl ReadIndexRequest {
             let mut all = open.iter().filter_map(Weak::upgrade);
             all.find(|it| (it.from, it.to) == (from, to)).unwrap_or_else(|| {
                 let (replicas, sent) = Default::default();
-                let question = Arc::new(ReadIndexRequest { from, to, replicas, sent });
-                open.push(Arc::downgrade(&question));
-                question
+                let request = Arc::new(ReadIndexRequest { from, to, replicas, sent });
+                open.push(Arc::downgrade(&request));
+                request
             })
         })
     }
 
     fn send(&self) -> Shared<BoxFuture<Answers>> {
-        let send = || ask(self.to, std::mem::take(&mut self.replicas.lock())).boxed().shared();
+        let send = || {
+            fetch_read_indexes(self.to, std::mem::take(&mut self.replicas.lock())).boxed().shared()
+        };
         self.sent.get_or_init(send).clone()
     }
 }
 
 /// Requests the read indexes for these replicas, and waits briefly until they are applied.
-async fn ask(leader: NodeId, replicas: Vec<Arc<Replica>>) -> Answers {
-    let Some(near) = replicas.first().cloned() else { return Arc::new([]) };
-    let line = Forwarder { near: &near, shard: ShardId::FIRST };
-    let ask = PeerRequest::ReadIndex(replicas.iter().map(|replica| replica.shard()).collect());
-    let (start, asking) =
-        (line.now(), Vec::from_iter(replicas.into_iter().map(ReadIndexGuard::begin)));
-    let said = match line.has_feature(leader, FEATURE_READ_INDEX) {
+async fn fetch_read_indexes(leader: NodeId, replicas: Vec<Arc<Replica>>) -> Answers {
+    let Some(any_replica) = replicas.first().cloned() else { return Arc::new([]) };
+    let forwarder = Forwarder { any_replica: &any_replica, shard: ShardId::FIRST };
+    let request = PeerRequest::ReadIndex(replicas.iter().map(|replica| replica.shard()).collect());
+    let (start, guards) =
+        (forwarder.now(), Vec::from_iter(replicas.into_iter().map(ReadIndexGuard::begin)));
+    let response = match forwarder.has_feature(leader, FEATURE_READ_INDEX) {
         false => None,
         true => tokio::select! {
             biased;
-            said = line.send(leader, Class::Replication, ask) => said.ok(),
-            () = line.sleep(line.probe_timeout()) => None,
+            response = forwarder.send(leader, Class::Replication, request) => response.ok(),
+            () = forwarder.sleep(forwarder.probe_timeout()) => None,
         },
     };
-    let mut answers = decode_answers(match &said {
+    let mut answers = decode_answers(match &response {
         Some(Forwarded::Done { flags: READ_INDEX, payload, .. }) => payload,
         _ => &[],
     });
-    let round_trip = line.now() - start;
-    let each = asking
+    let round_trip = forwarder.now() - start;
+    let each = guards
         .into_iter()
         .map(|it| await_read_index(it, leader, answers.next().flatten(), round_trip));
     join_all(each).await.into()
@@ -96,12 +98,12 @@ async fn ask(leader: NodeId, replicas: Vec<Arc<Replica>>) -> Answers {
 
 /// Waits until a replica has applied its read index, but no longer than forwarding would take.
 async fn await_read_index(
-    asking: ReadIndexGuard,
+    guard: ReadIndexGuard,
     leader: NodeId,
     answer: Option<ReadIndex>,
     round_trip: Duration,
 ) -> (ReadIndexGuard, Option<ReadIndex>) {
-    let (replica, mut waited) = (asking.replica(), Duration::ZERO);
+    let (replica, mut waited) = (guard.replica(), Duration::ZERO);
     if let Some(ReadIndex { applied, .. }) = answer {
         replica.follow_read_index(leader, applied);
         if replica.applied() < applied.index {
@@ -118,7 +120,7 @@ async fn await_read_index(
         Some(_) if waited > round_trip / 2 => replica.record_read_miss(waited),
         Some(_) => replica.record_read_hit(),
     }
-    (asking, answer)
+    (guard, answer)
 }
 
 /// The read index requests for one client's pending reads. Their replicas defer commits until this
@@ -130,7 +132,7 @@ impl ReadIndexes {
     /// Adds a replica's shard to the request to `leader`.
     pub fn add(&mut self, replica: &Arc<Replica>, leader: NodeId) {
         let Some(transport) = replica.transport() else { return };
-        let at = self.0.iter().position(|question| question.to == leader).unwrap_or_else(|| {
+        let at = self.0.iter().position(|request| request.to == leader).unwrap_or_else(|| {
             self.0.push(ReadIndexRequest::open(transport.node(), leader));
             self.0.len() - 1
         });
@@ -150,16 +152,16 @@ impl ReadIndexes {
         yield_to_ready_tasks().await;
         match &self.0[..] {
             [only] => drop(only.send().await),
-            all => drop(join_all(all.iter().map(|question| question.send())).await),
+            all => drop(join_all(all.iter().map(|request| request.send())).await),
         }
     }
 
     /// Returns the leader's time if the replica has reached its read index. Check [`is_confirmed`]
     /// after reading.
     pub fn now_ms(&self, replica: &Replica) -> Option<u64> {
-        let answered = self.0.iter().filter_map(|question| question.sent.get()?.peek());
+        let answered = self.0.iter().filter_map(|request| request.sent.get()?.peek());
         let mut all = answered.flat_map(|answers| answers.iter());
-        let (_, answer) = all.find(|(asking, _)| std::ptr::eq(&**asking.replica(), replica))?;
+        let (_, answer) = all.find(|(guard, _)| std::ptr::eq(&**guard.replica(), replica))?;
         answer.map(|answer| answer.now_ms)
     }
 

@@ -80,20 +80,20 @@ pub(super) enum AttemptError {
 /// The deadline for retrying a batch.
 pub(super) struct RetryDeadline {
     until: Instant,
-    looked: Instant,
+    last_check: Instant,
     has_grace: bool,
 }
 
 impl RetryDeadline {
-    fn new(now: Instant, lasts: Duration) -> RetryDeadline {
-        RetryDeadline { until: now + lasts, looked: now, has_grace: true }
+    fn new(now: Instant, timeout: Duration) -> RetryDeadline {
+        RetryDeadline { until: now + timeout, last_check: now, has_grace: true }
     }
 
     /// Whether the deadline has passed. A node that was paused gets one grace period to find the
     /// leader.
     pub fn has_expired(&mut self, now: Instant) -> bool {
-        let has_stood = now - std::mem::replace(&mut self.looked, now) > GRACE;
-        if has_stood && now + GRACE > self.until && std::mem::take(&mut self.has_grace) {
+        let was_paused = now - std::mem::replace(&mut self.last_check, now) > GRACE;
+        if was_paused && now + GRACE > self.until && std::mem::take(&mut self.has_grace) {
             self.until = now + GRACE;
         }
         now > self.until
@@ -113,9 +113,9 @@ impl Default for ForwardLimit {
 impl ForwardLimit {
     /// Acquires the permits for a batch of `len_bytes`.
     pub async fn take(&self, len_bytes: usize) -> Option<SemaphorePermit<'_>> {
-        let begun = u32::try_from(len_bytes / PERMIT_BYTES + 1).unwrap_or(PERMITS);
+        let needed = u32::try_from(len_bytes / PERMIT_BYTES + 1).unwrap_or(PERMITS);
         // The semaphore is never closed.
-        self.0.acquire_many(begun.min(PERMITS)).await.ok()
+        self.0.acquire_many(needed.min(PERMITS)).await.ok()
     }
 }
 
@@ -123,23 +123,23 @@ impl ForwardLimit {
 #[derive(Clone, Copy)]
 pub(super) struct Forwarder<'a> {
     /// Any local replica, which provides the transport and the clock.
-    pub near: &'a Arc<Replica>,
+    pub any_replica: &'a Arc<Replica>,
     /// The target shard.
     pub shard: ShardId,
 }
 
 impl Forwarder<'_> {
     pub fn now(&self) -> Instant {
-        self.near.executor().now()
+        self.any_replica.executor().now()
     }
 
     pub async fn sleep(&self, duration: Duration) {
-        self.near.executor().sleep(duration).await;
+        self.any_replica.executor().sleep(duration).await;
     }
 
     /// Returns the request timeout, scaled to the round-trip time.
     pub fn request_timeout(&self) -> Duration {
-        self.near.timeouts().scale(REQUEST_TIMEOUT, 6)
+        self.any_replica.timeouts().scale(REQUEST_TIMEOUT, 6)
     }
 
     /// Starts the deadline for finding the leader.
@@ -153,31 +153,32 @@ impl Forwarder<'_> {
     }
 
     pub fn probe_timeout(&self) -> Duration {
-        self.near.timeouts().scale(PROBE_TIMEOUT, 2)
+        self.any_replica.timeouts().scale(PROBE_TIMEOUT, 2)
     }
 
     /// Whether a node has advertised a feature.
     pub fn has_feature(&self, node: NodeId, feature: u64) -> bool {
-        self.near.transport().is_some_and(|transport| transport.has_feature(node, feature))
+        self.any_replica.transport().is_some_and(|transport| transport.has_feature(node, feature))
     }
 
     pub async fn send(
         &self,
         to: NodeId,
         class: Class,
-        ask: PeerRequest,
+        request: PeerRequest,
     ) -> Result<Forwarded, CallError> {
-        if let PeerRequest::Several(mut own) = ask {
+        if let PeerRequest::Several(mut own) = request {
             // A client has one batch at a time.
             let own = own.pop().expect("`pack` adds one batch");
             return self.send_coalesced(to, own).await;
         }
-        let Some(transport) = self.near.transport() else {
+        let Some(transport) = self.any_replica.transport() else {
             return Err(CallError::Unreachable { to, why: "a group of one".into() });
         };
-        let is_clients = matches!(&ask, PeerRequest::Commands(commands) if commands.session != 0);
-        let deadline = if is_clients { CLIENT_COMMAND_TIMEOUT } else { self.request_timeout() };
-        let request = Request::Forward(ask.into());
+        let is_from_client =
+            matches!(&request, PeerRequest::Commands(commands) if commands.session != 0);
+        let deadline = if is_from_client { CLIENT_COMMAND_TIMEOUT } else { self.request_timeout() };
+        let request = Request::Forward(request.into());
         let call = Call { to, class, shard: self.shard, request, deadline };
         match transport.call(call).await? {
             Reply::Forward(forwarded) => Ok(forwarded),
@@ -191,10 +192,10 @@ impl Forwarder<'_> {
     /// Checks whether a node responds.
     pub async fn is_alive(&self, node: NodeId) -> bool {
         // A no-op, since no client has session 0. Any reply counts.
-        let asked = self.send(node, Class::Heartbeat, PeerRequest::Forget { session: 0 });
+        let probe = self.send(node, Class::Heartbeat, PeerRequest::Forget { session: 0 });
         tokio::select! {
             biased;
-            said = asked => matches!(said, Ok(_) | Err(CallError::Refused { .. })),
+            response = probe => matches!(response, Ok(_) | Err(CallError::Refused { .. })),
             () = self.sleep(self.probe_timeout()) => false,
         }
     }
@@ -208,11 +209,11 @@ impl Forwarder<'_> {
         LeaderReply { count, flags, payload }: LeaderReply,
     ) -> Result<(), AttemptError> {
         // A transaction's replies must be split before any is sent.
-        let most = if is_transaction { usize::MAX } else { PREFETCH_BYTES };
+        let max_bytes = if is_transaction { usize::MAX } else { PREFETCH_BYTES };
         let (payload, rest) = match flags & MORE {
             0 => (payload, None),
             _ => {
-                let fetched = self.fetch(node, payload, most).await;
+                let fetched = self.fetch(node, payload, max_bytes).await;
                 fetched.map_err(|error| classify_fetch_error(&error, is_read))?
             }
         };
@@ -238,18 +239,18 @@ impl Forwarder<'_> {
         }
     }
 
-    /// Fetches a large reply after its first chunk. Stops at about `most` bytes and returns a
+    /// Fetches a large reply after its first chunk. Stops at about `max_bytes` and returns a
     /// ticket for the rest.
     async fn fetch(
         &self,
         node: NodeId,
         first: Bytes,
-        most: usize,
+        max_bytes: usize,
     ) -> Result<(Bytes, Option<Ticket>), CallError> {
         let (mut bytes, mut rest) = split_chunk(node, first, MORE)?;
         let mut whole = Vec::new();
         while let Some(ticket) = rest
-            && whole.len() + bytes.len() < most
+            && whole.len() + bytes.len() < max_bytes
         {
             whole.extend_from_slice(&bytes);
             (bytes, rest) = self.fetch_rest(ticket).await?;
@@ -280,15 +281,15 @@ impl Forwarder<'_> {
     /// Builds the request for a batch. A small batch may be coalesced with others.
     pub fn pack(&self, submission: &Submission, session: u64) -> (PeerRequest, BatchKind) {
         let mut batch = submission.batch();
-        self.near.assign_dedup_ids(&mut batch, false);
+        self.any_replica.assign_dedup_ids(&mut batch, false);
         let commands = batch.pack(session);
         let is_read = commands.kind == ForwardKind::Read;
         let kind = BatchKind { is_read, is_transaction: commands.is_alone };
-        let ask = match batch.is_short() {
+        let request = match batch.is_short() {
             true => PeerRequest::Several(vec![commands]),
             false => PeerRequest::Commands(commands),
         };
-        (ask, kind)
+        (request, kind)
     }
 }
 
@@ -331,15 +332,15 @@ fn classify_fetch_error(error: &CallError, is_read: bool) -> AttemptError {
 /// Splits a chunk into its bytes and the ticket for the rest.
 fn split_chunk(
     node: NodeId,
-    piece: Bytes,
+    chunk: Bytes,
     flags: u32,
 ) -> Result<(Bytes, Option<Ticket>), CallError> {
     if flags & MORE == 0 {
-        return Ok((piece, None));
+        return Ok((chunk, None));
     }
     let no_ticket = || CallError::BadReply { to: node, why: "no ticket".into() };
-    let (number, bytes) = split_ticket(&piece).ok_or_else(no_ticket)?;
-    Ok((piece.slice_ref(bytes), Some(Ticket { node, number })))
+    let (number, bytes) = split_ticket(&chunk).ok_or_else(no_ticket)?;
+    Ok((chunk.slice_ref(bytes), Some(Ticket { node, number })))
 }
 
 #[cfg(test)]

@@ -23,13 +23,13 @@ impl Router {
 
     /// Reports the keys of follower reads to the leader. Failures are not retried.
     pub async fn report_accesses(&self) {
-        let _alone = self.reporting.lock().await;
-        let uses = self.recency().await.take_unreported();
+        let _guard = self.reporting.lock().await;
+        let accesses = self.recency().await.take_unreported();
         let Role::Follower(Some(leader)) = self.replica.role() else { return };
-        for some in uses.chunks(ACCESSES_PER_REPORT) {
-            let ask = PeerRequest::Uses(some.concat().into());
-            let knows = self.forwarder().has_feature(leader, FEATURE_READ_INDEX);
-            if !knows || self.ask_leader(leader, ask).await.is_err() {
+        for report in accesses.chunks(ACCESSES_PER_REPORT) {
+            let request = PeerRequest::Uses(report.concat().into());
+            let is_supported = self.forwarder().has_feature(leader, FEATURE_READ_INDEX);
+            if !is_supported || self.ask_leader(leader, request).await.is_err() {
                 return;
             }
         }
@@ -52,13 +52,13 @@ impl Router {
         let since_ms = if since_ms > self.replica.wall_ms() + MAX_SKEW_MS { 0 } else { since_ms };
         let (mut from, mut began_ms) = (0, None);
         loop {
-            let said =
+            let response =
                 self.ask_leader(leader, PeerRequest::Recency { since_ms, from }).await.ok()?;
-            let Forwarded::Done { flags: RECENCY, payload, .. } = said else { return None };
+            let Forwarded::Done { flags: RECENCY, payload, .. } = response else { return None };
             let (now_ms, rest) = payload.split_first_chunk()?;
-            let (next, told) = rest.split_first_chunk()?;
+            let (next, chunk) = rest.split_first_chunk()?;
             let began_ms = *began_ms.get_or_insert(u64::from_le_bytes(*now_ms));
-            self.recency().await.import_chunk(told, self.replica.wall_ms());
+            self.recency().await.import_chunk(chunk, self.replica.wall_ms());
             match u64::from_le_bytes(*next) {
                 next if next > from => from = next,
                 _ => return Some(began_ms),

@@ -23,17 +23,17 @@ use crate::shard::replica::Replica;
 pub struct RemoteShard {
     shard: ShardId,
     /// This node's replica of the first shard, which all nodes have.
-    pub(super) near: Arc<Replica>,
-    places: RwLock<ReplicaLocations>,
+    pub(super) any_replica: Arc<Replica>,
+    locations: RwLock<ReplicaLocations>,
     /// The presumed leader, which is asked first.
-    asked: AtomicU64,
+    leader: AtomicU64,
     /// Whether a call has failed since a leader last answered.
     needs_probe: AtomicBool,
     pub(super) limit: ForwardLimit,
     /// Local clients blocked on its keys.
     pub(super) waits: RemoteWaits,
     /// The last node known to keep deliveries for remote clients.
-    pub(super) known: AtomicU64,
+    pub(super) delivery_node: AtomicU64,
 }
 
 /// The locations of a shard's replicas.
@@ -42,30 +42,39 @@ struct ReplicaLocations {
     /// The nodes that host, or are assigned, a replica.
     nodes: Vec<NodeId>,
     /// The router of the local replica, once there is one.
-    here: Weak<Router>,
+    router: Weak<Router>,
 }
 
 impl RemoteShard {
     /// Creates the route. It sends nothing before [`RemoteShard::set_replicas`] is called.
-    pub fn new(shard: ShardId, near: Arc<Replica>) -> RemoteShard {
-        let (places, asked, needs_probe, limit, waits, known) = Default::default();
-        RemoteShard { shard, near, places, asked, needs_probe, limit, waits, known }
+    pub fn new(shard: ShardId, any_replica: Arc<Replica>) -> RemoteShard {
+        let (locations, leader, needs_probe, limit, waits, delivery_node) = Default::default();
+        RemoteShard {
+            shard,
+            any_replica,
+            locations,
+            leader,
+            needs_probe,
+            limit,
+            waits,
+            delivery_node,
+        }
     }
 
     /// Updates the replica locations. The previous leader is still asked first, since it knows its
     /// successor.
-    pub fn set_replicas(&self, nodes: &[NodeId], here: Option<&Arc<Router>>) {
+    pub fn set_replicas(&self, nodes: &[NodeId], router: Option<&Arc<Router>>) {
         if self.leader().0 == 0 {
             self.set_leader(nodes.first().copied().unwrap_or(NodeId(0)));
         }
-        let here = here.map(Arc::downgrade).unwrap_or_default();
-        *self.places.write() = ReplicaLocations { nodes: nodes.to_vec(), here };
+        let router = router.map(Arc::downgrade).unwrap_or_default();
+        *self.locations.write() = ReplicaLocations { nodes: nodes.to_vec(), router };
     }
 
     /// Returns the router of the local replica, if that is usable.
     pub(super) fn local(&self) -> Option<Arc<Router>> {
-        let here = self.places.read().here.upgrade()?;
-        here.fallback().is_none().then_some(here)
+        let router = self.locations.read().router.upgrade()?;
+        router.fallback().is_none().then_some(router)
     }
 
     /// Returns the shard's id.
@@ -75,37 +84,37 @@ impl RemoteShard {
 
     /// Returns the presumed leader.
     pub fn leader(&self) -> NodeId {
-        NodeId(self.asked.load(Ordering::Relaxed))
+        NodeId(self.leader.load(Ordering::Relaxed))
     }
 
     /// Sets the presumed leader.
     pub fn set_leader(&self, leader: NodeId) {
-        self.asked.store(leader.0, Ordering::Relaxed);
+        self.leader.store(leader.0, Ordering::Relaxed);
     }
 
     /// Returns the nodes that host, or are assigned, a replica of the shard.
     pub(super) fn nodes(&self) -> Vec<NodeId> {
-        match self.shard == self.near.shard() {
-            true => self.near.members().into_iter().map(|member| member.node).collect(),
-            false => self.places.read().nodes.clone(),
+        match self.shard == self.any_replica.shard() {
+            true => self.any_replica.members().into_iter().map(|member| member.node).collect(),
+            false => self.locations.read().nodes.clone(),
         }
     }
 
     /// Whether the shard's events come from a local replica that is to stay.
     pub fn has_local_feed(&self) -> bool {
-        let Some(transport) = self.near.transport() else { return true };
-        self.places.read().nodes.contains(&transport.node())
-            && self.local().is_some_and(|here| here.replica().is_caught_up_member())
+        let Some(transport) = self.any_replica.transport() else { return true };
+        self.locations.read().nodes.contains(&transport.node())
+            && self.local().is_some_and(|router| router.replica().is_caught_up_member())
     }
 
     /// Returns the last entry that the local replica has applied, even if it is departing.
     pub fn local_applied(&self) -> Option<LogIndex> {
-        let here = self.places.read().here.upgrade()?;
-        Some(here.replica().applied())
+        let router = self.locations.read().router.upgrade()?;
+        Some(router.replica().applied())
     }
 
     pub(super) fn forwarder(&self) -> Forwarder<'_> {
-        Forwarder { near: &self.near, shard: self.shard }
+        Forwarder { any_replica: &self.any_replica, shard: self.shard }
     }
 
     pub(super) fn needs_probe(&self) -> bool {

@@ -31,20 +31,20 @@ struct State {
     /// The last wait id assigned.
     last: u64,
     /// Waits that were sent to another node.
-    asking: BTreeMap<u64, Arc<Wait>>,
+    requested: BTreeMap<u64, Arc<Wait>>,
     /// Waits that no other node has confirmed as queued.
     unplaced: BTreeSet<u64>,
     /// Confirmed waits, each with its queue's id.
-    placed: BTreeMap<u64, WaitQueueId>,
+    queued: BTreeMap<u64, WaitQueueId>,
     /// The newest known queue.
-    line: WaitQueueId,
+    queue: WaitQueueId,
     /// All deliveries to queued clients up to this entry have been received.
-    heard: LogIndex,
+    received_upto: LogIndex,
 }
 
 impl State {
     fn received(&self) -> DeliveryAck {
-        let upto = if self.placed.is_empty() { LogIndex(u64::MAX) } else { self.heard };
+        let upto = if self.queued.is_empty() { LogIndex(u64::MAX) } else { self.received_upto };
         DeliveryAck { upto, below: self.unplaced.first().copied().unwrap_or(self.last + 1) }
     }
 }
@@ -143,30 +143,30 @@ impl RemoteWaits {
     pub fn begin(&self, session: u64, since: LogIndex) -> WaitGuard<'_> {
         let mut state = self.state.lock();
         // The high bits identify the node's incarnation.
-        let below_life = (1 << INCARNATION_SHIFT) - 1;
-        state.last = session & !below_life | (state.last + 1) & below_life;
+        let sequence_mask = (1 << INCARNATION_SHIFT) - 1;
+        state.last = session & !sequence_mask | (state.last + 1) & sequence_mask;
         let wait = Wait { number: state.last, since, state: Mutex::default() };
         state.unplaced.insert(wait.number);
         WaitGuard { waits: self, wait: Arc::new(wait) }
     }
 
     /// Registers a wait before it is sent to another node.
-    pub fn mark_requested(&self, begun: &WaitGuard<'_>) {
-        self.state.lock().asking.insert(begun.number, Arc::clone(&begun.wait));
+    pub fn mark_requested(&self, guard: &WaitGuard<'_>) {
+        self.state.lock().requested.insert(guard.number, Arc::clone(&guard.wait));
     }
 
     /// Records that the wait is queued.
-    pub fn mark_queued(&self, wait: &Wait, place: QueuePosition) {
-        if !place.op.is_empty() {
-            wait.deliver(DeliveryResult::Ids(place.op));
+    pub fn mark_queued(&self, wait: &Wait, position: QueuePosition) {
+        if !position.op.is_empty() {
+            wait.deliver(DeliveryResult::Ids(position.op));
         }
         let mut state = self.state.lock();
-        if state.placed.is_empty() {
-            state.heard = place.since;
+        if state.queued.is_empty() {
+            state.received_upto = position.since;
         }
         state.unplaced.remove(&wait.number);
-        state.placed.insert(wait.number, place.line);
-        let is_gone = place.line < state.line;
+        state.queued.insert(wait.number, position.queue);
+        let is_gone = position.queue < state.queue;
         drop(state);
         if is_gone {
             // The end of this queue, and all its deliveries, were already reported.
@@ -178,7 +178,7 @@ impl RemoteWaits {
     /// Returns the entry up to which this wait has no unreceived delivery.
     pub fn since(&self, wait: &Wait) -> LogIndex {
         let state = self.state.lock();
-        if state.placed.contains_key(&wait.number) { state.heard } else { wait.since }
+        if state.queued.contains_key(&wait.number) { state.received_upto } else { wait.since }
     }
 
     /// Returns the acknowledgement of received deliveries, which the replicas can then drop.
@@ -194,8 +194,8 @@ impl RemoteWaits {
             let stands = self.stands.notified();
             {
                 let state = self.state.lock();
-                if let Some((number, _)) = state.placed.first_key_value() {
-                    return (*number, state.received(), state.line);
+                if let Some((number, _)) = state.queued.first_key_value() {
+                    return (*number, state.received(), state.queue);
                 }
             }
             stands.await;
@@ -206,20 +206,21 @@ impl RemoteWaits {
     pub fn apply_page(&self, page: DeliveryPage) {
         let mut state = self.state.lock();
         for (number, found) in page.deliveries {
-            if let Some(wait) = state.asking.get(&number) {
+            if let Some(wait) = state.requested.get(&number) {
                 wait.deliver(found);
             }
         }
-        let is_lost = page.since > state.heard;
-        if is_lost || page.line > state.line {
-            for (number, _) in state.placed.iter().filter(|(_, line)| is_lost || **line < page.line)
+        let is_lost = page.since > state.received_upto;
+        if is_lost || page.line > state.queue {
+            for (number, _) in
+                state.queued.iter().filter(|(_, queue)| is_lost || **queue < page.line)
             {
                 let end =
                     if is_lost { RemoteWaitResult::Lost } else { RemoteWaitResult::Dismissed };
-                state.asking.get(number).into_iter().for_each(|wait| wait.end(end.clone()));
+                state.requested.get(number).into_iter().for_each(|wait| wait.end(end.clone()));
             }
         }
-        (state.heard, state.line) = (page.upto, page.line.max(state.line));
+        (state.received_upto, state.queue) = (page.upto, page.line.max(state.queue));
     }
 }
 
@@ -241,9 +242,9 @@ impl std::ops::Deref for WaitGuard<'_> {
 impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         let (mut state, number) = (self.waits.state.lock(), self.wait.number);
-        state.asking.remove(&number);
+        state.requested.remove(&number);
         state.unplaced.remove(&number);
-        state.placed.remove(&number);
+        state.queued.remove(&number);
     }
 }
 
@@ -259,25 +260,26 @@ mod tests {
 
     const LIFE: u64 = 7 << INCARNATION_SHIFT;
 
-    fn line(term: u64, number: u64) -> WaitQueueId {
+    fn queue(term: u64, number: u64) -> WaitQueueId {
         WaitQueueId { term: Term(term), number }
     }
 
-    fn placed<'a>(waits: &'a RemoteWaits, line: WaitQueueId, since: u64) -> WaitGuard<'a> {
-        let begun = waits.begin(LIFE + 99, LogIndex(0));
-        waits.mark_requested(&begun);
-        waits.mark_queued(&begun, QueuePosition { line, since: LogIndex(since), op: Bytes::new() });
-        begun
+    fn queued<'a>(waits: &'a RemoteWaits, queue: WaitQueueId, since: u64) -> WaitGuard<'a> {
+        let guard = waits.begin(LIFE + 99, LogIndex(0));
+        waits.mark_requested(&guard);
+        waits
+            .mark_queued(&guard, QueuePosition { queue, since: LogIndex(since), op: Bytes::new() });
+        guard
     }
 
     fn page(
-        line: WaitQueueId,
+        queue: WaitQueueId,
         since: u64,
         upto: u64,
         deliveries: &[(u64, DeliveryResult)],
     ) -> DeliveryPage {
         let (since, upto) = (LogIndex(since), LogIndex(upto));
-        DeliveryPage { line, leader: None, since, upto, deliveries: deliveries.to_vec() }
+        DeliveryPage { line: queue, leader: None, since, upto, deliveries: deliveries.to_vec() }
     }
 
     fn reply() -> DeliveryResult {
@@ -287,41 +289,41 @@ mod tests {
     #[test]
     fn clients_of_an_old_queue_are_served_or_dismissed() {
         let waits = RemoteWaits::default();
-        let [first, second] = [3, 4].map(|since| placed(&waits, line(1, 1), since));
-        waits.apply_page(page(line(1, 1), 0, 6, &[(first.number(), reply())]));
+        let [first, second] = [3, 4].map(|since| queued(&waits, queue(1, 1), since));
+        waits.apply_page(page(queue(1, 1), 0, 6, &[(first.number(), reply())]));
         assert_eq!(
             (first.take_end(), second.take_end()),
             (Some(RemoteWaitResult::Found(reply())), None)
         );
         // The leader changes.
-        let third = placed(&waits, line(2, 1), 8);
-        waits.apply_page(page(line(2, 1), 0, 9, &[(second.number(), reply())]));
+        let third = queued(&waits, queue(2, 1), 8);
+        waits.apply_page(page(queue(2, 1), 0, 9, &[(second.number(), reply())]));
         assert_eq!(
             (second.take_end(), third.take_end()),
             (Some(RemoteWaitResult::Found(reply())), None)
         );
-        waits.apply_page(page(line(2, 2), 0, 9, &[]));
+        waits.apply_page(page(queue(2, 2), 0, 9, &[]));
         assert_eq!(
             third.take_end(),
             Some(RemoteWaitResult::Dismissed),
             "the leader had forgotten this node"
         );
-        let late = placed(&waits, line(2, 1), 9);
+        let late = queued(&waits, queue(2, 1), 9);
         assert_eq!(late.take_end(), Some(RemoteWaitResult::Dismissed));
     }
 
     #[test]
     fn a_gap_in_deliveries_makes_waits_lost() {
         let waits = RemoteWaits::default();
-        let first = placed(&waits, line(1, 1), 5);
-        waits.apply_page(page(line(2, 1), 5, 7, &[]));
+        let first = queued(&waits, queue(1, 1), 5);
+        waits.apply_page(page(queue(2, 1), 5, 7, &[]));
         assert_eq!(
             first.take_end(),
             Some(RemoteWaitResult::Dismissed),
             "all behind the fifth is known"
         );
-        let second = placed(&waits, line(2, 1), 7);
-        waits.apply_page(page(line(3, 1), 8, 9, &[]));
+        let second = queued(&waits, queue(2, 1), 7);
+        waits.apply_page(page(queue(3, 1), 8, 9, &[]));
         assert_eq!(second.take_end(), Some(RemoteWaitResult::Lost));
     }
 
@@ -330,22 +332,22 @@ mod tests {
         let waits = RemoteWaits::default();
         let all = LogIndex(u64::MAX);
         assert_eq!(waits.received().upto, all);
-        let asking = waits.begin(LIFE + 3, LogIndex(0));
-        assert_eq!(waits.received(), DeliveryAck { upto: all, below: asking.number() });
-        let standing = placed(&waits, line(1, 1), 5);
-        let received = DeliveryAck { upto: LogIndex(5), below: asking.number() };
+        let requested = waits.begin(LIFE + 3, LogIndex(0));
+        assert_eq!(waits.received(), DeliveryAck { upto: all, below: requested.number() });
+        let waiting = queued(&waits, queue(1, 1), 5);
+        let received = DeliveryAck { upto: LogIndex(5), below: requested.number() };
         assert_eq!(waits.received(), received);
         let asked = |waits: &RemoteWaits| {
             pin!(waits.next_poll()).poll(&mut Context::from_waker(Waker::noop()))
         };
         assert_eq!(
             asked(&waits),
-            Poll::Ready((standing.number(), received, WaitQueueId::default()))
+            Poll::Ready((waiting.number(), received, WaitQueueId::default()))
         );
-        drop(asking);
-        assert_eq!(waits.received().below, standing.number() + 1);
-        assert_eq!(standing.number() >> INCARNATION_SHIFT, 7);
-        drop(standing);
+        drop(requested);
+        assert_eq!(waits.received().below, waiting.number() + 1);
+        assert_eq!(waiting.number() >> INCARNATION_SHIFT, 7);
+        drop(waiting);
         assert_eq!(asked(&waits), Poll::Pending, "nobody asks as one that knows all");
     }
 }

@@ -28,12 +28,12 @@ struct Watchers {
     term: Term,
     sessions: HashMap<(NodeId, u64), Session>,
     /// The latest incarnation of each node.
-    lives: BTreeMap<NodeId, u64>,
+    incarnations: BTreeMap<NodeId, u64>,
 }
 
 /// Returns a session id that is unique across the incarnations of a node.
-pub fn session_of(life: u32, client: u64) -> u64 {
-    u64::from(life) << INCARNATION_SHIFT | client & ((1 << INCARNATION_SHIFT) - 1)
+pub fn session_of(incarnation: u32, client: u64) -> u64 {
+    u64::from(incarnation) << INCARNATION_SHIFT | client & ((1 << INCARNATION_SHIFT) - 1)
 }
 
 impl Watchers {
@@ -47,10 +47,11 @@ impl Watchers {
             self.term = term;
             self.sessions.clear();
         }
-        let life = number >> INCARNATION_SHIFT;
-        if self.lives.insert(node, life) != Some(life) {
-            self.sessions
-                .retain(|(of, number), _| *of != node || number >> INCARNATION_SHIFT == life);
+        let incarnation = number >> INCARNATION_SHIFT;
+        if self.incarnations.insert(node, incarnation) != Some(incarnation) {
+            self.sessions.retain(|(of, number), _| {
+                *of != node || number >> INCARNATION_SHIFT == incarnation
+            });
         }
         if self.sessions.len() < SESSIONS_MAX || self.sessions.contains_key(&(node, number)) {
             return Ok(());

@@ -39,13 +39,13 @@ struct PendingState {
     /// The most recently issued ticket number.
     last: u64,
     bytes: usize,
-    rests: BTreeMap<(NodeId, u64), Remainder>,
+    remainders: BTreeMap<(NodeId, u64), Remainder>,
 }
 
 #[derive(Debug)]
 struct Remainder {
     parts: VecDeque<Part>,
-    asked: Instant,
+    last_request: Instant,
 }
 
 impl PendingReplies {
@@ -61,22 +61,22 @@ impl PendingReplies {
     ) -> Result<Forwarded, Refused> {
         let Answer { count, flags, mut parts } = answer;
         let is_whole = is_ready(&parts) && ready_bytes(&parts) <= FIRST_CHUNK_BYTES;
-        let piece = split_ready(&mut parts, FIRST_CHUNK_BYTES);
+        let chunk = split_ready(&mut parts, FIRST_CHUNK_BYTES);
         if is_whole {
-            return Ok(Forwarded::Done { count, flags, payload: piece });
+            return Ok(Forwarded::Done { count, flags, payload: chunk });
         }
         self.forget_old(now);
         let mut held = self.0.lock();
         held.last += 1;
         let ticket = held.last;
-        let payload = held.keep((to, ticket), &piece, parts, now)?;
+        let payload = held.keep((to, ticket), &chunk, parts, now)?;
         Ok(Forwarded::Done { count, flags: flags | MORE, payload })
     }
 
     /// Whether any reply is still to be fetched.
     pub fn has_pending(&self, now: Instant) -> bool {
         self.forget_old(now);
-        !self.0.lock().rests.is_empty()
+        !self.0.lock().remainders.is_empty()
     }
 
     /// Drops idle replies, whose node or client is gone.
@@ -87,16 +87,16 @@ impl PendingReplies {
     }
 
     /// Renews a reply's idle timeout.
-    pub fn keep_alive(&self, place: (NodeId, u64), now: Instant) {
-        if let Some(rest) = self.0.lock().rests.get_mut(&place) {
-            rest.asked = now;
+    pub fn keep_alive(&self, key: (NodeId, u64), now: Instant) {
+        if let Some(rest) = self.0.lock().remainders.get_mut(&key) {
+            rest.last_request = now;
         }
     }
 
     /// Returns a read that has pinned the pool for too long.
     pub fn held_too_long(&self, now: Instant) -> Option<Arc<PinnedRead>> {
         let held = self.0.lock();
-        let mut parts = held.rests.values().flat_map(|rest| &rest.parts);
+        let mut parts = held.remainders.values().flat_map(|rest| &rest.parts);
         parts.find_map(|part| match part {
             Part::Read(read, since) if now - *since >= MAX_PIN_TIME => Some(Arc::clone(read)),
             _ => None,
@@ -108,25 +108,25 @@ impl PendingReplies {
     pub fn replace_read(&self, read: &Arc<PinnedRead>, part: Option<Part>) {
         let mut held = self.0.lock();
         let holds = |rest: &Remainder| rest.parts.iter().any(|part| part.is(read));
-        let Some(place) = held.rests.iter().find(|(_, rest)| holds(rest)).map(|at| *at.0) else {
+        let Some(key) = held.remainders.iter().find(|(_, rest)| holds(rest)).map(|at| *at.0) else {
             return;
         };
         let more = part.as_ref().map_or(0, Part::ready_bytes);
         match part.filter(|_| held.bytes + more <= HELD_BYTES_MAX) {
             Some(part) => {
                 held.bytes += more;
-                let rest = held.rests.get_mut(&place).expect("found above");
+                let rest = held.remainders.get_mut(&key).expect("found above");
                 let there = rest.parts.iter_mut().find(|part| part.is(read));
                 *there.expect("found above") = part;
             }
             None => {
-                let dropped = held.take(place);
+                let dropped = held.take(key);
                 drop(held);
                 drop(dropped);
                 tracing::warn!(
                     "aborting a reply to a slow client at node {}: {} MiB are already buffered \
                      for slow clients",
-                    place.0,
+                    key.0,
                     HELD_BYTES_MAX >> 20,
                 );
             }
@@ -150,24 +150,24 @@ impl PendingReplies {
     pub fn next_chunk(
         &self,
         (to, ticket): (NodeId, u64),
-        piece: Bytes,
+        chunk: Bytes,
         left: VecDeque<Part>,
         now: Instant,
     ) -> Result<Forwarded, Refused> {
         if left.is_empty() {
-            return Ok(Forwarded::Done { count: 0, flags: 0, payload: piece });
+            return Ok(Forwarded::Done { count: 0, flags: 0, payload: chunk });
         }
-        let payload = self.0.lock().keep((to, ticket), &piece, left, now)?;
+        let payload = self.0.lock().keep((to, ticket), &chunk, left, now)?;
         Ok(Forwarded::Done { count: 0, flags: MORE, payload })
     }
 }
 
 impl PendingState {
-    /// Stores the remaining `parts`, and returns `piece` prefixed with the ticket.
+    /// Stores the remaining `parts`, and returns `chunk` prefixed with the ticket.
     fn keep(
         &mut self,
-        place: (NodeId, u64),
-        piece: &[u8],
+        key: (NodeId, u64),
+        chunk: &[u8],
         parts: VecDeque<Part>,
         now: Instant,
     ) -> Result<Bytes, Refused> {
@@ -176,20 +176,20 @@ impl PendingState {
             return Err(refused(RefusedCode::Failed, "too many large replies are in flight"));
         }
         self.bytes += bytes;
-        self.rests.insert(place, Remainder { parts, asked: now });
-        Ok(Bytes::from([&place.1.to_le_bytes()[..], piece].concat()))
+        self.remainders.insert(key, Remainder { parts, last_request: now });
+        Ok(Bytes::from([&key.1.to_le_bytes()[..], chunk].concat()))
     }
 
-    fn take(&mut self, place: (NodeId, u64)) -> Option<VecDeque<Part>> {
-        let rest = self.rests.remove(&place)?;
+    fn take(&mut self, key: (NodeId, u64)) -> Option<VecDeque<Part>> {
+        let rest = self.remainders.remove(&key)?;
         self.bytes -= ready_bytes(&rest.parts);
         Some(rest.parts)
     }
 
     fn take_old(&mut self, now: Instant) -> Vec<Remainder> {
         let old: Vec<_> = self
-            .rests
-            .extract_if(.., |_, rest| now - rest.asked >= IDLE_TIMEOUT)
+            .remainders
+            .extract_if(.., |_, rest| now - rest.last_request >= IDLE_TIMEOUT)
             .map(|at| at.1)
             .collect();
         self.bytes -= old.iter().map(|rest| ready_bytes(&rest.parts)).sum::<usize>();
@@ -199,8 +199,8 @@ impl PendingState {
 
 /// Splits a non-final chunk into its ticket and its bytes.
 pub fn split_ticket(payload: &Bytes) -> Option<(u64, &[u8])> {
-    let (ticket, piece) = payload.split_first_chunk::<TICKET_BYTES>()?;
-    Some((u64::from_le_bytes(*ticket), piece))
+    let (ticket, chunk) = payload.split_first_chunk::<TICKET_BYTES>()?;
+    Some((u64::from_le_bytes(*ticket), chunk))
 }
 
 #[cfg(test)]
@@ -222,35 +222,35 @@ mod tests {
     }
 
     fn next(
-        rests: &PendingReplies,
+        remainders: &PendingReplies,
         to: NodeId,
         ticket: u64,
         now: Instant,
     ) -> Result<Forwarded, Refused> {
-        let mut left = rests.take(to, ticket)?;
-        let piece = split_ready(&mut left, REPLY_CHUNK_BYTES);
-        rests.next_chunk((to, ticket), piece, left, now)
+        let mut left = remainders.take(to, ticket)?;
+        let chunk = split_ready(&mut left, REPLY_CHUNK_BYTES);
+        remainders.next_chunk((to, ticket), chunk, left, now)
     }
 
     /// Fetches and concatenates all chunks of an answer.
-    fn fetched(rests: &PendingReplies, first: Forwarded) -> Vec<u8> {
-        let (mut all, mut piece) = (Vec::new(), first);
+    fn fetched(remainders: &PendingReplies, first: Forwarded) -> Vec<u8> {
+        let (mut all, mut chunk) = (Vec::new(), first);
         loop {
-            let Forwarded::Done { flags, payload, .. } = piece else { panic!("{piece:?}") };
+            let Forwarded::Done { flags, payload, .. } = chunk else { panic!("{chunk:?}") };
             if flags & MORE == 0 {
                 all.extend_from_slice(&payload);
                 return all;
             }
             let (ticket, bytes) = split_ticket(&payload).expect("a ticket");
             all.extend_from_slice(bytes);
-            piece = next(rests, TO, ticket, start()).expect("the next piece");
+            chunk = next(remainders, TO, ticket, start()).expect("the next piece");
         }
     }
 
     #[test]
     #[ignore = "slow"]
     fn a_large_reply_is_chunked_and_then_freed() {
-        let rests = PendingReplies::default();
+        let remainders = PendingReplies::default();
         for len in [
             0,
             1,
@@ -259,28 +259,28 @@ mod tests {
             FIRST_CHUNK_BYTES + REPLY_CHUNK_BYTES,
             20 << 20,
         ] {
-            let first = rests.first_chunk(TO, answer(len), start()).expect("cut");
+            let first = remainders.first_chunk(TO, answer(len), start()).expect("cut");
             let Forwarded::Done { count: 9, flags, payload } = &first else { panic!("{first:?}") };
             assert!(payload.len() <= FIRST_CHUNK_BYTES + TICKET_BYTES);
             assert_eq!((flags & 1, flags & MORE != 0), (1, len > FIRST_CHUNK_BYTES));
-            assert_eq!(fetched(&rests, first), bytes(len), "{len}");
+            assert_eq!(fetched(&remainders, first), bytes(len), "{len}");
         }
-        let held = rests.0.lock();
-        assert_eq!((held.bytes, held.rests.len()), (0, 0));
+        let held = remainders.0.lock();
+        assert_eq!((held.bytes, held.remainders.len()), (0, 0));
     }
 
     #[test]
     fn parts_are_put_together_up_to_a_length() {
-        let rests = PendingReplies::default();
+        let remainders = PendingReplies::default();
         let parts = [3, 2 << 20, 0, 5].map(|len| Part::Ready(bytes(len)));
         let answer = Answer { count: 9, flags: 1, parts: parts.into() };
-        let first = rests.first_chunk(TO, answer, start()).expect("cut");
+        let first = remainders.first_chunk(TO, answer, start()).expect("cut");
         let whole = [3, 2 << 20, 0, 5].map(bytes).concat();
-        assert_eq!(fetched(&rests, first), whole);
+        assert_eq!(fetched(&remainders, first), whole);
         let parts = [3, 4].map(|len| Part::Ready(bytes(len)));
         let answer = Answer { count: 9, flags: 1, parts: parts.into() };
         let Forwarded::Done { flags: 1, payload, .. } =
-            rests.first_chunk(TO, answer, start()).expect("cut")
+            remainders.first_chunk(TO, answer, start()).expect("cut")
         else {
             panic!("it is short enough");
         };
@@ -289,29 +289,29 @@ mod tests {
 
     #[test]
     fn a_ticket_is_per_node_single_use_and_expires() {
-        let rests = PendingReplies::default();
+        let remainders = PendingReplies::default();
         let start = start();
-        let first = rests.first_chunk(TO, answer(2 << 20), start).expect("cut");
+        let first = remainders.first_chunk(TO, answer(2 << 20), start).expect("cut");
         let Forwarded::Done { payload, .. } = first else { panic!("done") };
         let (ticket, _) = split_ticket(&payload).expect("a ticket");
-        assert!(next(&rests, NodeId(4), ticket, start).is_err(), "another node's");
-        assert!(next(&rests, TO, ticket, start).is_ok());
-        assert!(next(&rests, TO, ticket, start).is_err(), "a second time");
-        rests.first_chunk(TO, answer(2 << 20), start).expect("cut");
-        rests.first_chunk(TO, answer(2 << 20), start + IDLE_TIMEOUT).expect("cut");
-        assert_eq!(rests.0.lock().rests.len(), 1, "the old one is forgotten");
+        assert!(next(&remainders, NodeId(4), ticket, start).is_err(), "another node's");
+        assert!(next(&remainders, TO, ticket, start).is_ok());
+        assert!(next(&remainders, TO, ticket, start).is_err(), "a second time");
+        remainders.first_chunk(TO, answer(2 << 20), start).expect("cut");
+        remainders.first_chunk(TO, answer(2 << 20), start + IDLE_TIMEOUT).expect("cut");
+        assert_eq!(remainders.0.lock().remainders.len(), 1, "the old one is forgotten");
     }
 
     #[test]
     fn pending_replies_are_bounded() {
-        let rests = PendingReplies::default();
+        let remainders = PendingReplies::default();
         let payload = Bytes::from(vec![0; 64 << 20]);
         let cut = |_| {
             let parts = [Part::Ready(payload.clone())].into();
             let answer = Answer { count: 1, flags: 0, parts };
-            rests.first_chunk(TO, answer, start()).is_ok()
+            remainders.first_chunk(TO, answer, start()).is_ok()
         };
         let kept = (0..40).filter(|at| cut(*at)).count();
-        assert!(kept < 40 && rests.0.lock().bytes <= HELD_BYTES_MAX, "{kept}");
+        assert!(kept < 40 && remainders.0.lock().bytes <= HELD_BYTES_MAX, "{kept}");
     }
 }

@@ -22,14 +22,14 @@ impl Locator<'_> {
         session: u64,
         stats: &Stats,
     ) -> Result<(), UnknownOutcome> {
-        let (line, mut backoff, mut recall) = (self.forwarder(), Backoff::request(), None);
-        let mut patience = line.in_doubt_deadline();
-        while !patience.has_expired(line.now()) {
+        let (forwarder, mut backoff, mut recall) = (self.forwarder(), Backoff::request(), None);
+        let mut deadline = forwarder.in_doubt_deadline();
+        while !deadline.has_expired(forwarder.now()) {
             let next = Arc::clone(recall.as_ref().unwrap_or(&*submission));
             if !next.batch().has_dedup_ids() {
                 break;
             }
-            line.sleep(backoff.next_delay()).await;
+            forwarder.sleep(backoff.next_delay()).await;
             next.batch().reset_for_retry();
             if self.deliver(&next, session, stats).await.is_err() {
                 continue;

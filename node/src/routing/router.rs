@@ -43,14 +43,14 @@ pub struct Router {
     pub(super) replica: Arc<Replica>,
     /// The fallback route for when the local replica is unusable; `None` for the first shard, which
     /// all nodes have.
-    others: RwLock<Option<Arc<RemoteShard>>>,
+    fallback: RwLock<Option<Arc<RemoteShard>>>,
     pub(super) limit: ForwardLimit,
     pub(super) watches: RemoteWatches,
     /// Number of forwarded requests in progress.
     pub(super) serving: AtomicUsize,
     pub(super) pending: PendingReplies,
     /// The last submission of database accesses that was not logged in time.
-    pub(super) late_uses: Mutex<Option<Arc<Submission>>>,
+    pub(super) late_accesses: Mutex<Option<Arc<Submission>>>,
     /// Held while a key access report is in flight to the leader.
     pub(super) reporting: tokio::sync::Mutex<()>,
 }
@@ -60,12 +60,12 @@ impl Router {
     pub fn new(replica: Arc<Replica>) -> Arc<Router> {
         Arc::new(Router {
             replica,
-            others: RwLock::default(),
+            fallback: RwLock::default(),
             limit: ForwardLimit::default(),
             watches: RemoteWatches::default(),
             serving: AtomicUsize::new(0),
             pending: PendingReplies::default(),
-            late_uses: Mutex::default(),
+            late_accesses: Mutex::default(),
             reporting: Default::default(),
         })
     }
@@ -76,21 +76,21 @@ impl Router {
     }
 
     /// Sets the fallback route.
-    pub(super) fn set_fallback(&self, others: Arc<RemoteShard>) {
-        *self.others.write() = Some(others);
+    pub(super) fn set_fallback(&self, fallback: Arc<RemoteShard>) {
+        *self.fallback.write() = Some(fallback);
     }
 
     /// Returns the fallback route if the local replica is removed, stopped or not yet admitted.
     pub(super) fn fallback(&self) -> Option<Arc<RemoteShard>> {
         let replica = &self.replica;
         let is_new = || replica.role() == Role::Follower(None) && !replica.is_member();
-        let is_left = replica.is_removed() || replica.stop_reason().is_some() || is_new();
-        if is_left { self.others.read().clone() } else { None }
+        let is_unusable = replica.is_removed() || replica.stop_reason().is_some() || is_new();
+        if is_unusable { self.fallback.read().clone() } else { None }
     }
 
     /// Returns this shard's forwarder.
     pub(super) fn forwarder(&self) -> Forwarder<'_> {
-        Forwarder { near: &self.replica, shard: self.replica.shard() }
+        Forwarder { any_replica: &self.replica, shard: self.replica.shard() }
     }
 
     pub(super) fn now(&self) -> Instant {
@@ -114,9 +114,9 @@ impl Router {
     ) -> Result<(), UnknownOutcome> {
         if self.replica.is_standalone() {
             loop {
-                let turn = self.prepare(submission).await;
+                let permit = self.prepare(submission).await;
                 submission.execute(&self.replica).await;
-                if !turn.is_some_and(|turn| turn.end(&self.replica, submission)) {
+                if !permit.is_some_and(|permit| permit.end(&self.replica, submission)) {
                     return Ok(());
                 }
             }
@@ -145,8 +145,8 @@ impl Router {
         let (start, mut backoff) = (self.now(), Backoff::fast());
         while self.replica.has_lost_quorum() {
             let now = self.now();
-            let missed = self.replica.timeouts().scale(QUORUM_TIMEOUT, 2);
-            if now - start > missed || self.is_long_leaderless() {
+            let timeout = self.replica.timeouts().scale(QUORUM_TIMEOUT, 2);
+            if now - start > timeout || self.is_long_leaderless() {
                 return false;
             }
             self.sleep(backoff.next_delay()).await;
@@ -180,27 +180,27 @@ impl Router {
             return self.read_local(submission, stats).await;
         }
         loop {
-            let turn = self.prepare(submission).await;
+            let permit = self.prepare(submission).await;
             // A partitioned leader learns the fate of its entries from its successor's.
-            let too_late = async {
-                let mut patience = self.forwarder().in_doubt_deadline();
-                while !patience.has_expired(self.now()) {
+            let timed_out = async {
+                let mut deadline = self.forwarder().in_doubt_deadline();
+                while !deadline.has_expired(self.now()) {
                     self.sleep(DEADLINE_CHECK_INTERVAL).await;
                     // The batch may itself be the long-running script or entry.
                     if self.replica.scripting.is_running() || self.replica.is_apply_offloaded() {
-                        patience = self.forwarder().in_doubt_deadline();
+                        deadline = self.forwarder().in_doubt_deadline();
                     }
                 }
             };
             tokio::select! {
                 biased;
                 () = submission.execute(&self.replica) => {}
-                () = too_late => {
+                () = timed_out => {
                     submission.batch().abandon();
                     return Err(AttemptError::Unknown);
                 }
             }
-            if !turn.is_some_and(|turn| turn.end(&self.replica, submission)) {
+            if !permit.is_some_and(|permit| permit.end(&self.replica, submission)) {
                 break;
             }
         }
@@ -276,8 +276,8 @@ impl Router {
         };
         let leader =
             leader.ok_or("there is currently no leader to remove the member: try again")?;
-        let said = self.ask_leader(leader, PeerRequest::Remove { node }).await;
-        match said {
+        let response = self.ask_leader(leader, PeerRequest::Remove { node }).await;
+        match response {
             Ok(Forwarded::Done { flags, payload, .. }) if flags & REMOVE != 0 => {
                 match payload.is_empty() {
                     true => Ok(()),
@@ -307,9 +307,9 @@ impl Router {
             }
             Role::Follower(leader) => leader?,
         };
-        let said =
+        let response =
             self.ask_leader(leader, PeerRequest::InStep { upto, is_proven: false }).await.ok()?;
-        let Forwarded::Done { count, payload, .. } = said else { return None };
+        let Forwarded::Done { count, payload, .. } = response else { return None };
         let upto = index_of(&payload)?;
         Some((count as usize, upto))
     }
@@ -363,11 +363,11 @@ impl Router {
             }
             Role::Follower(leader) => leader?,
         };
-        let said = self
+        let response = self
             .ask_leader(leader, PeerRequest::InStep { upto: None, is_proven: true })
             .await
             .ok()?;
-        let Forwarded::Done { payload, .. } = said else { return None };
+        let Forwarded::Done { payload, .. } = response else { return None };
         index_of(&payload)
     }
 }

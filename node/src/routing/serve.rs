@@ -82,28 +82,28 @@ impl Router {
     pub async fn serve(
         self: Arc<Self>,
         from: NodeId,
-        ask: PeerRequest,
+        request: PeerRequest,
         stats: Arc<Stats>,
     ) -> Result<Forwarded, Refused> {
-        if let PeerRequest::Feed { classes, upto } = ask {
+        if let PeerRequest::Feed { classes, upto } = request {
             // A long poll, which shutdown does not wait for.
             return self.serve_feed(from, EventClasses::from_bits(classes), upto).await;
         }
-        if let PeerRequest::Deliveries { .. } | PeerRequest::Withdraw { .. } = ask {
+        if let PeerRequest::Deliveries { .. } | PeerRequest::Withdraw { .. } = request {
             // A former leader may have deliveries too.
-            return self.serve_waits(from, ask).await;
+            return self.serve_waits(from, request).await;
         }
         let _served = CountGuard::begin(&self.serving);
-        match ask {
+        match request {
             PeerRequest::NextPiece { ticket } => self.next_chunk((from, ticket)).await,
             PeerRequest::KeepPiece { ticket } => {
                 self.pending.keep_alive((from, ticket), self.now());
                 Ok(done())
             }
             PeerRequest::Backup { id, step } => {
-                let piece = self.replica.serve_backup(from, id, step).await;
-                let piece = piece.map_err(|why| refused(RefusedCode::Failed, why))?;
-                let (count, payload) = (piece.is_some().into(), piece.unwrap_or_default().into());
+                let chunk = self.replica.serve_backup(from, id, step).await;
+                let chunk = chunk.map_err(|why| refused(RefusedCode::Failed, why))?;
+                let (count, payload) = (chunk.is_some().into(), chunk.unwrap_or_default().into());
                 Ok(Forwarded::Done { count, flags: BACKUP, payload })
             }
             PeerRequest::Stuck(at) => {
@@ -124,8 +124,8 @@ impl Router {
                 Ok(done())
             }
             PeerRequest::Remove { node } => {
-                let why_not = self.replica.remove(node).await.err().unwrap_or_default();
-                Ok(Forwarded::Done { count: 0, flags: REMOVE, payload: why_not.into() })
+                let error = self.replica.remove(node).await.err().unwrap_or_default();
+                Ok(Forwarded::Done { count: 0, flags: REMOVE, payload: error.into() })
             }
             PeerRequest::InStep { is_proven: true, .. }
                 if !self.replica.confirm_leadership().await =>
@@ -146,12 +146,14 @@ impl Router {
                 self.watches.watch(&self.replica, client, &keys, is_first).map(|()| done())
             }
             PeerRequest::StillWait { .. } | PeerRequest::Leave { .. } => {
-                self.serve_waits(from, ask).await
+                self.serve_waits(from, request).await
             }
             PeerRequest::Enqueue(..) | PeerRequest::Wait(_) if !self.has_majority().await => {
                 Ok(self.not_leader())
             }
-            PeerRequest::Enqueue(..) | PeerRequest::Wait(_) => self.serve_waits(from, ask).await,
+            PeerRequest::Enqueue(..) | PeerRequest::Wait(_) => {
+                self.serve_waits(from, request).await
+            }
             // These are handled by a higher layer, or above. Here they are empty batches.
             PeerRequest::Report
             | PeerRequest::Standing
@@ -212,7 +214,7 @@ impl Router {
                 }
                 _ => continue,
             };
-            let (_turn, start, silent) = (read.turn().await, self.now(), read.silent);
+            let (_permit, start, silent) = (read.turn().await, self.now(), read.silent);
             let Some(reply) = self.replica.executor().offload(move || read.run_whole()).await
             else {
                 return;
@@ -358,15 +360,15 @@ impl Router {
     /// Returns the next chunk of a large reply, running any deferred reads in it.
     async fn next_chunk(&self, place: (NodeId, u64)) -> Result<Forwarded, Refused> {
         let mut left = self.pending.take(place.0, place.1)?;
-        let mut piece = Vec::new();
+        let mut chunk = Vec::new();
         loop {
-            let more = split_ready(&mut left, REPLY_CHUNK_BYTES - piece.len());
-            piece.extend_from_slice(&more);
-            if piece.len() >= REPLY_CHUNK_BYTES {
+            let more = split_ready(&mut left, REPLY_CHUNK_BYTES - chunk.len());
+            chunk.extend_from_slice(&more);
+            if chunk.len() >= REPLY_CHUNK_BYTES {
                 break;
             }
             let Some(Part::Read(read, _)) = left.pop_front() else { break };
-            let (silent, _turn) = (read.silent, read.turn().await);
+            let (silent, _permit) = (read.silent, read.turn().await);
             let reply = self.replica.executor().offload(move || read.run_whole()).await;
             let reply = reply.ok_or_else(|| {
                 refused(RefusedCode::Failed, "a read failed with an internal error")
@@ -375,7 +377,7 @@ impl Router {
                 left.push_front(Part::Ready(reply.into()));
             }
         }
-        self.pending.next_chunk(place, piece.into(), left, self.now())
+        self.pending.next_chunk(place, chunk.into(), left, self.now())
     }
 
     /// Counts the other members that have the entry `upto`, which defaults to the last entry that

@@ -70,22 +70,22 @@ impl Router {
     pub(super) async fn serve_waits(
         &self,
         from: NodeId,
-        ask: PeerRequest,
+        request: PeerRequest,
     ) -> Result<Forwarded, Refused> {
-        match ask {
+        match request {
             PeerRequest::Enqueue(commands, received) => {
                 self.enqueue(from, commands, received).await
             }
             PeerRequest::Withdraw { wait, since } => {
                 self.withdraw(Recipient { node: from, wait }, since).await
             }
-            PeerRequest::Deliveries { wait, received, line } => {
-                self.serve_deliveries(from, wait, received, line).await
+            PeerRequest::Deliveries { wait, received, queue } => {
+                self.serve_deliveries(from, wait, received, queue).await
             }
             PeerRequest::Wait(commands) => self.enqueue_older(from, &commands).await,
             PeerRequest::StillWait { session } => Ok(match self.queue_of(from, session).await {
-                Some(line) => {
-                    let count = u32::try_from(line.number).unwrap_or(u32::MAX);
+                Some(queue) => {
+                    let count = u32::try_from(queue.number).unwrap_or(u32::MAX);
                     Forwarded::Done { count, flags: WAIT, payload: Default::default() }
                 }
                 None => self.not_leader(),
@@ -103,8 +103,8 @@ impl Router {
             if !replica.leads() || self.now() - start > self.request_timeout() {
                 return None;
             }
-            if let Some(line) = replica.waiters.touch_node(from, wait, term, self.now()) {
-                return Some(line);
+            if let Some(queue) = replica.waiters.touch_node(from, wait, term, self.now()) {
+                return Some(queue);
             }
             self.sleep(backoff.next_delay()).await;
         }
@@ -121,7 +121,7 @@ impl Router {
         let who = Recipient { node: from, wait: commands.session };
         let (op, batch) = unpack(&commands)?;
         waiters.deliveries().acknowledge(from, who.wait, received);
-        let Some(line) = self.queue_of(from, who.wait).await else { return Ok(self.not_leader()) };
+        let Some(queue) = self.queue_of(from, who.wait).await else { return Ok(self.not_leader()) };
         if waiters.was_withdrawn_early(who) {
             return Err(refused(RefusedCode::Malformed, "this wait has ended"));
         }
@@ -131,16 +131,16 @@ impl Router {
         match waiter.take_end() {
             None => {
                 let op = waiter.resolved_op().map(|op| op.clone().into()).unwrap_or_default();
-                let line = WaitQueueId { term: waiter.term(), ..line };
+                let queue = WaitQueueId { term: waiter.term(), ..queue };
                 self.answer_waits(
                     from,
                     (NOT_DELIVERED, ENQUEUE),
-                    QueuePosition { line, since, op }.encode(),
+                    QueuePosition { queue, since, op }.encode(),
                 )
             }
-            Some(WaitEnd::Found(what)) => {
+            Some(WaitEnd::Found(delivery)) => {
                 waiters.deliveries().mark_answered(who);
-                self.answer_delivery(from, &what)
+                self.answer_delivery(from, &delivery)
             }
             Some(WaitEnd::Failed(why)) => Err(refused(RefusedCode::Malformed, why)),
             Some(WaitEnd::Doubted) => Err(unknown()),
@@ -165,7 +165,7 @@ impl Router {
             waiters.leave(waiter);
             match self.with_timeout(waiter.end()).await {
                 Ok(WaitEnd::Left) => {}
-                Ok(WaitEnd::Found(what)) => return self.answer_delivery(who.node, &what),
+                Ok(WaitEnd::Found(delivery)) => return self.answer_delivery(who.node, &delivery),
                 _ => return Ok(self.not_leader()),
             }
         } else {
@@ -178,13 +178,13 @@ impl Router {
                 return Ok(self.not_leader());
             }
         }
-        let (what, kept_since) = {
+        let (delivery, kept_since) = {
             let deliveries = waiters.deliveries();
             (deliveries.latest_for(who), deliveries.since(who.node))
         };
         let is_unknown = known.is_none() && kept_since > since;
-        match what {
-            Some(what) => self.answer_delivery(who.node, &what),
+        match delivery {
+            Some(delivery) => self.answer_delivery(who.node, &delivery),
             None => {
                 let count = if is_unknown { UNKNOWN } else { NOT_DELIVERED };
                 self.answer_waits(who.node, (count, ENQUEUE), Bytes::new())
@@ -204,40 +204,40 @@ impl Router {
         waiters.deliveries().acknowledge(from, wait, received);
         let (until, mut backoff) = (self.now() + LONG_POLL_TIMEOUT, Backoff::fast());
         loop {
-            let news = waiters.changed();
-            let line = match replica.leads() && !self.is_own(from) {
+            let changed = waiters.changed();
+            let queue = match replica.leads() && !self.is_own(from) {
                 // `None` until the first entry of the leader's term is applied.
                 true => waiters.touch_node(from, wait, replica.view().term(), self.now()),
                 false => Some(waiters.follower_queue_id()),
             };
             let applied = replica.applied();
-            if let Some(line) = line {
+            if let Some(queue) = queue {
                 let ((found, upto), since) = {
                     let deliveries = waiters.deliveries();
                     (deliveries.page(from, received.upto, applied), deliveries.since(from))
                 };
-                let is_due = self.now() >= until || line.number == 0 || line != known;
+                let is_due = self.now() >= until || queue.number == 0 || queue != known;
                 if is_due || !found.is_empty() {
                     let leader = match replica.role() {
                         Role::Leader => Some(replica.status().node),
                         Role::Follower(leader) => leader,
                     };
                     // Report the end of an older queue only together with its last deliveries.
-                    let line = match upto < applied {
+                    let queue = match upto < applied {
                         true => WaitQueueId { number: known.number.max(1), ..known },
-                        false => line,
+                        false => queue,
                     };
-                    let page = DeliveryPage { line, leader, since, upto, deliveries: found };
+                    let page = DeliveryPage { line: queue, leader, since, upto, deliveries: found };
                     return self.answer_waits(from, (0, DELIVERIES), page.encode());
                 }
             } else if self.now() >= until {
                 return Ok(self.not_leader());
             }
-            let pause = if line.is_some() { until - self.now() } else { backoff.next_delay() };
+            let delay = if queue.is_some() { until - self.now() } else { backoff.next_delay() };
             tokio::select! {
                 biased;
-                () = news => {}
-                () = self.sleep(pause) => {}
+                () = changed => {}
+                () = self.sleep(delay) => {}
             }
         }
     }
@@ -259,11 +259,11 @@ impl Router {
         commands: &ForwardedCommands,
     ) -> Result<Forwarded, Refused> {
         let waiters = &self.replica.waiters;
-        let stands = Forwarded::Done { count: 0, flags: WAIT, payload: Default::default() };
+        let queued = Forwarded::Done { count: 0, flags: WAIT, payload: Default::default() };
         let who = Recipient { node: from, wait: commands.session };
         let (op, batch) = unpack(commands)?;
         if waiters.client(who).is_some() {
-            return Ok(stands);
+            return Ok(queued);
         }
         if self.queue_of(from, who.wait).await.is_none() {
             return Ok(self.not_leader());
@@ -271,7 +271,7 @@ impl Router {
         let waiter = waiters.add_as(who, op, batch.proto(), true);
         self.try_first(&waiter).await?;
         match waiter.take_end() {
-            None => Ok(stands),
+            None => Ok(queued),
             Some(WaitEnd::Found(DeliveryResult::Reply(reply))) => {
                 Ok(Forwarded::Done { count: 1, flags: WAIT, payload: reply })
             }

@@ -146,7 +146,7 @@ pub struct RoutingTable {
     pub map: ShardMap,
     /// Whether a migration is in progress.
     pub is_moving: bool,
-    ways: BTreeMap<ShardId, ShardRoute>,
+    routes: BTreeMap<ShardId, ShardRoute>,
     /// Each shard's remote route, shared by all versions of the table.
     remotes: BTreeMap<ShardId, Arc<RemoteShard>>,
     /// The last known owner of each unit.
@@ -157,7 +157,11 @@ pub struct RoutingTable {
 type Routes = (BTreeMap<ShardId, ShardRoute>, BTreeMap<ShardId, Arc<RemoteShard>>);
 
 impl RoutingTable {
-    fn new(map: ShardMap, (ways, remotes): Routes, before: Option<&RoutingTable>) -> RoutingTable {
+    fn new(
+        map: ShardMap,
+        (routes, remotes): Routes,
+        before: Option<&RoutingTable>,
+    ) -> RoutingTable {
         let holder = |unit: Unit| {
             let owned = map.owner(unit);
             let known = before.map(|before| before.holder(unit));
@@ -166,7 +170,7 @@ impl RoutingTable {
             AtomicU32::new(holder.unwrap_or(owned.before).0)
         };
         let holders = (0..Unit::COUNT).filter_map(Unit::new).map(holder).collect();
-        RoutingTable { is_moving: map.is_migrating(), map, ways, remotes, holders }
+        RoutingTable { is_moving: map.is_migrating(), map, routes, remotes, holders }
     }
 
     /// Returns the shard that owns a unit. The result may be slightly stale.
@@ -178,12 +182,12 @@ impl RoutingTable {
 
     /// Returns the route to a shard.
     pub fn route(&self, shard: ShardId) -> Option<&ShardRoute> {
-        self.ways.get(&shard)
+        self.routes.get(&shard)
     }
 
     /// Returns the routes to all shards that hold data.
     pub fn routes(&self) -> impl Iterator<Item = &ShardRoute> {
-        self.ways.values()
+        self.routes.values()
     }
 
     /// Returns the remote route of each shard but the first, which all nodes have.
@@ -193,7 +197,7 @@ impl RoutingTable {
 
     /// Returns the routes to the shards that hold keys of `db`.
     pub fn routes_of(&self, db: u64) -> impl Iterator<Item = &ShardRoute> {
-        self.map.shards_of(db).into_iter().filter_map(|shard| self.ways.get(&shard))
+        self.map.shards_of(db).into_iter().filter_map(|shard| self.routes.get(&shard))
     }
 
     /// Records that `shard` does not own `unit`, so that the other candidate is tried next.
@@ -218,7 +222,7 @@ struct ShardsInner {
     /// The local replicas of all shards but the first.
     others: RwLock<BTreeMap<ShardId, Arc<Router>>>,
     /// The data is sharded according to `table`.
-    is_spread: AtomicBool,
+    is_sharded: AtomicBool,
     table: RwLock<Arc<RoutingTable>>,
     /// Incremented when the table is replaced.
     version: AtomicU64,
@@ -242,7 +246,7 @@ impl Shards {
             first,
             first_remote: Arc::new(first_remote),
             others: RwLock::default(),
-            is_spread: AtomicBool::new(false),
+            is_sharded: AtomicBool::new(false),
             table: RwLock::new(Arc::new(table)),
             version: AtomicU64::new(0),
             changes: watch::Sender::new(0),
@@ -259,7 +263,7 @@ impl Shards {
     /// Whether the data is sharded.
     #[inline]
     pub fn is_sharded(&self) -> bool {
-        self.0.is_spread.load(Ordering::Acquire)
+        self.0.is_sharded.load(Ordering::Acquire)
     }
 
     /// Returns a counter that increases whenever [`Shards::table`] is replaced.
@@ -346,7 +350,7 @@ impl Shards {
 
     /// Whether this node has a replica of every shard.
     pub fn are_all_local(&self) -> bool {
-        !self.is_sharded() || self.table().routes().all(|way| way.replica().is_some())
+        !self.is_sharded() || self.table().routes().all(|route| route.replica().is_some())
     }
 
     /// Adopts a committed shard map.
@@ -361,28 +365,28 @@ impl Shards {
             return;
         }
         let map = map.unwrap_or_else(|| table.map.clone());
-        let (near, others) = (self.0.first.replica(), self.0.others.read());
-        let (mut ways, mut remotes) = (BTreeMap::new(), BTreeMap::new());
+        let (any_replica, others) = (self.0.first.replica(), self.0.others.read());
+        let (mut routes, mut remotes) = (BTreeMap::new(), BTreeMap::new());
         // Keys that have not migrated yet are still in the first shard.
-        ways.insert(near.shard(), ShardRoute::Here(Arc::clone(&self.0.first)));
+        routes.insert(any_replica.shard(), ShardRoute::Here(Arc::clone(&self.0.first)));
         for (shard, placed) in &map.shards {
-            let new = || Arc::new(RemoteShard::new(*shard, Arc::clone(near)));
+            let new = || Arc::new(RemoteShard::new(*shard, Arc::clone(any_replica)));
             let remote = table.remotes.get(shard).cloned().unwrap_or_else(new);
             remote.set_replicas(&placed.nodes, others.get(shard));
             remotes.insert(*shard, Arc::clone(&remote));
-            let way = match others.get(shard) {
+            let route = match others.get(shard) {
                 Some(here) => {
                     here.set_fallback(remote);
                     ShardRoute::Here(Arc::clone(here))
                 }
                 None => ShardRoute::There(remote),
             };
-            ways.insert(*shard, way);
+            routes.insert(*shard, route);
         }
-        let is_spread = !map.shards.is_empty();
-        *table = Arc::new(RoutingTable::new(map, (ways, remotes), Some(&table)));
+        let is_sharded = !map.shards.is_empty();
+        *table = Arc::new(RoutingTable::new(map, (routes, remotes), Some(&table)));
         let version = self.0.version.fetch_add(1, Ordering::AcqRel) + 1;
-        self.0.is_spread.store(is_spread, Ordering::Release);
+        self.0.is_sharded.store(is_sharded, Ordering::Release);
         self.0.changes.send_replace(version);
     }
 }

@@ -75,12 +75,12 @@ pub fn is_too_long(argv: Argv<'_>) -> bool {
 ///
 /// # Errors
 /// There is no space for the stage. The write has no effect, and the batch is empty.
-pub async fn propose(way: &mut ShardClient<'_>, write: Write<'_>) -> Result<(), WireError> {
+pub async fn propose(client: &mut ShardClient<'_>, write: Write<'_>) -> Result<(), WireError> {
     let commands = [(write.spec, write.argv)];
-    check_fits(way.local(), write.argv.total_bytes(), &commands)?;
+    check_fits(client.local(), write.argv.total_bytes(), &commands)?;
     let Some(positions) = positions(&commands) else {
         {
-            let mut batch = way.batch();
+            let mut batch = client.batch();
             batch.set_proto(write.proto);
             batch.set_origin(write.session);
             match write.user {
@@ -91,24 +91,24 @@ pub async fn propose(way: &mut ShardClient<'_>, write: Write<'_>) -> Result<(), 
             }
             batch.set_last_dedup_id(write.once);
         }
-        return run_staged(way).await;
+        return run_staged(client).await;
     };
     let staged: Vec<(usize, u64)> =
-        positions.into_iter().flatten().map(|position| (position, way.new_stage_id())).collect();
+        positions.into_iter().flatten().map(|position| (position, client.new_stage_id())).collect();
     for (position, id) in &staged {
-        if let Err(error) = stage(way, *id, &write.argv[*position]).await {
-            drop_stages(way, &staged).await;
+        if let Err(error) = stage(client, *id, &write.argv[*position]).await {
+            drop_stages(client, &staged).await;
             return Err(error);
         }
     }
     {
-        let mut batch = way.batch();
+        let mut batch = client.batch();
         batch.set_proto(write.proto);
         batch.set_origin(write.session);
         batch.push_write_staged(write.spec, write.db, write.argv, &staged, write.silent);
         batch.set_last_dedup_id(write.once);
     }
-    way.run().await;
+    client.run().await;
     Ok(())
 }
 
@@ -116,31 +116,31 @@ pub async fn propose(way: &mut ShardClient<'_>, write: Write<'_>) -> Result<(), 
 ///
 /// # Errors
 /// As [`propose`].
-pub async fn run_staged(way: &mut ShardClient<'_>) -> Result<(), WireError> {
-    if way.local().is_some_and(|replica| !replica.accepts_version(ENGINE_VERSION_LARGE_OPS)) {
-        way.batch().take_replies(&mut Vec::new());
+pub async fn run_staged(client: &mut ShardClient<'_>) -> Result<(), WireError> {
+    if client.local().is_some_and(|replica| !replica.accepts_version(ENGINE_VERSION_LARGE_OPS)) {
+        client.batch().take_replies(&mut Vec::new());
         return Err(WireError::Static(
             "ERR a command this large can be used once all nodes of the cluster run this version",
         ));
     }
-    let id = way.new_stage_id();
+    let id = client.new_stage_id();
     // The chunks reuse the client's batch, so set the operation aside.
-    let mut whole = std::mem::take(&mut *way.batch());
-    way.assign_dedup_ids(&mut whole);
-    if let Err(error) = stage(way, id, whole.writes()).await {
-        drop_stages(way, &[(0, id)]).await;
+    let mut whole = std::mem::take(&mut *client.batch());
+    client.assign_dedup_ids(&mut whole);
+    if let Err(error) = stage(client, id, whole.writes()).await {
+        drop_stages(client, &[(0, id)]).await;
         return Err(error);
     }
     let has_scripts = whole.has_scripts();
     whole.set_staged(id);
-    *way.batch() = whole;
-    way.run().await;
+    *client.batch() = whole;
+    client.run().await;
     // The stage is left over if the batch was rejected, or was a script, which logs its effects
     // instead.
-    if !way.is_lost() && (has_scripts || way.batch().is_refused()) {
-        let answered = std::mem::take(&mut *way.batch());
-        drop_stages(way, &[(0, id)]).await;
-        *way.batch() = answered;
+    if !client.is_lost() && (has_scripts || client.batch().is_refused()) {
+        let answered = std::mem::take(&mut *client.batch());
+        drop_stages(client, &[(0, id)]).await;
+        *client.batch() = answered;
     }
     Ok(())
 }
@@ -151,20 +151,20 @@ pub async fn run_staged(way: &mut ShardClient<'_>) -> Result<(), WireError> {
 /// # Errors
 /// As [`propose`].
 pub async fn stage_transaction(
-    way: &mut ShardClient<'_>,
+    client: &mut ShardClient<'_>,
     body: &[u8],
 ) -> Result<Option<(Vec<u8>, Vec<(usize, u64)>)>, WireError> {
     let ops: Vec<OpRef<'_>> = operations(body).flatten().collect();
     let commands: Vec<_> = ops.iter().map(|op| (op.command.spec(), op.argv())).collect();
-    check_fits(way.local(), body.len(), &commands)?;
+    check_fits(client.local(), body.len(), &commands)?;
     let Some(positions) = positions(&commands) else { return Ok(None) };
     let (mut shorter, mut all) = (Vec::new(), Vec::new());
     for (op, positions) in ops.iter().zip(positions) {
         let (argv, from) = (op.argv(), all.len());
-        all.extend(positions.into_iter().map(|position| (position, way.new_stage_id())));
+        all.extend(positions.into_iter().map(|position| (position, client.new_stage_id())));
         for (position, id) in &all[from..] {
-            if let Err(error) = stage(way, *id, &argv[*position]).await {
-                drop_stages(way, &all).await;
+            if let Err(error) = stage(client, *id, &argv[*position]).await {
+                drop_stages(client, &all).await;
                 return Err(error);
             }
         }
@@ -224,9 +224,9 @@ fn longest(spec: &'static Spec, argv: Argv<'_>, least: usize) -> Vec<usize> {
     long.map(|(position, _)| position).filter(|&at| !is_key[at]).collect()
 }
 
-async fn stage(way: &mut ShardClient<'_>, id: u64, arg: &[u8]) -> Result<(), WireError> {
+async fn stage(client: &mut ShardClient<'_>, id: u64, arg: &[u8]) -> Result<(), WireError> {
     let in_place =
-        way.local().filter(|replica| replica.is_standalone() && replica.log().is_immediate());
+        client.local().filter(|replica| replica.is_standalone() && replica.log().is_immediate());
     let bytes_at_once = if in_place.is_some() {
         INLINE_CHUNK_BYTES
     } else {
@@ -238,13 +238,13 @@ async fn stage(way: &mut ShardClient<'_>, id: u64, arg: &[u8]) -> Result<(), Wir
         replies.clear();
         let mut w = Writer::new(&mut replies, Proto::Resp2);
         if !in_place.is_some_and(|replica| replica.try_stage_directly(piece, &mut w)) {
-            push_chunks(&mut way.batch(), piece);
-            way.run().await;
-            if way.is_lost() {
+            push_chunks(&mut client.batch(), piece);
+            client.run().await;
+            if client.is_lost() {
                 // The caller reports the unknown outcome. Further chunks would be discarded.
                 break;
             }
-            way.batch().take_replies(&mut replies);
+            client.batch().take_replies(&mut replies);
         }
         first_error(&replies)?;
         if in_place.is_some() {
@@ -269,16 +269,16 @@ fn push_chunks(batch: &mut Batch, StageChunk { id, offset, bytes }: StageChunk<'
 }
 
 /// Drops stages that no operation will reference.
-pub async fn drop_stages(way: &mut ShardClient<'_>, staged: &[(usize, u64)]) {
+pub async fn drop_stages(client: &mut ShardClient<'_>, staged: &[(usize, u64)]) {
     if staged.is_empty() {
         return;
     }
     let ids: Vec<u64> = staged.iter().map(|(_, id)| *id).collect();
     let spec = CommandId::InternalDropStages.spec();
-    way.batch().push_encoded(spec, |out| encode_drop_stages(out, &ids));
-    way.run().await;
+    client.batch().push_encoded(spec, |out| encode_drop_stages(out, &ids));
+    client.run().await;
     // On failure, the leader drops them later.
-    way.batch().take_replies(&mut Vec::new());
+    client.batch().take_replies(&mut Vec::new());
 }
 
 /// Returns the first error in `replies`, which must contain no bulk strings.

@@ -69,7 +69,7 @@ struct PeerBehaviour {
     /// Peers that reject forwarded requests as busy.
     busy: BTreeSet<NodeId>,
     /// Targets of leadership transfers.
-    told_to_lead: Vec<NodeId>,
+    transfer_targets: Vec<NodeId>,
     /// The feature bits that each peer advertises.
     features: BTreeMap<NodeId, u64>,
 }
@@ -98,7 +98,7 @@ impl PeerBehaviour {
                 Err(CallError::Refused { to, refused: refused(RefusedCode::Busy, "too many") })
             }
             Request::TransferLeader(asked) => {
-                self.told_to_lead.push(asked.to);
+                self.transfer_targets.push(asked.to);
                 Ok(Reply::TransferLeader(TransferReply::Accepted))
             }
             _ => Err(CallError::Refused { to, refused: refused(RefusedCode::Failed, "no room") }),
@@ -139,8 +139,8 @@ impl Transport for MockPeers {
     fn remove_peer(&self, _: NodeId) {}
 
     fn peers(&self) -> Vec<PeerStatus> {
-        let manners = self.0.lock();
-        let said = manners.features.iter().map(|(node, features)| PeerStatus {
+        let behaviour = self.0.lock();
+        let response = behaviour.features.iter().map(|(node, features)| PeerStatus {
             node: *node,
             address: String::new(),
             hello: Some(Hello {
@@ -154,7 +154,7 @@ impl Transport for MockPeers {
             }),
             links: Default::default(),
         });
-        said.collect()
+        response.collect()
     }
 
     fn refused(&self) -> RefusedCounts {
@@ -249,13 +249,13 @@ impl Scenario {
         std::thread::sleep(Duration::from_micros(100));
     }
 
-    /// Ticks until `is_so` holds, for at most `longest`. Returns whether it does.
-    fn eventually(&self, longest: Duration, is_so: impl Fn() -> bool) -> bool {
-        let until = self.replica.executor().now() + longest;
-        while !is_so() && self.replica.executor().now() < until {
+    /// Ticks until `condition` holds, for at most `timeout`. Returns whether it does.
+    fn eventually(&self, timeout: Duration, condition: impl Fn() -> bool) -> bool {
+        let until = self.replica.executor().now() + timeout;
+        while !condition() && self.replica.executor().now() < until {
             self.tick();
         }
-        is_so()
+        condition()
     }
 
     fn pass(&self, duration: Duration) {
@@ -281,10 +281,10 @@ impl Scenario {
         })
     }
 
-    /// Ticks until `future` completes, for at most `longest`.
-    fn wait<T>(&self, longest: Duration, future: impl Future<Output = T>) -> Option<T> {
+    /// Ticks until `future` completes, for at most `timeout`.
+    fn wait<T>(&self, timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
         let (mut future, mut done) = (pin!(future), None);
-        let until = self.replica.executor().now() + longest;
+        let until = self.replica.executor().now() + timeout;
         while done.is_none() && self.replica.executor().now() < until {
             self.tick();
             let polled: Poll<T> =
@@ -962,7 +962,7 @@ fn leadership_is_transferred_to_a_live_member() {
         scene.pass(Duration::from_secs(2));
         assert!(scene.replica.leads());
         scene.wait(SOON, scene.replica.transfer_leadership(None)).expect("it ends");
-        let told = &scene.peer_behaviour().told_to_lead;
+        let told = &scene.peer_behaviour().transfer_targets;
         assert!(!told.is_empty() && !told.contains(&gone), "{told:?}, gone is {gone}");
     }
 }
@@ -982,11 +982,11 @@ fn leadership_is_not_transferred_to_a_lagging_member() {
     let hand_over =
         || scene.wait(SOON, scene.replica.transfer_leadership(Some(behind))).expect("it ends");
     assert!(!hand_over() && scene.replica.leads());
-    assert_eq!(scene.peer_behaviour().told_to_lead, []);
+    assert_eq!(scene.peer_behaviour().transfer_targets, []);
     scene.peer_behaviour().full.clear();
     assert!(scene.eventually(SOON, is_in_step));
     hand_over();
-    assert!(scene.peer_behaviour().told_to_lead.contains(&behind));
+    assert!(scene.peer_behaviour().transfer_targets.contains(&behind));
 }
 
 /// A standalone node serves what it can of a corrupt pool. A member would serve stale data, and has

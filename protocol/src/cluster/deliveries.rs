@@ -57,7 +57,7 @@ pub struct WaitQueueId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueuePosition {
     /// The wait queue.
-    pub line: WaitQueueId,
+    pub queue: WaitQueueId,
     /// Any delivery for the client comes after this log index.
     pub since: LogIndex,
     /// The client's operation with each `$` resolved to an id; empty if it had none.
@@ -126,7 +126,7 @@ impl QueuePosition {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(24 + self.op.len());
-        out.extend_from_slice(&self.line.encode());
+        out.extend_from_slice(&self.queue.encode());
         out.extend_from_slice(&self.since.0.to_le_bytes());
         out.extend_from_slice(&self.op);
         out.into()
@@ -135,8 +135,8 @@ impl QueuePosition {
     /// Decodes a position. Returns `None` if it is malformed.
     #[must_use]
     pub fn decode(mut bytes: Bytes) -> Option<QueuePosition> {
-        let line = WaitQueueId::take(&mut bytes)?;
-        Some(QueuePosition { line, since: LogIndex(take_u64(&mut bytes)?), op: bytes })
+        let queue = WaitQueueId::take(&mut bytes)?;
+        Some(QueuePosition { queue, since: LogIndex(take_u64(&mut bytes)?), op: bytes })
     }
 }
 
@@ -211,7 +211,7 @@ impl DeliveryPage {
     #[must_use]
     pub fn decode(mut bytes: Bytes) -> Option<DeliveryPage> {
         let rest = &mut bytes;
-        let (line, leader) = (WaitQueueId::take(rest)?, take_u64(rest)?);
+        let (queue, leader) = (WaitQueueId::take(rest)?, take_u64(rest)?);
         let (since, upto) = (LogIndex(take_u64(rest)?), LogIndex(take_u64(rest)?));
         let mut deliveries = Vec::new();
         while !rest.is_empty() {
@@ -220,7 +220,7 @@ impl DeliveryPage {
             deliveries.push((wait, DeliveryResult::decode(rest.split_to(len))?));
         }
         let leader = Some(NodeId(leader)).filter(|leader| leader.0 != 0);
-        Some(DeliveryPage { line, leader, since, upto, deliveries })
+        Some(DeliveryPage { line: queue, leader, since, upto, deliveries })
     }
 }
 
@@ -240,9 +240,9 @@ mod tests {
             (8, DeliveryResult::Elsewhere),
             (9, DeliveryResult::Ids(Bytes::from_static(b"op"))),
         ];
-        let line = WaitQueueId { term: Term(3), number: 2 };
+        let queue = WaitQueueId { term: Term(3), number: 2 };
         let (since, upto) = (LogIndex(5), LogIndex(11));
-        DeliveryPage { line, leader: Some(NodeId(4)), since, upto, deliveries }
+        DeliveryPage { line: queue, leader: Some(NodeId(4)), since, upto, deliveries }
     }
 
     /// Pins the wire format, which other builds depend on.
@@ -255,7 +255,7 @@ mod tests {
         let nobody = DeliveryPage { leader: None, deliveries: Vec::new(), ..page() };
         assert_eq!(DeliveryPage::decode(nobody.encode()), Some(nobody));
         let (since, op) = (LogIndex(6), Bytes::from_static(b"op"));
-        let place = QueuePosition { line: WaitQueueId { term: Term(3), number: 2 }, since, op };
+        let place = QueuePosition { queue: WaitQueueId { term: Term(3), number: 2 }, since, op };
         assert_eq!(QueuePosition::decode(place.encode()), Some(place));
         let received = DeliveryAck { upto: LogIndex(9), below: 70 };
         let mut rest = Bytes::copy_from_slice(&received.encode());

@@ -251,7 +251,7 @@ pub enum PeerRequest {
         /// The deliveries already received.
         received: DeliveryAck,
         /// The last wait queue id that the requester saw. A change is reported immediately.
-        line: WaitQueueId,
+        queue: WaitQueueId,
     },
     /// The legacy form of [`PeerRequest::Enqueue`]. The reply has `count` 1 with the result, or 0 if the
     /// client was enqueued; its node then learns the result from the log.
@@ -356,8 +356,8 @@ impl From<PeerRequest> for Forward {
             PeerRequest::Withdraw { wait, since } => {
                 Forward { count: 0, ..note(wait, ENQUEUE, index_bytes(Some(since))) }
             }
-            PeerRequest::Deliveries { wait, received, line } => {
-                let payload = [received.encode(), line.encode()].concat();
+            PeerRequest::Deliveries { wait, received, queue } => {
+                let payload = [received.encode(), queue.encode()].concat();
                 Forward { count: 0, ..note(wait, DELIVERIES, payload.into()) }
             }
             PeerRequest::Wait(commands) => {
@@ -401,7 +401,7 @@ impl From<Forward> for PeerRequest {
             () if has(DELIVERIES) => PeerRequest::Deliveries {
                 wait: session,
                 received: DeliveryAck::take(&mut payload).unwrap_or_default(),
-                line: WaitQueueId::take(&mut payload).unwrap_or_default(),
+                queue: WaitQueueId::take(&mut payload).unwrap_or_default(),
             },
             () if has(ENQUEUE) && count == 0 => PeerRequest::Withdraw {
                 wait: session,
@@ -517,7 +517,7 @@ mod tests {
         let (session, keys) = (9, Bytes::from_static(b"keys"));
         let upto = Some(LogIndex(5));
         let received = DeliveryAck { upto: LogIndex(5), below: 8 };
-        let line = WaitQueueId { term: Term(3), number: 4 };
+        let queue = WaitQueueId { term: Term(3), number: 4 };
         let rows = [
             (PeerRequest::Commands(commands), 1 | 2 | 128, 7),
             (PeerRequest::Commands(plain), 0, 7),
@@ -548,7 +548,7 @@ mod tests {
             (PeerRequest::Several(vec![waiting.clone(), waiting.clone()]), 1 << 26, 0),
             (PeerRequest::Enqueue(waiting.clone(), received), 1 << 27, 7),
             (PeerRequest::Withdraw { wait: 9, since: LogIndex(5) }, 1 << 27, 9),
-            (PeerRequest::Deliveries { wait: 9, received, line }, 1 << 28, 9),
+            (PeerRequest::Deliveries { wait: 9, received, queue }, 1 << 28, 9),
             (PeerRequest::Wait(waiting), 1 << 20, 7),
             (PeerRequest::StillWait { session }, 1 << 20, 9),
             (PeerRequest::Leave { session }, 1 << 21, 9),

@@ -123,9 +123,11 @@ class _Operations:
             raise ValueError(f"prefer is 'ours', 'theirs' or None, got {prefer!r}.")
         flags = _flags(OURS=prefer == "ours", THEIRS=prefer == "theirs", ALLOWEQUAL=allow_equal)
         flags += _flags(DRYRUN=dry_run, FORGET=forget)
-        told = fields((yield from _unless_conflict("MERGE", branch._selected, *flags)))
-        told["conflicts"] = [Conflict(key, _text(kind), at) for key, kind, at in told["conflicts"]]
-        return Merged(*(told[name] for name in Merged.__match_args__))
+        result = fields((yield from _unless_conflict("MERGE", branch._selected, *flags)))
+        result["conflicts"] = [
+            Conflict(key, _text(kind), at) for key, kind, at in result["conflicts"]
+        ]
+        return Merged(*(result[name] for name in Merged.__match_args__))
 
     def changes(
         self,
@@ -138,9 +140,9 @@ class _Operations:
     ) -> Steps[KeyChanges]:
         """Return a key's old and new values, by field or member. `other` is as in `diff`."""
         page = ["LIMIT", offset, count, *_options(MAXLEN=max_bytes)]
-        told = fields((yield _call("CHANGES", key, *_state(other), *page)))
-        told["changes"] = [Change(*one) for one in told["changes"]]
-        return KeyChanges(*(told[name] for name in KeyChanges.__match_args__))
+        result = fields((yield _call("CHANGES", key, *_state(other), *page)))
+        result["changes"] = [Change(*one) for one in result["changes"]]
+        return KeyChanges(*(result[name] for name in KeyChanges.__match_args__))
 
     def diff(self, other: str | _Selected | None = None) -> Steps[Difference]:
         """Return the keys that differ from a snapshot or another database.

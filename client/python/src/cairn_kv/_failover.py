@@ -17,7 +17,7 @@ from redis.exceptions import ClusterDownError
 
 from ._commands import Batch
 from ._hosts import Hosts
-from ._repeats import BREAKS, RefusedError, Request, Session
+from ._repeats import CONNECTION_ERRORS, RefusedError, Request, Session
 
 if TYPE_CHECKING:
     # The mixins extend six redis-py classes that have no common base type.
@@ -90,9 +90,9 @@ class _Failover(_Base):  # type: ignore[misc]
     def _wants_time(self, command: Any) -> bool:
         return isinstance(command, Batch) and self._session.wants_time(command)
 
-    def _heard(self, error: Exception | None) -> None:
+    def _record_reply(self, error: Exception | None) -> None:
         if request := self._request:
-            request.heard(error)
+            request.record_reply(error)
 
     @property
     def _request(self) -> Request | None:
@@ -118,7 +118,7 @@ class _Failover(_Base):  # type: ignore[misc]
         try:
             with _Serving(self, None):
                 yield
-        except BREAKS:
+        except CONNECTION_ERRORS:
             self._leave()
             raise
         finally:
@@ -130,7 +130,7 @@ class _Failover(_Base):  # type: ignore[misc]
         if isinstance(error.refusal if isinstance(error, RefusedError) else error, _NODE_FAILURES):
             self._leave()
         # A retry inside the handshake would use the same host again.
-        if self._is_opening or not request.goes_on_after(error):
+        if self._is_opening or not request.should_retry(error):
             # A WatchError would make the caller run its transaction again.
             with suppress(redis.RedisError), _Serving(self, None):
                 yield
@@ -139,7 +139,7 @@ class _Failover(_Base):  # type: ignore[misc]
             with _Serving(self, None):
                 yield
         except redis.WatchError:
-            if not request.goes_on_without_watch():
+            if not request.should_retry_without_watch():
                 raise
 
 
@@ -173,9 +173,9 @@ class _Blocking(_Failover):
         try:
             reply = super().read_response(*args, **options)
         except redis.ResponseError as error:
-            self._heard(error)
+            self._record_reply(error)
             raise
-        self._heard(None)
+        self._record_reply(None)
         return reply
 
     def can_read(self, timeout: float = 0) -> Any:
@@ -224,9 +224,9 @@ class _Asyncio(_Failover):
         try:
             reply = await super().read_response(*args, **options)
         except redis.ResponseError as error:
-            self._heard(error)
+            self._record_reply(error)
             raise
-        self._heard(None)
+        self._record_reply(None)
         return reply
 
     async def disconnect(self, nowait: bool = False, *args: Any, **options: Any) -> None:

@@ -67,10 +67,10 @@ class Volume:
         """Return file metadata, omitting missing files."""
         found = []
         for some in pages(paths):
-            told = yield from _STAT.call([*map(self._key, some)], [])
+            result = yield from _STAT.call([*map(self._key, some)], [])
             found += [
                 Stat(path, File.unpack(times).modified_us, size_bytes)
-                for path, (times, size_bytes) in zip(some, told, strict=True)
+                for path, (times, size_bytes) in zip(some, result, strict=True)
                 if times
             ]
         return found

@@ -13,7 +13,7 @@ from redis.retry import Retry
 
 from ._hosts import Hosts
 from ._pools import tcp_kind
-from ._repeats import BREAKS, FINAL
+from ._repeats import CONNECTION_ERRORS, FINAL
 from ._wire import Wires
 
 T = TypeVar("T")
@@ -76,7 +76,9 @@ class Nodes:
             try:
                 return transfer(self._node(epoch))
             except redis.RedisError as error:
-                if not (isinstance(error, BREAKS) or str(error).startswith("CLUSTERDOWN")):
+                if not (
+                    isinstance(error, CONNECTION_ERRORS) or str(error).startswith("CLUSTERDOWN")
+                ):
                     raise
                 self._hosts.leave(epoch)
                 if not retries or isinstance(error, FINAL):

@@ -11,7 +11,7 @@ from redis.backoff import ExponentialWithJitterBackoff
 from redis.retry import Retry
 
 from . import _failover
-from ._repeats import BREAKS, REFUSALS
+from ._repeats import CONNECTION_ERRORS, REFUSALS
 
 # Retry through a leader failure or server restart. redis-py does the same for clients that are not
 # created from a URL.
@@ -58,7 +58,9 @@ def _completed(options: dict[str, Any], retry: type, tcp: type) -> dict[str, Any
     if "hosts" not in options:
         return {"retry": retry(_BACKOFF, _RETRIES), **options}
     return {
-        "retry": retry(_BACKOFF, _RETRIES + len(options["hosts"].addresses), BREAKS + REFUSALS),
+        "retry": retry(
+            _BACKOFF, _RETRIES + len(options["hosts"].addresses), CONNECTION_ERRORS + REFUSALS
+        ),
         "socket_timeout": _TIMEOUT_S,
         "socket_connect_timeout": options.get("socket_timeout", _TIMEOUT_S),
         **options,

@@ -25,7 +25,7 @@ class RefusedError(redis.ConnectionError):
         self.refusal = refusal
 
 
-BREAKS = (redis.ConnectionError, redis.TimeoutError)
+CONNECTION_ERRORS = (redis.ConnectionError, redis.TimeoutError)
 REFUSALS = (exceptions.ClusterDownError, exceptions.TryAgainError, redis.BusyLoadingError)
 FINAL = (redis.AuthenticationError, OutcomeUnknownError)
 
@@ -116,7 +116,7 @@ class Request:
                 words[position] = (*self._stamp.prefix(step), *words[position])
         return words
 
-    def heard(self, error: Exception | None) -> None:
+    def record_reply(self, error: Exception | None) -> None:
         """Record a reply. On the last one, raise if the replies are not a definite outcome."""
         if self._stamp is None or self._sent is None:
             return
@@ -129,7 +129,7 @@ class Request:
         self._stamp, self._is_in_doubt, self._has_begun = None, False, False
         self._session.refused_stamps = 0
 
-    def goes_on_after(self, error: Exception) -> bool:
+    def should_retry(self, error: Exception) -> bool:
         """Record a failed attempt and return whether to retry."""
         sent, self._sent = self._sent, None
         if isinstance(error, FINAL):
@@ -140,10 +140,10 @@ class Request:
             return True
         if self._stamp is None and self._retries_like_redis_py(sent, error):
             return True
-        self._is_in_doubt |= isinstance(error, BREAKS)
+        self._is_in_doubt |= isinstance(error, CONNECTION_ERRORS)
         return self._stamp is not None
 
-    def goes_on_without_watch(self) -> bool:
+    def should_retry_without_watch(self) -> bool:
         """Record that a WATCH was lost, and return whether to query the outcome."""
         self._has_lost_watch = self._is_transaction and (self._is_in_doubt or self._has_begun)
         # A write before MULTI cannot be queried: redis-py has released its connection.
@@ -185,7 +185,7 @@ def unrepeatable() -> Iterator[None]:
     """Mark a transfer's key-modifying step as not retryable. Earlier steps have no effect."""
     try:
         yield
-    except BREAKS as error:
+    except CONNECTION_ERRORS as error:
         raise _unknown(error) from error
 
 

@@ -131,11 +131,11 @@ def _words(limits: Limits) -> list[object]:
 
 
 def _credentials(pool: Any, reply: Any) -> Credentials:
-    told = fields(reply)
-    if told["warning"]:
-        logging.getLogger("cairn_kv").warning("Tenant %s: %s", told["name"], told["warning"])
-    told["url"] = _url(pool, f"{told['name']}:{told['token']}")
-    return Credentials(*(told[name] for name in Credentials.__match_args__))
+    result = fields(reply)
+    if result["warning"]:
+        logging.getLogger("cairn_kv").warning("Tenant %s: %s", result["name"], result["warning"])
+    result["url"] = _url(pool, f"{result['name']}:{result['token']}")
+    return Credentials(*(result[name] for name in Credentials.__match_args__))
 
 
 def _url(pool: Any, login: str) -> str:

@@ -78,12 +78,12 @@ fn database_of(op: &OpRef<'_>) -> Db {
 }
 
 /// Whether the client is expected to retry after this outcome.
-fn is_retryable(kept: SavedOutcome<'_>) -> bool {
-    match kept {
+fn is_retryable(outcome: SavedOutcome<'_>) -> bool {
+    match outcome {
         SavedOutcome::Reply(_, [b'-', text @ ..]) => {
             retry_of(code_of(&String::from_utf8_lossy(text))) != Retry::Never
         }
-        kept => kept == SavedOutcome::Elsewhere,
+        outcome => outcome == SavedOutcome::Elsewhere,
     }
 }
 
@@ -113,10 +113,10 @@ impl Engine {
         execute: impl FnOnce(&mut Engine, &mut Writer<'_>) -> Result<Effects, Fatal>,
     ) -> Result<Effects, Fatal> {
         if !self.receipts.is_open_for(&once) {
-            self.with_dedup_records(|receipts, door| receipts.open(door, &once))?;
+            self.with_dedup_records(|receipts, writer| receipts.open(writer, &once))?;
         }
-        if let Some(bar) = self.receipts.rejection(&once, at.now_ms) {
-            match bar {
+        if let Some(rejection) = self.receipts.rejection(&once, at.now_ms) {
+            match rejection {
                 DedupRejection::Seen(SavedOutcome::Reply(proto, reply)) if proto == once.proto => {
                     write_reply(reply, w, parts)
                 }
@@ -126,7 +126,7 @@ impl Engine {
                 DedupRejection::TooEarly => w.error_text(TOO_EARLY),
                 DedupRejection::Closed => w.error_text(CLOSED),
             }
-            let elsewhere = (bar == DedupRejection::Seen(SavedOutcome::Elsewhere)).into();
+            let elsewhere = (rejection == DedupRejection::Seen(SavedOutcome::Elsewhere)).into();
             return Ok(Effects { elsewhere, ..self.skip(op, at)? });
         }
         let is_read = op.command.spec().answered_by == AnsweredBy::Read;
@@ -144,26 +144,26 @@ impl Engine {
             false => execute(self, &mut own)?,
         };
         let is_refused = reply.starts_with(b"-");
-        let (kept, may_pass) = match embedded_outcome(op) {
+        let (outcome, may_be_transient) = match embedded_outcome(op) {
             _ if effects.elsewhere > 0 && is_refused => (SavedOutcome::Elsewhere, true),
-            Some(told) if !is_refused => (told, told == SavedOutcome::Elsewhere),
+            Some(embedded) if !is_refused => (embedded, embedded == SavedOutcome::Elsewhere),
             _ if effects.deferred => (SavedOutcome::Nothing, false),
             // A read error may be local to this replica.
             _ => (SavedOutcome::Reply(once.proto, &reply), !is_read),
         };
-        if once.kind == SenderKind::Node || !(may_pass && is_retryable(kept)) {
+        if once.kind == SenderKind::Node || !(may_be_transient && is_retryable(outcome)) {
             // A transaction that imports other dedup records closes this one.
             if !self.receipts.is_open_for(&once) {
-                self.with_dedup_records(|receipts, door| receipts.open(door, &once))?;
+                self.with_dedup_records(|receipts, writer| receipts.open(writer, &once))?;
             }
-            let kept = match once.kind {
+            let outcome = match once.kind {
                 SenderKind::Client => {
-                    self.receipts.apply_tenant_quota(&self.store, (&once, database_of(op)), kept)
+                    self.receipts.apply_tenant_quota(&self.store, (&once, database_of(op)), outcome)
                 }
-                SenderKind::Node => kept,
+                SenderKind::Node => outcome,
             };
             // If the write was denied, its dedup record may not fit either.
-            self.receipts.add(&self.store, &once, kept, !is_denied);
+            self.receipts.add(&self.store, &once, outcome, !is_denied);
         }
         write_reply(&reply, w, parts);
         if reply.capacity() <= BUFFER_BYTES {
@@ -178,13 +178,14 @@ impl Engine {
         &mut self,
         (op, once): (&OpRef<'_>, &DedupId),
         at: &OpEnv,
-        comes_late: bool,
+        is_over_reply_limit: bool,
         w: &mut Writer<'_>,
     ) -> Result<Effects, Fatal> {
         self.take_op_denial();
         let (spec, db, argv) = (op.command.spec(), Db(op.db), op.argv());
-        let is_put_off = comes_late || spec.effort == Effort::Long || self.store.is_speculating();
-        if is_put_off && !self.is_misrouted(spec, db, argv) {
+        let is_deferred =
+            is_over_reply_limit || spec.effort == Effort::Long || self.store.is_speculating();
+        if is_deferred && !self.is_misrouted(spec, db, argv) {
             return Ok(Effects { deferred: true, ..Effects::default() });
         }
         let touch = if once.peeks { Touch::Peek } else { Touch::Use };
@@ -227,8 +228,8 @@ impl Engine {
         change: impl FnOnce(&mut DedupRecords, &mut StoreWriter<'_>) -> Result<(), StoreError>,
     ) -> Result<(), Fatal> {
         let changed = self.run_as_committed(CommandId::InternalReceipts, |engine| {
-            let mut door = StoreWriter::new(&mut engine.store, &mut engine.derived);
-            let changed = change(&mut engine.receipts, &mut door).map(|()| Effects::default());
+            let mut writer = StoreWriter::new(&mut engine.store, &mut engine.derived);
+            let changed = change(&mut engine.receipts, &mut writer).map(|()| Effects::default());
             changed.map_err(|source| Fatal { command: "_receipts", source })
         });
         changed.map(drop)
@@ -238,17 +239,17 @@ impl Engine {
     pub(crate) fn recall(&self, op: &OpRef<'_>, w: &mut Writer<'_>) -> Effects {
         let unit = op.argv()[1].try_into().ok().map(u16::from_le_bytes).and_then(Unit::new);
         let is_here = unit.is_none_or(|unit| self.units.of(unit) == UnitState::Own);
-        let kept = if is_here {
+        let outcome = if is_here {
             embedded_outcome(op).unwrap_or(SavedOutcome::Nothing)
         } else {
             SavedOutcome::Elsewhere
         };
-        match kept {
+        match outcome {
             SavedOutcome::Nothing => w.raw(CLAIMED),
             SavedOutcome::Elsewhere => w.error(&WireError::Elsewhere),
             SavedOutcome::Reply(_, reply) => w.raw(reply),
         }
-        Effects { elsewhere: (kept == SavedOutcome::Elsewhere).into(), ..Effects::default() }
+        Effects { elsewhere: (outcome == SavedOutcome::Elsewhere).into(), ..Effects::default() }
     }
 
     /// _RECEIPTS merge name value, or _RECEIPTS forget kind,closed,before_us [sender ...]
@@ -258,14 +259,15 @@ impl Engine {
         argv: Argv<'_>,
         w: &mut Writer<'_>,
     ) -> Result<Effects, StoreError> {
-        let door = &mut StoreWriter::new(&mut self.store, &mut self.derived);
+        let writer = &mut StoreWriter::new(&mut self.store, &mut self.derived);
         match (&argv[1], &argv[2], argv.get(3)) {
-            (b"merge", name, Some(value)) => self.receipts.merge(door, name, value)?,
+            (b"merge", name, Some(value)) => self.receipts.merge(writer, name, value)?,
             (b"forget", [kind @ (0 | 1), closed, before_us @ ..], _) => {
                 let (kind, senders) = (SenderKind::ALL[usize::from(*kind)], argv.iter().skip(3));
                 let senders = senders.flat_map(<[u8; 8]>::try_from).map(u64::from_le_bytes);
-                self.receipts.purge(door, (kind, time_of(before_us)), senders)?;
-                self.receipts.move_horizon(door, kind, |it| it.closed = Closed::decode(*closed))?;
+                self.receipts.purge(writer, (kind, time_of(before_us)), senders)?;
+                self.receipts
+                    .move_horizon(writer, kind, |it| it.closed = Closed::decode(*closed))?;
             }
             _ => {
                 w.error(&WireError::Syntax);
@@ -281,10 +283,10 @@ impl Engine {
     pub(crate) fn clamp_dedup_horizons(&mut self) -> Result<(), StoreError> {
         let latest_us =
             self.store.clock_ms().saturating_sub(IN_FLIGHT_SLACK_MS).saturating_mul(1000);
-        let door = &mut StoreWriter::new(&mut self.store, &mut self.derived);
+        let writer = &mut StoreWriter::new(&mut self.store, &mut self.derived);
         SenderKind::ALL.into_iter().try_for_each(|kind| {
             self.receipts
-                .move_horizon(door, kind, |it| it.forgotten_us = it.forgotten_us.min(latest_us))
+                .move_horizon(writer, kind, |it| it.forgotten_us = it.forgotten_us.min(latest_us))
         })
     }
 }

@@ -38,8 +38,8 @@ impl Fanout<'_> {
             _ if self.needs_census(spec) => self.take_census(spec, argv, merge).await,
             Merge::Catalogue => self.look_up(spec, argv).await,
             _ => {
-                let ways = self.shards.table().routes_of(self.db).cloned().collect();
-                self.broadcast(spec, argv, self.select_shards(spec, ways), merge).await
+                let routes = self.shards.table().routes_of(self.db).cloned().collect();
+                self.broadcast(spec, argv, self.select_shards(spec, routes), merge).await
             }
         }
     }
@@ -49,12 +49,12 @@ impl Fanout<'_> {
         &self,
         spec: &'static Spec,
         argv: Argv<'_>,
-        ways: Vec<ShardRoute>,
+        routes: Vec<ShardRoute>,
         merge: Merge,
     ) -> Result<MergedReply, UnknownOutcome> {
         let words: Vec<Vec<u8>> = argv.iter().map(<[u8]>::to_vec).collect();
         let mut parts: Vec<CommandPart> =
-            ways.iter().map(|way| CommandPart::of(way, &words)).collect();
+            routes.iter().map(|route| CommandPart::of(route, &words)).collect();
         let mut replies = self.ask_all(spec, &parts).await?;
         // A shard in a migration cutover is retried afterwards. Keys that moved meanwhile may be
         // missed, so a flush goes to all shards twice.
@@ -62,9 +62,10 @@ impl Fanout<'_> {
         let is_flush = merge == Merge::Ok && self.shards.table().is_moving;
         let mut is_due = is_flush;
         while start.elapsed() < MIGRATION_TIMEOUT {
-            let is_late =
+            let needs_retry =
                 |(answered, _): &(ShardReply, CommandPart)| answered.is_elsewhere || is_due;
-            let (again, over): (Vec<_>, Vec<_>) = replies.into_iter().zip(parts).partition(is_late);
+            let (again, over): (Vec<_>, Vec<_>) =
+                replies.into_iter().zip(parts).partition(needs_retry);
             (replies, parts) = over.into_iter().unzip();
             if again.is_empty() {
                 break;
@@ -108,9 +109,9 @@ impl Fanout<'_> {
         let (start, mut backoff) = (clock::now(), Backoff::fast());
         loop {
             let table = self.shards.table();
-            let way = table.route(table.holder(unit)).ok_or(UnknownOutcome)?;
+            let route = table.route(table.holder(unit)).ok_or(UnknownOutcome)?;
             let answered =
-                self.ask_all(spec, &[CommandPart::of(way, &words)]).await?.into_iter().next();
+                self.ask_all(spec, &[CommandPart::of(route, &words)]).await?.into_iter().next();
             let ShardReply { reply, is_elsewhere } = answered.unwrap_or_default();
             // A shard stops at the end of its slots, and returns the cursor of the next one.
             if !is_elsewhere {
@@ -119,7 +120,7 @@ impl Fanout<'_> {
                     false => MergedReply::One(reply),
                 });
             }
-            table.record_misroute(unit, way.shard());
+            table.record_misroute(unit, route.shard());
             if start.elapsed() > MIGRATION_TIMEOUT {
                 return Ok(MergedReply::Refused(WireError::TryAgain));
             }
@@ -130,10 +131,11 @@ impl Fanout<'_> {
     /// Advances `cursor` to the next slot of a selected shard. Returns `None` at the end.
     fn next_selected_cursor(&self, table: &RoutingTable, cursor: u64) -> Option<u64> {
         let at = slot_at(cursor)?;
-        let ways =
+        let routes =
             self.select_shards(CommandId::Scan.spec(), table.routes_of(0).cloned().collect());
-        let is_meant = |unit: &Unit| ways.iter().any(|way| way.shard() == table.holder(*unit));
-        let unit = (at.get()..SLOTS).filter_map(Unit::new).find(is_meant)?;
+        let is_selected =
+            |unit: &Unit| routes.iter().any(|route| route.shard() == table.holder(*unit));
+        let unit = (at.get()..SLOTS).filter_map(Unit::new).find(is_selected)?;
         Some(if unit == at { cursor } else { cursor_at(u64::from(unit.get()), 0) })
     }
 
@@ -155,8 +157,9 @@ impl Fanout<'_> {
         spec: &'static Spec,
         argv: Argv<'_>,
     ) -> Result<MergedReply, UnknownOutcome> {
-        let ways = self.select_shards(spec, self.shards.table().routes_of(0).cloned().collect());
-        let sized = ways.iter().map(|way| CommandPart::of(way, &[b"DBSIZE".to_vec()])).collect();
+        let routes = self.select_shards(spec, self.shards.table().routes_of(0).cloned().collect());
+        let sized =
+            routes.iter().map(|route| CommandPart::of(route, &[b"DBSIZE".to_vec()])).collect();
         let sizes = match self.ask_until_unblocked(CommandId::DbSize.spec(), sized).await? {
             Some(replies) => replies,
             None => return Ok(MergedReply::Refused(WireError::TryAgain)),
@@ -171,9 +174,10 @@ impl Fanout<'_> {
             }
             None => true,
         });
-        let Some(way) = ways.get(drawn.unwrap_or(0)) else { return Err(UnknownOutcome) };
-        let drawn =
-            self.ask_until_unblocked(spec, vec![CommandPart::of(way, &[argv[0].to_vec()])]).await?;
+        let Some(route) = routes.get(drawn.unwrap_or(0)) else { return Err(UnknownOutcome) };
+        let drawn = self
+            .ask_until_unblocked(spec, vec![CommandPart::of(route, &[argv[0].to_vec()])])
+            .await?;
         let reply = drawn.and_then(|replies| replies.into_iter().next());
         Ok(reply.map_or(MergedReply::Refused(WireError::TryAgain), MergedReply::One))
     }

@@ -44,8 +44,9 @@ impl Fanout<'_> {
     ) -> Result<MergedReply, UnknownOutcome> {
         let (start, mut backoff) = (clock::now(), Backoff::fast());
         while start.elapsed() < MIGRATION_TIMEOUT {
-            let ways = self.database_routes();
-            let shares = join_all(ways.iter().map(|way| self.share_of(way, spec, argv))).await;
+            let routes = self.database_routes();
+            let shares =
+                join_all(routes.iter().map(|route| self.share_of(route, spec, argv))).await;
             let shares: Vec<_> = shares.into_iter().collect::<Result<_, _>>()?;
             let shares: Vec<Share> = shares.into_iter().flatten().collect();
             let has_failed = shares.iter().any(|share| share.reply.starts_with(b"-"));
@@ -62,13 +63,13 @@ impl Fanout<'_> {
     /// Returns `None` if the shard is blocked, or its slots changed during the request.
     async fn share_of(
         &self,
-        way: &ShardRoute,
+        route: &ShardRoute,
         spec: &'static Spec,
         argv: Argv<'_>,
     ) -> Result<Option<Share>, UnknownOutcome> {
         let slots = CommandId::InternalSlots.spec();
         let name = [slots.name.as_bytes()];
-        let asked = self.ask(way, |batch| {
+        let asked = self.ask(route, |batch| {
             batch.push_read(slots, self.db, Argv::from(&name), false);
             batch.push_read(spec, self.db, argv, false);
             batch.push_read(slots, self.db, Argv::from(&name), false);

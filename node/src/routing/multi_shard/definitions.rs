@@ -28,19 +28,23 @@ impl Fanout<'_> {
         argv: Argv<'_>,
     ) -> Result<MergedReply, UnknownOutcome> {
         // A stale read could cause a needless index rebuild.
-        let asker = Fanout { takes_stale: false, ..*self };
+        let fanout = Fanout { takes_stale: false, ..*self };
         let mut change = Redefinition::new(spec.id, self.db, argv);
-        let Some(reply) = asker.carry_out(&mut change).await? else {
+        let Some(reply) = fanout.carry_out(&mut change).await? else {
             return Ok(MergedReply::Refused(WireError::TryAgain));
         };
         if matches!(spec.id, CommandId::FtCreate | CommandId::FtAlter) && !reply.starts_with(b"-") {
-            let (start, question) = (clock::now(), change.survey_args());
+            let (start, survey_args) = (clock::now(), change.survey_args());
             let is_filling = |it: &ShardReply| {
                 IndexSurvey::read(&it.reply).is_some_and(|it| it.is_backfilling())
             };
             let mut backoff = Backoff::request();
             while start.elapsed() < BACKFILL_TIMEOUT
-                && asker.survey(&self.database_routes(), &question).await?.iter().any(is_filling)
+                && fanout
+                    .survey(&self.database_routes(), &survey_args)
+                    .await?
+                    .iter()
+                    .any(is_filling)
             {
                 backoff.wait().await;
             }
@@ -55,12 +59,12 @@ impl Fanout<'_> {
     ) -> Result<Option<Vec<u8>>, UnknownOutcome> {
         let (mut last_step, mut backoff) = (clock::now(), Backoff::fast());
         while last_step.elapsed() < MIGRATION_TIMEOUT {
-            let ways = self.database_routes();
-            let answers = self.survey(&ways, &change.survey_args()).await?;
-            let is_held = answers.iter().any(|answer| answer.is_elsewhere);
+            let routes = self.database_routes();
+            let answers = self.survey(&routes, &change.survey_args()).await?;
+            let is_blocked = answers.iter().any(|answer| answer.is_elsewhere);
             let replies = answers.into_iter().map(|answer| answer.reply);
-            let replies: Vec<_> = ways.iter().map(ShardRoute::shard).zip(replies).collect();
-            let plan = if is_held {
+            let replies: Vec<_> = routes.iter().map(ShardRoute::shard).zip(replies).collect();
+            let plan = if is_blocked {
                 RedefinitionStep::Wait
             } else {
                 change.plan(&replies, &self.migration_sources())
@@ -68,7 +72,7 @@ impl Fanout<'_> {
             let has_stepped = match plan {
                 RedefinitionStep::Done(reply) => return Ok(Some(reply)),
                 RedefinitionStep::Wait => false,
-                RedefinitionStep::Tell(orders) => self.send_steps(&ways, orders, change).await?,
+                RedefinitionStep::Tell(orders) => self.send_steps(&routes, orders, change).await?,
             };
             if let Some(reply) = change.outcome() {
                 return Ok(Some(reply));
@@ -84,20 +88,21 @@ impl Fanout<'_> {
     /// Executes `orders` concurrently. Returns whether any was executed.
     async fn send_steps(
         &self,
-        ways: &[ShardRoute],
+        routes: &[ShardRoute],
         orders: Vec<ShardCommand>,
         change: &mut Redefinition,
     ) -> Result<bool, UnknownOutcome> {
-        let told = orders.into_iter().map(|order| async move {
-            let way = ways.iter().find(|way| way.shard() == order.shard).ok_or(UnknownOutcome)?;
-            let parts = [CommandPart::of(way, &order.words)];
+        let requests = orders.into_iter().map(|order| async move {
+            let route =
+                routes.iter().find(|route| route.shard() == order.shard).ok_or(UnknownOutcome)?;
+            let parts = [CommandPart::of(route, &order.words)];
             let answer =
                 self.ask_all(order.command.spec(), &parts).await?.pop().ok_or(UnknownOutcome)?;
             Ok::<_, UnknownOutcome>((order, answer))
         });
         let mut has_stepped = false;
-        for told in join_all(told).await {
-            let (order, answer) = told?;
+        for result in join_all(requests).await {
+            let (order, answer) = result?;
             if !answer.is_elsewhere {
                 change.record_reply(order, answer.reply);
                 has_stepped = true;
@@ -115,11 +120,11 @@ impl Fanout<'_> {
 
     async fn survey(
         &self,
-        ways: &[ShardRoute],
-        question: &[Vec<u8>],
+        routes: &[ShardRoute],
+        survey_args: &[Vec<u8>],
     ) -> Result<Vec<ShardReply>, UnknownOutcome> {
         let parts: Vec<CommandPart> =
-            ways.iter().map(|way| CommandPart::of(way, question)).collect();
+            routes.iter().map(|route| CommandPart::of(route, survey_args)).collect();
         self.ask_all(CommandId::InternalSearch.spec(), &parts).await
     }
 
@@ -130,16 +135,21 @@ impl Fanout<'_> {
         spec: &'static Spec,
         argv: Argv<'_>,
     ) -> Result<MergedReply, UnknownOutcome> {
-        let (start, question) = (clock::now(), IndexSurvey::request_args(b""));
+        let (start, survey_args) = (clock::now(), IndexSurvey::request_args(b""));
         let words: Vec<Vec<u8>> = argv.iter().map(<[u8]>::to_vec).collect();
         let has_keys = |it: &ShardReply| {
             !it.is_elsewhere && IndexSurvey::read(&it.reply).is_none_or(|survey| survey.has_keys())
         };
         let mut backoff = Backoff::fast();
         while start.elapsed() < MIGRATION_TIMEOUT {
-            for way in self.database_routes() {
-                if self.survey(std::slice::from_ref(&way), &question).await?.iter().any(has_keys) {
-                    let parts = [CommandPart::of(&way, &words)];
+            for route in self.database_routes() {
+                if self
+                    .survey(std::slice::from_ref(&route), &survey_args)
+                    .await?
+                    .iter()
+                    .any(has_keys)
+                {
+                    let parts = [CommandPart::of(&route, &words)];
                     let answer = self.ask_all(spec, &parts).await?.pop().ok_or(UnknownOutcome)?;
                     if !answer.is_elsewhere {
                         return Ok(MergedReply::One(answer.reply));

@@ -67,7 +67,7 @@ pub struct Fanout<'a> {
 
 /// One shard's part of a command.
 struct CommandPart {
-    way: ShardRoute,
+    route: ShardRoute,
     words: Vec<Vec<u8>>,
     /// The positions of its keys in the original command.
     keys: Vec<usize>,
@@ -75,8 +75,8 @@ struct CommandPart {
 
 impl CommandPart {
     /// Creates a part with these arguments and no keys.
-    fn of(way: &ShardRoute, words: &[Vec<u8>]) -> CommandPart {
-        CommandPart { way: way.clone(), words: words.to_vec(), keys: Vec::new() }
+    fn of(route: &ShardRoute, words: &[Vec<u8>]) -> CommandPart {
+        CommandPart { route: route.clone(), words: words.to_vec(), keys: Vec::new() }
     }
 }
 
@@ -95,8 +95,8 @@ impl Fanout<'_> {
             Target::Keys(merge) => self.divide(spec, argv, merge).await,
             Target::Database(merge) => self.ask_database(spec, argv, merge).await,
             Target::All(merge) => {
-                let ways = self.shards.table().routes().cloned().collect();
-                self.broadcast(spec, argv, self.select_shards(spec, ways), merge).await
+                let routes = self.shards.table().routes().cloned().collect();
+                self.broadcast(spec, argv, self.select_shards(spec, routes), merge).await
             }
             Target::Together => self.describe_snapshots(spec, argv).await,
             Target::Node | Target::Unit(_) => Err(UnknownOutcome),
@@ -109,10 +109,10 @@ impl Fanout<'_> {
     /// As [`Fanout::execute`].
     pub async fn ask(
         &self,
-        way: &ShardRoute,
+        route: &ShardRoute,
         fill: impl FnOnce(&mut Batch),
     ) -> Result<ShardReply, UnknownOutcome> {
-        let answer = self.ask_for_each(way, fill).await?;
+        let answer = self.ask_for_each(route, fill).await?;
         let is_elsewhere = answer.again.iter().any(Option::is_some);
         Ok(ShardReply { reply: answer.replies, is_elsewhere })
     }
@@ -120,7 +120,7 @@ impl Fanout<'_> {
     /// Like [`Self::ask`], but keeps the replies separate.
     async fn ask_for_each(
         &self,
-        way: &ShardRoute,
+        route: &ShardRoute,
         fill: impl FnOnce(&mut Batch),
     ) -> Result<LaneReplies, UnknownOutcome> {
         let mut submission = Submission::new();
@@ -131,13 +131,13 @@ impl Fanout<'_> {
             batch.set_origin(self.session);
             fill(&mut batch);
         }
-        if !self.takes_stale || !way.read_stale(&submission, self.stats).await {
-            way.run(&mut submission, self.session, self.stats).await?;
+        if !self.takes_stale || !route.read_stale(&submission, self.stats).await {
+            route.run(&mut submission, self.session, self.stats).await?;
         }
         let take = |batch: &mut Batch, replies: &mut Vec<u8>| {
             self.stats.count_effects(&batch.take_replies(replies));
         };
-        take_lane(way, &submission, take).await
+        take_lane(route, &submission, take).await
     }
 
     /// Executes all parts concurrently and returns the replies in order.
@@ -156,7 +156,7 @@ impl Fanout<'_> {
                         _ => batch.push_write(spec, self.db, argv, false),
                     }
                 };
-                self.ask(&part.way, fill).await
+                self.ask(&part.route, fill).await
             }
         });
         join_all(asked).await.into_iter().collect()
@@ -164,18 +164,18 @@ impl Fanout<'_> {
 
     /// Selects the shards that the command applies to. A flush always applies to all, or a shard
     /// whose leader changed between two masters' flushes would be missed.
-    fn select_shards(&self, spec: &'static Spec, ways: Vec<ShardRoute>) -> Vec<ShardRoute> {
+    fn select_shards(&self, spec: &'static Spec, routes: Vec<ShardRoute>) -> Vec<ShardRoute> {
         // Redis Cluster clients expect any one master to search all documents.
         let is_whole = spec.shards.spans_indexes();
         let is_flush = matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb);
         if !self.means_led_here || is_whole || is_flush {
-            return ways;
+            return routes;
         }
-        let leads = |way: &ShardRoute| way.replica().is_some_and(|replica| replica.leads());
-        let is_here = |way: &ShardRoute| way.replica().is_some();
-        match ways.iter().any(leads) {
-            true => ways.into_iter().filter(leads).collect(),
-            false => ways.into_iter().filter(is_here).collect(),
+        let leads = |route: &ShardRoute| route.replica().is_some_and(|replica| replica.leads());
+        let is_here = |route: &ShardRoute| route.replica().is_some();
+        match routes.iter().any(leads) {
+            true => routes.into_iter().filter(leads).collect(),
+            false => routes.into_iter().filter(is_here).collect(),
         }
     }
 }

@@ -61,8 +61,9 @@ impl Fanout<'_> {
                 Some(once) => self.ask_deduplicated(spec, &mut parts, once).await?,
             };
             has_begun |= replies.iter().any(|it| !it.reply.starts_with(b"-"));
-            let is_barred = |it: &ShardReply| Cause::of_reply(&it.reply) == Some(Cause::NoReceipt);
-            if has_begun && replies.iter().any(is_barred) {
+            let lacks_dedup_record =
+                |it: &ShardReply| Cause::of_reply(&it.reply) == Some(Cause::NoReceipt);
+            if has_begun && replies.iter().any(lacks_dedup_record) {
                 // That error would tell the client that it may resend all parts without a dedup id.
                 let why =
                     "a shard has no space for its deduplication record: retry the same command";
@@ -113,10 +114,10 @@ impl Fanout<'_> {
         parts: &mut [CommandPart],
         once: DedupId,
     ) -> Result<Vec<ShardReply>, UnknownOutcome> {
-        parts.sort_by_key(|part| part.way.shard());
+        parts.sort_by_key(|part| part.route.shard());
         let mut asked = Vec::new();
-        for parts in parts.chunk_by(|one, next| one.way.shard() == next.way.shard()) {
-            asked.push(self.ask_for_each(&parts[0].way, move |batch| {
+        for parts in parts.chunk_by(|one, next| one.route.shard() == next.route.shard()) {
+            asked.push(self.ask_for_each(&parts[0].route, move |batch| {
                 for part in parts {
                     let words: Vec<&[u8]> = part.words.iter().map(Vec::as_slice).collect();
                     batch.push_write(spec, self.db, Argv::from(&words[..]), false);
@@ -146,12 +147,12 @@ impl Fanout<'_> {
         for &key in keys {
             let unit = Unit::of(self.db, &argv[key]);
             let shard = table.holder(unit);
-            let Some(way) = table.route(shard) else { continue };
+            let Some(route) = table.route(shard) else { continue };
             // Ownership may change concurrently, and a unit's keys must stay in one part.
             let group: Result<Unit, ShardId> = if by_unit { Ok(unit) } else { Err(shard) };
             let at = open.get(&group).copied().filter(|at| parts[*at].keys.len() < KEYS_PER_PART);
             let at = at.unwrap_or_else(|| {
-                parts.push(CommandPart::of(way, &[argv[0].to_vec()]));
+                parts.push(CommandPart::of(route, &[argv[0].to_vec()]));
                 parts.len() - 1
             });
             open.insert(group, at);
@@ -169,8 +170,8 @@ impl Fanout<'_> {
         let mut units = part.keys.iter().map(|key| Unit::of(self.db, &argv[*key]));
         let Some(unit) = units.next() else { return };
         // With several units, it is unknown which one moved.
-        if units.all(|other| other == unit) && table.holder(unit) == part.way.shard() {
-            table.record_misroute(unit, part.way.shard());
+        if units.all(|other| other == unit) && table.holder(unit) == part.route.shard() {
+            table.record_misroute(unit, part.route.shard());
         }
     }
 }

@@ -64,14 +64,14 @@ impl Fanout<'_> {
     /// stays valid for [`VACANT_MS`](cairn_engine::names::VACANT_MS).
     pub async fn find_numbers(
         &self,
-        questions: &[NameLookup],
+        lookups: &[NameLookup],
     ) -> Vec<Result<Option<u64>, WireError>> {
         if !self.shards.first().replica().all_support_engine_v4() {
-            return vec![Err(database_name::NOT_UPGRADED); questions.len()];
+            return vec![Err(database_name::NOT_UPGRADED); lookups.len()];
         }
-        let mut answers = vec![Err(NO_ANSWER); questions.len()];
+        let mut answers = vec![Err(NO_ANSWER); lookups.len()];
         for (some, answers) in
-            questions.chunks(LOOKUPS_PER_BATCH).zip(answers.chunks_mut(LOOKUPS_PER_BATCH))
+            lookups.chunks(LOOKUPS_PER_BATCH).zip(answers.chunks_mut(LOOKUPS_PER_BATCH))
         {
             let mut open: Vec<usize> = (0..some.len()).collect();
             self.ask_holders(some, open.clone(), NameLookup::push_read, answers).await;
@@ -89,25 +89,24 @@ impl Fanout<'_> {
     /// Sends the `open` lookups to the shards that own their slots.
     async fn ask_holders(
         &self,
-        questions: &[NameLookup],
+        lookups: &[NameLookup],
         mut open: Vec<usize>,
         push: fn(&NameLookup, &mut Batch),
         answers: &mut [Result<i64, WireError>],
     ) {
         let (start, first) = (clock::now(), ShardRoute::Here(Arc::clone(self.shards.first())));
-        let unit = |at: usize| Unit::of_family(questions[at].db);
+        let unit = |at: usize| Unit::of_family(lookups[at].db);
         open.iter().for_each(|&at| answers[at] = Err(NO_ANSWER));
         let mut backoff = Backoff::fast();
         while !open.is_empty() && start.elapsed() < MIGRATION_TIMEOUT {
             let (table, mut parts) = (self.shards.table(), BTreeMap::<_, Vec<usize>>::new());
             open.drain(..).for_each(|at| parts.entry(table.holder(unit(at))).or_default().push(at));
-            let asked = parts.iter().map(|(shard, part)| {
-                let fill = move |batch: &mut Batch| {
-                    part.iter().for_each(|&at| push(&questions[at], batch))
-                };
+            let requests = parts.iter().map(|(shard, part)| {
+                let fill =
+                    move |batch: &mut Batch| part.iter().for_each(|&at| push(&lookups[at], batch));
                 self.ask_for_each(table.route(*shard).unwrap_or(&first), fill)
             });
-            for (lane, (shard, part)) in join_all(asked).await.into_iter().zip(&parts) {
+            for (lane, (shard, part)) in join_all(requests).await.into_iter().zip(&parts) {
                 // Lookups are idempotent.
                 let Ok(lane) = lane else {
                     open.extend(part);

@@ -36,13 +36,13 @@ impl LaneReplies {
     }
 }
 
-/// Collects the replies of a batch executed through `way`. `take` moves out and counts those
+/// Collects the replies of a batch executed through `route`. `take` moves out and counts those
 /// already available.
 ///
 /// # Errors
 /// [`UnknownOutcome`] if part of them is unavailable.
 pub async fn take_lane(
-    way: &ShardRoute,
+    route: &ShardRoute,
     submission: &Submission,
     take: impl FnOnce(&mut Batch, &mut Vec<u8>),
 ) -> Result<LaneReplies, UnknownOutcome> {
@@ -69,7 +69,7 @@ pub async fn take_lane(
         true => replies = known,
         false => replies.extend_from_slice(&known[from..]),
     }
-    way.fetch_all(rest, &mut replies).await.map_err(|_| UnknownOutcome)?;
+    route.fetch_all(rest, &mut replies).await.map_err(|_| UnknownOutcome)?;
     // Each command must have exactly one reply, or later replies would be misattributed.
     let ends = ends(&replies, &silent).ok_or(UnknownOutcome)?;
     let refused = elsewhere.map_or(Vec::new(), |elsewhere| elsewhere.marks(&replies, &ends));

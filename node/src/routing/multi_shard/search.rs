@@ -45,27 +45,27 @@ impl Fanout<'_> {
         argv: Argv<'_>,
         readable: Option<Vec<Vec<u8>>>,
     ) -> Result<SearchOutcome, UnknownOutcome> {
-        let (mut inquiry, start) =
+        let (mut search, start) =
             (DistributedSearch::new(spec, self.db, argv, readable), clock::now());
         let mut backoff = Backoff::fast();
         loop {
-            let ways = self.database_routes();
-            let words = inquiry.shard_args(ways.len());
+            let routes = self.database_routes();
+            let words = search.shard_args(routes.len());
             let parts: Vec<CommandPart> =
-                ways.iter().map(|way| CommandPart::of(way, &words)).collect();
+                routes.iter().map(|route| CommandPart::of(route, &words)).collect();
             let replies = self.ask_all(CommandId::InternalSearch.spec(), &parts).await?;
             let replies: Vec<Vec<u8>> =
                 replies.into_iter().map(|answered| answered.reply).collect();
-            let is_long = replies.iter().map(Vec::len).sum::<usize>() > OFFLOAD_MERGE_BYTES;
+            let is_large = replies.iter().map(Vec::len).sum::<usize>() > OFFLOAD_MERGE_BYTES;
             let (proto, elapsed_ms) = (self.proto, clock::nanos_since(start) as f64 / 1e6);
             let take = move || {
                 let progress =
-                    inquiry.process_replies(&replies, proto, entropy::random_u64(), elapsed_ms);
-                (inquiry, progress)
+                    search.process_replies(&replies, proto, entropy::random_u64(), elapsed_ms);
+                (search, progress)
             };
             let progress;
             // Aggregation steps can be expensive even for few rows.
-            (inquiry, progress) = match is_long || spec.id != CommandId::FtSearch {
+            (search, progress) = match is_large || spec.id != CommandId::FtSearch {
                 true => tokio::task::spawn_blocking(take).await.map_err(|_| UnknownOutcome)?,
                 false => take(),
             };

@@ -33,17 +33,18 @@ impl Fanout<'_> {
     ) -> Result<MergedReply, UnknownOutcome> {
         let words: Vec<Vec<u8>> = argv.iter().map(<[u8]>::to_vec).collect();
         let table = self.shards.table();
-        let ways = table.map.shards.keys().filter_map(|shard| table.route(*shard));
-        let parts: Vec<CommandPart> = ways.map(|way| CommandPart::of(way, &words)).collect();
+        let routes = table.map.shards.keys().filter_map(|shard| table.route(*shard));
+        let parts: Vec<CommandPart> = routes.map(|route| CommandPart::of(route, &words)).collect();
         let replies = self.ask_all(spec, &parts).await?;
         let replies: Vec<Vec<u8>> = replies.into_iter().map(|answered| answered.reply).collect();
         if let Some(refusal) = replies.iter().find(|reply| reply.starts_with(b"-")) {
             return Ok(MergedReply::One(refusal.clone()));
         }
-        let told: Option<Vec<Vec<Fields>>> = replies.iter().map(|reply| entries(reply)).collect();
-        let mut told = told.ok_or(UnknownOutcome)?.into_iter();
-        let mut sums = told.next().ok_or(UnknownOutcome)?;
-        for shard in told {
+        let per_shard: Option<Vec<Vec<Fields>>> =
+            replies.iter().map(|reply| entries(reply)).collect();
+        let mut per_shard = per_shard.ok_or(UnknownOutcome)?.into_iter();
+        let mut sums = per_shard.next().ok_or(UnknownOutcome)?;
+        for shard in per_shard {
             sums.retain_mut(|sum| {
                 let same = shard.iter().find(|other| {
                     other.first() == sum.first() || spec.id == CommandId::SnapshotInfo

@@ -15,7 +15,7 @@ import redis
 
 from .._databases import fields
 from .._merges import ConflictError
-from .._repeats import BREAKS, REFUSALS, OutcomeUnknownError
+from .._repeats import CONNECTION_ERRORS, REFUSALS, OutcomeUnknownError
 from .._scripts import WRITE_ID_MS, write_id
 from .._steps import Call, Pipeline, Steps, Word, pause, raise_errors
 from .._within import Database, within
@@ -86,7 +86,7 @@ def _commit(calls: list[Call], receipt: str) -> Steps[list[Any] | None]:
     for _ in range(_TRIES):
         try:
             return (yield from _attempt(calls, receipt))
-        except BREAKS + REFUSALS as error:
+        except CONNECTION_ERRORS + REFUSALS as error:
             last = error
         yield pause(_PAUSE_S)
     raise OutcomeUnknownError(
