@@ -370,7 +370,7 @@ mod tests {
         let reply = std::thread::scope(|scope| {
             // A waiting writer blocks all new readers.
             let _reading = shared.first_replica().read();
-            scope.spawn(|| shared.first_replica().requested_space());
+            scope.spawn(|| shared.first_replica().pool.requested_space());
             std::thread::sleep(5 * expiry::INTERVAL);
             ping()
         });

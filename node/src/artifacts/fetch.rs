@@ -267,7 +267,7 @@ impl Artifacts {
         let mut last_reply = clock::now();
         let mut backoff = Backoff::request();
         // This node serves chunks only to known members, and its log may lag.
-        while !self.shards.first().replica().has_member(node)
+        while !self.shards.first().replica().raft.has_member(node)
             && last_reply.elapsed() < UNREACHABLE_TIMEOUT
         {
             backoff.wait().await;

@@ -44,7 +44,7 @@ impl Artifacts {
             let routers = self.shards.local();
             let replicas = routers.iter().map(|router| router.replica());
             let caught_up: HashSet<_> = replicas
-                .filter(|it| it.is_caught_up_member() && it.is_populated())
+                .filter(|it| it.raft.is_caught_up_member() && it.raft.is_populated())
                 .map(|it| it.shard())
                 .collect();
             let pause = if caught_up.len() < routers.len() { INTERVAL / 10 } else { INTERVAL };
@@ -142,7 +142,7 @@ impl Artifacts {
             .flat_map(|map| map.shards)
             .map(|(shard, placed)| (shard, nodes(placed.nodes)));
         others
-            .chain([(ShardId::FIRST, nodes(first.committed_voters().into_iter().collect()))])
+            .chain([(ShardId::FIRST, nodes(first.raft.committed_voters().into_iter().collect()))])
             .collect()
     }
 }

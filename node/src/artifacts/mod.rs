@@ -120,7 +120,7 @@ impl Artifacts {
     pub fn is_behind(&self, replica: &Replica) -> bool {
         !replica.is_standalone()
             && !self.fetched_shards.lock().contains(&replica.shard())
-            && replica.may_have_artifacts()
+            && replica.pool.may_have_artifacts()
     }
 
     /// The other members of the cluster.

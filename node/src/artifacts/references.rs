@@ -81,7 +81,7 @@ impl Artifacts {
             all.entry(artifact.id).or_insert((artifact, false)).1 |= has_key
         };
         // This thread also handles signals, so it must not block on an engine.
-        if routers.iter().any(|router| router.replica().may_have_artifacts()) {
+        if routers.iter().any(|router| router.replica().pool.may_have_artifacts()) {
             let this = Arc::clone(self);
             let named = run_blocking(move || this.references(&routers)).await?;
             named.into_iter().for_each(|reference| add(reference.artifact, !reference.is_staged));

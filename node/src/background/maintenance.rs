@@ -76,7 +76,7 @@ impl Maintenance {
             drop_abandoned(&mut client, &mut self.abandoned).await;
             drop_backup_snapshots(&mut client).await;
             replica.discard_stale_snapshot(tick > PARTIAL_SNAPSHOT_TICKS);
-            replica.abort_idle_backup();
+            replica.backups.abort_idle();
         }
     }
 }

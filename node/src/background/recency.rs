@@ -143,7 +143,7 @@ impl RecencyManager {
     fn replace(&self, old: &Recency, cells: Cells) -> bool {
         let start_ms = self.replica.wall_ms();
         let Some(new) = old.successor(cells, start_ms).map(Arc::new) else { return false };
-        self.replica.set_recency(Arc::clone(&new));
+        self.replica.pool.set_recency(Arc::clone(&new));
         new.merge_from(old, start_ms.saturating_sub(LATE_MS), self.replica.wall_ms());
         new.cells().request_huge_pages();
         true

@@ -271,7 +271,7 @@ impl Peers {
             // fail first.
             let is_founder = !bootstrap.identity().first.is_empty();
             let is_named = || replica.members().iter().any(|m| m.node == node && m.is_voter);
-            let is_member = || is_named() && (is_founder || replica.is_voter());
+            let is_member = || is_named() && (is_founder || replica.raft.is_voter());
             futures_util::join!(
                 bootstrap.announce(&transport, is_member),
                 peer_addresses::run(&bootstrap, &transport, &replica),

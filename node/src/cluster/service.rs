@@ -144,7 +144,7 @@ impl Service {
     ) -> Result<Joined, Refused> {
         let Some(replica) = replica else { return Ok(Joined::Elsewhere { leader: None }) };
         let members = replica.members();
-        if let Role::Follower(leader) = replica.role() {
+        if let Role::Follower(leader) = replica.raft.role() {
             let leader = members.into_iter().find(|member| Some(member.node) == leader);
             let leader = leader.map(|member| Member { node: member.node, address: member.address });
             return Ok(Joined::Elsewhere { leader });
@@ -173,7 +173,7 @@ impl Service {
                     "the cluster has switched to engine version {version}, which the joining node's build \
                      does not have: start a newer cairn there"
                 );
-                replica.log_not_admitted(*node, &text);
+                replica.membership_change.log_not_admitted(*node, &text);
                 return Err(refused(RefusedCode::Unavailable, text));
             }
         }
@@ -252,7 +252,7 @@ impl Handler for Service {
                     });
                 }
                 let first = self.first_replica();
-                let is_member = || first.is_some_and(|first| first.has_member(from));
+                let is_member = || first.is_some_and(|first| first.raft.has_member(from));
                 if let PeerRequest::Users { changes } = ask {
                     let follower = self.user_follower.get().filter(|_| is_member()).cloned();
                     return Box::pin(async move { Ok(users::answer(follower, changes).await) });

@@ -29,7 +29,7 @@ pub async fn announce(transport: &SharedTransport, first: &Replica, changes: u64
         link.state != LinkState::Connected && !link.last_error.is_empty()
     };
     let members =
-        transport.peers().into_iter().filter(|it| first.has_member(it.node) && !is_down(it));
+        transport.peers().into_iter().filter(|it| first.raft.has_member(it.node) && !is_down(it));
     let calls = members.map(|peer| {
         transport.call(Call {
             to: peer.node,

@@ -291,7 +291,7 @@ impl RemoteShard {
     /// Returns the presumed leader.
     fn likely_leader(&self) -> NodeId {
         let router = self.local();
-        match router.as_ref().map(|router| router.replica().role()) {
+        match router.as_ref().map(|router| router.replica().raft.role()) {
             Some(Role::Leader) => self.any_replica.transport().map_or(NodeId(0), |own| own.node()),
             Some(Role::Follower(Some(leader))) => leader,
             _ => self.leader(),

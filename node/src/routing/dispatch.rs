@@ -127,7 +127,7 @@ impl Locator<'_> {
                 return Ok(());
             }
             let needs_accesses = submission.batch().commands().iter().any(|spec| spec.is_about_use);
-            if needs_accesses && !follower.replica.is_apply_offloaded() {
+            if needs_accesses && !follower.replica.progress.is_offloaded() {
                 Box::pin(follower.report_accesses()).await;
             }
         }

@@ -57,20 +57,20 @@ impl Router {
     ) -> Result<Forwarded, Refused> {
         let replica = &self.replica;
         replica.wait_for_engine().await;
-        let reading = replica.register_feed_reader(from, classes, upto);
+        let reading = replica.feed().register_reader(from, classes, upto);
         // An index from before a crash may have been reused for another entry.
         let upto = upto.filter(|_| reading != ReaderStatus::New);
         // A new reader is answered immediately, because its clients wait for the first page.
         let mut is_due = reading != ReaderStatus::Same || upto.is_none();
         let until = self.now() + LONG_POLL_TIMEOUT;
         loop {
-            if !replica.leads() || replica.has_lost_quorum() {
+            if !replica.leads() || replica.raft.has_lost_quorum() {
                 return Ok(self.not_leader());
             }
-            let changed = replica.feed_changed();
+            let changed = replica.feed().changed();
             is_due |= self.now() >= until;
-            if is_due || upto.is_some_and(|upto| replica.has_feed_events(classes, upto)) {
-                let page = Part::Ready(replica.feed_page(classes, upto).into());
+            if is_due || upto.is_some_and(|upto| replica.feed().has_events(classes, upto)) {
+                let page = Part::Ready(replica.feed().page(classes, upto).into());
                 let count = upto.is_none().into();
                 let answer = Answer { count, flags: FEED, parts: [page].into() };
                 return self.pending.first_chunk(from, answer, self.now());

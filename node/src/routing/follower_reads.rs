@@ -108,7 +108,7 @@ async fn await_read_index(
         replica.follow_read_index(leader, applied);
         if replica.applied() < applied.index {
             let start = replica.executor().now();
-            replica.applies_within(applied.index, round_trip).await;
+            replica.progress.applies_within(applied.index, round_trip).await;
             waited = replica.executor().now() - start;
         }
     }
@@ -116,9 +116,9 @@ async fn await_read_index(
         replica.applied() >= answer.applied.index && replica.is_covered_by_leader()
     });
     match answer {
-        None => replica.record_read_miss(round_trip + waited),
-        Some(_) if waited > round_trip / 2 => replica.record_read_miss(waited),
-        Some(_) => replica.record_read_hit(),
+        None => replica.follower_reads.record_miss(round_trip + waited),
+        Some(_) if waited > round_trip / 2 => replica.follower_reads.record_miss(waited),
+        Some(_) => replica.follower_reads.record_hit(),
     }
     (guard, answer)
 }
@@ -176,7 +176,7 @@ impl ReadIndexes {
 pub fn is_confirmed(replica: &Replica) -> bool {
     let is_covered = replica.is_covered_by_leader();
     if !is_covered {
-        replica.record_read_miss(Duration::ZERO);
+        replica.follower_reads.record_miss(Duration::ZERO);
     }
     is_covered
 }
@@ -232,7 +232,8 @@ impl Shards {
     /// Handles [`PeerRequest::ReadIndex`].
     pub async fn serve_read_indexes(&self, from: NodeId, shards: &[ShardId]) -> Forwarded {
         let each = shards.iter().map(|shard| async move {
-            let router = self.by_id(*shard).filter(|router| router.replica.has_member(from))?;
+            let router =
+                self.by_id(*shard).filter(|router| router.replica.raft.has_member(from))?;
             let within = router.replica.timeouts().scale(READ_INDEX_TIMEOUT, 1);
             tokio::select! {
                 biased;

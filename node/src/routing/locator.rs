@@ -57,7 +57,7 @@ impl<'a> Locator<'a> {
     #[inline]
     pub fn leader(self) -> Leader<'a> {
         match self {
-            Locator::Raft(router) => match router.replica.role() {
+            Locator::Raft(router) => match router.replica.raft.role() {
                 Role::Leader => Leader::Local(router),
                 Role::Follower(leader) => leader.map_or(Leader::Unknown, Leader::Remote),
             },
@@ -78,11 +78,11 @@ impl<'a> Locator<'a> {
     #[inline]
     pub fn permanent_error(self) -> Option<String> {
         let Locator::Raft(Router { replica, .. }) = self else { return None };
-        if replica.is_removed() {
+        if replica.raft.is_removed() {
             return Some(removed_error());
         }
         let stopped = replica.stop_reason()?;
-        (replica.role() == Role::Follower(None)).then(|| format!("MISCONF {stopped}"))
+        (replica.raft.role() == Role::Follower(None)).then(|| format!("MISCONF {stopped}"))
     }
 
     /// Returns the error for clients when no leader was found in time.
@@ -164,7 +164,7 @@ impl<'a> Locator<'a> {
         match self {
             Locator::Raft(Router { replica, .. }) => {
                 let (mut silence, silence_max) = (Duration::ZERO, forwarder.probe_timeout());
-                while replica.role() == Role::Follower(Some(leader)) {
+                while replica.raft.role() == Role::Follower(Some(leader)) {
                     silence = replica.view().heard_ago(forwarder.now()).unwrap_or_default();
                     forwarder.sleep(LEADER_CHECK_INTERVAL).await;
                 }

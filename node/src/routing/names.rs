@@ -17,7 +17,7 @@ const CACHE_CAPACITY: usize = 50_000;
 /// Resolves a name in a replica that is recent enough. Never blocks, since the caller may hold a
 /// shard's lock.
 pub fn in_replica(replica: &Replica, name: &[u8]) -> Option<u64> {
-    let (is_fresh, engine) = (replica.lease().is_some(), replica.try_read_data()?);
+    let (is_fresh, engine) = (replica.raft.lease().is_some(), replica.try_read_data()?);
     let age = || Duration::from_millis(replica.wall_ms().abs_diff(engine.store().clock_ms()));
     if !is_fresh && age() > NAME_TTL {
         return None;

@@ -25,7 +25,7 @@ impl Router {
     pub async fn report_accesses(&self) {
         let _guard = self.reporting.lock().await;
         let accesses = self.recency().await.take_unreported();
-        let Role::Follower(Some(leader)) = self.replica.role() else { return };
+        let Role::Follower(Some(leader)) = self.replica.raft.role() else { return };
         for report in accesses.chunks(ACCESSES_PER_REPORT) {
             let request = PeerRequest::Uses(report.concat().into());
             let is_supported = self.forwarder().has_feature(leader, FEATURE_READ_INDEX);
@@ -47,7 +47,7 @@ impl Router {
     /// Fetches the accesses since `since_ms`, and returns the leader's time up to which they are
     /// complete. `None` if this replica is no follower or the request fails.
     pub async fn sync_recency(&self, since_ms: u64) -> Option<u64> {
-        let Role::Follower(Some(leader)) = self.replica.role() else { return None };
+        let Role::Follower(Some(leader)) = self.replica.raft.role() else { return None };
         // A timestamp in the future means that the clock has since been set back.
         let since_ms = if since_ms > self.replica.wall_ms() + MAX_SKEW_MS { 0 } else { since_ms };
         let (mut from, mut began_ms) = (0, None);

@@ -104,7 +104,7 @@ impl RemoteShard {
     pub fn has_local_feed(&self) -> bool {
         let Some(transport) = self.any_replica.transport() else { return true };
         self.locations.read().nodes.contains(&transport.node())
-            && self.local().is_some_and(|router| router.replica().is_caught_up_member())
+            && self.local().is_some_and(|router| router.replica().raft.is_caught_up_member())
     }
 
     /// Returns the last entry that the local replica has applied, even if it is departing.

@@ -83,8 +83,8 @@ impl Router {
     /// Returns the fallback route if the local replica is removed, stopped or not yet admitted.
     pub(super) fn fallback(&self) -> Option<Arc<RemoteShard>> {
         let replica = &self.replica;
-        let is_new = || replica.role() == Role::Follower(None) && !replica.is_member();
-        let is_unusable = replica.is_removed() || replica.stop_reason().is_some() || is_new();
+        let is_new = || replica.raft.role() == Role::Follower(None) && !replica.raft.is_member();
+        let is_unusable = replica.raft.is_removed() || replica.stop_reason().is_some() || is_new();
         if is_unusable { self.fallback.read().clone() } else { None }
     }
 
@@ -143,7 +143,7 @@ impl Router {
     /// never, with an unknown outcome.
     pub(super) async fn has_majority(&self) -> bool {
         let (start, mut backoff) = (self.now(), Backoff::fast());
-        while self.replica.has_lost_quorum() {
+        while self.replica.raft.has_lost_quorum() {
             let now = self.now();
             let timeout = self.replica.timeouts().scale(QUORUM_TIMEOUT, 2);
             if now - start > timeout || self.is_long_leaderless() {
@@ -187,7 +187,7 @@ impl Router {
                 while !deadline.has_expired(self.now()) {
                     self.sleep(DEADLINE_CHECK_INTERVAL).await;
                     // The batch may itself be the long-running script or entry.
-                    if self.replica.scripting.is_running() || self.replica.is_apply_offloaded() {
+                    if self.replica.scripting.is_running() || self.replica.progress.is_offloaded() {
                         deadline = self.forwarder().in_doubt_deadline();
                     }
                 }
@@ -221,7 +221,7 @@ impl Router {
         submission: &Arc<Submission>,
         stats: &Stats,
     ) -> Result<(), AttemptError> {
-        let (lease, term) = (self.replica.lease(), self.replica.view().term());
+        let (lease, term) = (self.replica.raft.lease(), self.replica.view().term());
         if lease.is_none() && !self.replica.confirm_leadership().await {
             return Err(AttemptError::NoLeader);
         }
@@ -232,7 +232,8 @@ impl Router {
             .may_pause(PausePoint::AfterRead { by_lease: lease.is_some() })
             .await;
         // A leader deposed since the confirmation may have applied more than its successor.
-        if lease.map_or_else(|| self.replica.term() <= term, |it| self.replica.still_holds(it)) {
+        if lease.map_or_else(|| self.replica.term() <= term, |it| self.replica.raft.still_holds(it))
+        {
             return Ok(());
         }
         // Discard the replies, so that the retry does not append to them.
@@ -270,7 +271,7 @@ impl Router {
     /// # Errors
     /// As [`Replica::remove`], or the leader is unreachable.
     pub async fn remove(&self, node: NodeId) -> Result<(), String> {
-        let leader = match self.replica.role() {
+        let leader = match self.replica.raft.role() {
             Role::Leader => return self.replica.remove(node).await,
             Role::Follower(leader) => leader,
         };
@@ -298,12 +299,12 @@ impl Router {
     /// Returns how many other members have the entry `upto`, and that index. It defaults to the
     /// last one that the leader may have acknowledged. `None` if no leader is reachable.
     pub async fn replica_acks(&self, upto: Option<LogIndex>) -> Option<(usize, LogIndex)> {
-        let leader = match self.replica.role() {
+        let leader = match self.replica.raft.role() {
             Role::Leader => {
                 // A repeated request means that a client is waiting for replication.
-                upto.inspect(|_| self.replica.pause_append_batching());
+                upto.inspect(|_| self.replica.raft.pause_append_batching());
                 let upto = upto.unwrap_or_else(|| self.replica.acknowledged());
-                return Some((self.replica.replicas_with(upto), upto));
+                return Some((self.replica.raft.replicas_with(upto), upto));
             }
             Role::Follower(leader) => leader?,
         };
@@ -325,7 +326,7 @@ impl Router {
             if let Some(stopped) = self.replica.stop_reason() {
                 return Err(format!("this node no longer accepts writes ({stopped})"));
             }
-            if self.replica.is_removed() {
+            if self.replica.raft.is_removed() {
                 return Err("this node was taken out of its cluster: ask another".to_owned());
             }
             if let Some(upto) = self.acknowledged_anywhere().await {
@@ -344,13 +345,14 @@ impl Router {
     /// timeout.
     pub async fn catch_up(&self) -> bool {
         let Ok(upto) = self.find_acknowledged().await else { return false };
-        self.replica.applies_within(upto, CATCH_UP_TIMEOUT).await && self.replica.is_populated()
+        self.replica.progress.applies_within(upto, CATCH_UP_TIMEOUT).await
+            && self.replica.raft.is_populated()
     }
 
     /// Returns an index that covers all writes acknowledged by any node so far, or `None` without a
     /// leader.
     async fn acknowledged_anywhere(&self) -> Option<LogIndex> {
-        let leader = match self.replica.role() {
+        let leader = match self.replica.raft.role() {
             Role::Leader if self.replica.is_standalone() => {
                 return Some(self.replica.acknowledged());
             }

@@ -112,7 +112,7 @@ impl Router {
             _ if !self.replica.leads() => Ok(self.not_leader()),
             // The sender was removed while it was down, and has no other way to find out. Other
             // shards also serve non-members.
-            _ if self.replica.shard() == ShardId::FIRST && !self.replica.has_member(from) => {
+            _ if self.replica.shard() == ShardId::FIRST && !self.replica.raft.has_member(from) => {
                 Err(removed_refusal())
             }
             PeerRequest::Recency { since_ms, from } => {
@@ -227,7 +227,7 @@ impl Router {
 
     /// Returns a `NotLeader` reply with a leader hint.
     pub(super) fn not_leader(&self) -> Forwarded {
-        let leader = match self.replica.role() {
+        let leader = match self.replica.raft.role() {
             Role::Leader => None,
             Role::Follower(leader) => leader,
         };
@@ -383,11 +383,11 @@ impl Router {
     /// Counts the other members that have the entry `upto`, which defaults to the last entry that
     /// may have been acknowledged.
     fn count_replica_acks(&self, upto: Option<LogIndex>, is_proven: bool) -> Forwarded {
-        let voters = if is_proven { self.replica.newest_voters() } else { Vec::new() };
-        upto.inspect(|_| self.replica.pause_append_batching());
+        let voters = if is_proven { self.replica.raft.newest_voters() } else { Vec::new() };
+        upto.inspect(|_| self.replica.raft.pause_append_batching());
         let upto = upto.unwrap_or_else(|| self.replica.acknowledged());
         Forwarded::Done {
-            count: u32::try_from(self.replica.replicas_with(upto)).unwrap_or(u32::MAX),
+            count: u32::try_from(self.replica.raft.replicas_with(upto)).unwrap_or(u32::MAX),
             flags: 0,
             payload: encode_in_step(upto, &voters),
         }

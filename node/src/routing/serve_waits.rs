@@ -173,7 +173,8 @@ impl Router {
             waiters.withdraw_early(who);
             // The client may be queued at a newer leader.
             let leads = self.replica.leads() && self.replica.is_in_term();
-            if !leads || self.replica.lease().is_none() && !self.replica.confirm_leadership().await
+            if !leads
+                || self.replica.raft.lease().is_none() && !self.replica.confirm_leadership().await
             {
                 return Ok(self.not_leader());
             }
@@ -218,7 +219,7 @@ impl Router {
                 };
                 let is_due = self.now() >= until || queue.number == 0 || queue != known;
                 if is_due || !found.is_empty() {
-                    let leader = match replica.role() {
+                    let leader = match replica.raft.role() {
                         Role::Leader => Some(replica.status().node),
                         Role::Follower(leader) => leader,
                     };

@@ -61,7 +61,7 @@ impl ShardRoute {
     /// Returns the presumed leader.
     pub fn leader(&self) -> Option<NodeId> {
         match self {
-            ShardRoute::Here(router) => match router.replica().role() {
+            ShardRoute::Here(router) => match router.replica().raft.role() {
                 Role::Leader => Some(router.replica().status().node),
                 Role::Follower(leader) => leader,
             },
@@ -89,7 +89,7 @@ impl ShardRoute {
     /// one.
     pub async fn read_stale(&self, submission: &Submission, stats: &Stats) -> bool {
         let ShardRoute::Here(router) = self else { return false };
-        let may = router.replica().is_populated() && submission.batch().is_read_only();
+        let may = router.replica().raft.is_populated() && submission.batch().is_read_only();
         if may {
             router.answer_reads(submission, stats).await;
         }

@@ -580,16 +580,16 @@ fn a_joining_node_never_reports_itself_removed() {
 fn stale_reads_wait_until_a_restarted_member_has_caught_up() {
     let scene = Scenario::new();
     let replica = &scene.replica;
-    replica.set_has_voted();
-    assert!(!replica.is_populated());
+    replica.raft.set_has_voted();
+    assert!(!replica.raft.is_populated());
     // A new leader, which does not know the commit index yet.
     scene.follow(5, Some(id(0, 0)), 0, vec![set(4, 1, "v")]);
     scene.follow(5, Some(id(4, 1)), 0, vec![blank(5, 2)]);
-    assert!(!replica.is_populated());
+    assert!(!replica.raft.is_populated());
     scene.follow(5, Some(id(5, 2)), 2, Vec::new());
     assert!(scene.eventually(SOON, || replica.applied() == LogIndex(2)));
     scene.follow(5, Some(id(5, 2)), 2, Vec::new());
-    assert!(replica.is_populated());
+    assert!(replica.raft.is_populated());
 }
 
 /// During an offloaded apply, any number of commits can queue up while heartbeats and appends are
@@ -722,7 +722,7 @@ fn pool_of_a_peer() -> (SnapshotBegin, Vec<SnapshotChunk>) {
         start::block_on(submission.wait(&peer));
     }
     let published = committer.checkpoint(peer.seal().expect("new")).expect("commits");
-    assert!(peer.release(published));
+    assert!(peer.pool.release(published));
     let engine = peer.read();
     let export = engine.store().export();
     let (head, snapshot) = (export.head(), SnapshotId([7; 16]));

@@ -33,7 +33,7 @@ async fn ask_leader(locator: Locator<'_>, upto: &mut Option<LogIndex>) -> Option
         Leader::Local(router) => {
             let replica = router.replica();
             return (replica.is_standalone() || replica.confirm_leadership().await)
-                .then(|| replica.newest_voters());
+                .then(|| replica.raft.newest_voters());
         }
         Leader::Remote(leader) => leader,
         Leader::Unknown => return None,
@@ -45,7 +45,7 @@ async fn ask_leader(locator: Locator<'_>, upto: &mut Option<LogIndex>) -> Option
         // it.
         Locator::Raft(router) => {
             let (replica, upto) = (router.replica(), *upto.get_or_insert(index_of(&payload)?));
-            (replica.status().last >= Some(upto)).then(|| replica.newest_voters())
+            (replica.status().last >= Some(upto)).then(|| replica.raft.newest_voters())
         }
         Locator::Hints(remote) => Some(remote.nodes()),
     })

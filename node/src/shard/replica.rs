@@ -18,7 +18,6 @@
 mod applying;
 mod checkpointing;
 mod confirmation;
-mod delegates;
 mod engine_lock;
 mod epoch_pace;
 mod feed;

@@ -304,7 +304,7 @@ impl SimEnvironment {
         self.record_read(false);
         self.world.count("reads at followers");
         let own = self.world.member(self.machine.id).and_then(|it| it.host.replica(self.shard));
-        let leader = self.world.leader_of(self.shard).filter(|it| it.group.lease().is_some());
+        let leader = self.world.leader_of(self.shard).filter(|it| it.group.raft.lease().is_some());
         let Some((own, leader)) = own.zip(leader) else { return };
         let (read, applied) = (own.group.applied(), leader.group.applied());
         if read > applied {

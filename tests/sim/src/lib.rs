@@ -201,7 +201,7 @@ fn recover(world: &Arc<World>, history: &History) {
             .iter()
             .map(|member| {
                 let group = &member.group;
-                let (role, status, stop) = (group.role(), group.status(), group.stop_reason());
+                let (role, status, stop) = (group.raft.role(), group.status(), group.stop_reason());
                 let applied = group.read().store().applied();
                 let (id, members) = (member.machine.id, group.members());
                 let shard = group.shard();

@@ -285,7 +285,7 @@ impl Rounds {
         let is_idle = |leader: &Arc<Member>| {
             let map = read_shard_map(&leader.group.read().store().view());
             Some(leader.machine.id) != former
-                && leader.group.lease().is_some()
+                && leader.group.raft.lease().is_some()
                 && map.is_some_and(|map| map.operation.is_none())
         };
         self.wait_for("the end of the operation", || self.world.leader().filter(is_idle)).await

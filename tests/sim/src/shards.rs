@@ -52,7 +52,7 @@ fn next_order(world: &World) -> Option<AdminCommand> {
 /// Whether all replicas are placed as the map says. Only then may a disk be lost permanently.
 pub fn are_placed(world: &World) -> bool {
     // A new leader may not have applied the last map yet.
-    let Some(leader) = world.leader().filter(|it| it.group.has_caught_up()) else {
+    let Some(leader) = world.leader().filter(|it| it.group.raft.has_caught_up()) else {
         return world.plan().shards == 1;
     };
     let machines = world.machines();
@@ -60,8 +60,8 @@ pub fn are_placed(world: &World) -> bool {
     let map = read_shard_map(&leader.group.read().store().view()).unwrap_or_default();
     map.shards.iter().all(|(shard, placed)| {
         let Some(leader) = world.leader_of(*shard) else { return false };
-        let voters = leader.group.committed_voters();
-        leader.group.is_membership_committed()
+        let voters = leader.group.raft.committed_voters();
+        leader.group.raft.is_membership_committed()
             && voters == placed.nodes.iter().copied().collect()
             && voters.iter().filter(|id| exists(id)).count() == usize::from(REPLICAS)
     })

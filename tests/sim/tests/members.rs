@@ -207,7 +207,7 @@ fn push(batch: &mut Batch, commands: &[&str]) {
 fn leader(nodes: &[MemberNode]) -> usize {
     let start = Instant::now();
     loop {
-        if let Some(at) = nodes.iter().position(|node| node.group.role() == Role::Leader) {
+        if let Some(at) = nodes.iter().position(|node| node.group.raft.role() == Role::Leader) {
             return at;
         }
         assert!(start.elapsed() < Duration::from_secs(10), "nobody leads");
@@ -273,7 +273,7 @@ fn member_that_cannot_persist_its_vote_stops() {
     eventually("it never stops", || !nodes[0].stops.lock().expect("no panic").is_empty());
     let stops = nodes[0].stops.lock().expect("no panic").clone();
     assert!(stops.len() == 1 && stops[0].contains("vote"), "{stops:?}");
-    assert_eq!(nodes[0].group.role(), Role::Follower(None));
+    assert_eq!(nodes[0].group.raft.role(), Role::Follower(None));
     nodes.into_iter().for_each(MemberNode::stop);
 }
 
@@ -291,7 +291,7 @@ fn a_member_that_was_halted_says_why_and_then_forwards() {
     let said = three.call(at, "SET key 2");
     assert!(said.starts_with("-MISCONF damage, for a test"), "{said}");
     process::assert_in_time(since.elapsed(), Duration::from_millis(500));
-    let leads = |at: usize| three.nodes[at].group.role() == Role::Leader;
+    let leads = |at: usize| three.nodes[at].group.raft.role() == Role::Leader;
     eventually("nobody else leads", || (0..3).any(|other| other != at && leads(other)));
     eventually("it hears of no other leader", || three.call(at, "SET key 3") == "+OK\r\n");
     assert_eq!(three.call((at + 1) % 3, "GET key"), "$1\r\n3\r\n");

@@ -84,7 +84,7 @@ impl ShardManager {
     /// Why no backup is possible now, with the remedy.
     pub async fn begin_backup(&self) -> Result<ShardedBackup, String> {
         let first = self.shards.first().replica();
-        first.check_no_backup()?;
+        first.backups.check_none_running()?;
         let started_ms = first.wall_ms();
         let (id, taken) = take_backup_snapshot(|action| self.operate(action)).await;
         let started = match taken {
@@ -147,7 +147,8 @@ impl ShardManager {
     ) -> Result<ShardBackup, String> {
         let mut refusal = format!("no node has shard {shard}: see CAIRN.CLUSTER STATUS");
         let local = self.shards.by_id(shard).map(|router| Arc::clone(router.replica()));
-        if let Some(replica) = local.filter(|own| own.is_populated() && !own.is_removed()) {
+        if let Some(replica) = local.filter(|own| own.raft.is_populated() && !own.raft.is_removed())
+        {
             match replica.begin_backup(id, BackupPoint::Moment(id)).await {
                 Ok(backup) => {
                     let metadata = backup.metadata().clone();

@@ -267,7 +267,7 @@ impl ShardManager {
         let mut backoff = Backoff::request();
         while self.now() - start < ADMIN_TIMEOUT {
             let first = self.shards.first().replica();
-            let leader = match first.role() {
+            let leader = match first.raft.role() {
                 Role::Leader if first.is_in_term() => return self.execute_admin(command).await,
                 Role::Leader => None,
                 Role::Follower(leader) => leader,

@@ -86,7 +86,7 @@ impl ShardManager {
     /// Whether the replica's shard has, or very recently had, a leader.
     fn has_leader(&self, replica: &Replica) -> bool {
         match replica.leads() {
-            true => !replica.has_lost_quorum(),
+            true => !replica.raft.has_lost_quorum(),
             false => replica.status().hears_leader() || !self.is_unavailable(replica.shard()),
         }
     }
@@ -99,7 +99,8 @@ impl ShardManager {
 
     pub(super) fn check_stop(&self, groups: &[Group]) -> Option<String> {
         // A removed node gets no more updates from the cluster.
-        let has_left = self.shards.first().replica().is_removed() && self.shards.local().len() == 1;
+        let has_left =
+            self.shards.first().replica().raft.is_removed() && self.shards.local().len() == 1;
         if has_left { None } else { safety::why_unsafe_to_stop(groups, self.shards.node()) }
     }
 
@@ -150,7 +151,7 @@ impl ShardManager {
             return replica.members().len() == 1 || !self.is_unavailable(shard);
         }
         // The replica is joining, which `missing_replica` covers, or leaving.
-        if !replica.is_voter() || replica.is_removed() {
+        if !replica.raft.is_voter() || replica.raft.is_removed() {
             return false;
         }
         let is_recent = |(at, _)| self.now() - at < RECENT;
@@ -158,8 +159,8 @@ impl ShardManager {
             && !self.health.were_healthy.lock().contains(&shard);
         match why {
             Unready::Other(_) => self.is_at_fault(replica),
-            Unready::Behind if is_newcomer && replica.has_caught_up() => false,
-            Unready::Behind if !replica.has_caught_up() => self.has_leader(replica),
+            Unready::Behind if is_newcomer && replica.raft.has_caught_up() => false,
+            Unready::Behind if !replica.raft.has_caught_up() => self.has_leader(replica),
             // The replica was up to date, so it need not wait for the outcome of an election.
             Unready::Behind => {
                 replica.status().hears_leader()
@@ -191,7 +192,7 @@ impl ShardManager {
         let (table, own, seen) = (self.shards.table(), self.shards.node(), self.local_view());
         let (map, empty, mut votes) = (&table.map, empty_shards(&table.map), false);
         for (shard, placed) in map.shards.iter().filter(|(shard, _)| !empty.contains(shard)) {
-            if self.shards.by_id(*shard).is_some_and(|router| router.replica().is_voter()) {
+            if self.shards.by_id(*shard).is_some_and(|router| router.replica().raft.is_voter()) {
                 votes = true;
                 continue;
             }

@@ -184,7 +184,7 @@ impl ShardManager {
                 }
                 // A stale map from before the restart could recreate a replica that has since left,
                 // and reinitialize an existing group.
-                let is_current = self.shards.first().replica().has_caught_up();
+                let is_current = self.shards.first().replica().raft.has_caught_up();
                 for (shard, placed) in &table.map.shards {
                     let local = self.shards.by_id(*shard);
                     if is_current && local.is_none() && placed.nodes.contains(&self.shards.node()) {
@@ -225,7 +225,7 @@ impl ShardManager {
             return true;
         }
         if shard == ShardId::FIRST
-            || replica.has_running_backup()
+            || replica.backups.is_running()
             || table.map.shards.get(&shard).is_none_or(|placed| placed.nodes.contains(&own))
         {
             return false;

@@ -91,10 +91,10 @@ impl ShardManager {
         let address = |node: NodeId| known.iter().find(|m| m.node == node).map(|m| &m.address);
         // One change at a time, with no leadership transfer during it. Also, a stale map from
         // before the restart would undo newer changes.
-        if is_joint_consensus(replica, &members) || !first.has_caught_up() {
+        if is_joint_consensus(replica, &members) || !first.raft.has_caught_up() {
             return;
         }
-        let step = if first.is_removed() {
+        let step = if first.raft.is_removed() {
             // A removed node gets no map updates, and is no longer polled for its shards' status.
             Some(MembershipStep::HandOver(None))
         } else {

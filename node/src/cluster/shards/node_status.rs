@@ -192,14 +192,15 @@ impl ShardStatus {
 
 /// Whether the group is in joint consensus.
 pub(super) fn is_joint_consensus(replica: &Replica, members: &[GroupMember]) -> bool {
-    let committed = replica.committed_voters();
+    let committed = replica.raft.committed_voters();
     members.iter().any(|member| member.is_voter != committed.contains(&member.node))
 }
 
 fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
     let members = replica.members();
     // Checked after reading `members`, so that a committed membership covers them too.
-    let is_changing = !replica.is_membership_committed() || is_joint_consensus(replica, &members);
+    let is_changing =
+        !replica.raft.is_membership_committed() || is_joint_consensus(replica, &members);
     let voters = members.iter().filter(|member| member.is_voter).map(|member| member.node);
     let engine = replica.read();
     let (store, units) = (engine.store(), engine.units());
@@ -224,7 +225,7 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
         voters: voters.collect(),
         members: members.iter().map(|member| member.node).collect(),
         is_changing,
-        is_missed: replica.has_lost_quorum(),
+        is_missed: replica.raft.has_lost_quorum(),
         bytes: store.content_bytes(),
         limit_bytes: store.limit_bytes(),
         keys: (0..Db::CLASSIC).map(key_counts).chain([(others.keys, others.expires)]).collect(),

@@ -20,7 +20,7 @@ impl ShardManager {
     /// The removal was rejected, or its outcome is unknown.
     pub async fn remove(&self, node: NodeId, is_forced: bool) -> Result<(), String> {
         let first = self.shards.first();
-        if self.peers.is_none() || !self.shards.is_sharded() || first.replica().is_removed() {
+        if self.peers.is_none() || !self.shards.is_sharded() || first.replica().raft.is_removed() {
             return first.remove(node).await;
         }
         if is_forced {

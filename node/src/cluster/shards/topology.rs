@@ -18,7 +18,7 @@ impl ShardManager {
             ShardRoute::Here(router) => {
                 let replica = router.replica();
                 let is_led = match replica.leads() {
-                    true => !replica.has_lost_quorum(),
+                    true => !replica.raft.has_lost_quorum(),
                     false => replica.status().hears_leader(),
                 };
                 route.leader().filter(|_| is_led)

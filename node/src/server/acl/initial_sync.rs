@@ -62,7 +62,7 @@ pub async fn sync_users(shared: &Shared, stats: &Stats) {
     loop {
         // The first message from the leader may predate this start, so a follower can appear
         // caught up and still lack a change of the users.
-        let is_caught_up = replica.is_caught_up_member()
+        let is_caught_up = replica.raft.is_caught_up_member()
             && (replica.leads()
                 || shared.acl.sync_state() == UserSyncState::Current
                 || caught_up_at.get_or_insert_with(clock::now).elapsed() >= CONFIRM_TIMEOUT);
@@ -81,7 +81,7 @@ pub async fn sync_users(shared: &Shared, stats: &Stats) {
         let sync_state = match is_caught_up || has_fetched {
             _ if awaits_file() => before,
             true => UserSyncState::Current,
-            false if before == UserSyncState::Nothing && replica.is_populated() => {
+            false if before == UserSyncState::Nothing && replica.raft.is_populated() => {
                 UserSyncState::Stale
             }
             false => before,

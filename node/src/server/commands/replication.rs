@@ -14,11 +14,11 @@ use crate::shard::replica::{GroupMember, Role};
 pub(super) fn role(cx: &mut Context<'_>, w: &mut Writer<'_>) {
     let replica = cx.shared.first_replica();
     let offset = i64::try_from(replica.read_data().store().applied().1.0).unwrap_or(i64::MAX);
-    let (role, members) = (replica.role(), replica.members());
+    let (role, members) = (replica.raft.role(), replica.members());
     let is_master = match cx.session.is_direct {
         true => leads_any_shard(cx.shared),
         // Ruby's redis-client asks a Sentinel again only when its master denies being one.
-        false if cx.shared.identity.sentinel_port > 0 && replica.has_lost_quorum() => false,
+        false if cx.shared.identity.sentinel_port > 0 && replica.raft.has_lost_quorum() => false,
         false => is_master(role, &cx.shared.config.get(), &cx.client.names()),
     };
     if is_master {
@@ -111,8 +111,8 @@ pub(super) fn find_member(text: &str, members: &[GroupMember]) -> Result<NodeId,
 pub(super) fn status(cx: &mut Context<'_>, w: &mut Writer<'_>) {
     let replica = cx.shared.first_replica();
     let (status, members, voters) =
-        (replica.status(), replica.members(), replica.committed_voters());
-    let (role, leader) = match replica.role() {
+        (replica.status(), replica.members(), replica.raft.committed_voters());
+    let (role, leader) = match replica.raft.role() {
         Role::Leader => ("leader", Some(status.node)),
         Role::Follower(leader) => ("follower", leader),
     };
@@ -138,7 +138,7 @@ pub(super) fn status(cx: &mut Context<'_>, w: &mut Writer<'_>) {
         (b"lease_ms", number(status.lease_ms)),
         (b"last_io_ms", status.heard_ms.map_or(-1, number)),
         (b"stale_ms", status.stale_ms.map_or(-1, number)),
-        (b"member", replica.is_member().into()),
+        (b"member", replica.raft.is_member().into()),
     ];
     for (name, value) in numbers {
         w.bulk(name);

@@ -30,7 +30,7 @@ pub(super) fn exceeds_low_space_limit(
     batches: &ShardBatches,
     held_bytes: usize,
 ) -> bool {
-    if !routes.replica().is_some_and(|replica| replica.is_space_low()) {
+    if !routes.replica().is_some_and(|replica| replica.pool.is_space_low()) {
         return false;
     }
     let writes = batches.current().write_count();

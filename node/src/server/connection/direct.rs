@@ -59,7 +59,7 @@ pub(super) fn redirect(
     };
     if let Some(replica) = route.replica() {
         let may_stay = match spec.answered_by {
-            AnsweredBy::Read => replica.is_populated(),
+            AnsweredBy::Read => replica.raft.is_populated(),
             // A read-only script runs on the leader, but the client need not be redirected.
             _ => spec.flags.contains(Flags::READONLY),
         };

@@ -56,9 +56,9 @@ pub(super) enum ReadAuthority {
 impl ReadAuthority {
     /// Returns the current authority; `None` if the leader must be consulted.
     pub(super) fn of(replica: &Replica, session: &Session) -> Option<ReadAuthority> {
-        match session.allows_stale_reads() && replica.is_populated() {
+        match session.allows_stale_reads() && replica.raft.is_populated() {
             true => Some(ReadAuthority::Readonly),
-            false => replica.lease().map(ReadAuthority::Lease),
+            false => replica.raft.lease().map(ReadAuthority::Lease),
         }
     }
 
@@ -90,7 +90,7 @@ impl ReadAuthority {
     /// Whether the authority still holds, so that the results may be sent.
     pub(super) fn holds(self, replica: &Replica) -> bool {
         match self {
-            ReadAuthority::Lease(lease) => replica.still_holds(lease),
+            ReadAuthority::Lease(lease) => replica.raft.still_holds(lease),
             ReadAuthority::Index { .. } => is_confirmed(replica),
             ReadAuthority::Readonly => true,
         }
@@ -268,7 +268,8 @@ impl<'g> ReadRun<'g> {
             // The leader's pool may be intact.
             Err(_) if authority.is_index() => {
                 out.truncate(from);
-                self.replica.inspect(|replica| replica.record_read_miss(CORRUPTION_PENALTY));
+                self.replica
+                    .inspect(|replica| replica.follower_reads.record_miss(CORRUPTION_PENALTY));
                 return false;
             }
             Err(fatal) => {

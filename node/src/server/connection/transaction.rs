@@ -202,7 +202,7 @@ impl<'a> TransactionRunner<'a> {
         let replica = self.routes.replica()?;
         // EXEC has already taken the watch from the session, so rule out stale reads here.
         let authority = match watching {
-            Some(_) => replica.lease().map(ReadAuthority::Lease),
+            Some(_) => replica.raft.lease().map(ReadAuthority::Lease),
             None => ReadAuthority::of(replica, &self.caller.session),
         }?;
         let at = OpEnv { now_ms: replica.wall_ms(), seed: self.caller.thread.next_seed() };

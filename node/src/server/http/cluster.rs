@@ -65,7 +65,7 @@ pub async fn status(shared: &Shared) -> Value {
         };
         reports.push(MemberReport { member, report: Ok(report(shared)) });
     }
-    let leader = match shared.first_replica().role() {
+    let leader = match shared.first_replica().raft.role() {
         Role::Leader => Some(own),
         Role::Follower(leader) => leader,
     };

@@ -42,7 +42,7 @@ pub fn report(shared: &Shared) -> Value {
         "medium": s.medium,
         "durability": s.durability,
         "leads": s.role == Role::Leader,
-        "misses_majority": shared.first_replica().has_lost_quorum(),
+        "misses_majority": shared.first_replica().raft.has_lost_quorum(),
         "term": s.raft.term.0,
         "stale_ms": s.raft.stale_ms,
         "http": http(&shared.identity.http),

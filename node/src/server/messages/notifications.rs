@@ -59,14 +59,14 @@ pub fn update_interest(shared: &Shared) {
 /// Updates the recorded events if tenants need additional ones.
 pub fn update_tenant_interest(shared: &Shared) {
     let events = shared.accounts.events();
-    if events != EventClasses::NONE && !shared.first_replica().listened().contains(events) {
+    if events != EventClasses::NONE && !shared.first_replica().feed().listened().contains(events) {
         update_interest(shared);
     }
 }
 
 /// Updates the recorded events of one replica.
 pub fn update_replica_interest(shared: &Shared, replica: &Replica) {
-    replica.listen(needed_classes(shared));
+    replica.feed().listen(needed_classes(shared));
 }
 
 /// Delivers the events of all local replicas, forever. `started` is dropped once new events can no
@@ -101,7 +101,7 @@ pub async fn dispatch_all(shared: &Arc<Shared>, started: Sender<()>) {
 /// an old value that early.
 fn discard_replayed_events(shared: &Shared, replica: &Replica) {
     let watches = Arc::clone(replica.read().watches());
-    if !replica.take_events(&watches.events).happenings.is_empty() {
+    if !replica.feed().take_events(&watches.events).happenings.is_empty() {
         shared.tracking.invalidate_if_cached(shared, &shared.config.get());
     }
 }
@@ -116,8 +116,8 @@ async fn dispatch_replica(shared: &Shared, replica: &Replica) {
     loop {
         let round = dispatch_pending(shared, replica, &watches.events).await;
         source.mark_delivered(round);
-        replica.forget_silent_readers();
-        match replica.feed_is_behind() {
+        replica.feed().forget_silent_readers();
+        match replica.feed().is_behind() {
             true => sleep(PARTIAL_ENTRY_INTERVAL).await,
             false => wakeup.notified().await,
         }
@@ -126,7 +126,7 @@ async fn dispatch_replica(shared: &Shared, replica: &Replica) {
 
 /// Delivers the queued events and returns their [`EventBatch::round`].
 async fn dispatch_pending(shared: &Shared, replica: &Replica, events: &Events) -> u64 {
-    let EventBatch { happenings: records, lost, round, .. } = replica.take_events(events);
+    let EventBatch { happenings: records, lost, round, .. } = replica.feed().take_events(events);
     let dedup = shared.feeds.dedup(replica.shard());
     let source = dedup.as_deref().map(|dedup| (dedup, Source::Local));
     deliver(shared, records, source, replica.is_standalone() || replica.leads()).await;
@@ -136,7 +136,7 @@ async fn dispatch_pending(shared: &Shared, replica: &Replica, events: &Events) -
         );
         shared.tracking.invalidate_all(shared, &shared.config.get(), None);
     }
-    if replica.listened() != needed_classes(shared) {
+    if replica.feed().listened() != needed_classes(shared) {
         update_interest(shared);
     }
     round

@@ -88,7 +88,7 @@ impl Position {
         let routers = shards.local();
         let replicas = || routers.iter().map(|router| router.replica());
         Position {
-            ops: replicas().map(|replica| replica.applied_ops()).sum(),
+            ops: replicas().map(|replica| replica.pool.pace.applied_ops()).sum(),
             entries: replicas().map(|replica| replica.applied().0).sum(),
         }
     }

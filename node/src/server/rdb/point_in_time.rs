@@ -38,7 +38,7 @@ pub(super) struct PointInTime {
 }
 
 enum Data {
-    /// A pinned root, with the value of [`Replica::pin_shortages`] when it was pinned.
+    /// A pinned root, with the value of `Backups::pin_shortages` when it was pinned.
     Pinned(Arc<Replica>, Box<PinnedRoot>, usize),
     /// Pools unpacked from a backup: the first shard's, and pins on the others at the backup's
     /// point in time.
@@ -63,8 +63,11 @@ impl PointInTime {
             if read_shard_map(&root.view()).is_none() {
                 on_capture();
                 let now_ms = replica.wall_ms().max(replica.read_data().store().clock_ms());
-                let data =
-                    Data::Pinned(Arc::clone(replica), Box::new(root), replica.pin_shortages());
+                let data = Data::Pinned(
+                    Arc::clone(replica),
+                    Box::new(root),
+                    replica.backups.pin_shortages(),
+                );
                 return Ok(PointInTime { now_ms, units: Units::default(), data });
             }
         }
@@ -93,7 +96,7 @@ impl PointInTime {
     /// Whether writers are stalled on space that this view pins. Writers take priority, as with a
     /// backup.
     pub(super) fn blocks_writers(&self) -> bool {
-        matches!(&self.data, Data::Pinned(replica, _, before) if replica.pin_shortages() > *before)
+        matches!(&self.data, Data::Pinned(replica, _, before) if replica.backups.pin_shortages() > *before)
     }
 }
 
@@ -106,7 +109,7 @@ async fn catch_up(shared: &Shared, is_cancelled: &dyn Fn() -> bool) -> Result<()
     }
     let upto = router.find_acknowledged().await?;
     let mut backoff = Backoff::fast();
-    while router.replica().applied() < upto || !router.replica().is_populated() {
+    while router.replica().applied() < upto || !router.replica().raft.is_populated() {
         if is_cancelled() {
             return Err(CANCELLED.to_owned());
         }

@@ -282,18 +282,23 @@ pub fn gather(shared: &Shared, names: &ClientNames) -> Snapshot {
             .shards
             .local()
             .iter()
-            .find_map(|at| at.replica().last_aborted())
+            .find_map(|at| at.replica().failures.last_aborted())
             .unwrap_or_default(),
-        long_work: shared.shards.local().iter().filter_map(|at| at.replica().long_work()).collect(),
+        long_work: shared
+            .shards
+            .local()
+            .iter()
+            .filter_map(|at| at.replica().long_work.current())
+            .collect(),
         unready: readiness::unready(shared),
         is_sharded: shared.shards.is_sharded(),
         write_wait_ms: clock::millis(shared.waits.longest(clock::now())),
         unhealthy_shards: shared.keeper.unhealthy_shards(),
-        role: shared.first_replica().role(),
-        is_master: is_master(shared.first_replica().role(), &settings, names),
-        is_member: shared.first_replica().is_member(),
-        is_taken_out: shared.first_replica().is_removed(),
-        is_voter: shared.first_replica().is_voter(),
+        role: shared.first_replica().raft.role(),
+        is_master: is_master(shared.first_replica().raft.role(), &settings, names),
+        is_member: shared.first_replica().raft.is_member(),
+        is_taken_out: shared.first_replica().raft.is_removed(),
+        is_voter: shared.first_replica().raft.is_voter(),
         raft,
         requires_password: !shared.acl.default_user(&settings).is_open(),
         members: shared.first_replica().members(),
@@ -442,8 +447,8 @@ fn from_group(replica: &Replica, snapshot: &mut Snapshot) -> u64 {
         snapshot.stopped = format!("shard {}: {why}", replica.shard());
     }
     let status = replica.status();
-    if replica.is_voter() {
-        snapshot.misses_shard_leader |= !status.hears_leader() || replica.has_lost_quorum();
+    if replica.raft.is_voter() {
+        snapshot.misses_shard_leader |= !status.hears_leader() || replica.raft.has_lost_quorum();
         let both = snapshot.raft.stale_ms.zip(status.stale_ms);
         snapshot.raft.stale_ms = both.map(|(one, other)| one.max(other));
     }

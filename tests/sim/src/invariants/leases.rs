@@ -12,7 +12,10 @@ pub(crate) fn check<'a>(members: impl Iterator<Item = &'a HostedReplica>) -> Res
     let term = |member: &HostedReplica| member.group.status().term;
     let Some(newest) = leaders.iter().max_by_key(|member| term(member)) else { return Ok(()) };
     let older = leaders.iter().filter(|member| term(member) < term(newest));
-    match older.filter(|member| member.group.lease().is_some()).max_by_key(|member| term(member)) {
+    match older
+        .filter(|member| member.group.raft.lease().is_some())
+        .max_by_key(|member| term(member))
+    {
         None => Ok(()),
         Some(older) => Err(Violation {
             invariant: "nobody leads a later term while a lease stands",

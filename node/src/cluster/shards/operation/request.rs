@@ -83,7 +83,7 @@ impl ShardManager {
         let mut start = self.now();
         let mut backoff = Backoff::request();
         while self.now() - start < ADMIN_TIMEOUT {
-            let tried = match first.role() {
+            let tried = match first.raft.role() {
                 Role::Leader if first.is_in_term() => Some(self.coordinate(&request).await),
                 Role::Follower(Some(leader)) => self.ask_coordinator(leader, &request).await,
                 _ => None,
@@ -114,7 +114,7 @@ impl ShardManager {
         let first = self.shards.first().replica();
         let is_replaced = async {
             let mut backoff = Backoff::request();
-            while first.role() == Role::Follower(Some(leader)) {
+            while first.raft.role() == Role::Follower(Some(leader)) {
                 self.sleep(backoff.next_delay()).await;
             }
         };

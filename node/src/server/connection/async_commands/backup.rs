@@ -48,7 +48,7 @@ impl<'a> BackupCommand<'a> {
         let mut backup = None;
         if !shards.is_sharded() {
             let router = shards.first();
-            router.replica().check_no_backup()?;
+            router.replica().backups.check_none_running()?;
             let upto = router.find_acknowledged().await?;
             let one = router
                 .replica()
