@@ -25,9 +25,7 @@ pub const MEMBERS: u64 = 1 << 21;
 /// The hidden database of staged arguments and system records. Clients cannot select it.
 pub const STAGE: u64 = FAMILIES;
 /// The engine version that introduced databases beyond the standard 16.
-pub const ENGINE_VERSION: u16 = 3;
-/// The engine version that introduced names and allocated families.
-pub const NAMES_VERSION: u16 = 4;
+pub const ENGINE_VERSION: u16 = crate::compat::Rule::ExtendedDatabases.since();
 /// Serial numbers of a slot's allocated families. [`STAGE`] uses the number below this range, and
 /// placeholders the one above.
 pub const SERIALS: Range<u32> = 1..TENANT_MARK - 1;
@@ -120,7 +118,7 @@ pub const fn is_placeholder(db: u64) -> bool {
     is_allocated(db) && serial(db) == SERIALS.end
 }
 
-/// Whether `db` requires [`ENGINE_VERSION`].
+/// Whether `db` requires [`ExtendedDatabases`](crate::compat::Rule::ExtendedDatabases).
 #[must_use]
 #[inline]
 pub const fn is_extended(db: u64) -> bool {

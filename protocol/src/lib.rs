@@ -9,6 +9,7 @@ mod cause;
 pub mod checksum;
 pub mod cluster;
 pub mod command;
+pub mod compat;
 pub mod database;
 pub mod database_name;
 pub mod error;

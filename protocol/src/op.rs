@@ -35,6 +35,7 @@
 use std::fmt;
 
 use crate::command::CommandId;
+use crate::compat::Rule;
 use crate::database;
 use crate::fence::Fence;
 use crate::once::{DEDUP_ID_BYTES, DedupId};
@@ -54,8 +55,6 @@ const FLAG_STAGED: u8 = 1;
 const FLAG_DATABASE: u8 = 2;
 const FLAG_ONCE: u8 = 4;
 const FLAG_FENCED: u8 = 8;
-/// The engine version that introduced [`FLAG_FENCED`].
-const FENCES_VERSION: u16 = 5;
 /// The `db` byte that denotes the hidden database.
 const STAGE_BYTE: u8 = 16;
 const STAGED_BIT: u32 = crate::resp::STAGED_BIT;
@@ -522,7 +521,7 @@ impl<'a> OpRef<'a> {
     #[must_use]
     pub fn engine_version(&self) -> u16 {
         let needed = self.command.spec().engine_version_in(self.db, self.argv());
-        if self.fence.is_some() { needed.max(FENCES_VERSION) } else { needed }
+        if self.fence.is_some() { needed.max(Rule::Fencing.since()) } else { needed }
     }
 
     /// Returns whether any argument is staged.

@@ -27,6 +27,8 @@ mod search;
 mod transfer;
 mod values;
 
+pub use base::compat::{ENGINE_V4, ENGINE_V5, ENGINE_VERSION, ENGINE_VERSION_BASE};
+pub use base::compat::{ENGINE_VERSION_LARGE_OPS, ROLLBACK_KEEPS_USERS};
 pub use base::effects::Effects;
 pub use base::expiry::has_passed;
 #[cfg(debug_assertions)]
@@ -34,8 +36,6 @@ pub use base::expiry::has_passed;
 pub use base::failpoint;
 pub use base::failure::{Fatal, PANICKED, catch_panic};
 pub use base::seed::OpEnv;
-pub use base::version::ENGINE_VERSION_LARGE_OPS;
-pub use base::version::{ENGINE_V4, ENGINE_V5, ENGINE_VERSION, ENGINE_VERSION_BASE};
 pub use capacity::effort::risk::{Risk, is_slow_read};
 pub use capacity::effort::{is_amplifying, is_amplifying_command};
 pub use capacity::estimate::{Estimate, demand_at_most, required_reserve};
@@ -51,7 +51,7 @@ pub use commands::internal::{
     encode_reclaim, encode_stage, encode_upgrade, encode_upgrade_5,
 };
 pub use commands::keys::parse_slots_reply;
-pub use commands::snapshots::{ROLLBACK_KEEPS_USERS, check_create, check_rollback};
+pub use commands::snapshots::{check_create, check_rollback};
 pub use dry_run::{
     DryRun, ScriptEnv, ScriptPermissions, ScriptRequest, Scripts, cached_scripts, may_be_poll,
 };

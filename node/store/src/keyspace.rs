@@ -43,6 +43,7 @@ use crate::layout::pool::{self, HEADER, derived, kind, root, slots};
 use crate::persist::Mem;
 use crate::pool::Store;
 use crate::trie;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::once::SenderKind;
 use cairn_protocol::slot::{SlotId, slot_of};
 
@@ -375,7 +376,11 @@ impl Store {
         let classic = Db::CLASSIC as usize;
         // The staging database's row follows those of the user databases.
         let all = rows(Db(0), classic + 1) + rows(Db(0).derived(), classic) + view.totals().bytes;
-        if self.has_engine_v4() { all.saturating_sub(self.total_dedup_bytes()) } else { all }
+        if self.supports(Rule::Deduplication) {
+            all.saturating_sub(self.total_dedup_bytes())
+        } else {
+            all
+        }
     }
 
     /// Total size of the dedup records.
@@ -390,14 +395,14 @@ impl Store {
 
     /// Accounted size of a key, including its expiry tree entry if it would get one.
     pub fn cost_of(&self, record: &Record<'_>) -> u64 {
-        let is_listed = record.deadline_ms().is_some() && !self.has_engine_v4();
+        let is_listed = record.deadline_ms().is_some() && !self.supports(Rule::ExpiryInTrie);
         Store::accounted_bytes(record) + if is_listed { TTL_OVERHEAD_BYTES } else { 0 }
     }
 
     /// Maximum length of a key, field or member. Older builds require it to fit in its blob; the
     /// [`Store::enable_full_limit`] operation signals that no such build remains.
     pub fn key_max(&self) -> usize {
-        if self.uses_full_limit() { KEY_MAX } else { KEY_INLINE_MAX }
+        if self.supports(Rule::LongKeys) { KEY_MAX } else { KEY_INLINE_MAX }
     }
 
     /// Rejects a key, field or member that is too long. `what` names it in the error.

@@ -20,6 +20,7 @@ mod cells;
 pub mod check;
 pub mod collection;
 pub mod compaction;
+mod compat;
 pub mod databases;
 pub mod error;
 #[cfg(test)]

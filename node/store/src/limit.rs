@@ -1,8 +1,9 @@
 //! The replicated memory limit: how much content it admits, and how much storage the pool may use
 //! for it.
 
-use crate::layout::pool::{FULL_LIMIT, SHARDED};
+use crate::layout::pool::SHARDED;
 use crate::pool::Store;
+use cairn_protocol::compat::Rule;
 
 /// Fixed headroom above the limit, for partly filled slabs and for deletes in a full pool.
 const HEADROOM_BYTES: u64 = 8 << 20;
@@ -36,20 +37,9 @@ impl Store {
         self.limit_bytes = limit_bytes;
     }
 
-    /// Whether content may use the full limit.
-    pub fn uses_full_limit(&self) -> bool {
-        self.features & FULL_LIMIT != 0
-    }
-
-    /// Lets content use the full limit; until then part of it is reserved. This is a log operation
-    /// that older builds do not support.
-    pub fn enable_full_limit(&mut self) {
-        self.features |= FULL_LIMIT;
-    }
-
     /// Bytes of content that this limit admits.
     pub fn admitted_bytes(&self, limit_bytes: u64) -> u64 {
-        if self.uses_full_limit() {
+        if self.supports(Rule::FullLimit) {
             return limit_bytes;
         }
         let percent = limit_bytes / 100;
@@ -58,7 +48,7 @@ impl Store {
 
     /// Returns the pool capacity for this limit.
     pub fn capacity_under(&self, limit_bytes: u64) -> u64 {
-        if self.uses_full_limit() { pool_bytes(limit_bytes) } else { limit_bytes }
+        if self.supports(Rule::FullLimit) { pool_bytes(limit_bytes) } else { limit_bytes }
     }
 
     /// Whether `bytes` of additional content fit within the memory limit.

@@ -463,9 +463,9 @@ impl Store {
         }
         self.record_events();
         let words = self.resume_words();
-        let version = match (self.has_engine_v5(), self.has_engine_v4()) {
-            (true, _) => layout::VERSION_WITH_ENGINE_V5,
-            (_, true) => layout::VERSION_WITH_ENGINE_V4,
+        let version = match self.upgraded_version() {
+            Some(5) => layout::VERSION_WITH_ENGINE_V5,
+            Some(4) => layout::VERSION_WITH_ENGINE_V4,
             _ => layout::VERSION_WITH_NEW_FEATURES,
         };
         let Some(resume) = &mut self.heap.resume else { return };

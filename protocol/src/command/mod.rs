@@ -5,7 +5,6 @@
 //!   control execution.
 //! - [`lookup()`] finds a row by name, and [`resolve()`] validates a request against it.
 //! - [`args`] parses arguments, [`keys`] finds the keys, and [`secrets`] the arguments to redact.
-//! - [`newer`] detects forms of writes that need a newer engine.
 //! - [`blocking`] maps blocking commands to non-blocking operations.
 //! - [`describe`] and [`help`] implement COMMAND and HELP.
 
@@ -18,12 +17,12 @@ pub mod help;
 pub mod id;
 pub mod keys;
 mod lookup;
-pub mod newer;
 mod resolve;
 pub mod secrets;
 pub mod spec;
 pub mod table;
 
+pub use crate::compat::forms as newer;
 pub use args::Args;
 pub use id::CommandId;
 pub use lookup::{lookup, lookup_full, lookup_subcommand};

@@ -5,6 +5,7 @@ pub use super::execution::{
 };
 use super::id::CommandId;
 use super::secrets::Secret;
+use crate::compat::Rule;
 use crate::database;
 use crate::resp::Argv;
 
@@ -916,8 +917,8 @@ impl Spec {
     pub fn engine_version_in(&self, db: u64, argv: Argv<'_>) -> u16 {
         let of_database = match database::is_extended(db) {
             false => 0,
-            true if database::is_allocated(db) => database::NAMES_VERSION,
-            true => database::ENGINE_VERSION,
+            true if database::is_allocated(db) => Rule::DatabaseNames.since(),
+            true => Rule::ExtendedDatabases.since(),
         };
         self.engine_version_of(argv).max(of_database)
     }

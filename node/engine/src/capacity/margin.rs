@@ -4,6 +4,7 @@
 
 use cairn_protocol::command::spec::Space;
 use cairn_protocol::command::{AnsweredBy, CommandId};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::op::{OpRef, Ops, operations};
 use cairn_store::Db;
 
@@ -41,7 +42,7 @@ impl Engine {
     /// Whether some operations have to be [forecast](Self::forecast) even outside of transactions.
     #[inline]
     pub fn forecasts_commands(&self) -> bool {
-        self.store.has_engine_v4() && self.has_derived()
+        self.store.supports(Rule::BoundedIndexing) && self.has_derived()
     }
 
     /// Predicts whether `ops` can be proposed without speculative execution.

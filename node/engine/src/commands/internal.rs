@@ -8,6 +8,7 @@
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::op::{OpRef, encode_op, encode_op_head};
 use cairn_protocol::resp::{Argv, Writer};
@@ -15,7 +16,6 @@ use cairn_store::{Db, Key, Store, Type};
 
 use crate::base::expiry::has_passed;
 use crate::base::failure::Outcome;
-use crate::base::version::ENGINE_VERSION_LARGE_OPS;
 use crate::keyspace::prefetch::{PREFETCH_WINDOW, Prefetch};
 use crate::keyspace::staged::missing;
 use crate::keyspace::{SYSTEM_RECORD_META, WriteContext};
@@ -311,7 +311,7 @@ pub(super) fn stage(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     };
     let len = len.saturating_add(bytes.len() as u64);
     // The leader has already checked the data that it stages itself against the limit.
-    if cx.entry_version < ENGINE_VERSION_LARGE_OPS {
+    if !Rule::LargeOps.is_in(cx.entry_version) {
         cx.reserve(Store::cost(key.bytes.len(), len).saturating_sub(content_bytes))?;
     } else {
         cx.room.reset_headroom();

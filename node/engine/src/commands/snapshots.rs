@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::{Cause, WireError};
 use cairn_store::{Db, Meta, Snapshot, SnapshotOutcome, Store, StoreError};
@@ -23,10 +24,6 @@ const COUNT_MAX: usize = 256;
 const NAME_BYTES_MAX: usize = 255;
 /// Maximum number of later snapshots listed in an error.
 const LISTED_MAX: usize = 8;
-
-/// The engine version from which a rollback preserves the cluster's users. In older entries it
-/// restores the snapshot's users: all replicas must behave the same, whenever they apply the entry.
-pub const ROLLBACK_KEEPS_USERS: u16 = 3;
 
 /// Checks that a snapshot called `name` can be created, given the existing `names`.
 ///
@@ -97,7 +94,7 @@ pub(super) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
         _ => return Err(WireError::Syntax.into()),
     };
     cx.may_fork()?;
-    let users = if cx.version >= ROLLBACK_KEEPS_USERS {
+    let users = if cx.supports(Rule::RollbackKeepsUsers) {
         changed_users(&cx.store, name)?
     } else {
         Users::new()
@@ -279,7 +276,7 @@ mod tests {
 
     use cairn_store::Db;
 
-    use crate::ROLLBACK_KEEPS_USERS;
+    use super::Rule;
     use crate::commands::internal::encode_limits;
     use crate::commands::test::TestEngine;
     use crate::observe::watch::Watch;
@@ -446,7 +443,7 @@ mod tests {
     fn a_rollback_leaves_users_as_they_are() {
         let mut bench = TestEngine::new();
         change_users(&mut bench);
-        bench.engine.begin_entry(ROLLBACK_KEEPS_USERS);
+        bench.engine.begin_entry(Rule::RollbackKeepsUsers.since());
         bench.check(&[
             ("CAIRN.SNAPSHOT ROLLBACK a", "+OK"),
             ("GET {acl}user:gone", "$-1"),
@@ -482,7 +479,7 @@ mod tests {
         bench.db = Db::STAGE;
         let rules = vec![b'r'; 512 << 10];
         assert_eq!(bench.run(&[b"SET", b"{acl}user:made", &rules]), b"+OK\r\n");
-        bench.engine.begin_entry(ROLLBACK_KEEPS_USERS);
+        bench.engine.begin_entry(Rule::RollbackKeepsUsers.since());
         bench.check(&[
             ("CAIRN.SNAPSHOT ROLLBACK full", "+OK"),
             ("STRLEN {acl}user:made", ":524288"),

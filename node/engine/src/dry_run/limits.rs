@@ -6,6 +6,7 @@
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Spec;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Argv;
 use cairn_store::{Db, Store, StoreError};
@@ -44,7 +45,7 @@ impl Admission {
         engine: &Engine,
         op: &OpRef<'_>,
     ) -> Result<AdmissionDecision, Fatal> {
-        self.is_logged = engine.store.has_engine_v4();
+        self.is_logged = engine.store.supports(Rule::WriteAdmission);
         let db = Db(op.db);
         if db == Db::STAGE && !self.writes_functions {
             return Ok(AdmissionDecision::Open);

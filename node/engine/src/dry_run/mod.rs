@@ -29,6 +29,7 @@ use limits::Admission;
 
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::spec::{AnsweredBy, ChangedKeys, Effort, Space};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::{database, fuel};
@@ -37,7 +38,6 @@ use cairn_store::{Db, StoreError};
 use crate::base::effects::Effects;
 use crate::base::failure::Fatal;
 use crate::base::seed::{OpEnv, SeededRng, mix};
-use crate::base::version::ENGINE_VERSION_LARGE_OPS;
 use crate::capacity::margin::forks;
 use crate::entry::engine::Engine;
 use crate::entry::transaction::encode_script_writes;
@@ -81,9 +81,9 @@ impl DryRun {
             draws: SeededRng::new(at.seed),
             reads: 0,
             ops: Vec::new(),
-            max_bytes: match engine_version < ENGINE_VERSION_LARGE_OPS {
-                true => LEGACY_OPERATIONS_BYTES_MAX,
-                false => OPERATIONS_BYTES_MAX,
+            max_bytes: match Rule::LargeOps.is_in(engine_version) {
+                true => OPERATIONS_BYTES_MAX,
+                false => LEGACY_OPERATIONS_BYTES_MAX,
             },
             engine_version,
             effects: Effects::default(),

@@ -3,7 +3,7 @@ use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Proto;
 
 use super::*;
-use crate::base::version::ENGINE_VERSION;
+use crate::base::compat::ENGINE_VERSION;
 use crate::commands::test::TestEngine;
 use crate::entry::transaction::encode_exec;
 

@@ -3,11 +3,11 @@
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::LogIndex;
 use cairn_protocol::op::{EntryHeader, EntryRef, OpRef, encode_entry_header, encode_op};
 use cairn_protocol::resp::Argv;
 
-use crate::base::version::ENGINE_V4;
 use crate::entry::engine::Engine;
 
 /// An operation's position in the log.
@@ -86,8 +86,12 @@ impl AbortedOp {
     #[must_use]
     pub fn entry(&self, seed: u64) -> Vec<u8> {
         let mut entry = Vec::new();
-        let header =
-            EntryHeader { engine_version: ENGINE_V4, count: 1, seed, ..EntryHeader::default() };
+        let header = EntryHeader {
+            engine_version: Rule::AbortedOps.since(),
+            count: 1,
+            seed,
+            ..EntryHeader::default()
+        };
         encode_entry_header(&mut entry, &header);
         let how = [self.cause as u8, self.takes_transactions.into()];
         let words = [&b"_void"[..], &self.at.encode(), &how];

@@ -2,6 +2,7 @@
 //! for the rule.
 
 use cairn_protocol::WireError;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::op::{OpRef, operations};
 use cairn_store::{Db, StoreError};
 
@@ -31,7 +32,7 @@ impl Engine {
     /// Returns the error that rejects a write, or None if it is admitted.
     #[inline]
     pub(crate) fn admit(&mut self, op: &OpRef<'_>) -> Result<Option<WireError>, StoreError> {
-        if !self.store.has_engine_v4() {
+        if !self.store.supports(Rule::WriteAdmission) {
             return Ok(None);
         }
         self.room.ahead_bytes =
@@ -52,7 +53,7 @@ impl Engine {
 
     /// Makes one admission decision for all operations of a transaction.
     pub(crate) fn admit_transaction(&mut self, op: &OpRef<'_>) {
-        if !self.store.has_engine_v4() {
+        if !self.store.supports(Rule::WriteAdmission) {
             return;
         }
         self.room.verdict = AdmissionDecision::Admitted;

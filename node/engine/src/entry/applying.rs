@@ -12,10 +12,10 @@ use cairn_protocol::op::{EntryHeader, EntryRef, OpError, OpRef};
 use cairn_protocol::resp::Writer;
 use cairn_store::{Key, StoreError};
 
+use crate::base::compat::ENGINE_VERSION;
 use crate::base::effects::Effects;
 use crate::base::failure::Fatal;
 use crate::base::seed::OpEnv;
-use crate::base::version::ENGINE_VERSION;
 use crate::entry::abort::{AbortedOp, OpPosition};
 use crate::entry::engine::Engine;
 use crate::entry::transaction::ReplyParts;

@@ -3,6 +3,7 @@
 use cairn_protocol::WireError;
 use cairn_protocol::command::spec::Space;
 use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::op::OpRef;
 use cairn_store::{Db, StoreError};
 
@@ -111,7 +112,7 @@ impl Engine {
     /// Whether a due database may lose its rules when it expires, unless it is a home.
     pub fn may_lose_rules(&self, db: Db) -> bool {
         let is_mortal = |rules: cairn_store::Rules| rules.ttl_ms > 0 && rules.limit_bytes == 0;
-        self.store.has_engine_v4()
+        self.store.supports(Rule::KeepDatabaseRules)
             && db.member() == 0
             && self.store.view().db_info(db).ok().flatten().is_some_and(|it| is_mortal(it.rules))
     }

@@ -13,10 +13,10 @@ use cairn_protocol::resp::Writer;
 use cairn_protocol::slot_map::UnitRange;
 use cairn_store::{Db, Key, Pin, Store, StoreError};
 
+use crate::base::compat::ENGINE_VERSION_BASE;
 use crate::base::effects::Effects;
 use crate::base::failure::{Failure, Fatal, catch_panic};
 use crate::base::seed::OpEnv;
-use crate::base::version::{ENGINE_V4, ENGINE_V5, ENGINE_VERSION_BASE};
 use crate::commands::{Handler, handler};
 use crate::entry::abort::AbortedOp;
 use crate::entry::command_limits::TimeLimits;
@@ -215,10 +215,7 @@ impl Engine {
     /// Returns the version of the last upgrade in the log; None before version 4.
     #[inline]
     pub fn upgraded_version(&self) -> Option<u16> {
-        match self.store.has_engine_v5() {
-            true => Some(ENGINE_V5),
-            false => self.store.has_engine_v4().then_some(ENGINE_V4),
-        }
+        self.store.upgraded_version()
     }
 
     /// Executes one replicated operation and writes its reply into `w`.

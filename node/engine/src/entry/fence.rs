@@ -2,6 +2,7 @@
 
 use cairn_protocol::Cause;
 use cairn_protocol::command::CommandId;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::fence::Fence;
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::{Proto, Writer};
@@ -39,7 +40,7 @@ impl Engine {
             CommandId::FlushAll | CommandId::SnapshotCreate | CommandId::SnapshotRollback => true,
             _ => false,
         };
-        is_step && self.store.has_engine_v5() && self.puts.is_none()
+        is_step && self.store.supports(Rule::Fencing) && self.puts.is_none()
     }
 
     /// Executes a step, unless the shard has already completed it or a later one. A failed step can

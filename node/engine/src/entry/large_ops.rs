@@ -2,13 +2,13 @@
 //! their entry holds only a reference.
 
 use cairn_protocol::command::CommandId;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::op::{
     ENTRY_HEADER_BYTES, EntryHeader, EntryRef, OpRef, encode_entry_header, encode_op, operations,
 };
 use cairn_protocol::resp::Argv;
 use cairn_store::{Db, StoreError};
 
-use crate::base::version::ENGINE_VERSION_LARGE_OPS;
 use crate::entry::engine::Engine;
 
 /// A reference to staged operations.
@@ -37,7 +37,7 @@ pub fn staged_by(op: &OpRef<'_>) -> Option<StagedOps> {
 
 /// Returns the staged operations that an entry references.
 pub fn staged_for(entry: &EntryRef<'_>) -> Option<StagedOps> {
-    let may_name = entry.header().engine_version >= ENGINE_VERSION_LARGE_OPS;
+    let may_name = Rule::LargeOps.is_in(entry.header().engine_version);
     may_name.then(|| entry.ops().last()?.ok()).flatten().and_then(|op| staged_by(&op))
 }
 
@@ -111,19 +111,19 @@ mod tests {
         };
         let mut name = Vec::new();
         encode_staged_ref(&mut name, staged);
-        let folded = entry(2, ENGINE_VERSION_LARGE_OPS, &[&first, &name]);
+        let folded = entry(2, Rule::LargeOps.since(), &[&first, &name]);
         assert_eq!(bench.engine.expand_staged(&folded).unwrap(), None, "nothing is staged");
         let (start, rest) = ops.split_at(10);
         bench.internal(|out| encode_stage(out, 7, 0, start));
         assert_eq!(bench.engine.expand_staged(&folded).unwrap(), None, "a part is");
         bench.internal(|out| encode_stage(out, 7, 10, rest));
-        let whole = entry(3, ENGINE_VERSION_LARGE_OPS, &[&first, &ops]);
+        let whole = entry(3, Rule::LargeOps.since(), &[&first, &ops]);
         assert_eq!(bench.engine.expand_staged(&folded).unwrap(), Some(whole));
         // A value that looks like a stage reference is not expanded.
         let mut value = Vec::new();
         let words = [&b"SET"[..], b"k", &name];
         encode_op(&mut value, CommandId::Set, 0, Argv::from(&words));
-        let plain = entry(1, ENGINE_VERSION_LARGE_OPS, &[&value]);
+        let plain = entry(1, Rule::LargeOps.since(), &[&value]);
         assert_eq!(bench.engine.expand_staged(&plain).unwrap(), None);
     }
 }

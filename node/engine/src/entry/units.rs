@@ -5,6 +5,7 @@ use std::sync::Arc;
 use cairn_protocol::command::keys::{keys_of, only_key};
 use cairn_protocol::command::spec::{Merge, Shards, Space};
 use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot_map::{ShardMap, Unit, UnitRange};
@@ -35,26 +36,15 @@ impl Units {
         self.owns_all() || self.of(Unit::of(db.0, key)) == UnitState::Own
     }
 
-    /// Whether a command names a key that another shard owns.
+    /// Whether a command names a key that another shard owns. `checks_indexes` tells whether
+    /// [`Rule::IndexOwnership`] applies.
     #[inline]
-    pub fn is_misrouted(
-        &self,
-        spec: &Spec,
-        db: Db,
-        argv: Argv<'_>,
-        has_fourth_engine: bool,
-    ) -> bool {
-        !self.owns_all() && self.is_misrouted_slow(spec, db, argv, has_fourth_engine)
+    pub fn is_misrouted(&self, spec: &Spec, db: Db, argv: Argv<'_>, checks_indexes: bool) -> bool {
+        !self.owns_all() && self.is_misrouted_slow(spec, db, argv, checks_indexes)
     }
 
     #[inline(never)]
-    fn is_misrouted_slow(
-        &self,
-        spec: &Spec,
-        db: Db,
-        argv: Argv<'_>,
-        has_fourth_engine: bool,
-    ) -> bool {
+    fn is_misrouted_slow(&self, spec: &Spec, db: Db, argv: Argv<'_>, checks_indexes: bool) -> bool {
         // The staging database is shard-local, and internal operations target the shard they are
         // proposed to.
         if db == Db::STAGE || spec.is_maintenance() {
@@ -83,8 +73,7 @@ impl Units {
             // from each shard.
             _ if spec.shards == Shards::All(Merge::Documents) => !owns_database(self, db),
             _ if spec.shards.spans_indexes() => {
-                self.is_paused()
-                    || db != Db(0) && !self.has_definitions(spec, db, has_fourth_engine)
+                self.is_paused() || db != Db(0) && !self.has_definitions(spec, db, checks_indexes)
             }
             // Migrating keys were already copied and would reappear.
             CommandId::FlushAll | CommandId::FlushDb if is_leaving() => true,
@@ -106,13 +95,13 @@ impl Units {
     }
 
     /// Whether this shard handles an index definition command for a database other than 0.
-    fn has_definitions(&self, spec: &Spec, db: Db, has_fourth_engine: bool) -> bool {
+    fn has_definitions(&self, spec: &Spec, db: Db, checks_indexes: bool) -> bool {
         // Builds before engine version 4 send these ahead of the keys, outside the import
         // transactions.
         let is_sent_ahead =
             !db.is_in_table() && matches!(spec.id, CommandId::FtCreate | CommandId::FtAliasAdd);
         match self.of(Unit::of_family(db.0)) {
-            UnitState::Awaited(_) => is_sent_ahead || !has_fourth_engine,
+            UnitState::Awaited(_) => is_sent_ahead || !checks_indexes,
             holding => holding == UnitState::Own,
         }
     }
@@ -152,17 +141,18 @@ impl Engine {
     /// Whether a command names a key that another shard owns.
     #[inline]
     pub fn is_misrouted(&self, spec: &Spec, db: Db, argv: Argv<'_>) -> bool {
-        self.units.is_misrouted(spec, db, argv, self.store.has_engine_v4()) && self.puts.is_none()
+        self.units.is_misrouted(spec, db, argv, self.store.supports(Rule::IndexOwnership))
+            && self.puts.is_none()
     }
 
     /// Whether a command in a client's transaction belongs on another shard.
     fn is_part_misrouted(&self, part: &OpRef<'_>) -> bool {
         let (spec, db) = (part.command.spec(), Db(part.db));
-        let defines = spec.shards.spans_indexes() && self.store.has_engine_v4();
+        let defines = spec.shards.spans_indexes() && self.store.supports(Rule::IndexOwnership);
         // Only a node that believes the data is unsharded sends these in a transaction.
         let spans_shards = matches!(spec.shards, Shards::All(_))
             && (db == Db(0) || spec.space == Space::All)
-            && self.store.has_engine_v5();
+            && self.store.supports(Rule::Fencing);
         spans_shards
             || self.is_misrouted(spec, db, part.argv())
             || defines && db != Db(0) && !self.owns(db, b"")
@@ -289,7 +279,7 @@ impl Engine {
         is_held: bool,
         is_fenced: bool,
     ) -> Result<Result<bool, WireError>, StoreError> {
-        if !is_fenced && self.store.has_engine_v5() {
+        if !is_fenced && self.store.supports(Rule::Fencing) {
             return Ok(Err(WireError::Elsewhere));
         }
         let before = Arc::clone(&self.units);

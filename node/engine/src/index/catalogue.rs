@@ -10,7 +10,8 @@
 use std::collections::BTreeMap;
 
 use cairn_protocol::Cause;
-use cairn_protocol::command::newer::{CREATE_ASCII, CREATE_UNICODE};
+use cairn_protocol::compat::Rule;
+use cairn_protocol::compat::forms::{CREATE_ASCII, CREATE_UNICODE};
 use cairn_store::{Db, Encoding, Meta, Record, Store, Tree, Type, View};
 
 use super::definition::{Definition, decode_args, text_version};
@@ -185,7 +186,7 @@ pub(crate) fn create(
     put_definition(store, db, name, definition)?;
     let elements = elements_name(name);
     let key = store.key(&elements);
-    let is_packed = store.has_engine_v4();
+    let is_packed = store.supports(Rule::PackedPostings);
     store.build(db.derived(), &key, LISTS, |edit| {
         edit.set_words(state.words())?;
         if is_packed { PostingLists::begin_packed(edit) } else { Ok(()) }

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeSet;
 
+use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, Record, Store, Tree, View, cursor_at};
 
 use crate::base::failure::{Failure, Outcome};
-use crate::base::version::ENGINE_V4;
 use crate::index::cache::IndexCache;
 use crate::index::catalogue;
 use crate::index::document::has_source_type;
@@ -146,7 +146,7 @@ pub(crate) fn apply_backfill(
             documents.push((at, values));
         }
     }
-    let (is_bounded, mut end) = (cx.version >= ENGINE_V4, argv.len());
+    let (is_bounded, mut end) = (cx.supports(Rule::BoundedBackfill), argv.len());
     let most_bytes = if is_bounded { document_bytes_max(&cx.store, cx.db)? } else { u64::MAX };
     cx.change_indexes(&[] as &[&[u8]], |store| {
         index.edit(store, |edit| {

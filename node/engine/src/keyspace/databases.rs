@@ -1,11 +1,11 @@
 //! Whole-database operations and their notifications.
 
+use cairn_protocol::compat::Rule;
 use cairn_protocol::{WireError, database};
 use cairn_store::{Db, DbInfo, Role};
 
 use super::{SYSTEM_RECORD_META, WriteContext};
 use crate::base::failure::{Failure, Outcome};
-use crate::base::version::ENGINE_V4;
 use crate::keyspace::member_numbers::MemberNumbers;
 use crate::keyspace::rules::{check_writable, schedule_maintenance};
 use crate::keyspace::tenants::has_tenants;
@@ -15,8 +15,8 @@ impl WriteContext<'_> {
     pub(crate) fn database(&self, text: &[u8]) -> Outcome<Db> {
         let db = database::parse(text, Db::CLASSIC)?;
         // Older builds rejected these numbers, so replaying older entries must too.
-        if database::is_extended(db) && self.version < database::ENGINE_VERSION
-            || database::is_allocated(db) && self.version < database::NAMES_VERSION
+        if database::is_extended(db) && !self.supports(Rule::ExtendedDatabases)
+            || database::is_allocated(db) && !self.supports(Rule::DatabaseNames)
         {
             return Err(WireError::DbOutOfRange.into());
         }
@@ -69,7 +69,7 @@ impl WriteContext<'_> {
     /// Records that a family has assigned the member numbers below `next`. The record outlives the
     /// family.
     pub(crate) fn record_member_numbers(&mut self, db: Db, next: u64) -> Outcome {
-        if self.version < ENGINE_V4 || next == 0 {
+        if !self.supports(Rule::UniqueMemberNumbers) || next == 0 {
             return Ok(());
         }
         let mut numbers = MemberNumbers::of(&self.store.view(), db)?;

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
+use cairn_protocol::compat::Rule;
 use cairn_protocol::slot::SlotId;
 use cairn_store::{Change, Db, Key, StoreError};
 
 use super::WriteContext;
 use super::store_writer::StoreWriter;
-use crate::base::version::ENGINE_V4;
 use crate::index::derived::Derived;
 use crate::keyspace::admission::MemoryGauge;
 use crate::keyspace::backfill::{BATCH_GROWTH_BYTES, document_bytes_max};
@@ -35,7 +35,10 @@ impl WriteContext<'_> {
         let view = self.store.inner.view();
         // Before engine version 4, a snapshot's indexes were updated only while some database
         // numbered 16 or higher had an index.
-        if self.version < ENGINE_V4 && db.is_in_table() && view.totals().derived_bytes == 0 {
+        if !self.supports(Rule::SnapshotIndexes)
+            && db.is_in_table()
+            && view.totals().derived_bytes == 0
+        {
             return Ok(());
         }
         let all = self.store.derived.of(&view, db, key.bytes);
@@ -63,7 +66,8 @@ impl WriteContext<'_> {
     fn apply_derived_changes(&mut self) -> cairn_store::Result<()> {
         // Derived data grows without reserving space.
         self.room.reset_headroom();
-        let only_shrinks = self.store.has_engine_v4() && self.command.spec().shrinks_in_place();
+        let only_shrinks =
+            self.store.supports(Rule::BoundedIndexing) && self.command.spec().shrinks_in_place();
         let mut added_bytes = 0;
         for ((db, name), all) in std::mem::take(&mut self.store.followed) {
             for (derived, before) in all {
@@ -98,7 +102,7 @@ impl WriteContext<'_> {
     /// Returns how much derived data the operation may add, and the limit that rejects it beyond
     /// that. Without a rejecting limit, the key is left unindexed instead.
     fn bound_of_derived(&self, db: Db) -> cairn_store::Result<(u64, Option<MemoryGauge>)> {
-        let may_leave_out = self.store.has_engine_v4();
+        let may_leave_out = self.store.supports(Rule::BoundedIndexing);
         let is_on_trial = self.store.is_speculating();
         let limit = MemoryGauge::lowest(&self.store, Some(db).filter(|_| !self.is_arriving))?;
         let bound = limit.filter(|_| may_leave_out || is_on_trial);
@@ -157,8 +161,8 @@ mod tests {
     use cairn_store::{Encoding, Meta, Type};
 
     use super::*;
+    use crate::base::compat::ENGINE_VERSION;
     use crate::base::seed::{OpEnv, SeededRng};
-    use crate::base::version::ENGINE_VERSION;
     use crate::commands::test::TestEngine;
     use crate::dry_run::DryRun;
     use crate::entry::transaction::encode_exec;

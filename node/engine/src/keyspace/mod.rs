@@ -48,6 +48,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use cairn_protocol::command::CommandId;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Writer;
 use cairn_store::{Db, Key, LargeValue, Record, Type, View};
@@ -56,7 +57,6 @@ use crate::base::effects::Effects;
 use crate::base::expiry::{exists_at, has_passed};
 use crate::base::failure::{Failure, Outcome};
 use crate::base::seed::OpEnv;
-use crate::base::version::ENGINE_V4;
 use crate::keyspace::admission::AdmissionState;
 use crate::keyspace::units::Units;
 use crate::observe::events::{EventMark, EventName};
@@ -306,6 +306,12 @@ pub(crate) struct WriteContext<'a> {
 }
 
 impl WriteContext<'_> {
+    /// Whether `rule` governs this operation. See [`compat`](crate::base::compat).
+    #[inline(always)]
+    pub(crate) fn supports(&self, rule: Rule) -> bool {
+        rule.is_in(self.version)
+    }
+
     /// Returns a read context, which ignores expired keys instead of deleting them.
     pub(crate) fn as_reader(&self) -> ReadContext<'_> {
         ReadContext {
@@ -370,7 +376,7 @@ impl WriteContext<'_> {
     #[inline]
     pub(crate) fn expires_immediately(&self, deadline_ms: Option<u64>) -> bool {
         has_passed(deadline_ms, self.now_ms)
-            && !(self.is_arriving && self.db != Db(0) && self.version >= ENGINE_V4)
+            && !(self.is_arriving && self.db != Db(0) && self.supports(Rule::BranchBases))
     }
 
     /// Like [`find`](Self::find), but counts a hit or miss. For commands that reply with the value.

@@ -3,6 +3,7 @@
 
 use cairn_protocol::command::spec::{Shards, Space};
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::database_name::{NO_BRANCH, NO_SUCH_BRANCH};
 use cairn_protocol::{WireError, database};
 use cairn_store::{Db, Role, Store, StoreError, View};
@@ -144,10 +145,11 @@ pub(crate) fn schedule_maintenance(
         let of_fields = view.field_expiry_entry(db, 0).map(|first| first.map(|it| it.ms()));
         times.extend([view.first_expiry_ms(db), of_fields].map(|ms| ms.unwrap_or(Some(0))));
     }
-    if db.is_in_table() && (!is_snapshot || store.has_engine_v4()) {
+    if db.is_in_table() && (!is_snapshot || store.supports(Rule::SnapshotIndexes)) {
         times.push(backfill::needs_backfill(indexes, &view, db).then(|| {
             // A backfill that is out of space must not starve other databases.
-            let is_put_off = store.has_engine_v4() && !backfill::has_capacity(store, db);
+            let is_put_off =
+                store.supports(Rule::BoundedBackfill) && !backfill::has_capacity(store, db);
             if is_put_off { store.clock_ms() + BACKFILL_RETRY_MS } else { 0 }
         }));
     }

@@ -5,6 +5,7 @@
 
 use std::ops::Deref;
 
+use cairn_protocol::compat::Rule;
 use cairn_protocol::slot::SlotId;
 use cairn_store::{Db, Edit, Encoding, Key, Meta, Record, Store, StoreError};
 
@@ -23,12 +24,9 @@ pub(crate) struct StoreWriter<'a> {
     pub(super) followed: PendingDerived,
 }
 
-/// The first engine version in which small hashes preserve field order in tree form too.
-const ORDERED_FIELDS_VERSION: u16 = 3;
-
 #[inline]
 fn ordered<'e, 's>(edit: &'e mut Edit<'s>, engine_version: u16) -> &'e mut Edit<'s> {
-    if engine_version >= ORDERED_FIELDS_VERSION {
+    if Rule::OrderedFields.is_in(engine_version) {
         edit.keep_order();
     }
     edit

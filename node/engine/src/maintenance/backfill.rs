@@ -1,6 +1,7 @@
 //! Selects the next keys for index backfill.
 
 use cairn_protocol::command::CommandId;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::op::{encode_op, operations};
 use cairn_protocol::resp::Argv;
 use cairn_store::{Db, Role, SpaceReserve, View};
@@ -70,7 +71,7 @@ impl Engine {
             set.backfilling().find_map(|index| next_batch(&view, index).ok().flatten())
         })?;
         // Each term copies an index chunk, so a whole batch could exhaust a nearly full pool.
-        while self.store.has_engine_v4() {
+        while self.store.supports(Rule::BoundedBackfill) {
             let mut op = Vec::new();
             slice.encode(&mut op);
             let estimate = self.estimate(operations(&op));

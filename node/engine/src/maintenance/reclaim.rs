@@ -3,6 +3,7 @@
 //! Unreadable keys are skipped, because an operation naming them could not be applied. Corruption
 //! differs between replicas, so the names are logged and every replica deletes exactly those.
 
+use cairn_protocol::compat::Rule;
 use cairn_store::{Db, Demand, Record, SpaceReserve, StoreError};
 
 use crate::commands::internal::{batch_key_names, encode_expire, encode_expire_fields};
@@ -164,7 +165,7 @@ impl Engine {
     ) {
         let view = self.store.view();
         let mut rank = *passed_over;
-        let unlists = self.store.has_engine_v4()
+        let unlists = self.store.supports(Rule::ExpiryInTrie)
             && db.member() < Db::CLASSIC
             && self
                 .store

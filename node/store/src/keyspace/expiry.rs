@@ -15,6 +15,7 @@ use crate::layout::pool::{HEADER, root, slots};
 use crate::persist::Mem;
 use crate::trie;
 use crate::trie::earliest::{EarliestExpiry, ExpiryChange, body_words};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::slot::SlotId;
 
 pub(crate) type ExpiryTree = Btree<3, 1>;
@@ -72,7 +73,7 @@ impl Store {
         if old_ms == new_ms {
             return Ok(());
         }
-        if !self.has_engine_v4() {
+        if !self.supports(Rule::ExpiryInTrie) {
             new_ms.map_or(Ok(()), |ms| self.insert_expiry_entry(db, key, ms))?;
             return old_ms.map_or(Ok(()), |ms| self.remove_expiry_entry(db, key, ms));
         }
@@ -131,7 +132,8 @@ impl Store {
         {
             self.remove_expiry_entry(db, key, ms)?;
         }
-        if self.has_engine_v4() && matches!(self.view().expiry_entry(db, 0), Ok(None)) {
+        if self.supports(Rule::ExpiryInTrie) && matches!(self.view().expiry_entry(db, 0), Ok(None))
+        {
             self.heap.set(cell, expires | root::UNLISTED)?;
         }
         Ok(())
@@ -144,7 +146,9 @@ impl Store {
     /// [`StoreError::Corrupt`]; [`StoreError::Full`] when even the reserve is exhausted.
     pub fn unlist(&mut self, db: Db, key: &Key<'_>) -> Result<bool> {
         let deadline_ms = self.get(db, key)?.and_then(|record| record.deadline_ms());
-        let Some(ms) = deadline_ms.filter(|_| self.has_engine_v4()) else { return Ok(false) };
+        let Some(ms) = deadline_ms.filter(|_| self.supports(Rule::ExpiryInTrie)) else {
+            return Ok(false);
+        };
         if !self.view().is_listed(db, key, ms)? {
             return Ok(false);
         }

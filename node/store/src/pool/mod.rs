@@ -554,41 +554,11 @@ impl Store {
         self.heap.mem.set_current_epoch(self.heap.epoch);
     }
 
-    /// Whether the pool has ever held data that requires engine version 3.
-    pub fn needs_engine_v3(&self) -> bool {
-        use crate::layout::pool::{ARTIFACTS, DATABASES, DERIVED, JSON};
-        self.features & (DERIVED | JSON | DATABASES | ARTIFACTS) != 0
-    }
-
     /// Whether the pool may hold derived data.
     #[inline]
     pub fn may_have_derived(&self) -> bool {
         use crate::layout::pool::{DATABASES, DERIVED};
         self.features & (DERIVED | DATABASES) != 0
-    }
-
-    /// Whether entries follow the rules of engine version 4.
-    #[inline]
-    pub fn has_engine_v4(&self) -> bool {
-        self.features & crate::layout::pool::ENGINE_V4 != 0
-    }
-
-    /// Switches to engine version 4, which implies [`Store::enable_full_limit`].
-    pub fn enable_engine_v4(&mut self) {
-        self.enable_full_limit();
-        self.features |= crate::layout::pool::ENGINE_V4;
-    }
-
-    /// Whether entries follow the rules of engine version 5.
-    #[inline]
-    pub fn has_engine_v5(&self) -> bool {
-        self.features & crate::layout::pool::ENGINE_V5 != 0
-    }
-
-    /// Switches to engine version 5, which implies version 4.
-    pub fn enable_engine_v5(&mut self) {
-        self.enable_engine_v4();
-        self.features |= crate::layout::pool::ENGINE_V5;
     }
 
     /// Pins the current state, for a long read without the lock.

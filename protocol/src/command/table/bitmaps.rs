@@ -3,11 +3,11 @@
 //! The reads need a newer engine too, because a transaction puts them in the log.
 
 use crate::command::id::CommandId as Id;
-use crate::command::newer;
 use crate::command::spec::{
     Arg, ArgCondition, ArgType, ByOption, Categories, Effort, Flags, Group, KeyFlags, KeySpec,
     Reply, Shards, Space, Spec,
 };
+use crate::compat::forms;
 
 /// The range unit of BITCOUNT and BITPOS.
 const UNIT: Arg = Arg::one_of("unit", &[Arg::flag("byte", "BYTE"), Arg::flag("bit", "BIT")])
@@ -107,7 +107,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::key("key", 1).multiple(),
         ])
         .engine_version(2)
-        .newer_form(3, newer::bitop),
+        .newer_form(3, forms::bitop),
     Spec::write(Id::BitField, "bitfield", -2, Space::Stretched, Effort::Bits, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::BITMAP)

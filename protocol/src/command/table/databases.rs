@@ -1,13 +1,13 @@
 //! Rows of the database management commands.
 
+use crate::command::help;
 use crate::command::id::CommandId as Id;
 use crate::command::secrets::Secret;
 use crate::command::spec::{
     Arg, ArgType, Categories, ChangedKeys, Effort, Flags, Group, KeyFlags, KeySpec, Merge, Reply,
     Shards, Space, Spec, Timing,
 };
-use crate::command::{help, newer};
-use crate::database::{ENGINE_VERSION, NAMES_VERSION};
+use crate::compat::{Rule, forms};
 
 /// The Cairn version that introduced these commands.
 const SINCE: &str = "0.1.0";
@@ -25,7 +25,10 @@ const FAMILY_COMPLEXITY: &str =
     "O(N) where N is the number of snapshots and branches, whatever the data";
 
 const fn db_subcommand(row: Spec) -> Spec {
-    let row = row.within(Id::Db).engine_version(ENGINE_VERSION).acl(Categories::KEYSPACE);
+    let row = row
+        .within(Id::Db)
+        .engine_version(Rule::ExtendedDatabases.since())
+        .acl(Categories::KEYSPACE);
     row.about(Group::Cairn, SINCE).complexity(FAMILY_COMPLEXITY)
 }
 
@@ -102,7 +105,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::DENYOOM)
         .reply(Reply::Integer)
         .summary("Creates a branch of this database or of a snapshot; returns its number.")
-        .newer_form(NAMES_VERSION, |argv| {
+        .newer_form(Rule::DatabaseNames.since(), |argv| {
             argv.iter().step_by(2).any(|word| word.eq_ignore_ascii_case(b"name"))
         })
         .args(&[
@@ -153,13 +156,13 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("bytes", ArgType::Integer).token("MAXLEN").optional(),
         ]),
     read(Id::DbDiff, "cairn.db|diff", -4, Effort::Keys)
-        .newer_form(4, newer::diff_from_base)
+        .newer_form(4, forms::diff_from_base)
         .reply(Reply::Array)
         .summary("Iterates over the keys that were added, changed and removed since another state.")
         .complexity("O(N) for all pages, where N is the number of keys that the two do not share")
         .args(&[CURSOR, OTHER, COUNT]),
     write(Id::DbSet, "cairn.db|set", -2, ChangedKeys::Nothing)
-        .newer_form(4, newer::schedule)
+        .newer_form(4, forms::schedule)
         .flags(Flags::ADMIN)
         .summary("Sets the database's expiry, memory limit and history limits.")
         .args(&[

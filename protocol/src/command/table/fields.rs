@@ -1,10 +1,10 @@
 //! Rows of the hash field expiration commands. Source: the command reference of Redis 8.
 
 use crate::command::id::CommandId as Id;
-use crate::command::newer;
 use crate::command::spec::{
     Arg, ArgType, Categories, Effort, Flags, Group, KeyFlags, KeySpec, Reply, Shards, Space, Spec,
 };
+use crate::compat::forms;
 
 const FIELDS: Arg = Arg::block(
     "fields",
@@ -181,7 +181,7 @@ pub(super) const ROWS: &[Spec] = &[
             )
             .token("FIELDS"),
         ])
-        .newer_form(3, newer::hsetex),
+        .newer_form(3, forms::hsetex),
     Spec::write(Id::HGetDel, "hgetdel", -5, Space::Less, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::HASH)

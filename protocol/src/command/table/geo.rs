@@ -3,10 +3,10 @@
 //! The reads need a newer engine too, because a transaction puts them in the log.
 
 use crate::command::id::CommandId as Id;
-use crate::command::newer;
 use crate::command::spec::{
     Arg, ArgType, Categories, Effort, Flags, Group, KeyFlags, KeySpec, Reply, Shards, Space, Spec,
 };
+use crate::compat::forms;
 
 const READ: KeySpec = KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS));
 const STORED: KeyFlags = KeyFlags::OW.or(KeyFlags::UPDATE);
@@ -253,7 +253,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Like GEOSEARCH, but writes the matches to a key.")
         .complexity(SEARCH_COST)
         .history(&[UPPERCASE_ADDED, POLYGONS_ADDED])
-        .newer_form(3, newer::polygon_store)
+        .newer_form(3, forms::polygon_store)
         .args(&[
             Arg::key("destination", 0),
             Arg::key("source", 1),

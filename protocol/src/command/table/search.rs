@@ -1,11 +1,11 @@
 //! Rows of the search commands. Source: the command reference of RediSearch 8.
 
 use crate::command::id::CommandId as Id;
-use crate::command::newer;
 use crate::command::spec::{
     Arg, ArgType, Categories, ChangedKeys, Effort, Flags, Group, Merge, Reply, Shards, Space, Spec,
     Timing,
 };
+use crate::compat::forms;
 
 const INDEX: Arg = Arg::value("index", ArgType::String);
 const ALIAS: Arg = Arg::value("alias", ArgType::String);
@@ -59,7 +59,7 @@ const fn look_up(id: Id, name: &'static str, arity: i16) -> Spec {
 
 pub(super) const ROWS: &[Spec] = &[
     define(Id::FtCreate, "ft.create", -5, Space::Definition, Effort::Short)
-        .newer_form(4, newer::create)
+        .newer_form(4, forms::create)
         .flags(Flags::DENYOOM)
         .about(Group::Search, "1.0.0")
         .summary("Creates an index over hashes or documents.")

@@ -1,11 +1,11 @@
 //! Rows of the string commands.
 
 use crate::command::id::CommandId as Id;
-use crate::command::newer;
 use crate::command::spec::{
     Arg, ArgCondition, ArgType, ByOption, Categories, Effort, Flags, Group, KeyFlags, KeySpec,
     Merge, Reply, Shards, Space, Spec,
 };
+use crate::compat::forms;
 
 const IFEQ: Arg = Arg::value("ifeq-value", ArgType::String).token("IFEQ");
 const IFNE: Arg = Arg::value("ifne-value", ArgType::String).token("IFNE");
@@ -64,7 +64,7 @@ pub(super) const ROWS: &[Spec] = &[
             ("7.0.0", "`NX` may be combined with `GET`."),
             ("8.4.0", "New: `IFEQ`, `IFNE`, `IFDEQ`, `IFDNE`."),
         ])
-        .newer_form(3, newer::set)
+        .newer_form(3, forms::set)
         .args(&[
             Arg::key("key", 0),
             Arg::value("value", ArgType::String),

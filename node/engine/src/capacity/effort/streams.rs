@@ -1,6 +1,7 @@
 //! Estimates the stream entries and pending entries that a command touches.
 
-use cairn_protocol::command::{CommandId, Spec, newer};
+use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::compat::{Rule, forms};
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Argv;
@@ -20,8 +21,8 @@ const AUTOCLAIM_DEFAULT_COUNT: u64 = 100;
 /// 3).
 pub(crate) fn is_group_aware_trim(spec: &Spec, argv: Argv<'_>) -> bool {
     match spec.id {
-        CommandId::XAdd => newer::XAddNewerOptions::of(argv).asks_groups,
-        CommandId::XTrim => spec.engine_version_of(argv) > 2,
+        CommandId::XAdd => forms::XAddNewerOptions::of(argv).asks_groups,
+        CommandId::XTrim => Rule::GroupAwareTrim.is_in(spec.engine_version_of(argv)),
         _ => false,
     }
 }

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use cairn_protocol::compat::Rule;
 use cairn_store::databases::cursor_of;
 use cairn_store::{CURSOR_HASH_BITS, Db, Record, SlotWeights, Store, StoreError, Type};
 
@@ -183,7 +184,10 @@ impl<'e> VictimSelector<'e, '_> {
             return bytes + record.file_bytes();
         }
         // Before engine version 4, a write is rejected if its victims free less than estimated.
-        if record.ty() == Type::String || !store.may_have_derived() || !store.has_engine_v4() {
+        if record.ty() == Type::String
+            || !store.may_have_derived()
+            || !store.supports(Rule::WriteAdmission)
+        {
             return bytes;
         }
         let view = store.view();

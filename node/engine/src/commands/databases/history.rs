@@ -2,6 +2,7 @@
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::database::MEMBERS;
 use cairn_protocol::database_name::{NAME_BYTES_MAX, is_valid_branch_name};
 use cairn_protocol::resp::{Argv, Writer};
@@ -11,7 +12,6 @@ use cairn_store::{Db, DbInfo, Role, Rules};
 use super::compare::{base_between, has_changed_since, require_exists};
 use super::{custom_error, parse_unsigned, snapshot_named, snapshots_of};
 use crate::base::failure::{Failure, Outcome};
-use crate::base::version::ENGINE_V4;
 use crate::keyspace::WriteContext;
 use crate::keyspace::member_numbers::MemberNumbers;
 use crate::keyspace::names::branch_named;
@@ -65,7 +65,7 @@ pub(crate) fn branch(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     while !args.is_empty() {
         if let Some(name) = args.keyword_with_value("SNAPSHOT") {
             from = snapshot_named(&view, cx.db, name)?;
-        } else if cx.version >= ENGINE_V4
+        } else if cx.supports(Rule::DatabaseNames)
             && let Some(wanted) = args.keyword_with_value("NAME")
         {
             name = validate_branch_name(cx, wanted)?;
@@ -122,7 +122,7 @@ fn create_member(cx: &mut WriteContext<'_>, from: Db, facts: DbInfo, going: u64)
         cx.admit_fork(from, facts.role)?;
     }
     let mut first = cx.db_meta(from.family())?;
-    let has_base = facts.role == Role::Branch && cx.version >= ENGINE_V4;
+    let has_base = facts.role == Role::Branch && cx.supports(Rule::BranchBases);
     let member = find_free_member(cx, from, first.next_member, has_base.into())?;
     first.next_member = (member + 1 + u64::from(has_base)) % MEMBERS;
     let (made, made_ms) = (from.relative(member), cx.now_ms);
@@ -143,7 +143,7 @@ fn create_member(cx: &mut WriteContext<'_>, from: Db, facts: DbInfo, going: u64)
 /// Finds a free member number in `db`'s family, followed by `more` (0 or 1) free numbers. `own` is
 /// the counter in the family's root block.
 fn find_free_member(cx: &WriteContext<'_>, db: Db, own: u64, more: u64) -> Outcome<u64> {
-    let (view, is_final) = (cx.store.view(), cx.version >= ENGINE_V4);
+    let (view, is_final) = (cx.store.view(), cx.supports(Rule::UniqueMemberNumbers));
     let next = if is_final { MemberNumbers::of(&view, db)?.next(db, own) } else { own };
     let mut member = next.max(Db::CLASSIC);
     // The last number is reserved, so that the counter never wraps to 0. The one before it holds a
@@ -208,7 +208,7 @@ pub(crate) fn adopt(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
 /// CAIRN.DB FORGET [KEEPRULES]
 pub(crate) fn forget(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let mut args = Args::new(argv, 2);
-    let keeps_rules = cx.version >= ENGINE_V4 && args.keyword("KEEPRULES");
+    let keeps_rules = cx.supports(Rule::KeepDatabaseRules) && args.keyword("KEEPRULES");
     args.expect_end()?;
     cx.delete_db_keeping_rules(cx.db, keeps_rules)?;
     w.ok();

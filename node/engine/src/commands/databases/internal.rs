@@ -3,13 +3,13 @@
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::database::MEMBERS;
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, DbInfo, Role, Rules, Schedule};
 
 use crate::base::failure::Outcome;
-use crate::base::version::ENGINE_V4;
 use crate::keyspace::WriteContext;
 use crate::keyspace::member_numbers::MemberNumbers;
 use crate::keyspace::rules::db_expiry_ms;
@@ -125,7 +125,8 @@ pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 }
 
 fn import_member_numbers(cx: &mut WriteContext<'_>, rows: &MemberNumbers) -> Outcome {
-    let name = rows.name().filter(|_| cx.version >= ENGINE_V4).ok_or(WireError::Syntax)?;
+    let name =
+        rows.name().filter(|_| cx.supports(Rule::UniqueMemberNumbers)).ok_or(WireError::Syntax)?;
     let mut numbers = MemberNumbers::at(&cx.store.view(), &name)?;
     numbers.import(rows);
     cx.put_numbers(&numbers)

@@ -2,6 +2,7 @@
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::number::{parse_bytes, parse_i64};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, Rules, Schedule};
@@ -9,7 +10,6 @@ use cairn_store::{Db, Rules, Schedule};
 use super::history::RELATIVES_MAX;
 use super::{custom_error, parse_unsigned};
 use crate::base::failure::{Failure, Outcome};
-use crate::base::version::ENGINE_V4;
 use crate::keyspace::WriteContext;
 use crate::keyspace::policy::EvictionPolicy;
 
@@ -63,7 +63,7 @@ pub(super) fn apply_options(
             rules.keep = parse_member_limit("KEEP", count, 0)? as u16;
         } else if let Some(count) = args.keyword_with_value("BRANCHES") {
             rules.branches_below = (parse_member_limit("BRANCHES", count, -1)? + 1) as u16;
-        } else if cx.version >= ENGINE_V4 && args.keyword("SCHEDULE") {
+        } else if cx.supports(Rule::ScheduledSnapshots) && args.keyword("SCHEDULE") {
             rules.schedule = validate_schedule(
                 cx.db,
                 parse_unsigned(args.take()?)?,

@@ -2,13 +2,13 @@
 //! slot.
 
 use cairn_protocol::command::Args;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::{WireError, database, database_name};
 use cairn_store::{Db, DbInfo};
 
 use super::rules;
 use crate::base::failure::Outcome;
-use crate::base::version::ENGINE_V5;
 use crate::keyspace::WriteContext;
 use crate::keyspace::names::Directory;
 use crate::keyspace::tenants::quota_usage_bytes;
@@ -57,7 +57,7 @@ fn delete(cx: &mut WriteContext<'_>, name: &[u8], mut args: Args<'_>) -> Outcome
     let directory = Directory::of(&cx.store.view(), database::slot(cx.db.0))?;
     let Some(db) = directory.named(name).map(|entry| entry.db) else { return Ok(Db(0)) };
     // Numbers are never reused, so a delayed step cannot delete a new tenant of the same name.
-    if cx.version >= ENGINE_V5 && args.uint().is_ok_and(|number| number != db.0) {
+    if cx.supports(Rule::TenantDeleteByNumber) && args.uint().is_ok_and(|number| number != db.0) {
         return Ok(Db(0));
     }
     let shorter = directory.without(db);

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Key;
 
 use super::{MATCHED_BYTES_MAX, outermost};
 use crate::base::failure::{Failure, Outcome};
-use crate::base::version::ENGINE_V4;
 use crate::keyspace::{PlannedChange, WriteContext};
 use crate::values::json::{
     self, Document, DocumentChange, Edits, EncodedValue, JsonType, Path, Precision, StaticStep,
@@ -64,7 +64,7 @@ pub(crate) fn mset(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     if !(argv.len() - 1).is_multiple_of(3) {
         return Err(WireError::WrongArity("json.mset").into());
     }
-    let changes = match cx.version >= ENGINE_V4 {
+    let changes = match cx.supports(Rule::BatchedJsonMset) {
         true => plan_by_key(cx, argv)?,
         false => plan_one_by_one(cx, argv)?,
     };

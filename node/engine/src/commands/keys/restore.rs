@@ -2,6 +2,7 @@
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::list::listpack_len;
@@ -9,7 +10,6 @@ use cairn_store::{Edit, Encoding, Key, Meta, Store, Type};
 
 use crate::base::expiry::ExpiryFormat;
 use crate::base::failure::{Failure, Outcome};
-use crate::base::version::ENGINE_V4;
 use crate::commands::streams::cost_of_name;
 use crate::keyspace::WriteContext;
 use crate::values::hash::check_name;
@@ -27,8 +27,6 @@ use crate::values::zset::{self, stored_score};
 use crate::values::{set, string};
 
 const BAD_FORMAT: &str = "ERR Bad data format";
-/// The first engine version that can restore JSON documents.
-const JSON_RESTORE_VERSION: u16 = 3;
 
 /// RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
 pub(crate) fn restore(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -38,15 +36,13 @@ pub(crate) fn restore(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
         return Err(Failure::reply("BUSYKEY Target key name already exists."));
     }
     let deadline_ms = options.deadline_ms(&argv[2], cx.now_ms)?;
-    let content = open(&argv[3], cx.store.uses_full_limit())?;
+    let content = open(&argv[3], cx.store.supports(Rule::RestoreFieldTtls))?;
     // Replicas on older builds reject module values, or their newer encodings.
     if let [modules::KIND, value @ ..] = content
-        && cx.version
-            < if modules::is_cbor(value) || entries::are_entries(value) {
-                ENGINE_V4
-            } else {
-                JSON_RESTORE_VERSION
-            }
+        && !cx.supports(match modules::is_cbor(value) || entries::are_entries(value) {
+            true => Rule::RestoreModuleTypes,
+            false => Rule::RestoreJson,
+        })
     {
         return Err(RdbError::Unknown("a module's type").into());
     }

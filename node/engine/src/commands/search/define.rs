@@ -2,12 +2,12 @@
 
 use cairn_protocol::Cause;
 use cairn_protocol::command::Args;
-use cairn_protocol::command::newer::CREATE_ASCII;
+use cairn_protocol::compat::Rule;
+use cairn_protocol::compat::forms::CREATE_ASCII;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Store, Tree};
 
 use crate::base::failure::{Failure, Outcome};
-use crate::base::version::ENGINE_V4;
 use crate::index::catalogue;
 use crate::index::definition::{Definition, encode, push, push_separated};
 use crate::index::elements::IndexState;
@@ -28,7 +28,7 @@ fn check_name(name: &[u8]) -> Outcome {
 }
 
 fn check_readable(cx: &WriteContext<'_>, definition: &Definition) -> Outcome {
-    match definition.is_newer && cx.version < ENGINE_V4 {
+    match definition.is_newer && !cx.supports(Rule::IndexOptions) {
         true => Err(Failure::reply(
             "ERR a member of an older build could not read this definition: finish the upgrade",
         )),
@@ -45,7 +45,7 @@ pub(crate) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let (name, words) = (&argv[1], args_from(argv, 2));
     check_name(name)?;
     let arguments = Argv::from(&words[..]);
-    let version = match cx.version < ENGINE_V4 || &argv[0] == CREATE_ASCII {
+    let version = match !cx.supports(Rule::UnicodeText) || &argv[0] == CREATE_ASCII {
         true => TextVersion::Ascii,
         false => TextVersion::Unicode,
     };
@@ -87,7 +87,7 @@ pub(crate) fn alter(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     let words = args_from(argv, args.position());
     index.definition.extend(Argv::from(&words[..]))?;
     check_readable(cx, &index.definition)?;
-    match cx.version >= ENGINE_V4 {
+    match cx.supports(Rule::SeparatedAlter) {
         true => push_separated(&mut kept, Argv::from(&words[..]), &index.definition),
         false => push(&mut kept, Argv::from(&words[..])),
     }
@@ -111,7 +111,7 @@ pub(crate) fn drop_index(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
     let view = cx.store.view();
     let (db, name) = (cx.db, catalogue::resolve(&view, cx.db, &argv[1])?);
     // An index with an unreadable definition must still be droppable: there is no other remedy.
-    let tree = match cx.version >= ENGINE_V4 {
+    let tree = match cx.supports(Rule::DropUnreadableIndex) {
         true => catalogue::tree(&view, db, &name)?,
         false => catalogue::find(&view, db, &name)?.1,
     };

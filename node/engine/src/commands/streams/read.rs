@@ -3,6 +3,7 @@
 //! BLOCK is only validated here. The server does the blocking.
 
 use cairn_protocol::WireError;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
@@ -10,7 +11,6 @@ use super::caps::ReplyBudget;
 use super::quota::admit_consumer;
 use super::{DeferredArray, check_name, clamp_deliveries, custom_error, has_group, int, text};
 use crate::base::failure::{Failure, Outcome};
-use crate::base::version::ENGINE_V4;
 use crate::keyspace::{Growth, ReadContext, WriteContext};
 use crate::observe::events::EventName;
 use crate::values::members::EditError;
@@ -260,7 +260,7 @@ pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
     let request = StreamReadRequest::parse(argv, true)?;
     let Some((group, consumer)) = request.group else { return Err(WireError::Syntax.into()) };
     let mut caps = request.caps;
-    if caps != ReplyBudget::default() && cx.version < ENGINE_V4 {
+    if caps != ReplyBudget::default() && !cx.supports(Rule::StreamReplyLimits) {
         // An older leader logs the command without understanding these options, and delivers
         // nothing.
         return Err(WireError::Syntax.into());

@@ -1,8 +1,8 @@
 //! Writes conditional on the current value: DELEX, DELIFEQ, and the conditions of SET.
 
 use cairn_protocol::WireError;
-use cairn_protocol::command::newer::COMPARISONS;
 use cairn_protocol::command::{Args, CommandId};
+use cairn_protocol::compat::forms::COMPARISONS;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, Key, Type, Value};
 

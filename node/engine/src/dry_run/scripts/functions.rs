@@ -16,7 +16,7 @@ use cairn_store::{Db, View};
 
 use super::payload::{self, PayloadError};
 use super::{Interpreter, Outcome, ScriptRequest, is_valid_flush, registry, rights};
-use crate::base::version::ENGINE_VERSION;
+use crate::base::compat::ENGINE_VERSION;
 use crate::commands::scripts::FUNCTION_COUNTS_KEY;
 use crate::dry_run::environment::ScriptHost;
 use crate::dry_run::{DryRun, ScriptEnv, ScriptPermissions};

@@ -7,6 +7,7 @@
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::command::spec::Space;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::op::OpRef;
 use cairn_store::{Db, Role, Store, StoreError};
 
@@ -21,7 +22,8 @@ impl MemoryGauge {
     /// Returns a family's gauge with the grace as its margin. None without a limit or before engine
     /// version 4.
     pub(crate) fn with_grace(store: &Store, db: Db) -> Result<Option<MemoryGauge>, StoreError> {
-        let gauge = MemoryGauge::of_family(store, db)?.filter(|_| store.has_engine_v4());
+        let gauge =
+            MemoryGauge::of_family(store, db)?.filter(|_| store.supports(Rule::WriteAdmission));
         Ok(gauge.map(|it| MemoryGauge { margin_bytes: it.margin_bytes * GRACE_MARGINS, ..it }))
     }
 

@@ -22,6 +22,7 @@ mod reserve;
 use cairn_protocol::WireError;
 use cairn_protocol::command::spec::Space;
 use cairn_protocol::command::{Flags, Spec, databases};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::Argv;
 use cairn_store::{Db, Store, StoreError, View};
 
@@ -86,7 +87,7 @@ impl MemoryGauge {
         let keeps_up = gauge.held_bytes.saturating_sub(lag_bytes) / 2 <= limit_bytes;
         let evicts = evicts
             && tenants::may_evict(kept_bytes, limit_bytes)
-            && (keeps_up || !store.has_engine_v4());
+            && (keeps_up || !store.supports(Rule::WriteAdmission));
         Ok(Some(MemoryGauge { family: Some(db.family()), evicts, ..gauge }))
     }
 
@@ -100,7 +101,7 @@ impl MemoryGauge {
     }
 
     fn new(store: &Store, limit_bytes: u64, held_bytes: u64) -> MemoryGauge {
-        let margin_bytes = match store.has_engine_v4() {
+        let margin_bytes = match store.supports(Rule::WriteAdmission) {
             true => (limit_bytes / MARGIN_DIVISOR).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX),
             false => 0,
         };

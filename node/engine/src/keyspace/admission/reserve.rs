@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_and_flags;
 use cairn_protocol::command::spec::{KeyFlags, Space};
+use cairn_protocol::compat::Rule;
 use cairn_store::{Db, Store};
 
 use super::{AdmissionDecision, AdmissionState, MARGIN_BYTES_MIN, MemoryGauge};
@@ -39,7 +40,7 @@ impl WriteContext<'_> {
 
     fn reserve_in_shard(&mut self, db: Db, bytes: u64) -> Outcome {
         self.room.reset_headroom();
-        if self.store.has_engine_v4() {
+        if self.store.supports(Rule::WriteAdmission) {
             return self.admit_to_shard(db, bytes);
         }
         if self.store.fits_limit(bytes.saturating_add(AdmissionState::CACHED_HEADROOM_BYTES)) {
@@ -52,7 +53,7 @@ impl WriteContext<'_> {
     /// Checks that all of a command's values fit before any is reserved individually. `bytes`
     /// excludes staged arguments.
     pub(crate) fn admit_values(&self, bytes: u64) -> Outcome {
-        if self.store.has_engine_v4() {
+        if self.store.supports(Rule::WriteAdmission) {
             self.admit_to_family(self.db, bytes.saturating_add(self.staged_bytes()?))?;
         }
         self.admit_to_shard(self.db, bytes)
@@ -61,7 +62,11 @@ impl WriteContext<'_> {
     /// Checks admission of a staged value, which already counts towards the shard's usage.
     pub(crate) fn admit_staged(&self, bytes: u64) -> Outcome {
         self.admit_to_family(self.db, bytes)?;
-        if self.store.has_engine_v4() { self.admit_to_shard(self.db, 0) } else { Ok(()) }
+        if self.store.supports(Rule::WriteAdmission) {
+            self.admit_to_shard(self.db, 0)
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks that a value of `bytes` could be stored before building it on the heap. One larger
@@ -105,14 +110,15 @@ impl WriteContext<'_> {
 
     fn admit_under(&self, gauge: &MemoryGauge, db: Db, bytes: u64) -> Outcome {
         let fits = gauge.fits(bytes, 0)
-            || self.store.has_engine_v4() && gauge.fits(bytes, self.freed_bytes(gauge, db)?);
+            || self.store.supports(Rule::WriteAdmission)
+                && gauge.fits(bytes, self.freed_bytes(gauge, db)?);
         if fits { Ok(()) } else { Err(gauge.oom_error().into()) }
     }
 
     /// Whether the command can no longer be rejected: it has already made a change, is part of an
     /// admitted transaction, or only moves data between keys.
     fn must_complete(&self) -> bool {
-        self.store.has_engine_v4()
+        self.store.supports(Rule::WriteAdmission)
             && (matches!(self.room.verdict, AdmissionDecision::Admitted)
                 || self.effects.changed > 0
                 || self.command.spec().space == Space::Moved)

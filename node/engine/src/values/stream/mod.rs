@@ -13,6 +13,7 @@ mod progress;
 pub(crate) mod readers;
 pub(crate) mod serial;
 
+use cairn_protocol::compat::Rule;
 use cairn_store::{Edit, Record, STREAM_WORDS, SeekResult, Store, Tree, Type, Value, View};
 
 use self::bytes::{push_varint, take_varint};
@@ -22,7 +23,6 @@ pub(crate) use self::progress::Progress;
 use super::members::{EditError, require};
 use super::packed::{Packed, PackedBuf, PackedCorruption};
 use crate::base::failure::Outcome;
-use crate::base::version::ENGINE_V4;
 
 /// Maximum metadata overhead of a packed stream.
 pub(crate) const STREAM_META_BYTES: u64 = 50;
@@ -258,7 +258,7 @@ impl StreamEdit<'_, '_> {
         version: u16,
         name: &[u8],
     ) -> Result<(), EditError> {
-        if version < ENGINE_V4 && matches!(self, StreamEdit::Tree(_)) {
+        if !Rule::LongGroupNames.is_in(version) && matches!(self, StreamEdit::Tree(_)) {
             Store::check_name(name)?;
         }
         Ok(())

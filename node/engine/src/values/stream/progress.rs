@@ -1,12 +1,10 @@
 //! Computes a group's `entries-read` and `lag`. Deleted entries can make these unknown.
 
+use cairn_protocol::compat::Rule;
+
 use super::group::Group;
 use super::id::StreamId;
 use super::{Stream, StreamMeta};
-
-/// First engine version in which `entries-read` is capped at the number of entries added, and is
-/// recomputed if unread entries were trimmed.
-const ENTRIES_READ_CAP_VERSION: u16 = 3;
 
 /// The stream state needed to compute `entries-read` and `lag`.
 #[derive(Debug, Clone, Copy)]
@@ -47,15 +45,15 @@ impl Progress {
     }
 
     /// Caps a client-supplied `entries-read` at the number of entries added. Engine versions before
-    /// [`ENTRIES_READ_CAP_VERSION`] accept any value.
+    /// [`Rule::EntriesReadCap`] accept any value.
     pub(crate) fn cap_entries_read(
         totals: &StreamMeta,
         said: Option<u64>,
         engine_version: u16,
     ) -> Option<u64> {
-        match engine_version < ENTRIES_READ_CAP_VERSION {
-            true => said,
-            false => said.map(|read| read.min(totals.added)),
+        match Rule::EntriesReadCap.is_in(engine_version) {
+            true => said.map(|read| read.min(totals.added)),
+            false => said,
         }
     }
 
@@ -67,7 +65,7 @@ impl Progress {
         engine_version: u16,
     ) -> Option<u64> {
         // If unread entries were trimmed, the counter must be recomputed rather than incremented.
-        let has_passed_some = engine_version >= ENTRIES_READ_CAP_VERSION && group.last < self.first;
+        let has_passed_some = Rule::EntriesReadCap.is_in(engine_version) && group.last < self.first;
         match group.entries_read {
             Some(read) if !self.has_gap_from(id) && !has_passed_some => Some(read.wrapping_add(1)),
             known if self.totals.added == 0 => known,

@@ -2,6 +2,7 @@
 //! export.
 
 use super::*;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_store::{Export, Head, Import, TransferError};
 
@@ -31,7 +32,7 @@ fn state(store: &Store) -> State {
         clock_ms: store.clock_ms(),
         membership: store.membership().to_vec(),
         limit_bytes: store.limit_bytes(),
-        fills_limit: store.uses_full_limit(),
+        fills_limit: store.supports(Rule::FullLimit),
         live_bytes: store.usage().live_bytes,
         kept_bytes: store.usage().kept_bytes,
     }

@@ -1,5 +1,6 @@
 //! Tests of the replies, events and effects of the field TTL commands.
 
+use cairn_protocol::compat::Rule;
 use cairn_store::Db;
 
 use crate::commands::test::TestEngine;
@@ -405,7 +406,7 @@ fn ttls_round_trip_in_redis_dump_formats() {
         let digits = payload.as_bytes().chunks(2).map(|pair| std::str::from_utf8(pair).unwrap());
         let payload: Vec<u8> = digits.map(|pair| u8::from_str_radix(pair, 16).unwrap()).collect();
         let restore = [&b"RESTORE"[..], b"h", b"0", &payload, b"REPLACE"];
-        if !bench.engine.store().uses_full_limit() {
+        if !bench.engine.store().supports(Rule::RestoreFieldTtls) {
             let refused = b"-ERR DUMP payload version or checksum are wrong\r\n";
             assert_eq!(bench.run(&restore), refused, "replicas of older builds would refuse it");
             bench.internal(encode_fill_limit);

@@ -9,9 +9,9 @@ use cairn_protocol::seeds::seeds;
 use cairn_store::{Db, Type};
 
 use super::{index_all, run};
+use crate::base::compat::ENGINE_VERSION;
 use crate::base::expiry::exists_at;
 use crate::base::seed::{OpEnv, SeededRng};
-use crate::base::version::ENGINE_VERSION;
 use crate::commands::test::TestEngine;
 use crate::dry_run::DryRun;
 use crate::entry::transaction::encode_exec;

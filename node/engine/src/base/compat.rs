@@ -1,14 +1,18 @@
-//! Engine behaviour versions. Each entry is replayed under its own version's rules.
+//! Compatibility with older builds: the engine versions, and which of them governs an operation.
+//!
+//! Code that differs between versions names a [`Rule`]:
+//!
+//! - `store.supports(rule)` holds once the log has upgraded the shard.
+//! - `cx.supports(rule)`, in a write, follows the entry's own version until the upgrade to version
+//!   4. Code without a context is passed that version, and calls [`Rule::is_in`].
+//!
+//! The two differ for a version 4 entry that precedes the upgrade, so replacing one with the other
+//! changes how existing logs replay.
+
+use cairn_protocol::compat::Rule;
 
 /// The newest version this build supports. Each entry names the version it requires
 /// ([`EntryHeader::engine_version`](cairn_protocol::op::EntryHeader)).
-///
-/// - 2 adds the operations that set the shard's clock and that let content fill the whole memory
-///   limit.
-/// - 3 preserves users on rollback ([`ROLLBACK_KEEPS_USERS`](crate::ROLLBACK_KEEPS_USERS)), supports operations
-///   larger than a log record ([`ENGINE_VERSION_LARGE_OPS`](crate::ENGINE_VERSION_LARGE_OPS)), caps a consumer
-///   group's entries read at the entries added, and numbers the fields of small hashes.
-/// - 4 is [`ENGINE_V4`], and 5 is [`ENGINE_V5`].
 pub const ENGINE_VERSION: u16 = ENGINE_V5;
 
 /// The version activated by an upgrade operation in the log
@@ -24,4 +28,7 @@ pub const ENGINE_V5: u16 = 5;
 pub const ENGINE_VERSION_BASE: u16 = 1;
 
 /// The version required by an entry that references a staged operation.
-pub const ENGINE_VERSION_LARGE_OPS: u16 = 3;
+pub const ENGINE_VERSION_LARGE_OPS: u16 = Rule::LargeOps.since();
+
+/// The version from which a rollback preserves the cluster's users.
+pub const ROLLBACK_KEEPS_USERS: u16 = Rule::RollbackKeepsUsers.since();

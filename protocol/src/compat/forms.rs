@@ -14,13 +14,13 @@ fn is_one_of(argument: &[u8], words: &[&str]) -> bool {
 }
 
 /// SET with a condition on the current value.
-pub(super) fn set(argv: Argv<'_>) -> bool {
+pub(crate) fn set(argv: Argv<'_>) -> bool {
     argv.len() > 4 && argv.iter().skip(3).any(|argument| is_one_of(argument, &COMPARISONS))
 }
 
 /// RESTORE of a module value, such as a JSON document. A staged payload appears only as its 8-byte
 /// id.
-pub(super) fn restore(argv: Argv<'_>) -> bool {
+pub(crate) fn restore(argv: Argv<'_>) -> bool {
     argv.get(3).is_some_and(|payload| payload.len() > 8 && payload[0] == 7)
 }
 
@@ -32,27 +32,27 @@ pub const CREATE_UNICODE: &[u8] = b"FT.CREATE/2";
 
 /// FT.CREATE that copies a version 4 index. The target shard may not have switched to version 4
 /// yet.
-pub(super) fn create(argv: Argv<'_>) -> bool {
+pub(crate) fn create(argv: Argv<'_>) -> bool {
     argv.get(0) == Some(CREATE_UNICODE)
 }
 
 /// Detects CAIRN.DB SET with a schedule.
-pub(super) fn schedule(argv: Argv<'_>) -> bool {
+pub(crate) fn schedule(argv: Argv<'_>) -> bool {
     argv.iter().any(|word| is_one_of(word, &["SCHEDULE"]))
 }
 
 /// Detects CAIRN.DB DIFF against the base of a branch.
-pub(super) fn diff_from_base(argv: Argv<'_>) -> bool {
+pub(crate) fn diff_from_base(argv: Argv<'_>) -> bool {
     argv.get(3).is_some_and(|word| is_one_of(word, &["BASE"]))
 }
 
 /// Detects BITOP DIFF, DIFF1, ANDOR and ONE.
-pub(super) fn bitop(argv: Argv<'_>) -> bool {
+pub(crate) fn bitop(argv: Argv<'_>) -> bool {
     argv.get(1).is_some_and(|name| is_one_of(name, &["DIFF", "DIFF1", "ANDOR", "ONE"]))
 }
 
 /// Detects ZUNIONSTORE and ZINTERSTORE with AGGREGATE COUNT.
-pub(super) fn counting_store(argv: Argv<'_>) -> bool {
+pub(crate) fn counting_store(argv: Argv<'_>) -> bool {
     let keys = argv.get(2).and_then(parse_u64).and_then(|count| usize::try_from(count).ok());
     let first = keys.unwrap_or(0).saturating_add(3);
     (first..argv.len().saturating_sub(1))
@@ -60,14 +60,14 @@ pub(super) fn counting_store(argv: Argv<'_>) -> bool {
 }
 
 /// Detects GEOSEARCHSTORE with the BYPOLYGON option, ignoring a member of that name.
-pub(super) fn polygon_store(argv: Argv<'_>) -> bool {
+pub(crate) fn polygon_store(argv: Argv<'_>) -> bool {
     (3..argv.len()).any(|at| {
         is_one_of(&argv[at], &["BYPOLYGON"]) && !is_one_of(&argv[at - 1], &["FROMMEMBER"])
     })
 }
 
 /// HSETEX with NX or XX, before or after the fields.
-pub(super) fn hsetex(argv: Argv<'_>) -> bool {
+pub(crate) fn hsetex(argv: Argv<'_>) -> bool {
     let mut at = 2;
     while let Some(argument) = argv.get(at) {
         if is_one_of(argument, &["NX", "XX"]) {
@@ -122,7 +122,7 @@ impl XAddNewerOptions {
     }
 }
 
-pub(super) fn xadd(argv: Argv<'_>) -> bool {
+pub(crate) fn xadd(argv: Argv<'_>) -> bool {
     let add = XAddNewerOptions::of(argv);
     add.asks_groups || add.producer.is_some()
 }
@@ -131,27 +131,27 @@ pub(super) fn xadd(argv: Argv<'_>) -> bool {
 const REFERENCES: [&str; 3] = ["KEEPREF", "DELREF", "ACKED"];
 
 /// XTRIM with KEEPREF, DELREF or ACKED.
-pub(super) fn has_reference_option(argv: Argv<'_>) -> bool {
+pub(crate) fn has_reference_option(argv: Argv<'_>) -> bool {
     argv.iter().skip(2).any(|word| is_one_of(word, &REFERENCES))
 }
 
 /// XREADGROUP with CLAIM.
-pub(super) fn claiming_read(argv: Argv<'_>) -> bool {
+pub(crate) fn claiming_read(argv: Argv<'_>) -> bool {
     read_options(argv).any(|(option, _)| option == "CLAIM")
 }
 
 /// Detects XREAD or XREADGROUP with a limit on the whole reply.
-pub(super) fn capped_read(argv: Argv<'_>) -> bool {
+pub(crate) fn capped_read(argv: Argv<'_>) -> bool {
     read_options(argv).any(|(option, _)| matches!(option, "MAXCOUNT" | "MAXSIZE"))
 }
 
 /// Whether a consumer name is long enough to halt engines before version 4.
-pub(super) fn is_long_consumer(name: Option<&[u8]>) -> bool {
+pub(crate) fn is_long_consumer(name: Option<&[u8]>) -> bool {
     name.is_some_and(|name| name.len() > 1000)
 }
 
 /// Detects XREADGROUP with a consumer name that satisfies `is_long_consumer`.
-pub(super) fn reads_for_long_name(argv: Argv<'_>) -> bool {
+pub(crate) fn reads_for_long_name(argv: Argv<'_>) -> bool {
     let mut args = Args::new(argv, 1);
     while !args.is_empty() && !args.keyword("STREAMS") {
         let is_group = args.keyword("GROUP");
@@ -165,7 +165,7 @@ pub(super) fn reads_for_long_name(argv: Argv<'_>) -> bool {
 
 /// XREAD with the id `+` (the last entry). It matters here because blocked reads go through the
 /// log.
-pub(super) fn newest_read(argv: Argv<'_>) -> bool {
+pub(crate) fn newest_read(argv: Argv<'_>) -> bool {
     let streams = (1..argv.len()).find(|at| is_one_of(&argv[*at], &["STREAMS"]));
     // STREAMS is followed by the keys, then as many ids.
     streams.is_some_and(|at| argv.iter().skip((at + 1 + argv.len()) / 2).any(|id| id == b"+"))
@@ -173,8 +173,8 @@ pub(super) fn newest_read(argv: Argv<'_>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::resolve;
     use super::*;
+    use crate::command::resolve;
 
     #[test]
     fn long_consumer_names_need_engine_version_4() {

@@ -1,0 +1,72 @@
+//! Compatibility with older builds: the upgrades that a pool has applied.
+//!
+//! Each upgrade is an operation in the log, so all replicas switch at the same entry. It sets a
+//! feature bit, after which older builds refuse the pool.
+
+use cairn_protocol::compat::Rule;
+
+use crate::layout::pool::{ARTIFACTS, DATABASES, DERIVED, ENGINE_V4, ENGINE_V5, FULL_LIMIT, JSON};
+use crate::pool::Store;
+
+impl Store {
+    /// Whether the pool has applied an upgrade that includes `rule`. Version 3 has no upgrade of
+    /// its own: until version 4, only an entry's header tells whether its rules apply.
+    #[inline(always)]
+    pub fn supports(&self, rule: Rule) -> bool {
+        let upgrade = match rule.since() {
+            2 => FULL_LIMIT,
+            3 | 4 => ENGINE_V4,
+            5 => ENGINE_V5,
+            _ => unreachable!("a new engine version needs a feature bit"),
+        };
+        self.features & upgrade != 0
+    }
+
+    /// Returns the engine version of the last upgrade; None before version 4.
+    #[inline]
+    pub fn upgraded_version(&self) -> Option<u16> {
+        match self.features & ENGINE_V5 != 0 {
+            true => Some(5),
+            false => (self.features & ENGINE_V4 != 0).then_some(4),
+        }
+    }
+
+    /// Whether the pool has ever held data that requires engine version 3.
+    pub fn needs_engine_v3(&self) -> bool {
+        self.features & (DERIVED | JSON | DATABASES | ARTIFACTS) != 0
+    }
+
+    /// Switches to engine version 2. Until then, part of the memory limit is reserved.
+    pub fn enable_full_limit(&mut self) {
+        self.features |= FULL_LIMIT;
+    }
+
+    /// Switches to engine version 4, which implies [`Store::enable_full_limit`].
+    pub fn enable_engine_v4(&mut self) {
+        self.enable_full_limit();
+        self.features |= ENGINE_V4;
+    }
+
+    /// Switches to engine version 5, which implies version 4.
+    pub fn enable_engine_v5(&mut self) {
+        self.enable_engine_v4();
+        self.features |= ENGINE_V5;
+    }
+
+    /// Whether content may use the full limit.
+    pub fn uses_full_limit(&self) -> bool {
+        self.supports(Rule::FullLimit)
+    }
+
+    /// Whether entries follow the rules of engine version 4.
+    #[inline]
+    pub fn has_engine_v4(&self) -> bool {
+        self.features & ENGINE_V4 != 0
+    }
+
+    /// Whether entries follow the rules of engine version 5.
+    #[inline]
+    pub fn has_engine_v5(&self) -> bool {
+        self.features & ENGINE_V5 != 0
+    }
+}

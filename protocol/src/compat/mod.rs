@@ -1,0 +1,139 @@
+//! Compatibility with older builds: what each engine version changed.
+//!
+//! Replicas must apply an entry identically, whatever their build and whenever they replay it. Code
+//! whose behaviour changed therefore keeps both variants, and chooses by naming a [`Rule`], never
+//! by comparing versions. New commands have their version in the command table instead, and
+//! [`forms`] detects new options of older commands.
+
+pub mod forms;
+
+/// A behaviour that an engine version introduced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rule {
+    // Version 2.
+    /// Content may fill the whole memory limit.
+    FullLimit,
+    /// A key, field or member need not fit in its blob.
+    LongKeys,
+    /// RESTORE accepts the payloads of Redis 7.4, whose hash fields can have TTLs.
+    RestoreFieldTtls,
+
+    // Version 3.
+    /// A consumer group's `entries-read` is capped at the number of entries added, and is
+    /// recomputed if unread entries were trimmed.
+    EntriesReadCap,
+    /// There are databases beyond the standard 16.
+    ExtendedDatabases,
+    /// XADD and XTRIM accept KEEPREF, DELREF and ACKED.
+    GroupAwareTrim,
+    /// Operations larger than a log record are staged, and an entry references them.
+    LargeOps,
+    /// Small hashes preserve their field order in tree form too.
+    OrderedFields,
+    /// RESTORE accepts JSON documents.
+    RestoreJson,
+    /// A rollback preserves the cluster's users instead of restoring the snapshot's.
+    RollbackKeepsUsers,
+
+    // Version 4.
+    /// An entry can abort an earlier operation that no replica could apply.
+    AbortedOps,
+    /// JSON.MSET applies a key's values together instead of copying the document for each.
+    BatchedJsonMset,
+    /// A backfill batch is limited by its size and by free space.
+    BoundedBackfill,
+    /// Index growth is forecast and bounded. A key that exceeds the bound is left unindexed.
+    BoundedIndexing,
+    /// A branch has a base for merges, and a migrating database keeps its expired keys for them.
+    BranchBases,
+    /// Databases and branches can have names, and shards allocate family numbers.
+    DatabaseNames,
+    /// Operations can carry request IDs. Their dedup records do not count towards the memory limit.
+    Deduplication,
+    /// FT.DROPINDEX accepts an index whose definition cannot be parsed.
+    DropUnreadableIndex,
+    /// Expiry times are stored in the trie instead of the expiry tree.
+    ExpiryInTrie,
+    /// An index definition can have FILTER, LANGUAGE_FIELD, SCORE_FIELD, Chinese and synonyms.
+    IndexOptions,
+    /// Only the shard that owns a database runs clients' commands on its indexes.
+    IndexOwnership,
+    /// A database can be deleted, or expire, without losing its rules.
+    KeepDatabaseRules,
+    /// The internal prefix of a group's or consumer's name does not count towards its length limit.
+    LongGroupNames,
+    /// New indexes pack their postings.
+    PackedPostings,
+    /// RESTORE accepts vector sets, suggestions and JSON documents in CBOR.
+    RestoreModuleTypes,
+    /// CAIRN.DB SET accepts SCHEDULE.
+    ScheduledSnapshots,
+    /// FT.ALTER stores SCHEMA ADD before a field that is named like an option.
+    SeparatedAlter,
+    /// The indexes of snapshots are always updated and backfilled.
+    SnapshotIndexes,
+    /// XREADGROUP accepts MAXCOUNT and MAXSIZE.
+    StreamReplyLimits,
+    /// New indexes tokenize text as Unicode.
+    UnicodeText,
+    /// Snapshot and branch numbers are never reused.
+    UniqueMemberNumbers,
+    /// Memory limits are checked, with a margin, before a write's first change instead of at each
+    /// change.
+    WriteAdmission,
+
+    // Version 5.
+    /// The steps of a cluster operation require a fencing token.
+    Fencing,
+    /// Deleting a tenant requires its family number to match.
+    TenantDeleteByNumber,
+}
+
+impl Rule {
+    /// Returns the engine version that introduced the rule. It never changes, because logs depend
+    /// on it.
+    #[must_use]
+    #[inline(always)]
+    pub const fn since(self) -> u16 {
+        match self {
+            Rule::FullLimit | Rule::LongKeys | Rule::RestoreFieldTtls => 2,
+            Rule::EntriesReadCap
+            | Rule::ExtendedDatabases
+            | Rule::GroupAwareTrim
+            | Rule::LargeOps
+            | Rule::OrderedFields
+            | Rule::RestoreJson
+            | Rule::RollbackKeepsUsers => 3,
+            Rule::AbortedOps
+            | Rule::BatchedJsonMset
+            | Rule::BoundedBackfill
+            | Rule::BoundedIndexing
+            | Rule::BranchBases
+            | Rule::DatabaseNames
+            | Rule::Deduplication
+            | Rule::DropUnreadableIndex
+            | Rule::ExpiryInTrie
+            | Rule::IndexOptions
+            | Rule::IndexOwnership
+            | Rule::KeepDatabaseRules
+            | Rule::LongGroupNames
+            | Rule::PackedPostings
+            | Rule::RestoreModuleTypes
+            | Rule::ScheduledSnapshots
+            | Rule::SeparatedAlter
+            | Rule::SnapshotIndexes
+            | Rule::StreamReplyLimits
+            | Rule::UnicodeText
+            | Rule::UniqueMemberNumbers
+            | Rule::WriteAdmission => 4,
+            Rule::Fencing | Rule::TenantDeleteByNumber => 5,
+        }
+    }
+
+    /// Whether `engine_version` includes the rule.
+    #[must_use]
+    #[inline(always)]
+    pub const fn is_in(self, engine_version: u16) -> bool {
+        engine_version >= self.since()
+    }
+}
