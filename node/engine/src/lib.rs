@@ -40,7 +40,7 @@ pub use capacity::effort::risk::{Risk, is_slow_read};
 pub use capacity::effort::{is_amplifying, is_amplifying_command};
 pub use capacity::estimate::{Estimate, demand_at_most, required_reserve};
 pub use capacity::eviction::{EvictingKeys, Eviction, Victims};
-pub use capacity::margin::{Forecast, ForecastContext, can_speculate, forks, redefines};
+pub use capacity::forecast::{Forecast, ForecastContext, can_speculate, forks, redefines};
 pub use capacity::speculation::Shortage;
 pub use commands::artifacts::ArtifactStep;
 pub use commands::databases::internal::DatabaseChange;
@@ -61,13 +61,17 @@ pub use entry::command_limits::{CommandLimits, TimeLimits, TimeRules};
 pub use entry::engine::Engine;
 pub use entry::large_ops::{StagedOps, encode_staged_ref, staged_by, staged_for};
 pub use entry::once::{CLAIMED, REPLY_BYTES, encode_recall};
+pub use entry::ownership::is_tenant_scripting;
 pub use entry::read::{read_view, read_zero_copy};
 pub use entry::transaction::{ReplyParts, Transaction, encode_exec};
-pub use entry::units::is_tenant_scripting;
 pub use index::definition::with_approximation;
 pub use keyspace::dedup::{SMALL_REPLY_BYTES, SavedOutcome, tenant_dedup_bytes};
 pub use keyspace::key_counts::KeyCounts;
 pub use keyspace::names;
+pub use keyspace::ownership::{
+    UnitState, Units, UnitsChange, covers_database, cross_shard_error, databases_in, encode_put,
+    encode_units,
+};
 pub use keyspace::policy::EvictionPolicy;
 pub use keyspace::prefetch::{
     Member, PREFETCH_WINDOW, Prefetch, fetch_members, first_key, member_of, prefetch_across_shards,
@@ -75,12 +79,8 @@ pub use keyspace::prefetch::{
 pub use keyspace::rules::may_access_without_write;
 pub use keyspace::shard_map::{decode_shard_map, encode_shard_map, read_shard_map};
 pub use keyspace::staged::LOST_STAGE;
-pub use keyspace::system;
+pub use keyspace::system_records as system;
 pub use keyspace::tenants::tenant_bytes;
-pub use keyspace::units::{
-    UnitState, Units, UnitsChange, covers_database, cross_shard_error, databases_in, encode_put,
-    encode_units,
-};
 pub use keyspace::{Touch, ZeroCopyReply};
 pub use maintenance::backfill::BackfillBatch;
 pub use maintenance::reclaim::{Expired, ExpiryCursor};

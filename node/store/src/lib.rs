@@ -6,14 +6,15 @@
 //! Layers, bottom up: `layout` (on-disk formats) < `media` < `persist` < `alloc` < `heap` <
 //! `btree`, `trie`, `types` < `blob` < `order`, `list` < `keyspace`, `databases`, `pool`,
 //! `speculation` < `artifacts`, `limit`, `snapshot`, `compaction`, `check` < `transfer`. `log` and
-//! `cells` build on `layout` and `media`; `signs` and `vectors` are independent; `fuzzing` is on
-//! top.
+//! `cells` build on `layout` and `media`; `binary_dot_product` and `vectors` are independent;
+//! `fuzzing` is on top.
 
 #[cfg(test)]
 extern crate self as cairn_store;
 
 pub mod alloc;
 pub mod artifacts;
+pub mod binary_dot_product;
 pub mod blob;
 pub mod btree;
 mod cells;
@@ -44,7 +45,6 @@ pub mod pool;
 mod positional;
 mod resume;
 mod rewind;
-pub mod signs;
 pub mod snapshot;
 mod speculation;
 mod ticks;

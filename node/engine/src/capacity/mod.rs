@@ -3,7 +3,7 @@
 pub(crate) mod effort;
 pub(crate) mod estimate;
 pub(crate) mod eviction;
-pub(crate) mod margin;
+pub(crate) mod forecast;
 pub(crate) mod speculation;
 #[cfg(test)]
 mod tests;

@@ -10,7 +10,7 @@ pub(crate) mod databases;
 mod expiry;
 pub(crate) mod geo;
 mod hashes;
-mod hll;
+mod hyperloglog;
 pub(crate) mod internal;
 mod iterate;
 pub(crate) mod json;
@@ -118,11 +118,11 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::BitField => Write(bits::bitfield),
         Id::BitFieldRo => Read(bits::bitfield_ro),
 
-        Id::PfAdd => Write(hll::pfadd),
-        Id::PfCount => Read(hll::pfcount),
-        Id::PfMerge => Write(hll::pfmerge),
-        Id::PfDebug => Write(hll::pfdebug),
-        Id::PfSelfTest => Read(hll::pfselftest),
+        Id::PfAdd => Write(hyperloglog::pfadd),
+        Id::PfCount => Read(hyperloglog::pfcount),
+        Id::PfMerge => Write(hyperloglog::pfmerge),
+        Id::PfDebug => Write(hyperloglog::pfdebug),
+        Id::PfSelfTest => Read(hyperloglog::pfselftest),
 
         Id::ZAdd => Write(zsets::zadd),
         Id::ZIncrBy => Write(zsets::zincrby),

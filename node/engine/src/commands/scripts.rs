@@ -6,7 +6,7 @@ use cairn_store::{Db, View};
 
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
-use crate::keyspace::system;
+use crate::keyspace::system_records;
 use crate::observe::running::RunningScript;
 
 /// SCRIPT KILL, FUNCTION KILL
@@ -54,7 +54,7 @@ pub(crate) const FUNCTION_COUNTS_KEY: &[u8] = b"{script}functions";
 
 /// Reads the library and function counts from the hidden database.
 fn function_counts(view: View<'_>, db: Db) -> (i64, i64) {
-    let text = system::read(view, Db(database::scripts_db(db.0)), FUNCTION_COUNTS_KEY);
+    let text = system_records::read(view, Db(database::scripts_db(db.0)), FUNCTION_COUNTS_KEY);
     let text = text.as_deref().map(String::from_utf8_lossy).unwrap_or_default();
     let mut numbers = text.split(' ').map(|number| number.parse().unwrap_or(0));
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))

@@ -14,7 +14,7 @@ use cairn_store::{Db, Meta, Snapshot, SnapshotOutcome, Store, StoreError};
 use crate::base::failure::Outcome;
 use crate::keyspace::member_numbers::MemberNumbers;
 use crate::keyspace::shard_map::read_shard_map;
-use crate::keyspace::system::{SystemRecord, scan_skipping_large_slots};
+use crate::keyspace::system_records::{SystemRecord, scan_skipping_large_slots};
 use crate::keyspace::{ReadContext, WriteContext, tenants};
 use crate::values::limits::Limits;
 

@@ -16,7 +16,7 @@ use super::scripts::ReadHook;
 use super::{DryRun, ScriptEnv, names};
 use crate::base::failure::Fatal;
 use crate::commands::sort;
-use crate::values::rdb::newer::downgrade_payload;
+use crate::values::rdb::downgrade::downgrade_payload;
 
 /// A script's permissions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -38,7 +38,7 @@ use cairn_store::{Db, StoreError};
 use crate::base::effects::Effects;
 use crate::base::failure::Fatal;
 use crate::base::seed::{OpEnv, SeededRng, mix};
-use crate::capacity::margin::forks;
+use crate::capacity::forecast::forks;
 use crate::entry::engine::Engine;
 use crate::entry::transaction::encode_script_writes;
 use crate::keyspace::Touch;

@@ -13,12 +13,12 @@ use crate::base::failure::Fatal;
 use crate::base::seed::OpEnv;
 use crate::entry::engine::Engine;
 use crate::keyspace::SYSTEM_RECORD_META;
-use crate::keyspace::system::{self, FENCE};
+use crate::keyspace::system_records::{self, FENCE};
 
 impl Engine {
     /// Returns the fencing token of the last step that this shard completed.
     fn fence(&self) -> Option<Fence> {
-        let bytes = system::read(self.store.view(), Db::STAGE, FENCE)?;
+        let bytes = system_records::read(self.store.view(), Db::STAGE, FENCE)?;
         Fence::from_bytes(*bytes.first_chunk()?)
     }
 

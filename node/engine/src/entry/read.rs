@@ -14,7 +14,7 @@ use crate::base::failure::{Failure, Fatal, PANICKED, catch_panic};
 use crate::base::seed::OpEnv;
 use crate::commands::{Handler, handler};
 use crate::entry::engine::Engine;
-use crate::keyspace::units::Units;
+use crate::keyspace::ownership::Units;
 use crate::keyspace::{ReadContext, RootHold, Touch, ZeroCopyReply, rules};
 use crate::observe::events::{EventClasses, EventName};
 use crate::observe::recency::Recency;

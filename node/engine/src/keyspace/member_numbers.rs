@@ -10,7 +10,7 @@
 use cairn_protocol::slot_map::{Unit, UnitRange};
 use cairn_store::{Db, StoreError, View};
 
-use crate::keyspace::system::NUMBERS;
+use crate::keyspace::system_records::NUMBERS;
 
 /// Units per system record. Keeps both the size and the number of records small.
 const UNITS_PER_RECORD: u16 = 64;

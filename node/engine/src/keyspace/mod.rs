@@ -21,6 +21,7 @@ mod members;
 mod merged;
 mod modules;
 pub mod names;
+pub(crate) mod ownership;
 pub(crate) mod policy;
 pub(crate) mod prefetch;
 pub(crate) mod rules;
@@ -30,9 +31,8 @@ pub(crate) mod staged;
 mod store_writer;
 mod streams;
 mod strings;
-pub mod system;
+pub mod system_records;
 pub(crate) mod tenants;
-pub(crate) mod units;
 mod zsets;
 
 pub(crate) use json::PlannedChange;
@@ -58,7 +58,7 @@ use crate::base::expiry::{exists_at, has_passed};
 use crate::base::failure::{Failure, Outcome};
 use crate::base::seed::OpEnv;
 use crate::keyspace::admission::AdmissionState;
-use crate::keyspace::units::Units;
+use crate::keyspace::ownership::Units;
 use crate::observe::events::{EventMark, EventName};
 use crate::observe::recency::{Recency, db_scoped_hash};
 use crate::observe::running::RunningScript;
@@ -66,6 +66,7 @@ use crate::observe::watch::Watches;
 use crate::values::limits::Limits;
 use crate::values::members::Members;
 use crate::values::string;
+pub(crate) use ownership as units;
 
 /// Whether a lookup updates the key's access metadata (`OBJECT IDLETIME`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -145,7 +146,7 @@ impl<'a> ReadContext<'a> {
         ReadContext {
             view,
             recency,
-            units: &units::ALL,
+            units: &ownership::ALL,
             db,
             now_ms,
             seed,
@@ -317,7 +318,7 @@ impl WriteContext<'_> {
         ReadContext {
             view: self.store.view().at(self.now_ms),
             recency: self.recency,
-            units: &units::ALL,
+            units: &ownership::ALL,
             db: self.db,
             now_ms: self.now_ms,
             seed: self.seed,

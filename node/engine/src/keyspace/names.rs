@@ -17,7 +17,7 @@ use cairn_protocol::slot::{SlotId, slot_of};
 use cairn_store::{Db, Role, Store, StoreError, View};
 
 use crate::base::failure::{Failure, Outcome};
-use crate::keyspace::system::{HAS_TENANTS, NAMES};
+use crate::keyspace::system_records::{HAS_TENANTS, NAMES};
 use crate::keyspace::{SYSTEM_RECORD_META, WriteContext};
 
 /// Minimum lifetime of a name after it was seen unmarked.

@@ -9,7 +9,7 @@ pub(crate) const SYSTEM_RECORD_META: Meta =
     Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
 
 impl StoreWriter<'_> {
-    /// Sets a [system record](crate::keyspace::system).
+    /// Sets a [system record](crate::keyspace::system_records).
     pub(crate) fn put_record(&mut self, name: &Key<'_>, meta: Meta, value: &[u8]) -> Result<()> {
         self.inner.put(Db::STAGE, name, meta, value)
     }

@@ -6,7 +6,7 @@ use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::ShardMap;
 use cairn_store::{Db, View};
 
-use crate::keyspace::system::SHARD_MAP;
+use crate::keyspace::system_records::SHARD_MAP;
 
 /// Returns the shard map; None if the data is unsharded or the map's format is too new.
 pub fn read_shard_map(view: &View<'_>) -> Option<ShardMap> {

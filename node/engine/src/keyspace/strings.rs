@@ -8,7 +8,7 @@ use cairn_store::{Db, Encoding, Key, Meta, Store, Type};
 
 use super::WriteContext;
 use crate::base::failure::Outcome;
-use crate::keyspace::system;
+use crate::keyspace::system_records;
 use crate::values::string;
 
 /// Bytes of a large string built per step: whole store chunks, so that none is written twice.
@@ -71,7 +71,7 @@ impl WriteContext<'_> {
         len: u64,
         piece: impl Fn(&Self, Range<u64>) -> Outcome<Vec<u8>>,
     ) -> Outcome {
-        let growing = self.store.key(system::SCRATCH);
+        let growing = self.store.key(system_records::SCRATCH);
         let mut start = 0;
         while start < len {
             let end = len.min(start + WRITE_CHUNK_BYTES);

@@ -14,7 +14,7 @@ use cairn_store::{Db, DbInfo, Role, Rules, StoreError, View};
 use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
 use crate::keyspace::names::name_of;
-use crate::keyspace::system::HAS_TENANTS;
+use crate::keyspace::system_records::HAS_TENANTS;
 
 /// Delay until a changed history is due for measurement. The schedule also informs a new leader.
 pub(crate) const MEASURE_WITHIN_MS: u64 = 1000;

@@ -7,10 +7,10 @@ use parking_lot::Mutex;
 
 use cairn_protocol::resp::Proto;
 
+use super::errors::Thrown;
 use super::host;
 use super::json::Settings;
 use super::random::Random;
-use super::thrown::Thrown;
 
 /// Processing this many bytes takes as long as thousands of instructions.
 pub(super) const POLL_THRESHOLD_BYTES: usize = 64 << 10;

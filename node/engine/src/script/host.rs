@@ -10,10 +10,10 @@ use scoped_tls_hkt::{ReborrowMut, scoped_thread_local};
 
 use super::Host;
 use super::context::POLL_THRESHOLD_BYTES;
+use super::errors::Thrown;
 use super::native::Call;
 use super::redis::{Arguments, error_text};
 use super::reply::to_lua;
-use super::thrown::Thrown;
 
 /// The capacity that each buffer keeps from one run to the next.
 const RETAINED_BUFFER_BYTES: usize = 64 << 10;

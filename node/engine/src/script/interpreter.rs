@@ -13,10 +13,10 @@ use mlua::{
 };
 
 use super::context::{Context, RegisteredFunction};
+use super::errors::Thrown;
 use super::host::{self, Buffers};
 use super::reply::{ReplyEncoder, ReplyFieldNames, line, trim_line_end};
 use super::sandbox::{Sandbox, compile, message};
-use super::thrown::Thrown;
 use super::{Host, Library, Script, Sha, shebang};
 
 /// How often a running script polls the host for cancellation.

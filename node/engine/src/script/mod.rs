@@ -10,6 +10,7 @@
 
 mod bits;
 mod context;
+mod errors;
 mod host;
 mod interpreter;
 mod json;
@@ -27,7 +28,6 @@ mod shebang;
 mod strings;
 #[cfg(test)]
 mod tests;
-mod thrown;
 
 // Links the Lua library that mlua calls.
 use cairn_lua as _;

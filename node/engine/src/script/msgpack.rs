@@ -5,8 +5,8 @@ use std::sync::Arc;
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
 use super::context::Context;
+use super::errors::fail;
 use super::native::{Call, double, native};
-use super::thrown::fail;
 
 /// Tables deeper than this are written as nil, which breaks cycles.
 const MAX_WRITTEN_DEPTH: usize = 16;

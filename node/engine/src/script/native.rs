@@ -6,7 +6,7 @@ use std::sync::Arc;
 use mlua::{Function, IntoLuaMulti, Lua, LuaString, MultiValue, Value};
 
 use super::context::Context;
-use super::thrown::{Thrown, bad_argument};
+use super::errors::{Thrown, bad_argument};
 
 /// A call to a native function.
 pub(super) struct Call<'a> {

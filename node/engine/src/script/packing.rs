@@ -6,8 +6,8 @@ use std::sync::Arc;
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
 use super::context::Context;
+use super::errors::fail;
 use super::native::{Call, native, truncated};
-use super::thrown::fail;
 
 const MAX_INTEGER_BYTES: usize = 32;
 /// Number of values that fit on Lua's stack.

@@ -46,7 +46,7 @@ pub(super) fn random(call: &Call<'_>) -> mlua::Result<f64> {
             }
             Ok((fraction * (upper - lower + 1.0)).floor() + lower)
         }
-        _ => Err(super::thrown::fail(call.lua, "wrong number of arguments")),
+        _ => Err(super::errors::fail(call.lua, "wrong number of arguments")),
     }
 }
 

@@ -8,10 +8,10 @@ use mlua::{IntoLuaMulti, Lua, MultiValue, Table, Value};
 
 use super::Sha;
 use super::context::Context;
+use super::errors::Thrown;
 use super::host;
 use super::library::register;
 use super::native::{Call, native, number, truncated};
-use super::thrown::Thrown;
 
 /// The Redis version reported to scripts and by INFO.
 pub const REDIS_VERSION: &str = "8.8.0";

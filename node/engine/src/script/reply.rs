@@ -5,8 +5,8 @@ use cairn_protocol::resp::{Proto, Writer};
 use mlua::{Lua, LuaString, Table, Value};
 
 use super::context::Context;
+use super::errors::Thrown;
 use super::native::{double, truncated};
-use super::thrown::Thrown;
 
 /// Maximum nesting depth, in either direction.
 const MAX_DEPTH: usize = 512;

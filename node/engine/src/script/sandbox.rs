@@ -9,8 +9,8 @@ use std::sync::Arc;
 use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value};
 
 use super::context::{Context, UncaughtError};
+use super::errors::{Thrown, bad_argument, fail, is_prelude, strip_prelude_location};
 use super::native::{Call, native};
-use super::thrown::{Thrown, bad_argument, fail, is_prelude, strip_prelude_location};
 use super::{bits, json, msgpack, packing, random, redis, strings};
 
 /// The chunk name of `prelude.lua` in messages and stack frames. The prelude hard-codes it too.

@@ -3,9 +3,9 @@
 use mlua::{LuaString, MultiValue, Table, Value};
 
 use super::context::POLL_THRESHOLD_BYTES;
+use super::errors::fail;
 use super::native::{Call, truncated, type_name};
 use super::pattern::{Capture, MatchError, Matcher};
-use super::thrown::fail;
 
 fn thrown(call: &Call<'_>, fault: MatchError) -> mlua::Error {
     match fault {

@@ -16,7 +16,7 @@ use super::score::CorpusStats;
 use super::survey::{self, SURVEY};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::ReadContext;
-use crate::keyspace::units::{covers_database, own_units};
+use crate::keyspace::ownership::{covers_database, own_units};
 use crate::query::budget::Budget;
 
 /// A client's request and its state between rounds.
@@ -185,7 +185,7 @@ pub(crate) fn answer_part(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keyspace::units::units_of;
+    use crate::keyspace::ownership::units_of;
 
     #[test]
     fn units_must_be_covered_exactly_once() {

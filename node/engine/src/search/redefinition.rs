@@ -20,7 +20,7 @@ use cairn_protocol::resp::Argv;
 use super::survey::{IndexSurvey, ResolvedIndex};
 use crate::index::catalogue;
 use crate::index::definition::{self, Definition, FIELD_SEPARATOR};
-use crate::keyspace::units::covers_database;
+use crate::keyspace::ownership::covers_database;
 
 /// Repair rounds before giving up under contention.
 const ROUNDS_MAX: u32 = 100;

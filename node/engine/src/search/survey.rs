@@ -9,7 +9,7 @@ use super::part::{IndexInfo, ResultBody, ShardRequest, ShardResult, encode};
 use crate::base::failure::{Failure, Outcome};
 use crate::index::catalogue;
 use crate::keyspace::ReadContext;
-use crate::keyspace::units::own_units;
+use crate::keyspace::ownership::own_units;
 
 /// Replaces the command name in `_search`. Builds before engine version 4 treat it as FT.INFO.
 pub(super) const SURVEY: &[u8] = b"_survey";

@@ -16,9 +16,9 @@ use crate::dry_run::library_codes;
 use crate::index::catalogue;
 use crate::keyspace::key_counts::KeyCounts;
 use crate::keyspace::names::name_of;
-use crate::keyspace::units::Units;
-use crate::values::dumped::RdbValue;
+use crate::keyspace::ownership::Units;
 use crate::values::rdb::{FileWriter, Target, fields, payload, write};
+use crate::values::rdb_value::RdbValue;
 use crate::values::typed::{RdbChunk, TypedValue};
 
 /// Output chunk size.

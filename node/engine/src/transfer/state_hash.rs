@@ -4,7 +4,7 @@ use cairn_store::hash::{mix, siphash13};
 use cairn_store::{Db, Record, StoreError, Tree, Trees, Value, View};
 
 use crate::commands::databases::internal::DatabaseChange;
-use crate::keyspace::system::SystemRecord;
+use crate::keyspace::system_records::SystemRecord;
 use crate::values::json::Document;
 use crate::values::limits::{FIRST_LATE_LIMIT, LIMITS};
 use crate::values::module::ModuleValue;

@@ -14,7 +14,6 @@
 //! * [`PageCache`]: page residency of a file on disk.
 
 pub(crate) mod cache_lines;
-mod cached;
 mod crash;
 mod device;
 mod file;
@@ -22,13 +21,13 @@ mod heap;
 pub(crate) mod huge_pages;
 pub(crate) mod map;
 mod page_cache;
+mod residency;
 mod sigbus;
 pub(crate) mod streaming;
 mod syscalls;
 mod trace;
 mod writers;
 
-pub use cached::{hold_in_cache, is_cached};
 pub use crash::{CrashMedia, Granularity, Image};
 pub use device::{DeviceMedia, device_bytes, is_device};
 pub use file::FileMedia;
@@ -36,6 +35,7 @@ pub(crate) use file::free_bytes_in;
 use file::kind_in;
 pub use heap::HeapMedia;
 pub use page_cache::PageCache;
+pub use residency::{hold_in_cache, is_cached};
 pub use sigbus::EXIT_CODE as MEDIUM_FAILED_EXIT_CODE;
 pub(crate) use syscalls::exists;
 pub use syscalls::{allocate, try_lock, uninterrupted};

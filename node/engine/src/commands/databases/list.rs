@@ -16,7 +16,7 @@ use super::parse_count;
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
 use crate::keyspace::names::{Directory, number_of};
-use crate::keyspace::units::UnitState;
+use crate::keyspace::ownership::UnitState;
 
 /// Budget of snapshots and directories to skip per requested database.
 const STEPS_PER_DATABASE: u64 = 10;

@@ -12,7 +12,7 @@ use cairn_store::Db;
 
 use crate::base::failure::Outcome;
 use crate::keyspace::names::{Directory, Entry, branch_or_none, swept};
-use crate::keyspace::units::UnitState;
+use crate::keyspace::ownership::UnitState;
 use crate::keyspace::{ReadContext, WriteContext};
 
 /// The reply for a name that has no database number assigned.

@@ -5,8 +5,8 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, Touch};
-use crate::values::dumped::RdbValue;
 use crate::values::rdb::{Crc64, Target, payload};
+use crate::values::rdb_value::RdbValue;
 use crate::values::typed::RdbChunk;
 
 /// Larger vector sets are dumped without a graph, because building it would block a transaction too

@@ -5,7 +5,7 @@ use cairn_protocol::slot::SLOTS;
 
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
-use crate::keyspace::units::UnitState;
+use crate::keyspace::ownership::UnitState;
 
 /// `_slots`: replies with a string of slot ranges, each a first and a last slot of two bytes.
 pub(crate) fn slots(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

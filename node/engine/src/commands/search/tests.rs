@@ -1,7 +1,6 @@
 //! Tests of the search commands.
 
 mod backfill;
-mod bounds;
 mod consistency;
 mod documents;
 mod libraries;
@@ -9,6 +8,7 @@ mod migration;
 mod options;
 mod packed;
 mod recorded;
+mod resource_limits;
 mod scores;
 mod shards;
 mod vectors;

@@ -1,7 +1,6 @@
 //! Commands on streams.
 
 mod add;
-mod caps;
 mod claim;
 mod groups;
 mod info;
@@ -12,6 +11,7 @@ mod range;
 mod read;
 mod references;
 mod remove;
+mod reply_budget;
 #[cfg(test)]
 mod tests;
 

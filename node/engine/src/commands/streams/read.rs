@@ -7,8 +7,8 @@ use cairn_protocol::compat::Rule;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
-use super::caps::ReplyBudget;
 use super::quota::admit_consumer;
+use super::reply_budget::ReplyBudget;
 use super::{DeferredArray, check_name, clamp_deliveries, custom_error, has_group, int, text};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, ReadContext, WriteContext};

@@ -20,9 +20,9 @@ use crate::base::compat::ENGINE_VERSION;
 use crate::commands::scripts::FUNCTION_COUNTS_KEY;
 use crate::dry_run::environment::ScriptHost;
 use crate::dry_run::{DryRun, ScriptEnv, ScriptPermissions};
-use crate::keyspace::system;
+use crate::keyspace::system_records;
 use crate::script::{Function, Library, Script};
-use crate::values::rdb::newer::downgrade_payload;
+use crate::values::rdb::downgrade::downgrade_payload;
 
 const LIBRARY: &[u8] = b"{script}library:";
 /// Time limit for loading a client's library, as in Redis.
@@ -412,7 +412,7 @@ fn library_key(name: &str) -> Vec<u8> {
 
 /// Returns the code of each stored library, sorted by name.
 pub(crate) fn library_codes(view: View<'_>, db: Db) -> Vec<Arc<[u8]>> {
-    library_names(view, db).iter().filter_map(|name| system::read(view, db, name)).collect()
+    library_names(view, db).iter().filter_map(|name| system_records::read(view, db, name)).collect()
 }
 
 fn library_names(view: View<'_>, db: Db) -> Vec<Vec<u8>> {

@@ -20,7 +20,7 @@ use super::{Outcome, ScriptCommandError};
 use crate::base::failure::Fatal;
 use crate::dry_run::{DryRun, ScriptEnv};
 use crate::keyspace::admission::MemoryGauge;
-use crate::keyspace::system::read;
+use crate::keyspace::system_records::read;
 use crate::script::{Script, Sha};
 
 /// Maximum number of cached EVAL scripts.
@@ -313,7 +313,7 @@ pub(super) fn for_each(view: View<'_>, db: Db, look: &mut dyn FnMut(&[u8], u64))
     };
     // The scrubber reports any corruption.
     let _ = match db {
-        Db::STAGE => crate::keyspace::system::scan_skipping_large_slots(&view, &mut visit),
+        Db::STAGE => crate::keyspace::system_records::scan_skipping_large_slots(&view, &mut visit),
         db => view.scan(db, 0, &mut visit).map(drop),
     };
 }

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 
 use mlua::{Lua, Table, Value};
 
+use super::super::errors::fail;
 use super::super::native::Call;
 use super::super::number::scan;
-use super::super::thrown::fail;
 use super::{MAX_DEPTH, Settings};
 
 pub(super) fn decode(call: &Call<'_>, mark: &Table, settings: Settings) -> mlua::Result<Value> {

@@ -2,9 +2,9 @@
 
 use mlua::{LuaString, Table, Value};
 
+use super::super::errors::fail;
 use super::super::native::{Call, double, type_name};
 use super::super::number::push_general;
-use super::super::thrown::fail;
 use super::{InvalidNumbers, MAX_DEPTH, Settings};
 
 pub(super) fn encode(call: &Call<'_>, mark: &Table, settings: Settings) -> mlua::Result<LuaString> {

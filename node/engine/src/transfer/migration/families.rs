@@ -19,7 +19,7 @@ use crate::commands::databases::internal::DatabaseChange;
 use crate::commands::databases::names::NamesChange;
 use crate::keyspace::member_numbers::MemberNumbers;
 use crate::keyspace::names::Directory;
-use crate::keyspace::units::databases_in;
+use crate::keyspace::ownership::databases_in;
 
 /// A sink that forwards operations in order.
 pub trait MigrationSink {

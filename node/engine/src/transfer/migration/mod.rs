@@ -16,8 +16,8 @@ use cairn_store::{Change, Db, Record, StoreError, Type, View};
 
 use crate::base::failure::Failure;
 use crate::commands::artifacts::ArtifactStep;
-use crate::values::dumped::RdbValue;
 use crate::values::rdb::{Crc64, payload};
+use crate::values::rdb_value::RdbValue;
 use crate::values::typed::RdbChunk;
 
 /// Sends the changes in these units since `before`, or everything. Databases that migrate whole

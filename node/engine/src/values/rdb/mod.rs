@@ -17,6 +17,7 @@
 
 mod cbor;
 mod crc64;
+pub mod downgrade;
 pub(crate) mod entries;
 pub mod fields;
 mod file;
@@ -25,7 +26,6 @@ mod intset;
 mod listpack;
 mod lzf;
 pub mod modules;
-pub mod newer;
 mod normalize;
 pub mod payload;
 mod read;
@@ -41,6 +41,7 @@ mod zipmap;
 pub(crate) mod tests;
 
 pub use crc64::Crc64;
+pub use downgrade as newer;
 pub use file::{FileError, FileKey, FileReader, FileValue, FileWriter, Item, LIBRARY};
 pub use read::{Part, PartVisitor, read_value};
 pub use stream::{EntriesRead, EntryId, StreamPart};

@@ -136,8 +136,8 @@ mod tests {
     use super::*;
     use crate::base::seed::SeededRng;
     use crate::commands::test::TestEngine;
+    use crate::values::rdb::downgrade::{downgrade_payload, is_newer};
     use crate::values::rdb::listpack::{BackLength, Builder};
-    use crate::values::rdb::newer::{downgrade_payload, is_newer};
     use crate::values::rdb::payload;
     use crate::values::rdb::tests::mutated;
 

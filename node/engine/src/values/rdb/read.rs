@@ -4,7 +4,7 @@ use cairn_protocol::number::parse_f64;
 
 use super::strings::{byte, bytes};
 use super::{
-    Entry, RdbError, Source, StreamPart, array, fields, intset, listpack, modules, newer,
+    Entry, RdbError, Source, StreamPart, array, downgrade, fields, intset, listpack, modules,
     read_length, read_string, stream, ziplist, zipmap,
 };
 use crate::values::module::ModuleType;
@@ -60,7 +60,7 @@ pub fn read_value<E: From<RdbError>>(
     match kind {
         0 => each(Part::String(read_string(source, &mut scratch)?))?,
         1..=5 => read_plain(kind, source, &mut each)?,
-        newer::ARRAY => return Err(RdbError::Unknown("an array").into()),
+        downgrade::ARRAY => return Err(RdbError::Unknown("an array").into()),
         modules::KIND => modules::read(source, &mut each)?,
         6 => return Err(RdbError::Unknown("a module's type").into()),
         9..=13 | 16 | 17 | 20 => read_compact(kind, read_string(source, &mut scratch)?, &mut each)?,

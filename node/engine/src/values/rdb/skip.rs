@@ -1,7 +1,7 @@
 //! Skips over RDB values without decoding them.
 
 use super::strings::{byte, bytes};
-use super::{RdbError, Source, newer, read_length, skip_string};
+use super::{RdbError, Source, downgrade, read_length, skip_string};
 
 /// Size of a raw stream entry ID.
 const ID_BYTES: u64 = 16;
@@ -14,11 +14,11 @@ const TIME_BYTES: u64 = 8;
 /// [`RdbError`] for an unknown type or a truncated value.
 pub fn skip_value(kind: u8, is_valkey: bool, source: &mut impl Source) -> Result<(), RdbError> {
     match kind {
-        newer::VALKEY_HASH if is_valkey => skip_counted(source, |source| {
+        downgrade::VALKEY_HASH if is_valkey => skip_counted(source, |source| {
             skip_strings(source, 2)?;
             skip(source, TIME_BYTES)
         }),
-        newer::ARRAY => newer::skip_array(source),
+        downgrade::ARRAY => downgrade::skip_array(source),
         0 | 9..=13 | 16 | 17 | 20 | 23 => skip_string(source),
         1 | 2 | 14 => skip_counted(source, |source| skip_string(source)),
         4 => skip_counted(source, |source| skip_strings(source, 2)),
@@ -38,9 +38,9 @@ pub fn skip_value(kind: u8, is_valkey: bool, source: &mut impl Source) -> Result
             skip_string(source)
         }),
         15 | 19 | 21 => skip_stream(kind, source),
-        newer::STREAM_WITH_PRODUCERS | newer::STREAM_WITH_NACKS => {
+        downgrade::STREAM_WITH_PRODUCERS | downgrade::STREAM_WITH_NACKS => {
             skip_stream(kind, source)?;
-            newer::skip_producers(source)
+            downgrade::skip_producers(source)
         }
         // Hashes with field TTLs: the earliest expiry time (type 24 only), then one per field.
         22 | 24 => {
@@ -75,7 +75,7 @@ fn skip_stream(kind: u8, source: &mut impl Source) -> Result<(), RdbError> {
             skip_counted(source, |source| skip(source, ID_BYTES))
         })?;
         match kind {
-            newer::STREAM_WITH_NACKS => skip_counted(source, |source| skip(source, ID_BYTES)),
+            downgrade::STREAM_WITH_NACKS => skip_counted(source, |source| skip(source, ID_BYTES)),
             _ => Ok(()),
         }
     })

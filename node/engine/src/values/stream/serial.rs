@@ -9,7 +9,7 @@ use super::producers::Producers;
 use super::{Progress, Stream, StreamEdit, StreamMeta, entry};
 use crate::base::failure::{Failure, Outcome};
 use crate::values::members::EditError;
-use crate::values::rdb::newer::{PLACEHOLDER_CONSUMER, STREAM_WITH_NACKS};
+use crate::values::rdb::downgrade::{PLACEHOLDER_CONSUMER, STREAM_WITH_NACKS};
 use crate::values::rdb::stream::{NodeWriter, encode_raw_id};
 use crate::values::rdb::{EntriesRead, EntryId, RdbError, StreamPart, Target, write};
 

@@ -14,7 +14,7 @@
 //! ```
 
 use cairn_store::Result;
-use cairn_store::signs::{self, LANES, Row, Terms};
+use cairn_store::binary_dot_product::{self, LANES, Row, Terms};
 
 use super::point::{dot, squared_distance, sum};
 use super::{Member, corrupt_vector_index};
@@ -184,7 +184,7 @@ impl<'p> Probe<'p> {
     /// Returns the estimated rank of each lane, minus `margin` times its scale.
     #[inline]
     pub(super) fn estimates(&self, block: &Block<'_>, of_centre: f32, margin: f32) -> [f32; LANES] {
-        let sums = signs::sums(block.rows, &self.terms);
+        let sums = binary_dot_product::sums(block.rows, &self.terms);
         let (lowest, step) = (2.0 * self.lowest + margin, 2.0 * self.step);
         let weight = if self.rank == Rank::Product { 0.0 } else { 1.0 };
         let mut ranks = [of_centre; LANES];

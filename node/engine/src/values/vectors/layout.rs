@@ -11,7 +11,7 @@
 //! Partition IDs are consecutive from 1, and all partitions have the same number of elements, so a
 //! reader computes their positions without comparing names.
 
-use cairn_store::signs::LANES;
+use cairn_store::binary_dot_product::LANES;
 use cairn_store::{Edit, LocatedElements, Result, Tree};
 
 use super::block::{Block, Code, Probe, Rank, block_bytes, scanned_bytes};

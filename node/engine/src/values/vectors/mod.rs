@@ -13,7 +13,7 @@
 
 mod block;
 mod check;
-mod halves;
+mod kmeans;
 mod layout;
 mod point;
 mod search;

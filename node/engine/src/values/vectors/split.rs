@@ -7,7 +7,7 @@
 use cairn_store::Result;
 
 use super::block::{Probe, Rank};
-use super::halves::{Halves, set_to_mean};
+use super::kmeans::{Halves, set_to_mean};
 use super::layout::Partition;
 use super::point::squared_distance;
 use super::write::Writer;

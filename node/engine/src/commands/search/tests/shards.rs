@@ -7,7 +7,7 @@ use cairn_protocol::slot_map::{Unit, UnitRange};
 use super::{run, words};
 use crate::base::seed::OpEnv;
 use crate::commands::test::TestEngine;
-use crate::keyspace::units::{UnitsChange, encode_units};
+use crate::keyspace::ownership::{UnitsChange, encode_units};
 use crate::search::distributed::{DistributedSearch, SearchProgress};
 
 const RUNS: [(u16, u16); 3] = [(0, 4999), (5000, 10_999), (11_000, 16_383)];

@@ -21,7 +21,7 @@ use super::modules::{self, AuxData, ModuleId};
 use super::skip::{skip_module, skip_value};
 use super::strings::{byte, bytes};
 use super::templates::{self, Templates};
-use super::{Crc64, RdbError, Source, array, newer, payload, read_length, read_string, write};
+use super::{Crc64, RdbError, Source, array, downgrade, payload, read_length, read_string, write};
 
 #[cfg(test)]
 mod tests;
@@ -188,7 +188,7 @@ impl<S: Source> FileReader<S> {
             return refused("it is shorter than any RDB file".to_owned(), true);
         };
         let is_valkey = head == VALKEY;
-        let newest = u32::from(newer::REDIS_MAX);
+        let newest = u32::from(downgrade::REDIS_MAX);
         let digits = std::str::from_utf8(&head[MAGIC.len()..]).ok();
         let version =
             if is_valkey { Some(newest) } else { digits.and_then(|text| text.parse().ok()) };
@@ -413,7 +413,9 @@ fn read_file_value<S: Source>(
                 return Ok(if len > VALUE_BYTES_MAX as u64 {
                     FileValue::TooLong(len)
                 } else {
-                    seal_value(newer::downgrade_value(kind, is_valkey, &kept[1..])?.unwrap_or(kept))
+                    seal_value(
+                        downgrade::downgrade_value(kind, is_valkey, &kept[1..])?.unwrap_or(kept),
+                    )
                 });
             }
             if !module.is_json() {
@@ -428,9 +430,9 @@ fn read_file_value<S: Source>(
             let (kept, len) = source.kept.take().unwrap_or_default();
             match skipped {
                 Ok(()) if len > VALUE_BYTES_MAX as u64 => Ok(FileValue::TooLong(len)),
-                Ok(()) if kind == newer::ARRAY => Ok(FileValue::Array),
+                Ok(()) if kind == downgrade::ARRAY => Ok(FileValue::Array),
                 Ok(()) => {
-                    let known = newer::downgrade_value(kind, is_valkey, &kept[1..])?;
+                    let known = downgrade::downgrade_value(kind, is_valkey, &kept[1..])?;
                     Ok(FileValue::Payload(payload::seal(known.unwrap_or(kept), payload::VERSION)))
                 }
                 Err(refused) if source.has_ended => Err(refused.into()),

@@ -18,7 +18,7 @@ use cairn_protocol::slot::{SLOTS, hash_tag, slot_of};
 use cairn_protocol::slot_map::{Unit, UnitRange};
 use cairn_store::{Db, Record, StoreError, View, cursor_at};
 
-use crate::keyspace::system::UNITS;
+use crate::keyspace::system_records::UNITS;
 
 /// Encoded size of a range: first unit, last unit, state, and the state's argument.
 const RUN_BYTES: usize = 13;

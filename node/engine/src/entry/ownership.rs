@@ -17,11 +17,11 @@ use crate::entry::engine::Engine;
 use crate::keyspace::SYSTEM_RECORD_META;
 use crate::keyspace::admission::AdmissionDecision;
 use crate::keyspace::names;
-use crate::keyspace::shard_map::read_shard_map;
-use crate::keyspace::system::{SHARD_MAP, UNITS};
-use crate::keyspace::units::{
+use crate::keyspace::ownership::{
     UnitState, Units, UnitsChange, cross_shard_error, databases_in, owns_database,
 };
+use crate::keyspace::shard_map::read_shard_map;
+use crate::keyspace::system_records::{SHARD_MAP, UNITS};
 
 /// Whether this is a tenant's scripting command. Only the tenant's shard stores its scripts.
 #[inline]
@@ -363,7 +363,7 @@ mod tests {
     use super::*;
     use crate::commands::test::TestEngine;
     use crate::encode_exec;
-    use crate::keyspace::units::{encode_put, encode_units};
+    use crate::keyspace::ownership::{encode_put, encode_units};
 
     const ELSEWHERE: &str = "-ELSEWHERE another shard has this key";
 

@@ -3,7 +3,7 @@
 use cairn_store::{Record, Tree, Value, View};
 
 use super::module::vector_set::VectorSet;
-use super::rdb::{Target, fields, graph, newer, payload, write};
+use super::rdb::{Target, downgrade, fields, graph, payload, write};
 use super::stream::serial::{self, SerializedStream};
 use super::typed::{ChunkVisitor, RdbChunk, TypedValue, string};
 use crate::base::failure::Outcome;
@@ -32,7 +32,7 @@ impl<'a> RdbValue<'a> {
     pub(crate) fn version(&self) -> u16 {
         match self.kind() {
             fields::KIND => fields::VERSION,
-            newer::STREAM_WITH_NACKS => newer::NACK_VERSION,
+            downgrade::STREAM_WITH_NACKS => downgrade::NACK_VERSION,
             _ => payload::VERSION,
         }
     }
