@@ -15,7 +15,7 @@ pub mod database_name;
 pub mod error;
 pub mod fence;
 pub mod fuel;
-#[doc(hidden)]
+#[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
 pub mod glob;
 pub mod ids;

@@ -66,18 +66,32 @@ fn crates_import_downwards() {
     }
 }
 
+/// Returns each package that `cargo tree` lists with `options`, as `package:feature,feature`.
+fn libraries(options: &str) -> BTreeSet<String> {
+    let words = format!("tree --offline --prefix none --format {{p}}:{{f}} {options}");
+    let mut cargo = Command::new(env!("CARGO"));
+    let tree = cargo.args(words.split(' ')).current_dir(root()).output().expect("cargo runs");
+    assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
+    let tree = String::from_utf8_lossy(&tree.stdout).replace(" (*)", "");
+    tree.lines().map(str::to_owned).collect()
+}
+
+/// `cargo build` unifies the features of all members, so none of them may enable `testing`, except
+/// through a dev-dependency.
+#[test]
+fn the_product_is_built_without_test_doubles() {
+    let with_testing = |options: &str| -> Vec<String> {
+        let has_testing = |line: &String| line.split([':', ',']).any(|it| it == "testing");
+        libraries(options).into_iter().filter(has_testing).collect()
+    };
+    assert_eq!(with_testing("--workspace --edges no-dev"), [""; 0]);
+    assert!(!with_testing("--workspace").is_empty(), "the feature has been renamed");
+}
+
 /// If the features differed, the short command in `docs/internals/testing.md` would spend minutes
 /// recompiling dependencies.
 #[test]
 fn tests_of_the_engine_alone_use_the_libraries_of_the_workspace() {
-    let libraries = |packages: &str| {
-        let words = format!("tree --offline --prefix none --format {{p}}:{{f}} {packages}");
-        let mut cargo = Command::new(env!("CARGO"));
-        let tree = cargo.args(words.split(' ')).current_dir(root()).output().expect("cargo runs");
-        assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
-        let tree = String::from_utf8_lossy(&tree.stdout).replace(" (*)", "");
-        tree.lines().map(str::to_owned).collect::<BTreeSet<_>>()
-    };
     let again = &libraries("-p cairn-engine -p cairn-tests") - &libraries("--workspace");
     assert!(again.is_empty(), "tests/Cargo.toml must ask for more features of {again:#?}");
 }

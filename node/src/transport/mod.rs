@@ -2,7 +2,7 @@
 //! been executed.
 //!
 //! Higher layers use [`Transport`]. [`quic`] is the production implementation, authenticated by
-//! [`tls`]. [`mem`] is an in-process, externally driven one for tests and simulation. The transport
+//! [`tls`]. `mem` is an in-process, externally driven one for tests and simulation. The transport
 //! does not interpret calls: `cluster` provides a [`Handler`] for incoming ones.
 //!
 //! Every implementation guarantees:
@@ -17,6 +17,7 @@
 //!
 //! Depends on `ops` and the protocol, never on `raft` or higher layers.
 
+#[cfg(any(test, feature = "testing"))]
 pub mod mem;
 mod pem;
 pub mod quic;

@@ -26,6 +26,7 @@ pub mod databases;
 pub mod error;
 #[cfg(test)]
 mod flush_counts;
+#[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
 pub mod hash;
 pub mod heap;

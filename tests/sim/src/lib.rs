@@ -10,6 +10,7 @@
 //!
 //! All other tests and benches that link the server are in this crate too, so that editing the
 //! server does not rebuild `cairn-tests`.
+#![cfg(feature = "testing")]
 #![forbid(unsafe_code)]
 
 pub mod bugs;

@@ -12,7 +12,7 @@
 //! * [`inherited`]: syncing what recovery found.
 //! * [`salvage`]: recovering entries from a corrupt log.
 //! * [`medium`]: file access.
-//! * [`crash_disk`]: a simulated disk for tests.
+//! * `crash_disk`: a simulated disk, with the feature `testing`.
 //!
 //! # Structure
 //! Entries, votes, truncations and purges of all shards form one chain of records, in call order.
@@ -24,6 +24,7 @@
 //! checksums and file writes run outside both. [`immediate`] describes the copies made under the
 //! lock.
 
+#[cfg(any(test, feature = "testing"))]
 pub mod crash_disk;
 mod error;
 mod immediate;

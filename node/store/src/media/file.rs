@@ -80,7 +80,7 @@ impl FileMedia {
     ///
     /// # Errors
     /// As [`FileMedia::open`].
-    #[doc(hidden)]
+    #[cfg(any(test, feature = "testing"))]
     pub fn open_as_dax(path: &Path, capacity_bytes: u64) -> Result<Option<FileMedia>> {
         let Some(write_back) = WriteBack::of_this_cpu() else { return Ok(None) };
         let (file, kind) = (open_rw(path)?, FileKind::Dax(write_back));

@@ -1,6 +1,8 @@
-//! An in-process buffer without durability, for data structure tests.
+//! An in-process buffer without durability, for tests and for the empty pool of a stopped replica.
 
-use super::{Media, Medium, Pages};
+#[cfg(any(test, feature = "testing"))]
+use super::Pages;
+use super::{Media, Medium};
 use crate::error::{Result, StoreError};
 use std::alloc::{GlobalAlloc, Layout, System, handle_alloc_error};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,7 +35,7 @@ impl HeapMedia {
         let capacity = capacity_bytes.max(PAGE as u64);
         // With a larger alignment the allocator would zero every page explicitly.
         let layout = Layout::from_size_align((capacity as usize + PAGE).max(MIN_ALLOC_BYTES), 8);
-        let layout = layout.expect("capacity of a test heap");
+        let layout = layout.expect("the capacity fits in the address space");
         // Bypass the global allocator: a counting one would also write the zeros.
         // SAFETY: the layout has a non-zero size.
         let allocated = unsafe { System.alloc_zeroed(layout) };
@@ -44,7 +46,10 @@ impl HeapMedia {
         let base = unsafe { allocated.add(allocated.align_offset(PAGE)) };
         HeapMedia { base, capacity, allocated, layout, len: AtomicU64::new(0) }
     }
+}
 
+#[cfg(any(test, feature = "testing"))]
+impl HeapMedia {
     /// Creates a buffer that contains `bytes` and can grow to `capacity_bytes`.
     pub fn with_bytes(bytes: &[u8], capacity_bytes: u64) -> HeapMedia {
         HeapMedia::with_pages(&Pages::of(bytes), capacity_bytes)

@@ -6,7 +6,8 @@
 //!
 //! * [`FileMedia`]: regular files.
 //! * [`DeviceMedia`]: DAX devices.
-//! * [`HeapMedia`], [`CrashMedia`]: for tests.
+//! * [`HeapMedia`]: process memory.
+//! * `CrashMedia`: simulated crashes, with the feature `testing`.
 //! * `map`: address reservations and mappings.
 //! * `cache_lines`: cache-line write-back.
 //! * `streaming`: non-temporal copies.
@@ -14,6 +15,7 @@
 //! * [`PageCache`]: page residency of a file on disk.
 
 pub(crate) mod cache_lines;
+#[cfg(any(test, feature = "testing"))]
 mod crash;
 mod device;
 mod file;
@@ -25,9 +27,11 @@ mod residency;
 mod sigbus;
 pub(crate) mod streaming;
 mod syscalls;
+#[cfg(any(test, feature = "testing"))]
 mod trace;
 mod writers;
 
+#[cfg(any(test, feature = "testing"))]
 pub use crash::{CrashMedia, Granularity, Image};
 pub use device::{DeviceMedia, device_bytes, is_device};
 pub use file::FileMedia;
@@ -39,11 +43,16 @@ pub use residency::{hold_in_cache, is_cached};
 pub use sigbus::EXIT_CODE as MEDIUM_FAILED_EXIT_CODE;
 pub(crate) use syscalls::exists;
 pub use syscalls::{allocate, try_lock, uninterrupted};
-pub use trace::{Event, Pages, Persist, Replay, Site, SkippedSite, Trace};
+#[cfg(any(test, feature = "testing"))]
+pub use trace::{Event, Pages, Persist, Replay, SkippedSite, Trace};
 pub use writers::has_writers;
 
 use crate::error::{Result, StoreError};
+use std::panic::Location;
 use std::path::Path;
+
+/// The call site of a flush or fence.
+pub type Site = &'static Location<'static>;
 
 /// Detects the kind of storage under `dir`.
 ///
@@ -77,7 +86,7 @@ pub enum Medium {
     Tmpfs,
     /// A page-cached file: durable once synced.
     File,
-    /// Process memory, for tests.
+    /// Process memory.
     Heap,
     /// Process memory with crash simulation, for tests.
     Crash,

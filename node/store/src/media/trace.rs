@@ -3,13 +3,9 @@
 //! The code under test runs once, on a recording [`super::CrashMedia`]. The images at every point
 //! are derived from the trace, optionally without the flushes or fences of one call site.
 
-use super::Granularity;
+use super::{Granularity, Site};
 use std::collections::BTreeMap;
-use std::panic::Location;
 use std::sync::Arc;
-
-/// The call site of a flush or fence.
-pub type Site = &'static Location<'static>;
 
 const PAGE: usize = 4096;
 /// Cache line size in bytes: the granularity at which stores are recorded.
