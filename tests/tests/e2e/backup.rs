@@ -134,7 +134,8 @@ fn corrupt_truncated_or_oversized_backups_are_not_restored() {
     let dir = scratch.path().join("there");
     let mut damaged = whole.clone();
     damaged[whole.len() / 2] ^= 1;
-    for (bytes, said) in [(&whole[..whole.len() - 1], "cut short"), (&damaged[..], "is damaged")] {
+    for (bytes, said) in [(&whole[..whole.len() - 1], "is truncated"), (&damaged[..], "is damaged")]
+    {
         assert_no_node(bytes, said, &dir);
     }
     // Use environment variables, as an image without a shell does.

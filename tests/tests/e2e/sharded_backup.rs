@@ -181,7 +181,7 @@ fn a_corrupt_or_truncated_sharded_backup_is_not_restored() {
         let at = whole.len() / 8 * part;
         let mut damaged = whole.clone();
         damaged[at] ^= 1;
-        for (bytes, said) in [(&whole[..at], "cut short"), (&damaged[..], "is damaged")] {
+        for (bytes, said) in [(&whole[..at], "is truncated"), (&damaged[..], "is damaged")] {
             assert_no_node(bytes, said, &dir);
         }
     }

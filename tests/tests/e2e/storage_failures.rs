@@ -70,9 +70,12 @@ fn a_pool_cut_under_a_running_node_stops_it_with_file_and_offset() {
         assert!(read_until_it_breaks(&mut conn), "all is there, but half of the pool is gone");
         let name = pool.display().to_string();
         let len = (whole / 2).to_string();
-        let options = ended_saying(node, &[&name, "at byte", "was cut to", &len, "restore"]);
+        let options = ended_saying(node, &[&name, "at byte", "was truncated to", &len, "restore"]);
         let refusal = options.try_start().expect_err("a pool that is cut short");
-        assert!(refusal.text.contains("cut short") && refusal.text.contains(&name), "{refusal:?}");
+        assert!(
+            refusal.text.contains("is truncated") && refusal.text.contains(&name),
+            "{refusal:?}"
+        );
     }
 }
 
@@ -106,7 +109,7 @@ fn a_log_cut_under_a_running_node_stops_it_with_file_and_offset() {
     let mut conn = node.connect();
     assert!(conn.call(&["SET", "one", "more"]).is_err(), "a write into what is gone is answered");
     let name = segment.display().to_string();
-    let options = ended_saying(node, &[&name, "at byte", "was cut to 4096 bytes"]);
+    let options = ended_saying(node, &[&name, "at byte", "was truncated to 4096 bytes"]);
     let refusal = options.try_start().expect_err("a log that is cut short");
     assert!(refusal.text.contains(&name), "{refusal:?}");
 }

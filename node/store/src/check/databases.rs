@@ -45,12 +45,12 @@ impl Checker<'_> {
         self.report.shape.totals = self.store.view().totals();
         for (is_wrong, what) in [
             (sums.totals != self.report.shape.totals.to_words(), "sums"),
-            (sums.due != due, "times at which databases are due"),
-            (sums.children.values().any(|left| *left != (0, 0)), "children of a fork"),
-            (sums.relatives.values().any(|left| *left != (0, 0)), "relatives of a database"),
+            (sums.due != due, "due times"),
+            (sums.children.values().any(|left| *left != (0, 0)), "fork children"),
+            (sums.relatives.values().any(|left| *left != (0, 0)), "family members"),
         ] {
             if is_wrong {
-                self.report.problem(format!("the table of databases has wrong {what}"));
+                self.report.problem(format!("the database table has incorrect {what}"));
             }
         }
         Ok(())
@@ -80,7 +80,7 @@ impl Checker<'_> {
         }
         let db = Db(word(state::NUMBER)?);
         if !cairn_protocol::database::exists(db.0) || table_key(db) != place {
-            return Err(StoreError::corrupt("a database in the place of another", at));
+            return Err(StoreError::corrupt("a database stored under the wrong number", at));
         }
         self.count_database(db, sums)?;
         sums.due += u64::from(word(state::DUE_MS)? != 0);
@@ -133,7 +133,7 @@ impl Checker<'_> {
     pub(super) fn inherit(&mut self, at: Offset) -> Result<()> {
         let (slab, word, bit) = self.locate_bit(at)?;
         match slab.reached[word] & bit {
-            0 => Err(StoreError::corrupt("a block of a database that no fork holds", at)),
+            0 => Err(StoreError::corrupt("a database block that belongs to no fork", at)),
             _ => Ok(()),
         }
     }

@@ -288,7 +288,7 @@ impl<'a> Checker<'a> {
         let bytes = Alloc::block_bytes(len);
         let slab = self.slab(number)?;
         if slab.marked.is_empty() || CLASS_BYTES[slab.class as usize] as usize != bytes {
-            return Err(StoreError::corrupt("a block in a slab of another class", at));
+            return Err(StoreError::corrupt("a block in a slab of the wrong size class", at));
         }
         let index = within as usize / bytes;
         let (word, bit) = (index / 64, 1u64 << (index % 64));
@@ -296,7 +296,7 @@ impl<'a> Checker<'a> {
             return Err(StoreError::corrupt("a live block that is marked free", at));
         }
         if slab.reached[word] & bit != 0 {
-            return Err(StoreError::corrupt("a block that two places point to", at));
+            return Err(StoreError::corrupt("a block that is referenced twice", at));
         }
         slab.reached[word] |= bit;
         self.report.blocks += 1;
@@ -389,13 +389,13 @@ impl<'a> Checker<'a> {
         }
         for (name, word, counted) in [
             ("keys", root::KEYS, counted.keys),
-            ("keys with a deadline", root::EXPIRES, counted.deadlines),
+            ("keys with a TTL", root::EXPIRES, counted.deadlines),
             ("bytes", root::BYTES, counted.bytes),
         ] {
             let flag = if word == root::EXPIRES { root::UNLISTED } else { 0 };
             let kept = self.word(at, row + word)? & !flag;
             if kept != counted {
-                self.report.problem(format!("{db} says {kept} {name} and has {counted}"));
+                self.report.problem(format!("{db} records {kept} {name} but has {counted}"));
             }
         }
         let [deadlines, expiring] = self.expiry_tree(self.word(at, row + root::EXPIRY)?)?;
@@ -407,20 +407,19 @@ impl<'a> Checker<'a> {
             });
             if deadlines + unlisted != counted.deadlines {
                 self.report.problem(format!(
-                    "the expiry tree of {db} has {deadlines} deadlines and its nodes {unlisted}, its keys {}",
+                    "the expiry tree of {db} has {deadlines} entries and its trie {unlisted}, but {} keys have a TTL",
                     counted.deadlines
                 ));
             }
         } else if deadlines + counted.misdated > 0 {
             self.report.problem(format!(
-                "{} nodes of {db} do not name their earliest deadline, and {deadlines} are left in its expiry tree",
+                "{} nodes of {db} have an incorrect earliest expiry time, and {deadlines} entries remain in its expiry tree",
                 counted.misdated
             ));
         }
         if expiring != counted.expiring {
             self.report.problem(format!(
-                "the expiry tree of {db} has {expiring} hashes with expiring fields, its \
-                 keys {}",
+                "the expiry tree of {db} has {expiring} hashes with field TTLs, but {} exist",
                 counted.expiring
             ));
         }
@@ -490,7 +489,7 @@ impl<'a> Checker<'a> {
         let Some(node) = trie::node(&mem, pointer)? else { return Ok(()) };
         self.reach(node.at, node.len)?;
         if spot.depth > trie::HASH_BITS as usize {
-            return Err(StoreError::corrupt("a trie deeper than any can be", node.at));
+            return Err(StoreError::corrupt("a trie that exceeds the maximum depth", node.at));
         }
         if !spot.is_nested && !node.entries.is_empty() {
             self.report.shape.leaf(node.entries.len(), spot.depth);
@@ -549,7 +548,7 @@ impl<'a> Checker<'a> {
         self.chunks(record.key_tree())?;
         let hash_key = self.store.hash_key;
         if siphash13(&hash_key, &record.key()?) != record.key_hash(&hash_key) {
-            return Err(StoreError::corrupt("a long key with another one's hash", record.at));
+            return Err(StoreError::corrupt("a large key with an incorrect hash", record.at));
         }
         Ok(())
     }
@@ -560,7 +559,7 @@ impl<'a> Checker<'a> {
             let sum = self.list(roots.tree)?;
             if (sum.count, LIST_BYTES + list::content_bytes(sum)) != (roots.len, roots.bytes) {
                 return Err(StoreError::corrupt(
-                    "a list that counts its elements wrong",
+                    "a list with an incorrect element count",
                     record.at,
                 ));
             }
@@ -581,7 +580,10 @@ impl<'a> Checker<'a> {
             let ranks =
                 order::check(&mem, roots.order, &mut |node| self.reach(node, btree::NODE_LEN))?;
             if ranks != members.keys {
-                return Err(StoreError::corrupt("a sorted set that ranks too few", record.at));
+                return Err(StoreError::corrupt(
+                    "a sorted set whose score index and member count disagree",
+                    record.at,
+                ));
             }
         }
         let mut bytes = members.bytes + members.keys * entry_bytes;
@@ -589,7 +591,7 @@ impl<'a> Checker<'a> {
             let [deadlines, _] = self.expiry_tree(roots.order)?;
             if deadlines != members.deadlines {
                 return Err(StoreError::corrupt(
-                    "a hash that knows other deadlines than its fields",
+                    "a hash whose expiry index and field TTLs disagree",
                     record.at,
                 ));
             }
@@ -597,7 +599,7 @@ impl<'a> Checker<'a> {
         }
         if (members.keys, bytes) != (roots.len, roots.bytes) {
             return Err(StoreError::corrupt(
-                "a collection that counts its members wrong",
+                "a collection with an incorrect member count",
                 record.at,
             ));
         }
@@ -610,7 +612,7 @@ impl<'a> Checker<'a> {
         let mem = self.mem();
         let counted = (roots.bytes, record.stream_fields(&mem)?[0]);
         if (entries.count, stream_accounted_bytes(entries, beside)) != (roots.len, counted) {
-            return Err(StoreError::corrupt("a stream that counts its entries wrong", record.at));
+            return Err(StoreError::corrupt("a stream with an incorrect entry count", record.at));
         }
         match names_are_sorted(&mem, roots.order)? {
             true => Ok(()),
@@ -638,7 +640,7 @@ impl<'a> Checker<'a> {
         list::each_blob(&mem, pointer, &mut |blob| self.long_value(blob))?;
         if chunk.sum_of(&mem, 0..chunk.sum.bytes as usize)? != chunk.sum {
             let at = pointer & OFFSET_MASK;
-            return Err(StoreError::corrupt("a chunk of a list that counts wrong", at));
+            return Err(StoreError::corrupt("a list chunk with an incorrect count", at));
         }
         Ok(chunk.sum)
     }
@@ -745,10 +747,10 @@ impl<'a> Checker<'a> {
     fn mark_retained(&mut self, at: Offset) -> Result<()> {
         let (slab, word, bit) = self.locate_bit(at)?;
         if slab.marked[word] & bit == 0 || slab.reached[word] & bit != 0 {
-            return Err(StoreError::corrupt("a kept block that is free, or live", at));
+            return Err(StoreError::corrupt("a retained block that is free or live", at));
         }
         if slab.kept[word] & bit != 0 {
-            return Err(StoreError::corrupt("a block that two lists keep", at));
+            return Err(StoreError::corrupt("a block that is retained twice", at));
         }
         slab.kept[word] |= bit;
         Ok(())
@@ -762,7 +764,7 @@ impl<'a> Checker<'a> {
             return Ok(false);
         }
         if slab.kept[word] & bit == 0 {
-            return Err(StoreError::corrupt("a block that a snapshot sees and nothing keeps", at));
+            return Err(StoreError::corrupt("a snapshot block that is not retained", at));
         }
         slab.seen[word] |= bit;
         self.report.blocks += 1;
@@ -792,7 +794,7 @@ impl<'a> Checker<'a> {
             .map(|(kept, seen)| (kept & !seen).count_ones())
             .sum();
         if unseen > 0 {
-            self.report.problem(format!("{unseen} blocks are kept that no snapshot sees"));
+            self.report.problem(format!("{unseen} retained blocks belong to no snapshot"));
         }
         Ok(())
     }

@@ -691,7 +691,7 @@ impl Store {
         let by_hash = ByHash { hash, hash_key: self.hash_key };
         let place = trie::upsert(&mut self.heap, root, hash, &by_hash)?;
         let Some(old) = place.old else {
-            return Err(StoreError::corrupt("a key that went while it was moved", root.at));
+            return Err(StoreError::corrupt("a key that disappeared during compaction", root.at));
         };
         let len = Record::read(&self.heap.mem, old)?.len();
         let at = self.heap.own(old, len)?;
@@ -704,7 +704,10 @@ impl Store {
         let by_hash = ByHash { hash, hash_key: self.hash_key };
         let place = trie::upsert(&mut self.heap, members, hash, &by_hash)?;
         let Some(old) = place.old else {
-            return Err(StoreError::corrupt("a member that went while it was moved", members.at));
+            return Err(StoreError::corrupt(
+                "a member that disappeared during compaction",
+                members.at,
+            ));
         };
         if self.heap.is_mutable_in_place(old)? {
             return Ok(old);
@@ -798,5 +801,5 @@ fn own_element(heap: &mut Heap, cell: Cell, within: u64) -> Result<Offset> {
         }
         Ok(())
     })?;
-    found.ok_or_else(|| StoreError::corrupt("an element that went while it was moved", at))
+    found.ok_or_else(|| StoreError::corrupt("an element that disappeared during compaction", at))
 }

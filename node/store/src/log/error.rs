@@ -102,38 +102,41 @@ impl fmt::Display for LogError {
                 write!(f, "log: {doing} {file} at offset {offset}: {message}; ")?;
                 f.write_str(match kind {
                     io::ErrorKind::StorageFull => {
-                        "free space there, and start the node again if it has ended"
+                        "free space there, and restart the node if it has exited"
                     }
                     io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
-                        "make the directory writable for the node and start it again"
+                        "make the directory writable for the node and restart it"
                     }
-                    _ => "check the disk, then start the node again",
+                    _ => "check the disk, then restart the node",
                 })
             }
             Self::Damaged { file, offset, what } => write!(
                 f,
-                "log: {file} is damaged at offset {offset}: {what}; nothing was changed. A member of \
-                 a cluster joins again with an empty --dir, and the others fill it; for a lone node \
-                 restore the whole --dir from a backup, or have `cairn repair` show what can be kept, \
-                 and keep that"
+                "log: {file} is damaged at offset {offset}: {what}; nothing was changed. Rejoin a \
+                 cluster member with an empty --dir to resync it from its peers. For a standalone \
+                 node, restore the whole --dir from a backup, or run `cairn repair` to see what \
+                 can be salvaged"
             ),
             Self::Newer { file, found, known } => {
                 write!(f, "log: {file} has {found}, this build reads {known}: start a newer node")
             }
             Self::Foreign { file } => {
-                write!(f, "log: {file} belongs to another node: point --dir at this node's own")
+                write!(
+                    f,
+                    "log: {file} belongs to another node: point --dir at this node's directory"
+                )
             }
             Self::OutOfOrder { shard, index, expected } => {
                 write!(f, "log: entry {index} of shard {shard} is out of order: {expected}")
             }
             Self::TooLarge { what, len_bytes, max_bytes } => write!(
                 f,
-                "log: {what} of {len_bytes} bytes is over the limit of {max_bytes}: send it in pieces"
+                "log: {what} of {len_bytes} bytes is over the limit of {max_bytes}: split it"
             ),
             Self::NotHeld { shard, index } => {
                 write!(f, "log: entry {index} of shard {shard} is not in the log")
             }
-            Self::NotImmediate => f.write_str("log: this medium is durable only after a sync"),
+            Self::NotImmediate => f.write_str("log: this storage is durable only after a sync"),
             Self::Closed => f.write_str("log: closed"),
             Self::Options(what) => write!(f, "log: {what}"),
             Self::Stopped(why) => write!(f, "log: replay stopped: {why}"),

@@ -63,7 +63,7 @@ impl Tail {
         let mut bytes = vec![0; self.range.len()];
         file.read_at(at, &mut bytes).map_err(failed("reading"))?;
         if crc32fast::hash(&bytes) != self.crc {
-            let what = "what an earlier run wrote there, and could not sync, is gone";
+            let what = "data that an earlier run failed to sync has been lost";
             return Err(LogError::corrupt(path, at, what));
         }
         file.write_at(at, &bytes).map_err(failed("writing again"))?;

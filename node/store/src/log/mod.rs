@@ -271,7 +271,7 @@ impl Log {
         let dir = options.dir.join("log");
         let access = match options.kind {
             LogKind::Dax => {
-                let no = "no instruction of this processor writes cache lines back";
+                let no = "this CPU has no cache-line write-back instruction";
                 let write_back = WriteBack::of_this_cpu();
                 Access::Dax(write_back.ok_or(LogError::Options(no.into()))?, Sharing::Sync)
             }

@@ -158,7 +158,7 @@ fn candidates(medium: &Arc<dyn LogMedium>) -> Result<(Vec<Candidate>, u32)> {
             None => {
                 medium
                     .remove(&name)
-                    .map_err(|e| failed("removing a half opened segment in", &e))?;
+                    .map_err(|e| failed("removing a partially opened segment in", &e))?;
             }
         }
     }
@@ -170,7 +170,11 @@ fn candidates(medium: &Arc<dyn LogMedium>) -> Result<(Vec<Candidate>, u32)> {
         }
         if first.is_some_and(|h| h.segment_bytes != c.header.segment_bytes) {
             let at = layout::header::SEGMENT_BYTES as u64;
-            return Err(LogError::corrupt(&c.path, at, "its length is not that of the others"));
+            return Err(LogError::corrupt(
+                &c.path,
+                at,
+                "its size differs from that of the other segments",
+            ));
         }
     }
     Ok((found, next_number))
@@ -205,13 +209,16 @@ pub(crate) fn candidate(
         return Err(LogError::corrupt(&path, len.min(header.segment_bytes), what));
     }
     if !(layout::MIN_SEGMENT_BYTES..=layout::MAX_SEGMENT_BYTES).contains(&len) {
-        return Err(sound("impossible segment length", layout::header::SEGMENT_BYTES));
+        return Err(sound("invalid segment length", layout::header::SEGMENT_BYTES));
     }
     if header.file_number != number {
         return Err(sound("the file was renamed", layout::header::FILE_NUMBER));
     }
     if header.generation > 0 && header.prev_generation >= header.generation {
-        return Err(sound("it follows itself", layout::header::PREV_GENERATION));
+        return Err(sound(
+            "its predecessor is not an older segment",
+            layout::header::PREV_GENERATION,
+        ));
     }
     let file = SegmentFile { number, name: name.into(), file };
     Ok(Some(Candidate { file, path, header }))
@@ -258,7 +265,7 @@ fn newest(candidates: &[Candidate], window: &mut Window) -> Result<Option<Newest
     let mut before = scan_newest(before, Some(end), window)?;
     if before.records.is_empty() {
         let at = layout::HEADER_BYTES as u64;
-        return Err(LogError::corrupt(before.at.path, at, "the opening batch is not whole"));
+        return Err(LogError::corrupt(before.at.path, at, "the opening batch is incomplete"));
     }
     before.cut = Some(TornTail { file: top.path.clone(), offset: layout::HEADER_BYTES as u64 });
     Ok(Some(before))
@@ -396,14 +403,14 @@ impl Replay {
             let wrong =
                 |what: &str| LogError::corrupt(&at.path, u64::from(*offset), what.to_owned());
             if record.kind != kind::MARK {
-                return Err(wrong("a record among the marks that is none"));
+                return Err(wrong("an unexpected record among the shard marks"));
             }
             let payload = window.payload(at, *offset, record)?;
             if payload.is_empty() {
                 continue;
             }
             let Some(mark) = Replayed::from_mark(payload) else {
-                return Err(wrong("a mark that makes no sense"));
+                return Err(wrong("an invalid shard mark"));
             };
             let log = match known.remove(&record.shard) {
                 Some(log) if log.same_state(&mark) => log,
@@ -464,7 +471,11 @@ fn scan(
     let salt = salt(&at.header.uuid, at.header.generation);
     let limit = end.map_or(at.header.segment_bytes as u32, |(end, _)| end);
     if u64::from(limit) > at.header.segment_bytes {
-        return Err(LogError::corrupt(&at.path, u64::from(limit), "it should end beyond its end"));
+        return Err(LogError::corrupt(
+            &at.path,
+            u64::from(limit),
+            "its recorded end is beyond the end of the file",
+        ));
     }
     let mut scan =
         Scan { end: layout::HEADER_BYTES as u32, chain: at.header.prev_crc, leftovers: false };
@@ -522,7 +533,7 @@ fn read_batch(
         let bad = |what| Ok(Some(BadRecord { offset, what }));
         // The limit comes from another segment, and may be before the first record.
         if limit.saturating_sub(offset) < layout::RECORD_BYTES as u32 {
-            return bad("a record begins where none fits");
+            return bad("too few bytes remain for a record");
         }
         let bytes = window.get(at, offset, layout::RECORD_BYTES)?;
         let Some(record) = Record::decode(bytes, salt) else {
@@ -532,7 +543,7 @@ fn read_batch(
         let fits = batch_end <= limit && record.batch_end == batch_end;
         let left = u64::from(batch_end.saturating_sub(offset));
         if !fits || record.bytes() as u64 > left {
-            return bad("a record that does not fit its batch");
+            return bad("a record that does not match its batch's bounds");
         }
         if record.generation != at.header.generation || record.prev_crc != chain {
             return bad("a record that does not follow the one before it");
@@ -680,7 +691,7 @@ pub(crate) fn check_entry(
         return Err(wrong("the checksum of a record header is wrong"));
     };
     if record.shard != shard || record.index != index || record.payload_len != loc.len {
-        return Err(wrong("another record lies where the entry should"));
+        return Err(wrong("a different record is at the entry's offset"));
     }
     if crc32fast::hash(&bytes[layout::RECORD_BYTES..]) != record.payload_crc {
         return Err(wrong("the checksum of a payload is wrong"));

@@ -84,7 +84,7 @@ impl Replayed {
     fn moved(&mut self, id: LogId, loc: Loc) -> Option<String> {
         let index = id.index.0;
         if self.log.last.is_none_or(|last| last.index < id.index) {
-            return Some("a copy of an entry that never was".to_owned());
+            return Some("a copy of an entry that was never appended".to_owned());
         }
         if self.marked.contains(&index) {
             self.met.insert(index, loc);

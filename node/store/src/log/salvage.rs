@@ -156,7 +156,9 @@ impl Salvage {
     ) -> Result<T> {
         let at = &self.segments[*number];
         let payload = window.payload(at, *offset, record)?;
-        let gone = || LogError::corrupt(&at.path, u64::from(*offset), "it has changed meanwhile");
+        let gone = || {
+            LogError::corrupt(&at.path, u64::from(*offset), "the record changed during the repair")
+        };
         let kind = EntryKind::from_code(record.kind).ok_or_else(gone)?;
         if crc32fast::hash(payload) != record.payload_crc {
             return Err(gone());

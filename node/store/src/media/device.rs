@@ -49,7 +49,7 @@ pub fn device_bytes(path: &Path) -> Result<u64> {
 /// Reads the device's size and alignment, in bytes, from sysfs.
 fn geometry_of(path: &Path) -> Result<(u64, u64)> {
     let fail = |e| {
-        let doing = "asking sysfs for the size of the devdax device";
+        let doing = "querying sysfs for the size of the devdax device";
         StoreError::io(format!("{doing} {}", path.display()), e)
     };
     let found = std::fs::metadata(path).map_err(fail)?;
@@ -60,7 +60,7 @@ fn geometry_of(path: &Path) -> Result<(u64, u64)> {
 fn geometry(sysfs: &Path) -> io::Result<(u64, u64)> {
     let number = |name: &str| -> io::Result<u64> {
         let text = std::fs::read_to_string(sysfs.join(name))?;
-        text.trim().parse().map_err(|_| io::Error::other(format!("{name} is no number: {text}")))
+        text.trim().parse().map_err(|_| io::Error::other(format!("{name} is not a number: {text}")))
     };
     let bytes = number("size")?;
     let align = match number("align") {
@@ -68,7 +68,7 @@ fn geometry(sysfs: &Path) -> io::Result<(u64, u64)> {
         align => align?,
     };
     if bytes == 0 || !align.is_power_of_two() || align < PAGE {
-        return Err(io::Error::other(format!("{bytes} bytes aligned to {align} are of no use")));
+        return Err(io::Error::other(format!("unusable size {bytes} or alignment {align}")));
     }
     Ok((bytes / align * align, align))
 }
@@ -126,7 +126,10 @@ impl DeviceMedia {
     ) -> Result<DeviceMedia> {
         let fail = |doing: &str, e| StoreError::io(format!("{doing} {}", path.display()), e);
         let write_back = WriteBack::of_this_cpu().ok_or_else(|| {
-            fail("no instruction of this processor writes back", io::ErrorKind::Unsupported.into())
+            fail(
+                "this CPU has no cache-line write-back instruction",
+                io::ErrorKind::Unsupported.into(),
+            )
         })?;
         let map = Map::reserve(bytes as usize, align as usize)
             .and_then(|map| map.map(&file, 0, bytes, sharing).map(|()| map))
@@ -153,7 +156,7 @@ impl DeviceMedia {
             return Ok(true);
         }
         Err(self.refused(
-            "the device holds something that is no pool (if nothing on it is wanted, zero it with \
+            "the device holds data that is not a pool (to discard it, zero it with \
              `daxio --zero --output DEVICE` and start again)",
             SUPERBLOCK_AT[0],
         ))
@@ -173,7 +176,9 @@ impl DeviceMedia {
 
 fn lock(file: &File) -> io::Result<()> {
     try_lock(file).map_err(|refused| match refused {
-        TryLockError::WouldBlock => io::Error::other("another process uses it: stop that first"),
+        TryLockError::WouldBlock => {
+            io::Error::other("another process is using it: stop that process first")
+        }
         TryLockError::Error(e) => e,
     })
 }
@@ -313,7 +318,7 @@ mod tests {
     fn foreign_data_is_not_overwritten() {
         let file = device(b"somebody's data");
         let refused = opened(&file).err().map(|e| e.to_string()).unwrap_or_default();
-        assert!(refused.contains("no pool") && refused.contains("daxio"), "{refused}");
+        assert!(refused.contains("not a pool") && refused.contains("daxio"), "{refused}");
         let damaged = device(&MAGIC);
         assert!(
             !opened(&damaged).expect("maps").is_empty(),
@@ -338,6 +343,6 @@ mod tests {
         let file = device(&[]);
         let _first = opened(&file).expect("maps");
         let refused = opened(&file).err().map(|e| e.to_string()).unwrap_or_default();
-        assert!(refused.contains("another process uses it"), "{refused}");
+        assert!(refused.contains("another process is using it"), "{refused}");
     }
 }

@@ -66,10 +66,10 @@ impl FileMedia {
         let looking = |e| fail(path, "looking for the pool", e);
         let existed = exists(path).map_err(looking)?;
         let file = open_rw(path)?;
-        let kind = kind_of(&file).map_err(|e| fail(path, "asking for the file system of", e))?;
+        let kind = kind_of(&file).map_err(|e| fail(path, "detecting the file system of", e))?;
         if kind == FileKind::File && exists(&sync_failure_marker(path)).map_err(looking)? {
             evict_cached_pages(&file, path)
-                .map_err(|e| fail(path, "reading anew, after a failed sync,", e))?;
+                .map_err(|e| fail(path, "rereading, after a failed sync,", e))?;
         }
         let sharing = if let FileKind::Dax(_) = kind { Sharing::Sync } else { Sharing::Shared };
         Ok((FileMedia::map(file, path, capacity_bytes, kind, sharing)?, existed))
@@ -399,7 +399,7 @@ unsafe impl Media for FileMedia {
         // No sync: regrowing syncs, and it is harmless if a crash undoes the truncation.
         self.file.set_len(file_bytes).map_err(|e| {
             self.len.store(len, Ordering::Release);
-            self.fail("giving back the free end of", e)
+            self.fail("truncating the unused end of", e)
         })
     }
 

@@ -60,7 +60,7 @@ pub type Site = &'static Location<'static>;
 /// [`StoreError::Io`], naming the directory.
 pub fn medium_in(dir: &Path) -> Result<Medium> {
     let kind = kind_in(dir).map_err(|e| {
-        StoreError::io(format!("asking for the file system of {}", dir.display()), e)
+        StoreError::io(format!("detecting the file system of {}", dir.display()), e)
     })?;
     Ok(kind.medium())
 }

@@ -138,7 +138,7 @@ fn report(slot: &Slot, offset: u64) -> ! {
     let mut text = Text { bytes: [0; 1024], len: 0 };
     text.put(b"cairn: stopped: ");
     text.name(slot);
-    text.put(b" cannot be reached at byte ");
+    text.put(b" cannot be accessed at byte ");
     text.number(offset);
     text.reason(slot.fd.load(Ordering::Relaxed), offset);
     // Exit even if standard error is closed or a blocked pipe.
@@ -209,7 +209,7 @@ impl Text {
     fn reason(&mut self, fd: RawFd, offset: u64) {
         match (file_len(fd), free_blocks(fd)) {
             (Some(len), _) if len <= offset => {
-                self.put(b": the file was cut to ");
+                self.put(b": the file was truncated to ");
                 self.number(len);
                 self.put(
                     b" bytes while the node had it open; restore the directory from a backup or a \
@@ -217,12 +217,11 @@ impl Text {
                 );
             }
             (_, Some(0)) => self.put(
-                b": its file system is full; free space there and start the node again: what was \
-                  acknowledged is kept\n",
+                b": its file system is full; free space there and restart the node: acknowledged writes are preserved\n",
             ),
             _ => self.put(
-                b": the medium failed; look at the kernel's log and the disk, then start the node \
-                  again on a working one: `cairn check --deep` says what is whole\n",
+                b": the storage failed; check the kernel log and the disk, then restart the node \
+                 on working storage: `cairn check --deep` reports any corruption\n",
             ),
         }
     }

@@ -236,7 +236,7 @@ impl Checkpointer {
             return Ok(());
         }
         Err(StoreError::Stopped(format!(
-            "epoch {epoch} is beyond {ceiling}, the last that was set aside: restart the node"
+            "epoch {epoch} is beyond {ceiling}, the last one reserved: restart the node"
         )))
     }
 

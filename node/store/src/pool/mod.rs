@@ -224,8 +224,7 @@ impl Store {
             .map_err(|e| StoreError::io(format!("looking for the pool {}", path.display()), e))?;
         if path.is_symlink() && !is_there {
             // A new pool here would be mistaken for the temporarily missing one.
-            let doing =
-                format!("following {}, which leads to nothing, to the pool", path.display());
+            let doing = format!("following the dangling symlink {} to the pool", path.display());
             return Err(StoreError::io(doing, std::io::ErrorKind::NotFound.into()));
         }
         if !is_there {
@@ -712,7 +711,7 @@ fn check_length(mem: &Mem, superblock: &Superblock) -> Result<()> {
     let (have, need) = (mem.media().len(), file_bytes(superblock.extents));
     if have < need {
         return Err(StoreError::Corrupt(Corrupt {
-            what: format!("the pool is cut short: it should have {need} bytes and ends"),
+            what: format!("the pool is truncated: it should have {need} bytes but ends"),
             offset: have,
             path: mem.media().path().map(Into::into),
         }));

@@ -105,13 +105,13 @@ impl Superblock {
     /// [`StoreError::Newer`] if it is intact but in a format that this build does not support.
     pub fn decode(b: &[u8], path: &Path) -> Result<SuperblockCopy> {
         if b.len() != SUPERBLOCK {
-            return Ok(SuperblockCopy::Bad("it is cut short".into()));
+            return Ok(SuperblockCopy::Bad("it is truncated".into()));
         }
         if b[..7] != MAGIC[..7] {
             return Ok(SuperblockCopy::Bad("it does not begin with CAIRNPL".into()));
         }
         if crc32fast::hash(&b[..sb::CRC]).to_le_bytes() != b[sb::CRC..] {
-            return Ok(SuperblockCopy::Bad("its checksum does not fit".into()));
+            return Ok(SuperblockCopy::Bad("its checksum does not match".into()));
         }
         let newer = |found: String, known: String| StoreError::Newer {
             path: path.to_path_buf(),
@@ -132,7 +132,7 @@ impl Superblock {
         let membership_len = half(b, sb::MEMBERSHIP_LEN) as usize;
         let voids = half(b, sb::ABORTED_RANGE_COUNT) as usize;
         if membership_len > sb::MEMBERSHIP_MAX || voids > sb::ABORTED_RANGES_MAX {
-            return Ok(SuperblockCopy::Bad("its lengths cannot be".into()));
+            return Ok(SuperblockCopy::Bad("its length fields are invalid".into()));
         }
         let mut uuid = [0; 16];
         uuid.copy_from_slice(&b[sb::UUID..sb::UUID + 16]);

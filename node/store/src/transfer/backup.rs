@@ -288,7 +288,7 @@ impl fmt::Display for BackupError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             BackupError::Other => {
-                f.write_str("it is no backup of Cairn's: it does not begin with CAIRNBK")
+                f.write_str("it is not a Cairn backup: it does not begin with CAIRNBK")
             }
             BackupError::Newer { written_by, found, known } => write!(
                 f,
@@ -297,7 +297,7 @@ impl fmt::Display for BackupError {
             ),
             BackupError::CutShort { bytes } => write!(
                 f,
-                "it ends after {bytes} bytes, before its end mark: it was cut short, and is of no use"
+                "it ends after {bytes} bytes, before its end marker: it is truncated and cannot be restored"
             ),
             BackupError::Damaged { what, at } => {
                 write!(f, "{what}, at byte {at}, is damaged: use another backup")
@@ -515,7 +515,7 @@ fn read_head<R: Read>(
         _ => BackupError::corrupt("the head of its pool", at + header::LEN as u64),
     })?;
     if (head.chunks(), head.applied()) != (about.chunks, about.applied) {
-        return Err(BackupError::corrupt("its header, which speaks of another pool,", at));
+        return Err(BackupError::corrupt("its header, which describes a different pool,", at));
     }
     Ok(Pool { shard, about, head, next: 0, is_over: false })
 }
@@ -555,7 +555,7 @@ fn read_trailer<R: Read>(
     source.read(&mut last)?;
     match parts == due && last == wanted {
         true => Ok(()),
-        false => Err(BackupError::corrupt("its end mark", at)),
+        false => Err(BackupError::corrupt("its end marker", at)),
     }
 }
 
@@ -607,7 +607,7 @@ impl<R: Read> Source<R> {
     fn expect_eof(&mut self) -> Result<(), BackupError> {
         match self.read(&mut [0]) {
             Err(BackupError::CutShort { .. }) => Ok(()),
-            Ok(()) => Err(BackupError::corrupt("what follows its end mark", self.bytes() - 1)),
+            Ok(()) => Err(BackupError::corrupt("the data after its end marker", self.bytes() - 1)),
             Err(error) => Err(error),
         }
     }

@@ -118,13 +118,13 @@ pub(super) fn parse(bytes: &[u8], number: u64, head_crc: u32, epoch: u64) -> Res
         ))
     };
     if bytes.len() < chunk::BODY || bytes.len() > chunk::MAX {
-        return Err(damaged("as long as none can be"));
+        return Err(damaged("its length is invalid"));
     }
     if crc32fast::hash(&bytes[chunk::HEAD_CRC..]) != half(bytes, chunk::CRC) {
-        return Err(damaged("its checksum does not fit"));
+        return Err(damaged("its checksum does not match"));
     }
     if (half(bytes, chunk::HEAD_CRC), word(bytes, chunk::NUMBER)) != (head_crc, number) {
-        return Err(damaged("it is of another pool, or another chunk"));
+        return Err(damaged("it has the wrong pool or chunk number"));
     }
     let mut slabs: Vec<Slab<'_>> = Vec::with_capacity(SLABS_PER_CHUNK as usize);
     let mut rest = &bytes[chunk::BODY..];
@@ -132,12 +132,12 @@ pub(super) fn parse(bytes: &[u8], number: u64, head_crc: u32, epoch: u64) -> Res
         let after = slabs.last().map_or(slabs_of(number).start, |last| last.slab + 1);
         let (slab, left) = parse_slab(rest, number, epoch)
             .filter(|(slab, _)| slab.slab >= after)
-            .ok_or_else(|| damaged("it holds what no pool can"))?;
+            .ok_or_else(|| damaged("its content is invalid"))?;
         slabs.push(slab);
         rest = left;
     }
     if slabs.len() != half(bytes, chunk::SLABS) as usize {
-        return Err(damaged("it says how many slabs it has, and has not as many"));
+        return Err(damaged("its slab count is incorrect"));
     }
     Ok(slabs)
 }

@@ -45,7 +45,7 @@ impl Head {
     pub fn decode(bytes: &[u8]) -> Result<Head> {
         let damaged = |why: &str| TransferError::corrupt(format!("the pool's head ({why})"));
         if bytes.len() != head::LEN || bytes[..7] != head::MAGIC[..7] {
-            return Err(damaged("it does not begin with CAIRNTR, or not as long as it has to be"));
+            return Err(damaged("it does not begin with CAIRNTR, or has the wrong length"));
         }
         let found = (half(bytes, head::VERSION), half(bytes, head::CHUNK));
         if bytes[7] != head::MAGIC[7] || found != (VERSION, SLABS_PER_CHUNK as u32) {
@@ -60,7 +60,7 @@ impl Head {
             SuperblockCopy::Bad(why) => return Err(damaged(&why)),
         };
         if Head::of(&state).state != state || state.extents > OFFSET_MASK / EXTENT / 2 {
-            return Err(damaged("it says what no pool can be"));
+            return Err(damaged("its fields are invalid"));
         }
         Ok(Head { state, crc: half(superblock, sb::CRC) })
     }

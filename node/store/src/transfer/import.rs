@@ -208,7 +208,7 @@ impl Import {
             None => Ok((report, slabs)),
             Some(first) => Err(TransferError::Store(StoreError::Corrupt(Corrupt {
                 what: format!(
-                    "the pool that a peer sent is not sound ({} problems, the first: {first})",
+                    "the pool that a peer sent failed verification ({} problems, the first: {first})",
                     report.problem_count
                 ),
                 offset: 0,
@@ -266,7 +266,7 @@ impl Imported {
         let path = self.mem.media().path().map(Path::to_path_buf).unwrap_or_default();
         drop(self.mem);
         rename_durably(&path, over).map_err(|e| {
-            let doing = format!("putting {} in the place of {}", path.display(), over.display());
+            let doing = format!("renaming {} to {}", path.display(), over.display());
             StoreError::io(doing, e).into()
         })
     }
@@ -283,9 +283,8 @@ fn check_capacity(head: &Head, options: &PoolOptions) -> Result<()> {
 /// Checks the free space before allocating, since the file system is shared.
 fn check_disk(path: &Path, head: &Head) -> Result<()> {
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let have_bytes = free_bytes_in(dir).map_err(|e| {
-        StoreError::io(format!("asking for the free space in {}", dir.display()), e)
-    })?;
+    let have_bytes = free_bytes_in(dir)
+        .map_err(|e| StoreError::io(format!("querying the free space in {}", dir.display()), e))?;
     let need_bytes = head.pool_bytes();
     if need_bytes > have_bytes {
         return Err(TransferError::DiskFull { need_bytes, have_bytes, path: path.to_path_buf() });

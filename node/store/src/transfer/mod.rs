@@ -98,13 +98,13 @@ impl fmt::Display for TransferError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TransferError::Damaged { what } => {
-                write!(f, "{what} was damaged on its way: ask for it again")
+                write!(f, "{what} was corrupted in transit: request it again")
             }
             TransferError::OutOfOrder { wanted, given } => {
-                write!(f, "chunk {given} of the pool came where {wanted} was due: send that")
+                write!(f, "chunk {given} of the pool arrived out of order: send chunk {wanted}")
             }
             TransferError::Incomplete { wanted, chunks } => {
-                write!(f, "chunk {wanted} of {chunks} of the pool has not come yet: send it")
+                write!(f, "chunk {wanted} of {chunks} of the pool has not arrived yet: send it")
             }
             TransferError::Newer { found, known } => write!(
                 f,

@@ -222,7 +222,7 @@ fn a_changed_byte_is_noticed_wherever_it_is() {
         }
         bytes.push(0);
         let refused = read(&bytes, None).expect_err("something follows it").to_string();
-        assert!(refused.contains("what follows its end mark"), "{refused}");
+        assert!(refused.contains("the data after its end marker"), "{refused}");
     }
 }
 

@@ -136,6 +136,6 @@ fn dangling_symlink_does_not_create_a_pool() {
     let link = dir.path().join("a.pool");
     std::os::unix::fs::symlink(dir.path().join("device"), &link).expect("links");
     let refused = Store::open_file(&link, &OPTIONS).err().map(|e| e.to_string());
-    assert!(refused.unwrap_or_default().contains("leads to nothing"));
+    assert!(refused.unwrap_or_default().contains("dangling symlink"));
     assert!(link.is_symlink());
 }

@@ -153,7 +153,7 @@ fn different_pool_or_checkpoint_restarts_the_transfer() {
     assert_eq!(wanted(&incoming, later.head()), 0, "a later one");
     let mut import = Import::begin(&incoming, later.head().clone(), &TARGET).unwrap();
     let mixed = import.put(0, &chunk).expect_err("a chunk of the one before").to_string();
-    assert!(mixed.contains("another pool"), "{mixed}");
+    assert!(mixed.contains("wrong pool"), "{mixed}");
 
     let other = PoolOptions { new_uuid: [4; 16], ..SOURCE };
     let (other, _committer) = pool(&dir.file("other"), &other, 3000);
