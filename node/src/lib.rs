@@ -2,6 +2,7 @@
 //!
 //! - [`ops`]: options, metrics, logging, machine properties, the clock;
 //! - [`transport`]: RPC between nodes, over QUIC or in-process;
+//! - [`compat`]: error texts that older builds compare;
 //! - [`raft`]: a facade over openraft, unaware of commands and clients;
 //! - [`shard`]: one replica of one shard: turns batches into committed, durable, applied entries;
 //! - [`routing`]: routes a client's batch to its shard's leader, and the replies back;
@@ -18,6 +19,7 @@
 pub mod artifacts;
 pub mod background;
 pub mod cluster;
+pub mod compat;
 pub mod node;
 pub mod ops;
 pub mod raft;

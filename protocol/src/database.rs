@@ -24,8 +24,6 @@ pub const FAMILIES: u64 = 1 << 31;
 pub const MEMBERS: u64 = 1 << 21;
 /// The hidden database of staged arguments and system records. Clients cannot select it.
 pub const STAGE: u64 = FAMILIES;
-/// The engine version that introduced databases beyond the standard 16.
-pub const ENGINE_VERSION: u16 = crate::compat::Rule::ExtendedDatabases.since();
 /// Serial numbers of a slot's allocated families. [`STAGE`] uses the number below this range, and
 /// placeholders the one above.
 pub const SERIALS: Range<u32> = 1..TENANT_MARK - 1;

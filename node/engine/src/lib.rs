@@ -28,7 +28,6 @@ mod transfer;
 mod values;
 
 pub use base::compat::{ENGINE_V4, ENGINE_V5, ENGINE_VERSION, ENGINE_VERSION_BASE};
-pub use base::compat::{ENGINE_VERSION_LARGE_OPS, ROLLBACK_KEEPS_USERS};
 pub use base::effects::Effects;
 pub use base::expiry::has_passed;
 #[cfg(debug_assertions)]
@@ -79,7 +78,6 @@ pub use keyspace::prefetch::{
 pub use keyspace::rules::may_access_without_write;
 pub use keyspace::shard_map::{decode_shard_map, encode_shard_map, read_shard_map};
 pub use keyspace::staged::LOST_STAGE;
-pub use keyspace::system_records as system;
 pub use keyspace::tenants::tenant_bytes;
 pub use keyspace::{Touch, ZeroCopyReply};
 pub use maintenance::backfill::BackfillBatch;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use cairn_engine::encode_drop_stages;
-use cairn_engine::system::{SystemRecord, scan_skipping_large_slots};
+use cairn_engine::system_records::{SystemRecord, scan_skipping_large_slots};
 use cairn_protocol::command::CommandId;
 use cairn_store::Db;
 

@@ -13,12 +13,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_engine::system::{SystemRecord, scan_skipping_large_slots};
+use cairn_engine::system_records::{SystemRecord, scan_skipping_large_slots};
 use cairn_engine::{
     Definitions, IndexSurvey, MigrationSink, Touch, UnitState, Units, UnitsChange, databases_in,
     encode_changes, encode_dedup_records, encode_put, encode_units,
 };
 use cairn_protocol::command::CommandId;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::{ShardId, Term};
 use cairn_protocol::op::{encode_op, op_chunks, operations};
 use cairn_protocol::resp::frame::{elements, reply_end};
@@ -280,7 +281,7 @@ impl Migrator {
     }
 
     async fn release(&self, run: UnitRange, to: ShardId) -> Result<(), String> {
-        let own = ShardRoute::Here(Arc::clone(&self.shard));
+        let own = ShardRoute::Local(Arc::clone(&self.shard));
         self.change_ownership(&own, UnitsChange::Give(to), run, 0).await.map(drop)
     }
 
@@ -342,7 +343,7 @@ impl Migrator {
 
     /// Deletes the local copy of migrated units.
     async fn clear(&self, run: UnitRange) -> Result<(), String> {
-        let own = ShardRoute::Here(Arc::clone(&self.shard));
+        let own = ShardRoute::Local(Arc::clone(&self.shard));
         let deadlines = {
             let engine = self.replica().read();
             let view = engine.store().view();
@@ -518,7 +519,7 @@ impl Migrator {
         let first = self.shards.table().map.owned().iter().copied().find(|it| it.shard == to);
         let first = first.filter(|first| first.before != to && run.first.db() == 0);
         // Builds without search have no index definitions and do not support the request.
-        let has_search = self.replica().accepts_version(CommandId::FtCreate.spec().engine_version);
+        let has_search = self.replica().supports(Rule::Search);
         let Some(first) = first.filter(|_| has_search) else { return Ok(RunOrder::Later) };
         let request = IndexSurvey::request_args(b"");
         let words: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();

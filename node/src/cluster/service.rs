@@ -17,9 +17,10 @@ use super::report::{self, Reporter};
 use super::shards::ShardManager;
 use super::users::{self, UserSync};
 use crate::artifacts::Artifacts;
+use crate::compat::removed_refusal;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::routing::Shards;
-use crate::routing::router::{NODE_REMOVED, Router};
+use crate::routing::router::Router;
 use crate::shard::replica::{GroupMember, Replica, Role};
 use crate::transport::{BoxFuture, Handler, Incoming, SharedTransport, refused};
 
@@ -200,7 +201,7 @@ async fn is_older(
     let found = bootstrap.probe(transport, *node, address).await;
     found.map_err(|why| refused(RefusedCode::Unavailable, why))?;
     let hello = transport.peers().into_iter().find(|peer| peer.node == *node);
-    Ok(hello.and_then(|peer| peer.hello).is_some_and(|hello| hello.features & feature == 0))
+    Ok(hello.and_then(|peer| peer.hello).is_some_and(|hello| !hello.has_feature(feature)))
 }
 
 /// Returns the ids and addresses of a group's members.
@@ -272,7 +273,7 @@ impl Handler for Service {
                     // The first shard's replica answers removed nodes itself, including about their
                     // pending requests.
                     Ok(_) if shard != ShardId::FIRST && !is_member() => {
-                        ready(Err(refused(RefusedCode::Malformed, NODE_REMOVED)))
+                        ready(Err(removed_refusal()))
                     }
                     Ok(router) => {
                         let served = router.serve(from, ask, Arc::clone(&self.stats));

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cairn_protocol::compat::Rule;
 use cairn_store::media::Medium;
 
 use super::Node;
@@ -99,7 +100,7 @@ impl Node {
         let settings = shared.config.get();
         let is_first = settings.defines_users()
             && shared.acl.changes() == 0
-            && client.replica().accepts_version(2);
+            && client.replica().supports(Rule::SharedSettings);
         if is_first && let Ok(users) = acl::file::configured(&settings) {
             acl::records::push(&mut client.batch(), &acl::replace_users(shared, users));
         } else if !is_due {

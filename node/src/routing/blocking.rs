@@ -330,7 +330,7 @@ impl RemoteShard {
             }
             let peer = transport.peers().into_iter().find(|peer| peer.node == node);
             if let Some(hello) = peer.and_then(|peer| peer.hello) {
-                let keeps = hello.features & FEATURE_DELIVERIES != 0;
+                let keeps = hello.has_feature(FEATURE_DELIVERIES);
                 if keeps {
                     self.delivery_node.store(node.0, Ordering::Relaxed);
                 }

@@ -10,8 +10,8 @@ use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{NodeId, ShardId};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::compat::{NODE_REMOVED, refusal_code};
 use super::reply_parts::split_ticket;
+use crate::compat::{NODE_REMOVED, refusal_code};
 use crate::raft::runtime::Instant;
 use crate::shard::batch::{Submission, Ticket};
 use crate::shard::replica::Replica;
@@ -348,7 +348,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::routing::compat::removed_refusal;
+    use crate::compat::removed_refusal;
     use crate::transport::refused;
 
     #[test]

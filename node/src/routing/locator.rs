@@ -69,8 +69,8 @@ impl<'a> Locator<'a> {
     #[inline]
     pub fn replacement(self) -> Option<ShardRoute> {
         match self {
-            Locator::Raft(router) => router.fallback().map(ShardRoute::There),
-            Locator::Hints(remote) => remote.local().map(ShardRoute::Here),
+            Locator::Raft(router) => router.fallback().map(ShardRoute::Remote),
+            Locator::Hints(remote) => remote.local().map(ShardRoute::Local),
         }
     }
 

@@ -16,7 +16,6 @@
 pub mod blocking;
 pub mod client;
 mod coalesce;
-pub mod compat;
 mod database_access;
 mod dispatch;
 pub mod feed;

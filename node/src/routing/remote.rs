@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId};
-use cairn_protocol::resp::Argv;
 use parking_lot::RwLock;
 
 use super::forwarder::{ForwardLimit, Forwarder};
@@ -151,15 +150,5 @@ impl RemoteShard {
                 Box::pin(Locator::Hints(self).retry(submission, session, stats)).await
             }
         }
-    }
-
-    /// See [`super::ShardRoute::watch`].
-    pub async fn watch(&self, session: u64, db: u64, argv: Argv<'_>, is_first: bool) -> bool {
-        Locator::Hints(self).watch(session, db, argv, is_first).await
-    }
-
-    /// See [`super::ShardRoute::unwatch`].
-    pub async fn unwatch(&self, session: u64) {
-        Locator::Hints(self).unwatch(session).await;
     }
 }

@@ -7,15 +7,14 @@ use std::time::Duration;
 use cairn_protocol::cluster::forward::{PeerRequest, REMOVE, index_of};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::ids::{LogIndex, NodeId};
-use cairn_protocol::resp::Argv;
 use parking_lot::{Mutex, RwLock};
 
-pub use super::compat::NODE_REMOVED;
 use super::forwarder::{AttemptError, ForwardLimit, Forwarder};
 use super::locator::Locator;
 use super::remote::RemoteShard;
 use super::remote_watch::RemoteWatches;
 use super::reply_parts::PendingReplies;
+use crate::compat::NODE_REMOVED;
 use crate::ops::backoff::Backoff;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::raft::runtime::{Instant, PausePoint};
@@ -248,22 +247,6 @@ impl Router {
         request: PeerRequest,
     ) -> Result<Forwarded, CallError> {
         Locator::Raft(self).ask(leader, Class::Replication, request).await
-    }
-
-    /// See [`super::ShardRoute::watch`].
-    pub async fn watch_at_leader(
-        &self,
-        session: u64,
-        db: u64,
-        argv: Argv<'_>,
-        is_first: bool,
-    ) -> bool {
-        Locator::Raft(self).watch(session, db, argv, is_first).await
-    }
-
-    /// See [`super::ShardRoute::unwatch`].
-    pub async fn unwatch_at_leader(&self, session: u64) {
-        Locator::Raft(self).unwatch(session).await;
     }
 
     /// Asks the leader to remove a member permanently.

@@ -17,10 +17,10 @@ use cairn_store::Db;
 use futures_util::future::join_all;
 use tokio::task::yield_now;
 
-use super::compat::removed_refusal;
 use super::forwarder::AttemptError;
 use super::reply_parts::REPLY_CHUNK_BYTES;
 use super::router::Router;
+use crate::compat::removed_refusal;
 use crate::ops::count_guard::CountGuard;
 use crate::ops::entropy;
 use crate::ops::metrics::ThreadMetrics as Stats;

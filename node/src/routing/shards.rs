@@ -27,17 +27,17 @@ use crate::transport::CallError;
 #[derive(Clone, Debug)]
 pub enum ShardRoute {
     /// This node has a replica of the shard.
-    Here(Arc<Router>),
+    Local(Arc<Router>),
     /// Only other nodes have replicas.
-    There(Arc<RemoteShard>),
+    Remote(Arc<RemoteShard>),
 }
 
 impl ShardRoute {
     /// Returns the shard's id.
     pub fn shard(&self) -> ShardId {
         match self {
-            ShardRoute::Here(router) => router.replica().shard(),
-            ShardRoute::There(remote) => remote.shard(),
+            ShardRoute::Local(router) => router.replica().shard(),
+            ShardRoute::Remote(remote) => remote.shard(),
         }
     }
 
@@ -45,27 +45,27 @@ impl ShardRoute {
     #[inline]
     pub fn replica(&self) -> Option<&Arc<Replica>> {
         match self {
-            ShardRoute::Here(router) => Some(router.replica()),
-            ShardRoute::There(_) => None,
+            ShardRoute::Local(router) => Some(router.replica()),
+            ShardRoute::Remote(_) => None,
         }
     }
 
     #[inline]
     pub(super) fn locator(&self) -> Locator<'_> {
         match self {
-            ShardRoute::Here(router) => Locator::Raft(router),
-            ShardRoute::There(remote) => Locator::Hints(remote),
+            ShardRoute::Local(router) => Locator::Raft(router),
+            ShardRoute::Remote(remote) => Locator::Hints(remote),
         }
     }
 
     /// Returns the presumed leader.
     pub fn leader(&self) -> Option<NodeId> {
         match self {
-            ShardRoute::Here(router) => match router.replica().raft.role() {
+            ShardRoute::Local(router) => match router.replica().raft.role() {
                 Role::Leader => Some(router.replica().status().node),
                 Role::Follower(leader) => leader,
             },
-            ShardRoute::There(remote) => Some(remote.leader()).filter(|leader| leader.0 != 0),
+            ShardRoute::Remote(remote) => Some(remote.leader()).filter(|leader| leader.0 != 0),
         }
     }
 
@@ -80,15 +80,15 @@ impl ShardRoute {
         stats: &Stats,
     ) -> Result<(), UnknownOutcome> {
         match self {
-            ShardRoute::Here(router) => router.run(submission, session, stats).await,
-            ShardRoute::There(remote) => remote.run(submission, session, stats).await,
+            ShardRoute::Local(router) => router.run(submission, session, stats).await,
+            ShardRoute::Remote(remote) => remote.run(submission, session, stats).await,
         }
     }
 
     /// Answers reads from the local replica, however stale. Returns false if there is no usable
     /// one.
     pub async fn read_stale(&self, submission: &Submission, stats: &Stats) -> bool {
-        let ShardRoute::Here(router) = self else { return false };
+        let ShardRoute::Local(router) = self else { return false };
         let may = router.replica().raft.is_populated() && submission.batch().is_read_only();
         if may {
             router.answer_reads(submission, stats).await;
@@ -368,7 +368,7 @@ impl Shards {
         let (any_replica, others) = (self.0.first.replica(), self.0.others.read());
         let (mut routes, mut remotes) = (BTreeMap::new(), BTreeMap::new());
         // Keys that have not migrated yet are still in the first shard.
-        routes.insert(any_replica.shard(), ShardRoute::Here(Arc::clone(&self.0.first)));
+        routes.insert(any_replica.shard(), ShardRoute::Local(Arc::clone(&self.0.first)));
         for (shard, placed) in &map.shards {
             let new = || Arc::new(RemoteShard::new(*shard, Arc::clone(any_replica)));
             let remote = table.remotes.get(shard).cloned().unwrap_or_else(new);
@@ -377,9 +377,9 @@ impl Shards {
             let route = match others.get(shard) {
                 Some(here) => {
                     here.set_fallback(remote);
-                    ShardRoute::Here(Arc::clone(here))
+                    ShardRoute::Local(Arc::clone(here))
                 }
-                None => ShardRoute::There(remote),
+                None => ShardRoute::Remote(remote),
             };
             routes.insert(*shard, route);
         }

@@ -8,10 +8,11 @@
 
 use std::sync::Arc;
 
-use cairn_engine::{ENGINE_VERSION_LARGE_OPS, StageChunk, encode_drop_stages, encode_stage};
+use cairn_engine::{StageChunk, encode_drop_stages, encode_stage};
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::once::DedupId;
 use cairn_protocol::op::{OpRef, encode_op, encode_op_staged, operations};
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -117,7 +118,7 @@ pub async fn propose(client: &mut ShardClient<'_>, write: Write<'_>) -> Result<(
 /// # Errors
 /// As [`propose`].
 pub async fn run_staged(client: &mut ShardClient<'_>) -> Result<(), WireError> {
-    if client.local().is_some_and(|replica| !replica.accepts_version(ENGINE_VERSION_LARGE_OPS)) {
+    if client.local().is_some_and(|replica| !replica.supports(Rule::LargeOps)) {
         client.batch().take_replies(&mut Vec::new());
         return Err(WireError::Static(
             "ERR a command this large can be used once all nodes of the cluster run this version",

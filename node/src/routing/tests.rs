@@ -20,6 +20,7 @@ use cairn_protocol::cluster::message::{
 };
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::command::CommandId;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::{ClusterId, LogIndex, NodeId, ShardId, Term};
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::Argv;
@@ -490,7 +491,7 @@ fn the_limit_is_filled_once_every_member_knows_how() {
         let argv = [&b"SET"[..], b"k", b"v"];
         submission.batch().push_write(CommandId::Set.spec(), 0, Argv::from(&argv), false);
         assert_eq!(scene.reply_to(submission), b"+OK\r\n");
-        scene.replica.read().store().uses_full_limit()
+        scene.replica.read().store().supports(Rule::FullLimit)
     };
     let [one, other] = OTHERS;
     scene.peer_behaviour().features.insert(one, ENGINE_2);
@@ -826,7 +827,7 @@ fn a_new_leader_rejects_extending_an_unknown_watch() {
 fn watch_looks_for_a_leader() {
     let scene = Scenario::new();
     let argv = [&b"WATCH"[..], b"k"];
-    let told = scene.router.watch_at_leader(17, 0, Argv::from(&argv), true);
+    let told = super::locator::Locator::Raft(&scene.router).watch(17, 0, Argv::from(&argv), true);
     assert_eq!(scene.wait(SOON, told), Some(true));
 }
 
@@ -891,7 +892,7 @@ fn a_watch_with_an_unknown_outcome_is_not_resent_and_skips_the_node() {
     let scene = Scenario::new();
     let remote = Arc::new(RemoteShard::new(ShardId(3), Arc::clone(&scene.replica)));
     remote.set_replicas(&OTHERS, None);
-    let (route, argv) = (ShardRoute::There(remote), [&b"WATCH"[..], b"k"]);
+    let (route, argv) = (ShardRoute::Remote(remote), [&b"WATCH"[..], b"k"]);
     assert_eq!(scene.wait(SOON, route.watch(17, 0, Argv::from(&argv), true)), Some(false));
     assert_eq!(route.leader(), Some(OTHERS[1]));
 }

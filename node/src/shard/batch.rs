@@ -22,12 +22,13 @@ use std::task::{Poll, Waker};
 
 pub use cairn_engine::first_key;
 use cairn_engine::{
-    ENGINE_V5, Effects, Engine, Estimate, REPLY_BYTES, StagedOps, Touch, Watch, encode_exec, forks,
+    Effects, Engine, Estimate, REPLY_BYTES, StagedOps, Touch, Watch, encode_exec, forks,
     is_amplifying, is_amplifying_command, redefines,
 };
 use cairn_protocol::Cause;
 use cairn_protocol::command::spec::Effort;
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags, Spec};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::fence::Fence;
 use cairn_protocol::ids::{NodeId, Term};
 use cairn_protocol::op::{OpRef, encode_op, encode_op_staged, operations, set_fence};
@@ -479,7 +480,7 @@ impl Batch {
         let start = self.writes.len() - step.len as usize;
         set_fence(&mut self.writes, start, fence);
         step.len = (self.writes.len() - start) as u32;
-        self.engine_version = self.engine_version.max(ENGINE_V5);
+        self.engine_version = self.engine_version.max(Rule::Fencing.since());
     }
 
     /// Adds a precomputed reply, written by `write`.

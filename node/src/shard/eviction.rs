@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use cairn_engine::{Engine, EvictingKeys, Eviction, Victims, required_reserve};
 use cairn_protocol::command::{AnsweredBy, CommandId};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::Epoch;
 use cairn_protocol::op::{OpRef, operations};
 use cairn_store::{Demand, SpaceReserve, Store};
@@ -35,7 +36,7 @@ pub(crate) fn borrowed_bytes(engine: &Engine) -> u64 {
     let store = engine.store();
     let has_snapshots = store.newest_snapshot() != Epoch(0) || store.usage().kept_bytes > 0;
     // The pool of a member on an older build would not grow.
-    let may_grow = store.has_engine_v4() && !store.is_storage_full();
+    let may_grow = store.supports(Rule::WriteAdmission) && !store.is_storage_full();
     if has_snapshots && engine.evicts() && may_grow {
         store.limit_bytes() / BORROW_DIVISOR
     } else {

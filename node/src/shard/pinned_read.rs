@@ -9,6 +9,7 @@ use cairn_engine::{
 };
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::spec::Effort;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::fuel::{self, FuelLimits};
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -33,7 +34,7 @@ pub struct PinnedRoot {
     recency: Arc<Recency>,
     /// The units that the shard owned.
     units: Arc<Units>,
-    has_engine_v4: bool,
+    has_index_ownership: bool,
     /// The shard's clock when the root was pinned. Reads must not use an earlier time.
     clock_ms: u64,
     /// Whether reads update the access metadata.
@@ -52,7 +53,7 @@ impl PinnedRoot {
         let clock_ms = store.clock_ms();
         PinnedRoot {
             clock_ms,
-            has_engine_v4: store.has_engine_v4(),
+            has_index_ownership: store.supports(Rule::IndexOwnership),
             pin: store.pin(),
             recency,
             units,
@@ -85,7 +86,7 @@ impl PinnedRoot {
     /// Whether another shard owned any of a command's keys at pin time. The root may hold stale
     /// copies of them.
     pub fn lacks(&self, spec: &Spec, db: Db, argv: Argv<'_>) -> bool {
-        self.units.is_misrouted(spec, db, argv, self.has_engine_v4)
+        self.units.is_misrouted(spec, db, argv, self.has_index_ownership)
     }
 
     /// Returns a hash of all data, which is equal on all replicas.

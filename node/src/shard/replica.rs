@@ -17,6 +17,7 @@
 
 mod applying;
 mod checkpointing;
+mod compat;
 mod confirmation;
 mod engine_lock;
 mod epoch_pace;
@@ -40,12 +41,12 @@ mod scripting;
 mod start;
 #[cfg(test)]
 pub(crate) mod tests;
-mod versions;
 
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, Weak};
 
 use cairn_engine::{Engine, Eviction};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
 use cairn_store::Db;
 use cairn_store::log::Log;
@@ -183,7 +184,7 @@ impl Replica {
 
     /// Assigns dedup ids that make a batch safe to retry, if it writes and all nodes support that.
     pub(crate) fn assign_dedup_ids(&self, batch: &mut Batch, is_binding: bool) {
-        if batch.lacks_dedup_ids() && !self.is_standalone() && self.all_support_engine_v4() {
+        if batch.lacks_dedup_ids() && !self.is_standalone() && self.supports(Rule::Deduplication) {
             let sender = self.senders.take(self.wall_ms(), || self.executor.seeds().next_seed());
             batch.assign_dedup_ids(sender, is_binding);
         }

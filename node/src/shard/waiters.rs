@@ -39,6 +39,7 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::command::blocking::{blocking_key_positions, reads_streams, required_len};
 use cairn_protocol::command::keys::keys_and_flags;
 use cairn_protocol::command::spec::{KeyFlags, Spec, ValueType};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::database;
 use cairn_protocol::ids::{LogIndex, NodeId, Term};
 use cairn_protocol::number::parse_u64;
@@ -367,7 +368,7 @@ impl WaitQueue {
         behind: usize,
     ) -> Vec<DeliveryAttempt> {
         let (mut given, mut at, mut groups) = (Vec::new(), 0, Groups::new());
-        let tries_all = engine.store().has_engine_v4();
+        let tries_all = engine.store().supports(Rule::DeliveryFromAnyKey);
         let mut of_tenants = BTreeMap::<u64, usize>::new();
         while let Some(ready_key) = ready_keys.get(at).copied() {
             let tenant = database::tenant(ready_key.place.0.0);

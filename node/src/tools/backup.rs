@@ -15,7 +15,7 @@ use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
 
 use super::resp_client::Client;
 use super::{compat, eprint_line, print_line};
-use crate::ops::config::{BackupArgs, HealthArgs};
+use crate::ops::config::{BackupArgs, ConnectArgs};
 use crate::ops::units::{human_bytes, utc_text};
 use crate::ops::{clock, entropy};
 
@@ -186,7 +186,7 @@ fn utc(ms: u64) -> String {
 pub(super) struct BackupSession(Client);
 
 impl BackupSession {
-    pub(super) fn connect(args: &HealthArgs) -> Result<BackupSession, String> {
+    pub(super) fn connect(args: &ConnectArgs) -> Result<BackupSession, String> {
         Client::connect(args, REPLY_TIMEOUT).map(BackupSession)
     }
 

@@ -8,8 +8,8 @@ use cairn_protocol::resp::{Proto, Value, Writer};
 use super::compat;
 use super::resp_client::{Client, Info, address_of, host_of, password, unexpected_message};
 use super::socket::Socket;
-use crate::ops::config::HealthArgs;
-use crate::routing::router::NODE_REMOVED;
+use crate::compat::NODE_REMOVED;
+use crate::ops::config::ConnectArgs;
 
 /// Timeout of each step of `health`.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -30,7 +30,7 @@ enum Verdict {
 }
 
 /// The target and credentials of a health check.
-struct Probe(HealthArgs);
+struct Probe(ConnectArgs);
 
 /// The reply to a probe's command.
 struct Reply {
@@ -44,11 +44,11 @@ struct Reply {
 ///
 /// # Errors
 /// The check fails.
-pub fn health(args: &HealthArgs) -> Result<(), String> {
+pub fn health(args: &ConnectArgs) -> Result<(), String> {
     if !args.ready && !args.safe_to_stop {
         // Send no password, so that a password change cannot get the node killed.
         let (user, password) = Default::default();
-        let probe = Probe(HealthArgs { user, password, password_file: None, ..args.clone() });
+        let probe = Probe(ConnectArgs { user, password, password_file: None, ..args.clone() });
         return match probe.call(&[b"PING"])?.value {
             Value::Simple(text) if text == "PONG" => Ok(()),
             reply if has_error_code(&reply, &["NOAUTH", "NOPERM"]) => Ok(()),
@@ -57,7 +57,7 @@ pub fn health(args: &HealthArgs) -> Result<(), String> {
     }
     // Read the password file only once: it may be a pipe.
     let probe =
-        Probe(HealthArgs { password: password(args)?, password_file: None, ..args.clone() });
+        Probe(ConnectArgs { password: password(args)?, password_file: None, ..args.clone() });
     if args.ready {
         probe.conclude(probe.is_ready()?, "ready", "/ready")?;
     }
@@ -69,7 +69,7 @@ pub fn health(args: &HealthArgs) -> Result<(), String> {
 
 /// Whether the node on a local port answers a command that needs a leader, or asks for a password.
 pub(super) fn is_serving(port: u16) -> bool {
-    let probe = Probe(HealthArgs { host: "127.0.0.1".to_owned(), port, ..HealthArgs::default() });
+    let probe = Probe(ConnectArgs { host: "127.0.0.1".to_owned(), port, ..ConnectArgs::default() });
     probe.call(&[NEEDS_LEADER]).is_ok_and(|Reply { value, .. }| {
         matches!(value, Value::Int(_)) || has_error_code(&value, &["NOAUTH"])
     })
@@ -195,7 +195,7 @@ mod tests {
         let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let port = silent.local_addr().expect("an address").port();
         let host = "127.0.0.1".to_owned();
-        let args = HealthArgs { host, port, ready: true, ..HealthArgs::default() };
+        let args = ConnectArgs { host, port, ready: true, ..ConnectArgs::default() };
         let result = health(&args);
         assert_eq!(result, Err(format!("127.0.0.1:{port}: no answer within 2 s")));
     }

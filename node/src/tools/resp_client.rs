@@ -9,7 +9,7 @@ use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::resp::{Limits, Value, ValueDecoder};
 
 use super::socket::Socket;
-use crate::ops::config::{HealthArgs, read_secret};
+use crate::ops::config::{ConnectArgs, read_secret};
 
 /// Minimum free space in the buffer for a socket read.
 const READ_BYTES: usize = 256 << 10;
@@ -29,7 +29,7 @@ pub(super) struct Client {
 
 impl Client {
     /// Connects and authenticates. `timeout` applies to connecting, and to each read and write.
-    pub(super) fn connect(server: &HealthArgs, timeout: Duration) -> Result<Client, String> {
+    pub(super) fn connect(server: &ConnectArgs, timeout: Duration) -> Result<Client, String> {
         let password = password(server)?;
         let client = Client::open(server, timeout);
         let mut client = client.map_err(|error| format!("{}: {error}", address_of(server)))?;
@@ -42,7 +42,7 @@ impl Client {
     /// Sends one command on a connection of its own, and returns all replies, of which there is at
     /// least one. AUTH is pipelined before the command, which thus runs even if AUTH fails.
     pub(super) fn probe(
-        server: &HealthArgs,
+        server: &ConnectArgs,
         timeout: Duration,
         command: &[&[u8]],
     ) -> Result<Vec<Value>, String> {
@@ -62,7 +62,7 @@ impl Client {
         Ok(replies)
     }
 
-    fn open(server: &HealthArgs, timeout: Duration) -> io::Result<Client> {
+    fn open(server: &ConnectArgs, timeout: Duration) -> io::Result<Client> {
         Ok(Client {
             address: address_of(server),
             socket: Socket::connect(host_of(server), server.port, server.tls.as_ref(), timeout)?,
@@ -261,17 +261,17 @@ impl Info {
 }
 
 /// Returns `host:port`, for messages.
-pub(super) fn address_of(server: &HealthArgs) -> String {
+pub(super) fn address_of(server: &ConnectArgs) -> String {
     format!("{}:{}", server.host, server.port)
 }
 
 /// Returns the host without the brackets of an IPv6 address.
-pub(super) fn host_of(server: &HealthArgs) -> &str {
+pub(super) fn host_of(server: &ConnectArgs) -> &str {
     server.host.trim_start_matches('[').trim_end_matches(']')
 }
 
 /// Returns the password from the arguments or their password file.
-pub(super) fn password(server: &HealthArgs) -> Result<String, String> {
+pub(super) fn password(server: &ConnectArgs) -> Result<String, String> {
     match &server.password_file {
         Some(path) => read_secret(path),
         None => Ok(server.password.clone()),
@@ -322,7 +322,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(30);
 
     /// Starts a server that sends `bytes` and EOF to its first client.
-    fn server_sending(bytes: &'static [u8]) -> HealthArgs {
+    fn server_sending(bytes: &'static [u8]) -> ConnectArgs {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let port = listener.local_addr().expect("an address").port();
         std::thread::spawn(move || {
@@ -332,7 +332,7 @@ mod tests {
             io::copy(&mut socket, &mut io::sink())
         });
         let (host, password) = ("127.0.0.1".to_owned(), "secret".to_owned());
-        HealthArgs { host, port, password, ..HealthArgs::default() }
+        ConnectArgs { host, port, password, ..ConnectArgs::default() }
     }
 
     #[test]

@@ -367,7 +367,7 @@ pub trait Transport: Send + Sync + 'static {
     /// Whether a peer advertised `feature` in its Hello.
     fn has_feature(&self, node: NodeId, feature: u64) -> bool {
         let peer = self.peers().into_iter().find(|peer| peer.node == node);
-        peer.and_then(|peer| peer.hello).is_some_and(|hello| hello.features & feature != 0)
+        peer.and_then(|peer| peer.hello).is_some_and(|hello| hello.has_feature(feature))
     }
 
     /// Returns the client address (HOST:PORT) advertised by this node or a peer, if any.

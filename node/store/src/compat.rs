@@ -52,21 +52,4 @@ impl Store {
         self.enable_engine_v4();
         self.features |= ENGINE_V5;
     }
-
-    /// Whether content may use the full limit.
-    pub fn uses_full_limit(&self) -> bool {
-        self.supports(Rule::FullLimit)
-    }
-
-    /// Whether entries follow the rules of engine version 4.
-    #[inline]
-    pub fn has_engine_v4(&self) -> bool {
-        self.features & ENGINE_V4 != 0
-    }
-
-    /// Whether entries follow the rules of engine version 5.
-    #[inline]
-    pub fn has_engine_v5(&self) -> bool {
-        self.features & ENGINE_V5 != 0
-    }
 }

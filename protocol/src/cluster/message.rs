@@ -83,6 +83,14 @@ pub struct Hello {
 }
 
 impl Hello {
+    /// Whether the sender supports a [feature](super::envelope::FEATURES).
+    #[must_use]
+    pub fn has_feature(&self, feature: u64) -> bool {
+        self.features & feature != 0
+    }
+}
+
+impl Hello {
     /// Returns the sender's peer address, which may be empty.
     pub fn peer_address(&self) -> &str {
         self.address.split_once(' ').map_or(&self.address, |(peers, _)| peers)

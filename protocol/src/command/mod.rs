@@ -22,7 +22,6 @@ pub mod secrets;
 pub mod spec;
 pub mod table;
 
-pub use crate::compat::forms as newer;
 pub use args::Args;
 pub use id::CommandId;
 pub use lookup::{lookup, lookup_full, lookup_subcommand};

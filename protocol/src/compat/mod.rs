@@ -17,6 +17,10 @@ pub enum Rule {
     LongKeys,
     /// RESTORE accepts the payloads of Redis 7.4, whose hash fields can have TTLs.
     RestoreFieldTtls,
+    /// Keys can be sharded.
+    Sharding,
+    /// Users, scripts and all limits are replicated, and scripts survive a rollback.
+    SharedSettings,
 
     // Version 3.
     /// A consumer group's `entries-read` is capped at the number of entries added, and is
@@ -34,10 +38,14 @@ pub enum Rule {
     RestoreJson,
     /// A rollback preserves the cluster's users instead of restoring the snapshot's.
     RollbackKeepsUsers,
+    /// There are search indexes, whose definitions a migration copies.
+    Search,
 
     // Version 4.
     /// An entry can abort an earlier operation that no replica could apply.
     AbortedOps,
+    /// Vector indexes can be approximate.
+    ApproximateVectors,
     /// JSON.MSET applies a key's values together instead of copying the document for each.
     BatchedJsonMset,
     /// A backfill batch is limited by its size and by free space.
@@ -46,10 +54,14 @@ pub enum Rule {
     BoundedIndexing,
     /// A branch has a base for merges, and a migrating database keeps its expired keys for them.
     BranchBases,
+    /// Shards report which units they counted, so that a migrating key is counted once.
+    Census,
     /// Databases and branches can have names, and shards allocate family numbers.
     DatabaseNames,
     /// Operations can carry request IDs. Their dedup records do not count towards the memory limit.
     Deduplication,
+    /// A delivery to a blocked client tries all its keys, not only the one that was written.
+    DeliveryFromAnyKey,
     /// FT.DROPINDEX accepts an index whose definition cannot be parsed.
     DropUnreadableIndex,
     /// Expiry times are stored in the trie instead of the expiry tree.
@@ -96,21 +108,29 @@ impl Rule {
     #[inline(always)]
     pub const fn since(self) -> u16 {
         match self {
-            Rule::FullLimit | Rule::LongKeys | Rule::RestoreFieldTtls => 2,
+            Rule::FullLimit
+            | Rule::LongKeys
+            | Rule::RestoreFieldTtls
+            | Rule::Sharding
+            | Rule::SharedSettings => 2,
             Rule::EntriesReadCap
             | Rule::ExtendedDatabases
             | Rule::GroupAwareTrim
             | Rule::LargeOps
             | Rule::OrderedFields
             | Rule::RestoreJson
-            | Rule::RollbackKeepsUsers => 3,
+            | Rule::RollbackKeepsUsers
+            | Rule::Search => 3,
             Rule::AbortedOps
+            | Rule::ApproximateVectors
             | Rule::BatchedJsonMset
             | Rule::BoundedBackfill
             | Rule::BoundedIndexing
             | Rule::BranchBases
+            | Rule::Census
             | Rule::DatabaseNames
             | Rule::Deduplication
+            | Rule::DeliveryFromAnyKey
             | Rule::DropUnreadableIndex
             | Rule::ExpiryInTrie
             | Rule::IndexOptions

@@ -259,7 +259,7 @@ pub(crate) async fn call(
     };
     let is_staged = spec.is_write() && world.plan().workload == Some(Workload::Staged);
     // A new cluster refuses staging until it knows every member's version.
-    if is_staged && member.group.read().store().has_engine_v4() {
+    if is_staged && member.group.read().store().upgraded_version().is_some() {
         world.count("writes staged");
         return stage(world, member, session, fill).await;
     }
@@ -310,7 +310,7 @@ pub(crate) async fn submit(
     };
     let ask = async {
         loop {
-            let (table, first) = (shards.table(), ShardRoute::Here(Arc::clone(shards.first())));
+            let (table, first) = (shards.table(), ShardRoute::Local(Arc::clone(shards.first())));
             let way = table.route(table.holder(unit)).unwrap_or(&first);
             world.invariants(way.shard(), |all| {
                 all.fresh_reads.record_request(session, all.acknowledged.count())

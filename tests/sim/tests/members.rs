@@ -12,6 +12,7 @@ use cairn_node::ops::metrics::Metrics;
 use cairn_node::raft::runtime::Executor;
 use cairn_node::raft::state_machine::GroupError;
 use cairn_node::raft::timeouts::Timeouts;
+use cairn_node::routing::ShardRoute;
 use cairn_node::routing::client::ShardClient;
 use cairn_node::routing::router::Router;
 use cairn_node::shard::batch::{Batch, Submission};
@@ -296,7 +297,8 @@ fn a_member_that_was_halted_says_why_and_then_forwards() {
     eventually("it hears of no other leader", || three.call(at, "SET key 3") == "+OK\r\n");
     assert_eq!(three.call((at + 1) % 3, "GET key"), "$1\r\n3\r\n");
     let watched = [&b"WATCH"[..], b"key"];
-    let told = three.nodes[at].router.watch_at_leader(1, 0, Argv::from(&watched), true);
+    let route = ShardRoute::Local(three.nodes[at].router.clone());
+    let told = route.watch(1, 0, Argv::from(&watched), true);
     assert!(three.runtime.block_on(told), "a transaction under WATCH is refused for nothing");
     assert!(three.nodes[at].stops.lock().expect("no panic").is_empty(), "reads are served on");
     three.nodes.into_iter().for_each(MemberNode::stop);

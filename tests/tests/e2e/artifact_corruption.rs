@@ -11,12 +11,12 @@ use std::time::Duration;
 use cairn_needs::needs;
 use cairn_tests::artifacts::{content, files, put, read};
 use cairn_tests::cluster::{Cluster, call_ok};
-use cairn_tests::local::Local;
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::node_log::Fault;
 use cairn_tests::process::eventually;
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::unix_client::Local;
 
 use crate::artifacts::mapped;
 use crate::backup::{back_up, cairn, restore, text};

@@ -12,13 +12,13 @@ use cairn_protocol::command::TABLE;
 use cairn_tests::artifacts::{Sealer, content, files, put, read, read_ok};
 use cairn_tests::cluster::{Cluster, await_sharded, call_ok, open};
 use cairn_tests::http;
-use cairn_tests::local::Local;
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::{Node, NodeOptions, is_healthy, standalone_node};
 use cairn_tests::node_log::Fault;
 use cairn_tests::process::eventually;
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::unix_client::Local;
 
 use crate::backup::{back_up, cairn, ok, restore, text};
 

@@ -5,10 +5,10 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use cairn_tests::cluster::{Cluster, call_ok};
-use cairn_tests::local::Local;
 use cairn_tests::node::{NodeOptions, standalone_node};
 use cairn_tests::process::eventually;
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::unix_client::Local;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 

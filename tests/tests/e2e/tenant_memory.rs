@@ -6,11 +6,11 @@ use std::time::Duration;
 use cairn_protocol::command::{Flags, TABLE};
 use cairn_tests::artifacts::put;
 use cairn_tests::cluster::{Cluster, await_sharded, call_ok};
-use cairn_tests::local::Local;
 use cairn_tests::node::{Node, NodeOptions, standalone_node};
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::unix_client::Local;
 
 use crate::backup::{back_up, restore, text};
 use crate::databases::{TIMEOUT, pipeline};

@@ -1,15 +1,13 @@
 //! Compatibility with older builds: the engine versions, and which of them governs an operation.
 //!
-//! Code that differs between versions names a [`Rule`]:
+//! Code that differs between versions names a [`Rule`](cairn_protocol::compat::Rule):
 //!
 //! - `store.supports(rule)` holds once the log has upgraded the shard.
 //! - `cx.supports(rule)`, in a write, follows the entry's own version until the upgrade to version
-//!   4. Code without a context is passed that version, and calls [`Rule::is_in`].
+//!   4. Code without a context is passed that version, and calls `Rule::is_in`.
 //!
 //! The two differ for a version 4 entry that precedes the upgrade, so replacing one with the other
 //! changes how existing logs replay.
-
-use cairn_protocol::compat::Rule;
 
 /// The newest version this build supports. Each entry names the version it requires
 /// ([`EntryHeader::engine_version`](cairn_protocol::op::EntryHeader)).
@@ -26,9 +24,3 @@ pub const ENGINE_V5: u16 = 5;
 
 /// The version of entries that use no newer feature, so that older builds can apply them.
 pub const ENGINE_VERSION_BASE: u16 = 1;
-
-/// The version required by an entry that references a staged operation.
-pub const ENGINE_VERSION_LARGE_OPS: u16 = Rule::LargeOps.since();
-
-/// The version from which a rollback preserves the cluster's users.
-pub const ROLLBACK_KEEPS_USERS: u16 = Rule::RollbackKeepsUsers.since();

@@ -21,7 +21,7 @@ use crate::entry::transaction::ReplyParts;
 use crate::keyspace::StoreWriter;
 use crate::keyspace::Touch;
 use crate::keyspace::dedup::{Closed, DedupRecords, DedupRejection, SavedOutcome, time_of};
-use crate::keyspace::units::UnitState;
+use crate::keyspace::ownership::UnitState;
 
 /// The reply to a `_recall` that is the first with its request ID and records [`SavedOutcome::Nothing`].
 pub const CLAIMED: &[u8] = b"+CLAIMED\r\n";

@@ -66,7 +66,6 @@ use crate::observe::watch::Watches;
 use crate::values::limits::Limits;
 use crate::values::members::Members;
 use crate::values::string;
-pub(crate) use ownership as units;
 
 /// Whether a lookup updates the key's access metadata (`OBJECT IDLETIME`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -10,6 +10,7 @@ use cairn_protocol::cluster::forward::{ORDER, PeerRequest};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::command::CommandId;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::slot_map::{SHARDS_MAX, ShardMap};
 
@@ -125,7 +126,7 @@ impl ShardManager {
             view.all_keys() == 0 && view.database_from(0).is_ok_and(|first| first.is_none())
         };
         if self.settings.shards > 1
-            && first.accepts_version(2)
+            && first.supports(Rule::Sharding)
             // A client may already have written to a new cluster.
             && (self.settings.is_new || is_empty())
             && let Err(why) = self.execute_admin(AdminCommand::Shards(self.settings.shards)).await
@@ -386,7 +387,7 @@ impl ShardManager {
         if count > SHARDS_MAX {
             return Err(format!("there can be {SHARDS_MAX} shards at most"));
         }
-        if !first.accepts_version(2) {
+        if !first.supports(Rule::Sharding) {
             return Err("other nodes have not been upgraded yet".to_owned());
         }
         let has_some = |shard: &ShardId| {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_engine::system::SHARD_MAP;
+use cairn_engine::system_records::SHARD_MAP;
 use cairn_engine::{decode_shard_map, read_shard_map};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::ShardId;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use cairn_engine::encode_memory;
 use cairn_protocol::command::CommandId;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::ShardId;
 
 use super::ShardManager;
@@ -58,7 +59,7 @@ impl ShardManager {
             let statuses = self.statuses.all();
             for router in &routers {
                 let replica = router.replica();
-                if !replica.leads() || !replica.accepts_version(2) {
+                if !replica.leads() || !replica.supports(Rule::Sharding) {
                     continue;
                 }
                 let (bytes, grown) = held[&replica.shard()];

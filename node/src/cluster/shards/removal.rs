@@ -6,12 +6,11 @@ use cairn_protocol::ids::{NodeId, ShardId};
 
 use super::plan::empty_shards;
 use super::{AdminCommand, ShardManager, safety};
+use crate::compat;
 use crate::ops::backoff::Backoff;
 
 /// How long to retry before refusing: the shards that a dead member led may be electing.
 const REELECTION_TIMEOUT: Duration = Duration::from_secs(2);
-/// The error text of released coordinators for an unknown command.
-const UNKNOWN_COMMAND: &str = "is of a build that does not know this";
 
 impl ShardManager {
     /// Removes a member. With `is_forced`, the replicas of an unresponsive member are abandoned.
@@ -31,7 +30,7 @@ impl ShardManager {
         }
         // The coordinator checks one removal at a time: two that are each safe may not be safe together.
         match self.submit_admin(AdminCommand::Remove(node)).await {
-            Err(why) if why.contains(UNKNOWN_COMMAND) => self.remove_checked(node).await,
+            Err(why) if compat::is_unknown_admin_command(&why) => self.remove_checked(node).await,
             removed => removed,
         }
         .map(drop)

@@ -15,7 +15,7 @@ impl ShardManager {
     /// Returns a shard's leader, if known.
     pub fn leader(&self, route: &ShardRoute) -> Option<NodeId> {
         match route {
-            ShardRoute::Here(router) => {
+            ShardRoute::Local(router) => {
                 let replica = router.replica();
                 let is_led = match replica.leads() {
                     true => !replica.raft.has_lost_quorum(),
@@ -23,7 +23,7 @@ impl ShardManager {
                 };
                 route.leader().filter(|_| is_led)
             }
-            ShardRoute::There(_) => {
+            ShardRoute::Remote(_) => {
                 let led = self.statuses.shard_status(route.shard());
                 let leader = led.map(|(leader, _)| leader).or_else(|| route.leader());
                 leader.filter(|leader| self.is_responsive(*leader))
@@ -33,7 +33,7 @@ impl ShardManager {
 
     /// The leader of the first shard, which ROLE calls the master.
     pub fn first_leader(&self) -> Option<NodeId> {
-        self.leader(&ShardRoute::Here(self.shards.first().clone()))
+        self.leader(&ShardRoute::Local(self.shards.first().clone()))
     }
 
     /// Whether a node has responded recently.

@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::cli::EnvIfSet;
-use super::connect_args::HealthArgs;
+use super::connect_args::ConnectArgs;
 use super::values::{self, memory_value, or_auto};
 
 /// Arguments of `cairn backup`.
 #[derive(Debug)]
 pub struct BackupArgs {
     /// How to connect to the node.
-    pub node: HealthArgs,
+    pub node: ConnectArgs,
     /// The output directory; `None` for standard output.
     pub to: Option<PathBuf>,
     /// Print only errors.
@@ -121,7 +121,7 @@ fn path(matches: &ArgMatches, name: &str) -> Option<PathBuf> {
     matches.get_one::<PathBuf>(name).filter(|path| path.as_os_str() != "-").cloned()
 }
 
-pub(super) fn backup_args(node: HealthArgs, matches: &ArgMatches) -> BackupArgs {
+pub(super) fn backup_args(node: ConnectArgs, matches: &ArgMatches) -> BackupArgs {
     BackupArgs { node, to: path(matches, "to"), quiet: matches.get_flag("quiet") }
 }
 

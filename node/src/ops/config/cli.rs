@@ -13,7 +13,7 @@ use super::backup::{
 use super::client_tools::{ClientToolArgs, client_tool_args, client_tool_commands};
 use super::cluster::{ClusterArgs, cluster_args, cluster_command};
 use super::connect_args::{
-    HealthArgs, health_args, health_command, node_args, own_settings, tls_args,
+    ConnectArgs, health_args, health_command, node_args, own_settings, tls_args,
 };
 use super::import::{
     ExportArgs, ImportArgs, export_args, export_command, import_args, import_command,
@@ -40,7 +40,7 @@ pub enum Invocation {
     /// Salvage a corrupt log.
     Repair(RepairArgs),
     /// Probe a running node's liveness or readiness.
-    Health(HealthArgs),
+    Health(ConnectArgs),
     /// Send one command, as `redis-cli`.
     Call(CallArgs),
     /// Run a cluster on this machine.
@@ -576,7 +576,7 @@ mod tests {
         std::fs::write(&file, "port = 7000\nrequirepass = 'pw'\n").expect("written");
         let file = file.display().to_string();
         let probe = |more: &[&str]| match parse(&[&["health", "--config", &file], more].concat()) {
-            Ok(Invocation::Health(HealthArgs { port, password, .. })) => (port, password),
+            Ok(Invocation::Health(ConnectArgs { port, password, .. })) => (port, password),
             other => panic!("{more:?} gives {other:?}"),
         };
         assert_eq!(probe(&["--ready"]), (7000, "pw".to_owned()));

@@ -6,7 +6,7 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
 
 use super::cli::{CommandLineError, command};
-use super::connect_args::{HealthArgs, TlsArgs, args_without_url, node_args};
+use super::connect_args::{ConnectArgs, TlsArgs, args_without_url, node_args};
 
 /// Arguments of `cairn mcp`, `db`, `model` and `tenant`.
 #[derive(Debug)]
@@ -16,7 +16,7 @@ pub struct ClientToolArgs {
     /// The addresses and other options from the URL.
     pub options: Options,
     /// The credentials to use if the URL has none.
-    pub node: HealthArgs,
+    pub node: ConnectArgs,
     /// The TLS files to use if the URL specifies none.
     pub tls: Option<TlsArgs>,
 }

@@ -2,14 +2,14 @@
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
-use super::connect_args::HealthArgs;
+use super::connect_args::ConnectArgs;
 use super::values::integer;
 
 /// Arguments of `cairn cluster`.
 #[derive(Debug)]
 pub struct ClusterArgs {
     /// How to connect to the node.
-    pub node: HealthArgs,
+    pub node: ConnectArgs,
     /// The arguments of `CAIRN.CLUSTER`.
     pub order: Vec<String>,
     /// Print JSON.
@@ -60,7 +60,7 @@ pub(super) fn cluster_command(node: impl IntoIterator<Item = Arg>) -> Command {
         )
 }
 
-pub(super) fn cluster_args(node: HealthArgs, matches: &ArgMatches) -> ClusterArgs {
+pub(super) fn cluster_args(node: ConnectArgs, matches: &ArgMatches) -> ClusterArgs {
     // clap requires a subcommand.
     let (name, given) = matches.subcommand().unwrap_or(("status", matches));
     let words = match name {

@@ -25,7 +25,7 @@ use crate::ops::lock_file;
 /// The address and credentials with which a tool connects to a node, plus the flags of `cairn
 /// health`.
 #[derive(Clone, Debug, Default)]
-pub struct HealthArgs {
+pub struct ConnectArgs {
     /// Host name or address, or the absolute path of a Unix socket.
     pub host: String,
     /// Port of the Redis protocol.
@@ -167,7 +167,7 @@ fn health_tls_port(text: &str) -> Result<u16, String> {
 
 /// Resolves the connection arguments. Explicit ones override the co-located node's settings, or
 /// else the configuration file.
-pub(super) fn health_args(matches: &ArgMatches) -> Result<HealthArgs, CommandLineError> {
+pub(super) fn health_args(matches: &ArgMatches) -> Result<ConnectArgs, CommandLineError> {
     let (mut args, tls) = args_without_url(matches)?;
     if let Some(url) = matches.get_one::<String>("url") {
         let url = ServerUrl::parse(url).map_err(|why| {
@@ -183,7 +183,7 @@ pub(super) fn health_args(matches: &ArgMatches) -> Result<HealthArgs, CommandLin
 /// Like `health_args`, but ignores `--url` and also returns the TLS files that a URL may need.
 pub(super) fn args_without_url(
     matches: &ArgMatches,
-) -> Result<(HealthArgs, TlsArgs), CommandLineError> {
+) -> Result<(ConnectArgs, TlsArgs), CommandLineError> {
     let colocated = colocated_node_settings(matches);
     let own = match (&colocated, own_settings(matches)) {
         (Some(own), _) => own.clone(),
@@ -228,7 +228,7 @@ pub(super) fn args_without_url(
     let tls = tls_args(matches, own.tls);
     // Only the probe has these flags.
     let has_flag = |name| matches.try_get_one::<bool>(name).ok().flatten() == Some(&true);
-    let args = HealthArgs {
+    let args = ConnectArgs {
         host: host.unwrap_or_default(),
         port,
         tls: is_tls.then(|| tls.clone()),
@@ -253,7 +253,7 @@ fn own_host(own: &Settings) -> Option<String> {
     }
 }
 
-impl HealthArgs {
+impl ConnectArgs {
     /// Applies a URL. The existing credentials are kept if it has none.
     pub(super) fn apply_url(&mut self, url: ServerUrl, tls: TlsArgs) {
         self.http_port = url.port.checked_add(HTTP_PORT_OFFSET);

@@ -6,7 +6,7 @@ use cairn_engine::ExportOptions;
 use cairn_engine::rdb::Target;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
-use super::connect_args::{HealthArgs, TlsArgs};
+use super::connect_args::{ConnectArgs, TlsArgs};
 use super::url::{ServerUrl, host_and_port};
 use super::values;
 
@@ -14,7 +14,7 @@ use super::values;
 #[derive(Debug)]
 pub struct ImportArgs {
     /// How to connect to the target node.
-    pub node: HealthArgs,
+    pub node: ConnectArgs,
     /// The source of the keys.
     pub from: ImportFrom,
     /// How to handle keys that already exist.
@@ -70,7 +70,7 @@ pub enum ImportExisting {
 #[derive(Debug)]
 pub struct ExportArgs {
     /// How to connect to the node.
-    pub node: HealthArgs,
+    pub node: ConnectArgs,
     /// A stopped node's directory to read instead of connecting.
     pub dir: Option<PathBuf>,
     /// The file to write.
@@ -191,7 +191,7 @@ pub(super) fn export_command(node: impl IntoIterator<Item = Arg>) -> Command {
 }
 
 pub(super) fn import_args(
-    mut node: HealthArgs,
+    mut node: ConnectArgs,
     tls: TlsArgs,
     matches: &ArgMatches,
 ) -> Result<ImportArgs, String> {
@@ -238,7 +238,7 @@ pub(super) fn import_args(
     })
 }
 
-pub(super) fn export_args(node: HealthArgs, matches: &ArgMatches) -> ExportArgs {
+pub(super) fn export_args(node: ConnectArgs, matches: &ArgMatches) -> ExportArgs {
     let target = match matches.get_one::<String>("for").map(String::as_str) {
         Some("valkey-9.1") => Target::Valkey,
         Some("older") => Target::Older,

@@ -34,7 +34,7 @@ pub use cli::{
 };
 pub use client_tools::ClientToolArgs;
 pub use cluster::ClusterArgs;
-pub use connect_args::{HealthArgs, TlsArgs};
+pub use connect_args::{ConnectArgs, TlsArgs};
 pub use import::{ExportArgs, ImportArgs, ImportExisting, ImportFrom, SourceServer};
 pub use live::{Config, SetError};
 pub use load::ConfigError;

@@ -8,7 +8,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, Command, value_parser};
 
 use super::cli::EnvIfSet;
-use super::connect_args::{HealthArgs, connection_args, tls_args};
+use super::connect_args::{ConnectArgs, connection_args, tls_args};
 use super::settings::TlsSettings;
 use super::url::ServerUrl;
 use crate::ops::versions;
@@ -17,7 +17,7 @@ use crate::ops::versions;
 #[derive(Debug)]
 pub struct CallArgs {
     /// The node's address and credentials.
-    pub node: HealthArgs,
+    pub node: ConnectArgs,
     /// The database to select, if any.
     pub db: Option<String>,
     /// The command and its arguments. Without any, each line of standard input is a command.
@@ -80,13 +80,13 @@ pub(super) fn call_args(args: impl IntoIterator<Item = OsString>) -> Result<Call
     let text = |name| matches.get_one::<String>(name).cloned();
     let tls = tls_args(&matches, TlsSettings::default());
     let socket = matches.get_one::<PathBuf>("socket").map(|path| path.display().to_string());
-    let mut node = HealthArgs {
+    let mut node = ConnectArgs {
         host: socket.or_else(|| text("host")).unwrap_or_default(),
         port: matches.get_one("port").copied().unwrap_or_default(),
         tls: matches.get_flag("tls").then(|| tls.clone()),
         user: text("user").unwrap_or_default(),
         password: text("password").unwrap_or_default(),
-        ..HealthArgs::default()
+        ..ConnectArgs::default()
     };
     if let Some(url) = text("url") {
         let url =

@@ -8,6 +8,7 @@ use cairn_engine::{covers_database, parse_slots_reply};
 use cairn_protocol::WireError;
 use cairn_protocol::command::spec::Merge;
 use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::Argv;
 use cairn_protocol::resp::frame::reply_end;
 use futures_util::future::join_all;
@@ -32,7 +33,7 @@ impl Fanout<'_> {
         matches!(spec.id, CommandId::Keys | CommandId::DbSize)
             && !self.takes_stale
             && !self.means_led_here
-            && self.shards.first().replica().read_data().store().has_engine_v4()
+            && self.shards.first().replica().read_data().store().supports(Rule::Census)
     }
 
     /// Queries all shards of database 0 until the replies cover each slot exactly once.

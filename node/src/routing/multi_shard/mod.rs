@@ -36,8 +36,6 @@ use super::{ShardRoute, Shards};
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::shard::batch::{Batch, Submission};
 
-/// Retry delay while a migrating key has no owner.
-pub const MIGRATION_RETRY_DELAY: Duration = Duration::from_millis(1);
 /// Longer than any migration cutover.
 pub const MIGRATION_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use cairn_engine::{NamesChange, UNKNOWN_NAME, VACANT_NAME};
 use cairn_protocol::command::CommandId;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::Unit;
@@ -66,7 +67,7 @@ impl Fanout<'_> {
         &self,
         lookups: &[NameLookup],
     ) -> Vec<Result<Option<u64>, WireError>> {
-        if !self.shards.first().replica().all_support_engine_v4() {
+        if !self.shards.first().replica().supports(Rule::DatabaseNames) {
             return vec![Err(database_name::NOT_UPGRADED); lookups.len()];
         }
         let mut answers = vec![Err(NO_ANSWER); lookups.len()];
@@ -94,7 +95,7 @@ impl Fanout<'_> {
         push: fn(&NameLookup, &mut Batch),
         answers: &mut [Result<i64, WireError>],
     ) {
-        let (start, first) = (clock::now(), ShardRoute::Here(Arc::clone(self.shards.first())));
+        let (start, first) = (clock::now(), ShardRoute::Local(Arc::clone(self.shards.first())));
         let unit = |at: usize| Unit::of_family(lookups[at].db);
         open.iter().for_each(|&at| answers[at] = Err(NO_ANSWER));
         let mut backoff = Backoff::fast();

@@ -30,7 +30,7 @@ impl Fanout<'_> {
     pub(super) fn database_routes(&self) -> Vec<ShardRoute> {
         match self.shards.is_sharded() {
             true => self.shards.table().routes_of(self.db).cloned().collect(),
-            false => vec![ShardRoute::Here(self.shards.first().clone())],
+            false => vec![ShardRoute::Local(self.shards.first().clone())],
         }
     }
 

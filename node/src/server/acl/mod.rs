@@ -25,11 +25,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use cairn_engine::system::count_users;
-use cairn_engine::{ROLLBACK_KEEPS_USERS, names};
+use cairn_engine::names;
+use cairn_engine::system_records::count_users;
 use cairn_protocol::WireError;
 use cairn_protocol::cluster::pubsub::SubscriptionKind;
 use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::Argv;
 use cairn_store::{Db, View};
 use parking_lot::{Mutex, RwLock};
@@ -277,8 +278,7 @@ impl Acl {
 /// re-execute a retried `CAIRN.ONCE`.
 pub fn new_id(shared: &Shared) -> u64 {
     let first = shared.first_replica();
-    let has_switched = || first.read_data().store().has_engine_v5();
-    if first.is_standalone() || has_switched() { entropy::random_u64() } else { 0 }
+    if first.supports(Rule::TenantDeleteByNumber) { entropy::random_u64() } else { 0 }
 }
 
 /// Returns the change that replaces all users with those from a file. A missing default user
@@ -309,7 +309,7 @@ pub fn refresh_users(shared: &Shared) {
     let (known, first) = (shared.acl.changes(), shared.first_replica());
     shared.acl.first.get_or_init(|| Arc::downgrade(first));
     shared.keeper.set_has_password(!shared.config.get().requirepass.is_empty());
-    let limit = match first.accepts_version(ROLLBACK_KEEPS_USERS) {
+    let limit = match first.supports(Rule::RollbackKeepsUsers) {
         true => IN_MEMORY_MAX,
         false => IN_MEMORY_MAX_MIXED_VERSIONS,
     };

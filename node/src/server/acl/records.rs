@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_engine::system::USERS;
+use cairn_engine::system_records::USERS;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::resp::Argv;

@@ -223,7 +223,7 @@ impl<'a> TenantStore<'a> {
         fill: impl Fn(&mut Batch),
     ) -> Result<Vec<Value>, WireError> {
         let fanout = &self.fanout;
-        let (start, first) = (clock::now(), ShardRoute::Here(Arc::clone(fanout.shards.first())));
+        let (start, first) = (clock::now(), ShardRoute::Local(Arc::clone(fanout.shards.first())));
         let mut backoff = Backoff::fast();
         while start.elapsed() < MIGRATION_TIMEOUT {
             let (table, unit) = (fanout.shards.table(), family.map(Unit::of_family));

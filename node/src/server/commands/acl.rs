@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::{Categories, TABLE, resolve};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::database_name;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
@@ -293,7 +294,7 @@ pub(super) fn del_user(
 /// Rejects rules with database names until all members can parse them.
 fn check_names(cx: &Context<'_>, user: &User) -> Result<(), WireError> {
     match user.named_databases().next().is_some()
-        && !cx.shared.first_replica().all_support_engine_v4()
+        && !cx.shared.first_replica().supports(Rule::DatabaseNames)
     {
         true => Err(database_name::NOT_UPGRADED),
         false => Ok(()),

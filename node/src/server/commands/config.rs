@@ -4,6 +4,7 @@ use std::path::Path;
 
 use cairn_engine::{FIRST_LATE_LIMIT, LIMITS, Limit, LimitKind};
 use cairn_protocol::WireError;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::glob;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::number::{parse_bytes, parse_i64};
@@ -103,7 +104,7 @@ pub(super) fn set(
             }
             Some((number, limit)) => {
                 let is_known = number < FIRST_LATE_LIMIT
-                    || cx.shared.first_replica().read_data().store().uses_full_limit();
+                    || cx.shared.first_replica().read_data().store().supports(Rule::SharedSettings);
                 if !is_known {
                     let reason = "all nodes of the cluster must have been upgraded before";
                     return Err(refused(pair[0], reason.to_owned()));

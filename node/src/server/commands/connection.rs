@@ -2,6 +2,7 @@
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::database;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -48,7 +49,11 @@ pub(super) fn once(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Resu
 /// Rejects CAIRN.ONCE while some member might be unable to apply an operation with a request id.
 pub(in crate::server) fn check_once_supported(shared: &Shared) -> Result<(), WireError> {
     let refusal = "NOONCE CAIRN.ONCE can be used once all nodes of the cluster run this version";
-    shared.first_replica().all_support_engine_v4().then_some(()).ok_or(WireError::Static(refusal))
+    shared
+        .first_replica()
+        .supports(Rule::Deduplication)
+        .then_some(())
+        .ok_or(WireError::Static(refusal))
 }
 
 /// SELECT index

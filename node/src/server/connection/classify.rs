@@ -7,6 +7,7 @@ use cairn_protocol::command::spec::{Merge, Shards};
 use cairn_protocol::command::{
     AnsweredBy, CommandId, Flags, Spec, databases, is_http, lookup_full, resolve,
 };
+use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::Argv;
 
 use super::admission::Admission;
@@ -153,8 +154,8 @@ impl Connection {
         if self.caller.session.is_restricted
             && let Some(home) = self.caller.session.user.home()
             && let Some(words) = databases::rewrite_for_home(home, spec.id, argv)
-            // Older builds do not support KEEPRULES.
-            && (spec.id != CommandId::DbForget || self.caller.thread.shared.first_replica().all_support_engine_v4())
+            && (spec.id != CommandId::DbForget
+                || self.caller.thread.shared.first_replica().supports(Rule::KeepDatabaseRules))
         {
             return Err(NextStep::Rewrite(words).into());
         }

@@ -91,7 +91,7 @@ impl AccessLogger {
             };
             read.extend((at + 1..requests.len()).filter(reads).filter_map(named).map(Db));
         }
-        if let ShardRoute::Here(router) = &routes.current_route() {
+        if let ShardRoute::Local(router) = &routes.current_route() {
             router.log_accesses(&read).await;
         }
         self.has_waited = true;

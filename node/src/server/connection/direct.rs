@@ -54,7 +54,7 @@ pub(super) fn redirect(
         return Some(CROSS_SLOT);
     }
     let route = match routes.table() {
-        None => &ShardRoute::Here(shared.shards.first().clone()),
+        None => &ShardRoute::Local(shared.shards.first().clone()),
         Some(table) => table.route(table.holder(Unit::of_slot(db, slot)))?,
     };
     if let Some(replica) = route.replica() {
@@ -93,7 +93,7 @@ pub(super) async fn await_leaders(caller: &Caller, routes: &Routes) {
     };
     let has_leader = |route: &ShardRoute| shared.keeper.leader(route).is_some_and(is_reached);
     let is_led = || match routes.table() {
-        None => has_leader(&ShardRoute::Here(shared.shards.first().clone())),
+        None => has_leader(&ShardRoute::Local(shared.shards.first().clone())),
         Some(table) => table.routes_of(0).all(has_leader),
     };
     let mut backoff = Backoff::fast();

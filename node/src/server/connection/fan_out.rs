@@ -2,6 +2,7 @@
 
 use cairn_protocol::command::spec::Merge;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::Argv;
 
 use super::Disconnected;
@@ -98,5 +99,5 @@ pub(super) async fn refresh_map(
 fn makes_approximate(shared: &Shared, spec: &Spec) -> bool {
     matches!(spec.id, CommandId::FtCreate | CommandId::FtAlter)
         && shared.config.get().approximate_vectors
-        && shared.first_replica().all_support_engine_v4()
+        && shared.first_replica().supports(Rule::ApproximateVectors)
 }

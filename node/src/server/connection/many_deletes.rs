@@ -7,10 +7,11 @@
 
 use std::sync::Arc;
 
-use cairn_engine::{ENGINE_VERSION_LARGE_OPS, Effects, Estimate};
+use cairn_engine::{Effects, Estimate};
 use cairn_protocol::WireError;
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::spec::Space;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::Argv;
 use cairn_store::SpaceReserve;
 
@@ -38,7 +39,7 @@ pub(crate) fn is_needed(
         return false;
     }
     let Some(replica) = replica else { return argv.len() > MAX_PART_KEYS };
-    if staging::is_too_long(argv) && !replica.accepts_version(ENGINE_VERSION_LARGE_OPS) {
+    if staging::is_too_long(argv) && !replica.supports(Rule::LargeOps) {
         return true;
     }
     fitting(replica, argv.len() - 1) < argv.len() - 1

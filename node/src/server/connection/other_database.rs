@@ -3,6 +3,7 @@
 
 use cairn_protocol::command::blocking::may_block;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec, resolve};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::database_name::DatabaseName;
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::Unit;
@@ -143,7 +144,7 @@ pub(super) fn confine_to_family(caller: &mut Caller) {
     let db = caller.session.db_of_command();
     if db < database::CLASSIC
         && caller.session.user.is_db_restricted()
-        && caller.thread.shared.first_replica().accepts_version(database::ENGINE_VERSION)
+        && caller.thread.shared.first_replica().supports(Rule::ExtendedDatabases)
     {
         caller.session.selected.get_or_insert(caller.session.db);
         caller.session.db = database::relative(db, 1);

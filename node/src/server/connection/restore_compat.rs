@@ -1,7 +1,7 @@
 //! Converts RESTORE payloads from newer servers to a format that every build reads, so that all
 //! members apply them identically.
 
-use cairn_engine::rdb::newer::{downgrade_payload, is_newer};
+use cairn_engine::rdb::downgrade::{downgrade_payload, is_newer};
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::resp::encode::push_request;

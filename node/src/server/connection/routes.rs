@@ -136,7 +136,7 @@ impl Routes {
 
     /// Returns the route to the shard of the most recent commands.
     pub(super) fn current_route(&self) -> ShardRoute {
-        let first = || ShardRoute::Here(Arc::clone(self.shared.shards.first()));
+        let first = || ShardRoute::Local(Arc::clone(self.shared.shards.first()));
         self.current.clone().unwrap_or_else(first)
     }
 

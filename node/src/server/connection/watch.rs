@@ -69,13 +69,7 @@ impl LeaderWatch {
             && !shard.replica().is_some_and(|replica| replica.leads())
         {
             self.is_remote = true;
-            let is_registered = match &shard {
-                ShardRoute::Here(router) => {
-                    router.watch_at_leader(session_id, db, argv, first).await
-                }
-                ShardRoute::There(remote) => remote.watch(session_id, db, argv, first).await,
-            };
-            watching.is_broken |= !is_registered;
+            watching.is_broken |= !shard.watch(session_id, db, argv, first).await;
         }
         self.route = Some(shard);
         self.shards_version = caller.thread.shared.shards.version();
@@ -89,10 +83,8 @@ impl LeaderWatch {
         if std::mem::take(&mut self.is_remote) {
             let (watched, session_id) = (self.route.take(), caller.session_id());
             let unwatch = async move {
-                match watched {
-                    Some(ShardRoute::Here(router)) => router.unwatch_at_leader(session_id).await,
-                    Some(ShardRoute::There(remote)) => remote.unwatch(session_id).await,
-                    None => {}
+                if let Some(route) = watched {
+                    route.unwatch(session_id).await;
                 }
             };
             self.unwatch_task = Some(tokio::task::spawn_local(unwatch));

@@ -357,7 +357,7 @@ fn from_store(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     (snapshot.applied_term, snapshot.applied_index) = (term.0, index.0);
     snapshot.uncommitted_entries = index.0.saturating_sub(snapshot.committed_index);
     snapshot.clock_ms = store.clock_ms();
-    snapshot.has_switched = store.has_engine_v5();
+    snapshot.has_switched = store.upgraded_version() == Some(cairn_engine::ENGINE_VERSION);
     drop(engine);
     if shared.shards.is_sharded() {
         from_other_shards(shared, databases, snapshot);
@@ -407,7 +407,7 @@ fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
         snapshot.pool_bytes += usage.extents_bytes;
         snapshot.pool_used_bytes += usage.used_bytes;
         snapshot.lazyfree |= store.has_dropped();
-        snapshot.has_switched &= store.has_engine_v5();
+        snapshot.has_switched &= store.upgraded_version() == Some(cairn_engine::ENGINE_VERSION);
         snapshot.dropped_trees += store.dropped_tree_count();
         snapshot.watched_keys += engine.watches().len() as u64;
         snapshot.index_bytes += engine.index_bytes();

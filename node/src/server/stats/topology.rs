@@ -99,7 +99,7 @@ impl Topology {
         let mut slots: Vec<Slots> = Vec::new();
         match &table {
             None => {
-                let first = ShardRoute::Here(shards.first().clone());
+                let first = ShardRoute::Local(shards.first().clone());
                 if let Some(master) = leader(&first) {
                     slots.push(Slots { first: 0, last: SLOTS - 1, master, replicas: members });
                 }

@@ -4,12 +4,12 @@
 //! postponed during the replay and restored afterwards, as [`key_ttls`](super::key_ttls) does for
 //! keys. Fields need a smaller offset.
 
-use cairn_engine::rdb::{Part, RdbError, fields, newer, payload, read_value, write};
+use cairn_engine::rdb::{Part, RdbError, downgrade, fields, payload, read_value, write};
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::{Argv, Value};
 
 use super::key_ttls::scan_keys;
-use crate::ops::config::HealthArgs;
+use crate::ops::config::ConnectArgs;
 use crate::tools::resp_client::Client;
 
 /// The offset added to expiry times: over a thousand years, and half the range of a field's expiry
@@ -29,7 +29,7 @@ pub(super) fn postpone(write: Argv<'_>) -> Option<(usize, Vec<u8>)> {
     // Redis and Valkey log these times as Unix milliseconds, whatever the client sent.
     let at = match () {
         () if is(0, "RESTORE") => {
-            let known = newer::downgrade_payload(write.get(3)?);
+            let known = downgrade::downgrade_payload(write.get(3)?);
             return Some((3, postpone_in_payload(known.as_deref().or(write.get(3))?)?));
         }
         () if is(0, "HPEXPIREAT") => 2,
@@ -77,7 +77,7 @@ pub(super) fn postpone_in_payload(given: &[u8]) -> Option<Vec<u8>> {
 ///
 /// # Errors
 /// The target does not reply, or returns an error.
-pub(super) fn restore(target: &HealthArgs) -> Result<(), String> {
+pub(super) fn restore(target: &ConnectArgs) -> Result<(), String> {
     scan_keys(target, &[b"TYPE", b"hash"], |target, keys| {
         let names = target.pipeline(keys.iter().map(|key| vec![&b"HKEYS"[..], key]))?;
         let hashes = keys.iter().zip(&names);

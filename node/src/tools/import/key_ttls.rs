@@ -9,7 +9,7 @@ use cairn_protocol::resp::{Argv, Value};
 
 use super::REPLY_TIMEOUT;
 use super::target::databases_with_keys;
-use crate::ops::config::HealthArgs;
+use crate::ops::config::ConnectArgs;
 use crate::tools::resp_client::Client;
 
 /// Added to each expiry time. Larger than any realistic TTL.
@@ -60,14 +60,14 @@ pub(super) fn postpone(write: Argv<'_>) -> Option<(usize, IntText)> {
 ///
 /// # Errors
 /// The target does not reply, or returns an error.
-pub(super) fn restore(target: &HealthArgs) -> Result<(), String> {
+pub(super) fn restore(target: &ConnectArgs) -> Result<(), String> {
     scan_keys(target, &[], restore_keys)
 }
 
 /// Calls `each` with batches of keys from all databases, with their database selected. `filter`
 /// holds extra SCAN arguments.
 pub(super) fn scan_keys(
-    target: &HealthArgs,
+    target: &ConnectArgs,
     filter: &[&[u8]],
     mut each: impl FnMut(&mut Client, Vec<&[u8]>) -> Result<(), String>,
 ) -> Result<(), String> {

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use super::spool::Spool;
 use crate::ops::backoff::Backoff;
 use crate::ops::clock;
-use crate::ops::config::{HealthArgs, SourceServer};
+use crate::ops::config::{ConnectArgs, SourceServer};
 use crate::tools::resp_client::Client;
 
 /// Reply timeout. A source that is preparing its snapshot sends a keepalive every second.
@@ -89,7 +89,7 @@ pub(super) struct Link {
 pub(super) fn connect(source: &SourceServer, timeout: Duration) -> Result<Client, String> {
     let SourceServer { host, port, tls, user, password } = source.clone();
     Client::connect(
-        &HealthArgs { host, port, tls, user, password, ..HealthArgs::default() },
+        &ConnectArgs { host, port, tls, user, password, ..ConnectArgs::default() },
         timeout,
     )
 }

@@ -36,7 +36,7 @@ use self::translate::{Databases, ScriptBodies, missing_database_message};
 use super::eprint_line;
 use super::resp_client::Client;
 use crate::ops::clock;
-use crate::ops::config::{HealthArgs, ImportArgs, ImportExisting, ImportFrom};
+use crate::ops::config::{ConnectArgs, ImportArgs, ImportExisting, ImportFrom};
 use crate::ops::units::human_bytes;
 
 /// Reply timeout for requests other than batches.
@@ -338,7 +338,7 @@ fn pluralize(count: u64, one: &str, many: &str) -> String {
 /// Loads function libraries into the target one by one.
 struct Libraries {
     /// The target node; `None` to only count the libraries.
-    node: Option<Arc<HealthArgs>>,
+    node: Option<Arc<ConnectArgs>>,
     existing: ImportExisting,
     count: u64,
 }

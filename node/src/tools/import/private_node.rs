@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::REPLY_TIMEOUT;
 use super::target::MEMORY_IS_FULL;
 use crate::ops::backoff::Backoff;
-use crate::ops::config::{DEV_VARIABLE, HealthArgs, ImportArgs, ImportExisting, ImportFrom};
+use crate::ops::config::{ConnectArgs, DEV_VARIABLE, ImportArgs, ImportExisting, ImportFrom};
 use crate::ops::entropy;
 use crate::tools::resp_client::Client;
 
@@ -26,7 +26,7 @@ pub(super) struct PrivateNode {
     child: Child,
     log: PathBuf,
     /// Connection parameters.
-    pub(super) node: HealthArgs,
+    pub(super) node: ConnectArgs,
 }
 
 impl PrivateNode {
@@ -55,7 +55,7 @@ impl PrivateNode {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(File::create(&log).map_err(failed)?);
-        let node = HealthArgs { host: "127.0.0.1".to_owned(), password, ..HealthArgs::default() };
+        let node = ConnectArgs { host: "127.0.0.1".to_owned(), password, ..ConnectArgs::default() };
         let mut private = PrivateNode { child: command.spawn().map_err(failed)?, log, node };
         let mut ready = String::new();
         if let Some(stdout) = private.child.stdout.as_mut() {

@@ -16,7 +16,7 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::ops::backoff::Backoff;
 use crate::ops::clock;
-use crate::ops::config::{HealthArgs, ImportExisting};
+use crate::ops::config::{ConnectArgs, ImportExisting};
 use crate::tools::compat;
 use crate::tools::resp_client::Client;
 
@@ -161,7 +161,10 @@ impl Target {
     ///
     /// # Errors
     /// A connection fails.
-    pub(super) fn connect(args: &Arc<HealthArgs>, options: WriteOptions) -> Result<Target, String> {
+    pub(super) fn connect(
+        args: &Arc<ConnectArgs>,
+        options: WriteOptions,
+    ) -> Result<Target, String> {
         let counters: Arc<ImportCounters> = Arc::default();
         let (mut queues, mut workers) = (Vec::new(), Vec::new());
         for _ in 0..CONNECTIONS {
@@ -282,7 +285,7 @@ impl Target {
 
 /// The worker for one connection.
 struct Worker {
-    args: Arc<HealthArgs>,
+    args: Arc<ConnectArgs>,
     counters: Arc<ImportCounters>,
     options: WriteOptions,
     /// `None` after a disconnect.

@@ -15,20 +15,20 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use cairn_engine::script::Sha;
-use cairn_protocol::command::newer::XAddNewerOptions;
+use cairn_protocol::compat::forms::XAddNewerOptions;
 use cairn_protocol::database;
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::resp::{Argv, Value};
 
 use super::{indexes, key_ttls};
-use crate::ops::config::HealthArgs;
+use crate::ops::config::ConnectArgs;
 use crate::tools::compat;
 use crate::tools::resp_client::Client;
 
 /// Caches which databases exist on the target.
 pub(super) struct Databases {
-    node: Arc<HealthArgs>,
+    node: Arc<ConnectArgs>,
     known: BTreeMap<u64, bool>,
     /// The target's number for the file's most recent named database.
     pub(super) named: Option<u64>,
@@ -36,7 +36,7 @@ pub(super) struct Databases {
 
 impl Databases {
     /// Creates the cache for `node`.
-    pub(super) fn of(node: &Arc<HealthArgs>) -> Databases {
+    pub(super) fn of(node: &Arc<ConnectArgs>) -> Databases {
         Databases { node: Arc::clone(node), known: BTreeMap::from([(0, true)]), named: None }
     }
 

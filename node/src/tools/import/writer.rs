@@ -13,7 +13,7 @@ use cairn_protocol::resp::Value;
 use super::REPLY_TIMEOUT;
 use crate::ops::backoff::Backoff;
 use crate::ops::clock;
-use crate::ops::config::HealthArgs;
+use crate::ops::config::ConnectArgs;
 use crate::tools::resp_client::Client;
 
 /// Interval between PINGs on an idle connection.
@@ -23,7 +23,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A connection to the target, with keepalive.
 pub(super) struct Writer {
-    node: Arc<HealthArgs>,
+    node: Arc<ConnectArgs>,
     client: Client,
     used_at: Instant,
 }
@@ -33,7 +33,7 @@ impl Writer {
     ///
     /// # Errors
     /// The connection fails.
-    pub(super) fn connect(node: &Arc<HealthArgs>) -> Result<Writer, String> {
+    pub(super) fn connect(node: &Arc<ConnectArgs>) -> Result<Writer, String> {
         let client = Client::connect(node, REPLY_TIMEOUT)?;
         Ok(Writer { node: Arc::clone(node), client, used_at: clock::now() })
     }

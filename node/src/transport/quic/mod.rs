@@ -908,7 +908,7 @@ impl Transport for QuicTransport {
 
     fn has_feature(&self, node: NodeId, feature: u64) -> bool {
         let Some(peer) = self.net.peer(node) else { return false };
-        peer.hello.lock().as_ref().is_some_and(|hello| hello.features & feature != 0)
+        peer.hello.lock().as_ref().is_some_and(|hello| hello.has_feature(feature))
     }
 
     fn client_address(&self, node: NodeId) -> Option<String> {

@@ -41,7 +41,6 @@ mod zipmap;
 pub(crate) mod tests;
 
 pub use crc64::Crc64;
-pub use downgrade as newer;
 pub use file::{FileError, FileKey, FileReader, FileValue, FileWriter, Item, LIBRARY};
 pub use read::{Part, PartVisitor, read_value};
 pub use stream::{EntriesRead, EntryId, StreamPart};

@@ -29,6 +29,7 @@ use std::time::Duration;
 
 use cairn_engine::{check_create, check_rollback};
 use cairn_protocol::Cause;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::fence::{Fence, FenceStep};
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::operation::{Action, Committed, Operation};
@@ -78,8 +79,7 @@ impl From<String> for Failure {
 impl ShardManager {
     /// Whether the steps of operations carry fencing tokens: all nodes have engine version 5.
     pub fn has_fences(&self) -> bool {
-        let first = self.shards.first().replica();
-        first.is_standalone() || first.read_data().store().has_engine_v5()
+        self.shards.first().replica().supports(Rule::Fencing)
     }
 
     /// Completes or aborts a former coordinator's operations whenever this node is the coordinator.

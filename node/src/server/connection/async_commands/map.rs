@@ -77,8 +77,8 @@ impl<'a> MapCommand<'a> {
             return Err(NOT_LOCAL.to_owned().into());
         }
         let lookup = match &self.routes.current_route() {
-            ShardRoute::Here(router) => self.lookup_mapped(router, key).await?,
-            ShardRoute::There(_) => LocalLookup::Unknown,
+            ShardRoute::Local(router) => self.lookup_mapped(router, key).await?,
+            ShardRoute::Remote(_) => LocalLookup::Unknown,
         };
         let value = match lookup {
             LocalLookup::Found(value) => value,

@@ -68,7 +68,7 @@ pub async fn discover_peers(shared: &Arc<Shared>) {
     loop {
         let peers = transport.peers().into_iter();
         let carries =
-            |hello: &cairn_protocol::cluster::message::Hello| hello.features & FEATURE_PUBSUB != 0;
+            |hello: &cairn_protocol::cluster::message::Hello| hello.has_feature(FEATURE_PUBSUB);
         let peers = peers.filter(|peer| peer.hello.as_ref().is_some_and(carries));
         let nodes: Vec<NodeId> = peers.map(|peer| peer.node).collect();
         for pubsub_peer in shared.pubsub.peers.set(&nodes) {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cairn_engine::{ENGINE_VERSION_BASE, Engine, Eviction, is_slow_read};
+use cairn_protocol::compat::Rule;
 use cairn_store::SpaceReserve;
 
 use super::admission::{Admission, LimitRisk, check_limit_risk};
@@ -197,7 +198,8 @@ impl Proposer {
     fn plan_evictions(&mut self, replica: &Replica) -> Option<EntryEvictions> {
         let rules = replica.eviction();
         let engine = replica.pool.engine.read();
-        self.evicts_behind = engine.store().has_engine_v4() && engine.has_victims(rules.policy);
+        self.evicts_behind =
+            engine.store().supports(Rule::WriteAdmission) && engine.has_victims(rules.policy);
         if !rules.is_on() && !engine.has_family_over_quota() {
             return Some(EntryEvictions::default());
         }

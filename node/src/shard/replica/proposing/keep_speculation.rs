@@ -7,6 +7,7 @@
 //! This path saves 30% of the CPU time of a short script (ARCHITECTURE.md, "Special paths").
 
 use cairn_engine::{Engine, EntryApplier};
+use cairn_protocol::compat::Rule;
 use parking_lot::RwLockWriteGuard;
 
 use super::encode_payload;
@@ -25,7 +26,7 @@ pub(super) fn log_speculation(
         replica.raft.standalone().filter(|standalone| standalone.commits_immediately())?;
     // After the switch to engine version 4, speculation and replay follow the same rules regardless
     // of the entry's version.
-    let may_keep = engine.may_keep_speculation() && engine.store().has_engine_v4();
+    let may_keep = engine.may_keep_speculation() && engine.store().supports(Rule::WriteAdmission);
     if !may_keep || !replica.waiters.is_idle() || replica.pool.is_disk_full() {
         return None;
     }

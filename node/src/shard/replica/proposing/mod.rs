@@ -15,8 +15,9 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use cairn_engine::{ENGINE_V4, ENGINE_VERSION_LARGE_OPS};
+use cairn_engine::ENGINE_V4;
 use cairn_protocol::checksum::{CHUNK_BYTES, ChecksummedBytes};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::op::{ENTRY_HEADER_BYTES, encode_entry_header};
 
 use self::large_entry::LargeEntry;
@@ -155,7 +156,7 @@ fn propose(replica: &Arc<Replica>, mut entry: InFlight, mut count: u32) {
         let last = entry.submissions.len() - 1;
         count = count + 2 - entry.submissions[last].batch().write_count();
         entry.submissions.insert(last, large_entry::drop_stage_submission(staged));
-        entry.engine_version = entry.engine_version.max(ENGINE_VERSION_LARGE_OPS);
+        entry.engine_version = entry.engine_version.max(Rule::LargeOps.since());
     }
     let (payload, seed) = (encode_payload(replica, &mut entry, count), entry.seed);
     let term = replica.view().term();

@@ -10,6 +10,7 @@ use cairn_engine::{
 };
 use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_4, ENGINE_5};
 use cairn_protocol::command::CommandId;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::ShardId;
 
 use super::{Proposer, propose};
@@ -99,7 +100,7 @@ impl Proposer {
             (CommandId::InternalUpgrade5, encode_upgrade_5)
         } else if common < ENGINE_V4 && all_have(ENGINE_V4, ENGINE_4) {
             (CommandId::InternalUpgrade, encode_upgrade)
-        } else if common >= 2 && !replica.pool.engine.read().store().uses_full_limit() {
+        } else if common >= 2 && !replica.pool.engine.read().store().supports(Rule::FullLimit) {
             (CommandId::InternalFillLimit, encode_fill_limit)
         } else {
             return;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use cairn_engine::{Engine, Fatal, PANICKED, Scripts};
 use cairn_protocol::WireError;
 use cairn_protocol::command::Spec;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::fuel::{self, FuelLimits};
 use cairn_protocol::ids::Term;
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -169,8 +170,7 @@ impl Scripting {
         }
         let mut scripts =
             MutexGuard::map(scripts, |scripts| &mut scripts.as_mut().expect("made above").1);
-        // Members that support the fill-limit entry also keep scripts across a rollback.
-        scripts.set_shared(engine.store().uses_full_limit());
+        scripts.set_shared(engine.store().supports(Rule::SharedSettings));
         scripts
     }
 

@@ -1,4 +1,7 @@
-//! Rejections that older builds identify by their text.
+//! Compatibility with older builds: the errors that they identify by text.
+//!
+//! For everything else, ask `Replica::supports` about the cluster's engine version, or
+//! `has_feature` about one peer's protocol.
 
 use cairn_protocol::cluster::message::{Refused, RefusedCode};
 
@@ -17,6 +20,11 @@ pub fn removed_refusal() -> Refused {
 /// Returns the code of a rejection from any build.
 pub fn refusal_code(refusal: &Refused) -> RefusedCode {
     if refusal.text == NODE_REMOVED { RefusedCode::Removed } else { refusal.code }
+}
+
+/// Whether a coordinator rejected an administrative command because its build lacks it.
+pub fn is_unknown_admin_command(error: &str) -> bool {
+    error.contains("is of a build that does not know this")
 }
 
 #[cfg(test)]

@@ -1,14 +1,27 @@
-//! Tracks the highest engine version that all group members support.
+//! Compatibility with older builds: the highest engine version that all group members support.
 
 use std::sync::atomic::Ordering;
 
 use cairn_engine::{ENGINE_V4, ENGINE_VERSION, ENGINE_VERSION_BASE, Engine};
 use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_3, ENGINE_4};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::ShardId;
 
 use crate::shard::replica::Replica;
 
 impl Replica {
+    /// Returns whether this node may rely on `rule` when it builds a request. Code that holds the
+    /// engine lock asks the store instead.
+    #[inline(always)]
+    pub(crate) fn supports(&self, rule: Rule) -> bool {
+        match rule.since() {
+            // These have no switch in the log, so only the leader knows.
+            version @ ..ENGINE_V4 => self.accepts_version(version),
+            ENGINE_V4 => self.all_support_engine_v4(),
+            _ => self.is_standalone() || self.read_data().store().supports(rule),
+        }
+    }
+
     /// Returns the highest engine version that all members are known to support.
     pub(crate) fn engine_version(&self) -> u16 {
         match self.is_standalone() {
@@ -42,7 +55,7 @@ impl Replica {
         let engine = self.pool.engine.read_recursive();
         let store = engine.store();
         let (switched, had_third, is_filled) =
-            (engine.upgraded_version(), store.needs_engine_v3(), store.uses_full_limit());
+            (engine.upgraded_version(), store.needs_engine_v3(), store.supports(Rule::FullLimit));
         drop(engine);
         // Versions 4 and later take effect only with their switch entry.
         let found = if let Some(version) = switched {
@@ -87,7 +100,8 @@ impl Replica {
         let is_known = self.engine_version() >= ENGINE_V4 || self.is_cluster_upgraded();
         // Block on a busy engine: a false negative would reject a database name, or send a batch
         // that cannot be retried.
-        let has_switched = || self.pool.engine.read_recursive().store().has_engine_v4();
+        let has_switched =
+            || self.pool.engine.read_recursive().store().upgraded_version().is_some();
         is_known || has_switched() && self.refresh_common_version() >= ENGINE_V4
     }
 
@@ -116,13 +130,13 @@ impl Replica {
         // A new shard begins with one member, and any node of the cluster may join it.
         let mut hellos = peers.iter().filter_map(|peer| peer.hello.as_ref());
         let is_open = self.shard != ShardId::FIRST && !self.is_cluster_upgraded();
-        if is_open && hellos.any(|hello| hello.features & feature == 0) {
+        if is_open && hellos.any(|hello| !hello.has_feature(feature)) {
             return false;
         }
         self.members().into_iter().filter(|member| member.node != own).all(|member| {
             let peer = peers.iter().find(|peer| peer.node == member.node);
             let hello = peer.and_then(|peer| peer.hello.as_ref());
-            hello.map_or_else(&unheard, |hello| hello.features & feature != 0)
+            hello.map_or_else(&unheard, |hello| hello.has_feature(feature))
         })
     }
 }
