@@ -77,6 +77,26 @@ fn unwatched_keys_abort_nothing() {
     }
 }
 
+/// The leader defers reads once a batch has 8 MiB of replies. Followers collect no replies.
+#[test]
+fn replicas_save_the_same_replies_of_a_large_pipeline() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = Cluster::start(scratch.path());
+    let address = cluster.node((cluster.leader() + 1) % 3).address();
+    let large = "v".repeat(200_000);
+    call_ok(address, &["MSET", "large", &large, "small", "old"]);
+    let mut conn = open(address, TIMEOUT).expect("a connection");
+    conn.queue(&["SET", "first", "1"]);
+    (0..50).for_each(|_| conn.queue(&["GET", "large"]));
+    conn.queue(&["GET", "small"]);
+    conn.queue(&["SET", "small", "new"]);
+    conn.flush().expect("sent");
+    for expected in [&["OK"][..], &[large.as_str(); 50], &["old", "OK"]].concat() {
+        assert!(conn.receive().expect("answered").text() == expected);
+    }
+    cluster.assert_equal();
+}
+
 /// WATCH does not wait for an unresponsive leader, even after an UNWATCH.
 #[test]
 #[ignore = "slow"]
