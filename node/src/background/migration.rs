@@ -123,7 +123,10 @@ impl Migrator {
                 return;
             }
             let pause = match self.migrate_chunk().await {
-                Ok(true) => continue,
+                Ok(true) => {
+                    backoff.reset();
+                    continue;
+                }
                 Ok(false) => {
                     backoff.reset();
                     POLL_INTERVAL

@@ -2,10 +2,6 @@
 
 use std::time::Duration;
 
-/// Each delay is this fraction of the time waited so far. Unlike doubling, that adds little to a
-/// client's wait for a failover, and attempts still become exponentially rarer.
-const WAITED_PER_DELAY: u32 = 8;
-
 /// The growing delays between the attempts of one wait.
 ///
 /// It reads no clock. Code that the simulation runs passes [`Self::next_delay`] to its executor.
@@ -14,28 +10,36 @@ pub struct Backoff {
     waited: Duration,
     min_ms: u16,
     max_ms: u16,
+    /// Each delay is the time waited so far, divided by this. 1 doubles the delays. 8 adds little
+    /// to a client's wait for a failover, and attempts still become exponentially rarer.
+    divisor: u32,
 }
 
 impl Backoff {
     /// 1 to 20 ms: for state in this process, and for waits that usually take milliseconds.
     pub const fn fast() -> Backoff {
-        Backoff { waited: Duration::ZERO, min_ms: 1, max_ms: 20 }
+        Backoff { waited: Duration::ZERO, min_ms: 1, max_ms: 20, divisor: 8 }
     }
 
     /// 2 to 100 ms: for requests to another node while a client waits.
     pub const fn request() -> Backoff {
-        Backoff { waited: Duration::ZERO, min_ms: 2, max_ms: 100 }
+        Backoff { waited: Duration::ZERO, min_ms: 2, max_ms: 100, divisor: 8 }
+    }
+
+    /// 2 to 200 ms, doubling: where the attempts of many clients would add to an overload.
+    pub const fn doubling() -> Backoff {
+        Backoff { waited: Duration::ZERO, min_ms: 2, max_ms: 200, divisor: 1 }
     }
 
     /// 50 to 500 ms: for costly attempts and background work.
     pub const fn slow() -> Backoff {
-        Backoff { waited: Duration::ZERO, min_ms: 50, max_ms: 500 }
+        Backoff { waited: Duration::ZERO, min_ms: 50, max_ms: 500, divisor: 8 }
     }
 
     /// Returns the delay before the next attempt.
     pub fn next_delay(&mut self) -> Duration {
         let [min, max] = [self.min_ms, self.max_ms].map(|ms| Duration::from_millis(ms.into()));
-        let delay = (self.waited / WAITED_PER_DELAY).clamp(min, max);
+        let delay = (self.waited / self.divisor).clamp(min, max);
         self.waited += delay;
         delay
     }
@@ -59,6 +63,13 @@ impl Backoff {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn doubling_reaches_its_maximum_in_nine_attempts() {
+        let mut backoff = Backoff::doubling();
+        let delays_ms = [(); 9].map(|()| backoff.next_delay().as_millis());
+        assert_eq!(delays_ms, [2, 2, 4, 8, 16, 32, 64, 128, 200]);
+    }
 
     #[test]
     fn a_change_is_noticed_at_most_an_eighth_late() {

@@ -94,7 +94,7 @@ impl RemoteShard {
         caller: &BlockingCaller<'_>,
         on_wait: impl Fn(),
     ) -> Result<WaitOutcome, UnknownOutcome> {
-        let (forwarder, mut backoff) = (self.forwarder(), Backoff::request());
+        let (forwarder, mut backoff) = (self.forwarder(), Backoff::doubling());
         let mut deadline = forwarder.search_deadline();
         while !caller.leaves.load(Ordering::Relaxed) {
             let router = self.local();
@@ -130,10 +130,10 @@ impl RemoteShard {
                     // A leader in a leadership transfer dismisses immediately, so avoid spinning on
                     // its thread.
                     forwarder.sleep(REQUEUE_INTERVAL).await;
-                    (deadline, backoff) = (forwarder.search_deadline(), Backoff::request());
+                    (deadline, backoff) = (forwarder.search_deadline(), Backoff::doubling());
                 }
                 WaitAttempt::Found(DeliveryResult::Ids(_)) | WaitAttempt::Dismissed => {
-                    (deadline, backoff) = (forwarder.search_deadline(), Backoff::request());
+                    (deadline, backoff) = (forwarder.search_deadline(), Backoff::doubling());
                 }
                 WaitAttempt::NoLeader
                     if deadline.has_expired(forwarder.now()) || locator.is_long_leaderless() =>
@@ -247,7 +247,7 @@ impl RemoteShard {
         &self,
         wait: &WaitGuard<'_>,
     ) -> Result<WaitAttempt, UnknownOutcome> {
-        let (forwarder, mut backoff) = (self.forwarder(), Backoff::request());
+        let (forwarder, mut backoff) = (self.forwarder(), Backoff::doubling());
         let (start, mut timeout) = (forwarder.now(), LONG_POLL_TIMEOUT + forwarder.probe_timeout());
         loop {
             let leader = self.likely_leader();

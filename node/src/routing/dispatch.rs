@@ -29,6 +29,7 @@ pub(super) struct LeaderSearch<'a> {
     /// For waiting until the local replica knows a new leader.
     election_backoff: Backoff,
     request_backoff: Backoff,
+    overload_backoff: Backoff,
 }
 
 impl<'a> LeaderSearch<'a> {
@@ -40,6 +41,7 @@ impl<'a> LeaderSearch<'a> {
             deadline: initial.forwarder().search_deadline(),
             election_backoff: Backoff::fast(),
             request_backoff: Backoff::request(),
+            overload_backoff: Backoff::doubling(),
         }
     }
 
@@ -65,6 +67,7 @@ impl<'a> LeaderSearch<'a> {
         let delay = match (error, self.locator()) {
             (AttemptError::Rejected(_) | AttemptError::Unknown, _) => return false,
             (AttemptError::NoLeader, Locator::Raft(_)) => self.election_backoff.next_delay(),
+            (AttemptError::Overloaded, _) => self.overload_backoff.next_delay(),
             _ => self.request_backoff.next_delay(),
         };
         let now = self.locator().forwarder().now();

@@ -22,7 +22,7 @@ impl Locator<'_> {
         session: u64,
         stats: &Stats,
     ) -> Result<(), UnknownOutcome> {
-        let (forwarder, mut backoff, mut recall) = (self.forwarder(), Backoff::request(), None);
+        let (forwarder, mut backoff, mut recall) = (self.forwarder(), Backoff::doubling(), None);
         let mut deadline = forwarder.in_doubt_deadline();
         while !deadline.has_expired(forwarder.now()) {
             let next = Arc::clone(recall.as_ref().unwrap_or(&*submission));

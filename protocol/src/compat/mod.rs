@@ -99,6 +99,8 @@ pub enum Rule {
     Fencing,
     /// Deleting a tenant requires its family number to match.
     TenantDeleteByNumber,
+    /// Users have IDs, which scope their dedup records.
+    UserIds,
 }
 
 impl Rule {
@@ -146,7 +148,7 @@ impl Rule {
             | Rule::UnicodeText
             | Rule::UniqueMemberNumbers
             | Rule::WriteAdmission => 4,
-            Rule::Fencing | Rule::TenantDeleteByNumber => 5,
+            Rule::Fencing | Rule::TenantDeleteByNumber | Rule::UserIds => 5,
         }
     }
 

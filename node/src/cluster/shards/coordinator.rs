@@ -215,7 +215,7 @@ impl ShardManager {
     /// land on this node.
     async fn await_all_statuses(&self) -> Result<(), String> {
         let start = self.now();
-        let mut backoff = Backoff::request();
+        let mut backoff = Backoff::slow();
         while self.peers.is_some() && !self.has_all_statuses() {
             if self.now() - start > STATUS_TIMEOUT {
                 return Err("some nodes have not reported their status recently: try again once \

@@ -278,7 +278,7 @@ impl Acl {
 /// re-execute a retried `CAIRN.ONCE`.
 pub fn new_id(shared: &Shared) -> u64 {
     let first = shared.first_replica();
-    if first.supports(Rule::TenantDeleteByNumber) { entropy::random_u64() } else { 0 }
+    if first.supports(Rule::UserIds) { entropy::random_u64() } else { 0 }
 }
 
 /// Returns the change that replaces all users with those from a file. A missing default user

@@ -159,8 +159,11 @@ impl Batch {
         done: &mut BatchProgress,
         (step, op, key): (Step, &OpRef<'_>, Option<Key<'_>>),
     ) -> Result<(), ApplyError> {
-        let (start, at) = (self.replies.len(), applying.at());
-        let at = OpEnv { seed: seed_of_read(at.seed, done.steps + 1), ..at };
+        let (start, mut at) = (self.replies.len(), applying.at());
+        // A logged read keeps its seed, so that a deferred reply equals the saved one.
+        if matches!(step.source, Source::Read) {
+            at.seed = seed_of_read(at.seed, done.steps + 1);
+        }
         let mut writer = Writer::new(&mut self.replies, self.proto);
         let effects = match step.source {
             Source::Read if start >= REPLY_BYTES && !lacks(engine, op) => {

@@ -128,7 +128,7 @@ impl Newcomer {
     /// # Errors
     /// It is unreachable, stalled or replaced, or this node no longer leads.
     async fn catch_up(&self, consensus: &Consensus, replica: &Weak<Replica>) -> Result<(), String> {
-        let (mut seen, mut backoff) = (runtime::now(), Backoff::slow());
+        let (mut seen, mut backoff) = (runtime::now(), Backoff::request());
         let (mut moved, mut had) = (seen, None);
         loop {
             let (leads, answered, matched, last) = {
