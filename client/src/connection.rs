@@ -257,7 +257,7 @@ fn deliver(incoming: &mut Incoming, shared: &ConnectionShared) -> Result<(), Err
                 drop(reply.send(Ok(values)));
             }
             Received::Partial | Received::Pushed => {}
-            Received::Unasked => {
+            Received::Unsolicited => {
                 let why = "the server sent a reply that nobody asked for";
                 return Err(connection_lost(io::Error::new(io::ErrorKind::InvalidData, why)));
             }

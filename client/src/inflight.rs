@@ -27,7 +27,7 @@ pub(crate) enum Received<T> {
     /// A push message, which answers no request.
     Pushed,
     /// An unsolicited reply: the connection is out of sync.
-    Unasked,
+    Unsolicited,
 }
 
 impl<T> Inflight<T> {
@@ -50,14 +50,14 @@ impl<T> Inflight<T> {
         if matches!(value, Value::Push(_)) {
             return Received::Pushed;
         }
-        let Some(batch) = self.batches.front_mut() else { return Received::Unasked };
+        let Some(batch) = self.batches.front_mut() else { return Received::Unsolicited };
         batch.values.push(value);
         if batch.values.len() < batch.wanted {
             return Received::Partial;
         }
         match self.batches.pop_front() {
             Some(batch) => Received::Complete(batch.owner, batch.values),
-            None => Received::Unasked,
+            None => Received::Unsolicited,
         }
     }
 
@@ -83,6 +83,6 @@ mod tests {
         inflight.expect(1, 'c');
         assert_eq!(inflight.receive(int(3)), Received::Complete('b', vec![int(2), int(3)]));
         assert_eq!(inflight.abandon().collect::<Vec<_>>(), ['c']);
-        assert_eq!(inflight.receive(int(4)), Received::Unasked);
+        assert_eq!(inflight.receive(int(4)), Received::Unsolicited);
     }
 }

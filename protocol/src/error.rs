@@ -166,9 +166,9 @@ impl WireError {
             if args.len() >= QUOTED_BYTES_MAX {
                 break;
             }
-            let room = QUOTED_BYTES_MAX - args.len();
+            let remaining = QUOTED_BYTES_MAX - args.len();
             args.push('\'');
-            args.push_str(&quoted(arg, room));
+            args.push_str(&quoted(arg, remaining));
             args.push_str("' ");
         }
         Self::UnknownCommand { name, args }

@@ -429,10 +429,10 @@ impl<'a> OpRef<'a> {
     /// Decodes the first operation of `bytes`, located at `offset`. Also returns its length.
     #[inline(always)]
     fn split_first(bytes: &'a [u8], offset: usize) -> Result<(Self, usize), OpError> {
-        let damaged = |at: usize| OpError::Damaged { offset: offset + at };
-        let len = u32_at(bytes, 0).ok_or(damaged(0))? as usize;
-        let op = bytes.get(..len).ok_or(damaged(0))?;
-        let (head, rest) = op.split_first_chunk::<OP_HEADER_BYTES>().ok_or(damaged(0))?;
+        let corrupt = |at: usize| OpError::Damaged { offset: offset + at };
+        let len = u32_at(bytes, 0).ok_or(corrupt(0))? as usize;
+        let op = bytes.get(..len).ok_or(corrupt(0))?;
+        let (head, rest) = op.split_first_chunk::<OP_HEADER_BYTES>().ok_or(corrupt(0))?;
         let number = u16::from_le_bytes([head[4], head[5]]);
         let flags = head[7];
         if flags & !(FLAG_STAGED | FLAG_DATABASE | FLAG_ONCE | FLAG_FENCED) != 0 {
@@ -443,14 +443,14 @@ impl<'a> OpRef<'a> {
         let (db, rest) = match (flags & FLAG_DATABASE, head[6]) {
             (0, STAGE_BYTE) => (database::STAGE, rest),
             (0, byte @ ..STAGE_BYTE) => (byte.into(), rest),
-            (FLAG_DATABASE, 0) => split_database(rest).ok_or(damaged(OP_HEADER_BYTES))?,
-            _ => return Err(damaged(6)),
+            (FLAG_DATABASE, 0) => split_database(rest).ok_or(corrupt(OP_HEADER_BYTES))?,
+            _ => return Err(corrupt(6)),
         };
         let table_at = len - rest.len();
         let (rest, once) = match flags & FLAG_ONCE {
             0 => (rest, None),
             _ => {
-                let (rest, once) = rest.split_last_chunk().ok_or(damaged(7))?;
+                let (rest, once) = rest.split_last_chunk().ok_or(corrupt(7))?;
                 if let Some(at) = DedupId::unknown_flag_at(once) {
                     return Err(OpError::Reserved { offset: offset + len - DEDUP_ID_BYTES + at });
                 }
@@ -460,16 +460,16 @@ impl<'a> OpRef<'a> {
         let (rest, fence) = match flags & FLAG_FENCED {
             0 => (rest, None),
             _ => {
-                let (rest, fence) = rest.split_last_chunk().ok_or(damaged(7))?;
-                (rest, Some(Fence::from_bytes(*fence).ok_or(damaged(7))?))
+                let (rest, fence) = rest.split_last_chunk().ok_or(corrupt(7))?;
+                (rest, Some(Fence::from_bytes(*fence).ok_or(corrupt(7))?))
             }
         };
         let argc = u32_at(head, 8).unwrap_or_default() as usize;
         let table = argc.checked_mul(4).and_then(|n| rest.split_at_checked(n));
-        let (ends, bytes) = table.ok_or(damaged(8))?;
+        let (ends, bytes) = table.ok_or(corrupt(8))?;
         let ends = ends.as_chunks::<4>().0;
         let op = Self { command, db, flags, argv: Argv::encoded(ends, bytes), once, fence };
-        op.check_ends(ends, bytes.len()).map_err(|i| damaged(table_at + i * 4))?;
+        op.check_ends(ends, bytes.len()).map_err(|i| corrupt(table_at + i * 4))?;
         Ok((op, len))
     }
 

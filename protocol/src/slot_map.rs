@@ -274,14 +274,14 @@ impl ShardMap {
                 _ => *owner = ShardId::NONE,
             }
         }
-        let mut takers = wanted.into_iter().filter(|(_, left)| *left > 0);
-        let mut taker = takers.next();
+        let mut recipients = wanted.into_iter().filter(|(_, left)| *left > 0);
+        let mut recipient = recipients.next();
         for owner in owners.iter_mut().filter(|owner| **owner == ShardId::NONE) {
-            let Some((shard, left)) = &mut taker else { return };
+            let Some((shard, left)) = &mut recipient else { return };
             *owner = *shard;
             *left -= 1;
             if *left == 0 {
-                taker = takers.next();
+                recipient = recipients.next();
             }
         }
     }

@@ -121,13 +121,13 @@ impl Store {
 
     /// Whether the search result is still current, judging by `some` of its references.
     pub fn is_search_current(&self, search: &ArtifactSearch, some: &[Reference]) -> bool {
-        let is_there = |reference: &Reference| {
+        let exists = |reference: &Reference| {
             let blocks = self.blocks_for_artifacts(slab_of(reference.at)?.0).ok()?;
             blocks.contains(&reference.at).then(|| self.reference_at(reference.at).ok())??
         };
         self.is_searched_by(search)
             && search.puts == self.artifact_puts
-            && some.iter().all(|reference| is_there(reference) == Some(*reference))
+            && some.iter().all(|reference| exists(reference) == Some(*reference))
     }
 
     /// Returns all references in a pool that is not being written.

@@ -196,9 +196,9 @@ impl<'a> Tree<'a> {
         while let Position::At(hash) = position {
             let (leaf, next) = trie::unshared_leaf_at(self.mem(), tries, hash)?;
             let entries = leaf.map(|leaf| trie::entries(self.mem(), leaf)).transpose()?;
-            let goes_on =
+            let should_continue =
                 entries.map_or(Ok(true), |(all, len)| self.visit_members(&all[..len], visit))?;
-            position = if goes_on { next } else { Position::End };
+            position = if should_continue { next } else { Position::End };
         }
         Ok(())
     }
@@ -378,8 +378,8 @@ impl Edit<'_> {
     fn replace_member(&mut self, name: &Key<'_>, at: Offset) -> Result<bool> {
         let may_expire = self.expiry_tree()? != 0;
         let Some(old) = self.link_member_or_free(name, at)? else { return Ok(true) };
-        let was_there = !may_expire || self.was_live(old)?;
-        self.store.free_blob(old).map(|()| !was_there)
+        let existed = !may_expire || self.was_live(old)?;
+        self.store.free_blob(old).map(|()| !existed)
     }
 
     /// Hashes a member's name into a [`Key`]. Members have no slot.
@@ -460,8 +460,8 @@ impl Edit<'_> {
     pub fn remove(&mut self, name: &[u8]) -> Result<bool> {
         let may_expire = self.expiry_tree()? != 0;
         let Some(old) = self.unlink_member(name)? else { return Ok(false) };
-        let was_there = !may_expire || self.was_live(old)?;
-        self.store.free_blob(old).map(|()| was_there)
+        let existed = !may_expire || self.was_live(old)?;
+        self.store.free_blob(old).map(|()| existed)
     }
 
     /// Unlinks a member. The caller frees its blob.

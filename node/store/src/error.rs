@@ -66,8 +66,8 @@ impl StoreError {
     /// Creates an error for a failed system call.
     #[cold]
     #[inline(never)]
-    pub fn io(doing: impl Into<String>, source: std::io::Error) -> StoreError {
-        StoreError::Io { doing: doing.into(), source }
+    pub fn io(operation: impl Into<String>, source: std::io::Error) -> StoreError {
+        StoreError::Io { doing: operation.into(), source }
     }
 
     /// Whether the storage is out of space, which may be temporary.
@@ -104,7 +104,7 @@ impl fmt::Display for StoreError {
                 "{}: {found}, this build reads {known}: start a newer cairn",
                 path.display()
             ),
-            StoreError::Io { doing, source } => write!(f, "{doing}: {source}"),
+            StoreError::Io { doing: operation, source } => write!(f, "{operation}: {source}"),
             StoreError::Refused(reply) => f.write_str(reply),
             StoreError::Panicked(message) => write!(f, "it panicked, which is a bug ({message})"),
             StoreError::Stopped(why) => {

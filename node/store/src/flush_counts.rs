@@ -58,7 +58,7 @@ type Work = fn(&mut Store);
 
 fn pool(media: FileMedia) -> Pool {
     let mem = Arc::new(Mem::new(Box::new(media)));
-    let (mut store, committer, _) = Store::open(mem, &OPTIONS).expect("opens");
+    let (mut store, checkpointer, _) = Store::open(mem, &OPTIONS).expect("opens");
     for i in 0..1000u32 {
         store.put(Db(0), &store.key(format!("key:{i}").as_bytes()), TEXT, &[7; 100]).expect("fits");
     }
@@ -74,14 +74,14 @@ fn pool(media: FileMedia) -> Pool {
         (0..1000).try_for_each(|i| edit.zset_put(&members(i), f64::from(i)).map(drop))
     });
     built.expect("fits");
-    let mut pool = (store, committer);
+    let mut pool = (store, checkpointer);
     // Checkpoint now, so that the measured checkpoint excludes the setup's allocations.
     checkpoint(&mut pool);
     pool
 }
 
-fn checkpoint((store, committer): &mut Pool) {
-    committer.checkpoint_now(store).expect("commits");
+fn checkpoint((store, checkpointer): &mut Pool) {
+    checkpointer.checkpoint_now(store).expect("commits");
 }
 
 /// Write workloads. Only the checkpoint flushes or fences.
@@ -186,9 +186,9 @@ fn opening_growing_and_closing() {
         let open = || opened = Some(Store::open(mem.clone(), &OPTIONS).expect("opens"));
         found.push((name, row(counted::of(open))));
     }
-    let (mut store, mut committer, _) = opened.expect("opened above");
+    let (mut store, mut checkpointer, _) = opened.expect("opened above");
     found.push(("growing by an extent", row(counted::of(|| put(&mut store, "key", 100)))));
-    found.push(("closing", row(counted::of(|| committer.close().expect("closes")))));
+    found.push(("closing", row(counted::of(|| checkpointer.close().expect("closes")))));
     assert_rows("ranges, lines, fences, syncs", wanted, &found);
 }
 
@@ -233,7 +233,7 @@ fn writer_drains_after_zeroing_slab_records() {
     let path = dir.path().join("a.pool");
     let Some(media) = FileMedia::open_as_dax(&path, 4 * CAPACITY).expect("opens") else { return };
     let mem = Arc::new(Mem::new(Box::new(DirtyMedia(media))));
-    let (mut store, _committer, _) = Store::open(mem, &OPTIONS).expect("opens");
+    let (mut store, _checkpointer, _) = Store::open(mem, &OPTIONS).expect("opens");
     let counts = counted::of(|| put(&mut store, "key", 100));
     let Counts { flushes, lines, fences, .. } = counts;
     assert_eq!([flushes, lines, fences], [1, (24 << 10) / 64, 1]);

@@ -64,7 +64,7 @@ fn long_name() -> Vec<u8> {
 }
 
 fn fill(mem: &Arc<Mem>) -> Result<()> {
-    let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS)?;
+    let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &OPTIONS)?;
     store.enable_full_limit();
     for round in 0..3u8 {
         store.put(Db(1), &store.key(&long_name()), meta(Type::String), &[round; 9])?;
@@ -96,12 +96,12 @@ fn fill(mem: &Arc<Mem>) -> Result<()> {
             })?;
         }
         store.take_snapshot(&[b'0' + round], 1)?;
-        committer.checkpoint_now(&mut store)?;
+        checkpointer.checkpoint_now(&mut store)?;
     }
     store.drop_db(Db(2))?;
     store.drop_snapshot(b"1")?;
-    committer.checkpoint_now(&mut store)?;
-    committer.close()
+    checkpointer.checkpoint_now(&mut store)?;
+    checkpointer.close()
 }
 
 fn places(bytes: &[u8]) -> Vec<Checksummed> {
@@ -208,8 +208,8 @@ pub fn pool(data: &[u8]) {
         store.scrub(slab / SLABS_PER_EXTENT, slab % SLABS_PER_EXTENT);
     }
     if control % 4 >= 2 {
-        let Ok((mut store, mut committer, _)) = Store::open(mem(), &OPTIONS) else { return };
-        let _ = change_all(&mut store, &mut committer);
+        let Ok((mut store, mut checkpointer, _)) = Store::open(mem(), &OPTIONS) else { return };
+        let _ = change_all(&mut store, &mut checkpointer);
     }
 }
 
@@ -248,7 +248,7 @@ fn read_all(view: &View<'_>) -> Result<()> {
     Ok(())
 }
 
-fn change_all(store: &mut Store, committer: &mut Checkpointer) -> Result<()> {
+fn change_all(store: &mut Store, checkpointer: &mut Checkpointer) -> Result<()> {
     for n in 0..40u64 {
         let name = format!("{{tag}}{n}").into_bytes();
         let key = store.key(&name);
@@ -273,12 +273,12 @@ fn change_all(store: &mut Store, committer: &mut Checkpointer) -> Result<()> {
             Ok(())
         })?;
     }
-    committer.checkpoint_now(store)?;
+    checkpointer.checkpoint_now(store)?;
     store.drop_snapshot(b"2")?;
     for _ in 0..50 {
         store.reclaim(100)?;
     }
-    committer.checkpoint_now(store)
+    checkpointer.checkpoint_now(store)
 }
 
 // --------------------------------------------------------------------------------------- logs
@@ -446,8 +446,9 @@ mod tests {
         let Sample { pages, places } = sample();
         for place in places {
             let bytes = read(pages, *place);
-            let there: [u8; 4] = bytes[place.crc_at..place.crc_at + 4].try_into().expect("four");
-            assert_eq!(crc_of(*place, &bytes), u32::from_le_bytes(there), "{place:?}");
+            let stored_crc: [u8; 4] =
+                bytes[place.crc_at..place.crc_at + 4].try_into().expect("four");
+            assert_eq!(crc_of(*place, &bytes), u32::from_le_bytes(stored_crc), "{place:?}");
         }
         let dir = tempfile::tempdir().expect("a directory");
         let files = sample_log(dir.path());

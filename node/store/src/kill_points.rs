@@ -11,9 +11,9 @@ thread_local! {
     static NEXT: RefCell<Option<(u64, Hook)>> = const { RefCell::new(None) };
 }
 
-/// Calls `look` just before the store that follows `stores` more stores on this thread.
-pub fn set_hook(stores: u64, look: impl FnOnce() + 'static) {
-    NEXT.set(Some((stores, Box::new(look))));
+/// Calls `callback` just before the store that follows `stores` more stores on this thread.
+pub fn set_hook(stores: u64, callback: impl FnOnce() + 'static) {
+    NEXT.set(Some((stores, Box::new(callback))));
 }
 
 /// Cancels the hook. Returns whether it was still pending.
@@ -23,15 +23,15 @@ pub fn cancel_hook() -> bool {
 
 /// Called before each store.
 pub(crate) fn before_store() {
-    let look = NEXT.with_borrow_mut(|next| match next {
-        Some((0, _)) => next.take().map(|(_, look)| look),
+    let callback = NEXT.with_borrow_mut(|next| match next {
+        Some((0, _)) => next.take().map(|(_, callback)| callback),
         Some((stores, _)) => {
             *stores -= 1;
             None
         }
         None => None,
     });
-    if let Some(look) = look {
-        look();
+    if let Some(callback) = callback {
+        callback();
     }
 }

@@ -62,11 +62,11 @@ impl Probe<2> for Bound<'_> {
             Bound::BeforeMember(score, name) => (score, Some(name), Ordering::Greater),
             Bound::AfterMember(score, name) => (score, Some(name), Ordering::Less),
         };
-        let stands = match name {
+        let ordering = match name {
             Some(name) => Member { word: score_word(score), name }.compare(mem, key)?,
             None => key[0].cmp(&score_word(score)),
         };
-        Ok(stands.then(on_a_tie))
+        Ok(ordering.then(on_a_tie))
     }
 }
 

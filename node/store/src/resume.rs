@@ -344,8 +344,10 @@ struct SavedState {
 
 /// Returns a file's ctime, in ns.
 fn ctime_ns(file: &File) -> io::Result<u64> {
-    let about = file.metadata()?;
-    Ok((about.ctime() as u64).wrapping_mul(1_000_000_000).wrapping_add(about.ctime_nsec() as u64))
+    let metadata = file.metadata()?;
+    Ok((metadata.ctime() as u64)
+        .wrapping_mul(1_000_000_000)
+        .wrapping_add(metadata.ctime_nsec() as u64))
 }
 
 /// Returns the pool's device and inode, and the resume file's inode.
@@ -608,8 +610,8 @@ impl Store {
             return None;
         }
         let len = words[state::MEMBERSHIP_LEN] as usize;
-        let room = (layout::STATE_AT[1] - layout::STATE_AT[0]) as usize - 8 * state::WORDS;
-        let membership = file.bytes(at + 8 * state::WORDS as u64, len.min(room)).to_vec();
+        let capacity = (layout::STATE_AT[1] - layout::STATE_AT[0]) as usize - 8 * state::WORDS;
+        let membership = file.bytes(at + 8 * state::WORDS as u64, len.min(capacity)).to_vec();
         let generations = read_generations(&file, &words, committed)?;
         Some(SavedState { words, membership, undo: read_undo(&file, sequence)?, generations })
     }

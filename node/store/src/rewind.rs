@@ -89,7 +89,7 @@ impl Store {
         self.heap.kept = last.kept;
         self.heap.alloc.set_live_bytes(last.live_bytes);
         self.heap.alloc.set_retained_bytes(0);
-        self.fruitless = None;
+        self.futile_pass = None;
         self.load_snapshot_state()
     }
 

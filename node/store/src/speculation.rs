@@ -69,12 +69,12 @@ impl Store {
     /// Starts a speculation: [`undo_speculation`](Self::undo_speculation) reverts all later writes. With
     /// `may_pause`, the current generation ends first, so that readers can pin it.
     pub fn begin_speculation(&mut self, may_pause: bool) {
-        assert!(self.trial.is_none(), "a trial inside a trial");
+        assert!(self.speculation.is_none(), "a trial inside a trial");
         if !may_pause
             && self.fits_free_slabs(&Demand::of_nodes(IN_PLACE_BYTES), SpaceReserve::Deletes)
         {
             self.heap.undo.is_on = true;
-            self.trial = Some(Speculation::InPlace {
+            self.speculation = Some(Speculation::InPlace {
                 root: self.root,
                 kept_count: self.heap.kept.len(),
                 dropped_trees: self.dropped_trees,
@@ -91,14 +91,14 @@ impl Store {
             kept: Vec::new(),
             counted: self.heap.alloc.empty_generation_log(),
         };
-        self.trial = Some(Speculation::OnBranch { other, is_paused: false });
+        self.speculation = Some(Speculation::OnBranch { other, is_paused: false });
         self.swap_generations();
     }
 
     /// Whether an in-place speculation is running. If it runs out of space, one on a branch may
     /// still fit.
     pub fn is_speculating_in_place(&self) -> bool {
-        matches!(self.trial, Some(Speculation::InPlace { .. }))
+        matches!(self.speculation, Some(Speculation::InPlace { .. }))
     }
 
     /// Whether the speculation can be kept: it is in place, and has left the delete reserve intact.
@@ -119,7 +119,7 @@ impl Store {
     /// Unless the speculation [may be kept](Self::may_keep_speculation).
     pub fn keep_speculation(&mut self) {
         assert!(
-            matches!(self.trial.take(), Some(Speculation::InPlace { .. })),
+            matches!(self.speculation.take(), Some(Speculation::InPlace { .. })),
             "a branch never lasts"
         );
         self.heap.undo.end();
@@ -129,20 +129,20 @@ impl Store {
 
     /// Whether a speculation is running or paused.
     pub fn is_speculating(&self) -> bool {
-        self.trial.is_some()
+        self.speculation.is_some()
     }
 
     /// Shows readers the pre-speculation state until it is resumed. Nothing may be written
     /// meanwhile.
     pub fn pause_speculation(&mut self) {
-        if matches!(self.trial, Some(Speculation::OnBranch { is_paused: false, .. })) {
+        if matches!(self.speculation, Some(Speculation::OnBranch { is_paused: false, .. })) {
             self.swap_generations();
         }
     }
 
     /// Resumes a paused speculation.
     pub fn resume_speculation(&mut self) {
-        if matches!(self.trial, Some(Speculation::OnBranch { is_paused: true, .. })) {
+        if matches!(self.speculation, Some(Speculation::OnBranch { is_paused: true, .. })) {
             self.swap_generations();
         }
     }
@@ -154,7 +154,7 @@ impl Store {
     /// again.
     pub fn undo_speculation(&mut self) -> Result<()> {
         self.pause_speculation();
-        match self.trial.take() {
+        match self.speculation.take() {
             None => Ok(()),
             Some(Speculation::OnBranch { other, .. }) => {
                 self.heap.alloc.undo(&other.counted.events)
@@ -173,7 +173,9 @@ impl Store {
 
     /// Swaps the current and the inactive generation.
     fn swap_generations(&mut self) {
-        let Some(Speculation::OnBranch { other, is_paused }) = &mut self.trial else { return };
+        let Some(Speculation::OnBranch { other, is_paused }) = &mut self.speculation else {
+            return;
+        };
         std::mem::swap(&mut self.root, &mut other.root);
         std::mem::swap(&mut self.heap.epoch, &mut other.epoch);
         std::mem::swap(&mut self.heap.kept, &mut other.kept);

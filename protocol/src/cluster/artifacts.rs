@@ -160,11 +160,11 @@ mod tests {
     #[test]
     fn requests_round_trip_and_truncated_ones_are_rejected() {
         let needs = ArtifactRequest::Needs { is_proven: true };
-        for question in
+        for request in
             [ArtifactRequest::Fetch(ARTIFACT), ArtifactRequest::Read(ARTIFACT.id, 7), needs]
         {
-            let bytes = question.encode();
-            assert_eq!(ArtifactRequest::decode(&bytes), Some(question));
+            let bytes = request.encode();
+            assert_eq!(ArtifactRequest::decode(&bytes), Some(request));
             assert!((0..bytes.len()).all(|len| ArtifactRequest::decode(&bytes[..len]).is_none()));
         }
     }

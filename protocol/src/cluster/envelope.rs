@@ -350,10 +350,10 @@ impl Envelope {
         from: NodeId,
         me: NodeId,
     ) -> Result<(), EnvelopeError> {
-        let stranger = self.cluster.is_none() || cluster.is_none();
+        let is_cluster_unknown = self.cluster.is_none() || cluster.is_none();
         let introduces =
             matches!(self.kind, Kind::Hello | Kind::Introduce | Kind::Found | Kind::Join);
-        let may_differ = stranger && introduces || self.kind == Kind::Refused;
+        let may_differ = is_cluster_unknown && introduces || self.kind == Kind::Refused;
         if self.cluster != cluster && !may_differ {
             return Err(EnvelopeError::Cluster { found: self.cluster, wanted: cluster });
         }

@@ -372,9 +372,7 @@ impl From<PeerRequest> for Forward {
                 Forward { kind: ForwardKind::Read, count: 0, ..note(0, STANDING, Bytes::new()) }
             }
             PeerRequest::Order(order) => Forward { count: 0, ..note(0, ORDER, order) },
-            PeerRequest::Artifacts(question) => {
-                Forward { count: 0, ..note(0, ARTIFACTS, question) }
-            }
+            PeerRequest::Artifacts(request) => Forward { count: 0, ..note(0, ARTIFACTS, request) },
             PeerRequest::Stuck(at) => {
                 Forward { kind: ForwardKind::Read, count: 0, ..note(0, STUCK, at) }
             }

@@ -150,12 +150,16 @@ pub fn decode_request(envelope: &Envelope, body: Bytes) -> Result<Request, WireE
     Request::take_body(envelope, &body)
 }
 
-/// Decodes the reply to a request of kind `asked`.
+/// Decodes the reply to a request of kind `request_kind`.
 ///
 /// # Errors
 /// The check that failed.
-pub fn decode_reply(envelope: &Envelope, asked: Kind, body: Bytes) -> Result<Reply, WireError> {
-    if !envelope.is_reply || envelope.kind != asked && envelope.kind != Kind::Refused {
+pub fn decode_reply(
+    envelope: &Envelope,
+    request_kind: Kind,
+    body: Bytes,
+) -> Result<Reply, WireError> {
+    if !envelope.is_reply || envelope.kind != request_kind && envelope.kind != Kind::Refused {
         return Err(unexpected(envelope));
     }
     Reply::take_body(envelope, &body)

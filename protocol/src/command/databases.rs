@@ -32,8 +32,8 @@ fn positions(command: CommandId, argv: Argv<'_>) -> (Range<usize>, bool) {
 fn arguments(command: CommandId, argv: Argv<'_>) -> impl Iterator<Item = (usize, &[u8])> {
     let (positions, follows_keyword) = positions(command, argv);
     positions.filter_map(move |at| {
-        let is_meant = !follows_keyword || argv.get(at - 1)?.eq_ignore_ascii_case(b"db");
-        is_meant.then_some((at, argv.get(at)?))
+        let is_match = !follows_keyword || argv.get(at - 1)?.eq_ignore_ascii_case(b"db");
+        is_match.then_some((at, argv.get(at)?))
     })
 }
 

@@ -162,8 +162,8 @@ fn span(keys: &KeySpec, argv: Argv<'_>) -> Option<(usize, usize, u16)> {
         Find::Count { count, first, step } => {
             let count = parse_u64(argv.get(start + usize::from(count))?)?;
             let first = start + usize::from(first);
-            let spread = usize::try_from(count).ok()?.checked_sub(1)?.checked_mul(step.into())?;
-            Some((first, first.checked_add(spread)?, step))
+            let span = usize::try_from(count).ok()?.checked_sub(1)?.checked_mul(step.into())?;
+            Some((first, first.checked_add(span)?, step))
         }
         Find::Unknown => None,
     }

@@ -29,7 +29,9 @@ pub fn lookup_subcommand(container: CommandId, name: &[u8]) -> Option<&'static S
 pub fn lookup_full(name: &[u8]) -> Option<&'static Spec> {
     match memchr::memchr(b'|', name) {
         None => lookup(name),
-        Some(bar) => lookup_subcommand(lookup(&name[..bar])?.id, &name[bar + 1..]),
+        Some(separator) => {
+            lookup_subcommand(lookup(&name[..separator])?.id, &name[separator + 1..])
+        }
     }
 }
 

@@ -1068,9 +1068,9 @@ impl Spec {
     /// replicas.
     #[must_use]
     pub const fn is_read_at_any_replica(&self) -> bool {
-        let is_about_data =
+        let is_data_command =
             !self.keys.is_empty() || self.lists_keys || matches!(self.effort, Effort::Documents);
-        matches!(self.answered_by, AnsweredBy::Read) && is_about_data && !self.is_about_use
+        matches!(self.answered_by, AnsweredBy::Read) && is_data_command && !self.is_about_use
     }
 
     /// Returns whether the command is a write that goes through the log.

@@ -72,7 +72,7 @@ struct Slab {
     /// Holds blocks visible to snapshots, so it cannot be compacted.
     stuck: bool,
     /// Its record is corrupt: existing blocks stay, and nothing more is allocated here.
-    damaged: bool,
+    is_corrupt: bool,
     bits: Bits,
 }
 
@@ -85,19 +85,19 @@ impl Slab {
             listed: false,
             leaving: false,
             stuck: false,
-            damaged: false,
+            is_corrupt: false,
             bits: Box::default(),
         }
     }
 
     /// A slab whose record is corrupt: full, with no class.
     fn unreadable() -> Slab {
-        Slab { damaged: true, ..Slab::empty() }
+        Slab { is_corrupt: true, ..Slab::empty() }
     }
 
     /// Whether the slab is empty and not corrupt.
     fn is_unused(&self) -> bool {
-        self.used == 0 && !self.damaged
+        self.used == 0 && !self.is_corrupt
     }
 
     fn is_full(&self) -> bool {
@@ -139,7 +139,7 @@ impl Slab {
 struct Extent {
     slabs: Box<[Slab]>,
     /// At least one slab record is corrupt. Cached to avoid checking each slab.
-    has_damage: bool,
+    has_corruption: bool,
 }
 
 impl Deref for Extent {
@@ -159,8 +159,8 @@ impl DerefMut for Extent {
 impl FromIterator<Slab> for Extent {
     fn from_iter<I: IntoIterator<Item = Slab>>(slabs: I) -> Extent {
         let slabs: Box<[Slab]> = slabs.into_iter().collect();
-        let has_damage = slabs.iter().any(|slab| slab.damaged);
-        Extent { slabs, has_damage }
+        let has_corruption = slabs.iter().any(|slab| slab.is_corrupt);
+        Extent { slabs, has_corruption }
     }
 }
 
@@ -170,7 +170,7 @@ enum RecordLookup {
     Nothing,
     Record(record::SlabRecord),
     /// The slab's record is corrupt.
-    Damage,
+    Corrupt,
 }
 
 #[derive(Default)]
@@ -219,7 +219,7 @@ pub struct Alloc {
     /// elsewhere.
     extents_mapped_at_most: u64,
     /// Free-space state of the underlying storage.
-    medium: Preallocation,
+    preallocation: Preallocation,
     /// Extents that either superblock may include.
     pub(crate) counted_extents: u64,
     /// Extent limit while the pool is over capacity, including working space for compaction.
@@ -237,7 +237,7 @@ pub struct Alloc {
     /// Keys are evicted to free space.
     pub(crate) is_cache: bool,
     /// The current writes belong to a committed entry and must not run out of space.
-    pub(crate) is_agreed: bool,
+    pub(crate) is_applying_committed: bool,
     /// Dead blocks that cannot be freed.
     pub(crate) leaked: Leaked,
     /// Blocks of the current epoch freed since the last savepoint; `None` if frees are not
@@ -246,7 +246,7 @@ pub struct Alloc {
     /// The savepoint to invalidate if those blocks must be reused early.
     savepoints: Option<Arc<Savepoints>>,
     /// During an in-place speculation, the length of `freed` at its start. Undo truncates to it.
-    pub(crate) freed_before_trial: Option<usize>,
+    pub(crate) freed_before_speculation: Option<usize>,
     /// The current writes are on a speculative branch and will be undone.
     pub(crate) is_on_branch: bool,
     /// Slab state inherited from the previous process, kept until the slabs are loaded.
@@ -293,7 +293,7 @@ impl Alloc {
             unloaded: 0,
             capacity_bytes,
             extents_mapped_at_most: most_bytes / (EXTENT + RECORDS_PER_EXTENT_BYTES),
-            medium: Preallocation::default(),
+            preallocation: Preallocation::default(),
             counted_extents: extents,
             extents_meanwhile: extents + SHRINK_HEADROOM_EXTENTS,
             live_bytes,
@@ -305,11 +305,11 @@ impl Alloc {
             promised_bytes: 0,
             held_slabs: 0,
             is_cache: false,
-            is_agreed: false,
+            is_applying_committed: false,
             leaked: Leaked::default(),
             freed: None,
             savepoints: None,
-            freed_before_trial: None,
+            freed_before_speculation: None,
             is_on_branch: false,
             resumed: Slabs::new(),
         }
@@ -335,7 +335,7 @@ impl Alloc {
     pub(crate) fn slab_in_use(&self, slab: u64) -> Result<Option<(u8, Bits)>> {
         match self.extents.get((slab / SLABS_PER_EXTENT) as usize) {
             None => Ok(None),
-            Some(Some(extent)) if !extent[(slab % SLABS_PER_EXTENT) as usize].damaged => {
+            Some(Some(extent)) if !extent[(slab % SLABS_PER_EXTENT) as usize].is_corrupt => {
                 let slab = &extent[(slab % SLABS_PER_EXTENT) as usize];
                 Ok((slab.class != NO_CLASS).then(|| (slab.class, slab.bits.clone())))
             }
@@ -517,7 +517,8 @@ impl Alloc {
 
     /// Releases those blocks early as a last resort, which invalidates the last savepoint.
     fn release_freed_early(&mut self) -> bool {
-        if self.freed.as_ref().is_none_or(Vec::is_empty) || self.freed_before_trial.is_some() {
+        if self.freed.as_ref().is_none_or(Vec::is_empty) || self.freed_before_speculation.is_some()
+        {
             return false;
         }
         self.savepoints.iter().for_each(|savepoints| savepoints.invalidate());
@@ -546,8 +547,9 @@ impl Alloc {
         self.load(extent)?;
         let bytes = Self::block_bytes(len) as u64;
         self.live_bytes = self.live_bytes.saturating_sub(bytes);
-        let may_be_damaged = self.extents[extent].as_ref().is_some_and(|extent| extent.has_damage);
-        if may_be_damaged && self.slab(slab).damaged {
+        let may_be_corrupt =
+            self.extents[extent].as_ref().is_some_and(|extent| extent.has_corruption);
+        if may_be_corrupt && self.slab(slab).is_corrupt {
             self.leaked.record(offset);
             return Ok(());
         }
@@ -680,13 +682,13 @@ impl Alloc {
     /// Starts an in-place speculation, during which freed blocks are not reused. Returns the state
     /// to restore.
     pub(crate) fn mark(&mut self) -> AllocMark {
-        self.freed_before_trial = Some(self.freed.get_or_insert_default().len());
+        self.freed_before_speculation = Some(self.freed.get_or_insert_default().len());
         AllocMark { events: self.events.len(), counts: self.counts() }
     }
 
     /// Restores the counters and lists to `mark`. Returns the events since then.
     pub(crate) fn restore_mark(&mut self, mark: &AllocMark) -> Vec<u64> {
-        if let (Some(freed), Some(before)) = (&mut self.freed, self.freed_before_trial) {
+        if let (Some(freed), Some(before)) = (&mut self.freed, self.freed_before_speculation) {
             freed.truncate(before);
         }
         self.set_counts(mark.counts);
@@ -695,7 +697,7 @@ impl Alloc {
 
     /// Ends an in-place speculation. Without savepoints, deferred frees are released now.
     pub(crate) fn unmark(&mut self) {
-        self.freed_before_trial = None;
+        self.freed_before_speculation = None;
         if self.savepoints.is_none() {
             self.defer_frees(None);
         }
@@ -863,7 +865,7 @@ impl Alloc {
         }
         match record::read(&self.mem, slab, &self.committed) {
             Ok(found) => Ok(found.map_or(RecordLookup::Nothing, RecordLookup::Record)),
-            Err(StoreError::Corrupt(_)) if !self.committed.is_fallback => Ok(RecordLookup::Damage),
+            Err(StoreError::Corrupt(_)) if !self.committed.is_fallback => Ok(RecordLookup::Corrupt),
             Err(error) => Err(error),
         }
     }
@@ -871,7 +873,7 @@ impl Alloc {
     fn load_slab(&mut self, slab: u64, found: RecordLookup) -> Slab {
         let found = match found {
             // Its free blocks are unknown, so it counts as full. Scrubbing and `check` report it.
-            RecordLookup::Damage => {
+            RecordLookup::Corrupt => {
                 self.slabs_in_use += 1;
                 return Slab::unreadable();
             }
@@ -893,7 +895,7 @@ impl Alloc {
     /// Slabs that the file may grow by. Over capacity, it may grow to its usage plus some headroom,
     /// because moving or even deleting data requires copies.
     fn slabs_to_grow_by(&self) -> u64 {
-        if self.medium.is_full() {
+        if self.preallocation.is_full() {
             return 0;
         }
         let mut most = self.extents_allowed();
@@ -908,20 +910,27 @@ impl Alloc {
     /// Whether the file may grow beyond its capacity, until compaction shrinks it again. A replica
     /// must be able to apply a committed entry, which fit in another replica's pool.
     fn may_exceed(&self) -> bool {
-        if self.medium.is_full() {
-            return self.is_agreed && self.medium.is_preallocated(self.extents());
+        if self.preallocation.is_full() {
+            return self.is_applying_committed
+                && self.preallocation.is_preallocated(self.extents());
         }
         let most = (OVERGROWTH_FACTOR * self.extents_allowed()).max(self.emergency_extent_limit());
         // Use existing free space first.
         let is_known = self.extents_loaded == self.extents();
-        self.is_agreed && is_known && self.extents() < most.min(self.extents_mapped_at_most)
+        self.is_applying_committed
+            && is_known
+            && self.extents() < most.min(self.extents_mapped_at_most)
     }
 
     /// Extent limit including the emergency extents for compaction. They add to the capacity, or to
     /// the temporary limit after the capacity was lowered.
     fn emergency_extent_limit(&self) -> u64 {
-        let lent = self.extents_allowed() + EMERGENCY_EXTENTS;
-        if self.extents() > lent { self.extents_meanwhile + EMERGENCY_EXTENTS } else { lent }
+        let emergency_limit = self.extents_allowed() + EMERGENCY_EXTENTS;
+        if self.extents() > emergency_limit {
+            self.extents_meanwhile + EMERGENCY_EXTENTS
+        } else {
+            emergency_limit
+        }
     }
 
     /// Whether committed writes have exhausted the delete reserve and no checkpoint will restore
@@ -936,15 +945,15 @@ impl Alloc {
     /// Compaction frees more than it uses, and returns the extent. Returns whether one was added.
     pub(crate) fn add_emergency_extent(&mut self) -> bool {
         // On full storage, preallocated space is reserved for committed entries.
-        if self.medium.is_full()
+        if self.preallocation.is_full()
             || self.extents() >= self.emergency_extent_limit() && !self.is_stuck_full()
         {
             return false;
         }
-        let is_agreed = std::mem::replace(&mut self.is_agreed, true);
-        let is_lent = self.may_exceed() && self.grow().is_ok();
-        self.is_agreed = is_agreed;
-        is_lent
+        let was_applying_committed = std::mem::replace(&mut self.is_applying_committed, true);
+        let has_grown = self.may_exceed() && self.grow().is_ok();
+        self.is_applying_committed = was_applying_committed;
+        has_grown
     }
 
     /// Adds extents at the end of the file.
@@ -953,14 +962,14 @@ impl Alloc {
         let allowed = growth(have).min(self.slabs_to_grow_by() / SLABS_PER_EXTENT);
         let want = if allowed == 0 && self.may_exceed() { 1 } else { allowed };
         if want == 0 {
-            return Err(self.medium.error().unwrap_or(StoreError::Full));
+            return Err(self.preallocation.error().unwrap_or(StoreError::Full));
         }
         // Restored extents are already allocated and must keep their contents; allocating may write
         // zeros.
         let backed = ranges(have.max(self.counted_extents)..have + want);
         self.mem
             .grow(file_bytes(have + want), &backed)
-            .inspect_err(|error| self.medium.record_error(error))?;
+            .inspect_err(|error| self.preallocation.record_error(error))?;
         for extent in have..have + want {
             if extent < self.counted_extents {
                 self.restore_extent(extent);

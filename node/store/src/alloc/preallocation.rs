@@ -17,14 +17,14 @@ const PREALLOCATED_EXTENTS: u64 = 4;
 #[derive(Debug, Default)]
 pub(super) struct Preallocation {
     /// Extents below this number have space allocated.
-    aside_upto: u64,
+    preallocated_extents: u64,
     refusal: Option<OutOfSpace>,
 }
 
 /// A saved out-of-space error, for reporting again.
 #[derive(Debug)]
 struct OutOfSpace {
-    doing: String,
+    operation: String,
     code: Option<i32>,
     kind: std::io::ErrorKind,
 }
@@ -38,23 +38,23 @@ impl Preallocation {
 
     /// Whether the extent after the first `extents` is preallocated.
     pub(super) fn is_preallocated(&self, extents: u64) -> bool {
-        self.aside_upto > extents
+        self.preallocated_extents > extents
     }
 
     /// Returns the saved error.
     pub(super) fn error(&self) -> Option<StoreError> {
-        let OutOfSpace { doing, code, kind } = self.refusal.as_ref()?;
+        let OutOfSpace { operation, code, kind } = self.refusal.as_ref()?;
         let source = code.map_or_else(|| (*kind).into(), std::io::Error::from_raw_os_error);
-        Some(StoreError::io(doing.clone(), source))
+        Some(StoreError::io(operation.clone(), source))
     }
 
     /// Saves an error if it means out of space.
     pub(super) fn record_error(&mut self, error: &StoreError) {
-        if let StoreError::Io { doing, source } = error
+        if let StoreError::Io { doing: operation, source } = error
             && error.is_out_of_space()
         {
             let (code, kind) = (source.raw_os_error(), source.kind());
-            self.refusal = Some(OutOfSpace { doing: doing.clone(), code, kind });
+            self.refusal = Some(OutOfSpace { operation: operation.clone(), code, kind });
         }
     }
 }
@@ -63,20 +63,23 @@ impl Alloc {
     /// Tops up the preallocation, if the storage has space.
     pub(crate) fn preallocate(&mut self) {
         let upto = self.preallocation_target();
-        let from = self.medium.aside_upto.max(self.extents());
+        let from = self.preallocation.preallocated_extents.max(self.extents());
         if from >= upto {
-            self.medium.refusal = None;
+            self.preallocation.refusal = None;
             return;
         }
         match self.mem.preallocate(&ranges(from..upto)) {
-            Ok(()) => self.medium = Preallocation { aside_upto: upto, refusal: None },
-            Err(error) => self.medium.record_error(&error),
+            Ok(()) => {
+                self.preallocation = Preallocation { preallocated_extents: upto, refusal: None }
+            }
+            Err(error) => self.preallocation.record_error(&error),
         }
     }
 
     /// Whether the preallocation is incomplete.
     pub(crate) fn needs_preallocation(&self) -> bool {
-        self.medium.is_full() || self.medium.aside_upto < self.preallocation_target()
+        self.preallocation.is_full()
+            || self.preallocation.preallocated_extents < self.preallocation_target()
     }
 
     fn preallocation_target(&self) -> u64 {
@@ -87,17 +90,17 @@ impl Alloc {
 
     /// Resets the preallocation after a truncation, which released it.
     pub(crate) fn reset_preallocation(&mut self) {
-        self.medium.aside_upto = 0;
+        self.preallocation.preallocated_extents = 0;
     }
 
     /// Whether the storage is full.
     #[inline]
     pub(crate) fn is_storage_full(&self) -> bool {
-        self.medium.is_full()
+        self.preallocation.is_full()
     }
 
     /// Returns the storage's out-of-space error, if it is full.
     pub(crate) fn storage_full_error(&self) -> Option<StoreError> {
-        self.medium.error()
+        self.preallocation.error()
     }
 }

@@ -253,7 +253,7 @@ pub fn wipe_aborted(
 ) -> Result<bool> {
     let _records = mem.records.lock();
     let mut wiped = false;
-    let mut is_damaged = None;
+    let mut is_corrupt = None;
     for copy in 0..2 {
         let at = record_at(slab, copy);
         if at + RECORD as u64 > mem.media().len() {
@@ -262,14 +262,14 @@ pub fn wipe_aborted(
         }
         if stamp(mem, slab, copy)?.into_iter().any(|epoch| is_aborted(&committed.voids, epoch)) {
             // Evaluate before the first copy is overwritten.
-            let is_damaged = *is_damaged.get_or_insert_with(|| {
+            let is_corrupt = *is_corrupt.get_or_insert_with(|| {
                 !committed.is_fallback && read_locked(mem, slab, committed).is_err()
             });
-            let bytes = if is_damaged {
-                let beside = committed.newest_of(stamp(mem, slab, 1 - copy)?);
+            let bytes = if is_corrupt {
+                let other_epoch = committed.newest_of(stamp(mem, slab, 1 - copy)?);
                 // A slab written by this process is already loaded, so only a later process reads
                 // its records.
-                let is_of_this_run = beside >= opened_epoch;
+                let is_of_this_run = other_epoch >= opened_epoch;
                 poisoned_record(if is_of_this_run { committed.epoch } else { opened_epoch })
             } else {
                 [0; RECORD]

@@ -141,8 +141,9 @@ impl FreeSpace {
         if self.slabs >= max_slabs(demand, spare, self.held) {
             return 0;
         }
-        let lacks =
-            |(class, room): (usize, &u64)| demand.classes & 1 << class != 0 && *room < demand.bytes;
+        let lacks = |(class, free_space): (usize, &u64)| {
+            demand.classes & 1 << class != 0 && *free_space < demand.bytes
+        };
         let lacking = self.by_class.iter().enumerate().filter(|&class| lacks(class)).count();
         let slabs = min_slabs(demand, spare, self.held) + lacking as u64;
         slabs.saturating_sub(self.slabs) * SLAB
@@ -189,15 +190,15 @@ impl Alloc {
 
     /// Returns the free space. In a large pool, partial slabs are not counted.
     pub(crate) fn free_space(&self) -> FreeSpace {
-        let mut room = self.free_slab_space();
+        let mut free_space = self.free_slab_space();
         if self.extents() <= SCAN_EXTENTS_MAX {
             for slab in self.extents.iter().flatten().flat_map(|extent| extent.iter()) {
                 if let Some((class, free)) = slab_free_space(slab) {
-                    room.by_class[class] += free;
+                    free_space.by_class[class] += free;
                 }
             }
         }
-        room
+        free_space
     }
 
     /// Whether `count` more blocks of `len` bytes fit in existing slabs of their class.

@@ -26,7 +26,7 @@ const BIRTHS_PER_STEP: u64 = 256;
 struct Tally {
     slabs: u64,
     blocks: u64,
-    room: u64,
+    free_blocks: u64,
 }
 
 /// Slab occupancy statistics.
@@ -36,7 +36,7 @@ pub(crate) struct Survey {
     /// Tallies by size class and occupancy. Unmovable slabs count as full.
     tallies: Vec<[Tally; OCCUPANCY_BUCKETS]>,
     /// Free blocks in unmovable slabs, by class.
-    stuck_room: Vec<u64>,
+    unmovable_free_blocks: Vec<u64>,
     slabs: u64,
     /// Number of non-empty slabs in each extent.
     in_use: Vec<u8>,
@@ -49,7 +49,7 @@ impl Default for Survey {
         Survey {
             next: 0,
             tallies: vec![[Tally::default(); OCCUPANCY_BUCKETS]; CLASS_BYTES.len()],
-            stuck_room: vec![0; CLASS_BYTES.len()],
+            unmovable_free_blocks: vec![0; CLASS_BYTES.len()],
             slabs: 0,
             in_use: Vec::new(),
             stuck_upto: 0,
@@ -117,16 +117,16 @@ impl VictimSelection {
 impl Survey {
     fn add(&mut self, slab: &Slab) {
         let (class, capacity) = (slab.class as usize, record::capacity(slab.class) as u64);
-        let room = capacity - u64::from(slab.used);
+        let free_blocks = capacity - u64::from(slab.used);
         self.slabs += 1;
         if slab.stuck {
-            self.stuck_room[class] += room;
+            self.unmovable_free_blocks[class] += free_blocks;
             return;
         }
         let tally = &mut self.tallies[class][occupancy_bucket(slab)];
         tally.slabs += 1;
         tally.blocks += u64::from(slab.used);
-        tally.room += room;
+        tally.free_blocks += free_blocks;
     }
 
     /// Returns the number of a class's slabs below bucket `limit`, and how many must be kept to
@@ -136,14 +136,15 @@ impl Survey {
             tallies.iter().fold(Tally::default(), |sum, more| Tally {
                 slabs: sum.slabs + more.slabs,
                 blocks: sum.blocks + more.blocks,
-                room: sum.room + more.room,
+                free_blocks: sum.free_blocks + more.free_blocks,
             })
         };
         let (emptied, rest) = self.tallies[class].split_at(limit);
         let (emptied, rest) = (sum(emptied), sum(rest));
-        let homeless = emptied.blocks.saturating_sub(rest.room + self.stuck_room[class]);
+        let displaced =
+            emptied.blocks.saturating_sub(rest.free_blocks + self.unmovable_free_blocks[class]);
         // Each kept slab absorbs a full slab of blocks: its own, plus its free space.
-        let stay = homeless.div_ceil(record::capacity(class as u8) as u64);
+        let stay = displaced.div_ceil(record::capacity(class as u8) as u64);
         (emptied.slabs, stay.min(emptied.slabs))
     }
 
@@ -260,7 +261,7 @@ impl Alloc {
     /// current number.
     pub(crate) fn extents_allowed(&self) -> u64 {
         let most = self.extents_in_limit();
-        if self.medium.is_full() { most.min(self.extents()) } else { most }
+        if self.preallocation.is_full() { most.min(self.extents()) } else { most }
     }
 
     /// Extents that the limit and the address range allow, regardless of free storage.
@@ -309,7 +310,7 @@ impl Alloc {
     ) -> Result<()> {
         for slab in extent * SLABS_PER_EXTENT..(extent + 1) * SLABS_PER_EXTENT {
             if self.slab(slab).class == NO_CLASS {
-                if self.slab(slab).damaged {
+                if self.slab(slab).is_corrupt {
                     survey.slabs += 1;
                     survey.stuck_upto = extent + 1;
                 } else {
@@ -495,11 +496,11 @@ mod tests {
             heap.alloc.is_cache = is_cache;
             heap.alloc.held_slabs = if is_cache { SLABS_FOR_SNAPSHOTS } else { 0 };
             heap.alloc.set_capacity(17 << 20);
-            heap.alloc.is_agreed = true;
+            heap.alloc.is_applying_committed = true;
             while heap.alloc.extents() < extents || heap.alloc.available_slabs() > 0 {
                 heap.make(kind::LEAF, 0, 0, 4000).unwrap();
             }
-            heap.alloc.is_agreed = false;
+            heap.alloc.is_applying_committed = false;
             assert!(
                 heap.alloc
                     .find_space(&Demand::of_nodes(1), SpaceReserve::Snapshots, false)

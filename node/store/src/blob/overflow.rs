@@ -109,13 +109,13 @@ impl<'a> Record<'a> {
 
     #[cold]
     fn compare_chunks(&self, mem: &'a Mem, key: &[u8]) -> Result<Ordering> {
-        let (mut rest, mut stands) = (key, Ordering::Equal);
+        let (mut rest, mut ordering) = (key, Ordering::Equal);
         self.for_each_key_chunk(mem, &mut |piece| {
             let (now, later) = rest.split_at(piece.len().min(rest.len()));
-            (rest, stands) = (later, piece.cmp(now));
-            stands.is_eq()
+            (rest, ordering) = (later, piece.cmp(now));
+            ordering.is_eq()
         })?;
-        Ok(stands.then(if rest.is_empty() { Ordering::Equal } else { Ordering::Less }))
+        Ok(ordering.then(if rest.is_empty() { Ordering::Equal } else { Ordering::Less }))
     }
 
     /// Visits the key's chunks in order until `each` returns `false`. Unlike a value, a key has no

@@ -184,11 +184,11 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         while low < high {
             let middle = (low + high) / 2;
             let key = array::from_fn(|word| u64::from_le_bytes(words[middle * width + word]));
-            let stands = probe.compare(mem, &key)?;
-            if stands.is_lt() {
+            let ordering = probe.compare(mem, &key)?;
+            if ordering.is_lt() {
                 low = middle + 1;
             } else {
-                (high, exact) = (middle, stands.is_eq());
+                (high, exact) = (middle, ordering.is_eq());
             }
         }
         Ok((low, exact))
@@ -225,15 +225,15 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     /// # Errors
     /// As [`Btree::get`].
     pub fn select(mem: &Mem, root: Offset, rank: u64) -> Result<Option<Selected<K, V>>> {
-        let mut way = descent::AtRank(rank);
-        let found = Self::find(mem, root, &mut way)?;
-        Ok(found.map(|(key, value)| (key, value, way.0)))
+        let mut descent = descent::AtRank(rank);
+        let found = Self::find(mem, root, &mut descent)?;
+        Ok(found.map(|(key, value)| (key, value, descent.0)))
     }
 
     fn find(
         mem: &Mem,
         root: Offset,
-        way: &mut impl Descent<K, V>,
+        descent: &mut impl Descent<K, V>,
     ) -> Result<Option<([u64; K], [u64; V])>> {
         let mut at = root & OFFSET_MASK;
         for _ in 0..LEVELS_MAX {
@@ -242,10 +242,10 @@ impl<const K: usize, const V: usize> Btree<K, V> {
             }
             let node = Self::node(mem, at)?;
             if node.leaf {
-                let (index, there) = way.slot(mem, &node)?;
-                return if there { Self::entry(mem, &node, index).map(Some) } else { Ok(None) };
+                let (index, is_found) = descent.slot(mem, &node)?;
+                return if is_found { Self::entry(mem, &node, index).map(Some) } else { Ok(None) };
             }
-            at = Self::child(mem, &node, way.child(mem, &node)?)?;
+            at = Self::child(mem, &node, descent.child(mem, &node)?)?;
         }
         Err(too_deep(root))
     }
@@ -305,8 +305,8 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     /// # Errors
     /// As [`Btree::get`].
     pub fn rank_of<P: Probe<K>>(mem: &Mem, root: Offset, probe: &P) -> Result<Option<u64>> {
-        let (rank, there) = Self::locate(mem, root, probe)?;
-        Ok(there.then_some(rank))
+        let (rank, is_found) = Self::locate(mem, root, probe)?;
+        Ok(is_found.then_some(rank))
     }
 
     fn locate<P: Probe<K>>(mem: &Mem, root: Offset, probe: &P) -> Result<(u64, bool)> {
@@ -317,8 +317,8 @@ impl<const K: usize, const V: usize> Btree<K, V> {
             }
             let node = Self::node(mem, at)?;
             if node.leaf {
-                let (index, there) = Self::lower_bound(mem, &node, probe)?;
-                return Ok((rank.wrapping_add(index as u64), there));
+                let (index, is_found) = Self::lower_bound(mem, &node, probe)?;
+                return Ok((rank.wrapping_add(index as u64), is_found));
             }
             let index = Self::child_for(mem, &node, probe)?;
             for before in 0..index {

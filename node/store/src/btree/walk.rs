@@ -232,7 +232,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         rank: u64,
         mut block: impl FnMut(Offset),
     ) -> Result<Option<LeafAt<V>>> {
-        let (mut at, mut way) = (root & OFFSET_MASK, AtRank(rank));
+        let (mut at, mut descent) = (root & OFFSET_MASK, AtRank(rank));
         for _ in 0..LEVELS_MAX {
             if at == 0 {
                 return Ok(None);
@@ -240,9 +240,9 @@ impl<const K: usize, const V: usize> Btree<K, V> {
             block(at);
             let node = Self::node(mem, at)?;
             if node.leaf {
-                return Self::entries_from(mem, &node, rank - way.0, rank);
+                return Self::entries_from(mem, &node, rank - descent.0, rank);
             }
-            at = Self::child(mem, &node, Descent::<K, V>::child(&mut way, mem, &node)?)?;
+            at = Self::child(mem, &node, Descent::<K, V>::child(&mut descent, mem, &node)?)?;
         }
         Err(too_deep(root))
     }

@@ -74,7 +74,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     fn insert_along(
         heap: &mut Heap,
         root: Cell,
-        way: &mut impl Descent<K, V>,
+        descent: &mut impl Descent<K, V>,
         key: &[u64; K],
         value: &[u64; V],
     ) -> Result<Option<[u64; V]>> {
@@ -82,7 +82,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
             let leaf = heap.make(kind::TREE_LEAF, 0, 0, NODE_LEN)?;
             heap.set(root, leaf)?;
         }
-        let (old, split) = Self::insert_at(heap, root, way, key, value, 0)?;
+        let (old, split) = Self::insert_at(heap, root, descent, key, value, 0)?;
         if let Some(right) = split {
             let left = heap.get(root)? & OFFSET_MASK;
             let top = heap.make(kind::TREE_INNER, 0, 0, NODE_LEN)?;
@@ -100,7 +100,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     fn insert_at(
         heap: &mut Heap,
         cell: Cell,
-        way: &mut impl Descent<K, V>,
+        descent: &mut impl Descent<K, V>,
         key: &[u64; K],
         value: &[u64; V],
         level: usize,
@@ -108,14 +108,14 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         let at = heap.own_at(cell, NODE_LEN)?;
         let node = Self::node(&heap.mem, at)?;
         if node.leaf {
-            return Self::insert_in_leaf(heap, node, way, key, value);
+            return Self::insert_in_leaf(heap, node, descent, key, value);
         }
         if level > LEVELS_MAX {
             return Err(too_deep(at));
         }
-        let index = way.child(&heap.mem, &node)?;
+        let index = descent.child(&heap.mem, &node)?;
         let child_cell = Cell { at: Self::word(&node, index, K) };
-        let (old, split) = Self::insert_at(heap, child_cell, way, key, value, level + 1)?;
+        let (old, split) = Self::insert_at(heap, child_cell, descent, key, value, level + 1)?;
         Self::refresh_child(heap, &node, index)?;
         let Some(right) = split else { return Ok((old, None)) };
         let (target, slot, up) = Self::open_gap_or_split(heap, node, index + 1)?;
@@ -126,12 +126,12 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     fn insert_in_leaf(
         heap: &mut Heap,
         node: Node,
-        way: &mut impl Descent<K, V>,
+        descent: &mut impl Descent<K, V>,
         key: &[u64; K],
         value: &[u64; V],
     ) -> Result<(Option<[u64; V]>, Option<Offset>)> {
-        let (index, there) = way.slot(&heap.mem, &node)?;
-        let (target, slot, old, up) = if there {
+        let (index, is_found) = descent.slot(&heap.mem, &node)?;
+        let (target, slot, old, up) = if is_found {
             (node, index, Some(Self::value(&heap.mem, &node, index)?), None)
         } else {
             let (target, slot, up) = Self::open_gap_or_split(heap, node, index)?;
@@ -222,27 +222,27 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     fn update_at<T>(
         heap: &mut Heap,
         cell: Cell,
-        mut way: AtRank,
+        mut descent: AtRank,
         change: &mut Change<'_, T>,
         level: usize,
     ) -> Result<(T, u64)> {
         let at = heap.own_at(cell, NODE_LEN)?;
         let node = Self::node(&heap.mem, at)?;
         if node.leaf {
-            let (index, there) = Descent::<K, V>::slot(&mut way, &heap.mem, &node)?;
-            if !there {
+            let (index, is_found) = Descent::<K, V>::slot(&mut descent, &heap.mem, &node)?;
+            if !is_found {
                 return Err(StoreError::corrupt("a tree that ends before its weight", at));
             }
             let before = Self::weight(&heap.mem, &node, index)?;
-            let done = change(heap, Cell { at: Self::word(&node, index, K) }, way.0)?;
+            let done = change(heap, Cell { at: Self::word(&node, index, K) }, descent.0)?;
             return Ok((done, Self::weight(&heap.mem, &node, index)?.wrapping_sub(before)));
         }
         if level > LEVELS_MAX {
             return Err(too_deep(at));
         }
-        let index = Descent::<K, V>::child(&mut way, &heap.mem, &node)?;
+        let index = Descent::<K, V>::child(&mut descent, &heap.mem, &node)?;
         let child_cell = Cell { at: Self::word(&node, index, K) };
-        let (done, more) = Self::update_at(heap, child_cell, way, change, level + 1)?;
+        let (done, more) = Self::update_at(heap, child_cell, descent, change, level + 1)?;
         let weight = Cell { at: Self::word(&node, index, K + 1) };
         heap.set(weight, heap.get(weight)?.wrapping_add(more))?;
         Ok((done, more))
@@ -306,7 +306,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     fn remove_at(
         heap: &mut Heap,
         cell: Cell,
-        way: &mut impl Descent<K, V>,
+        descent: &mut impl Descent<K, V>,
         level: usize,
     ) -> Result<()> {
         let at = heap.own_at(cell, NODE_LEN)?;
@@ -315,12 +315,12 @@ impl<const K: usize, const V: usize> Btree<K, V> {
             return Err(too_deep(at));
         }
         if node.leaf {
-            let (index, there) = way.slot(&heap.mem, &node)?;
-            return if there { Self::close_gap(heap, &node, index) } else { Ok(()) };
+            let (index, is_found) = descent.slot(&heap.mem, &node)?;
+            return if is_found { Self::close_gap(heap, &node, index) } else { Ok(()) };
         }
-        let index = way.child(&heap.mem, &node)?;
+        let index = descent.child(&heap.mem, &node)?;
         let child_cell = Cell { at: Self::word(&node, index, K) };
-        Self::remove_at(heap, child_cell, way, level + 1)?;
+        Self::remove_at(heap, child_cell, descent, level + 1)?;
         Self::rebalance(heap, &node, index)
     }
 

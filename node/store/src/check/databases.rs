@@ -43,13 +43,13 @@ impl Checker<'_> {
             Ok(true)
         })?;
         self.report.shape.totals = self.store.view().totals();
-        for (is_wrong, what) in [
+        for (is_mismatch, what) in [
             (sums.totals != self.report.shape.totals.to_words(), "sums"),
             (sums.due != due, "due times"),
             (sums.children.values().any(|left| *left != (0, 0)), "fork children"),
             (sums.relatives.values().any(|left| *left != (0, 0)), "family members"),
         ] {
-            if is_wrong {
+            if is_mismatch {
                 self.report.problem(format!("the database table has incorrect {what}"));
             }
         }

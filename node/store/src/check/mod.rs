@@ -113,20 +113,20 @@ pub fn check(mem: Arc<Mem>, deep: bool, progress: &mut dyn FnMut(u64, u64)) -> R
     Ok(walk.report)
 }
 
-/// Calls `look` with a read-only store at the pool's last checkpoint.
+/// Calls `inspect` with a read-only store at the pool's last checkpoint.
 ///
 /// # Errors
-/// If the pool cannot be opened; any error from `look`.
-pub fn with_read_only<T>(mem: Arc<Mem>, look: impl FnOnce(&Store) -> Result<T>) -> Result<T> {
-    look(&Store::open_read_only(mem)?.0)
+/// If the pool cannot be opened; any error from `inspect`.
+pub fn with_read_only<T>(mem: Arc<Mem>, inspect: impl FnOnce(&Store) -> Result<T>) -> Result<T> {
+    inspect(&Store::open_read_only(mem)?.0)
 }
 
 /// Like [`with_read_only`], for the pool at `path`.
 ///
 /// # Errors
 /// As [`with_read_only`].
-pub fn with_read_only_file<T>(path: &Path, look: impl FnOnce(&Store) -> Result<T>) -> Result<T> {
-    with_read_only(Arc::new(Mem::new(media::inspect(path)?)), look)
+pub fn with_read_only_file<T>(path: &Path, inspect: impl FnOnce(&Store) -> Result<T>) -> Result<T> {
+    with_read_only(Arc::new(Mem::new(media::inspect(path)?)), inspect)
 }
 
 /// A slab of an imported pool with unreachable blocks marked as in use.
@@ -608,10 +608,10 @@ impl<'a> Checker<'a> {
 
     /// Checks a stream's lists against its stored count and size, and the order of the second list.
     fn stream(&mut self, record: &Record<'_>, roots: Roots) -> Result<()> {
-        let (entries, beside) = (self.list(roots.tree)?, self.list(roots.order)?);
+        let (entries, secondary) = (self.list(roots.tree)?, self.list(roots.order)?);
         let mem = self.mem();
         let counted = (roots.bytes, record.stream_fields(&mem)?[0]);
-        if (entries.count, stream_accounted_bytes(entries, beside)) != (roots.len, counted) {
+        if (entries.count, stream_accounted_bytes(entries, secondary)) != (roots.len, counted) {
             return Err(StoreError::corrupt("a stream with an incorrect entry count", record.at));
         }
         match names_are_sorted(&mem, roots.order)? {

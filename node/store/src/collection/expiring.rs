@@ -136,8 +136,8 @@ impl<'a> Tree<'a> {
                 Some((entry, ..)) => self.field_by_expiry(entry).map(|_| ()),
                 None => Err(StoreError::corrupt("fewer deadlines than counted", self.roots.order)),
             });
-            if let Err(damage) = read {
-                return (rank, Some(damage));
+            if let Err(corruption) = read {
+                return (rank, Some(corruption));
             }
         }
         (self.due.min(most), None)

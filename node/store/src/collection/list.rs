@@ -17,7 +17,7 @@ pub(super) enum ListPart {
     /// A list's elements or a stream's entries.
     Elements,
     /// A stream's second list, which holds named values.
-    Beside,
+    Secondary,
 }
 
 /// Accounted size of a list whose elements account for `bytes`.
@@ -147,17 +147,17 @@ impl Edit<'_> {
         change: impl FnOnce(&mut List<'_>) -> Result<()>,
     ) -> Result<()> {
         self.store.recycle(8);
-        let beside = if self.ty.has_two_lists() { self.second_list_bytes()? } else { 0 };
+        let secondary = if self.ty.has_two_lists() { self.second_list_bytes()? } else { 0 };
         let (cell, before) = match part {
-            ListPart::Elements => (self.tree_cell(), self.bytes.saturating_sub(beside)),
-            ListPart::Beside => (self.order_cell(), beside),
+            ListPart::Elements => (self.tree_cell(), self.bytes.saturating_sub(secondary)),
+            ListPart::Secondary => (self.order_cell(), secondary),
         };
         let counted = before.saturating_sub(LIST_BYTES);
         let mut list = List::new(&mut self.store.heap, cell, counted);
         let done = change(&mut list);
         let (gone, after) = (list.gone, list_bytes(list.bytes));
         self.bytes = self.bytes.saturating_sub(before) + after;
-        if part == ListPart::Beside {
+        if part == ListPart::Secondary {
             self.set_second_list_bytes(after)?;
         }
         for node in gone.nodes {

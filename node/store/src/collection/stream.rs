@@ -77,9 +77,9 @@ pub(crate) fn names_are_sorted(mem: &Mem, root: Offset) -> Result<bool> {
 }
 
 /// Returns the accounted sizes of a whole stream and of its second list.
-pub(crate) fn stream_accounted_bytes(entries: Sum, beside: Sum) -> (u64, u64) {
-    let [entries, beside] = [entries, beside].map(|sum| list_bytes(list::content_bytes(sum)));
-    (entries + beside, beside)
+pub(crate) fn stream_accounted_bytes(entries: Sum, secondary: Sum) -> (u64, u64) {
+    let [entries, secondary] = [entries, secondary].map(|sum| list_bytes(list::content_bytes(sum)));
+    (entries + secondary, secondary)
 }
 
 impl<'a> Tree<'a> {
@@ -96,12 +96,12 @@ impl<'a> Tree<'a> {
         Ok(words)
     }
 
-    /// Searches a sorted list. `judge` compares an element, or its first chunk, with the target.
+    /// Searches a sorted list. `compare` compares an element, or its first chunk, with the target.
     ///
     /// # Errors
-    /// As [`Tree::words`]; any error from `judge`.
-    pub fn seek(&self, judge: impl FnMut(&'a [u8]) -> Result<Ordering>) -> Result<SeekResult> {
-        Ok(list::seek(self.mem(), self.roots.tree, judge)?.sought)
+    /// As [`Tree::words`]; any error from `compare`.
+    pub fn seek(&self, compare: impl FnMut(&'a [u8]) -> Result<Ordering>) -> Result<SeekResult> {
+        Ok(list::seek(self.mem(), self.roots.tree, compare)?.sought)
     }
 
     /// Returns the value stored under `name` in the second list.
@@ -151,14 +151,14 @@ impl<'a> Tree<'a> {
         name: &[u8],
         visit: &mut dyn FnMut(&'a [u8], &'a [u8]) -> Result<bool>,
     ) -> Result<()> {
-        let (mem, root, mut goes_on) = (self.mem(), self.roots.order, true);
+        let (mem, root, mut should_continue) = (self.mem(), self.roots.order, true);
         let spot = seek_name(mem, root, name)?;
         let mut show = |element| named(element, root).and_then(|(name, value)| visit(name, value));
         spot.walk_back(mem, root, &mut |element| {
-            goes_on = show(element)?;
+            should_continue = show(element)?;
             Ok(false)
         })?;
-        if goes_on { spot.walk(mem, root, &mut show) } else { Ok(()) }
+        if should_continue { spot.walk(mem, root, &mut show) } else { Ok(()) }
     }
 }
 
@@ -216,15 +216,15 @@ impl Edit<'_> {
         let element = encode_named(name, value);
         let root = self.store.heap.get(self.order_cell())?;
         let spot = seek_name(&self.store.heap.mem, root, name)?;
-        let SeekResult { place, is_there } = spot.sought;
-        if is_there && !replaces || list::overwrite_found(&mut self.store.heap, &spot, &element)? {
+        let SeekResult { place, is_there: is_found } = spot.sought;
+        if is_found && !replaces || list::overwrite_found(&mut self.store.heap, &spot, &element)? {
             return Ok(false);
         }
-        self.with_element(ListPart::Beside, &element, |list, item| match is_there {
+        self.with_element(ListPart::Secondary, &element, |list, item| match is_found {
             true => list.set(place, item),
             false => list.insert(place, item),
         })?;
-        Ok(!is_there)
+        Ok(!is_found)
     }
 
     /// Removes a named value. Returns whether it existed.
@@ -233,11 +233,12 @@ impl Edit<'_> {
     /// [`StoreError::Full`] when even the reserve is exhausted; [`StoreError::Corrupt`].
     pub fn remove_named(&mut self, name: &[u8]) -> Result<bool> {
         let root = self.store.heap.get(self.order_cell())?;
-        let SeekResult { place, is_there } = seek_name(&self.store.heap.mem, root, name)?.sought;
-        if is_there {
-            self.change_list(ListPart::Beside, |list| list.remove(place, 1))?;
+        let SeekResult { place, is_there: is_found } =
+            seek_name(&self.store.heap.mem, root, name)?.sought;
+        if is_found {
+            self.change_list(ListPart::Secondary, |list| list.remove(place, 1))?;
         }
-        Ok(is_there)
+        Ok(is_found)
     }
 
     /// Removes the named values in `from..to`.
@@ -248,7 +249,7 @@ impl Edit<'_> {
         let (mem, root) = (&self.store.heap.mem, self.store.heap.get(self.order_cell())?);
         let place = |name| seek_name(mem, root, name).map(|spot| spot.sought.place);
         let (from, to) = (place(from)?, place(to)?);
-        self.change_list(ListPart::Beside, |list| list.remove(from, to.saturating_sub(from)))
+        self.change_list(ListPart::Secondary, |list| list.remove(from, to.saturating_sub(from)))
     }
 
     /// Copies everything from `source` except its entries.
@@ -258,7 +259,9 @@ impl Edit<'_> {
         list::walk(source.mem(), source.roots.order, 0, false, &mut |element| {
             let (name, value) = named(element, source.roots.order)?;
             let element = encode_named(name, value);
-            self.with_element(ListPart::Beside, &element, |list, item| list.insert(count, item))?;
+            self.with_element(ListPart::Secondary, &element, |list, item| {
+                list.insert(count, item)
+            })?;
             count += 1;
             Ok(true)
         })

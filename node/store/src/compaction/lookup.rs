@@ -78,8 +78,8 @@ impl Store {
     fn compact_path(&mut self, db: Db, key: &Key<'_>, done: &mut CompactionStats) -> Result<()> {
         let (heap, mut is_leaving) = (&self.heap, false);
         let root = self.view().trie_of(db, key.slot)?;
-        let on_the_way = |node| is_leaving |= heap.must_move(node);
-        let (Some(leaf), _) = trie::leaf_at(&heap.mem, root, key.hash, on_the_way)? else {
+        let visit_node = |node| is_leaving |= heap.must_move(node);
+        let (Some(leaf), _) = trie::leaf_at(&heap.mem, root, key.hash, visit_node)? else {
             return Ok(());
         };
         let (entries, count) = trie::entries(&heap.mem, leaf)?;

@@ -79,7 +79,7 @@ pub struct Compaction {
     /// The pool's usage when the pass began.
     began: UsageFingerprint,
     /// The pass ended early to leave space for writers.
-    gave_way: bool,
+    yielded: bool,
     /// The pass is usable as a last resort: moved blocks fit in the surviving slabs.
     is_last_resort: bool,
     /// Set during the lookup phase: the cursor for a full walk, which follows if more than this
@@ -127,11 +127,11 @@ impl Store {
     pub fn should_compact(&self, last_resort: bool) -> bool {
         let state = self.usage_fingerprint();
         let is_due = |was: FutilePass| match last_resort {
-            true => was.gave_way,
+            true => was.yielded,
             false => state.excess_bytes > 0 && self.heap.epoch >= was.epoch + RETRY_EPOCHS,
         };
-        let in_vain = |was: FutilePass| are_alike(was.standing, state) && !is_due(was);
-        !self.fruitless.is_some_and(in_vain) && self.is_fragmented()
+        let is_futile = |was: FutilePass| are_alike(was.fingerprint, state) && !is_due(was);
+        !self.futile_pass.is_some_and(is_futile) && self.is_fragmented()
     }
 
     /// Returns the usage figures that determine whether a pass can gain anything.
@@ -221,7 +221,7 @@ impl Store {
         self.truncate_tail();
         if pass.everything || self.is_fragmented() {
             pass.began = self.usage_fingerprint();
-            (pass.gave_way, pass.is_last_resort, pass.walk) = (false, last_resort, None);
+            (pass.yielded, pass.is_last_resort, pass.walk) = (false, last_resort, None);
             pass.stage = Phase::Surveys(Survey::default());
         }
     }
@@ -243,9 +243,9 @@ impl Store {
         self.record_futile_pass(false);
     }
 
-    fn record_futile_pass(&mut self, gave_way: bool) {
-        let (standing, epoch) = (self.usage_fingerprint(), self.heap.epoch);
-        self.fruitless = Some(FutilePass { standing, epoch, gave_way });
+    fn record_futile_pass(&mut self, yielded: bool) {
+        let (fingerprint, epoch) = (self.usage_fingerprint(), self.heap.epoch);
+        self.futile_pass = Some(FutilePass { fingerprint, epoch, yielded });
     }
 
     fn survey_step(&mut self, pass: &mut Compaction, mut survey: Survey) {
@@ -302,9 +302,9 @@ impl Store {
     /// Ends a pass. Another can start immediately only if usage has changed since this one began.
     fn end_pass(&mut self, pass: &Compaction) {
         self.truncate_tail();
-        self.fruitless = None;
+        self.futile_pass = None;
         if are_alike(pass.began, self.usage_fingerprint()) {
-            self.record_futile_pass(pass.gave_way);
+            self.record_futile_pass(pass.yielded);
         }
     }
 
@@ -329,12 +329,12 @@ impl Store {
             if is_scarce && last_resort && !pass.is_last_resort {
                 // The pass needed free slabs, which writers have since taken. Continuing would use
                 // the last ones, leaving none for a cheaper pass.
-                pass.gave_way = true;
+                pass.yielded = true;
                 self.end_walk(pass);
                 return Ok(CompactionProgress::More);
             }
             if is_scarce && !may_begin() {
-                pass.gave_way |= !last_resort;
+                pass.yielded |= !last_resort;
                 return Ok(self.wait_for_space(pass, cursor));
             }
             match self.compact_next(&mut cursor, &mut pass.done, &mut left) {
@@ -424,16 +424,16 @@ pub(crate) struct UsageFingerprint {
 /// The state after a pass that gained nothing.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FutilePass {
-    standing: UsageFingerprint,
+    fingerprint: UsageFingerprint,
     epoch: u64,
     /// The pass ended early to leave space for writers.
-    gave_way: bool,
+    yielded: bool,
 }
 
 fn are_alike(was: UsageFingerprint, is: UsageFingerprint) -> bool {
-    let alike = |(was, is): (u64, u64)| is.abs_diff(was) <= was / 32 + SLAB;
+    let is_similar = |(was, is): (u64, u64)| is.abs_diff(was) <= was / 32 + SLAB;
     let is_same = was.stuck == is.stuck && was.excess_bytes == is.excess_bytes;
-    is_same && was.bytes.into_iter().zip(is.bytes).all(alike)
+    is_same && was.bytes.into_iter().zip(is.bytes).all(is_similar)
 }
 
 impl Compaction {

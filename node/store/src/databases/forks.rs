@@ -231,11 +231,12 @@ impl Store {
     /// Does one step of fork cleanup. On corruption, cleanup stops and the forks' blocks leak.
     pub(crate) fn step_fork_work(&mut self) -> Result<()> {
         // Space was checked earlier, and a step must not fail midway.
-        let was_agreed = std::mem::replace(&mut self.heap.alloc.is_agreed, true);
+        let was_applying_committed =
+            std::mem::replace(&mut self.heap.alloc.is_applying_committed, true);
         let settled = self.process_first_pending();
-        self.heap.alloc.is_agreed = was_agreed;
-        if let Err(StoreError::Corrupt(damage)) = &settled {
-            self.heap.alloc.leaked.record(damage.offset);
+        self.heap.alloc.is_applying_committed = was_applying_committed;
+        if let Err(StoreError::Corrupt(corruption)) = &settled {
+            self.heap.alloc.leaked.record(corruption.offset);
             self.are_forks_stuck = true;
             return Ok(());
         }

@@ -40,11 +40,11 @@ impl View<'_> {
         // The number of children by which each fork was reached.
         let mut reached = BTreeMap::<u64, u64>::new();
         for (db, facts) in members {
-            let (mut way, mut place) = (Vec::new(), table_key(db));
+            let (mut path, mut place) = (Vec::new(), table_key(db));
             let is_first = loop {
                 let missing = || StoreError::corrupt("a database whose fork is missing", self.root);
                 let at = self.state_at(place)?.ok_or_else(missing)?;
-                way.push(at);
+                path.push(at);
                 place = scale.word(at, state::PARENT)?;
                 if place == 0 || *reached.entry(place).and_modify(|it| *it += 1).or_insert(1) > 1 {
                     break place == 0;
@@ -52,9 +52,9 @@ impl View<'_> {
             };
             if is_first {
                 scale.add(self.bytes_with_derived(db).saturating_add(self.file_bytes(db)?));
-                way.into_iter().try_for_each(|at| scale.add_released(at))?;
+                path.into_iter().try_for_each(|at| scale.add_released(at))?;
             } else {
-                way.into_iter().try_for_each(|at| scale.add_own(at))?;
+                path.into_iter().try_for_each(|at| scale.add_own(at))?;
             }
             scale.add(if facts.role == Role::Plain { 0 } else { RELATIVE_BYTES });
         }

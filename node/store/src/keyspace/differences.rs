@@ -91,13 +91,13 @@ fn unshared<'a>(
         let (leaf, next) = trie::unshared_leaf_at(view.mem, [trie, theirs], hash)?;
         if let Some(leaf) = leaf {
             let (entries, count) = trie::entries(view.mem, leaf)?;
-            let goes_on = view.visit_leaf(&entries[..count], hash, |own| {
+            let should_continue = view.visit_leaf(&entries[..count], hash, |own| {
                 match other.get(other_db, &other.key(&own.key()?))? {
                     Some(same) if may_share && same.at == own.at => Ok(true),
                     theirs => each(own, theirs.as_ref()),
                 }
             })?;
-            *steps = if goes_on { steps.saturating_sub(count as u64) } else { 0 };
+            *steps = if should_continue { steps.saturating_sub(count as u64) } else { 0 };
         }
         (slot, hash) = match next {
             Position::At(next) => (slot, next),

@@ -299,9 +299,9 @@ impl Store {
                 unlinked => unlinked.unwrap_or(Ok(())),
             };
             match sorted {
-                Err(StoreError::Corrupt(damage)) => {
+                Err(StoreError::Corrupt(corruption)) => {
                     // The path to the remaining garbage is corrupt, so all of it leaks.
-                    self.heap.alloc.leaked.record(damage.offset);
+                    self.heap.alloc.leaked.record(corruption.offset);
                     self.is_garbage_stuck = true;
                 }
                 sorted => sorted?,

@@ -125,8 +125,8 @@ impl<'a> View<'a> {
         let mut stack = match self.top(db) {
             Ok(top) if top.earliest(self.mem) <= upto => vec![top],
             Ok(_) => Vec::new(),
-            Err(damage) => {
-                each(Err(damage));
+            Err(corruption) => {
+                each(Err(corruption));
                 Vec::new()
             }
         };

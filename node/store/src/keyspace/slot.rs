@@ -150,8 +150,8 @@ mod tests {
         let options =
             PoolOptions { capacity_bytes: 32 << 20, new_hash_key: [1, 2], new_uuid: [3; 16] };
         let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(40 << 20))));
-        let (store, committer, _) = Store::open(Arc::clone(&mem), &options).unwrap();
-        (mem, store, committer)
+        let (store, checkpointer, _) = Store::open(Arc::clone(&mem), &options).unwrap();
+        (mem, store, checkpointer)
     }
 
     fn put(store: &mut Store, name: &str, value: &str, deadline_ms: Option<u64>) {
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn only_changed_keys_are_reported() {
-        let (_mem, mut store, _committer) = pool();
+        let (_mem, mut store, _checkpointer) = pool();
         for n in 0..500 {
             put(&mut store, &format!("{{a}}{n}"), "old", (n % 2 == 0).then_some(1 << 40));
         }
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn dropping_a_slot_leaves_other_slots_intact() {
-        let (mem, mut store, mut committer) = pool();
+        let (mem, mut store, mut checkpointer) = pool();
         for n in 0..400 {
             put(&mut store, &format!("{{a}}{n}"), "v", (n % 3 == 0).then_some(1000 + n));
             put(&mut store, &format!("{{b}}{n}"), "v", (n % 3 == 0).then_some(1000 + n));
@@ -221,8 +221,8 @@ mod tests {
         assert!(name.starts_with(b"{b}"));
         while store.reclaim(64).unwrap() {}
         let sealed = store.seal().expect("there is something to commit");
-        store.release(committer.checkpoint(sealed).unwrap());
-        drop((store, committer));
+        store.release(checkpointer.checkpoint(sealed).unwrap());
+        drop((store, checkpointer));
         let report = check(mem, true, &mut |_, _| {}).unwrap();
         assert!(report.is_clean(), "{report:?}");
     }

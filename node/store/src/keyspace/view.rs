@@ -189,10 +189,10 @@ impl<'a> View<'a> {
 
     /// Descends several tries in lockstep, each towards its hash.
     #[inline]
-    fn prefetch_paths<'m>(ways: impl Iterator<Item = Option<(&'m Mem, u64, u64)>>) {
+    fn prefetch_paths<'m>(lookups: impl Iterator<Item = Option<(&'m Mem, u64, u64)>>) {
         let mut steps = [None; PREFETCH_BATCH];
-        for (step, way) in steps.iter_mut().zip(ways) {
-            *step = way
+        for (step, lookup) in steps.iter_mut().zip(lookups) {
+            *step = lookup
                 .map(|(mem, root, hash)| (mem, trie::PrefetchCursor::new(mem, root, hash), hash));
         }
         let mut busy = true;

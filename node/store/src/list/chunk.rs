@@ -372,17 +372,17 @@ impl Chunk {
         let (head, tail) = (range.start as u64, self.sum.bytes - range.end as u64);
         let bytes = head + new.len() as u64 + tail;
         let (start, end) = (self.start, self.start + self.sum.bytes);
-        let room = layout::BODY as u64..layout::LEN as u64;
+        let body_range = layout::BODY as u64..layout::LEN as u64;
         // Shift the shorter side if it has space; otherwise shift both.
-        let by_tail = start + bytes <= room.end;
-        let by_head = end >= room.start + bytes;
+        let by_tail = start + bytes <= body_range.end;
+        let by_head = end >= body_range.start + bytes;
         self.start = match (by_head, by_tail) {
             (true, true) if head < tail => end - bytes,
             (_, true) => start,
             (true, false) => end - bytes,
-            (false, false) if head == 0 => room.end - bytes,
-            (false, false) if tail == 0 => room.start,
-            (false, false) => room.start + (layout::CAPACITY as u64 - bytes) / 2,
+            (false, false) if head == 0 => body_range.end - bytes,
+            (false, false) if tail == 0 => body_range.start,
+            (false, false) => body_range.start + (layout::CAPACITY as u64 - bytes) / 2,
         };
         let (to_head, from_tail) = (self.at + self.start, self.at + end - tail);
         let to_tail = self.at + self.start + bytes - tail;

@@ -227,7 +227,7 @@ enum InsertOutcome {
     /// The elements were inserted.
     Done,
     /// The chunk is full. This variant and the next two give the insert position.
-    Beginning,
+    Start,
     End,
     Within,
 }
@@ -286,7 +286,7 @@ impl<'h> List<'h> {
         };
         match put {
             InsertOutcome::Done => Ok(()),
-            InsertOutcome::Beginning => self.insert_chunk(0, &new, sum, true),
+            InsertOutcome::Start => self.insert_chunk(0, &new, sum, true),
             InsertOutcome::End => {
                 if index < self.len()?
                     && self.put_beside(index, 0, &new, sum)? == InsertOutcome::Done
@@ -320,7 +320,7 @@ impl<'h> List<'h> {
             let slot = within + after;
             if !chunk.has_space(slot, sum.bytes) {
                 return Ok(match slot {
-                    0 => InsertOutcome::Beginning,
+                    0 => InsertOutcome::Start,
                     _ if slot == chunk.sum.count => InsertOutcome::End,
                     _ => InsertOutcome::Within,
                 });

@@ -92,21 +92,21 @@ fn first_of<'a>(mem: &'a Mem, chunk: &Chunk) -> Result<&'a [u8]> {
     head(mem, chunk.first(mem)?)
 }
 
-/// Searches a list; `judge` compares an element with the target. Tries the last chunk first,
+/// Searches a list; `compare` compares an element with the target. Tries the last chunk first,
 /// because most stream lookups are near the end.
 ///
 /// # Errors
-/// [`crate::StoreError::Corrupt`]; any error from `judge`.
+/// [`crate::StoreError::Corrupt`]; any error from `compare`.
 pub(crate) fn seek<'a>(
     mem: &'a Mem,
     root: Offset,
-    mut judge: impl FnMut(&'a [u8]) -> Result<Ordering>,
+    mut compare: impl FnMut(&'a [u8]) -> Result<Ordering>,
 ) -> Result<ListCursor> {
     let last = len(mem, root)?.saturating_sub(1);
     let Some((chunk, within)) = chunk_of(mem, root, last)? else { return Ok(ListCursor::FIRST) };
-    match judge(first_of(mem, &chunk)?)?.is_le() {
-        true => seek_in(mem, chunk, last - within, &mut judge),
-        false => binary_search(mem, root, &mut judge),
+    match compare(first_of(mem, &chunk)?)?.is_le() {
+        true => seek_in(mem, chunk, last - within, &mut compare),
+        false => binary_search(mem, root, &mut compare),
     }
 }
 
@@ -118,28 +118,28 @@ pub(crate) fn seek<'a>(
 pub(crate) fn seek_anywhere<'a>(
     mem: &'a Mem,
     root: Offset,
-    mut judge: impl FnMut(&'a [u8]) -> Result<Ordering>,
+    mut compare: impl FnMut(&'a [u8]) -> Result<Ordering>,
 ) -> Result<ListCursor> {
     let Some((chunk, _)) = chunk_of(mem, root, 0)? else { return Ok(ListCursor::FIRST) };
-    let spot = seek_in(mem, chunk, 0, &mut judge)?;
+    let spot = seek_in(mem, chunk, 0, &mut compare)?;
     if spot.sought.place < chunk.sum.count || chunk.sum.count == len(mem, root)? {
         Ok(spot)
     } else {
-        binary_search(mem, root, &mut judge)
+        binary_search(mem, root, &mut compare)
     }
 }
 
 fn binary_search<'a>(
     mem: &'a Mem,
     root: Offset,
-    judge: &mut impl FnMut(&'a [u8]) -> Result<Ordering>,
+    compare: &mut impl FnMut(&'a [u8]) -> Result<Ordering>,
 ) -> Result<ListCursor> {
     let reaches =
-        |&[pointer]: &[u64; 1]| Ok(judge(first_of(mem, &Chunk::read(mem, pointer)?)?)?.is_le());
+        |&[pointer]: &[u64; 1]| Ok(compare(first_of(mem, &Chunk::read(mem, pointer)?)?)?.is_le());
     match Sequence::last_where(mem, root, reaches)? {
         Some(([pointer], place)) => {
             Chunk::prefetch(mem, pointer);
-            seek_in(mem, Chunk::read(mem, pointer)?, place, judge)
+            seek_in(mem, Chunk::read(mem, pointer)?, place, compare)
         }
         None => Ok(ListCursor::FIRST),
     }
@@ -151,17 +151,17 @@ fn seek_in<'a>(
     mem: &'a Mem,
     chunk: Chunk,
     place: u64,
-    judge: &mut impl FnMut(&'a [u8]) -> Result<Ordering>,
+    compare: &mut impl FnMut(&'a [u8]) -> Result<Ordering>,
 ) -> Result<ListCursor> {
-    let spot = |index, is_there, from| {
+    let spot = |index, is_found, from| {
         Ok(ListCursor {
-            sought: SeekResult { place: place + index, is_there },
+            sought: SeekResult { place: place + index, is_there: is_found },
             within: Some((chunk, from)),
         })
     };
     let (bytes, mut high) = (chunk.bytes(mem)?, chunk.sum.count - 1);
     let (last, last_from) = chunk.item_before(bytes, bytes.len())?;
-    match judge(head(mem, last)?)? {
+    match compare(head(mem, last)?)? {
         Ordering::Less => return spot(high + 1, false, bytes.len()),
         Ordering::Equal => return spot(high, true, last_from),
         Ordering::Greater => {}
@@ -171,7 +171,7 @@ fn seek_in<'a>(
         let middle = if low < LINEAR_SCAN_ELEMENTS { low } else { u64::midpoint(low, high) };
         let from = chunk.skip(bytes, low_from, middle - low)?;
         let (item, end) = chunk.item_after(bytes, from)?;
-        match judge(head(mem, item)?)? {
+        match compare(head(mem, item)?)? {
             Ordering::Less => (low, low_from) = (middle + 1, end),
             Ordering::Equal => return spot(middle, true, from),
             Ordering::Greater => high = middle,

@@ -179,7 +179,7 @@ struct Shared {
 /// Call sites of syncs.
 #[derive(Clone, Default)]
 struct Callers {
-    met: BTreeSet<String>,
+    seen: BTreeSet<String>,
     /// The call site whose syncs are skipped.
     ignored: Option<String>,
 }
@@ -240,12 +240,12 @@ impl CrashDisk {
 
     /// Starts tracking sync call sites, and skips the syncs from `ignored`.
     pub fn track_callers(&self, ignored: Option<String>) {
-        *self.0.callers.lock() = Some(Callers { met: BTreeSet::new(), ignored });
+        *self.0.callers.lock() = Some(Callers { seen: BTreeSet::new(), ignored });
     }
 
     /// Returns the call sites that have synced.
     pub fn callers(&self) -> BTreeSet<String> {
-        self.0.callers.lock().clone().unwrap_or_default().met
+        self.0.callers.lock().clone().unwrap_or_default().seen
     }
 
     /// Starts taking a snapshot after every change, and marks its number in the trace of `media`.
@@ -271,7 +271,7 @@ impl CrashDisk {
         let of_caller = self.0.callers.lock().as_mut().is_some_and(|callers| {
             let who = caller();
             let ignored = callers.ignored.as_ref() == Some(&who);
-            callers.met.insert(who);
+            callers.seen.insert(who);
             ignored
         });
         of_caller || self.0.ignored == Some(kind)

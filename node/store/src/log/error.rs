@@ -84,9 +84,14 @@ pub enum LogError {
 
 impl LogError {
     /// Creates an error for a failed system call.
-    pub(crate) fn io(doing: &'static str, file: impl Into<String>, at: u64, e: &io::Error) -> Self {
+    pub(crate) fn io(
+        operation: &'static str,
+        file: impl Into<String>,
+        at: u64,
+        e: &io::Error,
+    ) -> Self {
         let message = e.to_string();
-        Self::Io { doing, file: file.into(), offset: at, kind: e.kind(), message }
+        Self::Io { doing: operation, file: file.into(), offset: at, kind: e.kind(), message }
     }
 
     /// Corruption at `offset` of `file`.
@@ -98,8 +103,8 @@ impl LogError {
 impl fmt::Display for LogError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Io { doing, file, offset, kind, message } => {
-                write!(f, "log: {doing} {file} at offset {offset}: {message}; ")?;
+            Self::Io { doing: operation, file, offset, kind, message } => {
+                write!(f, "log: {operation} {file} at offset {offset}: {message}; ")?;
                 f.write_str(match kind {
                     io::ErrorKind::StorageFull => {
                         "free space there, and restart the node if it has exited"

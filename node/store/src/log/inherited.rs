@@ -59,7 +59,7 @@ impl Tail {
     fn rewrite(&self) -> Result<()> {
         let (path, file) = &self.file;
         let at = u64::from(self.range.start);
-        let failed = |doing| move |e: std::io::Error| LogError::io(doing, path, at, &e);
+        let failed = |operation| move |e: std::io::Error| LogError::io(operation, path, at, &e);
         let mut bytes = vec![0; self.range.len()];
         file.read_at(at, &mut bytes).map_err(failed("reading"))?;
         if crc32fast::hash(&bytes) != self.crc {

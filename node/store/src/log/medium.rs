@@ -121,7 +121,7 @@ pub(crate) enum Access {
     /// Written to the page cache; durable when synced.
     PageCache,
     /// Read-only. Nothing in the directory is modified.
-    Look,
+    ReadOnly,
 }
 
 /// A [`LogMedium`] backed by a file system directory.
@@ -142,12 +142,12 @@ impl DirMedium {
 
     /// Opens a directory read-only.
     pub(crate) fn read_only(dir: &Path) -> Self {
-        Self { dir: dir.to_owned(), access: Access::Look }
+        Self { dir: dir.to_owned(), access: Access::ReadOnly }
     }
 
     fn adopt(&self, path: &Path) -> io::Result<Arc<dyn LogFile>> {
         let mut options = OpenOptions::new();
-        options.read(true).write(self.access != Access::Look);
+        options.read(true).write(self.access != Access::ReadOnly);
         Ok(match self.access {
             Access::Mapped => mapped(options.open(path)?, None, Sharing::Shared)?,
             Access::Dax(write_back, sharing) => {
@@ -157,7 +157,7 @@ impl DirMedium {
                 let file = options.custom_flags(libc::O_DSYNC).open(path)?;
                 Arc::new(PlainFile { file, write_through: true })
             }
-            Access::PageCache | Access::Look => {
+            Access::PageCache | Access::ReadOnly => {
                 Arc::new(PlainFile { file: options.open(path)?, write_through: false })
             }
         })
@@ -209,7 +209,7 @@ impl LogMedium for DirMedium {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        if self.access == Access::Look {
+        if self.access == Access::ReadOnly {
             // Unfinished files are ignored, so leaving one changes nothing.
             return Ok(());
         }

@@ -202,7 +202,7 @@ pub(crate) struct Header {
 /// An error from decoding a segment header.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum BadHeader {
-    Damaged(&'static str, usize),
+    Corrupt(&'static str, usize),
     Newer { found: String, known: String },
 }
 
@@ -231,21 +231,21 @@ impl Header {
 
     pub(crate) fn decode(b: &[u8; layout::HEADER_BYTES]) -> Result<Self, BadHeader> {
         if b[..layout::MAGIC.len()] != layout::MAGIC {
-            return Err(BadHeader::Damaged("not a log segment (bad magic)", header::MAGIC));
+            return Err(BadHeader::Corrupt("not a log segment (bad magic)", header::MAGIC));
         }
         // A newer format may put its checksum elsewhere, so trust a newer version even if the
         // checksum fails. If a bit flip caused it, the log is refused either way.
         let whole = crc32fast::hash(&b[..header::CRC]) == get_u32(b, header::CRC);
         let version = get_u16(b, header::VERSION);
         if !whole && version <= layout::VERSION {
-            return Err(BadHeader::Damaged("checksum of the segment header is wrong", header::CRC));
+            return Err(BadHeader::Corrupt("checksum of the segment header is wrong", header::CRC));
         }
         if version > layout::VERSION {
             let found = format!("log format {version}");
             return Err(BadHeader::Newer { found, known: format!("up to {}", layout::VERSION) });
         }
         if version == 0 {
-            return Err(BadHeader::Damaged("version 0", header::VERSION));
+            return Err(BadHeader::Corrupt("version 0", header::VERSION));
         }
         known_bits("incompatible", get_u32(b, header::INCOMPAT), layout::INCOMPAT)?;
         // The log is always opened for writing.

@@ -140,7 +140,7 @@ impl Candidate {
 /// Returns all segment files with valid headers, and the next file number.
 fn candidates(medium: &Arc<dyn LogMedium>) -> Result<(Vec<Candidate>, u32)> {
     let place = medium.location();
-    let failed = |doing, e: &std::io::Error| LogError::io(doing, place.clone(), 0, e);
+    let failed = |operation, e: &std::io::Error| LogError::io(operation, place.clone(), 0, e);
     let mut found = Vec::new();
     let mut next_number = 1;
     let mut names = medium.list().map_err(|e| failed("listing", &e))?;
@@ -188,7 +188,7 @@ pub(crate) fn candidate(
     name: &str,
 ) -> Result<Option<Candidate>> {
     let path = format!("{}/{name}", medium.location());
-    let failed = |doing, e: &std::io::Error| LogError::io(doing, path.clone(), 0, e);
+    let failed = |operation, e: &std::io::Error| LogError::io(operation, path.clone(), 0, e);
     let file = medium.open(name).map_err(|e| failed("opening", &e))?;
     let len = file.len_bytes().map_err(|e| failed("measuring", &e))?;
     let mut bytes = [0; layout::HEADER_BYTES];
@@ -200,22 +200,22 @@ pub(crate) fn candidate(
         return Ok(None);
     }
     let header = Header::decode(&bytes).map_err(|e| match e {
-        BadHeader::Damaged(what, at) => LogError::corrupt(&path, at as u64, what),
+        BadHeader::Corrupt(what, at) => LogError::corrupt(&path, at as u64, what),
         BadHeader::Newer { found, known } => LogError::Newer { file: path.clone(), found, known },
     })?;
-    let sound = |what: &str, at: usize| LogError::corrupt(&path, at as u64, what);
+    let corrupt = |what: &str, at: usize| LogError::corrupt(&path, at as u64, what);
     if header.segment_bytes != len {
         let what = format!("the file has {len} bytes, its header says {}", header.segment_bytes);
         return Err(LogError::corrupt(&path, len.min(header.segment_bytes), what));
     }
     if !(layout::MIN_SEGMENT_BYTES..=layout::MAX_SEGMENT_BYTES).contains(&len) {
-        return Err(sound("invalid segment length", layout::header::SEGMENT_BYTES));
+        return Err(corrupt("invalid segment length", layout::header::SEGMENT_BYTES));
     }
     if header.file_number != number {
-        return Err(sound("the file was renamed", layout::header::FILE_NUMBER));
+        return Err(corrupt("the file was renamed", layout::header::FILE_NUMBER));
     }
     if header.generation > 0 && header.prev_generation >= header.generation {
-        return Err(sound(
+        return Err(corrupt(
             "its predecessor is not an older segment",
             layout::header::PREV_GENERATION,
         ));
@@ -368,7 +368,7 @@ impl Replay {
         }
         for (offset, record) in batch {
             let loc = Loc { seq, offset: *offset, len: record.payload_len };
-            let wrong = match record.kind {
+            let problem = match record.kind {
                 kind::VOTE => {
                     let vote = window.payload(at, *offset, record)?.to_vec();
                     self.shards.entry(record.shard).or_default().vote(vote);
@@ -381,8 +381,8 @@ impl Replay {
                 }
                 _ => self.shards.entry(record.shard).or_default().apply(record, loc),
             };
-            if let Some(wrong) = wrong {
-                let what = format!("record {} of shard {}: {wrong}", record.index, record.shard);
+            if let Some(problem) = problem {
+                let what = format!("record {} of shard {}: {problem}", record.index, record.shard);
                 return Err(LogError::corrupt(&at.path, u64::from(*offset), what));
             }
         }
@@ -400,22 +400,22 @@ impl Replay {
     ) -> Result<()> {
         let mut known = std::mem::take(&mut self.shards);
         for (offset, record) in marks {
-            let wrong =
+            let problem =
                 |what: &str| LogError::corrupt(&at.path, u64::from(*offset), what.to_owned());
             if record.kind != kind::MARK {
-                return Err(wrong("an unexpected record among the shard marks"));
+                return Err(problem("an unexpected record among the shard marks"));
             }
             let payload = window.payload(at, *offset, record)?;
             if payload.is_empty() {
                 continue;
             }
             let Some(mark) = Replayed::from_mark(payload) else {
-                return Err(wrong("an invalid shard mark"));
+                return Err(problem("an invalid shard mark"));
             };
             let log = match known.remove(&record.shard) {
                 Some(log) if log.same_state(&mark) => log,
                 None if seq == 0 => mark,
-                _ => return Err(wrong("a mark that disagrees with the segments before it")),
+                _ => return Err(problem("a mark that disagrees with the segments before it")),
             };
             self.shards.insert(record.shard, log);
         }
@@ -686,15 +686,15 @@ pub(crate) fn check_entry(
     want: (ShardId, u64, Loc),
 ) -> Result<Record> {
     let (shard, index, loc) = want;
-    let wrong = |what: &str| LogError::corrupt(segment.path(), u64::from(loc.offset), what);
+    let corrupt = |what: &str| LogError::corrupt(segment.path(), u64::from(loc.offset), what);
     let Some(record) = Record::decode(bytes, segment.salt) else {
-        return Err(wrong("the checksum of a record header is wrong"));
+        return Err(corrupt("the checksum of a record header is wrong"));
     };
     if record.shard != shard || record.index != index || record.payload_len != loc.len {
-        return Err(wrong("a different record is at the entry's offset"));
+        return Err(corrupt("a different record is at the entry's offset"));
     }
     if crc32fast::hash(&bytes[layout::RECORD_BYTES..]) != record.payload_crc {
-        return Err(wrong("the checksum of a payload is wrong"));
+        return Err(corrupt("the checksum of a payload is wrong"));
     }
     Ok(record)
 }

@@ -21,14 +21,14 @@ pub(crate) struct Replayed {
     /// Indices claimed by the mark that have not been purged or truncated since.
     marked: Range<u64>,
     /// Locations of the claimed entries found so far.
-    met: BTreeMap<u64, Loc>,
+    found: BTreeMap<u64, Loc>,
 }
 
 impl Replayed {
     /// Starts from a mark's payload. Returns `None` if it is invalid.
     pub(crate) fn from_mark(payload: &[u8]) -> Option<Self> {
         let (log, marked) = ShardLog::from_mark(payload)?;
-        Some(Self { log, marked, met: BTreeMap::new() })
+        Some(Self { log, marked, found: BTreeMap::new() })
     }
 
     /// Records a replayed vote.
@@ -43,11 +43,11 @@ impl Replayed {
         match record.kind {
             kind::TRUNCATE => {
                 let keep = (record.flags & layout::FLAG_NOTHING == 0).then_some(id);
-                let wrong = self.log.truncate_error(keep);
-                if wrong.is_none() && self.log.has_after(keep) {
+                let problem = self.log.truncate_error(keep);
+                if problem.is_none() && self.log.has_after(keep) {
                     self.truncate(keep);
                 }
-                wrong
+                problem
             }
             kind::PURGE => {
                 if self.log.would_purge(id) {
@@ -57,11 +57,11 @@ impl Replayed {
             }
             _ if record.flags & layout::FLAG_MOVED != 0 => self.moved(id, loc),
             _ => {
-                let wrong = self.log.append_error(id);
-                if wrong.is_none() {
+                let problem = self.log.append_error(id);
+                if problem.is_none() {
                     self.log.push(id, loc);
                 }
-                wrong
+                problem
             }
         }
     }
@@ -69,14 +69,14 @@ impl Replayed {
     fn truncate(&mut self, keep: Option<LogId>) {
         let end = keep.map_or(0, |keep| keep.index.0.saturating_add(1));
         self.marked.end = self.marked.end.min(end);
-        self.met.split_off(&end);
+        self.found.split_off(&end);
         self.log.truncate(keep, drop);
     }
 
     fn purge(&mut self, upto: LogId) {
         let start = upto.index.0.saturating_add(1);
         self.marked.start = self.marked.start.max(start);
-        self.met = self.met.split_off(&start);
+        self.found = self.found.split_off(&start);
         self.log.purge(upto, drop);
     }
 
@@ -87,7 +87,7 @@ impl Replayed {
             return Some("a copy of an entry that was never appended".to_owned());
         }
         if self.marked.contains(&index) {
-            self.met.insert(index, loc);
+            self.found.insert(index, loc);
         } else if let Some(place) = self.log.loc_mut(index) {
             *place = loc;
         }
@@ -109,16 +109,16 @@ impl Replayed {
 
     /// Returns the replayed log, or the index of a claimed entry that was not found.
     pub(crate) fn complete(self) -> Result<ShardLog, u64> {
-        let Self { mut log, marked, met } = self;
-        let mut met_indices = met.keys().copied();
+        let Self { mut log, marked, found } = self;
+        let mut found_indices = found.keys().copied();
         // Bounded by the entries found, however many are claimed.
-        if let Some(missing) = marked.clone().find(|index| met_indices.next() != Some(*index)) {
+        if let Some(missing) = marked.clone().find(|index| found_indices.next() != Some(*index)) {
             return Err(missing);
         }
         if !marked.is_empty() {
             log.first = marked.start;
         }
-        met.into_values().rev().for_each(|loc| log.locs.push_front(loc));
+        found.into_values().rev().for_each(|loc| log.locs.push_front(loc));
         Ok(log)
     }
 }
@@ -184,10 +184,10 @@ mod tests {
 
     #[test]
     fn an_entry_of_a_mark_that_is_in_no_segment_is_named() {
-        for (met, missing) in [(&[][..], 5), (&[6, 7], 5), (&[5, 7], 6), (&[5, 6], 7)] {
+        for (found, missing) in [(&[][..], 5), (&[6, 7], 5), (&[5, 7], 6), (&[5, 6], 7)] {
             let mut replayed = marked(5..8);
-            apply(&mut replayed, kind::NORMAL, FLAG_MOVED, met);
-            assert_eq!(replayed.complete(), Err(missing), "{met:?}");
+            apply(&mut replayed, kind::NORMAL, FLAG_MOVED, found);
+            assert_eq!(replayed.complete(), Err(missing), "{found:?}");
         }
         // The largest possible range, with no entry present.
         assert_eq!(marked(1..u64::MAX).complete(), Err(1));

@@ -62,7 +62,7 @@ pub(crate) struct Spares {
     pub(crate) segment_bytes: u64,
     /// Whether the background thread runs.
     ahead: bool,
-    shelf: Mutex<SpareState>,
+    state: Mutex<SpareState>,
     /// No spare is ready. Readable without the lock.
     is_bare: AtomicBool,
     changed: Condvar,
@@ -80,42 +80,42 @@ impl Spares {
         let (surplus, making, wanted, stop) = (Vec::new(), false, false, false);
         let is_bare = AtomicBool::new(files.is_empty());
         let (keep, refusal) = (SPARES_MAX, None);
-        let shelf = SpareState { files, surplus, keep, next_number, making, wanted, refusal, stop };
-        let (shelf, changed) = (Mutex::new(shelf), Condvar::new());
-        Self { medium, uuid, segment_bytes, ahead, shelf, is_bare, changed }
+        let state = SpareState { files, surplus, keep, next_number, making, wanted, refusal, stop };
+        let (state, changed) = (Mutex::new(state), Condvar::new());
+        Self { medium, uuid, segment_bytes, ahead, state, is_bare, changed }
     }
 
     /// Takes a spare, waits for the one being created, or creates one now.
     pub(crate) fn take(&self) -> Result<SegmentFile> {
-        let mut shelf = self.shelf.lock();
+        let mut state = self.state.lock();
         loop {
-            if let Some(file) = shelf.files.pop() {
-                let next = shelf.surplus.pop();
-                shelf.files.extend(next);
-                self.is_bare.store(shelf.files.is_empty(), Ordering::Release);
-                shelf.wanted = self.ahead && shelf.files.is_empty();
-                if shelf.wanted {
+            if let Some(file) = state.files.pop() {
+                let next = state.surplus.pop();
+                state.files.extend(next);
+                self.is_bare.store(state.files.is_empty(), Ordering::Release);
+                state.wanted = self.ahead && state.files.is_empty();
+                if state.wanted {
                     self.changed.notify_all();
                 }
                 return Ok(file);
             }
-            if !shelf.making {
+            if !state.making {
                 break;
             }
-            self.changed.wait(&mut shelf);
+            self.changed.wait(&mut state);
         }
-        let number = shelf.number();
-        drop(shelf);
+        let number = state.number();
+        drop(state);
         self.make(number)
     }
 
     /// Creates a spare now if none is ready. Returns false if that fails.
     pub(crate) fn ensure_spare(&self) -> bool {
-        let mut shelf = self.shelf.lock();
-        if shelf.files.is_empty() {
-            let number = shelf.number();
+        let mut state = self.state.lock();
+        if state.files.is_empty() {
+            let number = state.number();
             let Ok(file) = self.make(number) else { return false };
-            shelf.files.push(file);
+            state.files.push(file);
             self.is_bare.store(false, Ordering::Release);
         }
         true
@@ -123,33 +123,33 @@ impl Spares {
 
     /// Recycles the file of a segment that is no longer needed.
     pub(crate) fn put(&self, file: SegmentFile) {
-        let mut shelf = self.shelf.lock();
-        if shelf.files.len() < shelf.keep {
-            shelf.files.push(file);
-            self.notify_ready(&mut shelf);
+        let mut state = self.state.lock();
+        if state.files.len() < state.keep {
+            state.files.push(file);
+            self.notify_ready(&mut state);
             return;
         }
         if self.ahead {
-            shelf.surplus.push(file);
+            state.surplus.push(file);
             self.changed.notify_all();
             return;
         }
-        drop(shelf);
+        drop(state);
         self.remove(&file.name);
     }
 
     /// Removes all dispensable spares and keeps fewer from now on, to free storage.
     pub(crate) fn release_surplus(&self) {
-        let mut shelf = self.shelf.lock();
-        while shelf.making {
+        let mut state = self.state.lock();
+        while state.making {
             // The file being created takes space too, and may be dispensable.
-            self.changed.wait(&mut shelf);
+            self.changed.wait(&mut state);
         }
-        shelf.keep = SPARES_MAX_WHEN_FULL;
-        let more = shelf.files.len().saturating_sub(SPARES_MAX_WHEN_FULL);
-        let mut files: Vec<_> = shelf.files.drain(..more).collect();
-        files.append(&mut shelf.surplus);
-        drop(shelf);
+        state.keep = SPARES_MAX_WHEN_FULL;
+        let more = state.files.len().saturating_sub(SPARES_MAX_WHEN_FULL);
+        let mut files: Vec<_> = state.files.drain(..more).collect();
+        files.append(&mut state.surplus);
+        drop(state);
         files.iter().for_each(|file| self.remove(&file.name));
     }
 
@@ -158,16 +158,16 @@ impl Spares {
         let _ = self.medium.remove(name);
     }
 
-    fn notify_ready(&self, shelf: &mut SpareState) {
-        shelf.refusal = None;
+    fn notify_ready(&self, state: &mut SpareState) {
+        state.refusal = None;
         self.is_bare.store(false, Ordering::Release);
         self.changed.notify_all();
     }
 
     /// Returns the number of spare files, including surplus ones.
     pub(crate) fn count(&self) -> usize {
-        let shelf = self.shelf.lock();
-        shelf.files.len() + shelf.surplus.len()
+        let state = self.state.lock();
+        state.files.len() + state.surplus.len()
     }
 
     /// Whether no spare is ready. Always false without the background thread.
@@ -178,68 +178,68 @@ impl Spares {
 
     /// Returns the last creation error, if any. Requests a spare if needed, without waiting.
     pub(crate) fn creation_error(&self) -> Option<LogError> {
-        let mut shelf = self.shelf.lock();
-        if shelf.files.is_empty() && !shelf.making && shelf.refusal.is_none() {
-            shelf.wanted = true;
+        let mut state = self.state.lock();
+        if state.files.is_empty() && !state.making && state.refusal.is_none() {
+            state.wanted = true;
             self.changed.notify_all();
         }
-        shelf.refusal.clone()
+        state.refusal.clone()
     }
 
     /// Requests a spare if none is ready.
     pub(crate) fn request_spare(&self) {
-        let mut shelf = self.shelf.lock();
-        if self.ahead && shelf.files.is_empty() {
-            shelf.wanted = true;
+        let mut state = self.state.lock();
+        if self.ahead && state.files.is_empty() {
+            state.wanted = true;
             self.changed.notify_all();
         }
     }
 
     /// The background thread: creates and removes files until stopped.
     pub(crate) fn run(&self) {
-        let mut shelf = self.shelf.lock();
-        while !shelf.stop {
-            if !shelf.surplus.is_empty() {
-                if self.changed.wait_for(&mut shelf, LINGER).timed_out() {
-                    let surplus = std::mem::take(&mut shelf.surplus);
+        let mut state = self.state.lock();
+        while !state.stop {
+            if !state.surplus.is_empty() {
+                if self.changed.wait_for(&mut state, LINGER).timed_out() {
+                    let surplus = std::mem::take(&mut state.surplus);
                     let remove = || surplus.iter().for_each(|file| self.remove(&file.name));
-                    MutexGuard::unlocked(&mut shelf, remove);
+                    MutexGuard::unlocked(&mut state, remove);
                 }
                 continue;
             }
-            if !std::mem::take(&mut shelf.wanted) {
-                if shelf.refusal.is_none() {
-                    self.changed.wait(&mut shelf);
+            if !std::mem::take(&mut state.wanted) {
+                if state.refusal.is_none() {
+                    self.changed.wait(&mut state);
                 } else {
-                    let waited = self.changed.wait_for(&mut shelf, RETRY_INTERVAL);
-                    shelf.wanted |= waited.timed_out() && shelf.files.is_empty();
+                    let waited = self.changed.wait_for(&mut state, RETRY_INTERVAL);
+                    state.wanted |= waited.timed_out() && state.files.is_empty();
                 }
                 continue;
             }
-            shelf.making = true;
-            let number = shelf.number();
-            drop(shelf);
+            state.making = true;
+            let number = state.number();
+            drop(state);
             let made = self.make(number);
-            shelf = self.shelf.lock();
-            shelf.making = false;
+            state = self.state.lock();
+            state.making = false;
             match made {
                 Ok(file) => {
-                    shelf.files.insert(0, file);
-                    self.notify_ready(&mut shelf);
+                    state.files.insert(0, file);
+                    self.notify_ready(&mut state);
                 }
                 // Not fatal yet: the newest segment still has space.
-                Err(error) => shelf.refusal = Some(error),
+                Err(error) => state.refusal = Some(error),
             }
             self.changed.notify_all();
         }
-        let surplus = std::mem::take(&mut shelf.surplus);
-        drop(shelf);
+        let surplus = std::mem::take(&mut state.surplus);
+        drop(state);
         surplus.iter().for_each(|file| self.remove(&file.name));
     }
 
     /// Signals [`run`](Self::run) to return.
     pub(crate) fn stop(&self) {
-        self.shelf.lock().stop = true;
+        self.state.lock().stop = true;
         self.changed.notify_all();
     }
 
@@ -253,10 +253,10 @@ impl Spares {
                 file.warm();
                 Ok(SegmentFile { number, name: name.into(), file })
             }
-            Err((doing, e)) => {
+            Err((operation, e)) => {
                 // Remove the partial file, since the disk may be full.
                 self.remove(&unfinished);
-                Err(LogError::io(doing, format!("{}/{name}", self.medium.location()), 0, &e))
+                Err(LogError::io(operation, format!("{}/{name}", self.medium.location()), 0, &e))
             }
         }
     }
@@ -274,7 +274,7 @@ impl Spares {
             file_number: number,
             ..Header::default()
         };
-        let failed = |doing| move |e| (doing, e);
+        let failed = |operation| move |e| (operation, e);
         let medium = &self.medium;
         let file = medium
             .create(unfinished, self.segment_bytes, &head.encode())

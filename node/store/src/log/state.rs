@@ -820,7 +820,7 @@ pub(crate) fn write(chunk: &Chunk, spares: &Spares) -> Result<()> {
         return open_segment(chunk, opening, spares);
     }
     let file = chunk.segment.log_file()?;
-    let failed = |doing| move |e: io::Error| io_error(doing, chunk, &e);
+    let failed = |operation| move |e: io::Error| io_error(operation, chunk, &e);
     file.write_at(u64::from(chunk.base), &chunk.buf).map_err(failed("writing"))?;
     if chunk.sync { file.persist().map_err(failed("syncing")) } else { Ok(()) }
 }
@@ -839,10 +839,10 @@ fn open_segment(chunk: &Chunk, opening: &Opening, spares: &Spares) -> Result<()>
     let log_file = Arc::clone(&file.file);
     // Cannot fail: a segment is opened only once.
     let _ = chunk.segment.file.set(file);
-    let failed = |doing| move |e: io::Error| io_error(doing, chunk, &e);
+    let failed = |operation| move |e: io::Error| io_error(operation, chunk, &e);
     log_file.replace_front(&bytes).map_err(failed("opening segment"))
 }
 
-fn io_error(doing: &'static str, chunk: &Chunk, e: &io::Error) -> LogError {
-    LogError::io(doing, chunk.segment.path(), u64::from(chunk.base), e)
+fn io_error(operation: &'static str, chunk: &Chunk, e: &io::Error) -> LogError {
+    LogError::io(operation, chunk.segment.path(), u64::from(chunk.base), e)
 }

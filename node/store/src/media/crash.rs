@@ -346,10 +346,10 @@ impl CrashMedia {
             state.durable.resize(now.len(), 0);
         }
         let unit = self.granularity.unit();
-        let is_meant = |&mut (offset, len): &mut (u64, u64)| {
+        let is_selected = |&mut (offset, len): &mut (u64, u64)| {
             within.is_none_or(|(from, bytes)| from <= offset && offset + len <= from + bytes)
         };
-        for (offset, len) in state.flushed.extract_if(.., is_meant) {
+        for (offset, len) in state.flushed.extract_if(.., is_selected) {
             let from = offset as usize / unit * unit;
             let to = ((offset + len) as usize).next_multiple_of(unit).min(now.len());
             let durable_len = state.durable.len().max(to);

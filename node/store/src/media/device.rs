@@ -49,8 +49,8 @@ pub fn device_bytes(path: &Path) -> Result<u64> {
 /// Reads the device's size and alignment, in bytes, from sysfs.
 fn geometry_of(path: &Path) -> Result<(u64, u64)> {
     let fail = |e| {
-        let doing = "querying sysfs for the size of the devdax device";
-        StoreError::io(format!("{doing} {}", path.display()), e)
+        let operation = "querying sysfs for the size of the devdax device";
+        StoreError::io(format!("{operation} {}", path.display()), e)
     };
     let found = std::fs::metadata(path).map_err(fail)?;
     let (major, minor) = (libc::major(found.rdev()), libc::minor(found.rdev()));
@@ -124,7 +124,8 @@ impl DeviceMedia {
         (bytes, align): (u64, u64),
         sharing: Sharing,
     ) -> Result<DeviceMedia> {
-        let fail = |doing: &str, e| StoreError::io(format!("{doing} {}", path.display()), e);
+        let fail =
+            |operation: &str, e| StoreError::io(format!("{operation} {}", path.display()), e);
         let write_back = WriteBack::of_this_cpu().ok_or_else(|| {
             fail(
                 "this CPU has no cache-line write-back instruction",
@@ -289,14 +290,14 @@ mod tests {
             assert!(media.base().addr().is_multiple_of(ALIGN as usize));
             assert_eq!(media.is_empty(), round == 0);
             let mem = Arc::new(Mem::new(Box::new(media)));
-            let (mut store, mut committer, opened) = Store::open(mem, &OPTIONS).expect("opens");
+            let (mut store, mut checkpointer, opened) = Store::open(mem, &OPTIONS).expect("opens");
             assert_eq!(opened.created, round == 0);
             assert_eq!(store.len(Db(0)), u64::from(round) * 1000);
             for i in round * 1000..(round + 1) * 1000 {
                 store.put(Db(0), &store.key(&key(i)), TEXT, &[round as u8; 1000]).expect("fits");
             }
             let sealed = store.seal().expect("something new");
-            store.release(committer.checkpoint(sealed).expect("commits"));
+            store.release(checkpointer.checkpoint(sealed).expect("commits"));
         }
         let media =
             DeviceMedia::map_exclusive(file.path(), false, (BYTES, ALIGN), Sharing::ReadOnly);
@@ -330,7 +331,7 @@ mod tests {
     fn superblocks_of_a_device_in_use_can_be_inspected() {
         let file = device(&[]);
         let mem = Arc::new(Mem::new(Box::new(opened(&file).expect("maps"))));
-        let (_store, _committer, _) = Store::open(mem, &OPTIONS).expect("opens");
+        let (_store, _checkpointer, _) = Store::open(mem, &OPTIONS).expect("opens");
         let looking = open(file.path(), false).expect("opens");
         let media = DeviceMedia::map(looking, file.path(), (BYTES, ALIGN), Sharing::ReadOnly)
             .expect("maps");

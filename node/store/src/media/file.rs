@@ -221,8 +221,8 @@ impl FileMedia {
         }
     }
 
-    fn fail(&self, doing: &str, e: std::io::Error) -> StoreError {
-        fail(&self.path, doing, e)
+    fn fail(&self, operation: &str, e: std::io::Error) -> StoreError {
+        fail(&self.path, operation, e)
     }
 }
 
@@ -252,17 +252,17 @@ fn evict_cached_pages(file: &File, path: &Path) -> std::io::Result<()> {
 /// The error for a failed address reservation. It uses no memory, but counts against a process
 /// limit.
 fn reservation_error(path: &Path, bytes: usize, source: std::io::Error) -> StoreError {
-    let doing = format!(
+    let operation = format!(
         "reserving {} MiB of addresses for the pool {}: raise `ulimit -v`, which counts them though \
          they take no memory (a node needs four times --memory), or lower --memory",
         bytes >> 20,
         path.display()
     );
-    StoreError::io(doing, source)
+    StoreError::io(operation, source)
 }
 
-fn fail(path: &Path, doing: &str, e: std::io::Error) -> StoreError {
-    StoreError::io(format!("{doing} {}", path.display()), e)
+fn fail(path: &Path, operation: &str, e: std::io::Error) -> StoreError {
+    StoreError::io(format!("{operation} {}", path.display()), e)
 }
 
 fn open_rw(path: &Path) -> Result<File> {

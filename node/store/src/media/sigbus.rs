@@ -168,9 +168,9 @@ struct Text {
 impl Text {
     /// Appends as much as fits.
     fn put(&mut self, bytes: &[u8]) {
-        let room = &mut self.bytes[self.len..];
-        let fits = bytes.len().min(room.len());
-        room[..fits].copy_from_slice(&bytes[..fits]);
+        let remaining = &mut self.bytes[self.len..];
+        let fits = bytes.len().min(remaining.len());
+        remaining[..fits].copy_from_slice(&bytes[..fits]);
         self.len += fits;
     }
 
@@ -194,11 +194,15 @@ impl Text {
         let mut link = Text { bytes: [0; 1024], len: 0 };
         link.put(b"/proc/self/fd/");
         link.number(slot.fd.load(Ordering::Relaxed).max(0) as u64);
-        let room = &mut self.bytes[self.len..];
+        let remaining = &mut self.bytes[self.len..];
         // SAFETY: `readlink` is async-signal-safe. The link's name is NUL-terminated, since its
-        // buffer is zeroed and much longer. At most `room.len()` bytes are written.
+        // buffer is zeroed and much longer. At most `remaining.len()` bytes are written.
         let len = unsafe {
-            libc::readlink(link.bytes.as_ptr().cast(), room.as_mut_ptr().cast(), room.len())
+            libc::readlink(
+                link.bytes.as_ptr().cast(),
+                remaining.as_mut_ptr().cast(),
+                remaining.len(),
+            )
         };
         match len > 0 {
             true => self.len += len as usize,

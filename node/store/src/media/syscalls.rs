@@ -98,14 +98,14 @@ fn in_chunks(
     len: u64,
     mut part: impl FnMut(u64, u64) -> io::Result<()>,
 ) -> io::Result<()> {
-    let (mut at, end, mut piece, mut in_vain) = (offset, offset + len, len, 0);
+    let (mut at, end, mut chunk_len, mut retries) = (offset, offset + len, len, 0);
     while at < end {
-        let len = piece.min(end - at);
+        let len = chunk_len.min(end - at);
         match part(at, len) {
-            Ok(()) => (at, piece, in_vain) = (at + len, piece.saturating_mul(2), 0),
-            Err(e) if e.kind() == ErrorKind::Interrupted && in_vain < RETRIES_PER_PAGE => {
-                in_vain += u32::from(len <= PAGE);
-                piece = (len / 2).next_multiple_of(PAGE);
+            Ok(()) => (at, chunk_len, retries) = (at + len, chunk_len.saturating_mul(2), 0),
+            Err(e) if e.kind() == ErrorKind::Interrupted && retries < RETRIES_PER_PAGE => {
+                retries += u32::from(len <= PAGE);
+                chunk_len = (len / 2).next_multiple_of(PAGE);
             }
             refused => return refused,
         }

@@ -117,7 +117,7 @@ impl Checkpointer {
     /// still being written back. Idempotent.
     ///
     /// # Errors
-    /// [`crate::StoreError::Io`]: the medium failed, and the pool is as it was.
+    /// [`crate::StoreError::Io`]: the storage failed; the pool is unchanged.
     pub fn begin(&mut self) -> Result<()> {
         if self.is_begun {
             return Ok(());

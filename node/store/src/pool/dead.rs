@@ -90,8 +90,8 @@ impl DeadBlocks {
             };
             // Treat an unreadable block as visible to all pins.
             let birth = mem.word(block & OFFSET_MASK).map_or(0, |word| word & BIRTH_MASK);
-            let sees = |held: &u64| (birth..*died).contains(held);
-            if self.pinned.first().is_some_and(sees) {
+            let is_visible_to = |held: &u64| (birth..*died).contains(held);
+            if self.pinned.first().is_some_and(is_visible_to) {
                 blocks.swap_remove(passed);
                 match self.stuck.last_mut() {
                     Some((epoch, stuck)) if epoch == died => stuck.push(block),
@@ -99,7 +99,7 @@ impl DeadBlocks {
                 }
                 return NextDead::Held;
             }
-            if self.pinned.iter().any(sees) {
+            if self.pinned.iter().any(is_visible_to) {
                 self.at = Some((at, passed + 1));
                 return NextDead::Held;
             }

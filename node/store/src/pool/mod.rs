@@ -127,13 +127,13 @@ pub struct Store {
     /// Corruption has stopped fork cleanup.
     pub(crate) are_forks_stuck: bool,
     /// A writer is waiting for space.
-    room_wanted: bool,
+    space_wanted: bool,
     /// Reclamation is waiting for dead blocks to be freed.
     pub(crate) reclaim_waits: bool,
     /// Usage after a compaction pass that gained nothing. No pass starts until it changes.
-    pub(crate) fruitless: Option<FutilePass>,
+    pub(crate) futile_pass: Option<FutilePass>,
     /// The speculative execution in progress.
-    pub(crate) trial: Option<Speculation>,
+    pub(crate) speculation: Option<Speculation>,
     /// The database currently being modified, if it has its own root block.
     pub(crate) entered: Option<ActiveDb>,
 }
@@ -220,19 +220,20 @@ impl Store {
         }
         let reserve = address_space(options.capacity_bytes);
         // Never replace a pool just because it is inaccessible.
-        let is_there = exists(path)
+        let file_exists = exists(path)
             .map_err(|e| StoreError::io(format!("looking for the pool {}", path.display()), e))?;
-        if path.is_symlink() && !is_there {
+        if path.is_symlink() && !file_exists {
             // A new pool here would be mistaken for the temporarily missing one.
-            let doing = format!("following the dangling symlink {} to the pool", path.display());
-            return Err(StoreError::io(doing, std::io::ErrorKind::NotFound.into()));
+            let operation =
+                format!("following the dangling symlink {} to the pool", path.display());
+            return Err(StoreError::io(operation, std::io::ErrorKind::NotFound.into()));
         }
-        if !is_there {
+        if !file_exists {
             create_file(path, options)?;
             let (media, _) = FileMedia::open(path, reserve)?;
-            let (store, committer, opened) =
+            let (store, checkpointer, opened) =
                 Store::open_early(Arc::new(Mem::new(Box::new(media))), options)?;
-            return Ok((store, committer, Opened { created: true, ..opened }));
+            return Ok((store, checkpointer, Opened { created: true, ..opened }));
         }
         let (media, _) = FileMedia::open(path, reserve)?;
         Store::open_early(Arc::new(Mem::new(Box::new(media))), options)
@@ -263,7 +264,7 @@ impl Store {
         check_root(&mem, superblock.root & OFFSET_MASK)?;
         let mut store = Store::new(mem.clone(), &superblock, &committed, options);
         let read_only = match store.load_snapshot_state() {
-            Err(StoreError::Corrupt(damage)) => Some(unknown_snapshots(damage)),
+            Err(StoreError::Corrupt(corruption)) => Some(unknown_snapshots(corruption)),
             found => found.map(|()| None)?,
         };
         let opened = Opened {
@@ -275,8 +276,8 @@ impl Store {
                 .map(|bad| format!("{bad}; opened epoch {} from the other copy", superblock.epoch)),
             read_only,
         };
-        let committer = Checkpointer::for_opened_pool(mem, superblock, committed, chosen.copy);
-        Ok((store, committer, opened))
+        let checkpointer = Checkpointer::for_opened_pool(mem, superblock, committed, chosen.copy);
+        Ok((store, checkpointer, opened))
     }
 
     /// Opens a pool read-only. Also returns the checkpointed epochs, the extent count, and a note
@@ -346,10 +347,10 @@ impl Store {
             draining: false,
             is_garbage_stuck: false,
             are_forks_stuck: false,
-            room_wanted: false,
+            space_wanted: false,
             reclaim_waits: false,
-            fruitless: None,
-            trial: None,
+            futile_pass: None,
+            speculation: None,
             entered: None,
         }
     }
@@ -466,10 +467,11 @@ impl Store {
 
     fn needs_dead_blocks(&self) -> bool {
         let usage = self.heap.alloc.usage();
-        let little = (usage.capacity_bytes / 32).max(LOW_SPACE_BYTES.min(usage.capacity_bytes / 5));
+        let low_watermark =
+            (usage.capacity_bytes / 32).max(LOW_SPACE_BYTES.min(usage.capacity_bytes / 5));
         let alloc = &self.heap.alloc;
         usage.dead_bytes > 0
-            && (alloc.free_bytes() < little || alloc.free_slab_bytes() < LOW_SPACE_BYTES)
+            && (alloc.free_bytes() < low_watermark || alloc.free_slab_bytes() < LOW_SPACE_BYTES)
     }
 
     /// Whether a checkpoint would free dead blocks that take much of the pool or may retain an
@@ -505,10 +507,10 @@ impl Store {
         // Even an empty checkpoint frees the blocks that died in the previous one. Truncating the
         // file takes two.
         let is_dead_awaited =
-            self.needs_dead_blocks() || self.draining || self.room_wanted || self.reclaim_waits;
+            self.needs_dead_blocks() || self.draining || self.space_wanted || self.reclaim_waits;
         // The log retains the entries that the fallback root lacks. If their space is needed, an
         // empty checkpoint advances the fallback.
-        let is_log_awaited = self.room_wanted && self.fallback_applied != self.committed.applied;
+        let is_log_awaited = self.space_wanted && self.fallback_applied != self.committed.applied;
         let is_due = is_new
             || self.awaits_truncation()
             || is_log_awaited
@@ -581,8 +583,8 @@ impl Store {
             dead: DeadBlocks::default(),
             committed: self.committed.clone(),
             pins: self.pins.clone(),
-            fruitless: None,
-            trial: None,
+            futile_pass: None,
+            speculation: None,
             entered: None,
             ..*self
         };
@@ -627,7 +629,7 @@ impl Store {
         self.heap.alloc.counted_extents = fallback_extents.max(self.committed.extents);
         self.heap.mem.note_sealed(self.committed.epoch);
         let pinned = self.pins.epochs();
-        let is_needed = self.needs_dead_blocks() || self.room_wanted;
+        let is_needed = self.needs_dead_blocks() || self.space_wanted;
         self.dead.release(published.dead, self.fallback_epoch, pinned, is_needed);
         true
     }
@@ -692,10 +694,10 @@ fn address_space(capacity_bytes: u64) -> u64 {
 }
 
 /// The operator message for unreadable snapshots.
-fn unknown_snapshots(damage: Corrupt) -> String {
+fn unknown_snapshots(corruption: Corrupt) -> String {
     format!(
         "the snapshots cannot be read: {}; the data is served and nothing is written",
-        StoreError::Corrupt(damage)
+        StoreError::Corrupt(corruption)
     )
 }
 
@@ -740,7 +742,7 @@ fn create(mem: &Arc<Mem>, options: &PoolOptions) -> Result<()> {
 /// Creates a pool under a temporary name and renames it. A pool under its final name therefore has
 /// valid superblocks, and their absence means corruption rather than an interrupted creation.
 fn create_file(path: &Path, options: &PoolOptions) -> Result<()> {
-    let fail = |doing: &str, e| StoreError::io(format!("{doing} {}", path.display()), e);
+    let fail = |operation: &str, e| StoreError::io(format!("{operation} {}", path.display()), e);
     let fresh = path.with_extension("new");
     if fresh.exists() {
         std::fs::remove_file(&fresh).map_err(|e| fail("removing an unfinished", e))?;

@@ -101,7 +101,7 @@ impl Store {
 
     /// Makes checkpoints free dead blocks as early as possible, regardless of free space.
     pub fn set_space_wanted(&mut self, wanted: bool) {
-        self.room_wanted = wanted;
+        self.space_wanted = wanted;
     }
 
     /// Reserves space from compaction for committed operations that are not yet applied.
@@ -111,8 +111,8 @@ impl Store {
 
     /// Sets whether the following writes are committed and must not run out of space. If so, the
     /// pool may grow to twice its capacity until compaction shrinks it.
-    pub fn set_applying_committed(&mut self, is_agreed: bool) {
-        self.heap.alloc.is_agreed = is_agreed;
+    pub fn set_applying_committed(&mut self, is_applying_committed: bool) {
+        self.heap.alloc.is_applying_committed = is_applying_committed;
     }
 
     /// Tops up the preallocated storage, which keeps a committed operation from hitting a full disk

@@ -45,13 +45,13 @@ pub struct BackupHeader {
 
 impl BackupHeader {
     /// Builds the header for an export.
-    pub fn of(export: &Export, id: [u8; 16], written_by: &str, begun_ms: u64) -> BackupHeader {
+    pub fn of(export: &Export, id: [u8; 16], written_by: &str, started_ms: u64) -> BackupHeader {
         let (view, state) = (export.view(), export.head().state());
         let keys = view.all_keys();
         BackupHeader {
             id,
             written_by: written_by.to_owned(),
-            begun_ms,
+            begun_ms: started_ms,
             applied: state.applied,
             clock_ms: state.clock_ms,
             keys,
@@ -124,7 +124,7 @@ impl BackupHeader {
         let word = |at| word(bytes, at);
         let mut id = [0; 16];
         id.copy_from_slice(&bytes[header::ID..header::ID + 16]);
-        let about = BackupHeader {
+        let header = BackupHeader {
             id,
             written_by,
             begun_ms: word(header::BEGUN_MS),
@@ -136,8 +136,8 @@ impl BackupHeader {
             shards: word(header::SHARDS),
             artifacts: word(header::ARTIFACTS),
         };
-        if about.version() == version {
-            Ok(about)
+        if header.version() == version {
+            Ok(header)
         } else {
             Err(BackupError::corrupt("its header", 0))
         }
@@ -178,9 +178,9 @@ pub struct BackupWriter {
 
 impl BackupWriter {
     /// Starts a backup, appending its header and the pool's head.
-    pub fn begin(about: &BackupHeader, head: &Head, out: &mut Vec<u8>) -> BackupWriter {
+    pub fn begin(header: &BackupHeader, head: &Head, out: &mut Vec<u8>) -> BackupWriter {
         let mut writer = BackupWriter { chunks: 0, sum: RunningChecksum::default() };
-        writer.append(&about.encode(), out);
+        writer.append(&header.encode(), out);
         writer.append(&head.encode(), out);
         writer
     }
@@ -214,9 +214,9 @@ pub struct FrameWriter {
 
 impl FrameWriter {
     /// Starts a frame and returns its header.
-    pub fn begin(about: &BackupHeader) -> (FrameWriter, Vec<u8>) {
+    pub fn begin(backup_header: &BackupHeader) -> (FrameWriter, Vec<u8>) {
         let (mut writer, header) =
-            (FrameWriter { parts: 0, sum: RunningChecksum::default() }, about.encode());
+            (FrameWriter { parts: 0, sum: RunningChecksum::default() }, backup_header.encode());
         writer.sum.add(&header);
         (writer, header.to_vec())
     }
@@ -319,7 +319,7 @@ impl std::error::Error for BackupError {
 /// Reads a backup in one sequential pass, pool by pool and chunk by chunk.
 pub struct BackupReader<R> {
     source: Source<R>,
-    about: BackupHeader,
+    header: BackupHeader,
     pool: Pool,
     chunk: Vec<u8>,
     /// Number of pools started so far.
@@ -329,7 +329,7 @@ pub struct BackupReader<R> {
 /// The pool that is being read.
 struct Pool {
     shard: ShardId,
-    about: BackupHeader,
+    header: BackupHeader,
     head: Head,
     next: u64,
     is_over: bool,
@@ -343,27 +343,28 @@ impl<R: Read> BackupReader<R> {
     pub fn open(from: R) -> Result<BackupReader<R>, BackupError> {
         let (frame, pool) = (None, RunningChecksum::default());
         let mut source = Source { from, pool, frame, outer: None };
-        let about = read_header(&mut source)?;
+        let header = read_header(&mut source)?;
         let mut at = 0;
-        if about.artifacts > 0 {
+        if header.artifacts > 0 {
             (at, source.outer) = (source.bytes(), Some(std::mem::take(&mut source.pool)));
-            if read_inner_header(&mut source)? != (BackupHeader { artifacts: 0, ..about.clone() }) {
+            if read_inner_header(&mut source)? != (BackupHeader { artifacts: 0, ..header.clone() })
+            {
                 return Err(BackupError::corrupt("the header of its pools", at));
             }
         }
-        let pool = match about.shards {
-            0 => read_head(&mut source, ShardId::FIRST, about.clone(), at)?,
+        let pool = match header.shards {
+            0 => read_head(&mut source, ShardId::FIRST, header.clone(), at)?,
             _ => {
                 source.frame = Some(source.pool.clone());
-                read_pool(&mut source, &about, None)?
+                read_pool(&mut source, &header, None)?
             }
         };
-        Ok(BackupReader { source, about, pool, chunk: Vec::new(), pools: 1 })
+        Ok(BackupReader { source, header, pool, chunk: Vec::new(), pools: 1 })
     }
 
     /// The backup's header.
     pub fn header(&self) -> &BackupHeader {
-        &self.about
+        &self.header
     }
 
     /// The current pool's head.
@@ -395,25 +396,25 @@ impl<R: Read> BackupReader<R> {
         self.source.read(&mut len)?;
         let len = u32::from_le_bytes(len) as usize;
         if len == 0 {
-            read_trailer(&mut self.source, at, number, self.pool.about.chunks)?;
+            read_trailer(&mut self.source, at, number, self.pool.header.chunks)?;
             self.pool.is_over = true;
-            if self.about.shards == 0 {
+            if self.header.shards == 0 {
                 self.source.end_pools()?;
             }
             return Ok(None);
         }
-        let damaged = || BackupError::corrupt(format!("chunk {number}"), at);
+        let corrupt = || BackupError::corrupt(format!("chunk {number}"), at);
         // Validate before allocating.
-        if len > transfer::chunk::MAX || number >= self.pool.about.chunks {
-            return Err(damaged());
+        if len > transfer::chunk::MAX || number >= self.pool.header.chunks {
+            return Err(corrupt());
         }
         self.chunk.resize(len, 0);
         self.source.read(&mut self.chunk)?;
         let head = &self.pool.head;
         let slabs = chunk::parse(&self.chunk, number, head.crc(), head.epoch().0);
-        let slabs = slabs.map_err(|_| damaged())?;
+        let slabs = slabs.map_err(|_| corrupt())?;
         if slabs.iter().any(|slab| slab.first_corrupt().is_some()) {
-            return Err(damaged());
+            return Err(corrupt());
         }
         self.pool.next += 1;
         Ok(Some((number, &self.chunk[..])))
@@ -426,17 +427,17 @@ impl<R: Read> BackupReader<R> {
     /// [`BackupError`].
     pub fn next_pool(&mut self) -> Result<bool, BackupError> {
         debug_assert!(self.pool.is_over, "the pool is read first");
-        if self.about.shards == 0 {
+        if self.header.shards == 0 {
             return Ok(false);
         }
-        if self.pools < self.about.shards {
-            self.pool = read_pool(&mut self.source, &self.about, Some(self.pool.shard))?;
+        if self.pools < self.header.shards {
+            self.pool = read_pool(&mut self.source, &self.header, Some(self.pool.shard))?;
             self.pools += 1;
             return Ok(true);
         }
         let at = self.source.bytes();
         self.source.pool = self.source.frame.take().unwrap_or_default();
-        read_trailer(&mut self.source, at, self.pools, self.about.shards)?;
+        read_trailer(&mut self.source, at, self.pools, self.header.shards)?;
         self.source.end_pools().map(|()| false)
     }
 
@@ -452,11 +453,11 @@ impl<R: Read> BackupReader<R> {
     ) -> Result<(), E> {
         let Some(outer) = self.source.outer.take() else { return Ok(()) };
         self.source.pool = outer;
-        for _ in 0..self.about.artifacts {
+        for _ in 0..self.header.artifacts {
             let (at, mut description) = (self.source.bytes(), [0; Artifact::BYTES]);
             self.source.read(&mut description)?;
-            let damaged = || BackupError::corrupt("an artifact", at);
-            let artifact = Artifact::decode(&description).ok_or_else(damaged)?;
+            let corrupt = || BackupError::corrupt("an artifact", at);
+            let artifact = Artifact::decode(&description).ok_or_else(corrupt)?;
             let mut sum = crc32fast::Hasher::new();
             for offset in (0..artifact.len_bytes.max(1)).step_by(ARTIFACT_CHUNK_BYTES as usize) {
                 let left_bytes = artifact.len_bytes - offset;
@@ -472,7 +473,7 @@ impl<R: Read> BackupReader<R> {
             }
         }
         let at = self.source.bytes();
-        read_trailer(&mut self.source, at, self.about.artifacts, self.about.artifacts)?;
+        read_trailer(&mut self.source, at, self.header.artifacts, self.header.artifacts)?;
         Ok(self.source.expect_eof()?)
     }
 }
@@ -503,21 +504,21 @@ fn read_inner_header<R: Read>(source: &mut Source<R>) -> Result<BackupHeader, Ba
 fn read_head<R: Read>(
     source: &mut Source<R>,
     shard: ShardId,
-    about: BackupHeader,
+    header: BackupHeader,
     at: u64,
 ) -> Result<Pool, BackupError> {
     let mut head = vec![0; transfer::head::LEN];
     source.read(&mut head)?;
     let head = Head::decode(&head).map_err(|error| match error {
         TransferError::Newer { found, known } => {
-            BackupError::Newer { written_by: about.written_by.clone(), found, known }
+            BackupError::Newer { written_by: header.written_by.clone(), found, known }
         }
         _ => BackupError::corrupt("the head of its pool", at + header::LEN as u64),
     })?;
-    if (head.chunks(), head.applied()) != (about.chunks, about.applied) {
+    if (head.chunks(), head.applied()) != (header.chunks, header.applied) {
         return Err(BackupError::corrupt("its header, which describes a different pool,", at));
     }
-    Ok(Pool { shard, about, head, next: 0, is_over: false })
+    Ok(Pool { shard, header, head, next: 0, is_over: false })
 }
 
 /// Starts reading the pool after shard `last` in a multi-shard backup.
@@ -531,16 +532,16 @@ fn read_pool<R: Read>(
     source.read(&mut number)?;
     let shard = ShardId(u32::from_le_bytes(number));
     let follows = last.map_or(shard == ShardId::FIRST, |last| last < shard);
-    let damaged = || BackupError::corrupt("the beginning of a shard", at);
+    let corrupt = || BackupError::corrupt("the beginning of a shard", at);
     if !follows {
-        return Err(damaged());
+        return Err(corrupt());
     }
     source.pool = RunningChecksum::default();
-    let about = read_inner_header(source)?;
-    if about.version() != SINGLE_SHARD || about.id != whole.id {
-        return Err(damaged());
+    let header = read_inner_header(source)?;
+    if header.version() != SINGLE_SHARD || header.id != whole.id {
+        return Err(corrupt());
     }
-    read_head(source, shard, about, at + 4)
+    read_head(source, shard, header, at + 4)
 }
 
 /// Reads and verifies the trailer at offset `at`, after `parts` parts.

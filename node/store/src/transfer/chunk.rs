@@ -111,20 +111,20 @@ impl<'a> Slab<'a> {
 /// # Errors
 /// [`TransferError::Damaged`], naming the chunk.
 pub(super) fn parse(bytes: &[u8], number: u64, head_crc: u32, epoch: u64) -> Result<Vec<Slab<'_>>> {
-    let damaged = |why: &str| {
+    let corrupt = |why: &str| {
         TransferError::corrupt(format!(
             "chunk {number} of the pool, of {} bytes ({why}),",
             bytes.len()
         ))
     };
     if bytes.len() < chunk::BODY || bytes.len() > chunk::MAX {
-        return Err(damaged("its length is invalid"));
+        return Err(corrupt("its length is invalid"));
     }
     if crc32fast::hash(&bytes[chunk::HEAD_CRC..]) != half(bytes, chunk::CRC) {
-        return Err(damaged("its checksum does not match"));
+        return Err(corrupt("its checksum does not match"));
     }
     if (half(bytes, chunk::HEAD_CRC), word(bytes, chunk::NUMBER)) != (head_crc, number) {
-        return Err(damaged("it has the wrong pool or chunk number"));
+        return Err(corrupt("it has the wrong pool or chunk number"));
     }
     let mut slabs: Vec<Slab<'_>> = Vec::with_capacity(SLABS_PER_CHUNK as usize);
     let mut rest = &bytes[chunk::BODY..];
@@ -132,12 +132,12 @@ pub(super) fn parse(bytes: &[u8], number: u64, head_crc: u32, epoch: u64) -> Res
         let after = slabs.last().map_or(slabs_of(number).start, |last| last.slab + 1);
         let (slab, left) = parse_slab(rest, number, epoch)
             .filter(|(slab, _)| slab.slab >= after)
-            .ok_or_else(|| damaged("its content is invalid"))?;
+            .ok_or_else(|| corrupt("its content is invalid"))?;
         slabs.push(slab);
         rest = left;
     }
     if slabs.len() != half(bytes, chunk::SLABS) as usize {
-        return Err(damaged("its slab count is incorrect"));
+        return Err(corrupt("its slab count is incorrect"));
     }
     Ok(slabs)
 }

@@ -43,9 +43,9 @@ impl Head {
     /// # Errors
     /// [`TransferError::Damaged`], [`TransferError::Newer`].
     pub fn decode(bytes: &[u8]) -> Result<Head> {
-        let damaged = |why: &str| TransferError::corrupt(format!("the pool's head ({why})"));
+        let corrupt = |why: &str| TransferError::corrupt(format!("the pool's head ({why})"));
         if bytes.len() != head::LEN || bytes[..7] != head::MAGIC[..7] {
-            return Err(damaged("it does not begin with CAIRNTR, or has the wrong length"));
+            return Err(corrupt("it does not begin with CAIRNTR, or has the wrong length"));
         }
         let found = (half(bytes, head::VERSION), half(bytes, head::CHUNK));
         if bytes[7] != head::MAGIC[7] || found != (VERSION, SLABS_PER_CHUNK as u32) {
@@ -57,10 +57,10 @@ impl Head {
         let superblock = &bytes[head::SUPERBLOCK..];
         let state = match Superblock::decode(superblock, Path::new("the peer's pool"))? {
             SuperblockCopy::Good(state) => *state,
-            SuperblockCopy::Bad(why) => return Err(damaged(&why)),
+            SuperblockCopy::Bad(why) => return Err(corrupt(&why)),
         };
         if Head::of(&state).state != state || state.extents > OFFSET_MASK / EXTENT / 2 {
-            return Err(damaged("its fields are invalid"));
+            return Err(corrupt("its fields are invalid"));
         }
         Ok(Head { state, crc: half(superblock, sb::CRC) })
     }

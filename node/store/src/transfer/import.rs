@@ -56,8 +56,8 @@ impl Import {
         check_capacity(&head, options)?;
         match std::fs::remove_file(path) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                let doing = format!("removing an unfinished {}", path.display());
-                return Err(StoreError::io(doing, e).into());
+                let operation = format!("removing an unfinished {}", path.display());
+                return Err(StoreError::io(operation, e).into());
             }
             _ => {}
         }
@@ -266,8 +266,8 @@ impl Imported {
         let path = self.mem.media().path().map(Path::to_path_buf).unwrap_or_default();
         drop(self.mem);
         rename_durably(&path, over).map_err(|e| {
-            let doing = format!("renaming {} to {}", path.display(), over.display());
-            StoreError::io(doing, e).into()
+            let operation = format!("renaming {} to {}", path.display(), over.display());
+            StoreError::io(operation, e).into()
         })
     }
 }
