@@ -13,9 +13,9 @@ pub fn panic_at(word: &[u8]) {
     TRIGGER_PREFIX.get_or_init(|| word.to_vec());
 }
 
-pub(crate) fn check(argv: Argv<'_>, is_on_trial: bool) {
+pub(crate) fn check(argv: Argv<'_>, is_speculating: bool) {
     let Some(word) = TRIGGER_PREFIX.get() else { return };
-    let springs = |arg: &[u8]| arg.starts_with(word) && !(is_on_trial && arg.ends_with(b"late"));
+    let springs = |arg: &[u8]| arg.starts_with(word) && !(is_speculating && arg.ends_with(b"late"));
     assert!(!argv.iter().any(springs), "a test has asked for this panic");
 }
 

@@ -29,11 +29,11 @@ pub fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, StoreError> {
 /// the problem.
 #[inline]
 #[cfg_attr(not(debug_assertions), expect(unused_variables))]
-pub(crate) fn inspect_or_default<T: Default>(op: &OpRef<'_>, look: impl FnOnce() -> T) -> T {
+pub(crate) fn inspect_or_default<T: Default>(op: &OpRef<'_>, visit: impl FnOnce() -> T) -> T {
     let looked = catch_panic(|| {
         #[cfg(debug_assertions)]
         crate::base::failpoint::check_forecast(op.argv());
-        look()
+        visit()
     });
     looked.unwrap_or_default()
 }

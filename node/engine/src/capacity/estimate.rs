@@ -95,9 +95,9 @@ impl Estimate {
     /// Returns the pool space that they may need. No block is copied twice.
     pub fn demand(&self, store: &Store) -> Demand {
         // The first keys copy the slot tables and upper nodes that later keys share.
-        let ways_bytes = self.keys * KEY_PATH_BYTES / 2;
+        let path_bytes = self.keys * KEY_PATH_BYTES / 2;
         let mut copies = [
-            ways_bytes + ways_bytes.min(4 * TABLES_BYTES),
+            path_bytes + path_bytes.min(4 * TABLES_BYTES),
             self.copied_bytes,
             self.index_copied_bytes,
         ];
@@ -219,7 +219,8 @@ impl Estimate {
         let mut indexes = BTreeMap::new();
         for db in sides.map(Db) {
             engine.derived.indexes.with(&view, db, |set| {
-                let all = set.all().map(|it| ((it.name.clone(), it.kept.clone()), Arc::clone(it)));
+                let all =
+                    set.all().map(|it| ((it.name.clone(), it.encoded.clone()), Arc::clone(it)));
                 indexes.extend(all);
             });
         }
@@ -325,12 +326,12 @@ impl Estimate {
                     8
                 };
                 // JSON.MSET rewrites the whole document if it names a key twice.
-                let most = if op.command == CommandId::JsonMSet {
+                let max = if op.command == CommandId::JsonMSet {
                     u64::MAX
                 } else {
                     places * EDIT_COPY_BYTES
                 };
-                (COMPUTED_FACTOR * own_bytes + UNPACKED_BYTES, held().min(most))
+                (COMPUTED_FACTOR * own_bytes + UNPACKED_BYTES, held().min(max))
             }
             // In the worst case, there is one match per byte of the document.
             Document => (held().saturating_mul(own_bytes), held()),

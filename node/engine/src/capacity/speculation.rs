@@ -36,8 +36,8 @@ impl Shortage {
         let text = String::from_utf8_lossy(&reply[1..]).trim_end().to_owned();
         // With a margin, a write that is refused below the limit is too large by itself.
         let is_crowded = |shard: MemoryGauge| shard.is_full() || shard.margin_bytes == 0;
-        let yields_to_eviction =
-            cause == Cause::ShardFull && engine.room.gauge(&engine.store).is_some_and(is_crowded);
+        let yields_to_eviction = cause == Cause::ShardFull
+            && engine.admission.gauge(&engine.store).is_some_and(is_crowded);
         Some(Shortage { refusal: WireError::Custom(text), yields_to_eviction, spoils_trial: true })
     }
 }
@@ -62,7 +62,7 @@ impl Baseline {
         let store = &engine.store;
         self.has_added |= adds != ChargedLimits::default();
         if self.shard.is_none() {
-            self.shard = engine.room.gauge(store);
+            self.shard = engine.admission.gauge(store);
         }
         // Migrated keys already passed their family's quota on the source shard.
         if engine.puts.is_some() {
@@ -126,8 +126,12 @@ impl Baseline {
                 MemoryGauge { held_bytes: before.held_bytes, evicts: before.evicts, ..now };
             if is_short(&before, grown_bytes) {
                 let yields_to_eviction = now.family.is_none() && grown_bytes <= now.limit_bytes;
-                let refusal = now.oom_error();
-                return Ok(Some(Shortage { refusal, yields_to_eviction, spoils_trial: true }));
+                let rejection = now.oom_error();
+                return Ok(Some(Shortage {
+                    refusal: rejection,
+                    yields_to_eviction,
+                    spoils_trial: true,
+                }));
             }
         }
         Ok(None)
@@ -166,7 +170,7 @@ impl Engine {
         if !self.begin_exec(op) {
             return Ok(None);
         }
-        let is_refused = matches!(self.room.verdict, AdmissionDecision::Refused(_));
+        let is_refused = matches!(self.admission.verdict, AdmissionDecision::Refused(_));
         let shortage = self.speculate_writes(parts, is_refused);
         self.end_exec();
         shortage
@@ -178,7 +182,7 @@ impl Engine {
         ops: impl Iterator<Item = (OpRef<'o>, OpEnv)>,
         refuses_whole: bool,
     ) -> Result<Option<Shortage>, Fatal> {
-        let damage = |source| Fatal { command: "exec", source };
+        let corruption = |source| Fatal { command: "exec", source };
         let (mut baseline, mut reply) = (Baseline::default(), Vec::new());
         for (op, at) in ops {
             fuel::check()?;
@@ -195,7 +199,7 @@ impl Engine {
                 (Db(op.db), ChargedLimits::of(op.command.spec(), Db(op.db), op.argv()));
             // Index backfill has its own bounds; this only checks that the pool has space.
             if op.command != CommandId::InternalIndex {
-                baseline.capture(self, db, adds).map_err(damage)?;
+                baseline.capture(self, db, adds).map_err(corruption)?;
             }
             if let Some(shard) = baseline.shard.as_mut().filter(|_| op.has_staged()) {
                 // Staged arguments count as part of its growth.
@@ -207,11 +211,11 @@ impl Engine {
             }
             // A short sequence of commands can fill the pool by repeatedly copying a value.
             let outgrown = baseline.outgrown(&self.store, adds.to_family.unwrap_or(db));
-            if let Some(shortage) = outgrown.map_err(damage)? {
+            if let Some(shortage) = outgrown.map_err(corruption)? {
                 return Ok(Some(shortage));
             }
         }
         fuel::charge_bytes(reply.len());
-        baseline.overshot(&self.store).map_err(damage)
+        baseline.overshot(&self.store).map_err(corruption)
     }
 }

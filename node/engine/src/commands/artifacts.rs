@@ -77,14 +77,14 @@ pub(super) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
                     .into());
             }
             cx.store.remove_record(&stage)?;
-            cx.room.reset_headroom();
+            cx.admission.reset_headroom();
             if cx.exists(&key)? && step == ArtifactStep::SetNew {
                 w.null();
                 return Ok(());
             }
             check_file_quota(cx, &key, &artifact)?;
             cx.reserve(cost)?;
-            cx.room.reserved_bytes = artifact.len_bytes.saturating_add(cost);
+            cx.admission.reserved_bytes = artifact.len_bytes.saturating_add(cost);
             cx.put(&key, META, &value)?;
         }
         ArtifactStep::Arrive(deadline_ms) => {

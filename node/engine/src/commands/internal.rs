@@ -67,11 +67,11 @@ pub fn encode_drop_stages(out: &mut Vec<u8>, ids: &[u64]) {
 /// Maximum total length of the key names in one operation.
 const BATCH_NAME_BYTES_MAX: usize = 64 << 10;
 
-/// Splits keys into batches that each fit one operation: one database, at most `most` names, and at
+/// Splits keys into batches that each fit one operation: one database, at most `max` names, and at
 /// most 64 KiB unless a single name is longer.
 pub(crate) fn batch_key_names(
     names: &[(Db, Vec<u8>)],
-    most: usize,
+    max: usize,
 ) -> impl Iterator<Item = (Db, impl Iterator<Item = &[u8]> + Clone)> {
     let mut rest = names;
     std::iter::from_fn(move || {
@@ -81,7 +81,7 @@ pub(crate) fn batch_key_names(
             bytes += name.len();
             other == db && bytes <= BATCH_NAME_BYTES_MAX
         };
-        let count = rest.iter().take(most).take_while(fits).count().max(1);
+        let count = rest.iter().take(max).take_while(fits).count().max(1);
         let (now, later) = rest.split_at(count);
         rest = later;
         Some((*db, now.iter().map(|(_, name)| name.as_slice())))
@@ -96,11 +96,11 @@ pub fn encode_expire<'a>(out: &mut Vec<u8>, db: Db, names: impl IntoIterator<Ite
     encode_op(out, CommandId::InternalExpire, db.0, Argv::from(&argv[..]));
 }
 
-/// Appends an operation that removes up to `most` expired fields of a hash, earliest first. The
+/// Appends an operation that removes up to `max` expired fields of a hash, earliest first. The
 /// reply and [`Effects::expired_fields`](crate::Effects::expired_fields) count them.
-pub fn encode_expire_fields(out: &mut Vec<u8>, db: Db, name: &[u8], most: u64) {
-    let most = IntText::unsigned(most);
-    let argv = [&b"_expirefields"[..], name, most.as_bytes()];
+pub fn encode_expire_fields(out: &mut Vec<u8>, db: Db, name: &[u8], max: u64) {
+    let max = IntText::unsigned(max);
+    let argv = [&b"_expirefields"[..], name, max.as_bytes()];
     encode_op(out, CommandId::InternalExpireFields, db.0, Argv::from(&argv));
 }
 
@@ -218,7 +218,7 @@ pub(super) fn deny(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
 pub(super) fn memory(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let limit_bytes = number(&argv[1])?;
     cx.store.set_limit_bytes(limit_bytes);
-    cx.room.reset_headroom();
+    cx.admission.reset_headroom();
     w.ok();
     Ok(())
 }
@@ -258,9 +258,9 @@ pub(super) fn evict(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     let before = cx.effects.evicted;
     each_key(cx, argv, 2, |cx, key| {
         // An expired key is removed too, and counts as evicted.
-        let goes = !only_expiring
+        let should_delete = !only_expiring
             || cx.store.get(cx.db, key)?.is_some_and(|it| it.deadline_ms().is_some());
-        if goes && cx.remove(key)? {
+        if should_delete && cx.remove(key)? {
             cx.effects.evicted += 1;
         }
         Ok(())
@@ -314,7 +314,7 @@ pub(super) fn stage(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     if !Rule::LargeOps.is_in(cx.entry_version) {
         cx.reserve(Store::cost(key.bytes.len(), len).saturating_sub(content_bytes))?;
     } else {
-        cx.room.reset_headroom();
+        cx.admission.reset_headroom();
     }
     match offset {
         0 => cx.store.put_record(&key, SYSTEM_RECORD_META, bytes)?,
@@ -368,11 +368,11 @@ pub(super) fn expire_fields(
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) -> Outcome {
-    let most = parse_u64(&argv[2]).ok_or(WireError::Syntax)?;
+    let max = parse_u64(&argv[2]).ok_or(WireError::Syntax)?;
     let key = cx.key(&argv[1]);
     // The key may have been overwritten since the operation was proposed.
     let is_hash = cx.store.get(cx.db, &key)?.is_some_and(|record| record.ty() == Type::Hash);
-    let removed = if is_hash { cx.expire_fields(&key, most)? } else { 0 };
+    let removed = if is_hash { cx.expire_fields(&key, max)? } else { 0 };
     w.int(removed as i64);
     Ok(())
 }

@@ -112,7 +112,7 @@ pub(super) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
     keep_users(cx, &users)?;
     cx.restore_tenant_rules(tenants)?;
     *cx.limits = Limits::of(&cx.store.view());
-    cx.room.reset_headroom();
+    cx.admission.reset_headroom();
     cx.watches.touch_all_databases();
     cx.effects.changed += 1;
     reply_ok(w)

@@ -96,7 +96,7 @@ fn top_suggestions(
     is_fuzzy: bool,
     count: usize,
 ) -> Outcome<Vec<(f32, Vec<u8>)>> {
-    let (mut found, mut least, mut work) = (Vec::new(), f32::NEG_INFINITY, 0);
+    let (mut found, mut min, mut work) = (Vec::new(), f32::NEG_INFINITY, 0);
     let cut = |found: &mut Vec<(f32, Vec<u8>)>| {
         found.sort_by(|one, other| other.0.total_cmp(&one.0));
         found.truncate(count);
@@ -123,11 +123,11 @@ fn top_suggestions(
             };
             let score = score
                 / (1.0 + letters(lower).count().abs_diff(letters(prefix).count()) as f32).sqrt();
-            if score >= least {
+            if score >= min {
                 found.push((score, string.to_vec()));
             }
             if found.len() / 2 > count {
-                least = cut(&mut found);
+                min = cut(&mut found);
             }
             cx.check_element_budget(work).is_ok()
         })?;

@@ -64,7 +64,7 @@ impl CallDispatcher<'_> {
     /// As [`DryRun::execute`].
     pub(super) fn call(
         &mut self,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         stage: &mut dyn ScriptEnv,
         argv: Argv<'_>,
         w: &mut Writer<'_>,
@@ -79,24 +79,24 @@ impl CallDispatcher<'_> {
         });
         if let Some(words) = instead {
             let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-            return self.call(rehearsal, stage, Argv::from(&words[..]), w);
+            return self.call(dry_run, stage, Argv::from(&words[..]), w);
         }
         match admitted {
-            Err(ref refusal) => w.error(refusal),
+            Err(ref rejection) => w.error(rejection),
             Ok(spec) if matches!(spec.id, CommandId::Publish | CommandId::SPublish) => {
-                rehearsal.publish(spec, self.db, argv)?;
+                dry_run.publish(spec, self.db, argv)?;
                 let receivers = stage.receivers(self.db, spec.id == CommandId::SPublish, &argv[1]);
                 w.int(i64::try_from(receivers).unwrap_or(i64::MAX));
             }
             Ok(spec) if spec.answered_by == AnsweredBy::Server => {
-                if !self.answer(spec, rehearsal.now_us(), argv, w)
+                if !self.answer(spec, dry_run.now_us(), argv, w)
                     && !stage.call_server((spec, self.db, argv), self.user.as_deref(), w)?
                 {
                     w.error(&NOT_ALLOWED);
                 }
             }
-            Ok(spec) if may_block(spec, argv) => self.attempt(rehearsal, stage, (spec, argv), w)?,
-            Ok(spec) => self.execute(rehearsal, stage, (spec, argv), w)?,
+            Ok(spec) if may_block(spec, argv) => self.attempt(dry_run, stage, (spec, argv), w)?,
+            Ok(spec) => self.execute(dry_run, stage, (spec, argv), w)?,
         }
         if let Ok(spec) = admitted {
             stage.trace((spec, self.db, argv));
@@ -123,7 +123,7 @@ impl CallDispatcher<'_> {
     /// Executes the non-blocking form of a blocking command.
     fn attempt(
         &mut self,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         stage: &mut dyn ScriptEnv,
         (spec, argv): (&'static Spec, Argv<'_>),
         w: &mut Writer<'_>,
@@ -131,15 +131,15 @@ impl CallDispatcher<'_> {
         let BlockingRequest { op, shape, .. } =
             match blocking::parse_blocking(spec, self.db.0, argv) {
                 Some(Ok(attempt)) => attempt,
-                Some(Err(refusal)) => {
-                    w.error(&refusal);
+                Some(Err(rejection)) => {
+                    w.error(&rejection);
                     return Ok(());
                 }
-                None => return self.execute(rehearsal, stage, (spec, argv), w),
+                None => return self.execute(dry_run, stage, (spec, argv), w),
             };
         let op = OpRef::decode(&op).expect("`parse_blocking` has just encoded it");
         let start = w.position();
-        self.execute(rehearsal, stage, (op.command.spec(), op.argv()), w)?;
+        self.execute(dry_run, stage, (op.command.spec(), op.argv()), w)?;
         if shape != ReplyShape::Same {
             let mut shaped = Vec::new();
             shape.write(w.since(start), &mut shaped);
@@ -152,7 +152,7 @@ impl CallDispatcher<'_> {
     /// Executes an engine command, if the shard owns its keys.
     fn execute(
         &mut self,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         stage: &mut dyn ScriptEnv,
         (spec, argv): (&'static Spec, Argv<'_>),
         w: &mut Writer<'_>,
@@ -162,9 +162,9 @@ impl CallDispatcher<'_> {
         } else if self.spans_shards(spec) && !stage.owns_all() {
             w.error_text(NOT_ALL);
         } else if !self.rights.is_admitted
-            && let Some(refusal) = rehearsal.admit(stage, (spec, self.db, argv))?
+            && let Some(rejection) = dry_run.admit(stage, (spec, self.db, argv))?
         {
-            w.error(&refusal);
+            w.error(&rejection);
         } else {
             // As in Redis, a script is exempt from memory checks after its first write, even a
             // failed one.
@@ -177,28 +177,28 @@ impl CallDispatcher<'_> {
             {
                 let mut words: Vec<&[u8]> = argv.iter().collect();
                 words[3] = &known;
-                return stage.execute(rehearsal, (spec, self.db, Argv::from(&words[..])), w);
+                return stage.execute(dry_run, (spec, self.db, Argv::from(&words[..])), w);
             }
             let by_name = match sort::rewrite_nosort_as_alpha(spec, argv) {
-                Some(by_name) if self.is_set(rehearsal, stage, &argv[1])? => by_name,
-                _ => return stage.execute(rehearsal, (spec, self.db, argv), w),
+                Some(by_name) if self.is_set(dry_run, stage, &argv[1])? => by_name,
+                _ => return stage.execute(dry_run, (spec, self.db, argv), w),
             };
-            stage.execute(rehearsal, (spec, self.db, Argv::from(&by_name[..])), w)?;
+            stage.execute(dry_run, (spec, self.db, Argv::from(&by_name[..])), w)?;
         }
         Ok(())
     }
 
     fn is_set(
         &self,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         stage: &mut dyn ScriptEnv,
         key: &[u8],
     ) -> Result<bool, Fatal> {
-        let (spec, mut told) = (CommandId::Type.spec(), Vec::new());
+        let (spec, mut type_reply) = (CommandId::Type.spec(), Vec::new());
         let words = [&b"TYPE"[..], key];
-        let mut w = Writer::new(&mut told, Proto::Resp2);
-        stage.execute(rehearsal, (spec, self.db, Argv::from(&words)), &mut w)?;
-        Ok(told == b"+set\r\n")
+        let mut w = Writer::new(&mut type_reply, Proto::Resp2);
+        stage.execute(dry_run, (spec, self.db, Argv::from(&words)), &mut w)?;
+        Ok(type_reply == b"+set\r\n")
     }
 
     /// Whether a command spans shards. Databases other than 0 are never split.

@@ -25,7 +25,7 @@ pub trait ScriptEnv {
     /// As [`DryRun::execute`]. The script must abort.
     fn execute(
         &mut self,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         command: (&'static Spec, Db, Argv<'_>),
         w: &mut Writer<'_>,
     ) -> Result<(), Fatal>;
@@ -42,8 +42,8 @@ pub trait ScriptEnv {
     /// Whether this shard owns all keys.
     fn owns_all(&mut self) -> bool;
 
-    /// Calls `look` with the current view.
-    fn with_view(&mut self, look: &mut dyn FnMut(View<'_>));
+    /// Calls `visit` with the current view.
+    fn with_view(&mut self, visit: &mut dyn FnMut(View<'_>));
 
     /// Returns the engine, including the speculative writes so far.
     ///
@@ -105,11 +105,11 @@ pub trait ScriptEnv {
 impl ScriptEnv for &mut Engine {
     fn execute(
         &mut self,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         (spec, db, argv): (&'static Spec, Db, Argv<'_>),
         w: &mut Writer<'_>,
     ) -> Result<(), Fatal> {
-        rehearsal.execute(self, spec, db, argv, w)
+        dry_run.execute(self, spec, db, argv, w)
     }
 
     fn speculate(&mut self, op: &OpRef<'_>, at: &OpEnv) -> Result<Option<Shortage>, Fatal> {
@@ -124,8 +124,8 @@ impl ScriptEnv for &mut Engine {
         self.units().owns_all()
     }
 
-    fn with_view(&mut self, look: &mut dyn FnMut(View<'_>)) {
-        look(self.store.view());
+    fn with_view(&mut self, visit: &mut dyn FnMut(View<'_>)) {
+        visit(self.store.view());
     }
 
     fn engine(&mut self) -> Result<&Engine, Fatal> {
@@ -172,7 +172,7 @@ impl ScriptEnv for &mut Engine {
 /// The host that the Lua machine calls during one script.
 pub(super) struct ScriptHost<'s> {
     stage: &'s mut dyn ScriptEnv,
-    rehearsal: &'s mut DryRun,
+    dry_run: &'s mut DryRun,
     calls: CallDispatcher<'s>,
     /// Time limit for loading a library, on the environment's clock.
     loads_until: Option<Duration>,
@@ -183,13 +183,13 @@ pub(super) struct ScriptHost<'s> {
 impl<'s> ScriptHost<'s> {
     pub(super) fn new(
         stage: &'s mut dyn ScriptEnv,
-        rehearsal: &'s mut DryRun,
+        dry_run: &'s mut DryRun,
         db: Db,
         rights: ScriptPermissions,
         user: Option<&[u8]>,
     ) -> ScriptHost<'s> {
         let calls = CallDispatcher::new(db, rights, user);
-        ScriptHost { stage, rehearsal, calls, loads_until: None, fatal: None }
+        ScriptHost { stage, dry_run, calls, loads_until: None, fatal: None }
     }
 
     /// Sets the callback to run before each of the script's reads.
@@ -209,7 +209,7 @@ impl Host for ScriptHost<'_> {
         let mut w = Writer::new(out, proto);
         let called = match self.fatal {
             Some(_) => return w.error_text("ERR the script has ended"),
-            None => fuel::catch(|| self.calls.call(self.rehearsal, self.stage, argv, &mut w))
+            None => fuel::catch(|| self.calls.call(self.dry_run, self.stage, argv, &mut w))
                 .unwrap_or_else(|cut_off| Err(cut_off.into())),
         };
         if let Err(fatal) = called {

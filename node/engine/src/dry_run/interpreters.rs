@@ -93,12 +93,12 @@ impl Scripts {
 
     /// Sets whether scripts are replicated. Until then only this replica stores them.
     pub fn set_shared(&mut self, is_shared: bool) {
-        self.common.kept.set_shared(is_shared);
+        self.common.registry.set_shared(is_shared);
     }
 
     /// Confirms the pending changes, which are or will be committed.
     pub fn confirm_pending(&mut self) {
-        self.for_each_pending(|interpreter| interpreter.kept.confirm_pending());
+        self.for_each_pending(|interpreter| interpreter.registry.confirm_pending());
     }
 
     /// Discards the pending changes, which will never be committed.
@@ -108,7 +108,7 @@ impl Scripts {
 
     fn for_each_pending(&mut self, act: impl Fn(&mut Interpreter)) {
         let act = |interpreter: &mut Interpreter| {
-            interpreter.kept.has_changed().then(|| act(interpreter))
+            interpreter.registry.has_changed().then(|| act(interpreter))
         };
         act(&mut self.common);
         while let Some(db) = self.unsettled.pop() {
@@ -129,20 +129,20 @@ impl Scripts {
     pub fn execute(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         asks: &ScriptRequest<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Fatal> {
         let db = Db(database::scripts_db(asks.db.0));
         if db == Db::STAGE {
             self.common.machine.set_user(asks.user.unwrap_or_default());
-            return self.common.execute(stage, rehearsal, asks, out);
+            return self.common.execute(stage, dry_run, asks, out);
         }
-        let now_ms = rehearsal.at.now_ms;
+        let now_ms = dry_run.at.now_ms;
         let tenant = self.of_tenant(stage.engine()?.store.view(), db);
         let executed = cairn_protocol::fuel::catch(|| {
-            tenant.interpreter.execute(stage, rehearsal, asks, out)?;
-            if tenant.interpreter.kept.has_changed() {
+            tenant.interpreter.execute(stage, dry_run, asks, out)?;
+            if tenant.interpreter.registry.has_changed() {
                 tenant.seen = Stamp::of(stage.engine()?.store.view(), db);
             }
             Ok(())

@@ -57,7 +57,7 @@ pub struct DryRun {
     /// The time that scripts see.
     now_us: u64,
     /// Generates the seeds that the operations will get as a transaction.
-    draws: SeededRng,
+    rng: SeededRng,
     /// Number of reads so far. They are seeded separately, since they are not replayed.
     reads: u64,
     ops: Vec<u8>,
@@ -78,7 +78,7 @@ impl DryRun {
         DryRun {
             at,
             now_us: at.now_ms * 1000,
-            draws: SeededRng::new(at.seed),
+            rng: SeededRng::new(at.seed),
             reads: 0,
             ops: Vec::new(),
             max_bytes: match Rule::LargeOps.is_in(engine_version) {
@@ -122,14 +122,14 @@ impl DryRun {
     }
 
     /// Appends the transaction of all recorded operations, with the outcome for the dedup record.
-    pub fn encode_all(&self, out: &mut Vec<u8>, told: Option<SavedOutcome<'_>>) {
-        encode_script_writes(out, &self.ops, self.admission.is_logged, told);
+    pub fn encode_all(&self, out: &mut Vec<u8>, outcome: Option<SavedOutcome<'_>>) {
+        encode_script_writes(out, &self.ops, self.admission.is_logged, outcome);
     }
 
     /// Appends an empty transaction that only records the outcome, for speculative state that
     /// already has the writes.
-    pub fn encode_outcome(out: &mut Vec<u8>, told: SavedOutcome<'_>) {
-        encode_script_writes(out, &[], true, Some(told));
+    pub fn encode_outcome(out: &mut Vec<u8>, outcome: SavedOutcome<'_>) {
+        encode_script_writes(out, &[], true, Some(outcome));
     }
 
     /// Returns the combined effects of all commands.
@@ -183,7 +183,7 @@ impl DryRun {
         self.encode(spec, Db(database::tenant(db.0).unwrap_or(0)), argv)?;
         self.is_final = false;
         // It needs no randomness, but still consumes a seed.
-        self.draws.bits();
+        self.rng.bits();
         Ok(())
     }
 
@@ -244,15 +244,15 @@ impl DryRun {
         // time.
         let may_hide_change =
             spec.space == Space::Groups && !engine.record_consumer_seen(&op, self.at.now_ms);
-        let mut draws = self.draws.clone();
-        let at = OpEnv { seed: draws.bits(), ..self.at };
+        let mut rng = self.rng.clone();
+        let at = OpEnv { seed: rng.bits(), ..self.at };
         // The entry will require this version if an operation depends on it.
         let version = std::mem::replace(&mut engine.version, self.engine_version);
         let progress = engine.store.speculation_progress();
         let reply_start = w.position();
-        engine.room.verdict = verdict;
+        engine.admission.verdict = verdict;
         let applied = engine.apply(&op, &at, w);
-        engine.room.verdict = AdmissionDecision::Open;
+        engine.admission.verdict = AdmissionDecision::Open;
         engine.version = version;
         let effects = applied?;
         self.admission.after_write(engine, w.since(reply_start));
@@ -265,7 +265,7 @@ impl DryRun {
         let may_change = spec.changes != ChangedKeys::Named || may_hide_change;
         // Forks are rejected during speculative execution, so they must not be logged.
         if changed || may_change && !forks(op.command) {
-            self.draws = draws;
+            self.rng = rng;
         } else {
             self.ops.truncate(start);
             // Replay will not see this operation, though it may have re-encoded a value.
@@ -332,7 +332,7 @@ impl Engine {
         if self.store.is_speculating() {
             // Execution may have been interrupted at any point.
             self.abort_operation();
-            self.receipts.discard();
+            self.dedup.discard();
         }
         let undone = self.store.undo_speculation();
         self.set_speculation_may_exceed(false);
@@ -345,15 +345,15 @@ impl Engine {
     /// Suppresses notifications for speculative changes.
     fn enter_speculation(&mut self) {
         self.set_muted(true);
-        self.room.reset_headroom();
+        self.admission.reset_headroom();
     }
 
     fn leave_speculation(&mut self) {
         self.set_muted(false);
         // The next entry numbers its operations from zero.
         self.number = 0;
-        self.room.reset_headroom();
-        self.room.verdict = AdmissionDecision::Open;
+        self.admission.reset_headroom();
+        self.admission.verdict = AdmissionDecision::Open;
     }
 }
 

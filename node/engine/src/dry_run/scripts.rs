@@ -87,18 +87,18 @@ const NO_SCRIPT: WireError = WireError::Static("NOSCRIPT No matching script. Ple
 /// A Lua state with the scripts and functions of one hidden database.
 pub(super) struct Interpreter {
     pub(super) machine: LuaVm,
-    pub(super) kept: Registry,
+    pub(super) registry: Registry,
     functions: Functions,
 }
 
 impl Interpreter {
     pub(super) fn new(machine: LuaVm, db: Db) -> Interpreter {
-        Interpreter { machine, kept: Registry::new(db), functions: Functions::default() }
+        Interpreter { machine, registry: Registry::new(db), functions: Functions::default() }
     }
 
     /// Invalidates the script and function caches.
     pub(super) fn invalidate(&mut self) {
-        self.kept.invalidate();
+        self.registry.invalidate();
         self.functions = Functions::default();
     }
 
@@ -111,12 +111,12 @@ impl Interpreter {
     pub(super) fn execute(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         asks: &ScriptRequest<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Fatal> {
         let start = out.len();
-        match self.answer(stage, rehearsal, asks, out) {
+        match self.answer(stage, dry_run, asks, out) {
             Ok(()) => Ok(()),
             Err(ScriptCommandError::Reply(error)) => {
                 out.truncate(start);
@@ -130,20 +130,20 @@ impl Interpreter {
     fn answer(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         asks: &ScriptRequest<'_>,
         out: &mut Vec<u8>,
     ) -> Outcome {
         use CommandId as Id;
-        self.kept.ensure_loaded(stage);
+        self.registry.ensure_loaded(stage);
         let argv = asks.argv;
         match asks.spec.id {
-            Id::Eval | Id::EvalRo => self.eval(stage, rehearsal, asks, out),
-            Id::EvalSha | Id::EvalShaRo => self.eval_sha(stage, rehearsal, asks, out),
+            Id::Eval | Id::EvalRo => self.eval(stage, dry_run, asks, out),
+            Id::EvalSha | Id::EvalShaRo => self.eval_sha(stage, dry_run, asks, out),
             Id::ScriptLoad => {
                 let script = Script::new(&argv[2]);
                 self.machine.compile(&script)?;
-                self.kept.load(stage, rehearsal, &script)?;
+                self.registry.load(stage, dry_run, &script)?;
                 Writer::new(out, asks.proto).bulk(script.sha.as_bytes());
                 Ok(())
             }
@@ -151,7 +151,7 @@ impl Interpreter {
                 let mut w = Writer::new(out, asks.proto);
                 w.array(argv.len() - 2);
                 for name in argv.iter().skip(2) {
-                    let exists = Sha::parse(name).is_some_and(|sha| self.kept.has(&sha));
+                    let exists = Sha::parse(name).is_some_and(|sha| self.registry.has(&sha));
                     w.int(exists.into());
                 }
                 Ok(())
@@ -161,57 +161,57 @@ impl Interpreter {
                     let text = "ERR SCRIPT FLUSH only support SYNC|ASYNC option";
                     return Err(WireError::Static(text).into());
                 }
-                self.kept.flush(stage, rehearsal)?;
+                self.registry.flush(stage, dry_run)?;
                 // Functions are recompiled on their next call.
                 self.machine.reset();
                 Writer::new(out, asks.proto).ok();
                 Ok(())
             }
-            _ => self.function_command(stage, rehearsal, asks, out),
+            _ => self.function_command(stage, dry_run, asks, out),
         }
     }
 
     fn eval(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         asks: &ScriptRequest<'_>,
         out: &mut Vec<u8>,
     ) -> Outcome {
         let (keys, args) = keys_and_args(asks.argv)?;
         let script = Script::new(&asks.argv[1]);
-        if !self.kept.use_evaluated(&script.sha) {
+        if !self.registry.use_evaluated(&script.sha) {
             self.machine.compile(&script)?;
-            self.kept.cache_eval_script(stage, rehearsal, &script)?;
+            self.registry.cache_eval_script(stage, dry_run, &script)?;
         }
-        self.run(stage, rehearsal, asks, (&script, keys, args), out)
+        self.run(stage, dry_run, asks, (&script, keys, args), out)
     }
 
     fn eval_sha(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         asks: &ScriptRequest<'_>,
         out: &mut Vec<u8>,
     ) -> Outcome {
         let sha = Sha::parse(&asks.argv[1]).ok_or(NO_SCRIPT)?;
         let (keys, args) = keys_and_args(asks.argv)?;
-        let body: Arc<[u8]> = self.kept.body(stage, &sha).ok_or(NO_SCRIPT)?;
+        let body: Arc<[u8]> = self.registry.body(stage, &sha).ok_or(NO_SCRIPT)?;
         let script = Script { sha, body: &body };
-        self.run(stage, rehearsal, asks, (&script, keys, args), out)
+        self.run(stage, dry_run, asks, (&script, keys, args), out)
     }
 
     fn run(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         asks: &ScriptRequest<'_>,
         (script, keys, args): (&Script<'_>, Argv<'_>, Argv<'_>),
         out: &mut Vec<u8>,
     ) -> Outcome {
         let is_read = matches!(asks.spec.id, CommandId::EvalRo | CommandId::EvalShaRo);
-        let rights = rights(stage, rehearsal, script.flags()?, is_read, asks)?;
-        let mut host = ScriptHost::new(stage, rehearsal, asks.db, rights, asks.user);
+        let rights = rights(stage, dry_run, script.flags()?, is_read, asks)?;
+        let mut host = ScriptHost::new(stage, dry_run, asks.db, rights, asks.user);
         host.set_read_hook(asks.note_read);
         self.machine.run(&mut host, script, keys, args, asks.proto, out);
         host.fatal.map_or(Ok(()), |fatal| Err(fatal.into()))
@@ -221,7 +221,7 @@ impl Interpreter {
 /// Derives a script's or function's permissions from its flags.
 fn rights(
     stage: &mut dyn ScriptEnv,
-    rehearsal: &mut DryRun,
+    dry_run: &mut DryRun,
     flags: Flags,
     is_read: bool,
     asks: &ScriptRequest<'_>,
@@ -234,9 +234,9 @@ fn rights(
     if writes
         && flags.declared
         && !flags.allow_oom
-        && let Some(refusal) = rehearsal.admit_script(stage, asks.db)?
+        && let Some(rejection) = dry_run.admit_script(stage, asks.db)?
     {
-        return Err(refusal.into());
+        return Err(rejection.into());
     }
     let ScriptRequest { databases, engine_version, .. } = *asks;
     Ok(ScriptPermissions { writes, is_admitted: flags.declared, databases, engine_version })

@@ -129,19 +129,19 @@ impl AbortedOp {
 impl Engine {
     /// Marks an upcoming operation as aborted by the entry `logged_at`. No epoch may end between
     /// the two, because the pool does not record skipped operations.
-    pub fn register_abort(&mut self, void: AbortedOp, logged_at: LogIndex) {
-        self.voids.push((void, logged_at));
+    pub fn register_abort(&mut self, aborted: AbortedOp, logged_at: LogIndex) {
+        self.aborted_ops.push((aborted, logged_at));
     }
 
     /// Whether the operation at `at` is known to be aborted.
     #[must_use]
     pub fn is_aborted(&self, at: OpPosition) -> bool {
-        self.voids.iter().any(|(void, _)| void.at == at)
+        self.aborted_ops.iter().any(|(aborted, _)| aborted.at == at)
     }
 
     /// Whether the entry recording a known abort has yet to be applied.
     #[must_use]
     pub fn has_pending_abort(&self) -> bool {
-        self.voids.iter().any(|(_, logged_at)| *logged_at > self.store.applied().1)
+        self.aborted_ops.iter().any(|(_, logged_at)| *logged_at > self.store.applied().1)
     }
 }

@@ -15,18 +15,18 @@ impl Engine {
     /// execution ends.
     #[inline]
     pub fn set_evicts_after(&mut self, evicts_behind: bool) {
-        self.room.evicts_behind = evicts_behind;
+        self.admission.evicts_behind = evicts_behind;
     }
 
     /// Sets whether the current speculative execution may use the space reserved for committed
     /// operations.
     pub fn set_speculation_may_exceed(&mut self, may_exceed: bool) {
-        self.room.trial_may_exceed = may_exceed;
+        self.admission.speculation_may_exceed = may_exceed;
     }
 
     /// Whether speculative execution may use the space reserved for committed operations.
     pub fn speculation_may_exceed(&self) -> bool {
-        self.room.trial_may_exceed
+        self.admission.speculation_may_exceed
     }
 
     /// Returns the error that rejects a write, or None if it is admitted.
@@ -35,9 +35,9 @@ impl Engine {
         if !self.store.supports(Rule::WriteAdmission) {
             return Ok(None);
         }
-        self.room.ahead_bytes =
-            self.room.ahead_bytes.saturating_sub(AdmissionState::UNRESERVED_BYTES);
-        match &self.room.verdict {
+        self.admission.ahead_bytes =
+            self.admission.ahead_bytes.saturating_sub(AdmissionState::UNRESERVED_BYTES);
+        match &self.admission.verdict {
             AdmissionDecision::Open => {
                 // The operation's large arguments are already stored.
                 let own_bytes = if op.has_staged() { self.staged_bytes(op) } else { 0 };
@@ -47,7 +47,7 @@ impl Engine {
                 )
             }
             AdmissionDecision::Admitted => Ok(None),
-            AdmissionDecision::Refused(refusal) => Ok(Some(refusal.clone())),
+            AdmissionDecision::Refused(rejection) => Ok(Some(rejection.clone())),
         }
     }
 
@@ -56,7 +56,7 @@ impl Engine {
         if !self.store.supports(Rule::WriteAdmission) {
             return;
         }
-        self.room.verdict = AdmissionDecision::Admitted;
+        self.admission.verdict = AdmissionDecision::Admitted;
         if is_admitted(op) {
             return;
         }
@@ -66,9 +66,9 @@ impl Engine {
             if adds == ChargedLimits::default() || std::mem::replace(&mut last, adds) == adds {
                 continue;
             }
-            self.room.verdict = match self.check_memory_limits(adds, 0) {
+            self.admission.verdict = match self.check_memory_limits(adds, 0) {
                 Ok(None) => continue,
-                Ok(Some(refusal)) => AdmissionDecision::Refused(refusal),
+                Ok(Some(rejection)) => AdmissionDecision::Refused(rejection),
                 // The operation will hit the same corruption and report it.
                 Err(_) => AdmissionDecision::Open,
             };
@@ -98,7 +98,7 @@ impl Engine {
             MemoryGauge { held_bytes: shard.held_bytes.saturating_sub(own_bytes), ..*shard }
                 .is_full()
         };
-        Ok(self.room.gauge_if_near(&self.store).filter(is_full).map(|shard| shard.oom_error()))
+        Ok(self.admission.gauge_if_near(&self.store).filter(is_full).map(|shard| shard.oom_error()))
     }
 
     /// Returns the total size of the operation's staged arguments.

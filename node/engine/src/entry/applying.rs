@@ -111,8 +111,8 @@ impl EntryApplier {
         w: &mut Writer<'_>,
         parts: Option<ReplyParts<'_>>,
     ) -> Result<Effects, ApplyError> {
-        if let Some(void) = AbortedOp::of(op).filter(|void| !engine.is_aborted(void.at)) {
-            return Err(ApplyError::Executed(void));
+        if let Some(aborted) = AbortedOp::of(op).filter(|aborted| !engine.is_aborted(aborted.at)) {
+            return Err(ApplyError::Executed(aborted));
         }
         engine.begin_entry(self.engine_version);
         engine.set_evicts_after(self.evicts_behind);
@@ -160,19 +160,19 @@ impl EntryApplier {
     /// Returns the next operation's error reply if it is aborted.
     #[inline]
     pub fn abort_error(&self, engine: &Engine, op: &OpRef<'_>) -> Option<WireError> {
-        if engine.voids.is_empty() {
+        if engine.aborted_ops.is_empty() {
             return None;
         }
-        let own = engine.voids.iter().find(|(void, _)| void.at == self.position);
+        let own = engine.aborted_ops.iter().find(|(aborted, _)| aborted.at == self.position);
         let spoiled =
             || self.cascading_abort_error(engine).filter(|_| op.command == CommandId::InternalExec);
-        own.map(|(void, _)| void.cause.reply()).or_else(spoiled)
+        own.map(|(aborted, _)| aborted.cause.reply()).or_else(spoiled)
     }
 
     /// Returns the error for the next script if its dry run saw an aborted operation's writes.
     #[inline]
     pub fn cascading_abort_error(&self, engine: &Engine) -> Option<WireError> {
-        engine.voids.iter().any(|(void, _)| void.cascades_to(self.position)).then_some(WireError::Static(
+        engine.aborted_ops.iter().any(|(aborted, _)| aborted.cascades_to(self.position)).then_some(WireError::Static(
             "TRYAGAIN a command before this one failed inside the server, and nothing of this one was done",
         ))
     }
@@ -229,10 +229,10 @@ impl fmt::Display for ApplyError {
                 f,
                 "it asks for engine version {needed}, this build has {ENGINE_VERSION}: start a newer cairn"
             ),
-            ApplyError::Damaged(damage) => damage.fmt(f),
+            ApplyError::Damaged(corruption) => corruption.fmt(f),
             ApplyError::Failed(fatal) => fatal.fmt(f),
-            ApplyError::Executed(void) => {
-                write!(f, "it declares {} void, which was executed here", void.at)
+            ApplyError::Executed(aborted) => {
+                write!(f, "it declares {} void, which was executed here", aborted.at)
             }
         }
     }

@@ -51,7 +51,7 @@ impl Engine {
             CommandId::DbBranch | CommandId::DbForget => check_exists(&self.store.view(), db),
             _ => match check_writable(&self.store.view(), db)? {
                 None => MemoryGauge::check_growth(&self.store, op),
-                refusal => Ok(refusal),
+                rejection => Ok(rejection),
             },
         }
     }
@@ -111,15 +111,15 @@ impl Engine {
 
     /// Whether a due database may lose its rules when it expires, unless it is a home.
     pub fn may_lose_rules(&self, db: Db) -> bool {
-        let is_mortal = |rules: cairn_store::Rules| rules.ttl_ms > 0 && rules.limit_bytes == 0;
+        let has_ttl = |rules: cairn_store::Rules| rules.ttl_ms > 0 && rules.limit_bytes == 0;
         self.store.supports(Rule::KeepDatabaseRules)
             && db.member() == 0
-            && self.store.view().db_info(db).ok().flatten().is_some_and(|it| is_mortal(it.rules))
+            && self.store.view().db_info(db).ok().flatten().is_some_and(|it| has_ttl(it.rules))
     }
 
-    /// Returns up to `most` databases that are due for maintenance at `now_ms`.
-    pub fn due_databases(&self, now_ms: u64, most: usize) -> Vec<Db> {
+    /// Returns up to `max` databases that are due for maintenance at `now_ms`.
+    pub fn due_databases(&self, now_ms: u64, max: usize) -> Vec<Db> {
         // The scrubber reports any corruption.
-        self.store.view().due_databases(now_ms, most).unwrap_or_default()
+        self.store.view().due_databases(now_ms, max).unwrap_or_default()
     }
 }

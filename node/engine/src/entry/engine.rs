@@ -45,7 +45,7 @@ pub struct Engine {
     pub(crate) no_watches: Arc<Watches>,
     pub(crate) is_deaf: bool,
     limits: Limits,
-    pub(crate) room: AdmissionState,
+    pub(crate) admission: AdmissionState,
     /// The version in the current entry's header. [`Engine::effective_version`] returns the effective version.
     pub(crate) version: u16,
     /// Index of the next operation within its entry.
@@ -64,8 +64,8 @@ pub struct Engine {
     pub(crate) crowded: BTreeSet<Db>,
     /// Aborted operations, each with the entry that aborted it. Retained until an epoch includes
     /// that entry.
-    pub(crate) voids: Vec<(AbortedOp, LogIndex)>,
-    pub(crate) receipts: DedupRecords,
+    pub(crate) aborted_ops: Vec<(AbortedOp, LogIndex)>,
+    pub(crate) dedup: DedupRecords,
     /// Reply buffer for exactly-once operations.
     pub(crate) reply: Vec<u8>,
 }
@@ -110,7 +110,7 @@ impl Engine {
             no_watches: Arc::default(),
             is_deaf: false,
             limits,
-            room: AdmissionState::default(),
+            admission: AdmissionState::default(),
             version: ENGINE_VERSION_BASE,
             number: 0,
             denied: BTreeSet::new(),
@@ -119,8 +119,8 @@ impl Engine {
             puts: None,
             derived: AllDerived::default(),
             crowded: BTreeSet::new(),
-            voids: Vec::new(),
-            receipts: DedupRecords::default(),
+            aborted_ops: Vec::new(),
+            dedup: DedupRecords::default(),
             reply: Vec::new(),
         }
     }
@@ -134,7 +134,7 @@ impl Engine {
     /// its content.
     pub fn store_mut(&mut self) -> &mut Store {
         // The caller may change the memory limit.
-        self.room.reset_headroom();
+        self.admission.reset_headroom();
         &mut self.store
     }
 
@@ -155,7 +155,7 @@ impl Engine {
         self.watches.events.begin_operation(&store, Db(0));
         self.watches.touch_all_databases();
         let old = std::mem::replace(&mut self.store, store);
-        self.voids.clear();
+        self.aborted_ops.clear();
         self.reset_entry_state();
         self.reload_from_store();
         old
@@ -164,8 +164,8 @@ impl Engine {
     /// Reloads all in-memory state derived from the store.
     pub(crate) fn reload_from_store(&mut self) {
         self.limits = Limits::of(&self.store.view());
-        self.room.reset_headroom();
-        self.receipts.discard();
+        self.admission.reset_headroom();
+        self.dedup.discard();
         self.invalidate_tenant_sizes();
         self.reload_units();
         self.reload_indexes();
@@ -274,8 +274,9 @@ impl Engine {
         run: impl FnOnce(&mut Engine) -> Result<Effects, Fatal>,
     ) -> Result<Effects, Fatal> {
         self.store.begin_entry();
-        self.store
-            .set_applying_committed(!self.store.is_speculating() || self.room.trial_may_exceed);
+        self.store.set_applying_committed(
+            !self.store.is_speculating() || self.admission.speculation_may_exceed,
+        );
         let applied = catch_panic(|| run(self)).unwrap_or_else(|source| {
             self.abort_operation();
             Err(Fatal { command: command.spec().name, source })
@@ -377,14 +378,14 @@ impl Engine {
         let fatal = |source| Fatal { command: spec.name, source };
         let (db, now_ms) = (Db(op.db), at.now_ms.max(self.store.clock_ms()));
         let may_have_block = self.store.view().may_have_block(db);
-        let mut refusal = self.check_cross_shard(spec, db, argv);
-        if may_have_block && refusal.is_none() {
-            refusal = self.before_write(op).map_err(fatal)?;
+        let mut rejection = self.check_cross_shard(spec, db, argv);
+        if may_have_block && rejection.is_none() {
+            rejection = self.before_write(op).map_err(fatal)?;
         }
-        if refusal.is_none() {
-            refusal = self.admit(op).map_err(fatal)?;
+        if rejection.is_none() {
+            rejection = self.admit(op).map_err(fatal)?;
         }
-        let is_executed = !is_elsewhere && refusal.is_none() && !is_denied;
+        let is_executed = !is_elsewhere && rejection.is_none() && !is_denied;
         let (start, evicts) = (w.position(), self.evicts());
         let has_unit = !may_have_block || self.owns(db, b"");
         let tenant = db
@@ -397,8 +398,8 @@ impl Engine {
         cx.staged = (op.has_staged() && spec.space.adopts_values()).then_some(*op);
         let outcome = if is_elsewhere {
             drop_stages(&mut cx, op).and(Err(WireError::Elsewhere.into()))
-        } else if let Some(refusal) = refusal {
-            drop_stages(&mut cx, op).and(Err(refusal.into()))
+        } else if let Some(rejection) = rejection {
+            drop_stages(&mut cx, op).and(Err(rejection.into()))
         } else if is_denied {
             drop_stages(&mut cx, op).and(Err(oom_error(&cx.store, evicts).into()))
         } else if op.has_staged() {
@@ -451,7 +452,7 @@ impl Engine {
             command,
             named: None,
             limits: &mut self.limits,
-            room: &mut self.room,
+            admission: &mut self.admission,
             denied: &mut self.denied,
             version,
             entry_version: self.version,
@@ -499,7 +500,7 @@ impl Engine {
     pub(crate) fn reset_entry_state(&mut self) {
         self.number = 0;
         self.version = ENGINE_VERSION_BASE;
-        self.room.evicts_behind = false;
+        self.admission.evicts_behind = false;
         self.denied.clear();
     }
 
@@ -507,7 +508,7 @@ impl Engine {
     pub fn finish_entry(&mut self, term: Term, index: LogIndex, now_ms: u64) {
         self.reset_entry_state();
         let sealed = self.store.sealed_applied().1;
-        self.voids.retain(|(_, logged_at)| *logged_at > sealed);
+        self.aborted_ops.retain(|(_, logged_at)| *logged_at > sealed);
         let clock_ms = self.store.clock_ms().max(now_ms);
         self.store.set_applied(term, index, clock_ms);
         self.store.end_entry();
@@ -529,9 +530,9 @@ impl Engine {
 /// Returns an OOM error that names the cause: storage, snapshots or data. The text may differ
 /// between replicas; the effect does not.
 fn oom_error(store: &Store, evicts: bool) -> WireError {
-    if let Some(refusal) = store.storage_full_error() {
+    if let Some(rejection) = store.storage_full_error() {
         return WireError::Custom(format!(
-            "OOM {refusal}; free space there, and writes are taken again within a second"
+            "OOM {rejection}; free space there, and writes are taken again within a second"
         ));
     }
     if !store.is_filled_by_snapshots() {

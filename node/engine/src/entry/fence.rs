@@ -78,7 +78,7 @@ impl Engine {
             _ => self.store_writer().put_record(&key, SYSTEM_RECORD_META, &fence.to_bytes()),
         };
         stored.map_err(|source| Fatal { command: op.command.spec().name, source })?;
-        self.room.reset_headroom();
+        self.admission.reset_headroom();
         w.ok();
         Ok(effects)
     }

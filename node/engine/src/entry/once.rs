@@ -111,10 +111,10 @@ impl Engine {
         (w, parts): (&mut Writer<'_>, Option<ReplyParts<'_>>),
         execute: impl FnOnce(&mut Engine, &mut Writer<'_>) -> Result<Effects, Fatal>,
     ) -> Result<Effects, Fatal> {
-        if !self.receipts.is_open_for(&once) {
-            self.with_dedup_records(|receipts, writer| receipts.open(writer, &once))?;
+        if !self.dedup.is_open_for(&once) {
+            self.with_dedup_records(|dedup, writer| dedup.open(writer, &once))?;
         }
-        if let Some(rejection) = self.receipts.rejection(&once, at.now_ms) {
+        if let Some(rejection) = self.dedup.rejection(&once, at.now_ms) {
             match rejection {
                 DedupRejection::Seen(SavedOutcome::Reply(proto, reply)) if proto == once.proto => {
                     write_reply(reply, w, parts)
@@ -152,17 +152,17 @@ impl Engine {
         };
         if once.kind == SenderKind::Node || !(may_be_transient && is_retryable(outcome)) {
             // A transaction that imports other dedup records closes this one.
-            if !self.receipts.is_open_for(&once) {
-                self.with_dedup_records(|receipts, writer| receipts.open(writer, &once))?;
+            if !self.dedup.is_open_for(&once) {
+                self.with_dedup_records(|dedup, writer| dedup.open(writer, &once))?;
             }
             let outcome = match once.kind {
                 SenderKind::Client => {
-                    self.receipts.apply_tenant_quota(&self.store, (&once, database_of(op)), outcome)
+                    self.dedup.apply_tenant_quota(&self.store, (&once, database_of(op)), outcome)
                 }
                 SenderKind::Node => outcome,
             };
             // If the write was denied, its dedup record may not fit either.
-            self.receipts.add(&self.store, &once, outcome, !is_denied);
+            self.dedup.add(&self.store, &once, outcome, !is_denied);
         }
         // Only the leader collects replies, so their size must not affect what is saved.
         if is_read && !is_refused && w.position() >= REPLY_BYTES {
@@ -198,7 +198,7 @@ impl Engine {
             && !matches!(spec.effort, Effort::Count | Effort::Paths);
         let bytes = if is_bounded { self.bytes_of_keys(op) } else { 0 };
         match (1..=READ_BYTES_MAX).contains(&bytes)
-            && self.receipts.has_capacity(&self.store, once, bytes)
+            && self.dedup.has_capacity(&self.store, once, bytes)
         {
             true => self.read(spec, db, argv, at, w),
             false => Ok(effects),
@@ -210,8 +210,8 @@ impl Engine {
     /// # Errors
     /// The store is corrupt.
     pub fn is_first_attempt(&self, once: &DedupId, at: &OpEnv) -> Result<bool, Fatal> {
-        if self.receipts.is_open_for(once) {
-            return Ok(self.receipts.rejection(once, at.now_ms).is_none());
+        if self.dedup.is_open_for(once) {
+            return Ok(self.dedup.rejection(once, at.now_ms).is_none());
         }
         let mut stored = DedupRecords::default();
         stored.read(&self.store, once).map_err(|source| Fatal { command: "_receipts", source })?;
@@ -221,7 +221,7 @@ impl Engine {
     /// Flushes the open dedup record. Required before an entry ends.
     #[inline]
     pub(crate) fn flush_dedup_record(&mut self) -> Result<(), Fatal> {
-        if self.receipts.is_open() { self.with_dedup_records(DedupRecords::flush) } else { Ok(()) }
+        if self.dedup.is_open() { self.with_dedup_records(DedupRecords::flush) } else { Ok(()) }
     }
 
     /// Updates dedup records between operations.
@@ -231,7 +231,7 @@ impl Engine {
     ) -> Result<(), Fatal> {
         let changed = self.run_as_committed(CommandId::InternalReceipts, |engine| {
             let mut writer = StoreWriter::new(&mut engine.store, &mut engine.derived);
-            let changed = change(&mut engine.receipts, &mut writer).map(|()| Effects::default());
+            let changed = change(&mut engine.dedup, &mut writer).map(|()| Effects::default());
             changed.map_err(|source| Fatal { command: "_receipts", source })
         });
         changed.map(drop)
@@ -263,13 +263,12 @@ impl Engine {
     ) -> Result<Effects, StoreError> {
         let writer = &mut StoreWriter::new(&mut self.store, &mut self.derived);
         match (&argv[1], &argv[2], argv.get(3)) {
-            (b"merge", name, Some(value)) => self.receipts.merge(writer, name, value)?,
+            (b"merge", name, Some(value)) => self.dedup.merge(writer, name, value)?,
             (b"forget", [kind @ (0 | 1), closed, before_us @ ..], _) => {
                 let (kind, senders) = (SenderKind::ALL[usize::from(*kind)], argv.iter().skip(3));
                 let senders = senders.flat_map(<[u8; 8]>::try_from).map(u64::from_le_bytes);
-                self.receipts.purge(writer, (kind, time_of(before_us)), senders)?;
-                self.receipts
-                    .move_horizon(writer, kind, |it| it.closed = Closed::decode(*closed))?;
+                self.dedup.purge(writer, (kind, time_of(before_us)), senders)?;
+                self.dedup.move_horizon(writer, kind, |it| it.closed = Closed::decode(*closed))?;
             }
             _ => {
                 w.error(&WireError::Syntax);
@@ -287,7 +286,7 @@ impl Engine {
             self.store.clock_ms().saturating_sub(IN_FLIGHT_SLACK_MS).saturating_mul(1000);
         let writer = &mut StoreWriter::new(&mut self.store, &mut self.derived);
         SenderKind::ALL.into_iter().try_for_each(|kind| {
-            self.receipts
+            self.dedup
                 .move_horizon(writer, kind, |it| it.forgotten_us = it.forgotten_us.min(latest_us))
         })
     }

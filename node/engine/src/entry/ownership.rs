@@ -193,7 +193,7 @@ impl Engine {
 
     /// Ends a transaction.
     pub fn end_exec(&mut self) {
-        self.room.verdict = AdmissionDecision::Open;
+        self.admission.verdict = AdmissionDecision::Open;
         if self.puts.take().is_some() && !self.is_deaf {
             std::mem::swap(&mut self.watches, &mut self.no_watches);
         }
@@ -213,7 +213,7 @@ impl Engine {
         if matches!(change, UnitsChange::Hold | UnitsChange::Release) {
             match self.hold(change == UnitsChange::Hold, op.fence().is_some())? {
                 Ok(has_changed) => w.int(has_changed.into()),
-                Err(refusal) => w.error(&refusal),
+                Err(rejection) => w.error(&rejection),
             }
             return Ok(Effects::default());
         }
@@ -303,7 +303,7 @@ impl Engine {
         store.put_record(&key, SYSTEM_RECORD_META, &units.encode())?;
         store.mark_sharded();
         self.units = Arc::new(units);
-        self.room.reset_headroom();
+        self.admission.reset_headroom();
         Ok(())
     }
 

@@ -93,8 +93,8 @@ impl Engine {
             w.error(&WireError::Elsewhere);
             return Ok(Effects { elsewhere: 1, ..Effects::default() });
         }
-        if let Some(refusal) = self.check_cross_shard(spec, db, argv) {
-            w.error(&refusal);
+        if let Some(rejection) = self.check_cross_shard(spec, db, argv) {
+            w.error(&rejection);
             return Ok(Effects::default());
         }
         let cx = ReadContext {
@@ -108,7 +108,7 @@ impl Engine {
             hold,
             touch,
             running: Some(&self.running),
-            lent: None,
+            zero_copy: None,
             effects: Effects::default(),
         };
         let (effects, _) = execute(cx, spec, argv, w)?;
@@ -202,7 +202,7 @@ fn execute(
         answered
     });
     if let Err(failure) = answered.unwrap_or_else(|panic| Err(panic.into())) {
-        cx.lent = None;
+        cx.zero_copy = None;
         w.truncate_to(start);
         if matches!(failure, Failure::Deferred) {
             // Hits and misses are counted when the read is retried.
@@ -212,7 +212,7 @@ fn execute(
         cx.effects.elsewhere = u32::from(error.is_elsewhere());
         w.error(&error);
     }
-    Ok((cx.effects, cx.lent))
+    Ok((cx.effects, cx.zero_copy))
 }
 
 /// Runs a tenant's read under the lock, deferring it once it exceeds a work budget, regardless of
@@ -231,7 +231,7 @@ fn read_bounded(
 #[inline(never)]
 fn enter(cx: &mut ReadContext<'_>, spec: &Spec) -> Result<(), Failure> {
     cx.view = cx.view.with_cached_db(cx.db);
-    rules::before_read(cx, spec)?.map_or(Ok(()), |refusal| Err(refusal.into()))
+    rules::before_read(cx, spec)?.map_or(Ok(()), |rejection| Err(rejection.into()))
 }
 
 /// Converts a read's failure into an error reply, unless it is fatal.

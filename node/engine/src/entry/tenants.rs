@@ -27,7 +27,7 @@ impl Engine {
         &mut self,
         op: &OpRef<'_>,
     ) -> Result<UsageBefore, StoreError> {
-        self.room.reserved_bytes = 0;
+        self.admission.reserved_bytes = 0;
         let (view, db) = (self.store.view().with_cached_db(Db(op.db).family()), Db(op.db));
         Ok(UsageBefore {
             has_history: view.history(db)?.bytes_max > 0,
@@ -45,7 +45,7 @@ impl Engine {
         now_ms: u64,
     ) -> Result<(), StoreError> {
         let (db, space) = (Db(op.db).family(), op.command.spec().space);
-        self.room.tenants.get_mut().note_resized(db);
+        self.admission.tenants.get_mut().note_resized(db);
         let may_fork = matches!(space, Space::Family | Space::Merged);
         if !before.has_history && !may_fork {
             return Ok(());
@@ -63,7 +63,7 @@ impl Engine {
         }
         if effects.changed > 0 || live_bytes != before.live_bytes || space == Space::Indexed {
             // Written bytes that did not grow the family must have replaced other bytes.
-            let written_bytes = before.sent_bytes.max(self.room.reserved_bytes);
+            let written_bytes = before.sent_bytes.max(self.admission.reserved_bytes);
             let bytes = before.live_bytes.saturating_add(written_bytes).saturating_sub(live_bytes);
             // A migrated family arrives with its measured history size.
             let bytes = if self.puts.is_some() { 0 } else { bytes.min(history.bytes_max) };
@@ -76,17 +76,17 @@ impl Engine {
         if history.unmeasured_bytes() == 0 {
             return Ok(());
         }
-        self.room.tenants.get_mut().unweighed.insert(db);
+        self.admission.tenants.get_mut().unweighed.insert(db);
         self.store.set_due_if_earlier(db, now_ms + MEASURE_WITHIN_MS)
     }
 
     /// Returns the tenants whose history has changed since the last call.
     pub fn take_unmeasured(&self) -> BTreeSet<Db> {
-        std::mem::take(&mut self.room.tenants.lock().unweighed)
+        std::mem::take(&mut self.admission.tenants.lock().unweighed)
     }
 
     /// Invalidates cached tenant sizes. Call when any tenant may have changed.
     pub(super) fn invalidate_tenant_sizes(&mut self) {
-        self.room.tenants.get_mut().resized = None;
+        self.admission.tenants.get_mut().resized = None;
     }
 }

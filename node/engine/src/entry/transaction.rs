@@ -27,11 +27,11 @@ pub(crate) fn encode_script_writes(
     out: &mut Vec<u8>,
     body: &[u8],
     is_admitted: bool,
-    told: Option<SavedOutcome<'_>>,
+    outcome: Option<SavedOutcome<'_>>,
 ) {
-    let (form, reply) = told.map(SavedOutcome::encode).unwrap_or_default();
+    let (form, reply) = outcome.map(SavedOutcome::encode).unwrap_or_default();
     let words = [&b"_exec"[..], body, if is_admitted { ADMITTED } else { b"" }, &[form], reply];
-    let count = if told.is_some() { words.len() } else { 2 + usize::from(is_admitted) };
+    let count = if outcome.is_some() { words.len() } else { 2 + usize::from(is_admitted) };
     encode_op(out, CommandId::InternalExec, 0, Argv::from(&words[..count]));
 }
 
@@ -46,7 +46,7 @@ pub struct Transaction<'a> {
     ops: Ops<'a>,
     at: OpEnv,
     left: usize,
-    draws: SeededRng,
+    rng: SeededRng,
 }
 
 impl<'a> Transaction<'a> {
@@ -68,7 +68,7 @@ impl<'a> Transaction<'a> {
             }
             left += 1;
         }
-        Ok(Transaction { ops, at: *at, left, draws: SeededRng::new(at.seed) })
+        Ok(Transaction { ops, at: *at, left, rng: SeededRng::new(at.seed) })
     }
 }
 
@@ -79,7 +79,7 @@ impl<'a> Iterator for Transaction<'a> {
         // Validated on construction.
         let op = self.ops.next()?.ok()?;
         self.left -= 1;
-        Some((op, OpEnv { seed: self.draws.bits(), ..self.at }))
+        Some((op, OpEnv { seed: self.rng.bits(), ..self.at }))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {

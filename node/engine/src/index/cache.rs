@@ -61,28 +61,28 @@ impl IndexCache {
         self.classic.get(usize::try_from(db.0).ok()?)
     }
 
-    /// Calls `look` with a database's indexes, loading them on a miss.
-    pub(crate) fn with<T>(&self, view: &View<'_>, db: Db, look: impl FnOnce(&IndexSet) -> T) -> T {
+    /// Calls `visit` with a database's indexes, loading them on a miss.
+    pub(crate) fn with<T>(&self, view: &View<'_>, db: Db, visit: impl FnOnce(&IndexSet) -> T) -> T {
         if let Some(cell) = self.cell(db) {
-            return look(cell.get_or_init(|| IndexSet::read(view, db)));
+            return visit(cell.get_or_init(|| IndexSet::read(view, db)));
         }
         // The derived bytes total excludes snapshots and merge bases.
         let has_none = db.member() < Db::CLASSIC && view.totals().derived_bytes == 0;
         if has_none || !db.is_in_table() || view.is_empty(db.derived()) {
-            return look(&IndexSet::default());
+            return visit(&IndexSet::default());
         }
         let mut others = self.others.lock();
         match others.sets.get(&db) {
-            Some(set) => look(set),
-            None => look(others.put(db, IndexSet::read(view, db))),
+            Some(set) => visit(set),
+            None => visit(others.put(db, IndexSet::read(view, db))),
         }
     }
 
-    /// Calls `look` with a database's indexes only if they are cached.
-    pub(crate) fn peek<T>(&self, db: Db, look: impl FnOnce(&IndexSet) -> T) -> Option<T> {
+    /// Calls `visit` with a database's indexes only if they are cached.
+    pub(crate) fn peek<T>(&self, db: Db, visit: impl FnOnce(&IndexSet) -> T) -> Option<T> {
         match self.cell(db) {
-            Some(cell) => cell.get().map(look),
-            None => self.others.lock().sets.get(&db).map(look),
+            Some(cell) => cell.get().map(visit),
+            None => self.others.lock().sets.get(&db).map(visit),
         }
     }
 

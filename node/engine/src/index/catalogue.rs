@@ -95,12 +95,12 @@ pub(crate) fn definition(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<Vec<u8
 /// The index is missing or unreadable.
 pub(crate) fn find<'a>(view: &View<'a>, db: Db, name: &[u8]) -> Outcome<(Index, Tree<'a>)> {
     let name = resolve(view, db, name)?;
-    let kept = definition(view, db, &name)?;
+    let encoded = definition(view, db, &name)?;
     #[cfg(test)]
     PARSED.set(PARSED.get() + 1);
-    let definition = Definition::decode(&kept)?;
+    let definition = Definition::decode(&encoded)?;
     let tree = tree(view, db, &name)?;
-    Ok((Index { db, name, definition, kept }, tree))
+    Ok((Index { db, name, definition, encoded }, tree))
 }
 
 /// Returns the tree of an index's elements.
@@ -163,14 +163,14 @@ pub(crate) fn state(
 }
 
 /// Returns the FT.CREATE arguments for an encoded definition.
-pub(crate) fn create_args<'a>(name: &'a [u8], kept: &'a [u8]) -> Vec<&'a [u8]> {
-    [&b"FT.CREATE"[..], name].into_iter().chain(decode_args(kept).unwrap_or_default()).collect()
+pub(crate) fn create_args<'a>(name: &'a [u8], encoded: &'a [u8]) -> Vec<&'a [u8]> {
+    [&b"FT.CREATE"[..], name].into_iter().chain(decode_args(encoded).unwrap_or_default()).collect()
 }
 
 /// Returns the arguments that recreate the index on another shard with the same tokenizer version.
-pub(crate) fn recreate_args<'a>(name: &'a [u8], kept: &'a [u8]) -> Vec<&'a [u8]> {
-    let mut words = create_args(name, kept);
-    let is_ascii = text_version(kept) == Some(TextVersion::Ascii);
+pub(crate) fn recreate_args<'a>(name: &'a [u8], encoded: &'a [u8]) -> Vec<&'a [u8]> {
+    let mut words = create_args(name, encoded);
+    let is_ascii = text_version(encoded) == Some(TextVersion::Ascii);
     words[0] = if is_ascii { CREATE_ASCII } else { CREATE_UNICODE };
     words
 }

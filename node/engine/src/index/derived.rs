@@ -18,13 +18,13 @@ pub(crate) trait Derived: Send + Sync {
     fn of(&self, view: &View<'_>, record: Option<&Record<'_>>) -> cairn_store::Result<Vec<u8>>;
 
     /// Replaces a key's old derived data with the new and returns the bytes added. Gives up beyond
-    /// `most_bytes`.
+    /// `max_bytes`.
     fn change(
         &self,
         store: &mut Store,
         key: (Db, &[u8]),
         before_and_now: [&[u8]; 2],
-        most_bytes: u64,
+        max_bytes: u64,
     ) -> cairn_store::Result<u64>;
 
     /// Returns how many of a value's `bytes` may be tokenized, counting each pass. For a command

@@ -116,7 +116,7 @@ pub(crate) struct Index {
     pub(crate) name: Vec<u8>,
     pub(crate) definition: Definition,
     /// The encoded definition.
-    pub(crate) kept: Vec<u8>,
+    pub(crate) encoded: Vec<u8>,
 }
 
 impl Derived for Index {
@@ -129,10 +129,10 @@ impl Derived for Index {
         store: &mut Store,
         (_, key): (Db, &[u8]),
         values: [&[u8]; 2],
-        most_bytes: u64,
+        max_bytes: u64,
     ) -> cairn_store::Result<u64> {
         // The operation itself may have dropped the index.
-        Ok(self.edit(store, |edit| self.reindex(edit, key, values, most_bytes))?.unwrap_or(0))
+        Ok(self.edit(store, |edit| self.reindex(edit, key, values, max_bytes))?.unwrap_or(0))
     }
 
     fn lacks(&self, view: &View<'_>, key: &[u8]) -> bool {
@@ -194,13 +194,13 @@ impl Index {
     }
 
     /// Reindexes a key from its old to its new values and returns the size of the new elements.
-    /// Beyond `most_bytes`, counting stops and the document is rejected.
+    /// Beyond `max_bytes`, counting stops and the document is rejected.
     pub(crate) fn reindex(
         &self,
         edit: &mut Edit<'_>,
         key: &[u8],
         [before, now]: [&[u8]; 2],
-        most_bytes: u64,
+        max_bytes: u64,
     ) -> cairn_store::Result<u64> {
         let tree = edit.tree()?;
         let mut state = IndexState::of(&tree)?;
@@ -218,14 +218,14 @@ impl Index {
         };
         let (mut change, mut lists) = (IndexUpdate::default(), PostingLists::of(&tree)?);
         let are_packed = lists.are_packed();
-        let mut refusal = (!is_gone && key.len() > KEY_BYTES_MAX)
+        let mut rejection = (!is_gone && key.len() > KEY_BYTES_MAX)
             .then(|| format!("its name has {} bytes, and {KEY_BYTES_MAX} is the most", key.len()));
         let old = Fields::new(before).take(known.map_or(0, |known| known.fields));
         let postings =
             |at, values| Postings::of((&self.definition, are_packed), number, at, values);
         let each_old = old.clone().map(Some).chain(std::iter::repeat(None));
         for (at, (has, had)) in Fields::new(now).zip(each_old).enumerate() {
-            if refusal.is_some() || had == Some(has) {
+            if rejection.is_some() || had == Some(has) {
                 continue;
             }
             match postings(at, has) {
@@ -233,16 +233,16 @@ impl Index {
                     let old = had.and_then(|had| postings(at, had).ok());
                     change.replace(at, old.unwrap_or_default(), new);
                 }
-                Err(reason) => refusal = Some(reason),
+                Err(reason) => rejection = Some(reason),
             }
-            if change.new_bytes > most_bytes {
-                refusal = Some(format!(
-                    "it takes more than {most_bytes} bytes of the index: raise the memory limit, and make the index anew"
+            if change.new_bytes > max_bytes {
+                rejection = Some(format!(
+                    "it takes more than {max_bytes} bytes of the index: raise the memory limit, and make the index anew"
                 ));
             }
         }
         let new_bytes = change.new_bytes;
-        if is_gone || refusal.is_some() {
+        if is_gone || rejection.is_some() {
             change = IndexUpdate::default();
             for (at, had) in old.enumerate() {
                 change.replace(at, postings(at, had).unwrap_or_default(), Postings::default());
@@ -254,11 +254,11 @@ impl Index {
         let fields = self.definition.fields.len();
         let changed =
             DocMeta { number, fields, words: words.saturating_add_signed(change.words as i32) };
-        let length = (!is_gone && refusal.is_none()).then_some(changed.words);
+        let length = (!is_gone && rejection.is_none()).then_some(changed.words);
         if are_packed && length != known.map(|known| known.words) {
             lengths::set(edit, number, length)?;
         }
-        match (known, is_gone || refusal.is_some()) {
+        match (known, is_gone || rejection.is_some()) {
             (Some(known), true) => {
                 edit.remove_named(&known.name(key))?;
                 edit.remove_named(&key_name(key))?;
@@ -274,7 +274,7 @@ impl Index {
                 state.last = number.into();
             }
         }
-        if let Some(reason) = refusal {
+        if let Some(reason) = rejection {
             state.failures += 1;
             record_failure(edit, key, &reason)?;
         }

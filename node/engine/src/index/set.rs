@@ -59,8 +59,11 @@ impl IndexSet {
             self.filling.insert(Arc::clone(&name));
         }
         for prefix in &index.definition.prefixes {
-            let alike = self.by_prefix.entry(prefix.len()).or_default();
-            alike.entry(prefix.clone()).or_default().insert(Arc::clone(&name), Arc::clone(&index));
+            let same_length = self.by_prefix.entry(prefix.len()).or_default();
+            same_length
+                .entry(prefix.clone())
+                .or_default()
+                .insert(Arc::clone(&name), Arc::clone(&index));
         }
         self.heap_bytes += heap_bytes(&index);
         self.by_name.insert(name, index);
@@ -72,13 +75,13 @@ impl IndexSet {
         let Some(index) = self.by_name.remove(name) else { return };
         self.heap_bytes -= heap_bytes(&index);
         for prefix in &index.definition.prefixes {
-            let Some(alike) = self.by_prefix.get_mut(&prefix.len()) else { continue };
-            let Some(indexes) = alike.get_mut(prefix) else { continue };
+            let Some(same_length) = self.by_prefix.get_mut(&prefix.len()) else { continue };
+            let Some(indexes) = same_length.get_mut(prefix) else { continue };
             indexes.remove(name);
             if indexes.is_empty() {
-                alike.remove(prefix);
+                same_length.remove(prefix);
             }
-            if alike.is_empty() {
+            if same_length.is_empty() {
                 self.by_prefix.remove(&prefix.len());
             }
         }
@@ -104,7 +107,7 @@ impl IndexSet {
     /// Returns the distinct indexes with a prefix matching `key`, sorted by name.
     pub(crate) fn covering(&self, key: &[u8]) -> Vec<&Arc<Index>> {
         let lengths = self.by_prefix.range(..=key.len());
-        let matches = lengths.filter_map(|(len, alike)| alike.get(&key[..*len]));
+        let matches = lengths.filter_map(|(len, same_length)| same_length.get(&key[..*len]));
         let mut found: Vec<_> = matches.flat_map(BTreeMap::values).collect();
         found.sort_by(|a, b| a.name.cmp(&b.name));
         found.dedup_by(|a, b| Arc::ptr_eq(a, b));
@@ -126,7 +129,7 @@ impl IndexSet {
 fn heap_bytes(index: &Index) -> usize {
     let definition = &index.definition;
     INDEX_BYTES
-        + 3 * index.kept.len()
+        + 3 * index.encoded.len()
         + definition.prefixes.len() * PREFIX_BYTES
         + definition.fields.len() * size_of::<Field>()
 }

@@ -147,12 +147,12 @@ pub(crate) fn apply_backfill(
         }
     }
     let (is_bounded, mut end) = (cx.supports(Rule::BoundedBackfill), argv.len());
-    let most_bytes = if is_bounded { document_bytes_max(&cx.store, cx.db)? } else { u64::MAX };
+    let max_bytes = if is_bounded { document_bytes_max(&cx.store, cx.db)? } else { u64::MAX };
     cx.change_indexes(&[] as &[&[u8]], |store| {
         index.edit(store, |edit| {
             let mut taken_bytes = 0;
             for (at, values) in &documents {
-                taken_bytes += index.reindex(edit, &argv[*at], [values, values], most_bytes)?;
+                taken_bytes += index.reindex(edit, &argv[*at], [values, values], max_bytes)?;
                 if is_bounded && taken_bytes >= BATCH_GROWTH_BYTES {
                     end = at + 1;
                     break;

@@ -26,7 +26,7 @@ impl WriteContext<'_> {
     /// Parses a database argument and checks that the database is writable.
     pub(crate) fn database_to_write(&self, text: &[u8]) -> Outcome<Db> {
         let db = self.database(text)?;
-        check_writable(&self.store.view(), db)?.map_or(Ok(db), |refusal| Err(refusal.into()))
+        check_writable(&self.store.view(), db)?.map_or(Ok(db), |rejection| Err(rejection.into()))
     }
 
     /// Returns the metadata in a database's root block, or defaults if it has none.
@@ -36,10 +36,10 @@ impl WriteContext<'_> {
     }
 
     /// Stores a database's metadata and reschedules its maintenance.
-    pub(crate) fn put_db_meta(&mut self, db: Db, facts: &DbInfo) -> Outcome {
-        self.room.reset_headroom();
+    pub(crate) fn put_db_meta(&mut self, db: Db, info: &DbInfo) -> Outcome {
+        self.admission.reset_headroom();
         self.effects.changed += 1;
-        self.store.inner.put_db_info(db, facts)?;
+        self.store.inner.put_db_info(db, info)?;
         Ok(schedule_maintenance(self.store.inner, &self.store.derived.indexes, db)?)
     }
 
@@ -80,7 +80,7 @@ impl WriteContext<'_> {
     pub(crate) fn put_numbers(&mut self, numbers: &MemberNumbers) -> Outcome {
         let Some(name) = numbers.name() else { return Ok(()) };
         let key = self.store.key(&name);
-        self.room.reset_headroom();
+        self.admission.reset_headroom();
         Ok(self.store.put_record(&key, SYSTEM_RECORD_META, &numbers.encode())?)
     }
 
@@ -104,7 +104,7 @@ impl WriteContext<'_> {
     /// Forks without notifications, into a new database or a merge base. Not allowed during
     /// speculative execution.
     pub(crate) fn fork_silently(&mut self, from: Db, to: Db) -> Outcome {
-        self.room.reset_headroom();
+        self.admission.reset_headroom();
         self.effects.changed += 1;
         self.store.invalidate_indexes(to);
         self.store.inner.fork_db(from, to)?;
@@ -116,8 +116,8 @@ impl WriteContext<'_> {
     pub(crate) fn advance_merge_base(&mut self, branch: Db, origin: Db) -> Outcome {
         let base =
             self.store.view().base_of(branch)?.filter(|(_, it)| it.origin == origin.member());
-        let Some((base, facts)) = base else { return Ok(()) };
-        self.put_db_meta(base, &DbInfo { made_ms: self.now_ms, ..facts })?;
+        let Some((base, info)) = base else { return Ok(()) };
+        self.put_db_meta(base, &DbInfo { made_ms: self.now_ms, ..info })?;
         self.fork_silently(branch, base)
     }
 
@@ -129,11 +129,11 @@ impl WriteContext<'_> {
     }
 
     fn delete_dependent_dbs(&mut self, db: Db, but: Option<Db>) -> Outcome {
-        let goes = |(other, facts): &(Db, DbInfo)| {
-            let is_its_snapshot = facts.role == Role::Snapshot && facts.origin == db.member();
+        let should_delete = |(other, info): &(Db, DbInfo)| {
+            let is_its_snapshot = info.role == Role::Snapshot && info.origin == db.member();
             *other != db && Some(*other) != but && (db.member() == 0 || is_its_snapshot)
         };
-        let relatives = self.store.view().family(db)?.into_iter().filter(goes);
+        let relatives = self.store.view().family(db)?.into_iter().filter(should_delete);
         relatives.map(|(other, _)| other).try_for_each(|db| self.delete_single_db(db))
     }
 
@@ -168,7 +168,7 @@ impl WriteContext<'_> {
     pub(crate) fn delete_single_db(&mut self, db: Db) -> Outcome {
         // Numbers assigned before engine version 4 are recorded only in the root block.
         self.record_member_numbers(db, self.db_meta(db.family())?.next_member)?;
-        self.room.reset_headroom();
+        self.admission.reset_headroom();
         self.effects.changed += 1;
         self.watches.touch_all(self.store.view(), self.now_ms, db, None)?;
         if let Some((base, _)) = self.store.view().base_of(db)? {

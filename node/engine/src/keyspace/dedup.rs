@@ -58,10 +58,10 @@ impl TenantReplies {
     /// Charges a reply to its tenant's quota if it fits. A quarter of the quota is reserved for
     /// small replies.
     fn take(&mut self, store: &Store, (tenant, sender): (Db, u64), len: usize) -> bool {
-        let facts = store.view().db_info(tenant).ok().flatten().unwrap_or_default();
-        let room_bytes = tenant_dedup_bytes(facts.rules.limit_bytes);
+        let info = store.view().db_info(tenant).ok().flatten().unwrap_or_default();
+        let quota_bytes = tenant_dedup_bytes(info.rules.limit_bytes);
         let sum = self.by_tenant.get(&tenant).unwrap_or(&0) + len as u64;
-        let fits = sum <= if len > SMALL_REPLY_BYTES { room_bytes / 4 * 3 } else { room_bytes };
+        let fits = sum <= if len > SMALL_REPLY_BYTES { quota_bytes / 4 * 3 } else { quota_bytes };
         if fits {
             // An operator's request may span tenants; it is charged to the first.
             let (tenant, bytes) = self.by_sender.entry(sender).or_insert((tenant, 0));
@@ -172,8 +172,8 @@ fn name_of((kind, sender): (SenderKind, u64)) -> [u8; 14] {
 }
 
 /// Iterates over a dedup record's operations, with their step and part.
-fn operations(receipt: &[u8]) -> impl Iterator<Item = ((u8, u16), SavedOutcome<'_>)> {
-    let mut rest = receipt.get(TIME_BYTES..).unwrap_or_default();
+fn operations(dedup_record: &[u8]) -> impl Iterator<Item = ((u8, u16), SavedOutcome<'_>)> {
+    let mut rest = dedup_record.get(TIME_BYTES..).unwrap_or_default();
     std::iter::from_fn(move || {
         let (&[step, low, high, form, len @ ..], tail) = rest.split_first_chunk::<8>()?;
         let reply;
@@ -219,16 +219,16 @@ impl DedupRecords {
     }
 
     /// Flushes and closes the open record.
-    pub(crate) fn flush(&mut self, door: &mut StoreWriter<'_>) -> Result<()> {
+    pub(crate) fn flush(&mut self, writer: &mut StoreWriter<'_>) -> Result<()> {
         let is_changed = std::mem::take(&mut self.is_changed);
         if let Some(sender) = self.sender.take().filter(|_| is_changed) {
             let name = Key { bytes: &name_of(sender), slot: sender.0.slot(), hash: self.hash };
             // A sender's records usually keep the same length, and can then be written in place.
             match self.bytes.len() {
                 len @ ..=SMALL_REPLY_BYTES if len as u64 == self.stored_bytes => {
-                    door.write_record(&name, 0, &self.bytes)?
+                    writer.write_record(&name, 0, &self.bytes)?
                 }
-                _ => door.put_record(&name, SYSTEM_RECORD_META, &self.bytes)?,
+                _ => writer.put_record(&name, SYSTEM_RECORD_META, &self.bytes)?,
             }
         }
         if self.bytes.capacity() > BUFFER_BYTES {
@@ -238,9 +238,9 @@ impl DedupRecords {
     }
 
     /// Flushes the open record and loads that of the operation's sender.
-    pub(crate) fn open(&mut self, door: &mut StoreWriter<'_>, once: &DedupId) -> Result<()> {
-        self.flush(door)?;
-        self.read(door, once)
+    pub(crate) fn open(&mut self, writer: &mut StoreWriter<'_>, once: &DedupId) -> Result<()> {
+        self.flush(writer)?;
+        self.read(writer, once)
     }
 
     /// Loads a sender's record. No record may be open.
@@ -269,14 +269,14 @@ impl DedupRecords {
             return None;
         }
         let mut of_step = operations(&self.bytes).filter(|(number, _)| number.0 == step);
-        of_step.find_map(|((_, known), kept)| match (known, kept) {
-            _ if known == part => Some(kept),
+        of_step.find_map(|((_, known), saved)| match (known, saved) {
+            _ if known == part => Some(saved),
             // The data has since been sharded. The parts must sum to the original reply, so the
             // first gets the whole count.
             (0, SavedOutcome::Reply(proto, [b':', ..])) if part > 1 => {
                 Some(SavedOutcome::Reply(proto, b":0\r\n"))
             }
-            (0, SavedOutcome::Reply(_, [b':' | b'+' | b'-', ..])) => Some(kept),
+            (0, SavedOutcome::Reply(_, [b':' | b'+' | b'-', ..])) => Some(saved),
             _ => (known == 0 || part == 0).then_some(SavedOutcome::Nothing),
         })
     }
@@ -285,9 +285,9 @@ impl DedupRecords {
     pub(crate) fn rejection(&self, once: &DedupId, now_ms: u64) -> Option<DedupRejection<'_>> {
         let (known_us, now_us) = (time_of(&self.bytes), now_ms.saturating_mul(1000));
         if known_us == once.time_us
-            && let Some(kept) = self.find((once.step, once.part))
+            && let Some(saved) = self.find((once.step, once.part))
         {
-            return Some(DedupRejection::Seen(kept));
+            return Some(DedupRejection::Seen(saved));
         }
         let horizon = self.horizons[once.kind as usize].unwrap_or_default();
         let is_far = once.kind == SenderKind::Client && once.time_us.abs_diff(now_us) > WINDOW_US;
@@ -323,15 +323,15 @@ impl DedupRecords {
         &mut self,
         store: &Store,
         (once, db): (&DedupId, Db),
-        kept: SavedOutcome<'k>,
+        saved: SavedOutcome<'k>,
     ) -> SavedOutcome<'k> {
         if time_of(&self.bytes) != once.time_us {
             self.of_tenants.release(once.sender);
         }
-        let len = kept.encode().1.len();
+        let len = saved.encode().1.len();
         let is_free = len <= TINY_REPLY_BYTES || !db.belongs_to_tenant() || store.is_speculating();
         if is_free || self.of_tenants.take(store, (db.family(), once.sender), len) {
-            kept
+            saved
         } else {
             SavedOutcome::Nothing
         }
@@ -343,17 +343,17 @@ impl DedupRecords {
         &mut self,
         store: &Store,
         once: &DedupId,
-        kept: SavedOutcome<'_>,
+        saved: SavedOutcome<'_>,
         must_store: bool,
     ) {
-        let len = kept.encode().1.len();
+        let len = saved.encode().1.len();
         let fits = len <= SMALL_REPLY_BYTES || self.has_capacity(store, once, len as u64);
         if time_of(&self.bytes) != once.time_us {
             self.bytes.clear();
             self.bytes.extend_from_slice(&once.time_us.to_le_bytes());
             self.last = None;
         }
-        let (form, reply) = if fits { kept } else { SavedOutcome::Nothing }.encode();
+        let (form, reply) = if fits { saved } else { SavedOutcome::Nothing }.encode();
         let [low, high] = once.part.to_le_bytes();
         let head = [[once.step, low, high, form], (reply.len() as u32).to_le_bytes()];
         self.bytes.extend_from_slice(head.as_flattened());
@@ -365,11 +365,11 @@ impl DedupRecords {
     /// Updates the horizon of a sender kind.
     pub(crate) fn move_horizon(
         &mut self,
-        door: &mut StoreWriter<'_>,
+        writer: &mut StoreWriter<'_>,
         kind: SenderKind,
         change: impl FnOnce(&mut Horizon),
     ) -> Result<()> {
-        let before = Horizon::of(door, kind)?;
+        let before = Horizon::of(writer, kind)?;
         let mut horizon = before;
         change(&mut horizon);
         self.horizons[kind as usize] = Some(horizon);
@@ -377,48 +377,48 @@ impl DedupRecords {
             return Ok(());
         }
         let value = [&horizon.forgotten_us.to_le_bytes()[..], &[horizon.closed as u8]].concat();
-        door.put_record(&door.key(kind.tag()), SYSTEM_RECORD_META, &value)
+        writer.put_record(&writer.key(kind.tag()), SYSTEM_RECORD_META, &value)
     }
 
     /// Deletes these senders' records if they are older than `before_us`.
     pub(crate) fn purge(
         &mut self,
-        door: &mut StoreWriter<'_>,
+        writer: &mut StoreWriter<'_>,
         (kind, before_us): (SenderKind, u64),
         senders: impl Iterator<Item = u64>,
     ) -> Result<()> {
         let mut newest_us = 0;
         for sender in senders {
-            self.open(door, &DedupId { kind, sender, ..DedupId::default() })?;
+            self.open(writer, &DedupId { kind, sender, ..DedupId::default() })?;
             // The sender may have sent a new request since the leader's scan.
             if time_of(&self.bytes) < before_us {
                 newest_us = newest_us.max(time_of(&self.bytes));
                 self.sender = None;
                 self.of_tenants.release(sender);
-                door.remove_record(&door.key(&name_of((kind, sender))))?;
+                writer.remove_record(&writer.key(&name_of((kind, sender))))?;
             }
         }
-        self.move_horizon(door, kind, |it| it.forgotten_us = it.forgotten_us.max(newest_us))
+        self.move_horizon(writer, kind, |it| it.forgotten_us = it.forgotten_us.max(newest_us))
     }
 
     /// Merges a client dedup record or horizon from a migration's source shard.
     pub(crate) fn merge(
         &mut self,
-        door: &mut StoreWriter<'_>,
+        writer: &mut StoreWriter<'_>,
         name: &[u8],
         value: &[u8],
     ) -> Result<()> {
         let (kind, time_us) = (SenderKind::Client, time_of(value));
         let Some(sender) = sender_in(kind, name) else {
             return self
-                .move_horizon(door, kind, |it| it.forgotten_us = it.forgotten_us.max(time_us));
+                .move_horizon(writer, kind, |it| it.forgotten_us = it.forgotten_us.max(time_us));
         };
         let request = DedupId { kind, sender, time_us, ..DedupId::default() };
-        self.open(door, &request)?;
-        for ((step, part), kept) in operations(value) {
+        self.open(writer, &request)?;
+        for ((step, part), saved) in operations(value) {
             let known_us = time_of(&self.bytes);
             if known_us < time_us || known_us == time_us && self.find((step, part)).is_none() {
-                self.add(door, &DedupId { step, part, ..request }, kept, true);
+                self.add(writer, &DedupId { step, part, ..request }, saved, true);
             }
         }
         Ok(())

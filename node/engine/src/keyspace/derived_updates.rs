@@ -65,7 +65,7 @@ impl WriteContext<'_> {
     #[cold]
     fn apply_derived_changes(&mut self) -> cairn_store::Result<()> {
         // Derived data grows without reserving space.
-        self.room.reset_headroom();
+        self.admission.reset_headroom();
         let only_shrinks =
             self.store.supports(Rule::BoundedIndexing) && self.command.spec().shrinks_in_place();
         let mut added_bytes = 0;
@@ -74,7 +74,7 @@ impl WriteContext<'_> {
                 let view = self.store.inner.view();
                 let now = derived.of(&view, view.get(db, &view.key(&name))?.as_ref())?;
                 if now != before {
-                    let (most_bytes, limit) = match now.is_empty() {
+                    let (max_bytes, limit) = match now.is_empty() {
                         true => (u64::MAX, None),
                         // Removing part of a value may make a previously rejected key indexable.
                         false if only_shrinks && derived.lacks(&view, &name) => {
@@ -82,7 +82,7 @@ impl WriteContext<'_> {
                         }
                         false => self.bound_of_derived(db)?,
                     };
-                    let left_bytes = most_bytes.saturating_sub(added_bytes).max(BATCH_GROWTH_BYTES);
+                    let left_bytes = max_bytes.saturating_sub(added_bytes).max(BATCH_GROWTH_BYTES);
                     let bytes = derived.change(
                         self.store.inner,
                         (db, &name),
@@ -90,7 +90,7 @@ impl WriteContext<'_> {
                         left_bytes,
                     )?;
                     added_bytes += bytes;
-                    if let Some(limit) = limit.filter(|_| bytes > 0 && added_bytes > most_bytes) {
+                    if let Some(limit) = limit.filter(|_| bytes > 0 && added_bytes > max_bytes) {
                         return Err(StoreError::Refused(limit.oom_error().text().to_string()));
                     }
                 }
@@ -103,10 +103,10 @@ impl WriteContext<'_> {
     /// that. Without a rejecting limit, the key is left unindexed instead.
     fn bound_of_derived(&self, db: Db) -> cairn_store::Result<(u64, Option<MemoryGauge>)> {
         let may_leave_out = self.store.supports(Rule::BoundedIndexing);
-        let is_on_trial = self.store.is_speculating();
+        let is_speculating = self.store.is_speculating();
         let limit = MemoryGauge::lowest(&self.store, Some(db).filter(|_| !self.is_arriving))?;
-        let bound = limit.filter(|_| may_leave_out || is_on_trial);
-        Ok((bound.map_or(u64::MAX, |it| it.ceiling_bytes()), limit.filter(|_| is_on_trial)))
+        let bound = limit.filter(|_| may_leave_out || is_speculating);
+        Ok((bound.map_or(u64::MAX, |it| it.ceiling_bytes()), limit.filter(|_| is_speculating)))
     }
 }
 

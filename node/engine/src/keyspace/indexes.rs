@@ -13,7 +13,7 @@ impl WriteContext<'_> {
         names: &[impl AsRef<[u8]>],
         change: impl FnOnce(&mut Store) -> cairn_store::Result<T>,
     ) -> Outcome<T> {
-        self.room.reset_headroom();
+        self.admission.reset_headroom();
         self.effects.changed += 1;
         let done = change(self.store.inner);
         if !names.is_empty() {

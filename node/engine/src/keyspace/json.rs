@@ -87,7 +87,7 @@ impl WriteContext<'_> {
         match self.command.spec().flags.contains(Flags::DENYOOM) {
             true => self.reserve(changes.iter().map(|(key, planned)| planned.growth(key)).sum())?,
             // Even a removal may unpack an array.
-            false => self.room.reset_headroom(),
+            false => self.admission.reset_headroom(),
         }
         let mut changes = changes.iter();
         changes.try_for_each(|(key, planned)| {

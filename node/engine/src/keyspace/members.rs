@@ -66,14 +66,14 @@ impl WriteContext<'_> {
         }
     }
 
-    /// Calls `look` with the hash or set at a key, if the key exists now.
+    /// Calls `visit` with the hash or set at a key, if the key exists now.
     pub(crate) fn read_members<T>(
         &mut self,
         key: &Key<'_>,
         ty: Type,
-        look: impl FnOnce(&Members<'_>) -> Outcome<T>,
+        visit: impl FnOnce(&Members<'_>) -> Outcome<T>,
     ) -> Outcome<Option<T>> {
-        self.find_in(self.db, key, |view, record| look(&Members::of(view, record, ty)?))
+        self.find_in(self.db, key, |view, record| visit(&Members::of(view, record, ty)?))
     }
 
     /// Removes members, deleting the key if it becomes empty. Returns the number removed.

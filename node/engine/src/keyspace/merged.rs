@@ -18,7 +18,7 @@ impl WriteContext<'_> {
     pub(crate) fn put_merged(&mut self, name: &[u8], merged: &MergedKey, branch: Db) -> Outcome {
         let key = &self.key(name);
         self.named = None;
-        self.room.reset_headroom();
+        self.admission.reset_headroom();
         let old_ms = self.find(key, |record| Ok(record.deadline_ms()))?.flatten();
         match &merged.edit {
             MergeEdit::Keep => {}

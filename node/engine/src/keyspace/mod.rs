@@ -96,7 +96,7 @@ pub(crate) struct ReadContext<'a> {
     /// The running script's state, if available.
     pub(crate) running: Option<&'a RunningScript>,
     /// Reply bytes that the caller sends zero-copy from the pool.
-    pub(crate) lent: Option<ZeroCopyReply>,
+    pub(crate) zero_copy: Option<ZeroCopyReply>,
     pub(crate) effects: Effects,
 }
 
@@ -153,7 +153,7 @@ impl<'a> ReadContext<'a> {
             hold,
             touch,
             running: None,
-            lent: None,
+            zero_copy: None,
             effects: Effects::default(),
         }
     }
@@ -201,7 +201,7 @@ impl<'a> ReadContext<'a> {
                 // Detect corruption while an error reply is still possible.
                 record.value().read(range.clone(), |_| {})?;
                 w.bulk_header(len_bytes as usize);
-                self.lent = Some(ZeroCopyReply { value, range });
+                self.zero_copy = Some(ZeroCopyReply { value, range });
                 Ok(())
             }
             _ => string::reply_range(record, range, w),
@@ -281,7 +281,7 @@ pub(crate) struct WriteContext<'a> {
     pub(crate) named: Option<EventName>,
     /// Thresholds at which encodings change.
     pub(crate) limits: &'a mut Limits,
-    pub(crate) room: &'a mut AdmissionState,
+    pub(crate) admission: &'a mut AdmissionState,
     /// Positions of the operations in this entry that must not be executed.
     pub(crate) denied: &'a mut BTreeSet<u32>,
     /// The effective engine version.
@@ -325,7 +325,7 @@ impl WriteContext<'_> {
             hold: RootHold::Call,
             touch: Touch::Use,
             running: None,
-            lent: None,
+            zero_copy: None,
             effects: Effects::default(),
         }
     }

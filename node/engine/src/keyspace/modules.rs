@@ -48,7 +48,7 @@ impl WriteContext<'_> {
         body: &[u8],
     ) -> Outcome<bool> {
         // A partition split uses more than was reserved.
-        self.room.reset_headroom();
+        self.admission.reset_headroom();
         if self.exists(key)? {
             return self.edit(key, |edit| Ok((shape.put(edit, name, body)?, true)));
         }
@@ -59,7 +59,7 @@ impl WriteContext<'_> {
     /// Removes an entry, deleting the key if it becomes empty. Returns whether it existed.
     pub(crate) fn remove_entry(&mut self, key: &Key<'_>, name: &[u8]) -> Outcome<bool> {
         let found = self.read_module(key, |it| Ok(it.get(name)?.map(|_| (it.shape, it.len()))))?;
-        self.room.reset_headroom();
+        self.admission.reset_headroom();
         match found.flatten() {
             None => Ok(false),
             Some((_, 1)) => self.remove(key),

@@ -225,13 +225,13 @@ impl WriteContext<'_> {
         }
         let name = record_name(directory.slot);
         let key = self.store.key(&name);
-        self.room.reset_headroom();
+        self.admission.reset_headroom();
         Ok(self.store.put_record(&key, SYSTEM_RECORD_META, &directory.bytes)?)
     }
 
     /// Refuses a new name while the shard is at its memory limit.
     pub(crate) fn admit_name(&self) -> Outcome {
-        match self.room.gauge(&self.store) {
+        match self.admission.gauge(&self.store) {
             Some(shard) if shard.is_full() => Err(shard.oom_error().into()),
             _ => Ok(()),
         }

@@ -288,7 +288,7 @@ pub fn encode_put(out: &mut Vec<u8>, attempt: u64, run: UnitRange) {
 pub fn cross_shard_error(spec: &Spec, db: u64, argv: Argv<'_>) -> Option<WireError> {
     let unit = |db| (db != 0).then(|| Unit::of_family(db));
     let is_apart = |(_, other)| other != db && (unit(db).is_none() || unit(other) != unit(db));
-    let why = match spec.id {
+    let reason = match spec.id {
         CommandId::Sort | CommandId::SortRo if db == 0 => return check_sort_patterns(argv),
         CommandId::Select | CommandId::In => return None,
         // Snapshots that predate sharding can still be read and dropped.
@@ -303,7 +303,7 @@ pub fn cross_shard_error(spec: &Spec, db: u64, argv: Argv<'_>) -> Option<WireErr
         _ => return None,
     };
     Some(WireError::Custom(format!(
-        "ERR {} is not possible where the data are spread over several shards: {why}",
+        "ERR {} is not possible where the data are spread over several shards: {reason}",
         spec.name.to_ascii_uppercase().replace('|', " ")
     )))
 }

@@ -127,19 +127,18 @@ pub(crate) fn schedule_maintenance(
     db: Db,
 ) -> Result<(), StoreError> {
     let view = store.view().with_cached_db(db);
-    let Some(facts) = view.db_info(db)?.filter(|it| it.role != Role::Base) else { return Ok(()) };
+    let Some(info) = view.db_info(db)?.filter(|it| it.role != Role::Base) else { return Ok(()) };
     // Rules may survive expiry. If nothing else remains, the next write restarts the TTL.
     let has_limit = view.db_info(db.family())?.is_some_and(|first| first.rules.limit_bytes > 0);
     let has_only_rules = view.family_bytes(db)? == 0 && view.relatives(db)?.0 == 0 && has_limit;
-    let mut times =
-        vec![db_expiry_ms(facts.used_ms, facts.rules.ttl_ms).filter(|_| !has_only_rules)];
+    let mut times = vec![db_expiry_ms(info.used_ms, info.rules.ttl_ms).filter(|_| !has_only_rules)];
     // A started period stays due until the leader has handled it.
     let seen_ms = view.due_ms(db)?.map_or(u64::MAX, |due_ms| due_ms - 1).min(store.clock_ms());
-    times.push(facts.rules.schedule.next_after(seen_ms));
+    times.push(info.rules.schedule.next_after(seen_ms));
     if db.member() == 0 && view.history(db)?.unmeasured_bytes() > 0 {
         times.push(Some(store.clock_ms() + MEASURE_WITHIN_MS));
     }
-    let is_snapshot = facts.role == Role::Snapshot;
+    let is_snapshot = info.role == Role::Snapshot;
     if db.is_in_table() && !is_snapshot {
         // On corruption the database stays due, so that active expiry reports it.
         let of_fields = view.field_expiry_entry(db, 0).map(|first| first.map(|it| it.ms()));

@@ -159,7 +159,7 @@ impl WriteContext<'_> {
 
     /// Moves a system record's value to the key.
     pub(crate) fn adopt(&mut self, record: &Key<'_>, key: &Key<'_>, meta: Meta) -> Outcome {
-        self.room.reset_headroom();
+        self.admission.reset_headroom();
         self.track_derived(self.db, key)?;
         self.store.inner.adopt(Db::STAGE, record, self.db, key, meta)?;
         self.record_change(self.db, key);
@@ -179,7 +179,7 @@ impl WriteContext<'_> {
 
     /// Moves an existing key, overwriting the destination.
     pub(crate) fn rename(&mut self, from: &Key<'_>, to_db: Db, to: &Key<'_>) -> Outcome {
-        self.room.reset_headroom();
+        self.admission.reset_headroom();
         self.track_derived(self.db, from)?;
         self.track_derived(to_db, to)?;
         self.store.inner.rename(self.db, from, to_db, to)?;
@@ -229,12 +229,12 @@ impl WriteContext<'_> {
         Ok(())
     }
 
-    /// Removes up to `most` expired fields from a tree-backed hash and returns the count.
-    pub(crate) fn expire_fields(&mut self, key: &Key<'_>, most: u64) -> Outcome<u64> {
+    /// Removes up to `max` expired fields from a tree-backed hash and returns the count.
+    pub(crate) fn expire_fields(&mut self, key: &Key<'_>, max: u64) -> Outcome<u64> {
         self.track_derived(self.db, key)?;
         let now_ms = self.now_ms;
         let removed =
-            self.store.inner.edit(self.db, key, |edit| edit.at(now_ms).remove_expired(most))?;
+            self.store.inner.edit(self.db, key, |edit| edit.at(now_ms).remove_expired(max))?;
         let removed = removed.unwrap_or(0);
         if removed > 0 {
             self.record_expired_fields(self.db, key, removed);
@@ -248,7 +248,7 @@ impl WriteContext<'_> {
             self.remove(key)?;
             return Ok(());
         }
-        self.room.reset_headroom();
+        self.admission.reset_headroom();
         self.track_derived(self.db, key)?;
         self.store.inner.set_expiry(self.db, key, deadline_ms)?;
         self.set_event(if deadline_ms.is_some() { EventName::EXPIRE } else { EventName::PERSIST });
@@ -275,7 +275,7 @@ impl WriteContext<'_> {
             self.watches.touch_all(self.store.view(), self.now_ms, one, Some(other))?;
         }
         self.update_derived()?;
-        self.room.reset_headroom();
+        self.admission.reset_headroom();
         self.store.invalidate_indexes(first);
         self.store.invalidate_indexes(second);
         self.store.inner.swap_db(first, second)?;

@@ -101,7 +101,7 @@ impl WriteContext<'_> {
         match growth {
             Growth::Asked(bytes) => self.reserve(bytes.saturating_add(more)),
             Growth::Unasked => {
-                self.room.reset_headroom();
+                self.admission.reset_headroom();
                 Ok(())
             }
         }

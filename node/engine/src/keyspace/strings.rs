@@ -69,13 +69,13 @@ impl WriteContext<'_> {
         &mut self,
         key: &Key<'_>,
         len: u64,
-        piece: impl Fn(&Self, Range<u64>) -> Outcome<Vec<u8>>,
+        chunk: impl Fn(&Self, Range<u64>) -> Outcome<Vec<u8>>,
     ) -> Outcome {
         let growing = self.store.key(system_records::SCRATCH);
         let mut start = 0;
         while start < len {
             let end = len.min(start + WRITE_CHUNK_BYTES);
-            let bytes = piece(self, start..end)?;
+            let bytes = chunk(self, start..end)?;
             // An unwritten chunk reads as zeros and uses no space.
             if end == len || bytes.iter().any(|byte| *byte != 0) {
                 self.store.write_record(&growing, start, &bytes)?;

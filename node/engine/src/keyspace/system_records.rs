@@ -123,16 +123,16 @@ pub fn scan_skipping_large_slots<'a>(
     let crowded = [slot_of(USERS), slot_of(NAMES), nodes, clients].map(|slot| {
         (view.slot_len(Db::STAGE, slot).unwrap_or(0) > SCANNED_SLOT_LEN_MAX).then_some(slot)
     });
-    let (mut next, mut goes_on) = (Some(0), true);
-    while let Some(cursor) = next.take().filter(|_| goes_on) {
+    let (mut next, mut proceed) = (Some(0), true);
+    while let Some(cursor) = next.take().filter(|_| proceed) {
         view.scan(Db::STAGE, cursor, &mut |record| {
             let slot = slot_of(&record.key()?);
             if crowded.contains(&Some(slot)) {
                 next = Some(cursor_at(u64::from(slot.get()) + 1, 0));
                 return Ok(false);
             }
-            goes_on = goes_on && visit(record)?;
-            Ok(goes_on)
+            proceed = proceed && visit(record)?;
+            Ok(proceed)
         })?;
     }
     Ok(())

@@ -77,12 +77,9 @@ pub(crate) fn may_evict(history_bytes: u64, limit_bytes: u64) -> bool {
 /// Recomputes [`History::bytes_max`].
 pub(crate) fn history_bytes_max(view: &View<'_>, db: Db) -> Result<u64, StoreError> {
     let mut sum = 0u64;
-    for (db, facts) in view.family(db)?.into_iter().filter(|(_, it)| it.role != Role::Plain) {
-        let bytes = if facts.role.is_frozen() {
-            view.bytes_with_derived(db)
-        } else {
-            facts.inherited_bytes
-        };
+    for (db, info) in view.family(db)?.into_iter().filter(|(_, it)| it.role != Role::Plain) {
+        let bytes =
+            if info.role.is_frozen() { view.bytes_with_derived(db) } else { info.inherited_bytes };
         sum = sum.saturating_add(view.file_bytes(db)?).saturating_add(bytes + RELATIVE_BYTES);
     }
     Ok(sum)
@@ -99,7 +96,7 @@ pub(crate) fn rules_of_all(view: &View<'_>) -> Result<BTreeMap<Db, Rules>, Store
     if has_tenants(view)? {
         view.databases(0, &mut |db, view| {
             if db.belongs_to_tenant() && db.member() == 0 {
-                all.extend(view.db_info(db)?.map(|facts| (db, facts.rules)));
+                all.extend(view.db_info(db)?.map(|info| (db, info.rules)));
             }
             Ok(true)
         })?;
@@ -124,17 +121,17 @@ impl WriteContext<'_> {
     pub(super) fn delete_all_except_tenants(&mut self) -> Outcome {
         let mut all = Vec::new();
         self.store.view().databases(0, &mut |db, view| {
-            let stays = db.belongs_to_tenant() && db.member() == 0;
+            let is_tenant_root = db.belongs_to_tenant() && db.member() == 0;
             if !database::is_hidden(db.0)
-                && (!stays || quota_usage_bytes(view, db)? + view.relatives(db)?.0 > 0)
+                && (!is_tenant_root || quota_usage_bytes(view, db)? + view.relatives(db)?.0 > 0)
             {
-                all.push((db, stays));
+                all.push((db, is_tenant_root));
             }
             Ok(true)
         })?;
         // Delete a family's other databases before its first.
-        for (db, stays) in all.into_iter().rev() {
-            if stays {
+        for (db, is_tenant_root) in all.into_iter().rev() {
+            if is_tenant_root {
                 let History { replaced_bytes, .. } = self.store.view().history(db)?;
                 let none =
                     History { replaced_bytes, weighed_at: replaced_bytes, ..History::default() };
@@ -157,9 +154,9 @@ impl WriteContext<'_> {
             }
         }
         for (db, rules) in before {
-            let facts = self.db_meta(db)?;
-            if facts.rules != rules {
-                self.put_db_meta(db, &DbInfo { rules, ..facts })?;
+            let info = self.db_meta(db)?;
+            if info.rules != rules {
+                self.put_db_meta(db, &DbInfo { rules, ..info })?;
             }
         }
         Ok(())

@@ -54,8 +54,8 @@ impl Expired {
 
     /// Calls `push` with an encoder for each operation that removes expired fields.
     pub fn encode_fields(&self, mut push: impl FnMut(&dyn Fn(&mut Vec<u8>))) {
-        for (db, name, most) in &self.fields {
-            push(&|out| encode_expire_fields(out, *db, name, *most));
+        for (db, name, max) in &self.fields {
+            push(&|out| encode_expire_fields(out, *db, name, *max));
         }
     }
 
@@ -72,21 +72,21 @@ impl Expired {
         *left = left
             .saturating_sub(1 + name.as_ref().map_or(0, |name| name.len() / NAME_COST_UNIT_BYTES));
         let named = name.map(|name| self.names.push((db, name.into_owned())));
-        named.map_err(|damage| self.skip_corrupt(damage)).is_ok()
+        named.map_err(|corruption| self.skip_corrupt(corruption)).is_ok()
     }
 
-    fn skip_corrupt(&mut self, damage: StoreError) {
+    fn skip_corrupt(&mut self, corruption: StoreError) {
         self.unreadable += 1;
-        self.damage.get_or_insert(damage);
+        self.damage.get_or_insert(corruption);
     }
 }
 
 impl Engine {
-    /// Returns keys and fields expired at `now_ms`, examining up to `most`. Resumes from
+    /// Returns keys and fields expired at `now_ms`, examining up to `max`. Resumes from
     /// `passed_over` and rotates the starting database.
-    pub fn expired(&self, now_ms: u64, passed_over: &mut ExpiryCursor, most: usize) -> Expired {
+    pub fn expired(&self, now_ms: u64, passed_over: &mut ExpiryCursor, max: usize) -> Expired {
         let mut expired = Expired::default();
-        let mut left = most;
+        let mut left = max;
         let fixed = Db::classic().chain([Db::STAGE]).enumerate().cycle();
         for (db, named) in fixed.skip(passed_over.turn).take(DATABASES) {
             self.collect_expired_keys(
@@ -111,12 +111,12 @@ impl Engine {
         expired
     }
 
-    /// Returns expired keys and fields in [due](Engine::due_databases) databases, dividing `most`
+    /// Returns expired keys and fields in [due](Engine::due_databases) databases, dividing `max`
     /// among them.
-    pub fn expired_in(&self, databases: &[Db], now_ms: u64, most: usize) -> Expired {
+    pub fn expired_in(&self, databases: &[Db], now_ms: u64, max: usize) -> Expired {
         let mut expired = Expired::default();
         for &db in databases.iter().filter(|db| db.is_in_table()) {
-            let mut left = most.div_ceil(databases.len());
+            let mut left = max.div_ceil(databases.len());
             self.collect_expired_keys(db, now_ms, &mut 0, &mut left, &mut expired);
             self.collect_expired_fields(db, now_ms, &mut 0, &mut left, &mut expired);
             self.collect_from_expiry_tree(db, now_ms, &mut 0, &mut left, &mut expired);
@@ -140,7 +140,7 @@ impl Engine {
         let search = self.store.view().unlisted((db, *cursor), now_ms, &mut |found| {
             match found {
                 Ok(record) => due.push(record),
-                Err(damage) => expired.skip_corrupt(damage),
+                Err(corruption) => expired.skip_corrupt(corruption),
             }
             due.len() < *left
         });
@@ -200,7 +200,7 @@ impl Engine {
                 Ok(_) => return,
                 Err(error) => Err(error),
             };
-            let (count, damage) = match found {
+            let (count, corruption) = match found {
                 Ok(record) => {
                     let tree = view.tree(&record);
                     let found = tree.map_or((0, None), |tree| tree.readable_expired(*left as u64));
@@ -218,8 +218,8 @@ impl Engine {
             if count == 0 {
                 *passed_over += 1;
             }
-            if let Some(damage) = damage {
-                expired.skip_corrupt(damage);
+            if let Some(corruption) = corruption {
+                expired.skip_corrupt(corruption);
             }
             rank += 1;
             *left -= (count as usize).max(1).min(*left);

@@ -216,10 +216,10 @@ impl Watches {
         // Clients blocked on them must move to the new shard.
         self.awaited.touch_all(None);
         for watch in self.by_key.lock().values().flatten() {
-            let goes = watch.keys.lock().places.iter().any(|(name, places)| {
+            let is_affected = watch.keys.lock().places.iter().any(|(name, places)| {
                 places.iter().any(|(db, _)| run.contains(Unit::of(db.0, name)))
             });
-            if goes {
+            if is_affected {
                 watch.touched.store(true, Ordering::Release);
             }
         }

@@ -166,11 +166,11 @@ impl<'a> Parser<'a> {
         self.rest.split_off(..len).unwrap_or_default()
     }
 
-    /// Parses operands joined by operators of precedence `least` or higher.
-    fn chain(&mut self, least: u8, depth: usize) -> Option<Term<'a>> {
+    /// Parses operands joined by operators of precedence `min` or higher.
+    fn chain(&mut self, min: u8, depth: usize) -> Option<Term<'a>> {
         let (first, mut rest) = (self.operand(depth)?, Vec::new());
         while let Some((_, strength, operator)) =
-            OPERATORS.iter().find(|it| it.1 >= least && it.0.iter().any(|token| self.eat(token)))
+            OPERATORS.iter().find(|it| it.1 >= min && it.0.iter().any(|token| self.eat(token)))
         {
             rest.push((*operator, self.chain((strength + 1).min(POWER), depth + 1)?));
         }

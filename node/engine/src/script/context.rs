@@ -85,7 +85,7 @@ impl Context {
 
     /// Asks the host whether the script may continue.
     pub(super) fn check(&self) -> mlua::Result<()> {
-        host::with_current(|host| host.check())?.map_err(|why| self.abort(why))
+        host::with_current(|host| host.check())?.map_err(|reason| self.abort(reason))
     }
 
     /// Calls [`check`](Self::check) if processing `bytes` takes significant time.
@@ -102,8 +102,8 @@ impl Context {
     }
 
     /// Returns an uncatchable error that aborts the script.
-    pub(super) fn abort(&self, why: String) -> mlua::Error {
-        self.state.lock().ending = Some(why);
+    pub(super) fn abort(&self, reason: String) -> mlua::Error {
+        self.state.lock().ending = Some(reason);
         Thrown::End.into()
     }
 

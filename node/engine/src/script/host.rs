@@ -96,7 +96,7 @@ pub(super) fn command(call: &Call<'_>, raise: bool) -> mlua::Result<Value> {
             return Err(Thrown::Reply { text, by_command: true }.into());
         }
         if reply.len() >= POLL_THRESHOLD_BYTES {
-            host.check().map_err(|why| context.abort(why))?;
+            host.check().map_err(|reason| context.abort(reason))?;
         }
         context.without_memory_limit(lua, 16 * reply.len() + 1024, || to_lua(lua, reply))
     })

@@ -51,7 +51,7 @@ pub struct LuaVm {
     scripts: BTreeMap<Sha, LuaFunction>,
     libraries: BTreeMap<Sha, Vec<RegisteredFunction>>,
     buffers: RefCell<Buffers>,
-    pace: PollRate,
+    poll_rate: PollRate,
     /// Memory that `libraries` use outside the Lua heap.
     registered_bytes: usize,
     /// Lua heap size after the last collection by [`LuaVm::collect_garbage`].
@@ -94,7 +94,8 @@ impl LuaVm {
 
     /// Replaces the Lua state with a fresh one.
     pub(crate) fn reset(&mut self) {
-        *self = LuaVm::build(self.memory_limit_bytes(), self.pace).expect("an empty Lua state");
+        *self =
+            LuaVm::build(self.memory_limit_bytes(), self.poll_rate).expect("an empty Lua state");
     }
 
     pub(crate) fn memory_limit_bytes(&self) -> usize {
@@ -117,11 +118,11 @@ impl LuaVm {
         self.lua.used_memory() + self.registered_bytes
     }
 
-    fn build(memory_limit_bytes: usize, pace: PollRate) -> mlua::Result<LuaVm> {
+    fn build(memory_limit_bytes: usize, poll_rate: PollRate) -> mlua::Result<LuaVm> {
         let context = Arc::new(Context::new(memory_limit_bytes));
         let (lua, sandbox) = Sandbox::new(&context)?;
         let names = ReplyFieldNames::new(&lua)?;
-        install_hook(&lua, &context, pace, false)?;
+        install_hook(&lua, &context, poll_rate, false)?;
         lua.gc_collect()?;
         lua.set_memory_limit(memory_limit_bytes)?;
         Ok(LuaVm {
@@ -132,7 +133,7 @@ impl LuaVm {
             scripts: BTreeMap::new(),
             libraries: BTreeMap::new(),
             buffers: RefCell::default(),
-            pace,
+            poll_rate,
             registered_bytes: 0,
             tidy_bytes: 0,
         })
@@ -409,15 +410,16 @@ fn list(lua: &Lua, strings: Argv<'_>) -> mlua::Result<Table> {
 fn install_hook(
     lua: &Lua,
     context: &Arc<Context>,
-    pace: PollRate,
+    poll_rate: PollRate,
     was_heavy: bool,
 ) -> mlua::Result<()> {
-    let instructions = if was_heavy { pace.heavy_instructions } else { pace.instructions };
+    let instructions =
+        if was_heavy { poll_rate.heavy_instructions } else { poll_rate.instructions };
     let (context, looks) = (Arc::clone(context), AtomicU32::new(0));
     lua.set_global_hook(HookTriggers::new().every_nth_instruction(instructions), move |lua, _| {
-        let heavy = lua.used_memory() > pace.heavy_bytes;
+        let heavy = lua.used_memory() > poll_rate.heavy_bytes;
         if heavy != was_heavy {
-            install_hook(lua, &context, pace, heavy)?;
+            install_hook(lua, &context, poll_rate, heavy)?;
         }
         if heavy || looks.fetch_add(1, Ordering::Relaxed) % HOOKS_PER_POLL == HOOKS_PER_POLL - 1 {
             match host::is_active() {

@@ -244,7 +244,7 @@ impl<'a> Matcher<'a> {
             let (state, retry) = self.retries.last_mut()?;
             match *retry {
                 Retry::Skip => return self.retries.pop().map(|(state, _)| state),
-                Retry::Shrink(least) if state.at > least => state.at -= 1,
+                Retry::Shrink(min) if state.at > min => state.at -= 1,
                 Retry::Grow(class)
                     if self.text.get(state.at).is_some_and(|it| class.contains(*it)) =>
                 {
@@ -336,12 +336,12 @@ impl<'a> Matcher<'a> {
                     state.at += 1;
                     self.spend(1)?;
                 }
-                let least = start + usize::from(*quantifier == b'+');
+                let min = start + usize::from(*quantifier == b'+');
                 // Nothing can fail after the last item, so simple patterns allocate nothing.
-                if state.at > least && !matches!(rest, [] | [b')']) {
-                    self.retries.push((*state, Retry::Shrink(least)));
+                if state.at > min && !matches!(rest, [] | [b')']) {
+                    self.retries.push((*state, Retry::Shrink(min)));
                 }
-                return Ok(state.at >= least);
+                return Ok(state.at >= min);
             }
         }
         Ok(true)

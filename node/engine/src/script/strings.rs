@@ -124,10 +124,10 @@ pub(super) fn gmatch_arguments(call: &Call<'_>) -> mlua::Result<(LuaString, LuaS
 /// and whether it was anchored.
 pub(super) fn gsub_arguments(call: &Call<'_>) -> mlua::Result<(LuaString, LuaString, i64, bool)> {
     let (text, pattern) = (call.string(1)?, call.string(2)?);
-    let most = call.integer_or(4, text.as_bytes().len() as i64 + 1)?;
+    let max = call.integer_or(4, text.as_bytes().len() as i64 + 1)?;
     let pattern = pattern.as_bytes();
     let (pattern, anchored) = unanchored(&pattern);
-    Ok((text, call.lua.create_string(pattern)?, most, anchored))
+    Ok((text, call.lua.create_string(pattern)?, max, anchored))
 }
 
 /// The replacement argument of `string.gsub`.
@@ -149,7 +149,7 @@ pub(super) fn gsub(call: &Call<'_>) -> mlua::Result<(LuaString, i64)> {
         _ => return Err(call.arg_error(3, "string/function/table expected")),
     };
     let text = &*text.as_bytes();
-    let most = call.integer_or(4, text.len() as i64 + 1)?;
+    let max = call.integer_or(4, text.len() as i64 + 1)?;
     let pattern = pattern.as_bytes();
     let (pattern, anchored) = unanchored(&pattern);
     let may_go_on = || call.context.check();
@@ -158,7 +158,7 @@ pub(super) fn gsub(call: &Call<'_>) -> mlua::Result<(LuaString, i64)> {
     // The template is scanned for each match, even if it expands to nothing.
     let with_bytes = call.get(3).as_string().map_or(0, |with| with.as_bytes().len());
     let ask_every = (POLL_THRESHOLD_BYTES / (with_bytes + 1)).max(1) as i64;
-    while count < most {
+    while count < max {
         let end = matcher.match_at(at).map_err(|fault| thrown(call, fault))?;
         if let Some(end) = end {
             count += 1;

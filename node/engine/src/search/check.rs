@@ -188,12 +188,12 @@ impl<'a> Tally<'a> {
         let Some(number) = doc_id_of(&self.tree, key)? else {
             // A key with a mistyped value is not indexed, and a large one may have hit a memory
             // limit.
-            let most_bytes = if self.state.failures > 0 { BATCH_GROWTH_BYTES } else { u64::MAX };
+            let max_bytes = if self.state.failures > 0 { BATCH_GROWTH_BYTES } else { u64::MAX };
             let mut change = IndexUpdate::default();
             let is_taken = |(at, values)| {
                 let new = Postings::of(form, 0, at, values);
                 new.map(|new| change.replace(at, Postings::default(), new)).is_ok()
-                    && change.new_bytes <= most_bytes
+                    && change.new_bytes <= max_bytes
             };
             let is_due = !is_ahead && !definition.skips_existing;
             if is_due && Fields::new(&values).enumerate().all(is_taken) {
@@ -285,23 +285,23 @@ fn finding(
     name: &[u8],
     fault: &str,
 ) -> Result<String> {
-    let facts = view.db_info(db)?.unwrap_or_default();
-    let mut place = match facts.role {
+    let info = view.db_info(db)?.unwrap_or_default();
+    let mut place = match info.role {
         Role::Plain => db.to_string(),
         Role::Branch | Role::Base => format!("the branch {} of {}", db.0, db.family()),
         Role::Snapshot => {
-            format!("the snapshot '{}' of {}", facts.name.escape_ascii(), db.relative(facts.origin))
+            format!("the snapshot '{}' of {}", info.name.escape_ascii(), db.relative(info.origin))
         }
     };
     if let Some(snapshot) = snapshot {
         place += &format!(" in the snapshot '{}' of all data", snapshot.escape_ascii());
     }
-    let when = match facts.role == Role::Snapshot || snapshot.is_some() {
+    let when = match info.role == Role::Snapshot || snapshot.is_some() {
         true => "a snapshot cannot be changed, so drop it, or after going back to it",
         false => "start the node, and in that database",
     };
-    let kept = catalogue::definition(view, db, name).unwrap_or_default();
-    let creation = catalogue::create_args(name, &kept).into_iter().map(quoted);
+    let encoded = catalogue::definition(view, db, name).unwrap_or_default();
+    let creation = catalogue::create_args(name, &encoded).into_iter().map(quoted);
     Ok(format!(
         "the index '{}' of {place} {fault}: {when} send FT.DROPINDEX {} (without DD), then {}, and add its \
          aliases again",

@@ -99,8 +99,8 @@ impl DistributedSearch {
         }
         let mut out = Vec::new();
         let mut w = Writer::new(&mut out, proto);
-        let moment = ReplyContext { budget: Budget::new(false), seed, elapsed_ms };
-        match self.take_parts(replies, moment, &mut w) {
+        let context = ReplyContext { budget: Budget::new(false), seed, elapsed_ms };
+        match self.take_parts(replies, context, &mut w) {
             Ok(Some(progress)) => return progress,
             Ok(None) => {}
             Err(Failure::Reply(error)) => w.error(&error),
@@ -112,7 +112,7 @@ impl DistributedSearch {
     fn take_parts(
         &mut self,
         replies: &[Vec<u8>],
-        moment: ReplyContext,
+        context: ReplyContext,
         w: &mut Writer<'_>,
     ) -> Outcome<Option<SearchProgress>> {
         let parts: Option<Vec<ShardResult>> =
@@ -148,7 +148,7 @@ impl DistributedSearch {
         }
         let words: Vec<&[u8]> = self.words.iter().map(Vec::as_slice).collect();
         let request = Request::parse(self.command, Argv::from(&words[..]))?;
-        Ok(answer(&request, (&definition, bodies), moment, w)?.map(SearchProgress::Pages))
+        Ok(answer(&request, (&definition, bodies), context, w)?.map(SearchProgress::Pages))
     }
 }
 

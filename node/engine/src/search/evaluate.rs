@@ -339,8 +339,7 @@ impl<'a> Evaluation<'a> {
             needed.push((self.estimate_matches(part)?, part));
         }
         // Vectors are compared last, when the fewest documents are left.
-        needed
-            .sort_by_key(|(most, part)| (matches!(part.kind, NodeKind::VectorRange { .. }), *most));
+        needed.sort_by_key(|(max, part)| (matches!(part.kind, NodeKind::VectorRange { .. }), *max));
         let mut needed = needed.into_iter();
         let mut found = match needed.next() {
             Some((_, part)) => self.matches(part)?,
@@ -403,11 +402,11 @@ impl<'a> Evaluation<'a> {
                 sum
             }
             NodeKind::And(parts) => {
-                let mut least = u64::MAX;
+                let mut lower_bound = u64::MAX;
                 for part in parts {
-                    least = least.min(self.estimate_matches(part)?);
+                    lower_bound = lower_bound.min(self.estimate_matches(part)?);
                 }
-                least
+                lower_bound
             }
             NodeKind::Nothing => 0,
             _ => u64::MAX,

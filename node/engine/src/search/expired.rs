@@ -20,7 +20,7 @@ pub(super) struct ExpiredFields {
     now_ms: u64,
     /// Whether any hash in the database has expired fields.
     exist: bool,
-    /// Those hashes' documents, computed lazily.
+    /// The documents of the hashes with expired fields, computed lazily.
     documents: Option<RoaringBitmap>,
 }
 

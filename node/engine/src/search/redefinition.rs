@@ -62,7 +62,7 @@ pub struct Redefinition {
     command: CommandId,
     words: Vec<Vec<u8>>,
     /// The shards that have executed the client's command, as opposed to a repair.
-    told: BTreeSet<ShardId>,
+    executed_on: BTreeSet<ShardId>,
     reply: Option<Vec<u8>>,
     /// Whether the reply is final, regardless of the shards' state.
     is_over: bool,
@@ -81,7 +81,7 @@ impl Redefinition {
             db,
             command,
             words: argv.iter().map(<[u8]>::to_vec).collect(),
-            told: BTreeSet::new(),
+            executed_on: BTreeSet::new(),
             reply: None,
             is_over: false,
             seen: BTreeMap::new(),
@@ -130,7 +130,7 @@ impl Redefinition {
         );
         if let Some(ResolvedIndex { index, .. }) = &holders[0].1
             && by_alias
-            && self.told.is_empty()
+            && self.executed_on.is_empty()
             && index != self.name()
         {
             self.words[1] = index.clone();
@@ -153,14 +153,14 @@ impl Redefinition {
         if command != CommandId::FtDropIndex {
             // The authoritative shard may have migrated its last keys before executing the command.
             let is_due = self.reply.as_deref().is_none_or(|reply| reply == OK);
-            let is_due = is_due && !self.told.contains(&decider);
+            let is_due = is_due && !self.executed_on.contains(&decider);
             return is_due.then(|| order(decider)).into_iter().collect();
         }
         // With DD, each shard deletes its own documents. Migration sources go first, or a key could
         // arrive where the index is already dropped.
         let turn = |shard: &ShardId| (!givers.contains(shard), *shard == decider);
         let has_it = |(shard, meaning): &&Holder| {
-            !self.told.contains(shard) && (meaning.is_some() || self.told.is_empty())
+            !self.executed_on.contains(shard) && (meaning.is_some() || self.executed_on.is_empty())
         };
         let left = || holders.iter().filter(has_it).map(|(shard, _)| *shard);
         let first = left().map(|shard| turn(&shard)).min();
@@ -219,12 +219,12 @@ impl Redefinition {
             }
             (None, Some(_)) => drop_index,
             (Some(wanted), None) => {
-                (CommandId::FtCreate, catalogue::recreate_args(name, &wanted.kept))
+                (CommandId::FtCreate, catalogue::recreate_args(name, &wanted.encoded))
             }
             (Some(wanted), Some(has)) if wanted == has => return None,
-            (Some(wanted), Some(has)) => match added_fields(&has.kept, &wanted.kept) {
+            (Some(wanted), Some(has)) => match added_fields(&has.encoded, &wanted.encoded) {
                 Some(fields) if !is_alias(wanted) && fields.is_empty() => {
-                    let [has, wanted] = [has, wanted].map(|it| definition::split(&it.kept).0);
+                    let [has, wanted] = [has, wanted].map(|it| definition::split(&it.encoded).0);
                     wanted.missing_from(has).map_or(drop_index, |group| {
                         // The explicit option keeps the first term from being parsed as an option.
                         let head = [b"FT.SYNUPDATE", name, group[0], b"SKIPINITIALSCAN"];
@@ -250,7 +250,7 @@ impl Redefinition {
         if order.is_repair {
             return self.record_repair(order, reply);
         }
-        self.told.insert(order.shard);
+        self.executed_on.insert(order.shard);
         let is_drop = self.command == CommandId::FtDropIndex;
         let has_failed = is_drop && reply != OK && cause != Some(Cause::NoIndex);
         // Databases other than 0 live on a single shard.

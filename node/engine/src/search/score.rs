@@ -126,25 +126,25 @@ impl Scores {
     }
 
     pub(crate) fn highest(&self) -> f64 {
-        self.values.iter().fold(0.0, |most, &value| if value > most { value } else { most })
+        self.values.iter().fold(0.0, |max, &value| if value > max { value } else { max })
     }
 
-    /// Returns the top `most` documents by score. On a tie, the older document comes first.
-    pub(crate) fn best(&self, most: usize) -> Vec<DocId> {
+    /// Returns the top `max` documents by score. On a tie, the older document comes first.
+    pub(crate) fn best(&self, max: usize) -> Vec<DocId> {
         let keep_best = |places: &mut Vec<usize>| {
             places.sort_by(|one, other| self.values[*other].total_cmp(&self.values[*one]));
-            places.truncate(most);
+            places.truncate(max);
         };
         // Comparisons with NaN are false, so everything is accepted until there are enough.
-        let (mut places, mut least) = (Vec::new(), f64::NAN);
+        let (mut places, mut min) = (Vec::new(), f64::NAN);
         for (at, &value) in self.values.iter().enumerate() {
-            if value <= least {
+            if value <= min {
                 continue;
             }
             places.push(at);
-            if places.len() / 2 > most {
+            if places.len() / 2 > max {
                 keep_best(&mut places);
-                least = places.last().map_or(f64::INFINITY, |last| self.values[*last]);
+                min = places.last().map_or(f64::INFINITY, |last| self.values[*last]);
             }
         }
         keep_best(&mut places);
@@ -222,18 +222,18 @@ impl Evaluation<'_> {
         Ok(scorer.idf(self.totals(shared)?.0, with_term as f64))
     }
 
-    /// Scores the matches, covering at least the best `most`.
+    /// Scores the matches, covering at least the best `max`.
     pub(crate) fn scores(
         &mut self,
         (root, found): (&Node, &RoaringBitmap),
-        most: usize,
+        max: usize,
         (scorer, shared): (Scorer, Option<&CorpusStats>),
     ) -> Outcome<Scores> {
         let is_plain_sum = matches!(scorer, Scorer::Bm25Std | Scorer::Bm25StdNorm)
             && self.definition.score == 1.0
             && self.definition.score_field.is_none();
         let contenders =
-            if is_plain_sum { self.top_k_candidates((root, found), most, shared)? } else { None };
+            if is_plain_sum { self.top_k_candidates((root, found), max, shared)? } else { None };
         let found = contenders.as_ref().unwrap_or(found);
         self.charge(2 * found.len() / POSTINGS_PER_ELEMENT)?;
         let ranked = Ranked::of(found);
@@ -422,9 +422,8 @@ impl Evaluation<'_> {
             match (is_whole, fields.is_none_or(|fields| fields.contains(field))) {
                 (true, true) => visit(places, frequencies),
                 (true, false) => break,
-                (false, is_meant) => {
-                    parts.extend(places.iter().zip(frequencies).map(|it| (*it.0, *it.1, is_meant)))
-                }
+                (false, is_selected) => parts
+                    .extend(places.iter().zip(frequencies).map(|it| (*it.0, *it.1, is_selected))),
             }
         }
         parts.sort_by_key(|(at, ..)| *at);

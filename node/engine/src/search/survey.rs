@@ -28,7 +28,7 @@ pub struct IndexSurvey {
 pub(super) struct ResolvedIndex {
     pub(super) index: Vec<u8>,
     /// The encoded definition.
-    pub(super) kept: Vec<u8>,
+    pub(super) encoded: Vec<u8>,
 }
 
 impl IndexSurvey {
@@ -45,11 +45,11 @@ impl IndexSurvey {
         if reply.starts_with(b"-") {
             return (Cause::of_reply(reply) == Some(Cause::NoIndex)).then(IndexSurvey::default);
         }
-        let (ShardResult { units, definition: kept, body }, mut survey) =
+        let (ShardResult { units, definition: encoded, body }, mut survey) =
             (decode_shard_reply(reply)?, IndexSurvey::default());
         if let ResultBody::Facts(IndexInfo { name: index, state, .. }) = body {
             (survey.meaning, survey.is_filling) =
-                (Some(ResolvedIndex { index, kept }), state.is_backfilling());
+                (Some(ResolvedIndex { index, encoded }), state.is_backfilling());
         }
         Some(IndexSurvey { units: Some(units), ..survey })
     }

@@ -42,14 +42,14 @@ impl Evaluation<'_> {
         cx: &ReadContext<'_>,
         found: Option<&RoaringBitmap>,
     ) -> Outcome<RoaringBitmap> {
-        let most = found.map_or(EXPIRED_LOOKUPS_MAX, |found| found.len().min(EXPIRED_LOOKUPS_MAX))
+        let max = found.map_or(EXPIRED_LOOKUPS_MAX, |found| found.len().min(EXPIRED_LOOKUPS_MAX))
             as usize;
-        let passed = self.view.by_expiry(self.db, cx.now_ms).take(most + 1);
+        let passed = self.view.by_expiry(self.db, cx.now_ms).take(max + 1);
         let (passed, mut gone) = (passed.collect::<Result<Vec<_>, _>>()?, RoaringBitmap::new());
         let is_few = found.is_some_and(|found| found.len() < FEW_DOCUMENTS);
         let hides =
             cx.units.hides_keys() && (is_few || cx.units.hidden_keys(&self.view, self.db) > 0);
-        if hides || passed.len() > most {
+        if hides || passed.len() > max {
             for number in found.map_or_else(|| self.all(), |found| Ok(found.clone()))? {
                 if !self.key_of(number)?.map_or(Ok(false), |(_, record)| cx.is_visible(&record))? {
                     gone.insert(number);

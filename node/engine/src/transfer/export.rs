@@ -86,7 +86,7 @@ pub fn export(
     let mut out = Vec::new();
     let mut version = payload::VERSION;
     for (view, _) in shards.iter().filter(|_| options.has_field_ttls) {
-        if has_field_ttls(view).map_err(|damage| damage.to_string())? {
+        if has_field_ttls(view).map_err(|corruption| corruption.to_string())? {
             version = fields::VERSION;
         }
     }
@@ -112,7 +112,7 @@ pub fn export(
             }
             Ok(true)
         });
-        listed.map_err(|damage| damage.to_string())?;
+        listed.map_err(|corruption| corruption.to_string())?;
     }
     all.sort_by_key(|(db, _)| *db);
     let mut indexes = BTreeSet::new();
@@ -132,7 +132,7 @@ pub fn export(
             continue;
         }
         if last.replace(db) != Some(db) {
-            let name = name_of(view, db).map_err(|damage| damage.to_string())?;
+            let name = name_of(view, db).map_err(|corruption| corruption.to_string())?;
             name.iter().for_each(|name| writer.database_name(name, &mut out));
             if let Some(&number) = numbers.get(&db) {
                 if number != db.0 {
@@ -164,8 +164,8 @@ pub fn export(
             let mut write = || {
                 let value = value_of(view, record, options, &mut done)?;
                 writer.key(value.kind(), &key, record.deadline_ms(), &mut out);
-                value.for_each_chunk(&mut |piece| {
-                    match piece {
+                value.for_each_chunk(&mut |chunk| {
+                    match chunk {
                         RdbChunk::Short(bytes) => writer.value(bytes, &mut out),
                         RdbChunk::Long(value) => {
                             value.read(0..value.len(), |bytes| {
@@ -184,8 +184,8 @@ pub fn export(
             done.keys += 1;
             Ok(failed.is_none())
         });
-        if let Some(why) = failed {
-            return Err(why);
+        if let Some(reason) = failed {
+            return Err(reason);
         }
         walked.map_err(|error| error.to_string())?;
     }
@@ -283,10 +283,10 @@ fn flush(out: &mut Vec<u8>, keys: u64, put: &mut ExportSink<'_>, failed: &mut Op
 }
 
 fn unreadable(db: Db, key: &[u8], failure: Failure) -> String {
-    let why = match failure {
+    let reason = match failure {
         Failure::Reply(error) => error.text().trim_start_matches("ERR ").to_owned(),
         Failure::Store(error) => error.to_string(),
         Failure::Deferred => "it cannot be read at once".to_owned(),
     };
-    format!("the key '{}' of database {}: {why}", key.escape_ascii(), db.0)
+    format!("the key '{}' of database {}: {reason}", key.escape_ascii(), db.0)
 }

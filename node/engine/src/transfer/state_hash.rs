@@ -33,9 +33,9 @@ pub fn state_hash(view: View<'_>) -> Result<u64, StoreError> {
         state.database(&view, db, number)?;
     }
     view.databases(0, &mut |db, view| {
-        let mut facts = Vec::new();
-        DatabaseChange::Put(view.db_info(db)?.unwrap_or_default()).encode(&mut facts, db);
-        state.bytes(&facts);
+        let mut info = Vec::new();
+        DatabaseChange::Put(view.db_info(db)?.unwrap_or_default()).encode(&mut info, db);
+        state.bytes(&info);
         if db.belongs_to_tenant() {
             state.word(view.file_bytes(db)?);
             view.history(db)?.to_words().into_iter().for_each(|word| state.word(word));

@@ -44,8 +44,8 @@ impl IntType {
             _ => return None,
         };
         let bits = cairn_protocol::number::parse_u64(width)?;
-        let most = if is_signed { BITS_MAX } else { BITS_MAX - 1 };
-        (1..=most.into()).contains(&bits).then_some(IntType { bits: bits as u32, is_signed })
+        let max = if is_signed { BITS_MAX } else { BITS_MAX - 1 };
+        (1..=max.into()).contains(&bits).then_some(IntType { bits: bits as u32, is_signed })
     }
 
     fn mask(self) -> u64 {
@@ -147,9 +147,9 @@ impl<'a> WordOverlay<'a> {
 fn word_of(value: Value<'_>, number: u64) -> Result<u64> {
     let (mut word, mut at) = ([0; WORD_BYTES as usize], 0);
     let start = number * WORD_BYTES;
-    value.read(start..start + WORD_BYTES, |piece| {
-        word[at..at + piece.len()].copy_from_slice(piece);
-        at += piece.len();
+    value.read(start..start + WORD_BYTES, |chunk| {
+        word[at..at + chunk.len()].copy_from_slice(chunk);
+        at += chunk.len();
     })?;
     Ok(u64::from_be_bytes(word))
 }

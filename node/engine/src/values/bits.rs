@@ -15,7 +15,7 @@ pub(crate) fn bytes_of(bits: &Range<u64>) -> Range<u64> {
 
 pub(crate) fn byte_at(value: Value<'_>, at: u64) -> Result<u8> {
     let mut byte = 0;
-    value.read(at..at.saturating_add(1), |piece| byte = piece.first().copied().unwrap_or(0))?;
+    value.read(at..at.saturating_add(1), |chunk| byte = chunk.first().copied().unwrap_or(0))?;
     Ok(byte)
 }
 
@@ -30,7 +30,7 @@ pub(crate) fn count_ones(value: Value<'_>, bits: &Range<u64>) -> Result<u64> {
     }
     let bytes = bytes_of(bits);
     let mut ones = 0;
-    value.read(bytes.clone(), |piece| ones += ones_in(piece))?;
+    value.read(bytes.clone(), |chunk| ones += ones_in(chunk))?;
     // Subtract the bits of the first and last byte that are outside the range.
     let before = !(0xff >> (bits.start % 8));
     let behind = !(0xff00 >> ((bits.end + 7) % 8 + 1)) as u8;
@@ -39,8 +39,8 @@ pub(crate) fn count_ones(value: Value<'_>, bits: &Range<u64>) -> Result<u64> {
     Ok(ones - u64::from(first.count_ones() + last.count_ones()))
 }
 
-fn ones_in(piece: &[u8]) -> u64 {
-    let (words, rest) = piece.as_chunks();
+fn ones_in(chunk: &[u8]) -> u64 {
+    let (words, rest) = chunk.as_chunks();
     let of_words = words.iter().map(|word| u64::from(u64::from_ne_bytes(*word).count_ones()));
     of_words.sum::<u64>() + rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>()
 }
@@ -63,11 +63,11 @@ pub(crate) fn first_bit(value: Value<'_>, bits: &Range<u64>, ones: bool) -> Resu
     while at < bytes.end {
         let mut place = None;
         let end = bytes.end.min(at + SCAN_CHUNK_BYTES);
-        value.read(at..end, |piece| {
+        value.read(at..end, |chunk| {
             if place.is_none() {
                 place =
-                    first_byte_not(piece, others).map(|index| (at + index as u64, piece[index]));
-                at += piece.len() as u64;
+                    first_byte_not(chunk, others).map(|index| (at + index as u64, chunk[index]));
+                at += chunk.len() as u64;
             }
         })?;
         if let Some((at, byte)) = place {
@@ -79,10 +79,10 @@ pub(crate) fn first_bit(value: Value<'_>, bits: &Range<u64>, ones: bool) -> Resu
 }
 
 /// Returns the index of the first byte other than `others`.
-fn first_byte_not(piece: &[u8], others: u8) -> Option<usize> {
-    let (words, _) = piece.as_chunks::<8>();
+fn first_byte_not(chunk: &[u8], others: u8) -> Option<usize> {
+    let (words, _) = chunk.as_chunks::<8>();
     let equal = words.iter().take_while(|word| **word == [others; 8]).count() * 8;
-    let rest = &piece[equal..];
+    let rest = &chunk[equal..];
     rest.iter().position(|byte| *byte != others).map(|index| equal + index)
 }
 
@@ -134,12 +134,12 @@ impl BitOp {
         let mut result = vec![0; (range.end - range.start) as usize];
         for (number, source) in sources.iter().enumerate() {
             let mut at = 0;
-            source.read(range.clone(), |piece| {
-                let into = &mut result[at..at + piece.len()];
-                at += piece.len();
-                let pairs = into.iter_mut().zip(piece);
+            source.read(range.clone(), |chunk| {
+                let into = &mut result[at..at + chunk.len()];
+                at += chunk.len();
+                let pairs = into.iter_mut().zip(chunk);
                 match self {
-                    _ if number == 0 => into.copy_from_slice(piece),
+                    _ if number == 0 => into.copy_from_slice(chunk),
                     BitOp::And => pairs.for_each(|(byte, other)| *byte &= other),
                     BitOp::Xor => pairs.for_each(|(byte, other)| *byte ^= other),
                     _ => pairs.for_each(|(byte, other)| *byte |= other),
@@ -177,8 +177,8 @@ fn exactly_one(sources: &[Value<'_>], range: Range<u64>) -> Result<Vec<u8>> {
     let mut in_several = in_any.clone();
     for source in sources {
         let mut at = 0;
-        source.read(range.clone(), |piece| {
-            for byte in piece {
+        source.read(range.clone(), |chunk| {
+            for byte in chunk {
                 in_several[at] |= in_any[at] & byte;
                 in_any[at] |= byte;
                 at += 1;

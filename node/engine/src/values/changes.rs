@@ -94,14 +94,14 @@ fn differ([old, new]: [Option<Value<'_>>; 2]) -> Outcome<bool> {
 fn diff_streams<'a>(old: &Sequence<'a>, new: &Sequence<'a>, each: &mut DiffVisitor<'_>) -> Outcome {
     let (head, mut by_id) = (old.common_prefix_len(new)?, BTreeMap::new());
     for (side, stream) in [old, new].into_iter().enumerate() {
-        for kept in stream.elements(head) {
-            let kept = kept?;
-            by_id.entry(entry::id_of(kept.head()?)?).or_insert([None; 2])[side] = Some(kept);
+        for stored in stream.elements(head) {
+            let stored = stored?;
+            by_id.entry(entry::id_of(stored.head()?)?).or_insert([None; 2])[side] = Some(stored);
         }
     }
     for (id, pair) in by_id {
         if differ(pair)? {
-            let [old, new] = pair.map(|kept| kept.map(text_of_entry).transpose());
+            let [old, new] = pair.map(|stored| stored.map(text_of_entry).transpose());
             emit(each, Some(format!("{}-{}", id.ms, id.seq).as_bytes()), [old?, new?])?;
         }
     }
@@ -109,8 +109,8 @@ fn diff_streams<'a>(old: &Sequence<'a>, new: &Sequence<'a>, each: &mut DiffVisit
 }
 
 /// Formats a stream entry as a JSON array of alternating fields and values.
-fn text_of_entry(kept: Value<'_>) -> Outcome<Vec<u8>> {
-    let (bytes, mut text) = (entry::bytes(kept)?, b"[".to_vec());
+fn text_of_entry(stored: Value<'_>) -> Outcome<Vec<u8>> {
+    let (bytes, mut text) = (entry::bytes(stored)?, b"[".to_vec());
     for (at, string) in entry::open(&bytes)?.1.enumerate() {
         text.extend_from_slice(if at == 0 { b"\"" } else { b",\"" });
         escape(String::from_utf8_lossy(string?).as_bytes(), &mut text);

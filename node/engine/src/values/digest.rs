@@ -10,7 +10,7 @@ pub(crate) const DIGITS: usize = 16;
 
 /// Returns the digest of a string value.
 pub(crate) fn of(value: Value<'_>) -> Result<String> {
-    let hash = xxh3::hash_of(value.len(), |piece| value.read(0..value.len(), piece))?;
+    let hash = xxh3::hash_of(value.len(), |chunk| value.read(0..value.len(), chunk))?;
     Ok(format!("{hash:0DIGITS$x}"))
 }
 

@@ -34,7 +34,7 @@ pub(super) fn same_bytes(a: Value<'_>, b: Value<'_>) -> Result<bool> {
     while is_same && from < a.len() {
         for (value, page) in [a, b].into_iter().zip(&mut pages) {
             page.clear();
-            value.read(from..from + PAGE_BYTES, |piece| page.extend_from_slice(piece))?;
+            value.read(from..from + PAGE_BYTES, |chunk| page.extend_from_slice(chunk))?;
         }
         (is_same, from) = (pages[0] == pages[1], from + PAGE_BYTES);
     }

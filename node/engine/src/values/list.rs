@@ -144,9 +144,9 @@ pub(crate) fn equals(element: Value<'_>, bytes: &[u8]) -> cairn_store::Result<bo
         return Ok(false);
     }
     let (mut at, mut same) = (0, true);
-    element.read(0..element.len(), |piece| {
-        same &= bytes.get(at..at + piece.len()) == Some(piece);
-        at += piece.len();
+    element.read(0..element.len(), |chunk| {
+        same &= bytes.get(at..at + chunk.len()) == Some(chunk);
+        at += chunk.len();
     })?;
     Ok(same)
 }

@@ -333,8 +333,8 @@ fn scale_decimal(negative: bool, digits: &[u8], exponent: i32) -> Option<LongDou
         return round(negative, bits, shift + exponent, sticky);
     }
     // Scale up so that the quotient has more than 128 bits: 5^n has at most 2.33 n + 3 bits.
-    let room = (fives as usize * 233 / 100 + 132).saturating_sub(big.bits() as usize);
-    let limbs = room.div_ceil(64);
+    let headroom = (fives as usize * 233 / 100 + 132).saturating_sub(big.bits() as usize);
+    let limbs = headroom.div_ceil(64);
     big.shift_left_limbs(limbs);
     let remainder = big.divide_by_power_of_five(fives);
     let (bits, shift, sticky) = big.top();

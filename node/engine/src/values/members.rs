@@ -121,11 +121,11 @@ impl<'a> Members<'a> {
 
     /// Calls `visit` for one uniformly random member.
     #[inline]
-    pub(crate) fn random(&self, draws: &mut SeededRng, visit: &mut Visit<'_>) -> Outcome {
+    pub(crate) fn random(&self, rng: &mut SeededRng, visit: &mut Visit<'_>) -> Outcome {
         match self {
             Members::Packed(packed, ty) => {
                 let mut entries = packed.iter();
-                for _ in 0..draws.below(self.len().max(1)) as usize * width(*ty) {
+                for _ in 0..rng.below(self.len().max(1)) as usize * width(*ty) {
                     entries.next().transpose()?;
                 }
                 if let Some(name) = entries.next() {
@@ -134,7 +134,7 @@ impl<'a> Members<'a> {
                 }
             }
             Members::Tree(tree) => {
-                if let Some(record) = tree.random(draws.bits())? {
+                if let Some(record) = tree.random(rng.bits())? {
                     visit(&record.key()?, record.value())?;
                 }
             }
@@ -143,18 +143,13 @@ impl<'a> Members<'a> {
     }
 
     /// Calls `visit` for a uniform sample of up to `count` distinct members.
-    pub(crate) fn sample(
-        &self,
-        count: u64,
-        draws: &mut SeededRng,
-        visit: &mut Visit<'_>,
-    ) -> Outcome {
+    pub(crate) fn sample(&self, count: u64, rng: &mut SeededRng, visit: &mut Visit<'_>) -> Outcome {
         match self {
             // Small sample: rejection sampling.
             Members::Tree(tree) if count.saturating_mul(3) < tree.len() => {
                 let mut seen = BTreeSet::new();
                 while (seen.len() as u64) < count {
-                    let Some(record) = tree.random(draws.bits())? else { break };
+                    let Some(record) = tree.random(rng.bits())? else { break };
                     if seen.insert(record.key()?) && !visit(&record.key()?, record.value())? {
                         break;
                     }
@@ -165,7 +160,7 @@ impl<'a> Members<'a> {
             _ => {
                 let (mut left, mut wanted) = (self.len(), count.min(self.len()));
                 self.for_each(&mut |name, value| {
-                    if draws.below(left.max(1)) < wanted {
+                    if rng.below(left.max(1)) < wanted {
                         wanted -= 1;
                         visit(name, value)?;
                     }
@@ -244,8 +239,8 @@ impl From<StoreError> for EditError {
 }
 
 impl From<PackedCorruption> for EditError {
-    fn from(damage: PackedCorruption) -> EditError {
-        EditError::Failure(damage.into())
+    fn from(corruption: PackedCorruption) -> EditError {
+        EditError::Failure(corruption.into())
     }
 }
 
@@ -385,19 +380,19 @@ impl MembersEdit<'_, '_> {
     #[inline]
     pub(crate) fn take_random(
         &mut self,
-        draws: &mut SeededRng,
+        rng: &mut SeededRng,
         mut visit: impl FnMut(&[u8]),
     ) -> Result<(), EditError> {
         match self {
             MembersEdit::Packed { buf, ty, .. } => {
                 let members = (buf.len() / width(*ty)) as u64;
-                let index = draws.below(members.max(1)) as usize * width(*ty);
+                let index = rng.below(members.max(1)) as usize * width(*ty);
                 let spot = buf.offset_of(index)?;
                 visit(buf.entry(spot)?);
                 buf.remove(spot, width(*ty))?;
             }
             MembersEdit::Tree(edit) => {
-                let Some(record) = edit.tree()?.random(draws.bits())? else { return Ok(()) };
+                let Some(record) = edit.tree()?.random(rng.bits())? else { return Ok(()) };
                 let name = record.key()?.into_owned();
                 visit(&name);
                 edit.remove(&name)?;

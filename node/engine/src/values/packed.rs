@@ -34,8 +34,8 @@ impl From<PackedCorruption> for StoreError {
 impl From<PackedCorruption> for Failure {
     #[cold]
     #[inline(never)]
-    fn from(damage: PackedCorruption) -> Failure {
-        Failure::Store(damage.into())
+    fn from(corruption: PackedCorruption) -> Failure {
+        Failure::Store(corruption.into())
     }
 }
 

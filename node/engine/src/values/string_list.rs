@@ -20,7 +20,7 @@ impl StringList {
 
     /// Appends a value that may be stored in chunks.
     pub(crate) fn push_value(&mut self, value: Value<'_>) -> cairn_store::Result<()> {
-        value.read(0..value.len(), |piece| self.bytes.extend_from_slice(piece))?;
+        value.read(0..value.len(), |chunk| self.bytes.extend_from_slice(chunk))?;
         self.ends.push(self.bytes.len());
         Ok(())
     }

@@ -144,9 +144,12 @@ fn not_dumpable() -> Failure {
 
 /// Returns whether two records have the same type and value, ignoring their keys and TTLs.
 pub(crate) fn same_value<'a>(view: &View<'a>, a: &Record<'a>, b: &Record<'a>) -> Outcome<bool> {
-    let is_alike = a.value().as_inline().is_some_and(|bytes| Some(bytes) == b.value().as_inline());
+    let is_identical =
+        a.value().as_inline().is_some_and(|bytes| Some(bytes) == b.value().as_inline());
     Ok(a.ty() == b.ty()
-        && (is_alike || a.offset() == b.offset() || TypedValue::of(view, a)?.equals(view, b)?))
+        && (is_identical
+            || a.offset() == b.offset()
+            || TypedValue::of(view, a)?.equals(view, b)?))
 }
 
 /// A chunk of a value's RDB body.

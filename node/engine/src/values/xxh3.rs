@@ -146,9 +146,9 @@ impl LongHasher {
         }
     }
 
-    fn write(&mut self, mut piece: &[u8]) {
-        self.len += piece.len() as u64;
-        while !piece.is_empty() {
+    fn write(&mut self, mut chunk: &[u8]) {
+        self.len += chunk.len() as u64;
+        while !chunk.is_empty() {
             if self.held.len() == BLOCK {
                 for (number, stripe) in self.held.chunks(STRIPE).enumerate() {
                     LongHasher::add(&mut self.lanes, stripe, number * 8);
@@ -160,9 +160,9 @@ impl LongHasher {
                 self.before.copy_from_slice(&self.held[BLOCK - STRIPE..]);
                 self.held.clear();
             }
-            let (now, later) = piece.split_at(piece.len().min(BLOCK - self.held.len()));
+            let (now, later) = chunk.split_at(chunk.len().min(BLOCK - self.held.len()));
             self.held.extend_from_slice(now);
-            piece = later;
+            chunk = later;
         }
     }
 
@@ -190,10 +190,10 @@ pub(crate) fn hash_of<E>(
 ) -> Result<u64, E> {
     if len <= SHORT_MAX as u64 {
         let mut all = Vec::with_capacity(SHORT_MAX);
-        read(&mut |piece| all.extend_from_slice(piece))?;
+        read(&mut |chunk| all.extend_from_slice(chunk))?;
         return Ok(short(&all));
     }
     let mut long = LongHasher::new();
-    read(&mut |piece| long.write(piece))?;
+    read(&mut |chunk| long.write(chunk))?;
     Ok(long.finish())
 }

@@ -81,7 +81,7 @@ impl Engine {
             engine: self,
             rules,
             now_ms: now_ms.max(self.store.clock_ms()),
-            draws: SeededRng::new(seed),
+            rng: SeededRng::new(seed),
             but,
             bytes,
             among,
@@ -143,7 +143,7 @@ struct VictimSelector<'e, 'b> {
     engine: &'e Engine,
     rules: Eviction,
     now_ms: u64,
-    draws: SeededRng,
+    rng: SeededRng,
     but: &'b EvictingKeys,
     bytes: u64,
     among: EvictionScope,
@@ -210,7 +210,7 @@ impl<'e> VictimSelector<'e, '_> {
             found.extend(view.family(db)?.into_iter().map(|(db, _)| db));
         } else if self.is_sampled {
             for _ in 0..DATABASES_DRAWN {
-                found.extend(view.random_database(self.draws.bits())?);
+                found.extend(view.random_database(self.rng.bits())?);
             }
             found.extend(&largest);
             found.sort_unstable();
@@ -226,9 +226,9 @@ impl<'e> VictimSelector<'e, '_> {
         found.retain(|db| view.db_totals(*db).is_ok_and(|tally| tally.bytes > 0));
         // An incoming snapshot is built from its family's keys, so skip migrating families.
         found.retain(|db| self.engine.units.is_family_visible(*db));
-        let is_meant =
+        let is_selected =
             |db: &Db| !matches!(self.among, EvictionScope::Family(of) if of.family() != *db);
-        let classic = Db::classic().filter(is_meant).map(|db| (db, 1));
+        let classic = Db::classic().filter(is_selected).map(|db| (db, 1));
         let weighed = |db| (db, if largest.contains(&db) { 1 } else { weight });
         let source = |(db, weight)| {
             let population = Some(self.population(db)).filter(|keys| *keys > 0)?;
@@ -334,9 +334,9 @@ impl<'e> VictimSelector<'e, '_> {
             let part = 2 * self.samples();
             let (sample, is_all) = self.candidates((COLD_KEYS * part) as u64)?;
             let cold = sample.len() / part;
-            let Some(least) = best(sample, cold).pop().filter(|_| !is_all) else { return Ok(()) };
+            let Some(min) = best(sample, cold).pop().filter(|_| !is_all) else { return Ok(()) };
             let keys: u64 = self.databases.iter().map(|it| it.population).sum();
-            (hand.least, hand.sampled_ms) = (least.score, self.now_ms);
+            (hand.least, hand.sampled_ms) = (min.score, self.now_ms);
             hand.keys_left = keys / SAMPLES_PER_SWEEP;
         }
         while !self.is_enough() {
@@ -432,7 +432,7 @@ impl<'e> VictimSelector<'e, '_> {
             if found.len() as u64 >= count || self.keys_left == 0 {
                 break;
             }
-            let mut at = self.draws.below(total);
+            let mut at = self.rng.below(total);
             for source in &sources {
                 if at < source.population * source.weight {
                     self.sample(source, at % source.population, &mut found)?;
@@ -479,14 +479,14 @@ impl<'e> VictimSelector<'e, '_> {
         let weights =
             self.weights.entry(db).or_insert_with(|| view.slot_weights(db, only_expiring));
         let slot = weights.slot_of(rank) << CURSOR_HASH_BITS;
-        let cursor = slot | self.draws.bits() >> (u64::BITS - CURSOR_HASH_BITS);
+        let cursor = slot | self.rng.bits() >> (u64::BITS - CURSOR_HASH_BITS);
         self.keys_left = self.keys_left.saturating_sub(DRAW_KEYS);
         if self.must_free && is_dense {
             // Such keys may be rare, so check all neighbours. On corruption, rely on the next draw.
-            let frees_room = store.frees_space(db);
+            let frees_space = store.frees_space(db);
             let _ = view.sweep(db, cursor, |hash, record| {
                 self.keys_left = self.keys_left.saturating_sub(1);
-                found.extend(frees_room(&record).then(|| self.candidate(db, hash, record)));
+                found.extend(frees_space(&record).then(|| self.candidate(db, hash, record)));
             });
             return Ok(());
         }
@@ -554,7 +554,7 @@ impl<'e> VictimSelector<'e, '_> {
             EvictionPolicy::AllKeysRandom | EvictionPolicy::VolatileRandom => 0,
             policy => self.engine.recency.coldness(hash, policy.recency(), aged_ms),
         };
-        (score, self.draws.bits())
+        (score, self.rng.bits())
     }
 }
 

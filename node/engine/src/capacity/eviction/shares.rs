@@ -33,7 +33,7 @@ impl Engine {
     pub fn is_above_share(&self, tenant: Db) -> bool {
         // Sizes are tracked only after the first eviction, and never in a read snapshot.
         if !self.evicts()
-            || self.room.tenants.lock().resized.is_none()
+            || self.admission.tenants.lock().resized.is_none()
             || self.store.fits_limit(FULL_WITHIN_BYTES)
         {
             return false;
@@ -105,7 +105,7 @@ impl Engine {
 
     /// Refreshes and returns the tenants' sizes. Only the first call scans all tenants.
     fn tenant_sizes(&self) -> Result<MutexGuard<'_, TenantTracker>, StoreError> {
-        let mut notes = self.room.tenants.lock();
+        let mut notes = self.admission.tenants.lock();
         let resized = match notes.resized.take() {
             Some(resized) => resized,
             None => {

@@ -36,7 +36,7 @@ pub(crate) fn bitop(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         cx.put_string(&target, &result, Encoding::Raw, None)?;
     } else {
         cx.reserve(Store::cost(target.bytes.len(), len))?;
-        cx.put_chunked(&target, len, |cx, piece| Ok(op.result(&sources(cx, argv)?, piece)?))?;
+        cx.put_chunked(&target, len, |cx, chunk| Ok(op.result(&sources(cx, argv)?, chunk)?))?;
     }
     w.int(len as i64);
     Ok(())

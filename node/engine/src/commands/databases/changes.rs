@@ -75,7 +75,7 @@ fn reply_truncated(value: Option<Value<'_>>, len_max: u64, w: &mut Writer<'_>) -
     };
     let len = value.len().min(len_max);
     w.bulk_header(len as usize);
-    value.read(0..len, |piece| w.raw(piece))?;
+    value.read(0..len, |chunk| w.raw(chunk))?;
     w.end_bulk();
     Ok(())
 }

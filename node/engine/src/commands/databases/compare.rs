@@ -28,7 +28,7 @@ pub(super) fn parse_comparison_target(cx: &ReadContext<'_>, args: &mut Args<'_>)
 
 /// Returns `db`, or an error if it is a deleted snapshot or branch.
 pub(super) fn require_exists(view: &View<'_>, db: Db) -> Outcome<Db> {
-    check_exists(view, db)?.map_or(Ok(db), |refusal| Err(refusal.into()))
+    check_exists(view, db)?.map_or(Ok(db), |rejection| Err(rejection.into()))
 }
 
 fn base_of(view: &View<'_>, branch: Db) -> Outcome<(Db, DbInfo)> {
@@ -43,8 +43,8 @@ fn base_of(view: &View<'_>, branch: Db) -> Outcome<(Db, DbInfo)> {
 
 /// Returns the base of `branch`, which must be a branch of `origin`.
 pub(super) fn base_between(view: &View<'_>, origin: Db, branch: Db) -> Outcome<Db> {
-    let (base, facts) = base_of(view, branch)?;
-    match branch.relative(facts.origin) {
+    let (base, info) = base_of(view, branch)?;
+    match branch.relative(info.origin) {
         own if own == origin => Ok(base),
         Db(own) => Err(custom_error(format!(
             "ERR the branch {} was made from database {own}: send this command there",

@@ -35,8 +35,8 @@ pub(super) fn definitions_of(view: &View<'_>, db: Db) -> Outcome<BTreeMap<Vec<u8
     let mut all: BTreeMap<_, _> =
         aliases.map(|(name, of)| (name, CatalogEntry::Alias(of))).collect();
     for name in catalogue::indexes(view, db)? {
-        let kept = catalogue::definition(view, db, &name)?;
-        all.insert(name, CatalogEntry::Index(kept));
+        let encoded = catalogue::definition(view, db, &name)?;
+        all.insert(name, CatalogEntry::Index(encoded));
     }
     Ok(all)
 }
@@ -77,7 +77,7 @@ fn their_index(view: &View<'_>, [_, db, branch]: [Db; 3], name: &[u8]) -> Outcom
     let (index, tree) = catalogue::find(view, branch, name)?;
     let (index, identity) = (Index { db, ..index }, IndexState::of(&tree)?.identity);
     if let Some(own) = catalogue::state(view, db, name)?.filter(|own| own.identity == identity)
-        && appended_args(&catalogue::definition(view, db, name)?, &index.kept).is_some()
+        && appended_args(&catalogue::definition(view, db, name)?, &index.encoded).is_some()
     {
         return Ok(CatalogChange::Altered(index, IndexState { cursor: 0, looked_at: 1, ..own }));
     }
@@ -103,10 +103,10 @@ pub(super) fn apply(cx: &mut WriteContext<'_>, changes: &[(Vec<u8>, CatalogChang
                 CatalogChange::Gone => Ok(()),
                 CatalogChange::Alias(index) => catalogue::put_alias(store, db, name, Some(index)),
                 CatalogChange::Made(it, state) => {
-                    catalogue::create(store, db, name, &it.kept, *state)
+                    catalogue::create(store, db, name, &it.encoded, *state)
                 }
                 CatalogChange::Altered(index, state) => {
-                    catalogue::put_definition(store, db, name, &index.kept)?;
+                    catalogue::put_definition(store, db, name, &index.encoded)?;
                     index.edit(store, |edit| edit.set_words(state.words())).map(drop)
                 }
             }

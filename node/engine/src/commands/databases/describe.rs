@@ -21,31 +21,31 @@ pub(super) fn describe(view: &View<'_>, db: Db, now_ms: u64, more: usize, w: &mu
 }
 
 /// Writes the database's kind, last access time and TTL.
-pub(super) fn describe_use(facts: &DbInfo, w: &mut Writer<'_>) {
+pub(super) fn describe_use(info: &DbInfo, w: &mut Writer<'_>) {
     w.bulk(b"kind");
-    w.bulk(match facts.role {
+    w.bulk(match info.role {
         Role::Plain => b"database",
         Role::Branch => b"branch",
         Role::Snapshot | Role::Base => b"snapshot",
     });
-    field(w, "used-ms", facts.used_ms);
-    field(w, "ttl-ms", facts.rules.ttl_ms);
+    field(w, "used-ms", info.used_ms);
+    field(w, "ttl-ms", info.rules.ttl_ms);
 }
 
 /// Returns the fully qualified name of a database or branch, which any client can select.
 pub(super) fn qualified_name(
     view: &View<'_>,
     db: Db,
-    facts: &DbInfo,
+    info: &DbInfo,
 ) -> Result<Option<Vec<u8>>, StoreError> {
     if db.member() == 0 {
         return name_of(view, db);
     }
-    if facts.role != Role::Branch || facts.name.is_empty() {
+    if info.role != Role::Branch || info.name.is_empty() {
         return Ok(None);
     }
     let family = name_of(view, db)?.unwrap_or_else(|| db.family().0.to_string().into_bytes());
-    Ok(Some([&family[..], b"/", &facts.name].concat()))
+    Ok(Some([&family[..], b"/", &info.name].concat()))
 }
 
 /// CAIRN.DB NUMBER name
@@ -58,11 +58,11 @@ pub(crate) fn number(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
 pub(crate) fn snapshots(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let all = snapshots_of(&cx.view, cx.db)?;
     w.array(all.len());
-    for (db, facts) in &all {
+    for (db, info) in &all {
         describe(&cx.view.with_cached_db(*db), *db, cx.now_ms, 2, w);
         w.bulk(b"name");
-        w.bulk(&facts.name);
-        field(w, "made-ms", facts.made_ms);
+        w.bulk(&info.name);
+        field(w, "made-ms", info.made_ms);
     }
     Ok(())
 }
@@ -70,11 +70,11 @@ pub(crate) fn snapshots(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Write
 /// CAIRN.DB INFO
 pub(crate) fn info(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (view, db) = (&cx.view, cx.db);
-    let (facts, family) = (view.db_info(db)?.unwrap_or_default(), view.family(db)?);
+    let (info, family) = (view.db_info(db)?.unwrap_or_default(), view.family(db)?);
     let rules = view.db_info(db.family())?.unwrap_or_default().rules;
     describe(view, db, cx.now_ms, 18, w);
-    describe_use(&facts, w);
-    field(w, "origin", if facts.role == Role::Plain { db } else { db.relative(facts.origin) }.0);
+    describe_use(&info, w);
+    field(w, "origin", if info.role == Role::Plain { db } else { db.relative(info.origin) }.0);
     field(w, "family-bytes", quota_usage_bytes(view, db)?);
     field(w, "maxmemory", rules.limit_bytes);
     w.bulk(b"policy");
@@ -82,21 +82,21 @@ pub(crate) fn info(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>
     field(w, "keep", rules.keep.into());
     w.bulk(b"branches-max");
     w.int(i64::from(rules.branches_below) - 1);
-    let of_role = |role| family.iter().filter(move |(_, facts)| facts.role == role);
-    let own = of_role(Role::Snapshot).filter(|(_, facts)| facts.origin == db.member());
+    let of_role = |role| family.iter().filter(move |(_, info)| info.role == role);
+    let own = of_role(Role::Snapshot).filter(|(_, info)| info.origin == db.member());
     field(w, "snapshots", own.count() as u64);
     w.bulk(b"branches");
     w.array(of_role(Role::Branch).count());
     of_role(Role::Branch).for_each(|(branch, _)| w.int(branch.0 as i64));
     w.bulk(b"name");
     // Released clients do not accept a null name.
-    w.bulk(&qualified_name(view, db, &facts)?.unwrap_or_default());
+    w.bulk(&qualified_name(view, db, &info)?.unwrap_or_default());
     w.bulk(b"branch-names");
     w.array(of_role(Role::Branch).count());
     of_role(Role::Branch).for_each(|(_, branch)| w.bulk(&branch.name));
-    field(w, "schedule-seconds", facts.rules.schedule.seconds.into());
-    field(w, "schedule-keep", facts.rules.schedule.keep.into());
-    field(w, "made-ms", facts.made_ms);
+    field(w, "schedule-seconds", info.rules.schedule.seconds.into());
+    field(w, "schedule-keep", info.rules.schedule.keep.into());
+    field(w, "made-ms", info.made_ms);
     let base = view.base_of(db)?.map(|(_, base)| base);
     w.bulk(b"merges-into");
     w.int(match base.as_ref().map(|base| db.relative(base.origin)) {

@@ -19,13 +19,13 @@ pub(crate) fn diff(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     let cursor = parse_u64(&argv[2]).filter(|cursor| cursor >> 63 == 0);
     let (cursor, mut args) = (cursor.ok_or(WireError::InvalidCursor)?, Args::new(argv, 3));
     let other = parse_comparison_target(cx, &mut args)?;
-    let most = parse_count(&mut args)?;
-    cx.check_element_budget(most * 10)?;
+    let max = parse_count(&mut args)?;
+    cx.check_element_budget(max * 10)?;
     let (mut found, view) = (Vec::new(), cx.view);
     let next =
-        view.differences(cx.db, (view, other), cursor, most * STEPS_PER_KEY, &mut |new, old| {
+        view.differences(cx.db, (view, other), cursor, max * STEPS_PER_KEY, &mut |new, old| {
             found.push([new.copied(), old.copied()]);
-            Ok((found.len() as u64) < most)
+            Ok((found.len() as u64) < max)
         })?;
     // Values present on both sides are compared in full.
     let bytes = |pair: &[Option<Record<'_>>; 2]| Some(pair[0]?.bytes().min(pair[1]?.bytes()));

@@ -52,8 +52,8 @@ pub(super) fn take_snapshot(
         others.retain(|(db, _)| !going.contains(db));
         going.extend(others.into_iter().skip(kept.into()).map(|(db, _)| db));
     }
-    let facts = DbInfo { role: Role::Snapshot, name: name.to_vec(), ..DbInfo::default() };
-    let made = create_member(cx, cx.db, facts, going.len() as u64)?;
+    let info = DbInfo { role: Role::Snapshot, name: name.to_vec(), ..DbInfo::default() };
+    let made = create_member(cx, cx.db, info, going.len() as u64)?;
     going.into_iter().try_for_each(|db| cx.delete_single_db(db))?;
     Ok(made)
 }
@@ -74,21 +74,21 @@ pub(crate) fn branch(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         }
     }
     let branches = view.family(from)?.iter().filter(|(_, it)| it.role == Role::Branch).count();
-    if let Some(most) = cx.db_meta(from.family())?.rules.branches_below.checked_sub(1)
-        && branches >= usize::from(most)
+    if let Some(max) = cx.db_meta(from.family())?.rules.branches_below.checked_sub(1)
+        && branches >= usize::from(max)
     {
         return Err(custom_error(format!(
-            "BRANCHLIMIT this database may have {most} branches: delete one first (CAIRN.DB FORGET)"
+            "BRANCHLIMIT this database may have {max} branches: delete one first (CAIRN.DB FORGET)"
         )));
     }
-    let facts = DbInfo {
+    let info = DbInfo {
         role: Role::Branch,
         name,
         inherited_bytes: view.bytes_with_derived(from),
         rules: Rules { ttl_ms, ..Rules::default() },
         ..DbInfo::default()
     };
-    w.int(create_member(cx, from, facts, 0)?.0 as i64);
+    w.int(create_member(cx, from, info, 0)?.0 as i64);
     Ok(())
 }
 
@@ -109,7 +109,7 @@ fn validate_branch_name(cx: &WriteContext<'_>, name: &[u8]) -> Outcome<Vec<u8>> 
 }
 
 /// Forks `from` into a new snapshot or branch. `going` is the number of others about to be deleted.
-fn create_member(cx: &mut WriteContext<'_>, from: Db, facts: DbInfo, going: u64) -> Outcome<Db> {
+fn create_member(cx: &mut WriteContext<'_>, from: Db, info: DbInfo, going: u64) -> Outcome<Db> {
     cx.may_fork()?;
     let view = cx.store.view();
     if view.relatives(from)?.0 >= RELATIVES_MAX + going {
@@ -119,16 +119,16 @@ fn create_member(cx: &mut WriteContext<'_>, from: Db, facts: DbInfo, going: u64)
         )));
     }
     if going == 0 {
-        cx.admit_fork(from, facts.role)?;
+        cx.admit_fork(from, info.role)?;
     }
     let mut first = cx.db_meta(from.family())?;
-    let has_base = facts.role == Role::Branch && cx.supports(Rule::BranchBases);
+    let has_base = info.role == Role::Branch && cx.supports(Rule::BranchBases);
     let member = find_free_member(cx, from, first.next_member, has_base.into())?;
     first.next_member = (member + 1 + u64::from(has_base)) % MEMBERS;
     let (made, made_ms) = (from.relative(member), cx.now_ms);
     cx.record_member_numbers(from, first.next_member)?;
     cx.put_db_meta(from.family(), &first)?;
-    cx.put_db_meta(made, &DbInfo { origin: from.member(), made_ms, used_ms: made_ms, ..facts })?;
+    cx.put_db_meta(made, &DbInfo { origin: from.member(), made_ms, used_ms: made_ms, ..info })?;
     cx.fork_silently(from, made)?;
     if has_base {
         let source = cx.db_meta(from)?;

@@ -52,17 +52,17 @@ impl DatabaseChange {
             DatabaseChange::Numbers(rows) => (vec![6], rows),
             DatabaseChange::TendHome => (vec![7], b""),
             DatabaseChange::Weighed { bytes, at } => (vec![8, *bytes, *at], b""),
-            DatabaseChange::Put(facts) => {
+            DatabaseChange::Put(info) => {
                 let DbInfo { role, origin, made_ms, used_ms, inherited_bytes, next_member, .. } =
-                    *facts;
+                    *info;
                 let Rules { ttl_ms, limit_bytes, policy, keep, branches_below, schedule } =
-                    facts.rules;
+                    info.rules;
                 let own = [5, role as u64, origin, made_ms, used_ms, inherited_bytes, next_member];
                 let rules =
                     [ttl_ms, limit_bytes, policy.into(), keep.into(), branches_below.into()];
                 // Builds before engine version 4 accept no additional number.
                 let schedule = Some(u64::from(schedule.to_bits())).filter(|bits| *bits != 0);
-                ([&own[..], &rules, schedule.as_slice()].concat(), &facts.name)
+                ([&own[..], &rules, schedule.as_slice()].concat(), &info.name)
             }
         };
         let numbers: Vec<u8> = numbers.into_iter().flat_map(u64::to_le_bytes).collect();
@@ -114,7 +114,7 @@ pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         DatabaseChange::Tend => run_maintenance(cx, false)?,
         DatabaseChange::TendHome => run_maintenance(cx, true)?,
         DatabaseChange::Weighed { bytes, at } => cx.record_history_size(bytes, at)?,
-        DatabaseChange::Put(facts) => cx.put_db_meta(db, &facts)?,
+        DatabaseChange::Put(info) => cx.put_db_meta(db, &info)?,
         DatabaseChange::Fork(member) => cx.fork(db.relative(member), db)?,
         DatabaseChange::Forget if db.member() == 0 => cx.delete_db(db)?,
         DatabaseChange::Forget => cx.delete_single_db(db)?,
@@ -133,8 +133,8 @@ fn import_member_numbers(cx: &mut WriteContext<'_>, rows: &MemberNumbers) -> Out
 }
 
 fn run_maintenance(cx: &mut WriteContext<'_>, is_home: bool) -> Outcome {
-    let (db, mut facts) = (cx.db, cx.db_meta(cx.db)?);
-    if db_expiry_ms(facts.used_ms, facts.rules.ttl_ms).is_none_or(|at_ms| at_ms > cx.now_ms) {
+    let (db, mut info) = (cx.db, cx.db_meta(cx.db)?);
+    if db_expiry_ms(info.used_ms, info.rules.ttl_ms).is_none_or(|at_ms| at_ms > cx.now_ms) {
         if cx.has_unit {
             super::schedule::take_if_due(cx)?;
         }
@@ -142,11 +142,11 @@ fn run_maintenance(cx: &mut WriteContext<'_>, is_home: bool) -> Outcome {
     }
     if !cx.has_unit {
         // Accesses to a migrating database are recorded on the other shard.
-        facts.used_ms = cx.now_ms;
-        return cx.put_db_meta(db, &facts);
+        info.used_ms = cx.now_ms;
+        return cx.put_db_meta(db, &info);
     }
     cx.delete_db_keeping_rules(db, is_home)?;
-    if is_home && facts.rules.schedule.seconds == 0 {
+    if is_home && info.rules.schedule.seconds == 0 {
         // The next write restarts the TTL.
         cx.set_due(db, None)?;
     }

@@ -30,14 +30,14 @@ struct Page<'a> {
     prefix: Option<&'a [u8]>,
     /// The cursor range that this shard owns, starting at the client's cursor.
     own: Range<u64>,
-    most: u64,
+    max: u64,
     steps: u64,
     found: Vec<(Db, DbInfo, Option<Vec<u8>>)>,
 }
 
 impl Page<'_> {
     fn is_full(&self) -> bool {
-        self.found.len() as u64 >= self.most || self.steps >= self.most * STEPS_PER_DATABASE
+        self.found.len() as u64 >= self.max || self.steps >= self.max * STEPS_PER_DATABASE
     }
 
     fn add_range(&mut self, cursors: Range<u64>) -> Outcome<Option<u64>> {
@@ -53,13 +53,13 @@ impl Page<'_> {
                     && !database::is_hidden(db.0)
                     && matches!(it.role, Role::Plain | Role::Branch)
             };
-            let Some(facts) = view.db_info(db)?.filter(is_listed) else { return Ok(true) };
-            let name = qualified_name(view, db, &facts)?;
+            let Some(info) = view.db_info(db)?.filter(is_listed) else { return Ok(true) };
+            let name = qualified_name(view, db, &info)?;
             if self
                 .prefix
                 .is_none_or(|prefix| name.as_ref().is_some_and(|it| it.starts_with(prefix)))
             {
-                self.found.push((db, facts, name));
+                self.found.push((db, info, name));
             }
             Ok(true)
         })?;
@@ -109,14 +109,14 @@ impl Page<'_> {
 pub(crate) fn list(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let cursor = parse_u64(&argv[2]).ok_or(WireError::InvalidCursor)?;
     let (unit, mut args) = (unit_at(cursor).ok_or(WireError::InvalidCursor)?, Args::new(argv, 3));
-    let (prefix, most) = (args.keyword_with_value("PREFIX"), parse_count(&mut args)?);
-    cx.check_element_budget(if prefix.is_some() { most * STEPS_PER_DATABASE } else { most })?;
+    let (prefix, max) = (args.keyword_with_value("PREFIX"), parse_count(&mut args)?);
+    cx.check_element_budget(if prefix.is_some() { max * STEPS_PER_DATABASE } else { max })?;
     let own =
         cx.units.runs().find(|(run, holding)| run.contains(unit) && *holding == UnitState::Own);
     let (run, _) = own.ok_or(WireError::Elsewhere)?;
     let end = cursor_at(u64::from(run.last.get() + 1), 0);
     let mut page =
-        Page { view: cx.view, prefix, own: cursor..end, most, steps: 0, found: Vec::new() };
+        Page { view: cx.view, prefix, own: cursor..end, max, steps: 0, found: Vec::new() };
     let next = match prefix.map(|prefix| (prefix, prefix.iter().position(|byte| *byte == b'/'))) {
         None => page.add_range(cursor..end)?,
         Some((prefix, None)) => page.add_named(prefix, unit)?,
@@ -127,9 +127,9 @@ pub(crate) fn list(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         IntText::unsigned(next.unwrap_or(if run.last == Unit::LAST { 0 } else { end })).as_bytes(),
     );
     w.array(page.found.len());
-    for (db, facts, name) in &page.found {
+    for (db, info, name) in &page.found {
         describe(&cx.view.with_cached_db(*db), *db, cx.now_ms, 4, w);
-        describe_use(facts, w);
+        describe_use(info, w);
         w.bulk(b"name");
         w.bulk(name.as_deref().unwrap_or_default());
     }

@@ -55,9 +55,9 @@ pub(crate) fn merge(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
 
 /// Deletes a merged branch and reparents its branches to the origin, which now has all its changes.
 fn delete_merged_branch(cx: &mut WriteContext<'_>, branch: Db) -> Outcome {
-    for (db, facts) in cx.store.view().family(branch)? {
-        if facts.role == Role::Base && facts.origin == branch.member() {
-            cx.put_db_meta(db, &DbInfo { origin: cx.db.member(), ..facts })?;
+    for (db, info) in cx.store.view().family(branch)? {
+        if info.role == Role::Base && info.origin == branch.member() {
+            cx.put_db_meta(db, &DbInfo { origin: cx.db.member(), ..info })?;
         }
     }
     cx.delete_db(branch)
@@ -152,7 +152,7 @@ fn expired_since_fork<'a>(
     name: &[u8],
 ) -> Outcome<Option<Record<'a>>> {
     let Some(record) = cx.view.get(base, &cx.view.key(name))? else { return Ok(None) };
-    let made_ms = cx.view.db_info(base)?.map_or(0, |facts| facts.made_ms);
+    let made_ms = cx.view.db_info(base)?.map_or(0, |info| info.made_ms);
     let is_lapsed =
         !has_passed(record.deadline_ms(), made_ms) && !cx.view.all_fields_expired(&record)?;
     Ok(is_lapsed.then_some(record))

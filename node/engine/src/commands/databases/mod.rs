@@ -40,14 +40,14 @@ const COUNT_MAX: u64 = 10_000;
 /// Returns a database's snapshots, newest first.
 fn snapshots_of(view: &View<'_>, db: Db) -> Outcome<Vec<(Db, DbInfo)>> {
     let mut all = view.family(db)?;
-    all.retain(|(_, facts)| facts.role == Role::Snapshot && facts.origin == db.member());
-    all.sort_unstable_by_key(|(db, facts)| std::cmp::Reverse((facts.made_ms, *db)));
+    all.retain(|(_, info)| info.role == Role::Snapshot && info.origin == db.member());
+    all.sort_unstable_by_key(|(db, info)| std::cmp::Reverse((info.made_ms, *db)));
     Ok(all)
 }
 
 /// Looks up a snapshot of `db` by name.
 fn snapshot_named(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<Db> {
-    let found = snapshots_of(view, db)?.into_iter().find(|(_, facts)| facts.name == name);
+    let found = snapshots_of(view, db)?.into_iter().find(|(_, info)| info.name == name);
     found.map(|(snapshot, _)| snapshot).ok_or_else(|| {
         let name = name[..name.len().min(64)].escape_ascii();
         custom_error(format!(

@@ -20,8 +20,8 @@ const SCHEDULED_MAX: u64 = 1000;
 /// CAIRN.DB SET [RESET] [TTL milliseconds] [MAXMEMORY bytes] [POLICY policy] [KEEP snapshots] [BRANCHES branches]
 /// [SCHEDULE seconds snapshots]
 pub(crate) fn set(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let mut facts = cx.db_meta(cx.db)?;
-    let rules = &mut facts.rules;
+    let mut info = cx.db_meta(cx.db)?;
+    let rules = &mut info.rules;
     apply_options(cx, rules, Args::new(argv, 2))?;
     if cx.db == Db(0) && rules.ttl_ms | rules.limit_bytes != 0 {
         return Err(Failure::reply(
@@ -34,8 +34,8 @@ pub(crate) fn set(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
             cx.db.family().0
         )));
     }
-    facts.used_ms = cx.now_ms;
-    cx.put_db_meta(cx.db, &facts)?;
+    info.used_ms = cx.now_ms;
+    cx.put_db_meta(cx.db, &info)?;
     cx.remove_db_if_unused(cx.db)?;
     w.ok();
     Ok(())
@@ -103,9 +103,9 @@ fn parse_policy(name: &[u8]) -> Outcome<EvictionPolicy> {
     }
 }
 
-fn parse_member_limit(option: &str, text: &[u8], least: i64) -> Outcome<i64> {
-    let count = parse_i64(text).filter(|count| (least..=RELATIVES_MAX as i64).contains(count));
+fn parse_member_limit(option: &str, text: &[u8], min: i64) -> Outcome<i64> {
+    let count = parse_i64(text).filter(|count| (min..=RELATIVES_MAX as i64).contains(count));
     count.ok_or_else(|| {
-        custom_error(format!("ERR {option} is a number from {least} to {RELATIVES_MAX}"))
+        custom_error(format!("ERR {option} is a number from {min} to {RELATIVES_MAX}"))
     })
 }

@@ -15,14 +15,14 @@ pub(super) fn take_if_due(cx: &mut WriteContext<'_>) -> Outcome {
     let schedule = cx.db_meta(cx.db)?.rules.schedule;
     let Some(next_ms) = schedule.next_after(cx.now_ms) else { return Ok(()) };
     let mut own = snapshots_of(&cx.store.view(), cx.db)?;
-    own.retain(|(_, facts)| facts.name.starts_with(PREFIX));
+    own.retain(|(_, info)| info.name.starts_with(PREFIX));
     let is_due = match own.first() {
         Some((_, last)) if schedule.next_after(last.made_ms) >= Some(next_ms) => false,
         Some((last, _)) => has_changed_since(&cx.as_reader(), *last)?,
         None => !cx.store.is_empty(cx.db),
     };
-    let moment = UtcTime::at((cx.now_ms / 1000) as f64).filter(|_| is_due);
-    let Some(time) = moment.and_then(|it| calendar::format(it, b"%Y%m%dT%H%M%SZ")) else {
+    let utc = UtcTime::at((cx.now_ms / 1000) as f64).filter(|_| is_due);
+    let Some(time) = utc.and_then(|it| calendar::format(it, b"%Y%m%dT%H%M%SZ")) else {
         return Ok(());
     };
     let (name, kept) = ([PREFIX, &time].concat(), usize::from(schedule.keep).saturating_sub(1));

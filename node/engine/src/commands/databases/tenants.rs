@@ -28,7 +28,7 @@ pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         b"delete" if is_name => delete(cx, name, args)?,
         _ => return Err(WireError::Syntax.into()),
     };
-    cx.room.tenants.get_mut().note_resized(db);
+    cx.admission.tenants.get_mut().note_resized(db);
     w.int(db.0 as i64);
     Ok(())
 }
@@ -42,11 +42,11 @@ fn put(cx: &mut WriteContext<'_>, name: &[u8], args: Args<'_>) -> Outcome<Db> {
             directory.allocate(name).map(|(longer, db)| (Some(longer), db))?
         }
     };
-    let mut facts = DbInfo { used_ms: cx.now_ms, ..cx.db_meta(db)? };
-    rules::apply_options(cx, &mut facts.rules, args)?;
+    let mut info = DbInfo { used_ms: cx.now_ms, ..cx.db_meta(db)? };
+    rules::apply_options(cx, &mut info.rules, args)?;
     longer.iter().try_for_each(|longer| cx.put_directory(longer))?;
-    cx.put_db_meta(db, &facts)?;
-    if (1..quota_usage_bytes(&cx.store.view(), db)?).contains(&facts.rules.limit_bytes) {
+    cx.put_db_meta(db, &info)?;
+    if (1..quota_usage_bytes(&cx.store.view(), db)?).contains(&info.rules.limit_bytes) {
         // The leader evicts down to the lower limit.
         cx.set_due(db, Some(cx.now_ms))?;
     }

@@ -32,8 +32,8 @@ impl DistanceUnit {
 
     fn parse(word: &[u8]) -> Outcome<DistanceUnit> {
         let units = [("m", 1.0), ("km", 1000.0), ("ft", 0.3048), ("mi", 1609.34)];
-        let meant = units.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
-        let unit = meant.map(|(_, metres)| DistanceUnit { metres: *metres });
+        let matched = units.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
+        let unit = matched.map(|(_, metres)| DistanceUnit { metres: *metres });
         unit.ok_or(Failure::reply("ERR unsupported unit provided. please use M, KM, FT, MI"))
     }
 }

@@ -291,8 +291,8 @@ impl<'v> QueryBuilder<'v> {
     }
 }
 
-fn take_length(args: &mut Args<'_>, mistake: &'static str) -> Outcome<f64> {
-    args.float().map_err(|_| Failure::reply(mistake))
+fn take_length(args: &mut Args<'_>, error: &'static str) -> Outcome<f64> {
+    args.float().map_err(|_| Failure::reply(error))
 }
 
 /// Returns a member's position, or `None` if the set does not exist.

@@ -58,13 +58,13 @@ pub(crate) fn hstrlen(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     Ok(())
 }
 
-/// Replies with each field's value before the command modifies it. If `goes` is set, the fields are
-/// being deleted, so a repeated field yields null.
+/// Replies with each field's value before the command modifies it. If `should_delete` is set,
+/// the fields are being deleted, so a repeated field yields null.
 pub(super) fn reply_values(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,
     fields: FieldsClause<'_>,
-    goes: bool,
+    should_delete: bool,
     w: &mut Writer<'_>,
 ) -> Outcome {
     w.array(fields.len());
@@ -72,7 +72,9 @@ pub(super) fn reply_values(
         let mut named = BTreeSet::new();
         for field in fields.names() {
             match hash.get(field)? {
-                Some(value) if !goes || named.insert(field) => string::reply_value(value, w)?,
+                Some(value) if !should_delete || named.insert(field) => {
+                    string::reply_value(value, w)?
+                }
                 _ => w.null(),
             }
         }

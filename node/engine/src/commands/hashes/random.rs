@@ -27,7 +27,7 @@ pub(crate) fn hrandfield(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Write
     cx.check_element_budget(wanted + hash.expired_len())?;
     let nested = with_values && w.proto() == Proto::Resp3;
     w.array(wanted as usize * if with_values && !nested { 2 } else { 1 });
-    let mut draws = SeededRng::new(cx.seed);
+    let mut rng = SeededRng::new(cx.seed);
     let mut visit = |field: &[u8], value: Value<'_>| {
         if nested {
             w.array(2);
@@ -39,9 +39,9 @@ pub(crate) fn hrandfield(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Write
         Ok(true)
     };
     if !repeats {
-        return hash.sample(wanted, &mut draws, &mut visit);
+        return hash.sample(wanted, &mut rng, &mut visit);
     }
-    (0..wanted).try_for_each(|_| hash.random(&mut draws, &mut visit))
+    (0..wanted).try_for_each(|_| hash.random(&mut rng, &mut visit))
 }
 
 fn reply_single_field(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

@@ -45,9 +45,9 @@ impl InspectSpec {
         };
         let Some(document) = cx.document(key)? else { return refuse(no_key, w) };
         let nodes = find(cx, &document, path)?;
-        let is_meant = |node: &&Node<'_>| self.kind.is_none_or(|kind| kind == node.kind());
+        let is_selected = |node: &&Node<'_>| self.kind.is_none_or(|kind| kind == node.kind());
         if self.reads_matches {
-            cx.check_scan_budget(checked_total_bytes(nodes.iter().filter(is_meant))?)?;
+            cx.check_scan_budget(checked_total_bytes(nodes.iter().filter(is_selected))?)?;
         }
         if !path.is_legacy() {
             w.array(nodes.len());
@@ -55,7 +55,7 @@ impl InspectSpec {
             return refuse(no_match, w);
         }
         nodes.iter().try_for_each(|node| {
-            if is_meant(&node) { each(node, w) } else { refuse(other_kind, w) }
+            if is_selected(&node) { each(node, w) } else { refuse(other_kind, w) }
         })
     }
 }
@@ -89,8 +89,8 @@ pub(crate) fn type_of(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 /// The length is in bytes, not characters.
 pub(crate) fn strlen(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (kind, legacy) = (Some(JsonType::String), [None, Some(NO_PATH), Some(NO_STRING)]);
-    let asked = InspectSpec { kind, reads_matches: true, no_key: Some(NO_KEY), legacy };
-    asked.reply(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| {
+    let spec = InspectSpec { kind, reads_matches: true, no_key: Some(NO_KEY), legacy };
+    spec.reply(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| {
         reply_len(node.string()?.unwrap_or_default().len(), w)
     })
 }
@@ -98,27 +98,27 @@ pub(crate) fn strlen(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
 /// JSON.ARRLEN key [path]
 pub(crate) fn arrlen(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (kind, legacy) = (Some(JsonType::Array), [None, Some(NO_ARRAY), Some(NO_ARRAY)]);
-    let asked = InspectSpec { kind, reads_matches: false, no_key: Some(NO_KEY), legacy };
-    asked.reply(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| reply_len(node.len(), w))
+    let spec = InspectSpec { kind, reads_matches: false, no_key: Some(NO_KEY), legacy };
+    spec.reply(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| reply_len(node.len(), w))
 }
 
 /// JSON.OBJLEN key [path]
 pub(crate) fn objlen(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let legacy = [None, None, Some("WRONGTYPE wrong type of path value - expected object")];
-    let asked = InspectSpec {
+    let spec = InspectSpec {
         kind: Some(JsonType::Object),
         reads_matches: false,
         no_key: Some(NO_OBJECT),
         legacy,
     };
-    asked.reply(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| reply_len(node.len(), w))
+    spec.reply(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| reply_len(node.len(), w))
 }
 
 /// JSON.OBJKEYS key [path]
 pub(crate) fn objkeys(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (kind, legacy) = (Some(JsonType::Object), [None, None, Some(NO_OBJECT)]);
-    let asked = InspectSpec { kind, reads_matches: true, no_key: Some(NO_KEY), legacy };
-    asked.reply(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| {
+    let spec = InspectSpec { kind, reads_matches: true, no_key: Some(NO_KEY), legacy };
+    spec.reply(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| {
         w.array(node.len());
         node.entries().try_for_each(|entry| Ok(entry.map(|(name, _)| w.bulk(&name))?))
     })
@@ -126,12 +126,12 @@ pub(crate) fn objkeys(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 
 /// JSON.RESP key [path]
 pub(crate) fn resp(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let asked = InspectSpec {
+    let spec = InspectSpec {
         reads_matches: true,
         legacy: [None, Some(NO_PATH), None],
         ..InspectSpec::default()
     };
-    asked.reply(cx, &argv[1], &path_at(argv, 2)?, w, nested::bracketed)
+    spec.reply(cx, &argv[1], &path_at(argv, 2)?, w, nested::bracketed)
 }
 
 /// JSON.DEBUG MEMORY key [path]
@@ -158,13 +158,13 @@ pub(crate) fn arrindex(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<
     let wanted = wanted.root()?;
     let legacy =
         [NO_PATH, NO_PATH, "WRONGTYPE wrong type of path value - expected array"].map(Some);
-    let asked = InspectSpec {
+    let spec = InspectSpec {
         kind: Some(JsonType::Array),
         reads_matches: true,
         no_key: Some(NO_PATH),
         legacy,
     };
-    asked.reply(cx, &argv[1], &path, w, |array, w| {
+    spec.reply(cx, &argv[1], &path, w, |array, w| {
         let len = array.len() as i64;
         let start = if start < 0 { len + start } else { start.min(len - 1) }.max(0);
         let stop = if stop <= 0 { len + stop } else { stop.min(len) };

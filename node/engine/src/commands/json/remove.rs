@@ -10,7 +10,7 @@ use crate::values::json::{Edits, JsonType, Node, Number};
 
 /// JSON.DEL key [path], JSON.FORGET key [path]
 pub(crate) fn del(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let (key, mut count, mut goes) = (cx.key(&argv[1]), 0, false);
+    let (key, mut count, mut should_delete) = (cx.key(&argv[1]), 0, false);
     cx.change_document(&key, |document| {
         let Some(document) = document else { return Ok(None) };
         let (nodes, mut edits) =
@@ -18,14 +18,14 @@ pub(crate) fn del(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         // RedisJSON deletes the key when the root becomes empty.
         let (root, outer) =
             (document.root()?, nodes.iter().filter(|node| node.depth() == 1).count());
-        goes = nodes.iter().any(Node::is_root) || outer > 0 && outer == root.len();
+        should_delete = nodes.iter().any(Node::is_root) || outer > 0 && outer == root.len();
         count = nodes.len();
-        if !goes {
+        if !should_delete {
             nodes.iter().try_for_each(|node| edits.remove(node))?;
         }
         edits.finish(document)
     })?;
-    if goes {
+    if should_delete {
         cx.remove(&key)?;
     }
     reply_len(count, w)

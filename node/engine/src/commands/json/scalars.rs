@@ -132,10 +132,10 @@ pub(crate) fn strappend(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
         None => (Path::parse(b".")?, &argv[2]),
     };
     // An invalid value is an error only if there is a string to append it to.
-    let (value, mut mistake) = match parse(text, None) {
+    let (value, mut error) = match parse(text, None) {
         Ok(value) => (Some(value), None),
-        Err(mistake) if str::from_utf8(text).is_err() => return Err(mistake),
-        Err(mistake) => (None, Some(mistake)),
+        Err(error) if str::from_utf8(text).is_err() => return Err(error),
+        Err(error) => (None, Some(error)),
     };
     let more = match &value {
         Some(value) => Document::of(&value.bytes).root()?.string()?.map(|text| (value, text.len())),
@@ -150,7 +150,7 @@ pub(crate) fn strappend(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
                 continue;
             };
             let (value, more) =
-                more.ok_or_else(|| mistake.take().unwrap_or(Failure::reply(NO_STRING)))?;
+                more.ok_or_else(|| error.take().unwrap_or(Failure::reply(NO_STRING)))?;
             edits.append(node, value)?;
             let len = lengths.entry(node.offset()).or_insert(string.len());
             *len += more;

@@ -33,8 +33,8 @@ pub(crate) fn dump(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     };
     // First pass: compute the length for the bulk header.
     let mut bytes = 1;
-    value.for_each_chunk(&mut |piece| {
-        bytes += match piece {
+    value.for_each_chunk(&mut |chunk| {
+        bytes += match chunk {
             RdbChunk::Short(bytes) => bytes.len() as u64,
             RdbChunk::Long(value) => value.len(),
         };
@@ -47,7 +47,7 @@ pub(crate) fn dump(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         w.raw(bytes);
     };
     put(&[value.kind()]);
-    value.for_each_chunk(&mut |piece| match piece {
+    value.for_each_chunk(&mut |chunk| match chunk {
         RdbChunk::Short(bytes) => {
             put(bytes);
             Ok(())

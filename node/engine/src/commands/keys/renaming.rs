@@ -124,11 +124,11 @@ fn copy_options(cx: &WriteContext<'_>, argv: Argv<'_>) -> Outcome<(Db, bool)> {
 /// SWAPDB index1 index2
 pub(crate) fn swapdb(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     // Check that both are integers before checking their range.
-    for (text, refusal) in
+    for (text, rejection) in
         [(&argv[1], "ERR invalid first DB index"), (&argv[2], "ERR invalid second DB index")]
     {
         if database::parse(text, Db::CLASSIC).is_err_and(|error| error != WireError::DbOutOfRange) {
-            return Err(Failure::reply(refusal));
+            return Err(Failure::reply(rejection));
         }
     }
     let (first, second) = (cx.database_to_write(&argv[1])?, cx.database_to_write(&argv[2])?);

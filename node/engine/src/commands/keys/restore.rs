@@ -75,7 +75,7 @@ fn open(given: &[u8], all_know: bool) -> Outcome<&[u8]> {
 struct Options {
     replace: bool,
     /// ABSTTL: the time is a Unix timestamp.
-    is_moment: bool,
+    is_absolute: bool,
     idle_seconds: Option<u64>,
     uses: Option<u8>,
 }
@@ -87,15 +87,15 @@ impl Options {
             if args.keyword("REPLACE") {
                 options.replace = true;
             } else if args.keyword("ABSTTL") {
-                options.is_moment = true;
+                options.is_absolute = true;
             } else if args.left() > 1 && options.uses.is_none() && args.keyword("IDLETIME") {
                 let seconds = u64::try_from(args.int()?);
-                let mistake = Failure::reply("ERR Invalid IDLETIME value, must be >= 0");
-                options.idle_seconds = Some(seconds.map_err(|_| mistake)?);
+                let error = Failure::reply("ERR Invalid IDLETIME value, must be >= 0");
+                options.idle_seconds = Some(seconds.map_err(|_| error)?);
             } else if args.left() > 1 && options.idle_seconds.is_none() && args.keyword("FREQ") {
                 let uses = u8::try_from(args.int()?);
-                let mistake = Failure::reply("ERR Invalid FREQ value, must be >= 0 and <= 255");
-                options.uses = Some(uses.map_err(|_| mistake)?);
+                let error = Failure::reply("ERR Invalid FREQ value, must be >= 0 and <= 255");
+                options.uses = Some(uses.map_err(|_| error)?);
             } else {
                 return Err(WireError::Syntax.into());
             }
@@ -104,7 +104,7 @@ impl Options {
     }
 
     fn deadline_ms(&self, ttl: &[u8], now_ms: u64) -> Outcome<Option<u64>> {
-        let time = if self.is_moment {
+        let time = if self.is_absolute {
             ExpiryFormat::UNIX_MILLISECONDS
         } else {
             ExpiryFormat::MILLISECONDS
@@ -148,7 +148,7 @@ impl PayloadSummary {
     /// Scans a payload's content. It may decompress to many times its length, so the scan fails as
     /// soon as it exceeds the memory limit.
     pub(crate) fn of(content: &[u8], limits: &Limits, store: &Store) -> Outcome<PayloadSummary> {
-        let most = match store.limit_bytes() {
+        let max = match store.limit_bytes() {
             0 => u64::MAX,
             limit => store.admitted_bytes(limit),
         };
@@ -165,7 +165,7 @@ impl PayloadSummary {
                 listpack_bytes += listpack_len(element);
             }
             survey.add(part, limits)?;
-            if survey.bytes > most { Err(WireError::OutOfMemory.into()) } else { Ok(()) }
+            if survey.bytes > max { Err(WireError::OutOfMemory.into()) } else { Ok(()) }
         })?;
         let limit = limits.list();
         let is_long = survey.len > limit.elements || listpack_bytes > limit.bytes;

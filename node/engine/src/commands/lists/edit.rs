@@ -83,14 +83,14 @@ fn find_indexes(
     wanted: &[u8],
     count: i64,
 ) -> Outcome<Vec<u64>> {
-    let (most, reverse) = (count.unsigned_abs(), count < 0);
+    let (max, reverse) = (count.unsigned_abs(), count < 0);
     let places = cx.read_list(key, |list| {
         let mut places = Vec::new();
         list.walk(if reverse { u64::MAX } else { 0 }, reverse, &mut |place, element| {
             if equals(element, wanted)? {
                 places.push(place);
             }
-            Ok(places.len() as u64 != most || most == 0)
+            Ok(places.len() as u64 != max || max == 0)
         })?;
         Ok(places)
     })?;

@@ -60,7 +60,7 @@ struct LposQuery<'a> {
     /// Matches to return, 0 for all. `None` returns one, without an array.
     count: Option<u64>,
     /// MAXLEN: elements to scan, 0 for all.
-    look_at: u64,
+    max_len: u64,
 }
 
 /// LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]
@@ -69,10 +69,10 @@ pub(crate) fn lpos(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     let matches = match cx.list(&argv[1])? {
         Some(list) => {
             let all = list.len();
-            cx.check_element_budget(if search.look_at == 0 {
+            cx.check_element_budget(if search.max_len == 0 {
                 all
             } else {
-                search.look_at.min(all)
+                search.max_len.min(all)
             })?;
             search.run(&list)?
         }
@@ -91,7 +91,7 @@ pub(crate) fn lpos(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
 
 impl LposQuery<'_> {
     fn parse(argv: Argv<'_>) -> Outcome<LposQuery<'_>> {
-        let (mut rank, mut count_to, mut look_at) = (1, None, 0);
+        let (mut rank, mut count_to, mut max_len) = (1, None, 0);
         let mut args = Args::new(argv, 2);
         let element = args.take()?;
         while !args.is_empty() {
@@ -106,17 +106,17 @@ impl LposQuery<'_> {
             } else if let Some(text) = args.keyword_with_value("COUNT") {
                 count_to = Some(parse_count(text, 0, "ERR COUNT can't be negative")?);
             } else if let Some(text) = args.keyword_with_value("MAXLEN") {
-                look_at = parse_count(text, 0, "ERR MAXLEN can't be negative")?;
+                max_len = parse_count(text, 0, "ERR MAXLEN can't be negative")?;
             } else {
                 return Err(WireError::Syntax.into());
             }
         }
         let (skip, reverse) = (rank.unsigned_abs() - 1, rank < 0);
-        Ok(LposQuery { element, skip, reverse, count: count_to, look_at })
+        Ok(LposQuery { element, skip, reverse, count: count_to, max_len })
     }
 
     fn run(&self, list: &List<'_>) -> Outcome<Vec<u64>> {
-        let most = match self.count {
+        let max = match self.count {
             Some(0) => u64::MAX,
             count => count.unwrap_or(1),
         };
@@ -131,7 +131,7 @@ impl LposQuery<'_> {
                 }
             }
             seen += 1;
-            Ok((matches.len() as u64) < most && seen != self.look_at)
+            Ok((matches.len() as u64) < max && seen != self.max_len)
         })?;
         Ok(matches)
     }

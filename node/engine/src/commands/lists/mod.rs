@@ -31,12 +31,12 @@ fn int(text: &[u8]) -> Outcome<i64> {
     parse_i64(text).ok_or_else(|| WireError::NotInteger.into())
 }
 
-/// Parses a count of at least `least`, or fails with the error `refusal`.
-fn parse_count(text: &[u8], least: u64, refusal: &'static str) -> Outcome<u64> {
+/// Parses a count of at least `min`, or fails with the error `rejection`.
+fn parse_count(text: &[u8], min: u64, rejection: &'static str) -> Outcome<u64> {
     parse_i64(text)
         .and_then(|count| u64::try_from(count).ok())
-        .filter(|&count| count >= least)
-        .ok_or_else(|| Failure::reply(refusal))
+        .filter(|&count| count >= min)
+        .ok_or_else(|| Failure::reply(rejection))
 }
 
 /// Converts inclusive indexes to a possibly empty range. Negative indexes count from the end.

@@ -56,9 +56,9 @@ pub(crate) fn config(_: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     }
     let name = args.take()?;
     args.expect_end()?;
-    let is_meant =
+    let is_selected =
         |setting: &&(&str, &str)| name == b"*" || name.eq_ignore_ascii_case(setting.0.as_bytes());
-    let found: Vec<_> = settings.iter().filter(is_meant).collect();
+    let found: Vec<_> = settings.iter().filter(is_selected).collect();
     let is_mapped = w.proto() == Proto::Resp3;
     if is_mapped {
         w.map(found.len())

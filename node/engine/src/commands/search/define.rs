@@ -57,14 +57,14 @@ pub(crate) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     {
         return Err(Cause::NameTaken.error("Index").into());
     }
-    let kept = encode(arguments, version);
-    let bytes = Store::cost(name.len() + 1, kept.len() as u64) + Store::cost(name.len() + 1, 0);
+    let encoded = encode(arguments, version);
+    let bytes = Store::cost(name.len() + 1, encoded.len() as u64) + Store::cost(name.len() + 1, 0);
     cx.reserve(bytes + Store::list_cost())?;
     let has_keys = !definition.skips_existing && !cx.store.is_empty(cx.db);
     let state =
         IndexState { looked_at: has_keys.into(), identity: cx.seed, ..IndexState::default() };
     let db = cx.db;
-    cx.change_indexes(&[name], |store| catalogue::create(store, db, name, &kept, state))?;
+    cx.change_indexes(&[name], |store| catalogue::create(store, db, name, &encoded, state))?;
     w.ok();
     Ok(())
 }
@@ -83,20 +83,20 @@ pub(crate) fn alter(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     let view = cx.store.view();
     let (mut index, tree) = catalogue::find(&view, cx.db, &argv[1])?;
     let mut state = IndexState::of(&tree)?;
-    let mut kept = index.kept.clone();
+    let mut encoded = index.encoded.clone();
     let words = args_from(argv, args.position());
     index.definition.extend(Argv::from(&words[..]))?;
     check_readable(cx, &index.definition)?;
     match cx.supports(Rule::SeparatedAlter) {
-        true => push_separated(&mut kept, Argv::from(&words[..]), &index.definition),
-        false => push(&mut kept, Argv::from(&words[..])),
+        true => push_separated(&mut encoded, Argv::from(&words[..]), &index.definition),
+        false => push(&mut encoded, Argv::from(&words[..])),
     }
-    cx.reserve(Store::cost(index.name.len() + 1, kept.len() as u64))?;
+    cx.reserve(Store::cost(index.name.len() + 1, encoded.len() as u64))?;
     if !cx.store.is_empty(cx.db) {
         (state.cursor, state.looked_at) = (0, 1);
     }
     cx.change_indexes(&[&index.name], |store| {
-        catalogue::put_definition(store, index.db, &index.name, &kept)?;
+        catalogue::put_definition(store, index.db, &index.name, &encoded)?;
         index.edit(store, |edit| edit.set_words(state.words()))
     })?;
     w.ok();

@@ -50,13 +50,13 @@ fn run_query(
 ) -> Outcome {
     let request = Request::parse(command, argv)?;
     let (definition, body) = gather(cx, &request, &ShardRequest::default())?;
-    let moment = ReplyContext {
+    let context = ReplyContext {
         budget: Budget::new(cx.hold == RootHold::Lock),
         seed: cx.seed,
         elapsed_ms: 0.0,
     };
     // Cursors are kept by the server, so in a transaction or script the first page has all rows.
-    if let Some(mut pages) = answer(&request, (&definition, vec![body]), moment, w)? {
+    if let Some(mut pages) = answer(&request, (&definition, vec![body]), context, w)? {
         pages.write_all(w);
     }
     Ok(())

@@ -36,10 +36,10 @@ pub(crate) fn update(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let terms: Vec<_> = argv.iter().skip(args.position()).map(normal_form).collect();
     let lines = index.definition.synonyms().with(&argv[2], &terms);
     check_size(lines.len())?;
-    let kept = with_synonyms(&index.kept, Synonyms(&lines));
-    cx.reserve(Store::cost(index.name.len() + 1, kept.len() as u64))?;
+    let encoded = with_synonyms(&index.encoded, Synonyms(&lines));
+    cx.reserve(Store::cost(index.name.len() + 1, encoded.len() as u64))?;
     cx.change_indexes(&[&index.name], |store| {
-        catalogue::put_definition(store, index.db, &index.name, &kept)
+        catalogue::put_definition(store, index.db, &index.name, &encoded)
     })?;
     w.ok();
     Ok(())

@@ -75,8 +75,8 @@ fn count(
     let limit = parse_limit(Args::new(argv, 2 + keys), operation)?;
     let sources = Sources::read(cx, argv.iter().skip(2).take(keys))?;
     // A difference may scan all members before it counts one.
-    let most_steps = if operation == SetOp::Difference { u64::MAX } else { limit };
-    cx.check_element_budget(sources.steps(operation).min(most_steps))?;
+    let max_steps = if operation == SetOp::Difference { u64::MAX } else { limit };
+    cx.check_element_budget(sources.steps(operation).min(max_steps))?;
     let mut count = 0;
     sources.walk(operation, &mut |_| {
         count += 1;
@@ -277,15 +277,15 @@ fn visit_difference(
     visit: &mut dyn FnMut(&[u8]) -> bool,
 ) -> Outcome<bool> {
     let Some(set) = set else { return Ok(true) };
-    let mut goes_on: Outcome<bool> = Ok(true);
+    let mut proceed: Outcome<bool> = Ok(true);
     set.for_each(&mut |member, _| {
         let mut others = others.iter().flatten();
         let found: Outcome<bool> =
             others.try_fold(false, |found, set| Ok(found || set.contains(member)?));
-        goes_on = found.map(|found| found || visit(member));
-        Ok(matches!(goes_on, Ok(true)))
+        proceed = found.map(|found| found || visit(member));
+        Ok(matches!(proceed, Ok(true)))
     })?;
-    goes_on
+    proceed
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ pub(crate) fn spop(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
 }
 
 fn pop_one(cx: &mut WriteContext<'_>, key: &Key<'_>, w: &mut Writer<'_>) -> Outcome {
-    let mut draws = SeededRng::new(cx.seed);
+    let mut rng = SeededRng::new(cx.seed);
     let popped = cx.change_members(
         key,
         REMOVAL,
@@ -38,7 +38,7 @@ fn pop_one(cx: &mut WriteContext<'_>, key: &Key<'_>, w: &mut Writer<'_>) -> Outc
             if set.len() == 0 {
                 return Ok((false, false));
             }
-            set.take_random(&mut draws, |member| w.bulk(member))?;
+            set.take_random(&mut rng, |member| w.bulk(member))?;
             Ok((true, true))
         },
     )?;
@@ -62,14 +62,14 @@ fn pop_many(cx: &mut WriteContext<'_>, key: &Key<'_>, count: u64, w: &mut Writer
     if left.saturating_mul(FEW) <= popped {
         return pop_by_rebuilding(cx, key, left, w);
     }
-    let mut draws = SeededRng::new(cx.seed);
+    let mut rng = SeededRng::new(cx.seed);
     cx.change_members(
         key,
         REMOVAL,
         |_| Ok(None),
         |set| {
             for _ in 0..popped {
-                set.take_random(&mut draws, |member| w.bulk(member))?;
+                set.take_random(&mut rng, |member| w.bulk(member))?;
             }
             Ok(((), true))
         },
@@ -83,13 +83,13 @@ fn pop_by_rebuilding(
     left: u64,
     w: &mut Writer<'_>,
 ) -> Outcome {
-    let mut draws = SeededRng::new(cx.seed);
+    let mut rng = SeededRng::new(cx.seed);
     let mut kept = StringList::default();
     let meta = cx.find(key, |record| Ok(record.meta))?;
     cx.read_members(key, Type::Set, |set| {
         let (mut unseen, mut wanted) = (set.len(), left);
         set.for_each(&mut |member, _| {
-            if draws.below(unseen.max(1)) < wanted {
+            if rng.below(unseen.max(1)) < wanted {
                 wanted -= 1;
                 kept.push(member);
             } else {
@@ -121,10 +121,10 @@ pub(crate) fn srandmember(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
         _ => return Err(WireError::Syntax.into()),
     };
     let set = cx.members(&argv[1], Type::Set)?;
-    let mut draws = SeededRng::new(cx.seed);
+    let mut rng = SeededRng::new(cx.seed);
     let (Some(set), Some(count)) = (&set, count) else {
         return match (set, count) {
-            (Some(set), _) => set.random(&mut draws, &mut |member, _| {
+            (Some(set), _) => set.random(&mut rng, &mut |member, _| {
                 w.bulk(member);
                 Ok(true)
             }),
@@ -148,9 +148,9 @@ pub(crate) fn srandmember(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
         Ok(true)
     };
     if !repeats {
-        return set.sample(wanted, &mut draws, &mut visit);
+        return set.sample(wanted, &mut rng, &mut visit);
     }
-    (0..wanted).try_for_each(|_| set.random(&mut draws, &mut visit))
+    (0..wanted).try_for_each(|_| set.random(&mut rng, &mut visit))
 }
 
 #[cfg(test)]

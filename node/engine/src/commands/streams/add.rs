@@ -69,20 +69,20 @@ pub(crate) fn xadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
 }
 
 /// Returns the ID for a new entry after `last`.
-fn next_id(last: StreamId, asked: Option<IdArg>, now_ms: u64) -> Outcome<StreamId> {
+fn next_id(last: StreamId, requested: Option<IdArg>, now_ms: u64) -> Outcome<StreamId> {
     let Some(next) = last.next() else {
         return Err(Failure::reply(
             "ERR The stream has exhausted the last possible ID, unable to add more items",
         ));
     };
-    let id = match asked {
+    let id = match requested {
         None if now_ms > last.ms => StreamId { ms: now_ms, seq: 0 },
         None => next,
         Some(IdArg::Next(ms)) if ms == last.ms => next,
         Some(IdArg::Next(ms)) => StreamId { ms, seq: 0 },
         Some(IdArg::Id(id)) => id,
     };
-    let is_of_time = !matches!(asked, Some(IdArg::Next(ms)) if id.ms != ms);
+    let is_of_time = !matches!(requested, Some(IdArg::Next(ms)) if id.ms != ms);
     if id > last && is_of_time { Ok(id) } else { Err(Failure::reply(NOT_GREATER)) }
 }
 
@@ -95,18 +95,18 @@ pub(crate) fn xcfgset(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     let mut args = Args::new(argv, 2);
     let (mut duration_s, mut ids_max) = (None, None);
     while !args.is_empty() {
-        let (into, text, most, mistake) =
+        let (into, text, max, error) =
             if let Some(seconds) = args.keyword_with_value("IDMP-DURATION") {
-                let mistake = "ERR IDMP-DURATION must be between 1 and 86400 seconds";
-                (&mut duration_s, seconds, 86_400, mistake)
+                let error = "ERR IDMP-DURATION must be between 1 and 86400 seconds";
+                (&mut duration_s, seconds, 86_400, error)
             } else if let Some(ids) = args.keyword_with_value("IDMP-MAXSIZE") {
-                let mistake = "ERR IDMP-MAXSIZE must be between 1 and 10000 entries";
-                (&mut ids_max, ids, 10_000, mistake)
+                let error = "ERR IDMP-MAXSIZE must be between 1 and 10000 entries";
+                (&mut ids_max, ids, 10_000, error)
             } else {
                 return Err(WireError::Syntax.into());
             };
-        let number = u64::try_from(int(text)?).ok().filter(|number| (1..=most).contains(number));
-        *into = Some(number.ok_or(Failure::reply(mistake))?);
+        let number = u64::try_from(int(text)?).ok().filter(|number| (1..=max).contains(number));
+        *into = Some(number.ok_or(Failure::reply(error))?);
     }
     if duration_s.or(ids_max).is_none() {
         return Err(Failure::reply("ERR At least one parameter must be specified"));

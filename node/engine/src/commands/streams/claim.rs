@@ -46,9 +46,9 @@ struct ClaimCandidates {
     next: StreamId,
 }
 
-/// Parses an integer option, or fails with the error `refusal`.
-fn parse_int_option(text: &[u8], refusal: &'static str) -> Outcome<i64> {
-    parse_i64(text).ok_or_else(|| Failure::reply(refusal))
+/// Parses an integer option, or fails with the error `rejection`.
+fn parse_int_option(text: &[u8], rejection: &'static str) -> Outcome<i64> {
+    parse_i64(text).ok_or_else(|| Failure::reply(rejection))
 }
 
 impl Claim {

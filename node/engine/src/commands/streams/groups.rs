@@ -99,9 +99,9 @@ pub(crate) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         true => cx.read_stream(&key, read)?,
         false => Some(with_stream(cx, &key, read)?),
     };
-    let (is_there, last) = found.unwrap_or_default();
+    let (exists, last) = found.unwrap_or_default();
     let last = if &argv[4] == b"$" { last } else { StreamId::parse(&argv[4], 0)? };
-    if is_there {
+    if exists {
         return Err(Failure::reply("BUSYGROUP Consumer Group name already exists"));
     }
     check_name(name)?;
@@ -173,14 +173,14 @@ pub(crate) fn create_consumer(
     let (key, name, consumer) = (cx.key(&argv[2]), &argv[3], &argv[4]);
     require_group(cx, &key, name)?;
     check_name(consumer)?;
-    let is_there = cx.read_stream(&key, |stream| match stream.groups() {
+    let exists = cx.read_stream(&key, |stream| match stream.groups() {
         Some(groups) => match groups.group(name)? {
             Some(group) => Ok(groups.consumer(group.number, consumer)?.is_some()),
             None => Ok(false),
         },
         None => Ok(false),
     })?;
-    let is_new = is_there != Some(true);
+    let is_new = exists != Some(true);
     if is_new {
         let now_ms = cx.now_ms;
         cx.change_stream(&key, Growth::Asked(cost_of_name(consumer)), |edit| {

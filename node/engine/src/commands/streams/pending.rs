@@ -140,8 +140,8 @@ fn list(
         },
         None => None,
     };
-    let most = consumer.map_or(group.pending, |consumer| consumer.pending);
-    cx.check_element_budget(if filter.idle_ms > 0 { most } else { most.min(filter.count) })?;
+    let max = consumer.map_or(group.pending, |consumer| consumer.pending);
+    cx.check_element_budget(if filter.idle_ms > 0 { max } else { max.min(filter.count) })?;
     let (mut found, mut left) = (DeferredArray::new(w), filter.count);
     let mut show = |id: StreamId, known| {
         if left == 0 || id > filter.last {

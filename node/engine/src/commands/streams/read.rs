@@ -143,8 +143,8 @@ impl<'a> StreamReadRequest<'a> {
     }
 }
 
-fn cap(text: &[u8], refusal: &'static str) -> Outcome<u64> {
-    u64::try_from(int(text)?).ok().filter(|cap| *cap > 0).ok_or(Failure::reply(refusal))
+fn cap(text: &[u8], rejection: &'static str) -> Outcome<u64> {
+    u64::try_from(int(text)?).ok().filter(|cap| *cap > 0).ok_or(Failure::reply(rejection))
 }
 
 /// Validates a timeout in milliseconds, with Redis's error messages.
@@ -286,7 +286,7 @@ pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
         let count = match admit_consumer(cx, (name, group, consumer), adds.into()) {
             // The client must still get the entries that earlier streams just made pending.
             Err(Failure::Reply(_)) if streams.count > 0 => break,
-            most if adds => most?.min(request.count),
+            max if adds => max?.min(request.count),
             admitted => admitted.map(|_| request.count)?,
         };
         let (key, now_ms, engine_version) = (cx.key(name), cx.now_ms, cx.version);

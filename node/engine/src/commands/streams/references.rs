@@ -139,9 +139,9 @@ fn reply_results(cx: &WriteContext<'_>, key: &Key<'_>, fates: &[DeleteResult], w
 /// XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]
 pub(crate) fn xdelex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let key = cx.key(&argv[1]);
-    let is_there = cx.read_stream(&key, |_| Ok(()))?.is_some();
+    let exists = cx.read_stream(&key, |_| Ok(()))?.is_some();
     let request = DeleteRequest::parse(argv, 2)?;
-    if !is_there {
+    if !exists {
         reply_results(cx, &key, &vec![DeleteResult::Unknown; request.ids.1], w);
         return Ok(());
     }

@@ -30,7 +30,7 @@ enum TrimStrategy {
 /// How a stream is trimmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Trim {
-    kept: TrimStrategy,
+    strategy: TrimStrategy,
     /// For `~`, which removes only whole nodes: the maximum number of entries to remove, or 0 for
     /// no limit.
     approximate: Option<u64>,
@@ -63,11 +63,11 @@ impl Options {
         while let Some(word) = argv.get(options.end) {
             let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
             let more = argv.len() - 1 - options.end;
-            let asked = RefPolicy::named(word).filter(|_| references.is_none());
+            let requested = RefPolicy::named(word).filter(|_| references.is_none());
             if is_xadd && word == b"*" {
                 break;
-            } else if asked.is_some() {
-                references = asked;
+            } else if requested.is_some() {
+                references = requested;
             } else if (is(b"MAXLEN") || is(b"MINID")) && more > 0 {
                 options.read_trim(limits::stream_node(view), argv, is(b"MAXLEN"))?;
             } else if is(b"LIMIT") && more > 0 {
@@ -135,7 +135,7 @@ impl Options {
         let has_operator = argv.len() - 1 - self.end >= 2 && matches!(operator, b"~" | b"=");
         self.end += 1 + usize::from(has_operator);
         let threshold = &argv[self.end];
-        let kept = if is_len {
+        let strategy = if is_len {
             let len = u64::try_from(int(threshold)?);
             TrimStrategy::Len(
                 len.map_err(|_| Failure::reply("ERR The MAXLEN argument must be >= 0."))?,
@@ -143,9 +143,9 @@ impl Options {
         } else {
             TrimStrategy::From(StreamId::parse(threshold, 0)?)
         };
-        let most = node.saturating_mul(TRIMMED_NODES_MAX).min(TRIMMED_MAX);
-        let approximate = (has_operator && operator == b"~").then_some(most);
-        self.trim = Some(Trim { kept, approximate, node, references: RefPolicy::Keep });
+        let max = node.saturating_mul(TRIMMED_NODES_MAX).min(TRIMMED_MAX);
+        let approximate = (has_operator && operator == b"~").then_some(max);
+        self.trim = Some(Trim { strategy, approximate, node, references: RefPolicy::Keep });
         Ok(())
     }
 
@@ -160,8 +160,8 @@ impl Options {
             (Some(Trim { approximate: None, .. }), Some(_)) => {
                 "ERR syntax error, LIMIT cannot be used without the special ~ option"
             }
-            (Some(Trim { approximate: Some(most), .. }), Some(limit)) => {
-                *most = limit;
+            (Some(Trim { approximate: Some(max), .. }), Some(limit)) => {
+                *max = limit;
                 return Ok(());
             }
             _ => return Ok(()),
@@ -174,12 +174,12 @@ impl Trim {
     /// Returns the number of entries to remove.
     fn excess(&self, stream: &Stream<'_>, totals: &StreamMeta) -> cairn_store::Result<u64> {
         let len = stream.len();
-        let excess = match self.kept {
-            TrimStrategy::Len(most) => len.saturating_sub(most),
+        let excess = match self.strategy {
+            TrimStrategy::Len(max) => len.saturating_sub(max),
             TrimStrategy::From(id) => stream.seek(id)?.place,
         };
-        let Some(most) = self.approximate else { return Ok(excess) };
-        let excess = if most == 0 { excess } else { excess.min(most) };
+        let Some(max) = self.approximate else { return Ok(excess) };
+        let excess = if max == 0 { excess } else { excess.min(max) };
         if excess == len {
             return Ok(len);
         }
@@ -201,8 +201,8 @@ impl Trim {
         totals: &StreamMeta,
     ) -> cairn_store::Result<TrimSelection> {
         let len = stream.len();
-        let (end, most) = match self.kept {
-            TrimStrategy::Len(kept) => (len, len.saturating_sub(kept)),
+        let (end, max) = match self.strategy {
+            TrimStrategy::Len(max_len) => (len, len.saturating_sub(max_len)),
             TrimStrategy::From(id) => {
                 let before = stream.seek(id)?.place;
                 (before, before)
@@ -211,7 +211,7 @@ impl Trim {
         let limit = self.approximate.filter(|limit| *limit > 0).unwrap_or(u64::MAX);
         let (readers, mut chosen) = (AckChecker::of(stream)?, TrimSelection::default());
         let (mut place, mut next_node, mut size) = (0, 0, self.first_node(len, totals));
-        if most == 0 {
+        if max == 0 {
             return Ok(chosen);
         }
         stream.walk(0, end, false, &mut |entry| {
@@ -228,7 +228,7 @@ impl Trim {
                 chosen.ids.push(id);
             }
             place += 1;
-            Ok((chosen.ids.len() as u64) < most)
+            Ok((chosen.ids.len() as u64) < max)
         })?;
         Ok(chosen)
     }
@@ -251,8 +251,8 @@ pub(crate) fn trimmed_entries(
     // The command itself reports parse errors.
     let trim = Options::parse(view, argv, is_xadd).ok().and_then(|options| options.trim);
     let Some(trim) = trim.filter(|trim| trim.references != RefPolicy::Keep) else { return 0 };
-    match trim.kept {
-        TrimStrategy::Len(kept) => stream.len().saturating_sub(kept),
+    match trim.strategy {
+        TrimStrategy::Len(max_len) => stream.len().saturating_sub(max_len),
         TrimStrategy::From(id) => stream.seek(id).map_or(0, |sought| sought.place),
     }
 }

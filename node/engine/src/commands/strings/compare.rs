@@ -72,14 +72,14 @@ fn is_same(a: Value<'_>, b: Value<'_>) -> cairn_store::Result<bool> {
     if let (Some(a), Some(b)) = (a.as_inline(), b.as_inline()) {
         return Ok(a == b);
     }
-    let (mut at, mut pieces) = (0, [Vec::new(), Vec::new()]);
+    let (mut at, mut chunks) = (0, [Vec::new(), Vec::new()]);
     while at < a.len() {
         let end = a.len().min(at + COMPARE_CHUNK_BYTES);
-        for (value, piece) in [a, b].iter().zip(&mut pieces) {
-            piece.clear();
-            value.read(at..end, |part| piece.extend_from_slice(part))?;
+        for (value, chunk) in [a, b].iter().zip(&mut chunks) {
+            chunk.clear();
+            value.read(at..end, |part| chunk.extend_from_slice(part))?;
         }
-        if pieces[0] != pieces[1] {
+        if chunks[0] != chunks[1] {
             return Ok(false);
         }
         at = end;
@@ -90,7 +90,7 @@ fn is_same(a: Value<'_>, b: Value<'_>) -> cairn_store::Result<bool> {
 /// DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]
 pub(crate) fn delex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let key = cx.key(&argv[1]);
-    let goes = match argv.len() {
+    let should_delete = match argv.len() {
         2 => cx.exists(&key)?,
         4 => match cx.read(&key, |record| Ok(record.ty()))? {
             None => false,
@@ -109,18 +109,18 @@ pub(crate) fn delex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         },
         _ => return Err(WireError::WrongArity(CommandId::DelEx.spec().name).into()),
     };
-    w.int((goes && cx.remove(&key)?).into());
+    w.int((should_delete && cx.remove(&key)?).into());
     Ok(())
 }
 
 /// DELIFEQ key value
 pub(crate) fn delifeq(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let key = cx.key(&argv[1]);
-    let goes = cx.find(&key, |record| {
+    let should_delete = cx.find(&key, |record| {
         string::require(record)?;
         Ok(is_same(record.value(), Value::Inline(&argv[2]))?)
     })?;
-    w.int((goes == Some(true) && cx.remove(&key)?).into());
+    w.int((should_delete == Some(true) && cx.remove(&key)?).into());
     Ok(())
 }
 

@@ -63,11 +63,11 @@ impl<'a> Options<'a> {
         }
         if let Some(text) = args.keyword_with_value("BYINT") {
             let increment = parse_i64(text);
-            let mistake = Failure::reply("ERR Increment is not an integer or out of range");
-            self.by = Some(Increment::Int(increment.ok_or(mistake)?));
+            let error = Failure::reply("ERR Increment is not an integer or out of range");
+            self.by = Some(Increment::Int(increment.ok_or(error)?));
         } else if let Some(text) = args.keyword_with_value("BYFLOAT") {
-            let mistake = Failure::reply("ERR Increment is not a valid float");
-            self.by = Some(Increment::Float(match LongDouble::parse(text).ok_or(mistake)? {
+            let error = Failure::reply("ERR Increment is not a valid float");
+            self.by = Some(Increment::Float(match LongDouble::parse(text).ok_or(error)? {
                 LongDouble::Infinite { .. } => {
                     return Err(Failure::reply("ERR BYFLOAT increment cannot be Infinity"));
                 }
@@ -85,15 +85,15 @@ impl<'a> Options<'a> {
         self.expire.is_some()
     }
 
-    /// Parses LBOUND and UBOUND, which default to `least` and `greatest`.
+    /// Parses LBOUND and UBOUND, which default to `min` and `greatest`.
     fn bounds<T>(
         &self,
         parse: fn(&[u8]) -> Option<T>,
-        (least, greatest): (T, T),
+        (min, greatest): (T, T),
         mistakes: [&'static str; 2],
     ) -> Outcome<(T, T)> {
         let [lower, upper] = mistakes.map(Failure::reply);
-        let lower = self.lower.map_or(Ok(least), |text| parse(text).ok_or(lower))?;
+        let lower = self.lower.map_or(Ok(min), |text| parse(text).ok_or(lower))?;
         let upper = self.upper.map_or(Ok(greatest), |text| parse(text).ok_or(upper))?;
         Ok((lower, upper))
     }

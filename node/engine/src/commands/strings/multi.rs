@@ -44,11 +44,11 @@ pub(crate) fn mset(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
 /// MSETNX key value [key value ...]
 pub(crate) fn msetnx(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     check_pairs(argv, CommandId::MSetNx)?;
-    let goes_on = existence_matches(cx, argv, pairs(argv), false)?;
-    if goes_on {
+    let proceed = existence_matches(cx, argv, pairs(argv), false)?;
+    if proceed {
         set_pairs(cx, argv, pairs(argv), Lifetime::Endless)?;
     }
-    w.int(goes_on.into());
+    w.int(proceed.into());
     Ok(())
 }
 
@@ -69,14 +69,14 @@ pub(crate) fn msetex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         None => Lifetime::Endless,
     };
     let pairs = (2..end).step_by(2);
-    let goes_on = match options.only_if {
+    let proceed = match options.only_if {
         None => true,
         Some(exist) => existence_matches(cx, argv, pairs.clone(), exist)?,
     };
-    if goes_on {
+    if proceed {
         set_pairs(cx, argv, pairs, lifetime)?;
     }
-    w.int(goes_on.into());
+    w.int(proceed.into());
     Ok(())
 }
 

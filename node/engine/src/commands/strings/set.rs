@@ -27,11 +27,11 @@ pub(crate) fn set(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         reply_value(cx, &key, w)?;
     }
     let current = cx.find(&key, |record| Ok(record.deadline_ms()))?;
-    let mut goes_on = options.only_if.is_none_or(|wanted| wanted == current.is_some());
-    if goes_on && let Some(comparison) = &options.comparison {
-        goes_on = comparison.holds(cx, &key)?;
+    let mut proceed = options.only_if.is_none_or(|wanted| wanted == current.is_some());
+    if proceed && let Some(comparison) = &options.comparison {
+        proceed = comparison.holds(cx, &key)?;
     }
-    if !goes_on {
+    if !proceed {
         if !options.get {
             w.null();
         }

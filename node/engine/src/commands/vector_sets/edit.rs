@@ -57,16 +57,16 @@ pub(crate) fn vadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
 }
 
 /// Checks that VADD repeats the options that the set was created with, as Redis requires.
-fn check_format(asked: VectorFormat, own: VectorFormat, given: usize) -> Outcome {
-    let [reduces, is_reduced] = [asked, own].map(|format| format.input_dimensions > 0);
+fn check_format(requested: VectorFormat, own: VectorFormat, given: usize) -> Outcome {
+    let [reduces, is_reduced] = [requested, own].map(|format| format.input_dimensions > 0);
     let fits = if is_reduced {
-        reduces && asked.dimensions == own.dimensions
+        reduces && requested.dimensions == own.dimensions
     } else {
         given == own.dimensions
     };
-    Err(if asked.quantization != own.quantization {
+    Err(if requested.quantization != own.quantization {
         Failure::reply("ERR asked quantization mismatch with existing vector set")
-    } else if asked.links != own.links {
+    } else if requested.links != own.links {
         Failure::reply("ERR asked M value mismatch with existing vector set")
     } else if !fits {
         dimension_mismatch(given, own)

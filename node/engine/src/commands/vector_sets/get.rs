@@ -118,10 +118,10 @@ pub(crate) fn vrandmember(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
     cx.check_element_budget(drawn)?;
     count.is_some().then(|| w.array(drawn as usize));
     // Sparse Fisher-Yates shuffle: only the swapped positions are stored.
-    let (mut draws, mut swapped, start) = (SeededRng::new(cx.seed), BTreeMap::new(), w.position());
+    let (mut rng, mut swapped, start) = (SeededRng::new(cx.seed), BTreeMap::new(), w.position());
     for at in 0..drawn {
         let left = set.len() - if repeats { 0 } else { at };
-        let mut number = draws.below(left);
+        let mut number = rng.below(left);
         if !repeats {
             let last = swapped.get(&(left - 1)).copied().unwrap_or(left - 1);
             number = swapped.insert(number, last).unwrap_or(number);
@@ -158,9 +158,9 @@ pub(crate) fn vrange(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
                 Bound::Excluded(end) => name < end,
                 Bound::Unbounded => true,
             };
-            let goes_on = names.len() as i64 != count && is_within;
-            names.extend((goes_on && start != Bound::Excluded(name)).then_some(name));
-            Ok(goes_on && cx.check_element_budget(names.len() as u64).is_ok())
+            let proceed = names.len() as i64 != count && is_within;
+            names.extend((proceed && start != Bound::Excluded(name)).then_some(name));
+            Ok(proceed && cx.check_element_budget(names.len() as u64).is_ok())
         })?;
     }
     cx.check_element_budget(names.len() as u64)?;

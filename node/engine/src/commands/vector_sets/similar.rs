@@ -72,7 +72,7 @@ impl<'a> Options<'a> {
         let effort = (!self.is_exact).then_some(self.effort.unwrap_or(DEFAULT_EFFORT));
         let filter = filter.as_mut().map(|it| it as &mut Filter<'_>);
         let mut found = set.nearest(vector, self.count.unwrap_or(10), effort, filter)?;
-        found.retain(|(distance, _)| self.epsilon.is_none_or(|most| distance / 2.0 <= most as f32));
+        found.retain(|(distance, _)| self.epsilon.is_none_or(|max| distance / 2.0 <= max as f32));
         Ok(found)
     }
 

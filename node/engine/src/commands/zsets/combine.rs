@@ -98,8 +98,8 @@ impl Aggregate {
     fn parse(word: &[u8]) -> Result<Aggregate, WireError> {
         let words =
             [("SUM", Self::Sum), ("MIN", Self::Min), ("MAX", Self::Max), ("COUNT", Self::Count)];
-        let meant = words.iter().find(|(known, _)| word.eq_ignore_ascii_case(known.as_bytes()));
-        meant.map(|(_, aggregate)| *aggregate).ok_or(WireError::Syntax)
+        let matched = words.iter().find(|(known, _)| word.eq_ignore_ascii_case(known.as_bytes()));
+        matched.map(|(_, aggregate)| *aggregate).ok_or(WireError::Syntax)
     }
 
     fn of(self, a: f64, b: f64) -> f64 {

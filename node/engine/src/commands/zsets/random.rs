@@ -53,16 +53,16 @@ fn reply_sample(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) ->
     check_sample_count(wanted)?;
     cx.check_element_budget(wanted)?;
     begin_members(wanted, with_scores, w);
-    let mut draws = SeededRng::new(cx.seed);
+    let mut rng = SeededRng::new(cx.seed);
     let mut seen = BTreeSet::new();
     for nth in 0..wanted {
         // Floyd's sampling algorithm: draw from a range that grows by one each time, and take its
         // newest rank on a duplicate.
         let rank = if repeats {
-            draws.below(set.len())
+            rng.below(set.len())
         } else {
             let newest = set.len() - wanted + nth;
-            let drawn = draws.below(newest + 1);
+            let drawn = rng.below(newest + 1);
             let rank = if seen.contains(&drawn) { newest } else { drawn };
             seen.insert(rank);
             rank

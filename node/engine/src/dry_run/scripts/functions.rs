@@ -97,25 +97,25 @@ impl Interpreter {
     pub(super) fn function_command(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         asks: &ScriptRequest<'_>,
         out: &mut Vec<u8>,
     ) -> Outcome {
         if asks.spec.flags.contains(Flags::DENYOOM)
-            && let Some(refusal) = rehearsal.admit_functions(stage, self.kept.db)?
+            && let Some(rejection) = dry_run.admit_functions(stage, self.registry.db)?
         {
-            return Err(refusal.into());
+            return Err(rejection.into());
         }
         // FUNCTION FLUSH skips loading, so that it can drop libraries that take too long to load.
         if asks.spec.id != CommandId::FunctionFlush {
-            self.ensure_functions_loaded(stage, rehearsal)?;
+            self.ensure_functions_loaded(stage, dry_run)?;
         }
         match asks.spec.id {
             CommandId::FCall | CommandId::FCallRo => {
-                return self.call_function(stage, rehearsal, asks, out);
+                return self.call_function(stage, dry_run, asks, out);
             }
             CommandId::FunctionLoad => {
-                let name = self.load_function(stage, rehearsal, asks.argv)?;
+                let name = self.load_function(stage, dry_run, asks.argv)?;
                 Writer::new(out, asks.proto).bulk(name.as_bytes());
                 return Ok(());
             }
@@ -130,7 +130,7 @@ impl Interpreter {
                 if !self.functions.remove(&name) {
                     return Err(WireError::Static("ERR Library not found").into());
                 }
-                self.kept.remove(stage, rehearsal, &[&library_key(&name)])?;
+                self.registry.remove(stage, dry_run, &[&library_key(&name)])?;
             }
             CommandId::FunctionFlush if asks.argv.len() > 3 => {
                 return Err(wrong_number(asks.argv).into());
@@ -139,11 +139,11 @@ impl Interpreter {
                 let text = "ERR FUNCTION FLUSH only supports SYNC|ASYNC option";
                 return Err(WireError::Static(text).into());
             }
-            CommandId::FunctionFlush => self.drop_functions(stage, rehearsal)?,
-            CommandId::FunctionRestore => self.restore(stage, rehearsal, asks.argv)?,
+            CommandId::FunctionFlush => self.drop_functions(stage, dry_run)?,
+            CommandId::FunctionRestore => self.restore(stage, dry_run, asks.argv)?,
             _ => return Err(WireError::Static("ERR this is no command about scripts").into()),
         }
-        self.store_counts(stage, rehearsal)?;
+        self.store_counts(stage, dry_run)?;
         Writer::new(out, asks.proto).ok();
         Ok(())
     }
@@ -152,17 +152,17 @@ impl Interpreter {
     fn ensure_functions_loaded(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
     ) -> Outcome {
         if self.functions.is_found {
             return Ok(());
         }
         let mut codes = Vec::new();
-        stage.with_view(&mut |view| codes.extend(library_codes(view, self.kept.db)));
+        stage.with_view(&mut |view| codes.extend(library_codes(view, self.registry.db)));
         for code in codes {
             // It ran successfully before it was stored. If it fails now, its functions are reported
             // as missing.
-            if let Ok(library) = self.run_library(stage, rehearsal, &code, Duration::MAX)? {
+            if let Ok(library) = self.run_library(stage, dry_run, &code, Duration::MAX)? {
                 self.functions.insert(library, code);
             }
         }
@@ -179,14 +179,14 @@ impl Interpreter {
     fn run_library(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         code: &[u8],
         longest: Duration,
     ) -> Outcome<Result<Library, String>> {
         let (databases, engine_version) = (Db::CLASSIC, ENGINE_VERSION);
         let rights =
             ScriptPermissions { writes: false, is_admitted: false, databases, engine_version };
-        let mut host = ScriptHost::new(stage, rehearsal, self.kept.db, rights, None)
+        let mut host = ScriptHost::new(stage, dry_run, self.registry.db, rights, None)
             .with_load_timeout(longest);
         let loaded = self.machine.load_library(&mut host, &Script::new(code));
         // An interrupted compilation does not mean that the library is invalid.
@@ -199,7 +199,7 @@ impl Interpreter {
     fn call_function(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         asks: &ScriptRequest<'_>,
         out: &mut Vec<u8>,
     ) -> Outcome {
@@ -219,9 +219,9 @@ impl Interpreter {
         }
         let (keys, args) = super::keys_and_args(asks.argv)?;
         let is_read = asks.spec.id == CommandId::FCallRo;
-        let rights = rights(stage, rehearsal, function.flags, is_read, asks)?;
+        let rights = rights(stage, dry_run, function.flags, is_read, asks)?;
         let code = Arc::clone(&known.code);
-        let mut host = ScriptHost::new(stage, rehearsal, asks.db, rights, asks.user);
+        let mut host = ScriptHost::new(stage, dry_run, asks.db, rights, asks.user);
         host.set_read_hook(asks.note_read);
         self.machine.call_function(
             &mut host,
@@ -239,7 +239,7 @@ impl Interpreter {
     fn load_function(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         argv: Argv<'_>,
     ) -> Outcome<String> {
         let (options, code) = (argv.up_to(argv.len() - 1).slice_from(2), &argv[argv.len() - 1]);
@@ -248,12 +248,12 @@ impl Interpreter {
             let text = format!("ERR Unknown option given: {}", String::from_utf8_lossy(unknown));
             return Err(WireError::Custom(text).into());
         }
-        let library = self.run_library(stage, rehearsal, code, LOAD_TIMEOUT)??;
+        let library = self.run_library(stage, dry_run, code, LOAD_TIMEOUT)??;
         self.functions.admit(&library, !options.is_empty())?;
         self.admit_size(stage, &self.functions, &library, code.len())?;
         let name = library.name.clone();
-        self.add(stage, rehearsal, library, code)?;
-        self.store_counts(stage, rehearsal)?;
+        self.add(stage, dry_run, library, code)?;
+        self.store_counts(stage, dry_run)?;
         Ok(name)
     }
 
@@ -268,47 +268,47 @@ impl Interpreter {
     ) -> Outcome {
         let bytes: usize =
             library.functions.iter().map(|it| it.heap_bytes() + library.name.len()).sum();
-        if self.kept.db != Db::STAGE
+        if self.registry.db != Db::STAGE
             && there.heap_bytes + bytes > self.machine.memory_limit_bytes() / 4
         {
             return Err(registry::QUOTA_EXCEEDED.into());
         }
-        self.kept.admit(stage, code_bytes + library.name.len())
+        self.registry.admit(stage, code_bytes + library.name.len())
     }
 
     fn add(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         library: Library,
         code: &[u8],
     ) -> Outcome {
-        self.kept.put(stage, rehearsal, &library_key(&library.name), code)?;
+        self.registry.put(stage, dry_run, &library_key(&library.name), code)?;
         self.functions.insert(library, code.into());
         Ok(())
     }
 
-    fn drop_functions(&mut self, stage: &mut dyn ScriptEnv, rehearsal: &mut DryRun) -> Outcome {
-        let names = library_names(stage.engine()?.store.view(), self.kept.db);
+    fn drop_functions(&mut self, stage: &mut dyn ScriptEnv, dry_run: &mut DryRun) -> Outcome {
+        let names = library_names(stage.engine()?.store.view(), self.registry.db);
         self.functions = Functions { is_found: true, ..Functions::default() };
         let names: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
-        Ok(self.kept.remove(stage, rehearsal, &names)?)
+        Ok(self.registry.remove(stage, dry_run, &names)?)
     }
 
-    fn store_counts(&mut self, stage: &mut dyn ScriptEnv, rehearsal: &mut DryRun) -> Outcome {
+    fn store_counts(&mut self, stage: &mut dyn ScriptEnv, dry_run: &mut DryRun) -> Outcome {
         let Functions { libraries, owners, .. } = &self.functions;
         if libraries.is_empty() {
-            return Ok(self.kept.remove(stage, rehearsal, &[FUNCTION_COUNTS_KEY])?);
+            return Ok(self.registry.remove(stage, dry_run, &[FUNCTION_COUNTS_KEY])?);
         }
         let counts = format!("{} {}", libraries.len(), owners.len());
-        Ok(self.kept.put(stage, rehearsal, FUNCTION_COUNTS_KEY, counts.as_bytes())?)
+        Ok(self.registry.put(stage, dry_run, FUNCTION_COUNTS_KEY, counts.as_bytes())?)
     }
 
     /// `FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]`, applied atomically.
     fn restore(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         argv: Argv<'_>,
     ) -> Outcome {
         let policy = argv.get(3).unwrap_or(b"append").to_ascii_lowercase();
@@ -338,7 +338,7 @@ impl Interpreter {
         }
         let (mut added, mut code_bytes) = (Vec::new(), 0);
         for code in codes {
-            let library = self.run_library(stage, rehearsal, &code, LOAD_TIMEOUT)??;
+            let library = self.run_library(stage, dry_run, &code, LOAD_TIMEOUT)??;
             after.admit(&library, replaces)?;
             code_bytes += code.len() + library.name.len() + registry::NAME_BYTES;
             self.admit_size(stage, &after, &library, code_bytes)?;
@@ -346,9 +346,9 @@ impl Interpreter {
             added.push((library, code));
         }
         if flushes {
-            self.drop_functions(stage, rehearsal)?;
+            self.drop_functions(stage, dry_run)?;
         }
-        added.into_iter().try_for_each(|(library, code)| self.add(stage, rehearsal, library, &code))
+        added.into_iter().try_for_each(|(library, code)| self.add(stage, dry_run, library, &code))
     }
 
     /// FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]

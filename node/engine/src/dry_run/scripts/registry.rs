@@ -136,13 +136,13 @@ impl Registry {
         }
         let (family, engine) = (self.gauge(stage)?, stage.engine()?);
         let (view, bytes) = (engine.store.view(), (len_bytes + len_bytes / 4 + NAME_BYTES) as u64);
-        let most_bytes = family.map_or(u64::MAX, |it| it.limit_bytes / 2);
+        let max_bytes = family.map_or(u64::MAX, |it| it.limit_bytes / 2);
         if view.len(self.db) >= TENANT_SCRIPTS_MAX
-            || view.content_bytes(self.db) + bytes > most_bytes
+            || view.content_bytes(self.db) + bytes > max_bytes
         {
             return Err(QUOTA_EXCEEDED.into());
         }
-        let mut gauges = family.into_iter().chain(engine.room.gauge(&engine.store));
+        let mut gauges = family.into_iter().chain(engine.admission.gauge(&engine.store));
         gauges
             .find(|gauge| !gauge.fits(bytes, 0))
             .map_or(Ok(()), |full| Err(full.oom_error().into()))
@@ -175,21 +175,21 @@ impl Registry {
     pub(super) fn cache_eval_script(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         script: &Script<'_>,
     ) -> Result<(), Fatal> {
-        let most_bytes =
+        let max_bytes =
             self.gauge(stage)?.map_or(u64::MAX, |it| it.limit_bytes / EVALUATED_DIVISOR);
-        let Some(others_bytes) = most_bytes.checked_sub(script.body.len() as u64) else {
+        let Some(others_bytes) = max_bytes.checked_sub(script.body.len() as u64) else {
             return Ok(());
         };
         while self.evaluated >= EVALUATED_MAX || self.evaluated_bytes > others_bytes {
             let evaluated = self.scripts.iter().filter(|(_, known)| !known.is_loaded);
             let Some((&oldest, _)) = evaluated.min_by_key(|(_, known)| known.used) else { break };
-            self.drop_evaluated(stage, rehearsal, &oldest)?;
+            self.drop_evaluated(stage, dry_run, &oldest)?;
         }
         match self.admit(stage, script.body.len()) {
-            Ok(()) => self.add(stage, rehearsal, script, false),
+            Ok(()) => self.add(stage, dry_run, script, false),
             Err(ScriptCommandError::Reply(_)) => Ok(()),
             Err(ScriptCommandError::Fatal(fatal)) => Err(fatal),
         }
@@ -199,27 +199,27 @@ impl Registry {
     pub(super) fn load(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         script: &Script<'_>,
     ) -> Outcome {
         match self.scripts.get(&script.sha) {
             Some(known) if known.is_loaded => return Ok(()),
-            Some(_) => self.drop_evaluated(stage, rehearsal, &script.sha)?,
+            Some(_) => self.drop_evaluated(stage, dry_run, &script.sha)?,
             None => {}
         }
         self.admit(stage, script.body.len())?;
-        Ok(self.add(stage, rehearsal, script, true)?)
+        Ok(self.add(stage, dry_run, script, true)?)
     }
 
     fn add(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         script: &Script<'_>,
         is_loaded: bool,
     ) -> Result<(), Fatal> {
         let name = name(if is_loaded { LOADED } else { EVALUATED }, &script.sha);
-        self.put(stage, rehearsal, &name, script.body)?;
+        self.put(stage, dry_run, &name, script.body)?;
         let (body, len_bytes) = (Some(script.body.into()), script.body.len() as u64);
         self.insert(script.sha, CachedScript { body, is_loaded, len_bytes, used: self.uses });
         Ok(())
@@ -228,58 +228,58 @@ impl Registry {
     fn drop_evaluated(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         sha: &Sha,
     ) -> Result<(), Fatal> {
         self.evaluated_bytes -= self.scripts.remove(sha).map_or(0, |known| known.len_bytes);
         self.evaluated -= 1;
-        self.remove(stage, rehearsal, &[&name(EVALUATED, sha)])
+        self.remove(stage, dry_run, &[&name(EVALUATED, sha)])
     }
 
     /// Drops all scripts.
     pub(super) fn flush(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
     ) -> Result<(), Fatal> {
         let prefix = |known: &CachedScript| if known.is_loaded { LOADED } else { EVALUATED };
         let names: Vec<Vec<u8>> =
             self.scripts.iter().map(|(sha, known)| name(prefix(known), sha)).collect();
         self.scripts.clear();
         (self.evaluated, self.evaluated_bytes) = (0, 0);
-        self.remove(stage, rehearsal, &names.iter().map(Vec::as_slice).collect::<Vec<_>>())
+        self.remove(stage, dry_run, &names.iter().map(Vec::as_slice).collect::<Vec<_>>())
     }
 
     /// Writes a string to the hidden database. If it does not fit, it is cached only locally.
     pub(super) fn put(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         name: &[u8],
         value: &[u8],
     ) -> Result<(), Fatal> {
         let argv: [&[u8]; 3] = [b"SET", name, value];
-        self.write(stage, rehearsal, CommandId::Set.spec(), Argv::from(&argv))
+        self.write(stage, dry_run, CommandId::Set.spec(), Argv::from(&argv))
     }
 
     /// Deletes strings from the hidden database.
     pub(super) fn remove(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         names: &[&[u8]],
     ) -> Result<(), Fatal> {
         let argv: Vec<&[u8]> = std::iter::once(&b"DEL"[..]).chain(names.iter().copied()).collect();
         if names.is_empty() {
             return Ok(());
         }
-        self.write(stage, rehearsal, CommandId::Del.spec(), Argv::from(&argv[..]))
+        self.write(stage, dry_run, CommandId::Del.spec(), Argv::from(&argv[..]))
     }
 
     fn write(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        rehearsal: &mut DryRun,
+        dry_run: &mut DryRun,
         spec: &'static Spec,
         argv: Argv<'_>,
     ) -> Result<(), Fatal> {
@@ -287,7 +287,7 @@ impl Registry {
         if !self.is_shared {
             return Ok(());
         }
-        stage.execute(rehearsal, (spec, self.db, argv), &mut Writer::suppressed())
+        stage.execute(dry_run, (spec, self.db, argv), &mut Writer::suppressed())
     }
 }
 
@@ -306,9 +306,9 @@ pub fn count(view: View<'_>) -> u64 {
 }
 
 /// Visits the names in a hidden database, with their value lengths.
-pub(super) fn for_each(view: View<'_>, db: Db, look: &mut dyn FnMut(&[u8], u64)) {
+pub(super) fn for_each(view: View<'_>, db: Db, inspect: &mut dyn FnMut(&[u8], u64)) {
     let mut visit = |record: &Record<'_>| {
-        look(&record.key()?, record.value().len());
+        inspect(&record.key()?, record.value().len());
         Ok(true)
     };
     // The scrubber reports any corruption.

@@ -147,9 +147,9 @@ impl Definition {
                 "ERR the definition of this index comes from a newer build: start that one",
             ));
         };
-        let damaged =
+        let corrupt =
             || Failure::reply("ERR the definition of this index is damaged: drop the index");
-        let words = decode_args(bytes).ok_or_else(damaged)?;
+        let words = decode_args(bytes).ok_or_else(corrupt)?;
         Definition::parse(Argv::from(&words[..]), version)
     }
 }

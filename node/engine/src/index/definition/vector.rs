@@ -79,8 +79,9 @@ pub(super) fn vector(
     args: &mut Args<'_>,
     field: &[u8],
 ) -> Outcome<(VectorSpace, VectorAttributes)> {
-    let wrong =
-        |why: String| Failure::text(format!("ERR vector field '{}': {why}", field.escape_ascii()));
+    let wrong = |reason: String| {
+        Failure::text(format!("ERR vector field '{}': {reason}", field.escape_ascii()))
+    };
     let Some((algorithm, tunings)) = ALGORITHMS.into_iter().find(|(name, _)| args.keyword(name))
     else {
         return Err(wrong("FLAT, HNSW or SVS-VAMANA stands behind VECTOR".to_owned()));

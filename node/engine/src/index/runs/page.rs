@@ -106,8 +106,8 @@ impl<'a> Page<'a> {
         let (common, mut ahead) = (shared_len(self.list(), list), *self);
         while let Some(PageEntry { shared, rest, .. }) = ahead.take()? {
             // A list that shares a longer prefix with the page's name sorts earlier.
-            let stands = common.cmp(&shared.len()).then_with(|| rest.iter().cmp(&list[common..]));
-            if stands != Ordering::Less {
+            let ordering = common.cmp(&shared.len()).then_with(|| rest.iter().cmp(&list[common..]));
+            if ordering != Ordering::Less {
                 break;
             }
             *self = ahead;
@@ -247,24 +247,24 @@ impl<'a> MergeInput<'a> {
     }
 }
 
-/// Merges the inputs into new pages for run `into`, stopping after reading `most_bytes` of blocks.
+/// Merges the inputs into new pages for run `into`, stopping after reading `max_bytes` of blocks.
 /// The inputs must be in ascending document order.
 pub(super) fn merge(
     inputs: &mut [MergeInput<'_>],
     into: Run,
-    most_bytes: usize,
+    max_bytes: usize,
 ) -> Result<Elements> {
     let (mut writer, mut joined) = (PageWriter::new(into), Unpacked::default());
     let (mut list, mut blocks, mut read_bytes) = (Vec::new(), Vec::new(), 0);
-    while read_bytes < most_bytes {
+    while read_bytes < max_bytes {
         let head = inputs.iter().map(|input| input.head).min().unwrap_or(0);
         let firsts = inputs.iter().filter(|input| input.head == head && input.block.is_some());
-        let Some(least) = firsts.map(|input| &input.list).min() else { break };
-        list.clone_from(least);
+        let Some(min) = firsts.map(|input| &input.list).min() else { break };
+        list.clone_from(min);
         blocks.clear();
         for input in inputs.iter_mut() {
             while input.head == head
-                && read_bytes < most_bytes
+                && read_bytes < max_bytes
                 && let Some(block) = input.block.filter(|_| input.list == list)
             {
                 blocks.push(block);

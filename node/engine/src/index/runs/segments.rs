@@ -208,8 +208,8 @@ impl Segments {
     /// smallest.
     fn next_merge(&mut self) -> Option<usize> {
         let is_due = |&at: &usize| {
-            let is_alike = |it: &Segment| it.level == self.all[at].level && !it.is_merging;
-            self.all[at..at + MERGE_FAN_IN].iter().rev().all(is_alike)
+            let is_same_level = |it: &Segment| it.level == self.all[at].level && !it.is_merging;
+            self.all[at..at + MERGE_FAN_IN].iter().rev().all(is_same_level)
                 && self.output_of(at).is_none()
         };
         // The last segment may still grow.

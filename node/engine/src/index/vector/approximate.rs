@@ -112,7 +112,7 @@ pub(crate) fn find_inconsistency(
         let fault = match it.partitions.check(tree, &it.source()) {
             Ok(vectors) if vectors == wanted => continue,
             Ok(vectors) => format!("{vectors} of its {wanted} vectors in partitions"),
-            Err(StoreError::Corrupt(damage)) => damage.what,
+            Err(StoreError::Corrupt(corruption)) => corruption.what,
             Err(error) => return Err(error),
         };
         return Ok(Some(format!(

@@ -96,8 +96,8 @@ pub(crate) fn put(
     head: &[u8],
     codes: Option<&[u8]>,
 ) -> cairn_store::Result<()> {
-    let SeekResult { place, is_there } = seek(&edit.tree()?, head)?;
-    match (codes.map(|codes| [head, codes].concat()), is_there) {
+    let SeekResult { place, is_there: exists } = seek(&edit.tree()?, head)?;
+    match (codes.map(|codes| [head, codes].concat()), exists) {
         (Some(element), true) => edit.list_set(place, &element).map(drop),
         (Some(element), false) => edit.list_insert(place, &element),
         (None, true) => edit.list_remove(place, 1),
@@ -130,7 +130,7 @@ pub(crate) fn read(
     let [start, end] = [range.start, range.end].map(|at| at.saturating_add(HEAD_BYTES as u64));
     let mut codes = Vec::new();
     if let Some(element) = find(tree, field, number)? {
-        element.read(start..end, |piece| codes.extend_from_slice(piece))?;
+        element.read(start..end, |chunk| codes.extend_from_slice(chunk))?;
     }
     Ok(codes)
 }
@@ -164,7 +164,7 @@ struct Quantized {
 
 impl Quantized {
     /// Quantizes each component to an integer number of steps in `-most..=most`.
-    fn of(space: VectorSpace, mut numbers: Vec<f64>, most: f64) -> Quantized {
+    fn of(space: VectorSpace, mut numbers: Vec<f64>, max: f64) -> Quantized {
         let length_of = |numbers: &[f64]| sum(numbers, numbers, |a, b| a * b).sqrt();
         if space.metric == Metric::Cosine {
             let length = length_of(&numbers);
@@ -177,10 +177,10 @@ impl Quantized {
             return Quantized { step: 0.0, error: f32::INFINITY, length: 0.0, steps };
         }
         let largest = numbers.iter().fold(0.0, |largest: f64, number| largest.max(number.abs()));
-        let step = ((largest / most) as f32).max(f32::MIN_POSITIVE);
+        let step = ((largest / max) as f32).max(f32::MIN_POSITIVE);
         let mut steps = Vec::with_capacity(numbers.len());
         for number in &mut numbers {
-            let exact = (*number / f64::from(step)).clamp(-most, most);
+            let exact = (*number / f64::from(step)).clamp(-max, max);
             let whole = (exact + 0.5f64.copysign(exact)) as i16;
             *number -= f64::from(whole) * f64::from(step);
             steps.push(whole);
@@ -218,15 +218,15 @@ impl Probe {
     /// Returns a lower bound on the distance to an element's vectors.
     #[inline]
     pub(crate) fn distance_lower_bound(&self, mut codes: &[u8]) -> f64 {
-        let mut least = f64::INFINITY;
+        let mut min = f64::INFINITY;
         while let Some((measures, rest)) = codes.split_first_chunk::<MEASURES_BYTES>()
             && let Some((steps, behind)) = rest.split_at_checked(self.space.dimensions)
         {
             let measure = |at: usize| f32::from_le_bytes(measures.as_chunks().0[at]).into();
-            least = least.min(self.bound([measure(0), measure(1), measure(2)], steps));
+            min = min.min(self.bound([measure(0), measure(1), measure(2)], steps));
             codes = behind;
         }
-        least
+        min
     }
 
     /// By Cauchy-Schwarz, a residual changes a dot product by at most its norm times the other
@@ -236,11 +236,11 @@ impl Probe {
         let own = &self.rounded;
         let (own_length, own_error) = (f64::from(own.length), f64::from(own.error));
         let rounded = dot(steps, &own.steps) as f64 * step * f64::from(own.step);
-        let most = rounded + own_length * error + (length + error) * own_error;
+        let max = rounded + own_length * error + (length + error) * own_error;
         let squares = own_length * own_length + length * length;
         let bound = match self.space.metric {
-            Metric::L2 => squares - 2.0 * most - 4.0 * ROUNDING * squares,
-            _ => 1.0 - most - ROUNDING * (1.0 + own_length * length),
+            Metric::L2 => squares - 2.0 * max - 4.0 * ROUNDING * squares,
+            _ => 1.0 - max - ROUNDING * (1.0 + own_length * length),
         };
         // Infinity times zero is NaN, and distances below the smallest f32 round to zero.
         if bound.is_nan() { f64::NEG_INFINITY } else { bound - f64::from(f32::MIN_POSITIVE) }

@@ -121,8 +121,9 @@ impl MemoryGauge {
     /// Returns the headroom after freeing `freed_bytes`, or None if usage would still exceed the
     /// ceiling.
     pub(crate) fn headroom_bytes(&self, freed_bytes: u64) -> Option<u64> {
-        let stays_bytes = if self.evicts { 0 } else { self.held_bytes.saturating_sub(freed_bytes) };
-        self.ceiling_bytes().checked_sub(stays_bytes)
+        let retained_bytes =
+            if self.evicts { 0 } else { self.held_bytes.saturating_sub(freed_bytes) };
+        self.ceiling_bytes().checked_sub(retained_bytes)
     }
 
     /// Whether `bytes` fit after freeing `freed_bytes`.
@@ -203,7 +204,7 @@ pub(crate) struct AdmissionState {
     /// The leader evicts after the current entry or speculative execution.
     pub(crate) evicts_behind: bool,
     /// The current speculative execution may grow the pool beyond its limit.
-    pub(crate) trial_may_exceed: bool,
+    pub(crate) speculation_may_exceed: bool,
     /// The bytes that a tenant's command has reserved so far.
     pub(crate) reserved_bytes: u64,
     pub(crate) tenants: parking_lot::Mutex<TenantTracker>,
@@ -248,6 +249,6 @@ pub(crate) fn limit_of(
     view: &View<'_>,
     db: Db,
 ) -> Result<Option<(u64, EvictionPolicy)>, StoreError> {
-    let rules = view.db_info(db.family())?.map(|facts| facts.rules).filter(|it| it.limit_bytes > 0);
+    let rules = view.db_info(db.family())?.map(|info| info.rules).filter(|it| it.limit_bytes > 0);
     Ok(rules.map(|rules| (rules.limit_bytes, EvictionPolicy::of_number(rules.policy))))
 }

@@ -27,11 +27,11 @@ impl WriteContext<'_> {
     pub(crate) fn reserve_in(&mut self, db: Db, bytes: u64) -> Outcome {
         if self.store.view().may_have_block(db) {
             self.admit_to_family(db, bytes)?;
-            self.room.reserved_bytes = self.room.reserved_bytes.saturating_add(bytes);
+            self.admission.reserved_bytes = self.admission.reserved_bytes.saturating_add(bytes);
         }
-        match self.room.ahead_bytes.checked_sub(bytes) {
+        match self.admission.ahead_bytes.checked_sub(bytes) {
             Some(left_bytes) => {
-                self.room.ahead_bytes = left_bytes;
+                self.admission.ahead_bytes = left_bytes;
                 Ok(())
             }
             None => self.reserve_in_shard(db, bytes),
@@ -39,12 +39,12 @@ impl WriteContext<'_> {
     }
 
     fn reserve_in_shard(&mut self, db: Db, bytes: u64) -> Outcome {
-        self.room.reset_headroom();
+        self.admission.reset_headroom();
         if self.store.supports(Rule::WriteAdmission) {
             return self.admit_to_shard(db, bytes);
         }
         if self.store.fits_limit(bytes.saturating_add(AdmissionState::CACHED_HEADROOM_BYTES)) {
-            self.room.ahead_bytes = AdmissionState::CACHED_HEADROOM_BYTES;
+            self.admission.ahead_bytes = AdmissionState::CACHED_HEADROOM_BYTES;
             return Ok(());
         }
         self.admit_to_shard(db, bytes)
@@ -97,15 +97,18 @@ impl WriteContext<'_> {
         let refuses = |it: &MemoryGauge| {
             bytes > 0 && (!it.fits(bytes, 0) || it.is_full() && going_bytes.is_none())
         };
-        let gauges = [MemoryGauge::of_family(&self.store, self.db)?, self.room.gauge(&self.store)];
+        let gauges =
+            [MemoryGauge::of_family(&self.store, self.db)?, self.admission.gauge(&self.store)];
         gauges.into_iter().flatten().find(refuses).map_or(Ok(()), |it| Err(it.oom_error().into()))
     }
 
     fn admit_to_shard(&self, db: Db, bytes: u64) -> Outcome {
-        if self.room.evicts_behind && bytes <= MARGIN_BYTES_MIN || self.must_complete() {
+        if self.admission.evicts_behind && bytes <= MARGIN_BYTES_MIN || self.must_complete() {
             return Ok(());
         }
-        self.room.gauge(&self.store).map_or(Ok(()), |shard| self.admit_under(&shard, db, bytes))
+        self.admission
+            .gauge(&self.store)
+            .map_or(Ok(()), |shard| self.admit_under(&shard, db, bytes))
     }
 
     fn admit_under(&self, gauge: &MemoryGauge, db: Db, bytes: u64) -> Outcome {
@@ -119,7 +122,7 @@ impl WriteContext<'_> {
     /// admitted transaction, or only moves data between keys.
     fn must_complete(&self) -> bool {
         self.store.supports(Rule::WriteAdmission)
-            && (matches!(self.room.verdict, AdmissionDecision::Admitted)
+            && (matches!(self.admission.verdict, AdmissionDecision::Admitted)
                 || self.effects.changed > 0
                 || self.command.spec().space == Space::Moved)
     }

@@ -392,9 +392,9 @@ impl Events {
         // FLUSHALL and SWAPDB change several databases, but Redis sends one invalidation.
         let all =
             EventPayload::AllChanged(db.map(|db| if db.is_flat() { db.family() } else { Db(0) }));
-        let is_told =
+        let is_duplicate =
             pending.happenings.last().is_some_and(|last| last.what == all && last.index == index);
-        if !is_told && self.wanted().contains(EventClasses::CHANGES) {
+        if !is_duplicate && self.wanted().contains(EventClasses::CHANGES) {
             self.push(&mut pending, EventClasses::CHANGES, all);
         }
     }

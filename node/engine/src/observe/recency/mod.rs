@@ -140,11 +140,10 @@ impl Recency {
     /// Returns the target length of the cells: 1 to 1.5 per key, shrinking only after many keys are
     /// gone.
     pub(crate) fn len_for(&self, keys: u64, limit_bytes: u64) -> usize {
-        let most = limit_bytes / LIMIT_DIVISOR / size_of::<Bucket>() as u64;
+        let max = limit_bytes / LIMIT_DIVISOR / size_of::<Bucket>() as u64;
         let (has, needs) = (self.table.buckets() as u64, keys / CELLS_PER_BUCKET);
-        let wanted =
-            (needs + needs / 2).min(most).clamp(BUCKETS_MIN as u64, BUCKETS.end as u64 - 1);
-        let is_apt = has >= needs.min(wanted) && has <= (4 * wanted).min(most).max(wanted);
+        let wanted = (needs + needs / 2).min(max).clamp(BUCKETS_MIN as u64, BUCKETS.end as u64 - 1);
+        let is_apt = has >= needs.min(wanted) && has <= (4 * wanted).min(max).max(wanted);
         1 + if is_apt { has } else { wanted } as usize
     }
 
@@ -315,7 +314,7 @@ impl Recency {
     }
 
     /// Merges a chunk that another node [exported](Self::export_chunk).
-    pub fn import_chunk(&self, told: &[u8], now_ms: u64) {
-        self.table.import_chunk(told, self.policy(), now_ms);
+    pub fn import_chunk(&self, chunk: &[u8], now_ms: u64) {
+        self.table.import_chunk(chunk, self.policy(), now_ms);
     }
 }

@@ -102,12 +102,12 @@ fn date(day: i64) -> (i64, i64, i64) {
 }
 
 /// Formats like `strftime`; `None` for an unknown specifier.
-pub(crate) fn format(moment: UtcTime, pattern: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn format(time: UtcTime, pattern: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::new();
     let mut bytes = pattern.iter();
     while let Some(&byte) = bytes.next() {
         if byte == b'%' {
-            text.extend(field(moment, *bytes.next()?)?.bytes());
+            text.extend(field(time, *bytes.next()?)?.bytes());
         } else {
             text.push(byte);
         }
@@ -115,15 +115,15 @@ pub(crate) fn format(moment: UtcTime, pattern: &[u8]) -> Option<Vec<u8>> {
     Some(text)
 }
 
-fn field(moment: UtcTime, sign: u8) -> Option<String> {
-    let UtcTime { seconds, year, month, day } = moment;
-    let (hour, minute, second) = (moment.hour(), moment.minute(), seconds.rem_euclid(60));
+fn field(time: UtcTime, sign: u8) -> Option<String> {
+    let UtcTime { seconds, year, month, day } = time;
+    let (hour, minute, second) = (time.hour(), time.minute(), seconds.rem_euclid(60));
     let month_name = MONTHS[(month - 1) as usize];
-    let weekday = moment.weekday();
+    let weekday = time.weekday();
     let weekday_name = WEEKDAYS[weekday as usize];
     let half = if hour < 12 { "AM" } else { "PM" };
     let twelve = (hour + 11) % 12 + 1;
-    let all = |pattern: &str| String::from_utf8(format(moment, pattern.as_bytes())?).ok();
+    let all = |pattern: &str| String::from_utf8(format(time, pattern.as_bytes())?).ok();
     Some(match sign {
         b'a' => weekday_name[..3].to_owned(),
         b'A' => weekday_name.to_owned(),
@@ -135,11 +135,11 @@ fn field(moment: UtcTime, sign: u8) -> Option<String> {
         b'D' | b'x' => all("%m/%d/%y")?,
         b'e' => format!("{day:2}"),
         b'F' => all("%Y-%m-%d")?,
-        b'g' => format!("{:02}", moment.week().0.rem_euclid(100)),
-        b'G' => moment.week().0.to_string(),
+        b'g' => format!("{:02}", time.week().0.rem_euclid(100)),
+        b'G' => time.week().0.to_string(),
         b'H' => format!("{hour:02}"),
         b'I' => format!("{twelve:02}"),
-        b'j' => format!("{:03}", moment.yearday() + 1),
+        b'j' => format!("{:03}", time.yearday() + 1),
         b'k' => format!("{hour:2}"),
         b'l' => format!("{twelve:2}"),
         b'm' => format!("{month:02}"),
@@ -154,10 +154,10 @@ fn field(moment: UtcTime, sign: u8) -> Option<String> {
         b't' => "\t".to_owned(),
         b'T' | b'X' => all("%H:%M:%S")?,
         b'u' => ((weekday + 6) % 7 + 1).to_string(),
-        b'U' => format!("{:02}", (moment.yearday() + 7 - weekday) / 7),
-        b'V' => format!("{:02}", moment.week().1),
+        b'U' => format!("{:02}", (time.yearday() + 7 - weekday) / 7),
+        b'V' => format!("{:02}", time.week().1),
         b'w' => weekday.to_string(),
-        b'W' => format!("{:02}", (moment.yearday() + 7 - (weekday + 6) % 7) / 7),
+        b'W' => format!("{:02}", (time.yearday() + 7 - (weekday + 6) % 7) / 7),
         b'y' => format!("{:02}", year.rem_euclid(100)),
         b'Y' => year.to_string(),
         b'z' => "+0000".to_owned(),

@@ -43,12 +43,12 @@ const OPERATORS: [(&str, u8, Operator); 14] = [
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ExpressionError {
     at: usize,
-    why: String,
+    reason: String,
 }
 
 impl fmt::Display for ExpressionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Syntax error in the expression at offset {}: {}", self.at, self.why)
+        write!(f, "Syntax error in the expression at offset {}: {}", self.at, self.reason)
     }
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn parse(text: &[u8]) -> Result<Expression, ExpressionError> {
     if text.len() > MAX_LEN {
         return Err(ExpressionError {
             at: MAX_LEN,
-            why: format!("it has more than {MAX_LEN} bytes"),
+            reason: format!("it has more than {MAX_LEN} bytes"),
         });
     }
     let mut parser = Parser { text, at: 0, depth: 0, operators: 0 };
@@ -93,12 +93,12 @@ impl Parser<'_> {
         found
     }
 
-    fn error(&self, why: impl Into<String>) -> ExpressionError {
-        ExpressionError { at: self.at, why: why.into() }
+    fn error(&self, reason: impl Into<String>) -> ExpressionError {
+        ExpressionError { at: self.at, reason: reason.into() }
     }
 
-    /// Parses operands joined by operators of precedence `least` or higher.
-    fn binary(&mut self, least: u8) -> Result<Expression, ExpressionError> {
+    /// Parses operands joined by operators of precedence `min` or higher.
+    fn binary(&mut self, min: u8) -> Result<Expression, ExpressionError> {
         if self.depth >= MAX_DEPTH {
             return Err(
                 self.error(format!("expressions may be nested {MAX_DEPTH} deep, not deeper"))
@@ -106,7 +106,7 @@ impl Parser<'_> {
         }
         self.depth += 1;
         let (first, mut rest) = (self.unary()?, Vec::new());
-        while let Some((token, strength, operator)) = self.operator().filter(|row| row.1 >= least) {
+        while let Some((token, strength, operator)) = self.operator().filter(|row| row.1 >= min) {
             self.operators += 1;
             if self.operators > MAX_OPERATORS {
                 return Err(
@@ -253,8 +253,8 @@ impl Parser<'_> {
                 "nan" => Ok(Expression::Literal(Value::Number(f64::NAN))),
                 "null" => Ok(Expression::Literal(Value::Null)),
                 _ => {
-                    let why = format!("write @{name} for a property, or \"{name}\" for a text");
-                    Err(ExpressionError { at, why })
+                    let reason = format!("write @{name} for a property, or \"{name}\" for a text");
+                    Err(ExpressionError { at, reason })
                 }
             };
         }
@@ -265,7 +265,7 @@ impl Parser<'_> {
             }
             arguments.push(self.binary(0)?);
         }
-        functions::call(&name, arguments).map_err(|why| ExpressionError { at, why })
+        functions::call(&name, arguments).map_err(|reason| ExpressionError { at, reason })
     }
 }
 

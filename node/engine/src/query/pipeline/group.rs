@@ -62,14 +62,13 @@ pub(super) fn group(
     let Groups { all, numbers, key_bytes, .. } = groups;
     drop(numbers);
     budget.release_to(before + key_bytes);
-    let mut draws = SeededRng::new(seed);
+    let mut rng = SeededRng::new(seed);
     let reduced = all.into_iter().map(|(mut row, lines)| {
         for Reducer { kind, name } in reducers {
             budget.charge(lines.len() as u64)?;
             budget.reserve(property_bytes(name, &Value::Null))?;
             let before = budget.reserved_bytes();
-            let value =
-                kind.reduce(&mut GroupRows { lines: &lines, numeric, budget }, &mut draws)?;
+            let value = kind.reduce(&mut GroupRows { lines: &lines, numeric, budget }, &mut rng)?;
             budget.release_to(before + value.bytes());
             row.push((name.clone(), value));
         }
@@ -100,14 +99,16 @@ impl<'l> Groups<'l> {
         choices: &[&[Value]],
         budget: &mut Budget,
     ) -> Outcome {
-        let ways = choices.iter().fold(1u64, |ways, each| ways.saturating_mul(each.len() as u64));
-        budget.reserve(ways.saturating_mul(size_of::<&IndexedRow>() as u64))?;
-        budget.charge(ways.saturating_mul(by.len() as u64))?;
+        let combinations = choices
+            .iter()
+            .fold(1u64, |combinations, each| combinations.saturating_mul(each.len() as u64));
+        budget.reserve(combinations.saturating_mul(size_of::<&IndexedRow>() as u64))?;
+        budget.charge(combinations.saturating_mul(by.len() as u64))?;
         let mut chosen = Vec::new();
-        for way in 0..ways {
+        for combination in 0..combinations {
             chosen.clear();
             // Enumerate the combinations, with the last property varying fastest.
-            choices.iter().rev().fold(way as usize, |rest, each| {
+            choices.iter().rev().fold(combination as usize, |rest, each| {
                 chosen.push(&each[rest % each.len()]);
                 rest / each.len()
             });
@@ -213,7 +214,7 @@ impl<'l> GroupRows<'l, '_> {
         let mut first: Option<(Cow<'l, Value>, &'l IndexedRow)> = None;
         for &line in self.lines {
             let key = key(line, by, self.numeric, self.budget)?;
-            if first.as_ref().is_none_or(|(least, _)| compare(&key, least, descends).is_lt()) {
+            if first.as_ref().is_none_or(|(min, _)| compare(&key, min, descends).is_lt()) {
                 first = Some((key, line));
             }
         }
@@ -247,7 +248,7 @@ impl ReducerKind {
         }
     }
 
-    fn reduce(&self, members: &mut GroupRows<'_, '_>, draws: &mut SeededRng) -> Outcome<Value> {
+    fn reduce(&self, members: &mut GroupRows<'_, '_>, rng: &mut SeededRng) -> Outcome<Value> {
         Ok(match self {
             ReducerKind::Count => Value::Number(members.lines.len() as f64),
             ReducerKind::CountDistinct(name) => Value::Number(members.distinct(name)?.len() as f64),
@@ -288,7 +289,7 @@ impl ReducerKind {
             ReducerKind::Sample(name, count) => {
                 let mut values = members.values(name)?;
                 let chosen = (0..(*count).min(values.len()))
-                    .map(|_| values.swap_remove(draws.below(values.len() as u64) as usize));
+                    .map(|_| values.swap_remove(rng.below(values.len() as u64) as usize));
                 members.list(chosen.collect())?
             }
         })

@@ -170,12 +170,12 @@ impl Rows {
                     *numeric = by.iter().filter_map(|name| numeric.take(name)).collect();
                     total = lines.len();
                 }
-                PipelineStep::Sort(by, most) => {
+                PipelineStep::Sort(by, max) => {
                     sort::sort(&mut lines, numeric, by, budget)?;
-                    match most {
+                    match max {
                         None if last_cut.is_none_or(|cut| cut < at) => lines.truncate(SORTED_ROWS),
                         None | Some(0) => {}
-                        Some(most) => lines.truncate(*most),
+                        Some(max) => lines.truncate(*max),
                     }
                 }
                 PipelineStep::Limit(offset, count) => {

@@ -42,8 +42,8 @@ pub(crate) fn take_step(args: &mut Args<'_>, steps: &mut Vec<PipelineStep>) -> O
         let arranged = steps
             .iter_mut()
             .rfind(|it| !matches!(it, PipelineStep::Apply(..) | PipelineStep::Filter(_)));
-        if let Some(PipelineStep::Sort(_, most)) = arranged {
-            *most = None;
+        if let Some(PipelineStep::Sort(_, max)) = arranged {
+            *max = None;
         }
         PipelineStep::Limit(offset, count)
     } else {

@@ -32,7 +32,8 @@ impl Parser<'_> {
             let mut vanished = Node::new(NodeKind::Nothing);
             let node = part.as_mut().unwrap_or(&mut vanished);
             for attribute in self.attribute_list()? {
-                set(node, &attribute).map_err(|why| self.attribute_error(&attribute, &why))?;
+                set(node, &attribute)
+                    .map_err(|reason| self.attribute_error(&attribute, &reason))?;
             }
         }
     }
@@ -73,8 +74,8 @@ impl Parser<'_> {
     }
 
     /// Returns a syntax error at an attribute or option.
-    pub(super) fn attribute_error(&self, attribute: &Attribute, why: &str) -> QueryError {
-        QueryError::syntax(self.reader.text, attribute.at, why)
+    pub(super) fn attribute_error(&self, attribute: &Attribute, reason: &str) -> QueryError {
+        QueryError::syntax(self.reader.text, attribute.at, reason)
     }
 }
 

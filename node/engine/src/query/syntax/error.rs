@@ -11,23 +11,23 @@ pub(crate) struct QueryError(String);
 
 impl QueryError {
     /// A syntax error at byte `at` of `text`.
-    pub(super) fn syntax(text: &[u8], at: usize, why: &str) -> Self {
+    pub(super) fn syntax(text: &[u8], at: usize, reason: &str) -> Self {
         let rest = text.get(at..).unwrap_or_default();
         let near = rest.split(u8::is_ascii_whitespace).next().unwrap_or_default();
         if near.is_empty() {
-            return Self(format!("Syntax error at offset {at}: {why}"));
+            return Self(format!("Syntax error at offset {at}: {reason}"));
         }
-        Self(format!("Syntax error at offset {at} near {}: {why}", quote(near)))
+        Self(format!("Syntax error at offset {at} near {}: {reason}", quote(near)))
     }
 
     /// An error about the field `name` at byte `at`. It starts with RediSearch's wording, `fault`.
-    pub(super) fn field(fault: &str, name: &[u8], at: usize, why: &str) -> Self {
-        Self(format!("{fault} at offset {at} near {}: {why}", quote(name)))
+    pub(super) fn field(fault: &str, name: &[u8], at: usize, reason: &str) -> Self {
+        Self(format!("{fault} at offset {at} near {}: {reason}", quote(name)))
     }
 
     /// A semantic error in a well-formed query.
-    pub(super) fn semantic(why: String) -> Self {
-        Self(why)
+    pub(super) fn semantic(reason: String) -> Self {
+        Self(reason)
     }
 }
 

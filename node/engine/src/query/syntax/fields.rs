@@ -32,8 +32,8 @@ impl Parser<'_> {
         }
         let field = names.swap_remove(0);
         if !names.is_empty() {
-            let why = "tags and ranges are asked of one field: write (@a:{x} | @b:{x})";
-            return Err(QueryError::syntax(self.reader.text, at, why));
+            let reason = "tags and ranges are asked of one field: write (@a:{x} | @b:{x})";
+            return Err(QueryError::syntax(self.reader.text, at, reason));
         }
         let kind = if opening == Some(b'{') { self.tags(field)? } else { self.range(field)? };
         Ok(Some(Node::new(kind)))
@@ -67,9 +67,9 @@ impl Parser<'_> {
             _ => parser.signed_2(&mut group),
         })?;
         if group.star.is_some() {
-            let why =
+            let reason =
                 "`*` means all documents, not all that have a field: that is -ismissing(@field)";
-            return Err(QueryError::syntax(self.reader.text, at, why));
+            return Err(QueryError::syntax(self.reader.text, at, reason));
         }
         self.fields = outer;
         self.in_field = was_in_field;
@@ -119,24 +119,24 @@ impl Parser<'_> {
             FieldKind::Vector => "[VECTOR_RANGE 0.5 $vector]",
         };
         let (shown, kind) = (quote(name), field.kind.name());
-        let why = format!("`{shown}` is a {kind} field: write @{shown}:{form}");
-        self.wrong_field(&format!("Expected a {} field", wanted.name()), name, &why)
+        let reason = format!("`{shown}` is a {kind} field: write @{shown}:{form}");
+        self.wrong_field(&format!("Expected a {} field", wanted.name()), name, &reason)
     }
 
     /// Handles a field that the index lacks.
     pub(super) fn unknown_field(&mut self, name: &[u8]) -> Result<(), QueryError> {
-        let why =
+        let reason =
             format!("The index has no field `{}`; FT.INFO lists those that it has", quote(name));
-        self.wrong_field("Unknown field", name, &why)
+        self.wrong_field("Unknown field", name, &reason)
     }
 
     /// An invalid field matches nothing in dialect 1. Other dialects reject it, since its negation
     /// would match everything.
-    fn wrong_field(&mut self, fault: &str, name: &[u8], why: &str) -> Result<(), QueryError> {
+    fn wrong_field(&mut self, fault: &str, name: &[u8], reason: &str) -> Result<(), QueryError> {
         if self.request.dialect > Dialect::One {
-            return Err(QueryError::field(fault, name, self.field_at, why));
+            return Err(QueryError::field(fault, name, self.field_at, reason));
         }
-        self.add_note(|| format!("{why}."));
+        self.add_note(|| format!("{reason}."));
         Ok(())
     }
 }

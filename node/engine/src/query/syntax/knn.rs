@@ -20,8 +20,8 @@ impl Parser<'_> {
         let knn = if self.reader.eat("=>") {
             self.require_dialect_2("vector searches")?;
             if group.operands > 1 {
-                let why = "a filter of several parts needs brackets: (...)=>[KNN ...]";
-                return Err(self.reader.error(why));
+                let reason = "a filter of several parts needs brackets: (...)=>[KNN ...]";
+                return Err(self.reader.error(reason));
             }
             Some(self.knn()?)
         } else {
@@ -55,8 +55,8 @@ impl Parser<'_> {
         self.reader.skip_blanks();
         let at = self.reader.at;
         let Some(k) = parse_count(&self.value(b"@]")?) else {
-            let why = "expected the number of neighbours behind KNN";
-            return Err(QueryError::syntax(self.reader.text, at, why));
+            let reason = "expected the number of neighbours behind KNN";
+            return Err(QueryError::syntax(self.reader.text, at, reason));
         };
         self.reader.skip_blanks();
         let at = self.reader.at;
@@ -95,7 +95,7 @@ impl Parser<'_> {
         }
         knn.effort
             .set(&option.name, &option.value)
-            .map_err(|why| self.attribute_error(option, &why))
+            .map_err(|reason| self.attribute_error(option, &reason))
     }
 
     /// Parses `radius $blob option value ...]` after `VECTOR_RANGE`.
@@ -105,28 +105,28 @@ impl Parser<'_> {
         let at = self.reader.at;
         let radius = parse_number(&self.value(b"]")?).filter(|&radius| radius >= 0.0);
         let Some(radius) = radius else {
-            let why = "expected the radius, a number of 0 or above";
-            return Err(QueryError::syntax(self.reader.text, at, why));
+            let reason = "expected the radius, a number of 0 or above";
+            return Err(QueryError::syntax(self.reader.text, at, reason));
         };
         let (param, blob) = self.blob()?;
         let mut effort = AnnOptions::default();
         for option in self.options()? {
             let set = effort.set(&option.name, &option.value);
-            set.map_err(|why| self.attribute_error(&option, &why))?;
+            set.map_err(|reason| self.attribute_error(&option, &reason))?;
         }
         Ok(NodeKind::VectorRange { field, radius, blob, param, distance_as: None, effort })
     }
 
     /// Checks that `name` is a vector field.
     fn check_vector(&self, name: &[u8], at: usize) -> Result<(), QueryError> {
-        let why = match self.request.schema.field(name) {
+        let reason = match self.request.schema.field(name) {
             None => format!("the index has no field `{}`", quote(name)),
             Some(field) if field.kind != FieldKind::Vector => {
                 format!("`{}` is a {} field and has no vectors", quote(name), field.kind.name())
             }
             Some(_) => return Ok(()),
         };
-        Err(QueryError::syntax(self.reader.text, at, &why))
+        Err(QueryError::syntax(self.reader.text, at, &reason))
     }
 
     /// Parses the vector parameter, and returns its name and value.

@@ -161,8 +161,8 @@ impl Parser<'_> {
     /// Parses a quoted phrase. `None` if it has only stop words.
     fn phrase(&mut self) -> Result<Option<Node>, QueryError> {
         let Some(end) = self.reader.closing_quote() else {
-            let why = "this quotation never ends; write \\\" to look for the character";
-            return Err(self.reader.error(why));
+            let reason = "this quotation never ends; write \\\" to look for the character";
+            return Err(self.reader.error(reason));
         };
         let text = &self.reader.text[self.reader.at + 1..end];
         if text.is_empty() {
@@ -241,8 +241,9 @@ impl Parser<'_> {
         self.reader.at += signs;
         let word = self.word_or_param()?;
         let signs_behind = &"%%%"[..signs];
-        let why = format!("expected `{signs_behind}` behind the word; write \\% for the character");
-        self.reader.expect(signs_behind, &why)?;
+        let reason =
+            format!("expected `{signs_behind}` behind the word; write \\% for the character");
+        self.reader.expect(signs_behind, &reason)?;
         self.word_node(&word, MatchMode::Fuzzy(signs as u8))
     }
 
@@ -305,8 +306,8 @@ impl Parser<'_> {
         self.reader.expect(")", "expected `)` behind the field of ismissing")?;
         match self.request.schema.field(&field) {
             Some(found) if !found.indexes_missing => {
-                let why = "ismissing needs a field that FT.CREATE defined with INDEXMISSING";
-                return Err(QueryError::syntax(self.reader.text, at, why));
+                let reason = "ismissing needs a field that FT.CREATE defined with INDEXMISSING";
+                return Err(QueryError::syntax(self.reader.text, at, reason));
             }
             Some(_) => {}
             None => self.unknown_field(&field)?,
@@ -317,8 +318,8 @@ impl Parser<'_> {
     /// Rejects the feature `what` in dialect 1.
     pub(super) fn require_dialect_2(&self, what: &str) -> Result<(), QueryError> {
         if self.request.dialect == Dialect::One {
-            let why = format!("{what} need DIALECT 2: add it to the command");
-            return Err(self.reader.error(&why));
+            let reason = format!("{what} need DIALECT 2: add it to the command");
+            return Err(self.reader.error(&reason));
         }
         Ok(())
     }

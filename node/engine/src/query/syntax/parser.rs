@@ -133,8 +133,8 @@ impl Parser<'_> {
         };
         match group.star {
             Some(at) if group.operands > 1 => {
-                let why = "`*` alone means all documents and cannot be combined; leave it out";
-                Err(QueryError::syntax(self.reader.text, at, why))
+                let reason = "`*` alone means all documents and cannot be combined; leave it out";
+                Err(QueryError::syntax(self.reader.text, at, reason))
             }
             _ => Ok((node, group)),
         }
@@ -146,8 +146,8 @@ impl Parser<'_> {
         read: impl FnOnce(&mut Self) -> Result<T, QueryError>,
     ) -> Result<T, QueryError> {
         if self.depth == MAX_DEPTH {
-            let why = format!("brackets and signs may be nested {MAX_DEPTH} deep, not deeper");
-            return Err(self.reader.error(&why));
+            let reason = format!("brackets and signs may be nested {MAX_DEPTH} deep, not deeper");
+            return Err(self.reader.error(&reason));
         }
         self.depth += 1;
         let found = read(self);
@@ -159,8 +159,8 @@ impl Parser<'_> {
     pub(super) fn count_part(&mut self) -> Result<(), QueryError> {
         self.parts += 1;
         if self.parts > MAX_PARTS {
-            let why = format!("a query has at most {MAX_PARTS} parts");
-            return Err(self.reader.error(&why));
+            let reason = format!("a query has at most {MAX_PARTS} parts");
+            return Err(self.reader.error(&reason));
         }
         Ok(())
     }

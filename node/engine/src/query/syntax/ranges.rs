@@ -46,8 +46,8 @@ impl Parser<'_> {
                 (only, only)
             }
             _ => {
-                let why = "expected two numbers, [1 5], or a place, [longitude latitude 5 km]";
-                return Err(QueryError::syntax(self.reader.text, at, why));
+                let reason = "expected two numbers, [1 5], or a place, [longitude latitude 5 km]";
+                return Err(QueryError::syntax(self.reader.text, at, reason));
             }
         };
         self.reader.at += 1;
@@ -74,7 +74,7 @@ impl Parser<'_> {
         };
         self.reader.skip_blanks();
         self.reader.expect("]", "expected `]` behind the unit")?;
-        let why = if lon.abs() > 180.0 || lat.abs() > MAX_LATITUDE {
+        let reason = if lon.abs() > 180.0 || lat.abs() > MAX_LATITUDE {
             "the longitude comes first and lies within 180 degrees, the latitude within 85.05"
         } else if radius <= 0.0 || radius.is_infinite() {
             "the radius must be a number above 0"
@@ -82,7 +82,7 @@ impl Parser<'_> {
             self.expect_kind(&field, FieldKind::Geo)?;
             return Ok(NodeKind::Geo { field, lon, lat, radius, unit });
         };
-        Err(QueryError::syntax(self.reader.text, at, why))
+        Err(QueryError::syntax(self.reader.text, at, reason))
     }
 
     /// Skips the whitespace and commas between a range's values.

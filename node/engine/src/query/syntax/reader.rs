@@ -76,8 +76,8 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns a syntax error at the cursor.
-    pub(super) fn error(&self, why: &str) -> QueryError {
-        QueryError::syntax(self.text, self.at, why)
+    pub(super) fn error(&self, reason: &str) -> QueryError {
+        QueryError::syntax(self.text, self.at, reason)
     }
 }
 

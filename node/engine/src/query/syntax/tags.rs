@@ -115,8 +115,8 @@ impl Parser<'_> {
                     self.reader.at += 1;
                     self.reader.skip_blanks();
                     if !matches!(self.reader.peek(), None | Some(b'|' | b'}')) {
-                        let why = "write \\* for a star within a tag, or w'a*b' for a pattern";
-                        return Err(QueryError::syntax(self.reader.text, at, why));
+                        let reason = "write \\* for a star within a tag, or w'a*b' for a pattern";
+                        return Err(QueryError::syntax(self.reader.text, at, reason));
                     }
                 }
                 Some(_) => self.reader.at += 1,

@@ -28,8 +28,8 @@ impl Parser<'_> {
         match parse_number(&text) {
             Some(number) => Ok(if negative { -number } else { number }),
             None => {
-                let why = format!("expected a number, not `{}`", quote(&text));
-                Err(QueryError::syntax(self.reader.text, at, &why))
+                let reason = format!("expected a number, not `{}`", quote(&text));
+                Err(QueryError::syntax(self.reader.text, at, &reason))
             }
         }
     }

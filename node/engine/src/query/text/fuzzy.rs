@@ -25,15 +25,15 @@ impl Fuzzy {
             // Only a band matters: the edit distance is at least the difference in length.
             let first = read.saturating_sub(self.distance);
             let mut diagonal = std::mem::replace(&mut self.row[first], read + 1);
-            let mut least = read + 1;
+            let mut min = read + 1;
             for at in first..self.word.len().min(read + 1 + self.distance) {
                 let exchanged = diagonal + usize::from(self.word[at] != character);
                 diagonal = self.row[at + 1];
                 self.row[at + 1] = exchanged.min(diagonal + 1).min(self.row[at] + 1);
-                least = least.min(self.row[at + 1]);
+                min = min.min(self.row[at + 1]);
             }
             // The row minimum never decreases.
-            if least > self.distance {
+            if min > self.distance {
                 return false;
             }
         }

@@ -108,9 +108,9 @@ impl Terms {
         };
         let (mut term, mut positions) = (Vec::new(), Vec::new());
         self.occurrences.sort_by_key(|it| it.head);
-        for alike in self.occurrences.chunk_by_mut(|one, other| one.head == other.head) {
-            alike.sort_by(|one, other| rest(one).cmp(rest(other)));
-            for same in alike.chunk_by(|one, other| rest(one).eq(rest(other))) {
+        for same_term in self.occurrences.chunk_by_mut(|one, other| one.head == other.head) {
+            same_term.sort_by(|one, other| rest(one).cmp(rest(other)));
+            for same in same_term.chunk_by(|one, other| rest(one).eq(rest(other))) {
                 term.clear();
                 term.extend(same[0].head.to_be_bytes());
                 term.truncate(term.len() - same[0].head.trailing_zeros() as usize / 8);

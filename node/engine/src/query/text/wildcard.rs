@@ -96,17 +96,17 @@ impl Pattern {
 
     /// Returns the literal prefix of every match, which bounds the term range to scan.
     pub(crate) fn literal_prefix(&self) -> Vec<u8> {
-        let mut beginning = Vec::new();
+        let mut prefix = Vec::new();
         for place in &self.places {
             match place {
                 Symbol::Is(Character::Letter(letter)) => {
-                    beginning.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+                    prefix.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
                 }
-                Symbol::Is(Character::Byte(byte)) => beginning.push(*byte),
+                Symbol::Is(Character::Byte(byte)) => prefix.push(*byte),
                 Symbol::One | Symbol::Any => break,
             }
         }
-        beginning
+        prefix
     }
 
     /// Returns the number of 64-bit words updated per character of `text`.

@@ -80,7 +80,7 @@ impl<'a> Decoder<'a> {
             Token::Number(_) => "T_NUMBER",
             Token::Boolean(_) => "T_BOOLEAN",
             Token::Null => "T_NULL",
-            Token::Wrong(why) => why,
+            Token::Wrong(reason) => reason,
         };
         let text = format!("Expected {wanted} but found {found} at character {}", at + 1);
         fail(self.lua, text)

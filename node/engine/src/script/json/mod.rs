@@ -157,9 +157,9 @@ const SETTERS: &[(&str, Setter)] = &[
     }),
 ];
 
-fn check_max_args(call: &Call<'_>, most: usize) -> mlua::Result<()> {
-    if call.args.len() > most {
-        return Err(call.arg_error(most + 1, "found too many arguments"));
+fn check_max_args(call: &Call<'_>, max: usize) -> mlua::Result<()> {
+    if call.args.len() > max {
+        return Err(call.arg_error(max + 1, "found too many arguments"));
     }
     Ok(())
 }

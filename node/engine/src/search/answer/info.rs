@@ -29,14 +29,14 @@ impl IndexInfo {
     }
 }
 
-pub(super) fn write(definition: &Definition, facts: &IndexInfo, w: &mut Writer<'_>) {
-    let IndexInfo { state, aliases, .. } = facts;
+pub(super) fn write(definition: &Definition, info: &IndexInfo, w: &mut Writer<'_>) {
+    let IndexInfo { state, aliases, .. } = info;
     let stop_words = definition.analysis.stop_words.named();
     let is_indexing = state.looked_at > 0;
-    let advice = advice(definition, facts);
+    let advice = advice(definition, info);
     w.map(14 + usize::from(stop_words.is_some()) + usize::from(advice.is_some()));
     w.simple("index_name");
-    w.bulk(&facts.name);
+    w.bulk(&info.name);
     w.simple("index_options");
     w.array(0);
     w.simple("index_definition");
@@ -62,18 +62,18 @@ pub(super) fn write(definition: &Definition, facts: &IndexInfo, w: &mut Writer<'
         w.int(value as i64);
     }
     w.simple("num_records");
-    w.int(facts.elements as i64);
+    w.int(info.elements as i64);
     w.simple("num_vectors");
-    w.int(facts.vectors as i64);
+    w.int(info.vectors as i64);
     w.simple("total_index_memory_sz_mb");
-    w.double(facts.bytes as f64 / f64::from(1 << 20));
+    w.double(info.bytes as f64 / f64::from(1 << 20));
     w.simple("hash_indexing_failures");
     w.int(state.failures as i64);
     w.simple("indexing");
     w.int(is_indexing.into());
     w.simple("percent_indexed");
     w.double(match is_indexing {
-        true => facts.keys_scanned() as f64 / facts.keys.max(state.looked_at) as f64,
+        true => info.keys_scanned() as f64 / info.keys.max(state.looked_at) as f64,
         false => 1.0,
     });
     w.simple("aliases");
@@ -93,7 +93,7 @@ pub(super) fn write(definition: &Definition, facts: &IndexInfo, w: &mut Writer<'
     w.map(3);
     w.simple("indexing failures");
     w.int(state.failures as i64);
-    let left_out = facts.left_out.as_ref();
+    let left_out = info.left_out.as_ref();
     w.simple("last indexing error");
     w.bulk(left_out.map_or(b"N/A", |(reason, _)| reason));
     w.simple("last indexing error key");
@@ -101,7 +101,7 @@ pub(super) fn write(definition: &Definition, facts: &IndexInfo, w: &mut Writer<'
 }
 
 /// Suggests APPROXIMATE for large vector fields that do not set it explicitly.
-fn advice(definition: &Definition, facts: &IndexInfo) -> Option<String> {
+fn advice(definition: &Definition, info: &IndexInfo) -> Option<String> {
     const VECTORS_MIN: u64 = 20_000;
     let fields = || {
         definition
@@ -113,8 +113,8 @@ fn advice(definition: &Definition, facts: &IndexInfo) -> Option<String> {
     let names = Vec::from_iter(open.map(|field| String::from_utf8_lossy(&field.name)));
     // Vectors are counted across all fields. Assume one per document for each field that sets
     // APPROXIMATE.
-    let chosen = (fields().count() - names.len()) as u64 * facts.state.documents;
-    (!names.is_empty() && facts.vectors >= chosen + VECTORS_MIN).then(|| {
+    let chosen = (fields().count() - names.len()) as u64 * info.state.documents;
+    (!names.is_empty() && info.vectors >= chosen + VECTORS_MIN).then(|| {
         let name = names.join("' or '");
         format!(
             "A search in '{name}' goes through all vectors that its filter leaves. If these are many, make the index \

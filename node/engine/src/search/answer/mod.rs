@@ -33,13 +33,13 @@ pub(crate) struct ReplyContext {
 pub(crate) fn answer(
     request: &Request<'_>,
     (definition, bodies): (&[u8], Vec<ResultBody>),
-    moment: ReplyContext,
+    context: ReplyContext,
     w: &mut Writer<'_>,
 ) -> Outcome<Option<Pages>> {
-    let (mut facts, mut tags, mut found) = (Vec::new(), BTreeSet::new(), Vec::new());
+    let (mut info, mut tags, mut found) = (Vec::new(), BTreeSet::new(), Vec::new());
     for body in bodies {
         match body {
-            ResultBody::Facts(part) => facts.push(part),
+            ResultBody::Facts(part) => info.push(part),
             ResultBody::Tags(part) => tags.extend(part),
             ResultBody::Found(part) => found.push(part),
             ResultBody::Nothing | ResultBody::Denied | ResultBody::Counts(_) => {}
@@ -47,14 +47,14 @@ pub(crate) fn answer(
     }
     match &request.asks {
         RequestKind::Facts => {
-            let facts = facts.into_iter().reduce(IndexInfo::add).unwrap_or_default();
-            info::write(&Definition::decode(definition)?, &facts, w);
+            let info = info.into_iter().reduce(IndexInfo::add).unwrap_or_default();
+            info::write(&Definition::decode(definition)?, &info, w);
         }
         RequestKind::Tags(_) => {
             w.set(tags.len());
             tags.iter().for_each(|tag| w.bulk(tag));
         }
-        RequestKind::Documents(search) => return documents(search, found, moment, w),
+        RequestKind::Documents(search) => return documents(search, found, context, w),
     }
     Ok(None)
 }
@@ -62,39 +62,39 @@ pub(crate) fn answer(
 fn documents(
     search: &Search<'_>,
     mut parts: Vec<SearchHits>,
-    mut moment: ReplyContext,
+    mut context: ReplyContext,
     w: &mut Writer<'_>,
 ) -> Outcome<Option<Pages>> {
     let mut all = merge_hits(&mut parts, search.matching.scorer);
-    let (seed, budget) = (moment.seed, &mut moment.budget);
-    let run = |asked: &Aggregation, all: SearchHits, budget: &mut Budget| -> Outcome<Pages> {
+    let (seed, budget) = (context.seed, &mut context.budget);
+    let run = |aggregation: &Aggregation, all: SearchHits, budget: &mut Budget| -> Outcome<Pages> {
         let (names, mut rows) =
-            (asked.score_names(), Rows { numeric: all.numeric, rows: Vec::new() });
+            (aggregation.score_names(), Rows { numeric: all.numeric, rows: Vec::new() });
         for Hit { score, mut properties, .. } in all.hits {
             names.iter().try_for_each(|name| set(&mut properties, name, score, budget))?;
             rows.rows.push(properties);
         }
-        let total = rows.run(&asked.steps, seed, budget)?;
-        Ok(Pages::new(rows.rows, total, asked.paging))
+        let total = rows.run(&aggregation.steps, seed, budget)?;
+        Ok(Pages::new(rows.rows, total, aggregation.paging))
     };
     let profile = search.is_profiled.then_some(&parts[..]);
     match &search.form {
         ReplyForm::Listing(listing) => {
             page(listing, &mut all);
-            reply::profiled(profile, moment.elapsed_ms, w, |w| reply::listing(listing, &all, w));
+            reply::profiled(profile, context.elapsed_ms, w, |w| reply::listing(listing, &all, w));
         }
-        ReplyForm::Aggregation(asked) => {
-            let mut pages = run(asked, all, budget)?;
-            if asked.paging.is_some() && !search.is_profiled {
+        ReplyForm::Aggregation(aggregation) => {
+            let mut pages = run(aggregation, all, budget)?;
+            if aggregation.paging.is_some() && !search.is_profiled {
                 return Ok(Some(pages));
             }
-            reply::profiled(profile, moment.elapsed_ms, w, |w| pages.write_all(w));
+            reply::profiled(profile, context.elapsed_ms, w, |w| pages.write_all(w));
         }
-        ReplyForm::Fusion(fusion, asked) => {
+        ReplyForm::Fusion(fusion, aggregation) => {
             fusion::fuse(fusion, &mut all, budget)?;
-            let pages = run(asked, all, budget)?;
-            reply::profiled(profile, moment.elapsed_ms, w, |w| {
-                pages.write_fused(moment.elapsed_ms, w)
+            let pages = run(aggregation, all, budget)?;
+            reply::profiled(profile, context.elapsed_ms, w, |w| {
+                pages.write_fused(context.elapsed_ms, w)
             });
         }
     }

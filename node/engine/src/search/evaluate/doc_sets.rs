@@ -118,7 +118,7 @@ impl Ranked {
         let first = self.numbers[0];
         for posting in 0..block.len().min(POSTINGS_MAX) {
             let at = places[posting].wrapping_sub(first) as usize;
-            let (place, is_there) = match self.eights.get(at / 8) {
+            let (place, exists) = match self.eights.get(at / 8) {
                 Some(&(before, bits)) => (
                     before + u32::from(ONES[usize::from(bits) & !(0xff << (at % 8))]),
                     bits >> (at % 8) & 1 == 1,
@@ -131,7 +131,7 @@ impl Ranked {
             // Branchless, since a branch here would often be mispredicted.
             (places[len % POSTINGS_MAX], frequencies[len % POSTINGS_MAX]) =
                 (place, frequencies[posting]);
-            len += usize::from(is_there);
+            len += usize::from(exists);
         }
         (&places[..len], &mut frequencies[..len])
     }

@@ -37,15 +37,15 @@ impl TermMatcher<'_> {
             TermMatcher::Near(_) => len,
             _ => len / 4,
         })?;
-        let is_meant = match self {
+        let is_selected = match self {
             TermMatcher::All => true,
             TermMatcher::Ending(end) => word.ends_with(end),
             TermMatcher::Holding(part) => part.find(word).is_some(),
             TermMatcher::Fitting(pattern) => pattern.matches(word),
             TermMatcher::Near(fuzzy) => fuzzy.matches(word),
         };
-        budget.reserve(if is_meant { len } else { 0 })?;
-        Ok(is_meant)
+        budget.reserve(if is_selected { len } else { 0 })?;
+        Ok(is_selected)
     }
 }
 
@@ -73,7 +73,7 @@ impl<'a> Evaluation<'a> {
 
     /// Returns the terms that match a pattern.
     pub(super) fn expand(&mut self, kind: &NodeKind) -> Outcome<Vec<Vec<u8>>> {
-        let (mut beginning, mut meant) = match kind {
+        let (mut beginning, mut matcher) = match kind {
             NodeKind::Prefix(prefix) => (prefix.clone(), TermMatcher::All),
             NodeKind::Suffix(end) => (Vec::new(), TermMatcher::Ending(end)),
             NodeKind::Infix(part) => {
@@ -94,7 +94,7 @@ impl<'a> Evaluation<'a> {
         let keeps_blocks = self.lists.are_packed();
         let found = self.scan_terms(&beginning, keeps_blocks, &mut |word, budget| {
             let is_word = word.first().is_some_and(|&first| first >= FIRST_OF_WORDS);
-            Ok(is_word && meant.accepts(word, budget)?)
+            Ok(is_word && matcher.accepts(word, budget)?)
         })?;
         let keep = |(term, blocks): (Vec<u8>, _)| {
             self.cache_blocks(&term, blocks);
@@ -105,7 +105,7 @@ impl<'a> Evaluation<'a> {
 
     /// Returns a field's tags that match a pattern.
     pub(crate) fn expand_tags(&mut self, field: usize, value: &TagValue) -> Outcome<Vec<Vec<u8>>> {
-        let (beginning, mut meant) = match value {
+        let (prefix, mut matcher) = match value {
             TagValue::Suffix(end) => (Vec::new(), TermMatcher::Ending(end)),
             TagValue::Infix(part) => {
                 (Vec::new(), TermMatcher::Holding(Box::new(Finder::new(part))))
@@ -117,26 +117,27 @@ impl<'a> Evaluation<'a> {
             TagValue::Exact(tag) | TagValue::Prefix(tag) => return Ok(vec![tag.clone()]),
         };
         let mut from = vec![TAG, field as u8];
-        push_word(&mut from, &beginning);
-        let found = self
-            .scan_terms(&from, false, &mut |tag, budget| meant.accepts(&read_word(tag), budget))?;
+        push_word(&mut from, &prefix);
+        let found = self.scan_terms(&from, false, &mut |tag, budget| {
+            matcher.accepts(&read_word(tag), budget)
+        })?;
         Ok(found.into_keys().map(|tag| read_word(&tag)).collect())
     }
 
     /// Returns the encoded words accepted by `takes`, among the lists with this prefix.
     fn scan_terms(
         &mut self,
-        beginning: &[u8],
+        prefix: &[u8],
         keeps_blocks: bool,
         takes: &mut dyn FnMut(&[u8], &mut Budget) -> Outcome<bool>,
     ) -> Outcome<MatchingTerms<'a>> {
         let mut found = MatchingTerms::new();
-        for source in self.lists.sources(beginning) {
-            let (mut next, mut last, mut is_taken) = (Some(beginning.to_vec()), Vec::new(), None);
+        for source in self.lists.sources(prefix) {
+            let (mut next, mut last, mut is_taken) = (Some(prefix.to_vec()), Vec::new(), None);
             while let Some(from) = next.take() {
                 let mut passed = 0;
                 self.walk_in(source, &from, |list, block, budget| {
-                    let Some((word, field)) = word_of(list).filter(|_| list.starts_with(beginning))
+                    let Some((word, field)) = word_of(list).filter(|_| list.starts_with(prefix))
                     else {
                         return Ok(false);
                     };

@@ -298,8 +298,8 @@ impl<'a> Evaluation<'a> {
         rest: &mut &'c [Neighbour],
         limit: f64,
     ) -> Option<&'c [Neighbour]> {
-        let most = if self.view.is_paged() { DISK_PREFETCH_KEYS } else { PREFETCH_KEYS };
-        let count = rest.iter().take(most).take_while(|near| near.distance <= limit).count();
+        let max = if self.view.is_paged() { DISK_PREFETCH_KEYS } else { PREFETCH_KEYS };
+        let count = rest.iter().take(max).take_while(|near| near.distance <= limit).count();
         rest.split_off(..count).filter(|some| !some.is_empty())
     }
 

@@ -77,8 +77,8 @@ impl Evaluation<'_> {
         for field in 0..self.definition.fields.len() as u8 {
             self.budget.step(blocks.len() as u64)?;
             let readers = different.iter().map(|(terms, fields)| {
-                let is_meant = fields.as_ref().is_none_or(|fields| fields.contains(&field));
-                let terms = terms.iter().filter(|_| is_meant);
+                let is_selected = fields.as_ref().is_none_or(|fields| fields.contains(&field));
+                let terms = terms.iter().filter(|_| is_selected);
                 let all: Vec<_> =
                     terms.filter_map(|term| Positions::new(term, &blocks[term], field)).collect();
                 (!all.is_empty()).then_some(all)
@@ -106,12 +106,12 @@ impl Evaluation<'_> {
         let before = self.budget.reserved_bytes();
         'documents: for number in found {
             for (own, readers) in places.iter_mut().zip(&mut *readers) {
-                let room = own.capacity();
+                let capacity = own.capacity();
                 own.clear();
                 readers.iter_mut().try_for_each(|reader| reader.read(self, number, own))?;
                 self.charge(readers.len().max(own.len()) as u64)?;
-                if own.capacity() > room {
-                    self.budget.reserve(((own.capacity() - room) * size_of::<u32>()) as u64)?;
+                if own.capacity() > capacity {
+                    self.budget.reserve(((own.capacity() - capacity) * size_of::<u32>()) as u64)?;
                 }
                 if own.is_empty() {
                     continue 'documents;

@@ -17,13 +17,12 @@ pub(super) fn match_ordered(
 ) -> Outcome<bool> {
     let Some((&first, rest)) = order.split_first() else { return Ok(true) };
     let slop = u64::from(slop.unwrap_or(u32::MAX));
-    let place_from = |word: usize, least: u64| {
+    let place_from = |word: usize, min: u64| {
         let own = places[word].as_ref();
-        own.get(own.partition_point(|&place| u64::from(place) < least))
-            .map(|&place| u64::from(place))
+        own.get(own.partition_point(|&place| u64::from(place) < min)).map(|&place| u64::from(place))
     };
-    let mut least = 0;
-    'starts: while let Some(start) = place_from(first, least) {
+    let mut min = 0;
+    'starts: while let Some(start) = place_from(first, min) {
         let mut place = start;
         for (before, &word) in (1..).zip(rest) {
             budget.charge(1)?;
@@ -31,7 +30,7 @@ pub(super) fn match_ordered(
             let Some(next) = place_from(word, place + 1) else { return Ok(false) };
             place = next;
             if place - start > before + slop {
-                least = place - before - slop;
+                min = place - before - slop;
                 continue 'starts;
             }
         }

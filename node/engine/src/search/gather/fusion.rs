@@ -9,7 +9,11 @@ use crate::search::part::{Hit, SearchHits};
 use crate::search::request::{Aggregation, Fusion};
 
 impl ShardSearch<'_> {
-    pub(super) fn fuse(&mut self, fusion: &Fusion<'_>, asked: &Aggregation) -> Outcome<SearchHits> {
+    pub(super) fn fuse(
+        &mut self,
+        fusion: &Fusion<'_>,
+        aggregation: &Aggregation,
+    ) -> Outcome<SearchHits> {
         let definition = self.evaluation.definition;
         let filter = fusion.filter.map(|text| self.matching.query(definition, text)).transpose()?;
         if self.query.knn.is_some() || filter.as_ref().is_some_and(|filter| filter.knn.is_some()) {
@@ -32,7 +36,7 @@ impl ShardSearch<'_> {
         let mut found = self.found(&matches, &scores);
         let yielded = [fusion.text_score_as, fusion.vector_score_as, fusion.score_as];
         let yielded: Vec<&[u8]> = yielded.into_iter().flatten().collect();
-        let columns = self.aggregated(asked, &yielded, &mut found)?;
+        let columns = self.aggregated(aggregation, &yielded, &mut found)?;
         for number in scores.best(fusion.window) {
             let score = scores.of(number);
             found.hits.extend(self.hit(number, &columns)?.map(|hit| Hit { score, ..hit }));

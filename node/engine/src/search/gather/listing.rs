@@ -29,8 +29,8 @@ impl ShardSearch<'_> {
             listing.sort_by.map(|(name, _)| self.sorted_by(name, listing)).transpose()?;
         let is_scored = is_scored(listing, self.query, self.evaluation.definition);
         let is_by_score = sorted_by.is_none() && self.query.knn.is_none();
-        let most = if is_by_score { listing.end() } else { usize::MAX };
-        let scores = if is_scored { self.scores(&matches.all, most)? } else { Scores::default() };
+        let max = if is_by_score { listing.end() } else { usize::MAX };
+        let scores = if is_scored { self.scores(&matches.all, max)? } else { Scores::default() };
         let (mut found, end) = (self.found(&matches, &scores), listing.end());
         let is_descending = listing.sort_by.is_some_and(|(_, is_descending)| is_descending);
         let by_number =
@@ -97,11 +97,11 @@ impl ShardSearch<'_> {
         listing: &Listing<'_>,
         terms: &BTreeSet<Vec<u8>>,
     ) -> Outcome {
-        fn meant<T: Copy>(way: Option<&ForFields<'_, T>>, names: [&[u8]; 3]) -> Option<T> {
-            let is_meant = |fields: &[&[u8]]| {
+        fn meant<T: Copy>(option: Option<&ForFields<'_, T>>, names: [&[u8]; 3]) -> Option<T> {
+            let is_selected = |fields: &[&[u8]]| {
                 fields.is_empty() || names.iter().any(|name| fields.contains(name))
             };
-            way.filter(|(fields, _)| is_meant(fields)).map(|(_, way)| *way)
+            option.filter(|(fields, _)| is_selected(fields)).map(|(_, option)| *option)
         }
         let definition = self.evaluation.definition;
         let named = listing.returned.as_ref().map_or(0, Vec::len)

@@ -51,7 +51,7 @@ pub(crate) fn gather(
         RequestKind::Tags(field) => ResultBody::Tags(tags(cx, &mut evaluation, field)?),
         RequestKind::Documents(search) => documents(cx, evaluation, search, question)?,
     };
-    Ok((index.kept, body))
+    Ok((index.encoded, body))
 }
 
 /// Whether an ACL key pattern matches every name that starts with `prefix`.
@@ -197,9 +197,9 @@ impl ShardSearch<'_> {
         self.evaluation.nearest(vector, DocFilter::These(&found), reach)
     }
 
-    /// Returns the scores of at least the top `most` documents.
-    fn scores(&mut self, found: &RoaringBitmap, most: usize) -> Outcome<Scores> {
-        self.evaluation.scores((&self.query.root, found), most, (self.matching.scorer, self.counts))
+    /// Returns the scores of at least the top `max` documents.
+    fn scores(&mut self, found: &RoaringBitmap, max: usize) -> Outcome<Scores> {
+        self.evaluation.scores((&self.query.root, found), max, (self.matching.scorer, self.counts))
     }
 
     /// Builds a result without hits.

@@ -74,19 +74,19 @@ impl<'a> ShardSearch<'a> {
         })
     }
 
-    /// Returns the first `most` documents of `found`, sorted by `by`.
+    /// Returns the first `max` documents of `found`, sorted by `by`.
     pub(super) fn sorted(
         &mut self,
         found: &RoaringBitmap,
         by: &SortedBy<'_>,
         is_descending: bool,
-        most: usize,
+        max: usize,
     ) -> Outcome<Vec<DocId>> {
-        let most = most.min(found.len() as usize);
+        let max = max.min(found.len() as usize);
         if let SortedBy::Field(field) = by
-            && let Some(at) = self.sortable_by_index(found, field, most)?
+            && let Some(at) = self.sortable_by_index(found, field, max)?
         {
-            return self.by_index(found, (at, by), is_descending, most);
+            return self.by_index(found, (at, by), is_descending, max);
         }
         let mut all: Vec<(Value, DocId)> = Vec::new();
         let before = self.evaluation.budget.reserved_bytes();
@@ -95,13 +95,13 @@ impl<'a> ShardSearch<'a> {
                 let by_age = if is_descending { other.1.cmp(&one.1) } else { one.1.cmp(&other.1) };
                 compare(&one.0, &other.0, is_descending).then(by_age)
             });
-            all.truncate(most);
+            all.truncate(max);
         };
         let mut kept_bytes = 0;
         for number in found {
             all.push((self.sort_key(number, by)?, number));
             let bytes = self.evaluation.budget.reserved_bytes() - before;
-            if all.len() > 2 * most + 1000 || bytes > 2 * kept_bytes + SPARE_BYTES {
+            if all.len() > 2 * max + 1000 || bytes > 2 * kept_bytes + SPARE_BYTES {
                 keep_first(&mut all);
                 kept_bytes = all.iter().map(|(key, _)| key.bytes()).sum();
                 self.evaluation.budget.release_to(before + kept_bytes);
@@ -118,7 +118,7 @@ impl<'a> ShardSearch<'a> {
         &self,
         found: &RoaringBitmap,
         field: &Field,
-        most: usize,
+        max: usize,
     ) -> Outcome<Option<u8>> {
         let tree = self.evaluation.tree;
         let Some((at, Field { kind: FieldType::Numeric, unindexed: false, .. })) =
@@ -126,7 +126,7 @@ impl<'a> ShardSearch<'a> {
         else {
             return Ok(None);
         };
-        if found.len() <= FEW_DOCUMENTS.max(2 * most as u64) || IndexState::of(&tree)?.looked_at > 0
+        if found.len() <= FEW_DOCUMENTS.max(2 * max as u64) || IndexState::of(&tree)?.looked_at > 0
         {
             return Ok(None);
         }
@@ -136,20 +136,20 @@ impl<'a> ShardSearch<'a> {
         Ok((numbers < found.len() * POSTINGS_PER_FIELD_READ).then_some(at as u8))
     }
 
-    /// Scans a numeric field's index in order until `most` matches are found.
+    /// Scans a numeric field's index in order until `max` matches are found.
     fn by_index(
         &mut self,
         found: &RoaringBitmap,
         (at, by): (u8, &SortedBy<'_>),
         is_descending: bool,
-        most: usize,
+        max: usize,
     ) -> Outcome<Vec<DocId>> {
         let (prefix, tree) = ([NUMERIC, at], self.evaluation.tree);
         let (mut first, mut left, mut outcome) = (Vec::new(), found.clone(), Ok(()));
         let sources = self.evaluation.lists.sources(&prefix);
         let mut take = |name: &[u8], number, first: &mut Vec<DocId>| -> Outcome {
             self.evaluation.charge(1)?;
-            if first.len() == most || !left.contains(number) {
+            if first.len() == max || !left.contains(number) {
                 return Ok(());
             }
             // A document with several numbers is sorted by its first.
@@ -164,8 +164,8 @@ impl<'a> ShardSearch<'a> {
         let from = if is_descending { prefix_end(&prefix) } else { prefix.to_vec() };
         let mut column = [0; POSTINGS_MAX];
         sources[0].walk(&tree, (&from, is_descending), &mut |name, block| {
-            let goes_on = name.starts_with(&prefix) && first.len() < most;
-            if goes_on {
+            let proceed = name.starts_with(&prefix) && first.len() < max;
+            if proceed {
                 let mut numbers = block.doc_ids(&mut column).iter();
                 let take = |number: &DocId| take(name, *number, &mut first);
                 outcome = if is_descending {
@@ -174,10 +174,10 @@ impl<'a> ShardSearch<'a> {
                     numbers.try_for_each(take)
                 };
             }
-            goes_on && outcome.is_ok()
+            proceed && outcome.is_ok()
         })?;
         outcome?;
-        let missing = most - first.len();
+        let missing = max - first.len();
         match is_descending {
             true => first.extend(left.iter().rev().take(missing)),
             false => first.extend(left.iter().take(missing)),

@@ -36,7 +36,7 @@ fn check_count(loads: &[Load]) -> Outcome {
 
 /// Whether a GROUPBY tag must be lowercased, because RediSearch would read it from its lowercased
 /// sort keys.
-fn is_folded(definition: &Definition, asked: &Aggregation, name: &Vec<u8>) -> bool {
+fn is_folded(definition: &Definition, aggregation: &Aggregation, name: &Vec<u8>) -> bool {
     let has_sort_key = definition.field(name).is_some_and(|(_, field)| {
         field.sortable
             && !field.unnormalised
@@ -44,7 +44,7 @@ fn is_folded(definition: &Definition, asked: &Aggregation, name: &Vec<u8>) -> bo
     });
     has_sort_key
         && definition.source == Source::Hash
-        && asked
+        && aggregation
             .steps
             .iter()
             .any(|step| matches!(step, PipelineStep::Group(by, _) if by.contains(name)))
@@ -153,26 +153,28 @@ impl ShardSearch<'_> {
     /// adds the properties in `later`.
     pub(super) fn aggregated(
         &self,
-        asked: &Aggregation,
+        aggregation: &Aggregation,
         later: &[&[u8]],
         found: &mut SearchHits,
     ) -> Outcome<Columns> {
         let definition: &Definition = self.evaluation.definition;
         let mut loads: Vec<Load> = self.yielded().collect();
-        loads.extend(asked.adds_scores.then(|| Load::of(SCORE)));
-        loads.extend(asked.loads.iter().cloned());
+        loads.extend(aggregation.adds_scores.then(|| Load::of(SCORE)));
+        loads.extend(aggregation.loads.iter().cloned());
         check_count(&loads)?;
         let mut known: BTreeSet<Vec<u8>> = loads.iter().map(|load| load.name.clone()).collect();
         // Older indexes keep their original replies, for compatibility.
         let is_older = definition.analysis.version == TextVersion::Ascii;
-        let (loads_all, mut folded) = (asked.loads_all || asked.names_star && is_older, Vec::new());
-        for name in required_properties(&asked.steps)? {
+        let (loads_all, mut folded) =
+            (aggregation.loads_all || aggregation.names_star && is_older, Vec::new());
+        for name in required_properties(&aggregation.steps)? {
             if !known.insert(name.clone()) {
                 continue;
             }
             if definition.field(&name).is_some() || name == KEY {
                 loads.push(Load::of(&name));
-                let is_folded = !is_older && !loads_all && is_folded(definition, asked, &name);
+                let is_folded =
+                    !is_older && !loads_all && is_folded(definition, aggregation, &name);
                 folded.extend(is_folded.then_some(name));
             } else if !(loads_all || later.contains(&&name[..])) {
                 return Err(unknown_property(&name, "LOAD it, or name a field of the index"));
@@ -186,15 +188,15 @@ impl ShardSearch<'_> {
     }
 
     /// Returns a row for every matching document, for FT.AGGREGATE.
-    pub(super) fn rows(&mut self, asked: &Aggregation) -> Outcome<SearchHits> {
+    pub(super) fn rows(&mut self, aggregation: &Aggregation) -> Outcome<SearchHits> {
         let matches = self.matches()?;
-        let scores = if asked.adds_scores {
+        let scores = if aggregation.adds_scores {
             self.scores(&matches.all, usize::MAX)?
         } else {
             Scores::default()
         };
         let mut found = self.found(&matches, &scores);
-        let columns = self.aggregated(asked, &[], &mut found)?;
+        let columns = self.aggregated(aggregation, &[], &mut found)?;
         for (number, distance) in matches.in_order() {
             self.evaluation.charge(2)?;
             let hit = match columns.named.is_empty() && !columns.has_all {

@@ -189,7 +189,7 @@ impl Wire for ResultBody {
             ResultBody::Nothing => out.push(0),
             ResultBody::Denied => out.push(1),
             ResultBody::Counts(counts) => put_kind(2, counts, out),
-            ResultBody::Facts(facts) => put_kind(3, facts, out),
+            ResultBody::Facts(info) => put_kind(3, info, out),
             ResultBody::Tags(tags) => put_kind(4, tags, out),
             ResultBody::Found(found) => put_kind(5, found, out),
         }

@@ -101,7 +101,7 @@ impl<'a> Fusion<'a> {
                 b"POLICY" => effort.set(b"HYBRID_POLICY", value),
                 name => effort.set(name, value),
             }
-            .map_err(|why| Failure::text(format!("ERR {why}")))?;
+            .map_err(|reason| Failure::text(format!("ERR {reason}")))?;
         }
         Ok(effort)
     }

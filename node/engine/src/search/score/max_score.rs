@@ -41,7 +41,7 @@ struct List {
     left: std::ops::Range<usize>,
     /// The weight of each occurrence.
     count: f32,
-    is_meant: bool,
+    is_selected: bool,
 }
 
 /// One window's estimates. A document whose length or frequency overflowed gets NaN and is always a
@@ -55,20 +55,20 @@ struct Window<'a> {
     /// For a term in several fields: its frequency per document, and the documents that have it in
     /// a searched field.
     frequencies: Vec<f32>,
-    meant: Vec<usize>,
+    selected: Vec<usize>,
 }
 
 impl<'a> Evaluation<'a> {
-    /// Returns a superset of the best `most` matches, or `None` if all must be scored.
+    /// Returns a superset of the best `max` matches, or `None` if all must be scored.
     pub(super) fn top_k_candidates(
         &mut self,
         (root, found): (&Node, &RoaringBitmap),
-        most: usize,
+        max: usize,
         shared: Option<&CorpusStats>,
     ) -> Outcome<Option<RoaringBitmap>> {
         let (Some(first), Some(last)) = (found.min(), found.max()) else { return Ok(None) };
         let pays = self.lists.are_packed()
-            && (1..=found.len() / MATCHES_MIN).contains(&(most as u64))
+            && (1..=found.len() / MATCHES_MIN).contains(&(max as u64))
             && u64::from(last - first) / SPREAD_MAX < found.len();
         let (average, mut terms) = (self.totals(shared)?.1, Vec::new());
         if !pays || average <= 0.0 || !self.add_terms((root, root.weight), shared, &mut terms)? {
@@ -89,14 +89,14 @@ impl<'a> Evaluation<'a> {
             damping: (0.75 * K1 / average) as f32,
             sums: [0.0; WINDOW],
             frequencies: Vec::new(),
-            meant: Vec::new(),
+            selected: Vec::new(),
         };
-        let mut best = TopK { most, ..TopK::default() };
+        let mut best = TopK { max, ..TopK::default() };
         for rows in rows.chunks(window.rows.len()) {
             window.rows[..rows.len()].copy_from_slice(rows);
             for at in 0..terms.len() {
                 let to_come: f32 = terms[at..].iter().map(|term| term.weight).sum();
-                self.charge(window.add(&mut terms[at], best.least - to_come))?;
+                self.charge(window.add(&mut terms[at], best.threshold - to_come))?;
             }
             best.take(&mut window, found);
             window.first = window.first.wrapping_add(WINDOW as DocId);
@@ -149,10 +149,10 @@ impl<'a> Evaluation<'a> {
             lists.extend(self.definition.fields.get(usize::from(own[0].0)).map(|field| List {
                 left: end - own.len()..end,
                 count: term_weight(field.kind, name) as f32,
-                is_meant: fields.as_ref().is_none_or(|fields| fields.contains(&own[0].0)),
+                is_selected: fields.as_ref().is_none_or(|fields| fields.contains(&own[0].0)),
             }));
         }
-        if !lists.iter().any(|list| list.is_meant) {
+        if !lists.iter().any(|list| list.is_selected) {
             lists.clear();
         }
         let weight = if lists.is_empty() { 0.0 } else { weight * rarity * (K1 + 1.0) } as f32;
@@ -170,7 +170,7 @@ impl Window<'_> {
             self.frequencies.clear();
             self.frequencies.resize(WINDOW, 0.0);
         }
-        for List { left, count, is_meant } in &mut term.lists {
+        for List { left, count, is_selected } in &mut term.lists {
             left.start +=
                 term.blocks[left.clone()].iter().take_while(|it| it.1.last < first).count();
             for (_, block) in term.blocks[left.clone()].iter().take_while(|it| it.1.first <= last) {
@@ -187,12 +187,12 @@ impl Window<'_> {
                 } else {
                     each_posting(block, first, |at, frequency| {
                         self.frequencies[at] += frequency * *count;
-                        self.meant.extend(is_meant.then_some(at));
+                        self.selected.extend(is_selected.then_some(at));
                     });
                 }
             }
         }
-        while let Some(at) = self.meant.pop() {
+        while let Some(at) = self.selected.pop() {
             let frequency = std::mem::take(&mut self.frequencies[at]);
             self.score(at, term.weight, frequency);
         }
@@ -230,12 +230,12 @@ fn are_below(sums: &[f32], bound: f32) -> bool {
 /// The top-k candidates so far.
 #[derive(Default)]
 struct TopK {
-    most: usize,
+    max: usize,
     /// The pruning threshold.
-    least: f32,
+    threshold: f32,
     known: Vec<(DocId, f32)>,
-    /// Candidates left after the last pruning; more than `most` on ties.
-    kept: usize,
+    /// Candidates left after the last pruning; more than `max` on ties.
+    retained: usize,
     unknown: Vec<DocId>,
 }
 
@@ -244,17 +244,17 @@ impl TopK {
     fn take(&mut self, window: &mut Window<'_>, found: &RoaringBitmap) {
         let firsts = (window.first..=DocId::MAX).step_by(LANES);
         for (sums, first) in window.sums.as_chunks::<LANES>().0.iter().zip(firsts) {
-            if are_below(sums, self.least) {
+            if are_below(sums, self.threshold) {
                 continue;
             }
             for (&sum, number) in sums.iter().zip(first..=DocId::MAX) {
                 match sum.is_nan() {
-                    _ if sum < self.least || !found.contains(number) => {}
+                    _ if sum < self.threshold || !found.contains(number) => {}
                     true => self.unknown.push(number),
                     false => self.known.push((number, sum)),
                 }
             }
-            if self.known.len() > 2 * self.kept {
+            if self.known.len() > 2 * self.retained {
                 self.prune();
             }
         }
@@ -262,13 +262,13 @@ impl TopK {
     }
 
     fn prune(&mut self) {
-        if self.known.len() >= self.most {
+        if self.known.len() >= self.max {
             let (_, last, _) = self
                 .known
-                .select_nth_unstable_by(self.most - 1, |one, other| other.1.total_cmp(&one.1));
-            self.least = last.1 * ROUNDING;
-            self.known.retain(|(_, sum)| *sum >= self.least);
+                .select_nth_unstable_by(self.max - 1, |one, other| other.1.total_cmp(&one.1));
+            self.threshold = last.1 * ROUNDING;
+            self.known.retain(|(_, sum)| *sum >= self.threshold);
         }
-        self.kept = self.known.len();
+        self.retained = self.known.len();
     }
 }

@@ -21,9 +21,9 @@ impl Definitions {
     /// Reads a database's definitions. Corruption is left for commands to report.
     pub fn of(view: &View<'_>, db: Db) -> Definitions {
         let read = |name: Vec<u8>| {
-            let kept = catalogue::definition(view, db, &name).ok()?;
+            let encoded = catalogue::definition(view, db, &name).ok()?;
             let state = catalogue::state(view, db, &name).ok()??;
-            Some((name, kept, state.identity))
+            Some((name, encoded, state.identity))
         };
         let names = catalogue::indexes(view, db).unwrap_or_default();
         Definitions {
@@ -52,8 +52,8 @@ impl Definitions {
         for name in leftovers {
             push(CommandId::FtDropIndex, &[b"FT.DROPINDEX", name])?;
         }
-        for (name, kept, _) in &self.indexes {
-            push(CommandId::FtCreate, &catalogue::recreate_args(name, kept))?;
+        for (name, encoded, _) in &self.indexes {
+            push(CommandId::FtCreate, &catalogue::recreate_args(name, encoded))?;
         }
         for (alias, name) in &self.aliases {
             push(CommandId::FtAliasAdd, &[b"FT.ALIASADD", alias, name])?;

@@ -121,21 +121,21 @@ impl<'a> Sender<'a, '_> {
         let (first, relatives) = members.split_at(1);
         let (mut sent, pushed_before) = (Vec::<Db>::new(), self.pushed);
         for &db in first.iter().chain(relatives.iter().rev()) {
-            let facts = self.view.db_info(db)?.unwrap_or_default();
+            let info = self.view.db_info(db)?.unwrap_or_default();
             // Fork from the closest relative: its merge base, its origin's most recently sent
             // snapshot, or else the origin.
             let is_near = |other: &&Db| match self.view.db_info(**other) {
-                Ok(Some(it)) if it.role == Role::Snapshot => it.origin == facts.origin,
+                Ok(Some(it)) if it.role == Role::Snapshot => it.origin == info.origin,
                 Ok(Some(it)) if it.role == Role::Base => other.member() == db.member() + 1,
-                _ => other.member() == facts.origin,
+                _ => other.member() == info.origin,
             };
             let near = sent.iter().rev().find(is_near).or(sent.last()).copied();
             let old = match self.before.filter(|_| arrived.contains(&db)) {
                 Some(before) => Some((before, db)),
-                None => near.filter(|_| facts.role != Role::Plain).map(|near| (self.view, near)),
+                None => near.filter(|_| info.role != Role::Plain).map(|near| (self.view, near)),
             };
             if db.is_in_table() {
-                self.keys(db, old, &DatabaseChange::Put(facts))?;
+                self.keys(db, old, &DatabaseChange::Put(info))?;
             }
             // The target has only part of database 0.
             sent.extend((db != Db(0)).then_some(db));
@@ -143,14 +143,14 @@ impl<'a> Sender<'a, '_> {
         // An empty database and its metadata vanish with its last key or family member, so send
         // metadata last.
         for &db in members {
-            let facts = self.view.db_info(db)?;
+            let info = self.view.db_info(db)?;
             let is_known = arrived.contains(&db)
                 && members.len() == 1
                 && self.pushed == pushed_before
                 && !self.view.is_empty(db)
-                && self.before.map(|before| before.db_info(db)).transpose()?.flatten() == facts;
+                && self.before.map(|before| before.db_info(db)).transpose()?.flatten() == info;
             if !is_known {
-                self.change(db, &DatabaseChange::Put(facts.unwrap_or_default()))?;
+                self.change(db, &DatabaseChange::Put(info.unwrap_or_default()))?;
             }
         }
         match self.view.history(first[0])?.weighed_bytes {
@@ -165,13 +165,13 @@ impl<'a> Sender<'a, '_> {
         &mut self,
         db: Db,
         old: Option<(View<'a>, Db)>,
-        facts: &DatabaseChange,
+        info: &DatabaseChange,
     ) -> Result<(), StoreError> {
         let view = self.view;
         let definitions = Definitions::of(&view, db);
         let is_new = old.is_none_or(|(_, of)| of != db);
         if is_new && db.member() >= Db::CLASSIC {
-            self.change(db, facts)?;
+            self.change(db, info)?;
         }
         let old = old.filter(|(view, of)| Definitions::of(view, *of) == definitions);
         match old {
@@ -216,8 +216,8 @@ impl<'a> Sender<'a, '_> {
         steps: impl FnOnce(&mut dyn MigrationSink) -> Result<(), String>,
     ) -> Result<(), StoreError> {
         self.pushed += 1;
-        steps(self.bodies).map_err(|why| {
-            self.failed = Some(why);
+        steps(self.bodies).map_err(|reason| {
+            self.failed = Some(reason);
             StoreError::Stopped("moving".into())
         })
     }

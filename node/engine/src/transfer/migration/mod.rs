@@ -89,8 +89,8 @@ fn encode_unit(
                     Ok(())
                 }
             });
-            pushed.map_err(|why| {
-                failed = Some(why);
+            pushed.map_err(|reason| {
+                failed = Some(reason);
                 StoreError::Stopped("moving".into())
             })
         })
@@ -138,7 +138,7 @@ pub fn encode_key(
 fn serialised(view: &View<'_>, record: &Record<'_>) -> Result<Vec<u8>, Failure> {
     let value = RdbValue::of(view, record)?.materialize()?;
     let mut bytes = vec![value.kind()];
-    value.for_each_chunk(&mut |piece| match piece {
+    value.for_each_chunk(&mut |chunk| match chunk {
         RdbChunk::Short(short) => {
             bytes.extend_from_slice(short);
             Ok(())

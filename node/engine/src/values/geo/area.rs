@@ -163,13 +163,13 @@ impl Area {
 
 /// Returns the bounding box of the points.
 fn bounds_of(places: &[Position]) -> Bounds {
-    let least = |of: fn(&Position) -> f64| places.iter().map(of).fold(f64::INFINITY, f64::min);
+    let min = |of: fn(&Position) -> f64| places.iter().map(of).fold(f64::INFINITY, f64::min);
     let greatest =
         |of: fn(&Position) -> f64| places.iter().map(of).fold(f64::NEG_INFINITY, f64::max);
     Bounds {
-        west: least(|place| place.longitude),
+        west: min(|place| place.longitude),
         east: greatest(|place| place.longitude),
-        south: least(|place| place.latitude),
+        south: min(|place| place.latitude),
         north: greatest(|place| place.latitude),
     }
 }

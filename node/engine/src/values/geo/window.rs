@@ -73,7 +73,7 @@ impl Window {
         let farthest = self.south.abs().max(self.north.abs());
         // Half the largest angle in the window, and a lower bound on `sin(x) / x` up to it.
         let widest = radians(self.reach.max((self.north - self.south) / 2.0)) / 2.0;
-        let least = 1.0 - widest * widest / 6.0;
+        let min = 1.0 - widest * widest / 6.0;
         let ellipse = |latitude: f64, radius: f64, part: f64| {
             let degrees = libm::sin(radius / EARTH_RADIUS_M / 2.0) / radians(0.5) / part;
             Ellipse { east_weight: cos(centre.latitude) * cos(latitude), edge: degrees * degrees }
@@ -81,7 +81,7 @@ impl Window {
         Ellipses {
             latitude: centre.latitude,
             inner: ellipse(nearest_to_equator, (radius - MARGIN_M).max(0.0), 1.0),
-            outer: ellipse(farthest, radius + MARGIN_M, least),
+            outer: ellipse(farthest, radius + MARGIN_M, min),
         }
     }
 

@@ -81,7 +81,7 @@ impl<'a> Sketch<'a> {
             Value::Inline(bytes) => Cow::Borrowed(bytes),
             value => {
                 let mut header = Vec::new();
-                value.read(0..HEADER_BYTES as u64, |piece| header.extend_from_slice(piece))?;
+                value.read(0..HEADER_BYTES as u64, |chunk| header.extend_from_slice(chunk))?;
                 Cow::Owned(header)
             }
         };

@@ -99,9 +99,9 @@ impl DocumentChange {
                 DocumentChange::cost_of_whole(key_len, bytes.len() as u64)
             }
             DocumentChange::Parts { runs, lengths } => {
-                let pieces =
+                let chunks =
                     runs.iter().flat_map(|run| split_chunks(&run.bytes)).chain(lengths.as_deref());
-                pieces.map(|piece| Store::element_cost(piece.len() as u64)).sum()
+                chunks.map(|chunk| Store::element_cost(chunk.len() as u64)).sum()
             }
         }
     }

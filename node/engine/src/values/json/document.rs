@@ -162,10 +162,10 @@ impl<'d> Cursor<'d> {
             if self.window.is_empty() {
                 self.load()?;
             }
-            let piece = &self.window[..len.min(self.window.len())];
-            out.extend_from_slice(piece);
-            self.skip(piece.len());
-            len -= piece.len();
+            let chunk = &self.window[..len.min(self.window.len())];
+            out.extend_from_slice(chunk);
+            self.skip(chunk.len());
+            len -= chunk.len();
         }
         Ok(())
     }

@@ -204,24 +204,24 @@ pub(super) fn write_string(printed: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(printed);
 }
 
-/// Starts a value by reserving `room` bytes for its header. Returns its offset.
+/// Starts a value, leaving `reserved` bytes for its header. Returns its offset.
 #[inline]
-pub(super) fn begin(room: usize, out: &mut Vec<u8>) -> usize {
-    out.extend_from_slice(&[0; HEADER_BYTES_MAX][..room]);
-    out.len() - room
+pub(super) fn begin(reserved: usize, out: &mut Vec<u8>) -> usize {
+    out.extend_from_slice(&[0; HEADER_BYTES_MAX][..reserved]);
+    out.len() - reserved
 }
 
 /// Writes the header of a value started with [`begin`], moving the body if the reserved size
 /// differs.
 #[inline]
-pub(super) fn end(start: usize, room: usize, head: Header, out: &mut Vec<u8>) {
+pub(super) fn end(start: usize, reserved: usize, head: Header, out: &mut Vec<u8>) {
     let end = out.len();
     head.write(out);
     let (mut bytes, len) = ([0; HEADER_BYTES_MAX], out.len() - end);
     bytes[..len].copy_from_slice(&out[end..]);
-    if len != room {
-        out.copy_within(start + room..end, start + len);
+    if len != reserved {
+        out.copy_within(start + reserved..end, start + len);
     }
-    out.truncate(end + len - room);
+    out.truncate(end + len - reserved);
     out[start..start + len].copy_from_slice(&bytes[..len]);
 }

@@ -279,8 +279,8 @@ impl<'d> Iterator for Children<'d> {
         if let Header::Packed { pack, .. } = self.of.head {
             self.next.skip(skipped * pack.width());
             self.left -= skipped;
-        } else if let Some(damage) = self.by_ref().take(skipped).find(Result::is_err) {
-            return Some(damage);
+        } else if let Some(corruption) = self.by_ref().take(skipped).find(Result::is_err) {
+            return Some(corruption);
         }
         self.next()
     }

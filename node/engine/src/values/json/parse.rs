@@ -108,9 +108,9 @@ impl<'t> Parser<'t> {
 
     #[inline]
     fn takes(&mut self, byte: u8) -> bool {
-        let is_there = self.next() == Some(byte);
-        self.at += usize::from(is_there);
-        is_there
+        let exists = self.next() == Some(byte);
+        self.at += usize::from(exists);
+        exists
     }
 
     #[cold]
@@ -244,11 +244,11 @@ impl<'t> Parser<'t> {
 
     fn array(&mut self, depth: usize) -> Outcome {
         let start = self.open(depth);
-        let (mut count, mut goes_on) = (0, !self.takes(b']'));
-        while goes_on {
+        let (mut count, mut has_more) = (0, !self.takes(b']'));
+        while has_more {
             self.value(depth)?;
             count += 1;
-            goes_on = self.has_more(b']', "expected `,` or `]`")?;
+            has_more = self.has_more(b']', "expected `,` or `]`")?;
         }
         let body = start + HEADER_BYTES_MAX;
         let may_pack = count > 0 && (count <= COUNT_MAX || self.precision.is_some());
@@ -287,8 +287,8 @@ impl<'t> Parser<'t> {
     fn object(&mut self, depth: usize) -> Outcome {
         let (start, first) = (self.open(depth), self.names.len());
         self.names.reserve(FEW_MEMBERS);
-        let mut goes_on = !self.takes(b'}');
-        while goes_on {
+        let mut has_more = !self.takes(b'}');
+        while has_more {
             if self.next() != Some(b'"') {
                 return Err(self.syntax_error("key must be a string"));
             }
@@ -299,7 +299,7 @@ impl<'t> Parser<'t> {
                 return Err(self.syntax_error("expected `:`"));
             }
             self.value(depth)?;
-            goes_on = self.has_more(b'}', "expected `,` or `}`")?;
+            has_more = self.has_more(b'}', "expected `,` or `}`")?;
         }
         let count = match self.has_duplicate_name(first) {
             true => self.keep_last_values(first),

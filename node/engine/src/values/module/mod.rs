@@ -176,7 +176,7 @@ fn bytes(element: Value<'_>, range: Range<u64>) -> Result<Cow<'_, [u8]>> {
         return Ok(Cow::Borrowed(&bytes[range.start as usize..range.end as usize]));
     }
     let mut bytes = Vec::new();
-    element.read(range, |piece| bytes.extend_from_slice(piece))?;
+    element.read(range, |chunk| bytes.extend_from_slice(chunk))?;
     Ok(Cow::Owned(bytes))
 }
 

@@ -92,7 +92,7 @@ impl VectorSet<'_> {
         self.format.push_direction(vector, &mut direction);
         let query = Query { vector: &direction, count: nearest.count, effort, blur: 0.0 };
         for candidate in partitions(self.format).candidates(&self.tree, &query, takes)?.candidates {
-            if candidate.least > nearest.limit() {
+            if candidate.min > nearest.limit() {
                 break;
             }
             let other = self.at(candidate.number)?.vector()?;

@@ -51,17 +51,17 @@ fn seek(tree: &Tree<'_>, head: &[u8]) -> Result<SeekResult> {
 
 pub(super) fn put(edit: &mut Edit<'_>, string: &[u8], body: &[u8]) -> Result<bool> {
     let mut element = head(string);
-    let SeekResult { place, is_there } = seek(&edit.tree()?, &element)?;
+    let SeekResult { place, is_there: exists } = seek(&edit.tree()?, &element)?;
     element.extend_from_slice(body);
-    match is_there {
+    match exists {
         true => edit.list_set(place, &element).map(|_| false),
         false => edit.list_insert(place, &element).map(|()| true),
     }
 }
 
 pub(super) fn remove(edit: &mut Edit<'_>, string: &[u8]) -> Result<()> {
-    let SeekResult { place, is_there } = seek(&edit.tree()?, &head(string))?;
-    if is_there { edit.list_remove(place, 1) } else { Ok(()) }
+    let SeekResult { place, is_there: exists } = seek(&edit.tree()?, &head(string))?;
+    if exists { edit.list_remove(place, 1) } else { Ok(()) }
 }
 
 /// Callback for the lower-case string, the original and its score. Returns `false` to stop.
@@ -77,8 +77,8 @@ impl Suggestions<'_> {
 
     /// Returns the body stored for `string`.
     pub(crate) fn get(&self, string: &[u8]) -> Result<Option<Vec<u8>>> {
-        let SeekResult { place, is_there } = seek(&self.0, &head(string))?;
-        let element = self.0.element(place)?.filter(|_| is_there && !string.contains(&0));
+        let SeekResult { place, is_there: exists } = seek(&self.0, &head(string))?;
+        let element = self.0.element(place)?.filter(|_| exists && !string.contains(&0));
         element.map(|element| Ok(parts(&element.to_vec()?)?[2].to_vec())).transpose()
     }
 

@@ -34,8 +34,9 @@ fn links(set: &VectorSet<'_>, order: &[u32]) -> Outcome<Vec<Vec<(f32, u32)>>> {
     let mut all: Vec<Vec<_>> = vec![Vec::new(); order.len()];
     for &number in order {
         let mut is_open = |other: &Element<'_>| {
-            let has_room = all.get(other.number as usize).is_some_and(|it| it.len() < LINKS_MAX);
-            Ok(has_room && shuffle_key(other.number) < shuffle_key(number))
+            let has_capacity =
+                all.get(other.number as usize).is_some_and(|it| it.len() < LINKS_MAX);
+            Ok(has_capacity && shuffle_key(other.number) < shuffle_key(number))
         };
         let nearest =
             set.nearest(&set.at(number)?.vector()?, LINKS, Some(EFFORT), Some(&mut is_open))?;

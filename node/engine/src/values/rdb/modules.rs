@@ -232,7 +232,7 @@ fn index_names(source: &mut impl Source) -> Result<AuxData, RdbError> {
             }
             ModuleItem::Float(_) if has_rule => (is_within, has_rule) = (false, false),
             _ if is_within => {}
-            piece => recent.push(piece),
+            chunk => recent.push(chunk),
         }
         use ModuleItem::{Integer, String};
         if let [.., String(name), Integer(_), Integer(1..), String(_), Integer(_)] = &recent[..] {

@@ -114,27 +114,27 @@ fn read_plain<E: From<RdbError>>(
 /// Decodes a compact collection: a zipmap, ziplist, intset or listpack.
 fn read_compact<E: From<RdbError>>(
     kind: u8,
-    piece: &[u8],
+    chunk: &[u8],
     each: &mut PartVisitor<'_, E>,
 ) -> Result<(), E> {
     let mut field = |field: &[u8], value: &[u8]| each(Part::Field(field, value));
     match kind {
-        9 => return pairs(zipmap::entries(piece)?, &mut field),
-        13 => return pairs(ziplist::entries(piece)?, &mut field),
-        16 => return pairs(listpack::entries(piece)?, &mut field),
+        9 => return pairs(zipmap::entries(chunk)?, &mut field),
+        13 => return pairs(ziplist::entries(chunk)?, &mut field),
+        16 => return pairs(listpack::entries(chunk)?, &mut field),
         _ => {}
     }
     let mut scored =
         |member: &[u8], score: &[u8]| each(Part::Scored(member, require_number(parse_f64(score))?));
     match kind {
-        12 => return pairs(ziplist::entries(piece)?, &mut scored),
-        17 => return pairs(listpack::entries(piece)?, &mut scored),
+        12 => return pairs(ziplist::entries(chunk)?, &mut scored),
+        17 => return pairs(listpack::entries(chunk)?, &mut scored),
         _ => {}
     }
     match kind {
-        10 => elements(ziplist::entries(piece)?, each),
-        11 => members(intset::entries(piece)?, each),
-        _ => members(listpack::entries(piece)?, each),
+        10 => elements(ziplist::entries(chunk)?, each),
+        11 => members(intset::entries(chunk)?, each),
+        _ => members(listpack::entries(chunk)?, each),
     }
 }
 

@@ -48,12 +48,12 @@ pub(super) fn entries(
 
 /// Reads an entry. `len_before` is the length of the previous one.
 fn entry<'b>(len_before: usize, rest: &mut &'b [u8]) -> Result<Entry<'b>, RdbError> {
-    let told = match array(rest)? {
+    let declared = match array(rest)? {
         [LONG] => u32::from_le_bytes(array(rest)?) as usize,
         [END] => return Err(RdbError::Malformed),
         [short] => short.into(),
     };
-    if told != len_before {
+    if declared != len_before {
         return Err(RdbError::Malformed);
     }
     let [head] = array(rest)?;

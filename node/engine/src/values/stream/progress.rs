@@ -48,12 +48,12 @@ impl Progress {
     /// [`Rule::EntriesReadCap`] accept any value.
     pub(crate) fn cap_entries_read(
         totals: &StreamMeta,
-        said: Option<u64>,
+        declared: Option<u64>,
         engine_version: u16,
     ) -> Option<u64> {
         match Rule::EntriesReadCap.is_in(engine_version) {
-            true => said.map(|read| read.min(totals.added)),
-            false => said,
+            true => declared.map(|read| read.min(totals.added)),
+            false => declared,
         }
     }
 

@@ -24,10 +24,10 @@ impl Partitions {
         while let Some((level, id)) = waiting.pop() {
             require(seen.insert(id), "a partition that has two parents")?;
             let partition = reader.open(id)?.load()?;
-            let least =
+            let min =
                 if id == state.root { 1 + usize::from(level > 0) } else { self.members_min() };
             require(
-                (least..self.members_max()).contains(&partition.len),
+                (min..self.members_max()).contains(&partition.len),
                 "a partition of a wrong size",
             )?;
             require(

@@ -32,14 +32,14 @@ pub(crate) struct Query<'q> {
 pub(crate) struct Candidate {
     pub(crate) number: u32,
     /// High-confidence lower bound on the distance.
-    pub(crate) least: f32,
+    pub(crate) min: f32,
     /// Likely upper bound on the distance.
-    most: f32,
+    max: f32,
 }
 
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct CandidateSet {
-    /// Sorted by `least`, without duplicates. Has at least the requested count, or all that pass
+    /// Sorted by `min`, without duplicates. Has at least the requested count, or all that pass
     /// the filter.
     pub(crate) candidates: Vec<Candidate>,
     /// Number of codes scanned.
@@ -80,9 +80,9 @@ struct Shortlist {
 }
 
 impl Shortlist {
-    fn push(&mut self, id: VectorId, least: f32, most: f32) {
+    fn push(&mut self, id: VectorId, min: f32, max: f32) {
         self.has_parts |= id.part > 0;
-        self.candidates.push(Candidate { number: id.number, least, most });
+        self.candidates.push(Candidate { number: id.number, min, max });
         if self.candidates.len() >= self.prune_at {
             self.prune();
         }
@@ -94,16 +94,15 @@ impl Shortlist {
             all.sort_unstable_by_key(|candidate| candidate.number);
             all.dedup_by(|other, kept| {
                 if other.number == kept.number {
-                    (kept.least, kept.most) =
-                        (kept.least.min(other.least), kept.most.min(other.most));
+                    (kept.min, kept.max) = (kept.min.min(other.min), kept.max.min(other.max));
                 }
                 other.number == kept.number
             });
         }
         if all.len() >= self.count {
             self.limit =
-                all.select_nth_unstable_by(self.count - 1, |a, b| a.most.total_cmp(&b.most)).1.most;
-            all.retain(|candidate| candidate.least <= self.limit);
+                all.select_nth_unstable_by(self.count - 1, |a, b| a.max.total_cmp(&b.max)).1.max;
+            all.retain(|candidate| candidate.min <= self.limit);
         }
         self.prune_at = all.len() + all.len() / 2 + 1;
     }
@@ -145,20 +144,16 @@ impl Partitions {
                 scanned += block.len() as u64;
                 let estimates = probe.estimates(&block, rank - slack, margin);
                 // A few SIMD instructions reject most blocks here.
-                if !estimates.iter().fold(false, |any, least| any | (*least <= list.limit)) {
+                if !estimates.iter().fold(false, |any, min| any | (*min <= list.limit)) {
                     return Ok(());
                 }
-                for (lane, &least) in estimates[..block.len()].iter().enumerate() {
-                    if least <= list.limit {
+                for (lane, &min) in estimates[..block.len()].iter().enumerate() {
+                    if min <= list.limit {
                         let id = VectorId::of(block.member(lane));
                         asked += 1.0;
                         if filter(id.number)? {
                             taken += 1.0;
-                            list.push(
-                                id,
-                                least,
-                                least + 1.5 * (slack + margin * block.scale(lane)),
-                            );
+                            list.push(id, min, min + 1.5 * (slack + margin * block.scale(lane)));
                         }
                     }
                 }
@@ -167,11 +162,10 @@ impl Partitions {
         }
         list.prune();
         let mut candidates = list.candidates;
-        for Candidate { least, most, .. } in &mut candidates {
-            (*least, *most) = (self.distance(*least), self.distance(*most));
+        for Candidate { min, max, .. } in &mut candidates {
+            (*min, *max) = (self.distance(*min), self.distance(*max));
         }
-        candidates
-            .sort_unstable_by(|a, b| a.least.total_cmp(&b.least).then(a.number.cmp(&b.number)));
+        candidates.sort_unstable_by(|a, b| a.min.total_cmp(&b.min).then(a.number.cmp(&b.number)));
         let is_clear =
             farthest - nearest > 4.0 * self.deviation_of_blur(&probe, farthest, query.blur);
         Ok(CandidateSet {

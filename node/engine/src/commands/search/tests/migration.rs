@@ -180,7 +180,7 @@ impl Cluster {
 
 fn resolve_index(shard: &TestEngine, db: Db, name: &str) -> Option<(Vec<u8>, Vec<u8>)> {
     let found = catalogue::find(&shard.engine.store().view(), db, name.as_bytes());
-    found.ok().map(|(index, _)| (index.name, index.kept))
+    found.ok().map(|(index, _)| (index.name, index.encoded))
 }
 
 fn survey(shard: &TestEngine, db: Db, question: &[Vec<u8>]) -> Vec<u8> {

@@ -100,11 +100,11 @@ pub(super) fn call(name: &str, arguments: Vec<Expression>) -> Result<Expression,
 }
 
 fn wrong_count(name: &str, wanted: &RangeInclusive<usize>, count: usize) -> String {
-    let (least, most) = (wanted.start(), wanted.end());
-    let wanted = match *most {
-        usize::MAX => format!("at least {least}"),
-        _ if least == most => format!("{least}"),
-        _ => format!("{least} to {most}"),
+    let (min, max) = (wanted.start(), wanted.end());
+    let wanted = match *max {
+        usize::MAX => format!("at least {min}"),
+        _ if min == max => format!("{min}"),
+        _ => format!("{min} to {max}"),
     };
     format!("`{name}` takes {wanted} arguments, not {count}")
 }

@@ -69,9 +69,7 @@ fn part_of<'v>(values: &[&'v Value]) -> Option<&'v [u8]> {
 
 pub(super) fn startswith(values: &[&Value]) -> Value {
     match values {
-        [Value::Text(text), Value::Text(beginning)] => {
-            Value::from_bool(text.starts_with(beginning))
-        }
+        [Value::Text(text), Value::Text(prefix)] => Value::from_bool(text.starts_with(prefix)),
         _ => Value::Null,
     }
 }
@@ -140,9 +138,9 @@ fn parts_of<'v>(values: &[&'v Value]) -> Option<impl Iterator<Item = &'v [u8]> +
     let (whole, separates, strips) =
         (text(0, b"")?, set_of(text(1, b",")?), set_of(text(2, b" ")?));
     let parts = whole.split(move |byte| separates[usize::from(*byte)]).map(move |part| {
-        let stays = |byte: &u8| !strips[usize::from(*byte)];
-        let begin = part.iter().position(stays).unwrap_or(part.len());
-        let end = part.iter().rposition(stays).map_or(begin, |last| last + 1);
+        let keep = |byte: &u8| !strips[usize::from(*byte)];
+        let begin = part.iter().position(keep).unwrap_or(part.len());
+        let end = part.iter().rposition(keep).map_or(begin, |last| last + 1);
         &part[begin..end]
     });
     Some(parts.filter(|part| !part.is_empty()))

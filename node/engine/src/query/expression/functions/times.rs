@@ -12,7 +12,7 @@ const STEPS_PER_PATTERN_BYTE: u64 = 16;
 /// Applies a function to a timestamp. Times before 1970 yield null.
 pub(super) fn of_moment(values: &[&Value], compute: impl FnOnce(UtcTime) -> i64) -> Value {
     match values[0].number().and_then(UtcTime::at).filter(|_| values[0].number() >= Some(0.0)) {
-        Some(moment) => Value::Number(compute(moment) as f64),
+        Some(time) => Value::Number(compute(time) as f64),
         None => Value::Null,
     }
 }
@@ -24,7 +24,7 @@ pub(super) fn timefmt(values: &[&Value]) -> Value {
         Some(Value::Text(pattern)) => pattern,
         Some(_) => return Value::Null,
     };
-    let text = values[0].number().and_then(UtcTime::at).and_then(|moment| format(moment, pattern));
+    let text = values[0].number().and_then(UtcTime::at).and_then(|time| format(time, pattern));
     text.filter(|text| !text.is_empty()).map_or(Value::Null, Value::Text)
 }
 

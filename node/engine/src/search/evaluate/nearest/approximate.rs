@@ -65,7 +65,7 @@ impl Evaluation<'_> {
                 KnnSearch::new(field, probe, KnnLimits { count: query.count, ..reach });
             let candidates = found.candidates.iter();
             search.candidates.extend(
-                candidates.map(|it| Neighbour { distance: it.least.into(), number: it.number }),
+                candidates.map(|it| Neighbour { distance: it.min.into(), number: it.number }),
             );
             self.read_candidates(&mut search)?;
             // Vectors with undefined distance can be in any partition and may have displaced real

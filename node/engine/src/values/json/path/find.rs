@@ -53,8 +53,8 @@ impl PathBudget {
     /// Charges for reading a whole value. String bytes are cheaper than container bytes, each of
     /// which may be a value.
     pub(crate) fn spend_on(&mut self, node: &Node<'_>) -> Outcome {
-        let bytes_a_look = if node.kind() == JsonType::String { 64 } else { 8 };
-        self.spend(1 + node.range().len() / bytes_a_look)
+        let bytes_per_step = if node.kind() == JsonType::String { 64 } else { 8 };
+        self.spend(1 + node.range().len() / bytes_per_step)
     }
 }
 

@@ -55,9 +55,9 @@ impl<'t> Parser<'t> {
 
     fn takes(&mut self, word: &str) -> bool {
         self.next();
-        let is_there = self.text[self.at..].starts_with(word.as_bytes());
-        self.at += if is_there { word.len() } else { 0 };
-        is_there
+        let exists = self.text[self.at..].starts_with(word.as_bytes());
+        self.at += if exists { word.len() } else { 0 };
+        exists
     }
 
     fn take_while(&mut self, belongs: impl Fn(u8) -> bool) -> &'t [u8] {

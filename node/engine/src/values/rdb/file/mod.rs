@@ -140,7 +140,7 @@ struct TeeSource<S> {
     sum: Crc64,
     has_ended: bool,
     /// The captured bytes, and their total length including any beyond the limit.
-    kept: Option<(Vec<u8>, u64)>,
+    captured: Option<(Vec<u8>, u64)>,
 }
 
 impl<S: Source> Source for TeeSource<S> {
@@ -151,10 +151,10 @@ impl<S: Source> Source for TeeSource<S> {
         };
         self.at += len;
         self.sum.add(bytes);
-        if let Some((kept, seen)) = &mut self.kept {
+        if let Some((captured, seen)) = &mut self.captured {
             *seen += len;
             if *seen <= VALUE_BYTES_MAX as u64 {
-                kept.extend_from_slice(bytes);
+                captured.extend_from_slice(bytes);
             }
         }
         Some(bytes)
@@ -180,8 +180,8 @@ impl<S: Source> FileReader<S> {
     /// # Errors
     /// [`FileError`] if this is not an RDB file or its version is unsupported.
     pub fn open(source: S) -> Result<FileReader<S>, FileError> {
-        let (sum, kept) = (Crc64::default(), None);
-        let mut source = TeeSource { source, at: 0, sum, has_ended: false, kept };
+        let (sum, captured) = (Crc64::default(), None);
+        let mut source = TeeSource { source, at: 0, sum, has_ended: false, captured };
         let head = source.take(9).map(<[u8]>::to_vec);
         let refused = |what: String, is_cut| Err(FileError { what, at: 0, is_cut });
         let Some(head) = head else {
@@ -355,8 +355,8 @@ impl<S: Source> FileReader<S> {
     fn read_end(&mut self) -> Result<(), ItemError> {
         let sum = self.source.sum.value();
         if self.version >= CHECKSUM_VERSION {
-            let told = u64::from_le_bytes(array(&mut bytes(&mut self.source, 8)?)?);
-            if told != 0 && told != sum {
+            let stored_checksum = u64::from_le_bytes(array(&mut bytes(&mut self.source, 8)?)?);
+            if stored_checksum != 0 && stored_checksum != sum {
                 let what = "its checksum does not fit: something before it is damaged";
                 return Err(ItemError::Said(what.to_owned()));
             }
@@ -406,15 +406,16 @@ fn read_file_value<S: Source>(
                 let id = write::length(modules::id(&module.name, module.version));
                 let head = [&[kind], id.as_bytes()].concat();
                 let len = (head.len() + payload::FOOTER_BYTES) as u64;
-                source.kept = Some((head, len));
+                source.captured = Some((head, len));
                 let skipped = skip_module(source);
-                let (kept, len) = source.kept.take().unwrap_or_default();
+                let (captured, len) = source.captured.take().unwrap_or_default();
                 skipped?;
                 return Ok(if len > VALUE_BYTES_MAX as u64 {
                     FileValue::TooLong(len)
                 } else {
                     seal_value(
-                        downgrade::downgrade_value(kind, is_valkey, &kept[1..])?.unwrap_or(kept),
+                        downgrade::downgrade_value(kind, is_valkey, &captured[1..])?
+                            .unwrap_or(captured),
                     )
                 });
             }
@@ -425,15 +426,18 @@ fn read_file_value<S: Source>(
             Ok(seal_value(modules::downgrade_json(&module, source)?))
         }
         kind => {
-            source.kept = Some((vec![kind], 1 + payload::FOOTER_BYTES as u64));
+            source.captured = Some((vec![kind], 1 + payload::FOOTER_BYTES as u64));
             let skipped = skip_value(kind, is_valkey, source);
-            let (kept, len) = source.kept.take().unwrap_or_default();
+            let (captured, len) = source.captured.take().unwrap_or_default();
             match skipped {
                 Ok(()) if len > VALUE_BYTES_MAX as u64 => Ok(FileValue::TooLong(len)),
                 Ok(()) if kind == downgrade::ARRAY => Ok(FileValue::Array),
                 Ok(()) => {
-                    let known = downgrade::downgrade_value(kind, is_valkey, &kept[1..])?;
-                    Ok(FileValue::Payload(payload::seal(known.unwrap_or(kept), payload::VERSION)))
+                    let known = downgrade::downgrade_value(kind, is_valkey, &captured[1..])?;
+                    Ok(FileValue::Payload(payload::seal(
+                        known.unwrap_or(captured),
+                        payload::VERSION,
+                    )))
                 }
                 Err(refused) if source.has_ended => Err(refused.into()),
                 Err(_) => Err(ItemError::Said(format!(
