@@ -20,8 +20,8 @@ use crate::options::Options;
 use crate::pipeline::Pipeline;
 use crate::reply::{FromValue, read};
 use crate::request::Request;
+use crate::request_ids::{Stamp, StampPool};
 use crate::retry::{Effect, RetryState, is_node_error};
-use crate::stamps::{Stamp, StampPool};
 
 const SESSION_COMMAND_ERROR: &str = "WATCH, MULTI, SELECT, AUTH and RESET are not supported on a connection that \
     the client may change: use Client::watching, a pipeline, Client::database or Options";

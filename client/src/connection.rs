@@ -22,8 +22,8 @@ use crate::incoming::Incoming;
 use crate::inflight::{Inflight, Received};
 use crate::once::Outcome;
 use crate::request::Request;
+use crate::request_ids::Stamp;
 use crate::socket::{Socket, Writer, write};
-use crate::stamps::Stamp;
 
 /// Commands are coalesced in a buffer up to this size. One that does not fit is written without a
 /// copy.

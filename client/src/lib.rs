@@ -22,7 +22,6 @@ mod heartbeat;
 mod hosts;
 mod incoming;
 mod inflight;
-mod items;
 #[cfg(feature = "serde")]
 mod json;
 mod leaders;
@@ -33,11 +32,12 @@ mod pipeline;
 mod replies;
 mod reply;
 mod request;
+mod request_ids;
 mod retry;
+mod scan_streams;
 #[cfg(feature = "tower-sessions")]
 mod sessions;
 mod socket;
-mod stamps;
 mod subscription;
 mod tls;
 mod url;
@@ -51,13 +51,13 @@ pub use cmd::Cmd;
 pub use commands::scripts::Script;
 pub use database_id::DatabaseId;
 pub use error::{Action, Error};
-pub use items::Items;
 #[cfg(feature = "serde")]
 pub use json::Json;
 pub use options::Options;
 pub use pipeline::Pipeline;
 pub use replies::FromReplies;
 pub use reply::{FromValue, List, Pairs};
+pub use scan_streams::Items;
 #[cfg(feature = "tower-sessions")]
 pub use sessions::Sessions;
 pub use subscription::{Event, Message, Subscription};

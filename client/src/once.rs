@@ -10,8 +10,8 @@ use cairn_protocol::resp::Value;
 use crate::compat;
 use crate::error::Error;
 use crate::request::Request;
+use crate::request_ids::Stamp;
 use crate::retry::{is_transient_error, may_retry};
-use crate::stamps::Stamp;
 
 pub(crate) type Outcome = Result<Vec<Value>, Error>;
 

@@ -8,8 +8,8 @@ use cairn_protocol::resp::{Proto, Writer};
 
 use crate::cmd::Cmd;
 use crate::database_id::DatabaseId;
+use crate::request_ids::Stamp;
 use crate::retry::Effect;
-use crate::stamps::Stamp;
 
 /// Maximum stamped commands per pipeline. More could exhaust the shard's shared space for dedup
 /// records.

@@ -22,7 +22,7 @@ use tokio::task::spawn_local;
 
 use crate::cluster::Peers;
 use crate::cluster::shards::ShardManagerThread;
-use crate::cluster::unsynced::RunMarkers;
+use crate::cluster::unsynced_entries::RunMarkers;
 use crate::ops::backoff::Backoff;
 use crate::ops::config::{Settings, unknown_variables};
 use crate::ops::lock_file::LockFile;
@@ -32,8 +32,8 @@ use crate::ops::signals::{self, Signals};
 use crate::ops::{clock, telemetry};
 use crate::routing::Shards;
 use crate::server::clients::switchover;
-use crate::server::messages::departure::redirect_clients;
 use crate::server::messages::messenger::Messenger;
+use crate::server::messages::shutdown_notice::redirect_clients;
 use crate::server::net::port_thread::{PortThread, register};
 use crate::server::net::unix_socket::UnixSocket;
 use crate::server::stop::{Stop, StopReason};
@@ -217,7 +217,7 @@ impl Node {
             () = self.load_users() => StopReason::Command,
             () = crate::server::tasks::name_keepalive::run(&self.shared, &self.stats) => StopReason::Command,
         };
-        self.shared.keeper.mark_stopping();
+        self.shared.shard_manager.mark_stopping();
         self.transfer_leadership().await;
         tasks.shutdown().await;
         why
@@ -235,7 +235,7 @@ impl Node {
         );
         let (first, others) =
             join(switchover::transfer_leadership(&self.shared, None, None), others).await;
-        let (start, manager) = (clock::now(), &self.shared.keeper);
+        let (start, manager) = (clock::now(), &self.shared.shard_manager);
         let mut backoff = Backoff::fast();
         while (first || others.contains(&true))
             && manager.first_leader().is_none()

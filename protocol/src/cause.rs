@@ -26,7 +26,7 @@ pub enum Cause {
     /// The shard is at its memory limit. Eviction may free space.
     ShardFull,
     /// Another quota, the pool or the storage device is full.
-    NoRoom,
+    NoSpace,
     /// Another shard owns the keys.
     Elsewhere,
     /// A script is blocking the shard.
@@ -53,7 +53,7 @@ const ERROR_PATTERNS: [(Cause, &str, &str); 15] = [
     (Cause::NoSnapshot, "NOSNAPSHOT", ""),
     (Cause::LaterSnapshots, "LATERSNAPSHOTS", ""),
     (Cause::ShardFull, "OOM", " not allowed when used memory > 'maxmemory'."),
-    (Cause::NoRoom, "OOM", ""),
+    (Cause::NoSpace, "OOM", ""),
     (Cause::Elsewhere, "ELSEWHERE", ""),
     (Cause::Busy, "BUSY", ""),
     (Cause::TryAgain, "TRYAGAIN", ""),
@@ -74,7 +74,7 @@ impl Cause {
     /// Whether the cause is a lack of space, under any limit.
     #[must_use]
     pub fn is_out_of_space(self) -> bool {
-        matches!(self, Cause::ShardFull | Cause::NoRoom)
+        matches!(self, Cause::ShardFull | Cause::NoSpace)
     }
 
     /// Returns the cause of an error text.

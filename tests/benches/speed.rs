@@ -24,11 +24,11 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use cairn_tests::authority::Authority;
 use cairn_tests::bench::servers::{Comparison, Sample, Server};
 use cairn_tests::bench::{
     Collection, Table, is_wanted, load, median, rounds, send_pipelined, valkey,
 };
+use cairn_tests::certificate_authority::Authority;
 use cairn_tests::node::{NodeOptions, binary};
 use cairn_tests::process::setting;
 use cairn_tests::scratch::{Medium, Scratch};

@@ -2,7 +2,7 @@
 //!
 //! - Environment: [`rng`] (seeded randomness), [`process`] (process statistics), [`scratch`]
 //!   (temporary directories), [`mount`] (private file systems), [`tools`] (optional programs),
-//!   [`authority`] (certificates), [`ports`] (ports that stay reserved across restarts),
+//!   [`certificate_authority`] (certificates), [`ports`] (ports that stay reserved across restarts),
 //!   [`wall_clock`] (clock skew).
 //! - Servers: [`node`] (a `cairn` process), [`peer`] (a Redis or Valkey process), [`balancer`] (a
 //!   load balancer), [`pools`] (the data of stopped nodes).
@@ -18,10 +18,10 @@
 #![forbid(unsafe_code)]
 
 pub mod artifacts;
-pub mod authority;
 pub mod balancer;
 pub mod bench;
 pub mod browser;
+pub mod certificate_authority;
 pub mod cluster;
 pub mod full_cache;
 pub mod generate;

@@ -219,7 +219,7 @@ fn assert_layers(src: &str, house: &str, floors: &str) {
 
 #[test]
 fn the_engine_imports_downwards() {
-    let floors = "recordings base script values observe query index keyspace search commands entry capacity maintenance \
+    let floors = "recorded_replies base script values observe query index keyspace search commands entry capacity maintenance \
                   dry_run transfer";
     assert_layers("node/engine/src", "", floors);
 }

@@ -21,7 +21,7 @@ mod maintenance;
 mod observe;
 mod query;
 #[cfg(test)]
-mod recordings;
+mod recorded_replies;
 pub mod script;
 mod search;
 mod transfer;
@@ -78,6 +78,7 @@ pub use keyspace::prefetch::{
 pub use keyspace::rules::may_access_without_write;
 pub use keyspace::shard_map::{decode_shard_map, encode_shard_map, read_shard_map};
 pub use keyspace::staged::LOST_STAGE;
+pub use keyspace::system_records;
 pub use keyspace::tenants::tenant_bytes;
 pub use keyspace::{Touch, ZeroCopyReply};
 pub use maintenance::backfill::BackfillBatch;
@@ -85,13 +86,13 @@ pub use maintenance::reclaim::{Expired, ExpiryCursor};
 pub use observe::blocking_keys::KeyId;
 pub use observe::events::{EventBatch, EventClasses, EventPayload, EventRecord, Events};
 pub use observe::recency::{Recency, RecencyPolicy};
-pub use observe::running::RunningScript;
+pub use observe::running_script::RunningScript;
 pub use observe::watch::{Watch, Watches};
 pub use search::answer::Pages;
 pub use search::check::{IndexReport, check_indexes};
 pub use search::distributed::{DistributedSearch, SearchProgress};
+pub use search::index_lookup::IndexSurvey;
 pub use search::redefinition::{Redefinition, RedefinitionStep, ShardCommand};
-pub use search::survey::IndexSurvey;
 pub use transfer::export::{ExportOptions, ExportStats, export};
 pub use transfer::migration::{
     Definitions, MigrationSink, encode_changes, encode_dedup_records, encode_families, encode_key,

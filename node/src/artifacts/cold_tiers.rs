@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use cairn_store::media::try_lock;
 
 use super::file_store::{DIR, list, make_tier, new_draft_path};
-use crate::ops::{durable, entropy};
+use crate::ops::{atomic_file, entropy};
 
 /// The file in the data directory that lists the cold tiers, one per line.
 const TIER_LIST_FILE: &str = "artifacts.cold";
@@ -51,7 +51,7 @@ pub(super) fn claim(dir: &Path, given: &[PathBuf]) -> Result<Vec<(PathBuf, File)
     }
     if tiers != before {
         let lines: Vec<_> = tiers.iter().map(|tier| format!("{}\n", tier.display())).collect();
-        durable::write(&dir.join(TIER_LIST_FILE), &lines.concat())
+        atomic_file::write(&dir.join(TIER_LIST_FILE), &lines.concat())
             .map_err(|error| format!("{}: {error}", dir.join(TIER_LIST_FILE).display()))?;
     }
     Ok(claimed)

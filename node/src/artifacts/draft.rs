@@ -115,7 +115,7 @@ impl Draft {
         };
         let len_bytes = before.len();
         let draft = store.reserve(len_bytes, true, link).map_err(|why| match Cause::of(&why) {
-            Some(Cause::NoRoom) if store.tiers.len() > 1 => refuse(&format!(
+            Some(Cause::NoSpace) if store.tiers.len() > 1 => refuse(&format!(
                 "does not fit into the hot tier ({})",
                 super::strip_error_code(&why)
             )),

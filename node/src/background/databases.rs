@@ -10,7 +10,7 @@ use cairn_protocol::command::CommandId;
 use cairn_store::Db;
 
 use super::expiry;
-use super::homes::Homes;
+use super::home_databases::Homes;
 use super::indexing::Indexer;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::ops::{clock, entropy};
@@ -78,12 +78,12 @@ pub(super) async fn maintain(
         if due.is_empty() || due == last && !has_work {
             return;
         }
-        if let Some(slice) = slice.as_ref().filter(|slice| slice.needs_trial) {
+        if let Some(slice) = slice.as_ref().filter(|slice| slice.needs_speculation) {
             // Speculative execution needs a batch without the other operations.
             indexer.run(client, slice).await;
         }
         expiry::push_expired(client, &expired);
-        if let Some(slice) = slice.filter(|slice| !slice.needs_trial) {
+        if let Some(slice) = slice.filter(|slice| !slice.needs_speculation) {
             client.batch().push_encoded(CommandId::InternalIndex.spec(), |out| slice.encode(out));
         }
         // Evict from one family at a time. All stay due meanwhile, since others may need eviction

@@ -38,7 +38,8 @@ impl Indexer {
 
     /// False for a slice that needs speculative execution during the backoff.
     pub(super) fn may_run(&self, slice: &BackfillBatch) -> bool {
-        !slice.needs_trial || self.refused_at.is_none_or(|at| at.elapsed() > SPECULATION_BACKOFF)
+        !slice.needs_speculation
+            || self.refused_at.is_none_or(|at| at.elapsed() > SPECULATION_BACKOFF)
     }
 
     /// Proposes a slice in its own batch. Returns false if it is rejected.
@@ -48,14 +49,14 @@ impl Indexer {
         slice: &BackfillBatch,
     ) -> bool {
         client.batch().push_encoded(CommandId::InternalIndex.spec(), |out| slice.encode(out));
-        if slice.needs_trial {
+        if slice.needs_speculation {
             client.batch().require_speculation();
         }
         client.run().await;
         let mut replies = Vec::new();
         client.batch().take_replies(&mut replies);
         let is_done = replies.starts_with(b"+");
-        if slice.needs_trial && !is_done {
+        if slice.needs_speculation && !is_done {
             self.refused_at = Some(clock::now());
         }
         is_done

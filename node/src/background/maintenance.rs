@@ -11,7 +11,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::abandoned_snapshots::drop_backup_snapshots;
 use super::abandoned_stages::{self, AbandonedStages, drop_abandoned};
-use super::homes::Homes;
+use super::home_databases::Homes;
 use super::{databases, eviction, expiry, indexing, stale_names};
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::routing::client::ShardClient;

@@ -7,7 +7,7 @@ mod dedup;
 pub mod eviction;
 pub mod expiry;
 pub mod history_usage;
-pub mod homes;
+pub mod home_databases;
 pub mod indexing;
 pub mod maintenance;
 pub mod migration;

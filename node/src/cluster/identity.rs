@@ -12,7 +12,7 @@ use cairn_protocol::cluster::message::{BootstrapRequest, Member};
 use cairn_protocol::ids::{ClusterId, NodeId};
 use serde_json::{Value, json};
 
-use crate::ops::{durable, entropy};
+use crate::ops::{atomic_file, entropy};
 
 /// Name of the identity file in `--dir`.
 pub const FILE: &str = "node.json";
@@ -52,7 +52,7 @@ pub fn is_in(dir: &Path) -> bool {
 /// # Errors
 /// The file cannot be written.
 pub fn mark_unfinished(dir: &Path) -> io::Result<()> {
-    durable::write(&dir.join(FILE), UNFINISHED)
+    atomic_file::write(&dir.join(FILE), UNFINISHED)
 }
 
 /// Whether `dir` holds an incomplete restore.
@@ -172,7 +172,7 @@ impl IdentityFile {
     /// The file cannot be written.
     pub fn persist(&mut self, identity: Identity) -> Result<(), String> {
         let failed = |error| format!("cannot write {}: {error}", self.path.display());
-        durable::write(&self.path, &serialize(&identity)).map_err(failed)?;
+        atomic_file::write(&self.path, &serialize(&identity)).map_err(failed)?;
         self.identity = identity;
         Ok(())
     }

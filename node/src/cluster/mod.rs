@@ -12,7 +12,7 @@ pub mod report;
 pub mod service;
 pub mod shards;
 pub mod unreachable_voters;
-pub mod unsynced;
+pub mod unsynced_entries;
 pub mod users;
 
 use std::future::Future;

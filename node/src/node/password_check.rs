@@ -8,8 +8,8 @@ use std::io::ErrorKind;
 
 use cairn_protocol::ids::ShardId;
 
+use crate::ops::atomic_file;
 use crate::ops::config::Settings;
-use crate::ops::durable;
 use crate::server::acl::user::{DEFAULT, User};
 use crate::shard::recovery::{RESTORED, pool_path};
 
@@ -48,7 +48,7 @@ pub(super) fn before_serving(
         None => {}
     }
     let marked = match (had_password, !is_open && missing.is_none()) {
-        (false, true) => durable::write(&marker, ""),
+        (false, true) => atomic_file::write(&marker, ""),
         (true, false) => fs::remove_file(&marker),
         _ => Ok(()),
     };

@@ -19,7 +19,7 @@ use super::{Node, NotStarted, password_check};
 use crate::artifacts::Artifacts;
 use crate::artifacts::file_store::FileStore;
 use crate::cluster::shards::{self, ShardManager, ShardManagerThread};
-use crate::cluster::unsynced::RunMarkers;
+use crate::cluster::unsynced_entries::RunMarkers;
 use crate::cluster::{JoinOutcome, Peers, direct_advertise, sentinel_advertise};
 use crate::ops::config::{Config, DerivedPort, Settings, read_secret_files};
 use crate::ops::lock_file::LockFile;
@@ -133,7 +133,7 @@ impl Node {
             metrics,
             certificate,
             log,
-            keeper: Arc::clone(&manager),
+            shard_manager: Arc::clone(&manager),
         };
         let shared = build_shared(settings, &base, identity, peers.as_ref(), ends);
         if let Some(peers) = &peers {
@@ -366,7 +366,7 @@ struct ServerHandles {
     metrics: Arc<Metrics>,
     certificate: Option<Arc<Certificate>>,
     log: LogControl,
-    keeper: Arc<ShardManager>,
+    shard_manager: Arc<ShardManager>,
 }
 
 /// Builds the state shared by all connections.
@@ -388,7 +388,7 @@ fn build_shared(
         commits: Arc::clone(&base.host.commits),
         waits: Default::default(),
         scrubbing: Arc::clone(&base.host.scrubbing),
-        keeper: ends.keeper,
+        shard_manager: ends.shard_manager,
         copied_out: Default::default(),
         sent_ahead: Default::default(),
         certificate: ends.certificate,
@@ -411,7 +411,7 @@ fn build_shared(
         saves: ends.saves,
         latency: LatencyMonitor::default(),
         memory_peak: AtomicU64::default(),
-        http_told_ms: AtomicU64::default(),
+        http_reported_ms: AtomicU64::default(),
         log: ends.log,
         identity,
         stop: Arc::clone(&base.stop),

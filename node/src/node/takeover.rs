@@ -29,7 +29,7 @@ use crate::ops::redis_files::{
 use crate::ops::signals::Signals;
 use crate::ops::temp_dir::{self, TempDir};
 use crate::ops::units::human_bytes;
-use crate::ops::{clock, durable, entropy};
+use crate::ops::{atomic_file, clock, entropy};
 use crate::shard::pool_file::PoolFile;
 use crate::shard::recovery::{LOG_DIR, pool_path};
 
@@ -71,7 +71,7 @@ impl Undo {
     /// neither.
     fn run(&self) -> io::Result<()> {
         for path in self.originals.iter().rev() {
-            durable::rename(path, &self.dir.join(path.file_name().unwrap_or_default()))?;
+            atomic_file::rename(path, &self.dir.join(path.file_name().unwrap_or_default()))?;
         }
         for entry in fs::read_dir(&self.dir)?.flatten() {
             if entry.file_name().to_string_lossy().starts_with("shard-") {
@@ -262,7 +262,7 @@ fn install(staging: &Path, dir: &Path) -> Result<(), String> {
     let pool = pool_path(staging, ShardId::FIRST);
     for from in [staging.join(LOG_DIR), pool, staging.join(RECORD_FILE)] {
         if from.exists() {
-            durable::rename(&from, &dir.join(from.file_name().unwrap_or_default()))
+            atomic_file::rename(&from, &dir.join(from.file_name().unwrap_or_default()))
                 .map_err(failed)?;
         }
     }

@@ -3,12 +3,12 @@
 //! This is the node's lowest layer and imports no other. Only [`clock`] reads the wall clock, and
 //! only [`entropy`] draws randomness.
 
+pub mod activity_counter;
+pub mod atomic_file;
 pub mod backoff;
 pub mod cgroup;
 pub mod clock;
 pub mod config;
-pub mod count_guard;
-pub mod durable;
 pub mod entropy;
 pub mod host;
 pub mod lock_file;

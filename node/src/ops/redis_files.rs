@@ -10,8 +10,8 @@ use std::time::UNIX_EPOCH;
 use cairn_engine::rdb::read_string;
 use serde_json::{Value, json};
 
+use super::atomic_file;
 use super::config::RedisFiles;
-use super::durable;
 
 /// The subdirectory where Redis's original files are archived.
 const ORIGINALS_DIR: &str = "redis-original";
@@ -212,7 +212,7 @@ pub fn move_aside(dir: &Path, paths: &[&Path]) -> Result<PathBuf, String> {
     }
     for path in paths {
         let moved = fs::create_dir_all(&kept)
-            .and_then(|()| durable::rename(path, &destination(&kept, path)));
+            .and_then(|()| atomic_file::rename(path, &destination(&kept, path)));
         moved.map_err(|error| {
             format!(
                 "cannot move {} into {}: {error}; this user must be able to rename it, and it must not be a \
@@ -324,7 +324,7 @@ impl RdbRecord {
             "next": self.next.map(FileId::to_json),
         });
         let path = dir.join(RECORD_FILE);
-        let written = durable::write(&path, &format!("{fields:#}\n"));
+        let written = atomic_file::write(&path, &format!("{fields:#}\n"));
         written.map_err(|error| format!("cannot write {}: {error}", path.display()))
     }
 }

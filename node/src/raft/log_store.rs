@@ -19,9 +19,9 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 
+use super::entry_cache::EntryCache;
 use super::fast_append::FastAppend;
 use super::messages;
-use super::recent::EntryCache;
 use super::runtime::Instant;
 use super::types::{Batch, Entry, Payload, RaftLogId, RaftVote, TypeConfig, raft_id, store_id};
 use super::vote::Vote;

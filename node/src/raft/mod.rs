@@ -10,15 +10,15 @@
 
 pub(crate) mod clock_sync;
 pub(crate) mod consensus;
+mod entry_cache;
 pub(crate) mod fast_append;
+pub mod follower_progress;
 pub(crate) mod lease;
 pub mod log_store;
 pub(crate) mod messages;
 pub(crate) mod network;
 pub(crate) mod pacing;
-pub mod positions;
 pub(crate) mod quorum_check;
-mod recent;
 pub(crate) mod responder;
 pub mod runtime;
 pub(crate) mod snapshot;

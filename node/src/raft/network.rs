@@ -29,9 +29,9 @@ use parking_lot::Mutex;
 
 use super::consensus::Raft;
 use super::fast_append::FastAppend;
+use super::follower_progress::FollowerPositions;
 use super::messages::Unreadable;
 use super::pacing::{self, FollowerPace, Pacing};
-use super::positions::FollowerPositions;
 use super::quorum_check::QuorumCheck;
 use super::snapshot::send;
 use super::state_machine::{GroupSnapshot, SnapshotData};

@@ -35,14 +35,14 @@ pub struct FeedUpdate {
     /// The last entry covered.
     pub upto: LogIndex,
     /// The events, in order.
-    pub happenings: Vec<EventRecord>,
+    pub key_events: Vec<EventRecord>,
 }
 
 /// Why a poll of the feed failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FeedError {
     /// Transient: retry at this or another node.
-    Soon,
+    Retry,
     /// The leader's build has no feed.
     Older,
 }
@@ -97,12 +97,12 @@ impl RemoteShard {
         let request = PeerRequest::Feed { classes: classes.bits(), upto };
         let response = locator.ask(leader, Class::Messages, request).await;
         let LeaderReply { count, flags, payload } =
-            locator.handle_response(leader, response, true).map_err(|_| FeedError::Soon)?;
+            locator.handle_response(leader, response, true).map_err(|_| FeedError::Retry)?;
         if flags & FEED == 0 {
             return Err(FeedError::Older);
         }
         let page = self.forwarder().fetch_whole(leader, flags, payload).await.ok();
-        page.and_then(|page| decode_update(&page, count > 0)).ok_or(FeedError::Soon)
+        page.and_then(|page| decode_update(&page, count > 0)).ok_or(FeedError::Retry)
     }
 
     /// Asks the followers to retain the same events, in case of a failover.
@@ -121,6 +121,6 @@ fn decode_update(payload: &Bytes, is_new: bool) -> Option<FeedUpdate> {
         is_new,
         since,
         upto,
-        happenings: items.iter().map(decode_happening).collect(),
+        key_events: items.iter().map(decode_happening).collect(),
     })
 }

@@ -14,7 +14,6 @@ use super::locator::Locator;
 use super::remote::RemoteShard;
 use super::remote_watch::RemoteWatches;
 use super::reply_parts::PendingReplies;
-use crate::compat::NODE_REMOVED;
 use crate::ops::backoff::Backoff;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::raft::runtime::{Instant, PausePoint};

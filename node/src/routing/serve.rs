@@ -21,7 +21,7 @@ use super::forwarder::AttemptError;
 use super::reply_parts::REPLY_CHUNK_BYTES;
 use super::router::Router;
 use crate::compat::removed_refusal;
-use crate::ops::count_guard::CountGuard;
+use crate::ops::activity_counter::CountGuard;
 use crate::ops::entropy;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::shard::batch::answer::{Answer, Part, ready_bytes, split_ready};

@@ -44,7 +44,9 @@ use crate::shard::batch::Submission;
 use crate::shard::batch::WatchGuard;
 use crate::shard::recovery;
 use crate::shard::recovery::Options;
-use crate::shard::replica::proposing::switches::{SILENT_MEMBER_TIMEOUT, UPGRADE_CHECK_INTERVAL};
+use crate::shard::replica::proposing::internal_entries::{
+    SILENT_MEMBER_TIMEOUT, UPGRADE_CHECK_INTERVAL,
+};
 use crate::shard::replica::tests::entry_with_header;
 use crate::shard::replica::{Replica, ReplicaConfig, Unready};
 use crate::shard::start;

@@ -4,33 +4,32 @@
 //! reads shares one acquisition of the shard's read lock, a batch's writes are encoded straight
 //! into one submission, and all replies are sent in one write.
 //!
-//! [`classify`] decides how to handle a request. [`advance`] executes requests until it would have
-//! to wait, and tells [`steps`] what to await: [`submit`] and [`lanes`] for batches, [`exec`] for
+//! [`classify`] decides how to handle a request. [`sync_loop`] executes requests until it would have
+//! to wait, and tells [`async_loop`] what to await: [`submit`] and [`shard_batches`] for batches, [`exec`] for
 //! transactions, [`async_commands`] for asynchronous server commands.
 //!
 //! The main parts are the [`Socket`], which does the I/O, the [`Caller`], on whose behalf commands
 //! run, and the [`Routes`] to the shards. The other modules borrow only the parts that they need.
 
 mod admission;
-mod advance;
 mod async_commands;
+mod async_loop;
 mod batch_limits;
 mod batches;
 mod blocking;
 mod blocking_fast_path;
 mod caller;
 mod classify;
+mod cluster_redirects;
 mod command_hooks;
 mod command_stats;
 mod cpu_usage;
 mod db_access;
-mod direct;
 mod exec;
 mod fan_out;
 mod follower_reads;
 mod input_backlog;
 mod interrupt;
-mod lanes;
 mod large_reads;
 mod local_reads;
 mod many_deletes;
@@ -42,9 +41,10 @@ mod restore_compat;
 mod routes;
 mod scratch;
 mod search;
+mod shard_batches;
 mod socket;
-mod steps;
 mod submit;
+mod sync_loop;
 mod tenant_limits;
 pub mod thread;
 mod thread_handoff;

@@ -39,7 +39,7 @@ use crate::ops::telemetry::LogControl;
 use crate::routing::Shards;
 use crate::routing::names::NameCache;
 use crate::server::clients::cursors::Cursors;
-use crate::server::clients::mapped::Mapped;
+use crate::server::clients::mapped_values::Mapped;
 use crate::server::clients::pause::Pause;
 use crate::server::clients::registry::Registry;
 use crate::server::messages::feeds::Feeds;
@@ -109,7 +109,7 @@ pub struct Shared {
     /// The shards and the routes to them.
     pub shards: Shards,
     /// Manages this node's replicas and tracks those of other nodes.
-    pub keeper: Arc<ShardManager>,
+    pub shard_manager: Arc<ShardManager>,
     /// The transport to other nodes; `None` on a standalone node.
     pub peers: Option<SharedTransport>,
     /// Checkpoint statistics.
@@ -165,7 +165,7 @@ pub struct Shared {
     /// The highest sampled memory usage since startup, in bytes.
     pub memory_peak: AtomicU64,
     /// When a client sending HTTP was last logged, in Unix milliseconds.
-    pub http_told_ms: AtomicU64,
+    pub http_reported_ms: AtomicU64,
     /// Controls the log level.
     pub log: LogControl,
     /// Fixed properties of the node.
@@ -173,7 +173,7 @@ pub struct Shared {
     /// The shutdown signal.
     pub stop: Arc<Stop>,
     /// Set once this node starts redirecting its clients for shutdown.
-    pub departure: OnceLock<messages::departure::Departure>,
+    pub departure: OnceLock<messages::shutdown_notice::Departure>,
     /// Whether expired keys are reclaimed (DEBUG SET-ACTIVE-EXPIRE).
     pub active_expire: Arc<AtomicBool>,
 }

@@ -18,8 +18,8 @@ use cairn_store::{BackupHeader, BackupWriter, Export, Store, StoreError, Transfe
 use parking_lot::Mutex;
 
 use super::replica::Replica;
+use crate::ops::activity_counter::CountGuard;
 use crate::ops::backoff::Backoff;
-use crate::ops::count_guard::CountGuard;
 use crate::raft::runtime::{Executor, Instant};
 use crate::raft::snapshot::source::read_chunk;
 

@@ -5,6 +5,7 @@
 //! it, submits it, and collects the replies with [`Batch::take_replies`]. Each thread reuses its
 //! [`Submission`], so the steady state allocates nothing.
 
+mod accessed_databases;
 pub mod answer;
 pub mod codec;
 pub(crate) mod dry_run;
@@ -13,7 +14,6 @@ pub(crate) mod once;
 pub mod replies;
 pub mod staged;
 pub(crate) mod tenant;
-mod uses;
 
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -234,8 +234,8 @@ pub(crate) fn need(engine: &Engine, batch: &Batch, evicts_behind: bool) -> u64 {
     }
     // Before engine version 4, a write is rejected unless space was freed first.
     let (estimate, limit_bytes) = (capacity::estimate(engine, batch), engine.store().limit_bytes());
-    let bytes = estimate.added_bytes().min(estimate.asked_bytes.saturating_mul(2));
-    if estimate.asked_bytes > limit_bytes { 0 } else { bytes }
+    let bytes = estimate.added_bytes().min(estimate.requested_bytes.saturating_mul(2));
+    if estimate.requested_bytes > limit_bytes { 0 } else { bytes }
 }
 
 /// Adds the eviction of `victims` to a batch.

@@ -27,7 +27,7 @@ pub mod recovery;
 pub(crate) mod replay;
 pub mod replica;
 pub mod start;
-pub mod stuck_note;
+pub mod stuck_marker;
 pub mod tenant_scheduler;
 pub mod threads;
 pub mod waiters;

@@ -12,7 +12,7 @@ use cairn_store::pool::{SuperblockCopy, inspect_superblocks};
 use cairn_store::{Checkpointer, Head, Import, Imported, Opened, PoolOptions, Store, resume_path};
 
 use super::recency_file::RecencyFile;
-use super::stuck_note::StuckNote;
+use super::stuck_marker::StuckNote;
 use crate::raft::types::addresses;
 
 /// Extension of a pool whose replica has left its group.

@@ -16,7 +16,7 @@ use cairn_store::log::{Entry, EntryKind, Log, LogError, OwnedEntry};
 use cairn_store::{Db, Store, StoreError};
 
 use super::pool_file::PoolLocation;
-use super::stuck_note::StuckNote;
+use super::stuck_marker::StuckNote;
 use crate::ops::config::MIN_MEMORY_BYTES;
 use crate::ops::host;
 
@@ -208,7 +208,7 @@ pub(crate) fn abort_cause(fatal: &Fatal, store: &Store, is_replay: bool) -> Opti
     match fatal.source {
         StoreError::Panicked(_) => Some(AbortCause::Panic),
         _ if lacks_room && (!is_medium_full || has_outgrown && !is_replay) => {
-            Some(AbortCause::NoRoom)
+            Some(AbortCause::NoSpace)
         }
         _ => None,
     }
@@ -282,7 +282,8 @@ fn get_past(
             *widened = Some((*at, has_room.map_err(|why| refused(&why))?));
             return engine.rewind(|_| ()).map_err(|why| refused(&why));
         }
-        cause = cause.filter(|cause| *cause != AbortCause::NoRoom || *widened == Some((*at, true)));
+        cause =
+            cause.filter(|cause| *cause != AbortCause::NoSpace || *widened == Some((*at, true)));
         let is_given_up = location.stuck().is_some_and(|note| note.at == *at && note.is_given_up);
         let cause = cause.or(is_given_up.then_some(AbortCause::Operator));
         let Some(cause) = cause.filter(|_| !engine.is_aborted(*at)) else {

@@ -16,11 +16,10 @@
 //! for a push or swap). Readers take only the engine lock.
 
 mod applying;
+mod checkpoint_schedule;
 mod checkpointing;
 mod compat;
-mod confirmation;
 mod engine_lock;
-mod epoch_pace;
 mod feed;
 mod full_sync;
 mod group;
@@ -35,6 +34,7 @@ mod pool_space;
 mod progress;
 pub(crate) mod proposing;
 mod queue;
+mod quorum_reads;
 mod read_index;
 mod readiness;
 mod scripting;
@@ -53,9 +53,8 @@ use cairn_store::log::Log;
 use parking_lot::{Mutex, RwLockReadGuard};
 
 use self::applying::Failures;
-use self::confirmation::Confirmations;
+pub(crate) use self::checkpoint_schedule::EpochSize;
 pub use self::engine_lock::DataGuard;
-pub(crate) use self::epoch_pace::EpochSize;
 use self::feed::FeedBuffer;
 pub(crate) use self::feed::ReaderStatus;
 pub use self::feed::{Feed, decode as decode_happening};
@@ -70,6 +69,7 @@ use self::pool::Pool;
 use self::progress::Progress;
 use self::proposing::Proposer;
 use self::queue::SubmissionQueue;
+use self::quorum_reads::Confirmations;
 use self::read_index::FollowerReads;
 pub(crate) use self::read_index::ReadIndexGuard;
 pub use self::readiness::Unready;

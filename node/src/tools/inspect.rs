@@ -8,7 +8,7 @@ mod text;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-use cairn_store::check::shape::kind_name;
+use cairn_store::check::statistics::kind_name;
 use cairn_store::check::{Report, check_file};
 use cairn_store::layout::pool::{EXTENT, SLAB};
 use cairn_store::log::{Log, Recovered, SegmentInfo};

@@ -27,7 +27,7 @@ use crate::raft::types::is_only_member;
 use crate::raft::vote::Vote;
 use crate::shard::pool_file::{PoolFile, PoolLocation};
 use crate::shard::recovery::{Pairing, STANDALONE_NODE, boot_id, pairing};
-use crate::shard::stuck_note::StuckNote;
+use crate::shard::stuck_marker::StuckNote;
 
 /// Directory names for the new log while it is written and once complete, and for the corrupt one.
 const UNFINISHED: &str = "log.unfinished";

@@ -19,7 +19,7 @@ use crate::ops::config::{Durability, MIN_MEMORY_BYTES, RestoreArgs};
 use crate::ops::lock_file::{LOCK_FILE, LockFile};
 use crate::ops::ownership::{Owner, is_running_as_root};
 use crate::ops::units::human_bytes;
-use crate::ops::{clock, durable, entropy};
+use crate::ops::{atomic_file, clock, entropy};
 use crate::shard::convert_standalone::prepare_pools;
 use crate::shard::pool_file::{PoolFile, PoolLocation};
 use crate::shard::recovery::{RESTORED, STANDALONE_NODE, pool_path};
@@ -97,16 +97,16 @@ fn restore_into<R: Read>(
     backup: &mut BackupReader<R>,
     args: &RestoreArgs,
 ) -> Result<(), RestoreError> {
-    let (dir, head, is_spread) = (&args.dir, backup.head(), backup.header().shards > 0);
+    let (dir, head, is_sharded) = (&args.dir, backup.head(), backup.header().shards > 0);
     let limit_bytes = match (args.memory, head.limit_bytes()) {
         (Some(given), _) => given,
         // Limits are per shard, and the node redistributes its memory at startup.
-        _ if is_spread => backup.header().live_bytes.max(MIN_MEMORY_BYTES),
+        _ if is_sharded => backup.header().live_bytes.max(MIN_MEMORY_BYTES),
         (None, 0) => head.pool_bytes().max(MIN_MEMORY_BYTES),
         (None, limit) => limit,
     };
     // A pool fits the limit that it ran under, even if its snapshots exceed that.
-    if is_spread || !(1..=limit_bytes).contains(&head.limit_bytes()) {
+    if is_sharded || !(1..=limit_bytes).contains(&head.limit_bytes()) {
         check_memory(backup.header().live_bytes, limit_bytes)?;
     }
     let owner = Owner::of(dir).filter(|_| is_running_as_root());
@@ -192,7 +192,7 @@ fn make<R: Read>(
     let backup_id = Some(header.id).filter(|_| header.shards > 0);
     prepare_pools(dir, Durability::Always, limit_bytes, backup_id)?;
     // The first startup must check for a missing password, as it does for an empty directory.
-    durable::write(&dir.join(RESTORED), "")
+    atomic_file::write(&dir.join(RESTORED), "")
         .map_err(|error| format!("{}: {error}", dir.display()))?;
     let done = match args.new_cluster {
         true => {

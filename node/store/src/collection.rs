@@ -6,8 +6,8 @@
 //! counts once, at the end.
 
 mod expiring;
+pub(crate) mod field_order;
 mod list;
-pub(crate) mod numbered;
 mod stream;
 mod zset;
 
@@ -96,7 +96,7 @@ impl<'a> View<'a> {
                 fields: record.fields_at(),
                 is_hash: record.ty() == Type::Hash,
                 due: expiring::count_expired_in(self, record),
-                next_number: numbered::next_number(self.mem, record),
+                next_number: field_order::next_number(self.mem, record),
             }),
             _ => None,
         }
@@ -601,7 +601,7 @@ impl Store {
             return Err(StoreError::corrupt("a packed value where trees should be", at));
         };
         let (fields, Meta { ty, encoding, .. }) = (Cell { at: record.fields_at() }, record.meta);
-        let next_number = numbered::next_number(&self.heap.mem, &record);
+        let next_number = field_order::next_number(&self.heap.mem, &record);
         Ok(Edit { store: self, fields, len, bytes, ty, encoding, now_ms: 0, next_number })
     }
 
@@ -617,7 +617,7 @@ impl Store {
         let Value::Tree(roots) = source.value() else { return Ok(()) };
         let view = View::new(&mem, 0, self.hash_key);
         let (is_hash, next_number) =
-            (source.ty() == Type::Hash, numbered::next_number(&mem, &source));
+            (source.ty() == Type::Hash, field_order::next_number(&mem, &source));
         let tree = Tree { view, roots, fields: source.fields_at(), is_hash, due: 0, next_number };
         self.build(to_db, to, source.meta, |edit| -> Result<()> {
             if source.ty() == Type::ZSet {
@@ -637,7 +637,7 @@ impl Store {
                     Ok(true)
                 });
             }
-            if next_number != numbered::UNNUMBERED {
+            if next_number != field_order::UNNUMBERED {
                 edit.keep_order();
             }
             tree.for_each_ordered(&mut |member| {

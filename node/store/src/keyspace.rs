@@ -5,7 +5,7 @@
 //! modifies a leaf; a reader needs only the root's offset.
 
 pub(crate) use blocks::TreeBlock;
-pub use cold::Lookup;
+pub use cold_pages::Lookup;
 pub use db::Db;
 pub use differences::EachDifference;
 pub(crate) use dropped::{DropList, kind_of, since_of};
@@ -18,7 +18,7 @@ pub use view::View;
 pub(crate) use walk::slot_id;
 
 mod blocks;
-mod cold;
+mod cold_pages;
 mod db;
 mod differences;
 mod dropped;
@@ -29,10 +29,10 @@ mod put;
 mod put_inline;
 mod rename;
 mod slot;
+mod slot_sampling;
 mod strings;
 mod view;
 pub(crate) mod walk;
-mod weights;
 
 use crate::blob::{self, Record, VALUE_MAX_BYTES, content_bytes};
 use crate::error::{Result, StoreError};
@@ -48,8 +48,8 @@ use cairn_protocol::once::SenderKind;
 use cairn_protocol::slot::{SlotId, slot_of};
 
 pub use slot::{Change, EachChange};
+pub use slot_sampling::SlotWeights;
 pub use walk::{CURSOR_HASH_BITS, Visit, cursor_at};
-pub use weights::SlotWeights;
 
 /// A key with its slot and hash, computed once per command.
 #[derive(Debug, Clone, Copy, Default)]

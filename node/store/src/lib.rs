@@ -17,11 +17,11 @@ pub mod artifacts;
 pub mod binary_dot_product;
 pub mod blob;
 pub mod btree;
-mod cells;
 pub mod check;
 pub mod collection;
 pub mod compaction;
 mod compat;
+mod cpu_ticks;
 pub mod databases;
 pub mod error;
 #[cfg(test)]
@@ -43,12 +43,12 @@ pub mod media;
 pub mod order;
 pub mod persist;
 pub mod pool;
-mod positional;
+mod positional_access;
 mod resume;
 mod rewind;
+mod shared_atomics;
 pub mod snapshot;
 mod speculation;
-mod ticks;
 pub mod transfer;
 pub mod trie;
 mod types;
@@ -58,9 +58,9 @@ pub mod vectors;
 pub use alloc::space::{Demand, FreeSpace, SpaceReserve};
 pub use alloc::{Leaked, Usage};
 pub use blob::{Encoding, LargeValue, Meta, Record, Type, Value, ValueId};
-pub use cells::{Bucket, Cells};
 pub use collection::{Edit, PACKED_MAX_BYTES, STREAM_WORDS, Tree};
 pub use compaction::{Compaction, CompactionProgress, CompactionStats};
+pub use cpu_ticks::ticks;
 pub use databases::{DbInfo, Role, Rules, Schedule, TableSums};
 pub use error::{Corrupt, Result, StoreError};
 pub use keyspace::{
@@ -72,13 +72,13 @@ pub use list::SeekResult;
 pub use malloc::reuse_long_buffers;
 pub use order::Bound;
 pub use pool::{Checkpointer, DurableEpoch, Opened, Pin, PoolOptions, SealedEpoch, Store};
-pub use positional::LocatedElements;
+pub use positional_access::LocatedElements;
 #[cfg(debug_assertions)]
 #[doc(hidden)]
 pub use resume::adopt_resume_copy;
 pub use resume::resume_path;
+pub use shared_atomics::{Bucket, Cells};
 pub use snapshot::{Snapshot, SnapshotOutcome};
-pub use ticks::ticks;
 pub use transfer::{
     BackupError, BackupHeader, BackupReader, BackupWriter, Export, FrameWriter, Head, Import,
     Imported, TransferError,

@@ -49,7 +49,7 @@ pub struct Member {
     /// The route for clients blocked on keys of the first shard.
     pub shard: Arc<RemoteShard>,
     /// Applies and updates the shard map.
-    pub keeper: Arc<ShardManager>,
+    pub shard_manager: Arc<ShardManager>,
     /// Client statistics.
     pub stats: Arc<Stats>,
     transport: MemTransport,
@@ -79,8 +79,8 @@ impl Member {
             group.set_eviction(Eviction { policy: EvictionPolicy::VolatileLru, samples: 5 });
         }
         let shards = Shards::one(Arc::clone(&group));
-        let keeper = new_keeper(world, &host, &shards, (shared, own));
-        keeper.start_existing_replicas()?;
+        let shard_manager = new_keeper(world, &host, &shards, (shared, own));
+        shard_manager.start_existing_replicas()?;
         let member = Arc::new(Member {
             machine: Arc::clone(machine),
             start: machine.starts(),
@@ -89,13 +89,13 @@ impl Member {
             host,
             group,
             shards,
-            keeper: Arc::clone(&keeper),
+            shard_manager: Arc::clone(&shard_manager),
             transport,
             log_is_writing: AtomicBool::new(false),
         });
         member.transport.serve(Arc::new(PeerHandler(Arc::clone(world), Arc::downgrade(&member))));
         if world.plan().shards > 1 {
-            member.spawn(world, async move { keeper.run().await });
+            member.spawn(world, async move { shard_manager.run().await });
         }
         if world.plan().workload == Some(Workload::Jobs) {
             let router = Arc::clone(member.shards.first());
@@ -211,9 +211,9 @@ impl Handler for PeerHandler {
                         on_behalf_of(&world, operation, served)
                     };
                     match PeerRequest::from(forward) {
-                        PeerRequest::Standing => Ok(member.keeper.status_reply()),
+                        PeerRequest::Standing => Ok(member.shard_manager.status_reply()),
                         PeerRequest::Order(text) => {
-                            let obeyed = member.keeper.serve_admin(&text);
+                            let obeyed = member.shard_manager.serve_admin(&text);
                             let longest = Duration::from_secs(3600);
                             match run_on_member(&world, &member, longest, obeyed).await {
                                 Some(reply) => reply.ok_or_else(refused),

@@ -300,7 +300,7 @@ impl Rounds {
                 &self.world,
                 &leader,
                 TIMEOUT,
-                leader.keeper.submit_admin(AdminCommand::Shards(count)),
+                leader.shard_manager.submit_admin(AdminCommand::Shards(count)),
             )
             .await;
             self.world.sleep_us(10_000).await;
@@ -312,7 +312,8 @@ impl Rounds {
         let (world, reply) = (Arc::clone(&self.world), Reply::default());
         let told = Arc::clone(&reply);
         self.world.spawn(async move {
-            let done = run_on_member(&world, &node, 2 * TIMEOUT, node.keeper.operate(action)).await;
+            let done =
+                run_on_member(&world, &node, 2 * TIMEOUT, node.shard_manager.operate(action)).await;
             world.record_action(format!("{} answers {done:?}", node.machine.id));
             *told.lock() = Some(done);
         });

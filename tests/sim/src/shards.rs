@@ -15,7 +15,7 @@ pub const REPLICAS: u16 = 3;
 
 /// Returns the coordinator's shard map; `None` without a coordinator, or with one shard.
 pub fn map(world: &World) -> Option<ShardMap> {
-    world.leader()?.keeper.map()
+    world.leader()?.shard_manager.map()
 }
 
 /// Issues admin requests until world time `until`.
@@ -26,7 +26,7 @@ pub async fn operate(world: Arc<World>, until: u64) {
                 &world,
                 &leader,
                 Duration::from_secs(3),
-                leader.keeper.submit_admin(order),
+                leader.shard_manager.submit_admin(order),
             );
             if let Some(Ok(done)) = done.await {
                 world.record_action(done);

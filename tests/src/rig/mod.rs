@@ -4,7 +4,7 @@
 //! [`namespaces`] creates the networks, [`switch`] forwards peer traffic, [`clients`] record a
 //! history, and [`faults`] are injected meanwhile. [`scenario`] ties these together and checks that
 //! the history is linearizable, no acknowledged write is lost, no minority acknowledges anything,
-//! and replicas converge. With several shards, [`map_watch`] checks that each slot has one owner in
+//! and replicas converge. With several shards, [`shard_map_check`] checks that each slot has one owner in
 //! every map revision, and [`sharding`] checks the pools.
 //!
 //! [`tenants`] is a separate rig on loopback, which checks indexes, databases and artifacts against
@@ -12,10 +12,10 @@
 
 pub mod clients;
 pub mod faults;
-pub mod map_watch;
-mod minorities;
+mod minority_check;
 pub mod namespaces;
 pub mod scenario;
+pub mod shard_map_check;
 pub mod sharding;
 pub mod switch;
 pub mod tenants;

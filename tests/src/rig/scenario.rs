@@ -9,9 +9,9 @@ use cairn_protocol::ids::NodeId;
 use serde_json::Value;
 
 use super::clients::{Clients, Recorded, gap};
-use super::map_watch::{self, MapWatch};
-use super::minorities::{Minority, check_minorities};
+use super::minority_check::{Minority, check_minorities};
 use super::namespaces::{Namespaces, peer_address, peer_ip};
+use super::shard_map_check::{self, MapWatch};
 use super::sharding::{self, Ballast, ReplicaMove};
 use super::switch::Switch;
 use crate::cluster::{Cluster, SECRET, call_ok};
@@ -252,7 +252,7 @@ impl Scenario {
 
     /// Returns a node's view of the shard placement, or `None` on failure.
     pub fn layout(&self, at: usize) -> Option<Value> {
-        map_watch::fetch_status(
+        shard_map_check::fetch_status(
             &mut Conn::open_within(self.address(at), Duration::from_secs(2)).ok()?,
         )
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use cairn_needs::needs;
-use cairn_tests::authority::Authority;
+use cairn_tests::certificate_authority::Authority;
 use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::node::{NodeOptions, is_healthy};
 use cairn_tests::node_log::Fault;

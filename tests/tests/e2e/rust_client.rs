@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cairn_client::{Client, Cmd, Error, Event};
 use cairn_protocol::slot_map::Unit;
-use cairn_tests::authority::Authority;
+use cairn_tests::certificate_authority::Authority;
 use cairn_tests::cluster::{Cluster, await_sharded};
 use cairn_tests::node::NodeOptions;
 use cairn_tests::resp::Reply;

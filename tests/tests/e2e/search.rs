@@ -160,12 +160,12 @@ fn indexes_can_be_created_altered_and_dropped_during_migration() {
     for shards in [3, 5] {
         let reply = call(&mut conn, &format!("CAIRN.CLUSTER SHARDS {shards}"));
         assert!(!reply.is_error(), "{reply:?}");
-        let is_spread = || {
+        let is_sharded = || {
             let layout = layout(address);
             layout["is_moving"] == false && layout["shards"][shards]["slots"][0].is_array()
         };
         assert!(eventually(TIMEOUT, || {
-            let was_spread = is_spread();
+            let was_spread = is_sharded();
             assert_eq!(call(&mut conn, "FT.DROPINDEX i").text(), "OK");
             assert!(call(&mut conn, "FT._LIST").items().is_empty());
             assert!(call(&mut conn, alter).text().contains("no such index"));

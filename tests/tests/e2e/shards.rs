@@ -489,9 +489,9 @@ fn moving_the_only_replica_stalls_writes_only_briefly() {
 fn migrate_preserves_ttls_during_resharding() {
     let ((_here, source), (_there, target)) = (standalone_node(), standalone_node());
     let (address, port) = (source.address(), target.address().port());
-    let migrate = |client: usize, is_spread: &AtomicBool| {
+    let migrate = |client: usize, is_sharded: &AtomicBool| {
         let (mut from, mut to) = (source.connect(), target.connect());
-        for round in (0..100_000).take_while(|_| !is_spread.load(Ordering::Relaxed)) {
+        for round in (0..100_000).take_while(|_| !is_sharded.load(Ordering::Relaxed)) {
             let (key, copies) = (format!("{client}:{}", round % 50), client > 0);
             if round < 50 || !copies {
                 check(&mut from, &[(&format!("SET {key} value EX 1000"), "OK")]);
@@ -501,14 +501,14 @@ fn migrate_preserves_ttls_during_resharding() {
             check(&mut to, &[(&format!("PERSIST {key}"), "1")]);
         }
     };
-    let is_spread = &AtomicBool::new(false);
+    let is_sharded = &AtomicBool::new(false);
     std::thread::scope(|scope| {
         for client in 0..3 {
-            scope.spawn(move || migrate(client, is_spread));
+            scope.spawn(move || migrate(client, is_sharded));
         }
         call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "6"]);
         await_sharded(address, 6, TIMEOUT);
-        is_spread.store(true, Ordering::Relaxed);
+        is_sharded.store(true, Ordering::Relaxed);
     });
 }
 

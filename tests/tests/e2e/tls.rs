@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
-use cairn_tests::authority::Authority;
+use cairn_tests::certificate_authority::Authority;
 use cairn_tests::node::{Node, NodeOptions, binary};
 use cairn_tests::ports;
 use cairn_tests::process::{assert_in_time, eventually};

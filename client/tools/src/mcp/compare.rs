@@ -2,7 +2,7 @@
 
 use cairn_client::Client;
 
-use super::page::Page;
+use super::pagination::Page;
 use super::{files, memories};
 use crate::base::Outcome;
 use crate::base::json::{Json, items, json};

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use cairn_client::{Client, Cmd, Error, FromValue};
 use ring::digest::{SHA256, digest};
 
-use super::page::{Page, RESULT_BYTES_MAX};
+use super::pagination::{Page, RESULT_BYTES_MAX};
 use crate::base::json::{Json, json};
 use crate::base::{Outcome, hex, scan_strings};
 use crate::history::lines::TEXT_BYTES_MAX;

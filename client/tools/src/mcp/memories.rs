@@ -8,7 +8,7 @@ use cairn_client::{Client, Cmd, Error};
 use cairn_protocol::Cause;
 use unicode_general_category::get_general_category;
 
-use super::page::Page;
+use super::pagination::Page;
 use crate::base::json::{Json, json, reply_to_json, time_to_json};
 use crate::base::{Outcome, random_id};
 use crate::history::diff::excerpt;

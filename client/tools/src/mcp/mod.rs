@@ -6,7 +6,7 @@ mod files;
 mod http;
 mod memories;
 mod merge;
-mod page;
+mod pagination;
 mod server;
 mod tools;
 

@@ -12,7 +12,7 @@ use rmcp::service::RequestContext;
 use rmcp::{ErrorData, RoleServer, ServerHandler};
 use tokio::sync::Semaphore;
 
-use super::page::Page;
+use super::pagination::Page;
 use super::tools::{self, Call, Kind};
 use super::{compare, files, memories, merge};
 use crate::base::Outcome;

@@ -56,7 +56,7 @@ pub struct Estimate {
     /// Pool space for storing the operations' arguments.
     own: Demand,
     /// Content that they are known to add.
-    pub asked_bytes: u64,
+    pub requested_bytes: u64,
     /// Further content that they may add.
     doubted_bytes: u64,
     keys: u64,
@@ -84,7 +84,7 @@ impl Estimate {
 
     /// Returns the content bytes that the operations may add.
     pub fn added_bytes(&self) -> u64 {
-        self.asked_bytes.saturating_add(self.doubted_bytes)
+        self.requested_bytes.saturating_add(self.doubted_bytes)
     }
 
     /// Whether the operations may change an index.
@@ -140,9 +140,9 @@ impl Estimate {
         for part in operations(op.argv().get(1).unwrap_or_default()).flatten() {
             // Later commands can copy what earlier ones added, and no limit interrupts a
             // transaction.
-            let before = self.asked_bytes;
+            let before = self.requested_bytes;
             inspect_or_default(&part, || self.add_command(engine, &part));
-            self.unseen_bytes = self.unseen_bytes.max(self.asked_bytes - before);
+            self.unseen_bytes = self.unseen_bytes.max(self.requested_bytes - before);
         }
     }
 
@@ -251,7 +251,7 @@ impl Estimate {
     }
 
     fn add_content(&mut self, bytes: u64) {
-        add(&mut self.asked_bytes, bytes);
+        add(&mut self.requested_bytes, bytes);
         add(&mut self.unseen_bytes, bytes);
     }
 
@@ -351,7 +351,7 @@ impl Estimate {
                 if !is_copy && keys_of(spec, argv).nth(1).is_none() {
                     return;
                 }
-                add(&mut self.asked_bytes, bytes);
+                add(&mut self.requested_bytes, bytes);
                 let more =
                     bytes.saturating_mul(COMPUTED_FACTOR - 1).saturating_add(args * UNPACKED_BYTES);
                 (if is_copy || op.command == CommandId::BitOp { bytes / 4 } else { more }, 0)

@@ -70,7 +70,7 @@ impl Engine {
                 forecast = forecast.max(of_op);
             }
             coming_bytes = coming_bytes.saturating_add(estimate.added_bytes());
-            unseen_bytes = unseen_bytes.saturating_add(estimate.asked_bytes);
+            unseen_bytes = unseen_bytes.saturating_add(estimate.requested_bytes);
         }
         forecast
     }
@@ -90,7 +90,7 @@ impl Engine {
                 bytes <= gauge.margin_bytes
                     || gauge.fits(bytes.saturating_add(outlook.coming_bytes), going_bytes)
             };
-            match (fits(estimate.asked_bytes), fits(estimate.added_bytes())) {
+            match (fits(estimate.requested_bytes), fits(estimate.added_bytes())) {
                 (false, _) => Forecast::Overshoots,
                 (true, false) => Forecast::Unknown,
                 (true, true) => Forecast::Fits,

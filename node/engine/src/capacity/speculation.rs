@@ -26,7 +26,7 @@ pub struct Shortage {
     /// Evicting keys from the shard would resolve it.
     pub yields_to_eviction: bool,
     /// Partial writes were made: roll back and reject the whole operation.
-    pub spoils_trial: bool,
+    pub invalidates_speculation: bool,
 }
 
 impl Shortage {
@@ -38,7 +38,11 @@ impl Shortage {
         let is_crowded = |shard: MemoryGauge| shard.is_full() || shard.margin_bytes == 0;
         let yields_to_eviction = cause == Cause::ShardFull
             && engine.admission.gauge(&engine.store).is_some_and(is_crowded);
-        Some(Shortage { refusal: WireError::Custom(text), yields_to_eviction, spoils_trial: true })
+        Some(Shortage {
+            refusal: WireError::Custom(text),
+            yields_to_eviction,
+            invalidates_speculation: true,
+        })
     }
 }
 
@@ -85,7 +89,7 @@ impl Baseline {
         family.into_iter().chain(shard).find(|gauge| gauge.is_full()).map(|gauge| Shortage {
             refusal: gauge.oom_error(),
             yields_to_eviction: gauge.family.is_none(),
-            spoils_trial: false,
+            invalidates_speculation: false,
         })
     }
 
@@ -130,7 +134,7 @@ impl Baseline {
                 return Ok(Some(Shortage {
                     refusal: rejection,
                     yields_to_eviction,
-                    spoils_trial: true,
+                    invalidates_speculation: true,
                 }));
             }
         }
@@ -207,7 +211,7 @@ impl Engine {
             }
             self.apply(&op, &at, &mut Writer::new(&mut reply, Proto::Resp2))?;
             if let Some(shortage) = Shortage::in_reply(self, &reply) {
-                return Ok(Some(Shortage { spoils_trial: !refuses_whole, ..shortage }));
+                return Ok(Some(Shortage { invalidates_speculation: !refuses_whole, ..shortage }));
             }
             // A short sequence of commands can fill the pool by repeatedly copying a value.
             let outgrown = baseline.outgrown(&self.store, adds.to_family.unwrap_or(db));

@@ -7,7 +7,7 @@ use cairn_store::{Db, View};
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
 use crate::keyspace::system_records;
-use crate::observe::running::RunningScript;
+use crate::observe::running_script::RunningScript;
 
 /// SCRIPT KILL, FUNCTION KILL
 pub(super) fn kill(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {

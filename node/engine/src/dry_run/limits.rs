@@ -119,7 +119,7 @@ impl DryRun {
         let barred = self.admission.barred.clone().map(|refusal| Shortage {
             refusal,
             yields_to_eviction: false,
-            spoils_trial: false,
+            invalidates_speculation: false,
         });
         let Some(shortage) = barred.or_else(|| self.admission.baseline.full(adds)) else {
             return Ok(None);
@@ -138,7 +138,9 @@ impl DryRun {
     pub fn shortage(&self, store: &Store, is_transaction: bool) -> Result<Option<Shortage>, Fatal> {
         let Admission { baseline, refused, failed, .. } = &self.admission;
         match refused.as_ref().filter(|_| is_transaction).or(failed.as_ref()) {
-            Some(shortage) => Ok(Some(Shortage { spoils_trial: true, ..shortage.clone() })),
+            Some(shortage) => {
+                Ok(Some(Shortage { invalidates_speculation: true, ..shortage.clone() }))
+            }
             None => baseline.overshot(store).map_err(script_fatal),
         }
     }

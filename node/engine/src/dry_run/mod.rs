@@ -13,13 +13,13 @@ mod environment;
 mod interpreters;
 mod limits;
 mod names;
-mod polls;
+mod no_op_writes;
 pub(crate) mod scripts;
 
 pub use calls::ScriptPermissions;
 pub use environment::ScriptEnv;
 pub use interpreters::Scripts;
-pub use polls::may_be_poll;
+pub use no_op_writes::may_be_poll;
 pub use scripts::ScriptRequest;
 pub use scripts::cached_scripts;
 pub(crate) use scripts::library_codes;

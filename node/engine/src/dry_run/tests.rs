@@ -130,7 +130,7 @@ fn before_v4_oom_invalidates_the_dry_run() {
         let (spec, mut w) = (resolve(argv).unwrap(), Writer::new(&mut reply, Proto::Resp2));
         rehearsal.execute(&mut bench.engine, spec, Db(0), argv, &mut w).expect("a sound pool");
         let shortage = rehearsal.shortage(bench.engine.store(), false).expect("a sound pool");
-        assert_eq!(shortage.is_some_and(|it| it.spoils_trial), is_spoiled, "{command}");
+        assert_eq!(shortage.is_some_and(|it| it.invalidates_speculation), is_spoiled, "{command}");
     }
     let mut op = Vec::new();
     rehearsal.encode_all(&mut op, None);

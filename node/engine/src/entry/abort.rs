@@ -47,7 +47,7 @@ pub enum AbortCause {
     /// The operation panics.
     Panic = 1,
     /// It exceeds the pool's maximum capacity.
-    NoRoom = 2,
+    NoSpace = 2,
     /// An operator aborted it.
     Operator = 3,
 }
@@ -58,7 +58,7 @@ impl AbortCause {
     pub fn reply(self) -> WireError {
         WireError::Static(match self {
             AbortCause::Panic => crate::base::failure::PANICKED,
-            AbortCause::NoRoom => {
+            AbortCause::NoSpace => {
                 "OOM the command needs more room than the pool has, and nothing of it was done: write less at \
                  a time, or raise maxmemory"
             }
@@ -113,7 +113,7 @@ impl AbortedOp {
         let &[cause, takes_transactions] = op.argv().get(2)? else { return None };
         let cause = match cause {
             1 => AbortCause::Panic,
-            2 => AbortCause::NoRoom,
+            2 => AbortCause::NoSpace,
             _ => AbortCause::Operator,
         };
         let at = OpPosition::decode(op.argv().get(1)?)?;

@@ -28,7 +28,7 @@ use crate::keyspace::ownership::{UnitState, Units};
 use crate::keyspace::staged::{apply_staged, drop_stages};
 use crate::keyspace::{StoreWriter, WriteContext, prefetch};
 use crate::observe::recency::Recency;
-use crate::observe::running::RunningScript;
+use crate::observe::running_script::RunningScript;
 use crate::observe::watch::Watches;
 use crate::values::limits::Limits;
 

@@ -8,6 +8,7 @@
 //! collection methods in its sibling modules.
 
 pub(crate) mod admission;
+mod apply_merge;
 pub(crate) mod backfill;
 mod databases;
 pub(crate) mod dedup;
@@ -18,7 +19,6 @@ pub(crate) mod key_counts;
 mod lists;
 pub(crate) mod member_numbers;
 mod members;
-mod merged;
 mod modules;
 pub mod names;
 pub(crate) mod ownership;
@@ -61,7 +61,7 @@ use crate::keyspace::admission::AdmissionState;
 use crate::keyspace::ownership::Units;
 use crate::observe::events::{EventMark, EventName};
 use crate::observe::recency::{Recency, db_scoped_hash};
-use crate::observe::running::RunningScript;
+use crate::observe::running_script::RunningScript;
 use crate::observe::watch::Watches;
 use crate::values::limits::Limits;
 use crate::values::members::Members;

@@ -33,7 +33,7 @@ pub struct BackfillBatch {
     seen: u64,
     keys: Vec<Vec<u8>>,
     /// The document may not fit in the pool; only speculative execution can tell.
-    pub needs_trial: bool,
+    pub needs_speculation: bool,
 }
 
 impl BackfillBatch {
@@ -79,7 +79,7 @@ impl Engine {
                 break;
             }
             if slice.keys.len() <= 1 {
-                slice.needs_trial = estimate.added_bytes() > UNCHECKED_BYTES_MAX;
+                slice.needs_speculation = estimate.added_bytes() > UNCHECKED_BYTES_MAX;
                 break;
             }
             slice.keys.truncate(slice.keys.len() / 2);
@@ -112,5 +112,5 @@ fn next_batch(view: &View<'_>, index: &Index) -> cairn_store::Result<Option<Back
         Ok(seen < SCANNED_KEYS_MAX && keys.len() < keys_max && bytes < BYTES_MAX)
     })?;
     let (index, identity) = (index.name.clone(), state.identity);
-    Ok(Some(BackfillBatch { db, index, identity, next, seen, keys, needs_trial: false }))
+    Ok(Some(BackfillBatch { db, index, identity, next, seen, keys, needs_speculation: false }))
 }

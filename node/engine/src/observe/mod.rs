@@ -3,5 +3,5 @@
 pub(crate) mod blocking_keys;
 pub(crate) mod events;
 pub(crate) mod recency;
-pub(crate) mod running;
+pub(crate) mod running_script;
 pub(crate) mod watch;

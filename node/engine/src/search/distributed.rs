@@ -10,10 +10,10 @@ use cairn_protocol::resp::{Argv, Proto, Writer};
 
 use super::answer::{Pages, ReplyContext, answer};
 use super::gather::gather;
+use super::index_lookup::{self, SURVEY};
 use super::part::{ResultBody, ShardRequest, ShardResult, decode, encode};
 use super::request::{ReplyForm, Request, RequestKind};
 use super::score::CorpusStats;
-use super::survey::{self, SURVEY};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::ReadContext;
 use crate::keyspace::ownership::{covers_database, own_units};
@@ -166,7 +166,7 @@ pub(super) fn decode_shard_reply(reply: &[u8]) -> Option<ShardResult> {
 /// `_search command question argument ...`
 pub(crate) fn answer_part(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     if &argv[3] == SURVEY {
-        w.bulk(&encode(&survey::answer(cx, &argv[4])?));
+        w.bulk(&encode(&index_lookup::answer(cx, &argv[4])?));
         return Ok(());
     }
     let number = argv[1].try_into().map(u16::from_le_bytes).ok();

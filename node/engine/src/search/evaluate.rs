@@ -6,10 +6,10 @@
 pub(super) mod doc_sets;
 mod expand;
 mod nearest;
+mod per_document;
 mod phrases;
 pub(super) mod postings;
 mod proximity;
-mod single;
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -17,7 +17,7 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::resp::Argv;
 
-use super::survey::{IndexSurvey, ResolvedIndex};
+use super::index_lookup::{IndexSurvey, ResolvedIndex};
 use crate::index::catalogue;
 use crate::index::definition::{self, Definition, FIELD_SEPARATOR};
 use crate::keyspace::ownership::covers_database;

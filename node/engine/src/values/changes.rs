@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use cairn_protocol::number::push_f64;
 use cairn_store::{Record, Type, Value, View};
 
+use super::collection_views::{ElementValue, KeyedCollection, Sequence};
 use super::equal::{same_bytes, same_nodes};
 use super::json::{Document, JsonType, Node, escape, push_step};
-use super::parts::{ElementValue, KeyedCollection, Sequence};
 use super::stream::entry;
 use super::typed::same_value;
 use crate::base::failure::Outcome;

@@ -3,6 +3,7 @@
 pub(crate) mod bitfield;
 pub(crate) mod bits;
 pub(crate) mod changes;
+pub(crate) mod collection_views;
 pub(crate) mod digest;
 mod equal;
 pub(crate) mod fields;
@@ -18,7 +19,6 @@ pub(crate) mod members;
 pub(crate) mod merging;
 pub(crate) mod module;
 pub(crate) mod packed;
-pub(crate) mod parts;
 pub mod rdb;
 pub(crate) mod rdb_value;
 pub(crate) mod set;

@@ -4,7 +4,7 @@ use cairn_store::{Record, Tree, Value, View};
 
 use super::module::vector_set::VectorSet;
 use super::rdb::{Target, downgrade, fields, graph, payload, write};
-use super::stream::serial::{self, SerializedStream};
+use super::stream::rdb_format::{self, SerializedStream};
 use super::typed::{ChunkVisitor, RdbChunk, TypedValue, string};
 use crate::base::failure::Outcome;
 
@@ -75,7 +75,7 @@ impl<'a> RdbValue<'a> {
             return Ok((self, false));
         };
         let SerializedStream { kind, bytes, is_specific } =
-            serial::serialize_stream(stream, target)?;
+            rdb_format::serialize_stream(stream, target)?;
         Ok((RdbValue::Ready(kind, bytes), is_specific))
     }
 

@@ -10,7 +10,7 @@ use super::list::List;
 use super::members::Members;
 use super::module::ModuleValue;
 use super::rdb::{Target, entries, modules, write};
-use super::stream::{Stream, serial};
+use super::stream::{Stream, rdb_format};
 use super::zset::ZSet;
 use crate::base::failure::{Failure, Outcome};
 
@@ -92,7 +92,7 @@ impl<'a> TypedValue<'a> {
     pub(super) fn serialize_whole(&self) -> Outcome<Option<Vec<u8>>> {
         Ok(match self {
             TypedValue::Stream(stream) => {
-                Some(serial::serialize_stream(stream, Target::Older)?.bytes)
+                Some(rdb_format::serialize_stream(stream, Target::Older)?.bytes)
             }
             TypedValue::Json(document) => Some(modules::json(&document.text()?)),
             _ => None,

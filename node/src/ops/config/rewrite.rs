@@ -8,7 +8,7 @@ use cairn_protocol::resp::inline_split;
 use super::load::FileValues;
 use super::redis::file::is_redis_conf;
 use super::redis::row_of;
-use crate::ops::{durable, text};
+use crate::ops::{atomic_file, text};
 
 /// The lines that replace all existing lines for one parameter.
 struct Replacement {
@@ -49,7 +49,7 @@ pub fn rewrite(
         return Ok(());
     }
     FileValues::parse(path, &String::from_utf8_lossy(&new)).map_err(|error| error.to_string())?;
-    durable::replace(path, &new).map_err(|error| error.to_string())
+    atomic_file::replace(path, &new).map_err(|error| error.to_string())
 }
 
 /// Formats a parameter for the file. Returns `None` if the file is TOML and has no key for this

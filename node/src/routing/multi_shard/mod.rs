@@ -2,13 +2,13 @@
 //! into one [`MergedReply`].
 //!
 //! The entry point is [`Fanout`], used by connections and by the node itself. [`multi_key`] handles
-//! multi-key commands, [`broadcast`] whole-database commands, [`census`] KEYS and DBSIZE,
+//! multi-key commands, [`broadcast`] whole-database commands, [`key_counting`] KEYS and DBSIZE,
 //! [`search`] and [`definitions`] indexes, [`snapshots`] snapshot listings, and [`names`] database
 //! names.
 
 mod broadcast;
-mod census;
 mod definitions;
+mod key_counting;
 mod multi_key;
 mod names;
 mod outcome;

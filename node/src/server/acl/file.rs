@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::user::{User, merge_selectors};
 use crate::ops::config::Settings;
-use crate::ops::{durable, text};
+use crate::ops::{atomic_file, text};
 
 /// Returns the users defined by the `aclfile` or by the `user` lines of a redis.conf.
 ///
@@ -103,7 +103,7 @@ fn user_with<'a>(
 pub fn write(path: &Path, users: &super::records::Rules) -> io::Result<()> {
     let lines =
         users.iter().map(|(name, rules)| [b"user ", &name[..], b" ", rules, b"\n"].concat());
-    durable::replace(path, &lines.collect::<Vec<_>>().concat())
+    atomic_file::replace(path, &lines.collect::<Vec<_>>().concat())
 }
 
 #[cfg(test)]

@@ -75,7 +75,7 @@ pub async fn sync_users(shared: &Shared, stats: &Stats) {
                 Ok(FetchOutcome::NothingNew) => true,
                 Ok(FetchOutcome::Nothing) | Err(_) => false,
             }
-            && timeout(LEADER_TIMEOUT, shared.keeper.refresh_map(stats)).await == Ok(true);
+            && timeout(LEADER_TIMEOUT, shared.shard_manager.refresh_map(stats)).await == Ok(true);
         refresh_users(shared);
         let before = shared.acl.sync_state();
         let sync_state = match is_caught_up || has_fetched {
@@ -105,7 +105,7 @@ pub async fn sync_users(shared: &Shared, stats: &Stats) {
                  stopped"
             );
         }
-        shared.keeper.follow_map();
+        shared.shard_manager.follow_map();
         shared.acl.set_sync_state(sync_state);
         if is_caught_up && sync_state == UserSyncState::Current {
             return;
@@ -129,7 +129,7 @@ async fn may_serve(shared: &Shared, backoff: &mut Backoff) -> bool {
         backoff.wait().await;
         return false;
     }
-    let Some(node) = shared.keeper.node_with_password().await else { return true };
+    let Some(node) = shared.shard_manager.node_with_password().await else { return true };
     tracing::error!(
         "{}, and node {node} has a password, so this node refuses all clients. Start it with the \
          password, or with --allow-unauthenticated yes (CAIRN_ALLOW_UNAUTHENTICATED=yes)",

@@ -308,7 +308,7 @@ pub fn replace_users(shared: &Shared, users: Vec<User>) -> UserChange {
 pub fn refresh_users(shared: &Shared) {
     let (known, first) = (shared.acl.changes(), shared.first_replica());
     shared.acl.first.get_or_init(|| Arc::downgrade(first));
-    shared.keeper.set_has_password(!shared.config.get().requirepass.is_empty());
+    shared.shard_manager.set_has_password(!shared.config.get().requirepass.is_empty());
     let limit = match first.supports(Rule::RollbackKeepsUsers) {
         true => IN_MEMORY_MAX,
         false => IN_MEMORY_MAX_MIXED_VERSIONS,

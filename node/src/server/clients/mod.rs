@@ -3,7 +3,7 @@
 pub mod account;
 pub mod accounts;
 pub mod cursors;
-pub mod mapped;
+pub mod mapped_values;
 pub mod outbox;
 pub mod pause;
 pub mod queue;

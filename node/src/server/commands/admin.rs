@@ -6,7 +6,7 @@ use cairn_protocol::WireError;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::any_caller::Caller;
+use super::scriptable::Caller;
 use super::{Context, FollowUp, WaitRequest};
 use crate::ops::clock;
 use crate::server::acl::user::User;

@@ -4,7 +4,6 @@
 
 mod acl;
 mod admin;
-mod any_caller;
 pub(super) mod client;
 mod cluster;
 mod config;
@@ -18,6 +17,7 @@ mod pause;
 mod persistence;
 pub(super) mod pubsub;
 mod replication;
+mod scriptable;
 pub mod session;
 mod shards;
 mod tracking;
@@ -34,11 +34,11 @@ use cairn_protocol::ids::NodeId;
 use cairn_protocol::resp::{Argv, Writer};
 
 pub(super) use self::acl::random_password;
-pub(super) use self::any_caller::answer_script;
 pub(super) use self::connection::check_once_supported;
 pub(super) use self::debug::PopulateArgs;
 pub(super) use self::migrate::MigrateArgs;
 pub(super) use self::persistence::Save;
+pub(super) use self::scriptable::answer_script;
 use super::Shared;
 use super::acl::records::UserChange;
 use super::clients::registry::Client;
@@ -323,8 +323,8 @@ fn run(
         _ => {
             let (names, is_direct) = (cx.client.names(), cx.session.is_direct);
             let (user, tenant) = (Some(&*cx.session.user), cx.session.tenant());
-            let caller = any_caller::Caller { shared: cx.shared, names, is_direct, user, tenant };
-            if !any_caller::answer(&caller, spec, argv, w)? {
+            let caller = scriptable::Caller { shared: cx.shared, names, is_direct, user, tenant };
+            if !scriptable::answer(&caller, spec, argv, w)? {
                 w.error_text("ERR this command is not answered by the server");
             }
         }

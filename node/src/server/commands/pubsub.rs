@@ -5,7 +5,7 @@ use cairn_protocol::cluster::pubsub::{Channel, SubscriptionKind};
 use cairn_protocol::fuel::{self, FuelLimits};
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::any_caller::Caller;
+use super::scriptable::Caller;
 use super::{Context, lossy};
 use crate::server::messages::pubsub::subscriber::Subscriber;
 

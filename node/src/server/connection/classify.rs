@@ -12,7 +12,7 @@ use cairn_protocol::resp::Argv;
 
 use super::admission::Admission;
 use super::caller::Caller;
-use super::direct::redirect;
+use super::cluster_redirects::redirect;
 use super::once::enter_once;
 use super::other_database::{DatabasePrefix, confine_to_family};
 use super::restore_compat::has_newer_value;
@@ -223,7 +223,7 @@ fn reject_misrouted(session: &mut Session, spec: &'static Spec, refusal: WireErr
 
 /// Warns, at most once a minute, that a client sent HTTP.
 pub(super) fn warn_of_http(shared: &Shared, client: &Client) {
-    let warned_ms = &shared.http_told_ms;
+    let warned_ms = &shared.http_reported_ms;
     let (now_ms, last_ms) = (clock::wall_ms(), warned_ms.load(Ordering::Relaxed));
     if now_ms.abs_diff(last_ms) < HTTP_WARNING_MS {
         return;

@@ -11,7 +11,7 @@ use cairn_protocol::resp::{Argv, Writer};
 use super::Connection;
 use super::async_commands::saving::save_and_reply;
 use super::async_commands::settings::change_shared_settings;
-use super::async_commands::waiting::answer_wait_now;
+use super::async_commands::wait_replicas::answer_wait_now;
 use super::batch_limits::{SUBMIT_BYTES, weight_bytes};
 use super::classify::fail_transaction;
 use super::command_stats::{note_call, note_failure};

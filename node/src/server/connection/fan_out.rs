@@ -77,7 +77,7 @@ pub(super) async fn refresh_map(
     let (start, mut backoff) = (clock::now(), Backoff::request());
     // Changes to functions need a current map so that they miss no shard. Other commands
     // proceed without the first shard.
-    while !caller.thread.shared.keeper.refresh_map(&caller.thread.stats).await
+    while !caller.thread.shared.shard_manager.refresh_map(&caller.thread.stats).await
         && spec.answered_by == AnsweredBy::Script
     {
         if start.elapsed() > MIGRATION_TIMEOUT {

@@ -127,7 +127,7 @@ impl Routes {
         }
         let (start, mut backoff) = (clock::now(), Backoff::fast());
         while self.table.is_none() && start.elapsed() < MIGRATION_TIMEOUT {
-            self.shared.keeper.follow_map();
+            self.shared.shard_manager.follow_map();
             self.refresh_table();
             backoff.wait().await;
         }

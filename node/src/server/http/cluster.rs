@@ -71,10 +71,12 @@ pub async fn status(shared: &Shared) -> Value {
     };
     let mut status = assemble(own, leader, &reports);
     if shared.shards.is_sharded() {
-        status["layout"] = shared.keeper.known_layout();
+        status["layout"] = shared.shard_manager.known_layout();
         if let Some(found) = status["problems"].as_array_mut() {
             found.extend(
-                problems::of_shards(&shared.keeper.unhealthy_shards()).iter().map(Problem::json),
+                problems::of_shards(&shared.shard_manager.unhealthy_shards())
+                    .iter()
+                    .map(Problem::json),
             );
         }
         let parts = reports

@@ -185,7 +185,7 @@ impl Site {
                 None => answer(StatusCode::OK, TEXT, "ready\n"),
                 Some(_) => answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, "not ready\n"),
             },
-            "/safe-to-stop" => match self.shared.keeper.why_unsafe_to_stop().await {
+            "/safe-to-stop" => match self.shared.shard_manager.why_unsafe_to_stop().await {
                 None => answer(StatusCode::OK, TEXT, "safe to stop\n"),
                 Some(_) => answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, "not safe to stop\n"),
             },

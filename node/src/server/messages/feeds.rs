@@ -271,7 +271,7 @@ async fn follow(shared: Arc<Shared>, remote: Arc<RemoteShard>) {
                 was_local = was_local && remote.local_applied().is_some();
                 deliver_batch(&shared, &dedup, &mut position, update, (shard, classes)).await;
             }
-            Err(FeedError::Soon) => backoff.wait().await,
+            Err(FeedError::Retry) => backoff.wait().await,
             Err(FeedError::Older) => {
                 shared.feeds.note(shard, EventClasses::NONE, true);
                 sleep(UNSUPPORTED_RETRY_INTERVAL).await;
@@ -299,7 +299,7 @@ async fn deliver_batch(
     update: FeedUpdate,
     (shard, classes): (ShardId, EventClasses),
 ) {
-    let FeedUpdate { is_new, since, upto, happenings: records } = update;
+    let FeedUpdate { is_new, since, upto, key_events: records } = update;
     if is_new {
         dedup.begin_remote(upto, position.upto);
         position.upto = None;

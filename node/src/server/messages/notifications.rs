@@ -101,7 +101,7 @@ pub async fn dispatch_all(shared: &Arc<Shared>, started: Sender<()>) {
 /// an old value that early.
 fn discard_replayed_events(shared: &Shared, replica: &Replica) {
     let watches = Arc::clone(replica.read().watches());
-    if !replica.feed().take_events(&watches.events).happenings.is_empty() {
+    if !replica.feed().take_events(&watches.events).key_events.is_empty() {
         shared.tracking.invalidate_if_cached(shared, &shared.config.get());
     }
 }
@@ -126,7 +126,7 @@ async fn dispatch_replica(shared: &Shared, replica: &Replica) {
 
 /// Delivers the queued events and returns their [`EventBatch::round`].
 async fn dispatch_pending(shared: &Shared, replica: &Replica, events: &Events) -> u64 {
-    let EventBatch { happenings: records, lost, round, .. } = replica.feed().take_events(events);
+    let EventBatch { key_events: records, lost, round, .. } = replica.feed().take_events(events);
     let dedup = shared.feeds.dedup(replica.shard());
     let source = dedup.as_deref().map(|dedup| (dedup, Source::Local));
     deliver(shared, records, source, replica.is_standalone() || replica.leads()).await;

@@ -20,7 +20,7 @@ use super::Shared;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::ops::redis_files::{DetectedFiles, FileId, RdbRecord, move_aside};
 use crate::ops::temp_dir::{self, TempDir};
-use crate::ops::{clock, durable};
+use crate::ops::{atomic_file, clock};
 use crate::routing::Shards;
 
 /// The working directories of a save and of SYNC, inside `--dir`.
@@ -249,7 +249,8 @@ fn link_or_copy(from: &Path, to: &Path, dir: &Path) -> Result<(), String> {
     let work = TempDir::create(dir.join(SAVE_DIR))?;
     let new = work.path().join("aof");
     let copy = |_| fs::copy(from, &new).and_then(|_| File::open(&new)?.sync_all());
-    let created = fs::hard_link(from, &new).or_else(copy).and_then(|()| durable::rename(&new, to));
+    let created =
+        fs::hard_link(from, &new).or_else(copy).and_then(|()| atomic_file::rename(&new, to));
     created.map_err(|error| format!("cannot write {}: {error}", to.display()))
 }
 
@@ -304,7 +305,7 @@ fn publish(shared: &Shared, written: &Written) -> Result<(), String> {
     // node's.
     RdbRecord { had_aof, is_current: false, next: file, ..record.unwrap_or_default() }
         .write(dir)?;
-    let renamed = durable::rename(&written.path, &path);
+    let renamed = atomic_file::rename(&written.path, &path);
     renamed.map_err(|error| format!("cannot replace {}: {error}", path.display()))?;
     let record =
         RdbRecord { had_aof, saved_at: written.time_seconds, saved: file, ..RdbRecord::default() };

@@ -71,7 +71,7 @@ impl PointInTime {
                 return Ok(PointInTime { now_ms, units: Units::default(), data });
             }
         }
-        let backup = runtime.block_on(shared.keeper.begin_backup())?;
+        let backup = runtime.block_on(shared.shard_manager.begin_backup())?;
         on_capture();
         let now_ms = backup.metadata().begun_ms.max(backup.metadata().clock_ms);
         let chunk = Cursor::default();

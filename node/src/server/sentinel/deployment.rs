@@ -73,7 +73,7 @@ impl Deployment {
     /// Returns the current cluster; `None` until a member is known. `local` is the address that the
     /// client connected to.
     pub fn of(shared: &Shared, last_master: Option<NodeId>, local: IpAddr) -> Option<Deployment> {
-        let (first, leader) = (shared.first_replica(), shared.keeper.first_leader());
+        let (first, leader) = (shared.first_replica(), shared.shard_manager.first_leader());
         let status = first.status();
         let mut others: Vec<Instance> =
             first.members().iter().map(|member| instance(shared, member, local)).collect();
@@ -157,7 +157,7 @@ pub(super) fn id(shared: &Shared, node: NodeId) -> String {
 }
 
 fn instance(shared: &Shared, member: &GroupMember, local: IpAddr) -> Instance {
-    let (node, manager) = (member.node, &shared.keeper);
+    let (node, manager) = (member.node, &shared.shard_manager);
     let address = match shared.peers {
         Some(_) => member.client_host_port(),
         None => client_advertise(&shared.config.get())

@@ -43,7 +43,7 @@ pub fn start(
         return Ok(None);
     }
     let weak = Arc::downgrade(shared);
-    shared.keeper.set_switchover(Box::new(move || {
+    shared.shard_manager.set_switchover(Box::new(move || {
         let shared = weak.upgrade();
         Box::pin(async move {
             let Some(shared) = shared else { return false };

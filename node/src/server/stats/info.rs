@@ -273,7 +273,8 @@ pub fn gather(shared: &Shared, names: &ClientNames) -> Snapshot {
         dax: identity.dax,
         durability: identity.durability,
         log: shared.first_replica().log().usage(),
-        recovered_entries: identity.found.replayed_entries + shared.keeper.replayed_entries(),
+        recovered_entries: identity.found.replayed_entries
+            + shared.shard_manager.replayed_entries(),
         recovered_scanned_bytes: identity.found.scanned_bytes,
         recovered_epoch: identity.found.epoch,
         ready_us: identity.ready_us,
@@ -293,7 +294,7 @@ pub fn gather(shared: &Shared, names: &ClientNames) -> Snapshot {
         unready: readiness::unready(shared),
         is_sharded: shared.shards.is_sharded(),
         write_wait_ms: clock::millis(shared.waits.longest(clock::now())),
-        unhealthy_shards: shared.keeper.unhealthy_shards(),
+        unhealthy_shards: shared.shard_manager.unhealthy_shards(),
         role: shared.first_replica().raft.role(),
         is_master: is_master(shared.first_replica().raft.role(), &settings, names),
         is_member: shared.first_replica().raft.is_member(),
@@ -435,7 +436,7 @@ fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     snapshot.used_memory_peak = shared.note_memory(snapshot.used_memory + snapshot.mapped_bytes);
     snapshot.maxmemory = shared.config.get().memory.unwrap_or_default();
     snapshot.keyspace = vec![Keys::default(); databases as usize];
-    for (all, (keys, expires)) in snapshot.keyspace.iter_mut().zip(shared.keeper.keys()) {
+    for (all, (keys, expires)) in snapshot.keyspace.iter_mut().zip(shared.shard_manager.keys()) {
         (all.keys, all.expires) = (keys, expires);
     }
 }

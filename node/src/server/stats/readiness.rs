@@ -87,14 +87,17 @@ pub fn unready(shared: &Shared) -> Option<Unready> {
         // An unavailable or stalled shard delays clients on all nodes, so count it only if this
         // node is at fault.
         true => shared.waits.longest_at(clock::now(), |shard| {
-            shared.shards.by_id(shard).is_some_and(|it| shared.keeper.is_at_fault(it.replica()))
+            shared
+                .shards
+                .by_id(shard)
+                .is_some_and(|it| shared.shard_manager.is_at_fault(it.replica()))
         }),
         false => shared.waits.longest(clock::now()),
     };
     let stalled = (waited >= STALL_THRESHOLD)
         .then(|| format!("writes have waited for {} s", waited.as_secs()));
     // A transient reason must not hide a persistent one.
-    let reasons = shared.keeper.unready().into_iter();
+    let reasons = shared.shard_manager.unready().into_iter();
     reasons.chain(stalled.map(Unready::Other)).min_by_key(|why| *why == Unready::Behind)
 }
 

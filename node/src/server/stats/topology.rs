@@ -87,14 +87,14 @@ impl Topology {
                     host,
                     port,
                     peer_port: peer_port(shared, &known, *node),
-                    zone: shared.keeper.zone(*node),
-                    is_reachable: shared.keeper.is_responsive(*node),
+                    zone: shared.shard_manager.zone(*node),
+                    is_reachable: shared.shard_manager.is_responsive(*node),
                     master: None,
                 })
             })
             .collect();
         let leader = |route: &ShardRoute| {
-            shared.keeper.leader(route).filter(|leader| is_in(&nodes, *leader))
+            shared.shard_manager.leader(route).filter(|leader| is_in(&nodes, *leader))
         };
         let mut slots: Vec<Slots> = Vec::new();
         match &table {
@@ -193,7 +193,7 @@ fn is_in(nodes: &[Node], node: NodeId) -> bool {
 /// Returns a node's direct address; `None` if it has announced none, like an older build. `own` is
 /// the local address that the client connected to.
 pub fn address_of(shared: &Shared, node: NodeId, own: IpAddr) -> Option<(String, u16)> {
-    let (host, port) = shared.keeper.direct_address(node)?;
+    let (host, port) = shared.shard_manager.direct_address(node)?;
     Some((if host.is_empty() { own.to_canonical().to_string() } else { host }, port))
 }
 

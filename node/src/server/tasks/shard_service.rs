@@ -8,7 +8,7 @@ use cairn_protocol::database;
 use cairn_protocol::ids::ShardId;
 use tokio::task::JoinSet;
 
-use crate::background::homes::{Homes, UserRecords};
+use crate::background::home_databases::{Homes, UserRecords};
 use crate::background::migration::Migrator;
 use crate::background::{history_usage, maintenance, recency};
 use crate::ops::clock;

@@ -7,7 +7,7 @@
 //! memory limits, the pool, or its [tenant's limits](super::tenant). A step that does not is
 //! rejected atomically: the execution is rolled back and repeated without it.
 
-mod polls;
+mod no_op_writes;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -54,7 +54,7 @@ impl DryRunContext<'_> {
         if shortage.yields_to_eviction {
             self.stage.request_eviction()?;
         }
-        Ok(shortage.spoils_trial.then_some(shortage.refusal))
+        Ok(shortage.invalidates_speculation.then_some(shortage.refusal))
     }
 
     /// Fails the run unless the headroom required after `ops` is left, plus space to stage the

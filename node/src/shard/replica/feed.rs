@@ -275,7 +275,7 @@ impl<'r> Feed<'r> {
             return batch;
         }
         let classes = state.read_classes();
-        for record in batch.happenings.iter().filter(|record| classes.contains(record.class)) {
+        for record in batch.key_events.iter().filter(|record| classes.contains(record.class)) {
             state.bytes += record.len_bytes();
             state.records.push_back(record.clone());
         }

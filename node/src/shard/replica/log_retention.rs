@@ -9,7 +9,7 @@ use cairn_store::Export;
 use cairn_store::log::{Log, LogError, LogId};
 use parking_lot::Mutex;
 
-use crate::raft::positions::FollowerPositions;
+use crate::raft::follower_progress::FollowerPositions;
 use crate::raft::runtime::Executor;
 use crate::raft::snapshot::offer::{Offer, Offers, max_retained_bytes};
 

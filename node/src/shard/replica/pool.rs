@@ -16,8 +16,8 @@ use cairn_store::{
 };
 use parking_lot::{Mutex, RwLockWriteGuard};
 
+use super::checkpoint_schedule::EpochPace;
 use super::engine_lock::EngineLock;
-use super::epoch_pace::EpochPace;
 use super::in_flight::InFlightEntries;
 use super::pool_space::PoolSpace;
 use crate::ops::config::MIN_MEMORY_BYTES;

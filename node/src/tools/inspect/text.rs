@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use cairn_store::TableSums;
 use cairn_store::check::Report;
-use cairn_store::check::shape::{Shape, kind_name};
+use cairn_store::check::statistics::{Shape, kind_name};
 use cairn_store::layout::pool::EXTENT;
 use cairn_store::log::{Recovered, SegmentInfo};
 use cairn_store::pool::{Superblock, SuperblockCopy, SuperblockInfo};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::shape::DatabaseShape;
+use super::statistics::DatabaseShape;
 use super::{Checker, TreeOwner};
 use crate::Role;
 use crate::databases::{DueTree, PendingWorkTree, StateTree, state_len, table_key};

@@ -3,12 +3,12 @@
 
 mod databases;
 mod scrub;
-pub mod shape;
+pub mod statistics;
 
 pub use scrub::ScrubResult;
-pub use shape::Shape;
+pub use statistics::Shape;
 
-use shape::{ClassUse, DatabaseShape};
+use statistics::{ClassUse, DatabaseShape};
 
 use crate::alloc::record::{self, Bits, CheckpointedEpochs};
 use crate::alloc::{Alloc, slab_of};

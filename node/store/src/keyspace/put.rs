@@ -2,7 +2,7 @@
 
 use super::{Db, Delta, DropList, Key, SlotEntry, Store};
 use crate::blob::{self, Body, ChunkWriter, Meta, Record, Value};
-use crate::collection::numbered;
+use crate::collection::field_order;
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset};
 use crate::layout::pool;
@@ -308,10 +308,10 @@ impl Store {
             Value::Tree(roots) => {
                 let body = Body::Tree(roots, record.stream_fields(&mem)?);
                 let at = self.write_blob(key, meta, &body)?;
-                numbered::inherit_next_number(
+                field_order::inherit_next_number(
                     &mut self.heap,
                     at,
-                    numbered::next_number(&mem, &record),
+                    field_order::next_number(&mem, &record),
                 )?;
                 Ok(at)
             }

@@ -7,9 +7,9 @@
 //! * [`record`]: record and header encoding.
 //! * [`index`]: per-shard in-memory state.
 //! * [`state`]: the write path.
-//! * [`spares`]: preallocated segment files.
+//! * [`spare_segments`]: preallocated segment files.
 //! * [`recovery`]: opening a log.
-//! * [`inherited`]: syncing what recovery found.
+//! * [`recovered_sync`]: syncing what recovery found.
 //! * [`salvage`]: recovering entries from a corrupt log.
 //! * [`medium`]: file access.
 //! * `crash_disk`: a simulated disk, with the feature `testing`.
@@ -20,22 +20,22 @@
 //! later append, even if they share a write.
 //!
 //! # Locks
-//! One mutex guards [`State`]; only the [`spares`] mutex may be taken under it. Callbacks, entry
-//! checksums and file writes run outside both. [`immediate`] describes the copies made under the
+//! One mutex guards [`State`]; only the [`spare_segments`] mutex may be taken under it. Callbacks, entry
+//! checksums and file writes run outside both. [`inline_writes`] describes the copies made under the
 //! lock.
 
 #[cfg(any(test, feature = "testing"))]
 pub mod crash_disk;
 mod error;
-mod immediate;
 mod index;
-mod inherited;
+mod inline_writes;
 pub mod medium;
 mod record;
+mod recovered_sync;
 mod recovery;
 mod replay;
 mod salvage;
-mod spares;
+mod spare_segments;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -52,7 +52,7 @@ use index::Loc;
 use medium::{Access, DirMedium, LogMedium};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use record::Record;
-use spares::Spares;
+use spare_segments::Spares;
 use state::{LogConfig, Segment, State, crc_of, write};
 use std::collections::BTreeMap;
 use std::ops::Range;

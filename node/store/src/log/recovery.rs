@@ -7,11 +7,11 @@
 
 use super::error::{LogError, Result};
 use super::index::{Loc, ShardLog};
-use super::inherited::{Inherited, NamedFile, Tail};
 use super::medium::{LogFile, LogMedium};
 use super::record::{BadHeader, EntryKind, Header, Record, get_u64, salt};
+use super::recovered_sync::{Inherited, NamedFile, Tail};
 use super::replay::Replayed;
-use super::spares::{SegmentFile, TEMP_SUFFIX, file_name};
+use super::spare_segments::{SegmentFile, TEMP_SUFFIX, file_name};
 use super::state::{Resume, Segment};
 use super::{Recovered, SegmentInfo, ShardState, TornTail};
 use crate::layout::log::{self as layout, kind};

@@ -8,7 +8,7 @@ use super::error::{LogError, Result};
 use super::medium::{DirMedium, LogMedium};
 use super::record::{EntryKind, LogId, Record, get_u64, salt};
 use super::recovery::{Candidate, Window, candidate, is_known_kind};
-use super::spares::file_name;
+use super::spare_segments::file_name;
 use super::{Entry, EntryRef, Log, LogOptions};
 use crate::layout::log::{self as layout, kind, mark};
 use cairn_protocol::ids::{LogIndex, ShardId, Term};

@@ -20,10 +20,10 @@
 use super::error::{LogError, Result};
 
 use super::index::{Loc, ShardLog, sequence_error};
-use super::inherited::Inherited;
 use super::medium::LogFile;
 use super::record::{EntryKind, Header, LogId, Record, salt, seal};
-use super::spares::{SegmentFile, Spares};
+use super::recovered_sync::Inherited;
+use super::spare_segments::{SegmentFile, Spares};
 use super::{Done, Entry};
 use crate::layout::log::{self as layout, kind};
 use cairn_protocol::ids::{LogIndex, ShardId, Term};

@@ -5,10 +5,10 @@
 //! O(1) apart from handing over lists.
 
 mod checkpoint;
-mod dead;
+mod dead_blocks;
+mod shrink;
 mod space;
 mod superblock;
-mod tail;
 #[cfg(test)]
 mod tests;
 
@@ -35,7 +35,7 @@ use crate::rewind::SealState;
 use crate::snapshot::CatalogSummary;
 use crate::speculation::Speculation;
 use cairn_protocol::ids::{Epoch, LogIndex, Term};
-use dead::{DeadBlocks, NextDead};
+use dead_blocks::{DeadBlocks, NextDead};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;

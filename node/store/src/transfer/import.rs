@@ -50,7 +50,7 @@ impl Import {
     /// comes with the data.
     ///
     /// # Errors
-    /// [`TransferError::NoRoom`], [`TransferError::DiskFull`]; [`TransferError::Store`] when the
+    /// [`TransferError::NoSpace`], [`TransferError::DiskFull`]; [`TransferError::Store`] when the
     /// medium fails.
     pub fn begin(path: &Path, head: Head, options: &PoolOptions) -> Result<Import> {
         check_capacity(&head, options)?;
@@ -275,7 +275,7 @@ impl Imported {
 fn check_capacity(head: &Head, options: &PoolOptions) -> Result<()> {
     let (need_bytes, have_bytes) = (head.pool_bytes(), options.capacity_bytes);
     if need_bytes > have_bytes {
-        return Err(TransferError::NoRoom { need_bytes, have_bytes });
+        return Err(TransferError::NoSpace { need_bytes, have_bytes });
     }
     Ok(())
 }

@@ -58,7 +58,7 @@ pub enum TransferError {
         known: String,
     },
     /// The pool exceeds this node's capacity.
-    NoRoom {
+    NoSpace {
         /// Bytes required.
         need_bytes: u64,
         /// Bytes available.
@@ -110,7 +110,7 @@ impl fmt::Display for TransferError {
                 f,
                 "the peer sends {found}, this build reads {known}: start a newer cairn here"
             ),
-            TransferError::NoRoom { need_bytes, have_bytes } => write!(
+            TransferError::NoSpace { need_bytes, have_bytes } => write!(
                 f,
                 "the peer's pool takes {} MiB and --memory leaves {} MiB for it here: raise it",
                 need_bytes.div_ceil(1 << 20),

@@ -181,7 +181,7 @@ fn oversized_or_invalid_head_is_rejected_up_front() {
     let incoming = dir.file("incoming");
     let small = PoolOptions { capacity_bytes: 4 << 20, ..TARGET };
     let error = Import::begin(&incoming, export.head().clone(), &small).err().unwrap();
-    assert!(matches!(error, TransferError::NoRoom { .. }));
+    assert!(matches!(error, TransferError::NoSpace { .. }));
     assert!(error.to_string().contains("--memory"), "{error}");
     assert!(!incoming.exists());
 

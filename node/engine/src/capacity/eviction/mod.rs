@@ -3,9 +3,9 @@
 //! Selection uses unreplicated [access metadata](crate::Recency), so it never runs during apply.
 //! The victims are logged, and every replica deletes exactly those.
 
+mod fair_share;
 pub(crate) mod families;
 mod selection;
-mod shares;
 #[cfg(test)]
 mod tests;
 mod victims;

@@ -21,7 +21,7 @@ use crate::values::packed::{PACKED_BYTES_MAX, PackedBuf, entry_bytes};
 use crate::values::rdb::{
     self, Part, RdbError, StreamPart, entries, fields, modules, payload, read_value,
 };
-use crate::values::stream::serial::StreamBuilder;
+use crate::values::stream::rdb_format::StreamBuilder;
 use crate::values::stream::{self, STREAM_META_BYTES, StreamEdit, entry};
 use crate::values::zset::{self, stored_score};
 use crate::values::{set, string};

@@ -285,7 +285,7 @@ fn emits_keyspace_events() {
         ("XSETID s 9", "xsetid"),
     ] {
         bench.run_line(command);
-        let told: Vec<_> = bench.engine.watches().events.take().happenings;
+        let told: Vec<_> = bench.engine.watches().events.take().key_events;
         let names = told.iter().map(|told| match &told.what {
             EventPayload::Event { name, .. } => &**name,
             _ => "?",

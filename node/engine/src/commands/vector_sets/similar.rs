@@ -11,7 +11,7 @@ use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, RootHold};
 use crate::query::attributes::Condition;
 use crate::query::budget::Budget;
-use crate::values::module::similar::Filter;
+use crate::values::module::vector_search::Filter;
 use crate::values::module::vector_set::{Element, VectorSet};
 use crate::values::vectors::DEFAULT_EFFORT;
 

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::base::seed::SeededRng;
 use crate::commands::test::TestEngine;
-use crate::recordings::{bytes, read, recorded};
+use crate::recorded_replies::{bytes, read, recorded};
 use crate::transfer::migration::encode_key;
 use crate::value_hash;
 use crate::values::module::ModuleValue;

@@ -179,7 +179,7 @@ pub struct Events {
 
 #[derive(Default)]
 struct Pending {
-    happenings: Vec<EventRecord>,
+    key_events: Vec<EventRecord>,
     bytes: usize,
     /// Number of dropped events, and the entry of the last one.
     lost: u64,
@@ -205,7 +205,7 @@ pub(crate) struct EventMark {
 #[derive(Debug, Default)]
 pub struct EventBatch {
     /// The events, in order.
-    pub happenings: Vec<EventRecord>,
+    pub key_events: Vec<EventRecord>,
     /// Number of later events dropped because the queue overflowed.
     pub lost: u64,
     /// The entry of the last dropped event.
@@ -244,8 +244,8 @@ impl Events {
     pub fn take(&self) -> EventBatch {
         let mut pending = self.pending.lock();
         let held = pending.held_from.map_or(0, |from| self.count.load(Ordering::Relaxed) - from);
-        let whole = pending.happenings.len().saturating_sub(self.open_count().max(held as usize));
-        let open = pending.happenings.split_off(whole);
+        let whole = pending.key_events.len().saturating_sub(self.open_count().max(held as usize));
+        let open = pending.key_events.split_off(whole);
         pending.bytes = open.iter().map(EventRecord::len_bytes).sum();
         pending.taken += 1;
         // Store this first, so that if `wake` sees an empty queue it also sees the round that
@@ -253,7 +253,7 @@ impl Events {
         self.taken.store(pending.taken, Ordering::Release);
         self.has_some.store(!open.is_empty(), Ordering::Release);
         EventBatch {
-            happenings: std::mem::replace(&mut pending.happenings, open),
+            key_events: std::mem::replace(&mut pending.key_events, open),
             lost: std::mem::take(&mut pending.lost),
             lost_upto: pending.lost_upto,
             round: pending.taken,
@@ -300,8 +300,8 @@ impl Events {
     /// Discards the operation's events.
     pub(crate) fn discard_open(&self) {
         let mut pending = self.pending.lock();
-        let whole = pending.happenings.len().saturating_sub(self.open_count());
-        pending.happenings.truncate(whole);
+        let whole = pending.key_events.len().saturating_sub(self.open_count());
+        pending.key_events.truncate(whole);
         self.close();
     }
 
@@ -322,7 +322,7 @@ impl Events {
             pending.lost_upto = index;
         } else {
             pending.bytes += bytes;
-            pending.happenings.push(happening);
+            pending.key_events.push(happening);
             self.count.fetch_add(1, Ordering::Relaxed);
         }
         self.has_some.store(true, Ordering::Release);
@@ -371,7 +371,7 @@ impl Events {
     /// Returns the position of the next event.
     pub(crate) fn mark(&self) -> EventMark {
         let pending = self.pending.lock();
-        EventMark { taken: pending.taken, at: pending.happenings.len() }
+        EventMark { taken: pending.taken, at: pending.key_events.len() }
     }
 
     /// Moves the events since `second` ahead of those between `first` and `second`, to match
@@ -379,7 +379,7 @@ impl Events {
     pub(crate) fn reorder(&self, first: EventMark, second: EventMark) {
         let mut pending = self.pending.lock();
         if first.taken == pending.taken
-            && let Some(both) = pending.happenings.get_mut(first.at..)
+            && let Some(both) = pending.key_events.get_mut(first.at..)
         {
             both.rotate_left((second.at - first.at).min(both.len()));
         }
@@ -393,7 +393,7 @@ impl Events {
         let all =
             EventPayload::AllChanged(db.map(|db| if db.is_flat() { db.family() } else { Db(0) }));
         let is_duplicate =
-            pending.happenings.last().is_some_and(|last| last.what == all && last.index == index);
+            pending.key_events.last().is_some_and(|last| last.what == all && last.index == index);
         if !is_duplicate && self.wanted().contains(EventClasses::CHANGES) {
             self.push(&mut pending, EventClasses::CHANGES, all);
         }
@@ -499,7 +499,7 @@ mod tests {
                 format!("published to {}", String::from_utf8_lossy(channel))
             }
         };
-        happened.happenings.iter().map(text).collect::<Vec<_>>().join(", ")
+        happened.key_events.iter().map(text).collect::<Vec<_>>().join(", ")
     }
 
     #[test]
@@ -589,9 +589,9 @@ mod tests {
             bench.run(&[b"SET", name.as_bytes(), b"v"]);
         }
         let happened = bench.engine.watches().events.take();
-        assert!(happened.lost >= 10 && happened.happenings.len() > 6000, "{}", happened.lost);
+        assert!(happened.lost >= 10 && happened.key_events.len() > 6000, "{}", happened.lost);
         bench.run(&[b"SET", name.as_bytes(), b"v"]);
         let happened = bench.engine.watches().events.take();
-        assert_eq!((happened.lost, happened.happenings.len()), (0, 1));
+        assert_eq!((happened.lost, happened.key_events.len()), (0, 1));
     }
 }

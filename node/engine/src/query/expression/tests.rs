@@ -225,7 +225,7 @@ fn alike(one: &str, other: &str) -> bool {
 #[ignore = "slow"]
 fn expressions_have_the_values_that_redisearch_computed() {
     let (mut compared, mut wrong) = (0, Vec::new());
-    for line in crate::recordings::recorded("search") {
+    for line in crate::recorded_replies::recorded("search") {
         let Some(words) = line["cmd"].as_array() else { continue };
         let applies =
             |word: &Json| word.as_str().is_some_and(|word| word.eq_ignore_ascii_case("apply"));

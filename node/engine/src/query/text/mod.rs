@@ -7,13 +7,13 @@
 pub(crate) mod excerpt;
 pub(crate) mod fuzzy;
 pub(crate) mod language;
-mod scripts;
 mod stems;
 pub(crate) mod stop_words;
 pub(crate) mod synonyms;
 pub(crate) mod tags;
 pub(crate) mod terms;
 pub(crate) mod wildcard;
+mod word_boundaries;
 pub(crate) mod words;
 
 pub(crate) use crate::base::{case, characters};

@@ -7,14 +7,14 @@
 use std::ops::Range;
 
 use super::case::lower_case;
-use super::scripts::{Role, first_role};
+use super::word_boundaries::{Role, first_role};
 
 /// The tokenizer version. It is fixed for an index's lifetime, and its number is persisted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum TextVersion {
     /// Splits only at ASCII separators, and stems words of four or more characters.
     Ascii = 1,
-    /// Also splits by the [`scripts`](super::scripts) table, and stems words of four bytes or more.
+    /// Also splits by the [`scripts`](super::word_boundaries) table, and stems words of four bytes or more.
     #[default]
     Unicode = 2,
 }

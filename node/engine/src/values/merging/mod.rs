@@ -12,9 +12,9 @@ pub(crate) use conflicts::{Conflict, ConflictLocation, Conflicts, Side};
 
 use cairn_store::{Record, Store, Type, View};
 
+use super::collection_views::{ElementValue, KeyedCollection};
 use super::json::DocumentChange;
 use super::module::{ModuleType, ModuleValue};
-use super::parts::{ElementValue, KeyedCollection};
 use super::stream::StreamMeta;
 use super::typed::same_value;
 use crate::base::failure::Outcome;

@@ -4,8 +4,8 @@ use cairn_store::{Result, View};
 
 use super::{MergeEdit, Sides};
 use crate::base::failure::Outcome;
+use crate::values::collection_views::Sequence;
 use crate::values::equal::{same_bytes, same_consumer_groups};
-use crate::values::parts::Sequence;
 use crate::values::stream::id::StreamId;
 use crate::values::stream::{Stream, StreamMeta};
 

@@ -5,8 +5,8 @@
 //! opaque body.
 
 pub(crate) mod quantized;
-pub(crate) mod similar;
 pub(crate) mod suggestions;
+pub(crate) mod vector_search;
 pub(crate) mod vector_set;
 
 use std::borrow::Cow;

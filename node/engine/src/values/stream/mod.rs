@@ -10,8 +10,8 @@ pub(crate) mod group_edit;
 pub(crate) mod id;
 pub(crate) mod producers;
 mod progress;
+pub(crate) mod rdb_format;
 pub(crate) mod readers;
-pub(crate) mod serial;
 
 use cairn_protocol::compat::Rule;
 use cairn_store::{Edit, Record, STREAM_WORDS, SeekResult, Store, Tree, Type, Value, View};

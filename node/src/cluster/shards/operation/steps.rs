@@ -151,7 +151,7 @@ impl ShardManager {
 
 /// Whether an immediate retry would fail with the same error.
 fn is_final(error: &str) -> bool {
-    use Cause::{Busy, NoRoom, NoSnapshot, ShardFull, Superseded};
-    matches!(Cause::of(error), Some(Busy | NoRoom | NoSnapshot | ShardFull | Superseded))
+    use Cause::{Busy, NoSnapshot, NoSpace, ShardFull, Superseded};
+    matches!(Cause::of(error), Some(Busy | NoSpace | NoSnapshot | ShardFull | Superseded))
         || code_of(error).starts_with("SNAPSHOT")
 }

@@ -44,7 +44,7 @@ impl<'a> BackupCommand<'a> {
 
     async fn begin_backup(&mut self, out: &mut Vec<u8>) -> Result<(), String> {
         self.session.backup = None;
-        let (shards, keeper) = (&self.shared.shards, &self.shared.keeper);
+        let (shards, shard_manager) = (&self.shared.shards, &self.shared.shard_manager);
         let mut backup = None;
         if !shards.is_sharded() {
             let router = shards.first();
@@ -59,7 +59,7 @@ impl<'a> BackupCommand<'a> {
         }
         let backup = match backup {
             Some(backup) => backup,
-            None => BackupPools::Spread(Box::new(keeper.begin_backup().await?)),
+            None => BackupPools::Spread(Box::new(shard_manager.begin_backup().await?)),
         };
         let (header, chunks, holders) = match &backup {
             // Plus the header and the trailer.

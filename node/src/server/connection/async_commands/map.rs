@@ -15,7 +15,7 @@ use super::key_ops::{KeyOpError, KeyOps};
 use crate::ops::{clock, entropy};
 use crate::routing::ShardRoute;
 use crate::routing::router::Router;
-use crate::server::clients::mapped::{MapLimit, MappedSize, MappedValue, Source};
+use crate::server::clients::mapped_values::{MapLimit, MappedSize, MappedValue, Source};
 use crate::server::connection::Disconnected;
 use crate::server::connection::caller::Caller;
 use crate::server::connection::local_reads::ReadAuthority;

@@ -11,7 +11,7 @@ mod populate;
 pub(super) mod saving;
 pub(super) mod settings;
 mod tenants;
-pub(super) mod waiting;
+pub(super) mod wait_replicas;
 
 use std::error::Error;
 use std::fmt::Display;
@@ -21,8 +21,8 @@ use cairn_protocol::command::{CommandId, Spec};
 use cairn_store::StoreError;
 
 use super::caller::Caller;
+use super::cluster_redirects::{asks_for_slots, await_leaders};
 use super::command_stats::{note_call, note_failure};
-use super::direct::{asks_for_slots, await_leaders};
 use super::interrupt::sleep_unless_interrupted;
 use super::routes::for_client;
 use super::scratch::Scratch;
@@ -43,7 +43,7 @@ use populate::PopulateCommand;
 use saving::{save_and_reply, send_snapshot};
 use settings::change_shared_settings;
 use tenants::TenantCommands;
-use waiting::wait_for_replicas;
+use wait_replicas::wait_for_replicas;
 
 const FAILOVER_FAILED: &str =
     "no node took over: the others are down or lagging (see CAIRN.RAFT STATUS)";
@@ -117,16 +117,16 @@ impl Connection {
             }
             FollowUp::Remove { node, is_forced } => {
                 let removed = match shared.artifacts.check_may_leave(node).await {
-                    Ok(()) => shared.keeper.remove(node, is_forced).await,
+                    Ok(()) => shared.shard_manager.remove(node, is_forced).await,
                     stays => stays,
                 };
                 answer_status(caller, scratch, removed.map(|()| "OK"))
             }
             FollowUp::Order(order) => {
-                answer_status(caller, scratch, shared.keeper.submit_admin(order).await)
+                answer_status(caller, scratch, shared.shard_manager.submit_admin(order).await)
             }
             FollowUp::Layout => {
-                let layout = shared.keeper.layout().await.to_string();
+                let layout = shared.shard_manager.layout().await.to_string();
                 caller.writer(&mut scratch.out).bulk(layout.as_bytes());
                 Ok(())
             }

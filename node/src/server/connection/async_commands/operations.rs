@@ -16,19 +16,20 @@ pub(in crate::server::connection) async fn run_operation(
     spec: &'static Spec,
     argv: Argv<'_>,
 ) -> Option<MergedReply> {
-    let keeper = &shared.keeper;
+    let shard_manager = &shared.shard_manager;
     let action = match spec.id {
         // With an older build in the cluster, each shard is flushed separately.
-        CommandId::FlushAll | CommandId::FlushDb if keeper.has_fences() => flush(spec, argv),
+        CommandId::FlushAll | CommandId::FlushDb if shard_manager.has_fences() => flush(spec, argv),
         CommandId::SnapshotCreate => name(argv).map(Action::Create),
         CommandId::SnapshotDrop => name(argv).map(Action::Drop),
         CommandId::SnapshotRollback => rollback(argv),
         _ => return None,
     };
     let done = match action {
-        Ok(action) => {
-            keeper.operate(action).await.map_err(|why| WireError::Custom(with_error_code(why)))
-        }
+        Ok(action) => shard_manager
+            .operate(action)
+            .await
+            .map_err(|why| WireError::Custom(with_error_code(why))),
         Err(refusal) => Err(refusal),
     };
     Some(done.map_or_else(MergedReply::Refused, |()| MergedReply::Done))

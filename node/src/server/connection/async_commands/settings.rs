@@ -32,7 +32,7 @@ pub(in crate::server::connection) async fn change_shared_settings(
         shard.run().await;
         replace_by_error(&shard, &mut scratch.out, from);
         // This node's map may lack recently added shards.
-        caller.thread.shared.keeper.refresh_map(&caller.thread.stats).await;
+        caller.thread.shared.shard_manager.refresh_map(&caller.thread.stats).await;
         for other in
             caller.thread.shared.shards.table().routes().filter(|it| it.shard() != ShardId::FIRST)
         {

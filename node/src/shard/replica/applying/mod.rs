@@ -26,7 +26,7 @@ use crate::shard::capacity;
 use crate::shard::replica::in_flight::InFlight;
 use crate::shard::replica::pool::adjust_capacity_to_limit;
 use crate::shard::replica::{EpochSize, Replica};
-use crate::shard::stuck_note::StuckNote;
+use crate::shard::stuck_marker::StuckNote;
 use crate::shard::write_guard::WriteGuard;
 
 /// How many times a remote entry waits for space, and the timeout of each wait.

@@ -35,7 +35,7 @@ use crate::raft::state_machine::GroupError;
 use crate::shard::replay::{Entries, Lookahead, Replayed, abort_cause, widen};
 use crate::shard::replica::full_sync::pull_pool_from;
 use crate::shard::replica::{GroupMember, Replica, shard_suffix};
-use crate::shard::stuck_note::StuckNote;
+use crate::shard::stuck_marker::StuckNote;
 use crate::transport::{Call, Class};
 
 /// Timeout for a member's reply. Also how long a follower waits for the leader's abort record
@@ -174,7 +174,7 @@ impl Failures {
             _ => return None,
         };
         let had_all_space = *self.widened.lock() == Some((at, true));
-        cause = cause.filter(|cause| *cause != AbortCause::NoRoom || !is_replay || had_all_space);
+        cause = cause.filter(|cause| *cause != AbortCause::NoSpace || !is_replay || had_all_space);
         let reason = why.to_string();
         tracing::error!("{at}{} could not be applied: {reason}", shard_suffix(replica.shard));
         let failure = Failure { at, term, cause, executed, may_have_scripts, reason };

@@ -4,11 +4,11 @@ mod admission;
 mod direct_staging;
 mod driving;
 mod entry;
+pub(crate) mod internal_entries;
 mod keep_speculation;
 mod large_entry;
-mod polls;
+mod no_op_writes;
 mod speculation;
-pub(crate) mod switches;
 
 use std::borrow::Cow;
 use std::collections::VecDeque;

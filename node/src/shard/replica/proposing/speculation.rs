@@ -20,7 +20,7 @@ use crate::shard::eviction;
 use crate::shard::eviction::ProjectedUsage;
 use crate::shard::replica::in_flight::InFlight;
 use crate::shard::replica::scripting::inline::{Interruption, LockedEngine};
-use crate::shard::replica::scripting::long::{FinishedScript, ScriptOutcome};
+use crate::shard::replica::scripting::long_running::{FinishedScript, ScriptOutcome};
 use crate::shard::replica::scripting::{
     MAX_LOCK_HOLD, SpeculationUsage, is_out_of_space, script_error_reply,
 };
@@ -273,7 +273,7 @@ impl Proposer {
         let leads = replica.is_standalone() || term == replica.view().term() && replica.leads();
         let taken = match how {
             ScriptOutcome::Refused(text) => return refuse(&submission, &text),
-            ScriptOutcome::Full(_) | ScriptOutcome::NoRoom(_) | ScriptOutcome::Again => {
+            ScriptOutcome::Full(_) | ScriptOutcome::NoSpace(_) | ScriptOutcome::Again => {
                 return self.retry_script(replica, submission, &how);
             }
             ScriptOutcome::Completed(taken) if leads => taken,
@@ -299,7 +299,7 @@ impl Proposer {
             ScriptOutcome::Full(taken) => {
                 self.evict_for_script(replica, &replica.pool.engine.read(), taken.content_bytes)
             }
-            ScriptOutcome::NoRoom(taken) => {
+            ScriptOutcome::NoSpace(taken) => {
                 self.find_space_for_speculation(replica, &replica.pool.engine.read(), taken)
             }
             _ => return,

@@ -2,7 +2,7 @@
 
 pub(super) mod inline;
 mod log;
-pub(super) mod long;
+pub(super) mod long_running;
 mod trace;
 
 use std::sync::OnceLock;
@@ -19,7 +19,7 @@ use cairn_store::{Db, StoreError, View};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use self::log::ScriptLog;
-use self::long::LongScript;
+use self::long_running::LongScript;
 use self::trace::{Monitor, Trace};
 use crate::shard::replica::Replica;
 

@@ -322,7 +322,7 @@ fn events_are_those_of_redis() {
     let mut bench = TestEngine::new();
     bench.engine.watches().listen(EventClasses::HASH.or(EventClasses::GENERIC));
     let told = |bench: &TestEngine| {
-        let happened = bench.engine.watches().events.take().happenings;
+        let happened = bench.engine.watches().events.take().key_events;
         let names = happened.iter().map(|happening| match &happening.what {
             EventPayload::Event { name, .. } => &**name,
             other => panic!("{other:?}"),

@@ -13,7 +13,7 @@ use cairn_store::Db;
 use serde_json::{Value, json};
 
 use crate::commands::test::TestEngine;
-use crate::recordings::{bytes, read, recorded};
+use crate::recorded_replies::{bytes, read, recorded};
 use crate::{DryRun, ENGINE_VERSION, OpEnv, ScriptRequest, Scripts, Watch, encode_exec};
 
 /// An engine plus a connection's transaction and script handling.

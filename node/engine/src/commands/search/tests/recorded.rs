@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::index_all;
 use crate::commands::test::TestEngine;
-use crate::recordings::{bytes, recorded};
+use crate::recorded_replies::{bytes, recorded};
 
 fn words(command: &Value) -> Vec<Vec<u8>> {
     command.as_array().expect("words").iter().map(bytes).collect()

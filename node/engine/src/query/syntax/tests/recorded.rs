@@ -11,7 +11,7 @@ use super::*;
 use crate::query::text::fuzzy::Fuzzy;
 use crate::query::text::terms::{STEM_MARK, Terms, stem_term};
 use crate::query::text::wildcard::Pattern;
-use crate::recordings::recorded;
+use crate::recorded_replies::recorded;
 
 /// A document as the index sees it.
 struct Document {

@@ -133,7 +133,7 @@ fn hosts_of_subscribers(shared: &Shared) -> BTreeSet<IpAddr> {
 fn own_and_leader(shared: &Shared) -> Option<(Endpoint, Endpoint)> {
     let first = shared.first_replica();
     let (own, members) = (first.status().node, first.members());
-    let leader = shared.keeper.first_leader().filter(|leader| *leader != own)?;
+    let leader = shared.shard_manager.first_leader().filter(|leader| *leader != own)?;
     let endpoint =
         |node| Some(members.iter().find(|member| member.node == node)?.client_host_port());
     endpoint(own).zip(endpoint(leader))

@@ -4,10 +4,10 @@ use cairn_store::{Db, Encoding, Key, Type};
 
 use super::{Growth, MembersPlan, Missing, WriteContext, ZSetPlan};
 use crate::base::failure::Outcome;
+use crate::values::collection_views::ElementValue;
 use crate::values::list::End;
 use crate::values::members::{EditError, MembersEdit};
 use crate::values::merging::{MergeEdit, MergedKey};
-use crate::values::parts::ElementValue;
 use crate::values::zset::ZSetEdit;
 use crate::values::{hash, set};
 

@@ -77,7 +77,7 @@ pub(crate) enum ScriptOutcome {
     /// It hit the memory limit, and keys may be evicted for it.
     Full(SpeculationUsage),
     /// It ran out of pool space.
-    NoRoom(SpeculationUsage),
+    NoSpace(SpeculationUsage),
     /// It exceeded a limit and will be rejected on the next run.
     Again,
     /// It failed with an error that is not the script's own reply.
@@ -384,7 +384,7 @@ impl Scripting {
             }
             Ok(DryRunEnd::Whole) => ScriptOutcome::Completed(taken),
             Ok(DryRunEnd::Again | DryRunEnd::Late) => ScriptOutcome::Again,
-            Err(fatal) if is_out_of_space(&fatal) => ScriptOutcome::NoRoom(taken),
+            Err(fatal) if is_out_of_space(&fatal) => ScriptOutcome::NoSpace(taken),
             Err(fatal) => ScriptOutcome::Refused(script_error_reply(&fatal)),
         };
         if matches!(how, ScriptOutcome::Completed(_) | ScriptOutcome::Refused(_)) {
@@ -395,7 +395,7 @@ impl Scripting {
             ScriptOutcome::Overtaken => scripts.invalidate(),
             ScriptOutcome::Refused(_)
             | ScriptOutcome::Full(_)
-            | ScriptOutcome::NoRoom(_)
+            | ScriptOutcome::NoSpace(_)
             | ScriptOutcome::Again => scripts.discard_pending(),
         }
         how

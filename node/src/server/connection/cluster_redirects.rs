@@ -67,7 +67,7 @@ pub(super) fn redirect(
             return None;
         }
     }
-    let leader = shared.keeper.leader(route)?;
+    let leader = shared.shard_manager.leader(route)?;
     if leader == shared.first_replica().status().node {
         return None;
     }
@@ -91,7 +91,8 @@ pub(super) async fn await_leaders(caller: &Caller, routes: &Routes) {
     let is_reached = |leader| {
         !caller.session.is_direct || address_of(shared, leader, caller.client.local.ip()).is_some()
     };
-    let has_leader = |route: &ShardRoute| shared.keeper.leader(route).is_some_and(is_reached);
+    let has_leader =
+        |route: &ShardRoute| shared.shard_manager.leader(route).is_some_and(is_reached);
     let is_led = || match routes.table() {
         None => has_leader(&ShardRoute::Local(shared.shards.first().clone())),
         Some(table) => table.routes_of(0).all(has_leader),
