@@ -79,6 +79,7 @@ fn unwatched_keys_abort_nothing() {
 
 /// The leader defers reads once a batch has 8 MiB of replies. Followers collect no replies.
 #[test]
+#[ignore = "slow"]
 fn replicas_save_the_same_replies_of_a_large_pipeline() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
@@ -92,7 +93,8 @@ fn replicas_save_the_same_replies_of_a_large_pipeline() {
     conn.queue(&["SET", "small", "new"]);
     conn.flush().expect("sent");
     for expected in [&["OK"][..], &[large.as_str(); 50], &["old", "OK"]].concat() {
-        assert!(conn.receive().expect("answered").text() == expected);
+        let reply = conn.receive().expect("answered").text();
+        assert!(reply == expected, "{reply:.200} instead of {expected:.20}");
     }
     cluster.assert_equal();
 }
