@@ -13,7 +13,8 @@ use crate::reply::{FromValue, read};
 use crate::request::Request;
 use crate::retry::{Effect, RetryState};
 
-/// Bounds staleness: a partitioned node still answers pings, but sends no invalidations.
+/// Maximum age of a cached reply. It bounds staleness during a partition, when a node still answers
+/// pings but sends no invalidations.
 const AGE_MAX: Duration = Duration::from_secs(60);
 
 /// A [cache](crate#a-cache-in-the-client) of one database. Clones share the cached replies.
@@ -74,7 +75,8 @@ impl Cache {
             Ok(reply) => return Ok(reply),
             Err(ticket) => ticket,
         };
-        // The server invalidates an expired key only when it deletes it, which may be much later.
+        // Fetch the TTL too, so that the cached reply expires with the key. The server sends an
+        // invalidation only when it deletes the expired key, which may be much later.
         let request = Request::pipeline(None, vec![Cmd::new("PTTL").arg(key), cmd.clone()]);
         let mut replies = self.client.send_on(&connection, request, None).await?;
         let reply: Value = read(replies.pop().unwrap_or(Value::Null))?;

@@ -147,7 +147,8 @@ impl Client {
         }
     }
 
-    /// Sends a request, with a new stamp if possible. No earlier attempt may be in doubt.
+    /// Sends a request with a new deduplication stamp, if possible. Call this only if no earlier
+    /// attempt can have been executed, since the server treats a new stamp as a new request.
     pub(crate) async fn attempt(&self, connection: &Connection, request: &Arc<Request>) -> Attempt {
         let is_wanted = connection.supports_stamps() && request.wants_stamp();
         let stamp = is_wanted.then(|| self.shared.stamps.take(connection.time_us()?)).flatten();
@@ -165,7 +166,8 @@ impl Client {
 
     async fn resend_in_doubt(&self, request: &Arc<Request>, stamp: Option<Stamp>) -> Outcome {
         let connection = self.connection_for(request).await?;
-        // Such a server would reject the prefixed EXEC and keep queueing all callers' commands.
+        // A server without `CAIRN.ONCE` would reject the prefixed EXEC. The shared connection would
+        // then stay inside MULTI and queue every caller's commands.
         if !connection.supports_stamps() {
             return Err(Error::Usage("the server does not know CAIRN.ONCE".into()));
         }
@@ -202,8 +204,8 @@ impl Client {
         Ok(replies)
     }
 
-    /// Retires the connection if the reply is a node-specific error, which another node may not
-    /// return.
+    /// Stops using the connection if the reply is an error specific to its node, so that later
+    /// requests try another node.
     pub(crate) fn fail_over_on_node_error(&self, connection: &Connection, reply: &Value) {
         if is_node_error(reply) && self.options().has_failover() && connection.is_usable() {
             let address = self.hosts().address(connection.host);

@@ -13,7 +13,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// Refresh interval while `CAIRN.ONCE` is unavailable, as it briefly is during startup or an
 /// upgrade.
 const UNAVAILABLE_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// A slower reply may have been queued behind others, so its time is stale.
+/// Maximum round-trip time of a clock query. A slower reply may have been queued behind others, so
+/// the time that it reports is stale.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]

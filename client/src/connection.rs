@@ -196,7 +196,8 @@ async fn run(
         state.cache = None;
         state.inflight.abandon().for_each(|reply| drop(reply.send(Err(error.clone()))));
     }
-    // Drain the channel: dropping it could miss a concurrent submission.
+    // Drain the channel instead of dropping it, so that a request submitted concurrently is dropped
+    // too and its caller stops waiting.
     while submissions.recv().await.is_some() {}
 }
 

@@ -144,8 +144,8 @@ impl Client {
         read(reply)
     }
 
-    /// Takes a connection and sends a command whose effect is scoped to that connection, so retries
-    /// are safe.
+    /// Takes a dedicated connection and sends `cmd` on it, with retries. Retrying is safe because
+    /// `cmd` must affect only that connection, as WATCH does.
     pub(crate) async fn begin_dedicated(&self, cmd: Cmd) -> Result<DedicatedConnection, Error> {
         let mut attempts = RetryState::new(self.options(), Effect::Read);
         loop {

@@ -55,8 +55,8 @@ pub(crate) async fn wait_until_unresponsive(heartbeat: Option<Arc<Heartbeat>>) -
 async fn ping_until_timeout(address: &str, options: &Options, limit: Duration) {
     let mut socket = None;
     while let Ok(answered) = timeout(limit, ping(socket, address, options)).await {
-        // A refused connection is not a timeout: a node that is stopping or full still serves its
-        // existing clients.
+        // Keep pinging even if the connection was refused: a node that is stopping or at its
+        // connection limit still serves its existing clients.
         socket = answered;
         sleep(limit / PINGS_PER_TIMEOUT).await;
     }

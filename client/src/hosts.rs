@@ -9,7 +9,8 @@ use crate::heartbeat::Heartbeat;
 use crate::options::Options;
 use crate::socket::Socket;
 
-/// Hosts are identified by their index in the options.
+/// The configured hosts and their failover state. Each host is identified by its index in the
+/// options.
 #[derive(Debug)]
 pub(crate) struct Hosts {
     pub(crate) options: Options,

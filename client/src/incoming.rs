@@ -65,7 +65,8 @@ impl Incoming {
         Ok(value)
     }
 
-    /// Takes over an incomplete large string from the decoder, which has validated its length.
+    /// If the buffer ends in a partly received large bulk string, switches to reading it directly
+    /// into its own vector. The decoder has already validated its length.
     fn begin_large_bulk(&mut self) -> Option<()> {
         let rest = self.buf[self.taken..].strip_prefix(b"$")?;
         let (digits, rest) = rest.split_at(rest.iter().position(|byte| *byte == b'\r')?);

@@ -20,8 +20,8 @@ pub(crate) struct Link {
 
 #[derive(Debug, Default)]
 struct ReconnectState {
-    /// Connecting runs in a task, or callers with short timeouts would never get past an
-    /// unresponsive host.
+    /// The connection attempt in progress. It runs in its own task, so that a caller's short
+    /// timeout cannot cancel it before it moves on from an unresponsive host.
     task: Option<JoinHandle<(Instant, Result<Connection, Error>)>>,
     /// The last failure, returned to all callers that were waiting when it occurred.
     failure: Option<(Instant, Error)>,

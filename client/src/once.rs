@@ -38,12 +38,12 @@ pub(crate) struct Attempt {
 }
 
 impl Attempt {
-    /// Classifies an attempt when no earlier one is in doubt.
+    /// Decides what to do after an attempt, given that no earlier attempt can have been executed.
     pub(crate) fn first(request: &Request, stamp: Option<Stamp>, outcome: Outcome) -> Self {
         Self { next: after_first(request, stamp.is_some(), &outcome), stamp, outcome }
     }
 
-    /// Classifies the retry of an in-doubt attempt.
+    /// Decides what to do after a retry, given that an earlier attempt may have been executed.
     pub(crate) fn retry(request: &Request, stamp: Option<Stamp>, outcome: Outcome) -> Self {
         Self { next: after_retry(request, &outcome), stamp, outcome }
     }

@@ -11,8 +11,8 @@ use crate::database_id::DatabaseId;
 use crate::request_ids::Stamp;
 use crate::retry::Effect;
 
-/// Maximum stamped commands per pipeline. More could exhaust the shard's shared space for dedup
-/// records.
+/// Maximum number of commands per pipeline that carry a `CAIRN.ONCE` stamp. More could exhaust the
+/// shard's space for dedup records, which all clients share.
 const STAMPED_MAX: usize = 4096;
 
 /// Commands that are sent together. Shared by the caller and the connection, so retries need no
@@ -93,8 +93,8 @@ impl Request {
         self.effect != Effect::Read && fits && self.user_cmds().iter().all(is_covered)
     }
 
-    /// Whether this command is prefixed with the stamp. Reads that precede a write are too, since a
-    /// retry would otherwise see that write.
+    /// Whether the command at index `at` gets the `CAIRN.ONCE` prefix. Reads that precede a write
+    /// get it too, since a retried read would otherwise see that later write.
     pub(crate) fn carries_stamp(&self, at: usize) -> bool {
         if self.is_transaction {
             return at + 1 == self.cmds().len();
@@ -119,7 +119,8 @@ impl Request {
     }
 }
 
-/// Only shards record replies for deduplication, and not those of blocking commands.
+/// Whether the server can deduplicate retries of `cmd`. It records replies only for non-blocking
+/// commands that a shard executes.
 fn is_deduplicable(cmd: &Cmd) -> bool {
     let Some(spec) = cmd.spec() else { return false };
     let waits = reads_streams(spec.id) && cmd.words().any(|it| it.eq_ignore_ascii_case(b"BLOCK"));

@@ -6,10 +6,12 @@ use cairn_protocol::number::IntText;
 use cairn_protocol::resp::Writer;
 use ring::rand::{SecureRandom, SystemRandom};
 
-/// An id whose timestamp is further ahead than this is dropped: the clock has gone backwards.
+/// A sender id is discarded if its last timestamp is more than this far in the future, which means
+/// that the clock has gone backwards.
 const AHEAD_US_MAX: u64 = 1_000_000;
 
-/// Identifies one request. Each id has one request in flight, with increasing timestamps.
+/// Identifies a request by sender id and timestamp. Each sender id has at most one request in
+/// flight, and its timestamps increase.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stamp {
     id: [u8; 12],

@@ -19,12 +19,12 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// A request's effect on the server. For a pipeline, the maximum over its commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Effect {
-    /// Idempotent.
+    /// A read, which is always safe to retry.
     Read,
-    /// A transient error proves that nothing was executed.
+    /// A write. It is safe to retry after a transient error, which proves that it was not executed.
     Write,
-    /// A transient error proves nothing: a script may return one after writing, and a multi-shard
-    /// command may be partly executed.
+    /// A request that may have taken effect even if it returns a transient error: a script can fail
+    /// after writing, and a multi-shard command can be partly executed.
     Unknown,
     /// Changes connection state that later commands depend on, and that a reconnect would lose.
     Session,

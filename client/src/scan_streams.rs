@@ -16,7 +16,8 @@ use crate::commands::zsets::Scored;
 use crate::error::Error;
 use crate::reply::List;
 
-/// The block time is finite, so that failures hours apart each get a full retry budget.
+/// The command that tails a stream. It blocks for only 5 s because the retry budget is per request:
+/// failures hours apart must not share one budget.
 const XREAD: &str = "XREAD COUNT 256 BLOCK 5000 STREAMS";
 
 /// A [`Stream`] that fetches pages on demand. It ends after an error.

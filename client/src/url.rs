@@ -93,7 +93,8 @@ fn address(text: &str) -> Result<String, Error> {
     Ok(format!("{host}:{}", number::<u16>("a port", port)?))
 }
 
-/// Stores a small number in the field that a later [`Options::database`] overrides.
+/// Sets the database from its name or number. A number that fits 16 bits goes in the `database`
+/// field, so that a later call to [`Options::database`] can override it.
 fn with_database(mut options: Options, text: &str) -> Result<Options, Error> {
     if DatabaseName::parse(text.as_bytes()).is_some() {
         return Ok(options.database_name(text));

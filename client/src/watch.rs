@@ -71,7 +71,8 @@ impl Watch {
         let Self { client, dedicated } = self;
         let is_own = Arc::ptr_eq(client.hosts(), pipeline.client.hosts());
         let request = pipeline.check_reply_count::<T>()?.into_transaction();
-        // In either case, commands could go to the wrong database.
+        // Reject another client's pipeline, and commands such as SELECT: either could send commands
+        // to the wrong database.
         if !is_own || request.effect == Effect::Session {
             let why =
                 "Watch::commit takes a pipeline of its own client, without SELECT and the like";
@@ -80,7 +81,8 @@ impl Watch {
         let attempt = client.attempt(&dedicated.connection, &request).await;
         let replies = match (attempt.next, &attempt.outcome) {
             (NextAction::DropStamp, _) | (_, Err(Error::NotSent)) => None,
-            // A new connection has no watch, so it may only query the outcome.
+            // Reconnecting loses the WATCH, so EXEC must not run again. Resend with DISCARD to
+            // fetch the first attempt's recorded reply.
             (NextAction::Repeat, Err(_)) => {
                 exec_results(client.retry(request.discarded(), attempt).await?)?
             }

@@ -348,7 +348,8 @@ async fn short_timeouts_do_not_prevent_failover() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_write_in_doubt_keeps_its_stamp_and_is_never_reported_as_refused() {
-    // Columns: commands; replies in order (`cut` disconnects); a letter per stamp, or `-`; outcome.
+    // Each row has the commands, the server's replies in order (`cut` disconnects), the expected
+    // stamps (equal letters mean the same stamp, `-` means none), and the expected outcome.
     let rows = [
         ("INCR k", "cut,cut,-TRYAGAIN,-NOONCE,:1", "aaaaa", "Int(1)"),
         ("INCR k", "cut,-WRONGTYPE", "aa", "WRONGTYPE"),

@@ -103,7 +103,7 @@ pub(super) fn command(subcommand: &str) -> Cmd {
     Cmd::new("CAIRN.DB").arg(subcommand)
 }
 
-/// Adds the state to compare with. `None` means the branch's base.
+/// Appends the arguments that name the state to compare with. `None` means the branch's merge base.
 pub(super) fn with_other(cmd: Cmd, other: Option<Other<'_>>) -> Cmd {
     match other {
         Some(Other::Snapshot(name)) => cmd.arg("SNAPSHOT").arg(name),

@@ -137,7 +137,7 @@ impl Client {
         let mut names = Vec::new();
         for item in reply.into_iter().flat_map(|list| list.0) {
             match item {
-                // RESP3 nests them in an extra array.
+                // RESP3 nests the type names in an extra array.
                 Value::Array(_) => names.extend(List::<String>::from_value(item)?.0),
                 _ => names.extend(Option::<String>::from_value(item)?),
             }

@@ -23,9 +23,10 @@ pub enum Winner {
 /// The options of a merge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MergeOptions {
-    /// Without a winner, any conflict fails the merge.
+    /// The side that wins conflicts. With `None`, any conflict fails the merge.
     pub winner: Option<Winner>,
-    /// Identical changes on both sides do not conflict. Unsuitable for counters.
+    /// Do not treat identical changes on both sides as a conflict. Unsuitable for counters, since
+    /// two equal increments would be merged into one.
     pub allow_equal: bool,
     /// Report the conflicts without changing anything.
     pub dry_run: bool,

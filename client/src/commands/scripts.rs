@@ -59,8 +59,9 @@ impl Script {
         &self.hash
     }
 
-    /// Returns a command with the full source, for a [`Pipeline`](crate::Pipeline), where NOSCRIPT
-    /// would be seen only after the later commands had run.
+    /// Returns a command that carries the full source, for use in a [`Pipeline`](crate::Pipeline).
+    /// Calling by hash is unsafe there, because later commands would run before the client saw a
+    /// NOSCRIPT error.
     #[must_use]
     pub fn to_cmd(
         &self,

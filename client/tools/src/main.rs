@@ -77,7 +77,8 @@ impl ConnectionArgs {
         };
         if options.password.is_none() {
             options.username = self.user.clone().filter(|user| !user.is_empty());
-            // A user without a password must log in too.
+            // Authenticate a named user even without a password, or the client would act as the
+            // default user.
             options.password =
                 Some(self.password()?).filter(|it| !it.is_empty() || options.username.is_some());
         }

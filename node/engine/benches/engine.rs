@@ -126,7 +126,7 @@ impl Bench {
         start.elapsed()
     }
 
-    /// Sets `pick(self, i)` for each iteration; encoding the operation is not measured.
+    /// Times SET commands on the keys that `pick` chooses. Encoding the operations is not timed.
     fn time_sets(&mut self, iterations: u64, pick: impl Fn(&mut Bench, u64) -> u64) -> Duration {
         let (mut spent, mut done) = (Duration::ZERO, 0);
         while done < iterations {

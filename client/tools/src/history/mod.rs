@@ -11,7 +11,8 @@ use cairn_protocol::Cause;
 use crate::base::Outcome;
 use crate::base::json::{Json, items, json, reply_to_json};
 
-/// Names of the undo snapshots of rollbacks. With only one, a second rollback would overwrite it.
+/// Names of the snapshots taken before a rollback so that it can be undone. There are several, so
+/// that a second rollback does not overwrite the first one's snapshot.
 const UNDO_SNAPSHOT_NAMES: [&str; 3] =
     ["before-rollback", "before-rollback-2", "before-rollback-3"];
 

@@ -1,5 +1,5 @@
-//! Files, each stored as a string with only its text. A timestamp or path index would cause merge
-//! conflicts.
+//! An agent's files. Each is a string key that holds only the text, because storing a timestamp or
+//! an index of paths would cause merge conflicts.
 
 use std::collections::BTreeSet;
 

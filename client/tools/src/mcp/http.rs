@@ -38,7 +38,7 @@ type HttpResponse = Response<BoxBody<Bytes, Infallible>>;
 
 struct Endpoint {
     service: StreamableHttpService<Server, NeverSessionManager>,
-    /// Digests are compared, so that timing leaks nothing about the token.
+    /// Digest of the bearer token. Comparing digests prevents timing attacks on the token.
     token: Option<Digest>,
 }
 

@@ -67,8 +67,8 @@ async fn merge_by_lines(main: &Client, branch: u64, prefer: Option<Side>) -> Out
     Ok(merged.map(|merged| summary(&merged, uncounted, conflicts.len())))
 }
 
-/// Watches every key that could conflict, since the merge will force a winner. Returns `None` if
-/// there are too many.
+/// Watches every key that could conflict. The merge forces a winner, so it would otherwise silently
+/// discard a concurrent write. Returns `None` if there are too many keys.
 async fn watch_changes(main: &Client, branch: u64) -> Result<Option<Watch>, Error> {
     let diff = Diff { new: main.database(branch), old: None };
     let watch = diff.new.watching([WRITTEN_KEY]).await?;
@@ -108,8 +108,8 @@ fn conflict_message(conflicts: &[&Conflict]) -> String {
     )
 }
 
-/// `uncounted` is the number of files changed after the server's merge, and so missing from its
-/// count.
+/// Summarizes a merge as JSON. `uncounted` is the number of files that this tool changed after the
+/// server's merge, which `merged` does not count.
 fn summary(merged: &Merged, uncounted: u64, conflicts: usize) -> Json {
     json!({
         "added": merged.added, "changed": merged.changed + uncounted, "removed": merged.removed,

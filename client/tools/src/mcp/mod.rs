@@ -49,7 +49,7 @@ pub async fn run(args: Args, options: Options) -> Outcome {
     let options = match &args.db {
         Some(name) => options.database_name(name),
         None if is_in_url => options,
-        // Database 0 usually has the keys of other programs.
+        // Do not default to database 0, which usually holds other programs' keys.
         None => {
             return Err(
                 "give the agent a database of its own: --db NAME, or --db 0 for a tenant or a user's home"

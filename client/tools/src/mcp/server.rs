@@ -19,7 +19,8 @@ use crate::base::Outcome;
 use crate::base::json::{Json, json, time_to_json};
 use crate::history;
 
-/// Further calls wait, which bounds the connections to the node and the contention on a file.
+/// Maximum number of concurrent tool calls; further calls wait. This bounds the connections to the
+/// node and the contention on a file.
 const CONCURRENT_CALLS_MAX: usize = 8;
 /// Maximum size of an error message, which may quote an argument of any length.
 const ERROR_BYTES_MAX: usize = 8 << 10;
@@ -83,8 +84,9 @@ impl Server {
                 Err("`main` would be taken for the main state: choose another name".into())
             }
             Call::Branch { name, snapshot } => {
-                // Create the index first: one added by a merge would briefly lack the existing
-                // memories.
+                // Create the index before branching. If only the branch had it, the merge would add
+                // it to the main database, where searches would miss existing memories until it was
+                // backfilled.
                 memories::ensure_index(db).await?;
                 db.db_branch_named(&name, snapshot.as_deref().map(str::as_bytes), None).await?;
                 Ok(json!({"branch": name}))

@@ -28,8 +28,8 @@ pub fn check(path: &Path) -> Outcome {
     {
         let shards: BTreeSet<_> = index.weight_map.into_values().collect();
         let exists = |shard: &String| path.with_file_name(shard).exists();
-        // Allow an index with no shards at all: a download of one format often includes another
-        // format's index.
+        // Accept an index if none of its weight files exist: a download of one model format often
+        // includes another format's index.
         if shards.iter().any(exists)
             && let Some(shard) = shards.iter().find(|it| !exists(it))
         {

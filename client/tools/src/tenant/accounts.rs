@@ -82,16 +82,17 @@ async fn members(client: &Client) -> Vec<String> {
         .collect()
 }
 
-/// Returns the addresses that may be sent the password. Advertised addresses are used only if the
-/// caller gave one of them, since through a tunnel they may reach other servers. With TLS, only the
-/// hosts that the caller named are trusted.
+/// Returns the node addresses to which it is safe to send the password. The advertised addresses
+/// (`members`) are included only if the user connected to one of them; otherwise the user may be
+/// behind a tunnel, where they could reach unrelated servers. With TLS, only the hosts that the
+/// user named are trusted.
 async fn addresses(options: &Options, members: &[String]) -> BTreeSet<String> {
     let mut all = options.other_addresses.clone();
     all.push(options.address.clone());
     if options.tls.is_none() && !resolved(members).await.is_disjoint(&resolved(&all).await) {
         all.extend_from_slice(members);
     }
-    // A single node has already been queried.
+    // If there is only one address, the caller has already queried that node.
     let all = BTreeSet::from_iter(all);
     if all.len() > 1 { all } else { BTreeSet::new() }
 }

@@ -19,7 +19,7 @@ pub(crate) enum TimeUnit {
     Milliseconds,
 }
 
-/// The origin of an expiry argument.
+/// Whether an expiry argument is relative to the current time or to the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TimeOrigin {
     Now,

@@ -25,8 +25,8 @@ pub fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, StoreError> {
     })
 }
 
-/// Inspects an operation before execution. Returns the default on a panic; execution will surface
-/// the problem.
+/// Runs `visit`, which inspects an operation before it is executed. If `visit` panics, returns the
+/// default value and leaves the problem for execution to report.
 #[inline]
 #[cfg_attr(not(debug_assertions), expect(unused_variables))]
 pub(crate) fn inspect_or_default<T: Default>(op: &OpRef<'_>, visit: impl FnOnce() -> T) -> T {
@@ -91,7 +91,8 @@ pub struct Fatal {
 }
 
 impl From<LimitExceeded> for Fatal {
-    /// The caller that set the limit supplies the client's reply.
+    /// Uses a placeholder message. The caller that set the limit writes the client's actual error
+    /// reply.
     fn from(_: LimitExceeded) -> Fatal {
         Fatal {
             command: "script",

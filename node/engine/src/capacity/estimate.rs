@@ -26,10 +26,11 @@ use crate::keyspace::admission::limit_of;
 use crate::keyspace::{names, tenants};
 use crate::values::string;
 
-/// Copy-on-write bytes for the path to one of many keys or members. The mean is below half of this.
+/// Bytes of tree nodes copied on write to reach one key or member, when many are written together.
+/// The average is less than half of this.
 const KEY_PATH_BYTES: u64 = 2 << 10;
-/// Bounds on all paths combined: the slot tables, and each key's share of the tries and the expiry
-/// tree.
+/// The next three constants bound the total copy-on-write cost of reaching keys: the size of the
+/// slot tables, then the bytes per key in the tries and in the expiry tree.
 const TABLES_BYTES: u64 = 512 << 10;
 const TRIE_SHARE_BYTES: u64 = 32;
 const LISTED_SHARE_BYTES: u64 = 80;
@@ -45,7 +46,8 @@ const COMPUTED_FACTOR: u64 = 4;
 const SCATTERED_FACTOR: u64 = 16;
 /// Index bytes copied per byte of text: one chunk for every four bytes.
 const TEXT_COPY_FACTOR: u64 = 512;
-/// This much text fits in any margin, so it is not checked for being indexed already.
+/// A key's existing text up to this size is assumed to be indexed already, without checking. If it
+/// is not, the cost of indexing it fits in any limit's margin.
 const UNCHECKED_TEXT_BYTES: u64 = 2 << 10;
 /// Copies up to this size do not justify speculative execution.
 const SMALL_COPY_BYTES: u64 = 256 << 10;
@@ -55,9 +57,9 @@ const SMALL_COPY_BYTES: u64 = 256 << 10;
 pub struct Estimate {
     /// Pool space for storing the operations' arguments.
     own: Demand,
-    /// Content that they are known to add.
+    /// Bytes of data that the operations are known to add.
     pub requested_bytes: u64,
-    /// Further content that they may add.
+    /// Further bytes of data that the operations may add.
     doubted_bytes: u64,
     keys: u64,
     /// Bytes copied on write within values and within indexes, respectively.
@@ -72,7 +74,8 @@ fn add(sum: &mut u64, more: u64) {
 }
 
 impl Estimate {
-    /// Starts an estimate after unapplied operations that add `unseen_bytes`.
+    /// Creates an empty estimate for operations that will run after pending ones, which add
+    /// `unseen_bytes`.
     pub fn after_pending(unseen_bytes: u64) -> Estimate {
         Estimate { unseen_bytes, ..Estimate::default() }
     }
@@ -92,7 +95,8 @@ impl Estimate {
         self.index_copied_bytes > 0
     }
 
-    /// Returns the pool space that they may need. No block is copied twice.
+    /// Returns the pool space that the operations may need. Copy-on-write copies each block at most
+    /// once, so that cost is capped at the size of the existing data.
     pub fn demand(&self, store: &Store) -> Demand {
         // The first keys copy the slot tables and upper nodes that later keys share.
         let path_bytes = self.keys * KEY_PATH_BYTES / 2;
@@ -116,8 +120,8 @@ impl Estimate {
         store.demand_with_dead_lists(if bytes == 0 { self.own } else { self.own.and(rest) })
     }
 
-    /// Returns the demand worth waiting and evicting for: the operations' own bytes plus a few
-    /// copies.
+    /// Returns the pool space that justifies waiting or evicting keys: the size of the operations'
+    /// arguments, plus a small allowance for copy-on-write.
     pub fn min_demand(&self, store: &Store) -> Demand {
         let mut demand = self.demand(store);
         demand.bytes = demand.bytes.min(self.own.bytes.saturating_add(SMALL_COPY_BYTES));
@@ -138,8 +142,8 @@ impl Estimate {
             return inspect_or_default(op, || self.add_command(engine, op));
         }
         for part in operations(op.argv().get(1).unwrap_or_default()).flatten() {
-            // Later commands can copy what earlier ones added, and no limit interrupts a
-            // transaction.
+            // Track what each command adds, because later commands can copy that data, and memory
+            // limits never stop a transaction partway.
             let before = self.requested_bytes;
             inspect_or_default(&part, || self.add_command(engine, &part));
             self.unseen_bytes = self.unseen_bytes.max(self.requested_bytes - before);
@@ -157,7 +161,8 @@ impl Estimate {
                 self.keys += keys;
                 self.write(engine, op, keys);
             }
-            // Victims are often adjacent and share their paths.
+            // Evicted keys are often adjacent in the trie, so deleting them copies fewer nodes per
+            // key.
             Evicted => self.keys += 4 + args / 4,
             Deleted | Indexed => self.keys += args.saturating_sub(1),
             DeletedIf | Tables => self.keys += 4,
@@ -197,8 +202,9 @@ impl Estimate {
         if matches!(op.command, CommandId::DbBranch | CommandId::DbRollback | CommandId::DbAdopt)
             && matches!(limit_of(&view, db), Ok(Some(_)))
         {
-            // Nothing after a fork can run speculatively, and later commands may copy any family
-            // member's keys.
+            // Later commands may copy keys from any database of the family, and speculative
+            // execution cannot measure anything after a fork. So assume the size of the largest
+            // database.
             let sizes =
                 view.family(db).into_iter().flatten().map(|(db, _)| view.bytes_with_derived(db));
             self.unseen_bytes = sizes.fold(self.unseen_bytes, u64::max);
@@ -213,7 +219,8 @@ impl Estimate {
         self.keys += keys;
         add(&mut self.doubted_bytes, bytes.saturating_mul(COMPUTED_FACTOR));
         add(&mut self.copied_bytes, keys.saturating_mul(EDIT_COPY_BYTES));
-        // The branch's indexes may be merged into the origin before its keys.
+        // Count both databases' indexes, since the merge may add the branch's indexes to the origin
+        // before it writes the keys.
         let view = engine.store.view();
         let sides = databases::numeric_args(op.command, op.argv()).map(|(_, db)| db).chain([op.db]);
         let mut indexes = BTreeMap::new();
@@ -268,8 +275,8 @@ impl Estimate {
         let held = || engine.bytes_of_keys(op).saturating_add(unseen_bytes);
         let scattered = || engine.extra_effort(op).saturating_mul(SCATTERED_FACTOR);
         let (doubted_bytes, copied_bytes) = match spec.space {
-            // Names are stored twice, and a number may be larger than its text. The reserve covers
-            // the rare split.
+            // Double the argument size: element names are stored twice, and a stored number may be
+            // larger than its text. Splits are rare, so the pool's reserve covers them.
             _ if spec.value_type == ValueType::VectorSet => {
                 (2 * own_bytes + UNPACKED_BYTES, 2 * EDIT_COPY_BYTES)
             }
@@ -459,8 +466,9 @@ impl Engine {
     }
 }
 
-/// Returns an upper bound on the estimate of `ops` operations of `bytes` encoded bytes, unless one
-/// is indexed or [amplifying](crate::is_amplifying).
+/// Returns an upper bound on the estimated pool space for `ops` operations whose encodings total
+/// `bytes`. The bound does not hold if any of them updates an index or is
+/// [amplifying](crate::is_amplifying).
 pub fn demand_at_most(bytes: u64, ops: u64) -> Demand {
     Demand::of_any_size(bytes * (KEY_PATH_BYTES / 4) + ops * 4 * EDIT_COPY_BYTES)
 }
@@ -471,8 +479,8 @@ pub fn required_reserve(command: CommandId) -> SpaceReserve {
     let spec = command.spec();
     match spec.space {
         All | Database | Units | Snapshot | Root => SpaceReserve::None,
-        // A rollback frees everything written since the snapshot, and other shards may already have
-        // rolled back.
+        // A rollback may use the whole reserve: it frees everything written since the snapshot, and
+        // it should not fail here after other shards have rolled back.
         _ if command == CommandId::SnapshotRollback => SpaceReserve::None,
         Deleted | DeletedIf | Evicted | Index => SpaceReserve::Snapshots,
         Stage => SpaceReserve::Deletes,

@@ -1,6 +1,6 @@
 //! Decides whether transactions and indexed writes can be proposed without speculative execution.
-//! Replicas run them to completion, so the leader must know that they stay within their limits'
-//! margins.
+//! Replicas cannot stop them partway, so the leader must know in advance that they exceed no memory
+//! limit by more than its allowed margin.
 
 use cairn_protocol::command::spec::Space;
 use cairn_protocol::command::{AnsweredBy, CommandId};
@@ -28,13 +28,14 @@ pub enum Forecast {
 pub struct ForecastContext {
     /// A precomputed estimate, if there is a single operation.
     pub known: Option<Estimate>,
-    /// Content that earlier pending operations may add.
+    /// Bytes of data that earlier pending operations may add.
     pub coming_bytes: u64,
-    /// Pool space that those may need. Only this includes their index growth.
+    /// Pool space that the pending operations may need. Unlike `coming_bytes`, this includes index
+    /// growth.
     pub demand_bytes: u64,
-    /// Content that the shard frees first.
+    /// Bytes of data that the shard will free before the operations run.
     pub going_bytes: u64,
-    /// Eviction follows the operations.
+    /// Whether the leader will evict keys after the operations.
     pub evicts_behind: bool,
 }
 
@@ -84,7 +85,7 @@ impl Engine {
         outlook: &ForecastContext,
     ) -> Forecast {
         let under = |gauge: MemoryGauge, staged_bytes: u64, going_bytes| {
-            // Any write that starts below a limit may add one margin.
+            // A write that starts below the limit may always add up to `margin_bytes`.
             let fits = |bytes: u64| {
                 let bytes = bytes.saturating_add(staged_bytes);
                 bytes <= gauge.margin_bytes
@@ -106,13 +107,14 @@ impl Engine {
                     && self.has_derived()
                     && !writes_of(op).any(|part| forks(part.command));
             if std::mem::replace(&mut defines, brings_indexes) && !defines {
-                // The estimate does not account for the new index.
+                // The previous command may have added an index, whose cost for this write is not in
+                // the estimate.
                 forecast = forecast.max(Forecast::Unknown);
             }
             // Staged arguments are not yet charged to the family.
             staged_bytes += self.staged_bytes(&part);
             let db = ChargedLimits::of(spec, db, part.argv()).to_family.unwrap_or(db);
-            // The command reports any corruption.
+            // Ignore corruption here; the command reports it when it runs.
             if (last_db.replace(db) != Some(db) || part.has_staged())
                 && let Ok(Some(family)) = MemoryGauge::of_family(&self.store, db)
             {
@@ -123,9 +125,9 @@ impl Engine {
     }
 }
 
-/// Whether speculative execution predicts these operations. It cannot undo changes to engine state
-/// outside the pool. It also skips [forks], so no write may follow a fork that changes visible
-/// data.
+/// Whether speculative execution can predict the outcome of these operations. It cannot if they
+/// change engine state outside the pool, which cannot be rolled back. It also skips [forks], so no
+/// write may follow a fork that changes visible data.
 pub fn can_speculate(ops: Ops<'_>) -> bool {
     use CommandId::{DbSnapshot, SnapshotCreate, SnapshotDrop};
     let mut is_astray = false;

@@ -23,7 +23,7 @@ use crate::keyspace::admission::{AdmissionDecision, ChargedLimits, MemoryGauge};
 pub struct Shortage {
     /// The error for the client.
     pub refusal: WireError,
-    /// Evicting keys from the shard would resolve it.
+    /// Whether evicting keys from the shard would make the write fit.
     pub yields_to_eviction: bool,
     /// Partial writes were made: roll back and reject the whole operation.
     pub invalidates_speculation: bool,
@@ -34,7 +34,8 @@ impl Shortage {
     pub(crate) fn in_reply(engine: &Engine, reply: &[u8]) -> Option<Shortage> {
         let cause = Cause::of_reply(reply).filter(|cause| cause.is_out_of_space())?;
         let text = String::from_utf8_lossy(&reply[1..]).trim_end().to_owned();
-        // With a margin, a write that is refused below the limit is too large by itself.
+        // If the limit has a margin and the shard is not full, the write was rejected for its own
+        // size, so eviction would not help.
         let is_crowded = |shard: MemoryGauge| shard.is_full() || shard.margin_bytes == 0;
         let yields_to_eviction = cause == Cause::ShardFull
             && engine.admission.gauge(&engine.store).is_some_and(is_crowded);
@@ -46,7 +47,8 @@ impl Shortage {
     }
 }
 
-/// The initial state of the limits that a transaction or script has written under.
+/// The memory usage, before a transaction or script began, of the shard and of each family that it
+/// writes to.
 #[derive(Debug, Default)]
 pub(crate) struct Baseline {
     shard: Option<MemoryGauge>,
@@ -82,7 +84,8 @@ impl Baseline {
         Ok(())
     }
 
-    /// Returns the first of these limits that was full. They must have been [captured](Self::capture).
+    /// Returns a shortage for the first limit in `adds` that was already reached at the start. The
+    /// limits must have been [captured](Self::capture).
     pub(crate) fn full(&self, adds: ChargedLimits) -> Option<Shortage> {
         let family = adds.to_family.and_then(|db| self.families.get(&db.family()));
         let shard = self.shard.as_ref().filter(|_| adds.to_shard);
@@ -93,19 +96,22 @@ impl Baseline {
         })
     }
 
-    /// Returns the first limit exceeded by more than its margin.
+    /// Returns the first limit that is exceeded by more than its margin.
     ///
-    /// TTLs and deliveries use space too, but are never rejected on their own. So if no command
-    /// adds data, usage may always grow by one margin.
+    /// Setting TTLs and delivering stream entries use space too, but outside a transaction they are
+    /// not rejected for it. So if no command adds data, usage may always grow by the size of the
+    /// margin.
     pub(crate) fn overshot(&self, store: &Store) -> Result<Option<Shortage>, StoreError> {
-        // Check families first, so that no other database is evicted for a write they reject.
+        // Check family quotas first, so that other databases' keys are not evicted for a write that
+        // its quota rejects anyway.
         Baseline::first(self.families.values().chain(&self.shard), store, |before, grown_bytes| {
             let free_bytes = if self.has_added { 0 } else { before.margin_bytes };
             grown_bytes > free_bytes && !before.fits(grown_bytes, 0)
         })
     }
 
-    /// Returns the first limit whose ceiling the added data alone exceeds.
+    /// Returns the first limit under which the data added so far could not fit, even if everything
+    /// else were deleted.
     fn outgrown(&self, store: &Store, db: Db) -> Result<Option<Shortage>, StoreError> {
         let family = self.families.get(&db.family());
         Baseline::first(family.into_iter().chain(&self.shard), store, |before, grown_bytes| {
@@ -180,7 +186,8 @@ impl Engine {
         shortage
     }
 
-    /// `refuses_whole` means that a rejection leaves no partial writes.
+    /// Executes `ops` speculatively and returns the limit that blocks them, if any. `refuses_whole`
+    /// means that a rejection leaves no partial writes.
     fn speculate_writes<'o>(
         &mut self,
         ops: impl Iterator<Item = (OpRef<'o>, OpEnv)>,
@@ -206,7 +213,8 @@ impl Engine {
                 baseline.capture(self, db, adds).map_err(corruption)?;
             }
             if let Some(shard) = baseline.shard.as_mut().filter(|_| op.has_staged()) {
-                // Staged arguments count as part of its growth.
+                // Staged arguments are already stored. Subtract them from the baseline, so that
+                // they count as this operation's growth.
                 shard.held_bytes = shard.held_bytes.saturating_sub(self.staged_bytes(&op));
             }
             self.apply(&op, &at, &mut Writer::new(&mut reply, Proto::Resp2))?;

@@ -56,7 +56,7 @@ impl ArtifactStep {
     }
 }
 
-/// _ARTIFACT key description step
+/// Applies an [`ArtifactStep`] to a key. Syntax: `_ARTIFACT key descriptor step`.
 pub(super) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (artifact, step) =
         Artifact::decode(&argv[2]).zip(ArtifactStep::decode(&argv[3])).ok_or(WireError::Syntax)?;
@@ -107,7 +107,8 @@ fn check_file_quota(cx: &WriteContext<'_>, key: &Key<'_>, artifact: &Artifact) -
     short.map_or(Ok(()), |gauge| Err(gauge.oom_error().into()))
 }
 
-/// _ARTIFACTOF key
+/// Replies with the key's encoded artifact descriptor, or null if the key is missing. Syntax:
+/// `_ARTIFACTOF key`.
 pub(super) fn describe(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     match cx.find(&argv[1], Touch::Use)? {
         Some(record) => w.bulk(&record.artifact().ok_or(WireError::WrongType)?.encode()),

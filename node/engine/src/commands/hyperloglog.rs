@@ -170,8 +170,8 @@ fn edit_sketch(
     let growth = |len: usize| Store::cost(key.bytes.len(), len as u64).saturating_sub(old.bytes);
     match rewrite {
         Some(Rewrite::Part(Patch::At(offset, bytes))) => {
-            // All replicas must make the same OOM decision, including builds that rewrite the whole
-            // sketch.
+            // Reserve space as if rewriting the whole sketch. Older builds do rewrite it, and all
+            // replicas must make the same OOM decision.
             cx.reserve(growth(DENSE_BYTES))?;
             cx.edit_string(key, |string| string.write_at(offset, &bytes))?;
         }

@@ -189,9 +189,10 @@ pub fn encode_clock(out: &mut Vec<u8>, now_ms: u64) {
     encode_op(out, CommandId::InternalClock, 0, Argv::from(&argv));
 }
 
-/// _CLOCK now_ms
+/// Sets the shard's clock, possibly backwards. Syntax: `_CLOCK now_ms`.
 ///
-/// Keys that were expired only by the old clock reappear, unless they were already reclaimed.
+/// Keys that had expired only according to the old clock reappear, unless they were already
+/// deleted.
 pub(super) fn clock(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     cx.store.set_clock_ms(number(&argv[1])?);
     cx.watches.touch_all_databases();
@@ -201,7 +202,8 @@ pub(super) fn clock(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     Ok(())
 }
 
-/// _DENY numbers
+/// Makes the operations at the given positions in this entry fail with `OOM`. Syntax: `_DENY
+/// positions`.
 pub(super) fn deny(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (numbers, rest) = argv[1].as_chunks::<4>();
     if !rest.is_empty() {
@@ -212,7 +214,7 @@ pub(super) fn deny(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     Ok(())
 }
 
-/// _MEMORY bytes
+/// Sets the shard's memory limit. Syntax: `_MEMORY bytes`.
 ///
 /// The node adjusts the size limit of this replica's pool separately.
 pub(super) fn memory(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -223,36 +225,36 @@ pub(super) fn memory(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     Ok(())
 }
 
-/// _FILLLIMIT
+/// `_FILLLIMIT`: lets data use the whole memory limit, part of which is reserved until then.
 pub(super) fn fill_limit(cx: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     cx.store.fill_limit();
     w.ok();
     Ok(())
 }
 
-/// _UPGRADE
+/// `_UPGRADE`: switches the shard to engine version 4.
 pub(super) fn upgrade(cx: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     cx.store.enable_engine_v4();
     w.ok();
     Ok(())
 }
 
-/// _UPGRADE5
+/// `_UPGRADE5`: switches the shard to engine version 5.
 pub(super) fn upgrade_5(cx: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     cx.store.enable_engine_v5();
     w.ok();
     Ok(())
 }
 
-/// _VOID position cause
+/// Records in the log that an earlier operation was aborted. Syntax: `_VOID position cause`.
 ///
-/// A no-op: the aborted operation has already been skipped.
+/// The handler does nothing, because that operation has already been skipped.
 pub(super) fn void(_: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     w.ok();
     Ok(())
 }
 
-/// _EVICT only_expiring [key ...]
+/// Evicts the keys that the leader selected. Syntax: `_EVICT only_expiring [key ...]`.
 pub(super) fn evict(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let only_expiring = &argv[1] == b"1";
     let before = cx.effects.evicted;
@@ -286,7 +288,7 @@ fn each_key(
     Ok(())
 }
 
-/// _LIMITS [number value ...]
+/// Changes the thresholds at which value encodings switch. Syntax: `_LIMITS [index value ...]`.
 pub(super) fn limits(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let pairs = || (1..argv.len()).step_by(2).map(|at| (argv.get(at), argv.get(at + 1)));
     for (place, value) in pairs() {
@@ -299,7 +301,7 @@ pub(super) fn limits(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     Ok(())
 }
 
-/// _STAGE id offset bytes
+/// Appends a chunk to a staged argument. Syntax: `_STAGE id offset bytes`.
 pub(super) fn stage(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (offset, bytes) = (number(&argv[2])?, &argv[3]);
     let key = cx.key(&argv[1]);
@@ -310,7 +312,8 @@ pub(super) fn stage(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         _ => return Err(missing()),
     };
     let len = len.saturating_add(bytes.len() as u64);
-    // The leader has already checked the data that it stages itself against the limit.
+    // Skip the memory check for data that the leader stages itself, since the leader has already
+    // checked it.
     if !Rule::LargeOps.is_in(cx.entry_version) {
         cx.reserve(Store::cost(key.bytes.len(), len).saturating_sub(content_bytes))?;
     } else {
@@ -324,15 +327,15 @@ pub(super) fn stage(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     Ok(())
 }
 
-/// _LONG id bytes
+/// Handles the placeholder for staged operations. Syntax: `_LONG id bytes`.
 ///
-/// The staged operations replace this one before the entry is applied, so this handler runs only if
-/// they were lost.
+/// They replace the placeholder before the entry is applied, so this handler runs only if they were
+/// lost.
 pub(super) fn long(_: &mut WriteContext<'_>, _: Argv<'_>, _: &mut Writer<'_>) -> Outcome {
     Err(missing())
 }
 
-/// _DROPSTAGES id [id ...]
+/// Deletes abandoned staged arguments. Syntax: `_DROPSTAGES id [id ...]`.
 pub(crate) fn drop_stages(
     cx: &mut WriteContext<'_>,
     argv: Argv<'_>,
@@ -347,7 +350,7 @@ pub(crate) fn drop_stages(
     Ok(())
 }
 
-/// _EXPIRE [key ...]
+/// Deletes those of the given keys that have expired. Syntax: `_EXPIRE [key ...]`.
 pub(super) fn expire(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let before = cx.effects.expired;
     each_key(cx, argv, 1, |cx, key| {
@@ -362,7 +365,7 @@ pub(super) fn expire(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     Ok(())
 }
 
-/// _EXPIREFIELDS key count
+/// Deletes up to `count` expired fields of a hash. Syntax: `_EXPIREFIELDS key count`.
 pub(super) fn expire_fields(
     cx: &mut WriteContext<'_>,
     argv: Argv<'_>,
@@ -377,7 +380,7 @@ pub(super) fn expire_fields(
     Ok(())
 }
 
-/// _RECLAIM limit
+/// Deletes up to `limit` expired keys, earliest first. Syntax: `_RECLAIM limit`.
 pub(super) fn reclaim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let limit = number(argv.get(1).unwrap_or_default())?;
     let mut deleted = 0;

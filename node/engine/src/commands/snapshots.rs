@@ -166,7 +166,7 @@ fn changed_users(store: &Store, name: &[u8]) -> Result<Users, StoreError> {
     Ok(users)
 }
 
-/// Overwrites the snapshot's versions of these records.
+/// Writes `users` back after a rollback, replacing the older records that the snapshot restored.
 fn keep_users(cx: &mut WriteContext<'_>, users: &Users) -> Outcome {
     for (name, user) in users {
         let key = cx.store.key(name);
@@ -454,7 +454,8 @@ mod tests {
         ]);
     }
 
-    /// Older builds applied such an entry this way, so a replay must do the same.
+    /// Older builds rolled back ACL users along with the data, so replaying their entries must do
+    /// the same.
     #[test]
     fn legacy_rollback_restores_users() {
         let mut bench = TestEngine::before_upgrade();

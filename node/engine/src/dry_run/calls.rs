@@ -23,8 +23,8 @@ use crate::values::rdb::downgrade::downgrade_payload;
 pub struct ScriptPermissions {
     /// Whether the script may write.
     pub writes: bool,
-    /// Its first write skips the memory check: the script was admitted as a whole or has
-    /// `allow-oom`.
+    /// Whether the script's first write skips the memory check, because the script passed it up
+    /// front or has the `allow-oom` flag.
     pub is_admitted: bool,
     /// Number of databases.
     pub databases: u64,

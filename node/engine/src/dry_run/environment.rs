@@ -101,7 +101,8 @@ pub trait ScriptEnv {
     fn log(&mut self, who: Option<&[u8]>, level: i64, text: &[u8]);
 }
 
-/// A speculating engine, held for the whole script, which is never interrupted.
+/// Runs a script directly on an engine in speculative execution. The script holds the engine
+/// throughout and is never interrupted.
 impl ScriptEnv for &mut Engine {
     fn execute(
         &mut self,
@@ -235,7 +236,8 @@ impl Host for ScriptHost<'_> {
     fn log(&mut self, level: i64, text: &[u8]) {
         let (db, mut who) = (self.calls.db, self.calls.user.clone());
         if database::tenant(db.0).is_some() {
-            // If this exceeds the limit, the next check aborts the script.
+            // Looking up the tenant's name may exceed the script's execution limit. Ignore that
+            // here; the next check aborts the script.
             let _ = fuel::catch(|| {
                 self.stage.with_view(&mut |view| who = name_of(&view, db).unwrap_or_default())
             });

@@ -67,8 +67,8 @@ impl std::fmt::Debug for Scripts {
 }
 
 impl Scripts {
-    /// Creates the interpreters. The limit applies to the shared one, and separately to all
-    /// tenants' combined between scripts.
+    /// Creates the interpreters. `memory_limit_bytes` limits the shared interpreter. It separately
+    /// limits the total size of the tenants' interpreters, which is checked between scripts.
     pub fn new(memory_limit_bytes: usize) -> Scripts {
         Scripts {
             common: Interpreter::new(LuaVm::new(memory_limit_bytes), Db::STAGE),
@@ -85,13 +85,13 @@ impl Scripts {
     pub fn next_time_us(&mut self, now_ms: u64, clock_us: u64) -> u64 {
         const SECOND_US: u64 = 1_000_000;
         let now_us = now_ms.saturating_mul(1000).saturating_add(clock_us % 1000);
-        // Such a large step back means that the clock was set back.
+        // If time went back by more than a second, the clock was reset, so follow it.
         let is_set_back = self.last_us.saturating_sub(now_us) > SECOND_US;
         self.last_us = if is_set_back { now_us } else { now_us.max(self.last_us + 1) };
         self.last_us
     }
 
-    /// Sets whether scripts are replicated. Until then only this replica stores them.
+    /// Sets whether scripts are replicated. While they are not, only this replica stores them.
     pub fn set_shared(&mut self, is_shared: bool) {
         self.common.registry.set_shared(is_shared);
     }

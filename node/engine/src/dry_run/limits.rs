@@ -21,16 +21,19 @@ use crate::keyspace::admission::{AdmissionDecision, ChargedLimits};
 #[derive(Debug, Default)]
 pub(super) struct Admission {
     baseline: Baseline,
-    /// A full limit rejected a command or script before it started.
+    /// Set if a command or script was rejected before it started, because a memory limit was
+    /// already reached.
     refused: Option<Shortage>,
-    /// A write ran out of memory. Before engine version 4, any write can.
+    /// Set if a write ran out of memory while executing. Before engine version 4, that can happen
+    /// to any write.
     failed: Option<Shortage>,
-    /// Writes to the hidden database store functions, which must persist or fail. A script that
-    /// does not fit is merely not stored.
+    /// Whether the writes to the hidden database store function libraries. A library that does not
+    /// fit is an error, whereas a script that does not fit is just not stored.
     writes_functions: bool,
-    /// An error for all growing writes, regardless of the limits.
+    /// If set, every write that may add data fails with this error, regardless of the limits.
     barred: Option<WireError>,
-    /// The entry can be marked as already admitted.
+    /// Whether the log entry can be marked as having passed the memory checks, so that replicas
+    /// skip them.
     pub(super) is_logged: bool,
 }
 
@@ -130,8 +133,9 @@ impl DryRun {
         Ok(Some(self.admission.refused.insert(shortage).refusal.clone()))
     }
 
-    /// Returns the shortage that rejects the whole dry run, if any. As in Redis, a script may
-    /// continue after a rejected write. A transaction cannot react and would be applied partially.
+    /// Returns the memory shortage that rejects the whole dry run, if any. A write that was
+    /// rejected up front counts only in a transaction, which would otherwise be applied partially.
+    /// A script can handle the error and continue, as in Redis.
     ///
     /// # Errors
     /// The store is corrupt.

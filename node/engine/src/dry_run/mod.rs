@@ -47,7 +47,8 @@ use crate::keyspace::dedup::SavedOutcome;
 
 /// Maximum size of a script's operations.
 const OPERATIONS_BYTES_MAX: usize = 1 << 30;
-/// The maximum while some member supports only entries that fit in one message.
+/// Maximum size of a script's operations while any member runs an older build, which needs each
+/// entry to fit in one message.
 const LEGACY_OPERATIONS_BYTES_MAX: usize = 8 << 20;
 
 /// Records the operations of a script, or of a transaction that contains scripts.
@@ -56,7 +57,8 @@ pub struct DryRun {
     at: OpEnv,
     /// The time that scripts see.
     now_us: u64,
-    /// Generates the seeds that the operations will get as a transaction.
+    /// Generates the same seeds that the operations will get when replicas apply them as a
+    /// transaction.
     rng: SeededRng,
     /// Number of reads so far. They are seeded separately, since they are not replayed.
     reads: u64,
@@ -66,7 +68,7 @@ pub struct DryRun {
     /// The engine version that all replicas support.
     engine_version: u16,
     effects: Effects,
-    /// Applying the operations would have no effect beyond the speculative writes.
+    /// Whether the speculative writes already have the full effect of applying the operations.
     is_final: bool,
     admission: Admission,
 }
@@ -162,7 +164,8 @@ impl DryRun {
     ) -> Result<(), Fatal> {
         if spec.answered_by == AnsweredBy::Read {
             let at = self.next_read_env();
-            // Another shard's key is an error within the script and must not reroute it.
+            // Reading another shard's key gives the script an error. Clear `elsewhere`, so that the
+            // whole script is not rerouted.
             self.effects += Effects { elsewhere: 0, ..engine.read(spec, db, argv, &at, w)? };
             return Ok(());
         }
@@ -182,7 +185,7 @@ impl DryRun {
     ) -> Result<(), Fatal> {
         self.encode(spec, Db(database::tenant(db.0).unwrap_or(0)), argv)?;
         self.is_final = false;
-        // It needs no randomness, but still consumes a seed.
+        // Publishing needs no randomness, but every operation in a transaction consumes a seed.
         self.rng.bits();
         Ok(())
     }
@@ -246,7 +249,8 @@ impl DryRun {
             spec.space == Space::Groups && !engine.record_consumer_seen(&op, self.at.now_ms);
         let mut rng = self.rng.clone();
         let at = OpEnv { seed: rng.bits(), ..self.at };
-        // The entry will require this version if an operation depends on it.
+        // Execute with the newest version that all replicas support. The log entry will require
+        // that version if any operation depends on it.
         let version = std::mem::replace(&mut engine.version, self.engine_version);
         let progress = engine.store.speculation_progress();
         let reply_start = w.position();
@@ -258,7 +262,8 @@ impl DryRun {
         self.admission.after_write(engine, w.since(reply_start));
         let expired = effects.expired > 0 || effects.expired_fields > 0;
         let changed = effects.changed > 0 || expired || effects.evicted > 0;
-        // Speculative writes do not trigger eviction under a database's own limit.
+        // A write to a database that may have its own memory limit must be applied again, because
+        // speculative writes do not trigger its eviction.
         let may_have_rules = engine.store.view().may_have_block(Db(op.db));
         self.is_final &= spec.changes == ChangedKeys::Named && !may_have_rules;
         // A command that changes more than its key arguments might not report those changes.
@@ -268,7 +273,8 @@ impl DryRun {
             self.rng = rng;
         } else {
             self.ops.truncate(start);
-            // Replay will not see this operation, though it may have re-encoded a value.
+            // This operation is not logged. If it modified the store anyway, such as by re-encoding
+            // a value, the speculative state differs from a replay and cannot be kept.
             self.is_final &= engine.store.speculation_progress() == progress;
         }
         self.effects += effects;
@@ -306,7 +312,7 @@ impl Engine {
     /// Whether the speculative writes may be kept, provided their dry runs [are
     /// final](DryRun::is_final). They send no notifications, so there must be no observers.
     pub fn may_keep_speculation(&self) -> bool {
-        // The two are swapped during speculative execution.
+        // During speculative execution, the clients' watches are swapped into `no_watches`.
         let watches = &self.no_watches;
         self.store.may_keep_speculation()
             && !watches.has_observers()

@@ -1,5 +1,5 @@
-//! Resolves database names in a script's commands. Scripts never allocate numbers and see only one
-//! shard.
+//! Resolves database names in a script's commands. A script cannot assign a number to a new name,
+//! and sees only the names on its own shard.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, databases};

@@ -19,7 +19,8 @@ use crate::observe::recency::consumer_id;
 
 /// Maximum staleness of a consumer's stored last-seen time, which is all that a new leader knows.
 const SEEN_LAG_MS: u64 = 60_000;
-/// Maximum staleness with pending entries, which are lost if a client deletes the consumer as idle.
+/// Like `SEEN_LAG_MS`, for a consumer with pending entries. It is lower because a client may delete
+/// a consumer that looks idle, which loses those entries.
 const SEEN_LAG_PENDING_MS: u64 = 5_000;
 
 /// Whether a command is a read, or a write that is often a no-op.
@@ -68,7 +69,8 @@ impl DryRun {
         } else if !self.read_or_defer(engine, spec, db, argv, w)? {
             return Ok(false);
         }
-        // Speculative execution sends no events, and swaps the two sets of watches.
+        // A command that should emit a `keymiss` event must take the normal path, since speculative
+        // execution emits no events. The real subscriptions are in `no_watches` meanwhile.
         let has_event = self.effects.misses > 0
             && engine.no_watches.events.wanted().contains(EventClasses::MISSED);
         // Leave errors to the normal path.

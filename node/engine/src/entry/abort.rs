@@ -76,8 +76,8 @@ pub struct AbortedOp {
     pub at: OpPosition,
     /// The reason for the abort.
     pub cause: AbortCause,
-    /// Also aborts the entry's later transactions, which may be scripts whose dry runs saw its
-    /// writes.
+    /// Whether the entry's later transactions are aborted too. They may come from scripts whose dry
+    /// runs saw this operation's writes.
     pub takes_transactions: bool,
 }
 
@@ -127,8 +127,9 @@ impl AbortedOp {
 }
 
 impl Engine {
-    /// Marks an upcoming operation as aborted by the entry `logged_at`. No epoch may end between
-    /// the two, because the pool does not record skipped operations.
+    /// Marks an upcoming operation as aborted by the entry `logged_at`. No checkpoint may be taken
+    /// between that operation and that entry, because the pool does not record which operations
+    /// were skipped.
     pub fn register_abort(&mut self, aborted: AbortedOp, logged_at: LogIndex) {
         self.aborted_ops.push((aborted, logged_at));
     }

@@ -11,8 +11,8 @@ use crate::entry::transaction::is_admitted;
 use crate::keyspace::admission::{AdmissionDecision, AdmissionState, ChargedLimits, MemoryGauge};
 
 impl Engine {
-    /// Sets whether eviction follows the next operations, until their entry or speculative
-    /// execution ends.
+    /// Sets whether the next operations may exceed the shard's memory limit because the leader will
+    /// evict keys afterwards. The setting lasts until their entry or speculative execution ends.
     #[inline]
     pub fn set_evicts_after(&mut self, evicts_behind: bool) {
         self.admission.evicts_behind = evicts_behind;
@@ -39,7 +39,8 @@ impl Engine {
             self.admission.ahead_bytes.saturating_sub(AdmissionState::UNRESERVED_BYTES);
         match &self.admission.verdict {
             AdmissionDecision::Open => {
-                // The operation's large arguments are already stored.
+                // The operation's staged arguments are already stored. Exclude them from the usage,
+                // so that they do not cause its own rejection.
                 let own_bytes = if op.has_staged() { self.staged_bytes(op) } else { 0 };
                 self.check_memory_limits(
                     ChargedLimits::of(op.command.spec(), Db(op.db), op.argv()),

@@ -118,7 +118,8 @@ impl EntryApplier {
         engine.set_evicts_after(self.evicts_behind);
         let start = w.position();
         engine.watches.events.open();
-        // An aborted operation's dedup record may itself have caused the failure.
+        // Skip deduplication for an aborted operation, since writing its dedup record may be what
+        // failed.
         let applied = match op.dedup_id().filter(|_| !engine.is_aborted(self.position)) {
             None => self.execute(engine, op, key, w, parts),
             Some(once) => engine.execute_once((op, once), &self.at(), (w, parts), |engine, w| {
@@ -189,7 +190,8 @@ impl EntryApplier {
     }
 }
 
-/// Applies entries that it did not propose.
+/// Executes the operations of entries that this replica did not propose. Replies are discarded by
+/// default.
 pub trait OpExecutor {
     /// Returns the engine, locked for writing.
     fn engine(&mut self) -> &mut Engine;
@@ -276,7 +278,8 @@ impl Engine {
         self.reload_from_store();
         self.set_muted(true);
         let replayed = replay(self);
-        // Messages from scripts are recorded even without listeners.
+        // Discard the messages that replayed scripts published. They are queued even while
+        // notifications are suppressed.
         drop(self.watches.events.take());
         self.set_muted(false);
         Ok(replayed)

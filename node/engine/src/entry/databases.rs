@@ -16,8 +16,8 @@ use crate::keyspace::rules::{
 };
 use crate::keyspace::tenants::{may_evict, quota_usage_bytes};
 
-/// Extra space to evict, so that not every entry evicts: the limit divided by this, up to a cap in
-/// bytes.
+/// A family over its limit evicts an extra `limit / HEADROOM_DIVISOR` bytes, at most
+/// `HEADROOM_BYTES_MAX`, so that it need not evict on every entry.
 const HEADROOM_DIVISOR: u64 = 32;
 
 const HEADROOM_BYTES_MAX: u64 = 64 << 10;
@@ -27,7 +27,7 @@ impl Engine {
     /// could expire early.
     pub fn unlogged_accesses(&self, db: Db, now_ms: u64) -> impl Iterator<Item = Db> {
         let (view, now_ms) = (self.store.view(), now_ms.max(self.store.clock_ms()));
-        // The read reports any corruption.
+        // Ignore corruption here; the read itself reports it.
         with_family(db).filter(move |db| {
             view.used_and_ttl_ms(*db).ok().flatten().is_some_and(|(used_ms, ttl_ms)| {
                 ttl_ms > 0 && now_ms > used_ms.saturating_add(ttl_ms / TTL_SLACK_DIVISOR)
@@ -109,7 +109,8 @@ impl Engine {
         !self.crowded.is_empty()
     }
 
-    /// Whether a due database may lose its rules when it expires, unless it is a home.
+    /// Whether expiry would delete the database's settings along with its keys. If so, the caller
+    /// must check whether it is a user's home, which keeps its settings.
     pub fn may_lose_rules(&self, db: Db) -> bool {
         let has_ttl = |rules: cairn_store::Rules| rules.ttl_ms > 0 && rules.limit_bytes == 0;
         self.store.supports(Rule::KeepDatabaseRules)

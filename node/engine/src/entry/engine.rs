@@ -41,7 +41,7 @@ pub struct Engine {
     pub(crate) watches: Arc<Watches>,
     pub(crate) running: Arc<RunningScript>,
     time_limits: Arc<TimeLimits>,
-    /// Swapped with `watches` while notifications are suppressed.
+    /// An empty registry that is swapped with `watches` while notifications are suppressed.
     pub(crate) no_watches: Arc<Watches>,
     pub(crate) is_deaf: bool,
     limits: Limits,
@@ -54,7 +54,7 @@ pub struct Engine {
     denied: BTreeSet<u32>,
     /// The units this shard owns.
     pub(crate) units: Arc<Units>,
-    /// Default ownership, until any is recorded.
+    /// The ownership state of all units until the store records one.
     pub(crate) begins_with: UnitState,
     /// The units that the current transaction imports into.
     pub(crate) puts: Option<UnitRange>,
@@ -92,8 +92,8 @@ impl Engine {
         (engine, pin)
     }
 
-    /// Pauses or resumes event delivery. A client notified of a change must not then read an older
-    /// snapshot.
+    /// Pauses or resumes event delivery. Pausing prevents a client from being notified of a change
+    /// and then reading from a snapshot that predates it.
     pub fn hold_events(&self, is_held: bool) {
         self.watches.events.hold(is_held);
     }
@@ -370,8 +370,8 @@ impl Engine {
                 return Ok(Effects::default());
             }
         };
-        // A fenced step applies to whichever units the shard owns, and runs while clients are
-        // blocked.
+        // Skip the ownership check for a step of a cluster operation, which has a fencing token. It
+        // applies to whichever units the shard owns, and must run even while clients are blocked.
         let is_elsewhere = !self.units.owns_all()
             && op.fence().is_none()
             && (self.is_misrouted(spec, Db(op.db), argv) || self.lacks_fence(op));
@@ -536,7 +536,8 @@ fn oom_error(store: &Store, evicts: bool) -> WireError {
         ));
     }
     if !store.is_filled_by_snapshots() {
-        // With eviction enabled, the limit alone never rejects a write.
+        // With eviction enabled, reaching the limit does not by itself reject a write. So if a
+        // snapshot exists, name it as the cause.
         return match evicts && store.newest_snapshot() != Epoch(0) {
             true => WireError::Static(
                 "OOM keys that a snapshot sees give no room when they are evicted: drop it (CAIRN.SNAPSHOT \

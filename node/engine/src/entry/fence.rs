@@ -61,11 +61,13 @@ impl Engine {
             }
             return Ok(Effects::default());
         }
-        // Followers suppress replies, but need the outcome to store the same token.
+        // Capture the reply in a separate buffer. Followers discard replies, but must know whether
+        // the step succeeded to store the same fencing token as the leader.
         let mut reply = Vec::new();
         let mut own = Writer::new(&mut reply, Proto::Resp2);
         let effects = self.execute_command(op, None, at, &mut own, None)?;
-        // Dropping a missing snapshot must still fence off its delayed creation.
+        // Dropping a missing snapshot counts as success, so that its token is stored and a delayed
+        // step cannot create the snapshot afterwards.
         let is_dropped = op.command == CommandId::SnapshotDrop
             && Cause::of_reply(&reply) == Some(Cause::NoSnapshot);
         if reply.starts_with(b"-") && !is_dropped {

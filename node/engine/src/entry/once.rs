@@ -23,15 +23,18 @@ use crate::keyspace::Touch;
 use crate::keyspace::dedup::{Closed, DedupRecords, DedupRejection, SavedOutcome, time_of};
 use crate::keyspace::ownership::UnitState;
 
-/// The reply to a `_recall` that is the first with its request ID and records [`SavedOutcome::Nothing`].
+/// The reply to a `_recall` that found no earlier attempt of its request and recorded
+/// [`SavedOutcome::Nothing`]. The request can no longer execute.
 pub const CLAIMED: &[u8] = b"+CLAIMED\r\n";
 /// Reply size beyond which a batch's reads are deferred, to run as the client consumes replies.
 pub const REPLY_BYTES: usize = 8 << 20;
-/// A slow read runs inline, so that its reply can be saved, if its keys total at most this.
+/// Maximum total size of a slow read's keys for it to run inline instead of being deferred. Running
+/// inline lets its reply be saved for retries.
 const READ_BYTES_MAX: u64 = 4 << 20;
 /// Larger reply buffers are freed after use.
 const BUFFER_BYTES: usize = 64 << 10;
-/// How far in-flight requests may predate a clock that was just set back.
+/// When the clock is set back, requests stamped up to this long before the new time are still
+/// accepted, since they may be in flight.
 const IN_FLIGHT_SLACK_MS: u64 = 2000;
 
 const NO_REPLY: &str =
@@ -44,9 +47,9 @@ const TOO_EARLY: &str =
 const CLOSED: &str =
     "NOONCE the room for kept replies is used up: use ids again, or raise maxmemory";
 
-/// Appends a recall of the request `once`. It returns that request's saved reply, or else records
-/// the outcome `instead` and permanently blocks the request. With `unit`, only the owning shard
-/// decides.
+/// Appends a `_recall` operation, which settles the outcome of the request `once`. If the request
+/// has run, the operation returns its saved reply. Otherwise it records the outcome `instead`, so
+/// that the request can never run. With `unit`, only the shard that owns that unit decides.
 pub fn encode_recall(
     out: &mut Vec<u8>,
     once: DedupId,
@@ -129,7 +132,8 @@ impl Engine {
             return Ok(Effects { elsewhere, ..self.skip(op, at)? });
         }
         let is_read = op.command.spec().answered_by == AnsweredBy::Read;
-        // A node's recall must block its batch, and the sender usually has a dedup record already.
+        // Never deny a node's recall for lack of space: it must stop the recalled batch from
+        // executing later, and the sender's dedup record usually exists already.
         let is_recall = op.command == CommandId::InternalRecall;
         let is_denied = self.denies_next() && !(is_recall && once.kind == SenderKind::Node);
         if is_denied && is_recall {
@@ -147,11 +151,13 @@ impl Engine {
             _ if effects.elsewhere > 0 && is_refused => (SavedOutcome::Elsewhere, true),
             Some(embedded) if !is_refused => (embedded, embedded == SavedOutcome::Elsewhere),
             _ if effects.deferred => (SavedOutcome::Nothing, false),
-            // A read error may be local to this replica.
+            // A read may fail on this replica alone, so its error must not decide whether the
+            // outcome is recorded.
             _ => (SavedOutcome::Reply(once.proto, &reply), !is_read),
         };
         if once.kind == SenderKind::Node || !(may_be_transient && is_retryable(outcome)) {
-            // A transaction that imports other dedup records closes this one.
+            // Reopen this request's dedup record, which is closed if the transaction imported other
+            // dedup records.
             if !self.dedup.is_open_for(&once) {
                 self.with_dedup_records(|dedup, writer| dedup.open(writer, &once))?;
             }
@@ -164,7 +170,8 @@ impl Engine {
             // If the write was denied, its dedup record may not fit either.
             self.dedup.add(&self.store, &once, outcome, !is_denied);
         }
-        // Only the leader collects replies, so their size must not affect what is saved.
+        // Defer the read only after saving its outcome. Only the leader buffers replies, so
+        // replicas would diverge if the buffer's size affected what is saved.
         if is_read && !is_refused && w.position() >= REPLY_BYTES {
             effects = Effects { deferred: true, ..Effects::default() };
         } else {
@@ -177,7 +184,8 @@ impl Engine {
         Ok(effects)
     }
 
-    /// Answers or defers a read that precedes a write. A retry would no longer see the same data.
+    /// Answers or defers a read that precedes a write in the same request. These reads are
+    /// deduplicated too, because a retry would otherwise see that write.
     fn read_once(
         &mut self,
         (op, once): (&OpRef<'_>, &DedupId),
@@ -254,7 +262,8 @@ impl Engine {
         Effects { elsewhere: (outcome == SavedOutcome::Elsewhere).into(), ..Effects::default() }
     }
 
-    /// _RECEIPTS merge name value, or _RECEIPTS forget kind,closed,before_us [sender ...]
+    /// Imports a dedup record from another shard (`_RECEIPTS merge name value`), or purges old
+    /// records (`_RECEIPTS forget kind,closed,before_us [sender ...]`).
     #[inline(never)]
     pub(crate) fn change_dedup_records(
         &mut self,
@@ -279,8 +288,8 @@ impl Engine {
         Ok(Effects::default())
     }
 
-    /// Lowers the dedup horizons after the clock is set back. Otherwise they would reject all
-    /// senders until it catches up.
+    /// Lowers the dedup horizons, the times before which requests are rejected as too old, after
+    /// the clock is set back. Otherwise all requests would be rejected until the clock caught up.
     pub(crate) fn clamp_dedup_horizons(&mut self) -> Result<(), StoreError> {
         let latest_us =
             self.store.clock_ms().saturating_sub(IN_FLIGHT_SLACK_MS).saturating_mul(1000);

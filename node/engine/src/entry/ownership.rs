@@ -63,7 +63,7 @@ impl Units {
             {
                 true
             }
-            // The handler checks ownership from its cursor.
+            // CAIRN.DB LIST checks ownership itself, based on its cursor.
             CommandId::DbList => false,
             _ if is_tenant_scripting(spec, db.0) => !self.owns(db, b""),
             _ if spec.parent == Some(CommandId::Db) || spec.id == CommandId::SwapDb => {
@@ -75,7 +75,8 @@ impl Units {
             _ if spec.shards.spans_indexes() => {
                 self.is_paused() || db != Db(0) && !self.has_definitions(spec, db, checks_indexes)
             }
-            // Migrating keys were already copied and would reappear.
+            // Reject a flush during migration: keys already copied to the target shard would
+            // survive it.
             CommandId::FlushAll | CommandId::FlushDb if is_leaving() => true,
             // Databases other than 0 are never split across shards.
             CommandId::DbSize
@@ -96,8 +97,8 @@ impl Units {
 
     /// Whether this shard handles an index definition command for a database other than 0.
     fn has_definitions(&self, spec: &Spec, db: Db, checks_indexes: bool) -> bool {
-        // Builds before engine version 4 send these ahead of the keys, outside the import
-        // transactions.
+        // When migrating a database, builds before engine version 4 send index definitions ahead of
+        // the keys, outside the import transactions.
         let is_sent_ahead =
             !db.is_in_table() && matches!(spec.id, CommandId::FtCreate | CommandId::FtAliasAdd);
         match self.of(Unit::of_family(db.0)) {
@@ -149,7 +150,8 @@ impl Engine {
     fn is_part_misrouted(&self, part: &OpRef<'_>) -> bool {
         let (spec, db) = (part.command.spec(), Db(part.db));
         let defines = spec.shards.spans_indexes() && self.store.supports(Rule::IndexOwnership);
-        // Only a node that believes the data is unsharded sends these in a transaction.
+        // A command for all shards appears in a transaction only if the sending node still believes
+        // that the data is unsharded.
         let spans_shards = matches!(spec.shards, Shards::All(_))
             && (db == Db(0) || spec.space == Space::All)
             && self.store.supports(Rule::Fencing);
@@ -199,7 +201,7 @@ impl Engine {
         }
     }
 
-    /// _UNITS deadlines change run
+    /// Applies a [`UnitsChange`] to a range of units. Syntax: `_UNITS deadlines change range`.
     #[inline(never)]
     pub(crate) fn change_units(
         &mut self,
@@ -269,11 +271,12 @@ impl Engine {
         Ok(Effects::default())
     }
 
-    /// Blocks or unblocks the shard's clients. Returns false on releasing a shard that was not
+    /// Blocks or unblocks the shard's clients. Returns false when unblocking a shard that was not
     /// blocked.
     ///
-    /// A fenced hold also stops migration, whose copies would outlive a flush: it fails with
-    /// TRYAGAIN until outgoing keys have arrived, and aborts imports into this shard.
+    /// With a fencing token, blocking also stops migration, because keys already copied to another
+    /// shard would survive a flush. It fails with TRYAGAIN until outgoing keys have arrived, and
+    /// aborts imports into this shard.
     fn hold(
         &mut self,
         is_held: bool,
@@ -308,7 +311,7 @@ impl Engine {
     }
 
     fn drop_units(&mut self, run: UnitRange) -> Result<(), StoreError> {
-        // Drop a family's other databases before its first.
+        // Go in reverse order, so that a family's main database is dropped last.
         for db in databases_in(&self.store.view(), run)?.into_iter().rev() {
             self.store_writer().forget_db(db)?;
         }
@@ -341,7 +344,8 @@ impl Engine {
         let text = &argv[1];
         let known = read_shard_map(&self.store.view()).map_or(0, |map| map.revision);
         let map = std::str::from_utf8(text).ok().and_then(|text| ShardMap::decode(text).ok());
-        // A snapshot taken just before the first map pins the keys to the first shard.
+        // Reject the initial shard map if a snapshot was taken just before it, since the keys must
+        // then stay on the first shard.
         let keeps = known == 0 && !self.store.snapshots()?.is_empty();
         let follows = !keeps && map.is_some_and(|map| map.revision == known + 1);
         if follows {
@@ -511,7 +515,7 @@ mod tests {
         assert!(!watch.is_dirty(0));
         change(&mut bench, UnitsChange::Give(ShardId(1)), run_of("a"));
         assert!(watch.is_dirty(0), "it may change elsewhere");
-        // Migrating keys would reappear.
+        // FLUSHALL is rejected, because keys already copied to the target shard would survive it.
         bench.check(&[("FLUSHALL", ELSEWHERE), ("DBSIZE", ":1")]);
         let slot = Unit::of(0, b"a").get();
         let at = (u64::from(slot) << 48).to_string();

@@ -227,7 +227,8 @@ fn read_bounded(
     fuel::within(bound, read).unwrap_or(Err(Failure::Deferred))
 }
 
-/// Begins a read in a database that may have a root block.
+/// Caches the lookup of the database's root block, if it has one, and checks the read against the
+/// database's rules.
 #[inline(never)]
 fn enter(cx: &mut ReadContext<'_>, spec: &Spec) -> Result<(), Failure> {
     cx.view = cx.view.with_cached_db(cx.db);

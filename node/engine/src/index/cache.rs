@@ -38,8 +38,8 @@ impl BoundedCache {
 
     fn put(&mut self, db: Db, set: IndexSet) -> &IndexSet {
         self.heap_bytes += set.heap_bytes() + DATABASE_BYTES;
-        // Evict neighbours. Evicting from a fixed end would keep that end's databases from staying
-        // cached.
+        // Evict the databases that follow `db`, wrapping around. Always evicting the lowest or
+        // highest numbers would keep those databases from ever staying cached.
         while self.heap_bytes > HEAP_BYTES_MAX
             && let Some((&other, _)) = self.sets.range(db..).chain(&self.sets).next()
         {
@@ -66,7 +66,8 @@ impl IndexCache {
         if let Some(cell) = self.cell(db) {
             return visit(cell.get_or_init(|| IndexSet::read(view, db)));
         }
-        // The derived bytes total excludes snapshots and merge bases.
+        // A zero total proves that there are no indexes only for a family's databases 0 to 15,
+        // because it excludes snapshots and merge bases.
         let has_none = db.member() < Db::CLASSIC && view.totals().derived_bytes == 0;
         if has_none || !db.is_in_table() || view.is_empty(db.derived()) {
             return visit(&IndexSet::default());

@@ -1,4 +1,5 @@
-//! Estimates a write's index maintenance, which its arguments do not reveal.
+//! Estimates the work of updating search indexes for a write, which depends on the stored data as
+//! well as the arguments.
 
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::spec::Space;
@@ -10,7 +11,8 @@ use super::{ELEMENT_COST_BYTES, renames};
 use crate::base::failure::inspect_or_default;
 use crate::entry::engine::Engine;
 
-/// Assumed growth of a renamed key earlier in the same batch.
+/// Bytes added to the size of a renamed key, in case earlier operations in the same batch make it
+/// grow.
 const UNSEEN_BYTES: u64 = 64 << 10;
 /// Cost of removing a term from an index, relative to inserting it.
 const REMOVAL_FACTOR: u64 = 6;

@@ -40,13 +40,15 @@ const DECOMPRESSION_FACTOR: u64 = 88;
 const INDEXING_FACTOR: u64 = 16;
 /// Cost of one element or small operation, in bytes.
 const ELEMENT_COST_BYTES: u64 = 100;
-/// A move of more elements counts as the whole list, since measuring it would be slow.
+/// Maximum number of elements whose sizes are summed for a list move. A larger move is charged the
+/// whole list's size, since measuring it would be slow.
 const MEASURED_ELEMENTS: u64 = 4096;
 /// Size of the large-string chunks that one bit field may touch. Each field takes four arguments.
 const FIELD_BYTES: u64 = 36 << 10;
 /// Bits below this offset are stored in the key's own blob.
 const INLINE_BITS: u64 = 8 * (15 << 10);
-/// Maximum nodes and keys visited when diffing a branch: a few milliseconds.
+/// Maximum number of tree nodes and keys to visit when diffing a branch. This many take a few
+/// milliseconds.
 const CHANGES_STEPS: u64 = 20_000;
 
 /// Whether an operation may cost more than its encoded size suggests.
@@ -115,7 +117,8 @@ impl Engine {
                 let is_difference = matches!(spec.id, SDiffStore | ZDiffStore);
                 sizes.take(if is_difference { 1 } else { usize::MAX }).min().unwrap_or(0)
             }
-            // Strings are copied much faster than elements.
+            // Discount these commands: copying a string is much faster per byte than processing
+            // collection elements.
             _ if spec.id == BitOp || spec.space == Space::Copy => self.extra_effort(op) / 4,
             (Effort::Keys, Space::Made) => self.extra_effort(op),
             (Effort::Keys | Effort::Paths | Effort::Bits | Effort::Offset | Effort::Expired, _) => {
@@ -131,9 +134,11 @@ impl Engine {
         let given = op.argv().total_bytes() as u64;
         let own = ELEMENT_COST_BYTES
             + match spec.id {
-                // A chunk is one plain copy, much faster than elements.
+                // Staging a chunk is a plain memory copy, which is much faster per byte than
+                // processing collection elements.
                 CommandId::InternalStage => given / 4,
-                // Adopting a value while a snapshot exists is also a plain copy.
+                // Storing a staged argument as the key's value costs at most a plain copy too,
+                // which is needed while a snapshot exists.
                 _ if spec.space.adopts_values() => given + self.staged_bytes(op) / 4,
                 _ => given + self.staged_bytes(op),
             };
@@ -235,7 +240,7 @@ impl Engine {
         self.store.get(db, &self.store.key(name)).ok().flatten()
     }
 
-    /// Whether any database has derived data.
+    /// Whether any database has data derived from its keys, such as search indexes.
     pub fn has_derived(&self) -> bool {
         let view = || self.store.view();
         let follows = || view().totals().derived_bytes > 0 || self.derived.covers_classic(&view());
@@ -298,7 +303,8 @@ impl Engine {
         let content = payload.split_last_chunk::<{ payload::FOOTER_BYTES }>();
         match content.map(|(content, _)| PayloadSummary::of(content, self.limits(), &self.store)) {
             Some(Ok(survey)) => survey.content_bytes(name.len()),
-            // It expands beyond the limit, so its transaction cannot complete.
+            // The payload decompresses to more than the memory limit. Report a size above the
+            // shard's ceiling, so that a transaction containing it is rejected.
             Some(Err(Failure::Reply(WireError::OutOfMemory))) => MemoryGauge::of_shard(&self.store)
                 .map_or(0, |it| it.ceiling_bytes())
                 .saturating_add(1),

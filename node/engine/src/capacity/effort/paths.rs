@@ -1,4 +1,4 @@
-//! The scope of the paths in a JSON write.
+//! Determines how much of a document the paths of a JSON write can match.
 
 use cairn_protocol::command::CommandId as Id;
 use cairn_protocol::op::OpRef;

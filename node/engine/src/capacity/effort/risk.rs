@@ -1,5 +1,5 @@
-//! Rates whether an operation may be slow or have a large reply, from its arguments alone. The data
-//! would mislead, since earlier operations may change it first.
+//! Rates whether an operation may be slow or have a large reply. Only its arguments are considered,
+//! because earlier operations may change the stored data before it runs.
 
 use cairn_protocol::command::spec::{Effort, KeyFlags, Reply, Space};
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
@@ -25,9 +25,11 @@ pub fn is_slow_read(spec: &Spec) -> bool {
 pub struct Risk(pub u64);
 
 impl Risk {
-    /// A fast command that returns one value, which may be as large as its database.
+    /// The score of a fast command that returns one value. It is nonzero because the value may be
+    /// as large as the whole database.
     const VALUE: Risk = Risk(256);
-    /// The threshold at which duration and reply size must be measured speculatively.
+    /// Operations with at least this score must be executed speculatively, to measure their
+    /// duration and reply size.
     pub const LONG: Risk = Risk(1024);
     /// A tenant's budget per scheduling turn.
     pub const TURN: Risk = Risk(16 * Risk::LONG.0);
@@ -79,7 +81,9 @@ impl Risk {
         Risk(u64::from(gives_value) * values * Risk::VALUE.0).min(Risk::LONG)
     }
 
-    /// Whether a transaction needs speculative timing but cannot get it, because forks are skipped.
+    /// Whether a transaction is risky enough to need timing by speculative execution, but cannot be
+    /// timed: it has commands after a snapshot or branch operation, which speculative execution
+    /// skips.
     pub fn is_unmeasurable(op: &OpRef<'_>) -> bool {
         let body = op.argv().get(1).filter(|_| op.command == CommandId::InternalExec);
         let parts = || operations(body.unwrap_or_default()).flatten();

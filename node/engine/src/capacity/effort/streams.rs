@@ -12,7 +12,8 @@ use crate::entry::engine::Engine;
 use crate::values::stream::Stream;
 use crate::values::stream::producers::Producers;
 
-/// Counts up to this are used as given, since inspecting the stream would cost more.
+/// A count argument up to this size is used directly as the estimate, since inspecting the stream
+/// would cost more than it saves.
 const SMALL_COUNT: u64 = 16;
 /// XAUTOCLAIM's default COUNT.
 const AUTOCLAIM_DEFAULT_COUNT: u64 = 100;

@@ -17,19 +17,20 @@ use crate::keyspace::tenants::{TenantSize, TenantTracker, rules_of_all};
 
 /// Maximum tenants considered per selection.
 const TENANTS_PER_SELECTION: usize = 256;
-/// An evicting shard counts as full below this headroom, since it evicts ahead of need.
+/// A shard with eviction enabled counts as full when it has less free space than this, because it
+/// starts evicting before it reaches its limit.
 const FULL_WITHIN_BYTES: u64 = 512 << 10;
 
 impl Engine {
-    /// Whether a database with a root block has an evictable key. The next selection reports any
-    /// corruption.
+    /// Whether any database in the database table has an evictable key. Returns false on
+    /// corruption, which the next victim selection reports.
     pub(super) fn has_victims_in_table(&self, policy: EvictionPolicy) -> bool {
         self.tenant_sizes()
             .is_ok_and(|it| !it.evictable.is_empty() || self.shared_keys(&it, policy) > 0)
     }
 
-    /// Whether a tenant's growth would evict a smaller party's keys. The next selection reports any
-    /// corruption.
+    /// Whether letting the tenant grow would evict keys of a party that uses less memory.
+    /// Corruption is left for the next victim selection to report.
     pub fn is_above_share(&self, tenant: Db) -> bool {
         // Sizes are tracked only after the first eviction, and never in a read snapshot.
         if !self.evicts()

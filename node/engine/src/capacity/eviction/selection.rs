@@ -1,9 +1,9 @@
-//! Victim selection.
+//! Selects the keys to evict.
 //!
-//! For a few victims, the coldest keys of a sample are taken. For many, a sample gives the
-//! threshold of the coldest tenth, and a clock hand sweeps the keys in hash order, taking all that
-//! reach it. So no warmer key is evicted, and the victims are adjacent, so their deletions copy the
-//! same blocks.
+//! If few victims are needed, the coldest keys of a random sample are taken. If many are needed, a
+//! sample first estimates the score that marks the coldest tenth of all keys. A clock hand then
+//! sweeps the keys in hash order and takes each one that is at least that cold. These victims are
+//! adjacent in the trie, so deleting them copies fewer blocks.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::entry::engine::Engine;
 use crate::keyspace::policy::EvictionPolicy;
 use crate::observe::recency::db_scoped_hash;
 
-/// Maximum victims per selection: a few milliseconds.
+/// Maximum number of victims per selection. This many take a few milliseconds.
 pub(super) const KEYS_MAX: usize = 2048;
 /// Maximum victims per sampling round.
 const ROUND_KEYS: u64 = 128;
@@ -32,20 +32,23 @@ const SLOTS: u64 = 1 << 14;
 const ROUND_DRAWS_MAX: u64 = 2048;
 /// Consecutive empty rounds before giving up.
 const FRUITLESS_ROUNDS: u32 = 8;
-/// Maximum keys examined when selecting for pool space. With a snapshot few keys free any, and an
-/// exhaustive search would delay the leader's heartbeats.
+/// Maximum number of keys examined when looking for victims that free pool space. While a snapshot
+/// exists, few deletions free any space, and an exhaustive search would delay the leader's
+/// heartbeats.
 const FREEING_KEYS_MAX: u64 = 64 << 10;
 
 /// Cost of one random sample, in sequentially scanned keys.
 const DRAW_KEYS: u64 = 8;
 
-/// Sample for at least this many victims, since the best of five keys is rarely cold.
+/// Each round samples enough keys for at least this many victims. The sample for a single victim,
+/// five keys by default, rarely contains a cold key.
 const ROUND_KEYS_MIN: u64 = 8;
 /// Minimum victim count for using the sweep.
 const SWEEP_KEYS_MIN: u64 = 16;
 /// Number of sampled keys at or above the sweep's threshold.
 const COLD_KEYS: usize = 32;
-/// Resamples per full sweep, and a sample's maximum age.
+/// The sweep's threshold is resampled this many times per pass over the keys, and whenever it is
+/// older than `SAMPLE_TTL_MS`.
 const SAMPLES_PER_SWEEP: u64 = 4;
 const SAMPLE_TTL_MS: u64 = 50;
 /// The sweep visits at most this multiple of the keys it usually needs.
@@ -95,7 +98,8 @@ impl Engine {
         choice.find_databases()?;
         match rules.policy {
             EvictionPolicy::NoEviction => {}
-            // When space must be freed, the only useful keys may be those that expire last.
+            // Do not go in expiry order if pool space must be freed: the only keys that free any
+            // may be those that expire last.
             EvictionPolicy::VolatileTtl if !must_free && !choice.is_sampled => {
                 choice.select_by_expiry();
             }
@@ -183,7 +187,8 @@ impl<'e> VictimSelector<'e, '_> {
         if record.ty() == Type::Artifact && db.belongs_to_tenant() {
             return bytes + record.file_bytes();
         }
-        // Before engine version 4, a write is rejected if its victims free less than estimated.
+        // Count index bytes only from engine version 4 on. They are an estimate, and earlier
+        // versions reject a write if its victims free less than estimated.
         if record.ty() == Type::String
             || !store.may_have_derived()
             || !store.supports(Rule::WriteAdmission)
@@ -224,7 +229,8 @@ impl<'e> VictimSelector<'e, '_> {
         let weight = if self.is_sampled { count / found.len().max(1) as u64 } else { 1 };
         // Snapshot keys cannot be evicted, and a branch's inherited keys are not counted.
         found.retain(|db| view.db_totals(*db).is_ok_and(|tally| tally.bytes > 0));
-        // An incoming snapshot is built from its family's keys, so skip migrating families.
+        // Skip families that are migrating in. Their snapshots are rebuilt from the imported keys,
+        // so those must not be evicted yet.
         found.retain(|db| self.engine.units.is_family_visible(*db));
         let is_selected =
             |db: &Db| !matches!(self.among, EvictionScope::Family(of) if of.family() != *db);
@@ -245,8 +251,9 @@ impl<'e> VictimSelector<'e, '_> {
         Ok(())
     }
 
-    /// Returns the databases with the most evictable keys found so far, which sampling would miss
-    /// among thousands. Each call scans further, at least until it has one.
+    /// Returns the databases with the most evictable keys seen so far. Random sampling would miss
+    /// them among thousands of small ones. Each call resumes a scan of all databases, and continues
+    /// at least until it knows one with evictable keys.
     fn largest_databases(&self) -> Result<Vec<Db>, StoreError> {
         let view = self.engine.store.view();
         let (cursor, largest) = &mut *self.engine.recency.largest().lock();
@@ -329,8 +336,9 @@ impl<'e> VictimSelector<'e, '_> {
         let (mut swept, each) = (0, self.samples() as u64 * SWEEP_FACTOR);
         let is_stale = self.now_ms.abs_diff(hand.sampled_ms) > SAMPLE_TTL_MS;
         if hand.keys_left == 0 || is_stale {
-            // Cold keys are twice as dense as average just ahead of the clock hand, and absent just
-            // behind it.
+            // Take the coldest `1 / (2 * samples)` of the sample. The factor is 2 because cold keys
+            // are absent just behind the clock hand, and so twice as dense as average just ahead of
+            // it.
             let part = 2 * self.samples();
             let (sample, is_all) = self.candidates((COLD_KEYS * part) as u64)?;
             let cold = sample.len() / part;
@@ -482,7 +490,8 @@ impl<'e> VictimSelector<'e, '_> {
         let cursor = slot | self.rng.bits() >> (u64::BITS - CURSOR_HASH_BITS);
         self.keys_left = self.keys_left.saturating_sub(DRAW_KEYS);
         if self.must_free && is_dense {
-            // Such keys may be rare, so check all neighbours. On corruption, rely on the next draw.
+            // Keys whose deletion frees space may be rare, so check all keys near the cursor.
+            // Ignore corruption, since the next sample looks elsewhere.
             let frees_space = store.frees_space(db);
             let _ = view.sweep(db, cursor, |hash, record| {
                 self.keys_left = self.keys_left.saturating_sub(1);
@@ -498,7 +507,7 @@ impl<'e> VictimSelector<'e, '_> {
                 break;
             } else if is_dense {
                 match view.sample(db, cursor) {
-                    // Rely on the next draw.
+                    // Skip the corrupt key, since the next sample looks elsewhere.
                     Err(StoreError::Corrupt(_)) => return Ok(()),
                     seen => drawn = seen?,
                 }

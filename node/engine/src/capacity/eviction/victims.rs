@@ -44,7 +44,8 @@ pub struct Victims {
     pub(super) idle: (u64, u64),
 }
 
-/// Keys per operation: a few hundred microseconds under the lock.
+/// Maximum number of keys per eviction operation. Deleting this many holds the lock for a few
+/// hundred microseconds.
 const KEYS_PER_OP: usize = 64;
 
 impl Victims {

@@ -140,8 +140,8 @@ fn create_member(cx: &mut WriteContext<'_>, from: Db, info: DbInfo, going: u64) 
     Ok(made)
 }
 
-/// Finds a free member number in `db`'s family, followed by `more` (0 or 1) free numbers. `own` is
-/// the counter in the family's root block.
+/// Finds an unused number for a new snapshot or branch in `db`'s family. If `more` is 1, the number
+/// after it must be unused too. `own` is the next-number counter stored in the family's root block.
 fn find_free_member(cx: &WriteContext<'_>, db: Db, own: u64, more: u64) -> Outcome<u64> {
     let (view, is_final) = (cx.store.view(), cx.supports(Rule::UniqueMemberNumbers));
     let next = if is_final { MemberNumbers::of(&view, db)?.next(db, own) } else { own };

@@ -60,7 +60,8 @@ impl DatabaseChange {
                 let own = [5, role as u64, origin, made_ms, used_ms, inherited_bytes, next_member];
                 let rules =
                     [ttl_ms, limit_bytes, policy.into(), keep.into(), branches_below.into()];
-                // Builds before engine version 4 accept no additional number.
+                // Omit an empty schedule, because builds before engine version 4 reject the extra
+                // field.
                 let schedule = Some(u64::from(schedule.to_bits())).filter(|bits| *bits != 0);
                 ([&own[..], &rules, schedule.as_slice()].concat(), &info.name)
             }
@@ -106,7 +107,8 @@ impl DatabaseChange {
     }
 }
 
-/// _DATABASE numbers name
+/// Applies a [`DatabaseChange`] to the operation's database. Syntax: `_DATABASE numbers name`,
+/// where `numbers` encodes the kind of change and its fields.
 pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let db = cx.db;
     match DatabaseChange::decode(argv).filter(|_| db != Db::STAGE).ok_or(WireError::Syntax)? {
@@ -141,7 +143,8 @@ fn run_maintenance(cx: &mut WriteContext<'_>, is_home: bool) -> Outcome {
         return cx.reschedule_after_maintenance(db);
     }
     if !cx.has_unit {
-        // Accesses to a migrating database are recorded on the other shard.
+        // Do not expire a migrating database: it only looks idle because its accesses are recorded
+        // on the other shard.
         info.used_ms = cx.now_ms;
         return cx.put_db_meta(db, &info);
     }

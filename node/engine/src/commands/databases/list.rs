@@ -18,7 +18,8 @@ use crate::keyspace::ReadContext;
 use crate::keyspace::names::{Directory, number_of};
 use crate::keyspace::ownership::UnitState;
 
-/// Budget of snapshots and directories to skip per requested database.
+/// Work budget per requested database. Skipping a snapshot or searching a name directory uses up
+/// steps.
 const STEPS_PER_DATABASE: u64 = 10;
 /// Bytes of names that can be searched in the time of one step.
 const NAME_BYTES_PER_STEP: usize = 256;
@@ -83,7 +84,8 @@ impl Page<'_> {
                 if let Some(next) = self.add_family(entry.db)? {
                     return Ok(Some(next));
                 }
-                // Vacant names cost a step too, but a page must advance past its cursor.
+                // Charge a step even for a name without a database. Names up to the starting cursor
+                // are free, so that every page makes progress.
                 self.steps += u64::from(cursor_of(entry.db) > self.own.start);
             }
             self.steps += 1 + (directory.bytes.len() / NAME_BYTES_PER_STEP) as u64;

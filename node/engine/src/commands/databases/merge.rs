@@ -63,8 +63,8 @@ fn delete_merged_branch(cx: &mut WriteContext<'_>, branch: Db) -> Outcome {
     cx.delete_db(branch)
 }
 
-/// Speculative execution cannot fork, so this updates the base by merging into it. Later commands
-/// of the same run then see the same values.
+/// Advances the branch's merge base during speculative execution, which cannot fork. Merging the
+/// branch into the base gives later commands the same values that a fork would.
 fn update_base_speculatively(cx: &mut WriteContext<'_>, base: Db, branch: Db) -> Outcome {
     let origin = std::mem::replace(&mut cx.db, base);
     let plan = MergePlan::of(&cx.as_reader(), base, branch, &mut Conflicts::default());
@@ -145,7 +145,8 @@ impl MergePlan {
     }
 }
 
-/// Returns a key of the base that has expired since the fork. A hash must have an unexpired field.
+/// Returns the record of an expired key in the merge base, if the key was still live when the base
+/// was created. Ignores a hash whose fields have all expired.
 fn expired_since_fork<'a>(
     cx: &ReadContext<'a>,
     base: Db,

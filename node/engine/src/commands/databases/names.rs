@@ -47,7 +47,8 @@ fn entry_of<'a>(directory: &'a Directory<'_>, db: Db, name: &[u8]) -> Option<Ent
     if name.is_empty() { directory.numbered(db) } else { directory.named(name) }
 }
 
-/// _NAME (name | /branch)
+/// Replies with the database number of a name, or of a branch in the current family. Syntax: `_NAME
+/// (name | /branch)`.
 pub(crate) fn find(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     if cx.units.of(Unit::of_family(cx.db.0)) != UnitState::Own {
         return Err(WireError::Elsewhere.into());
@@ -64,7 +65,7 @@ pub(crate) fn find(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     Ok(())
 }
 
-/// _NAMES change argument
+/// Applies a [`NamesChange`] to a slot's name directory. Syntax: `_NAMES change argument`.
 pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     if !cx.has_unit && !cx.is_arriving {
         return Err(WireError::Elsewhere.into());

@@ -94,7 +94,8 @@ fn validate_schedule(db: Db, seconds: u64, keep: u64) -> Outcome<Schedule> {
 fn parse_policy(name: &[u8]) -> Outcome<EvictionPolicy> {
     let mut names = EvictionPolicy::NAMES.into_iter();
     match names.find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes())) {
-        // A node tracks either recency or frequency, for all its databases.
+        // Reject LFU policies: a node tracks either recency or frequency for all its databases, so
+        // one database cannot choose.
         Some((_, policy)) if policy.recency() == EvictionPolicy::NoEviction.recency() => Ok(policy),
         _ => Err(Failure::reply(
             "ERR the POLICY of a database is one of noeviction, allkeys-lru, allkeys-random, volatile-lru, \

@@ -13,8 +13,8 @@ use crate::keyspace::WriteContext;
 use crate::keyspace::names::Directory;
 use crate::keyspace::tenants::quota_usage_bytes;
 
-/// _TENANT PUT @name [rule ...] | _TENANT DELETE @name [number]. The reply is the family's number, or 0 if there was
-/// none.
+/// Creates, updates or deletes a tenant's family, and replies with its number, or 0 if there was
+/// none. Syntax: `_TENANT PUT @name [rule ...]` or `_TENANT DELETE @name [number]`.
 pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     if !cx.has_unit {
         return Err(WireError::Elsewhere.into());

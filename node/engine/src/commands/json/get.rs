@@ -72,7 +72,7 @@ pub(crate) fn mget(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         };
         let nodes = find(cx, &document, path)?;
         matched_bytes += checked_total_bytes(&nodes)?;
-        // The traversal that finds the matches counts too.
+        // A non-static path may traverse the whole document, so charge its size to the budget too.
         passed_bytes += if path.is_static() { 0 } else { document.len_bytes() as u64 };
         cx.check_copy_budget(matched_bytes + passed_bytes)?;
         cairn_protocol::fuel::check_size(matched_bytes as usize);

@@ -71,8 +71,8 @@ fn apply_arithmetic(
     }
 }
 
-/// Writes the results. The protocol affects only the reply: a legacy path that matches no number
-/// changes nothing, whether or not that is reported as an error.
+/// Writes the results of an arithmetic command. A legacy path that matches no number is an error
+/// only in RESP2. The data is unchanged either way, so the protocol version affects only the reply.
 fn reply_numbers(path: &Path, results: &[Option<Number>], w: &mut Writer<'_>) -> Outcome {
     if w.proto() == Proto::Resp3 {
         w.array(results.len());

@@ -17,8 +17,8 @@ use crate::values::json::{
 };
 
 const ONLY_AT_ROOT: &str = "ERR new objects must be created at the root";
-/// Passes that JSON.MSET may make over a document of any size. Beyond this, their total is limited
-/// to [`MATCHED_BYTES_MAX`].
+/// Number of passes that JSON.MSET may always make over a document. With more passes, the total
+/// bytes traversed must not exceed [`MATCHED_BYTES_MAX`].
 const FREE_PASSES: usize = 16;
 
 /// How a write treats the existing value at its path.

@@ -8,8 +8,10 @@ use cairn_store::Db;
 use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
 
-/// FLUSHDB [ASYNC | SYNC]: in both modes the keys disappear immediately and are freed later. A
-/// trailing FAMILY flushes databases 0 to 15 as a user with a home sees them.
+/// FLUSHDB [ASYNC | SYNC]
+///
+/// In both modes the keys disappear immediately and are freed later. A trailing FAMILY flushes
+/// databases 0 to 15 of the current family, which are the databases of a user with a home.
 pub(crate) fn flushdb(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let is_family = cx.db.is_flat() && argv[argv.len() - 1].eq_ignore_ascii_case(FAMILY);
     check_mode(argv, argv.len() - usize::from(is_family))?;

@@ -1,4 +1,5 @@
-//! Index queries for the case that one shard has all the keys.
+//! Handlers for FT.SEARCH and the other index queries, used when one shard holds all of a
+//! database's keys.
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Writer};
@@ -55,7 +56,8 @@ fn run_query(
         seed: cx.seed,
         elapsed_ms: 0.0,
     };
-    // Cursors are kept by the server, so in a transaction or script the first page has all rows.
+    // Return all rows in the first page. Cursors live in the server layer, which a transaction or
+    // script cannot reach.
     if let Some(mut pages) = answer(&request, (&definition, vec![body]), context, w)? {
         pages.write_all(w);
     }

@@ -309,7 +309,8 @@ mod tests {
         bench.check_all(include_str!("tests/lag.txt"));
     }
 
-    /// All replicas must store the same value.
+    /// Older builds store ENTRIESREAD unclamped, so until the upgrade this build must too, or
+    /// replicas would diverge.
     #[test]
     fn legacy_engine_does_not_clamp_entries_read() {
         let mut bench = TestEngine::before_upgrade();

@@ -261,8 +261,8 @@ pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
     let Some((group, consumer)) = request.group else { return Err(WireError::Syntax.into()) };
     let mut caps = request.caps;
     if caps != ReplyBudget::default() && !cx.supports(Rule::StreamReplyLimits) {
-        // An older leader logs the command without understanding these options, and delivers
-        // nothing.
+        // A leader on an older build logs the command but rejects MAXCOUNT and MAXSIZE when
+        // applying it. This replica must do the same.
         return Err(WireError::Syntax.into());
     }
     check_name(group)?;
@@ -284,7 +284,8 @@ pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
         }
         let adds = start == ReadStart::New && !request.no_ack;
         let count = match admit_consumer(cx, (name, group, consumer), adds.into()) {
-            // The client must still get the entries that earlier streams just made pending.
+            // Stop without an error: entries from earlier streams are already pending, so the
+            // client must receive them.
             Err(Failure::Reply(_)) if streams.count > 0 => break,
             max if adds => max?.min(request.count),
             admitted => admitted.map(|_| request.count)?,

@@ -188,7 +188,8 @@ impl Trim {
         Ok(behind.map_or(0, |behind| first + behind / self.node * self.node))
     }
 
-    /// Returns the number of entries in the first of Redis's fixed-size nodes.
+    /// Returns how many entries the stream's first node would hold in Redis, assuming nodes of a
+    /// fixed size.
     fn first_node(&self, len: u64, totals: &StreamMeta) -> u64 {
         self.node - totals.added.wrapping_sub(len) % self.node
     }

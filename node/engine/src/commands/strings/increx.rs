@@ -166,7 +166,7 @@ fn add_int(
         w.int(0);
         return Ok(());
     }
-    // It was clamped to 64-bit bounds.
+    // The cast is lossless, because `within` was clamped to `i64` bounds.
     let new = within as i64;
     let applied = new.checked_sub(old);
     let applied = applied.ok_or(Failure::reply("ERR applied increment would overflow"))?;

@@ -298,7 +298,8 @@ mod tests {
             (&format!("ZREM l {too_long}"), ":1"),
             ("OBJECT ENCODING l", "$8|skiplist"),
         ]);
-        // The argument count alone changes the encoding.
+        // Passing more members than a listpack may hold converts the set, even if they are all
+        // duplicates.
         let many = " 1 a".repeat(129);
         bench.check(&[
             ("ZADD h 1 a", ":1"),

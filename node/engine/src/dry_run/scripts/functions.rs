@@ -160,14 +160,14 @@ impl Interpreter {
         let mut codes = Vec::new();
         stage.with_view(&mut |view| codes.extend(library_codes(view, self.registry.db)));
         for code in codes {
-            // It ran successfully before it was stored. If it fails now, its functions are reported
-            // as missing.
+            // The library loaded successfully before it was stored. If it fails now, its functions
+            // are reported as missing.
             if let Ok(library) = self.run_library(stage, dry_run, &code, Duration::MAX)? {
                 self.functions.insert(library, code);
             }
         }
         if let Err(ended) = stage.check() {
-            // Some may have been interrupted, so reload all next time.
+            // Loading may have been interrupted for some libraries, so reload them all next time.
             self.functions = Functions::default();
             return Err(ended.into());
         }
