@@ -9,14 +9,15 @@ use super::runs::PostingLists;
 use super::vector::approximate::Approximate;
 use super::vector::codes;
 
-/// Pending index updates for one document. They use about as much heap as index space.
+/// Pending index updates for one document. They take about as much heap memory as they will take in
+/// the index.
 #[derive(Default)]
 pub(crate) struct IndexUpdate {
     put: Elements,
     gone: Elements,
     /// Net change in the element count.
     more: i64,
-    /// New codes per vector field.
+    /// The new quantized vectors of each vector field.
     codes: Vec<(usize, Vec<u8>)>,
     pub(crate) words: i64,
     /// Total bytes inserted.

@@ -27,12 +27,13 @@ pub(crate) trait Derived: Send + Sync {
         max_bytes: u64,
     ) -> cairn_store::Result<u64>;
 
-    /// Returns how many of a value's `bytes` may be tokenized, counting each pass. For a command
-    /// that changes only named hash fields, `fields` holds its arguments.
+    /// Returns an upper bound on the bytes tokenized to index a value of size `bytes`. Text
+    /// tokenized twice counts twice. For a command that changes only named hash fields, `fields`
+    /// holds its arguments.
     fn tokenized_bytes(&self, bytes: u64, fields: Option<Argv<'_>>) -> u64;
 
-    /// Returns bounds on the bytes added (excluding terms) and the bytes copied for a value of this
-    /// size.
+    /// Returns two upper bounds for indexing a value of this size: the bytes added (excluding
+    /// terms) and the bytes copied.
     fn maintenance_bytes(&self, _bytes: u64) -> (u64, u64) {
         (0, 0)
     }

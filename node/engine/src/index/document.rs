@@ -26,10 +26,11 @@ const WHOLE: &[u8] = b"$";
 const REPEATED_BYTES_MAX: u64 = 1024;
 /// Values of at least this size are stored once, however many fields share them.
 const SHARED_BYTES: usize = 1024;
-/// Replaces the value count of a field with shared values. Their offset follows.
+/// Written in place of the value count if a field's values equal an earlier field's. The offset of
+/// those values follows.
 const SHARED: [u8; 4] = [0xff; 4];
-/// Type tag of a leading value that names the language of the rest, so that a language change
-/// counts as a text change.
+/// Type tag of a pseudo-value that precedes a field's text and names its language. Changing the
+/// language thus changes the field, which causes it to be reindexed.
 const LANGUAGE: u8 = 5;
 
 /// The location of a field's values within a key.

@@ -14,7 +14,7 @@ use super::runs::PostingLists;
 use super::vector::approximate;
 use crate::index::derived::Derived;
 
-/// Approximate size of a posting that shares nothing with its neighbours.
+/// Approximate size of a posting that is not compressed together with its neighbours.
 const POSTING_BYTES: u64 = 32;
 
 /// Index-wide counters and backfill progress.

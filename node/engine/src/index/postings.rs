@@ -295,7 +295,7 @@ impl Postings {
         };
         for &position in positions {
             if value.len() + 5 > PART_BYTES {
-                // If the parts run out, the last one keeps the final positions.
+                // Once the part numbers are exhausted, drop all further parts except the final one.
                 if part < u16::MAX {
                     put(part, &value);
                     part += 1;
@@ -336,8 +336,8 @@ pub(crate) fn read_positions(value: &[u8], mut last: u32, positions: &mut Vec<u3
     }
 }
 
-/// Splits a posting's name into list and document ID. `None` for other names, including
-/// continuation parts.
+/// Splits a posting's name into its posting list and document ID. Returns `None` for other
+/// elements, including those that only hold a posting's further positions.
 #[inline]
 pub(crate) fn split_posting(name: &[u8]) -> Option<(&[u8], DocId)> {
     let (list, number) = name.split_last_chunk()?;

@@ -31,7 +31,8 @@ const DOCUMENT_LIMIT_DIVISOR: u64 = 4;
 
 /// Whether an index in `db` needs backfill.
 pub(crate) fn needs_backfill(cache: &IndexCache, view: &View<'_>, db: Db) -> bool {
-    // Taking a snapshot must not parse all definitions.
+    // Use the cache only if it is already loaded. This runs when a snapshot is taken, and parsing
+    // every definition would be too slow.
     cache.peek(db, |set| set.backfilling().next().is_some()).unwrap_or_else(|| {
         catalogue::indexes(view, db).unwrap_or_default().iter().any(|name| {
             matches!(catalogue::state(view, db, name), Ok(Some(state)) if state.is_backfilling())
@@ -43,7 +44,8 @@ pub(crate) fn needs_backfill(cache: &IndexCache, view: &View<'_>, db: Db) -> boo
 /// Whether the memory limits, each plus its margin, allow more backfill in `db`.
 pub(crate) fn has_capacity(store: &Store, db: Db) -> bool {
     let family = MemoryGauge::of_family(store, db).ok().flatten();
-    // A family's usage excludes snapshots, but their indexes still grow.
+    // Check the indexes' size separately: a snapshot's indexes grow during backfill, but do not
+    // count towards the family's usage.
     family.is_none_or(|family| store.view().content_bytes(db.derived()) <= family.ceiling_bytes())
         && family.into_iter().chain(MemoryGauge::of_shard(store)).all(|gauge| gauge.fits(0, 0))
 }
@@ -54,7 +56,7 @@ pub(crate) fn document_bytes_max(store: &Store, db: Db) -> cairn_store::Result<u
     let family = MemoryGauge::of_family(store, db)?.map(|family| family.ceiling_bytes());
     let shard =
         MemoryGauge::of_shard(store).map(|shard| shard.ceiling_bytes() / DOCUMENT_LIMIT_DIVISOR);
-    // Backfill is not subject to the tenant's time limit.
+    // The tenant's time limit does not apply to backfill, so bound the work by size instead.
     let tenant = db.belongs_to_tenant().then_some(BATCH_GROWTH_BYTES);
     Ok(family
         .into_iter()
@@ -100,7 +102,8 @@ fn advance_cursor(
     view.scan(index.db, cursor, &mut |record| {
         if next.is_none() {
             let key = record.key()?;
-            // The leader's scan runs to the end of a leaf, and this one must reach as far.
+            // Allow some slack: the leader's scan overshoots the limit to finish a trie leaf, and
+            // this scan must reach as far.
             let is_far = seen >= SCANNED_KEYS_MAX + SCANNED_KEYS_MAX / 8;
             if is_far
                 || is_eligible(index, &key, record) && !named.contains(&*key) && waits_for(&key)?
@@ -115,7 +118,8 @@ fn advance_cursor(
     Ok((next, seen))
 }
 
-/// `_index index identity+next+seen key ...`
+/// Adds existing keys to an index. Arguments: `index-name progress key...`, where `progress` packs
+/// three u64s: the index's identity, the next cursor and the number of keys scanned.
 pub(crate) fn apply_backfill(
     cx: &mut WriteContext<'_>,
     argv: Argv<'_>,

@@ -66,8 +66,8 @@ impl WriteContext<'_> {
         self.reschedule(db)
     }
 
-    /// Records that a family has assigned the member numbers below `next`. The record outlives the
-    /// family.
+    /// Records that a family has used the snapshot and branch numbers below `next`. The record
+    /// outlives the family.
     pub(crate) fn record_member_numbers(&mut self, db: Db, next: u64) -> Outcome {
         if !self.supports(Rule::UniqueMemberNumbers) || next == 0 {
             return Ok(());
@@ -76,7 +76,7 @@ impl WriteContext<'_> {
         if numbers.note(db, next) { self.put_numbers(&numbers) } else { Ok(()) }
     }
 
-    /// Stores a member number record.
+    /// Stores a record of the numbers used for snapshots and branches.
     pub(crate) fn put_numbers(&mut self, numbers: &MemberNumbers) -> Outcome {
         let Some(name) = numbers.name() else { return Ok(()) };
         let key = self.store.key(&name);
@@ -137,9 +137,9 @@ impl WriteContext<'_> {
         relatives.map(|(other, _)| other).try_for_each(|db| self.delete_single_db(db))
     }
 
-    /// Like [`reset_headroom`](Self::reset_headroom), but a home or a family with a memory limit keeps its rules,
-    /// and a tenant its scripts too. Users must not escape the rules by deleting the database or
-    /// letting it expire.
+    /// Like [`delete_db`](Self::delete_db), but keeps the rules of a home or of a family with a
+    /// memory limit, and a tenant's scripts. Otherwise users could escape the rules by deleting the
+    /// database or letting it expire.
     pub(crate) fn delete_db_keeping_rules(&mut self, db: Db, is_home: bool) -> Outcome {
         let DbInfo { rules, next_member, .. } = self.db_meta(db)?;
         if db.member() == 0 && db.belongs_to_tenant() {

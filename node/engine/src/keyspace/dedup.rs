@@ -24,8 +24,8 @@ pub const SMALL_REPLY_BYTES: usize = 128;
 /// A tenant's reply up to this length is always saved. Any integer fits.
 const TINY_REPLY_BYTES: usize = 24;
 const TENANT_BYTES_MIN: u64 = 256 << 10;
-/// Budget per sender kind, on top of the memory limit: the limit divided by this, with a minimum in
-/// bytes.
+/// Each sender kind's records may use the memory limit divided by this, but at least
+/// `BUDGET_BYTES_MIN`. That space is in addition to the limit.
 const BUDGET_DIVISOR: u64 = 32;
 const BUDGET_BYTES_MIN: u64 = 2 << 20;
 /// Larger buffers are freed after use.
@@ -37,8 +37,8 @@ pub(crate) fn budget_bytes(store: &Store) -> u64 {
     (store.limit_bytes() / BUDGET_DIVISOR).max(BUDGET_BYTES_MIN)
 }
 
-/// Returns a tenant's quota for its sender IDs on a node, and separately for its larger replies in
-/// a shard.
+/// Returns a tenant's dedup quota in bytes. It applies separately to the tenant's sender IDs on
+/// each node and to its large saved replies in each shard.
 pub fn tenant_dedup_bytes(limit_bytes: u64) -> u64 {
     if limit_bytes == 0 {
         u64::MAX
@@ -63,7 +63,8 @@ impl TenantReplies {
         let sum = self.by_tenant.get(&tenant).unwrap_or(&0) + len as u64;
         let fits = sum <= if len > SMALL_REPLY_BYTES { quota_bytes / 4 * 3 } else { quota_bytes };
         if fits {
-            // An operator's request may span tenants; it is charged to the first.
+            // An operator's request may span several tenants. Charge all its replies to the first
+            // tenant.
             let (tenant, bytes) = self.by_sender.entry(sender).or_insert((tenant, 0));
             *bytes += len as u64;
             *self.by_tenant.entry(*tenant).or_default() += len as u64;
@@ -85,7 +86,7 @@ impl TenantReplies {
 pub enum SavedOutcome<'a> {
     /// Execution started, but the reply was not saved.
     Nothing,
-    /// Another shard owned its keys.
+    /// The operation did not run, because another shard owned its keys.
     Elsewhere,
     /// The operation's reply and its protocol.
     Reply(Proto, &'a [u8]),
@@ -137,7 +138,8 @@ pub(crate) struct Horizon {
 pub(crate) enum Closed {
     #[default]
     Not,
-    /// Senders without a dedup record. The others mostly overwrite theirs.
+    /// Only senders without a dedup record are rejected. Known senders mostly overwrite their
+    /// record, which needs no new space.
     ToNew,
     ToAll,
 }
@@ -271,8 +273,8 @@ impl DedupRecords {
         let mut of_step = operations(&self.bytes).filter(|(number, _)| number.0 == step);
         of_step.find_map(|((_, known), saved)| match (known, saved) {
             _ if known == part => Some(saved),
-            // The data has since been sharded. The parts must sum to the original reply, so the
-            // first gets the whole count.
+            // The command first ran whole, and is now retried in per-shard parts. Their replies
+            // must sum to the original count, so the first part returns it and the others return 0.
             (0, SavedOutcome::Reply(proto, [b':', ..])) if part > 1 => {
                 Some(SavedOutcome::Reply(proto, b":0\r\n"))
             }
@@ -337,8 +339,8 @@ impl DedupRecords {
         }
     }
 
-    /// Records an operation that passed the [check](Self::rejection). Without `must_store`, it persists
-    /// only if another operation causes a flush.
+    /// Adds an operation that passed the [check](Self::rejection) to the open record. Unless
+    /// `must_store` is set, the record is written only if another operation requires it.
     pub(crate) fn add(
         &mut self,
         store: &Store,
@@ -362,7 +364,7 @@ impl DedupRecords {
         self.is_changed |= must_store;
     }
 
-    /// Updates the horizon of a sender kind.
+    /// Updates the [`Horizon`] of a sender kind, which determines the requests to reject.
     pub(crate) fn move_horizon(
         &mut self,
         writer: &mut StoreWriter<'_>,

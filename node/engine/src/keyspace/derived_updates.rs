@@ -99,8 +99,8 @@ impl WriteContext<'_> {
         Ok(())
     }
 
-    /// Returns how much derived data the operation may add, and the limit that rejects it beyond
-    /// that. Without a rejecting limit, the key is left unindexed instead.
+    /// Returns how many bytes of derived data the operation may add, and the gauge whose OOM error
+    /// to report if it adds more. If there is no gauge, an oversized key is left unindexed instead.
     fn bound_of_derived(&self, db: Db) -> cairn_store::Result<(u64, Option<MemoryGauge>)> {
         let may_leave_out = self.store.supports(Rule::BoundedIndexing);
         let is_speculating = self.store.is_speculating();

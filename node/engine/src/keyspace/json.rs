@@ -86,7 +86,8 @@ impl WriteContext<'_> {
         changes.iter().try_for_each(|(key, _)| self.store.check_key("a key", key.bytes))?;
         match self.command.spec().flags.contains(Flags::DENYOOM) {
             true => self.reserve(changes.iter().map(|(key, planned)| planned.growth(key)).sum())?,
-            // Even a removal may unpack an array.
+            // Even a removal can grow the document, by converting a packed array to the larger
+            // general form.
             false => self.admission.reset_headroom(),
         }
         let mut changes = changes.iter();

@@ -146,7 +146,8 @@ impl MemberNumbers {
         rows.0.iter().for_each(|row| self.put(*row));
     }
 
-    /// Marks all rows after a full rollback.
+    /// Flags every row after a rollback of all data, which may have rewound the counters in root
+    /// blocks.
     pub(crate) fn rolled_back(mut self) -> MemberNumbers {
         self.0.iter_mut().for_each(|row| row.is_rolled_back = true);
         self

@@ -213,8 +213,8 @@ impl WriteContext<'_> {
         done.map(|(answer, _)| answer).map_err(EditError::into_failure)
     }
 
-    /// Reserves `bytes` unless `cost` is 0. Such a change is never rejected, even if it needs space
-    /// temporarily.
+    /// Reserves `bytes`, unless `cost` is 0, which marks a removal. Removals are never rejected,
+    /// even if they need space temporarily.
     #[inline]
     pub(super) fn reserve_unless_free(&mut self, cost: u64, bytes: u64) -> Outcome {
         if cost == 0 { Ok(()) } else { self.reserve(bytes) }

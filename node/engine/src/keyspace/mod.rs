@@ -100,12 +100,13 @@ pub(crate) struct ReadContext<'a> {
     pub(crate) effects: Effects,
 }
 
-/// How a reader keeps its root valid.
+/// How a reader keeps the version of the data that it reads from being freed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RootHold {
-    /// The shard's lock. It blocks others, so slow reads are deferred.
+    /// The reader holds the shard's lock. That blocks other clients, so slow reads are deferred and
+    /// rerun on a pinned root.
     Lock,
-    /// A guard that blocks no other client and ends with the call.
+    /// The reader holds a guard that blocks no other client, but lasts only until the call returns.
     Call,
     /// A pin held until the reply is sent, so large values need no copy.
     Pin,
@@ -276,7 +277,8 @@ pub(crate) struct WriteContext<'a> {
     pub(crate) recency: &'a Recency,
     /// Observers to notify of changes.
     pub(crate) watches: &'a Watches,
-    /// The command, and an override for the event name it implies.
+    /// The command being executed. It determines the keyspace event's name, unless `named`
+    /// overrides it.
     pub(crate) command: CommandId,
     pub(crate) named: Option<EventName>,
     /// Thresholds at which encodings change.
@@ -372,7 +374,7 @@ impl WriteContext<'_> {
     }
 
     /// Whether a key with this expiry time is deleted instead of written. A migrating family keeps
-    /// its expired keys, since merges need those of the base.
+    /// its expired keys, since later branch merges need the ones in the merge base.
     #[inline]
     pub(crate) fn expires_immediately(&self, deadline_ms: Option<u64>) -> bool {
         has_passed(deadline_ms, self.now_ms)
@@ -425,7 +427,7 @@ impl WriteContext<'_> {
         }
     }
 
-    /// Emits an event other than the one a change emits automatically.
+    /// Emits an extra keyspace event, in addition to the one that a change emits automatically.
     #[inline]
     pub(crate) fn emit_event(&self, named: &EventName, key: &Key<'_>) {
         if self.watches.has_observers() {

@@ -24,8 +24,8 @@ impl WriteContext<'_> {
         self.find_in(self.db, key, |view, record| read(ModuleValue::of(view, record)?))
     }
 
-    /// Adds or replaces an entry in a key that is missing or has this shape. Returns whether the
-    /// entry is new.
+    /// Adds or replaces an entry, and returns whether it is new. The key must be missing or hold
+    /// the same module type.
     pub(crate) fn put_entry(
         &mut self,
         key: &Key<'_>,
@@ -47,7 +47,7 @@ impl WriteContext<'_> {
         name: &[u8],
         body: &[u8],
     ) -> Outcome<bool> {
-        // A partition split uses more than was reserved.
+        // Splitting a vector partition can use more space than was reserved.
         self.admission.reset_headroom();
         if self.exists(key)? {
             return self.edit(key, |edit| Ok((shape.put(edit, name, body)?, true)));

@@ -20,7 +20,7 @@ use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::system_records::{HAS_TENANTS, NAMES};
 use crate::keyspace::{SYSTEM_RECORD_META, WriteContext};
 
-/// Minimum lifetime of a name after it was seen unmarked.
+/// How long a name is guaranteed to remain after it was last seen without the vacant mark.
 pub const VACANT_MS: u64 = 5 * 60_000;
 /// Maximum directory size. A directory is scanned and rewritten in full under the shard's lock.
 const DIRECTORY_BYTES_MAX: usize = 64 << 10;
@@ -203,7 +203,8 @@ pub(crate) fn branch_or_none(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<Db
     let none = db.relative(NO_BRANCH);
     match branch_named(view, db, name)? {
         Some(branch) => Ok(branch),
-        // A family may have assigned that number before engine version 4.
+        // Before engine version 4, the sentinel number could be assigned to a real snapshot or
+        // branch.
         None if view.role(none)?.is_some() => Err(NO_SUCH_BRANCH.into()),
         None => Ok(none),
     }

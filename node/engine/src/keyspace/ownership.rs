@@ -268,8 +268,8 @@ impl UnitsChange {
     }
 }
 
-/// Appends an ownership transition. `deadlines` is the number of dropped keys with a TTL, which
-/// determines its running time.
+/// Appends the operation for an ownership transition. `deadlines` is the number of keys with a TTL
+/// that it drops, on which its running time depends.
 pub fn encode_units(out: &mut Vec<u8>, change: UnitsChange, run: UnitRange, deadlines: u64) {
     let (kind, number) = change.to_parts();
     let change = [&[kind][..], &number.to_le_bytes()].concat();

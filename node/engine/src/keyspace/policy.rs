@@ -22,7 +22,7 @@ pub enum EvictionPolicy {
     VolatileRandom = 6,
     /// Keys that expire soonest.
     VolatileTtl = 7,
-    /// Least recently used keys, with each access extending a key's stay.
+    /// Like LRU, but frequently used keys are kept longer.
     AllKeysLrfu = 8,
     /// LRFU among keys with a TTL.
     VolatileLrfu = 9,

@@ -13,9 +13,9 @@ use crate::keyspace::backfill;
 use crate::keyspace::names::name_of;
 use crate::keyspace::tenants::MEASURE_WITHIN_MS;
 
-/// A logged access covers reads for the database's TTL divided by this. A later read waits until
-/// its own access is logged. Accesses are logged in the background after half that interval, so
-/// reads of a busy database never wait.
+/// Reads renew a database's TTL, but need not be logged for `TTL / TTL_SLACK_DIVISOR` after the
+/// last logged access. A later read waits until its own access is logged. Accesses are logged in
+/// the background after half that interval, so reads of a busy database never wait.
 pub(crate) const TTL_SLACK_DIVISOR: u64 = 10;
 /// Retry delay for a backfill that is out of space.
 const BACKFILL_RETRY_MS: u64 = 1000;
@@ -40,7 +40,8 @@ pub(crate) fn check_exists(view: &View<'_>, db: Db) -> Result<Option<WireError>,
     }))
 }
 
-/// Returns an error for an allocated number that has no name.
+/// Returns an error if `db`, a number reserved for named databases, has neither a name nor a
+/// database.
 fn check_named(view: &View<'_>, db: Db) -> Result<Option<WireError>, StoreError> {
     let is_gone = view.role(db)?.is_none() && name_of(view, db)?.is_none();
     Ok(is_gone.then(|| {
@@ -54,7 +55,7 @@ fn check_named(view: &View<'_>, db: Db) -> Result<Option<WireError>, StoreError>
 /// Returns an error if the database is not writable.
 pub(crate) fn check_writable(view: &View<'_>, db: Db) -> Result<Option<WireError>, StoreError> {
     if db.member() >= Db::CLASSIC && view.role(db)? == Some(Role::Snapshot) {
-        // READONLY would make clients look for another master.
+        // Avoid the READONLY error code, which would make clients look for another master.
         return Ok(Some(WireError::Static(
             "ERR this database is a snapshot, which cannot be changed: write to a branch of it (CAIRN.DB BRANCH)",
         )));
@@ -93,7 +94,8 @@ pub(crate) fn should_log_access((used_ms, ttl_ms): (u64, u64), now_ms: u64) -> b
     now_ms > used_ms.saturating_add(every_ms)
 }
 
-/// Records a database access for the leader and returns the read's rejection, if any.
+/// Records a database read for the leader to log. Returns the error reply if the database does not
+/// exist.
 pub(crate) fn before_read(
     cx: &super::ReadContext<'_>,
     spec: &Spec,
@@ -128,11 +130,13 @@ pub(crate) fn schedule_maintenance(
 ) -> Result<(), StoreError> {
     let view = store.view().with_cached_db(db);
     let Some(info) = view.db_info(db)?.filter(|it| it.role != Role::Base) else { return Ok(()) };
-    // Rules may survive expiry. If nothing else remains, the next write restarts the TTL.
+    // A database with a memory limit keeps its rules when it expires. If only those remain,
+    // schedule no expiry; the next write restarts the TTL.
     let has_limit = view.db_info(db.family())?.is_some_and(|first| first.rules.limit_bytes > 0);
     let has_only_rules = view.family_bytes(db)? == 0 && view.relatives(db)?.0 == 0 && has_limit;
     let mut times = vec![db_expiry_ms(info.used_ms, info.rules.ttl_ms).filter(|_| !has_only_rules)];
-    // A started period stays due until the leader has handled it.
+    // Compute the next scheduled time from just before the current due time, so that one the leader
+    // has not handled yet is not skipped.
     let seen_ms = view.due_ms(db)?.map_or(u64::MAX, |due_ms| due_ms - 1).min(store.clock_ms());
     times.push(info.rules.schedule.next_after(seen_ms));
     if db.member() == 0 && view.history(db)?.unmeasured_bytes() > 0 {

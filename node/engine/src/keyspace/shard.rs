@@ -39,7 +39,7 @@ impl StoreWriter<'_> {
         self.inner.set_limit_bytes(limit_bytes);
     }
 
-    /// Lets content fill the whole memory limit.
+    /// Allows data to use the whole memory limit from now on (`_FILLLIMIT`).
     pub(crate) fn fill_limit(&mut self) {
         self.inner.enable_full_limit();
     }

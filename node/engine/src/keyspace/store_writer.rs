@@ -48,7 +48,8 @@ impl Deref for StoreWriter<'_> {
 }
 
 impl StoreWriter<'_> {
-    /// Calls [`Store::unlist`]. The change is invisible to clients.
+    /// Removes a key from the expiry tree with [`Store::unlist`]. The change is invisible to
+    /// clients.
     pub(crate) fn unlist(&mut self, db: Db, key: &Key<'_>) -> cairn_store::Result<bool> {
         self.inner.unlist(db, key)
     }

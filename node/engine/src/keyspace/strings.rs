@@ -49,7 +49,8 @@ impl WriteContext<'_> {
         self.put_string(key, value, string::encoding_of(value), deadline_ms)
     }
 
-    /// Adopts a staged value. A small one is copied instead, to get the right encoding.
+    /// Moves a staged value to the key. A small value is copied instead, so that it gets the right
+    /// encoding.
     fn adopt_string(&mut self, key: &Key<'_>, id: &[u8], deadline_ms: Option<u64>) -> Outcome {
         let stage = self.key(id);
         let Some(record) = self.store.get(Db::STAGE, &stage)? else {

@@ -101,8 +101,8 @@ impl SystemRecord {
     }
 }
 
-/// Scans for other records skip a slot of users, directories or dedup records that is larger than
-/// this.
+/// Scans skip the slots that hold users, name directories or dedup records if they have more
+/// records than this.
 const SCANNED_SLOT_LEN_MAX: u64 = 10_000;
 
 /// Returns a slight overestimate of the number of users.

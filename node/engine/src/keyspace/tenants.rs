@@ -16,7 +16,8 @@ use crate::keyspace::WriteContext;
 use crate::keyspace::names::name_of;
 use crate::keyspace::system_records::HAS_TENANTS;
 
-/// Delay until a changed history is due for measurement. The schedule also informs a new leader.
+/// Delay before a changed history is measured. The due time is replicated, so a new leader also
+/// learns of it.
 pub(crate) const MEASURE_WITHIN_MS: u64 = 1000;
 
 /// The leader's tenant bookkeeping. Replicated decisions never depend on it.
@@ -34,7 +35,7 @@ pub(crate) struct TenantTracker {
     pub(crate) evictable: BTreeSet<(u64, Db)>,
 }
 
-/// A tenant's share of the database table's totals.
+/// A tenant's total bytes, keys and keys with a TTL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TenantSize {
     pub(crate) bytes: u64,
@@ -62,7 +63,8 @@ pub(crate) fn quota_usage_bytes(view: &View<'_>, db: Db) -> Result<u64, StoreErr
     Ok(view.live_bytes(db)?.saturating_add(view.history(db)?.weighed_bytes))
 }
 
-/// Returns the history size assumed for admission.
+/// Returns the history size assumed for admission: the last measurement, plus any unmeasured bytes
+/// beyond half the limit, capped at the largest possible size.
 pub(crate) fn presumed_bytes(history: &History, limit_bytes: u64) -> u64 {
     let doubted_bytes = history.unmeasured_bytes().saturating_sub(limit_bytes / 2);
     history.weighed_bytes.saturating_add(doubted_bytes).min(history.bytes_max)
@@ -144,8 +146,8 @@ impl WriteContext<'_> {
         Ok(Db::classic().try_for_each(|db| self.store.inner.drop_db(db))?)
     }
 
-    /// After a full rollback, restores the tenants' rules from `before` and removes resurrected
-    /// tenants.
+    /// After a rollback of all data, restores the tenants' rules from `before` and removes deleted
+    /// tenants that the rollback brought back.
     pub(crate) fn restore_tenant_rules(&mut self, mut before: BTreeMap<Db, Rules>) -> Outcome {
         for db in rules_of_all(&self.store.view())?.into_keys() {
             match name_of(&self.store.view(), db)? {

@@ -18,7 +18,8 @@ use crate::keyspace::backfill::{
 const KEYS_MAX: usize = 128;
 /// Maximum keys per batch if each may split a vector partition.
 const APPROXIMATE_KEYS_MAX: usize = 12;
-/// A document with an estimate up to this fits in the pool's reserve.
+/// A document whose estimated index growth is at most this fits in the pool's reserve, so it needs
+/// no speculative execution.
 const UNCHECKED_BYTES_MAX: u64 = 2 << 20;
 
 /// A batch of keys to backfill into an index.
@@ -61,7 +62,8 @@ impl Engine {
         Db::classic().find_map(|db| self.next_to_index_in(db))
     }
 
-    /// Returns the next batch in `db`. Databases 16 and up stay due while an index is backfilling.
+    /// Returns the next batch in `db`. Databases 16 and up stay due for maintenance while an index
+    /// is backfilling.
     pub fn next_to_index_in(&self, db: Db) -> Option<BackfillBatch> {
         if !self.needs_backfill(db) || !has_capacity(&self.store, db) {
             return None;
@@ -70,7 +72,8 @@ impl Engine {
         let mut slice = self.derived.indexes.with(&view, db, |set| {
             set.backfilling().find_map(|index| next_batch(&view, index).ok().flatten())
         })?;
-        // Each term copies an index chunk, so a whole batch could exhaust a nearly full pool.
+        // Halve the batch until it fits. Each term copies an index chunk, so a whole batch could
+        // exhaust a nearly full pool.
         while self.store.supports(Rule::BoundedBackfill) {
             let mut op = Vec::new();
             slice.encode(&mut op);

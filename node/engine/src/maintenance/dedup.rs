@@ -9,14 +9,16 @@ use cairn_store::{Db, StoreError, cursor_at};
 use crate::entry::engine::Engine;
 use crate::keyspace::dedup::{Closed, Horizon, budget_bytes, sender_in, time_of};
 
-/// A request may arrive at the end of its window, and its node may keep retrying it afterwards.
+/// How long dedup records are kept. This is two retry windows, since a request may arrive at the
+/// end of its window and its node may keep retrying it afterwards.
 const RETENTION_US: u64 = 2 * WINDOW_US;
 /// Dedup records scanned per lock acquisition.
 const SWEEP_BATCH: usize = 1024;
 
 impl Engine {
-    /// Returns an operation that deletes some expired dedup records, or closes or reopens the shard
-    /// to new client records. Resumes at `cursor`, which becomes None when the sweep is complete.
+    /// Returns an operation that deletes some expired dedup records, or changes whether the shard
+    /// accepts new records from clients. Resumes at `cursor`, which becomes `None` when the sweep
+    /// is complete.
     ///
     /// # Errors
     /// The store is corrupt.
@@ -43,7 +45,7 @@ impl Engine {
         }
         let budget_bytes = budget_bytes(&self.store);
         let closed = match kind {
-            // A node's senders are bounded by its in-flight batches.
+            // Never reject nodes: their number of records is bounded by their in-flight batches.
             SenderKind::Node => Closed::Not,
             _ if bytes > 2 * budget_bytes || bytes > 0 && self.store.is_storage_full() => {
                 Closed::ToAll

@@ -21,12 +21,12 @@ pub struct ExpiryCursor {
     turn: usize,
 }
 
-/// Each multiple of this in a name's length counts as an extra key, since all names are held in
-/// memory.
+/// A long key name counts as one extra key per this many bytes, since a batch holds all its names
+/// in memory.
 const NAME_COST_UNIT_BYTES: usize = 4 << 10;
 /// Free space required to move keys out of the expiry tree.
 const UNLISTING_BYTES: u64 = 1 << 20;
-/// Includes the staging database.
+/// Number of databases scanned: 0 to 15, plus the staging database.
 const DATABASES: usize = Db::CLASSIC as usize + 1;
 
 /// Expired keys and hash fields.
@@ -124,7 +124,8 @@ impl Engine {
         expired
     }
 
-    /// Scans in hash order, so that the deletions copy the same blocks.
+    /// Collects expired keys in hash order, so that consecutive deletions touch the same blocks and
+    /// few are copied.
     fn collect_expired_keys(
         &self,
         db: Db,
@@ -153,8 +154,8 @@ impl Engine {
         }
     }
 
-    /// Scans the expiry tree. A branch leaves its keys there, since it shares that tree and its
-    /// trie.
+    /// Collects expired keys from the expiry tree, and where possible live keys to move out of that
+    /// tree. A branch's live keys stay, since moving them would copy blocks shared with its origin.
     fn collect_from_expiry_tree(
         &self,
         db: Db,

@@ -25,8 +25,8 @@ pub(crate) struct ScriptInfo {
 }
 
 impl ScriptInfo {
-    /// Whether a client in `db` may see the script. Users bound to databases never select databases
-    /// 0 to 15.
+    /// Whether a client in `db` may see the script. Clients in databases 0 to 15 see every script,
+    /// since confined users never select those. Other clients see only their own family's.
     pub(crate) fn is_seen_from(&self, db: Db) -> bool {
         db.0 < database::CLASSIC || db.family() == self.db.family()
     }

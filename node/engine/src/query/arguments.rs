@@ -33,7 +33,7 @@ impl Load {
     }
 }
 
-/// Parses `count path [AS name] ...`.
+/// Parses the properties of LOAD or RETURN: `count path [AS name] ...`.
 pub(crate) fn loads(args: &mut Args<'_>, option: &str) -> Outcome<Vec<Load>> {
     let (mut words, mut loads) = (counted(args, option)?.into_iter().peekable(), Vec::new());
     while let Some(path) = words.next() {

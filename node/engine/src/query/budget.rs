@@ -11,23 +11,24 @@ const WORK_MAX: u64 = 100_000_000;
 const WORK_UNDER_LOCK: u64 = 1000;
 /// Maximum size of a query's rows.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
-/// Bytes copied that cost as much as one element.
+/// Copying this many bytes costs as much as visiting one index element, the unit of work.
 const BYTES_PER_ELEMENT: u64 = 256;
-/// Bytes searched or compared that cost as much as one element.
+/// Searching or comparing this many bytes costs one unit of work.
 const READ_BYTES_PER_ELEMENT: u64 = 64;
-/// JSON values visited that cost as much as one element.
+/// Visiting this many JSON values costs one unit of work.
 const VISITS_PER_ELEMENT: u64 = 4;
-/// Small steps that cost as much as one element.
+/// This many cheap steps, such as additions, cost one unit of work.
 const STEPS_PER_ELEMENT: u64 = 8;
 
 /// The work and memory that a query has used.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Budget {
-    /// The query holds the shard's lock, so it is deferred if slow.
+    /// Whether the query holds the shard's lock. If so, a slow query is deferred and rerun without
+    /// the lock.
     is_brief: bool,
     pub(crate) work: u64,
     bytes: u64,
-    /// Bytes read that do not yet add up to one element.
+    /// Bytes read that do not yet add up to one unit of work.
     read_bytes: u64,
 }
 

@@ -12,7 +12,8 @@ use super::host;
 use super::json::Settings;
 use super::random::Random;
 
-/// Processing this many bytes takes as long as thousands of instructions.
+/// Native functions poll for cancellation when they process this many bytes, which takes as long as
+/// thousands of Lua instructions.
 pub(super) const POLL_THRESHOLD_BYTES: usize = 64 << 10;
 
 /// Shared by an interpreter and its native functions. The lock is never held while Lua runs.

@@ -292,7 +292,8 @@ impl<'a> Matcher<'a> {
             (b'%', [b'f', b'[', rest @ ..]) => {
                 let (set, rest) = Class::parse(b'[', rest)?;
                 state.rest = rest;
-                // A frontier sees NUL beyond both ends of the text.
+                // The frontier pattern `%f` treats the positions beyond both ends of the text as
+                // NUL.
                 let has = |at: usize| set.contains(self.text.get(at).copied().unwrap_or(0));
                 return Ok(has(state.at) && !has(state.at.wrapping_sub(1)));
             }
@@ -337,7 +338,8 @@ impl<'a> Matcher<'a> {
                     self.spend(1)?;
                 }
                 let min = start + usize::from(*quantifier == b'+');
-                // Nothing can fail after the last item, so simple patterns allocate nothing.
+                // The pattern's last item needs no backtracking point, since nothing after it can
+                // fail. Simple patterns thus allocate nothing.
                 if state.at > min && !matches!(rest, [] | [b')']) {
                     self.retries.push((*state, Retry::Shrink(min)));
                 }

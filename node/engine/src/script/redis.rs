@@ -175,7 +175,7 @@ fn setresp(call: &Call<'_>) -> mlua::Result<()> {
     Ok(())
 }
 
-/// Only validates its argument: a script's writes are always replicated.
+/// `redis.set_repl`. Only validates its argument, since a script's writes are always replicated.
 fn set_repl(call: &Call<'_>) -> mlua::Result<()> {
     if call.args.len() != 1 {
         return Err(redis_error("redis.set_repl() requires two arguments."));

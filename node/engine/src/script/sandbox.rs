@@ -298,7 +298,8 @@ fn missing(call: &Call<'_>) -> mlua::Result<()> {
     Err(fail(call.lua, text))
 }
 
-/// `expected(n, kind, ...)`: raises a type error for argument `n` of `...`.
+/// Called by the prelude as `expected(n, kind, ...)`. Raises an error saying that the `n`th of the
+/// remaining arguments must have type `kind`.
 fn expected(call: &Call<'_>) -> mlua::Result<()> {
     let n = call.integer(1)? as usize;
     let kind = call.string(2)?.to_string_lossy();

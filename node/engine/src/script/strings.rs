@@ -204,7 +204,7 @@ fn push_replacement(
                     out.push(byte);
                     continue;
                 }
-                // C would read the terminating NUL.
+                // Treat a trailing `%` as followed by NUL, as Lua's C implementation does.
                 match bytes.next().copied().unwrap_or(0) {
                     b'0' => out.extend_from_slice(&text[start..end]),
                     digit @ b'1'..=b'9' => match capture(usize::from(digit - b'1'))? {

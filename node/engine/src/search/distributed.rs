@@ -45,7 +45,8 @@ pub enum SearchProgress {
 }
 
 impl DistributedSearch {
-    /// Whether a request needs node-level handling even on a single shard, for a cursor or a clock.
+    /// Whether the node must coordinate the request even on a single shard, because it opens a
+    /// cursor or reports elapsed time.
     pub fn needs_node(spec: &Spec, argv: Argv<'_>) -> bool {
         match spec.id {
             CommandId::FtHybrid | CommandId::FtProfile => true,
@@ -163,7 +164,8 @@ pub(super) fn decode_shard_reply(reply: &[u8]) -> Option<ShardResult> {
     decode(reply.get(line + 1..)?.strip_suffix(b"\r\n")?)
 }
 
-/// `_search command question argument ...`
+/// Runs this shard's part of a search and replies with the encoded partial result. Arguments: the
+/// command's number, an encoded [`ShardRequest`], then the client's command.
 pub(crate) fn answer_part(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     if &argv[3] == SURVEY {
         w.bulk(&encode(&index_lookup::answer(cx, &argv[4])?));

@@ -36,11 +36,11 @@ use crate::query::syntax::ast::{Bound, Node, NodeKind, TagValue};
 use crate::query::text::terms::stem_term;
 use crate::values::geo::{Area, Position, Shape};
 
-/// Cost of reading a key's field, in elements.
+/// Work budget charged for reading a key's field. Visiting one index element costs 1.
 pub(crate) const FIELD_WORK: u64 = 32;
-/// Cost of looking up a document in an index, in elements.
+/// Work budget charged for looking up a document in an index.
 pub(crate) const LOOKUP_WORK: u64 = 16;
-/// Cost of counting a name range, in elements.
+/// Work budget charged for counting the index elements in a range.
 const COUNT_WORK: u64 = 8;
 
 /// The state of one query's evaluation.
@@ -58,7 +58,7 @@ pub(crate) struct Evaluation<'a> {
     /// The command's SLOP and INORDER options.
     pub(crate) slop: Option<u32>,
     pub(crate) in_order: bool,
-    /// Vector distances by document, for each name that the query yields a distance as.
+    /// Each distance property that the query yields: its name, and its value for each document.
     pub(crate) distances: Vec<(Vec<u8>, HashMap<DocId, f64>)>,
 }
 
@@ -98,8 +98,8 @@ impl<'a> Evaluation<'a> {
         Ok(self.view.get(self.db, &self.view.key(key))?.map(|record| (key, record)))
     }
 
-    /// Registers the distance names that a node may yield, which even a shard without matches must
-    /// know.
+    /// Registers the names of the distance properties that a query node yields. A shard must know
+    /// them even if it has no matches.
     pub(crate) fn name_distances(&mut self, node: &Node) -> Outcome {
         match &node.kind {
             NodeKind::VectorRange { distance_as: Some(name), .. } => {
@@ -124,9 +124,10 @@ impl<'a> Evaluation<'a> {
         self.distances[at].1.extend(found.iter().map(|near| (near.number, near.distance)));
     }
 
-    /// Intersects `found` with a node's matches, choosing the method by cardinality.
+    /// Intersects `found` with a node's matches. Tests each document individually if the node has
+    /// far more matches than `found`.
     pub(crate) fn narrow(&mut self, found: &RoaringBitmap, part: &Node) -> Outcome<RoaringBitmap> {
-        // Cost of probing one document, in postings.
+        // Testing one document costs as much as scanning this many postings.
         let postings =
             LOOKUP_WORK * if self.lists.are_packed() { 2 * POSTINGS_PER_ELEMENT } else { 1 };
         match &part.kind {
@@ -306,7 +307,7 @@ impl<'a> Evaluation<'a> {
         Ok(found)
     }
 
-    /// Returns the list name range for a numeric range.
+    /// Converts a numeric range to the range of posting list names that covers it.
     fn range(&self, field: &[u8], min: Bound, max: Bound) -> Option<[Vec<u8>; 2]> {
         let (at, _) = self.field(field, "NUMERIC")?;
         let first = ordered_bits(min.value).checked_add(u64::from(!min.inclusive))?;

@@ -1,5 +1,5 @@
-//! Asks a shard what an index name resolves to and which units it owns. Sent before and after each
-//! definition change.
+//! Index surveys, which ask a shard what an index name resolves to and which units the shard owns.
+//! One is sent before and after each definition change.
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::{Cause, WireError};
@@ -11,13 +11,15 @@ use crate::index::catalogue;
 use crate::keyspace::ReadContext;
 use crate::keyspace::ownership::own_units;
 
-/// Replaces the command name in `_search`. Builds before engine version 4 treat it as FT.INFO.
+/// Sent in place of the command name to mark a `_search` request as a survey. Builds before engine
+/// version 4 answer it as FT.INFO.
 pub(super) const SURVEY: &[u8] = b"_survey";
 
 /// A shard's response to a survey.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IndexSurvey {
-    /// The shard's units of the database. None if it has some but its build does not report which.
+    /// The ranges of the database's units that the shard owns. `None` if it owns some, but runs an
+    /// older build that does not report which.
     pub(super) units: Option<Vec<(u16, u16)>>,
     pub(super) meaning: Option<ResolvedIndex>,
     is_filling: bool,

@@ -177,8 +177,8 @@ impl Redefinition {
         for (shard, has) in &holders[1..] {
             let Some((command, words)) = self.repair(wanted, has.as_ref()) else { continue };
             differs = true;
-            // A shard surveyed after the authoritative one may be ahead of it, unless it is
-            // unchanged since the last survey.
+            // This shard may differ only because it was surveyed later and has a newer change. So
+            // repair it only if it is unchanged since the previous survey.
             if before.get(shard) == Some(has) {
                 orders.push(ShardCommand { shard: *shard, command, words, is_repair: true });
             }
@@ -226,7 +226,8 @@ impl Redefinition {
                 Some(fields) if !is_alias(wanted) && fields.is_empty() => {
                     let [has, wanted] = [has, wanted].map(|it| definition::split(&it.encoded).0);
                     wanted.missing_from(has).map_or(drop_index, |group| {
-                        // The explicit option keeps the first term from being parsed as an option.
+                        // Pass SKIPINITIALSCAN explicitly, so that the first term cannot be
+                        // mistaken for that option.
                         let head = [b"FT.SYNUPDATE", name, group[0], b"SKIPINITIALSCAN"];
                         (CommandId::FtSynUpdate, [&head, &group[1..]].concat())
                     })

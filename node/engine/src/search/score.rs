@@ -135,7 +135,8 @@ impl Scores {
             places.sort_by(|one, other| self.values[*other].total_cmp(&self.values[*one]));
             places.truncate(max);
         };
-        // Comparisons with NaN are false, so everything is accepted until there are enough.
+        // Comparisons with NaN are false, so every document is accepted until there are enough to
+        // set a real minimum score.
         let (mut places, mut min) = (Vec::new(), f64::NAN);
         for (at, &value) in self.values.iter().enumerate() {
             if value <= min {

@@ -33,7 +33,7 @@ pub struct ExportOptions {
     pub target: Target,
     /// The server's `databases` setting, if it cannot be raised.
     pub databases: Option<u64>,
-    /// It supports hash field TTLs, which are exported if there are any.
+    /// Whether the server supports hash field TTLs. If so, they are exported.
     pub has_field_ttls: bool,
 }
 
@@ -126,7 +126,8 @@ pub fn export(
     done.databases = numbers.values().max().map_or(1, |highest| highest + 1);
     for (db, (view, units)) in all {
         let view = &view.at(now_ms);
-        // A tenant's functions follow its name. Scripts are omitted, as in Redis.
+        // A tenant's function libraries are written after its database name. Scripts are omitted,
+        // as in Redis.
         let codes = database::is_hidden(db.0).then(|| library_codes(*view, db));
         if codes.as_ref().is_some_and(Vec::is_empty) {
             continue;
@@ -240,7 +241,7 @@ fn value_of<'a>(
             done.lasting_hashes += 1;
             Ok(RdbValue::Stored(write::HASH, TypedValue::of(view, record)?))
         }
-        // No graph could be built for it.
+        // The vector set could not be converted to Redis's HNSW format.
         value if value.vectors().is_some() => Err(Failure::reply(
             "ERR the matrix of this vector set's REDUCE has more than 2^24 numbers, and is too large to be written \
              for Redis: delete the key, or use `cairn backup`",

@@ -10,7 +10,8 @@ use crate::values::limits::{FIRST_LATE_LIMIT, LIMITS};
 use crate::values::module::ModuleValue;
 use crate::values::rdb::entries;
 
-/// The input is not adversarial, so the key need only be the same everywhere.
+/// The hash key. It must be the same on all nodes, but need not be secret, since the input is not
+/// adversarial.
 const KEY: [u64; 2] = [0x6361_6972_6e2d_7374, 0x6174_652d_6861_7368];
 
 /// Hashes all client-visible state in storage order: limits, databases, names, types, encodings,
@@ -57,7 +58,7 @@ pub fn value_hash(view: &View<'_>, record: &Record<'_>) -> Result<u64, StoreErro
     let mut state = StateHasher(0);
     state.word(record.ty() as u64);
     match ModuleValue::of(view, record) {
-        // The partitions of a vector set depend on the order of its writes.
+        // Hash only the entries, since a vector set's partitions depend on the order of its writes.
         Ok(value) => entries::write(&value, &mut |bytes| {
             state.bytes(bytes);
             Ok(())

@@ -106,8 +106,8 @@ pub(super) fn page_of_stream<'a>(stream: &Stream<'a>, from: u64) -> Result<Vec<V
     Ok(page)
 }
 
-/// Ignores the internal numbers of groups and consumers, which depend on creation order. Clients
-/// see only names.
+/// Compares two streams. Ignores the internal numbers of groups and consumers, which depend on
+/// creation order and are invisible to clients.
 pub(super) fn same_streams<'a>(a: &Stream<'a>, b: &Stream<'a>) -> Result<bool> {
     let totals =
         |stream: &Stream<'_>| stream.metadata().map(|all| StreamMeta { next_group: 0, ..all });
@@ -157,7 +157,7 @@ fn same_groups((a, own): (Groups<'_>, Group), (b, other): (Groups<'_>, Group)) -
     Ok(is_same)
 }
 
-/// Unlike [`Node::equals`], distinguishes 1 from 1.0, as JSON.TYPE does.
+/// Compares two JSON values. Unlike [`Node::equals`], distinguishes 1 from 1.0, as JSON.TYPE does.
 pub(super) fn same_nodes(a: &Node<'_>, b: &Node<'_>) -> Result<bool> {
     if a.kind() != b.kind() || a.len() != b.len() {
         return Ok(false);

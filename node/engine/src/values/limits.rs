@@ -55,7 +55,8 @@ pub static LIMITS: [Limit; 10] = [
     limit("stream-node-max-entries", None, 100, LimitKind::Count),
 ];
 
-/// Until `_FILLLIMIT` is committed, cluster members may know only the limits before this index.
+/// Index of the first limit that older builds do not know. The cluster may include such builds
+/// until `_FILLLIMIT` is committed.
 pub const FIRST_LATE_LIMIT: usize = 9;
 
 /// The size limits of the listpack encoding.

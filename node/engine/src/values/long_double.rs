@@ -174,7 +174,8 @@ fn add_aligned(
         return round(high_negative, a + b, exponent, sticky);
     }
     match a.cmp(&b) {
-        // To subtract a sticky remainder, borrow one. The result is still sticky.
+        // If nonzero bits were shifted out of `b`, subtract one more. That leaves a positive
+        // remainder, so the sticky bit stays set.
         Ordering::Greater => round(high_negative, a - b - u128::from(sticky), exponent, sticky),
         Ordering::Less => round(low_negative, b - a, exponent, sticky),
         Ordering::Equal => Some(LongDouble::from_i64(0)),

@@ -25,7 +25,8 @@ pub(crate) const FIELDS_MAX: usize = 255;
 /// Separates two fields when the second's name would parse as an option of the first.
 pub(crate) const FIELD_SEPARATOR: [&[u8]; 2] = [b"SCHEMA", b"ADD"];
 
-/// The first argument of a definition with synonyms. The second holds their lines.
+/// If an index has synonyms, its stored definition starts with this keyword, followed by the
+/// encoded synonyms.
 const SYNONYMS: &[u8] = b"SYNONYMS";
 
 /// An index definition, from FT.CREATE and any later FT.ALTER.
@@ -45,7 +46,8 @@ pub(crate) struct Definition {
     /// SKIPINITIALSCAN: existing keys are not indexed.
     pub(crate) skips_existing: bool,
     pub(crate) fields: Vec<Field>,
-    /// Builds before engine version 4 cannot parse it, for example because of a [`FIELD_SEPARATOR`].
+    /// Whether the definition uses syntax that builds before engine version 4 cannot parse, such as
+    /// a [`FIELD_SEPARATOR`].
     pub(crate) is_newer: bool,
 }
 
@@ -176,8 +178,8 @@ pub(crate) fn push(bytes: &mut Vec<u8>, arguments: Argv<'_>) {
     }
 }
 
-/// Appends field arguments, preceded by a [`FIELD_SEPARATOR`] if they would not otherwise parse as in
-/// `extended`.
+/// Appends FT.ALTER's field arguments to an encoded definition. Inserts a [`FIELD_SEPARATOR`] first
+/// if the result would not otherwise parse to the fields of `extended`.
 pub(crate) fn push_separated(bytes: &mut Vec<u8>, arguments: Argv<'_>, extended: &Definition) {
     let len = bytes.len();
     push(bytes, arguments);

@@ -43,7 +43,7 @@ const ALGORITHMS: [(&str, &[Tuning]); 3] = [
 
 const APPROXIMATE: &str = "APPROXIMATE";
 
-/// A vector field's attributes, in addition to its space.
+/// A vector field's attributes, beyond what its `VectorSpace` describes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct VectorAttributes {
     /// All attributes, as FT.INFO lists them.
@@ -65,7 +65,8 @@ pub fn with_approximation(argv: Argv<'_>) -> Vec<Vec<u8>> {
             && !args.keyword("FLAT")
             && vector(&mut args, b"").is_ok_and(|(_, described)| described.is_approximate.is_none())
     };
-    // Limit the attempts, since each may read all remaining arguments.
+    // Limit how many `VECTOR` keywords are examined, since parsing each may read all remaining
+    // arguments.
     let places = (0..argv.len()).rev().filter(|&at| argv[at].eq_ignore_ascii_case(b"VECTOR"));
     for at in places.take(3 * FIELDS_MAX).filter(is_open) {
         let count = parse_u64(&argv[at + 2]).unwrap_or(0) + 2;
@@ -74,7 +75,7 @@ pub fn with_approximation(argv: Argv<'_>) -> Vec<Vec<u8>> {
     words
 }
 
-/// Parses `algorithm count attribute value ...`.
+/// Parses a vector field's definition: `algorithm count attribute value ...`.
 pub(super) fn vector(
     args: &mut Args<'_>,
     field: &[u8],

@@ -185,7 +185,8 @@ impl ListSource {
             ListSource::Run(run) if reverse => run.walk_back(tree, from, visit),
             ListSource::Run(run) => run.walk(tree, from, visit),
             ListSource::Elements => tree.named_from(from, reverse, &mut |name, value| {
-                // Continuation parts are read together with the first part.
+                // Skip elements that only hold a posting's further positions. They are read with
+                // the posting.
                 let Some((list, number)) = split_posting(name) else {
                     return Ok(name.starts_with(&[TERM]));
                 };

@@ -214,7 +214,8 @@ impl PageWriter {
 /// A cursor over the pages of one merge input.
 pub(super) struct MergeInput<'a> {
     later: std::vec::IntoIter<Page<'a>>,
-    /// The current page, starting at the next block and at the one after it.
+    /// The unread rest of the current page. `left` starts at the next block, and `ahead` just after
+    /// that block.
     left: Page<'a>,
     ahead: Page<'a>,
     block: Option<Block<'a>>,

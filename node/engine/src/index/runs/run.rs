@@ -8,7 +8,8 @@ use crate::index::postings::{DocId, Elements, RUN};
 
 /// Length of a run's page name prefix.
 pub(super) const RUN_BYTES: usize = 5;
-/// A smaller page is merged with a neighbour if their total is at most three times this.
+/// A page below this size is merged with a neighbour if together they are at most three times this
+/// size.
 const SMALL_BYTES: usize = PAGE_BYTES / 4;
 /// A sentinel that sorts after every list name.
 const END: &[u8] = &[0xff];
@@ -58,7 +59,8 @@ impl Run {
         self.page(tree, (&self.name(list, &[a, b, c, d, 0]), true))
     }
 
-    /// Returns enough leading pages that a merge of `bytes` cannot exhaust them, or all pages.
+    /// Returns the run's first pages: enough that a merge step of `bytes` cannot exhaust them, or
+    /// all pages if the run is shorter.
     pub(super) fn first_pages<'a>(self, tree: &Tree<'a>, bytes: usize) -> Result<Vec<Page<'a>>> {
         let (mut pages, mut sum) = (Vec::new(), 0);
         self.pages(tree, (&self.prefix(), false), |page| {

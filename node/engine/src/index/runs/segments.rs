@@ -22,12 +22,12 @@ use crate::index::postings::{DocId, SEGMENTS};
 
 /// Number of segments per merge.
 const MERGE_FAN_IN: usize = 8;
-/// At this many segments, new documents go into the last one. Only a series of huge documents
-/// outruns merging that far.
+/// At this many segments, new documents go into the last segment. Merging falls that far behind
+/// only after a series of huge documents.
 const SEGMENTS_MAX: usize = 80;
-/// A new document joins the last segment while their total is below this.
+/// A new document is added to the last segment if their combined size is below this.
 const YOUNG_BYTES: usize = 2 * PAGE_BYTES;
-/// Bytes merged per byte written; more than all levels need.
+/// Bytes merged per byte written. This is enough for merging to keep up on all levels.
 const MERGE_RATIO: usize = 8;
 /// Bytes per merge step, about 0.2 ms. A large document causes a larger step.
 const STEP_BYTES: usize = if cfg!(test) { 4 << 10 } else { 24 << 10 };
@@ -212,7 +212,7 @@ impl Segments {
             self.all[at..at + MERGE_FAN_IN].iter().rev().all(is_same_level)
                 && self.output_of(at).is_none()
         };
-        // The last segment may still grow.
+        // Leave the last segment out of merges, since it may still grow.
         if let Some(at) = (0..self.all.len().saturating_sub(MERGE_FAN_IN)).find(is_due) {
             let (run, Segment { first, level, .. }) = (self.new_run(), self.all[at]);
             self.all.insert(
@@ -220,7 +220,8 @@ impl Segments {
                 Segment { run, first, level: level.saturating_add(1), is_merging: true },
             );
         }
-        // A segment has to wait for the older ones of its level, or it would never be merged with them.
+        // Within a level, finish the oldest merge first. Otherwise a newer segment could move up a
+        // level early and never be merged with the older ones.
         let level = self.all.iter().rfind(|it| it.is_merging)?.level;
         self.all.iter().position(|it| it.is_merging && it.level == level)
     }

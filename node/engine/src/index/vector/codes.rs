@@ -163,7 +163,7 @@ struct Quantized {
 }
 
 impl Quantized {
-    /// Quantizes each component to an integer number of steps in `-most..=most`.
+    /// Quantizes each component to an integer number of steps in `-max..=max`.
     fn of(space: VectorSpace, mut numbers: Vec<f64>, max: f64) -> Quantized {
         let length_of = |numbers: &[f64]| sum(numbers, numbers, |a, b| a * b).sqrt();
         if space.metric == Metric::Cosine {
@@ -172,7 +172,8 @@ impl Quantized {
         }
         let length = length_of(&numbers) as f32;
         if !length.is_normal() {
-            // This code gives no bound, so the vector is always read.
+            // An infinite error gives no bound on the distance, so searches always read the
+            // original vector.
             let steps = vec![0; numbers.len()];
             return Quantized { step: 0.0, error: f32::INFINITY, length: 0.0, steps };
         }
@@ -229,8 +230,9 @@ impl Probe {
         min
     }
 
-    /// By Cauchy-Schwarz, a residual changes a dot product by at most its norm times the other
-    /// vector's.
+    /// Returns a lower bound on the distance to one quantized vector. By Cauchy-Schwarz,
+    /// quantization changes a dot product by at most the error's norm times the other vector's
+    /// norm.
     #[inline]
     fn bound(&self, [step, error, length]: [f64; 3], steps: &[u8]) -> f64 {
         let own = &self.rounded;

@@ -15,12 +15,12 @@ use super::MemoryGauge;
 use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
 
-/// The grace allowance, in margins.
+/// The grace allowance, as a multiple of the margin by which any write may exceed the limit.
 const GRACE_MARGINS: u64 = 4;
 
 impl MemoryGauge {
-    /// Returns a family's gauge with the grace as its margin. None without a limit or before engine
-    /// version 4.
+    /// Returns a family's gauge with its margin widened to the grace allowance. Returns `None` if
+    /// there is no limit, or before engine version 4.
     pub(crate) fn with_grace(store: &Store, db: Db) -> Result<Option<MemoryGauge>, StoreError> {
         let gauge =
             MemoryGauge::of_family(store, db)?.filter(|_| store.supports(Rule::WriteAdmission));
@@ -39,7 +39,8 @@ impl MemoryGauge {
                 op.argv().total_bytes() as u64
             }
             Space::Deleted | Space::Database | Space::Family | Space::Merged => return Ok(None),
-            // Even a removal from a value copies the blocks that a branch shares.
+            // In a branch, even removing part of a value uses space, because shared blocks must be
+            // copied.
             _ if db.belongs_to_tenant()
                 && db.member() >= Db::CLASSIC
                 && !spec.is_maintenance()
@@ -68,8 +69,9 @@ impl WriteContext<'_> {
         short.map_or(Ok(()), |gauge| Err(gauge.oom_error().into()))
     }
 
-    /// Checks the grace when each pair's first database is replaced with the second's keys.
-    /// Excludes a tenant's history, since the keys may come from there.
+    /// Checks that replacing the keys of `to` with those of `from`, for each `(to, from)` pair,
+    /// stays within the grace allowance. Data retained only by a tenant's snapshots and branches is
+    /// not counted, since the new keys may come from there.
     pub(crate) fn admit_replacements(&self, pairs: &[(Db, Db)]) -> Outcome {
         let view = self.store.view();
         for (db, _) in pairs {
@@ -91,7 +93,8 @@ impl WriteContext<'_> {
     /// Checks that the family may create another snapshot or branch of `from`.
     pub(crate) fn admit_fork(&self, from: Db, role: Role) -> Outcome {
         let Some(gauge) = self.grace(from)? else { return Ok(()) };
-        // Inherited data is not charged, so each nested branch could otherwise add a whole limit.
+        // A branch is not charged for inherited data. Without this check, each nested branch could
+        // grow the data by the full limit again.
         let is_too_large = role == Role::Branch
             && from.member() >= Db::CLASSIC
             && self.store.view().bytes_with_derived(from)

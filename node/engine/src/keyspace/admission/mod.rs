@@ -34,8 +34,8 @@ use crate::keyspace::tenants::{self, TenantTracker};
 pub(crate) const MARGIN_DIVISOR: u64 = 16;
 const MARGIN_BYTES_MIN: u64 = 32 << 10;
 const MARGIN_BYTES_MAX: u64 = 16 << 20;
-/// How far eviction may lag beyond twice a family's limit. Anything more is data that the policy
-/// cannot evict.
+/// A family stops relying on eviction once its usage exceeds twice its limit plus this. The excess
+/// is then assumed to be data that the policy cannot evict.
 const LAG_BYTES: u64 = 64 << 20;
 const TENANT_LAG_BYTES: u64 = 4 << 20;
 
@@ -48,7 +48,7 @@ pub(crate) struct MemoryGauge {
     /// Allowed overshoot; 0 before engine version 4.
     pub(crate) margin_bytes: u64,
     pub(crate) held_bytes: u64,
-    /// Eviction follows writes, so existing content does not block them.
+    /// Whether keys are evicted after writes, in which case current usage never blocks a write.
     pub(crate) evicts: bool,
 }
 
@@ -64,7 +64,7 @@ impl MemoryGauge {
         })
     }
 
-    /// Sets whether eviction follows writes.
+    /// Sets whether keys are evicted after writes.
     pub(crate) fn evicting(self, evicts: bool) -> MemoryGauge {
         MemoryGauge { evicts, ..self }
     }
@@ -113,7 +113,7 @@ impl MemoryGauge {
         !self.evicts && self.held_bytes.saturating_add(Store::cost(0, 0)) > self.limit_bytes
     }
 
-    /// Returns the maximum usage after a write.
+    /// Returns the highest usage allowed after a write: the limit plus the margin.
     pub(crate) fn ceiling_bytes(&self) -> u64 {
         self.limit_bytes.saturating_add(self.margin_bytes)
     }
@@ -201,7 +201,7 @@ pub(crate) struct AdmissionState {
     /// consulted. So no decision depends on this value, which differs between replicas.
     pub(crate) ahead_bytes: u64,
     pub(crate) verdict: AdmissionDecision,
-    /// The leader evicts after the current entry or speculative execution.
+    /// Whether the leader will evict keys after the current entry or speculative execution.
     pub(crate) evicts_behind: bool,
     /// The current speculative execution may grow the pool beyond its limit.
     pub(crate) speculation_may_exceed: bool,
@@ -211,9 +211,11 @@ pub(crate) struct AdmissionState {
 }
 
 impl AdmissionState {
-    /// Headroom cached per check, since computing usage visits every database.
+    /// How much headroom to cache at a time. Computing the actual usage is slow, since it visits
+    /// every database.
     const CACHED_HEADROOM_BYTES: u64 = 1 << 20;
-    /// Assumed unreserved growth per write, such as a root block.
+    /// Bytes that each write is assumed to add without reserving them, for example for a database's
+    /// root block.
     pub(crate) const UNRESERVED_BYTES: u64 = 1 << 10;
 
     /// Clears the cached headroom. Call on growth that was not reserved.
@@ -226,7 +228,8 @@ impl AdmissionState {
         MemoryGauge::of_shard(store).map(|shard| shard.evicting(self.evicts_behind))
     }
 
-    /// Returns the shard's gauge, unless usage is far below the limit or eviction follows.
+    /// Returns the shard's gauge if writes must be checked against it. Returns `None` if usage is
+    /// far below the limit or the leader will evict keys afterwards.
     #[inline]
     pub(crate) fn gauge_if_near(&mut self, store: &Store) -> Option<MemoryGauge> {
         if self.ahead_bytes > 0 || self.evicts_behind {

@@ -90,8 +90,8 @@ impl WriteContext<'_> {
         }
     }
 
-    /// Checks admission of a merge that adds `bytes`. If the branch is dropped, freeing
-    /// `going_bytes`, data only moves, which is allowed even at the limit.
+    /// Checks that a branch merge may add `bytes`. `going_bytes` is the space freed if the branch
+    /// is dropped afterwards. Such a merge only moves data, so it is allowed even at the limit.
     pub(crate) fn admit_merge(&self, bytes: u64, going_bytes: Option<u64>) -> Outcome {
         let bytes = bytes.saturating_sub(going_bytes.unwrap_or(0));
         let refuses = |it: &MemoryGauge| {

@@ -171,7 +171,7 @@ pub struct Events {
     has_some: AtomicBool,
     /// Number of times the queue has been drained.
     taken: AtomicU64,
-    /// The drain round that will cover all events completed so far.
+    /// The number of the drain that will include all events completed so far.
     due: AtomicU64,
     /// Called when events are pending.
     bell: OnceLock<Box<dyn Fn() + Send + Sync>>,
@@ -248,8 +248,8 @@ impl Events {
         let open = pending.key_events.split_off(whole);
         pending.bytes = open.iter().map(EventRecord::len_bytes).sum();
         pending.taken += 1;
-        // Store this first, so that if `wake` sees an empty queue it also sees the round that
-        // drained it.
+        // Publish the drain count first, so that if `wake` sees an empty queue it also sees the
+        // drain that emptied it.
         self.taken.store(pending.taken, Ordering::Release);
         self.has_some.store(!open.is_empty(), Ordering::Release);
         EventBatch {
@@ -271,10 +271,12 @@ impl Events {
         if !has_some && self.wanted() == EventClasses::NONE {
             return;
         }
-        // Some events may be drained already but not yet delivered.
+        // Update `due` even if the queue is empty, since drained events may not have been delivered
+        // yet.
         let due = self.taken.load(Ordering::Acquire) + u64::from(has_some);
         self.due.fetch_max(due, Ordering::AcqRel);
-        // Wake last, so that the round happens even if the queue was drained in the meantime.
+        // Wake the consumer last, so that drain number `due` happens even if the queue was emptied
+        // in the meantime.
         if has_some && let Some(bell) = self.bell.get() {
             bell();
         }

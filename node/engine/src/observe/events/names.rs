@@ -9,8 +9,8 @@ use super::EventClasses;
 pub(crate) struct EventName {
     pub(super) class: EventClasses,
     pub(super) name: &'static str,
-    /// The change removes elements, and `del` follows if none remain. Otherwise a deleted key emits
-    /// only `del`.
+    /// Whether the change removes elements. If that empties the key, this event is followed by
+    /// `del`. Any other change that deletes a key emits only `del`.
     pub(super) shrinks: bool,
 }
 

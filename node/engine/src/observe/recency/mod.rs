@@ -100,7 +100,8 @@ impl Default for Recency {
 }
 
 impl Recency {
-    /// Records a database read. Never dropped if the database has a TTL.
+    /// Records a database read for the leader to log. If too many are pending, it is dropped unless
+    /// the database has a TTL.
     pub(crate) fn record_db_read(&self, db: Db, has_deadline: bool) {
         let mut read = self.lasting.read_databases.lock();
         if has_deadline || read.len() < READ_DATABASES_MAX {
@@ -137,8 +138,8 @@ impl Recency {
         self.lasting.serves_databases.load(Relaxed)
     }
 
-    /// Returns the target length of the cells: 1 to 1.5 per key, shrinking only after many keys are
-    /// gone.
+    /// Returns the table's target length in buckets, including the header. It aims for 1 to 1.5
+    /// cells per key, and shrinks only after many keys are gone.
     pub(crate) fn len_for(&self, keys: u64, limit_bytes: u64) -> usize {
         let max = limit_bytes / LIMIT_DIVISOR / size_of::<Bucket>() as u64;
         let (has, needs) = (self.table.buckets() as u64, keys / CELLS_PER_BUCKET);
@@ -218,7 +219,8 @@ impl Recency {
         }
     }
 
-    /// Returns the key's access stamp, or the warmest it could have if untracked.
+    /// Returns the key's access stamp. For an untracked key, returns an upper bound on how recently
+    /// and often it was used.
     #[inline]
     fn mark(&self, hash: u64, now_ms: u64) -> AccessStamp {
         let policy = self.policy();
@@ -291,8 +293,8 @@ impl Recency {
         self.table.last_ms()
     }
 
-    /// Builds a replacement in `cells` with this table's stamps. Returns None unless the cells are
-    /// zeroed or hold an earlier table.
+    /// Builds a replacement table in `cells` and copies this table's stamps to it. Returns `None`
+    /// unless the cells are zeroed or hold an earlier table.
     pub fn successor(&self, cells: Cells, now_ms: u64) -> Option<Recency> {
         let successor = Recency { table: Table::of(cells)?, lasting: Arc::clone(&self.lasting) };
         successor.merge_from(self, 0, now_ms);

@@ -6,7 +6,8 @@ const TIME_BITS: u32 = 34;
 const TIME_MASK: u64 = (1 << TIME_BITS) - 1;
 /// Width of a stamp.
 pub(super) const STAMP_BITS: u32 = TIME_BITS + u8::BITS;
-/// A larger idle time is really a future timestamp from another node's clock.
+/// Maximum idle time. A larger value means that the timestamp is in the future, because it came
+/// from another node's clock.
 pub(super) const IDLE_MS_MAX: u64 = TIME_MASK - (TIME_MASK >> 4);
 /// A new key's LFU counter, so that it is not evicted first.
 pub(super) const USES_INITIAL: u8 = 5;

@@ -20,14 +20,14 @@ use super::stamp::{AccessStamp, RecencyPolicy, STAMP_BITS};
 const TAG_BITS: u32 = u64::BITS - STAMP_BITS;
 const TAG_MASK: u64 = (1 << TAG_BITS) - 1;
 const FINGERPRINT_BITS: u32 = 34;
-/// With fewer buckets the fingerprint could not be recovered, and with more the arithmetic would
-/// overflow.
+/// The allowed bucket counts. With fewer, the fingerprint could not be recovered; with more, the
+/// arithmetic would overflow.
 pub(super) const BUCKETS: Range<usize> =
     1 << (FINGERPRINT_BITS - TAG_BITS)..1 << (u64::BITS - FINGERPRINT_BITS - 1);
 /// Wire size of a fingerprint (high bits) and its stamp, little-endian.
 const WIRE_BYTES: usize = 10;
-/// A reported access is 8 bytes, little-endian: the fingerprint above these bits of its time in
-/// milliseconds.
+/// Mask for the time in a reported access: a little-endian u64 with the fingerprint in its high
+/// bits and the truncated time in milliseconds in its low bits.
 const USE_MS_MASK: u64 = u64::MAX >> FINGERPRINT_BITS;
 /// Accesses whose buckets are prefetched together.
 const PREFETCH_BATCH: usize = 16;

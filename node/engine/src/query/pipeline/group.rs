@@ -127,7 +127,8 @@ impl<'l> Groups<'l> {
         budget: &mut Budget,
     ) -> Outcome<usize> {
         let bytes = values.iter().map(|value| value.printed_bytes()).sum();
-        // A new group has three copies: in the scratch buffer, the map and its row.
+        // A new group's key is stored three times: in the scratch buffer, the map and the group's
+        // row.
         budget.check_memory(3 * bytes)?;
         budget.read(bytes)?;
         self.sought.clear();

@@ -38,7 +38,7 @@ pub(crate) fn take_step(args: &mut Args<'_>, steps: &mut Vec<PipelineStep>) -> O
         if count == 0 && offset > 0 {
             return Err(Failure::reply("ERR the offset of LIMIT must be 0 when its count is 0"));
         }
-        // MAX applies only without a LIMIT.
+        // LIMIT overrides the MAX of the preceding SORTBY.
         let arranged = steps
             .iter_mut()
             .rfind(|it| !matches!(it, PipelineStep::Apply(..) | PipelineStep::Filter(_)));
@@ -71,7 +71,7 @@ fn sorted(words: &[&[u8]]) -> Outcome<Vec<(Vec<u8>, bool)>> {
     Ok(by)
 }
 
-/// Parses `function count argument ... [AS name]`.
+/// Parses a REDUCE clause: `function count argument ... [AS name]`.
 fn reducer(args: &mut Args<'_>) -> Outcome<Reducer> {
     let function = String::from_utf8_lossy(args.take()?).to_ascii_uppercase();
     let words = counted(args, &function)?;

@@ -43,7 +43,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// Parses an operand. A `-` or `~` applies to everything up to the next one.
+    /// Parses an operand. A leading `-` or `~` applies to everything up to the next `-` or `~`.
     pub(super) fn signed_1(&mut self, group: &mut Group) -> Result<Option<Node>, QueryError> {
         let Some(sign) = self.sign() else { return self.words_or_part(group) };
         let node = self.nested(|parser| {

@@ -262,7 +262,8 @@ impl Parser<'_> {
         Ok(self.node(NodeKind::Wildcard(normal_form(&pattern))))
     }
 
-    /// Parses the pattern of a `w'...'` known to be terminated, keeping the pattern's own escapes.
+    /// Parses the pattern inside `w'...'`, keeping its wildcard escapes. The caller must have
+    /// checked that the closing quote exists.
     pub(super) fn pattern(&mut self) -> Result<Vec<u8>, QueryError> {
         self.reader.at += 1;
         let end = self.reader.closing_quote().unwrap_or(self.reader.text.len());

@@ -99,7 +99,7 @@ impl Parser<'_> {
         let word = normal_form(written);
         let (mut parts, mut seen) = (Vec::from_iter(own), BTreeSet::from([&word[..]]));
         for synonym in synonyms.of(&word) {
-            // A long synonym may contain many words.
+            // Count a long synonym as several clauses, since it may contain many words.
             (0..=synonym.len() / 16).try_for_each(|_| self.count_part())?;
             if seen.insert(synonym) {
                 parts.extend(self.phrase_node(synonym));

@@ -22,7 +22,8 @@ impl Fuzzy {
         self.row.clear();
         self.row.extend(0..=self.word.len());
         for (read, character) in characters(text).enumerate() {
-            // Only a band matters: the edit distance is at least the difference in length.
+            // Compute only the cells near the diagonal, since the edit distance is at least the
+            // difference in length.
             let first = read.saturating_sub(self.distance);
             let mut diagonal = std::mem::replace(&mut self.row[first], read + 1);
             let mut min = read + 1;
@@ -32,7 +33,7 @@ impl Fuzzy {
                 self.row[at + 1] = exchanged.min(diagonal + 1).min(self.row[at] + 1);
                 min = min.min(self.row[at + 1]);
             }
-            // The row minimum never decreases.
+            // Stop early: the row's minimum never decreases, so the text can no longer match.
             if min > self.distance {
                 return false;
             }

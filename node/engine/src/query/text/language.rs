@@ -49,7 +49,7 @@ const LANGUAGES: [(Language, &str, Algorithm); 30] = [
     (Language::Armenian, "armenian", Algorithm::Armenian),
     (Language::Basque, "basque", Algorithm::Basque),
     (Language::Catalan, "catalan", Algorithm::Catalan),
-    // Only foreign words in Chinese text are inflected.
+    // Chinese words are not inflected, so stem only the foreign words in the text, as English.
     (Language::Chinese, "chinese", Algorithm::English),
     (Language::Danish, "danish", Algorithm::Danish),
     (Language::Dutch, "dutch", Algorithm::Dutch),
@@ -99,7 +99,8 @@ impl Language {
             return word.to_vec();
         }
         let stem = Stemmer::create(LANGUAGES[self as usize].2).stem(text);
-        // An empty stem would make all such words equal.
+        // Keep the word if its stem is empty. Otherwise all words with an empty stem would match
+        // each other.
         if stem.is_empty() { word.to_vec() } else { stem.into_owned().into_bytes() }
     }
 }

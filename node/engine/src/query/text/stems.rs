@@ -14,8 +14,8 @@ thread_local! {
     static STEMS: RefCell<StemCache> = RefCell::new(StemCache(vec![[0; 2]; 1 << BITS]));
 }
 
-/// Each slot packs a word with its length, language and version, and likewise its stem. No result
-/// depends on the cache.
+/// A stem cache. Each slot holds two integers: a word packed with its length, language and
+/// tokenizer version, and its packed stem. No result depends on the cache.
 pub(super) struct StemCache(Vec<[u128; 2]>);
 
 impl StemCache {

@@ -41,8 +41,8 @@ impl<'a> Synonyms<'a> {
         groups.flat_map(move |group| self.lines_with_prefix([&[BY_GROUP], group, b"\t"].concat()))
     }
 
-    /// Returns a group followed by its terms that `fewer` lacks. None unless `fewer` is a strict
-    /// subset.
+    /// Finds a group with terms that `fewer` lacks, and returns the group's ID followed by those
+    /// terms. Returns `None` unless `fewer` is a strict subset of these synonyms.
     pub(crate) fn missing_from(self, fewer: Synonyms<'a>) -> Option<Vec<&'a [u8]>> {
         let [own, others]: [BTreeSet<_>; 2] = [self, fewer].map(|it| it.pairs().collect());
         let &(_, group) = own.difference(&others).next().filter(|_| own.is_superset(&others))?;

@@ -43,8 +43,8 @@ struct Occurrence {
     position: u32,
 }
 
-/// The terms of one document field: each word, and each differing stem, prefixed with
-/// [`STEM_MARK`].
+/// The terms of one document field: its words, plus each stem that differs from its word. Stems are
+/// prefixed with [`STEM_MARK`].
 #[derive(Clone, Default)]
 pub(crate) struct Terms {
     occurrences: Vec<Occurrence>,

@@ -22,7 +22,8 @@ pub(crate) struct Pattern {
     places: Vec<Symbol>,
     /// Minimum match length: the number of non-star symbols.
     len: usize,
-    /// Built lazily for the first long enough text, so that the input bounds its size.
+    /// Built only once a text is long enough to match, so that a huge pattern alone cannot cause a
+    /// huge allocation.
     masks: Option<Masks>,
 }
 

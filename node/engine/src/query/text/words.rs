@@ -14,7 +14,8 @@ use super::word_boundaries::{Role, first_role};
 pub(crate) enum TextVersion {
     /// Splits only at ASCII separators, and stems words of four or more characters.
     Ascii = 1,
-    /// Also splits by the [`scripts`](super::word_boundaries) table, and stems words of four bytes or more.
+    /// Also splits at [non-ASCII word boundaries](super::word_boundaries), and stems words of four
+    /// bytes or more.
     #[default]
     Unicode = 2,
 }

@@ -111,8 +111,8 @@ fn advice(definition: &Definition, info: &IndexInfo) -> Option<String> {
     };
     let open = fields().filter(|field| field.described.is_approximate.is_none());
     let names = Vec::from_iter(open.map(|field| String::from_utf8_lossy(&field.name)));
-    // Vectors are counted across all fields. Assume one per document for each field that sets
-    // APPROXIMATE.
+    // Only the total vector count of all fields is known. To exclude the fields that set
+    // APPROXIMATE, assume that each has one vector per document.
     let chosen = (fields().count() - names.len()) as u64 * info.state.documents;
     (!names.is_empty() && info.vectors >= chosen + VECTORS_MIN).then(|| {
         let name = names.join("' or '");
@@ -123,8 +123,8 @@ fn advice(definition: &Definition, info: &IndexInfo) -> Option<String> {
     })
 }
 
-/// Writes a field so that clients can rebuild the schema: pairs, then flags, which RESP3 lists
-/// separately.
+/// Writes a field's definition so that clients can rebuild the schema: name-value pairs, then
+/// flags. RESP3 puts the flags in their own list.
 fn attribute(field: &Field, w: &mut Writer<'_>) {
     let mut pairs: Vec<(&str, Vec<u8>)> = vec![
         ("identifier", field.path.clone()),

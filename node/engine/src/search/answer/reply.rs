@@ -144,7 +144,7 @@ pub struct Pages {
 
 impl Pages {
     pub(super) fn new(mut rows: Vec<Row>, total: usize, paging: Option<Paging>) -> Pages {
-        // After LIMIT the vector keeps its full capacity, which no budget counts.
+        // Free the spare capacity left by LIMIT, since it is not charged to any budget.
         rows.shrink_to_fit();
         Pages { rows: rows.into(), total, paging }
     }

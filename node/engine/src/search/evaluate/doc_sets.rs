@@ -70,7 +70,8 @@ impl<'a> Union<'a> {
 /// Sorted document IDs with fast rank lookup.
 pub(crate) struct Ranked {
     pub(crate) numbers: Vec<DocId>,
-    /// For each eight IDs, the rank of the first and a presence bitmap. Empty for a sparse set.
+    /// One entry per eight consecutive IDs: the rank at which they start, and a bitmap of those
+    /// present. Empty for a sparse set.
     eights: Vec<(u32, u8)>,
 }
 

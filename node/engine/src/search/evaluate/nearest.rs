@@ -22,9 +22,10 @@ const BATCH: usize = 4096;
 /// Number of keys to prefetch at once from memory and from disk, respectively.
 const PREFETCH_KEYS: usize = 8;
 const DISK_PREFETCH_KEYS: usize = 64;
-/// Cost of a disk read, in elements. It exceeds the budget under the shard's lock.
+/// Work budget charged for a disk read. It exceeds what is allowed under the shard's lock, so the
+/// query is deferred.
 const DISK_WORK: u64 = 1024;
-/// Cost of seeking one code, in scanned codes.
+/// Looking up one quantized vector costs as much as scanning this many.
 const SEEK_COST: u64 = 64;
 /// Number of dimensions charged to the work budget as one index element.
 const DIMENSIONS_PER_ELEMENT: usize = 128;

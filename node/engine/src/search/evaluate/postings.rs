@@ -10,7 +10,7 @@ use crate::index::postings::{DocId, term_name, word_of};
 use crate::index::runs::{Block, Column, ListSource, POSTINGS_MAX};
 use crate::query::budget::Budget;
 
-/// Packed postings that cost as much as one element.
+/// Decoding this many packed postings costs one unit of the work budget.
 pub(crate) const POSTINGS_PER_ELEMENT: u64 = 8;
 /// Memory per cached block.
 pub(super) const BLOCK_BYTES: u64 = size_of::<(u8, Block<'_>)>() as u64;
@@ -69,7 +69,8 @@ impl<'a> Evaluation<'a> {
         }
         let (name, mut all) = (term_name(term), Vec::new());
         let sources = self.lists.sources(&name);
-        // Stem and document lookups follow, so defer early instead of starting under the lock.
+        // Check that the budget also covers the stem and document lookups that follow, so that a
+        // slow query is deferred before it works under the lock.
         self.budget.check_work(4 * LOOKUP_WORK * sources.len() as u64)?;
         for source in sources {
             self.walk_in(source, &name, |list, block, budget| {
@@ -77,8 +78,8 @@ impl<'a> Evaluation<'a> {
                     return Ok(false);
                 };
                 all.push((field, block));
-                // Charge as we go, so that a frequent term is deferred before all its blocks are
-                // read under the lock.
+                // Charge per block, so that a query for a frequent term is deferred before it reads
+                // all blocks under the lock.
                 budget.charge(work_of(&block))?;
                 budget.reserve(BLOCK_BYTES).map(|()| true)
             })?;

@@ -26,7 +26,7 @@ pub(super) fn match_ordered(
         let mut place = start;
         for (before, &word) in (1..).zip(rest) {
             budget.charge(1)?;
-            // A later start cannot find this word either.
+            // The word does not occur again, so no later starting position can match either.
             let Some(next) = place_from(word, place + 1) else { return Ok(false) };
             place = next;
             if place - start > before + slop {

@@ -22,7 +22,8 @@ impl ShardSearch<'_> {
             ));
         }
         let filter = filter.map_or(Node::new(NodeKind::All), |filter| filter.root);
-        // Exact fields ignore these options without validation, as released builds do.
+        // Fields without an approximate index ignore the tuning options without validating them, as
+        // released builds do.
         let is_approximate = definition
             .field(&fusion.field)
             .is_some_and(|(_, it)| it.described.is_approximate == Some(true));

@@ -38,8 +38,8 @@ impl ShardSearch<'_> {
         let first: Vec<(DocId, f64)> = match (&sorted_by, &self.query.knn) {
             _ if end == 0 => Vec::new(),
             (_, Some(knn)) => {
-                // In any other order, all `k` are needed, since another shard's nearer documents
-                // may displace some.
+                // Unless results are sorted by distance, return all `k` neighbours rather than one
+                // page. Nearer documents on other shards may displace any of them.
                 let is_by_distance = !is_scored
                     && listing.sort_by.is_none_or(|by| by == (&knn.distance_as[..], false));
                 matches.in_order().take(if is_by_distance { end } else { usize::MAX }).collect()

@@ -41,7 +41,8 @@ pub(crate) fn gather(
     let body = match &request.asks {
         RequestKind::Facts => {
             let mut facts = facts(cx, &index, &tree)?;
-            // Outside snapshots, the leader deletes expired documents promptly.
+            // Subtract expired documents only in snapshots. Elsewhere the leader deletes them
+            // promptly.
             if cx.view.role(cx.db)? == Some(Role::Snapshot) {
                 let gone = evaluation.invisible(cx, None)?.len();
                 facts.state.documents = facts.state.documents.saturating_sub(gone);
@@ -56,7 +57,8 @@ pub(crate) fn gather(
 
 /// Whether an ACL key pattern matches every name that starts with `prefix`.
 fn covers(pattern: &[u8], prefix: &[u8]) -> bool {
-    // The second name distinguishes a trailing wildcard from an escaped `*`.
+    // Test the prefix both alone and with a suffix, to tell a trailing wildcard from an escaped
+    // `*`.
     let names = [prefix.to_vec(), [prefix, b"\0\xff"].concat()];
     pattern == b"*"
         || pattern.ends_with(b"*") && names.iter().all(|name| glob::matches(pattern, name, false))

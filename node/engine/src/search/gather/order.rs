@@ -19,7 +19,7 @@ use crate::search::request::Listing;
 
 /// Up to this many documents are always sorted by reading their keys.
 const FEW_DOCUMENTS: u64 = 200;
-/// Cost of reading one document's field, in scanned numeric postings.
+/// Reading one document's field costs as much as scanning this many numeric postings.
 const POSTINGS_PER_FIELD_READ: u64 = 64;
 /// Extra sort key bytes buffered before truncating to the top results.
 const SPARE_BYTES: u64 = 16 << 20;
@@ -130,7 +130,7 @@ impl<'a> ShardSearch<'a> {
         {
             return Ok(None);
         }
-        // All matches may be at the far end, so even a full scan must be cheaper.
+        // Compare against the cost of a full index scan, since all matches may be at the end.
         let prefix = [NUMERIC, at as u8];
         let numbers = self.evaluation.lists.count(&tree, &prefix, &prefix_end(&prefix))?;
         Ok((numbers < found.len() * POSTINGS_PER_FIELD_READ).then_some(at as u8))

@@ -163,7 +163,8 @@ impl ShardSearch<'_> {
         loads.extend(aggregation.loads.iter().cloned());
         check_count(&loads)?;
         let mut known: BTreeSet<Vec<u8>> = loads.iter().map(|load| load.name.clone()).collect();
-        // Older indexes keep their original replies, for compatibility.
+        // Indexes with the original tokenizer keep their old behaviour, such as treating `LOAD 1 *`
+        // as `LOAD *`.
         let is_older = definition.analysis.version == TextVersion::Ascii;
         let (loads_all, mut folded) =
             (aggregation.loads_all || aggregation.names_star && is_older, Vec::new());

@@ -33,7 +33,7 @@ pub(crate) trait Wire: Sized {
         all.iter().for_each(|one| one.put(out));
     }
 
-    /// Allocates as elements are decoded, without trusting `count`.
+    /// Decodes `count` values. Does not preallocate, since `count` is untrusted.
     fn take_all(count: usize, rest: &mut &[u8]) -> Option<Vec<Self>> {
         (0..count).map(|_| Self::take(rest)).collect()
     }

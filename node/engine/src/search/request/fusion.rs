@@ -10,7 +10,7 @@ use crate::query::syntax::Dialect;
 use crate::query::syntax::ast::AnnOptions;
 use crate::search::score::Scorer;
 
-/// Default K.
+/// Default number of nearest neighbours (K).
 const NEIGHBOURS: u64 = 10;
 /// Options that tune approximate search. Exact search ignores them.
 const ANN_OPTIONS: [&str; 6] =

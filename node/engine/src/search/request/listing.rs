@@ -75,7 +75,7 @@ impl<'a> Listing<'a> {
         } else if args.keyword("WITHPAYLOADS") {
             self.with_payloads = true;
         } else if args.keyword("EXPANDER") {
-            // Synonyms are always expanded.
+            // `EXPANDER SYNONYM` has no effect, since synonyms are always expanded.
             args.keyword("SYNONYM")
                 .then_some(())
                 .ok_or_else(|| unknown("FT.SEARCH", b"EXPANDER", &UNSUPPORTED_OPTIONS))?;

@@ -18,10 +18,11 @@ use crate::search::evaluate::postings::{Blocks, work_of};
 
 /// Documents per window, sized to fit the L1 cache.
 const WINDOW: usize = if cfg!(test) { 256 } else { 4096 };
-/// Pruning pays off with at least this many matches per result, and one match per `SPREAD_MAX` IDs.
+/// Pruning is used only with at least this many matches per requested result, and at least one
+/// match per `SPREAD_MAX` document IDs.
 const MATCHES_MIN: u64 = if cfg!(test) { 2 } else { 64 };
 const SPREAD_MAX: u64 = 64;
-/// Each term adds work to every window.
+/// Maximum number of terms for pruning, since each term adds work to every window.
 const TERMS_MAX: usize = 64;
 /// An estimate is at least this fraction of the exact score.
 const ROUNDING: f32 = 0.9999;
@@ -221,7 +222,7 @@ fn each_posting(block: &Block<'_>, first: DocId, mut visit: impl FnMut(usize, f3
     }
 }
 
-/// No early exit, so that the loop vectorizes.
+/// Whether all sums are below `bound`. There is no early exit, so that the loop vectorizes.
 #[inline]
 fn are_below(sums: &[f32], bound: f32) -> bool {
     sums.iter().fold(true, |are, sum| are & (*sum < bound))

@@ -71,7 +71,7 @@ impl<'a> Sender<'a, '_> {
             match self.is_the_same(db)? {
                 true => drop(arrived.insert(db)),
                 false if db.is_in_table() => self.change(db, &DatabaseChange::Forget)?,
-                // Only reset its metadata; its keys migrate separately.
+                // For databases 0 to 15, reset only the metadata. Their keys migrate separately.
                 false => self.change(db, &DatabaseChange::Put(Default::default()))?,
             }
         }
@@ -81,7 +81,7 @@ impl<'a> Sender<'a, '_> {
         Ok(())
     }
 
-    /// Sends the member number counters, including those of deleted families.
+    /// Sends the counters for snapshot and branch numbers, including those of deleted families.
     fn numbers(&mut self, run: UnitRange) -> Result<(), StoreError> {
         let known = self.before.map_or(Ok(Vec::new()), |it| MemberNumbers::within(&it, run))?;
         for (at, rows) in MemberNumbers::within(&self.view, run)?.iter().enumerate() {
@@ -107,7 +107,7 @@ impl<'a> Sender<'a, '_> {
         Ok(())
     }
 
-    /// Whether a previously sent database has not been replaced.
+    /// Whether `db` is still the database that was sent earlier, rather than deleted or recreated.
     fn is_the_same(&self, db: Db) -> Result<bool, StoreError> {
         let identity = |view: &View<'_>| {
             Ok::<_, StoreError>(view.db_info(db)?.map(|it| (it.role, it.name, it.made_ms)))
@@ -137,11 +137,11 @@ impl<'a> Sender<'a, '_> {
             if db.is_in_table() {
                 self.keys(db, old, &DatabaseChange::Put(info))?;
             }
-            // The target has only part of database 0.
+            // Never fork from database 0, since the target has only some of its slots.
             sent.extend((db != Db(0)).then_some(db));
         }
-        // An empty database and its metadata vanish with its last key or family member, so send
-        // metadata last.
+        // Send metadata last, because the target deletes a database's metadata when its last key or
+        // family member is removed.
         for &db in members {
             let info = self.view.db_info(db)?;
             let is_known = arrived.contains(&db)
@@ -159,8 +159,8 @@ impl<'a> Sender<'a, '_> {
         }
     }
 
-    /// Syncs the keys of `db`. The target already has `old`: its earlier state, or another family
-    /// member.
+    /// Sends the keys of `db` as a diff against `old`, which the target already has: an earlier
+    /// state of `db`, or another family member.
     fn keys(
         &mut self,
         db: Db,

@@ -114,7 +114,7 @@ impl DocumentChange {
         let count = len.div_ceil(CHUNK_BYTES as u64);
         let parts =
             count * Store::element_cost(CHUNK_BYTES as u64) + Store::element_cost(2 * count);
-        // The blob holds a list header instead of a value.
+        // For a chunked document, the key's record holds a list header instead of the value.
         Store::cost(key_len, 32) + Store::list_cost() + parts
     }
 

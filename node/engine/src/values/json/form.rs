@@ -187,7 +187,8 @@ fn write_signed(value: i64, out: &mut Vec<u8>) {
     }
 }
 
-/// Each element takes at least one byte, so the count fits the same width as the length.
+/// Appends an array or object header. Each element takes at least one byte, so the count fits the
+/// same width as the length.
 #[inline]
 fn write_container(short_tag: u8, bytes: u32, count: u32, out: &mut Vec<u8>) {
     if bytes <= 255 {

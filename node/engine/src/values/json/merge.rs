@@ -28,8 +28,8 @@ pub(crate) fn merge(edits: &mut Edits<'_>, targets: &[Node<'_>], patch: &Encoded
     Ok(())
 }
 
-/// `merged` holds the offsets of nodes already patched. Patching one twice could add a duplicate
-/// member.
+/// Merges a patch into one node. `merged` holds the offsets of nodes already patched, since
+/// patching a node twice could add a duplicate member.
 fn merge_node(
     edits: &mut Edits<'_>,
     target: &Node<'_>,

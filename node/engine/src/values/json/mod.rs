@@ -76,8 +76,8 @@ pub(crate) const DEPTH_MAX: usize = 127;
 /// payload.
 pub(crate) const BYTES_MAX: usize = 64 << 20;
 
-/// JSON text does not record 16-bit precision, so a restored document can be four times its
-/// original size.
+/// Maximum encoded size of a restored document. Dumps hold JSON text, so 16-bit floats can come
+/// back as doubles, at four times the size.
 const RESTORED_BYTES_MAX: usize = 4 * BYTES_MAX;
 
 fn too_long() -> Failure {

@@ -352,7 +352,7 @@ impl<'t> Parser<'t> {
     }
 }
 
-/// Returns `None` for values that need a float, including `-0`.
+/// Converts digits to an integer. Returns `None` for values that need a float, including `-0`.
 #[inline]
 fn integer(digits: &[u8], is_negative: bool) -> Option<Number> {
     let add = |sum: u64, digit: &u8| sum.checked_mul(10)?.checked_add((digit - b'0').into());

@@ -134,7 +134,8 @@ impl Layout<'_> {
         Ok(())
     }
 
-    /// A long indent can blow up a small document, so the length is checked on every line.
+    /// Starts an indented line. Checks the output size each time, since a long indent can make even
+    /// a small document huge.
     fn new_line(&self, level: usize, out: &mut Vec<u8>) -> Outcome {
         const SHORT_BYTES: u64 = 1 << 20;
         let len_bytes = out.len() as u64 + self.indent.len() as u64 * level as u64;

@@ -1,6 +1,6 @@
-//! Applies a sequence of sets at static paths in one pass.
+//! Applies a sequence of assignments to static paths in one pass.
 //!
-//! The sets are grouped by their next path step, and each container passes them down to its
+//! The assignments are grouped by their next path step, and each container passes them down to its
 //! children.
 
 use std::collections::BTreeMap;
@@ -24,8 +24,9 @@ struct Set<'s> {
     number: usize,
 }
 
-/// Plans `sets`, whose paths must be [static](Path::is_static). Each sees the effects of earlier
-/// ones, and adds its member if it is missing. Returns `None` if none applies.
+/// Plans the assignments in `sets`, whose paths must be [static](Path::is_static). Each sees the
+/// effects of earlier ones, and creates its target member if it is missing. Returns `None` if none
+/// applies.
 pub(crate) fn set_all(
     document: &Document<'_>,
     sets: &[(Path, EncodedValue)],
@@ -36,7 +37,7 @@ pub(crate) fn set_all(
     edits.finish(document)
 }
 
-/// Applies the sets whose first `depth` steps lead to `node`.
+/// Applies the assignments whose first `depth` path steps lead to `node`.
 fn set_at(edits: &mut Edits<'_>, node: &Node<'_>, sets: &[Set<'_>], depth: usize) -> Outcome {
     let (within, replacing) = split_at_first_value(sets, depth);
     if replacing.is_empty() {
@@ -73,7 +74,7 @@ fn last_value(sets: &[Set<'_>], depth: usize) -> Outcome<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Applies sets whose paths continue below `node`.
+/// Applies the assignments whose paths continue below `node`.
 fn set_within(edits: &mut Edits<'_>, node: &Node<'_>, sets: &[Set<'_>], depth: usize) -> Outcome {
     let mut by_name: BTreeMap<&[u8], Vec<Set<'_>>> = BTreeMap::new();
     let mut by_index: BTreeMap<usize, Vec<Set<'_>>> = BTreeMap::new();
@@ -119,7 +120,7 @@ fn set_within(edits: &mut Edits<'_>, node: &Node<'_>, sets: &[Set<'_>], depth: u
     added.into_values().try_for_each(|member| edits.push_member(node, member))
 }
 
-/// Handles a set whose target is missing: an error for an array index, otherwise a no-op.
+/// Handles an assignment whose target is missing: an error for an array index, otherwise a no-op.
 fn missing_target(set: &Set<'_>) -> Outcome {
     match set.path.static_step(set.path.len() - 1) {
         Some(StaticStep::Index(_)) => Err(out_of_range()),

@@ -79,7 +79,8 @@ pub(crate) fn merge<'a>(
     };
     let [base_bytes, our_bytes, their_bytes] =
         sides.map(|record| record.map_or(0, Store::accounted_bytes) as i64);
-    // The origin grows as the branch did, or by more where it lacks the parts that the branch has replaced.
+    // Assume that the origin's key grows as much as the branch's did. It can grow more if the
+    // branch overwrote elements that the origin no longer has.
     let with_parts = |written_bytes: u64| {
         (their_bytes - base_bytes).max((their_bytes - our_bytes).min(written_bytes as i64))
     };
@@ -151,7 +152,8 @@ fn merge_keyed(
     let (mut parts, mut len) = (Vec::new(), ours.len());
     theirs.changes_since(&base, &mut |name, old, new| {
         let own = ours.get(name)?;
-        // These changes are idempotent.
+        // Changes such as removing an element or adding a set member are idempotent, so both sides
+        // can make them without conflict.
         let is_idempotent = matches!(
             (&old, &new),
             (_, None | Some(ElementValue::Member)) | (None, Some(ElementValue::Score(0.0)))

@@ -9,8 +9,8 @@ use crate::values::equal::{same_bytes, same_consumer_groups};
 use crate::values::stream::id::StreamId;
 use crate::values::stream::{Stream, StreamMeta};
 
-/// Appends their new elements to ours. Returns `None` if there are none, or if that would lose a
-/// change.
+/// Appends the branch's new elements to the origin's. Returns `None` if there are none, or if that
+/// would lose a change.
 pub(super) fn merge<'a>(view: &View<'a>, sides: Sides<'_, 'a>) -> Outcome<Option<MergeEdit>> {
     let [base, ours, theirs] = sides.map(|record| Sequence::of(view, record));
     let (base, ours, theirs) = (base?, ours?, theirs?);
@@ -28,8 +28,8 @@ pub(super) fn merge<'a>(view: &View<'a>, sides: Sides<'_, 'a>) -> Outcome<Option
     Ok(Some(MergeEdit::Entries { from, entries, totals }))
 }
 
-/// Returns whether `base` is a subsequence of `list`. An earlier merge may have interleaved our own
-/// elements.
+/// Returns whether `base` is a subsequence of `list`. It need not be a prefix, since an earlier
+/// merge may have interleaved the origin's own elements.
 fn has_subsequence<'a>(list: &Sequence<'a>, base: &Sequence<'a>) -> Result<bool> {
     let mut wanted = base.elements(0);
     let mut next = wanted.next().transpose()?;
@@ -42,7 +42,8 @@ fn has_subsequence<'a>(list: &Sequence<'a>, base: &Sequence<'a>) -> Result<bool>
     Ok(next.is_none())
 }
 
-/// Returns the index for their new entries in our stream, and the resulting totals.
+/// Returns the index at which to insert the branch's new entries in the origin's stream, and the
+/// resulting stream metadata.
 fn stream_insert_position(
     base: &Sequence<'_>,
     ours: &Stream<'_>,
@@ -69,8 +70,8 @@ fn stream_insert_position(
     if first > own.last {
         return Ok(Some((ours.len(), with_new(own))));
     }
-    // Otherwise they go before all our new entries, provided that none of those was deleted or
-    // delivered.
+    // Otherwise the branch's entries must go before all the origin's new entries, none of which may
+    // have been deleted or delivered.
     let known = ours.seek(old.last)?;
     let from = known.place + u64::from(known.is_there);
     let fits = ours.id_at(from)?.is_some_and(|next| last < next)

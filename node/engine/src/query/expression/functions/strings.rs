@@ -8,7 +8,7 @@ use crate::query::text::case::lower_case;
 /// Bytes scanned per budget step.
 const BYTES_PER_STEP: u64 = 4;
 
-/// Case conversion at most triples a letter's length.
+/// Returns the cost of a case conversion, which at most triples a letter's length.
 pub(super) fn cost_of_case(values: &[&Value]) -> Cost {
     match values[0] {
         Value::Text(text) if text.is_ascii() => Cost { bytes: text.len() as u64, steps: 0 },
@@ -84,7 +84,7 @@ pub(super) fn contains(values: &[&Value]) -> Value {
     Value::Number(memchr::memmem::find_iter(text, part).count() as f64)
 }
 
-/// Each match restarts the search.
+/// Returns the cost of `contains`, which restarts its search after each match.
 pub(super) fn cost_of_contains(values: &[&Value]) -> Cost {
     Cost { bytes: 0, steps: values[0].bytes() / values[1].bytes().max(BYTES_PER_STEP) }
 }

@@ -7,13 +7,15 @@ use crate::index::vector::codes::Probe;
 use crate::search::evaluate::Evaluation;
 use crate::values::vectors::{DEFAULT_EFFORT, Query};
 
-/// RediSearch's default, which maps to the default effort. Client libraries send it implicitly.
+/// RediSearch's default EF_RUNTIME, which client libraries send implicitly. It corresponds to
+/// `DEFAULT_EFFORT`.
 const EF_RUNTIME_DEFAULT: u64 = 10;
 /// Searches over at most this many documents are exact.
 const EXACT_DOCUMENTS_MAX: u64 = 2000;
-/// Searches for at least one in this many documents are exact.
+/// A search is exact if it requests at least `1 / EXACT_RESULT_DIVISOR` of the matching documents.
 const EXACT_RESULT_DIVISOR: u64 = 32;
-/// A radius search's initial neighbour count, and its growth factor whenever that many are found.
+/// A radius search first requests this many neighbours, and multiplies the count by this while all
+/// of them are within the radius.
 const WIDENING: u64 = 10;
 /// Number of partition codes charged to the work budget as one index element.
 const CODES_PER_ELEMENT: u64 = 2;

@@ -141,7 +141,8 @@ impl<'d> Search<'d, '_> {
 
     fn descendants(&mut self, node: Node<'d>) -> Outcome {
         self.work.spend(1)?;
-        // Another step always follows `..`, and cannot match in a value without children.
+        // Skip values without children, since the step that follows `..` cannot match anything in
+        // them.
         if node.len() > 0 {
             self.keep(node)?;
         }
