@@ -78,7 +78,8 @@ fn main() -> ExitCode {
 
 fn build() {
     println!("cargo::rerun-if-changed=src");
-    // On other systems, cairn-store's error must be the only one.
+    // Build nothing on other systems, so that C compiler errors do not obscure the error that Linux
+    // is required.
     if env::var("CARGO_CFG_TARGET_OS").as_deref() != Ok("linux") {
         return;
     }
@@ -94,7 +95,8 @@ fn build() {
     for entry in fs::read_dir(locate_sources(&copy.join("origin"))).expect("Lua's sources") {
         let entry = entry.expect("a directory entry");
         let file = copy.join(entry.file_name());
-        // `fs::copy` would keep the permissions of a read-only registry.
+        // Avoid `fs::copy`: it preserves permissions, and the sources in Cargo's registry may be
+        // read-only.
         fs::write(&file, fs::read(entry.path()).expect("a source file")).expect("its copy");
         if file.extension().is_some_and(|extension| extension == "c") {
             files.push(file);
@@ -122,9 +124,9 @@ fn locate_sources(report: &Path) -> String {
     let target = env::var("TARGET").expect("Cargo sets TARGET");
     let child = Command::new(&this)
         .env(REPORT_VARIABLE, report)
-        // This spelling takes precedence over the user's CC.
+        // The target-specific variable takes precedence over any `CC` that the user has set.
         .env(format!("CC_{target}"), &this)
-        // `cc` would call the compiler through a cache such as sccache.
+        // Otherwise `cc` would run the fake compiler through a wrapper such as sccache.
         .env_remove("RUSTC_WRAPPER")
         .output()
         .expect("the build script runs itself");

@@ -341,7 +341,8 @@ mod tests {
     use crate::background::expiry;
     use crate::ops::config::{Invocation, parse_command_line};
 
-    /// A slow write may lock the engine right after housekeeping has found it unlocked.
+    /// Housekeeping can block on the engine if a slow write takes the lock just after it was seen
+    /// free. New connections must still be accepted.
     #[test]
     fn a_client_gets_in_while_the_periodic_work_waits_for_the_engine() {
         let dir = tempfile::tempdir().unwrap();

@@ -116,7 +116,8 @@ fn is_corruption(error: &io::Error) -> bool {
         || error.raw_os_error() == Some(libc::EIO)
 }
 
-/// A file's inode and ctime. No process can set the ctime back.
+/// A file's inode and ctime, used to detect modification. Unlike the mtime, the ctime cannot be set
+/// back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct FileStamp(u64, i64, i64);
 
@@ -130,8 +131,8 @@ impl FileStamp {
 #[derive(Debug, Default)]
 pub(super) struct VerificationState {
     sums: OnceLock<RunningChecksums>,
-    /// The file's stamp before its last full pass. The lock makes concurrent readers share one
-    /// pass.
+    /// The file's stamp just before its last full verification. The lock makes concurrent readers
+    /// share one verification.
     last_verified: Mutex<Option<FileStamp>>,
 }
 
@@ -184,7 +185,7 @@ pub(super) struct Scrub {
 }
 
 impl Scrub {
-    /// Whether this is the file's first pass since the node's start.
+    /// Whether the file is being verified for the first time since the node started.
     pub(super) fn is_first(&self) -> bool {
         self.checks.sums.get().is_none()
     }
@@ -227,8 +228,8 @@ impl FileStore {
         })
     }
 
-    /// Reads up to `len_bytes` at `offset` for a peer that sent no checksum. Verifies them only if
-    /// the file has had a full pass.
+    /// Reads up to `len_bytes` at `offset` for a peer that sent no checksum. The bytes are verified
+    /// only if an earlier verification of the whole file has cached its block checksums.
     pub(super) fn bytes_by_id(
         &self,
         id: ArtifactId,

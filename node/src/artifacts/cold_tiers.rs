@@ -61,7 +61,8 @@ fn claim_one(path: &Path, own: &Path) -> Result<(PathBuf, File), String> {
     let result = make_tier(&path.join(own)).and_then(|()| {
         let tier = fs::canonicalize(path.join(own))?;
         let probe = new_draft_path(&tier);
-        // A full device must not prevent startup.
+        // Check that the directory is writable. Tolerate a full device, which must not prevent
+        // startup.
         match File::create_new(&probe) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
             created => created.and_then(|_| fs::remove_file(&probe))?,

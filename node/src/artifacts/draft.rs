@@ -180,7 +180,7 @@ impl Draft {
             self.finish(id, sums).map(|()| Artifact { id, len_bytes: self.len_bytes, crc32 })
         });
         if sealed.is_err() {
-            // If this fails, later writes to the draft report the error.
+            // Make the draft writable again. If that fails, later writes report the error.
             let _ = file.set_permissions(mode);
         }
         sealed

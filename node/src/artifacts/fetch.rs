@@ -266,15 +266,16 @@ impl Artifacts {
         }
         let mut last_reply = clock::now();
         let mut backoff = Backoff::request();
-        // This node serves chunks only to known members, and its log may lag.
+        // Wait until the local replica, which may lag, lists the peer as a member. Until then this
+        // node would reject the peer's chunk requests.
         while !self.shards.first().replica().raft.has_member(node)
             && last_reply.elapsed() < UNREACHABLE_TIMEOUT
         {
             backoff.wait().await;
         }
         loop {
-            // Protect the file from garbage collection: no stage references it while a slow node
-            // delays the others.
+            // Protect the file from garbage collection. While replication waits for a slow node,
+            // the pool may hold no staged reference to it.
             self.shelf.touch(artifact.id);
             match self.ask(node, ArtifactRequest::Fetch(artifact)).await {
                 Ok(ArtifactReply::Held) => return Ok(()),

@@ -128,7 +128,8 @@ pub struct FileStore {
     /// The directory of each tier, the hot one first.
     pub(super) tiers: Vec<PathBuf>,
     pub(super) bounds: HotTierLimits,
-    /// Never held across a file system call, because I/O threads take this lock.
+    /// The in-memory file index. Never hold this lock across a file system call, because I/O
+    /// threads take it.
     pub(super) index: Mutex<Index>,
     /// Held while a file is opened through its index entry, or that entry is moved or removed.
     /// Acquired before `index`.
@@ -137,7 +138,8 @@ pub struct FileStore {
     pub(super) move_lock: Mutex<()>,
     /// Held from the free-space check until the reservation is recorded. Acquired before `index`.
     pub(super) reserve_lock: Mutex<()>,
-    /// Prevents a node started on a copy of the data directory from removing the original's files.
+    /// Locks on the cold tier directories. They prevent a node started on a copy of the data
+    /// directory from removing this node's files.
     _cold_locks: Vec<File>,
 }
 
@@ -153,8 +155,8 @@ impl FileStore {
         for (tier, path) in tiers.iter().enumerate() {
             let listed = list(path).map_err(|error| format!("{}: {error}", path.display()))?;
             for (path, id, len_bytes) in listed {
-                // An interrupted move leaves a file in two tiers. After a manual move, one copy may
-                // be truncated.
+                // If a file is in two tiers, keep the longer copy. An interrupted move leaves two
+                // copies, and one may be truncated if the move was manual.
                 let is_best = |id: &ArtifactId| {
                     index.files.get(id).is_none_or(|other| other.len_bytes < len_bytes)
                 };
@@ -290,7 +292,8 @@ impl FileStore {
         (0..self.tiers.len()).map(move |tier| self.path(tier, id).with_extension(CORRUPT_EXTENSION))
     }
 
-    /// Briefly takes the file's lock, so `_path_guard` must keep new readers out.
+    /// Whether any reader holds the file's shared lock. The check briefly locks the file
+    /// exclusively, so `_path_guard` must keep new readers out.
     pub(super) fn has_readers(
         &self,
         _path_guard: &NamingGuard<'_>,
@@ -351,7 +354,8 @@ impl FileStore {
         index.files.is_empty() && index.abandoned.is_empty() && index.damaged.is_empty()
     }
 
-    /// A child forked by another test would otherwise keep the locks of a dropped store.
+    /// Unlocks the cold tiers. Dropping the store is not enough, because a child forked by another
+    /// test may have inherited the locks.
     #[cfg(test)]
     pub(super) fn unlock_cold(&self) {
         self._cold_locks.iter().for_each(|dir| dir.unlock().expect("it was locked"));
@@ -387,8 +391,8 @@ impl FileEntry {
     }
 }
 
-/// Renames a file that awaits removal, since the same artifact may be fetched again. Returns the
-/// new path.
+/// Gives a file that awaits removal a temporary name, so that the removal cannot hit a newly
+/// fetched copy of the artifact. Returns the new path.
 fn rename_for_removal(path: &Path) -> Option<PathBuf> {
     let nameless = new_draft_path(path.parent().unwrap_or(path));
     match fs::rename(path, &nameless) {

@@ -16,7 +16,8 @@ use super::{Artifacts, run_blocking, strip_error_code};
 use crate::ops::clock;
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// How long an unreferenced file is kept, for its next reader or until it is staged.
+/// How long an unreferenced file is kept. It may be read again, or be a new artifact that is not
+/// yet staged in the log.
 const GC_GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// Delay before a failed fetch is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -49,7 +50,7 @@ impl Artifacts {
                 .collect();
             let pause = if caught_up.len() < routers.len() { INTERVAL / 10 } else { INTERVAL };
             drop(routers);
-            // Garbage collection logs a pool that cannot be scanned.
+            // Ignore scan errors here: the garbage collection loop logs them.
             if let Ok(needs) = self.needs(false).await {
                 failed = self.fetch_missing_once(needs, failed).await;
             }
@@ -104,14 +105,16 @@ impl Artifacts {
         let Some(since) = clock::now().checked_sub(GC_GRACE_PERIOD) else { return Ok(()) };
         let needed: HashSet<_> =
             self.needs(false).await?.artifacts.iter().map(|need| need.artifact.id).collect();
-        // A replica that has yet to catch up may not know the key.
+        // Forget corrupt artifacts only when all replicas have caught up. A lagging one may not yet
+        // have the key that references the artifact.
         if self.shards.local().iter().all(|router| !self.is_behind(router.replica())) {
             self.shelf.forget_corrupt(|id| !needed.contains(&id));
         }
         let store = Arc::clone(&self.shelf);
         let mut idle =
             run_blocking(move || Ok(store.idle(since, |id| !needed.contains(&id)))).await?;
-        // A key may migrate to a shard that has already answered. The second round finds it there.
+        // Ask all nodes twice. One round can miss a key that migrates to a shard that has already
+        // answered.
         for _ in 0..2 {
             if !idle.is_empty() {
                 let all = self.collect_needs(true).await?;

@@ -26,8 +26,8 @@ const FETCH_WAIT: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Artifacts {
-    /// Sends a request to a peer. A build without artifact support needs none, and fails all other
-    /// requests.
+    /// Sends a request to a peer. If the peer's build predates artifacts, a `Needs` request reports
+    /// that it needs no files, and all other requests fail.
     pub(super) async fn ask(
         &self,
         to: NodeId,

@@ -46,8 +46,8 @@ impl ReferenceCache {
     }
 
     fn search(&self, replica: &Replica) -> Result<ArtifactSearch, String> {
-        // References added before the pin are found; a later one triggers a rescan on the next
-        // call.
+        // The scan finds all references added before the root is pinned. One added later makes the
+        // next call scan again.
         let mut search = replica.read().store().search_artifacts();
         let _pinned = replica.pin(&self.stats);
         let failed =

@@ -10,7 +10,7 @@ use super::{Artifacts, run_blocking};
 
 /// Bytes per step. For rate limiting, a smaller file counts as at least a sixteenth of this.
 const STEP_BYTES: u64 = 2 << 20;
-/// Slowdown factor of passes after a file's first, as for pools.
+/// After its first scrub, a file is scrubbed this many times more slowly, as pools are.
 const RESCRUB_SLOWDOWN: u32 = 20;
 /// Delay between scrub passes over all files.
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ impl Artifacts {
             if self.shelf.is_empty() {
                 continue;
             }
-            // Garbage collection logs a pool that cannot be scanned.
+            // Ignore scan errors here: the garbage collection loop logs them.
             for need in self.needs(false).await.unwrap_or_default().artifacts {
                 if let Err(why) = self.scrub_one(need.artifact).await {
                     tracing::warn!("artifact {} cannot be scrubbed: {why}", need.artifact.id);

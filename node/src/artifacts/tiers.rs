@@ -234,7 +234,8 @@ impl FileStore {
         }
         index.abandoned.push(unfinished);
         drop(index);
-        // A file refetched meanwhile may have the same path as the copy.
+        // Remove the original if the file moved, and otherwise the copy. But keep the copy's path
+        // if the artifact was meanwhile refetched into the target tier.
         if is_moved || self.tier_of(id) != Some(tier) {
             self.abandon(&path_lock, if is_moved { &old } else { &new });
         }
@@ -252,7 +253,8 @@ impl FileStore {
             let Some((id, entry)) = read_twice.max_by_key(|(_, entry)| entry.used[1]) else {
                 return;
             };
-            // Promotion is retried after the file's next use.
+            // Clear the earlier read time, so that a failed promotion is retried only after another
+            // read.
             let Some(first_use) = entry.used[1].take() else { return };
             (*id, entry.clone(), first_use)
         };

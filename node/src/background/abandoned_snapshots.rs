@@ -9,7 +9,7 @@ use cairn_store::layout::backup::SNAPSHOT_PREFIX;
 use crate::routing::client::ShardClient;
 use crate::shard::backup::SNAPSHOT_TIMEOUT;
 
-/// Longer than any backup needs its snapshot.
+/// Age at which a backup's snapshot counts as abandoned. No backup needs its snapshot this long.
 const MAX_AGE_MS: u64 = SNAPSHOT_TIMEOUT.as_millis() as u64 * 3 / 2;
 
 /// Whether a snapshot belongs to a backup and is too old to be in use.
@@ -24,7 +24,7 @@ pub async fn drop_backup_snapshots(client: &mut ShardClient<'_>) {
         return;
     }
     let now_ms = replica.wall_ms();
-    // The scrubber reports corruption.
+    // Ignore read errors here: the scrubber reports corruption.
     let mut existing = replica.read().store().snapshots().unwrap_or_default();
     existing.retain(|snapshot| is_abandoned(snapshot, now_ms));
     for snapshot in existing {

@@ -24,14 +24,15 @@ const KEYS_PER_BATCH: usize = 256;
 /// Time budget per tick, as for active expiry.
 const TIME_BUDGET: Duration = Duration::from_millis(25);
 
-/// Commits the reads of these databases to the log. Those that fail stay in the set.
+/// Records in the Raft log that the databases in `read` were accessed, and removes them from the
+/// set. On failure they stay in it for a retry.
 pub async fn log_accesses(client: &mut ShardClient<'_>, read: &mut BTreeSet<Db>) {
     while !read.is_empty() {
         let some: Vec<Db> = read.iter().take(DATABASES_PER_BATCH).copied().collect();
         some.iter().for_each(|db| push(client, &DatabaseChange::Use, *db));
         for &db in some.iter().filter(|db| db.member() >= Db::CLASSIC) {
-            // A snapshot from before engine version 4 is not marked due while its index awaits
-            // backfill.
+            // Request maintenance explicitly: a snapshot from before engine version 4 is not marked
+            // as due when its index needs a backfill.
             if client.replica().read().needs_backfill(db) {
                 push(client, &DatabaseChange::Tend, db);
             }
@@ -73,21 +74,22 @@ pub(super) async fn maintain(
             let victims = victims.find(|victims| !victims.is_empty());
             (due, expired, slice, victims)
         };
-        // Databases stay due while their keys are unreadable or active expiry is off.
+        // Stop if no progress is possible. A database stays due for as long as its expired keys are
+        // unreadable or active expiry is off.
         let has_work = !expired.is_empty() || slice.is_some() || victims.is_some();
         if due.is_empty() || due == last && !has_work {
             return;
         }
         if let Some(slice) = slice.as_ref().filter(|slice| slice.needs_speculation) {
-            // Speculative execution needs a batch without the other operations.
+            // A backfill slice that needs speculative execution must run in its own batch.
             indexer.run(client, slice).await;
         }
         expiry::push_expired(client, &expired);
         if let Some(slice) = slice.filter(|slice| !slice.needs_speculation) {
             client.batch().push_encoded(CommandId::InternalIndex.spec(), |out| slice.encode(out));
         }
-        // Evict from one family at a time. All stay due meanwhile, since others may need eviction
-        // too.
+        // Evict from one family per round. Postpone the maintenance operations meanwhile, so that
+        // other families that need eviction stay due.
         match &victims {
             Some(victims) => push_evictions(&mut client.batch(), victims),
             None => push_maintenance(client, homes, &due).await,

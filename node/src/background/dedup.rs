@@ -1,4 +1,4 @@
-//! Expires old dedup records, and keeps those of clients within their budget.
+//! Expires old deduplication records, and keeps the records of clients within their budget.
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::once::SenderKind;
@@ -8,7 +8,8 @@ use crate::routing::client::ShardClient;
 /// Ticks between the starts of two sweeps.
 const SWEEP_TICKS: u64 = 50;
 
-/// The sweep cursor of each sender kind.
+/// The progress of a sweep over the deduplication records: one cursor per [`SenderKind`], or `None`
+/// between sweeps.
 #[derive(Debug, Default)]
 pub struct Sweep([Option<u64>; 2]);
 
@@ -18,7 +19,7 @@ impl Sweep {
         for (kind, cursor) in SenderKind::ALL.into_iter().zip(&mut self.0) {
             *cursor = cursor.or(tick.is_multiple_of(SWEEP_TICKS).then_some(0));
             let replica = client.replica();
-            // The scrubber reports corruption.
+            // Ignore read errors here: the scrubber reports corruption.
             let Ok(Some(op)) = replica.read().sweep_dedup_records(kind, cursor, replica.wall_ms())
             else {
                 continue;

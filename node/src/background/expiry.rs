@@ -15,7 +15,8 @@ use crate::routing::client::ShardClient;
 pub const INTERVAL: Duration = Duration::from_millis(100);
 /// Keys and fields per batch: a few hundred microseconds under the lock.
 const KEYS_PER_BATCH: usize = 128;
-/// Maximum unreadable keys skipped per cycle. They are never deleted, so they recur.
+/// Maximum unreadable keys skipped per cycle. They cannot be deleted, so later cycles encounter
+/// them again.
 const MAX_UNREADABLE_KEYS: u64 = 1024;
 /// Time budget per cycle: a quarter of [`INTERVAL`], as in Redis.
 const TIME_BUDGET: Duration = Duration::from_millis(25);
@@ -69,7 +70,7 @@ pub async fn correct_clock(client: &mut ShardClient<'_>) {
     }
 }
 
-/// Proposes a no-op, which forces an entry with any pending internal operations.
+/// Proposes a no-op, so that any pending internal operations are logged along with it.
 pub async fn propose_noop(client: &mut ShardClient<'_>) {
     let spec = CommandId::InternalExpire.spec();
     client.batch().push_encoded(spec, |out| encode_expire(out, Db(0), []));

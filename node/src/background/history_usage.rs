@@ -22,7 +22,8 @@ const MAX_INLINE_BLOCKS: u64 = 2000;
 /// Delay before a tenant is measured again, as a multiple of the last measurement's duration.
 /// Ignored if its writes are about to be rejected.
 const BACKOFF_FACTOR: u32 = 50;
-/// A measurement is urgent once the tenant has overwritten its limit divided by this.
+/// A measurement is urgent once the tenant has overwritten `limit / URGENT_DIVISOR` bytes since the
+/// last one.
 const URGENT_DIVISOR: u64 = 8;
 
 /// Runs the measurements forever.
@@ -93,7 +94,8 @@ async fn measure(router: &Router, stats: &Stats, db: Db) -> Option<DatabaseChang
 
 fn measure_within(view: &View<'_>, db: Db, blocks_max: u64) -> Option<DatabaseChange> {
     let (history, weight) = (view.history(db).ok()?, view.measure_history(db, blocks_max).ok()??);
-    // Leave one byte unmeasured while blocks are being freed, so that the family is measured again.
+    // The result is provisional while blocks are still being freed. In that case, record one
+    // overwritten byte as unmeasured, which triggers another measurement.
     let at = history.replaced_bytes.saturating_sub((!weight.is_settled).into());
     Some(DatabaseChange::Weighed { bytes: weight.bytes, at })
 }

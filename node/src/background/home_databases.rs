@@ -29,14 +29,16 @@ pub struct Homes {
     shards: Shards,
     records: UserRecords,
     changes: u64,
-    /// Sorted hashes of the homes' names or numbers. A collision merely retains a root block.
+    /// Sorted hashes of the homes' names or numbers. A collision is harmless: an expired database
+    /// is taken for a home and keeps its root block.
     hashes: Vec<u64>,
     read_at: Instant,
     refresh_interval: Duration,
 }
 
 impl Homes {
-    /// Nothing is loaded until a database with a TTL is due.
+    /// Creates an empty cache. It is first loaded when a database with a TTL is due for
+    /// maintenance.
     pub fn new(shards: Shards, records: UserRecords) -> Homes {
         Homes {
             shards,

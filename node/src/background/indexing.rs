@@ -11,8 +11,8 @@ use crate::routing::client::ShardClient;
 
 /// Time budget per [`INTERVAL`].
 const TIME_BUDGET: Duration = INTERVAL.checked_div(4).expect("four is not zero");
-/// Delay before retrying a slice that did not fit, because its speculative execution blocks
-/// writers.
+/// Delay before retrying a slice (a batch of keys to index) that did not fit in the pool. Each
+/// attempt runs speculatively, which blocks writers.
 const SPECULATION_BACKOFF: Duration = Duration::from_secs(10);
 
 /// The index backfill state of one replica.
@@ -36,7 +36,8 @@ impl Indexer {
         }
     }
 
-    /// False for a slice that needs speculative execution during the backoff.
+    /// Whether a slice may run now. One that needs speculative execution must wait for
+    /// [`SPECULATION_BACKOFF`] after the last rejection.
     pub(super) fn may_run(&self, slice: &BackfillBatch) -> bool {
         !slice.needs_speculation
             || self.refused_at.is_none_or(|at| at.elapsed() > SPECULATION_BACKOFF)

@@ -52,7 +52,8 @@ impl Maintenance {
         self.read.append(&mut replica.read().recency().take_databases());
         if replica.leads() {
             databases::log_accesses(&mut client, &mut self.read).await;
-            // A database must not expire because a read could not be logged.
+            // Wait until all reads are logged. Otherwise a database that is still in use could
+            // expire as idle.
             if self.read.is_empty() {
                 databases::maintain(&mut client, stats, homes, &mut self.indexer, expires).await;
             }

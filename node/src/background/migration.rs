@@ -44,13 +44,15 @@ use crate::shard::replica::Replica;
 
 /// Interval between checks for pending migrations.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum size of a chunk. Databases other than 0 always migrate whole.
+/// Maximum size of a chunk: the units that migrate in one step. Databases other than 0 always
+/// migrate whole.
 const CHUNK_BYTES: u64 = 8 << 20;
 /// Minimum chunk size. Chunks shrink when space is low, because a chunk occupies both shards until
 /// it has migrated.
 const MIN_CHUNK_BYTES: u64 = 64 << 10;
 const CHUNK_UNITS: u16 = 1024;
-/// Fixed cost per database, which limits a chunk to a few thousand databases.
+/// Bytes that each database adds to a chunk's size as overhead. This limits a chunk to a few
+/// thousand databases.
 const DATABASE_BYTES: u64 = 2 << 10;
 /// Target size of one batch of operations.
 const BATCH_BYTES: usize = 256 << 10;
@@ -80,7 +82,8 @@ impl MigrationBatch {
     }
 }
 
-/// A run's position among the slots of database 0 assigned to the target.
+/// When a run (a range of units) may migrate, given that the target must receive its first slot of
+/// database 0 before any other slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RunOrder {
     /// The run contains the first slot, and carries the index definitions.
@@ -117,8 +120,8 @@ impl Migrator {
     pub async fn run(mut self) {
         let (mut last_error, mut backoff) = (String::new(), Backoff::slow());
         loop {
-            // A replica removed from the routing table may be put back, and gets no new migrator
-            // then.
+            // Exit only when the replica stops, not when it leaves the routing table: it may be put
+            // back, and no new migrator would be started.
             if self.replica().stop_reason().is_some() {
                 return;
             }
@@ -192,7 +195,7 @@ impl Migrator {
         moved.map(|()| true)
     }
 
-    /// Returns the next run to migrate, and its target.
+    /// Returns the next run (range of units) to migrate, and its target shard.
     fn next_chunk(
         &self,
         map: &ShardMap,
@@ -226,8 +229,9 @@ impl Migrator {
         Some((UnitRange { first, last }, to))
     }
 
-    /// Returns the cost factor of this shard's key bytes. Clients wait while a batch is indexed and
-    /// while a chunk is unindexed.
+    /// Returns the factor by which search indexes increase the cost of migrating this shard's keys.
+    /// Clients wait while the target indexes a batch, and while the source removes a chunk from its
+    /// indexes.
     fn weight(&self) -> u64 {
         let engine = self.replica().read();
         let index_bytes = engine.index_bytes();
@@ -288,8 +292,8 @@ impl Migrator {
         self.change_ownership(&own, UnitsChange::Give(to), run, 0).await.map(drop)
     }
 
-    /// Transfers a released run: all of it, or only the changes since the root that the `known`
-    /// attempt copied.
+    /// Transfers units whose ownership this shard has released. If `known` gives an attempt and the
+    /// pinned root that it copied, sends only the later changes; otherwise sends everything.
     async fn transfer_released(
         &self,
         run: UnitRange,
@@ -453,7 +457,8 @@ impl Migrator {
                 Ok(runtime) => {
                     runtime.spawn_blocking(cut).await.map_err(|error| error.to_string())?
                 }
-                // The simulation is single-threaded. Its few batches fit in the channel.
+                // Only the single-threaded simulation has no runtime. Its few batches all fit in
+                // the channel, so reading cannot block on the receiver.
                 Err(_) => self.executor().offload(cut).await.ok_or("reading has panicked")?,
             }
         };
@@ -473,8 +478,9 @@ impl Migrator {
             let mut left = vec![ops];
             while let Some(ops) = left.pop() {
                 match self.put(route, &ops).await {
-                    // A batch with family operations is not executed speculatively, and the
-                    // estimate for its indexes may be too high.
+                    // Retry in halves, since the space estimate for indexes may be too high. The
+                    // target cannot measure the real need: it never speculatively executes
+                    // operations on database families.
                     Err(why) if Cause::of(&why).is_some_and(Cause::is_out_of_space) => {
                         let (first, second) = halves(&ops).ok_or(why)?;
                         left.extend([second, first]);

@@ -22,7 +22,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum intervals between a follower's syncs, and between saves to disk.
 const SYNC_INTERVAL: Duration = Duration::from_millis(500);
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
-/// The same intervals are also at least these multiples of the last run's duration.
+/// The interval between syncs (or saves) is at least this multiple of the last one's duration.
 const SYNC_BACKOFF_FACTOR: u32 = 20;
 const SAVE_BACKOFF_FACTOR: u32 = 100;
 /// An access may be recorded this long after its timestamp.
@@ -68,7 +68,7 @@ struct RecencyManager {
     replica: Arc<Replica>,
     file: Option<RecencyFile>,
     has_started: bool,
-    /// The metadata has its final backing storage until it is resized.
+    /// Whether the metadata's backing storage has been chosen. It then changes only on a resize.
     is_placed: bool,
     /// Time of the last change included in the file.
     saved_ms: u64,
@@ -112,7 +112,9 @@ impl RecencyManager {
             let left = file.and_then(|file| file.open(is_in_memory, usage.capacity_bytes));
             self.is_placed = left.is_some_and(|cells| self.replace(&old, cells));
             if self.is_placed && !self.replica.eviction().is_on() {
-                // The databases that it was saved for have not been written to yet.
+                // Eviction is off for the shard, so the file must have been saved for databases
+                // with their own eviction. Mark that as in use now, rather than at their first
+                // write.
                 old.mark_db_eviction();
             }
         } else if !self.is_placed || len != old.cells().len() {

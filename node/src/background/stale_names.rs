@@ -8,7 +8,7 @@ use cairn_store::Db;
 
 use crate::routing::client::ShardClient;
 
-/// A full sweep takes less than two minutes.
+/// Hash slots checked per tick. At this rate, a full sweep takes less than two minutes.
 const SLOTS_PER_TICK: u64 = 16;
 
 /// Sweeps the slots scheduled for `tick`.
@@ -18,7 +18,7 @@ pub async fn sweep(client: &mut ShardClient<'_>, tick: u64) {
         let (replica, db) = (client.replica(), database::placeholder(slot));
         let engine = replica.read();
         let now_ms = replica.wall_ms().max(engine.store().clock_ms());
-        // The scrubber reports corruption.
+        // Ignore read errors here: the scrubber reports corruption.
         if engine.owns(Db(db), b"")
             && matches!(names::swept(engine.store(), slot, now_ms), Ok(Some(_)))
         {

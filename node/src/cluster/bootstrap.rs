@@ -45,7 +45,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Round trips for a request on a new connection: handshake with possible address validation,
 /// Hello, and the request.
 const DIAL_ROUND_TRIPS: u32 = 5;
-/// Number of self-addressed introductions remembered: the most that can be in flight.
+/// Maximum length of `own_nonces`: enough for all introductions that this node can have in flight
+/// to itself.
 const MAX_OWN_NONCES: usize = 64;
 
 /// Error for a node that rejoins under its old id without its data.
@@ -90,7 +91,8 @@ impl LocalState {
         *cluster
     }
 
-    /// Returns the promise that still binds this node, if any.
+    /// Returns the cluster proposal that this node has accepted, if it still prevents the node from
+    /// accepting another.
     fn binding_promise(&self) -> Option<&BootstrapRequest> {
         self.file.identity.promised.as_ref().filter(|_| !self.is_orphan)
     }
@@ -370,8 +372,8 @@ impl Bootstrap {
         Ok(false)
     }
 
-    /// Handles the discovery of a cluster. Returns true if it is not the promised one and may be
-    /// joined.
+    /// Handles finding that `node` belongs to `cluster`. Returns whether this node should ask to
+    /// join. If it had promised to found that cluster, it records its membership instead.
     fn on_cluster_discovered(&self, node: NodeId, cluster: ClusterId) -> Result<bool, String> {
         let mut own = self.own.lock();
         let Some(found) = own.file.identity.promised.clone() else { return Ok(true) };
@@ -400,8 +402,8 @@ impl Bootstrap {
         let calls =
             transport.call_address(&founder.address, Request::Found(found), self.request_timeout());
         match calls.await {
-            // Trust only the founder: another node at its address may have promised too, and know
-            // no more.
+            // Accept the answer only from the founder. A different node at that address may itself
+            // be waiting for the outcome.
             Ok((node, answer)) if node == founder.node => match answer {
                 Reply::Found(founded) if founded.cluster == cluster => Ok(()),
                 _ => self.own.lock().withdraw_promise(cluster),

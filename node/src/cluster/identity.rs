@@ -32,7 +32,8 @@ pub struct Identity {
     /// The cluster that this node promised to found, while the outcome is unknown. It must not
     /// found another.
     pub promised: Option<BootstrapRequest>,
-    /// The node has been a voter, so it must not rejoin without its votes and acknowledged entries.
+    /// Whether the node has ever been a voter. If so, it must not rejoin after losing its Raft
+    /// state (votes and acknowledged entries).
     pub has_voted: bool,
 }
 
@@ -112,8 +113,9 @@ impl IdentityFile {
     pub fn load_or_create(dir: &Path, given: Option<NodeId>) -> Result<IdentityFile, String> {
         if let Some(found) = IdentityFile::find(dir)? {
             if found.identity.promised.is_some() {
-                // The promise will be repeated to peers, and an earlier run may have crashed before
-                // the rename was durable. (The log does the same before a member sends anything.)
+                // Make the stored promise durable before repeating it to peers: an earlier run may
+                // have crashed between renaming the file and syncing the directory. (For a member,
+                // the log syncs the directory before anything is sent.)
                 let synced = File::open(dir).and_then(|dir| dir.sync_all());
                 synced.map_err(|error| format!("cannot sync {}: {error}", dir.display()))?;
             }

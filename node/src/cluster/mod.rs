@@ -85,7 +85,8 @@ impl Peers {
         // A new cluster may start from a standalone node's data, once the node is known to be
         // reachable.
         let begins = found.is_none() && settings.join.is_empty();
-        // A device is linked in --dir before it holds a pool.
+        // Check for the log too: the pool path may be just a link to a device that holds no pool
+        // yet.
         let holds_data = pool_path(dir, ShardId::FIRST).exists() && dir.join(LOG_DIR).exists();
         if begins && !(settings.expect == 1 && holds_data) {
             return check_standalone_options(settings).map(|()| JoinOutcome::Standalone);

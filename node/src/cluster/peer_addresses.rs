@@ -18,7 +18,8 @@ use crate::shard::replica::{GroupMember, Replica};
 use crate::transport::{PeerStatus, SharedTransport};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Cap, in polls, of the exponential backoff between announcements of an unrecorded address.
+/// Maximum number of polls between announcements. This node repeats its address, with exponential
+/// backoff, until the group has recorded it.
 const MAX_BACKOFF_POLLS: u64 = 64;
 
 /// Announces this node's address to `replica`'s group and, as leader, commits address changes. Runs

@@ -76,31 +76,31 @@ impl Service {
 
     /// Sets the source of status reports.
     pub fn set_reporter(&self, reporter: Reporter) {
-        // As in `set_shards`.
+        // Ignore a second call: the first value stays.
         let _ = self.reporter.set(reporter);
     }
 
     /// Sets the handler for pub/sub messages from other nodes.
     pub fn set_message_handler(&self, handler: MessageHandler) {
-        // As in `set_shards`.
+        // Ignore a second call: the first value stays.
         let _ = self.message_handler.set(handler);
     }
 
     /// Sets the callback that reloads users at a member's request.
     pub fn set_user_sync(&self, follower: UserSync) {
-        // As in `set_shards`.
+        // Ignore a second call: the first value stays.
         let _ = self.user_follower.set(follower);
     }
 
     /// Starts serving status requests and, on the coordinator, admin commands.
     pub fn set_shard_manager(&self, manager: Arc<ShardManager>) {
-        // As in `set_shards`.
+        // Ignore a second call: the first value stays.
         let _ = self.manager.set(manager);
     }
 
     /// Starts serving artifact requests.
     pub fn set_artifacts(&self, artifacts: Arc<Artifacts>) {
-        // As in `set_shards`.
+        // Ignore a second call: the first value stays.
         let _ = self.artifacts.set(artifacts);
     }
 
@@ -163,7 +163,8 @@ impl Service {
                 );
                 refused(RefusedCode::Unavailable, text)
             })?;
-            // A node of an older build would stop at the first entry, and might count as a voter.
+            // Reject a build that lacks the cluster's engine version. The node would stop at its
+            // first log entry, and might still count towards the quorum.
             if let Some(version) = replica.switched_version()
                 && is_older(&bootstrap, &transport, &join.member, version).await?
             {
@@ -220,7 +221,8 @@ impl Handler for Service {
             Request::Introduce(other) => {
                 let mut own = self.bootstrap.introduce(from, &other);
                 if let Some(replica) = self.first_replica() {
-                    // A restarted node's stored addresses may be out of date.
+                    // Send the current member addresses, since a restarted peer's stored ones may
+                    // be out of date.
                     own.met = members_of(replica);
                 }
                 ready(Ok(Reply::Introduce(own)))
@@ -270,8 +272,8 @@ impl Handler for Service {
                     });
                 }
                 match self.shard(shard) {
-                    // The first shard's replica answers removed nodes itself, including about their
-                    // pending requests.
+                    // Reject non-members, except on the first shard. Its replica handles removed
+                    // nodes itself, so that they can learn the outcome of their pending requests.
                     Ok(_) if shard != ShardId::FIRST && !is_member() => {
                         ready(Err(removed_refusal()))
                     }

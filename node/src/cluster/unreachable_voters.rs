@@ -19,7 +19,7 @@ pub async fn run(replica: &Arc<Replica>) {
     let mut warned = BTreeSet::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        // The next leader warns again.
+        // Only the leader warns. After a leader change, the new leader repeats the warnings.
         let members = if replica.leads() { replica.members() } else { Vec::new() };
         for line in new_warnings(&members, &mut warned) {
             tracing::warn!("{line}");

@@ -140,8 +140,8 @@ impl RunMarkers {
     fn record_boot(&self, now: Boot) -> io::Result<()> {
         let path = self.dir.join(RUNNING);
         fs::write(&path, now.show())?;
-        // If this fails, a restart after a kill under another boot id is rejected with
-        // instructions.
+        // Keep the file in the page cache. If that fails, and the node is killed and restarted
+        // under another boot id, it refuses to start and explains how to recover.
         let _ = self.cache.hold(&path);
         Ok(())
     }

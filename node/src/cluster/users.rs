@@ -42,7 +42,8 @@ pub async fn announce(transport: &SharedTransport, first: &Replica, changes: u64
     join_all(calls).await;
 }
 
-/// Handles the request. A node without the callback is not accepting clients yet.
+/// Handles a peer's request to apply `changes` user changes. If `follower` is `None`, this node has
+/// no clients yet and need not wait.
 pub(super) async fn answer(follower: Option<UserSync>, changes: u64) -> Reply {
     if let Some(follow) = follower {
         follow(changes).await;

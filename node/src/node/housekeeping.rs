@@ -47,7 +47,8 @@ impl Node {
             if tick % 10 == 1 {
                 self.review_paging().await;
             }
-            // This thread also handles signals, so it must not drive the replica for other tasks.
+            // Wait for the engine to be free first. This thread also handles signals, so it must
+            // not end up doing the replica's work for other tasks.
             shared.first_replica().wait_for_engine().await;
             acl::refresh_users(shared);
             if shared.first_replica().leads() {
@@ -115,7 +116,8 @@ impl Node {
     /// Returns false while that limit is unknown.
     fn compare_limit(&self) -> bool {
         if self.shared.shards.is_sharded() {
-            // Per-shard limits are recomputed continuously.
+            // There is nothing to compare: the shards' limits are continuously recomputed from each
+            // node's `--memory`.
             return true;
         }
         let replica = self.shared.first_replica();

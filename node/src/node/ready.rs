@@ -13,7 +13,8 @@ use crate::shard::recovery::RecoverySummary;
 /// Precedes the console's address in the ready line. `cairn dev` searches for it.
 pub const CONSOLE_AT: &str = "console at ";
 
-/// `addresses` holds the plain and the TLS addresses.
+/// Builds the line printed when startup completes. `addresses` holds the plain and the TLS
+/// addresses.
 pub(super) fn ready_line(
     addresses: [&[SocketAddr]; 2],
     medium: &str,

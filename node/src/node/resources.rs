@@ -58,8 +58,8 @@ pub(super) fn capacity_bytes(settings: &mut Settings, dir: &Path) -> Result<u64,
     Ok(chosen)
 }
 
-/// Raises the default limit to the previous one, as far as memory allows: a full disk at startup
-/// may be temporary.
+/// Raises an automatically chosen memory limit to that of the previous run, as far as RAM allows. A
+/// disk that is temporarily full at startup should not lower the limit.
 pub(super) fn no_less_than_before(chosen: u64, store: &Store) -> u64 {
     let half_of_ram = machine::memory_bytes().map_or(chosen, |ram| ram / 2);
     let mapped = limit_within(store.capacity_bytes_max());

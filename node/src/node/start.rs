@@ -140,7 +140,7 @@ impl Node {
             let shared = Arc::downgrade(&shared);
             peers.set_reporter(Arc::new(move || http::report(&shared)));
         }
-        // This is the only place that sets it.
+        // Cannot fail: `late` is set only here.
         let _ = late.set(Arc::downgrade(&shared));
         shard_service::configure_replica(&shared, shared.first_replica());
         init_users(&shared, users_of_file)?;

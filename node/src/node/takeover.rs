@@ -67,8 +67,8 @@ impl Undo {
         self.originals.clear();
     }
 
-    /// Restores the files first: startup rejects a pool beside them, but would start empty with
-    /// neither.
+    /// Restores Redis's files, then deletes the pool. A crash in between leaves both, which startup
+    /// rejects. The reverse order could leave neither, and the node would start empty.
     fn run(&self) -> io::Result<()> {
         for path in self.originals.iter().rev() {
             atomic_file::rename(path, &self.dir.join(path.file_name().unwrap_or_default()))?;
@@ -256,7 +256,8 @@ fn check_fits(staging: &Path, limit_bytes: u64) -> Result<(), String> {
     }
 }
 
-/// Moves the staged files into `dir`: the log first, since no build starts on a log without its pool.
+/// Moves the staged files into `dir`. The log goes first, so that a crash leaves a log without a
+/// pool, which every build refuses to start on.
 fn install(staging: &Path, dir: &Path) -> Result<(), String> {
     let failed = |error| format!("cannot move the pool out of {}: {error}", staging.display());
     let pool = pool_path(staging, ShardId::FIRST);

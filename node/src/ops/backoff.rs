@@ -10,8 +10,8 @@ pub struct Backoff {
     waited: Duration,
     min_ms: u16,
     max_ms: u16,
-    /// Each delay is the time waited so far, divided by this. 1 doubles the delays. 8 adds little
-    /// to a client's wait for a failover, and attempts still become exponentially rarer.
+    /// Each delay is the time waited so far, divided by this. With 1 the delays double. With 8 they
+    /// grow slowly, so a client notices the end of a failover soon.
     divisor: u32,
 }
 

@@ -44,7 +44,8 @@ impl Mount {
     /// Returns the lowest limit on the path from this process's cgroup up to the mount's root.
     fn limit(&self, groups: &str, read: &impl Fn(&Path) -> Option<String>) -> Option<u64> {
         let own = self.own_group(groups)?;
-        // From another namespace the paths share no prefix, and the mount is our own cgroup.
+        // If our cgroup's path is not under the mount's root, the two come from different
+        // namespaces. The mount point is then our own cgroup.
         let below = Path::new(&own).strip_prefix(&self.root).unwrap_or(Path::new(""));
         let below = if own.contains("/..") { Path::new("") } else { below };
         let group = self.at.join(below);

@@ -53,7 +53,8 @@ impl std::fmt::Display for LockError {
             LockError::Io { path, source } => {
                 write!(f, "cannot lock {}: {source}; ", path.display())?;
                 let (dir, own) = (path.parent().unwrap_or(path), own_user());
-                // Root may have created the file in a directory owned by this user.
+                // Check the file's owner as well as the directory's: root may have created the file
+                // in this user's directory.
                 let other_owner = [path, dir].into_iter().find_map(|at| {
                     let owner = owner(at).filter(|owner| *owner != own)?;
                     Some((at.display(), owner))
@@ -91,7 +92,8 @@ impl LockFile {
                     backoff.wait_blocking();
                 }
                 Err(TryLockError::WouldBlock) => {
-                    // The holder may have exited before its state was read.
+                    // Try once more: the holder may have exited between the failed lock and the
+                    // check of its process state.
                     let last_attempt = Self::open_and_lock(&path);
                     return last_attempt.map_err(|_| LockError::Held { pid: holder(&path), path });
                 }

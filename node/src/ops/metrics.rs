@@ -160,7 +160,8 @@ pub enum LockKind {
     Write,
 }
 
-/// Laid out so that calls under a millisecond touch a single cache line.
+/// One command's counters, laid out so that recording a call under a millisecond touches a single
+/// cache line.
 #[derive(Debug, Default)]
 #[repr(C, align(64))]
 struct PerCommand {
@@ -438,7 +439,8 @@ impl Metrics {
     pub fn reset(&self) {
         *self.base.lock() = self.totals_since_start();
         for shard in self.shards.lock().iter() {
-            // A maximum cannot be subtracted. A concurrent sample may or may not survive.
+            // Maximums cannot be reset by subtracting a baseline, so zero them. A concurrent sample
+            // may or may not survive.
             shard.read_holds.longest.store(0, Ordering::Relaxed);
             shard.write_holds.longest.store(0, Ordering::Relaxed);
         }

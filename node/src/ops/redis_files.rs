@@ -169,7 +169,7 @@ fn is_newer(aof: &Path, rdb: &Path) -> bool {
 }
 
 /// Whether an RDB file was copied without preserving its mtime. Redis creates the file before it
-/// records the save time.
+/// records the save time, so a file created after its save time must be a copy.
 fn is_copy_without_mtime(rdb: &Path) -> bool {
     let inspect = || {
         let metadata = fs::metadata(rdb).ok()?;

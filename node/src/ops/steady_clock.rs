@@ -12,7 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-/// Resynchronize after this much drift between clock and TSC, and at least every `LOOKED`.
+/// Resynchronize after this much drift between clock and TSC, and at least every
+/// [`RESYNC_INTERVAL_NS`].
 const MAX_DRIFT_NS: u64 = 1_000_000;
 const RESYNC_INTERVAL_NS: u64 = 1_000_000_000;
 /// Minimum duration of a calibration.
@@ -74,7 +75,8 @@ impl SteadyClock {
     /// Returns `clock` in nanoseconds, plus all pauses that it has missed since the first call.
     #[inline]
     pub fn now(&self, clock: impl Fn() -> u64, ticks: impl Fn() -> u64) -> u64 {
-        // In this order, preemption between the reads only causes a harmless resync.
+        // Read the clock before the TSC. Preemption between the two reads then only causes a
+        // harmless resync.
         let (at, counted) = (clock(), ticks());
         let (rate, known) = (self.rate.load(Ordering::Acquire), self.ahead.load(Ordering::Acquire));
         let ahead = nanos(counted, rate).wrapping_sub(at);

@@ -167,8 +167,8 @@ impl RaftStatus<'_> {
         self.membership().get_joint_config().last().is_some_and(|last| last.contains(&node))
     }
 
-    /// Whether this node leads with a committed joint configuration, which needs two majorities
-    /// until it is left.
+    /// Whether this node leads and has committed a joint configuration. Until it leaves joint
+    /// consensus, entries need a majority of both the old and the new voters.
     pub fn has_committed_joint_config(&self) -> bool {
         let members = &self.0.membership_config;
         self.leads()
@@ -213,7 +213,8 @@ impl Consensus {
         let raft = raft.map_err(|error| format!("the Raft group cannot start: {error}"))?;
         let metrics = raft.metrics();
         let known = Arc::clone(&steady);
-        // No entry is ahead of openraft yet. A shutdown of openraft is detected elsewhere.
+        // Give the fast append path the stored vote. It has logged nothing yet, so openraft's state
+        // is current. An error means that openraft has stopped, which is detected elsewhere.
         let _ =
             raft.with_raft_state(move |it| known.on_vote(messages::to_vote(it.vote_ref()))).await;
         Ok(Consensus { raft, metrics, steady })
@@ -301,10 +302,12 @@ impl Consensus {
         network::answer(&self.raft, own, request).await
     }
 
-    /// Logs an append [without openraft](fast_append); false if it must be [answered](Self::answer). The caller then runs
-    /// the executor's ready tasks.
+    /// Tries to log an AppendEntries request on the [fast path](fast_append), bypassing openraft.
+    /// Returns false if it must go through [`Self::answer`] instead. The caller must run the
+    /// executor's ready tasks afterwards.
     pub fn accept(&self, executor: &Arc<Executor>, append: &m::AppendEntries) -> bool {
-        // A sole voter elects itself without any message that would pause the fast path.
+        // The fast path must pause for elections. A sole voter elects itself without any message
+        // that would trigger the pause, so it cannot use that path.
         if self.status().is_sole_voter() {
             return false;
         }

@@ -12,7 +12,7 @@ fn words(text: &str) -> Vec<Vec<u8>> {
     text.split(' ').map(|word| word.as_bytes().to_vec()).collect()
 }
 
-/// Returns a replica whose key `corrupt_replica` is corrupt.
+/// Returns a replica with a corrupt key, `damaged`, and an intact one, `sound`.
 fn corrupt_replica() -> Replica {
     let mut replica = Replica::new(1_700_000_000_000);
     replica.run(&words("MSET damaged value sound value"));
@@ -204,7 +204,8 @@ fn eviction_skips_corrupt_keys() {
                 evicted += replica.effects.evicted;
             });
         }
-        // A hash-order scan skips a corrupt leaf entirely.
+        // Policies that scan in hash order evict fewer keys, because they skip all keys of a
+        // corrupt leaf.
         let most = if name.starts_with("volatile") { 296 } else { 230 };
         assert!(evicted >= most, "{name}: {evicted} in {rounds} rounds");
         assert!(rounds < 50, "{name}: it comes to no end");

@@ -229,7 +229,7 @@ fn any_of_table(rng: &mut Rng, keys: u64, typical: u64, now_ms: u64) -> Vec<Vec<
     words
 }
 
-/// Extends a fixed subset of names beyond the size of a block.
+/// Pads key and member names that end in 3, so that they are too long for one block.
 fn lengthen(word: &mut Vec<u8>) {
     let Some(number) = word.strip_suffix(b"3").filter(|_| word.len() < 12) else { return };
     let is_name = [&b"member:"[..], b"string:", b"hash:", b"list:", b"set:", b"zset:"]
@@ -278,7 +278,8 @@ fn operations_stay_within_their_estimate() {
             let before = node.held_bytes();
             node.apply(&op, rng.next()).expect("there is room");
             let taken = match words[0].as_slice() {
-                // COPY rewrites a string's last chunk repeatedly, freeing the previous one.
+                // COPY repeatedly reallocates a string's last chunk and frees the old one, so
+                // measure net growth instead of total allocations.
                 b"COPY" => node.held_bytes().saturating_sub(before),
                 _ => node.engine.store().epoch_load().1,
             };
@@ -711,7 +712,8 @@ fn a_full_node_takes_a_delete_of_many_keys() {
         let keys = fill_with_small_keys(&mut node, expiring);
         assert!(keys > 200_000, "{keys}");
         node.recover_space();
-        // A node splits deletes that do not fit at once.
+        // Each delete has only `count` keys: a node would split one that is too large to fit at
+        // once.
         for (command, from) in [("DEL", 0), ("UNLINK", count)] {
             let mut words = vec![command.as_bytes().to_vec()];
             words.extend((from..from + count).map(|n| format!("k{:06}", n * 7919 % keys).into()));
@@ -725,7 +727,8 @@ fn a_full_node_takes_a_delete_of_many_keys() {
             let taken = node.engine.store().epoch_load().1;
             println!("{taken} bytes taken");
             assert!(taken <= demand.bytes, "{taken} of {demand:?}");
-            // Speculative execution would measure this if the estimate were too high.
+            // Only the actual usage has to fit: if the estimate is too high, a node measures the
+            // usage by speculative execution.
             assert!(room.fits(&Demand::of_nodes(taken), spare), "{command}: no room");
             node.recover_space();
         }

@@ -91,7 +91,8 @@ fn dry_run_rolls_back_cleanly_and_matches_apply() {
             replica.engine.end_speculation().unwrap();
             assert_eq!(hash(&replica), before, "seed {seed}, step {step}: a trace");
             if rng.one_in(20) {
-                // As after an aborted script: no later write reseals its blocks.
+                // Check the pool right after the rollback, as an aborted script leaves it. A later
+                // write could hide a stale block checksum by recomputing it.
                 replica.assert_consistent();
             }
             let reply = replica.propose(|out| encode_exec(out, rehearsal.operations()), step);

@@ -115,7 +115,8 @@ fn test_command(spec: &'static Spec, ty: &str, rng: &mut Rng, faults: &mut Fault
         let spots: Vec<Spot> = values.map(|value| spot_of(request, *value, spec.group)).collect();
         let word = place_of(request, arg);
         let own = spots.iter().find(|spot| Some(spot.word) == word);
-        // Name length barely interacts with the value, so the default run tests each with one form.
+        // A key name's length hardly interacts with the key's value, so the default run tests each
+        // name against only one random initial state.
         let is_name = own.is_some_and(|spot| spot.sort == ArgKind::Name);
         for words in own.iter().flat_map(|spot| spot.requests(&request.words)) {
             let picked = Form::ALL[rng.below(4) as usize];
@@ -133,7 +134,7 @@ fn test_command(spec: &'static Spec, ty: &str, rng: &mut Rng, faults: &mut Fault
     has_sense
 }
 
-/// Mutates several spots at once, to exercise arithmetic between arguments.
+/// Puts boundary values into several arguments at once, to exercise arithmetic that combines them.
 fn run_with_several_mutations(
     scene: &mut Scenario,
     words: &Words,
@@ -305,10 +306,11 @@ fn every_length_and_count_within_a_payload() {
     let counts = NUMBERS.iter().filter_map(|number| number.parse().ok());
     for count in counts.map(write::length) {
         let count = count.as_bytes();
-        // Each type with a false count, and with a compressed string claiming that length.
+        // For each RDB type, use the number as a bogus element count, and as the declared length of
+        // a compressed string.
         contents.extend((0..=33).map(|kind| [&[kind][..], count, b"\x01a"].concat()));
         contents.extend((0..=33).map(|kind| [&[kind, 0xc3, 2][..], count, b"\x00a"].concat()));
-        // Replace each single-byte number in a stream.
+        // Substitute the number for each small count or length in a valid stream.
         let stream = [&[write::STREAM][..], &stream_of(2, 1, b"v", [b"g", b"c"])].concat();
         let places = (1..stream.len()).filter(|at| (1..3).contains(&stream[*at]));
         contents.extend(places.map(|at| [&stream[..at], count, &stream[at + 1..]].concat()));

@@ -49,7 +49,7 @@ impl Replica {
             index: 0,
             log: Vec::new(),
         };
-        // A leader does this first.
+        // Switch to engine version 5, as a new cluster's leader does first.
         replica.propose(encode_upgrade_5, 0);
         replica
     }

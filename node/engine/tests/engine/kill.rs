@@ -199,7 +199,8 @@ fn run(seed: u64) -> [u64; 2] {
     for index in 1..=ENTRIES {
         if rng.one_in(8) {
             let (pool, killed) = (pool.clone(), Rc::clone(&killed));
-            // Some kills hit the savepoint itself, which is written last.
+            // Vary the number of memory writes before the kill, so that some kills interrupt the
+            // savepoint at the end of the entry.
             let stores = [20, 200, 2000][rng.below(3) as usize];
             kill_points::set_hook(rng.below(stores), move || {
                 let to = pool.with_extension(index.to_string());

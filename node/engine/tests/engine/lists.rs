@@ -81,7 +81,8 @@ fn step(replica: &mut Replica, lists: &mut Lists, rng: &mut Rng) {
         9 if rng.one_in(4) => {
             let end = (place + rng.below(len + 1)).min(len);
             let (start, stop) = (place.to_string(), (end as i64 - 1).to_string());
-            // A stop of -1 would be the last element.
+            // Skip this empty range: its stop index would be -1, which LTRIM takes as the last
+            // element.
             if end == 0 {
                 return;
             }

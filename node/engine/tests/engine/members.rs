@@ -222,7 +222,7 @@ impl Model {
             if left * 5 > popped.len() || set.encoding != "hashtable" {
                 return;
             }
-            // Few members remain, so the set was rebuilt.
+            // When SPOP leaves few members, Redis rebuilds the set, which can change its encoding.
             let Kind::Set(members) = &set.kind else { unreachable!() };
             let small = left <= 128 && members.iter().all(|member| member.len() <= 64);
             set.encoding = if small { "listpack" } else { "hashtable" };
@@ -265,7 +265,7 @@ fn value(rng: &mut Rng) -> Vec<u8> {
 fn member(rng: &mut Rng) -> Vec<u8> {
     match rng.below(8) {
         0 if rng.one_in(20) => {
-            // Too long for a block.
+            // A member too long to fit in one block.
             let n = rng.below(5) as usize;
             format!("{n:0>len$}", len = 15_000 + n * 500).into_bytes()
         }

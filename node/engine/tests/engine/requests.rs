@@ -245,7 +245,7 @@ impl Request<'_> {
                 format!("{}:{}", TYPES[ty], rng.below(keys))
             }
             (_, "path") if self.group == Group::Json => rng.pick(&PATHS).to_owned(),
-            // Keep it small, since every match gets a copy.
+            // Keep the value small, since it is copied to every location that the path matches.
             (_, "value") if self.group == Group::Json && is_for_many => "\"v\"".to_owned(),
             (_, "value") if self.group == Group::Json => any_json(rng, typical),
             (_, "index" | "start" | "stop") if self.group == Group::Json => {
@@ -266,7 +266,8 @@ impl Request<'_> {
             (_, "id") if self.streams.is_some() && !rng.one_in(4) => ">".to_owned(),
             (_, "id" | "last-id" | "max_deleted_entry_id") => match rng.below(10) {
                 0 => "0".to_owned(),
-                // Above the streams' initial IDs, reachable after XSETID.
+                // An ID above the streams' initial ones. XSETID can advance a stream into this
+                // range.
                 1..=4 => format!("{now_ms}-{}", 5000 + rng.below(members)),
                 _ => format!("{now_ms}-{}", rng.below(members)),
             },

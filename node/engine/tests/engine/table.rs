@@ -95,8 +95,8 @@ fn every_change_dirties_watches() {
             }
         }
     }
-    // The first changes only a snapshot, which is not watched here. The others rarely name an
-    // existing branch by chance.
+    // Skip `DbDrop`, which only changes a snapshot that this test does not watch. Skip `DbAdopt`
+    // and `DbMerge`, because random requests rarely name an existing branch.
     for spec in writes().filter(|spec| {
         !matches!(spec.id, CommandId::DbDrop | CommandId::DbAdopt | CommandId::DbMerge)
     }) {
@@ -105,7 +105,8 @@ fn every_change_dirties_watches() {
     }
 }
 
-/// Whether any of many random forms of a read is deferred on large keys.
+/// Whether the engine defers the read command as too slow on large keys, for any of many random
+/// requests.
 fn is_deferred(replica: &Replica, rng: &mut Rng, spec: &'static Spec) -> bool {
     let style = RequestParams { keys: 1, members: 3000, typical: 10, now_ms: START_MS };
     (0..300).any(|seed| {
@@ -140,7 +141,8 @@ fn size_dependent_reads_are_deferred() {
         }
         run(&["FT.SUGADD", "suggestions:0", &member, "1"]);
         run(&["SADD", "set:0", &member]);
-        // A geo search checks several scores for the cost of one member.
+        // Add twice as many members here: a geo search does less work per member, so it needs a
+        // larger set to be deferred.
         run(&["ZADD", "zset:0", &number, &member, &number, &format!("other:{n}")]);
         run(&["XADD", "stream:0", "*", "field", &member]);
         run(&["XGROUP", "CREATE", "stream:0", &member, "0"]);
@@ -155,7 +157,7 @@ fn size_dependent_reads_are_deferred() {
     }
     for spec in TABLE.iter().filter(|spec| spec.answered_by == AnsweredBy::Read) {
         let grows = match spec.effort {
-            // These never run under the lock.
+            // Commands declared as long never run under the engine lock.
             Effort::Long => continue,
             // Internal commands have no argument specs to generate from.
             _ if spec.is_internal() => continue,

@@ -212,7 +212,8 @@ fn three_identical_nodes_form_one_cluster_despite_faults() {
     }
 }
 
-/// The promised cluster may already exist.
+/// A node must reject a second proposal, because the first cluster that it agreed to found may
+/// already exist.
 #[test]
 fn a_node_promises_only_one_cluster() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -23,8 +23,8 @@ struct Thresholds {
     moves_settled: bool,
 }
 
-/// Redirecting a planned repair is free, whereas a replica on the wrong node would have to move
-/// again.
+/// Thresholds for changing the target of a planned repair. They are tight because the change is
+/// free before copying starts, whereas a badly placed replica would have to move again.
 const REPAIRS: Thresholds = Thresholds { even_within: 0.01, gain: 0.01, moves_settled: false };
 const ALL: Thresholds = Thresholds { even_within: 0.08, gain: 0.03, moves_settled: true };
 
@@ -74,7 +74,8 @@ struct Candidate {
 }
 
 impl Candidate {
-    /// Prefers free moves, and large replicas because fewer have to move.
+    /// Whether this move is preferable. Redirecting a planned repair is best, as it copies nothing
+    /// extra. Large replicas are also preferred, because fewer have to move.
     fn is_better_than(&self, other: &Candidate) -> bool {
         let order = other.repair.is_some().cmp(&self.repair.is_some());
         let order =
@@ -223,7 +224,8 @@ impl<'a> Balance<'a> {
         self.ledger.apply_move(next);
         self.is_settled[shard] = false;
         let Some(repair) = repair else { return self.planned.push(next) };
-        // The arriving replica may be redirected to other zones.
+        // `to` gains a replica that could be redirected again, so reconsider it as a source for
+        // every zone.
         for zone in 0..self.ledger.zone_count {
             self.closed.remove(&(to, zone));
         }

@@ -70,7 +70,8 @@ fn zones(ledger: &Ledger, copy: f64) -> Vec<Zone> {
     let spare = slots.saturating_sub(ledger.copies);
     let zones = zones.into_iter().map(|nodes| {
         let zone_max = nodes.len().min(max);
-        // The number needed here if all other zones are at their maximum.
+        // The fewest replicas of a shard that this zone must hold, even if all other zones hold
+        // their maximum.
         let zone_min = nodes.len().min(max - 1).max(zone_max.saturating_sub(spare));
         Zone { nodes, min: zone_min as f64 * copy, max: zone_max as f64 * copy }
     });

@@ -9,8 +9,9 @@ use super::ledger::{Ledger, NodeIndex, ShardIndex};
 use super::throttle::Throttle;
 use super::{Action, NodeState};
 
-/// Minimum difference in surplus between the leader and its successor. A transfer changes the
-/// difference by two, so several replicas must move before it would be reversed.
+/// Leadership moves only if the leader's surplus (shards led beyond its fair share) exceeds the
+/// successor's by this much. A transfer changes the difference by two, so several replicas must
+/// move before it would be reversed.
 const GAIN: f64 = 1.5;
 
 /// The number of shards that each node leads in excess of its fair share.

@@ -87,7 +87,8 @@ fn shards_with_the_fewest_live_replicas_come_first() {
     let mut situation = situation(5, &states.map(|state| ("", state)));
     add(&mut situation, &[1, 2, 3, 4, 5], 30);
     add(&mut situation, &[1, 2, 3, 5, 6], 10);
-    // Node 1 leads both and sends one at a time.
+    // Node 1 leads both shards and sends only one replica at a time, so the shard with fewer live
+    // replicas goes first.
     let [Action::Move { shard, .. }] = step(&situation)[..] else { panic!("one move") };
     assert_eq!(shard, ShardId(1));
 }

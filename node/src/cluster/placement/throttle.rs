@@ -30,7 +30,8 @@ impl Throttle {
                 Some(leader) => throttle.sends[leader] = true,
                 None => shard.members.iter().for_each(|member| throttle.sends[*member] = true),
             }
-            // The input does not say which member is new.
+            // The input does not say which member is new, so treat every follower as receiving a
+            // replica.
             let others = shard.members.iter().filter(|member| shard.leader != Some(**member));
             others.for_each(|member| throttle.receives[*member] = true);
         }
@@ -61,8 +62,8 @@ impl Throttle {
         actions.push(Action::Move { shard: ledger.shards[planned.shard].id, from, to });
     }
 
-    /// Reserves the nodes of a planned repair, so that rebalancing does not delay it. The target
-    /// sheds nothing meanwhile, since its final fill is uncertain.
+    /// Reserves the nodes of a planned repair, so that rebalancing does not delay it. No replica
+    /// moves off the target meanwhile, since its final usage is uncertain.
     pub fn reserve(&mut self, ledger: &Ledger, planned: PlannedMove) {
         self.occupy(ledger, planned);
         planned.to.into_iter().for_each(|node| self.sends[node] = true);

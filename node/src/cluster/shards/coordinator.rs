@@ -33,9 +33,10 @@ const STATUS_MAX_AGE: Duration = Duration::from_secs(3);
 const LOST_AFTER: Duration = Duration::from_secs(10);
 /// How long placement waits for status reports from all nodes.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an action must stay due before it starts.
+/// How long placement must keep proposing an action before it is started.
 const DEBOUNCE: Duration = Duration::from_secs(1);
-/// Shard sizes are compared in units of the smallest node's memory divided by this.
+/// Shard sizes are rounded to multiples of `smallest node's memory / GRANULARITY_DIVISOR` before
+/// they are compared.
 pub(super) const GRANULARITY_DIVISOR: u64 = 64;
 /// Timeout of an admin command, which only waits for a commit.
 pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -127,7 +128,7 @@ impl ShardManager {
         };
         if self.settings.shards > 1
             && first.supports(Rule::Sharding)
-            // A client may already have written to a new cluster.
+            // `--shards` applies to a new cluster even if a client has already written to it.
             && (self.settings.is_new || is_empty())
             && let Err(why) = self.execute_admin(AdminCommand::Shards(self.settings.shards)).await
         {
@@ -182,8 +183,8 @@ impl ShardManager {
         lines
     }
 
-    /// Returns the actions that have been due for a while. Under writes, reports taken at different
-    /// times can show a false imbalance.
+    /// Returns the actions that placement has kept proposing for [`DEBOUNCE`]. Under writes,
+    /// reports taken at different times can briefly show a false imbalance.
     fn debounce(&self, actions: Vec<Action>) -> Vec<Action> {
         let goal = |action: &Action| match action {
             Action::Move { to, .. } => *to,
@@ -334,7 +335,7 @@ impl ShardManager {
     }
 
     async fn execute_admin(&self, command: AdminCommand) -> Result<String, String> {
-        // No shards are added while a snapshot is taken.
+        // Take the operation lock, so that no shards are added during a cluster-wide snapshot.
         let _idle = match command {
             AdminCommand::Shards(_) => {
                 Some(self.lock_operations().await.map_err(Failure::into_text)?)

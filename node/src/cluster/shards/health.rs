@@ -71,8 +71,8 @@ impl ShardManager {
         why
     }
 
-    /// Whether a replica's problem is local to this node. False if the shard has no leader or an
-    /// unhealthy one, since all its nodes would then be taken out of service.
+    /// Whether a replica's problem should make this node unready. False if the shard has no healthy
+    /// leader: that affects all its replicas, and would take all their nodes out of service.
     pub fn is_at_fault(&self, replica: &Replica) -> bool {
         let shard = replica.shard();
         let is_leader_unhealthy = || {
@@ -161,7 +161,8 @@ impl ShardManager {
             Unready::Other(_) => self.is_at_fault(replica),
             Unready::Behind if is_newcomer && replica.raft.has_caught_up() => false,
             Unready::Behind if !replica.raft.has_caught_up() => self.has_leader(replica),
-            // The replica was up to date, so it need not wait for the outcome of an election.
+            // The replica had caught up before. Blame this node only if the leader is known to be
+            // alive, so that an election does not make it unready.
             Unready::Behind => {
                 replica.status().hears_leader()
                     || self.statuses.last_quorum_status(shard).is_some_and(is_recent)
@@ -176,9 +177,9 @@ impl ShardManager {
         since.is_some_and(|since| self.now() - since >= timeout)
     }
 
-    /// Reports a replica that this node has lacked since startup. After a disk replacement the map
-    /// still lists the old member for a while, so any shard about to regain a replica counts, on
-    /// whichever node.
+    /// Returns a reason to be unready if this node has been waiting for a replica since startup.
+    /// Any shard under repair counts, even if the map does not assign it here: after a disk
+    /// replacement, the map lists this node's old id for a while.
     fn missing_replica(&self) -> Option<Unready> {
         if self.peers.is_none() || self.health.was_complete.load(Ordering::Relaxed) {
             return None;

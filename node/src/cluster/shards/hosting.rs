@@ -24,8 +24,8 @@ use crate::shard::host::Host;
 use crate::shard::recovery::Member;
 use crate::shard::replica::{Replica, ReplicaConfig};
 
-/// Minimum and maximum drain time of an unrouted replica. It exceeds the minimum only while replies
-/// are pending.
+/// Minimum and maximum time that a replica keeps running after it leaves the routing table. It
+/// exceeds the minimum only while replies are pending.
 const DRAIN_TIME: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
 /// Interval between checks of the map.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -94,7 +94,7 @@ impl ShardManager {
     /// Adopts the map in the local replica of the first shard. Returns whether it changed.
     pub fn follow_map(&self) -> bool {
         let first = self.shards.first().replica();
-        // Offset by one, because log indexes start at 0.
+        // Add one, to distinguish log index 0 from a map that has never been read.
         let applied = first.applied().0 + 1;
         if self.map_read_index.swap(applied, Ordering::Relaxed) == applied {
             return false;
@@ -151,8 +151,8 @@ impl ShardManager {
         Ok(())
     }
 
-    /// Notifies a replica once the whole cluster supports a new engine version, since any node may
-    /// join its group.
+    /// Tells a replica which engine version the whole cluster supports. Support within its own
+    /// group is not enough, since any node may join that group.
     fn propagate_upgrade(&self, replica: &Replica) {
         if let Some(version) = self.shards.first().replica().switched_version() {
             replica.record_cluster_version(version);
@@ -182,8 +182,9 @@ impl ShardManager {
                         is_abandoned(&table.map, shard) && self.shards.by_id(shard).is_none()
                     });
                 }
-                // A stale map from before the restart could recreate a replica that has since left,
-                // and reinitialize an existing group.
+                // Start replicas only once the first shard has caught up. A stale map from before a
+                // restart could recreate a replica that has since moved away, and reinitialize an
+                // existing group.
                 let is_current = self.shards.first().replica().raft.has_caught_up();
                 for (shard, placed) in &table.map.shards {
                     let local = self.shards.by_id(*shard);

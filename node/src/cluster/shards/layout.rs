@@ -117,13 +117,14 @@ impl ShardManager {
         units: Option<&AssignedUnits>,
     ) -> Value {
         let text = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>();
-        // A dead node's last report still claims leadership.
+        // Ignore unresponsive leaders, since a dead node's last report still claims leadership.
         let led = self.statuses.shard_status(shard);
         let (leader, led) =
             led.filter(|(by, led)| self.is_responsive(*by) && !led.is_missed).unzip();
         let last = self.statuses.last_quorum_status(shard).map(|(_, last)| last);
         let units = units.cloned().unwrap_or_default();
-        // A leader that has not seen this map does not know about its migrations.
+        // Trust a report of zero units to migrate only if the leader had seen this revision of the
+        // map.
         let leaving = last.as_ref().filter(|last| last.revision >= revision || last.leaving > 0);
         json!({
             "shard": shard.0,

@@ -40,7 +40,8 @@ pub(super) fn next_step(
     let missing: Vec<NodeId> = placed.nodes.iter().copied().filter(|node| !votes(node)).collect();
     let surplus = members.iter().filter(|m| m.node != own && !placed.nodes.contains(&m.node));
     if !missing.is_empty() {
-        // A node that has left the cluster is about to be removed from the map.
+        // Wait if a node to be added has left the cluster: the coordinator is about to remove it
+        // from the map.
         let are_known = missing.iter().all(|node| is_known(*node));
         let leaving = surplus.map(|member| member.node).collect();
         return are_known.then_some(MembershipStep::Admit { nodes: missing, leaving });
@@ -95,7 +96,8 @@ impl ShardManager {
             return;
         }
         let step = if first.raft.is_removed() {
-            // A removed node gets no map updates, and is no longer polled for its shards' status.
+            // This node was removed from the cluster, so it must give up leadership: it gets no map
+            // updates, and no node polls its status.
             Some(MembershipStep::HandOver(None))
         } else {
             self.readdress(replica, &members, &known).await;

@@ -21,7 +21,8 @@ use crate::shard::batch::Submission;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Guaranteed headroom of the first shard, which stores the users and the map.
 const FIRST_SHARD_HEADROOM_BYTES: u64 = 4 << 20;
-/// A limit is updated when it is off by more than the headroom divided by `.0`, plus `.1` bytes.
+/// `(divisor, bytes)`: a limit is updated only if it is off by more than `headroom / divisor +
+/// bytes`.
 const TOLERANCE: (u64, u64) = (8, 64 << 10);
 
 /// Returns the limit that one node allows a shard that holds `bytes` and grew by `grown`.

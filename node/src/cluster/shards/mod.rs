@@ -128,7 +128,7 @@ impl fmt::Debug for ShardManager {
 }
 
 impl ShardManager {
-    /// Creates the manager, which is idle until [`ShardManager::start_replica`].
+    /// Creates the manager. Its management tasks start with [`ShardManager::run`].
     pub fn new(
         host: Arc<impl ReplicaHost + 'static>,
         shards: Shards,

@@ -198,7 +198,8 @@ pub(super) fn is_joint_consensus(replica: &Replica, members: &[GroupMember]) -> 
 
 fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
     let members = replica.members();
-    // Checked after reading `members`, so that a committed membership covers them too.
+    // Check this after reading `members`: if the current membership is committed, so is the one
+    // that was read.
     let is_changing =
         !replica.raft.is_membership_committed() || is_joint_consensus(replica, &members);
     let voters = members.iter().filter(|member| member.is_voter).map(|member| member.node);

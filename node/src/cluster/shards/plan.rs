@@ -148,7 +148,8 @@ fn obstacle(
     if let Some(newcomer) = lost().find(|node| !led.voters.contains(node)) {
         return Some((newcomer, remains));
     }
-    // A group never removes a voter that it needs for a majority.
+    // If half or more of the target nodes are lost, the change cannot finish, because the group
+    // needs the departing voter for its majority.
     let is_needed =
         |node: &NodeId| !seen.is_lost(*node) && lost().count() * 2 >= placed.nodes.len();
     let remains = remains.filter(is_needed)?;

@@ -327,7 +327,8 @@ impl EnvIfSet for Arg {
     }
 }
 
-/// Env files pass on the quotes around an empty value. For a secret, the quotes may be the value.
+/// Whether a variable is empty or just a pair of quotes, which env files pass on literally. A
+/// secret counts as unset only if it is empty, since it may consist of quotes.
 fn is_effectively_unset(variable: &str, value: &OsStr) -> bool {
     let is_secret = ["PASS", "SECRET"].iter().any(|end| variable.ends_with(end));
     value.is_empty() || !is_secret && value.to_str().is_some_and(|text| text_value(text).is_empty())

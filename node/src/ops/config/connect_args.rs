@@ -193,7 +193,8 @@ pub(super) fn args_without_url(
         }
         (None, own) => own.map_err(CommandLineError::Config)?,
     };
-    // A co-located node's settings already combine the same variables with its flags.
+    // Ignore environment variables if there is a co-located node. Its settings already include
+    // them, and its flags may override them.
     let is_given = |name: &str| match matches.value_source(name) {
         Some(ValueSource::EnvVariable) => {
             let mut words = matches.get_raw(name).into_iter().flatten();

@@ -117,7 +117,8 @@ impl Config {
         Ok(changed)
     }
 
-    /// Records that a parameter stored with the data was set.
+    /// Records for CONFIG REWRITE that `name` was set. Used for parameters stored with the data
+    /// rather than in the settings.
     pub fn note_set(&self, name: &str) {
         self.changing.lock().insert(name.to_owned());
     }
@@ -134,7 +135,8 @@ fn set_one(settings: &mut Settings, name: String, value: &[u8]) -> Result<(), Se
     let outcome = if let Some(row) = row_of(&name) {
         match row.change {
             Mutability::Live => (row.set)(settings, &value),
-            // Test suites set it before they use DEBUG.
+            // Accept setting `enable-debug-command` to its current value, as test suites do before
+            // they use DEBUG.
             Mutability::AtStart
                 if name == "enable-debug-command" && (row.get)(settings) == value =>
             {
@@ -269,7 +271,7 @@ mod tests {
         assert!(twice.is_empty(), "{twice:?}");
     }
 
-    /// The command table marks them for redaction in SLOWLOG.
+    /// The command table must mark every password parameter for redaction in SLOWLOG.
     #[test]
     fn config_set_redacts_every_password() {
         let settings = Settings::defaults();

@@ -1,6 +1,6 @@
 //! Redis tuning parameters that have no effect in Cairn. Tools and test suites set them, so `CONFIG
 //! SET` validates the value as Redis does and remembers it until restart. A parameter that would
-//! promise behavior Cairn lacks belongs in `FACTS` instead.
+//! promise behavior Cairn lacks belongs in `FIXED_PARAMS` instead.
 
 use super::values::{integer, memory_value, one_of, text_value, yes_no};
 

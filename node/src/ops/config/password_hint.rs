@@ -9,8 +9,8 @@ use super::cli::unknown_variables;
 pub struct PasswordHint {
     /// A description for messages. Never includes the value, which may be secret.
     pub text: String,
-    /// Applies only to a node that had a password before, since Compose sets undefined variables to
-    /// empty.
+    /// Whether the hint counts only if the node had a password before. An empty variable is weak
+    /// evidence, since Docker Compose sets undefined variables to empty.
     pub is_weak: bool,
 }
 

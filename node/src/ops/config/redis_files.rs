@@ -105,7 +105,8 @@ impl RedisFiles {
 
     /// Handles CONFIG SET of an RDB parameter. Returns `None` whenever `get` does.
     pub(super) fn set(&mut self, name: &str, value: &str) -> Option<Result<(), String>> {
-        // CONFIG REWRITE then writes the directive, so a Redis that takes over will look for an AOF.
+        // Remember `appendonly yes`: CONFIG REWRITE will write it to the file, so a Redis later
+        // started with that file will look for an AOF.
         if name == "appendonly" && yes_no(value) == Ok(true) {
             self.appendonly = Some(true);
         }

@@ -90,7 +90,7 @@ impl Suggestions<'_> {
         })
     }
 
-    /// Calls `each` for the strings from `lower` on.
+    /// Calls `each` in order for the suggestions whose lowercased string sorts at or after `lower`.
     pub(crate) fn walk(&self, lower: &[u8], each: &mut SuggestionVisitor<'_>) -> Result<()> {
         let from = self.0.seek(|element| Ok(element.cmp(lower)))?.place;
         self.0.elements(from, false, &mut |element: Value<'_>| {

@@ -18,7 +18,8 @@ use crate::base::failure::{Failure, Outcome};
 use crate::values::vectors::{Metric, Partitions, VectorId};
 
 const NAME: u8 = b'n';
-/// Bounded because a removal copies another element, even if the pool is full.
+/// Maximum size of an element's vector and attributes. Removing an element copies the last one into
+/// its place, and that copy must fit even in a full pool.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
 pub(super) fn partitions(format: VectorFormat) -> Partitions {

@@ -9,7 +9,8 @@ use half::{bf16, f16};
 use super::{RdbError, STRING_BYTES_MAX, array, split};
 use crate::values::json::{DEPTH_MAX, Number, escape, print_number};
 
-/// Above the document depth limit, so that the JSON parser reports that error.
+/// Maximum CBOR nesting depth. It exceeds the JSON depth limit, so that a document just over that
+/// limit gets the JSON parser's error.
 const NESTING_MAX: usize = 2 * DEPTH_MAX;
 
 const UNSIGNED: u8 = 0;

@@ -29,7 +29,8 @@ impl ModuleId {
     }
 }
 
-/// Returns whether the body has one of these formats, which need engine version 4.
+/// Returns whether a module value is a vector set or suggestion dictionary. Both need engine
+/// version 4.
 pub(crate) fn are_entries(mut value: &[u8]) -> bool {
     ModuleId::read(&mut value).is_ok_and(|module| module.has_entries())
 }

@@ -18,7 +18,8 @@ use crate::values::module::ModuleType;
 use crate::values::module::quantized::{VectorFormat, floats, parts};
 use crate::values::module::vector_set::{self, Element, VectorSet};
 
-/// Links that each element creates, and the maximum degree.
+/// Number of links that each element creates when it is inserted. Including links from other
+/// elements, it has at most `LINKS_MAX`.
 const LINKS: u64 = 16;
 const LINKS_MAX: usize = 128;
 /// A low search effort: links need not be the exact nearest neighbours.

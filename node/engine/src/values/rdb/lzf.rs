@@ -2,7 +2,7 @@
 
 use super::{RdbError, split};
 
-/// Maximum preallocation for a declared length.
+/// Maximum bytes allocated up front, since the declared uncompressed length is untrusted.
 const PREALLOC_BYTES_MAX: u64 = 64 << 10;
 
 /// Decompresses into `out`, replacing its contents. The result must be `len` bytes. The buffer

@@ -217,9 +217,10 @@ fn read_node(source: &mut impl Source, depth: usize, out: &mut Vec<u8>) -> Resul
     Ok(())
 }
 
-/// Extracts index names heuristically, since the format varies by version. Each definition starts
-/// with its name, flags, field count, and a field name followed by a number. No other definition
-/// starts before the float score of its rule.
+/// Extracts RediSearch index names heuristically, since the format varies by version. A definition
+/// is recognized by its first items: name, flags, field count, a field name and a number. To avoid
+/// false matches, items are then skipped up to the float (the score) that follows the key type,
+/// `HASH` or `JSON`.
 fn index_names(source: &mut impl Source) -> Result<AuxData, RdbError> {
     let (mut names, mut recent, mut is_within) = (Vec::new(), Vec::new(), false);
     let mut has_rule = false;

@@ -73,7 +73,8 @@ impl Rewrite<'_> {
         }
     }
 
-    /// Drops the bytes that were read since `start`, and returns the buffer for their replacement.
+    /// Omits the input read since `start` from the output. Returns the output buffer, to which the
+    /// caller appends the replacement.
     fn replace_from(&mut self, start: &[u8]) -> &mut Vec<u8> {
         self.out.extend_from_slice(&self.uncopied[..self.uncopied.len() - start.len()]);
         self.uncopied = self.rest;

@@ -37,7 +37,7 @@ pub(crate) struct Group {
     pub(crate) number: u64,
     /// The last delivered ID.
     pub(crate) last: StreamId,
-    /// The group's logical read counter over all entries ever added, or `None` if unknown.
+    /// The group's `entries-read`: its position among all entries ever added, or `None` if unknown.
     pub(crate) entries_read: Option<u64>,
     pub(crate) consumers: u64,
     /// The number to assign to the next consumer.

@@ -67,7 +67,7 @@ impl<'x, 'e, 's> GroupEdit<'x, 'e, 's> {
         Ok(self.edit.groups()?.pending(self.group.number, id)?)
     }
 
-    /// Records a pending entry, replacing `before`.
+    /// Adds or updates a PEL entry. `before` is its previous state, if it was already pending.
     pub(crate) fn put(
         &mut self,
         id: StreamId,

@@ -320,7 +320,8 @@ pub(crate) fn move_to_tree(buf: &PackedBuf, edit: &mut Edit<'_>) -> Outcome {
     Ok(())
 }
 
-/// Returns the accounted size of a packed stream's entries in tree form.
+/// Returns the bytes that a packed stream's entries would count against the memory limit after
+/// conversion to a tree.
 pub(crate) fn unpacked_cost(buf: &PackedBuf) -> Outcome<u64> {
     let mut entries = buf.view().iter().skip(1);
     entries.try_fold(0, |sum, entry| Ok(sum + Store::element_cost(entry?.len() as u64)))

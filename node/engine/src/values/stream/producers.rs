@@ -31,12 +31,11 @@ const NAME_BYTES: usize = 32;
 const ELEMENT_BYTES: u64 = 96;
 /// Elements written for a new ID: the header, the producer, and two for the ID.
 const ID_ELEMENTS: u64 = 4;
-/// Maximum IDs evicted per new ID, both from its producer and from one other. Expired IDs are thus
-/// removed incrementally, and a producer that returns after a pause does not pay for all of its own
-/// at once.
+/// Adding an ID evicts up to this many old IDs from the same producer, and as many from one other
+/// producer. This spreads out the cleanup, so the first write after a long pause stays fast.
 const EVICTIONS_PER_ID: u64 = 2;
 
-/// Returns the maximum accounted size of one more ID.
+/// Returns the most bytes that tracking one more idempotency ID counts against the memory limit.
 pub(crate) fn cost_of_id() -> u64 {
     Store::list_cost() + ID_ELEMENTS * Store::element_cost(ELEMENT_BYTES)
 }
@@ -217,7 +216,8 @@ impl Producer {
                 break;
             }
             let id = id_name(self.number, id);
-            // If the ID was added again later, its element belongs to that later use.
+            // If the producer has since reused this ID, the ID's element has a later sequence
+            // number and must be kept.
             let place = tree.named(&id)?.map(|mut value| read::<1>(&mut value)).transpose()?;
             if place == Some([self.first]) {
                 edit.remove_named(&id)?;

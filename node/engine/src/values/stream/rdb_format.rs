@@ -190,7 +190,8 @@ impl StreamBuilder {
                     returned: 0,
                 };
                 edit.check_legacy_name_limit(self.version, &group_name(name))?;
-                // Rewritten once the group's counts are known.
+                // Store the group now to detect a duplicate name. It is stored again once its
+                // counts are known.
                 require_new(edit.put(&group_name(name), &group.encode())?)?;
                 self.group = Some((name.to_vec(), group));
                 Ok(())

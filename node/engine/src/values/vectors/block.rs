@@ -54,7 +54,7 @@ impl Code {
         Code { member, signs, measures: [scale, square + 2.0 * scale * along, square] }
     }
 
-    /// Returns the all-zero code that fills unused lanes.
+    /// Returns the all-zero code that fills a block's unused lanes (member positions).
     pub(super) fn none(width: usize) -> Code {
         Code { member: 0, signs: vec![0; width / 8], measures: [0.0; 3] }
     }
@@ -168,8 +168,8 @@ impl<'p> Probe<'p> {
         Probe { point, rank, length, terms, lowest, step: 2.0 * unit }
     }
 
-    /// Returns an estimate's standard deviation per unit of member scale, for a partition whose
-    /// centroid has rank `of_centre`.
+    /// Returns the factor that converts a member's scale to the standard deviation of its estimated
+    /// rank. `of_centre` is the rank of the partition's centroid.
     pub(super) fn deviation(&self, of_centre: f32) -> f32 {
         /// Twice the sine of the typical angle between a residual and its sign vector.
         const OF_SIGNS: f32 = 1.2;
@@ -181,7 +181,8 @@ impl<'p> Probe<'p> {
         }
     }
 
-    /// Returns the estimated rank of each lane, minus `margin` times its scale.
+    /// Estimates each member's rank (its distance from the query), and subtracts `margin` times the
+    /// member's scale to allow for estimation error.
     #[inline]
     pub(super) fn estimates(&self, block: &Block<'_>, of_centre: f32, margin: f32) -> [f32; LANES] {
         let sums = binary_dot_product::sums(block.rows, &self.terms);

@@ -9,8 +9,8 @@ const OUTLIER_FACTOR: f32 = 16.0;
 
 pub(super) struct Halves {
     pub(super) centres: [Vec<f32>; 2],
-    /// The side of each point. Each side gets at least a quarter of the points, even if all are
-    /// equal.
+    /// The cluster (0 or 1) of each point. Each cluster gets at least a quarter of the points, even
+    /// if all are equal.
     pub(super) sides: Vec<usize>,
 }
 

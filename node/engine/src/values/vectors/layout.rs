@@ -45,7 +45,7 @@ impl Partitions {
     /// reads all member vectors.
     pub(super) fn members_max(self) -> usize {
         match self.width() {
-            // Tests reach three levels with a thousand vectors.
+            // Use small partitions in tests, so that a thousand vectors build a three-level index.
             ..=64 if cfg!(test) => 32,
             ..=512 => MEMBERS_MAX,
             513..=1536 => 128,
@@ -76,7 +76,8 @@ impl Partitions {
         [self.prefix[0], self.prefix[1], ASSIGNMENTS, level, a, b, c, d, e, f, g, h]
     }
 
-    /// Returns the state and the position of its element, which writes to the index never change.
+    /// Returns the index metadata and the list position of the element that stores it. Writes to
+    /// the index never change that position.
     pub(super) fn state(self, tree: &Tree<'_>) -> Result<(State, u64)> {
         let place = tree.names_before(&self.name(STATE))?;
         let Some(bytes) = tree.named(&self.name(STATE))? else {
@@ -226,7 +227,8 @@ impl<'a> PartitionView<'a> {
         Ok(steps.iter().map(|steps| number(step, *steps)).collect())
     }
 
-    /// Returns the exact rank of the partition's centroid.
+    /// Returns the exact rank (distance measure) of the partition's centroid relative to the query
+    /// `probe`.
     pub(super) fn rank(&self, probe: &Probe<'_>) -> Result<f32> {
         let (step, steps) = self.steps()?;
         Ok(match probe.rank {

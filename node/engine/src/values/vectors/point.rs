@@ -107,8 +107,9 @@ fn sanitize(vector: &mut [f32], metric: Metric) {
     }
 }
 
-/// One butterfly pass over groups of four dimensions, as in a SIMD register. With this output
-/// order, the length need not be a power of two.
+/// One butterfly (sum and difference) pass of the Hadamard transform, four dimensions at a time for
+/// SIMD. Sums and differences are interleaved in the output, so the length need not be a power of
+/// two.
 fn butterflies(from: &[[f32; 4]], to: &mut [[f32; 4]]) {
     let (low, high) = from.split_at(from.len() / 2);
     for ((pair, a), b) in to.as_chunks_mut().0.iter_mut().zip(low).zip(high) {

@@ -13,7 +13,8 @@ pub(crate) const DEFAULT_EFFORT: u64 = 100;
 /// At the default effort, a top-10 search scans this many codes times the square root of the vector
 /// count.
 const SCAN_FACTOR: f64 = 32.0;
-/// Allowed overestimate at the default effort, in standard deviations.
+/// Error margin of distance estimates at the default effort, in standard deviations. A neighbour
+/// whose distance is overestimated by more may be missed.
 const DEVIATIONS: f32 = 1.8;
 
 #[derive(Clone, Copy, Debug)]
@@ -23,8 +24,8 @@ pub(crate) struct Query<'q> {
     pub(crate) count: u64,
     /// Search effort. Quadrupling it doubles the codes scanned and widens the error margin.
     pub(crate) effort: u64,
-    /// Approximate Euclidean distance between a source vector and the one that the caller reranks
-    /// by.
+    /// Approximate Euclidean distance between a vector as it was indexed and the version of it that
+    /// the caller uses for reranking.
     pub(crate) blur: f32,
 }
 
@@ -61,7 +62,7 @@ impl Query<'_> {
         self.effort.max(1) as f64 / DEFAULT_EFFORT as f64
     }
 
-    /// Returns the allowed overestimate, in standard deviations.
+    /// Returns the error margin of distance estimates for this query, in standard deviations.
     fn deviations(&self) -> f32 {
         DEVIATIONS * self.relative_effort().sqrt().sqrt().sqrt() as f32
     }
@@ -75,7 +76,8 @@ struct Shortlist {
     limit: f32,
     /// The candidate count at which `limit` is recomputed.
     prune_at: usize,
-    /// The list may contain duplicate numbers.
+    /// Whether several candidates may share a number (see [`VectorId`]), so that the list needs
+    /// deduplication.
     has_parts: bool,
 }
 
@@ -175,8 +177,8 @@ impl Partitions {
         })
     }
 
-    /// Returns the standard deviation of the difference between a point's rank and its original
-    /// vector's.
+    /// Returns the standard deviation of the error caused by ranking points instead of the original
+    /// vectors: rounding, truncated dimensions and `blur`.
     fn deviation_of_points(self, probe: &Probe<'_>, rank: f32, blur: f32) -> f32 {
         let share = if self.dimensions > WIDTH_MAX { 1.0 / 40.0 } else { 1e-6 };
         share * rank.abs() + self.deviation_of_blur(probe, rank, blur)

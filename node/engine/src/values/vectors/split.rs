@@ -14,8 +14,8 @@ use super::write::Writer;
 
 /// Number of nearby partitions considered for reassignment.
 const NEIGHBOURS: usize = 32;
-/// A member's vector is read if its estimate is within this many standard deviations of favouring a
-/// new partition.
+/// Error margin, in standard deviations, when estimating whether a member is nearer to a new
+/// partition than to its own. Its full vector is read only if it may be nearer.
 const DEVIATIONS: f32 = 0.5;
 
 impl Writer<'_, '_> {
@@ -62,8 +62,8 @@ impl Writer<'_, '_> {
         (distance < to_own).then_some(nearest)
     }
 
-    /// Reassigns members of neighbouring partitions to the new ones. The codes determine which
-    /// vectors are worth reading.
+    /// Moves members of neighbouring partitions to the two new ones if those are nearer. Distances
+    /// are first estimated from the binary codes, so that few full vectors are read.
     fn attract(
         &mut self,
         level: u8,

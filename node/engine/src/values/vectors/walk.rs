@@ -11,10 +11,12 @@ use cairn_store::Result;
 use super::block::Probe;
 use super::layout::{PartitionId, PartitionView, Reader};
 
-/// Partitions estimated before the first is yielded, and for each further one.
+/// Number of partitions whose distance is estimated before the first partition is yielded. Each
+/// further one requires `ESTIMATED_EACH` more estimates.
 const ESTIMATED_FIRST: usize = 1536;
 const ESTIMATED_EACH: usize = 24;
-/// Partitions measured before the first is yielded.
+/// Number of partitions whose exact centroid distance is computed before the first partition is
+/// yielded.
 const MEASURED_FIRST: usize = 10;
 
 /// Min-heap of partitions by rank. Rank and ID are packed into one order-preserving word.
@@ -46,7 +48,7 @@ impl Queue {
 struct Level<'w> {
     estimated: Queue,
     opened: Vec<PartitionView<'w>>,
-    /// Holds indexes into `opened`.
+    /// Partitions ordered by exact centroid distance, as indexes into `opened`.
     measured: Queue,
     given: usize,
 }
@@ -91,7 +93,7 @@ fn next<'w>(
         })?;
     }
     let wanted = MEASURED_FIRST + level.given + level.given / 4;
-    // Open one extra partition, so that its centroid is cached by the next call.
+    // Open one extra partition, which prefetches its centroid for the next call.
     while level.opened.len() <= wanted
         && let Some((id, _)) = level.estimated.pop()
     {

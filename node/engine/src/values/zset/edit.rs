@@ -153,7 +153,7 @@ fn remove_packed(buf: &mut PackedBuf, name: &[u8]) -> Result<bool, PackedCorrupt
     }
 }
 
-/// Returns the maximum accounted size of a member in a tree.
+/// Returns the most bytes that a member stored in a tree counts against the memory limit.
 pub(crate) fn member_cost(name: &[u8]) -> u64 {
     Store::zset_member_cost(name.len())
 }

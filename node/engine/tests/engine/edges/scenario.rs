@@ -168,8 +168,8 @@ impl Scenario {
         held.replica.proto = if asked % 2 == 0 { Proto::Resp2 } else { Proto::Resp3 };
         held.fill_keys(words, form);
         let before = held.replica.engine.store().content_bytes();
-        // A panic would bypass the counter, which would then attribute the next request to this
-        // one.
+        // Catch a panic inside `measure` and rethrow it afterwards. Unwinding through `measure`
+        // would leave the counter running into the next request.
         let mut answered = Ok(Vec::new());
         let allocated = allocation_counter::measure(|| {
             answered = catch_unwind(AssertUnwindSafe(|| held.answer(words)));
@@ -357,7 +357,8 @@ impl Fixture {
         }
     }
 
-    /// Round-trips a request's keys through DUMP and RESTORE, then renames them for the pool check.
+    /// Round-trips a request's keys through DUMP and RESTORE, then keeps them under other names so
+    /// that the next pool check covers them.
     fn put_keys_aside(&mut self, words: &Words, asked: u64) {
         for (n, key) in keys_of(words).into_iter().enumerate() {
             self.filled.retain(|other| *other != key);
@@ -426,7 +427,8 @@ impl Fixture {
         let mut estimate = cairn_engine::Estimate::default();
         estimate.add(engine, &op);
         let demand = estimate.demand(engine.store());
-        // An unbounded estimate would lead to speculative execution.
+        // Accept an unbounded estimate: a leader would measure the operation by speculative
+        // execution rather than reject it.
         estimate.added_bytes() == u64::MAX
             || engine.store().free_space().fits(&demand, required_reserve(op.command))
     }

@@ -105,7 +105,7 @@ impl Migration {
             Migration { to: Shard::new(), run: UnitRange { first: unit, last: unit }, sent: None };
         moving.to.0.engine.start_without_units();
         moving.change(UnitsChange::Await(ATTEMPT));
-        // After a restart, only the pool records that this replica started without units.
+        // `start_without_units` is not logged, so it needs a checkpoint to survive a restart.
         moving.to.0.checkpoint();
         moving.copy(from);
         moving

@@ -169,8 +169,8 @@ impl<'k> Coordination<'k> {
         shards
     }
 
-    /// Returns a step's fencing token. Between operations the id is the map's revision, which falls
-    /// between their ids.
+    /// Returns a step's fencing token. If no operation is recorded, the token uses the map's
+    /// revision, which lies between the ids of the previous and the next operation.
     fn fence(&self, step: FenceStep) -> Option<Fence> {
         let id = self.map.operation.as_ref().map_or(self.map.revision, |operation| operation.id);
         self.has_fences.then(|| Fence::new(id, step))
@@ -207,8 +207,9 @@ impl<'k> Coordination<'k> {
     async fn prepare(&self, action: &Action) -> Result<(), Failure> {
         self.check_migration(action)?;
         let shards = self.shards();
-        // A shard that cannot accept writes, such as during a long script, must not keep the others
-        // blocked. Probe it with a release whose token precedes this operation.
+        // Before blocking any clients, check that every shard accepts writes. One that is busy, say
+        // with a long script, would keep the others blocked. The probe is a `Release` step with an
+        // earlier token, so it cannot affect this operation.
         let probe = self
             .fence(FenceStep::Release)
             .map(|fence| Fence::new(fence.id() - 1, FenceStep::Release));
@@ -222,8 +223,8 @@ impl<'k> Coordination<'k> {
         let checks = lists.into_iter().map(|names| check(action, &names?));
         let checks: Vec<Result<(), String>> = checks.collect();
         match action {
-            // Unavailable shards drop their parts when they recover. Older builds could leave a
-            // snapshot on only some shards.
+            // A drop proceeds if any shard has the snapshot. Unavailable shards drop their parts
+            // when they recover, and older builds could leave a snapshot on only some shards.
             Action::Drop(_) if checks.iter().any(Result::is_ok) => return Ok(()),
             _ => checks.into_iter().collect::<Result<(), String>>()?,
         }
@@ -356,13 +357,14 @@ impl<'k> Coordination<'k> {
         join_all(shards.into_iter().map(|shard| self.manager.release(shard, fence))).await;
     }
 
-    /// Commits the next state to the map. Passing a `request` id also decides that request's
-    /// outcome.
+    /// Commits the operation's next state to the map. If `request` is given, also records that
+    /// request id as committed.
     async fn record(&mut self, state: State, request: Option<u64>) -> Result<(), Failure> {
         let manager = self.manager;
         manager.shards.first().replica().executor().may_pause(PausePoint::BeforeStep).await;
         let _map_guard = manager.map_lock.lock().await;
-        // The order matters: a node that has applied its successor's map knows that it does not lead.
+        // Read the map before checking leadership. If a later coordinator wrote that map, this node
+        // already knows that it no longer leads.
         let mut map =
             manager.stored_map().filter(|_| manager.is_coordinator()).ok_or(Failure::Deposed)?;
         if (&map.operation, map.committed) != (&self.map.operation, self.map.committed) {

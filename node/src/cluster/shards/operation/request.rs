@@ -11,10 +11,11 @@ use crate::ops::backoff::Backoff;
 use crate::shard::replica::Role;
 use crate::transport::CallError;
 
-/// Exceeds a coordinator's maximum time to commit: it may wait for its queue, an earlier operation,
-/// and two rounds.
+/// Timeout for the coordinator's answer. It exceeds the longest time to commit, which includes
+/// queueing, completing an earlier operation, and two rounds of shard requests.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
-/// The id of requests in the format of released builds. They are never retried.
+/// The request id that stands for the older wire format, used by released builds. Such requests are
+/// never retried.
 const UNFENCED: u64 = 0;
 
 /// A request to the coordinator to run an operation.
@@ -125,8 +126,8 @@ impl ShardManager {
         };
         match answer {
             Ok(answer) => Some(answer?.map(drop).map_err(Failure::Error)),
-            // A coordinator that is deposed midway sends the same refusal as one that never
-            // started.
+            // The operation may have started: a coordinator that is deposed midway sends the same
+            // refusal as a node that never accepted the request.
             Err(CallError::Refused { .. }) if request.can_be_retried() => {
                 Some(Err(Failure::Deposed))
             }

@@ -153,8 +153,8 @@ pub(super) fn apply(
     if let Some(user) = last("user").filter(|_| settings.aclfile.is_some()) {
         return Err(user.refused("there is an aclfile, too: move the users there"));
     }
-    // The container image exposes the console to its network, which a restrictive `bind` does not
-    // intend.
+    // The container image exposes the console to its network. If `bind` restricts the client
+    // addresses, undo that by restoring the console's default address.
     let is_private = last("bind").is_some() && settings.bind.iter().all(|ip| !ip.is_unspecified());
     if is_private && last("http-bind").is_none() && !is_fixed("http-bind") {
         settings.http_bind = Settings::defaults().http_bind;
@@ -262,8 +262,8 @@ fn apply_other(settings: &mut Settings, directive: &Directive) -> Result<(), Str
     Ok(())
 }
 
-/// An ignored directive's value is never read, so a password or file name that slipped into it
-/// would be silently lost.
+/// Whether an ignored directive has unexpected extra arguments. They may be a misplaced password or
+/// file name, which must not be dropped silently.
 fn has_stray_words(directive: &Directive, value: &str) -> bool {
     let has_too_many = match directive.name.as_str() {
         "save" => value.contains(char::is_alphabetic),

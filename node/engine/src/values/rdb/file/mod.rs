@@ -60,7 +60,7 @@ const END: u8 = 255;
 /// Aux field with a Lua script.
 const SCRIPT: &[u8; 3] = b"lua";
 
-/// A larger value would not fit in a request.
+/// Maximum size of an imported value. A larger one would not fit in a request.
 const VALUE_BYTES_MAX: usize = 512 << 20;
 
 /// Maximum capacity of the decompression buffer that is retained between items.
@@ -69,7 +69,8 @@ const SCRATCH_BYTES_MAX: usize = 1 << 20;
 /// An item read from an RDB file.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Item {
-    /// The name of the next database's family. Its number is only valid where the file was written.
+    /// The name of the next database's family. Unlike the name, the database number is only
+    /// meaningful in the cluster that wrote the file.
     DatabaseName(Vec<u8>),
     /// A key and its value.
     Key(FileKey),
@@ -320,7 +321,8 @@ impl<S: Source> FileReader<S> {
                 }
                 MODULE_DATA => {
                     let module = ModuleId::read(source)?;
-                    // Skip `when_opcode` and `when`.
+                    // Skip Redis's `when_opcode` and `when` fields, which say whether the data
+                    // precedes or follows the keys.
                     read_length(source)?;
                     read_length(source)?;
                     match module.read_data(source)? {
