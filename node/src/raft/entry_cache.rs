@@ -13,7 +13,8 @@ use super::types::{Batch, Entry};
 const APPLIED_BYTES: usize = 4 << 20;
 /// Above this size, unapplied entries are evicted too.
 const BYTES_MAX: usize = 32 << 20;
-/// Kept low, so that memory is reused while still in the CPU caches.
+/// Maximum number of cached entries. Kept low, so that their memory is reused while it is still in
+/// the CPU caches.
 const ENTRIES_MAX: usize = 512;
 
 /// A contiguous run of the newest entries.

@@ -42,7 +42,8 @@ struct State {
     holds: usize,
     /// The appends not yet passed to openraft, merged into one.
     pending_append: Option<AppendEntries>,
-    /// Logged entries that openraft has yet to append, whether or not they were passed to it.
+    /// Number of entries that the fast path has logged and openraft has not appended yet, including
+    /// those already passed to openraft.
     ahead: usize,
     /// Whether a task is waiting for the next tick.
     has_timer: bool,
@@ -58,7 +59,8 @@ impl Drop for Hold<'_> {
     fn drop(&mut self) {
         let mut state = self.steady.state.lock();
         state.holds -= 1;
-        // openraft may still act on an election message after replying to it.
+        // After a pause, keep the fast path off until openraft logs an entry: it may still act on
+        // an election message after replying to it.
         state.last.take_if(|_| self.is_pause);
     }
 }
@@ -68,8 +70,8 @@ impl FastAppend {
         FastAppend { log, shard, state: Mutex::default() }
     }
 
-    /// Logs an append durably, or returns `None` to leave it to openraft. On `Some(true)` the
-    /// caller must schedule the next tick.
+    /// Logs an append durably and returns whether the caller must schedule the next tick. Returns
+    /// `None` if the append must go through openraft instead.
     pub(super) fn accept(&self, append: &AppendEntries) -> Option<bool> {
         let (last, mut state) = (append.entries.last()?.id, self.state.lock());
         let is_steady = self.log.is_immediate()
@@ -104,8 +106,8 @@ impl FastAppend {
         state.pending_append.take()
     }
 
-    /// Disables the fast path for a leader's message. Also returns the pending append, which
-    /// openraft must get first.
+    /// Disables the fast path while openraft processes a message from the leader. Also returns the
+    /// pending append, which must be passed to openraft before that message.
     pub(super) fn hold(&self) -> (Hold<'_>, Option<AppendEntries>) {
         let mut state = self.state.lock();
         state.holds += 1;

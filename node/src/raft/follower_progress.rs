@@ -22,8 +22,9 @@ struct State {
 }
 
 impl FollowerPositions {
-    /// Records a successful append. Returns false if it should count as failed. That never happens
-    /// twice in a row, so a follower progresses even if openraft has not seen the purge.
+    /// Records a successful append. Returns false if the follower is behind the purge point, so
+    /// that the append should be reported as failed. Never returns false twice in a row, so the
+    /// follower progresses even if openraft has not seen the purge.
     pub(super) fn record_match(&self, node: NodeId, last: LogIndex) -> bool {
         let mut state = self.0.lock();
         let is_left_behind = state.reached.insert(node, last).is_some() && last < state.purged;
@@ -44,7 +45,7 @@ impl FollowerPositions {
         state.reached.values().copied().filter(|last| *last >= state.purged).min()
     }
 
-    /// Records the purge point. Followers before it are left behind.
+    /// Records the last purged index. Followers that are behind it no longer hold back purging.
     pub fn set_purged(&self, upto: LogIndex) {
         self.0.lock().purged = upto;
     }

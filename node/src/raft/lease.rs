@@ -12,8 +12,8 @@ use super::runtime::Instant;
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// For this long after a silence, the leader's messages may be old ones that queued up during it.
 const BACKLOG_WINDOW: Duration = Duration::from_millis(300);
-/// Maximum that one gap between messages counts towards that window: a CPU-starved member reads its
-/// backlog slowly.
+/// Each gap between two messages uses up at most this much of `BACKLOG_WINDOW`, because a
+/// CPU-starved member reads its backlog slowly.
 const MAX_MESSAGE_GAP: Duration = Duration::from_millis(100);
 
 /// A leader's right to serve reads locally, valid for one term.
@@ -31,7 +31,8 @@ struct LeaderContact {
     fresh: Option<Instant>,
     /// A commit index that covers all entries of earlier terms.
     whole: Option<u64>,
-    /// Time and commit index of a later message, possibly not applied yet.
+    /// Time and commit index of a message after `fresh`. It replaces `fresh` once that index is
+    /// applied.
     next: Option<(Instant, u64)>,
     /// The highest commit index received. A delayed message carries a lower one.
     committed_max: u64,
@@ -72,7 +73,8 @@ pub struct LeaderView {
     leads: AtomicBool,
     /// When this node became leader, in executor nanoseconds; 0 if it does not lead.
     leads_since: AtomicU64,
-    /// The local state is at least as new as any reply of this node, including before a restart.
+    /// Whether the local state reflects everything that this node has told clients, even before a
+    /// restart.
     caught_up: AtomicBool,
     /// The leader's node id; 0 if unknown.
     leader: AtomicU64,
@@ -157,7 +159,7 @@ impl LeaderView {
         }
     }
 
-    /// Records that this node has applied all entries committed before some point since its start.
+    /// Records that this node has applied up to a commit index that was current after it started.
     pub fn mark_caught_up(&self) {
         self.caught_up.store(true, Ordering::Release);
     }
@@ -189,8 +191,8 @@ impl LeaderView {
         self.leader_contact.lock().last.map(|at| now - at)
     }
 
-    /// Returns the time since the leader's last message, and the maximum staleness of the state at
-    /// `applied`. They are `None` if the leader was never heard, or the follower never caught up.
+    /// Returns the time since the leader's last message (`None` if there was none), and the maximum
+    /// staleness of the state at `applied` (`None` if this follower never caught up).
     pub fn silence(&self, now: Instant, applied: u64) -> (Option<Duration>, Option<Duration>) {
         let mut leader_contact = self.leader_contact.lock();
         leader_contact.apply(applied);

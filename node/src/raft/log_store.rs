@@ -33,8 +33,8 @@ const READ_BYTES: usize = 1 << 20;
 /// The read size for a lagging follower, which catches up only if it gets more per round trip than
 /// the others.
 const CATCH_UP_BYTES: usize = 5 << 20;
-/// The larger size applies only if the follower took the previous entries within this time. On a
-/// slow link they would time out.
+/// `CATCH_UP_BYTES` is used only if the follower accepted the previous entries within this time. On
+/// a slow link, such a large append would time out.
 const CATCH_UP_WITHIN: Duration = Duration::from_millis(100);
 
 const UNREADABLE: &str = "log entries could not be read";

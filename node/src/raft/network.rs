@@ -42,7 +42,7 @@ use crate::raft::runtime;
 use crate::transport::{Call, CallError, Class, SharedTransport, refused};
 
 /// Retry delays for an unreachable member. They are short, so that a restarted member catches up
-/// quickly. (openraft purges no entries during an attempt.)
+/// quickly. openraft can purge the log only between attempts.
 const BACKOFF_MS: [u64; 4] = [20, 50, 100, 200];
 
 /// The lowest supported bandwidth, in bytes per microsecond. Extends the timeout of large appends.
@@ -182,9 +182,11 @@ impl Peer {
         let (last, is_full) =
             (append.entries.last().map(|entry| entry.id), pacing::is_full(&append));
         let (reached, start) = (last.or(append.prev), executor.now());
-        // Clients wait for the reply that completes a majority; a later one need not wake a thread.
+        // Handle the reply at low priority. Clients wait only until a majority has replied, so a
+        // later reply is not worth waking a thread for.
         let reply = runtime::low_priority(self.ask_as_leader(Request::Append(append), deadline));
-        // The thread that runs the call and its timeout may be blocked by a client.
+        // Add a second timeout on this executor, because a client may be blocking the thread that
+        // enforces the call's own timeout.
         let late = CallError::Timeout { to: self.to, after: deadline };
         let reply = runtime::within(2 * deadline, reply).await.unwrap_or(Err(late));
         let took = executor.now() - start;
@@ -270,8 +272,8 @@ fn failed(error: CallError) -> RPCError<TypeConfig> {
     }
 }
 
-/// Returns the next request that is worth a round trip. An empty one only carries the commit index,
-/// so it waits a tick to piggyback on new entries.
+/// Returns the next append to send. An append without entries only carries the commit index, so it
+/// is delayed by a tick in case new entries can carry that instead.
 async fn worth_sending(
     input: &mut (impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin),
     pace: FollowerPace,

@@ -32,8 +32,8 @@ const FULL_BYTES: usize = 128 << 10;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct FollowerPace {
     pub round_trip: Duration,
-    /// Whether the acknowledgment was off every client's critical path. If so, new entries also
-    /// wait for a tick.
+    /// Whether no client was waiting for this follower's acknowledgment. If so, new entries are
+    /// batched for it until the next tick.
     pub is_spare: bool,
 }
 
@@ -62,8 +62,8 @@ pub struct Pacing {
 }
 
 impl Pacing {
-    /// With `wait_for_disk`, batching is always off: any disk may be the slow one, including the
-    /// leader's.
+    /// Creates the pacing state. `wait_for_disk` disables batching: any member's disk may stall,
+    /// including the leader's, so any follower may be needed for the majority.
     pub fn new(wait_for_disk: bool) -> Pacing {
         let unbatched_until = AtomicU64::new(if wait_for_disk { u64::MAX } else { 0 });
         Pacing { voters: Mutex::default(), unbatched_until }

@@ -117,7 +117,7 @@ pub enum Clock {
         nanos: Arc<AtomicU64>,
         /// The CPU counter in nanoseconds, which keeps running if the clock stalls.
         ticks: Arc<AtomicU64>,
-        /// Corrects the clock with the counter.
+        /// Uses `ticks` to compensate for stalls of the clock.
         steady: Arc<SteadyClock>,
     },
 }
@@ -383,7 +383,8 @@ impl Executor {
             // The handle may have been dropped.
             let _ = sender.send(outcome.map_err(|_| JoinError::Panicked));
         };
-        // Tokio's cooperative budget is meant for its own tasks, not these.
+        // Exempt the task from Tokio's cooperative scheduling budget, since Tokio does not schedule
+        // it.
         let future: BoxFuture = Box::pin(unconstrained(future));
         let task = Arc::new(Task {
             executor: Arc::downgrade(self),

@@ -55,7 +55,7 @@ impl StandaloneLeader {
         let applied = group.upgrade().map(|group| group.engine().store().applied());
         let (term, index) = applied.ok_or_else(|| failed(&"it is gone"))?;
         if log.last().is_none_or(|last| last.index < index) {
-            // The log continues after the pool's last applied entry.
+            // The pool is ahead of the log, so restart the log after the pool's last applied entry.
             log.purge_upto(LogId::new(term, index));
         }
         let last = log.last().ok_or_else(|| failed(&"it has no log"))?;

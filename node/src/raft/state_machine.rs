@@ -108,7 +108,7 @@ pub trait Applier: Send + Sync {
     /// # Errors
     /// A message with the problem, its location and the remedy.
     fn install(&self, imported: Imported) -> Result<(), String>;
-    /// Reports that a proposal will not be answered by being applied here.
+    /// Reports that this replica will not apply a proposal, and so will not produce its replies.
     fn fail_proposal(&self, proposal: u64, end: ProposalFailure);
 }
 
@@ -206,9 +206,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_current_snapshot(&mut self) -> io::Result<Option<GroupSnapshot>> {
         let group = self.group()?;
         if !group.leads() {
-            // A follower sends no snapshot. openraft asks at startup only for its log id, and
-            // purges nothing until it learns of a later one. So report the purge point, not the
-            // pool's position.
+            // A follower never sends a snapshot. openraft asks for one at startup only to learn its
+            // log id, and then purges nothing until a newer snapshot exists. So report the purge
+            // point rather than the pool's later position.
             return snapshot(&*group);
         }
         let offer = group.offer();

@@ -57,8 +57,9 @@ impl Timeouts {
         Duration::from_millis(self.election_ms().1)
     }
 
-    /// Returns the minimum and maximum append timeout, excluding transfer time. A long one lets a
-    /// dead member block purging; a short one never reaches a distant member.
+    /// Returns the minimum and maximum append timeout, excluding transfer time. If the timeout is
+    /// too long, a dead member blocks log purging. If it is too short, appends to a distant member
+    /// always time out.
     pub(crate) fn append(self) -> (Duration, Duration) {
         // The first attempt must last long enough for a reply.
         (

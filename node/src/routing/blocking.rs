@@ -38,7 +38,8 @@ use crate::transport::{CallError, Class};
 const REQUEUE_INTERVAL: Duration = Duration::from_millis(5);
 /// Interval between attempts at a leader that cannot queue remote clients.
 const OLD_LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Interval between checks for cancellation meanwhile.
+/// Interval between checks for cancellation while polling a leader that cannot queue remote
+/// clients.
 const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum timeout of a request for deliveries.
 const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -127,8 +128,8 @@ impl RemoteShard {
                     return Ok(WaitOutcome::Elsewhere(op));
                 }
                 WaitAttempt::Dismissed if !caller.leaves.load(Ordering::Relaxed) => {
-                    // A leader in a leadership transfer dismisses immediately, so avoid spinning on
-                    // its thread.
+                    // During a leadership transfer the leader dismisses clients immediately. Sleep
+                    // before requeuing, to avoid a busy loop.
                     forwarder.sleep(REQUEUE_INTERVAL).await;
                     (deadline, backoff) = (forwarder.search_deadline(), Backoff::doubling());
                 }
@@ -151,8 +152,8 @@ impl RemoteShard {
         Ok(WaitOutcome::Left)
     }
 
-    /// Returns the local replica's applied index, or 0. Any delivery to a new client comes after
-    /// it.
+    /// Returns the local replica's applied index, or 0 without a replica. A client that blocks now
+    /// can only be served by a later entry.
     fn applied_locally(&self) -> LogIndex {
         self.local().map_or(LogIndex(0), |router| router.replica().applied())
     }
@@ -254,9 +255,11 @@ impl RemoteShard {
             let request =
                 PeerRequest::Withdraw { wait: wait.number(), since: self.waits.since(wait) };
             let response = self.ask_for_waits(leader, request, timeout).await;
-            // A slow leader may be busy or waiting for entries in flight.
+            // Allow more time for the next attempt: the leader may be busy or waiting for entries
+            // in flight.
             timeout = MAX_POLL_TIMEOUT.min(timeout * 2);
-            // A result received meanwhile takes precedence: the replicas no longer keep it.
+            // Prefer a result that arrived during the request. The replicas drop a delivery once it
+            // is received, so the response may not include it.
             match (wait.take_end(), response) {
                 (Some(RemoteWaitResult::Found(found)), _) => return Ok(WaitAttempt::Found(found)),
                 (Some(RemoteWaitResult::Dismissed), _) => return Ok(WaitAttempt::Dismissed),

@@ -49,7 +49,8 @@ thread_local! {
 }
 
 impl ThreadState {
-    /// Adds commands to this turn's open request. Returns it and their position in it.
+    /// Adds commands to the request being collected for `route` in this event loop turn. Returns
+    /// the request and the commands' position in it.
     fn add(
         &mut self,
         route: RouteKey,

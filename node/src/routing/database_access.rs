@@ -1,5 +1,5 @@
-//! Logs the access to a database with a TTL before a read is answered. A leader may fail at any
-//! time, and its successor knows only the log.
+//! Writes a read's access to a database with a TTL to the log before the read is answered.
+//! Otherwise a new leader would not know of the access, and could expire the database early.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(1);
 const DATABASES_PER_BATCH: usize = 128;
 
 impl Router {
-    /// Logs the accesses that must precede reads of these databases. A stalled log delays reads
-    /// only once, until it recovers.
+    /// Logs the accesses that must be recorded before these databases are read. If logging times
+    /// out, later reads skip it until the log recovers.
     pub async fn log_accesses(&self, read: &[Db]) {
         if self.late_accesses.lock().as_ref().is_some_and(|late| !late.is_done()) {
             return;

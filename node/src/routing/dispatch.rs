@@ -26,7 +26,7 @@ pub(super) struct LeaderSearch<'a> {
     initial: Locator<'a>,
     replacement: Option<ShardRoute>,
     deadline: RetryDeadline,
-    /// For waiting until the local replica knows a new leader.
+    /// The backoff while waiting for the local replica to learn of a new leader.
     election_backoff: Backoff,
     request_backoff: Backoff,
     overload_backoff: Backoff,
@@ -134,7 +134,8 @@ impl Locator<'_> {
                 Box::pin(follower.report_accesses()).await;
             }
         }
-        // A write to a dead node has an unknown outcome, while an unsent one can be rejected.
+        // Probe a node that may be down first. A write sent to a dead node has an unknown outcome,
+        // whereas an unsent write can safely be retried or rejected.
         let (forwarder, needs_probe) = (self.forwarder(), self.needs_probe());
         if needs_probe && !Box::pin(forwarder.is_alive(leader)).await {
             self.skip_node(leader, None);
@@ -148,7 +149,8 @@ impl Locator<'_> {
                 return Err(AttemptError::Overloaded);
             }
         };
-        // The leader may have changed during the wait, but only the probed node is known to be up.
+        // The leader may have changed while waiting for a permit, so look it up again. After a
+        // probe, keep the probed node, since only it is known to be up.
         let leader = match self.leader() {
             _ if needs_probe => leader,
             Leader::Remote(current) => current,
@@ -178,7 +180,8 @@ impl Locator<'_> {
         let mut keys = Vec::new();
         encode_op(&mut keys, CommandId::Watch, db, argv);
         let (keys, mut search) = (Bytes::from(keys), LeaderSearch::new(self));
-        // No rerouting: a replica that was added meanwhile lacks the client's local watch.
+        // Keep the same route for all attempts: a local replica added meanwhile would not have this
+        // client's watch.
         while !self.is_long_leaderless() && self.permanent_error().is_none() {
             let attempt = match self.leader() {
                 Leader::Local(_) => Ok(()),
@@ -201,7 +204,7 @@ impl Locator<'_> {
     /// See [`ShardRoute::unwatch`].
     pub async fn unwatch(self, session: u64) {
         if let Leader::Remote(leader) = self.leader() {
-            // A new leader does not know the session anyway.
+            // Ignore errors: if the leader has changed, the new one has no watch to clear.
             let _ = self.ask(leader, Class::Replication, PeerRequest::Forget { session }).await;
         }
     }

@@ -58,7 +58,8 @@ impl Router {
         let replica = &self.replica;
         replica.wait_for_engine().await;
         let reading = replica.feed().register_reader(from, classes, upto);
-        // An index from before a crash may have been reused for another entry.
+        // Ignore a new reader's position: after a crash, that index may belong to a different
+        // entry.
         let upto = upto.filter(|_| reading != ReaderStatus::New);
         // A new reader is answered immediately, because its clients wait for the first page.
         let mut is_due = reading != ReaderStatus::Same || upto.is_none();
@@ -110,7 +111,7 @@ impl RemoteShard {
         let (leader, forwarder) = (self.leader(), self.forwarder());
         let others = self.nodes().into_iter().filter(|node| *node != leader);
         let request = || PeerRequest::Feed { classes: classes.bits(), upto: Some(upto) };
-        // If this fails, a later gap in the feed is detected.
+        // Ignore errors. If a follower drops events as a result, the reader detects the gap.
         join_all(others.map(|node| forwarder.send(node, Class::Messages, request()))).await;
     }
 }

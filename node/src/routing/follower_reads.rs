@@ -43,7 +43,7 @@ struct ReadIndexRequest {
 }
 
 thread_local! {
-    /// The requests of this turn.
+    /// The read index requests being collected in this event loop turn.
     static OPEN: RefCell<Vec<Weak<ReadIndexRequest>>> = RefCell::default();
 }
 
@@ -156,8 +156,8 @@ impl ReadIndexes {
         }
     }
 
-    /// Returns the leader's time if the replica has reached its read index. Check [`is_confirmed`]
-    /// after reading.
+    /// Returns the leader's wall time from its reply, or `None` if the replica has not applied up
+    /// to the read index. Check [`is_confirmed`] after reading.
     pub fn now_ms(&self, replica: &Replica) -> Option<u64> {
         let answered = self.0.iter().filter_map(|request| request.sent.get()?.peek());
         let mut all = answered.flat_map(|answers| answers.iter());
@@ -214,8 +214,8 @@ impl Router {
         // On an error, forward: the corruption may be local to this pool.
         let is_read = self.try_reads(submission, Some(now_ms), stats).await.is_ok();
         submission.batch().set_touch(touch);
-        // Several large replies would have to be copied for a slow client, whereas the leader
-        // streams them.
+        // Forward a batch with several large replies. The leader can stream them, whereas this node
+        // would have to copy them for a slow client.
         let is_too_long = submission.batch().deferred_count() > 1;
         if !is_read || is_too_long || !is_confirmed(replica) {
             submission.batch().discard_replies();

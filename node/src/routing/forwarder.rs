@@ -32,8 +32,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(8);
 /// Bytes of a large reply that are fetched before any is sent to the client.
 const PREFETCH_BYTES: usize = 64 << 20;
-/// Permits for batches in flight to the leader; slightly below the transport's limit, so that
-/// control messages always get through. A batch takes one per started `PERMIT_BYTES`.
+/// Permits for batches in flight to the leader. The total is slightly below the transport's limit,
+/// so that control messages always get through. A batch takes one permit per `PERMIT_BYTES`,
+/// rounded up.
 const PERMITS: u32 = 1000;
 const PERMIT_BYTES: usize = 64 << 10;
 
@@ -208,7 +209,8 @@ impl Forwarder<'_> {
         BatchKind { is_read, is_transaction }: BatchKind,
         LeaderReply { count, flags, payload }: LeaderReply,
     ) -> Result<(), AttemptError> {
-        // A transaction's replies must be split before any is sent.
+        // Fetch a transaction's reply in full, because it must be split into its commands' replies
+        // before any is sent.
         let max_bytes = if is_transaction { usize::MAX } else { PREFETCH_BYTES };
         let (payload, rest) = match flags & MORE {
             0 => (payload, None),

@@ -168,8 +168,9 @@ impl<'a> Locator<'a> {
                     silence = replica.view().heard_ago(forwarder.now()).unwrap_or_default();
                     forwarder.sleep(LEADER_CHECK_INTERVAL).await;
                 }
-                // After a leadership transfer the old leader still answers accepted requests,
-                // however busy it is. One that was replaced for its silence is not probed.
+                // The leader has changed. After a leadership transfer the old leader still answers
+                // the requests that it accepted, so keep waiting while it is alive. If it was
+                // replaced because it went silent, give up immediately.
                 while silence < silence_max && forwarder.is_alive(leader).await {
                     forwarder.sleep(LEADER_CHECK_INTERVAL).await;
                 }

@@ -9,7 +9,8 @@ use parking_lot::RwLock;
 
 use crate::shard::replica::Replica;
 
-/// How long a resolved number is trusted. The rest of its reuse delay covers commands in flight.
+/// How long a resolved database number may be cached. Much shorter than the delay before a number
+/// is reused, to leave time for commands in flight.
 pub const NAME_TTL: Duration = Duration::from_millis(VACANT_MS / 5);
 /// Cache capacity. A full cache is cleared.
 const CACHE_CAPACITY: usize = 50_000;

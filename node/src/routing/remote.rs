@@ -99,14 +99,15 @@ impl RemoteShard {
         }
     }
 
-    /// Whether the shard's events come from a local replica that is to stay.
+    /// Whether this node gets the shard's key events from a local replica that has caught up and is
+    /// not being removed.
     pub fn has_local_feed(&self) -> bool {
         let Some(transport) = self.any_replica.transport() else { return true };
         self.locations.read().nodes.contains(&transport.node())
             && self.local().is_some_and(|router| router.replica().raft.is_caught_up_member())
     }
 
-    /// Returns the last entry that the local replica has applied, even if it is departing.
+    /// Returns the local replica's applied index, even if the replica is being removed.
     pub fn local_applied(&self) -> Option<LogIndex> {
         let router = self.locations.read().router.upgrade()?;
         Some(router.replica().applied())

@@ -49,11 +49,11 @@ impl State {
     }
 }
 
-/// One stay of a client in a wait queue.
+/// One wait of a blocked client, from joining a wait queue to leaving it.
 #[derive(Debug)]
 pub struct Wait {
     number: u64,
-    /// It has no delivery up to this entry.
+    /// No log entry up to this index has a delivery for this wait.
     since: LogIndex,
     state: Mutex<WaitState>,
 }
@@ -71,7 +71,7 @@ struct WaitState {
 pub enum RemoteWaitResult {
     /// A delivery arrived.
     Found(DeliveryResult),
-    /// Its queue was dissolved without a delivery.
+    /// The leader dropped the wait queue before the client was served.
     Dismissed,
     /// A delivery may have been made, but its record is gone.
     Lost,
@@ -169,13 +169,13 @@ impl RemoteWaits {
         let is_gone = position.queue < state.queue;
         drop(state);
         if is_gone {
-            // The end of this queue, and all its deliveries, were already reported.
+            // A newer queue has replaced this one, and all its deliveries have been received.
             wait.end(RemoteWaitResult::Dismissed);
         }
         self.stands.notify_one();
     }
 
-    /// Returns the entry up to which this wait has no unreceived delivery.
+    /// Returns the log index after which to search for a delivery to this wait.
     pub fn since(&self, wait: &Wait) -> LogIndex {
         let state = self.state.lock();
         if state.queued.contains_key(&wait.number) { state.received_upto } else { wait.since }
@@ -186,9 +186,12 @@ impl RemoteWaits {
         self.state.lock().received()
     }
 
-    /// Waits until a client is queued remotely. Returns its id, the acknowledgement and the newest
-    /// queue, read atomically: if the last client were served in between, the acknowledgement would
-    /// cover all future deliveries, and the next client would never get its own.
+    /// Waits until a client is queued on another node. Returns its wait id, the delivery
+    /// acknowledgement and the newest queue.
+    ///
+    /// All three are read under one lock. Otherwise the last client could be served in between, the
+    /// acknowledgement would cover all future deliveries, and the next client's delivery would be
+    /// lost.
     pub async fn next_poll(&self) -> (u64, DeliveryAck, WaitQueueId) {
         loop {
             let stands = self.stands.notified();

@@ -37,8 +37,8 @@ pub fn session_of(incarnation: u32, client: u64) -> u64 {
 }
 
 impl Watchers {
-    /// Admits a session in `term`, dropping those of other terms and of its node's other
-    /// incarnations.
+    /// Prepares to add a session in `term`. Drops the sessions of other terms, and those from other
+    /// runs of the same node.
     ///
     /// # Errors
     /// There are too many sessions.

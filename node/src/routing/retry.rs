@@ -45,7 +45,8 @@ impl Locator<'_> {
             let lacks_leader =
                 batch.failed().iter().any(|(_, code)| retry_of(code) == Retry::Refresh);
             if recall.is_none() && !lacks_leader {
-                // A rejection may be reported only after the earlier attempts are fenced off.
+                // The retry was rejected, but an earlier attempt could still execute. Fence it off
+                // before reporting the rejection to the client.
                 *recall.insert(Submission::new()).batch() = batch.recall_batch();
             }
         }

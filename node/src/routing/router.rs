@@ -152,8 +152,8 @@ impl Router {
         true
     }
 
-    /// Estimates a large batch's space before it can delay others. A tenant's writes also wait for
-    /// their turn.
+    /// Estimates the space that a staged batch needs before it is proposed, where the estimate
+    /// would delay other batches. For a tenant's write, also acquires the tenant's permit.
     async fn prepare(&self, submission: &Arc<Submission>) -> Option<TenantPermit> {
         let (staged, tenant) = {
             let batch = submission.batch();
@@ -179,12 +179,14 @@ impl Router {
         }
         loop {
             let permit = self.prepare(submission).await;
-            // A partitioned leader learns the fate of its entries from its successor's.
+            // Keep waiting during a partition: the next leader's log will show whether this entry
+            // was committed.
             let timed_out = async {
                 let mut deadline = self.forwarder().in_doubt_deadline();
                 while !deadline.has_expired(self.now()) {
                     self.sleep(DEADLINE_CHECK_INTERVAL).await;
-                    // The batch may itself be the long-running script or entry.
+                    // Restart the deadline while a script or a slow entry is running, since it may
+                    // be this batch.
                     if self.replica.scripting.is_running() || self.replica.progress.is_offloaded() {
                         deadline = self.forwarder().in_doubt_deadline();
                     }
@@ -229,7 +231,8 @@ impl Router {
             .executor()
             .may_pause(PausePoint::AfterRead { by_lease: lease.is_some() })
             .await;
-        // A leader deposed since the confirmation may have applied more than its successor.
+        // Recheck leadership after reading. A node deposed meanwhile may have applied entries that
+        // the new leader has not, so a later read there could return older data.
         if lease.map_or_else(|| self.replica.term() <= term, |it| self.replica.raft.still_holds(it))
         {
             return Ok(());
@@ -278,8 +281,9 @@ impl Router {
         }
     }
 
-    /// Returns how many other members have the entry `upto`, and that index. It defaults to the
-    /// last one that the leader may have acknowledged. `None` if no leader is reachable.
+    /// Returns how many other members have the entry `upto`, together with its index. `upto`
+    /// defaults to the last entry that the leader may have acknowledged. Returns `None` if no
+    /// leader is reachable.
     pub async fn replica_acks(&self, upto: Option<LogIndex>) -> Option<(usize, LogIndex)> {
         let leader = match self.replica.raft.role() {
             Role::Leader => {

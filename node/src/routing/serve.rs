@@ -56,7 +56,8 @@ impl Router {
         }
     }
 
-    /// Releases a deferred read's root, by re-pinning or materializing it. Returns the replacement.
+    /// Releases a deferred read's old pin, by moving the read to the current root or copying its
+    /// reply. Returns the part that replaces the read.
     async fn unpin_read(&self, read: &Arc<PinnedRead>, stats: &Stats) -> Option<Part> {
         if read.silent {
             return Some(Part::Ready(Bytes::new()));
@@ -110,8 +111,8 @@ impl Router {
                 Ok(self.replica.failures.answer_stuck_query(&self.replica, &at))
             }
             _ if !self.replica.leads() => Ok(self.not_leader()),
-            // The sender was removed while it was down, and has no other way to find out. Other
-            // shards also serve non-members.
+            // Tell a node that was removed while it was down, since it has no other way to find
+            // out. Only the first shard can tell, because every node is a member of it.
             _ if self.replica.shard() == ShardId::FIRST && !self.replica.raft.has_member(from) => {
                 Err(removed_refusal())
             }
@@ -154,7 +155,8 @@ impl Router {
             PeerRequest::Enqueue(..) | PeerRequest::Wait(_) => {
                 self.serve_waits(from, request).await
             }
-            // These are handled by a higher layer, or above. Here they are empty batches.
+            // These requests are handled by a higher layer or earlier in this function. If one gets
+            // here, answer it like an empty batch.
             PeerRequest::Report
             | PeerRequest::Standing
             | PeerRequest::Order(_)
@@ -181,7 +183,8 @@ impl Router {
         commands: ForwardedCommands,
         stats: &Stats,
     ) -> Result<Forwarded, Refused> {
-        // Check before the transaction's watch is consumed, since it will be retried.
+        // Check for a quorum first. Executing consumes the client's watch, which a retry would
+        // need.
         if !self.has_majority().await {
             return Ok(self.not_leader());
         }
@@ -242,7 +245,8 @@ impl Router {
         commands: &ForwardedCommands,
         stats: &Stats,
     ) -> Result<Option<Answer>, AttemptError> {
-        // Any transaction ends the watch. It is dropped after execution.
+        // Every transaction ends the client's watch, but the watch must stay active until execution
+        // finishes.
         let watched = match commands.is_alone {
             true => self.watches.take((from, commands.session)),
             false => None,
@@ -271,7 +275,8 @@ impl Router {
         }
         let needed = submission.batch().engine_version();
         if !self.replica.accepts_version(needed) {
-            // A new shard or leader switches to the engine version shortly.
+            // If the shard or its leader is new, it will soon switch to the required engine
+            // version, so let the sender retry.
             return Err(match self.replica.all_support_engine_v4() || !self.replica.is_in_term() {
                 true => AttemptError::NoLeader,
                 false => {
@@ -298,8 +303,8 @@ impl Router {
         wanted.fetch().await;
     }
 
-    /// Answers reads in the same lock-sized runs as a connection, yielding in between, because this
-    /// may be the replication thread.
+    /// Answers reads a few per lock acquisition, as a connection does. Yields in between, because
+    /// this may be the replication thread.
     pub(super) async fn answer_reads(&self, submission: &Submission, stats: &Stats) {
         if let Err(fatal) = self.try_reads(submission, None, stats).await {
             submission.batch().fail(&format!("CORRUPT {fatal}"));
@@ -314,8 +319,8 @@ impl Router {
         stats: &Stats,
     ) -> Result<(), Fatal> {
         self.answer_or_pin(submission, now_ms, stats).await?;
-        // Keys may migrate between a read's ownership check and its pin, which would then miss
-        // them.
+        // Retry if keys migrated after a read checked their ownership but before it pinned the
+        // root, since the pinned root lacks them.
         while submission.batch().defers_keys_of_others() {
             self.answer_or_pin(submission, now_ms, stats).await?;
         }

@@ -24,7 +24,7 @@ use crate::shard::waiters::delivery_attempt::Recipient;
 use crate::shard::waiters::{WaitEnd, Waiter};
 use crate::transport::refused;
 
-/// How long a poll for deliveries is held without any.
+/// How long a long poll waits for a delivery before it returns empty.
 pub(super) const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// A node's clients get no more deliveries after this much silence from it.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -169,9 +169,10 @@ impl Router {
                 _ => return Ok(self.not_leader()),
             }
         } else {
-            // Its enqueue request may still arrive.
+            // Remember the withdrawal, since the client's enqueue request may still be in flight.
             waiters.withdraw_early(who);
-            // The client may be queued at a newer leader.
+            // Confirm leadership before answering, since the client may be queued at a newer
+            // leader.
             let leads = self.replica.leads() && self.replica.is_in_term();
             if !leads
                 || self.replica.raft.lease().is_none() && !self.replica.confirm_leadership().await
@@ -223,7 +224,8 @@ impl Router {
                         Role::Leader => Some(replica.status().node),
                         Role::Follower(leader) => leader,
                     };
-                    // Report the end of an older queue only together with its last deliveries.
+                    // Reporting a newer queue dismisses the old queue's clients, so do that only on
+                    // the last page of deliveries.
                     let queue = match upto < applied {
                         true => WaitQueueId { number: known.number.max(1), ..known },
                         false => queue,
@@ -287,7 +289,8 @@ impl Router {
         let waiters = &self.replica.waiters;
         if let Some(waiter) = waiters.client(Recipient { node, wait: session }) {
             waiters.leave(&waiter);
-            // If this never resolves, the caller times out.
+            // The result can be ignored: if the wait does not end, the requesting node times out
+            // too.
             let _ = self.with_timeout(waiter.end()).await;
         }
         let last = self.replica.status().last.unwrap_or_default();

@@ -200,7 +200,8 @@ impl RoutingTable {
         self.map.shards_of(db).into_iter().filter_map(|shard| self.routes.get(&shard))
     }
 
-    /// Records that `shard` does not own `unit`, so that the other candidate is tried next.
+    /// Records that `shard` does not own `unit`, so that the other shard in the unit's migration is
+    /// tried next.
     pub fn record_misroute(&self, unit: Unit, shard: ShardId) {
         let owned = self.map.owner(unit);
         let other = if owned.shard == shard { owned.before } else { owned.shard };

@@ -136,8 +136,8 @@ pub async fn run_staged(client: &mut ShardClient<'_>) -> Result<(), WireError> {
     whole.set_staged(id);
     *client.batch() = whole;
     client.run().await;
-    // The stage is left over if the batch was rejected, or was a script, which logs its effects
-    // instead.
+    // Drop the stage if nothing consumed it: the batch was rejected, or it was a script, whose
+    // effects are logged instead of the staged operation.
     if !client.is_lost() && (has_scripts || client.batch().is_refused()) {
         let answered = std::mem::take(&mut *client.batch());
         drop_stages(client, &[(0, id)]).await;

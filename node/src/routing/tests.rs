@@ -246,8 +246,8 @@ impl Scenario {
         let _ = self.others.1.set(());
         self.clock.fetch_add(2_000_000, Ordering::Relaxed);
         self.replica.run_due_work();
-        // The log thread runs in real time, and a busy disk must not cause an election. A failed
-        // log reports itself.
+        // Wait for the log thread, which runs in real time, so that a busy disk cannot cause an
+        // election. Log errors are reported elsewhere.
         let _ = self.replica.log().flush();
         std::thread::sleep(Duration::from_micros(100));
     }
@@ -431,7 +431,8 @@ fn a_clock_that_was_ahead_is_set_back_with_the_next_write() {
     assert_eq!(scene.value("k"), b"$-1\r\n", "time stands still");
 }
 
-/// An older build would halt at that entry, and an unreachable member's build is unknown.
+/// An older build would halt at the entry that sets the clock back, and an unreachable member may
+/// run an older build.
 // Promise: reference/guarantees.md#expiry-and-clocks
 #[test]
 #[ignore = "slow"]
@@ -447,7 +448,8 @@ fn a_clock_is_not_set_back_before_every_member_knows_how() {
     assert!(!scene.is_ahead(), "nothing was heard of it for a minute");
 }
 
-/// An older build restores the snapshot's users, so all members do until it is upgraded.
+/// On a rollback, an older build also restores the snapshot's users. All members must do the same
+/// until it is upgraded.
 #[test]
 fn a_rollback_leaves_users_as_they_are_once_every_member_knows_how() {
     for (known, wanted) in [(ENGINE_2, "old"), (ENGINE_2 | ENGINE_3, "new")] {
@@ -480,8 +482,8 @@ fn a_rollback_leaves_users_as_they_are_once_every_member_knows_how() {
     }
 }
 
-/// An older build would reject writes that the others accept, so it halts at the switch. The leader
-/// therefore waits for it, and for members of unknown build.
+/// The new engine version accepts writes that an older build would reject, so an older build halts
+/// at the version switch. The leader delays the switch until every member is known to support it.
 #[test]
 #[ignore = "slow"]
 fn the_limit_is_filled_once_every_member_knows_how() {
@@ -535,8 +537,8 @@ fn the_switch_is_logged_without_a_write_once_every_member_knows_it() {
     assert!(scene.eventually(SOON, has_fifth) && scene.replica.accepts_version(5));
 }
 
-/// Any node may later host a replica of another shard, and a member may be down when that shard is
-/// created.
+/// Other shards switch engine version when the first shard has. Checking their own members would
+/// not do: any node may host a replica later, and a member may be down when the shard is created.
 #[test]
 fn other_shards_switch_after_the_first_whatever_their_members_say() {
     let scene = Scenario::of(ShardId(1), true, |log| log);
@@ -679,7 +681,8 @@ fn a_member_acknowledges_only_durable_entries() {
     assert_eq!(scene.poll_frozen(answer), Some(Ok(Reply::Append(AppendReply::Success))));
 }
 
-/// The member was restored from an old copy, and the leader knows that it had more.
+/// The member was restored from an old copy, and the leader knows that it had acknowledged later
+/// entries.
 // Promise: reference/failure-modes.md#lost-raft-state
 #[test]
 fn a_member_that_was_put_back_to_an_earlier_state_stops() {
@@ -824,7 +827,7 @@ fn a_new_leader_rejects_extending_an_unknown_watch() {
     watch(false).expect("and more");
 }
 
-/// Otherwise a WATCH at a node without a known leader would abort its transaction needlessly.
+/// WATCH waits for a leader if none is known. Otherwise its transaction would abort needlessly.
 #[test]
 fn watch_looks_for_a_leader() {
     let scene = Scenario::new();
@@ -941,7 +944,7 @@ fn a_stalled_learner_is_abandoned() {
     scene.peer_behaviour().full.insert(NodeId(4));
     scene.replica.admit(NodeId(4), "peer:4");
     assert!(scene.eventually(SOON, || scene.replica.members().len() == 4));
-    // Both keep asking, as joining nodes do.
+    // Both nodes repeat their join requests, as real nodes do.
     let long = Duration::from_millis(500);
     for _ in 0..100 {
         scene.replica.admit(NodeId(4), "peer:4");
@@ -992,8 +995,8 @@ fn leadership_is_not_transferred_to_a_lagging_member() {
     assert!(scene.peer_behaviour().transfer_targets.contains(&behind));
 }
 
-/// A standalone node serves what it can of a corrupt pool. A member would serve stale data, and has
-/// healthy peers.
+/// A standalone node serves what it can of a corrupt pool. A cluster member refuses to start
+/// instead, because it would serve stale data and its peers can take over.
 #[test]
 fn a_member_does_not_start_on_a_read_only_pool() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -41,8 +41,8 @@ async fn ask_leader(locator: Locator<'_>, upto: &mut Option<LogIndex>) -> Option
     let response = locator.ask(leader, Class::Replication, REQUEST).await;
     let payload = locator.handle_response(leader, response, true).ok()?.payload;
     decode_voters(&payload).or_else(|| match locator {
-        // Released builds return only an index, so use the local membership once the log reaches
-        // it.
+        // Older builds reply with a log index instead of the voters. Use the local membership once
+        // the local log reaches that index.
         Locator::Raft(router) => {
             let (replica, upto) = (router.replica(), *upto.get_or_insert(index_of(&payload)?));
             (replica.status().last >= Some(upto)).then(|| replica.raft.newest_voters())

@@ -88,8 +88,8 @@ pub use zero_copy::CopyBudget;
 
 /// Buffer size for one socket read.
 pub(super) const READ_BYTES: usize = 32 << 10;
-/// Large pipelined requests are read this many at a time, up to `READ_BYTES_MAX`, since each read
-/// also costs a system call for the replies.
+/// Number of large pipelined requests to read at once, up to `READ_BYTES_MAX`. Fewer reads also
+/// mean fewer system calls to send the replies.
 const READ_REQUESTS: usize = 8;
 const READ_BYTES_MAX: usize = 128 << 10;
 /// Maximum number of requests decoded per batch.
@@ -313,7 +313,8 @@ impl Connection {
         let mut consumed = 0;
         let larger_than = self.caller.thread.settings().request_larger_than;
         loop {
-            // Before authentication, each request may change the limits for the next.
+            // Before authentication, decode one request at a time, since a login raises the size
+            // limits for the next request.
             let limit = match &self.caller.session.seat {
                 Some(_) => SLICE_REQUESTS,
                 None if self.caller.session.authenticated => BATCH_REQUESTS,
@@ -335,7 +336,8 @@ impl Connection {
                         self.run_rate_limited(account, scratch, (requests, bytes)).await?;
                     }
                 }
-                // Usually the whole batch is below the command log's threshold.
+                // Look for large requests only if the whole batch reaches the command log's
+                // threshold.
                 if decoded.as_ref().is_ok_and(|bytes| *bytes as u64 >= larger_than) {
                     self.stats().note_large_requests(requests);
                 }
@@ -363,12 +365,13 @@ impl Connection {
         }
         let has_waited = std::mem::take(&mut self.has_awaited_writes);
         if !has_waited && !scratch.out.is_empty() && self.caller.thread.has_scratches_to_spare() {
-            // Sending replies back to back lets one client wakeup handle many of them.
+            // Let the thread's other connections execute first, so that all replies are sent back
+            // to back. A client process can then handle many of them per wakeup.
             yield_to_ready_tasks().await;
         }
         if has_waited && let Some(tracked) = &self.caller.session.tracked {
-            // Send invalidations caused by the client's own writes with the reply, so that its next
-            // read stays cached.
+            // Send the invalidations for the client's own writes together with the reply. If they
+            // came later, they would evict the value that the client reads next.
             let shared = &self.caller.thread.shared;
             Box::pin(shared.tracking.wait_for_invalidations(shared, &tracked.tracker)).await;
             self.caller.client.outbox.move_to(&mut scratch.out);

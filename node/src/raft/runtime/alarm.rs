@@ -7,7 +7,8 @@ use parking_lot::{Condvar, Mutex};
 
 use super::Instant;
 
-/// Sentinel while the thread searches for the next timer, so that every new timer rings.
+/// The value of `until` while the timer thread looks for the earliest timer, so that any timer set
+/// meanwhile signals the alarm.
 const SCANNING: u64 = u64::MAX;
 
 /// Wakes the timer thread before its planned wake-up time.
@@ -26,15 +27,15 @@ impl Alarm {
         self.wakeup.notify_one();
     }
 
-    /// Rings if a new timer is due before the planned wake-up.
+    /// Wakes the timer thread if a new timer is due before its planned wake-up.
     pub(super) fn on_timer_set(&self, at: Instant) {
         if at.0 < self.until.load(Ordering::SeqCst) {
             self.signal();
         }
     }
 
-    /// Ensures that the thread wakes by `at`. Also rings if it is running, since it may have
-    /// checked already.
+    /// Ensures that the timer thread wakes by `at`. A running thread is signaled too, since it may
+    /// already have checked for work.
     pub(super) fn ring_by(&self, at: Instant) {
         let until = self.until.load(Ordering::SeqCst);
         if until == 0 || at.0 < until {
@@ -42,7 +43,8 @@ impl Alarm {
         }
     }
 
-    /// Waits until the timer returned by `next` or a ring, for at most `longest`.
+    /// Waits until the time returned by `next` or until the alarm is signaled, for at most
+    /// `longest`.
     pub(super) fn wait(
         &self,
         now: impl Fn() -> Instant,

@@ -142,8 +142,8 @@ impl Executor {
         }
     }
 
-    /// Like [`Self::offload`], for work that other tasks may block on: it starts before any of them
-    /// runs.
+    /// Like [`Self::offload`], but a simulation runs the work immediately. Use it for work that
+    /// other tasks may block on.
     pub(crate) async fn offload_eagerly<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -154,7 +154,8 @@ impl Executor {
         }
     }
 
-    /// Whether to offload work that does not need it. Randomly true, in a simulation only.
+    /// Whether to offload work even though it is fast. A simulation does so at random, to test that
+    /// path. Always false in production.
     pub(crate) fn offloads_randomly(&self) -> bool {
         match self.clock {
             Clock::Boot => false,

@@ -78,7 +78,7 @@ impl<T> Shared<T> {
         }
     }
 
-    /// Wakes all blocked senders, since a single one may have been cancelled.
+    /// Wakes all blocked senders. Waking only one is not enough, since it may have been cancelled.
     fn wake_senders(&self, mut queue: parking_lot::MutexGuard<'_, Queue<T>>) {
         if !queue.waiting.is_empty() {
             let waiting = std::mem::take(&mut queue.waiting);

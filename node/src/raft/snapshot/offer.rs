@@ -37,7 +37,7 @@ pub struct Offers {
 struct State {
     /// The snapshot shared by all members and attempts.
     offer: Option<Arc<Offer>>,
-    /// Retention for recently completed transfers.
+    /// Log ranges retained for members that have just received a snapshot.
     places: Vec<Retained>,
 }
 
@@ -50,7 +50,8 @@ struct Retained {
 #[derive(Clone, Copy, Debug)]
 struct RetainedRange {
     behind: LogIndex,
-    /// The applied-bytes counter when the snapshot was made, and when retention ends.
+    /// The total size of applied entries when the snapshot was made. Retention ends when that total
+    /// passes `upto_bytes`.
     from_bytes: u64,
     upto_bytes: u64,
 }
@@ -161,7 +162,8 @@ impl State {
         if tries.has_arrived && !is_wanted && !tries.is_withdrawn {
             self.places.push(Retained { kept: offer.kept, until });
         }
-        // openraft requests a snapshot at startup only to read its metadata.
+        // Keep an unsent offer only while it is referenced: at startup, openraft requests a
+        // snapshot just to read its metadata.
         let is_asked_for = Arc::strong_count(offer) > 1 && !tries.has_arrived;
         if tries.is_withdrawn || !is_wanted && !is_asked_for {
             drop(tries);

@@ -90,14 +90,15 @@ pub async fn send(
                 sending.arrived();
                 return Ok(progress.vote);
             }
-            // Installation has no time limit.
+            // The peer is still installing. That has no time limit, so count each reply as
+            // progress.
             Ok(_) => {
                 steps += 1;
                 sending.record_progress(steps);
                 was_silent = false;
             }
-            // The first request is answered only on completion; repeated ones are answered
-            // immediately.
+            // Tolerate one timeout: the peer answers the first request only when the installation
+            // is complete, but answers a repeated request immediately.
             Err(CallError::Timeout { .. }) if !was_silent => was_silent = true,
             Err(error) => return Err(error),
         }

@@ -56,8 +56,8 @@ impl Fanout<'_> {
         let mut parts: Vec<CommandPart> =
             routes.iter().map(|route| CommandPart::of(route, &words)).collect();
         let mut replies = self.ask_all(spec, &parts).await?;
-        // A shard in a migration cutover is retried afterwards. Keys that moved meanwhile may be
-        // missed, so a flush goes to all shards twice.
+        // Retry shards that were blocked by a migration cutover. Keys can move to a shard that was
+        // already flushed, so during a migration a flush is repeated on all shards.
         let (start, mut backoff) = (clock::now(), Backoff::fast());
         let is_flush = merge == Merge::Ok && self.shards.table().is_moving;
         let mut is_due = is_flush;
@@ -113,7 +113,8 @@ impl Fanout<'_> {
             let answered =
                 self.ask_all(spec, &[CommandPart::of(route, &words)]).await?.into_iter().next();
             let ShardReply { reply, is_elsewhere } = answered.unwrap_or_default();
-            // A shard stops at the end of its slots, and returns the cursor of the next one.
+            // At the end of its slot range, a shard returns the cursor at which the next shard
+            // starts.
             if !is_elsewhere {
                 return Ok(match means_led_here {
                     true => self.with_selected_cursor(&table, reply),
@@ -201,7 +202,8 @@ impl Fanout<'_> {
 }
 
 /// Returns the reply of a shard that could not execute a write, which fails the whole command.
-/// `ERR` does not count: it means that a shard already has, or lacks, a library.
+/// `ERR` replies are ignored: they only mean that a shard already has, or lacks, a function
+/// library.
 fn not_executed(replies: &[Vec<u8>]) -> Option<&Vec<u8>> {
     replies.iter().find(|reply| error_code(reply).is_some_and(|code| code != "ERR"))
 }

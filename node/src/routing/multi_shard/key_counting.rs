@@ -20,7 +20,7 @@ use super::{Fanout, MIGRATION_TIMEOUT, MergedReply, ShardReply};
 use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 
-/// One shard's reply and the slot ranges that it covers; none for an error.
+/// One shard's reply and the slot ranges that it covers. An error reply covers no slots.
 struct Share {
     reply: Vec<u8>,
     slots: Vec<(u16, u16)>,

@@ -36,7 +36,7 @@ use super::{ShardRoute, Shards};
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::shard::batch::{Batch, Submission};
 
-/// Longer than any migration cutover.
+/// How long to retry a command that a migration blocks. Longer than any cutover.
 pub const MIGRATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The context of a multi-shard request.
@@ -160,8 +160,9 @@ impl Fanout<'_> {
         join_all(asked).await.into_iter().collect()
     }
 
-    /// Selects the shards that the command applies to. A flush always applies to all, or a shard
-    /// whose leader changed between two masters' flushes would be missed.
+    /// Selects the shards that the command applies to. A flush always applies to all shards: a
+    /// Redis Cluster client flushes each master in turn, and would miss a shard whose leader
+    /// changed in between.
     fn select_shards(&self, spec: &'static Spec, routes: Vec<ShardRoute>) -> Vec<ShardRoute> {
         // Redis Cluster clients expect any one master to search all documents.
         let is_whole = spec.shards.spans_indexes();

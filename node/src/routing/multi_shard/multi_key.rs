@@ -51,9 +51,9 @@ impl Fanout<'_> {
         let mut has_begun = false;
         while !left.is_empty() {
             let table = self.shards.table();
-            // After the first round, split by unit, since only some units may have moved. A
-            // deduplicated command always does, so that a retry has the same parts wherever the
-            // units are.
+            // The first round groups keys by shard. Retries group them by unit, since only some
+            // units may have migrated. A command with a dedup id is always grouped by unit, so that
+            // its parts stay the same after a migration.
             let mut parts = self.parts_of(&table, spec, argv, &left, !is_first);
             is_first = false;
             let replies = match self.once {
@@ -64,7 +64,8 @@ impl Fanout<'_> {
             let lacks_dedup_record =
                 |it: &ShardReply| Cause::of_reply(&it.reply) == Some(Cause::NoReceipt);
             if has_begun && replies.iter().any(lacks_dedup_record) {
-                // That error would tell the client that it may resend all parts without a dedup id.
+                // Some parts have executed, so do not pass on the shard's error: it would tell the
+                // client that resending the whole command without a dedup id is safe.
                 let why =
                     "a shard has no space for its deduplication record: retry the same command";
                 return Ok(MergedReply::Refused(Cause::TryAgain.error(why)));
@@ -160,7 +161,7 @@ impl Fanout<'_> {
             parts[at].keys.push(key);
         }
         if spec.id == CommandId::JsonMGet {
-            // The trailing path applies to all keys.
+            // JSON.MGET's last argument is a path for all keys, so every part needs it.
             parts.iter_mut().for_each(|part| part.words.push(argv[argv.len() - 1].to_vec()));
         }
         parts
@@ -169,7 +170,8 @@ impl Fanout<'_> {
     fn record_misroute(&self, table: &RoutingTable, argv: Argv<'_>, part: &CommandPart) {
         let mut units = part.keys.iter().map(|key| Unit::of(self.db, &argv[*key]));
         let Some(unit) = units.next() else { return };
-        // With several units, it is unknown which one moved.
+        // Update the table only if the part has a single unit. The reply does not say which of
+        // several units migrated.
         if units.all(|other| other == unit) && table.holder(unit) == part.route.shard() {
             table.record_misroute(unit, part.route.shard());
         }

@@ -44,7 +44,7 @@ impl NameLookup {
         NameLookup { db: family, text: [b"/", name].concat(), allocates: false }
     }
 
-    /// Checks that a family's number still has its name.
+    /// Creates a lookup that checks whether the number `family` is still assigned to a name.
     pub fn of_number(family: u64) -> NameLookup {
         NameLookup { db: family, text: Vec::new(), allocates: false }
     }
@@ -87,7 +87,8 @@ impl Fanout<'_> {
         answers.into_iter().map(|answer| answer.map(number)).collect()
     }
 
-    /// Sends the `open` lookups to the shards that own their slots.
+    /// Sends the unresolved lookups, whose indexes are in `open`, to the shards that own their
+    /// slots.
     async fn ask_holders(
         &self,
         lookups: &[NameLookup],
@@ -108,7 +109,7 @@ impl Fanout<'_> {
                 self.ask_for_each(table.route(*shard).unwrap_or(&first), fill)
             });
             for (lane, (shard, part)) in join_all(requests).await.into_iter().zip(&parts) {
-                // Lookups are idempotent.
+                // Lookups are idempotent, so retry those whose outcome is unknown.
                 let Ok(lane) = lane else {
                     open.extend(part);
                     continue;

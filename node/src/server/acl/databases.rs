@@ -17,8 +17,8 @@ pub enum Databases {
     /// Every database (`alldbs`).
     #[default]
     All,
-    /// `db=1,2,ada`, or none after `resetdbs`. Each name maps to its number, or to a placeholder
-    /// until resolved.
+    /// Only the listed databases, as in `db=1,2,ada`; empty after `resetdbs`. Holds the numbers,
+    /// and a map from each name to its number or, until resolved, a placeholder.
     Only(BTreeSet<u64>, BTreeMap<Vec<u8>, u64>),
 }
 
@@ -168,8 +168,9 @@ fn value_of<'a>(rule: &'a [u8], key: &str) -> Option<&'a [u8]> {
     first.eq_ignore_ascii_case(key.as_bytes()).then_some(value)
 }
 
-/// Whether the database names in a user's rules must be resolved before this command. Exempts
-/// logins, and admin commands so that an operator can free space for a name.
+/// Whether the database names in a user's rules must be resolved before this command runs. Logins
+/// are exempt. So are admin commands, so that an operator can free space when the pool is too full
+/// to store a name.
 pub fn needs_resolved_names(spec: &Spec) -> bool {
     uses_selected(spec)
         || !spec.flags.contains(Flags::NO_AUTH) && !spec.flags.contains(Flags::ADMIN)

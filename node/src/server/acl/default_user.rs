@@ -59,7 +59,8 @@ impl DefaultUser {
                 let is_recent = self.changes_at_start.get().is_some_and(|start| change > *start);
                 let is_outdated = !is_recent && configured.is_none();
                 match source {
-                    // `nopass` set by a command thus lasts until a restart, as in Redis.
+                    // A change made by a command since startup overrides `requirepass`. So `nopass`
+                    // lasts until a restart, as in Redis.
                     PasswordSource::Command if is_recent => return stored,
                     _ if requirepass.is_empty() => stored,
                     PasswordSource::File if is_outdated => usual,

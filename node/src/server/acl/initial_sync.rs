@@ -117,8 +117,9 @@ pub async fn sync_users(shared: &Shared, stats: &Stats) {
     }
 }
 
-/// Whether the password setup allows this member to serve; sleeps before returning false. With a
-/// new disk, only the peers can reveal that an empty password is a mistake.
+/// Whether this member may admit clients. Sleeps and returns false if its password seems to be
+/// missing by mistake. A node with a new disk can detect that only by asking whether its peers have
+/// a password.
 async fn may_serve(shared: &Shared, backoff: &mut Backoff) -> bool {
     let settings = shared.config.get();
     if settings.allows_unauthenticated || !shared.acl.default_user(&settings).is_open_to_keys() {

@@ -10,7 +10,7 @@ use super::tenant::is_tenant;
 const PREFIX: &str = "~cairn-user:";
 const SUFFIX: &str = " resetkeys ";
 
-/// The origin of the default user's password, or of its lack of one.
+/// Where the default user's password, or its `nopass` flag, was set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PasswordSource {
     /// ACL SETUSER or CONFIG SET. Also assumed for users stored without metadata.

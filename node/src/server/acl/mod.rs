@@ -53,8 +53,8 @@ use crate::shard::replica::Replica;
 
 /// Up to this many users are all reloaded after each change. Beyond that, each is read on demand.
 const IN_MEMORY_MAX: u64 = 1000;
-/// The same limit while an older member may roll users back, so that this node must be able to
-/// restore them.
+/// Replaces `IN_MEMORY_MAX` while a member runs an older build. A snapshot rollback then reverts
+/// the users too, and this node restores them from memory.
 const IN_MEMORY_MAX_MIXED_VERSIONS: u64 = 100_000;
 /// Capacity of the parsed-user cache, which is cleared when full.
 const PARSED_MAX: usize = 20_000;
@@ -274,8 +274,8 @@ impl Acl {
     }
 }
 
-/// Generates an id for a new user. Returns 0 while any member ignores ids, because that node would
-/// re-execute a retried `CAIRN.ONCE`.
+/// Generates an id for a new user. Returns 0 until all members support user ids: the id is part of
+/// the dedup key, so a node that ignores it would execute a retried `CAIRN.ONCE` again.
 pub fn new_id(shared: &Shared) -> u64 {
     let first = shared.first_replica();
     if first.supports(Rule::UserIds) { entropy::random_u64() } else { 0 }
@@ -337,7 +337,8 @@ pub async fn catch_up(shared: &Shared, changes: u64) {
     loop {
         shared.first_replica().wait_for_data().await;
         refresh_users(shared);
-        // The next write must not be delivered to a blocked client that has lost permission.
+        // Also wait for blocked clients to recheck their permissions, so that the next write is not
+        // delivered to a client that has lost access.
         if shared.acl.changes() >= changes && !has_pending_rechecks(shared) || clock::now() >= until
         {
             return;
@@ -466,11 +467,12 @@ pub fn check_script_command(
     is_tried: bool,
 ) -> Result<Option<u64>, WireError> {
     let settings = shared.config.get();
-    // A user just created on another node may arrive before the next poll.
+    // Prefer the rules in the pool if they are newer: the script's user may have been created on
+    // another node since this node last polled.
     let changes = records::changes(view);
     let newer = (changes > shared.acl.changes()).then(|| records::rules(view, name)).flatten();
     let newer = newer.map(|rules| shared.acl.parse(name, &rules));
-    // Only the first shard has users.
+    // Pass `view` only if it belongs to the first shard, the only one with a nonzero change count.
     let user = newer.or_else(|| shared.acl.stored_user(name, (changes > 0).then_some(view)));
     let user = if name == DEFAULT { Some(shared.acl.default_of(user, &settings)) } else { user };
     let user = user.unwrap_or_else(|| Arc::new(User::new(name)));

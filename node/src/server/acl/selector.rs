@@ -42,7 +42,7 @@ pub enum BadRule {
     Database,
     /// The rule names a database that cannot be a home.
     Home,
-    /// It would reassign a tenant's home.
+    /// The rule would change a tenant's home.
     Tenant,
 }
 
@@ -323,7 +323,7 @@ impl Selector {
         }
         self.databases.check(home, spec, db, argv)?;
         if !self.all_keys {
-            // Shard channels are located like keys but are not keys.
+            // Skip shard channels, which the command table lists as keys only for routing.
             let mut keys =
                 keys_and_flags(spec, argv).filter(|(_, flags)| !flags.contains(KeyFlags::NOT_KEY));
             let denied = keys.find(|(at, flags)| !self.allows_key(&argv[*at], *flags));
@@ -475,9 +475,9 @@ pub fn is_search(spec: &Spec) -> bool {
     spec.shards == Shards::All(Merge::Documents)
 }
 
-/// Returns the argument through which a command accesses unnamed keys, which requires access to all
-/// keys: a SORT pattern, a merge or an index. A search sent directly is checked against its index's
-/// prefixes instead.
+/// Returns the position of an argument that refers to keys indirectly: a SORT pattern, a database
+/// to merge or an index name. Such a command requires access to all keys. The exception is a search
+/// outside a transaction or script, which is checked against its index's prefixes.
 fn implicit_keys_arg(spec: &Spec, argv: Argv<'_>) -> Option<usize> {
     if is_search(spec) || spec.id == CommandId::FtDropIndex {
         return Some(1);

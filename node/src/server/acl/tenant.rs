@@ -15,8 +15,8 @@ pub const RULE: &str = "tenant=";
 pub const CHANNEL_BYTES_MAX: usize = 1024;
 /// Argument size limit for server commands, which run uninterrupted on a shared thread.
 const ARGUMENT_BYTES_MAX: usize = 8 << 10;
-/// The limit for commands that match each argument against all commands or parameters, or produce a
-/// large reply for each.
+/// A lower argument size limit, for commands that match each argument against all command or
+/// parameter names, or produce a large reply per argument.
 const INTROSPECTION_BYTES_MAX: usize = 512;
 /// Overhead counted per argument.
 const ARG_OVERHEAD_BYTES: usize = 4;
@@ -32,13 +32,13 @@ pub struct Tenant {
     pub db: u64,
     /// The memory limit, also stored in the family's rules.
     pub memory_bytes: u64,
-    /// Its eviction policy, also a rule of the family.
+    /// The eviction policy, also stored in the family's rules.
     pub policy: EvictionPolicy,
     /// Maximum connections per node.
     pub connections: u64,
-    /// Maximum commands per second and node.
+    /// Maximum commands per second on each node.
     pub ops: u64,
-    /// CPU time per second for those commands.
+    /// Maximum CPU time per second on each node.
     pub cpu_ms: u64,
     /// Time limit for one script or write.
     pub time_limit_ms: u64,
@@ -65,8 +65,8 @@ impl Tenant {
         }
     }
 
-    /// Applies options of CAIRN.TENANT. Returns those that are rules of the family, which its shard
-    /// validates.
+    /// Applies the options of CAIRN.TENANT. Returns the options that configure the database family,
+    /// which the family's shard validates.
     ///
     /// # Errors
     /// An option is unknown or its value is invalid.
@@ -148,8 +148,8 @@ pub fn is_tenant(rules: &[u8]) -> bool {
     rules.starts_with(RULE.as_bytes())
 }
 
-/// Returns the argument size limit for a tenant's command. `None` if a shard enforces a time limit
-/// on it, or its arguments are only copied.
+/// Returns the argument size limit for a tenant's command. Returns `None` if no limit is needed,
+/// because the command runs under a shard's time limit or only copies its arguments.
 fn argument_bytes_max(spec: &Spec) -> Option<usize> {
     use CommandId as Id;
     match spec.id {

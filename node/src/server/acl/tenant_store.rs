@@ -78,7 +78,8 @@ impl<'a> TenantStore<'a> {
         self.change_family(b"put", name, rules).await
     }
 
-    /// Executes `_tenant`; returns the family's number.
+    /// Changes a tenant's database family with the internal `_tenant` command. Returns the family's
+    /// number.
     async fn change_family(
         &self,
         change: &[u8],
@@ -132,8 +133,9 @@ impl<'a> TenantStore<'a> {
             if user.is_on() {
                 user.set_on(false);
                 match self.write_users(|batch| records::push_if(batch, &user, Some(&rules))).await {
-                    // The tenant's own data may be filling the first shard, in which case its
-                    // writes are already rejected.
+                    // There is no space to disable the user, possibly because of the tenant's own
+                    // data. Deleting the data first is safe, since the full shard already rejects
+                    // the tenant's writes.
                     Err(refusal) if is_oom(&refusal) && self.delete_family(deletion).await? => {}
                     suspended => drop(suspended.map_err(explain_late_oom)?),
                 }
@@ -265,7 +267,9 @@ pub async fn resume_deletions(shared: Arc<Shared>) {
             let record = view.get(Db::STAGE, &view.key(DELETIONS)).ok().flatten();
             Deletion::all_in(&record.and_then(|it| it.value().to_vec().ok()).unwrap_or_default())
         };
-        // The initiating node normally finishes within milliseconds. Failures are retried.
+        // Take over only deletions that were also pending at the previous poll, since the
+        // initiating node normally finishes within milliseconds. Failures are retried at the next
+        // poll.
         let overdue = recorded.iter().filter(|deletion| earlier.contains(*deletion));
         join_all(overdue.map(|deletion| store.complete(deletion))).await;
         earlier = recorded;

@@ -127,7 +127,7 @@ fn commands_keys_and_channels_are_allowed_together() {
     }
 }
 
-/// `acl-pubsub-default allchannels`.
+/// Tests the setting `acl-pubsub-default allchannels`.
 #[test]
 fn new_users_may_be_given_all_channels() {
     let described = |rules: &[&str]| {

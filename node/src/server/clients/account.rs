@@ -17,7 +17,8 @@ use crate::server::stop::Stop;
 
 /// Memory overhead of a subscription, watched key or blocking key, excluding its name.
 pub const NAME_OVERHEAD_BYTES: usize = 400;
-/// A tenant at its memory limit may still retain [`Tenant::buffer_bytes_max`] divided by this.
+/// Even at its memory limit, a tenant may keep session state of up to [`Tenant::buffer_bytes_max`]
+/// divided by this.
 const RETAINED_QUOTA_DIVISOR: u64 = 8;
 /// How often a throttled connection rechecks its limits.
 const LIMIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -53,7 +54,7 @@ pub struct Account {
     senders: tokio::sync::Mutex<()>,
     /// The last observed size of the tenant's data.
     pub data_bytes: AtomicU64,
-    /// Key counts of its first databases, as last fetched by a node without a replica of them.
+    /// Key counts of the tenant's first 16 databases, cached when this node has no replica of them.
     pub remote_keys: Mutex<Vec<u64>>,
     kept_bytes: AtomicU64,
     client_bytes: AtomicU64,
@@ -184,7 +185,8 @@ impl Account {
         }
     }
 
-    /// Yields to other clients once per connection, since one message may fan out to hundreds.
+    /// Makes the tenant's connections take turns sending, and lets other clients run in between.
+    /// One message may go to hundreds of connections.
     pub async fn await_turn_to_send(&self) {
         let _first = self.senders.lock().await;
         tokio::task::yield_now().await;

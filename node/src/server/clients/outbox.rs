@@ -136,7 +136,7 @@ const WAKE_THRESHOLD_BYTES: u64 = 64 << 10;
 pub enum PutOutcome {
     /// The queue was empty; the caller must wake the connection.
     First,
-    /// Queued behind others that the connection is sending or about to send.
+    /// The queue already had messages, so the connection needs no wakeup.
     Behind,
     /// The high-water mark was crossed; the caller must wake the connection immediately.
     HighWater,

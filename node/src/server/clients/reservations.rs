@@ -1,5 +1,5 @@
-//! Quotas for a tenant's artifact drafts and CAIRN.ONCE ids. Shards do not know their owner, so
-//! each node limits those that pass through it.
+//! Quotas for a tenant's artifact drafts and CAIRN.ONCE ids. Shards do not know which tenant owns a
+//! draft or an id, so each node enforces the quotas for its own clients.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -89,8 +89,9 @@ impl Account {
         )))
     }
 
-    /// Charges the dedup record of a step. A known id gets twice the quota, so that a pipeline is
-    /// rarely rejected partway.
+    /// Charges the tenant for the dedup record of command number `step` under the request id `id`.
+    /// An id already in use may go up to twice the quota, so that a pipeline is rarely rejected
+    /// partway.
     ///
     /// # Errors
     /// The quota would be exceeded.

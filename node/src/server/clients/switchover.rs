@@ -21,8 +21,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 const READ_TIME: Duration = Duration::from_millis(50);
 /// Time for clients to learn of the new master and disconnect.
 const LEAVE_TIME: Duration = Duration::from_millis(300);
-/// The increment by which the pause is extended. It is left to expire, since ending it would also
-/// end an operator's CLIENT PAUSE.
+/// The write pause is extended in steps of this length and then left to expire. Ending it
+/// explicitly would also end an operator's CLIENT PAUSE.
 const PAUSE_STEP: Duration = Duration::from_millis(100);
 const PAUSE_RENEW_INTERVAL: Duration = Duration::from_millis(5);
 

@@ -51,7 +51,8 @@ fn databases(cx: &Context<'_>) -> u64 {
     cx.shared.config.get().databases
 }
 
-/// Checks that the users in a filter exist. Skipped for tenants, which must not learn that.
+/// Checks that the users in a filter exist. Skipped for tenants, which must not learn which users
+/// exist.
 fn check_users(cx: &Context<'_>, filter: &Filter) -> Result<(), WireError> {
     for predicate in filter.wanted.iter().chain(&filter.unwanted) {
         if let ClientPredicate::User(user) = predicate

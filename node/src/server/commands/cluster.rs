@@ -397,7 +397,7 @@ fn keys_in(cx: &Context<'_>, slot: SlotId, limit: usize) -> Result<Vec<Vec<u8>>,
         Ok(is_in_slot && keys.len() < limit)
     });
     scanned.map_err(|corruption| WireError::Corrupt(corruption.to_string()))?;
-    // A scan always finishes its leaf, so it may overshoot.
+    // A scan returns whole leaves, so it may return more than `limit` keys.
     keys.truncate(limit);
     Ok(keys)
 }

@@ -172,7 +172,8 @@ fn memory_value(cx: &Context<'_>, text: &[u8]) -> Result<u64, WireError> {
         0 => cx.shared.config.get().memory.unwrap_or(limit),
         bytes => bytes,
     };
-    // A standalone node's pool keeps its minimum size. Members on other builds would shrink theirs.
+    // A standalone node accepts a lower limit and keeps its pool at the minimum size. A cluster
+    // must reject it, since members on other builds would shrink their pools.
     if bytes < MIN_MEMORY_BYTES && !cx.shared.first_replica().is_standalone() {
         return refuse(format!("the pools of a cluster need {MIN_MEMORY_BYTES} bytes at least"));
     }
@@ -245,7 +246,7 @@ pub(super) fn rewrite(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<(), WireEr
         if let Some(file) =
             settings.requirepass_file.as_ref().filter(|_| names.contains(&REQUIREPASS))
         {
-            // A node refuses to start with both options.
+            // Do not write `requirepass`: a node refuses to start if it also has a password file.
             if config::read_secret(file)? != settings.requirepass {
                 return Err(format!(
                     "the password comes from {}: put the new one there first",
@@ -266,8 +267,8 @@ pub(super) fn rewrite(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<(), WireEr
     Ok(())
 }
 
-/// Returns each user's name and rules if the file has `user` lines, which replace the stored users
-/// at the next startup.
+/// Returns the new `user` lines for CONFIG REWRITE, or `None` if the file has none. Such lines must
+/// be kept current, since they replace the stored users at the next startup.
 fn user_lines(
     cx: &Context<'_>,
     settings: &Settings,

@@ -223,7 +223,7 @@ pub(super) fn hello(
 /// Writes the first fields of the HELLO reply; the caller adds `more` fields.
 pub(crate) fn begin_greeting(id: u64, mode: &str, more: usize, w: &mut Writer<'_>) {
     w.map(5 + more);
-    // "redis", because clients branch on it.
+    // Report the server as "redis", because client libraries check this name.
     for (field, text) in [("server", "redis"), ("version", REDIS_VERSION)] {
         w.bulk(field.as_bytes());
         w.bulk(text.as_bytes());

@@ -27,7 +27,7 @@ pub(super) fn cursor(
         if args.keyword("COUNT") {
             count = usize::try_from(args.uint()?).ok().filter(|count| *count > 0);
         } else if args.keyword("MAXIDLE") {
-            // redis-py repeats it here; the value given to FT.AGGREGATE applies.
+            // Ignore MAXIDLE, which redis-py repeats here. The value given to FT.AGGREGATE applies.
             args.take()?;
         } else {
             break;

@@ -121,7 +121,7 @@ pub(super) enum FollowUp {
     Artifact,
     /// Executes a subcommand of CAIRN.TENANT, or the CONFIG SET of a tenant.
     Tenant,
-    /// Changes replicated settings. The reply is kept only if that succeeds.
+    /// Changes replicated settings. If that fails, an error replaces the handler's reply.
     Change(SharedSettings),
 }
 

@@ -133,7 +133,8 @@ pub(super) fn repl_conf(
     Ok(())
 }
 
-/// Rejects a command that only replicas send. Redis then falls back to SYNC, which must fail too.
+/// Rejects a replication command and marks the client as a replica. A Redis replica then falls back
+/// to SYNC, which must also be rejected.
 pub(super) fn refuse_replica(cx: &mut Context<'_>) -> WireError {
     cx.session.is_replica = true;
     WireError::Static(

@@ -17,7 +17,8 @@ pub(super) fn role(cx: &mut Context<'_>, w: &mut Writer<'_>) {
     let (role, members) = (replica.raft.role(), replica.members());
     let is_master = match cx.session.is_direct {
         true => leads_any_shard(cx.shared),
-        // Ruby's redis-client asks a Sentinel again only when its master denies being one.
+        // A leader without a quorum must not report `master`, or Ruby's redis-client would never
+        // ask Sentinel for the new one.
         false if cx.shared.identity.sentinel_port > 0 && replica.raft.has_lost_quorum() => false,
         false => is_master(role, &cx.shared.config.get(), &cx.client.names()),
     };

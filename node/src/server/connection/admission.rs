@@ -129,8 +129,8 @@ impl<'a> Admission<'a> {
         Ok(())
     }
 
-    /// Whether the shards, which know the index's prefixes, must check a key-restricted user's
-    /// search. Not possible in a transaction, which cannot pass them the user's patterns.
+    /// Whether to leave a search's key permission check to the shards, which know the index's
+    /// prefixes. Never in a transaction, which cannot pass the user's key patterns to the shards.
     pub(super) fn defers_key_check_to_shards(self, spec: &'static Spec, argv: Argv<'_>) -> bool {
         is_search(spec)
             && self.caller.session.queue.is_none()

@@ -20,7 +20,8 @@ use super::tenant_limits::RateLimiter;
 use super::{Connection, Disconnected, Requests};
 use crate::server::clients::account::Account;
 
-/// Refunds the unused advance charge on drop, even if the client disconnects.
+/// On drop, refunds the CPU time that the tenant was charged in advance but did not use, even if
+/// the client disconnects.
 struct RefundGuard<'a>(&'a mut Connection, Arc<Account>);
 
 impl Drop for RefundGuard<'_> {

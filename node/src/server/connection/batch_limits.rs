@@ -22,8 +22,8 @@ pub(super) fn weight_bytes(batch: &Batch) -> usize {
     if batch.fills_turn() { SUBMIT_BYTES } else { batch.held_bytes() }
 }
 
-/// Whether the pending batch has reached its limit under low free space: the whole batch must
-/// fit before any of it frees space.
+/// Whether free space is low and the pending batch has reached the smaller limits for that case.
+/// Even a batch of deletes must fit as a whole before it frees any space.
 #[inline(always)]
 pub(super) fn exceeds_low_space_limit(
     routes: &Routes,

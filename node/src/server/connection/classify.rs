@@ -61,7 +61,8 @@ pub(super) enum NextStep {
     RefreshMap(&'static Spec),
     /// Resolve the request's database names.
     ResolveNames(NameLookup),
-    /// The request has a CAIRN.ONCE id that no operation can carry: log that it was started.
+    /// Log that the request has started, because it has a CAIRN.ONCE id but produces no log
+    /// operation that could carry the id.
     Claim(&'static Spec),
     /// Run this command instead of the current request.
     Rewrite(Vec<Vec<u8>>),

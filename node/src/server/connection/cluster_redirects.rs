@@ -19,7 +19,8 @@ use crate::ops::clock;
 use crate::routing::{ShardRoute, target};
 use crate::server::stats::topology::address_of;
 
-/// Redis Cluster's wording, without the advice to use another database.
+/// The cross-slot error in Redis Cluster's exact wording, without Cairn's advice to use another
+/// database.
 const CROSS_SLOT: WireError =
     WireError::Static("CROSSSLOT Keys in request don't hash to the same slot");
 
@@ -49,7 +50,8 @@ pub(super) fn redirect(
     }
     let mut slots = keys_of(spec, argv).map(|at| slot_of(&argv[at]));
     let slot = slots.next()?;
-    // A home is entirely on one shard.
+    // Only database 0 is split by slot. A home database is on one shard, so its commands may span
+    // slots.
     if db == 0 && slots.any(|other| other != slot) {
         return Some(CROSS_SLOT);
     }

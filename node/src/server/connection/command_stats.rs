@@ -177,8 +177,9 @@ impl<'a> CommandStats<'a> {
         }
     }
 
-    /// Records `commands`, which took `nanos` in total, for SLOWLOG and LATENCY. Logs each if their
-    /// average is slow, and otherwise only the first, annotated with the run's length.
+    /// Records `commands`, which took `nanos` in total, for SLOWLOG and LATENCY. If their average
+    /// time is slow, all are logged. Otherwise only the first is, with a note of how many ran
+    /// together.
     #[cold]
     fn note_slow(self, nanos: u64, mut commands: Vec<ExecutedCommand<'_>>) {
         commands.retain(|command| is_loggable(command.spec));
@@ -280,8 +281,8 @@ pub(super) fn note_failure(thread: &Thread, spec: &'static Spec, reply: &[u8]) {
     }
 }
 
-/// Whether an error code may be script-defined. A tenant could otherwise fill the node's error code
-/// table.
+/// Whether a script may have made up this error code. A tenant must not be able to fill the node's
+/// error statistics with such codes.
 fn may_be_script_defined(spec: &Spec, code: &str) -> bool {
     spec.answered_by == cairn_protocol::command::AnsweredBy::Script
         && !matches!(code, "NOSCRIPT" | "OOM" | "TIMELIMIT" | "WRONGTYPE")

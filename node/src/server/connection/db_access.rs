@@ -74,7 +74,8 @@ impl AccessLogger {
         at: usize,
     ) {
         let mut read: Vec<Db> = databases_read(&caller.session).collect();
-        // A restricted user might be denied the later requests.
+        // Look ahead only for unrestricted users, since the later requests have not passed their
+        // permission checks yet.
         if !caller.session.is_restricted {
             let settings = caller.thread.settings();
             let reads = |at: &usize| {

@@ -148,7 +148,8 @@ impl Connection {
         queue: &Queue,
         parts: &EngineReplies,
     ) -> FollowUp {
-        // The replies may come from an earlier attempt with different commands.
+        // With CAIRN.ONCE, count the replies rather than the queued commands: they may come from an
+        // earlier attempt that queued different commands.
         let count = if self.caller.session.once.is_some() { parts.count() } else { queue.len() };
         self.caller.writer(&mut scratch.out).array(count);
         let ran = || {
@@ -160,7 +161,8 @@ impl Connection {
             })
         };
         let each = parts.nanos() / parts.count().max(1) as u64;
-        // Otherwise they are recorded one by one, interleaved with the server commands.
+        // Record the engine commands together, unless they are slow and mixed with server commands.
+        // Then record them one by one, to keep the slow log in order.
         let is_one_run = queue.is_all_engine() || !self.stats().is_slow(each);
         if is_one_run {
             self.stats().record_execution(parts.nanos(), parts.bytes().len(), ran);

@@ -75,8 +75,8 @@ pub(super) async fn refresh_map(
     spec: &'static Spec,
 ) -> bool {
     let (start, mut backoff) = (clock::now(), Backoff::request());
-    // Changes to functions need a current map so that they miss no shard. Other commands
-    // proceed without the first shard.
+    // Commands that change functions must reach every shard, so they need a current map. Other
+    // commands use the old map if the first shard is unavailable.
     while !caller.thread.shared.shard_manager.refresh_map(&caller.thread.stats).await
         && spec.answered_by == AnsweredBy::Script
     {

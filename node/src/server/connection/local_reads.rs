@@ -108,7 +108,8 @@ pub(super) struct CompletedRead {
     pub(super) reply: Range<usize>,
 }
 
-/// Corruption at a follower counts as a failed follower read of this duration.
+/// The delay recorded for a follower read that finds corruption, so that later reads go to the
+/// leader for a while.
 const CORRUPTION_PENALTY: Duration = Duration::from_secs(1);
 
 /// Number of requests prefetched together, so that their cache misses overlap.
@@ -212,8 +213,8 @@ impl<'g> ReadRun<'g> {
         true
     }
 
-    /// Prefetches for the reads from `first` on. `first` has been admitted, so the following reads
-    /// are too, since reads do not change the session.
+    /// Prefetches keys for the consecutive reads from `first` on. They need no admission check:
+    /// `first` has passed it, and reads do not change the session.
     pub(super) fn look_ahead<'a>(
         &self,
         session: &Session,
@@ -260,12 +261,13 @@ impl<'g> ReadRun<'g> {
         match engine.read_or_defer(spec, db, argv, key, authority.touch(session), at, &mut writer) {
             Ok(effects) if effects.deferred => return false,
             Ok(effects) if effects.elsewhere > 0 => {
-                // The slow path reroutes it to the right shard.
+                // Another shard owns the key. Leave the read to the slow path, which reroutes it.
                 out.truncate(from);
                 return false;
             }
             Ok(effects) => self.thread.stats.count_effects(&effects),
-            // The leader's pool may be intact.
+            // This follower's pool is corrupt. Forward the read to the leader, whose pool may be
+            // intact.
             Err(_) if authority.is_index() => {
                 out.truncate(from);
                 self.replica
@@ -329,8 +331,8 @@ pub(super) fn can_read_locally(session: &Session, routes: &Routes) -> bool {
     routes.replica().is_some_and(|replica| ReadAuthority::of(replica, session).is_some())
 }
 
-/// Requeues a run's reads for the leader, because this node lost its read authority and the
-/// replies, which start at `from`, may be stale.
+/// Requeues a run's reads for the leader after this node lost the right to serve them. Their
+/// replies, which start at offset `from`, may be stale.
 fn retry_at_leader(
     caller: &Caller,
     scratch: &mut Scratch,
@@ -353,7 +355,8 @@ fn retry_at_leader(
     push_replies(&mut batch, between(from, begin + replies.len()));
 }
 
-/// Adds ready replies one at a time, since a lane needs one step per reply.
+/// Adds already encoded replies to `batch` one at a time, so that they can be interleaved with
+/// other shards' replies.
 fn push_replies(batch: &mut Batch, mut replies: &[u8]) {
     while !replies.is_empty() {
         let (reply, rest) = replies.split_at(reply_end(replies).unwrap_or(replies.len()));

@@ -81,7 +81,8 @@ impl<'a> NameResolver<'a> {
     ) -> Result<u64, WireError> {
         let allocates = self.caller.session.queue.is_some() || needs_number(requests.argv(at));
         let db = self.resolve_name(name, allocates).await?;
-        // Resolve later requests' names in one go, unless the user might be denied those requests.
+        // Also resolve the names in later requests, to save round trips. Skip this for a user who
+        // might not be permitted to run them.
         if name.branch.is_none()
             && !database::is_placeholder(db)
             && !self.caller.session.is_restricted
@@ -188,7 +189,7 @@ impl<'a> NameResolver<'a> {
         let (asked, answers) =
             (clock::now(), self.caller.multi_shard_executor().find_numbers(&questions).await);
         for ((name, _), answer) in names.iter().zip(&answers) {
-            // With READONLY the result may be arbitrarily stale.
+            // Do not cache the result of a READONLY lookup, which may be arbitrarily stale.
             if let (Ok(Some(db)), false) = (answer, self.caller.session.readonly) {
                 self.caller.thread.shared.name_cache.put(name, *db, asked);
             }

@@ -92,8 +92,8 @@ fn parse_once_prefix(
             tenant.memory_bytes,
         )?;
     }
-    // Keyed by user, so that none gets another's replies. A long pipeline uses several small
-    // dedup records.
+    // Hash in the user, so that one user cannot get another's replies. Also hash in the step's high
+    // bits, so that a long pipeline gets one dedup record per 256 commands.
     let key = [caller.session.user.identity(), (step >> 8).into()];
     Ok(DedupId {
         kind: SenderKind::Client,
@@ -107,7 +107,8 @@ fn parse_once_prefix(
     })
 }
 
-/// For a command with a request id, returns the claim step if one must precede `next`.
+/// Returns [`NextStep::Claim`] if the command's request id cannot be carried by its log operations,
+/// and `next` otherwise.
 pub(super) fn claim_before(session: &Session, next: NextStep, argv: Argv<'_>) -> NextStep {
     let is_logged = session.queue.as_ref().is_some_and(|queue| queue.is_all_engine());
     match next {
@@ -121,9 +122,9 @@ pub(super) fn claim_before(session: &Session, next: NextStep, argv: Argv<'_>) ->
     }
 }
 
-/// Logs that the current command has started. If an earlier attempt did so, replies to the
-/// client and returns false. DISCARD is always answered here: with the reply of the EXEC that
-/// had the same id, or with a null.
+/// Logs that the current command has started. If an earlier attempt already started it, replies to
+/// the client and returns false. DISCARD is always answered here, with the recorded reply of the
+/// EXEC that had the same id, or null if there was none.
 pub(super) async fn claim(
     caller: &mut Caller,
     routes: &mut Routes,
@@ -161,7 +162,8 @@ pub(super) async fn abandon_transaction(
     recall(caller, routes, unit, SavedOutcome::Reply(caller.session.proto, &null)).await
 }
 
-/// Consumes the current request id at the shard that owns `unit`.
+/// Returns the reply recorded for the current request id at the shard that owns `unit`. If there is
+/// none, records `instead`.
 async fn recall(
     caller: &mut Caller,
     routes: &mut Routes,

@@ -138,8 +138,9 @@ impl<'a> DatabasePrefix<'a> {
     }
 }
 
-/// Runs a restricted user's command about the running script from another database of its
-/// family, since databases 0 to 15 can see every script.
+/// Keeps SCRIPT KILL and similar commands from reaching scripts outside a restricted user's family.
+/// From databases 0 to 15 they see every script, so this runs them in another database of the same
+/// family.
 pub(super) fn confine_to_family(caller: &mut Caller) {
     let db = caller.session.db_of_command();
     if db < database::CLASSIC

@@ -22,7 +22,8 @@ pub(super) async fn fetch_pages(session: &Session, routes: &mut Routes, requests
         if spec.id == CommandId::Select {
             break;
         }
-        // Waiting for the disk before a denial would leak that the key exists.
+        // Skip commands that will be denied: the time spent reading from disk would reveal that the
+        // key exists.
         if session.is_restricted && session.user.check(spec, db, argv).is_err() {
             continue;
         }

@@ -13,7 +13,7 @@ use crate::routing::multi_shard::{MergedReply, SearchOutcome};
 use crate::server::acl::selector::Denied;
 use crate::server::clients::cursors::Owner;
 
-/// Whether a search needs this node, though one shard has all its keys.
+/// Whether this node must coordinate a search even though all its keys are on one shard.
 pub(super) fn needs_search_coordination(
     caller: &Caller,
     spec: &'static Spec,

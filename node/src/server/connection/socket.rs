@@ -168,8 +168,9 @@ impl Socket {
         .await
     }
 
-    /// Moves the partial request into `input` and reserves space for the rest. Uses an idle buffer,
-    /// or else at most doubles, since the announced length is untrusted.
+    /// Moves the partial request into `input` and reserves space for the rest. The request's
+    /// declared length is untrusted, so the buffer at most doubles unless a larger one is available
+    /// for reuse.
     fn restore_partial(&mut self, input: &mut Vec<u8>, decoder: &RequestDecoder) {
         if self.partial.is_empty() {
             return;
@@ -359,8 +360,9 @@ impl Socket {
         Ok(())
     }
 
-    /// Sends queued messages to a closing client, best effort and without blocking; they may
-    /// predate the kill. No message may be partly sent.
+    /// Sends a closing client as many queued messages as the socket accepts without blocking, since
+    /// they may have been published before it was killed. Must not be called while a message is
+    /// partly sent.
     pub(super) fn send_final_messages(&self) {
         if self.account_with_long_messages().is_some() {
             return;

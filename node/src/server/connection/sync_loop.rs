@@ -180,7 +180,8 @@ impl Connection {
             return Err(NextStep::PinnedRead(spec).into());
         }
         if scratch.batches.is_busy() || !pass.run.open(&self.caller.session, scratch) {
-            // It may be too large to forward. Submit first, so that only this read is rejected.
+            // This read may be too large to forward. Submit the pending batch first, so that a
+            // rejection affects only this read.
             if scratch.batches.is_busy() && staging::is_needed(argv) {
                 return Err(NextStep::Submit.into());
             }
@@ -194,7 +195,8 @@ impl Connection {
             && self.caller.session.selected.is_none()
             && at + 1 < requests.len();
         if looks_ahead && pass.ahead.spec(at).is_none() {
-            // In database 0 the next key usually belongs to another shard.
+            // In a sharded database 0, consecutive keys usually belong to different shards, so
+            // prefetch across shards.
             match self.routes.table().filter(|_| self.caller.session.db == 0) {
                 None => pass.ahead = pass.run.look_ahead(&self.caller.session, requests, at),
                 Some(table) if at >= pass.fetched_upto => {
@@ -252,7 +254,8 @@ impl Connection {
             || exceeds_low_space_limit(&self.routes, &scratch.batches, held)
             || may_unblock_clients(&self.caller.session, &self.routes, spec, argv)
             || may_add_indexes(&self.routes, spec);
-        // CLIENT CACHING may differ for the next script.
+        // Submit a tracking client's script immediately: a batch has one read hook, and CLIENT
+        // CACHING may differ for the next script.
         let is_tracked = is_script && self.caller.session.tracked.is_some();
         if is_tracked {
             scratch.batches.current().set_read_hook(self.hooks().script_read_hook());

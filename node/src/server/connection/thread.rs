@@ -106,8 +106,8 @@ impl Thread {
         self.scratches.borrow_mut().pop().unwrap_or_else(Scratch::fresh)
     }
 
-    /// Whether a connection may hold its buffers across a yield. Sets beyond the pool's size would
-    /// be reallocated each time.
+    /// Whether few enough buffer sets are in use for a connection to keep its set while yielding.
+    /// Sets beyond `KEEP_SCRATCHES` would be freed and reallocated each time.
     pub fn has_scratches_to_spare(&self) -> bool {
         self.scratches_taken.get() < KEEP_SCRATCHES
     }

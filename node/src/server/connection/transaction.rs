@@ -145,7 +145,8 @@ impl<'a> TransactionRunner<'a> {
         };
         let (mut body, mut stages) = (Cow::Borrowed(queue.ops()), Vec::new());
         let mut is_too_long = body.len() > staging::OPERATION_BYTES;
-        // Scripts need all arguments before anything is proposed.
+        // Stage large arguments separately, except with scripts, which need all their arguments
+        // before anything is proposed.
         if !queue.holds_scripts() && body.len() >= SUBMIT_BYTES {
             match staging::stage_transaction(&mut shard, &body).await {
                 Ok(Some((shorter, ids))) => {

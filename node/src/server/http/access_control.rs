@@ -158,7 +158,8 @@ pub fn check(
             was_given: caller.headers.contains_key(AUTHORIZATION),
         });
     };
-    // Any web page could authenticate as a user without a password.
+    // A user without a password needs the further checks below, since any web page could log in as
+    // that user.
     let lacks_password = default_user.is_open() || has_commands && user.is_open();
     if !lacks_password {
         return Ok(Some(user));

@@ -123,8 +123,8 @@ pub fn redact(status: &mut Value, user: Option<&User>) {
 /// Builds the status document for the page.
 fn assemble(own: NodeId, leader: Option<NodeId>, reports: &[MemberReport]) -> Value {
     let voters = || reports.iter().filter(|reports| reports.member.is_voter);
-    // A node may still send reports while it is too slow for the leader, or partitioned only from
-    // it.
+    // Also ask whether the leader has a majority. A node may answer this node while it is too slow
+    // for the leader or partitioned from it.
     let report = reports
         .iter()
         .find(|reports| Some(reports.member.node) == leader)

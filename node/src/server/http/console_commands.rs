@@ -25,12 +25,13 @@ use crate::server::acl::user::User;
 
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 const COMMANDS_MAX: usize = 500;
-/// Maximum arguments per command. An empty one takes eight times as much memory as its JSON.
+/// Maximum arguments per command. This bounds memory use, since a parsed empty argument is eight
+/// times the size of its JSON.
 const WORDS_MAX: usize = 32;
 const REPLY_BYTES_MAX: usize = 2 << 20;
 const READ_BYTES: usize = 32 << 10;
-/// Covers reading the body and running all commands. Slightly below an expiring connection's grace
-/// period.
+/// Time limit for reading the body and running all commands. Slightly shorter than the grace period
+/// of a connection that has reached its maximum lifetime.
 const TIMEOUT: Duration = Duration::from_secs(9);
 
 #[rustfmt::skip]
@@ -44,7 +45,7 @@ const READS: &[Id] = &[
     Id::ArtifactStat, Id::FtList, Id::FtInfo, Id::FtSearch,
 ];
 
-/// The commands behind the console's buttons. SET switches a model.
+/// The write commands that the console's buttons send. SET is used to switch a model's version.
 pub const CHANGES: &[Id] =
     &[Id::DbSnapshot, Id::DbBranch, Id::DbRollback, Id::DbDrop, Id::DbMerge, Id::DbForget, Id::Set];
 
@@ -119,8 +120,8 @@ fn parse(body: &[u8]) -> Option<Vec<Command>> {
     commands.iter().map(|words| words.iter().map(bytes).collect()).collect()
 }
 
-/// Returns the read that a user must be permitted to run before `command` may change data. Rejects
-/// commands that the console does not support.
+/// The console lets a user change only data that the user may read. For a write, returns the read
+/// command whose permission must be checked. Rejects commands that the console does not support.
 fn required_read(command: &[Vec<u8>], user: &User) -> Result<Option<Command>, Failure> {
     let words: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
     let is_in = words.first().is_some_and(|word| word.eq_ignore_ascii_case(b"cairn.in"));

@@ -60,8 +60,8 @@ impl Problem {
     }
 }
 
-/// The remedy for a slow command. This text also identifies the problems that mention a user,
-/// including in reports from older builds.
+/// The remedy for a slow command. Redaction also matches on this text to find problems that name a
+/// user, including in reports from older builds.
 pub(super) const END_LONG_COMMAND: &str =
     "SCRIPT KILL ends a script. For a tenant, lower TIMELIMIT (CAIRN.TENANT SET) or suspend it.";
 

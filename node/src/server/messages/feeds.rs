@@ -25,7 +25,8 @@ use crate::server::Shared;
 
 /// How often to check whether a local replica supplies a shard's events.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a departing local replica may take to reach the start of the remote feed.
+/// How long a local replica that is being removed may take to apply the entries before the start of
+/// the remote feed.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often followers are reminded which events to retain.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,8 +73,8 @@ impl EventDedup {
         self.should_deliver(upto, Source::Remote);
     }
 
-    /// Whether `by` should deliver an entry's events. The first source to see an entry delivers all
-    /// of it.
+    /// Whether the source `by` should deliver an entry's events. The first source to see an entry
+    /// delivers all of its events.
     pub fn should_deliver(&self, index: LogIndex, by: Source) -> bool {
         let mut last = self.last.lock();
         if index > last.0 {

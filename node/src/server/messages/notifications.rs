@@ -162,15 +162,16 @@ pub async fn deliver(
     for (number, EventRecord { index, class, what }) in records.into_iter().enumerate() {
         match what {
             EventPayload::Event { name, db, key } => {
-                // Other classes were recorded only for other nodes.
+                // Skip event classes that are not enabled here; they were recorded only for other
+                // nodes' feeds.
                 if events.contains(class) && is_new(class, index) {
                     // A key miss is reported by the node that served the read.
                     let is_for_all = leads || class == EventClasses::MISSED;
                     publish(shared, &settings, &wake_list, (class, &name, db, &key), is_for_all);
                 }
             }
-            // Not deduplicated: a repeated invalidation is harmless, and a lagging local replica
-            // may be read.
+            // Invalidations are not deduplicated. A repeat is harmless, and a client may have read
+            // the old value from a lagging local replica since the first.
             EventPayload::Changed { db, key, origin } => {
                 shared.tracking.invalidate(shared, &settings, (db, &key), origin);
                 // If several sessions changed the key, NOLOOP exempts none of them.

@@ -61,8 +61,8 @@ impl Departure {
         client.push_message(&mut Message::new(&encode), &shared.config.get().output_limits);
     }
 
-    /// Chooses the notice for a client. A client that requested an address but cannot use the
-    /// leader's gets no notice, since it may not handle a null.
+    /// Chooses the notice for a client. A client that asked for an endpoint but cannot use the
+    /// leader's gets no notice, since it may not handle a null endpoint.
     fn notice(&self, shared: &Shared, client: &Client) -> Option<Notice> {
         let wanted = wanted_endpoint(client)?;
         if self.exempt_hosts.contains(&client.address.ip()) {
@@ -120,9 +120,9 @@ pub async fn redirect_clients(shared: &Shared) -> bool {
     has_waited
 }
 
-/// A notice on any connection makes redis-py reconnect its whole pool, and a Celery worker then
-/// blocks forever on the connection that had subscribed. The node cannot distinguish pools, so it
-/// groups connections by client host.
+/// Returns the hosts that have subscribers, whose clients must get no notice. A notice makes
+/// redis-py reconnect its whole connection pool, and a Celery worker then blocks forever on its
+/// subscribed connection. The node cannot tell pools apart, so it exempts the whole host.
 fn hosts_of_subscribers(shared: &Shared) -> BTreeSet<IpAddr> {
     let mut clients = shared.clients.all();
     clients.retain(|client| client.class() == Class::PubSub && wanted_endpoint(client).is_some());

@@ -317,7 +317,8 @@ impl Tracking {
         (db, key): (Option<Db>, &[u8]),
         origin: u64,
     ) {
-        // An operator may have read a tenant's key.
+        // Always check the table of non-tenant users, since an operator may have read a tenant's
+        // key.
         self.invalidate_for(shared, settings, None, (db, key), origin);
         if let tenant @ Some(_) = db.and_then(|db| database::tenant(db.0)) {
             self.invalidate_for(shared, settings, tenant, (None, key), origin);
@@ -351,8 +352,8 @@ impl Tracking {
         }
     }
 
-    /// Invalidates the entire caches of all clients, or of those that may use `family`. Database 0
-    /// stands for the first sixteen.
+    /// Invalidates the entire caches of all clients, or of those that may use `family`. Family 0
+    /// means databases 0 to 15.
     pub fn invalidate_all(&self, shared: &Shared, settings: &Settings, family: Option<Db>) {
         let trackers = self.trackers.read();
         let is_recipient = |tracker: &&Arc<Tracker>| match family {

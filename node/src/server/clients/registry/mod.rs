@@ -78,7 +78,7 @@ pub struct Client {
     names: Mutex<ClientNames>,
     /// The user, as of the last permission check.
     user: Mutex<Option<Arc<User>>>,
-    /// The named databases in which it last blocked or watched through CAIRN.IN.
+    /// The named databases in which the client last blocked or watched keys through CAIRN.IN.
     awaited: Mutex<BTreeSet<u64>>,
     waker: Mutex<Option<Waker>>,
     task: Mutex<Option<AbortHandle>>,
@@ -108,8 +108,8 @@ pub struct Client {
     /// `since`).
     is_answered: AtomicBool,
     answered_ms: AtomicU64,
-    /// When its batch began waiting for a shard, in milliseconds after `since` plus one; 0 if none
-    /// is waiting.
+    /// When the client's batch began waiting for a shard, in milliseconds after `since`. Offset by
+    /// 1, so that 0 means not waiting.
     shard_wait_since_ms: AtomicU64,
     /// Bytes of an incomplete request.
     query_bytes: AtomicU64,
@@ -386,8 +386,8 @@ impl Client {
         self.age_ms(now).saturating_sub(self.output_since_ms.load(Ordering::Relaxed))
     }
 
-    /// Returns how long the connection has been stalled, and whether the node is waiting for the
-    /// client to read (true) or the client for a reply (false).
+    /// Returns how long the connection has been stalled, and why: true if the client is not reading
+    /// its replies, false if it is waiting for one.
     pub fn stall_time(&self, now: Instant) -> (Duration, bool) {
         let has_output = self.waiting_bytes() > 0;
         let since_ms = if has_output { &self.output_since_ms } else { &self.active_ms };

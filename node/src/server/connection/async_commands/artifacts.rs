@@ -29,8 +29,8 @@ use crate::shard::batch::Batch;
 
 /// Maximum reply size of CAIRN.READ.
 const READ_BYTES_MAX: u64 = 64 << 20;
-/// The stage may be garbage-collected during a long transfer; a retry finds the files already
-/// replicated.
+/// Maximum attempts to seal an artifact. Its stage may be garbage-collected during a long transfer,
+/// but a retry is fast because the file is already replicated.
 const SEAL_ATTEMPTS: usize = 3;
 
 const NO_DRAFT: &str = "ERR this connection has no draft for that key: CAIRN.CREATE begins one";
@@ -169,7 +169,8 @@ impl<'a> ArtifactCommands<'a> {
         let (path, taking) = (PathBuf::from(OsStr::from_bytes(&argv[2])), Arc::clone(&shelf));
         let (artifact, source) = run_blocking(move || Draft::adopt(&taking, &path)).await?;
         let set = self.set_artifact(key, artifact, step).await;
-        // If the outcome is unknown, the file stays read-only under both names.
+        // If the outcome is unknown, leave the file read-only and linked both at its original path
+        // and as an artifact.
         let is_set = match set {
             Err(KeyOpError::Closed) => return Err(KeyOpError::Closed),
             _ => matches!(set, Ok(true)),

@@ -62,7 +62,7 @@ impl<'a> BackupCommand<'a> {
             None => BackupPools::Spread(Box::new(shard_manager.begin_backup().await?)),
         };
         let (header, chunks, holders) = match &backup {
-            // Plus the header and the trailer.
+            // The header and the trailer count as two more chunks.
             BackupPools::One(backup) => {
                 (backup.metadata(), backup.metadata().chunks + 2, Vec::new())
             }

@@ -13,7 +13,7 @@ use crate::shard::batch::Batch;
 
 const INCOMPLETE_READ: &str = "ERR a value could not be read completely: send the command again";
 
-/// Why such a command failed.
+/// Why a single-key operation failed.
 pub(super) enum KeyOpError {
     /// An error reply for the client.
     Reply(String),

@@ -96,8 +96,8 @@ impl<'a> MigrateCommand<'a> {
     ) -> Result<bool, KeyOpError> {
         let (mut target, mut target_error) = (None, None);
         let (mut left, mut tries) = (&migration.keys[..], 0);
-        // Keys that the target received in an earlier attempt. Its own keys are overwritten only
-        // with REPLACE.
+        // Keys that an earlier attempt sent to the target. A retry may overwrite these even without
+        // REPLACE.
         let mut outdated = HashSet::<&[u8]>::new();
         while !left.is_empty() {
             let group = self.next_group(left);

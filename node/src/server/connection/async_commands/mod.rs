@@ -90,8 +90,9 @@ impl Connection {
             }
         };
         self.apply_session_limits();
-        // Flush so that these do not delay earlier replies. Also, a descriptor is attached to the
-        // first byte of its reply.
+        // Flush earlier replies first, since these commands can be slow. A reply with a file
+        // descriptor must also start its own write, because the descriptor is attached to the first
+        // byte.
         if let FollowUp::Wait(_)
         | FollowUp::Populate(_)
         | FollowUp::Backup(_)
