@@ -27,7 +27,8 @@ use crate::raft::snapshot::source::read_chunk;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for a checkpoint that covers the backup.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same wait for a cluster-wide snapshot, which holds space on all nodes meanwhile.
+/// The checkpoint timeout for a backup of a cluster-wide snapshot. It is shorter because the
+/// snapshot holds space on all nodes during the wait.
 pub const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The build name recorded in a backup.
 pub const WRITTEN_BY: &str = concat!("cairn ", env!("CARGO_PKG_VERSION"));
@@ -353,7 +354,7 @@ impl Replica {
             }
             // A node reads one backup at a time, so its previous one is over.
             self.backups.remote.lock().take_if(|(node, _)| *node == to);
-            // The lower half of the id holds the index.
+            // The low 64 bits of the backup id are the log index that the backup must include.
             let upto = BackupPoint::Upto(LogIndex(u128::from_le_bytes(id) as u64));
             let point = if step == BackupStep::Begin { BackupPoint::Moment(id) } else { upto };
             let backup = self.begin_backup(id, point).await?;

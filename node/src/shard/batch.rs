@@ -110,21 +110,23 @@ pub struct Batch {
     preferred_version: u16,
     /// The required engine version; 0 for any.
     engine_version: u16,
-    /// The stage that holds its operations, if they exceed one log record.
+    /// Refers to the batch's operations if they exceed one log record and are therefore staged
+    /// (stored in the pool in chunks beforehand).
     staged: Option<StagedOps>,
     /// Set if this node assigned dedup ids, so that the batch can be retried.
     sender: Option<once::Sender>,
     /// Whether any logged operation is a read.
     logs_reads: bool,
-    /// It was answered without an entry: rejected, or aborted by its guard.
+    /// Whether the batch was answered without a log entry, because it was rejected or its WATCH
+    /// failed.
     is_unlogged: bool,
     /// The space estimate, if precomputed.
     estimate: Option<Estimate>,
-    /// Mean idle time of the keys that it evicts.
+    /// Mean idle time of the keys that the batch evicts.
     pub(super) victims_idle_ms: u64,
     /// The client's original commands, saved when scripts had a dry run.
     sent: Option<BatchBody>,
-    /// The replies from that dry run.
+    /// The replies recorded in the scripts' dry run.
     told: RecordedReplies,
     /// Total time of its speculative executions, including discarded ones.
     speculation_nanos: u64,
@@ -136,8 +138,8 @@ pub struct Batch {
     note_read: Option<ReadHook>,
     /// Its transaction's WATCH precondition.
     guard: Option<WatchGuard>,
-    /// Set if the transaction's replies are wanted separately: their end offsets, without an array
-    /// header.
+    /// The end offset of each reply of the transaction, if the caller wants the replies separately
+    /// instead of as an array.
     split: Option<Vec<usize>>,
     reads: Vec<u8>,
     raw: Vec<u8>,
@@ -165,7 +167,8 @@ pub struct Batch {
 pub enum Misrouted {
     /// The steps with these zero-based indexes.
     Steps(Vec<u32>),
-    /// The steps must be identified by their replies, which came from an older build.
+    /// The replies came from an older build, which sends no indexes. Misrouted steps are recognized
+    /// by their error reply.
     ByReply,
 }
 
@@ -179,7 +182,7 @@ impl Misrouted {
     #[cold]
     fn add(&mut self, step: usize) {
         if let Misrouted::Steps(steps) = self {
-            // A batch is bounded in bytes, and so in steps.
+            // The cast cannot overflow: a batch's size limit also bounds its number of steps.
             steps.push(step as u32);
         }
     }
@@ -423,8 +426,9 @@ impl Batch {
         }
     }
 
-    /// Adds a transaction as the only step. It is proposed only if `guard` holds, its replies are
-    /// split ([`Batch::take_parts`]), and EXEC itself is not counted here.
+    /// Adds a transaction as the batch's only step, to be proposed only if `guard` holds. Its
+    /// replies are returned separately ([`Batch::take_parts`]), and EXEC itself is left out of the
+    /// batch's command statistics.
     pub fn push_exec_alone(
         &mut self,
         body: &[u8],
@@ -702,8 +706,8 @@ pub enum SubmissionOutcome {
 }
 
 impl Submission {
-    /// Whether `commands` must go in the next batch. All writes batched with a script are executed
-    /// speculatively, so it would not see those that cannot be.
+    /// Whether `commands` must go in the next batch. Snapshot and branch commands cannot be
+    /// executed speculatively, so a script in the same batch would not see their effects.
     #[inline(always)]
     pub fn is_closed_to(&self, commands: &[&'static Spec]) -> bool {
         commands.iter().any(|spec| match spec.answered_by {
@@ -753,7 +757,8 @@ impl Submission {
         self.wake();
     }
 
-    /// Wakes the owner, possibly only to apply durable entries. Returns whether it was waiting.
+    /// Wakes the submitting task, either to collect its replies or to apply entries that have
+    /// become durable. Returns whether the task was waiting.
     pub(crate) fn wake(&self) -> bool {
         let waker = self.waker.lock().take();
         let waits = waker.is_some();

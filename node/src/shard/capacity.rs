@@ -26,25 +26,26 @@ pub const STAGE_CHUNK_BYTES: usize = (1_usize << 20).next_multiple_of(CHUNK_BYTE
 /// Space for the tree path to a stage, and the record of its dropped subtree.
 const STAGE_BYTES: u64 = 16 << 10;
 
-/// How often a batch waits for a checkpoint and compaction, while that frees anything.
+/// Maximum number of times that a batch waits for a checkpoint and compaction to free space.
 const MAX_WAIT_ROUNDS: u32 = 3;
 
 /// Bytes visited, copied or removed at which operations count as slow: about 20,000 elements, or
 /// tens of milliseconds.
 pub(crate) const SLOW_BYTES: u64 = 2 << 20;
-/// Minimum effort of an operation for readers to get a read snapshot: a few milliseconds.
+/// If an operation processes at least this many bytes (a few milliseconds of work), readers use a
+/// read snapshot while it runs.
 const LONG_BYTES: u64 = 512 << 10;
-/// Effort charged for a small operation.
+/// The work assumed for a small operation, expressed in bytes processed.
 pub(crate) const SHORT_BYTES: u64 = 100;
 
-/// The quick bound far exceeds real use and stays reserved until apply, so it is used only if this
-/// multiple of it fits.
+/// The quick upper bound on a batch's space is used only if this multiple of it is free, because
+/// the bound far exceeds real use and stays reserved until the batch is applied.
 const QUICK_BOUND_FACTOR: u64 = 8;
 
 /// The result of checking a batch's operations against the free space.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct SpaceCheck {
-    /// The demand of the admitted operations.
+    /// The pool space that the admitted operations need.
     pub demand: Demand,
     /// The indexes of the denied operations.
     pub denied: Vec<u32>,
@@ -52,19 +53,21 @@ pub(crate) struct SpaceCheck {
     pub wanted: Option<Demand>,
 }
 
-/// Returns a batch's demand if a quick bound from its size fits. `before` is already reserved.
+/// Returns a quick upper bound on a batch's pool space, derived from its size, if that much fits.
+/// `before` is the space already reserved.
 pub(crate) fn quick_demand(engine: &Engine, batch: &Batch, before: Demand) -> Option<Demand> {
     let most = demand_at_most(batch.write_bytes() as u64, batch.work().into());
     demand_if_ample(engine, most, before).filter(|_| !batch.is_wide() && !engine.has_derived())
 }
 
-/// Estimates a batch's demand, including its delivery attempts.
+/// Estimates the pool space that a batch needs, including its deliveries to blocked clients.
 pub(crate) fn estimate(engine: &Engine, batch: &Batch) -> Estimate {
     batch.estimate().unwrap_or_else(|| engine.estimate(operations(&batch.logged())))
 }
 
-/// Returns the demand that must fit without speculative execution. The pool can grow for the rest,
-/// unless its device is full.
+/// Returns the space that must be free to admit a write without speculative execution. This is the
+/// low estimate, since the pool can grow if more is needed, or the full estimate if the device is
+/// full.
 pub(crate) fn required(estimate: &Estimate, store: &Store) -> Demand {
     if store.is_storage_full() { estimate.demand(store) } else { estimate.min_demand(store) }
 }
@@ -101,7 +104,8 @@ pub(crate) fn demand_of_stage(len_bytes: usize, is_staged: bool) -> Demand {
     to_stage.and(Store::demand_of_drop()).and(Demand::of_any_size(STAGE_BYTES))
 }
 
-/// Returns the demand of operations bounded by `most`, if the pool has ample space for it.
+/// Returns the space to reserve for operations that need at most `most`, or `None` unless the pool
+/// has several times that much free.
 pub(crate) fn demand_if_ample(engine: &Engine, most: Demand, before: Demand) -> Option<Demand> {
     let most =
         engine.store().demand_with_dead_lists(most).and(engine.store().snapshot_demand_bound());
@@ -211,7 +215,7 @@ pub(crate) fn has_long_write(engine: &Engine, entry: &Entry<'_>) -> bool {
     entry.ops().flatten().filter(is_clients).any(|op| engine.min_effort(&op) >= LONG_BYTES)
 }
 
-/// Checks that an entry fits in the pool; otherwise returns its demand.
+/// Checks that an entry fits in the pool; otherwise returns the space that it needs.
 pub(crate) fn fit(engine: &Engine, entry: &Entry<'_>) -> Result<(), Demand> {
     let (store, said) = (engine.store(), u64::from(entry.header().room_kib) << 10);
     let (mut sum, mut spare) = (Demand::of_nodes(said), SpaceReserve::AChange);
@@ -234,7 +238,8 @@ pub(crate) fn fit(engine: &Engine, entry: &Entry<'_>) -> Result<(), Demand> {
     if has_space(store, &sum, spare) { Ok(()) } else { Err(sum) }
 }
 
-/// Builds the operation that denies `numbers` of the following batch. The two must start the entry.
+/// Builds an operation that makes the next batch's operations at the indexes `numbers` fail with
+/// OOM. It must be first in the entry, directly followed by that batch.
 pub(crate) fn denying(numbers: &[u32]) -> Arc<Submission> {
     let submission = Submission::new();
     // The deny operation itself has index 0.

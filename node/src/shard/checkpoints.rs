@@ -100,7 +100,7 @@ impl NodeCheckpointStats {
     }
 }
 
-/// Checkpoints a replica's current pool, even after that is replaced.
+/// Checkpoints a replica's pool, and switches to the new pool if a full sync replaces it.
 pub struct Checkpoints {
     replica: Arc<Replica>,
     pub(crate) committer: Checkpointer,

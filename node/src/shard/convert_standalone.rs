@@ -116,7 +116,8 @@ impl ShardConversion {
             *placed = ShardPlacement { nodes: vec![STANDALONE_NODE], seed: None };
         }
         map.draining.clear();
-        // A recorded operation is either the backup's own snapshot or later than it.
+        // Discard any cluster operation in progress: it is either the backup's own snapshot, or
+        // began after that snapshot.
         map.operation = None;
         map.revision += 1;
         let spec = CommandId::InternalShardMap.spec();

@@ -18,16 +18,17 @@ use crate::shard::capacity;
 const AHEAD_BYTES: u64 = 64 << 10;
 /// Approximate overhead of a new key beyond its operation's size.
 const KEY_OVERHEAD_BYTES: u64 = 64;
-/// This many victims are evicted together regardless of the estimate.
+/// Up to this many keys may be evicted even if the estimated space for updating their indexes is
+/// not free.
 const FEW_KEYS: usize = 2;
-/// When the pool lacks space, at least its capacity divided by this is freed at once.
+/// When the pool lacks space, at least 1/N of its capacity is freed at once.
 const SPACE_DIVISOR: u64 = 128;
 /// Allowance for fragmentation: a fixed size plus a fraction of the pool.
 const FRAGMENTATION_BYTES: u64 = 4 << 20;
 const FRAGMENTATION_DIVISOR: u64 = 16;
-/// Divisor for the share of the pool left for new data once a cache's snapshots are dropped.
+/// Keys pinned by snapshots are evicted too if live data leaves less than 1/N of the pool free.
 const CACHE_DIVISOR: u64 = 2;
-/// Divisor for the share of its limit that a cache may borrow while it has snapshots.
+/// While a cache has snapshots, its pool may grow by an extra 1/N of the memory limit.
 const BORROW_DIVISOR: u64 = 2;
 
 /// Returns a cache's extra pool capacity. A snapshot of a full cache pins all keys, so eviction
@@ -57,17 +58,18 @@ pub(crate) struct ProjectedUsage {
     pub demand: Demand,
 }
 
-/// Pool space that a cache keeps free because of snapshots.
+/// Pool space that a cache keeps free for the writes after its next snapshot.
 ///
-/// Evicting a key that the newest snapshot pins frees nothing, so the cache needs space for
-/// unpinned keys after the next snapshot. It keeps half of the peak free space since the last one.
-/// Otherwise a cache that is full at a snapshot could take no write until one is dropped.
+/// Evicting a key that a snapshot pins frees nothing, so a cache that was full when a snapshot was
+/// taken could accept no writes until the snapshot is dropped. The reserve is half of the peak free
+/// space since the last snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct Reserve {
     newest_snapshot: Epoch,
-    /// Peak free space since that snapshot.
+    /// Peak free space since the newest snapshot.
     free_bytes_max: u64,
-    /// Bytes evicted for the reserve whose trees count as live until the checkpointer frees them.
+    /// Bytes that were evicted for the reserve, but still count as live until the checkpointer
+    /// frees them.
     unfreed_bytes: u64,
 }
 
@@ -139,7 +141,7 @@ pub(crate) fn choose<'a>(
     }
     let mut but: EvictingKeys = in_flight.flat_map(|entry| entry.victims.iter().copied()).collect();
     let mut bytes = if wanted.short > 0 { wanted.short + AHEAD_BYTES } else { 0 };
-    // Corruption is reported by the next apply that hits it.
+    // Corruption errors are ignored here. The next write that hits the corruption reports it.
     if space_bytes > 0 {
         let victims = engine.choose_for_space(rules, space_bytes, (now_ms, seed), &but);
         wanted.victims = victims.unwrap_or_default();
@@ -195,7 +197,8 @@ pub(crate) fn evict(
     spare: SpaceReserve,
 ) -> Result<(Arc<Submission>, ProjectedUsage), Demand> {
     let with_snapshots = before.and(engine.store().demand_of_snapshots());
-    // Choosing thousands of victims to evict only a few dozen at a time takes seconds.
+    // Give up if fewer than an eighth of the victims can be deleted. Repeatedly choosing thousands
+    // of victims to evict only a few dozen takes seconds.
     let least = if spare > SpaceReserve::Snapshots { victims.len() / 8 } else { 0 };
     loop {
         let submission = Submission::new();
@@ -221,7 +224,7 @@ pub(crate) fn evict(
 /// Returns the memory that a batch may need, including its delivery attempts.
 pub(crate) fn need(engine: &Engine, batch: &Batch, evicts_behind: bool) -> u64 {
     if evicts_behind {
-        // Anything beyond its own size is covered by evicting afterwards.
+        // Count only the batch's own size. If it adds more, keys are evicted after it is applied.
         let adds = |op: OpRef<'_>| {
             let spec = op.command.spec();
             spec.answered_by == AnsweredBy::Script

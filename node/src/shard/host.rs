@@ -116,7 +116,7 @@ impl Host {
         let options = Options { dir, shard, durability, capacity_bytes, member };
         let recovery = recover_with_log(options, &self.log, self.shared.log_medium)?;
         recovery.found.notes.iter().for_each(|note| tracing::warn!("shard {shard}: {note}"));
-        // Per-shard limits are recomputed continuously.
+        // This limit is only an initial value: per-shard limits are recomputed continuously.
         let limit_bytes = recovery.engine.store().limit_bytes().max(MIN_MEMORY_BYTES);
         let stats = [(self.shared.new_stats)(), (self.shared.new_stats)()];
         let told = Arc::clone(&self.shared.on_stop);

@@ -19,8 +19,8 @@ use super::replica::Replica;
 
 /// Keys and members probed per acquisition of the engine lock.
 const NAMES_PER_LOCK: usize = 128;
-/// A batch may prefetch one key or member per this much memory. More would evict its own first
-/// pages.
+/// A batch may prefetch one key or member per this many bytes of RAM. Prefetching more would push
+/// the batch's first pages out of the page cache.
 const MEMORY_PER_NAME_BYTES: u64 = 64 << 10;
 /// Maximum rounds per batch: enough to descend a key's and a member's trie with nothing resident.
 const ROUNDS_MAX: usize = 16;

@@ -181,7 +181,8 @@ impl PinnedRoot {
     }
 }
 
-/// A read's reply or its first line, its effects, and its zero-copy bytes, if any.
+/// A read's reply, its effects, and its zero-copy value, if any. With a zero-copy value, the reply
+/// holds only the header line.
 pub type PinnedReply = (Vec<u8>, Effects, Option<ZeroCopyReply>);
 
 /// A self-contained read that can run on any thread.
@@ -287,7 +288,7 @@ impl PinnedRead {
     /// Moves the read to the newer root `pinned` if that has the identical bytes, so that the old
     /// pin can be released.
     pub fn renewed(&self, pinned: PinnedRoot, lent: &ZeroCopyReply) -> Option<PinnedRead> {
-        // A snapshot may have replaced the pool meanwhile.
+        // A full sync may have replaced the pool meanwhile.
         if !pinned.pin.is_same_pool(&self.pinned.pin) {
             return None;
         }
@@ -296,11 +297,10 @@ impl PinnedRead {
         (fresh.run().2.as_ref() == Some(lent)).then_some(fresh)
     }
 
-    /// Returns a replacement that does not need this root: the same read on `pinned`, if that has
-    /// the identical bytes.
+    /// Moves the read to the newer root `pinned`, so that the old root can be released.
     ///
     /// # Errors
-    /// Otherwise, the complete reply.
+    /// Returns a copy of the complete reply if `pinned` does not hold the identical value.
     pub(crate) fn repin_or_copy(&self, pinned: PinnedRoot) -> Result<PinnedRead, Vec<u8>> {
         match self.run() {
             (out, _, Some(lent)) => {

@@ -56,8 +56,8 @@ pub trait PoolLocation: Send + Sync {
     /// The failure. The old pool is still in place.
     fn install(&self, imported: Imported) -> Result<(), String>;
 
-    /// Whether the pool, at `applied`, is an installed snapshot without a later checkpoint. The log
-    /// need not reach it then.
+    /// Whether the pool, at `applied`, is an installed snapshot without a later checkpoint. If so,
+    /// the log is allowed to end before `applied`.
     fn is_installed_snapshot(&self, applied: Applied) -> bool;
 
     /// Removes the install marker, once the log continues after the snapshot.
@@ -183,7 +183,7 @@ impl PoolFile {
             self.initial_sync_marker(),
             resume_path(&self.0),
         ] {
-            // These usually do not exist.
+            // Ignore errors: these files usually do not exist.
             let _ = std::fs::remove_file(beside);
         }
         let left = self.sibling_path(LEFT);
@@ -238,7 +238,7 @@ impl PoolLocation for PoolFile {
     }
 
     fn discard_incoming(&self) {
-        // It usually does not exist. A failed removal is retried later.
+        // Ignore errors: the file usually does not exist, and a failed removal is retried later.
         let _ = std::fs::remove_file(self.incoming());
     }
 
@@ -281,7 +281,8 @@ impl PoolLocation for PoolFile {
                 tracing::warn!("{error}: `cairn repair` will not know of the operation")
             }
             Some(Ok(())) => {}
-            // It usually does not exist, and a leftover refers to an applied entry.
+            // Ignore errors: the file usually does not exist, and a leftover is harmless because
+            // its entry has been applied.
             None => drop(std::fs::remove_file(self.sibling_path(STUCK))),
         }
     }

@@ -21,8 +21,8 @@ impl RecencyFile {
         RecencyFile(path)
     }
 
-    /// Loads the previous process's cells: mapped if `is_in_memory`, else copied. `None` if the
-    /// file is missing or exceeds `most_bytes`.
+    /// Loads the access metadata of the previous process: mapped if `is_in_memory`, else copied.
+    /// Returns `None` if the file is missing or exceeds `most_bytes`.
     pub fn open(&self, is_in_memory: bool, most_bytes: u64) -> Option<Cells> {
         let _ = std::fs::remove_file(self.draft());
         let file = OpenOptions::new().read(true).write(true).open(&self.0).ok()?;
@@ -76,7 +76,7 @@ impl RecencyFile {
         fill: impl FnOnce(&File) -> io::Result<T>,
     ) -> io::Result<T> {
         let (draft, len_bytes) = (self.draft(), (len * size_of::<Bucket>()) as u64);
-        // An old draft may still be mapped, so unlink it rather than truncate it.
+        // An old temporary file may still be mapped, so unlink it rather than truncate it.
         let _ = std::fs::remove_file(&draft);
         let folder = draft.parent().ok_or(io::ErrorKind::NotFound)?;
         if host::free_bytes(folder)? < len_bytes + spare_bytes {

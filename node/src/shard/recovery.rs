@@ -251,8 +251,9 @@ pub fn resume(options: &Options<'_>, pair: PoolAndLog) -> Result<Recovery, Strin
         opened.applied = store.applied();
         watch.lap("resumed from the previous process's state");
     }
-    // A membership change is synced with all earlier entries, so a shorter log has no newer
-    // membership than the pool.
+    // The pool's membership is enough to tell whether this node is the only member. A membership
+    // change is synced with all earlier entries, so a log that ends before the pool cannot hold a
+    // newer one.
     let is_only = |own: Member| is_only_member(own.node, store.membership());
     let owes_nobody = options.member.is_none_or(is_only);
     check_pair(options, &*location, &opened, &recovered, &log, owes_nobody)?;
@@ -279,13 +280,14 @@ pub fn resume(options: &Options<'_>, pair: PoolAndLog) -> Result<Recovery, Strin
         }
     }
     if let Some(reason) = opened.read_only {
-        // Entries beyond the pool can be read, but are never checkpointed.
+        // The pool is read-only: replayed writes are visible to reads, but are never checkpointed.
         found.halted = Some(format!("{}: {reason}", location.describe()));
     }
     found.keys = engine.store().view().all_keys() + engine.store().len(Db::STAGE);
     if found.halted.is_none() {
         watch.lap(&format!("{} operations replayed", found.replayed_ops));
-        // A standalone node is about to adopt this limit. A member's limit is set by its group.
+        // Size the pool for its memory limit. A standalone node is about to adopt the configured
+        // limit, whereas a member's limit is set by its group.
         let store = engine.store_mut();
         let capacity_bytes = match store.limit_bytes() {
             // A new member may receive a pool that is full to its limit.
@@ -417,8 +419,8 @@ fn check_pair(
     };
     let is_lost = owes_nobody && options.durability == Durability::EverySec && !recovered.created;
     if is_lost || location.is_installed_snapshot(opened.applied) {
-        // Either the unsynced log tail was lost while the pool was synced, or the pool is an
-        // installed snapshot that the log has yet to follow.
+        // Make the log continue after the pool's last entry. Either the unsynced log tail was lost
+        // after the pool was synced, or a snapshot was installed and the log was not purged yet.
         log.purge(shard, LogId::new(term, applied)).map_err(|error| error.to_string())?;
         return match options.member {
             None if log.vote(shard).is_none() => record_term(log, shard, term),

@@ -200,7 +200,8 @@ fn parts<'a>(op: OpRef<'a>) -> impl Iterator<Item = OpRef<'a>> {
 }
 
 /// Returns the cause for aborting an operation that failed with `fatal`, or `None` if the fault is
-/// local to this replica or its storage. With `is_replay`, an earlier run may have applied it.
+/// local to this replica or its storage. `is_replay` means that the operation may have been applied
+/// before a restart.
 pub(crate) fn abort_cause(fatal: &Fatal, store: &Store, is_replay: bool) -> Option<AbortCause> {
     let is_medium_full = fatal.source.is_out_of_space() || store.storage_full_error().is_some();
     let has_outgrown = store.usage().extents_bytes > store.usage().capacity_bytes;
@@ -214,8 +215,9 @@ pub(crate) fn abort_cause(fatal: &Fatal, store: &Store, is_replay: bool) -> Opti
     }
 }
 
-/// Gives the next operation as much space as an empty pool has. If it still does not fit, it was
-/// never applied or acknowledged. Returns false if this process cannot map that much.
+/// Grows the pool so that the next operation has as much space as in an empty pool. An operation
+/// that still does not fit can never have been applied or acknowledged. Returns false if this
+/// process cannot map that much.
 pub(crate) fn widen(store: &mut Store) -> bool {
     let usage = store.usage();
     // For committed entries, a pool may grow to twice its capacity.
@@ -233,7 +235,8 @@ pub(crate) enum IncompleteReplay {
     Halted(String),
 }
 
-/// Replays a standalone node's whole log. An operation that fails through its own fault is aborted.
+/// Replays a standalone node's whole log. A failing operation is aborted if the cause is the
+/// operation itself rather than the storage.
 pub(crate) fn catch_up(
     engine: &mut Engine,
     entries: Entries<'_>,
@@ -271,7 +274,8 @@ fn get_past(
     entries.look_ahead(at.entry..entries.end(), &mut ahead).map_err(|why| refused(&why))?;
     ahead.voids.retain(|(void, _)| !engine.is_aborted(void.at));
     if let (ApplyError::Failed(fatal), true) = (why, ahead.voids.is_empty()) {
-        // A process starts a new term only after applying its entire log.
+        // An entry of a later term proves that this operation was once applied, because a node
+        // starts a new term only after applying its entire log.
         let was_applied = ahead.terms.iter().any(|later| later > term);
         let mut cause = abort_cause(fatal, engine.store(), true).filter(|_| !was_applied);
         if matches!(fatal.source, StoreError::Full) && widened.is_none_or(|(last, _)| last != *at) {

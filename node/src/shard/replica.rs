@@ -224,8 +224,8 @@ impl Replica {
         self.pool.engine.read()
     }
 
-    /// Like [`Self::read`], for callers that need only the data and not the slabs. During a slow
-    /// write it returns a read snapshot from before that write.
+    /// Like [`Self::read`], for callers that need only the data and not the allocator's state.
+    /// During a slow write, returns a read snapshot from before that write.
     #[inline]
     pub fn read_data(&self) -> DataGuard<'_> {
         self.pool.engine.read_data()
@@ -353,7 +353,8 @@ impl Replica {
     /// Publishes the last applied entry.
     fn publish_applied(&self, term: Term, index: LogIndex) {
         let before = self.progress.replace_term(term);
-        // A thread that sees an entry applied also sees its deliveries.
+        // Record the deliveries first, so that a thread that sees the entry as applied also sees
+        // them.
         let has_found = self.waiters.on_applied(index);
         self.progress.set_applied(index);
         if has_found {
@@ -408,7 +409,8 @@ impl Replica {
         tracing::error!("{reason}; readable data is still served");
         self.refuse_writes(reason);
         if let Some(consensus) = self.raft.consensus().cloned() {
-            // A leader that cannot apply would block the election of another.
+            // Stop Raft too: a leader that cannot apply entries would prevent the election of
+            // another.
             drop(self.executor.spawn(async move { consensus.stop().await }));
         }
     }

@@ -50,7 +50,8 @@ pub fn start(
     }
     let replica = Replica::start(parts, config, stats, on_stop)?;
     if !committer.is_writable() {
-        // No peer knows of this node yet, so nothing has been applied.
+        // Suspend applying until the pool is writable. Nothing has been applied so far, since no
+        // peer knows of this node yet.
         replica.progress.set_offloaded(true);
     }
     if replica.is_standalone() && replica.read().store().limit_bytes() != capacity_bytes {

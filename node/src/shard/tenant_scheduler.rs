@@ -22,8 +22,9 @@ const SHARE_US: u32 = 2048;
 /// Minimum cost of an operation, and of a speculative execution.
 const OPERATION_US: u32 = 4;
 const SPECULATION_US: u32 = 128;
-/// After a batch this slow, the tenant's next queued batch is delayed: by the same time, or as its
-/// CPU quota requires. Its connections cannot enforce that, since they may all start at once.
+/// After a batch at least this slow, the tenant's next batch is delayed by the same duration, or
+/// longer if its CPU quota requires. A delay per connection would not work, since all connections
+/// may submit at once.
 const SLOW_BATCH: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -53,15 +54,16 @@ struct TenantQueue {
 pub struct TenantPermit {
     queue: Arc<TenantQueue>,
     _share: Option<OwnedSemaphorePermit>,
-    /// It waited behind other batches of its tenant.
+    /// Whether the batch had to wait behind other batches of its tenant.
     has_waited: bool,
     /// The backoff after a slow batch, as a multiple of its duration.
     backoff_factor: u32,
 }
 
 impl TenantScheduler {
-    /// Records a tenant's speculative execution. After a slow one, its potentially slow batches in
-    /// `queued` return to its own queue, since they were admitted as cheap.
+    /// Records a tenant's speculative execution. If it was slow, the tenant's potentially slow
+    /// batches move from `queued` back to the tenant's queue, because they were admitted on the
+    /// assumption that they are cheap.
     pub(crate) fn record_speculation(
         &self,
         tenant: u64,
@@ -136,7 +138,8 @@ impl TenantPermit {
             turn.backoff_factor = 1000u64.checked_div(cpu_ms).unwrap_or(0).max(2) as u32 - 1;
             let mut batch = submission.batch();
             batch.limit_to(CommandLimits { time_limit_ms, ..allowance });
-            // The operator may still work on a suspended tenant's data.
+            // Reject only batches that were waiting in the queue, so that the operator can still
+            // work on a suspended tenant's data.
             if is_shut_out && turn.has_waited {
                 batch.reject_suspended();
             }

@@ -58,7 +58,7 @@ use super::batch::{Batch, Submission, SubmissionOutcome};
 use crate::raft::runtime::Instant;
 use crate::shard::waiters::undelivered::Deliveries;
 
-/// Position of the node's incarnation in session and wait ids.
+/// Bit offset of the node's incarnation, which changes at each restart, in session and wait ids.
 pub const INCARNATION_SHIFT: u32 = 32;
 
 /// Clients tried at once when the number of available elements is unknown.
@@ -103,9 +103,9 @@ struct WaitQueue {
     news: Vec<KeyId>,
     /// Other nodes with clients queued here.
     nodes: BTreeMap<NodeId, RemoteNode>,
-    /// The last id assigned to such a node's queue.
+    /// The last queue id assigned to a remote node.
     lists: u64,
-    /// Waits withdrawn before their request arrived, oldest first.
+    /// Remote waits whose cancellation arrived before the request itself, oldest first.
     ended: VecDeque<Recipient>,
     /// Tasks to wake after the engine lock is released.
     woken: Vec<Waker>,
@@ -120,7 +120,7 @@ struct RemoteNode {
     heard: Instant,
 }
 
-/// Maximum number of early withdrawals remembered.
+/// Maximum number of remembered cancellations that arrived before their request.
 const ENDED_MAX: usize = 10_000;
 
 /// A blocked client.
@@ -130,10 +130,11 @@ pub struct Waiter {
     tenant: Option<u64>,
     /// The encoded operation to attempt, with all its keys.
     op: Vec<u8>,
-    /// The operation with each `$` resolved, after the first attempt.
+    /// The operation with each stream id `$` replaced by the stream's last id. Set after the first
+    /// attempt.
     settled_op: OnceLock<Vec<u8>>,
     proto: Proto,
-    /// Its node runs an older build, which reads deliveries from its own replica.
+    /// Whether the client's node runs an older build, which reads deliveries from its own replica.
     reads_log: bool,
     /// When a pending stream entry becomes claimable for it; 0 if not computed.
     claim_ms: AtomicU64,
@@ -213,7 +214,8 @@ impl Waiter {
         std::future::poll_fn(|cx| self.poll_end(cx)).await
     }
 
-    /// Waits for the end, or returns `None` once `leaves` is set. The setter must poll this future.
+    /// Waits for the outcome, or returns `None` once `leaves` is set. Setting `leaves` wakes no
+    /// task, so the caller must then poll this future again.
     pub async fn end_or_leave(&self, leaves: &AtomicBool) -> Option<WaitEnd> {
         std::future::poll_fn(|cx| match self.poll_end(cx) {
             Poll::Pending if leaves.load(Ordering::Relaxed) => Poll::Ready(None),
@@ -347,8 +349,8 @@ impl WaitQueue {
         None
     }
 
-    /// Handles a missing key, which unblocks its group readers. Skips the key's other clients,
-    /// which may be many.
+    /// Checks whether a missing key unblocks a stream reader, as a deleted stream does for
+    /// XREADGROUP. Skips the key's other blocked clients, which may be many.
     fn ready_for_readers(&self, engine: &Engine, place: KeyId, now_ms: u64) -> Option<ReadyKey> {
         let readers = self.readers.range((place, WaiterSeq::MIN)..=(place, WaiterSeq::MAX));
         let mut readers = readers.filter_map(|(_, number)| self.waiters.get(number));
@@ -413,8 +415,9 @@ impl WaitQueue {
     }
 }
 
-/// Returns the index of an earlier-listed ready key that the client will take from instead. The key
-/// it was selected for then keeps its element for the next client. Stream readers read all their
+/// A client takes from the first ready key in its argument list. If that is one of the keys in
+/// `before`, returns its index in `ready_keys`; the key for which the client was selected then
+/// keeps its element for the next client. Returns `None` for stream readers, which read all their
 /// keys.
 fn taken_instead(
     waiter: &Waiter,
@@ -434,7 +437,7 @@ type Groups = BTreeSet<(KeyId, Vec<u8>)>;
 
 /// Returns the consumer group of an XREADGROUP operation.
 fn group_of<'a>(op: &OpRef<'a>) -> Option<&'a [u8]> {
-    // XREADGROUP GROUP group consumer: options may come first.
+    // Search for the GROUP keyword, since other options may precede it.
     let argv = op.argv();
     let is_group = |at: &usize| argv[*at].eq_ignore_ascii_case(b"GROUP");
     let at = (1..argv.len()).find(is_group).filter(|_| op.command == CommandId::XReadGroup)?;
@@ -671,7 +674,8 @@ impl Waiters {
         !wait_queue.news.is_empty()
     }
 
-    /// Builds the delivery attempts for keys that became ready unpredictably.
+    /// Builds the delivery attempts for keys that were found to be ready only after a write was
+    /// applied.
     pub fn follow_up(self: &Arc<Self>, engine: &Engine, now_ms: u64) -> Option<Arc<Submission>> {
         let mut wait_queue = self.wait_queue.lock();
         self.has_news.store(false, Ordering::Relaxed);
@@ -747,11 +751,11 @@ impl Waiters {
         }
     }
 
-    /// Queues a client whose speculative first attempt in `term` found nothing, with nothing in
-    /// flight. Returns false if the attempt must be logged.
+    /// Queues a client without a log entry, after its speculative first attempt in `term` found no
+    /// data while no entry was in flight. Returns false if the attempt must be logged.
     ///
-    /// No replica keeps the resolved `$`. A node that misses the reply has no id, and restarts its
-    /// wait.
+    /// The stream id that `$` resolved to is not replicated. If the client's node misses the reply
+    /// with that id, it restarts the wait.
     fn enqueue_unlogged(&self, engine: &Engine, waiter: &Arc<Waiter>, term: Term) -> bool {
         let mut wait_queue = self.wait_queue.lock();
         let mut state = waiter.state.lock();
@@ -770,7 +774,8 @@ impl Waiters {
         let mut wait_queue = self.wait_queue.lock();
         let mut state = waiter.state.lock();
         if !std::mem::take(&mut state.is_tried) {
-            // It was applied before a later operation of its entry failed.
+            // The attempt has already completed: it was applied before a later operation of its
+            // entry failed.
             return;
         }
         let end = match (outcome, state.number) {
@@ -936,8 +941,8 @@ impl Waiters {
         self.news.notified()
     }
 
-    /// Returns the acknowledgement of a client's node, for the other replicas; `None` if they need
-    /// retain nothing.
+    /// Returns which results the client's node has acknowledged, so that other replicas can discard
+    /// them. Returns `None` if that node reads results from its own replica.
     fn received(&self, waiter: &Waiter) -> Option<DeliveryAck> {
         let received = || match waiter.who.node == self.node {
             true => DeliveryAck {
@@ -949,9 +954,11 @@ impl Waiters {
         (!waiter.reads_log).then(received)
     }
 
-    /// Records contact from the node that owns `wait`, and returns its queue's id. A restarted or
-    /// timed-out node loses its old clients and gets a new queue. Returns `None` until all their
-    /// attempts can be reported, and before the first entry of `term` is applied.
+    /// Records contact from the node that owns `wait`, and returns the id of that node's queue. If
+    /// the node has restarted or timed out, its old clients are dropped and it gets a new queue.
+    ///
+    /// Returns `None` until the first entry of `term` is applied and the results of the old
+    /// clients' attempts are available.
     pub fn touch_node(
         &self,
         node: NodeId,

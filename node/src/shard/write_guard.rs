@@ -86,7 +86,8 @@ impl<'g> WriteGuard<'g> {
         }
     }
 
-    /// Yields between two batches if the hold is long. Call right after a lap.
+    /// Yields the lock between two batches if it has been held long enough. Call right after
+    /// [`Self::lap`].
     pub fn yield_if_due(&mut self) {
         if nanos(self.since, self.lapped) >= BATCHES_NANOS {
             self.pause(self.lapped);
@@ -113,7 +114,8 @@ impl<'g> WriteGuard<'g> {
         lap
     }
 
-    /// Ends the hold of a fully applied entry, right after a lap. Returns the nanoseconds of work.
+    /// Releases the lock once the entry is fully applied, and returns the nanoseconds of work. Call
+    /// right after [`Self::lap`].
     pub fn end(self) -> u64 {
         self.half_applied.store(false, Ordering::Relaxed);
         self.stats.record_lock_hold(LockKind::Write, nanos(self.since, self.lapped));

@@ -307,13 +307,14 @@ impl PartialFile {
             return Err(format!("{} is not a directory: create it first", dir.display()));
         }
         remove_leftovers(dir);
-        // Not the pid, which is the same in all containers that share the directory.
+        // Use a random name, since containers that share the directory may have the same pid.
         let path = dir.join(format!("{UNFINISHED}{:016x}", entropy::random_u64()));
         let failed = |error| format!("cannot write {}: {error}", path.display());
         // Owner-only, since the file contains all data.
         let options = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
         let file = options.map_err(failed)?;
-        // If locking is unsupported, the file is not mistaken for a leftover either.
+        // Ignore errors: if locking is unsupported, other backups cannot lock the file either, and
+        // so do not delete it as a leftover.
         let _ = try_lock(&file);
         Ok(PartialFile { dir: dir.to_owned(), path, file, written: 0, synced: 0 })
     }
@@ -339,7 +340,8 @@ impl PartialFile {
         format!("writing {}: {error}", self.path.display())
     }
 
-    /// Renames the file after the backup's start time, never overwriting another.
+    /// Gives the file its final name, based on the backup's start time. Never overwrites another
+    /// file.
     fn finish(mut self, begun_ms: u64) -> Result<PathBuf, String> {
         self.sync()?;
         let stem = format!("cairn-{}", utc(begun_ms));

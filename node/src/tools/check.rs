@@ -217,7 +217,7 @@ fn checksums_text(deep: bool) -> &'static str {
 fn check_log(files: &Files, findings: &mut Findings) -> Result<Option<Recovered>, String> {
     let path = files.log.display();
     if !files.has_log {
-        // Whether that is a problem depends on which entries the pool needs.
+        // A missing log is a problem only if the pool needs entries from it.
         print_line(&format!("log {path}: missing"));
         return Ok(Some(Recovered::default()));
     }

@@ -26,7 +26,8 @@ pub fn client_tool(args: ClientToolArgs) -> Result<(), String> {
     tool.run(options)
 }
 
-/// Only `localhost` and literal addresses count, since other names may resolve differently later.
+/// Whether `address` is `localhost` or a literal loopback address. Other names do not count, since
+/// they may resolve differently later.
 fn is_loopback(address: &str) -> bool {
     address.starts_with("localhost:")
         || address.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback())

@@ -99,8 +99,8 @@ fn await_resharding(node: &mut Client, count: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Counts the units that are in their target shard. Returns 0 until all new shards have been
-/// assigned theirs.
+/// Counts the migration units that have reached their target shard. Returns 0 until every new shard
+/// has been assigned its units.
 fn units_in_place(shards: &[Value]) -> u64 {
     let is_assigned = |shard: &Value| shard["slots"][0].is_array();
     if shards.len() < 2 || !shards[1..].iter().all(is_assigned) {

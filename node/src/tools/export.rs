@@ -82,7 +82,8 @@ fn export_stopped(args: &ExportArgs, dir: &Path, out: PartialFile) -> Result<(),
     let files = Files::find(dir)?;
     let _lock = LockFile::acquire(dir).map_err(|refusal| refusal.to_string())?;
     if identity::is_in(dir) {
-        // Only the other members know which of its log entries are committed.
+        // Export a member's pool without replaying its log, since only the cluster knows which
+        // entries are committed.
         let store = open(&files.pool)?;
         if read_shard_map(&store.view()).is_some() {
             return Err(format!(

@@ -17,8 +17,8 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 /// A cheap read that succeeds only on the leader or through it.
 const NEEDS_LEADER: &[u8] = b"DBSIZE";
 
-/// Reports whether the node accepts writes and is a voter. Until then it cannot cover for another
-/// node's failure or restart.
+/// The command that shows whether the node accepts writes and is a voter. It needs both to cover
+/// for another node's failure or restart.
 const INFO_REPLICATION: &[&[u8]] = &[b"INFO", b"replication"];
 
 /// The result of a check that requires authentication.
@@ -46,7 +46,8 @@ struct Reply {
 /// The check fails.
 pub fn health(args: &ConnectArgs) -> Result<(), String> {
     if !args.ready && !args.safe_to_stop {
-        // Send no password, so that a password change cannot get the node killed.
+        // Send no password, so that a password change cannot fail the liveness check and get the
+        // node restarted.
         let (user, password) = Default::default();
         let probe = Probe(ConnectArgs { user, password, password_file: None, ..args.clone() });
         return match probe.call(&[b"PING"])?.value {
@@ -93,8 +94,9 @@ impl Probe {
         let mut reply = self.call(INFO_REPLICATION)?;
         let info = Info::from(&reply.value);
         if info.field("sharded") == Some("1") {
-            // This read needs every shard, so it must not determine readiness. It is sent because a
-            // node that was removed while down finds out only when a command is rejected.
+            // DBSIZE needs every shard, so it must not determine readiness. It is sent only to
+            // detect removal: a node that was removed while down learns of that when a command is
+            // rejected.
             if unready(&info).is_some()
                 && let Ok(read) = self.call(&[NEEDS_LEADER])
                 && matches!(&read.value, Value::Error(text) if text.contains(NODE_REMOVED))

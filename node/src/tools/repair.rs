@@ -74,7 +74,7 @@ pub fn repair(args: &RepairArgs) -> Result<Verdict, String> {
         print_salvage(&salvage, &pool.state)?;
         kept.push(salvage);
     }
-    // Holes belong to the shared log, so report them once.
+    // All shards share one log, so report its gaps only once.
     kept.first().into_iter().for_each(print_holes);
     let node = require_sole_member(&args.dir, &pools)?;
     if !args.accept_loss {

@@ -105,7 +105,8 @@ fn restore_into<R: Read>(
         (None, 0) => head.pool_bytes().max(MIN_MEMORY_BYTES),
         (None, limit) => limit,
     };
-    // A pool fits the limit that it ran under, even if its snapshots exceed that.
+    // Skip the check if the new limit is at least the one that the pool ran under. The pool then
+    // fits, even if its snapshots take it over the limit.
     if is_sharded || !(1..=limit_bytes).contains(&head.limit_bytes()) {
         check_memory(backup.header().live_bytes, limit_bytes)?;
     }
@@ -135,7 +136,8 @@ fn restore_into<R: Read>(
     Ok(())
 }
 
-/// Allows 10% over the limit, since blocks take up to that much more than the limit counts.
+/// Checks that the data fits in the memory limit. Allows 10% extra, since allocated blocks are up
+/// to that much larger than the size counted against the limit.
 fn check_memory(live_bytes: u64, limit_bytes: u64) -> Result<(), String> {
     if live_bytes <= limit_bytes / 10 * 11 {
         return Ok(());

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 
 /// Maximum cached bytes per thread.
 const CACHED_BYTES_MAX: usize = 256 << 20;
-/// A request gets a cached buffer only after its announced size divided by this has arrived.
+/// A request gets a cached buffer only once 1/N of its announced size has arrived.
 const MIN_RECEIVED_DIVISOR: usize = 16;
 
 /// One thread's idle buffers, each flagged if it was returned since the last sweep.

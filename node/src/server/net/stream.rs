@@ -272,7 +272,8 @@ fn decrypt(
             }
             Err(error) => Err(error),
         };
-        // An error after valid bytes recurs on the next read.
+        // If some bytes were decrypted before an error, return them. The next read reports the
+        // error.
         return if left < spare_bytes { Ok(spare_bytes - left) } else { outcome.map(|()| 0) };
     }
 }

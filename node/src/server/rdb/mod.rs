@@ -104,7 +104,7 @@ impl Saves {
         stats: Arc<Stats>,
     ) -> Saves {
         for name in [SAVE_DIR, SYNC_DIR] {
-            // Leftovers are removed before the name is used again.
+            // Ignore errors: the removal is retried before the directory is next used.
             let _ = temp_dir::remove(&file.with_file_name(name));
         }
         let last = record.filter(|record| record.saved_at > 0 && file.exists());
@@ -146,8 +146,8 @@ impl Saves {
         self.state.lock().saves_at_stop = Some(saves);
     }
 
-    /// Whether the node saves automatically. A node that has not loaded the files in its directory
-    /// leaves them untouched until the first SAVE.
+    /// Whether the node saves automatically. If its directory has Redis files that it never loaded,
+    /// it does not save until the first explicit SAVE.
     fn is_automatic(&self, shared: &Shared) -> bool {
         let files = &shared.config.get().redis_files;
         files.writes_rdb && (files.save_rdb.is_some() || self.state.lock().record.is_some())
@@ -211,8 +211,8 @@ pub fn save_if_due(shared: &Arc<Shared>) {
 pub fn save_at_stop(shared: &Shared) -> Result<(), String> {
     let (saves, settings) = (&shared.saves, shared.config.get());
     let (dir, files) = (&settings.dir, &settings.redis_files);
-    // Not by default on a member: its cluster keeps taking writes, or has already lost its
-    // majority.
+    // A cluster member does not save by default: either the cluster keeps taking writes, which
+    // makes the file stale, or it has already lost its majority.
     let by_default = saves.is_automatic(shared) && shared.first_replica().is_standalone();
     let mut state = saves.state.lock();
     // Shutdown cancels a running save; wait for it to end.

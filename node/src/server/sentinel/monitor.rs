@@ -93,7 +93,7 @@ impl Monitor {
             sleep(POLL_INTERVAL).await;
             // Only a standalone node uses the local address.
             let seen = self.observe(Ipv4Addr::UNSPECIFIED.into());
-            // A node that is joining knows no member yet.
+            // A joining node knows no members yet, and counts as partitioned.
             let is_cut_off =
                 seen.as_ref().is_none_or(|seen| self.is_lost_for(seen, PARTITION_TIMEOUTS));
             self.is_cut_off

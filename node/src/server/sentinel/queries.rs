@@ -62,7 +62,7 @@ fn parse(argv: Argv<'_>) -> Result<Query, WireError> {
     }
 }
 
-/// SENTINEL subcommand [name]
+/// Handles `SENTINEL subcommand [master-name]`.
 pub(super) async fn sentinel(
     monitor: &Monitor,
     (local, peer): (SocketAddr, SocketAddr),
@@ -83,8 +83,8 @@ pub(super) async fn sentinel(
             w.bulk(master.address.host.as_bytes());
             w.bulk_int(master.address.port.into());
         }
-        // Clients then try the next Sentinel. A stale address would keep them on a partitioned
-        // node.
+        // A null reply makes clients try the next Sentinel. A stale address would keep them on a
+        // partitioned node.
         (Query::Address, _) => w.null_array(),
         (Query::Masters, _) => entries(seen.iter().map(|seen| master(monitor, seen)), w),
         (_, None) => return Err(WireError::Static("ERR No such master with that name")),
@@ -234,7 +234,7 @@ fn other_sentinel(seen: &Deployment, (of, at): (&Instance, &Address)) -> Fields 
     fields
 }
 
-/// INFO [section ...]
+/// Handles `INFO [section ...]` on the Sentinel port.
 pub(super) fn info(monitor: &Monitor, local: SocketAddr, argv: Argv<'_>, w: &mut Writer<'_>) {
     let identity = &monitor.shared.identity;
     let server = format!(

@@ -72,8 +72,8 @@ async fn accept_all(listener: TcpListener, monitor: Rc<Monitor>, permits: Arc<Se
         };
         let monitor = Rc::clone(&monitor);
         spawn_local(async move {
-            // Several libraries stick to the first Sentinel that accepts their connection, whatever
-            // it replies.
+            // Close the connection if this node is partitioned. Several client libraries keep using
+            // the first Sentinel that accepts their connection, whatever it replies.
             tokio::select! {
                 biased;
                 () = monitor.until_partitioned() => {}

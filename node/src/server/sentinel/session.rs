@@ -128,7 +128,8 @@ impl Session {
                 self.name = checked_name(&argv[2])?;
                 w.ok();
             }
-            // Libraries send these on each connection. This port lists no clients, evicts none, and has no keys.
+            // Client libraries send these commands on connect. They are no-ops here, since this
+            // port has no client list, client eviction or keys.
             Id::ClientSetInfo | Id::ClientNoEvict | Id::ClientTracking => w.ok(),
             Id::Quit => {
                 self.is_over = true;

@@ -53,9 +53,9 @@ pub struct Session {
     pub started_ms: u64,
     /// The cost of all commands with keys.
     pub all: CommandCost,
-    /// The subset on the selected slots.
+    /// The cost of the commands on the selected slots.
     pub selected: CommandCost,
-    /// The subset of those that was sampled.
+    /// The cost of the sampled commands on the selected slots.
     pub sampled: CommandCost,
     /// Network bytes attributed to keys.
     pub key_bytes: u64,

@@ -99,7 +99,8 @@ pub struct Snapshot {
     /// The largest tenants. Gathered only for HTTP requests.
     pub tenants: Vec<Arc<Account>>,
     pub blocked_clients: u64,
-    /// Keys with blocked clients on this node's shards: all, and those with consumer group readers.
+    /// Number of keys with blocked clients on this node's shards, and how many of those keys have
+    /// blocked consumer group readers.
     pub blocking_keys: [usize; 2],
     pub watching_clients: u64,
     /// Clients of other nodes that watch keys here.
@@ -340,7 +341,7 @@ fn from_store(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     snapshot.receipts_bytes = store.total_dedup_bytes();
     snapshot.databases = store.view().totals();
     snapshot.filled_by_snapshots = store.is_filled_by_snapshots();
-    // CAIRN.SNAPSHOT LIST reports a corrupt catalog; INFO has no way to.
+    // Report 0 if the snapshot catalog is corrupt. CAIRN.SNAPSHOT LIST reports the error.
     snapshot.snapshots = store.snapshots().map_or(0, |snapshots| snapshots.len() as u64);
     snapshot.pool_bytes = usage.extents_bytes;
     snapshot.pool_used_bytes = usage.used_bytes;

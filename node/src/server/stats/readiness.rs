@@ -30,10 +30,10 @@ pub struct WriteStalls(Mutex<StallState>);
 
 #[derive(Debug, Default)]
 struct StallState {
-    /// For each replica with pending work at the last check: its applied index, and since when that
-    /// is unchanged.
+    /// For each replica that had pending work at the last check: its applied index, and when that
+    /// index was first seen.
     stalled: BTreeMap<ShardId, (LogIndex, Instant)>,
-    /// The longest wait of a client for any shard at that check.
+    /// The longest time that a client had been waiting for any shard, as of the last check.
     of_clients: Duration,
 }
 

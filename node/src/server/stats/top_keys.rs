@@ -15,7 +15,7 @@ const NAME_BYTES_MAX: usize = 16 << 20;
 struct Weight {
     /// The weight added since the key was inserted.
     sum: u64,
-    /// [`TopKeys::forgotten`] at insertion.
+    /// The value of [`TopKeys::forgotten`] when the key was inserted.
     since: u64,
 }
 

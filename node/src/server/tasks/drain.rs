@@ -18,8 +18,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which a stopping node drives its replicas.
 pub const DRIVE_INTERVAL: Duration = Duration::from_micros(500);
-/// Interval between checks. A killed connection has until the next one to exit before it is
-/// aborted.
+/// Interval between checks. A killed connection is aborted if it has not exited by the next check.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Waits for the I/O threads, each of which exits when its last connection closes.

@@ -46,7 +46,8 @@ impl IoThread {
             // Cannot fail, since the spawning thread is waiting to receive.
             let _ = started_tx.send(host::thread_proc_dir());
             if number == 0 {
-                // The other threads serve only under load, and may be left without connections.
+                // Only thread 0 enables the fast path. The others are active only under load, and
+                // may have no connections.
                 enable_fast_path();
             }
             LocalSet::new().block_on(&runtime, serve_all(receiver, Thread::new(number, shared)));
@@ -75,8 +76,9 @@ impl IoThread {
     }
 }
 
-/// Keeps a near timer pending. tokio wakes the thread with a system call whenever a new timer
-/// becomes the earliest; without this one, the timeout of every cluster write would do so.
+/// Keeps a short timer pending at all times. tokio makes a system call to wake the thread whenever
+/// a new timer becomes the earliest. Without this timer, the timeout of every cluster write would
+/// cause that call.
 async fn keep_a_timer(thread: Rc<Thread>) {
     loop {
         tokio::time::sleep(WAKEUP_INTERVAL).await;

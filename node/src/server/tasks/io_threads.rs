@@ -26,8 +26,8 @@ const SCALE_DOWN_SAMPLES: u32 = 5;
 const SATURATED: f64 = 0.9;
 /// Maximum utilization after scaling down.
 const TARGET_UTILIZATION: f64 = 0.6;
-/// Idle cores required to add a thread. Co-located clients leave less, and more threads would only
-/// compete with them.
+/// Idle cores required to add a thread. Clients on the same machine leave less CPU idle than this,
+/// and more threads would only compete with them.
 const SCALE_UP_IDLE_CORES: f64 = 0.65;
 /// Below this many idle cores, threads compete for CPU time.
 const CONTENDED_IDLE_CORES: f64 = 0.1;
@@ -147,7 +147,7 @@ impl Autoscaler {
             self.used.iter().zip(&before).map(|(now, before)| now.saturating_sub(*before)).sum();
         let busy = spent.as_secs_f64() / since.as_secs_f64();
         if is_first || serving == 1 && busy < SATURATED {
-            // Idle time is irrelevant here, so skip reading it.
+            // This sample cannot change the thread count, so skip reading the CPU idle time.
             self.idle = None;
             return None;
         }

@@ -33,8 +33,8 @@ pub async fn run(shared: &Shared, stats: &Stats) {
         let answers = held.into_iter().zip(fanout.find_numbers(&lookups).await);
         let gone: BTreeSet<u64> =
             answers.filter(|(_, it)| *it == Ok(None)).map(|(db, _)| db).collect();
-        // A name expires only if the node was partitioned for minutes. A reconnecting client gets
-        // its new number.
+        // Close the clients whose database name has expired, which happens only if this node was
+        // partitioned for minutes. On reconnecting, they resolve the name to a new database number.
         for client in shared.clients.all().iter().filter(|_| !gone.is_empty()) {
             if !client.named_families().is_disjoint(&gone) {
                 tracing::warn!(

@@ -8,7 +8,8 @@ use cairn_store::Db;
 use super::Batch;
 
 impl Batch {
-    /// Returns those that may have a TTL, possibly with duplicates.
+    /// Returns the databases that the batch may access without writing, possibly with duplicates.
+    /// Omits database 0 and the staging database, which cannot have a TTL.
     pub(crate) fn databases_read(&self) -> Vec<Db> {
         let mut read = Vec::new();
         if self.touch == Touch::Peek {

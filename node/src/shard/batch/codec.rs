@@ -200,8 +200,9 @@ impl Batch {
         Ok(())
     }
 
-    /// Answers a read-only batch from `upto` on, for one lock hold. Returns true when done. A slow
-    /// read is deferred with all reads after it, which would otherwise see older data than it does.
+    /// Answers the reads of a read-only batch from `upto` on, as many as fit in one hold of the
+    /// engine lock. Returns true when done. Once a slow read is deferred, all later reads are
+    /// deferred too, so that they cannot see older data than the slow read.
     ///
     /// # Errors
     /// [`Fatal`] if the store is corrupt.

@@ -42,13 +42,13 @@ pub(crate) struct DryRunContext<'a> {
     pub(crate) databases: u64,
     /// The latest engine version that all members support.
     pub(crate) engine_version: u16,
-    /// How long an inline run may hold the engine; `None` in a long run.
+    /// How long the dry run may hold the engine lock; `None` if it runs on a worker thread.
     pub(crate) hold: Option<Duration>,
 }
 
 impl DryRunContext<'_> {
-    /// Returns the error for a step that must be rejected for a shortage, unless eviction resolves
-    /// it.
+    /// Handles a step's memory shortage. Requests eviction if that can help, and returns the error
+    /// reply if the step must be rejected.
     fn refusal_for(&mut self, shortage: Option<Shortage>) -> Result<Option<WireError>, Fatal> {
         let Some(shortage) = shortage else { return Ok(None) };
         if shortage.yields_to_eviction {
@@ -57,8 +57,8 @@ impl DryRunContext<'_> {
         Ok(shortage.invalidates_speculation.then_some(shortage.refusal))
     }
 
-    /// Fails the run unless the headroom required after `ops` is left, plus space to stage the
-    /// batch's `unstaged_bytes`.
+    /// Fails the dry run unless the pool still has the headroom that `ops` require, plus space to
+    /// stage the batch's `unstaged_bytes`.
     fn check_space(&mut self, ops: &[u8], unstaged_bytes: usize) -> Result<(), Fatal> {
         let stage = capacity::demand_of_stage(unstaged_bytes, false);
         match capacity::has_headroom_left(self.stage.engine()?, operations(ops), stage) {
@@ -100,7 +100,7 @@ pub(crate) enum DryRunEnd {
     Whole,
     /// A step must be rejected. Roll back and run again.
     Again,
-    /// A step needs a long run.
+    /// A step is too slow to run inline. Run the batch again on a worker thread.
     Late,
 }
 
@@ -117,7 +117,7 @@ pub(super) struct SpeculationState {
     refused: BTreeMap<usize, WireError>,
     /// The rejected steps that hit a tenant limit. Their reads are rejected too.
     cut_off: Vec<usize>,
-    /// The time spent on writes in its last long run.
+    /// The time spent on writes in the batch's last dry run on a worker thread.
     write_nanos: u64,
 }
 
@@ -129,7 +129,7 @@ impl SpeculationState {
     }
 }
 
-/// Writes that took this long speculatively are applied on another thread.
+/// A batch whose speculative writes took at least this long is applied on another thread.
 const SLOW_NANOS: u64 = 2_000_000;
 
 /// The replies recorded in a dry run.
@@ -197,7 +197,8 @@ impl Batch {
         self.trial.is_asked_for = true;
     }
 
-    /// Whether it has a client command that speculative execution skips.
+    /// Whether the batch has a client's snapshot or branch command, which speculative execution
+    /// skips.
     pub(crate) fn has_forks(&self) -> bool {
         let is_sent = |op: &OpRef<'_>| !op.command.spec().is_internal();
         capacity::leaf_operations(operations(&self.writes))
@@ -219,7 +220,7 @@ impl Batch {
         self.trial.refused.insert(self.trial.last_step, refusal).is_none()
     }
 
-    /// Records the time that a long run spent on writes and on rollback.
+    /// Records the time that a dry run on a worker thread spent on writes and on rollback.
     pub(crate) fn record_long_speculation(&mut self, write_nanos: u64, undo_nanos: u64) {
         self.trial.write_nanos = write_nanos;
         self.speculation_nanos += undo_nanos;
@@ -230,8 +231,9 @@ impl Batch {
         self.trial.write_nanos >= SLOW_NANOS
     }
 
-    /// Ends a run whose last step was cut off. The second time, all later potentially slow steps
-    /// are rejected too, to bound the number of runs.
+    /// Ends a dry run whose last step exceeded a limit. If this is the second step rejected for
+    /// that reason, all later potentially slow steps are rejected too, to bound the number of
+    /// reruns.
     fn end_at(&mut self, why: LimitExceeded, with: &DryRunContext<'_>) -> DryRunEnd {
         let is_late = why == LimitExceeded::Time && with.hold.is_some();
         let Some(allowance) = self.allowance().filter(|_| !is_late) else { return DryRunEnd::Late };
@@ -252,7 +254,8 @@ impl Batch {
         self.note_read = note;
     }
 
-    /// Prefetches the first key of its first few scripts. A single one would gain nothing.
+    /// Prefetches the first key of each of the batch's first few scripts. Does nothing for a single
+    /// script, which would not benefit.
     pub(crate) fn fetch_keys(&self, engine: &Engine) {
         if self.write_count < 2 {
             return;
@@ -339,7 +342,7 @@ impl Batch {
                 }
                 (told.is_final, needs_entry) = (false, true);
                 made.writes.extend_from_slice(bytes);
-                // A staged batch has one step, which its stage still holds.
+                // A staged batch has only one step, so its staged copy is still valid.
                 made.staged = self.staged;
                 with.check_space(bytes, if self.staged.is_some() { 0 } else { made.writes.len() })?;
                 made.steps.push(*step);
@@ -350,7 +353,8 @@ impl Batch {
             if let Some(once) = once
                 && !with.stage.engine()?.is_first_attempt(&once, &at)?
             {
-                // The first attempt may be in this same run, so only the log has its reply.
+                // This is a retry. The first attempt may be part of this same dry run, so log a
+                // recall operation, which fetches that attempt's reply at apply time.
                 let instead = format!("-{NOT_EXECUTED}\r\n");
                 let instead = SavedOutcome::Reply(self.proto, instead.as_bytes());
                 encode_recall(&mut made.writes, once, instead, None);
@@ -519,7 +523,8 @@ impl Batch {
         reply: &mut Vec<u8>,
     ) -> Result<(), Fatal> {
         let (spec, db, argv, proto) = (op.command.spec(), Db(op.db), op.argv(), self.proto);
-        // Outside database 0 a script need not declare its keys, since they are all in one shard.
+        // Outside database 0, all keys of a database are in one shard and a script need not declare
+        // them. Use a dummy key to check that this shard owns the database.
         let words = [&b"get"[..], b""];
         let any_key = (CommandId::Get.spec(), db, Argv::from(&words));
         let runs_in_family = db != Db(0) && !spec.keys.is_empty();

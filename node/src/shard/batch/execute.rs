@@ -23,7 +23,7 @@ pub(crate) struct BatchProgress {
     steps: usize,
     /// Number of commands in the completed steps.
     commands: usize,
-    /// Number of those steps that had a dry run.
+    /// Number of completed steps that had a dry run.
     answers: usize,
     /// Completed delivery attempts, and completed operations of the next one.
     delivery_attempts: (usize, usize),
@@ -160,7 +160,8 @@ impl Batch {
         (step, op, key): (Step, &OpRef<'_>, Option<Key<'_>>),
     ) -> Result<(), ApplyError> {
         let (start, mut at) = (self.replies.len(), applying.at());
-        // A logged read keeps its seed, so that a deferred reply equals the saved one.
+        // Only unlogged reads get a new random seed. A logged read keeps its seed, so that its
+        // reply matches the dedup record even if the read is deferred.
         if matches!(step.source, Source::Read) {
             at.seed = seed_of_read(at.seed, done.steps + 1);
         }

@@ -13,11 +13,12 @@ use parking_lot::Mutex;
 use super::replies::SentCommand;
 use super::{Batch, Source, Step, split_off};
 
-/// A sender whose last timestamp is this far ahead predates a clock reset, and is discarded.
+/// An idle sender is discarded if its last timestamp is this far in the future, which means that
+/// the clock was set back.
 const AHEAD_US: u64 = 10_000_000;
 pub(super) const NOT_EXECUTED: &str = "TRYAGAIN the command was not executed: send it again";
-/// The variant for a client's dedup id. Dedup records do not store transient errors, so TRYAGAIN
-/// would fence nothing.
+/// The "not executed" error for a command whose dedup id came from the client. It cannot be
+/// TRYAGAIN: dedup records do not store transient errors, so a delayed attempt could still execute.
 const GIVEN_UP: &str = "NOONCE the command was not executed: send it again with a later time";
 
 /// This node's idle senders, each with its last timestamp. Reuse is LIFO, which bounds the dedup
@@ -67,8 +68,8 @@ impl Batch {
         self.push_encoded(CommandId::InternalRecall.spec(), encode);
     }
 
-    /// Whether [`Batch::assign_dedup_ids`] would make it safe to retry. Staged operations can no longer be
-    /// changed.
+    /// Whether the batch needs [`Batch::assign_dedup_ids`] to be safe to retry. False for a staged
+    /// batch, whose operations can no longer be changed.
     pub(crate) fn lacks_dedup_ids(&self) -> bool {
         let is_open = self.sender.is_none() && self.staged.is_none();
         is_open && self.write_count > 0 && self.steps.len() < u16::MAX.into()
@@ -131,13 +132,14 @@ impl Batch {
         }
     }
 
-    /// Whether it was rejected before the log, without a check of its dedup record.
+    /// Whether the batch was rejected without being logged, so that its dedup record was never
+    /// checked.
     pub(crate) fn is_unlogged(&self) -> bool {
         self.is_unlogged
     }
 
-    /// Builds a recall batch, which fetches the replies of an earlier attempt or else fences all
-    /// attempts.
+    /// Builds a recall batch. It fetches this batch's replies if an earlier attempt was executed,
+    /// and otherwise prevents all attempts from executing.
     pub(crate) fn recall_batch(&mut self) -> Batch {
         let instead = [NOT_EXECUTED, GIVEN_UP].map(|text| {
             let mut reply = Vec::new();
@@ -181,7 +183,8 @@ impl Batch {
 }
 
 impl SentCommand {
-    /// Restores a logged step to the client's form. A node's dedup id is valid for one shard only.
+    /// Converts a logged step back to the command that the client sent. A dedup id assigned by a
+    /// node is removed, because it is valid in only one shard.
     pub(super) fn of_logged(op: &[u8]) -> SentCommand {
         let mut sent = SentCommand { op: op.to_vec(), writes: true };
         if dedup_id_of(op).is_some_and(|once| once.kind == SenderKind::Node) {

@@ -78,7 +78,7 @@ impl Replies<'_> {
         if is_none {
             return 0;
         }
-        // The last reply may be incomplete, with its rest at another node.
+        // The last reply may be incomplete, because another node still holds the rest.
         let end = reply_end(self.0).unwrap_or(self.0.len());
         self.0 = &self.0[end..];
         end

@@ -1,5 +1,5 @@
-//! A batch too large for a log record or message: its operations are staged and replaced by a
-//! reference.
+//! Batches too large for one log record or message. Their operations are first stored in the pool
+//! in chunks (a stage), and the log entry holds only a reference to the stage.
 
 use std::borrow::Cow;
 
@@ -16,7 +16,8 @@ use super::codec::{STEP_HEADER_BYTES, push_head};
 use crate::shard::capacity;
 
 impl Batch {
-    /// Returns its estimate, if that was precomputed because it is slow.
+    /// Returns the batch's space estimate, if it was computed in advance. Estimating a large batch
+    /// is slow.
     pub(crate) fn estimate(&self) -> Option<Estimate> {
         self.estimate
     }
@@ -52,7 +53,7 @@ impl Batch {
         self.is_aborted() || self.replies.first() == Some(&b'-')
     }
 
-    /// Returns its bytes in a log entry.
+    /// Returns the bytes that represent the batch in a log entry.
     pub(crate) fn proposed(&self) -> Cow<'_, [u8]> {
         let Some(staged) = self.staged else { return self.logged() };
         let mut name = Vec::new();
@@ -91,7 +92,8 @@ pub fn with_staged(commands: &ForwardedCommands, ops: &[u8]) -> ForwardedCommand
 pub(crate) fn stage_id(mut draw: impl FnMut() -> u64) -> u64 {
     loop {
         let id = draw();
-        // A stage in a slot of dedup records would use up their budget.
+        // Avoid the slots that hold dedup records: staged data there would count against the
+        // records' size budget.
         if !SenderKind::ALL.map(SenderKind::slot).contains(&slot_of(&id.to_le_bytes())) {
             return id;
         }

@@ -25,7 +25,7 @@ const TURN_BYTES: usize = 64 << 10;
 const SLOW_INDEXING_BYTES: u64 = 256 << 10;
 /// Compiling this much Lua takes about a millisecond.
 const LONG_SOURCE_BYTES: u32 = 32 << 10;
-/// Fuel steps between two clock reads.
+/// Units of metered work (fuel) between two checks of the clock.
 pub(crate) const STEPS_PER_CLOCK_READ: isize = 2048;
 
 const CANNOT_SPECULATE: WireError = WireError::Static(
@@ -44,15 +44,16 @@ const ABOVE_SHARE: WireError = WireError::Static(
 #[derive(Debug, Default)]
 pub(super) struct TenantState {
     family: u64,
-    /// The summed risk of its writes.
+    /// The combined risk that the batch's writes exceed the tenant's limits.
     risk: Risk,
     /// Whether any command may need the entire time limit.
     has_long: bool,
-    /// One of them is too large for an inline run.
+    /// Whether any command is so large that its dry run needs a worker thread.
     is_large: bool,
-    /// Index maintenance may make any of them slow.
+    /// Whether index maintenance may make any of the commands slow.
     has_upkeep: bool,
-    /// It has yielded to other batches before its long run.
+    /// Whether the batch needs a dry run on a worker thread, and has already let other batches go
+    /// first.
     is_late: bool,
     /// Whether the batch was removed from the shard's queue without being executed.
     is_sent_back: bool,
@@ -121,8 +122,8 @@ impl Batch {
         self.tenant.as_ref().is_some_and(is_full)
     }
 
-    /// Times all its writes if index maintenance for them may be expensive, including for indexes
-    /// that it creates.
+    /// Subjects all of the batch's writes to the time limit if they may need expensive index
+    /// maintenance, including for indexes that the batch creates.
     pub(crate) fn assess_index_cost(&mut self, engine: &Engine) {
         let has_indexes = engine.has_derived();
         let Some(tenant) = self.tenant.as_mut().filter(|it| has_indexes || it.risk >= Risk::LONG)
@@ -160,12 +161,13 @@ impl Batch {
         }
     }
 
-    /// Rejects all its writes.
+    /// Rejects all of the batch's writes, because its tenant is suspended.
     pub(crate) fn reject_suspended(&mut self) {
         self.refuse_writes(&TENANT_SUSPENDED, |_| true);
     }
 
-    /// Rejects its writes that may add data. Scripts check that as they run.
+    /// Rejects the batch's writes that may add data. A script's writes are checked as the script
+    /// runs.
     pub(crate) fn bar_growth(&mut self) {
         self.refuse_writes(&ABOVE_SHARE, may_add);
         self.tenant.iter_mut().for_each(|it| it.is_above_share = true);
@@ -190,7 +192,8 @@ impl Batch {
         Duration::from_nanos(self.speculation_nanos)
     }
 
-    /// Marks it as requeued, if it belongs to `family` and still awaits a timed run.
+    /// Marks the batch for return to its tenant's queue, if it belongs to `family` and still needs
+    /// a time-limited dry run. Returns whether it was marked.
     pub(crate) fn mark_requeued(&mut self, family: u64) -> bool {
         let is_untried = self.needs_speculation() && !self.has_deliveries();
         let is_timed = |it: &&mut TenantState| it.family == family && it.allowance.is_some();
@@ -206,24 +209,26 @@ impl Batch {
         self.tenant.as_mut().is_some_and(|it| std::mem::take(&mut it.is_sent_back))
     }
 
-    /// Whether an inline run would be futile.
+    /// Whether the dry run should go straight to a worker thread, without being tried inline.
     pub(crate) fn needs_long_speculation(&self) -> bool {
         self.may_exceed() || self.tenant.as_ref().is_some_and(|it| it.is_late || it.is_large)
     }
 
-    /// Records that it needs a long run. Returns its tenant if other batches should go first.
+    /// Called when the batch needs a dry run on a worker thread. The first call returns its tenant,
+    /// meaning that other batches go first. The second returns `None`.
     pub(crate) fn toggle_late(&mut self) -> Option<u64> {
         let tenant = self.tenant.as_mut()?;
         tenant.is_late = !tenant.is_late;
         self.late_tenant()
     }
 
-    /// Returns its tenant while it yields to other batches.
+    /// Returns the batch's tenant if the batch is letting others go first.
     pub(crate) fn late_tenant(&self) -> Option<u64> {
         self.tenant.as_ref().filter(|tenant| tenant.is_late).map(|tenant| tenant.family)
     }
 
-    /// Creates the meter for one run. An inline run is limited to `hold`.
+    /// Creates the time and reply size budget for one dry run. `hold` is the time limit of an
+    /// inline run.
     pub(super) fn meter(&self, hold: Option<Duration>) -> Meter {
         let allowance = self.allowance();
         let limit_ms = allowance.map(|it| it.time_limit_ms).filter(|ms| *ms > 0);

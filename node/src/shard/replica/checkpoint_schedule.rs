@@ -8,12 +8,12 @@ use parking_lot::Mutex;
 
 use crate::ops::clock;
 
-/// The contents of an epoch, or its limits.
+/// The amount of work in an epoch. Also used for the limits at which an epoch ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EpochSize {
     /// Number of operations.
     pub ops: u64,
-    /// Their size. The log keeps them for two more checkpoints.
+    /// Total size of the operations. The log keeps them for two more checkpoints.
     pub bytes: u64,
     /// Bytes of the blocks they replaced, which are freed two checkpoints later. Rewrites within
     /// one epoch add none.
@@ -145,7 +145,8 @@ impl EpochPace {
         if epochs >= 1 {
             self.pause();
             if !self.is_committing.load(Ordering::SeqCst) {
-                // The checkpoint ended in between, and may have missed the pause.
+                // The checkpoint has just ended and may have missed the pause. Request another,
+                // which resumes the writers.
                 (epoch.on_full)();
             }
         }

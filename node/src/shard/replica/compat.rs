@@ -15,7 +15,8 @@ impl Replica {
     #[inline(always)]
     pub(crate) fn supports(&self, rule: Rule) -> bool {
         match rule.since() {
-            // These have no switch in the log, so only the leader knows.
+            // Versions before 4 are not activated by a log entry, so only the leader knows whether
+            // all members support them.
             version @ ..ENGINE_V4 => self.accepts_version(version),
             ENGINE_V4 => self.all_support_engine_v4(),
             _ => self.is_standalone() || self.read_data().store().supports(rule),
@@ -36,9 +37,9 @@ impl Replica {
         !self.leads() || self.all_support_version(engine_version)
     }
 
-    /// Final version check before logging. A node accepts a new command while it follows the first
-    /// shard, but may lead the command's shard, now or after an election. All builds with sharding
-    /// support engine version 2.
+    /// Checks just before logging that all members support `engine_version`. The earlier check is
+    /// skipped on a follower of the first shard, but that node may lead the command's shard. All
+    /// builds with sharding support engine version 2.
     pub(super) fn may_log(&self, engine_version: u16) -> bool {
         engine_version <= self.cluster_version().max(2) || self.all_support_version(engine_version)
     }
@@ -57,7 +58,8 @@ impl Replica {
         let (switched, had_third, is_filled) =
             (engine.upgraded_version(), store.needs_engine_v3(), store.supports(Rule::FullLimit));
         drop(engine);
-        // Versions 4 and later take effect only with their switch entry.
+        // Versions 4 and later take effect only once the log entry that switches to them is
+        // applied.
         let found = if let Some(version) = switched {
             version
         } else if had_third || self.is_cluster_upgraded() || self.peers_support(ENGINE_3, || false)
@@ -120,8 +122,8 @@ impl Replica {
         self.cluster_version() >= ENGINE_V4
     }
 
-    /// Returns whether all other members support `feature`. `unheard` decides for members that have
-    /// not sent a hello.
+    /// Returns whether all other members support `feature`. `unheard` gives the answer for members
+    /// that have not announced their features yet.
     pub(super) fn peers_support(&self, feature: u64, unheard: impl Fn() -> bool) -> bool {
         let Some(transport) = self.transport().filter(|_| !self.is_standalone()) else {
             return true;

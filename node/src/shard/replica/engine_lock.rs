@@ -22,8 +22,9 @@ pub type DataGuard<'g> = MappedRwLockReadGuard<'g, Engine>;
 pub(super) struct EngineLock {
     lock: RwLock<Engine>,
     snapshot: RwLock<Option<Box<(Engine, Pin)>>>,
-    /// An operation failed midway. A flag, because another thread may roll it back and guards
-    /// cannot move between threads. Changed only under the write lock.
+    /// Whether an operation failed midway, which blocks access to the engine. Holding the lock
+    /// instead would not work: another thread may do the rollback, and guards cannot move between
+    /// threads. Changed only under the write lock.
     is_torn: AtomicBool,
 }
 
@@ -59,7 +60,8 @@ impl EngineLock {
         self.await_data(&|| self.lock.try_read_recursive_for(POLL_INTERVAL))
     }
 
-    /// Polls, because the blocking writer may publish a read snapshot at any time.
+    /// Waits for the engine or a read snapshot. Polls rather than blocks, because the writer that
+    /// holds the lock may publish a read snapshot at any time.
     fn await_data<'g>(
         &'g self,
         wait: &dyn Fn() -> Option<RwLockReadGuard<'g, Engine>>,
@@ -81,7 +83,8 @@ impl EngineLock {
 
     /// Calls `pin` on the read snapshot, or else on the engine.
     pub(super) fn pin<T>(&self, pin: impl FnOnce(&mut Engine) -> T) -> T {
-        // Readers get in after each timeout, so the wait must grow to outlast them.
+        // New readers take the lock whenever this writer times out, so the timeout must grow until
+        // it outlasts their reads.
         let mut wait = POLL_INTERVAL;
         loop {
             if let Some(snapshot) = &mut *self.snapshot.write() {

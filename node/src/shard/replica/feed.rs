@@ -39,7 +39,8 @@ struct State {
     /// The event classes that local clients subscribe to.
     own: EventClasses,
     readers: BTreeMap<NodeId, Reader>,
-    /// For each event class, by bit: the entry after which the buffer is complete.
+    /// For each event class, indexed by its bit number: the log index after which all its events
+    /// are buffered.
     since: [LogIndex; 32],
     records: VecDeque<EventRecord>,
     bytes: usize,
@@ -265,7 +266,8 @@ impl<'r> Feed<'r> {
     /// Drains this replica's `events` for local clients, and buffers them for other nodes.
     pub fn take_events(&self, events: &Events) -> EventBatch {
         let is_read = !self.buffer.state.lock().readers.is_empty();
-        // All events of these entries have been emitted.
+        // Read the applied index before draining, so that the batch has all events up to that
+        // index.
         let complete_upto =
             if is_read { self.engine.read().store().applied().1 } else { self.progress.applied() };
         let mut state = self.buffer.state.lock();
@@ -289,8 +291,8 @@ impl<'r> Feed<'r> {
         batch
     }
 
-    /// Whether the last buffered entry is not yet marked complete. Its end triggers no
-    /// notification.
+    /// Whether the last buffered entry may have more events to come. Callers must poll, because
+    /// there is no notification when the entry completes.
     pub fn is_behind(&self) -> bool {
         let state = self.buffer.state.lock();
         state.records.back().is_some_and(|last| last.index > state.complete_upto)

@@ -28,11 +28,12 @@ pub(super) struct InFlight {
     /// The submissions that it contains, in order.
     pub(super) submissions: Vec<Arc<Submission>>,
     pub(super) projected: ProjectedUsage,
-    /// It has potentially slow operations, or many.
+    /// Whether the entry has many operations, or potentially slow ones.
     pub(super) may_take_long: bool,
     /// The stage that holds its last submission's operations, if any.
     pub(super) staged: Option<StagedOps>,
-    /// Eviction makes up for its writes afterwards, so the shard's limit rejects none of them.
+    /// Whether this entry may exceed the shard's memory limit, because the leader will evict keys
+    /// afterwards.
     pub(super) evicts_behind: bool,
     pub(super) long_values: Option<Box<LongValues>>,
 }
@@ -87,8 +88,8 @@ pub(crate) struct InFlightEntries {
     entries: Mutex<VecDeque<InFlight>>,
     /// The pool space reserved for the entry being applied.
     applying_demand: Mutex<Demand>,
-    /// Proposals wait for the next apply: entries in flight have reserved too much, and usually
-    /// need far less.
+    /// Whether proposals must wait because entries in flight have reserved too much space. Applying
+    /// an entry usually releases most of its reservation.
     is_saturated: AtomicBool,
 }
 
@@ -109,13 +110,13 @@ impl InFlightEntries {
         self.entries.lock().push_back(entry);
     }
 
-    /// Whether proposals must wait for an entry to leave.
+    /// Whether proposals must wait until an entry in flight is applied or dropped.
     #[inline]
     pub(super) fn is_saturated(&self) -> bool {
         self.is_saturated.load(Ordering::SeqCst)
     }
 
-    /// Makes proposals wait until an entry leaves.
+    /// Makes proposals wait until an entry in flight is applied or dropped.
     pub(super) fn mark_saturated(&self) {
         self.is_saturated.store(true, Ordering::SeqCst);
     }
@@ -145,8 +146,8 @@ impl InFlightEntries {
         entries.remove(at)
     }
 
-    /// Returns the batches proposed before `term` for retry, once an entry of that term is applied.
-    /// No log can hold them after it, so they never execute.
+    /// Hands the batches proposed before `term` back to their submitters for a retry. Call once an
+    /// entry of `term` is applied: unapplied entries of older terms can then never commit.
     pub(super) fn reject_older_terms(&self, term: Term) {
         let next = || self.entries.lock().pop_front_if(|entry| entry.term < term);
         for entry in std::iter::from_fn(next) {

@@ -18,7 +18,8 @@ const PURGE_STEP_BYTES: u64 = 1 << 20;
 
 /// Decides how far the log may be purged.
 pub(super) struct LogRetention {
-    /// The purge point. Never beyond the root that a corrupt superblock falls back to.
+    /// The last entry that may be purged. Never beyond the previous checkpoint, which recovery uses
+    /// if the newest superblock is corrupt.
     purge_upto: Mutex<Option<LogId>>,
     /// Future purge points, each with the cumulative log bytes up to it, including those present at
     /// startup.
@@ -28,7 +29,7 @@ pub(super) struct LogRetention {
     /// The log's size at startup.
     held_bytes: AtomicU64,
     keep_bytes: AtomicU64,
-    /// The offered snapshot, and the retention that it requires.
+    /// The snapshot offered to lagging members, and the log retention that it requires.
     pub(super) offers: Offers,
     pub(super) positions: Arc<FollowerPositions>,
 }

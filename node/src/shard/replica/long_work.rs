@@ -111,7 +111,7 @@ impl LongWorkTracker {
         });
     }
 
-    /// Logs the running work, throttled by database family.
+    /// Logs the running slow script or write, rate-limited per database family.
     pub(super) fn log(&self) {
         let is_news = |work: &LongWork| {
             self.throttle.should_log(self.executor.now(), &database::family(work.db).to_string())

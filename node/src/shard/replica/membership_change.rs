@@ -22,8 +22,8 @@ const MAX_LAG_ENTRIES: u64 = 1000;
 const MAX_ACK_AGE: Duration = Duration::from_secs(1);
 /// A learner that is silent for this long is abandoned.
 const LOST_AFTER: Duration = Duration::from_secs(10);
-/// A responsive learner without progress for this long (a full disk, say) is abandoned, and barred
-/// for the same time.
+/// A learner that replies but makes no progress for this long, for example on a full disk, is
+/// removed. It may not rejoin for the same duration.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 /// Timeout for removing a member.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,7 +47,7 @@ struct ChangeState {
     waiting: BTreeSet<NodeId>,
 }
 
-/// The node being added; a placeholder while an earlier change is completed.
+/// The node being added, or a placeholder while a previous leader's change is being completed.
 #[derive(Debug, Default)]
 struct Newcomer {
     node: NodeId,
@@ -66,7 +66,7 @@ impl MembershipChange {
         }
     }
 
-    /// Throttled, because the node keeps asking.
+    /// Logs why a node could not be added. Rate-limited, because the node keeps retrying.
     pub(crate) fn log_not_admitted(&self, node: NodeId, error: &dyn std::fmt::Display) {
         let text = format!("node {node} is not a voter{} yet: {error}", shard_suffix(self.shard));
         if self.failure_log.should_log(self.executor.now(), &text) {
@@ -74,8 +74,8 @@ impl MembershipChange {
         }
     }
 
-    /// Starts a change. Returns `None` if `node` was recently abandoned or another change is
-    /// running; that one is flagged if `node` replaces its learner.
+    /// Starts adding `node`. Returns `None` if `node` recently stalled as a learner, or if another
+    /// change is running. If that change's learner has the same address, it is marked as replaced.
     fn begin(&self, node: NodeId, address: &str) -> Option<Arc<Newcomer>> {
         let mut changes = self.state.lock();
         if let Some(other) = changes.under_way.clone() {
@@ -249,10 +249,11 @@ fn check_quorum_without(node: NodeId, members: &[GroupMember], last: u64) -> Res
 }
 
 impl Replica {
-    /// On the leader: adds a node in the background, as a learner and then as a voter. An
-    /// unreachable member with the same address lost its disk, and is replaced. A reachable one has
-    /// moved, and its address must be updated first. No result is reported: the joining node keeps
-    /// asking.
+    /// On the leader: adds a node in the background, first as a learner and then as a voter. No
+    /// result is reported, since the joining node keeps asking.
+    ///
+    /// If an existing member has the same address and is unreachable, it has lost its disk and is
+    /// replaced. If it is reachable, it has moved, and its address must be updated first.
     pub fn admit(self: &Arc<Self>, node: NodeId, address: &str) {
         self.admit_all(&[(node, address)], BTreeSet::new());
     }
@@ -340,8 +341,9 @@ impl Replica {
         removed
     }
 
-    /// Completes, in the background, a joint consensus left by a previous leader. Until then two
-    /// majorities are needed, one possibly of dead members.
+    /// Completes, in the background, a joint consensus left by a previous leader. Until then,
+    /// commits need a majority of both configurations, and one of them may consist mostly of dead
+    /// members.
     pub(super) fn finish_joint_consensus(self: &Arc<Self>) {
         if self.is_standalone() || !self.leads() || !self.raft.has_committed_joint_config() {
             return;

@@ -31,8 +31,8 @@ fn leader_commit(request: &Request) -> (u64, bool) {
     sent.map_or((0, false), |(commit, vote)| (commit.index.0, commit.term == vote.term))
 }
 
-/// Whether a heartbeat conflicted. It refers to this member's last acknowledged entry, so that
-/// entry was lost.
+/// Whether the reply to a heartbeat reports a log conflict. A heartbeat refers to this member's
+/// last acknowledged entry, so a conflict means that the member has lost that entry.
 fn has_lost(reply: &Reply) -> bool {
     let is_gone = |outcome: &Option<AppendReply>| matches!(outcome, Some(AppendReply::Conflict));
     matches!(reply, Reply::Heartbeat(reply) if reply.groups.iter().any(|group| is_gone(&group.outcome)))
@@ -64,7 +64,8 @@ impl Replica {
             Request::TransferLeader(_) => {
                 self.progress.is_offloaded() || self.failures.stuck().is_some()
             }
-            // openraft would queue the installation behind the stuck entry.
+            // Reject snapshots while stuck: openraft would queue the installation behind the stuck
+            // entry.
             Request::SnapshotBegin(_) | Request::SnapshotChunk(_) | Request::SnapshotEnd(_) => {
                 self.failures.stuck().is_some()
             }

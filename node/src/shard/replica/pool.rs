@@ -136,8 +136,9 @@ impl Pool {
         self.replaced.lock().take()
     }
 
-    /// Returns the options for opening a pool received from a peer. It may exceed the limit here,
-    /// which applies again after installation: snapshots and failed operations grow a pool.
+    /// Returns the options for opening a pool received from a peer. That pool may exceed the local
+    /// capacity, because snapshots and failed operations grow a pool. The local limit applies again
+    /// after installation.
     pub(crate) fn import_options(&self, head: &Head) -> PoolOptions {
         let engine = self.engine.read();
         // The peer's pool may have switched to filling the limit in the meantime.
@@ -255,7 +256,8 @@ impl Pool {
         engine.store_mut().set_is_cache(evicts);
         engine.store_mut().set_space_wanted(wanted.is_some());
         if wanted.is_some() {
-            // A node that has just started has applied no entry yet.
+            // Applying an entry normally adjusts the capacity, but a node that has just started has
+            // not applied one yet.
             adjust_capacity_to_limit(&mut engine);
         }
         wanted
@@ -299,8 +301,8 @@ impl Pool {
     }
 }
 
-/// Adjusts the pool's capacity to the memory limit. Not for replay: acknowledged writes were
-/// admitted under the limit of their time.
+/// Adjusts the pool's capacity to the memory limit. Do not call during replay: acknowledged writes
+/// may have been admitted under a higher limit.
 pub(super) fn adjust_capacity_to_limit(engine: &mut Engine) {
     let (limit_bytes, usage) = (engine.store().limit_bytes(), engine.store().usage());
     // A lower limit admits less data, but the pool still needs working space.

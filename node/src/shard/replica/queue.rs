@@ -52,8 +52,8 @@ impl SubmissionQueue {
         }
     }
 
-    /// Wakes all owners, since one's thread may be busy or its client gone. Returns false if none
-    /// is waiting.
+    /// Wakes the tasks of all queued submissions. Waking one is not enough, since its thread may be
+    /// busy or its client gone. Returns false if no task is waiting.
     #[inline]
     pub(super) fn wake_owners(&self) -> bool {
         self.0.lock().iter().filter(|queued| queued.wake()).count() > 0

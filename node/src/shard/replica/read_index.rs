@@ -1,10 +1,13 @@
-//! A follower may answer a read with any state that its leader had after the read arrived.
+//! Linearizable follower reads. A follower may answer a read from any state that its leader had
+//! after the read arrived.
 //!
-//! The leader's [`ReadIndex`] is the lower bound. There is also an upper bound: a follower may
-//! apply an entry before its leader does, and a client that saw it here could then read older data
-//! there. So a read is valid only if the leader is known to have applied all that it may have seen.
-//! That would rarely hold under steady writes, so a follower briefly defers later commits while
-//! reads are pending. The deferral affects only performance.
+//! The follower must therefore have applied the leader's [`ReadIndex`]. It also must not be ahead
+//! of the leader, or a client could see a write on the follower and then read older data on the
+//! leader. So a read is valid only if the leader is known to have applied every entry that the read
+//! may have seen.
+//!
+//! That would rarely hold under steady writes, so a follower briefly delays applying newer commits
+//! while reads are pending. This delay is only an optimization.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -24,10 +27,10 @@ use crate::raft::runtime::Executor;
 /// How long a leader waits for the entry being applied. This also delays the reply for other
 /// shards.
 const APPLY_WAIT: Duration = Duration::from_millis(2);
-/// A commit is deferred this long, at most twice that, unless a read index covers it sooner.
+/// A commit is deferred for one to two times this duration, unless a read index covers it sooner.
 const COMMIT_DEFERRAL: Duration = Duration::from_millis(5);
-/// After a miss, reads are forwarded for this multiple of its cost, doubling with each consecutive
-/// miss.
+/// After a failed follower read, reads are forwarded to the leader for this multiple of the time
+/// wasted. The period doubles with each consecutive failure.
 const PAUSE_FACTOR: u32 = 16;
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -112,7 +115,7 @@ impl FollowerReads {
         self.paused_until.store(until.nanos(), Ordering::Relaxed);
     }
 
-    /// Resets the count of consecutive misses.
+    /// Records a successful follower read, which resets the backoff.
     pub(crate) fn record_hit(&self) {
         if self.misses_in_a_row.load(Ordering::Relaxed) > 0 && !self.is_paused() {
             self.misses_in_a_row.store(0, Ordering::Relaxed);

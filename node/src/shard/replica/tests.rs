@@ -339,7 +339,8 @@ fn poll_once(submission: &Submission, group: &Arc<Replica>, waker: &Waker) -> bo
     pin!(submission.drive_until_done(group)).poll(&mut Context::from_waker(waker)).is_ready()
 }
 
-/// Otherwise one thread's clients would starve while another thread keeps writing.
+/// If a connection kept driving other connections' batches, its thread's clients would starve while
+/// another thread keeps writing.
 #[test]
 fn a_connection_leaves_later_batches_to_their_owners() {
     struct SubmitOnWake(Arc<Submission>, Arc<Replica>);
@@ -358,7 +359,8 @@ fn a_connection_leaves_later_batches_to_their_owners() {
     assert!(poll_once(&later, &group, Waker::noop()));
 }
 
-/// The driver thread may find the driver lock taken, and then sleeps for 100 ms.
+/// A slow script must not depend on the driver thread, which sleeps for 100 ms if it finds the
+/// driver lock taken.
 #[test]
 fn a_slow_script_needs_no_driver_but_its_connection() {
     let dir = tempfile::tempdir_in("/dev/shm").expect("a directory");

@@ -31,7 +31,7 @@ pub struct CheckpointPolicy {
 enum EpochInterval {
     /// A configured interval.
     Fixed(Duration),
-    /// Long enough for cheap writes, short enough for a fast restart.
+    /// For pools in memory: long enough to keep writes cheap, and short enough for a fast restart.
     OnMemory,
     /// Long enough that checkpoints take a small share of the time.
     ByCost,
@@ -42,7 +42,7 @@ enum EpochInterval {
 enum EpochOpsLimit {
     /// A configured count.
     Fixed(u64),
-    /// As many as a restart replays in a few hundred milliseconds.
+    /// For pools on disk: as many operations as a restart replays in a few hundred milliseconds.
     OnFiles,
     /// As many as fit the replay budget. If restarts need no replay, dead bytes are limited
     /// instead.
@@ -71,16 +71,17 @@ const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const EPOCH_ON_MEMORY: Duration = Duration::from_millis(100);
 /// Epoch duration when a restart resumes without replay.
 const RESUMABLE_EPOCH: Duration = Duration::from_millis(500);
-/// Bytes of operations that end such an epoch early. The log, also in memory, holds two epochs.
+/// Bytes of operations that end an epoch early, when restarts need no replay. The log is then in
+/// memory too, and holds two epochs.
 const RESUMABLE_BYTES: u64 = 16 << 20;
-/// Such an epoch may leave 1/N of the pool dead. Dead blocks last two epochs, so an eighth of the
-/// pool in total.
+/// When restarts need no replay, an epoch ends once its dead (replaced but not yet freed) blocks
+/// reach 1/N of the pool. They are kept for two epochs, so they take up to an eighth of the pool.
 const DEAD_DIVISOR: u64 = 16;
-/// Lower and upper bound of that limit.
+/// Lower and upper bound of the limit derived from `DEAD_DIVISOR`.
 const DEAD_BYTES: (u64, u64) = (4 << 20, 48 << 20);
 /// An epoch's dead bytes are also limited to 1/N of the space not used by data and snapshots.
 const FREE_DIVISOR: u64 = 6;
-/// Lower bound of that limit.
+/// Lower bound of the limit derived from `FREE_DIVISOR`.
 const MIN_DEAD_BYTES: u64 = 1 << 20;
 /// Budget for replaying two epochs, which keeps a restart under 50 ms.
 const REPLAY_US: u64 = 35_000;
@@ -186,24 +187,27 @@ const COMPACTION_PAUSE: Duration = Duration::from_micros(400);
 /// no free slabs left.
 const COMPACTION_TIME_SLICE: Duration = Duration::from_millis(20);
 const WRITER_TIME_SLICE: Duration = Duration::from_millis(4);
-/// Passes after which writers waiting for space retry, since keys may have to be evicted first.
+/// After this many compaction passes, writers that are waiting for space retry, since they may need
+/// to evict keys instead.
 const MAX_COMPACTION_PASSES: u64 = 2;
 /// Minimum number of slices between checkpoints, regardless of write pressure.
 const MIN_COMPACTION_SLICES: u32 = 4;
-/// A pool counts as churning while more than 1/N of its file is dead, plus a cooldown.
+/// Background compaction is postponed while more than 1/N of the pool file is dead blocks, and for
+/// `CHURN_COOLDOWN` afterwards.
 const CHURN_DIVISOR: u64 = 8;
 const CHURN_COOLDOWN: Duration = Duration::from_secs(1);
 /// Consecutive checkpoints after which a compaction that still lacks space is cancelled.
 const MAX_COMPACTION_WAITS: u32 = 4;
 
-/// Rounds of checkpointing, then reclaiming for as long, while writers wait for space. Freed space
-/// becomes usable two checkpoints later.
+/// Maximum rounds of freeing dropped data while writers wait for space. Each round takes a
+/// checkpoint, then frees data for as long as the checkpoint took. Freed space becomes usable two
+/// checkpoints later.
 const RECLAIM_ROUNDS: u32 = 4;
 /// Minimum reclaim time per round, for when checkpoints are nearly free.
 const MIN_RECLAIM_TIME: Duration = Duration::from_millis(5);
 
-/// Writes recycle dead blocks as they go. In an epoch with fewer allocations and frees than this,
-/// the checkpointer does it.
+/// Writes normally recycle dead blocks. If an epoch has fewer allocations and frees than this, the
+/// checkpointer recycles them instead.
 const QUIET_EVENTS: usize = 1000;
 
 /// Interval between attempts to reserve disk space.
@@ -349,7 +353,7 @@ struct Worker {
     next_pass_at: Instant,
     /// End of the writers' time slice.
     time_slice_end: Instant,
-    /// Checkpoints still needed to free the slabs of a pass run under pressure.
+    /// Checkpoints still needed to free the slabs that compaction emptied while space was low.
     commits_owed: u32,
     logged: LoggedErrors,
     disk_checked_at: Instant,
@@ -389,7 +393,8 @@ fn epoch_size(replica: &Replica, pace: CheckpointPolicy) -> EpochSize {
     let engine = replica.read();
     let store = engine.store();
     let mut size = pace.epoch_size(store.usage().extents_bytes, store.is_resumable());
-    // Checkpoints on disk are too expensive to take early for this.
+    // End the epoch early if dead blocks take too much of the free space. On disk, checkpoints are
+    // expensive, so do this only if snapshots hold space.
     if store.is_in_memory() || store.usage().kept_bytes > 0 {
         size.dead_bytes =
             size.dead_bytes.min((store.free_bytes() / FREE_DIVISOR).max(MIN_DEAD_BYTES));
@@ -438,7 +443,8 @@ impl Worker {
         self.or_stop(begun)
     }
 
-    /// Takes the final checkpoint. Any later write would belong to an epoch number that is reused.
+    /// Takes the final checkpoint. Nothing may be written afterwards, because the next start reuses
+    /// the following epoch's number.
     fn end(&mut self) -> Result<(), StoreError> {
         let committed = self.commits.checkpoint();
         self.or_stop(committed)?;
@@ -496,9 +502,11 @@ impl Worker {
         Ok(if self.pass.is_running() { COMPACTION_PAUSE } else { self.remaining_time() })
     }
 
-    /// Stalls writers for a compaction time slice that grows as free slabs run out. Returns false
-    /// if none is due. A pass frees slabs only at its end, so writers that used them all would wait
-    /// for the whole pass.
+    /// Pauses writers and compacts for a time slice, which grows as free slabs run out. Returns
+    /// false if no slice is due.
+    ///
+    /// A compaction pass frees slabs only at its end, so if writers used up all free slabs they
+    /// would stall for the whole pass.
     fn compact_under_pressure(&mut self) -> bool {
         let (start, percent) = (clock::now(), self.replica.read().store().pressure_percent());
         if percent == 0 || start < self.time_slice_end {
@@ -528,8 +536,8 @@ impl Worker {
         })
     }
 
-    /// Marks the pool as cleanly shut down, unless it has changed since the last checkpoint. The
-    /// next start then replays the log, as after a crash.
+    /// Marks the pool as cleanly shut down. If it has changed since the last checkpoint, it stays
+    /// unmarked and the next start replays the log, as after a crash.
     fn close(&mut self) -> Result<(), StoreError> {
         let (events, _) = self.replica.read().store().epoch_load();
         if events == 0 { self.commits.committer.close() } else { Ok(()) }
@@ -548,9 +556,9 @@ impl Worker {
         progress != CompactionProgress::Waits
     }
 
-    /// Returns whether to start a pass. While large values are being overwritten, much of the file
-    /// dies and is reused within two checkpoints. A pass would release those pages, and the next
-    /// writes would fault in new ones.
+    /// Returns whether to start a compaction pass. While large values are being overwritten, much
+    /// of the file is freed and reused within two checkpoints. Compaction is postponed then, since
+    /// it would release pages that the next writes must fault in again.
     fn should_compact(&mut self) -> bool {
         let (engine, now) = (self.replica.read(), clock::now());
         let usage = engine.store().usage();
@@ -674,8 +682,8 @@ impl Worker {
         }
     }
 
-    /// When space is low, recovers dead blocks (which the fallback root pins for one more
-    /// checkpoint), then compacts.
+    /// When space is low, frees dead blocks and then compacts. Freeing them takes an extra
+    /// checkpoint, because the previous checkpoint still references them.
     fn relieve_space_pressure(&mut self) -> Result<(), StoreError> {
         let wanted = self.replica.pool.requested_space();
         if wanted.is_some() || self.replica.read().store().needs_backpressure() {

@@ -226,7 +226,8 @@ impl Worker {
             let borrowed = self.borrow_pages(&mem, extent);
             Store::warm_extent(&mem, extent);
             if slower > 1 {
-                // Not right after startup, when clients are waiting for cold pages.
+                // Request huge pages only after the first pass, during which clients are still
+                // waiting for cold pages.
                 Store::request_huge_pages(&mem, extent);
             }
             let Some(found) = self.scrub_extent(&mem, extent) else { return true };

@@ -162,8 +162,9 @@ const FIRST: u8 = 1;
 const RESP3: u8 = 2;
 
 impl DeliveryHeader {
-    /// Appends the header as an ECHO operation, which clients cannot log. Every build can decode
-    /// it. One that does not understand it produces a discarded error and changes nothing.
+    /// Appends the header, encoded as an ECHO operation. This is unambiguous, because a client's
+    /// ECHO is never logged. An older build can still decode it, and only produces an error that is
+    /// discarded.
     pub fn encode(self, out: &mut Vec<u8>) {
         let mut bytes = [0; EXTENDED_HEADER_BYTES];
         bytes[..8].copy_from_slice(&self.to.node.0.to_le_bytes());

@@ -39,8 +39,9 @@ impl Queues {
         places
     }
 
-    /// Schedules the first waiter of a key that `fits`. Returns `None` while an earlier waiter is
-    /// scheduled for another key: if that attempt fails, it has priority here.
+    /// Schedules a key's first waiter for which `fits` is true. Returns `None` while an earlier
+    /// waiter is scheduled for another key, because that waiter has priority on this key if its
+    /// attempt finds nothing.
     pub fn schedule(
         &mut self,
         place: KeyId,

@@ -1,5 +1,5 @@
-//! Per-tenant quotas for deliveries. No speculation time limit covers them, and one write may
-//! deliver a large value to hundreds of clients.
+//! Per-tenant quotas for deliveries to blocked clients. One write may deliver a large value to
+//! hundreds of clients, and the tenant's command time limit does not cover that work.
 
 use std::collections::{BTreeMap, BTreeSet};
 

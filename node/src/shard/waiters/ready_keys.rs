@@ -45,7 +45,8 @@ impl ReadyKey {
     }
 }
 
-/// Keys written before the next step, whose contents at that point are unknown.
+/// The keys that earlier, unapplied steps write. The engine cannot tell what they will hold when
+/// the next step runs.
 #[derive(Debug)]
 pub struct WrittenKeys {
     keys: BTreeSet<KeyId>,
@@ -85,8 +86,8 @@ impl WrittenKeys {
         is_known.then(|| engine.key_type(db, name, 0))
     }
 
-    /// Returns whether `op` certainly adds nothing to its key at `at`. A client scheduled for it
-    /// would miss the next write.
+    /// Returns whether `op` is certain to add nothing to the key in argument `at`. No delivery
+    /// should be scheduled after such a write, or the client would miss the next one.
     fn adds_nothing(&self, engine: &Engine, op: &OpRef<'_>, at: usize) -> bool {
         let spec = op.command.spec();
         let is_source_empty = (spec.space, spec.value_type) == (Space::Moved, ValueType::List)
@@ -125,7 +126,7 @@ pub fn collect_ready_keys(
         return ready_keys
             .extend(places.map(|place| ReadyKey::new(place, ASSUMED_COUNT, ValueType::Any)));
     }
-    // MOVE and COPY give their target database only as a number.
+    // MOVE and COPY may create a key in another database, which they specify by number.
     let moved = argv.get(if op.command == CommandId::Copy { 2 } else { 1 }).unwrap_or_default();
     ready_keys.extend(databases.map(|db| {
         let place = (db, engine.hash(moved).hash);
@@ -164,7 +165,7 @@ pub fn collect_ready_keys(
 
 /// Returns the databases that an operation targets besides its own.
 fn other_databases<'a>(op: &OpRef<'a>) -> impl Iterator<Item = Db> + use<'a> {
-    // DIFF changes nothing, and ADOPT names only its source.
+    // Skip CAIRN.DB subcommands: DIFF changes nothing, and ADOPT's argument is only a source.
     let is_target = op.command.spec().parent != Some(CommandId::Db);
     databases::numeric_args(op.command, op.argv()).filter(move |_| is_target).map(|(_, db)| Db(db))
 }

@@ -96,7 +96,8 @@ impl Deliveries {
         }
     }
 
-    /// Drops the oldest result. Returns false if it is its node's only one.
+    /// Drops the oldest result. Returns false instead if it is the only result retained for its
+    /// node.
     fn drop_oldest(&mut self) -> bool {
         let first = |node: &NodeDeliveries| node.kept.front().map(|first| first.index);
         let oldest = self

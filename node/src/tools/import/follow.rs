@@ -84,7 +84,7 @@ pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), Str
         Follower::new(args, source, &progress, &spool, scripts)?.run(buffered, from)
     })();
     progress.is_stopping.store(true, Ordering::Relaxed);
-    // The receiver polls the flag several times a second.
+    // The join is quick: the receiver checks the stop flag several times a second.
     let _ = receiver.join();
     let restored = key_ttls::restore(&args.node).map_err(|why| {
         format!("{why}. Keys that should expire are kept in the target: start over with --replace")
@@ -288,7 +288,7 @@ impl<'a> Follower<'a> {
             let message = if may_fail {
                 format!("left out: {what}, which changes no key. The target says: {text}")
             } else if self.args.skip_unsupported && text.starts_with("ERR unknown command") {
-                // A module's writes go to keys that were skipped.
+                // An unknown command belongs to a module, whose keys were skipped too.
                 let command = what.split(' ').next().unwrap_or_default().trim_matches('\'');
                 format!("left out: all that {command} writes")
             } else {

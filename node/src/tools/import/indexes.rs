@@ -12,7 +12,7 @@ const COMMANDS: [(&str, &[&str]); 11] = [
     (ALTER, &["ALTER", "_ALTERIFNX"]),
     (DROP, &["DROPINDEX", "_DROPINDEXIFX"]),
     (OLD_DROP, &["DROP", "_DROPIFX"]),
-    // An update also succeeds if the alias exists.
+    // ALIASADD maps to ALIASUPDATE, which succeeds even if the alias already exists.
     ("FT.ALIASUPDATE", &["ALIASUPDATE", "ALIASADD", "_ALIASADDIFNX"]),
     ("FT.ALIASDEL", &["ALIASDEL", "_ALIASDELIFX"]),
     ("FT.CONFIG", &["CONFIG"]),
@@ -24,7 +24,7 @@ const COMMANDS: [(&str, &[&str]); 11] = [
 ];
 const ALTER: &str = "FT.ALTER";
 const DROP: &str = "FT.DROPINDEX";
-/// Deletes the indexed keys by default.
+/// The legacy form of FT.DROPINDEX, which by default also deletes the indexed keys.
 const OLD_DROP: &str = "FT.DROP";
 
 /// An index command, translated for the target.

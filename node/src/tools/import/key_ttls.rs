@@ -14,8 +14,8 @@ use crate::tools::resp_client::Client;
 
 /// Added to each expiry time. Larger than any realistic TTL.
 const OFFSET_MS: u64 = 100_000_000_000_000;
-/// Times that would reach this stay unchanged: they never pass, and Lua cannot represent them
-/// exactly.
+/// An expiry time is not postponed if the result would reach this limit, above which Lua numbers
+/// are inexact. Such a time is never reached anyway.
 const EXPIRY_LIMIT_MS: u64 = 1 << 53;
 
 /// Restores one key's expiry time, unless a client has set a new one.

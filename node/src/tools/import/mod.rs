@@ -344,7 +344,8 @@ struct Libraries {
 }
 
 impl Libraries {
-    /// Loads a library. One that follows a database name belongs to that tenant.
+    /// Loads a function library. `db` is set for a tenant's library, which follows the tenant's
+    /// database name in the file.
     fn load(&mut self, code: &[u8], db: Option<u64>) -> Result<(), String> {
         self.count += 1;
         let Some(node) = &self.node else { return Ok(()) };

@@ -49,7 +49,7 @@ pub fn load_redis_files(settings: &Settings, source: &Source, dir: &Path) -> Res
              (maxmemory), or free disk space",
             human_bytes(limit_bytes)
         );
-        // The server's flag takes a value.
+        // Adapt the hint in the message: the server's form of this flag takes a value.
         private.explain(&why, &if_full).replace("--skip-unsupported", "`--skip-unsupported yes`")
     })?;
     private.stop()

@@ -281,7 +281,7 @@ fn authorities(
             }
         }
     }
-    // A CA directory links each certificate under several names, in arbitrary order.
+    // Sort to remove duplicates: a CA directory links each certificate under several names.
     found.sort_unstable_by(|a, b| a.as_ref().cmp(b.as_ref()));
     found.dedup();
     if found.is_empty() {

@@ -1,5 +1,5 @@
-//! A batch of [polls](cairn_engine::may_be_poll). If speculative execution changes nothing, it is
-//! answered without a log entry.
+//! Dry-runs writes that [often change nothing](cairn_engine::may_be_poll), such as polling an empty
+//! queue. A batch that changes nothing is answered without a log entry.
 
 use std::iter;
 use std::mem;
@@ -86,7 +86,8 @@ impl Batch {
         }
         let from = replies.len();
         for part in parts().chain(iter::once(*op).filter(|_| body.is_none())) {
-            // The normal path hits the same failure and handles it.
+            // On failure, fall back to logging the operation. That path hits the same failure and
+            // handles it.
             if !dry_run.poll(engine, &part, &mut Writer::new(replies, self.proto)).unwrap_or(false)
             {
                 return false;
@@ -114,7 +115,8 @@ impl Batch {
         }
     }
 
-    /// Executes that attempt speculatively. Returns true if it found and changed nothing.
+    /// Speculatively executes [`Self::first_attempt`]. Returns true if it found no data and changed
+    /// nothing.
     pub(crate) fn dry_run_attempt(&self, engine: &mut Engine, at: OpEnv, version: u16) -> bool {
         let Some(attempt) = self.first_attempt() else { return false };
         let (op, mut reply) = (attempt.waiter.decoded_op(), Vec::new());

@@ -231,8 +231,8 @@ impl EntryRun<'static> {
                 };
                 let resumption = replica.failures.wait_until_resolved(&replica, &failure).await;
                 if resumption.inspect_err(|_| self.abandon(&replica))? == Resumption::Replaced {
-                    // Not earlier: if no pool arrives, the rest of the entry is still executed from
-                    // its batches.
+                    // Abandon the batches only once a peer's pool has replaced this one. Until then
+                    // they may be needed to execute the rest of the entry.
                     self.abandon(&replica);
                     replica.in_flight.end_applying();
                     replica.failures.end_hold(&replica, failure.at.entry);
@@ -359,7 +359,7 @@ impl EntryRun<'_> {
                     why => halt_at(replica, at.entry.0, &why),
                 }
             }
-            // A panic between operations cannot be attributed to either.
+            // A panic outside an operation cannot be resolved by aborting one.
             Err(panic) => {
                 drop(guard);
                 halt_at(replica, at.entry.0, &panic)
@@ -454,8 +454,9 @@ impl Applier for Replica {
         {
             if self.is_standalone() { self.refuse(submission) } else { submission.end(outcome) }
         }
-        // Batches may be queued behind an internal entry, such as an eviction. During a leadership
-        // transfer the leader would otherwise re-propose it in a busy loop.
+        // Redirect the queued batches too. If the failed entry was an internal one that they wait
+        // for, such as an eviction, the leader would otherwise re-propose it in a busy loop during
+        // a leadership transfer.
         if outcome == SubmissionOutcome::NotLeader && !self.is_standalone() {
             self.queue.redirect();
         }

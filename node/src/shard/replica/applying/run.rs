@@ -23,7 +23,7 @@ use crate::shard::write_guard::WriteGuard;
 pub(crate) struct EntryRun<'p> {
     pub(crate) applying: EntryApplier,
     pub(crate) source: EntrySource<'p>,
-    /// Operations and bytes applied so far, for epoch pacing.
+    /// Operations and bytes applied so far, for scheduling checkpoints.
     pub(crate) size: (u64, u64),
     /// The epoch's dead bytes at the start of the entry, if work began before its first operation.
     pub(crate) dead_before: Option<u64>,

@@ -79,14 +79,14 @@ pub(crate) struct Failures {
     shard: ShardId,
     /// Whether proposing entries and sealing epochs are suspended.
     is_held: AtomicBool,
-    /// The failure it is stalled on, and the status it reports to peers.
+    /// The failure on which the replica is stalled, and the status that it reports to peers.
     stalled: Mutex<Option<(Failure, OpStatus)>>,
     /// Last index covered by a pool pulled from a peer. openraft has yet to deliver these entries.
     pulled_upto: AtomicU64,
     /// Entries before this index may have been applied by a previous run.
     new_from: LogIndex,
-    /// The last operation retried with more space, and whether that was the most it could ever have
-    /// had.
+    /// The last operation retried with more space, and whether the retry had at least as much space
+    /// as any earlier attempt could have had.
     widened: Mutex<Option<(OpPosition, bool)>>,
     leaders: Mutex<VecDeque<(Term, NodeId)>>,
     /// Description of the last aborted operation.
@@ -144,7 +144,8 @@ impl Failures {
         leaders.push_front((term, leader));
     }
 
-    /// Returns the leaders since an entry of `term`. `ahead` summarizes the log after that entry.
+    /// Returns the nodes that have led since an entry of `term` was proposed. `ahead` summarizes
+    /// the log after that entry.
     fn leaders(&self, term: Term, ahead: &Lookahead) -> Leaders {
         let known = self.leaders.lock();
         let leader = |term: &Term| known.iter().find(|(led, _)| led == term).map(|(_, node)| *node);
@@ -328,7 +329,8 @@ impl Failures {
     }
 
     fn status_at(&self, replica: &Replica, at: OpPosition) -> OpStatus {
-        // Read the applied index first: the hold is set before anything is skipped.
+        // Read the applied index before `is_held`. That flag is set before an operation is skipped,
+        // so this order never reports a skipped operation as applied.
         let applied = replica.applied();
         let is_past = applied >= at.entry && !self.is_held() && replica.stop_reason().is_none();
         match &*self.stalled.lock() {
@@ -379,7 +381,8 @@ pub(super) fn roll_back(replica: &Replica, failure: &Failure) {
     replica.pool.engine.repair(|engine| {
         if let Some(void) = failure.executed {
             if engine.store().sealed_applied().1 >= void.at.entry {
-                // A sealed epoch includes its writes, so only a peer's pool can help.
+                // The aborted operation's writes are in a sealed epoch and cannot be rolled back.
+                // The replica must pull a peer's pool.
                 return;
             }
             engine.register_abort(void, failure.at.entry);
@@ -388,7 +391,8 @@ pub(super) fn roll_back(replica: &Replica, failure: &Failure) {
         let (capacity_bytes, most_bytes) =
             (store.usage().capacity_bytes, store.capacity_bytes_max());
         let replay = |engine: &mut Engine| {
-            // Readers may still pin the blocks that these entries allocated the first time.
+            // Allow the maximum capacity for the replay: readers may still pin the blocks that
+            // these entries allocated when they were first applied.
             engine.store_mut().set_capacity_bytes(most_bytes);
             let replayed =
                 entries(replica).replay(engine, Some(failure.at), &mut Replayed::default());
@@ -418,7 +422,7 @@ impl Failure {
 struct Stall<'f> {
     failure: &'f Failure,
     since: Instant,
-    /// Summary of the committed entries after it, up to `seen_upto`.
+    /// Summary of the committed entries after the failed operation, up to `seen_upto`.
     committed_ahead: Lookahead,
     seen_upto: LogIndex,
     /// When this member last proposed the abort record or failed to pull a pool.

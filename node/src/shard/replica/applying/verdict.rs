@@ -6,13 +6,13 @@ use cairn_protocol::ids::{LogIndex, NodeId};
 /// A member's status for an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OpStatus {
-    /// The member has not reached it, is stuck elsewhere, or does not reply.
+    /// The member has not reached the operation, is stuck on another one, or does not reply.
     Nothing,
-    /// The operation fails there, possibly for a local reason.
+    /// The operation fails on the member, possibly for a local reason.
     Stuck,
-    /// The operation fails there through its own fault.
+    /// The operation fails on the member, and the cause is the operation itself.
     Fails,
-    /// The operation fails there, and the operator has chosen to abort it.
+    /// The operation fails on the member, and the operator has chosen to abort it.
     GivenUp,
     /// The member has applied everything up to this later entry.
     Past(LogIndex),
@@ -48,7 +48,7 @@ pub(super) struct MemberReport {
 /// The nodes that may have acknowledged the operation or exposed its writes to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Leaders {
-    /// The leaders since it was proposed.
+    /// The nodes that have led since the operation was proposed.
     Known(Vec<NodeId>),
     /// Any of the voters may have been the leader.
     AmongVoters,

@@ -89,8 +89,8 @@ impl Replica {
         Ok(Some(vote))
     }
 
-    /// Discards a partial snapshot that the log has overtaken. With `is_settled`, also discards one
-    /// left from before this start.
+    /// Discards a partly received snapshot if the replica has already applied the entries that it
+    /// covers. With `is_settled`, also discards one left from before a restart.
     pub fn discard_stale_snapshot(&self, is_settled: bool) {
         // A stuck replica may still need the file for a pull.
         if self.failures.stuck().is_none() {

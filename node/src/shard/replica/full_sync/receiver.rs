@@ -118,8 +118,8 @@ impl Receiver {
         *self.transfer.lock() = None;
     }
 
-    /// Deletes the incoming file if `applied` has overtaken its transfer. With `is_settled`, also
-    /// deletes a file that no transfer uses.
+    /// Deletes the incoming file if the replica, at `applied`, no longer needs the transfer. With
+    /// `is_settled`, also deletes a file that no transfer uses.
     pub(super) fn discard_stale(&self, pool: &Pool, applied: LogIndex, is_settled: bool) {
         let mut transfer = self.transfer.lock();
         match transfer.as_ref().map(|(_, phase)| phase) {
@@ -132,7 +132,7 @@ impl Receiver {
         pool.location().discard_incoming();
     }
 
-    /// Throttled, because the leader keeps trying.
+    /// Logs why a transfer was rejected. Rate-limited, because the leader keeps retrying.
     pub(super) fn log_rejection(&self, now: Instant, why: &str) {
         if self.rejection_log.should_log(now, why) {
             tracing::warn!("rejected a peer's snapshot: {why}");
@@ -145,7 +145,7 @@ pub(super) fn verify(import: Import) -> Result<Imported, String> {
     import.finish(&mut |_, _| {}).map_err(|error| error.to_string())
 }
 
-/// Unblocks the next transfer, however this one ends.
+/// A guard that allows the next transfer when dropped, whether this transfer succeeded or not.
 pub(super) struct TransferGuard<'r> {
     receiver: &'r Receiver,
     id: TransferId,

@@ -10,9 +10,10 @@ use super::initial_sync::InitialSync;
 use crate::raft::runtime::Instant;
 use crate::shard::pool_file::PoolLocation;
 
-/// The reasons to stay out of elections.
+/// The state that keeps this node from voting or campaigning.
 pub(super) struct Elections {
-    /// No vote is granted before this time, since a promise from before the restart may still bind.
+    /// No vote is granted before this time, since a leader may still hold a lease that this node
+    /// granted before its restart.
     votes_from: OnceLock<Instant>,
     initial_sync: InitialSync,
 }

@@ -18,7 +18,8 @@ use crate::shard::replica::shard_suffix;
 /// How long a stopped member trusts a leader's last message.
 const LEADER_HINT_TTL: Duration = Duration::from_secs(1);
 
-/// Minimum interval between leadership transfers caused by an unsendable pool.
+/// Minimum interval between leadership transfers caused by a pool that is too corrupt to send as a
+/// snapshot.
 const STEP_DOWN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// On a full disk: how long to wait for a leadership transfer, and the interval between attempts.
@@ -48,11 +49,11 @@ impl Default for Role {
 pub(super) struct Leadership {
     /// The last leader heard by a stopped member, and when.
     leader_hint: Mutex<Option<(NodeId, Instant)>>,
-    /// When the pool was last reported as unsendable.
+    /// When the pool was last reported as too corrupt to send as a snapshot.
     unsendable_at: Mutex<Option<Instant>>,
     /// When a leadership transfer was last requested because this node's disk is full.
     stepped_down_at: Mutex<Option<Instant>>,
-    /// Log index, plus one, of the membership whose addresses the transport has.
+    /// One plus the log index of the last membership whose addresses were passed to the transport.
     addresses_from: AtomicU64,
 }
 

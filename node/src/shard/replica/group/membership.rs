@@ -39,8 +39,8 @@ impl Membership {
         }
     }
 
-    /// Detects removal: a past voter that does not vote in the newest membership. (It stays a
-    /// learner until it has seen that.)
+    /// Detects that this node was removed: it was once a voter, but is not one in the newest
+    /// membership. A removed node is kept as a learner until it has received that membership.
     pub(super) fn detect_removal(&self, shard: ShardId, status: &RaftStatus<'_>) {
         let (votes, from) = (status.will_vote(status.node()), status.members_from());
         // A new leader may truncate a joining node's promotion, which is not a removal.

@@ -153,8 +153,8 @@ impl RaftGroup {
         true
     }
 
-    /// Feeds openraft the empty append that the leader would send for this commit. No effect if the
-    /// entry has not arrived.
+    /// Advances openraft's commit index by feeding it the empty AppendEntries that the leader would
+    /// send. Has no effect if the committed entry has not arrived.
     pub(super) fn inject_commit(
         &self,
         (vote, id): Commit,

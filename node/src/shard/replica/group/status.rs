@@ -194,9 +194,9 @@ impl RaftGroup {
         !self.has_caught_up() || follows && !is_in_step()
     }
 
-    /// Whether this replica may serve stale reads. One that never voted is in its initial sync. A
-    /// restarted one may have served newer data before, so it must catch up first unless there is
-    /// no leader.
+    /// Whether this replica may serve stale reads. It may not if it has never been a voter, since
+    /// it is still in its initial sync. After a restart it must catch up first, unless there is no
+    /// leader, because it may have served newer data before.
     pub fn is_populated(&self) -> bool {
         self.view.is_standalone()
             || self.membership.has_voted() && (self.view.has_caught_up() || self.cannot_catch_up())

@@ -33,12 +33,13 @@ pub(super) enum Admission {
     Denied(Vec<u32>, Demand),
 }
 
-/// Why a batch may overshoot a memory limit by more than the margin.
+/// How to handle a batch that may exceed a memory limit by more than the allowed margin.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum LimitRisk {
     /// Speculative execution will decide.
     NeedsSpeculation,
-    /// Its transactions may need too much, and cannot be executed speculatively.
+    /// The batch's transactions may need too much memory and cannot be executed speculatively, so
+    /// the shard is treated as full.
     IsFull,
 }
 
@@ -77,7 +78,8 @@ impl Proposer {
     pub(super) fn await_segment(&mut self, replica: &Replica, refusal: &LogError) {
         let usage = replica.read().store().usage();
         if replica.pool.pace.has_begun() && self.space_wait.should_wait(&usage) {
-            // A checkpoint releases the entries covered by the previous one.
+            // Request a checkpoint, which allows purging the log entries covered by the previous
+            // checkpoint.
             replica.pool.space.want(Demand::default());
             return self.wait_for_space(replica);
         }
@@ -168,7 +170,8 @@ impl Proposer {
             return Admission::Fits(weighed.demand.and(stage));
         }
         if is_tried {
-            // Free enough space for speculative execution, not for the estimate.
+            // Ask only for enough space to start speculative execution, since the estimate may be
+            // far too high.
             weighed.wanted = Some(before);
         }
         let Some(wanted) = weighed.wanted else {

@@ -30,7 +30,7 @@ impl Replica {
         let Some(mut driver) = self.driver.try_lock() else { return false };
         let is_done = driver.log_and_apply(self, chunk, w).is_some();
         drop(driver);
-        // Other threads may have failed to take the driver lock meanwhile.
+        // Do the work of any threads that failed to take the driver lock while it was held here.
         self.drive_for_replies();
         is_done
     }

@@ -9,7 +9,8 @@ use crate::shard::replica::Replica;
 /// Maximum time that batches accumulate behind an uncommitted entry. After that, the leader may be
 /// partitioned.
 const MAX_ACCUMULATE_MS: u64 = 100;
-/// Number of batches that justifies a new entry, which is then ready when the followers are.
+/// Once this many batches have accumulated, they are proposed without further waiting, so that the
+/// entry is ready when the followers can take the next append.
 const MAX_ACCUMULATED_BATCHES: usize = 32;
 
 impl Replica {
@@ -64,9 +65,9 @@ impl Replica {
         }
     }
 
-    /// Drives on behalf of a caller waiting for replies. A standalone node defers the bookkeeping
-    /// after the last reply to the next driver, which then does it for both entries. The driver
-    /// thread is the fallback.
+    /// Drives the replica for a caller that is waiting for replies. A standalone node returns right
+    /// after the last reply, and leaves the remaining bookkeeping to the next caller or else to the
+    /// driver thread.
     pub(crate) fn drive_for_replies(self: &Arc<Self>) {
         if !self.is_standalone() {
             return self.drive_briefly();
@@ -94,8 +95,8 @@ impl Replica {
         !self.is_proposing_paused() && (has_more || !self.queue.is_empty())
     }
 
-    /// Returns whether proposing is paused. It waits for a checkpoint, or for in-flight, offloaded
-    /// or inherited entries, whose effects it needs to see.
+    /// Returns whether proposing is paused, either for a checkpoint or until earlier entries are
+    /// applied: those in flight, on a worker thread, or from earlier terms.
     pub(super) fn is_proposing_paused(&self) -> bool {
         let waits = self.pool.pace.is_paused()
             || self.in_flight.is_saturated() && (self.is_standalone() || self.leads())

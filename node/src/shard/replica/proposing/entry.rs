@@ -178,7 +178,8 @@ impl Proposer {
         let sum_bytes = bytes as u64 + u64::from(work) * capacity::SHORT_BYTES;
         let may_take_long = wide || reads_long || sum_bytes >= capacity::SLOW_BYTES;
         if !evicts || bytes == 0 {
-            // Eviction has computed a better estimate, unless the entry has no writes.
+            // Use a rough estimate. Eviction planning provides a better one, but only if eviction
+            // is enabled and the entry has writes.
             projected.need = content_bytes(bytes, work);
         }
         let (evicts_behind, empty) = (self.evicts_behind, InFlight::new(now_ms, seed, Vec::new()));
@@ -208,7 +209,8 @@ impl Proposer {
         let projected = ProjectedUsage { need, ..ProjectedUsage::default() };
         let nothing = EntryEvictions { projected, ..EntryEvictions::default() };
         if victims.is_empty() {
-            // The remaining keys are unreadable or already being evicted.
+            // Nothing can be evicted: the remaining keys are unreadable or already being evicted.
+            // If memory is short, the entry cannot rely on later eviction either.
             self.evicts_behind &= short == 0;
             return Some(nothing);
         }

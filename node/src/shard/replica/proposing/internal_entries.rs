@@ -18,9 +18,9 @@ use crate::shard::batch::Submission;
 use crate::shard::replica::Replica;
 use crate::shard::replica::in_flight::InFlight;
 
-/// How far the shard's clock may be ahead of the wall clock before it is set back. Below this it
-/// waits for the wall clock. Two leaders' clocks may differ by this much
-/// ([`crate::raft::clock_sync`]).
+/// How far the shard's clock may be ahead of the wall clock before it is set back. With a smaller
+/// lead, it stands still until the wall clock catches up. Two leaders' clocks may differ by this
+/// much ([`crate::raft::clock_sync`]).
 const MAX_CLOCK_LEAD_MS: u64 = 2000;
 /// How long to wait for a member to announce its features before setting the clock back.
 pub(crate) const SILENT_MEMBER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -74,8 +74,8 @@ impl Proposer {
     pub(super) fn upgrade(&mut self, replica: &Arc<Replica>) {
         let Some(due) = self.upgrade_due else { return };
         let now = replica.executor.now();
-        // A new shard accepts an upgraded cluster's commands immediately, so its switch must come
-        // first.
+        // Switch without delay if the cluster already has a newer version. A new shard accepts that
+        // version's commands at once, and the switch must precede them in the log.
         let is_overdue = || {
             replica.cluster_version() > replica.engine_version()
                 && replica.leads()
@@ -128,9 +128,9 @@ impl Proposer {
 }
 
 impl Replica {
-    /// Proposes the version switch on an idle leader. The members' features are forgotten on
-    /// restart, when one of them may be down. A standalone node has no peers, so it waits for its
-    /// first write.
+    /// Proposes the engine version switch on an idle leader. Waiting for a write could miss the
+    /// chance: a restart forgets which versions the members support, and a member may then be down.
+    /// A standalone node has no peers, so it waits for its first write.
     pub(crate) fn upgrade_when_idle(self: &Arc<Self>) {
         if self.engine_version() >= ENGINE_VERSION || !self.leads() {
             return;

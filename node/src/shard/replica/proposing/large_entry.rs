@@ -32,8 +32,8 @@ pub(super) struct LargeEntry {
     sent_bytes: usize,
 }
 
-/// Returns a submission that drops the stage of the next submission's operations, so they can reuse
-/// its space.
+/// Returns a submission that deletes the staged copy of the next submission's operations, so that
+/// those operations can reuse its space.
 pub(super) fn drop_stage_submission(staged: StagedOps) -> Arc<Submission> {
     let submission = Submission::new();
     let spec = CommandId::InternalDropStages.spec();
@@ -89,7 +89,7 @@ impl Proposer {
             self.long = Some(long);
             propose(replica, InFlight { engine_version: Rule::LargeOps.since(), ..staging }, 1);
             if replica.in_flight.lock().len() >= MAX_CHUNKS_IN_FLIGHT {
-                // Pause until one of them is applied.
+                // Pause until one of the chunks in flight is applied.
                 replica.in_flight.mark_saturated();
                 return false;
             }

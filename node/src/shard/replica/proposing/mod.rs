@@ -33,7 +33,8 @@ use crate::shard::replica::in_flight::{InFlight, LongValues};
 
 /// An entry accepts no more submissions once its operations reach this size.
 const MAX_ENTRY_BYTES: usize = 1 << 20;
-/// The same limit in operations, so that epochs end close to their target size.
+/// An entry accepts no more submissions once it has this many operations, so that epochs end close
+/// to their target size.
 const MAX_ENTRY_OPS: u32 = 1024;
 
 /// Roughly estimates how much live data `ops` operations of `bytes` encoded bytes may add.
@@ -46,8 +47,8 @@ fn content_bytes(bytes: usize, ops: u32) -> u64 {
 pub(super) struct Proposer {
     /// Timestamp of the entry being built, or of the last one.
     now_ms: u64,
-    /// Since when the shard's clock has been ahead, while some member may not support setting it
-    /// back.
+    /// When the leader began waiting to set the shard's clock back, because a member may not
+    /// support that.
     ahead_since: Option<Instant>,
     /// When to next check whether all members support the newest engine version. `None` after the
     /// switch.
@@ -59,8 +60,8 @@ pub(super) struct Proposer {
     space_wait: SpaceWait,
     /// Space kept free for the next snapshot under an eviction policy.
     reserve: Reserve,
-    /// Keys are evicted after the entry being built. Its speculative execution follows the same
-    /// rule.
+    /// Whether the entry being built may exceed the memory limit, because keys will be evicted
+    /// afterwards. Also applies to its speculative execution.
     evicts_behind: bool,
     /// Eviction rounds so far for the next script.
     script_evictions: u32,
@@ -152,7 +153,8 @@ impl Proposer {
 fn propose(replica: &Arc<Replica>, mut entry: InFlight, mut count: u32) {
     entry.staged = entry.submissions.last().and_then(|last| last.batch().staged());
     if let Some(staged) = entry.staged {
-        // One operation replaces those of the last submission, and one before it drops their stage.
+        // The last submission's operations are logged as just two: one that drops the stage, then a
+        // reference to the staged operations.
         let last = entry.submissions.len() - 1;
         count = count + 2 - entry.submissions[last].batch().write_count();
         entry.submissions.insert(last, large_entry::drop_stage_submission(staged));

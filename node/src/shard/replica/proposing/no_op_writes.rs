@@ -13,8 +13,8 @@ use super::speculation::reply_without_entry;
 use crate::shard::batch::{Batch, Submission};
 use crate::shard::replica::Replica;
 
-/// After a failed speculation, back off for this multiple of its duration, within these bounds.
-/// Real writes are thus rarely executed twice.
+/// After a batch turns out to need a log entry, skip the no-op check for this multiple of the time
+/// wasted, within the bounds below. Real writes are thus rarely executed twice.
 const BACKOFF_FACTOR: u32 = 32;
 const BACKOFF_MIN: Duration = Duration::from_millis(1);
 const BACKOFF_MAX: Duration = Duration::from_millis(50);

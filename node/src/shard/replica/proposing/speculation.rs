@@ -29,10 +29,12 @@ use crate::shard::replica::{Replica, refuse};
 /// Eviction rounds for the scripts at the head of the queue before they get an OOM error.
 const MAX_EVICTION_ROUNDS: u32 = 8;
 
-/// Bytes evicted in the first round, on top of their speculative growth. Doubles each round.
+/// Bytes evicted in the first round, in addition to what the scripts added in their dry run.
+/// Doubles each round.
 const INITIAL_EVICTION_BYTES: u64 = 64 << 10;
 
-/// A speculation that runs out of space after this many bytes needs more than a checkpoint frees.
+/// If a speculation runs out of space after allocating this many bytes, a checkpoint would not free
+/// enough, so the pool may grow for the retry.
 const LARGE_BYTES: u64 = 1 << 20;
 
 /// The outcome of the scripts of one speculation.
@@ -79,7 +81,8 @@ impl Proposer {
         let submissions = tried.submissions;
         if submissions.is_empty() {
             let is_short = stopped.is_none() && fatal.as_ref().is_some_and(is_out_of_space);
-            // A branch reuses the space it frees, so the script may fit there.
+            // If the script ran out of space, retry it on a worker thread. There it writes to a
+            // branch, which reuses freed space, so it may fit.
             let stopped = if is_short && is_in_place { Some(Interruption::Late) } else { stopped };
             return match (stopped, fatal) {
                 (Some(Interruption::Late), _) => {
@@ -107,8 +110,8 @@ impl Proposer {
         Some(self.finish_speculation(replica, engine, submissions, at, taken))
     }
 
-    /// Takes the first batch, which needs a long run. A tenant's batch first yields once to all
-    /// others.
+    /// Takes the first batch, to run it on a worker thread. A tenant's batch is first moved behind
+    /// the other batches, once.
     fn take_slow_batch(&mut self) -> Option<Arc<Submission>> {
         let tenant = self.taken.front()?.batch().toggle_late();
         match tenant {
@@ -145,7 +148,7 @@ impl Proposer {
             submissions.iter().for_each(|submission| submission.finish());
             return (entry(Vec::new()), 0);
         }
-        // Committing an empty entry also confirms leadership.
+        // Without a lease, confirm leadership by committing an empty entry, and reply after that.
         submissions.iter().for_each(|submission| submission.batch().discard_replies());
         (entry(submissions), 0)
     }
@@ -189,8 +192,9 @@ impl Proposer {
                 self.taken.push_front(submission);
                 break;
             }
-            // Later scripts would not see the forks that speculation skips, and staged operations
-            // end their entry.
+            // End the speculation after snapshot or branch commands, which it skips and later
+            // scripts would not see. Also end it after staged operations, which must be last in
+            // their entry.
             let is_last = (!batch.has_scripts() && batch.has_forks()) | batch.staged().is_some();
             batch.fetch_keys(held.engine);
             let at = OpEnv { seed: at.seed.wrapping_add(written), ..at };
@@ -332,7 +336,8 @@ impl Proposer {
             let reserve = &mut self.reserve;
             let wanted =
                 eviction::choose(engine, rules, reserve, draw, iter::once(need), iter::empty());
-            // This much may already be free while the script needs more.
+            // No victims may mean that `need` is already free but the script needs more, so try a
+            // larger amount.
             if !wanted.victims.is_empty() || self.script_evictions >= MAX_EVICTION_ROUNDS {
                 break wanted;
             }
@@ -365,10 +370,11 @@ impl Proposer {
         Some((InFlight { projected, ..InFlight::new(now_ms, seed, vec![evicting]) }, count))
     }
 
-    /// Handles a first batch that filled the pool during speculation. If it used a lot, the pool
-    /// may grow for its next run, so that no key is evicted for a write that is finally rejected.
-    /// Otherwise it waits for a checkpoint (`None`), then evicts keys. As a last resort, the step
-    /// that ran out of space is rejected.
+    /// Finds space for the first queued batch, which filled the pool during speculation.
+    ///
+    /// If the batch allocated a lot, the pool may grow for the retry, so that no key is evicted for
+    /// a write that ends up rejected. Otherwise waits for a checkpoint (returning `None`), and then
+    /// evicts keys. As a last resort, rejects the step that ran out of space.
     fn find_space_for_speculation(
         &mut self,
         replica: &Replica,
@@ -412,7 +418,8 @@ impl Proposer {
     }
 }
 
-/// Moves a tenant's batches to the back, just after those of other tenants waiting for a long run.
+/// Moves a tenant's batches to the back of the queue, just after other tenants' batches that are
+/// waiting for a worker thread.
 fn move_tenant_to_back(batches: &mut VecDeque<Arc<Submission>>, tenant: u64) {
     let late: BTreeSet<u64> = batches.iter().filter_map(|it| it.batch().late_tenant()).collect();
     batches.make_contiguous().sort_by_cached_key(|submission| {

@@ -110,7 +110,8 @@ impl ScriptEnv for LockedEngine<'_> {
         _user: Option<&[u8]>,
         _w: &mut Writer<'_>,
     ) -> Result<bool, Fatal> {
-        // The server would read the engine, whose lock is held here.
+        // Rerun the script on a worker thread: a server-level command would take the engine lock,
+        // which is held here.
         Err(self.stop(Interruption::Late))
     }
 

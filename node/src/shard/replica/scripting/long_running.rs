@@ -69,7 +69,7 @@ pub(crate) struct FinishedScript {
     pub(crate) how: ScriptOutcome,
 }
 
-/// Outcome of a long run.
+/// Outcome of running a script on a worker thread.
 #[derive(Debug)]
 pub(crate) enum ScriptOutcome {
     /// Its writes can be proposed.
@@ -96,7 +96,7 @@ struct TimeSlicedEngine<'r> {
     began: Instant,
     /// Time spent in writes.
     write_nanos: u64,
-    /// The long run has been logged.
+    /// Whether the script has been reported as slow in the server log.
     is_logged: bool,
     busy_after: Option<Duration>,
     /// The data has changed, so the run's results are invalid.
@@ -402,7 +402,7 @@ impl Scripting {
     }
 }
 
-/// Rolls back the long run. Returns false if it was already rolled back.
+/// Rolls back the long-running script. Returns false if it was already rolled back.
 fn end_speculation(replica: &Replica) -> bool {
     let mut engine = replica.pool.engine.write();
     let (was_speculating, ended) = (engine.is_speculating(), engine.end_speculation());

@@ -77,7 +77,8 @@ pub(super) fn is_out_of_space(fatal: &Fatal) -> bool {
     matches!(fatal.source, StoreError::Full) || fatal.source.is_out_of_space()
 }
 
-/// Runs server code for a script without a fuel limit, so it is never interrupted.
+/// Runs server code on behalf of a script, exempt from the script's work budget (fuel), so that it
+/// is never interrupted.
 fn without_fuel_limit<T: Default>(work: impl FnOnce() -> T) -> T {
     fuel::within(FuelLimits::NONE, work).unwrap_or_default()
 }
@@ -163,7 +164,7 @@ impl Scripting {
         let term = if replica.is_standalone() { Term(0) } else { replica.view().term() };
         if scripts.as_ref().is_none_or(|(known_in, _)| *known_in != term) {
             let mut machine = scripts.take().map(|(_, scripts)| scripts);
-            // Other nodes may have been leader in between.
+            // Another leader may have changed the stored scripts since the cache was loaded.
             machine.iter_mut().for_each(Scripts::invalidate);
             *scripts =
                 Some((term, machine.unwrap_or_else(|| Scripts::new(INTERPRETER_MEMORY_BYTES))));
