@@ -419,7 +419,8 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        // Older builds validate against their system clock.
+        // Make the certificate valid from 1970, because older builds check it against their system
+        // clock.
         params.not_before = date_time_ymd(1970, 1, 1);
         let certificate = params.signed_by(&key, &self.issuer).map_err(tls_error)?;
         Ok((certificate.into(), key.into()))

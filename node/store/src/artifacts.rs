@@ -119,7 +119,8 @@ impl Store {
         Ok(search.next_slab >= slabs)
     }
 
-    /// Whether the search result is still current, judging by `some` of its references.
+    /// Whether a search result is still current: no artifact key has been written since, and the
+    /// references in `some` still exist.
     pub fn is_search_current(&self, search: &ArtifactSearch, some: &[Reference]) -> bool {
         let exists = |reference: &Reference| {
             let blocks = self.blocks_for_artifacts(slab_of(reference.at)?.0).ok()?;

@@ -62,7 +62,8 @@ pub enum Value<'a> {
     Tree(Roots),
 }
 
-/// Extra fields of a stream's blob: the accounted size of the second list, then the engine's words.
+/// Extra fields in a stream's blob: the accounted size of its metadata list, then the stream-wide
+/// metadata words that the engine defines.
 pub(crate) type StreamFields = [u64; 1 + blob::STREAM_WORDS];
 
 /// Tree roots and counts of a collection too large for its blob.
@@ -73,7 +74,7 @@ pub struct Roots {
     pub(crate) len: u64,
     /// Accounted size of the elements.
     pub(crate) bytes: u64,
-    /// Root of a sorted set's score order tree, or of a stream's second list.
+    /// Root of a sorted set's order tree, a hash's field expiry tree, or a stream's metadata list.
     pub(crate) order: u64,
 }
 
@@ -270,8 +271,8 @@ impl<'a> Record<'a> {
         Record::read_as::<true>(mem, at)
     }
 
-    /// `OVERFLOWING` is set when the key is known not to fit in the blob, so short keys are tested
-    /// only once.
+    /// Decodes the blob at `at`. `OVERFLOWING` selects the variant for keys stored outside the
+    /// blob, so that the common path tests for them only once.
     #[inline(always)]
     fn read_as<const OVERFLOWING: bool>(mem: &'a Mem, at: Offset) -> Result<Record<'a>> {
         let word = mem.word(at)?;
@@ -496,7 +497,8 @@ pub(crate) fn write_overflowing(
     write_as(heap, key_len, &fields, meta, body)
 }
 
-/// `key` is the in-blob representation of a key of `key_len` bytes.
+/// Writes a blob for a key of `key_len` bytes. `key` is what the blob stores: the key itself, or
+/// the fields that stand in for an overflow key.
 #[inline]
 fn write_as(
     heap: &mut Heap,

@@ -81,7 +81,7 @@ pub struct Tree<'a> {
     is_hash: bool,
     /// Number of hash fields that have expired but are still stored.
     due: u64,
-    /// Next field number of a small hash.
+    /// For a small hash that keeps insertion order, the sequence number of the next new field.
     next_number: u16,
 }
 
@@ -153,7 +153,8 @@ impl<'a> Tree<'a> {
                 hidden += 1;
                 Ok(hidden < EXPIRED_SKIP_MAX)
             })?;
-            // Do not stop at a leaf too deep for a cursor to represent its end.
+            // A cursor holds only the upper hash bits. Keep going if this leaf's end needs more,
+            // since the scan could not resume there.
             Ok(go_on || end << CURSOR_HASH_BITS != 0)
         })?;
         Ok(match position {
@@ -224,9 +225,9 @@ impl<'a> Tree<'a> {
         // and draw a window and a position until that position holds a member. About one window in
         // a million has more members than positions.
         const PLACES: u64 = 24;
-        // One draw in four hits a member.
+        // About one draw in four finds a member, so this limit is practically never reached.
         const ATTEMPTS_MAX: u64 = 10_000;
-        // Sampling needs at least one live member per this many stored.
+        // If fewer than one in this many stored members is unexpired, scan instead of sampling.
         const STORED_MAX: u64 = 100;
         if self.is_empty() {
             return Ok(None);
@@ -236,7 +237,8 @@ impl<'a> Tree<'a> {
         }
         let bits = (self.roots.len / 4).max(1).ilog2();
         for attempt in 0..ATTEMPTS_MAX {
-            // Consecutive seeds must not share attempts.
+            // Mix the seed before adding the attempt number, or consecutive seeds would produce
+            // overlapping sequences of draws.
             let draw = mix(mix(seed).wrapping_add(attempt));
             let window = if bits == 0 { 0 } else { draw >> (64 - bits) };
             // Most draws miss, which is usually detectable without reading a member.
@@ -302,7 +304,7 @@ pub struct Edit<'s> {
     encoding: Encoding,
     /// Hash fields expired at this time are hidden; 0 if no time was set.
     now_ms: u64,
-    /// Next field number of a small hash.
+    /// For a small hash that keeps insertion order, the sequence number of the next new field.
     next_number: u16,
 }
 

@@ -36,7 +36,8 @@ impl Store {
         self.features & (DERIVED | JSON | DATABASES | ARTIFACTS) != 0
     }
 
-    /// Switches to engine version 2. Until then, part of the memory limit is reserved.
+    /// Switches to engine version 2, which lets content use the whole memory limit. Version 1
+    /// reserves part of it.
     pub fn enable_full_limit(&mut self) {
         self.features |= FULL_LIMIT;
     }

@@ -165,7 +165,7 @@ fn checkpoint_always_syncs_a_file_twice() {
 #[test]
 fn opening_growing_and_closing() {
     // Creation writes both superblocks under one fence. Every open then flushes the newer one
-    // unchanged, and rewrites both with a higher ceiling.
+    // unchanged, and rewrites both to raise the highest epoch that may be used.
     let wanted: &[Row] = &[
         ("creating a pool", [5, 320, 4, 1]),
         ("opening it again", [3, 192, 3, 0]),
@@ -192,7 +192,8 @@ fn opening_growing_and_closing() {
     assert_rows("ranges, lines, fences, syncs", wanted, &found);
 }
 
-/// On a device, new space is not zeroed. The writer zeroes it, but another thread issues the fence.
+/// On a devdax device, the writer must zero new slab records. It must also wait for that flush
+/// itself, because the checkpoint's fence runs on another thread.
 #[test]
 fn writer_drains_after_zeroing_slab_records() {
     use crate::media::Media;
@@ -320,8 +321,8 @@ fn a_batch_of_the_log_is_one_fence_or_one_write_through() {
                 ("vote", [1, 2, 1, 0]),
                 ("truncation", [1, 2, 1, 0]),
                 ("purge", [1, 2, 1, 0]),
-                // The earlier records, the header in three steps, and the batch; the new file is
-                // synced.
+                // Flushes the previous segment's records, the new header (in three steps) and the
+                // batch, and syncs the new file.
                 ("append that opens a segment", [4, 494, 5, 2]),
             ],
         ),

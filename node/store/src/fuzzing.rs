@@ -285,8 +285,8 @@ fn change_all(store: &mut Store, checkpointer: &mut Checkpointer) -> Result<()> 
 
 const SEGMENT_BYTES: u64 = 16 << 10;
 const SHARD: ShardId = ShardId(1);
-/// Index before the sample's first entry. Large, so that a mark with a wrong range claims more
-/// entries than fit in memory.
+/// Log index before the sample's first entry. It is large, so that a mutated mark record can claim
+/// more entries than fit in memory.
 const BASE_INDEX: u64 = 1 << 60;
 
 fn log_options(dir: &Path) -> LogOptions {
@@ -309,8 +309,8 @@ fn sample_log(dir: &Path) -> &'static [(String, Vec<u8>)] {
         for index in 1..=250 {
             append(&log, BASE_INDEX + index).expect("memory takes it");
         }
-        // Empty the first segment, so that recovery starts with a mark for its entries, some
-        // relocated and the rest purged.
+        // Free the first segment by relocating some of its entries and purging the rest. Recovery
+        // then starts from a mark record that still lists them.
         log.relocate(SEGMENT_BYTES as usize).expect("memory takes it");
         log.purge(SHARD, LogId::new(Term(1), LogIndex(BASE_INDEX + 90))).expect("memory takes it");
         log.close().expect("memory takes it");
@@ -479,7 +479,8 @@ mod tests {
         for (name, bytes) in &files {
             std::fs::write(dir.path().join("log").join(name), bytes).expect("a file of ours");
         }
-        // All entries that are claimed but missing are purged later.
+        // The log still opens, because later records purge all the missing entries that the marks
+        // claim.
         let last = use_log(dir.path()).expect("a log that makes sense");
         assert_eq!(last.index, LogIndex(BASE_INDEX + 251));
     }

@@ -81,7 +81,7 @@ pub struct Heap {
     pub(crate) epoch: u64,
     /// Epoch of the newest snapshot, or 0. Blocks born up to this epoch are retained when freed.
     pub(crate) keep_upto: u64,
-    /// Retained blocks not yet recorded under their snapshot.
+    /// Blocks retained for the newest snapshot, but not yet added to its list in the pool.
     pub(crate) kept: Vec<Offset>,
     /// Epoch of the parent fork of the database being modified, or 0. Blocks born up to this epoch
     /// belong to a fork.
@@ -93,7 +93,7 @@ pub struct Heap {
     pub(crate) resume: Option<Resume>,
     /// Undo log for in-place speculative execution.
     pub(crate) undo: Undo,
-    /// The checksums of the entry that is being applied.
+    /// Precomputed checksums for the large values in the log entry being applied.
     pub(crate) checksums: Option<Arc<Checksums>>,
 }
 
@@ -263,7 +263,7 @@ impl Heap {
     /// [`StoreError::Full`].
     #[inline]
     pub(crate) fn copy(&mut self, block: Offset, len: usize) -> Result<Offset> {
-        // The copy gets a new checksum, which must not mask corruption.
+        // Verify the source first, or the copy's new checksum would hide existing corruption.
         self.mem.verify(block, len)?;
         let old = head(&self.mem, block)?;
         let copy = self.make(old.kind, old.aux, old.count, len)?;
@@ -278,7 +278,8 @@ impl Heap {
         Ok(self.owns(block)? && !self.alloc.is_compacting(block))
     }
 
-    /// Whether compaction must move the block. Copying a fork's block would free nothing.
+    /// Whether compaction must move the block. Blocks shared with a fork stay, since the fork would
+    /// keep the original alive.
     #[inline]
     pub(crate) fn must_move(&self, block: Offset) -> bool {
         self.alloc.is_compacting(block) && !self.is_shared(block, self.shared_upto)

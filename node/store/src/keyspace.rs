@@ -223,7 +223,8 @@ impl Store {
         ByKey { key: key.bytes, hash_key: self.hash_key }
     }
 
-    /// Owns the path from the root to a slot's entry, creating missing blocks.
+    /// Makes the path from the root to a slot's entry writable, copying or creating blocks as
+    /// needed.
     pub(crate) fn own_slot(&mut self, db: Db, slot: SlotId) -> Result<SlotEntry> {
         let high_cell = word_of(self.own_row(db)?, root::SLOTS);
         if db.is_flat() {
@@ -245,7 +246,7 @@ impl Store {
         Ok(self.root)
     }
 
-    /// Owns a database's row (its roots and counts).
+    /// Makes a database's row (its tree roots and counts) writable, copying its block if needed.
     #[inline(always)]
     pub(crate) fn own_row(&mut self, db: Db) -> Result<Cell> {
         if db.0 >= Db::CLASSIC {
@@ -399,8 +400,8 @@ impl Store {
         Store::accounted_bytes(record) + if is_listed { TTL_OVERHEAD_BYTES } else { 0 }
     }
 
-    /// Maximum length of a key, field or member. Older builds require it to fit in its blob; the
-    /// [`Store::enable_full_limit`] operation signals that no such build remains.
+    /// Maximum length of a key, field or member. Until [`Store::enable_full_limit`] signals that no
+    /// older build remains, a key must fit in its blob.
     pub fn key_max(&self) -> usize {
         if self.supports(Rule::LongKeys) { KEY_MAX } else { KEY_INLINE_MAX }
     }
@@ -430,7 +431,8 @@ impl Store {
         Ok(())
     }
 
-    /// Upper bound on the growth of [`Store::content_bytes`] from putting such a key.
+    /// Upper bound on the growth of [`Store::content_bytes`] from storing a key and value of these
+    /// lengths.
     #[inline]
     pub fn cost(key_len: usize, value_len: u64) -> u64 {
         content_bytes(key_len, value_len, true) + KEY_OVERHEAD_BYTES + TTL_OVERHEAD_BYTES

@@ -11,7 +11,8 @@ thread_local! {
     static NEXT: RefCell<Option<(u64, Hook)>> = const { RefCell::new(None) };
 }
 
-/// Calls `callback` just before the store that follows `stores` more stores on this thread.
+/// Lets this thread perform `stores` more memory stores, then calls `callback` just before the next
+/// one.
 pub fn set_hook(stores: u64, callback: impl FnOnce() + 'static) {
     NEXT.set(Some((stores, Box::new(callback))));
 }

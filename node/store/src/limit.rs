@@ -7,10 +7,10 @@ use cairn_protocol::compat::Rule;
 
 /// Fixed headroom above the limit, for partly filled slabs and for deletes in a full pool.
 const HEADROOM_BYTES: u64 = 8 << 20;
-/// The limit divided by this is further headroom, for fragmentation and copy-on-write copies.
+/// Additional headroom is `limit / HEADROOM_DIVISOR`, for fragmentation and copy-on-write copies.
 const HEADROOM_DIVISOR: u64 = 8;
 
-/// Returns the pool capacity for a limit that content may fill completely.
+/// Returns the pool capacity needed to hold `limit_bytes` of content, including headroom.
 pub const fn pool_bytes(limit_bytes: u64) -> u64 {
     limit_bytes.saturating_add(limit_bytes / HEADROOM_DIVISOR + HEADROOM_BYTES)
 }

@@ -60,8 +60,9 @@ impl FastPathEndpoint {
 /// The fast-path connection to one peer.
 #[derive(Default)]
 pub(super) struct FastPath {
-    /// The connection, and the link's generation when it was opened. A peer restart invalidates
-    /// both.
+    /// The connection, with the replication link's generation (reconnect count) when it was opened.
+    /// If the link has since reconnected, the peer may have restarted, so this connection is
+    /// discarded.
     open: Option<(Connection, u64)>,
     /// Earliest time for the next connection attempt.
     dials_from: Option<Instant>,
@@ -75,8 +76,9 @@ impl FastPath {
     }
 }
 
-/// Returns the fast-path stream to `peer`, if enabled on this thread, responsive, and of the link's
-/// `generation`. Otherwise may start connecting.
+/// Returns the fast-path stream to `peer`, provided that this thread uses the fast path, the stream
+/// is responsive, and it was opened in the link's current `generation`. Otherwise returns `None`,
+/// and may start connecting.
 pub(super) fn stream_to(
     net: &Arc<Net>,
     peer: &Arc<Peer>,

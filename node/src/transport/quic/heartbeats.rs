@@ -17,10 +17,12 @@ use tokio::time;
 use super::{Call, CallError, Class, Net, Peer};
 use crate::transport::{Handler, Incoming};
 
-/// How long to wait for other groups' heartbeats, if several were coalesced last time.
+/// How long to wait for other Raft groups' heartbeats. Applies only if the previous batch had more
+/// than one.
 const COALESCE_WINDOW: Duration = Duration::from_millis(1);
 
-/// A group that takes longer to reply is omitted, so that it does not delay the others' leases.
+/// How long to wait for each Raft group's reply. Slower groups are left out of the merged reply, so
+/// that they do not delay the others' lease renewals.
 const GROUP_REPLY_TIMEOUT: Duration = Duration::from_millis(20);
 
 type Answer = Result<Reply, CallError>;

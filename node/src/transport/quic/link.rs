@@ -25,8 +25,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// A connection is probed after this much silence while a reply is pending.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A connection is closed after this many silent intervals, plus three round trips, in which the
-/// peer replied on other connections.
+/// Number of probe intervals, plus three round trips, for which a connection may stay silent while
+/// the peer replies on other connections. After that it is closed.
 const MAX_SILENT_INTERVALS: u32 = 5;
 
 /// Result of a connection attempt. `None` while it is in progress.
@@ -139,8 +139,8 @@ pub(super) async fn await_reply<T>(
 /// window is full. In that case reconnecting is faster, and is done once the peer responds again.
 #[derive(Default)]
 pub(super) struct SilenceMonitor {
-    /// At the last check: datagrams received on this connection, and the peer's replies on all
-    /// connections.
+    /// Two counters as of the last check: datagrams received on this connection, and replies from
+    /// the peer on any connection.
     before: Option<(u64, u64)>,
     silent_probes: u32,
 }
@@ -395,7 +395,8 @@ impl CallPermit {
     pub fn finish(mut self, outcome: &Result<(Reply, usize), CallError>) {
         match outcome {
             Ok((_, len_bytes)) => self.received_bytes = Some(*len_bytes),
-            // Store only the reason: the next error built from it names the node again.
+            // Store the reason without the node id, because errors built from it later add the id
+            // themselves.
             Err(CallError::Unreachable { why, .. }) => {
                 why.clone_into(&mut self.link.inner.lock().status.last_error);
             }

@@ -5,9 +5,10 @@ use cairn_protocol::cluster::wire::WireError;
 use cairn_protocol::cluster::{Envelope, EnvelopeError, envelope};
 use quinn::{Chunk, ReadError, RecvStream, SendStream, VarInt, WriteError};
 
-/// Maximum allocation based on an announced length alone.
+/// Maximum buffer size to allocate for a message's declared length before its bytes have arrived.
 const RESERVE_BYTES_MAX: usize = 64 << 10;
-/// Beyond that, the buffer grows to this multiple of the bytes received. Each growth copies it.
+/// A full buffer grows to at most this multiple of the bytes received so far. The factor is large
+/// because each growth copies the buffer.
 const GROWTH: usize = 128;
 /// Maximum size of one stream read.
 const CHUNK_BYTES_MAX: usize = 1 << 20;

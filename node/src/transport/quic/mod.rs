@@ -14,7 +14,7 @@
 //! - `message`: message framing on a stream
 //! - `link`: one class's connection to one peer: connecting, backoff, in-flight limits
 //! - `dial`: outgoing connections and their Hello
-//! - `gate`: admission of incoming handshakes
+//! - `handshake_gate`: admission of incoming handshakes
 //! - `serve`: incoming connections and requests
 //! - `mux`: the stream shared by small calls
 //! - `fast_path`: small calls sent directly from the thread that serves clients
@@ -70,8 +70,8 @@ use crate::ops::backoff::Backoff;
 
 /// How long closing waits for peers to be notified.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Minimum interval between logged refusals. The longer one applies if source and reason are
-/// unchanged. All refusals are counted.
+/// Minimum interval between warnings about refused connections. A repeat with the same source and
+/// reason waits for the longer interval below. Refusals are counted even when not logged.
 const WARN_INTERVAL: Duration = Duration::from_secs(1);
 const REPEATED_WARN_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -137,9 +137,10 @@ pub struct Limits {
     pub handshakes_max: usize,
     /// Maximum pending handshakes per unknown address.
     pub handshakes_each: usize,
-    /// Whether loopback addresses may exceed that limit, since several nodes may share a machine.
+    /// Whether loopback addresses are exempt from `handshakes_each`, since several nodes may share
+    /// a machine.
     pub trusts_loopback: bool,
-    /// From this many pending handshakes on, diallers must pass address validation first.
+    /// Number of pending handshakes at which new clients must first pass QUIC address validation.
     pub handshakes_trusted: usize,
     /// Maximum incoming connections.
     pub connections_max: usize,
@@ -170,15 +171,17 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Returns the limits for a round-trip time that is longer by `more`. Connecting takes a
-    /// handshake, possibly address validation, and a Hello, and a packet may be lost.
+    /// Extends the timeouts for a network whose round-trip time is longer by `more`. Connecting is
+    /// allowed five round trips, to cover the handshake, address validation, the Hello and a lost
+    /// packet.
     pub fn with_extra_rtt(self, more: Duration) -> Limits {
         Limits {
             connect_timeout: self.connect_timeout + more * 5,
             idle_timeout: self.idle_timeout + more * 3,
             message_timeout: self.message_timeout + more * 3,
             handshake_timeout: self.handshake_timeout + more * 5,
-            // A large probe can fill the congestion window for a round trip.
+            // Skip jumbo-frame MTU probes on high-latency links: a probe can fill the congestion
+            // window for a whole round trip.
             tries_jumbo_frames: self.tries_jumbo_frames && more.is_zero(),
             ..self
         }
@@ -301,7 +304,8 @@ impl Peer {
             );
         }
         let before = known.replace(hello);
-        // Keep the client address: a Hello omits it while the recipient's features are unknown.
+        // Keep the previously advertised client address. A peer omits it from its Hello until it
+        // knows that this node supports the field.
         if let (Some(now), Some(before)) = (&mut *known, before)
             && now.client_address().is_none()
             && let Some(clients) = before.client_address()
@@ -733,7 +737,8 @@ impl Net {
         if let Err(quinn::WriteError::ConnectionLost(error)) = outbox.send(chunks).await {
             return Err(CallError::Broken { to, why: dial::why(&error) });
         }
-        // Other errors mean that the peer has stopped reading. Its reply gives the reason.
+        // Other write errors mean that the peer has stopped reading the request. Its reply gives
+        // the reason, so go on to read it.
         let bad = |error: ReadMessageError| match error {
             ReadMessageError::Wire(error) => CallError::BadReply { to, why: error.to_string() },
             ReadMessageError::Lost(error) => {

@@ -190,8 +190,8 @@ impl MuxStream {
     async fn write_loop(self: Arc<Self>, mut stream: SendStream) {
         loop {
             self.has_unsent.notified().await;
-            // A reply wakes a task that wakes another. Yield so that their messages share one
-            // write.
+            // A reply often wakes a chain of tasks that each send a message. Yield to let them run,
+            // so that their messages share one write.
             tokio::task::yield_now().await;
             let unsent = std::mem::take(&mut self.state.lock().unsent);
             if stream.write_chunk(unsent.into()).await.is_err() {
@@ -214,7 +214,8 @@ impl MuxStream {
                     net.peer(self.to)
                         .inspect(|peer| silence.check(&self.connection, &peer.answers));
                 }
-                // Both outcomes lead to another check.
+                // Check the deadlines again when the timer fires or a call with an earlier deadline
+                // arrives.
                 let _ = time::timeout_at(next, self.has_earlier_deadline.notified()).await;
             }
         }

@@ -77,7 +77,8 @@ pub(super) async fn accept(net: Arc<Net>) {
         let handshake = match net.gate.enter(from, is_proven, &net.limits) {
             GateDecision::Admit => Some(HandshakePermit { net: net.clone(), from }),
             GateDecision::ValidateAddress => {
-                // A retry costs one packet and no memory. A spoofed source cannot answer it.
+                // Send a QUIC Retry, which costs one packet and no memory. A client with a spoofed
+                // address cannot answer it.
                 let _ = incoming.retry();
                 continue;
             }
@@ -129,7 +130,7 @@ async fn receive(
 enum AcceptError {
     /// The TLS handshake succeeded, but the peer was refused.
     Refused(Connection, Refused),
-    /// The connection failed before that.
+    /// The connection failed before the peer could be accepted or refused.
     Failed(ConnectionError),
 }
 
@@ -343,8 +344,8 @@ impl Session {
         Ok(())
     }
 
-    /// Dispatches a multiplexed request. Never waits for a permit, because replies follow on the
-    /// same stream.
+    /// Dispatches a multiplexed request. Never waits for a concurrency permit, because that would
+    /// block the replies behind it on the same stream.
     fn dispatch(self: &Arc<Self>, mux: &Arc<MuxStream>, envelope: &Envelope, body: Bytes) {
         let (net, cluster) = (&self.net, self.net.cluster());
         let stamp =
@@ -377,7 +378,8 @@ impl Session {
                 if let Some(mut sent) = mux.send_on_new_stream(chunks).await
                     && this.net.is_closed()
                 {
-                    // Shutdown waits for this.
+                    // The node is shutting down. Keep the request active until its reply is
+                    // delivered, so that shutdown waits for it.
                     sent.delivered().await;
                 }
             };
@@ -406,10 +408,11 @@ impl Session {
             ReadOutcome::Lost => return,
         };
         let chunks = encode(&stamp, reply.unwrap_or_else(Reply::Refused));
-        // A peer that does not read its reply in time has cancelled, or should have.
+        // Give up if the peer does not read the reply in time: its call has been cancelled or is
+        // overdue.
         let _ = time::timeout(self.net.limits.message_timeout, outbox.send(chunks)).await;
         if self.net.is_closed.load(Ordering::Relaxed) {
-            // Data still undelivered at shutdown is lost.
+            // Wait for delivery, because shutdown discards undelivered data.
             let _ = time::timeout(self.net.limits.message_timeout, outbox.delivered()).await;
         }
     }

@@ -31,12 +31,12 @@ const UNACKED_PACKETS: u32 = 10;
 /// Unidirectional streams: the peer's multiplexed stream, and large replies to our multiplexed
 /// requests.
 const MAX_UNI_STREAMS: u32 = 256;
-/// Maximum packet size, if the path allows it. quinn sends ten per system call, and the kernel
-/// accepts 64 KiB.
+/// Maximum packet size, if the path allows it. quinn sends ten packets per system call, and
+/// together they must fit the kernel's 64 KiB limit.
 pub(super) const PACKET_BYTES_MAX: u16 = 6500;
 /// Backlog of incoming handshakes.
 const INCOMING_MAX: usize = 256;
-/// Buffer limit for the packets of that backlog.
+/// Maximum bytes buffered for handshakes in the backlog.
 const INCOMING_BYTES_MAX: u64 = 1 << 20;
 
 /// The configuration from which endpoints are created.
@@ -82,8 +82,9 @@ fn endpoint_config(identity: &Identity) -> EndpointConfig {
     config
 }
 
-/// Generates random 8-byte connection ids. quinn's default ids are keyed per process, so packets
-/// for a previous process would be dropped silently.
+/// Generates random 8-byte connection ids. quinn's default ids are validated with a per-process
+/// key, so a restarted node would silently drop packets for its old connections instead of
+/// resetting them.
 struct RandomIdGenerator(SystemRandom);
 
 impl ConnectionIdGenerator for RandomIdGenerator {
@@ -107,15 +108,16 @@ impl RandomIdGenerator {
     const BYTES: usize = 8;
 }
 
-/// Segmentation offload keeps quinn's default.
+/// Builds the QUIC transport settings. Segmentation offload is left at quinn's default.
 fn transport_config(limits: &Limits) -> TransportConfig {
     let mut config = TransportConfig::default();
     let mut acks = AckFrequencyConfig::default();
     acks.ack_eliciting_threshold(VarInt::from_u32(UNACKED_PACKETS));
     let mut mtu = MtuDiscoveryConfig::default();
     if limits.tries_jumbo_frames {
-        // A lost probe must not fill the congestion window, or the connection stalls for seconds.
-        // So probe only that size, immediately, with the usual initial window of ten packets.
+        // A lost MTU probe must not fill the congestion window, or the connection stalls for
+        // seconds. So probe only the maximum packet size, right after connecting, and make the
+        // initial window ten packets of that size.
         mtu.upper_bound(PACKET_BYTES_MAX).minimum_change(PACKET_BYTES_MAX / 2);
         let mut cubic = CubicConfig::default();
         cubic.initial_window(10 * u64::from(PACKET_BYTES_MAX));
@@ -136,8 +138,8 @@ fn transport_config(limits: &Limits) -> TransportConfig {
     config
 }
 
-/// Returns whether a socket at `address` may use an interface with jumbo frames. Other machines
-/// skip the probes.
+/// Returns whether a socket at `address` may use an interface with jumbo frames. If not, probing
+/// for a larger MTU is skipped.
 pub(super) fn has_jumbo_frames(address: SocketAddr) -> bool {
     let interfaces = std::fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
     let mut mtus = interfaces.filter(|it| it.file_name() != "lo").filter_map(|it| {

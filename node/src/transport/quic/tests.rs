@@ -168,8 +168,8 @@ fn a_call_of_each_class_is_answered() {
     assert_eq!(a.refused(), RefusedCounts::default());
 }
 
-/// Older builds would parse both addresses as one, so the client address is sent only to peers that
-/// support it.
+/// Older builds would parse the peer and client addresses in a Hello as a single address, so the
+/// client address is sent only to peers that support it.
 #[test]
 fn nodes_tell_each_other_where_clients_reach_them() {
     let advertises = |node: u64, clients: &str| {
@@ -186,7 +186,8 @@ fn nodes_tell_each_other_where_clients_reach_them() {
     assert_eq!(wait(a.call(read_index_call())), read_index_reply());
     assert_eq!(a.client_address(NodeId(2)).as_deref(), Some("outside:6380"));
     assert_eq!(a.client_address(NodeId(1)).as_deref(), Some("outside:6379"));
-    // The dialled node learns it from the next connection.
+    // Node 2 learns node 1's client address only on the second connection, once node 1 knows its
+    // features.
     assert_eq!(
         wait(a.call(Call { class: Class::Snapshot, ..read_index_call() })),
         read_index_reply()
@@ -245,7 +246,8 @@ fn the_heartbeats_of_all_groups_travel_together_and_none_waits_for_a_slow_one() 
                     assert_eq!(groups, [GroupHeartbeatReply { shard: ShardId(shard), outcome }]);
                     assert_eq!((sequence, now_ms), (shard.into(), 1000), "round {round}");
                 }
-                // On a busy machine it may be sent alone, and then gets the refusal itself.
+                // On a busy machine, shard 4's heartbeat may miss the batch. It is then refused
+                // directly, instead of getting an empty outcome.
                 (4, Err(CallError::Refused { refused, .. })) => {
                     assert_eq!(refused.code, RefusedCode::Unavailable);
                 }

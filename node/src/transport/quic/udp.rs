@@ -124,8 +124,8 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn max_receive_segments(&self) -> usize {
-        // quinn sizes its buffer as this times the maximum packet size. The kernel never coalesces
-        // more than that.
+        // quinn's receive buffer is this count times the maximum packet size. Cap it at about 96
+        // KiB, since the kernel never coalesces more.
         self.state.gro_segments().min((96_usize << 10).div_ceil(PACKET_BYTES_MAX.into()))
     }
 }

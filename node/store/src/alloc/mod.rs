@@ -24,7 +24,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-/// Allocation events of an epoch: a tag above a 48-bit offset.
+/// Encoding of an epoch's allocation events. Each is one word, with the event type in the top bits
+/// and an offset in the low 48.
 pub mod event {
     #![allow(missing_docs)]
     /// A block was allocated; its CRC is still to be filled in.
@@ -40,7 +41,8 @@ pub mod event {
     pub const TAG: u64 = 7 << 60;
 }
 
-/// Extents loaded before growing instead, so that one allocation never scans the whole pool.
+/// Maximum extents to load in search of free space before growing the file instead, so that one
+/// allocation never scans the whole pool.
 const LOADS_BEFORE_GROWTH: usize = 8;
 
 /// Free slabs required before a change starts: one per block size that it may need, plus a margin.
@@ -52,7 +54,8 @@ const OVERGROWTH_FACTOR: u64 = 2;
 /// Spare extents allowed above current usage while a pool is over capacity.
 const SHRINK_HEADROOM_EXTENTS: u64 = 3;
 
-/// Extra extents, beyond all other limits, that let compaction start.
+/// Number of extents that may be added beyond the capacity, so that compaction can start in a
+/// completely full pool.
 const EMERGENCY_EXTENTS: u64 = 2;
 
 const NO_CLASS: u8 = u8::MAX;
@@ -215,12 +218,12 @@ pub struct Alloc {
     /// The first extent that might still be unloaded.
     unloaded: usize,
     capacity_bytes: u64,
-    /// Extents that fit in the reserved address range. The limit may be raised beyond this
-    /// elsewhere.
+    /// Number of extents that fit in the reserved address range. The pool cannot grow past this,
+    /// even if its memory limit is raised further.
     extents_mapped_at_most: u64,
     /// Free-space state of the underlying storage.
     preallocation: Preallocation,
-    /// Extents that either superblock may include.
+    /// The highest extent count that either superblock may record.
     pub(crate) counted_extents: u64,
     /// Extent limit while the pool is over capacity, including working space for compaction.
     extents_meanwhile: u64,
@@ -234,7 +237,7 @@ pub struct Alloc {
     pub(crate) promised_bytes: u64,
     /// Slabs reserved for dropping snapshots.
     pub(crate) held_slabs: u64,
-    /// Keys are evicted to free space.
+    /// Whether the pool is in cache mode, where keys are evicted to free space.
     pub(crate) is_cache: bool,
     /// The current writes belong to a committed entry and must not run out of space.
     pub(crate) is_applying_committed: bool,
@@ -243,9 +246,10 @@ pub struct Alloc {
     /// Blocks of the current epoch freed since the last savepoint; `None` if frees are not
     /// deferred.
     freed: Option<Vec<u64>>,
-    /// The savepoint to invalidate if those blocks must be reused early.
+    /// Used to invalidate the last savepoint if the blocks in `freed` must be reused early.
     savepoints: Option<Arc<Savepoints>>,
-    /// During an in-place speculation, the length of `freed` at its start. Undo truncates to it.
+    /// The length of `freed` when the current in-place speculative execution began. A rollback
+    /// truncates `freed` to this length.
     pub(crate) freed_before_speculation: Option<usize>,
     /// The current writes are on a speculative branch and will be undone.
     pub(crate) is_on_branch: bool,
@@ -441,10 +445,11 @@ impl Alloc {
         Ok(offset)
     }
 
-    /// Ensures enough free slabs for one change of a few paths, so that it cannot fail halfway.
+    /// Ensures that there are enough free slabs for one change, which copies a few tree paths, so
+    /// that it cannot fail halfway.
     ///
     /// # Errors
-    /// [`StoreError::Full`] if only the delete reserve is left.
+    /// [`StoreError::Full`] if only the space reserved for deletes is left.
     #[inline]
     pub fn ensure_headroom(&mut self) -> Result<()> {
         if self.free_slabs.len() >= SLABS_PER_CHANGE { Ok(()) } else { self.find_slabs() }
@@ -452,7 +457,7 @@ impl Alloc {
 
     #[cold]
     fn find_slabs(&mut self) -> Result<()> {
-        // After an open, free slabs are most likely at the end.
+        // In a newly opened pool, free slabs are most likely in the last extent, so load it first.
         if let Some(last) = self.extents.len().checked_sub(1) {
             self.load(last)?;
         }
@@ -515,7 +520,8 @@ impl Alloc {
         self.freed = Some(freed);
     }
 
-    /// Releases those blocks early as a last resort, which invalidates the last savepoint.
+    /// Releases the blocks freed since the last savepoint without waiting for the next one. This is
+    /// a last resort, because it invalidates that savepoint. Returns whether any were released.
     fn release_freed_early(&mut self) -> bool {
         if self.freed.as_ref().is_none_or(Vec::is_empty) || self.freed_before_speculation.is_some()
         {
@@ -660,7 +666,7 @@ impl Alloc {
         Some(&extent[(slab % SLABS_PER_EXTENT) as usize])
     }
 
-    /// The counters that a speculation changes.
+    /// Returns the counters that must be restored when a speculative execution is rolled back.
     pub(crate) fn counts(&self) -> AllocCounts {
         let Alloc { epoch_bytes, epoch_dead_bytes, live_bytes, kept_bytes, leaked, .. } = *self;
         AllocCounts { epoch_bytes, epoch_dead_bytes, live_bytes, kept_bytes, leaked }
@@ -703,7 +709,7 @@ impl Alloc {
         }
     }
 
-    /// Undoes a block's death.
+    /// Marks a dead block as live again.
     pub(crate) fn revive(&mut self, offset: u64) -> Result<()> {
         let bytes = self.bytes_at(offset)?;
         self.dead_bytes = self.dead_bytes.saturating_sub(bytes);
@@ -872,7 +878,8 @@ impl Alloc {
 
     fn load_slab(&mut self, slab: u64, found: RecordLookup) -> Slab {
         let found = match found {
-            // Its free blocks are unknown, so it counts as full. Scrubbing and `check` report it.
+            // The slab's free blocks are unknown, so treat it as full. Scrubbing and `check` report
+            // the corrupt record.
             RecordLookup::Corrupt => {
                 self.slabs_in_use += 1;
                 return Slab::unreadable();
@@ -892,8 +899,8 @@ impl Alloc {
         Slab { class: found.class, used: used as u16, listed, bits: found.bits, ..Slab::empty() }
     }
 
-    /// Slabs that the file may grow by. Over capacity, it may grow to its usage plus some headroom,
-    /// because moving or even deleting data requires copies.
+    /// Returns the number of slabs by which the file may still grow. Even a pool over capacity gets
+    /// some headroom above its usage, because moving or deleting data copies blocks.
     fn slabs_to_grow_by(&self) -> u64 {
         if self.preallocation.is_full() {
             return 0;
@@ -907,8 +914,9 @@ impl Alloc {
         most.saturating_sub(self.extents()) * SLABS_PER_EXTENT
     }
 
-    /// Whether the file may grow beyond its capacity, until compaction shrinks it again. A replica
-    /// must be able to apply a committed entry, which fit in another replica's pool.
+    /// Whether the file may temporarily grow beyond its capacity. Every replica must apply a
+    /// committed entry, even if it fit only in another replica's pool. Compaction shrinks the file
+    /// afterwards.
     fn may_exceed(&self) -> bool {
         if self.preallocation.is_full() {
             return self.is_applying_committed
@@ -922,8 +930,8 @@ impl Alloc {
             && self.extents() < most.min(self.extents_mapped_at_most)
     }
 
-    /// Extent limit including the emergency extents for compaction. They add to the capacity, or to
-    /// the temporary limit after the capacity was lowered.
+    /// Returns the extent limit plus the emergency extents for compaction. If the pool is already
+    /// larger than that, because its capacity was lowered, the temporary limit is the base instead.
     fn emergency_extent_limit(&self) -> u64 {
         let emergency_limit = self.extents_allowed() + EMERGENCY_EXTENTS;
         if self.extents() > emergency_limit {
@@ -933,16 +941,18 @@ impl Alloc {
         }
     }
 
-    /// Whether committed writes have exhausted the delete reserve and no checkpoint will restore
-    /// it. Dropping a snapshot would, but a cache must recover without an operator.
+    /// Whether the pool has no space left even for deletes, and a checkpoint would not free any. A
+    /// pool with snapshots counts as stuck only in cache mode: an operator could drop a snapshot,
+    /// but a cache must recover by itself.
     fn is_stuck_full(&self) -> bool {
         !self.has_slabs_for_deletes()
             && (self.held_slabs == 0 || self.is_cache)
             && self.dead_bytes < SLAB
     }
 
-    /// Adds an extent beyond the capacity so that compaction can start without free slabs.
-    /// Compaction frees more than it uses, and returns the extent. Returns whether one was added.
+    /// Adds an extent beyond the capacity, so that compaction can start when no slab is free.
+    /// Compaction frees more than it uses, so the file shrinks again afterwards. Returns whether an
+    /// extent was added.
     pub(crate) fn add_emergency_extent(&mut self) -> bool {
         // On full storage, preallocated space is reserved for committed entries.
         if self.preallocation.is_full()
@@ -964,8 +974,8 @@ impl Alloc {
         if want == 0 {
             return Err(self.preallocation.error().unwrap_or(StoreError::Full));
         }
-        // Restored extents are already allocated and must keep their contents; allocating may write
-        // zeros.
+        // Allocating storage may write zeros, so skip the extents that a superblock still includes.
+        // They already have storage and must keep their contents.
         let backed = ranges(have.max(self.counted_extents)..have + want);
         self.mem
             .grow(file_bytes(have + want), &backed)
@@ -975,8 +985,8 @@ impl Alloc {
                 self.restore_extent(extent);
                 continue;
             }
-            // Stale records may remain here: from before a truncation, or from an interrupted
-            // checkpoint whose aborted range was cleared by a sweep that did not cover this extent.
+            // Zero any stale slab records. They may date from before a truncation, or from an
+            // interrupted checkpoint whose cleanup did not cover this extent.
             self.wipe_records(extent)?;
             self.extents.push(None);
             self.load(extent as usize)?;
@@ -985,8 +995,9 @@ impl Alloc {
         Ok(())
     }
 
-    /// Restores a truncated extent that a superblock still includes. Its newest records say that it
-    /// is empty, and must stay: a crash while zeroing both copies could leave only the older one.
+    /// Re-adds a truncated extent that a superblock still includes. Its newest slab records already
+    /// mark it as empty. They must not be zeroed, because a crash midway could leave only the
+    /// outdated copy.
     fn restore_extent(&mut self, extent: u64) {
         let slabs = extent * SLABS_PER_EXTENT..(extent + 1) * SLABS_PER_EXTENT;
         self.free_slabs.extend(slabs);
@@ -1001,7 +1012,8 @@ impl Alloc {
         if self.mem.bytes(at, len)?.iter().any(|&byte| byte != 0) {
             self.mem.store(at, &vec![0; len])?;
             self.mem.flush(at, len as u64);
-            // Another thread issues the fence before the superblock that includes this extent.
+            // Wait for the flush here. The next checkpoint's fence runs on another thread, and
+            // would not cover this thread's writes.
             self.mem.drain();
         }
         Ok(())

@@ -9,8 +9,8 @@
 use super::{Alloc, ranges};
 use crate::error::StoreError;
 
-/// Extents to preallocate: more than any entry needs whose demand is not checked before it is
-/// applied.
+/// Number of extents to preallocate. This is enough for any log entry that is applied without a
+/// prior space check.
 const PREALLOCATED_EXTENTS: u64 = 4;
 
 /// Preallocation state.
@@ -84,7 +84,8 @@ impl Alloc {
 
     fn preallocation_target(&self) -> u64 {
         let upto = (self.extents() + PREALLOCATED_EXTENTS).min(self.extents_in_limit());
-        // An entry may exceed the limit, until compaction shrinks the pool again.
+        // Keep one extent preallocated even at the limit, because a committed entry may temporarily
+        // exceed it.
         upto.max(self.extents() + 1).min(self.extents_mapped_at_most)
     }
 

@@ -16,10 +16,11 @@ use std::sync::Arc;
 pub struct CheckpointedEpochs {
     /// The root's epoch.
     pub epoch: u64,
-    /// Aborted ranges (after, up to and including], in which nothing was checkpointed.
+    /// Epoch ranges `(start, end]` that were aborted by a crash and never checkpointed.
     pub voids: Vec<(u64, u64)>,
-    /// The other superblock was corrupt. A record that looks corrupt may then come from its
-    /// checkpoint and a later, interrupted one.
+    /// Whether the pool was opened from one superblock because the other was corrupt. A record may
+    /// then look corrupt only because the lost checkpoint and a later, interrupted one overwrote
+    /// it.
     pub is_fallback: bool,
 }
 
@@ -29,7 +30,8 @@ impl CheckpointedEpochs {
         epoch != 0 && epoch <= self.epoch && !is_aborted(&self.voids, epoch)
     }
 
-    /// The newest valid epoch in a record's stamp, or 0.
+    /// Returns the newest checkpointed epoch in a record's stamp (its two redundant epoch words),
+    /// or 0.
     fn newest_of(&self, stamp: [u64; 2]) -> u64 {
         stamp.into_iter().filter(|&epoch| self.contains(epoch)).max().unwrap_or(0)
     }
@@ -117,8 +119,9 @@ impl AsRef<SlabRecord> for SlabRecord {
 /// Prefetch distance, in events.
 pub const EVENTS_AHEAD: usize = 12;
 
-/// Prefetches for the events after `number`, in two stages: the entry in `slabs`, then the slab's
-/// bitmap or stored record. Slabs are scattered, so each would be a cache miss.
+/// Prefetches the data needed by the events after index `number`: first the entry in `slabs`, then
+/// the slab's bitmap or stored record. Slabs are scattered, so each event would otherwise miss the
+/// CPU cache.
 #[inline]
 pub fn prefetch_ahead<T: AsRef<SlabRecord>>(
     mem: &Mem,
@@ -166,8 +169,9 @@ fn read_locked(mem: &Mem, slab: u64, committed: &CheckpointedEpochs) -> Result<O
         }
     }
     if newest == [0, 0] {
-        // A crash leaves at most one uncheckpointed copy. Two mean that a corrupt superblock's
-        // checkpoint and the next one overwrote both, so the valid record is lost.
+        // A crash leaves at most one copy with an uncheckpointed epoch. If both have one, the valid
+        // record is lost: the checkpoint whose superblock is corrupt overwrote one copy, and the
+        // next checkpoint the other.
         if stamps.iter().all(|stamp| *stamp != [0, 0]) {
             let what = "slab records of later epochs than the superblock that is left";
             return Err(StoreError::corrupt(what, record_at(slab, 0)));
@@ -257,18 +261,18 @@ pub fn wipe_aborted(
     for copy in 0..2 {
         let at = record_at(slab, copy);
         if at + RECORD as u64 > mem.media().len() {
-            // Truncated meanwhile; if the pool grows again, it finds zeros.
+            // The file has been truncated meanwhile. If it grows again, this record will be zeros.
             continue;
         }
         if stamp(mem, slab, copy)?.into_iter().any(|epoch| is_aborted(&committed.voids, epoch)) {
-            // Evaluate before the first copy is overwritten.
+            // Check for corruption only once, before either copy is overwritten.
             let is_corrupt = *is_corrupt.get_or_insert_with(|| {
                 !committed.is_fallback && read_locked(mem, slab, committed).is_err()
             });
             let bytes = if is_corrupt {
                 let other_epoch = committed.newest_of(stamp(mem, slab, 1 - copy)?);
-                // A slab written by this process is already loaded, so only a later process reads
-                // its records.
+                // The poisoned record needs an epoch that its next reader accepts. If this process
+                // wrote the slab, it is already loaded, so that reader is a later process.
                 let is_of_this_run = other_epoch >= opened_epoch;
                 poisoned_record(if is_of_this_run { committed.epoch } else { opened_epoch })
             } else {

@@ -26,7 +26,8 @@ impl Demand {
         Demand { bytes, classes: (1 << CLASS_BYTES.len()) - 1 }
     }
 
-    /// A demand for `bytes` in blocks of these lengths, chunked if longer than a block.
+    /// A demand for `bytes` in total, made up of items whose lengths are in `lengths`. Items longer
+    /// than a block are split into chunks.
     pub fn of_lengths(bytes: u64, lengths: std::ops::RangeInclusive<u64>) -> Demand {
         let class = |len: u64| CLASS_BY_WORDS[len.min(BLOCK_MAX as u64).div_ceil(8) as usize];
         let (from, to) = (class(*lengths.start()), class(*lengths.end()));
@@ -91,7 +92,7 @@ const NODE_CLASSES: u128 = {
 pub enum SpaceReserve {
     /// None: for dropping a whole database or a snapshot, which allocates almost nothing.
     None,
-    /// Enough to drop a snapshot, if there are any: for deletes.
+    /// Enough to drop a snapshot, if any exist. Deletes must leave this reserve.
     Snapshots,
     /// Enough for one change of any kind.
     AChange,
@@ -246,8 +247,9 @@ impl Alloc {
     ) -> Result<bool> {
         while !self.fits_free_slabs(demand, spare) {
             if !self.load_next()? {
-                // Only deletes bring a pool back under its limit, and they need space first. A
-                // lowered limit may also allow exactly the extents that the content fills.
+                // Only deletes can bring a pool back under its limit, but they need free space too.
+                // The extent count alone does not show that a pool is over a lowered limit, since
+                // the content may fill exactly the allowed extents.
                 let has_outgrown = is_over_limit || self.extents() > self.extents_allowed();
                 if has_outgrown && self.is_stuck_full() {
                     self.add_emergency_extent();

@@ -18,7 +18,8 @@ use crate::layout::pool::{
 const OCCUPANCY_BUCKETS: usize = 32;
 /// New slabs that a few deletes may need: one per node size, plus their total bytes.
 const SLABS_PER_DELETE: u64 = 14;
-/// Birth epochs read per survey step, between clock checks.
+/// Number of blocks whose birth epoch is read per survey step. The time budget is checked between
+/// steps.
 const BIRTHS_PER_STEP: u64 = 256;
 
 /// Totals for the slabs in one occupancy bucket of one class.
@@ -61,7 +62,8 @@ impl Default for Survey {
 pub(crate) struct VictimSelection {
     /// Per class, slabs in occupancy buckets below this are victims.
     below: Vec<usize>,
-    /// Per class, how many slabs of the fullest such bucket are kept.
+    /// Per class, the number of slabs in the fullest victim bucket that are kept to receive moved
+    /// blocks.
     stay: Vec<u64>,
     /// All slabs from this extent on are victims.
     cut: u64,
@@ -100,7 +102,7 @@ impl VictimSelection {
         }
     }
 
-    /// Whether blocks will move into free slabs, in a pool of this size.
+    /// Whether this selection needs free slabs to move blocks into, in a pool of `extents` extents.
     pub(crate) fn needs_slabs(&self, extents: u64) -> bool {
         self.cut < extents
     }
@@ -129,8 +131,8 @@ impl Survey {
         tally.free_blocks += free_blocks;
     }
 
-    /// Returns the number of a class's slabs below bucket `limit`, and how many must be kept to
-    /// receive the others' blocks.
+    /// Returns how many slabs of `class` are in occupancy buckets below `limit`, and how many of
+    /// those must be kept to receive the blocks of the rest.
     fn emptied(&self, class: usize, limit: usize) -> (u64, u64) {
         let sum = |tallies: &[Tally]| {
             tallies.iter().fold(Tally::default(), |sum, more| Tally {
@@ -143,7 +145,8 @@ impl Survey {
         let (emptied, rest) = (sum(emptied), sum(rest));
         let displaced =
             emptied.blocks.saturating_sub(rest.free_blocks + self.unmovable_free_blocks[class]);
-        // Each kept slab absorbs a full slab of blocks: its own, plus its free space.
+        // Each kept slab ends up full: it holds its own blocks, and moved blocks fill its free
+        // space.
         let stay = displaced.div_ceil(record::capacity(class as u8) as u64);
         (emptied.slabs, stay.min(emptied.slabs))
     }
@@ -154,7 +157,8 @@ impl Survey {
             let (slabs, stay) = self.emptied(class, limit);
             ClassSelection { limit, stay, gain: slabs - stay }
         });
-        // Ties go to the lowest limit: it moves least, and all kept slabs are in its last bucket.
+        // On a tie, prefer the lowest limit. It moves the fewest blocks, and ensures that all kept
+        // slabs are in the fullest victim bucket.
         all.fold(
             ClassSelection::default(),
             |best, next| if next.gain > best.gain { next } else { best },
@@ -175,8 +179,9 @@ impl Survey {
         chosen
     }
 
-    /// The lowest truncation point, at least `fit`, such that the slabs past it fit before it with
-    /// `spare` slabs left.
+    /// Returns the smallest extent count, at least `fit`, to which the file can shrink. The used
+    /// slabs past that point must fit in free slabs before it, and `spare` slabs must remain free
+    /// during the move.
     fn truncation_point(&self, fit: u64, extents: u64, spare: u64) -> u64 {
         let in_use = |extent: u64| {
             let counted = self.in_use.get(extent as usize);
@@ -362,7 +367,8 @@ impl Alloc {
         } else {
             extents
         };
-        // Exclude extents added in the meantime.
+        // If nothing is to be truncated, disable the cutoff, so that extents added later do not
+        // become victims.
         let cut = if cut < extents { cut } else { u64::MAX };
         let (below, stay) = chosen.iter().map(|best| (best.limit, best.stay)).unzip();
         (gained > 0 || cut < extents).then_some(VictimSelection { below, stay, cut })

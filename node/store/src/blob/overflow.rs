@@ -22,7 +22,7 @@ pub(super) enum StoredKey<'a> {
     Overflowing(&'a Mem),
 }
 
-// Overflow support does not enlarge records of short keys.
+// Checks that supporting overflow keys does not make `StoredKey` larger than a plain slice.
 const _: () = assert!(size_of::<StoredKey<'_>>() == size_of::<&[u8]>());
 
 impl<'a> Record<'a> {

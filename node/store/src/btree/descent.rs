@@ -44,7 +44,8 @@ impl<const K: usize, const V: usize, P: Probe<K>> Descent<K, V> for ByKey<'_, P>
     }
 }
 
-/// To the entry that contains a rank. The field ends up as the offset within that entry.
+/// Descends to the entry that contains a rank. Afterwards, the field holds the rank's offset within
+/// that entry.
 pub(super) struct AtRank(pub u64);
 
 impl<const K: usize, const V: usize> Descent<K, V> for AtRank {
@@ -58,8 +59,8 @@ impl<const K: usize, const V: usize> Descent<K, V> for AtRank {
     }
 }
 
-/// To the gap before the entry that starts at a rank, or at the end. Prefers the left leaf, so that
-/// a leaf that split there keeps filling.
+/// Descends to the insertion point before the entry that starts at a rank, or to the end. At a leaf
+/// boundary it picks the left leaf, so that a leaf that just split there fills up.
 pub(super) struct BeforeRank(pub u64);
 
 impl<const K: usize, const V: usize> Descent<K, V> for BeforeRank {

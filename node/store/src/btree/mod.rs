@@ -43,7 +43,8 @@ pub type Visit<'a, const K: usize, const V: usize> =
 pub type VisitRanked<'a, const K: usize, const V: usize> =
     dyn FnMut(&[u64; K], &[u64; V], u64) -> Result<bool> + 'a;
 
-/// An entry and a rank's offset within it, which is 0 except in sequences.
+/// An entry found by rank: its key, its value, and the rank's offset within it. The offset is
+/// nonzero only in sequences, where an entry spans several ranks.
 pub type Selected<const K: usize, const V: usize> = ([u64; K], [u64; V], u64);
 
 /// A node's offset and decoded header.
@@ -138,7 +139,8 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     }
 
     /// Returns the index of the entry that contains `rank`, or the entry count if none does, and
-    /// reduces `rank` to the offset within it. With `ends`, an entry also contains its end rank.
+    /// reduces `rank` to the offset within that entry. With `ends`, a rank on the boundary between
+    /// two entries selects the earlier one.
     fn at_rank(mem: &Mem, node: &Node, rank: &mut u64, ends: bool) -> Result<usize> {
         if node.leaf && K > 0 {
             let index = rank.saturating_sub(ends.into()).min(node.count as u64);

@@ -158,7 +158,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         })
     }
 
-    /// Prefetches the target of the entry `ahead` positions from `index`.
+    /// Prefetches the block that the entry `ahead` positions from `index` points to.
     fn prefetch_target(mem: &Mem, node: &Node, index: usize, ahead: usize, reverse: bool) {
         let target = if reverse { index.checked_sub(ahead) } else { Some(index + ahead) };
         let Some(target) = target.filter(|&target| target < node.count) else { return };
@@ -190,7 +190,8 @@ impl<const K: usize, const V: usize> Btree<K, V> {
             let (mut low, mut high) = (usize::from(!node.leaf), node.count);
             while low < high {
                 let middle = (low + high) / 2;
-                // Each step would miss the cache, so prefetch both possible next ones.
+                // Each binary search step would miss the CPU cache, so prefetch both candidates for
+                // the next step.
                 for next in [(low + middle) / 2, (middle + 1 + high) / 2] {
                     Self::prefetch_target(mem, &node, next, 0, false);
                 }
@@ -289,7 +290,8 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         }
     }
 
-    /// `first` is this node's first key according to its parent; `last` is the preceding key.
+    /// Checks a node and its subtree. `first` is the node's first key according to its parent, and
+    /// `last` is the previous key visited.
     fn check_node(
         mem: &Mem,
         at: Offset,

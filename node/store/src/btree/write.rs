@@ -1,4 +1,5 @@
-//! Tree updates. A path is owned on the way down and fixed up on the way back.
+//! Tree updates. Nodes are made writable (copy-on-write) on the way down, and their keys and
+//! weights are updated on the way back up.
 
 use super::descent::{AtRank, BeforeRank, ByKey, Descent};
 use super::{Btree, LEVELS_MAX, Node, Probe, too_deep};
@@ -144,9 +145,9 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Ok((old, up))
     }
 
-    /// Opens a gap at `index`, splitting a full node. Returns the gap's node and index, and any new
-    /// right half. An insert at either end splits off alone, so that sequential inserts fill their
-    /// nodes.
+    /// Makes space for an entry at `index`, splitting the node if it is full. Returns the node and
+    /// index for the new entry, and the new right sibling, if any. An insert at either end splits
+    /// there instead of in the middle, so that sequential inserts leave full nodes.
     fn open_gap_or_split(
         heap: &mut Heap,
         node: Node,
@@ -218,7 +219,8 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Self::update_at(heap, root, AtRank(rank), &mut change, 0).map(|(done, _)| done)
     }
 
-    /// Also returns the entry's weight delta, wrapping.
+    /// The recursive step of `update`. Also returns the change in the entry's weight, as a wrapping
+    /// difference.
     fn update_at<T>(
         heap: &mut Heap,
         cell: Cell,
@@ -335,7 +337,8 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Self::refresh_child(heap, node, index)?;
         let max = if child.leaf { Self::LEAF_MAX } else { Self::INNER_MAX };
         if child.count * 2 > max {
-            // Siblings are usually not cached, and a child this full can rarely be merged.
+            // Do not try to merge: a child this full rarely can be, and reading its siblings
+            // usually misses the CPU cache.
             Ok(())
         } else if index > 0 {
             Self::merge_children(heap, node, index - 1)
@@ -367,7 +370,8 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         let left = Self::node(&heap.mem, Self::child(&heap.mem, node, index)?);
         let right = Self::node(&heap.mem, Self::child(&heap.mem, node, index + 1)?);
         let (left, right) = match (left, right) {
-            // One of them was just modified, so the sibling is the corrupt one. Leave it.
+            // One child was just modified successfully, so the corruption is in its sibling. Skip
+            // the merge rather than fail the write.
             (Err(StoreError::Corrupt(_)), _) | (_, Err(StoreError::Corrupt(_))) => return Ok(()),
             (left, right) => (left?, right?),
         };
@@ -412,7 +416,8 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         if level > LEVELS_MAX {
             return Err(too_deep(at));
         }
-        // `whole` entries end at or before the rank; the rank may lie within the next.
+        // Count in `whole` the entries that end at or before the rank. The rank may lie inside the
+        // next entry.
         let (mut whole, mut before) = (0, 0u64);
         while whole < node.count {
             let weight = Self::weight(&heap.mem, &node, whole)?;

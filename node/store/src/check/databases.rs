@@ -129,7 +129,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// Checks that an inherited block was already reached under a fork.
+    /// Checks that a block shared with an ancestor was already visited while checking a fork.
     pub(super) fn inherit(&mut self, at: Offset) -> Result<()> {
         let (slab, word, bit) = self.locate_bit(at)?;
         match slab.reached[word] & bit {

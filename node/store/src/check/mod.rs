@@ -179,7 +179,8 @@ struct Slab {
 enum TreeOwner {
     /// The live root: each block is reached exactly once.
     Live,
-    /// Like `Live`, under a database or fork with a parent. Older blocks were reached under a fork.
+    /// Like `Live`, but for a database or fork that has a parent. Blocks shared with the parent
+    /// were already visited through it.
     Descendant,
     /// An abandoned tree. Only the blocks born after this epoch belong to it.
     Since(u64),
@@ -196,7 +197,7 @@ struct Checker<'a> {
     total: u64,
     /// The walk is inside a dropped tree.
     dropping: bool,
-    /// The walk met a block that is to be freed alone, without its children.
+    /// Whether the walk found a drop list entry that frees a single block without its children.
     has_unsorted: bool,
 }
 
@@ -690,7 +691,8 @@ impl<'a> Checker<'a> {
         for root in parts.roots {
             self.try_part(|walk| walk.walk_blocks(root, dropped::ROOT, TreeOwner::BySnapshot));
         }
-        // A block awaiting collection is live, and may be the only path to retained blocks.
+        // Skip this check while garbage is pending. Blocks awaiting collection count as live, so
+        // snapshot walks stop at them and may miss retained blocks below.
         if !parts.garbage && !self.has_unsorted {
             self.try_part(Checker::check_retained_reachable);
         }
@@ -727,7 +729,7 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// Marks a block of such a tree. Returns whether to descend.
+    /// Marks a block visited by `walk_blocks`. Returns whether to visit its children.
     fn enter(&mut self, piece: &TreeBlock, seen: TreeOwner) -> Result<bool> {
         match seen {
             TreeOwner::Live | TreeOwner::Descendant => {

@@ -122,7 +122,8 @@ impl Shape {
         }
     }
 
-    /// Records a non-empty database. Of those with their own root block, only the largest are kept.
+    /// Records a non-empty database. Among databases with their own root block, only the largest
+    /// are listed.
     pub(super) fn database(&mut self, shape: DatabaseShape) {
         const LISTED_MAX: usize = 64;
         if shape.keys == 0 {

@@ -53,7 +53,8 @@ fn insert_expiry_entry(heap: &mut Heap, cell: Cell, deadline_ms: u64, hash: u64)
     ExpiryTree::insert(heap, cell, &entry, &[1]).map(|_| ())
 }
 
-/// Removes a field's expiry entry: the one with the highest tie-breaker.
+/// Removes a field's expiry entry. If several have the same time and hash, removes the one with the
+/// highest tie-breaker.
 fn remove_expiry_entry(heap: &mut Heap, cell: Cell, deadline_ms: u64, hash: u64) -> Result<()> {
     let mut entry = [deadline_ms, hash, 0];
     while ExpiryTree::get(&heap.mem, heap.get(cell)?, &[deadline_ms, hash, entry[2] + 1])?.is_some()
@@ -71,7 +72,7 @@ fn remove_expiry_entry(heap: &mut Heap, cell: Cell, deadline_ms: u64, hash: u64)
 pub(super) fn count_expired_in(view: &View<'_>, record: &Record<'_>) -> u64 {
     match field_expiry_tree(record) {
         0 => 0,
-        // The lookup of the record already reported any corruption here.
+        // Ignore corruption: looking up the record has already reported it.
         deadlines => count_expired_fields(view.mem, deadlines, view.now_ms).unwrap_or(0),
     }
 }
@@ -127,8 +128,8 @@ impl<'a> Tree<'a> {
         }
     }
 
-    /// Returns how many of the first `most` expired fields [`Edit::remove_expired`] could read before
-    /// hitting corruption, and the error if any.
+    /// Checks that [`Edit::remove_expired`] could read the first `most` expired fields. Returns the
+    /// number read before any corruption, and the error if there is one.
     pub fn readable_expired(&self, most: u64) -> (u64, Option<StoreError>) {
         for rank in 0..self.due.min(most) {
             let found = ExpiryTree::select(self.mem(), self.roots.order, rank);

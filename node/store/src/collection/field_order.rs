@@ -23,7 +23,7 @@ pub(super) const UNNUMBERED: u16 = 0;
 #[inline]
 pub(crate) fn next_number(mem: &Mem, record: &Record<'_>) -> u16 {
     match record.ty() == Type::Hash && record.encoding() != Encoding::Hashtable {
-        // Cannot fail: the record was read from there.
+        // This read cannot fail, because the record was decoded from the same header.
         true => mem.half(record.at + 8).map_or(UNNUMBERED, |count| (count >> 16) as u16),
         false => UNNUMBERED,
     }

@@ -60,7 +60,8 @@ impl<'a> Tree<'a> {
         list::element(self.mem(), self.roots.tree, index)
     }
 
-    /// Bytes the list would take in a listpack; when that is above `limit`, any number above it.
+    /// Returns the size that the list would have as a Redis listpack. Results above `limit` may be
+    /// inexact.
     ///
     /// # Errors
     /// [`crate::StoreError::Corrupt`] when a block on the path is corrupt.

@@ -18,7 +18,8 @@ use crate::persist::Mem;
 /// Number of stream-wide metadata words.
 pub const STREAM_WORDS: usize = fields::STREAM_WORDS;
 
-/// Word index, from a collection's first field, of the second list's accounted size.
+/// Index of the word that holds the metadata list's accounted size, counted from the blob's first
+/// collection field.
 const SECOND_LIST_SIZE_WORD: usize = fields::ROOTS_FIELDS / 8;
 
 /// A name and its value.
@@ -56,7 +57,7 @@ fn encode_named(name: &[u8], value: &[u8]) -> Vec<u8> {
     element
 }
 
-/// Finds a name's position in a second list.
+/// Finds a name's position in a stream's metadata list.
 fn seek_name(mem: &Mem, root: Offset, name: &[u8]) -> Result<ListCursor> {
     list::seek_anywhere(mem, root, |element| {
         let found = split(element).map(|(found, _)| found.cmp(name));
@@ -64,7 +65,7 @@ fn seek_name(mem: &Mem, root: Offset, name: &[u8]) -> Result<ListCursor> {
     })
 }
 
-/// Whether a second list is sorted by name.
+/// Whether a stream's metadata list is sorted by name.
 pub(crate) fn names_are_sorted(mem: &Mem, root: Offset) -> Result<bool> {
     let (mut last, mut sorted): (Option<&[u8]>, bool) = (None, true);
     list::walk(mem, root, 0, false, &mut |element| {

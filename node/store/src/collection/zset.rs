@@ -61,8 +61,8 @@ impl<'a> Tree<'a> {
         })
     }
 
-    /// Filters the members in `ranks` by score (zeros lose their sign). Only those for which
-    /// `choose` returns `Some` are read and passed to `visit`, until it returns `false`.
+    /// Calls `choose` with the score of each member in `ranks`, passing -0 as 0. Members for which
+    /// it returns `Some` are read and passed to `visit`, until `visit` returns `false`.
     ///
     /// # Errors
     /// As [`Tree::visit_by_rank`].

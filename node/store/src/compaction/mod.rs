@@ -29,15 +29,17 @@ const TRIGGER_PERCENT: u64 = 120;
 const TARGET_PERCENT: u64 = 108;
 /// Extents processed per step when closing slabs to allocation or reopening them.
 const EXTENTS_PER_STEP: u64 = 32;
-/// With less free space than the limit divided by this, a pass starts sooner and compacts harder.
+/// Space counts as low when less than `capacity / LOW_SPACE_DIVISOR` is free. A pass then starts
+/// sooner and compacts more tightly.
 const LOW_SPACE_DIVISOR: u64 = 8;
 const LOW_SPACE_TRIGGER_PERCENT: u64 = 106;
 const LOW_SPACE_TARGET_PERCENT: u64 = 102;
-/// The capacity divided by this is kept in free slabs, for writes during a pass.
+/// `capacity / HEADROOM_DIVISOR` bytes are kept in free slabs, for writes during a pass.
 const HEADROOM_DIVISOR: u64 = 20;
 const PRESSURE_TRIGGER_PERCENT: u64 = 104;
-/// Epochs between retries for a pool over capacity. A single block at its end may have prevented
-/// truncation, and no counter shows when it is gone.
+/// Epochs to wait before compacting an over-capacity pool again. Retries are periodic because one
+/// block at the end of the file can prevent truncation, and no counter shows when that block is
+/// freed.
 const RETRY_EPOCHS: u64 = 32;
 
 /// The status of a pass after a step.
@@ -80,10 +82,11 @@ pub struct Compaction {
     began: UsageFingerprint,
     /// The pass ended early to leave space for writers.
     yielded: bool,
-    /// The pass is usable as a last resort: moved blocks fit in the surviving slabs.
+    /// Whether the pass can run as a last resort in a full pool, because the moved blocks fit in
+    /// slabs that are already in use.
     is_last_resort: bool,
-    /// Set during the lookup phase: the cursor for a full walk, which follows if more than this
-    /// many victims remain.
+    /// During the lookup phase: the cursor for a full walk, and a victim count. The walk runs only
+    /// if more victims than that remain after the lookups.
     walk: Option<(Box<Cursor>, u64)>,
 }
 
@@ -94,7 +97,8 @@ enum Phase {
     Surveys(Survey),
     Closes(VictimSelection, u64),
     Walks(Box<Cursor>),
-    /// The epoch that must be checkpointed and no longer be the fallback.
+    /// Waiting for the old copies of moved blocks to be freed. That requires this epoch to be
+    /// checkpointed, and recovery to no longer be able to fall back to it.
     Drains(u64),
     Opens(u64),
 }
@@ -117,7 +121,7 @@ impl Compaction {
 }
 
 fn reopen(extents: u64) -> Phase {
-    // Start from the end, which may be truncated meanwhile.
+    // Reopen slabs from the last extent backwards, since the file may be truncated in the meantime.
     Phase::Opens(extents)
 }
 
@@ -160,13 +164,14 @@ impl Store {
             || (self.pressure_percent() > 0 && used > self.target_bytes(PRESSURE_TRIGGER_PERCENT))
     }
 
-    /// Whether slab usage, including dead blocks, far exceeds the live data. Dead blocks are freed
-    /// without a pass.
+    /// Whether slab usage far exceeds the live data when dead blocks count as used. Checkpoints
+    /// free dead blocks without compaction.
     pub(crate) fn is_fragmented_with_dead(&self) -> bool {
         self.usage().used_bytes > self.target_bytes(TRIGGER_PERCENT)
     }
 
-    /// Returns `percent` of the live and retained bytes, plus each class's current slab.
+    /// Returns the target slab usage: `percent` of the live and retained bytes, plus the slab that
+    /// each size class is filling.
     fn target_bytes(&self, percent: u64) -> u64 {
         let usage = self.usage();
         (usage.live_bytes + usage.kept_bytes) / 100 * percent
@@ -285,7 +290,8 @@ impl Store {
         } else if self.heap.alloc.has_victims() {
             let (alloc, keep_upto) = (&self.heap.alloc, self.heap.keep_upto);
             let walk = Box::new(Cursor::new(keep_upto));
-            // The file shrinks only if every slab at its end is emptied.
+            // Lookups may miss blocks, so go straight to the full walk when shrinking the file,
+            // which requires emptying every slab at its end.
             if pass.everything || self.is_low_on_space() && !choice.needs_slabs(alloc.extents()) {
                 let tolerated = if pass.everything { 0 } else { alloc.victim_count() / 2 };
                 pass.walk = Some((walk, tolerated));
@@ -327,8 +333,8 @@ impl Store {
             let mut may_begin =
                 || last_resort && (alloc.has_slabs_for_deletes() || alloc.add_emergency_extent());
             if is_scarce && last_resort && !pass.is_last_resort {
-                // The pass needed free slabs, which writers have since taken. Continuing would use
-                // the last ones, leaving none for a cheaper pass.
+                // Stop the pass: writers have taken the free slabs that it counted on. Continuing
+                // would use up the rest, and leave none for a cheaper pass.
                 pass.yielded = true;
                 self.end_walk(pass);
                 return Ok(CompactionProgress::More);
@@ -376,7 +382,8 @@ impl Store {
 
     /// Waits until the old copies are freed.
     fn drain(&mut self, pass: &mut Compaction, epoch: u64, budget: usize) -> CompactionProgress {
-        // Each checkpoint releases more blocks, so merely polling might never see them all freed.
+        // Free dead blocks here instead of only waiting. Each checkpoint adds more, so the backlog
+        // might otherwise never be seen empty.
         self.recycle(budget);
         // Without dead blocks there is nothing to wait for, and no checkpoint would come.
         let is_over = self.is_released(epoch) || self.usage().dead_bytes == 0;
@@ -415,7 +422,8 @@ impl Store {
 pub(crate) struct UsageFingerprint {
     /// Used, live, retained and file bytes.
     bytes: [u64; 4],
-    /// Blocks visible to snapshots and pins cannot move, however little those retain exclusively.
+    /// The blocks that snapshots and pins make unmovable. The retained bytes do not show this,
+    /// since they exclude blocks shared with live data.
     stuck: Unmovable,
     /// Bytes above capacity.
     excess_bytes: u64,

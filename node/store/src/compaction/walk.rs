@@ -67,7 +67,7 @@ struct ValuePosition {
     order: Option<u64>,
     /// Whether the walk has finished a stream's entries and is in its second list.
     is_second: bool,
-    /// Below a member or element: its hash or index, and the position in its chunks.
+    /// If inside a member or list element: its hash or index, and the position in its chunks.
     member: Option<(u64, ChunkPosition)>,
     /// The position in the chunks of an overflow key or large string.
     chunks: ChunkPosition,
@@ -151,8 +151,8 @@ struct KeyAt {
     hash: u64,
 }
 
-/// The owner of a chunk tree: a key, a member or a list element. Elements of a second list have no
-/// chunks.
+/// The owner of a chunk tree: a key, a member or a list element. Elements of a stream's metadata
+/// list are never chunked.
 #[derive(Clone, Copy)]
 enum ChunkOwner {
     Key,
@@ -250,8 +250,8 @@ impl Store {
         let stepped = self.compact_phase(cursor, done, left);
         self.heap.shared_upto = 0;
         if !self.heap.left.is_empty() {
-            // A fork's leaf was copied along with its path. That path is owned, so this does not
-            // allocate.
+            // The step copied blocks shared with a fork, so record them as released. The path to
+            // the database's root block is already writable, so `own_block` does not allocate.
             let at = self.own_block(db.of_keys()).inspect_err(|_| self.heap.left.clear())?;
             self.record_released(at)?;
         }
@@ -392,7 +392,7 @@ impl Store {
         Ok(true)
     }
 
-    /// Owns the path to a leaf of keys, and moves its blobs as needed.
+    /// Makes the path to a leaf of keys writable, and moves the leaf's blobs out of victim slabs.
     pub(super) fn move_leaf(
         &mut self,
         db: Db,
@@ -686,7 +686,7 @@ impl Store {
         self.own_by_hash(entry.trie, key.hash)
     }
 
-    /// Owns the trie entry with this hash, which must exist.
+    /// Makes the trie entry with this hash writable, copying it if needed. The entry must exist.
     fn own_by_hash(&mut self, root: Cell, hash: u64) -> Result<Offset> {
         let by_hash = ByHash { hash, hash_key: self.hash_key };
         let place = trie::upsert(&mut self.heap, root, hash, &by_hash)?;
@@ -699,7 +699,8 @@ impl Store {
         Ok(at)
     }
 
-    /// Owns the sorted set member with this hash, which must exist, and updates the order tree.
+    /// Makes the sorted set member with this hash writable, and points the order tree at any new
+    /// copy. The member must exist.
     fn own_zset_member(&mut self, members: Cell, order: Cell, hash: u64) -> Result<Offset> {
         let by_hash = ByHash { hash, hash_key: self.hash_key };
         let place = trie::upsert(&mut self.heap, members, hash, &by_hash)?;
@@ -719,7 +720,8 @@ impl Store {
         Ok(at)
     }
 
-    /// Owns the key's blob and the blob that holds the chunk tree.
+    /// Makes the key's blob and the blob that holds the chunk tree writable, copying them if
+    /// needed.
     fn own_chunk_owner(&mut self, key: KeyAt, home: ChunkOwner) -> Result<(Offset, Offset)> {
         let at = self.own_key(key)?;
         let cell = tree_cell(&self.heap.mem, at)?;

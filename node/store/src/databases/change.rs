@@ -80,7 +80,8 @@ impl Store {
         crate::View { known: (db, at), ..self.view() }
     }
 
-    /// Runs `change` on blocks that belong to no fork, regardless of their birth epoch.
+    /// Runs `change` with fork sharing disabled, for blocks that never belong to a fork, however
+    /// old they are.
     pub(crate) fn without_fork<T>(
         &mut self,
         change: impl FnOnce(&mut Store) -> Result<T>,
@@ -91,12 +92,14 @@ impl Store {
         done
     }
 
-    /// Records the fork blocks that the database has released in its owned root block at `at`.
+    /// Adds the fork blocks that the database no longer references to its list of released blocks.
+    /// `at` is its root block, which must be writable.
     pub(crate) fn record_released(&mut self, at: Offset) -> Result<()> {
         let pile = DropList::of_state(Cell::new(at, state::LEFT), 0);
         while let Some(block) = self.heap.left.pop() {
             if let Err(error) = self.push_tree(pile, block, dropped::BLOCK) {
-                // Leak them. On the next database's list they would be freed too early.
+                // Leak the remaining blocks. Otherwise they would go on the list of the next
+                // database modified, and be freed too early.
                 self.heap.left.clear();
                 return Err(error);
             }
@@ -104,7 +107,8 @@ impl Store {
         Ok(())
     }
 
-    /// Owns the table, creating it if needed, and returns one of its words.
+    /// Makes the database table writable, creating it if needed, and returns the cell for its word
+    /// `word`.
     pub(crate) fn own_table(&mut self, word: usize) -> Result<Cell> {
         let cell = Cell::new(self.own_root()?, root::TABLE);
         if self.heap.get(cell)? == 0 {
@@ -115,7 +119,8 @@ impl Store {
         Ok(Cell::new(self.heap.own_at(cell, table::LEN)?, word))
     }
 
-    /// Owns the root block or fork at a table key. If it is already owned, so are its ancestors.
+    /// Makes the root block or fork at a table key writable. If it is already writable, so is the
+    /// path to it.
     pub(crate) fn own_state(&mut self, place: u64) -> Result<Option<Offset>> {
         let Some(at) = self.view().state_at(place)? else { return Ok(None) };
         if self.heap.is_mutable_in_place(at)? {
@@ -148,7 +153,7 @@ impl Store {
         self.heap.free(at, state_len(&self.heap.mem, at)?)
     }
 
-    /// Owns a database's root block, creating it if needed.
+    /// Makes a database's root block writable, copying or creating it if needed.
     pub(crate) fn own_block(&mut self, db: Db) -> Result<Offset> {
         match &self.entered {
             Some(entered) if entered.db == db => Ok(entered.at),
@@ -258,7 +263,8 @@ impl Store {
             self.drop_tree(DropList::LIVE, self.heap.get(cell)? & OFFSET_MASK, dropped::TABLE)?;
             self.heap.set(cell, 0)?;
         }
-        // Pushed later, so they are freed before their forks.
+        // The drop list is processed newest first. Queue these databases after the table, so that
+        // they are freed before the forks they descend from.
         for (db, since) in Db::classic().zip(since) {
             self.drop_row(db.derived(), since)?;
             self.drop_row(db, since)?;

@@ -23,7 +23,8 @@ use crate::keyspace::{Db, DropList, trees_of_row, word_of};
 use crate::layout::pool::{OFFSET_MASK, dropped, kind, root, state, table};
 use crate::pool::Store;
 
-/// List entries processed per step, to amortize the lookup of their state.
+/// Drop list entries processed per step, to amortize looking up the database or fork that holds the
+/// list.
 const ENTRIES_PER_STEP: usize = 2;
 /// The words of a state that describe its ancestry.
 const ANCESTRY_WORDS: [usize; 4] =
@@ -154,7 +155,8 @@ impl Store {
         Ok(StateHolder { place: table_key(db), at, rows })
     }
 
-    /// Owns a root block or fork that another one references, and so must exist.
+    /// Makes a root block or fork writable. It must exist, because another root block or fork
+    /// references it.
     fn own_referenced(&mut self, place: u64) -> Result<StateHolder> {
         let missing = StoreError::corrupt("a fork whose parent or child is missing", self.root);
         Ok(StateHolder::of_block(place, self.own_state(place)?.ok_or(missing)?))
@@ -209,8 +211,9 @@ impl Store {
         self.count_child(state.parent, holder.place, true)
     }
 
-    /// Adds or removes a child of a fork; parent 0 is none. With one child left, the XOR is its
-    /// table key.
+    /// Adds `child` to the fork `parent` if `comes`, or else removes it. Does nothing for parent 0.
+    /// A fork stores only the count and XOR of its children's table keys, which identifies the
+    /// child when just one remains.
     fn count_child(&mut self, parent: u64, child: u64, comes: bool) -> Result<()> {
         if parent == 0 {
             return Ok(());
@@ -264,8 +267,8 @@ impl Store {
         }
     }
 
-    /// Processes part of a state's unsorted list: frees its own blocks and records older ones as
-    /// released.
+    /// Processes a few of a database's or fork's dropped trees. Frees the blocks that belong to it,
+    /// and records those shared with its parent as released.
     fn process_unsorted(&mut self, holder: StateHolder) -> Result<()> {
         let since = self.heap.get(holder.cell(state::PARENT_EPOCH))?;
         let unsorted = DropList::of_state(holder.cell(state::UNSORTED), since);
@@ -294,8 +297,8 @@ impl Store {
         self.take_from_table(fork.place, fork.at)
     }
 
-    /// Replaces a fork with its only child. The child references or lists each of the fork's
-    /// blocks.
+    /// Replaces a fork with its only child. Each of the fork's blocks is either still used by the
+    /// child or on the child's list of released blocks.
     fn collapse_fork(&mut self, fork: StateHolder) -> Result<()> {
         let child = self.own_referenced(self.heap.get(fork.cell(state::CHILDREN_XOR))?)?;
         let left = self.heap.get(child.cell(state::LEFT))?;

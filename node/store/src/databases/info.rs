@@ -19,8 +19,9 @@ pub enum Role {
     Branch,
     /// Like a branch, but read-only.
     Snapshot,
-    /// A branch's merge base: its state at the fork or the last merge. It has the number after the
-    /// branch's, and its origin is the merge target. Invisible to clients and excluded from totals.
+    /// A branch's merge base: its state when it was created or last merged. The base's database
+    /// number is the branch's plus one, and its origin is the merge target. It is hidden from
+    /// clients and excluded from totals.
     Base,
 }
 
@@ -68,7 +69,7 @@ pub struct Rules {
     pub policy: u8,
     /// How many snapshots each database of the family keeps.
     pub keep: u16,
-    /// The family's branch limit plus one.
+    /// The family's maximum number of branches plus one, so that 0 can mean unset.
     pub branches_below: u16,
     /// Automatic snapshot schedule.
     pub schedule: Schedule,
@@ -85,9 +86,9 @@ pub struct DbInfo {
     pub origin: u64,
     /// Creation time of a snapshot or branch.
     pub made_ms: u64,
-    /// Last use recorded in the log.
+    /// The time of the last use that was replicated through the log.
     pub used_ms: u64,
-    /// A branch's initial content size. Limits count only the excess.
+    /// A branch's initial content size. Only growth beyond it counts against limits.
     pub inherited_bytes: u64,
     /// In a family's first database: the number to try for the next snapshot or branch.
     pub next_member: u64,
@@ -191,8 +192,8 @@ impl<'a> View<'a> {
         self.mem.word(Cell::new(at, word).at)
     }
 
-    /// False for the hidden database, and for databases 0 to 15 without a root block. For those, a
-    /// writer reads only the root.
+    /// Cheaply checks whether a database may have a root block, without a table lookup. False for
+    /// the staging database, and for any of the databases 0 to 15 that has none.
     #[inline]
     pub fn may_have_block(&self, db: Db) -> bool {
         match db.of_keys() {

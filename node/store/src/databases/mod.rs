@@ -51,7 +51,7 @@ const DATABASE_FLAG: u64 = 1 << 63;
 /// migration unit. A family's members are adjacent.
 pub fn cursor_of(db: Db) -> u64 {
     let unit = u64::from(Unit::of_family(db.0).get());
-    // The slot determines the family's lower 14 bits.
+    // Omit the family's lower 14 bits, which the unit's slot already determines.
     unit << CURSOR_HASH_BITS | db.family().0 >> 14 << 21 | db.member()
 }
 

@@ -37,7 +37,7 @@ impl View<'_> {
         let mut scale = HistoryCounter { view: *self, blocks_left: blocks_max, bytes: 0 };
         let mut members = self.family(db)?;
         members.sort_by_key(|(_, facts)| facts.role.is_frozen());
-        // The number of children by which each fork was reached.
+        // For each fork, the number of its children through which this walk has reached it.
         let mut reached = BTreeMap::<u64, u64>::new();
         for (db, facts) in members {
             let (mut path, mut place) = (Vec::new(), table_key(db));
@@ -104,7 +104,7 @@ impl HistoryCounter<'_> {
             self.blocks_left -= 1;
             let at = pointer & OFFSET_MASK;
             let birth = if at == 0 { 0 } else { head(mem, at)?.birth };
-            // No block points to a newer one.
+            // A block never points to a newer one, so an old block's whole subtree can be skipped.
             if birth > after
                 && let Some(piece) = self.view.tree_block(pointer, what)?
             {

@@ -10,11 +10,12 @@ use crate::pool::Store;
 /// replicas.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct History {
-    /// Upper bound: their size if they shared nothing.
+    /// Upper bound: the size of the snapshots and branches if they shared no blocks.
     pub bytes_max: u64,
-    /// Their size as last [measured](View::measure_history) by a leader.
+    /// The retained bytes as last [measured](View::measure_history) by a leader.
     pub weighed_bytes: u64,
-    /// Cumulative bytes that writes may have replaced or deleted under them.
+    /// Cumulative bytes that writes may have replaced or deleted while snapshots or branches
+    /// existed.
     pub replaced_bytes: u64,
     /// The value of `replaced_bytes` at the last measurement.
     pub weighed_at: u64,
@@ -94,7 +95,8 @@ impl Store {
         self.count_files(db, bytes.wrapping_sub(self.view().file_bytes(db)?))
     }
 
-    /// Adds, wrapping, to the artifact bytes of a database that is not being modified.
+    /// Adds `more` to the artifact bytes of a database that is not being modified. The addition
+    /// wraps, so it can also subtract.
     #[inline]
     pub(super) fn count_files(&mut self, db: Db, more: u64) -> Result<()> {
         if more == 0 || !db.belongs_to_tenant() {

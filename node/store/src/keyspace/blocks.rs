@@ -23,11 +23,11 @@ pub(crate) struct TreeBlock {
 }
 
 impl View<'_> {
-    /// Reads the block at `pointer` and its children, or `None` for a null pointer.
+    /// Reads the block at `pointer` and lists its children. Returns `None` for a null pointer.
     ///
-    /// Lists are processed from the end. Freeing a fork's descendants reads the birth epochs of the
-    /// fork's blocks, so a fork is listed before them, and older pages before the trees on a newer
-    /// one.
+    /// Children are freed in reverse order. A fork must outlive its descendants, because freeing
+    /// them reads its blocks' birth epochs. So a fork is listed before its descendants, and older
+    /// drop list pages before the trees on a newer page.
     pub(crate) fn tree_block(&self, pointer: u64, what: u64) -> Result<Option<TreeBlock>> {
         let (mem, at) = (self.mem, pointer & OFFSET_MASK);
         if at == 0 {

@@ -52,7 +52,7 @@ impl View<'_> {
     /// Pages in the data for many lookups together, blocking until it is read. The caller must not
     /// hold a lock.
     pub fn fetch(&self, mut lookups: Vec<Lookup<'_>>) {
-        /// Enough to descend two tries.
+        /// Enough rounds to descend the key trie and then a collection's member trie.
         const ROUNDS_MAX: usize = 16;
         let Some(cache) = self.mem.media().page_cache() else { return };
         for _ in 0..ROUNDS_MAX {
@@ -82,9 +82,9 @@ impl View<'_> {
     }
 }
 
-/// Estimates the block size of one of `count` entries. Only the block itself has its length, and a
-/// second disk read for its tail would cost as much as the first. A table's vectors all have the
-/// same length.
+/// Estimates an entry's block size as the mean over `count` entries, so that one disk read can
+/// fetch the whole block. The real length is stored only in the block itself. The estimate suits
+/// vector tables, whose entries all have the same length.
 fn mean_bytes(all_bytes: u64, count: u64) -> usize {
     match (all_bytes / count.max(1)).saturating_sub(ENTRY_BYTES) {
         mean if mean <= BLOCK_MAX as u64 => HEADER.max(mean as usize),

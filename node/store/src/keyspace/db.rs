@@ -78,7 +78,8 @@ impl Db {
         database::tenant(self.0).is_some()
     }
 
-    /// Whether its rows are in its own root block.
+    /// Whether this database's rows (tree roots and counts) are in its own root block, rather than
+    /// in the pool's root.
     #[inline]
     pub const fn is_in_table(self) -> bool {
         database::is_extended(self.of_keys().0)

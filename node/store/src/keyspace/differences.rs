@@ -60,8 +60,8 @@ impl<'a> View<'a> {
     }
 }
 
-/// Visits the first side's keys that `other` does not share, with `other`'s record of the same
-/// name. Returns the next cursor, which is nonzero, or `None` at the end.
+/// Visits each key on the first side whose blob is not shared with `other`, along with `other`'s
+/// record for that key. Returns the next cursor, which is nonzero, or `None` at the end.
 fn unshared<'a>(
     (view, db): Side<'a>,
     (other, other_db): Side<'a>,
@@ -77,7 +77,8 @@ fn unshared<'a>(
             (slot, hash) = (found, 0);
         }
         let at = cursor_at(slot, hash);
-        // Do not end a page at a leaf too deep for a cursor to represent.
+        // A cursor holds only the upper hash bits, so end a page only where the remaining bits are
+        // zero.
         if *steps == 0 && at != cursor && hash << CURSOR_HASH_BITS == 0 {
             return Ok(Some(at));
         }

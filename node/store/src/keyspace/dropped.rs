@@ -13,7 +13,8 @@ use crate::layout::pool::{BIRTH_MASK, HEADER, OFFSET_MASK, dropped, kind, root, 
 
 /// Maximum list pages needed to queue one node's children.
 const LIST_PAGES_PER_NODE: usize = 8;
-/// New slabs that those pages, the root and the dead lists may need.
+/// New slabs that freeing one node may need: for drop list pages, a copy of the root, and the lists
+/// of dead blocks.
 const SLABS_FOR_LISTS: u64 = 4;
 /// Dead blocks to recycle while reclamation waits for space: about 100 us.
 const WAITING_RECYCLES: usize = 1024;
@@ -49,7 +50,8 @@ pub(crate) fn kind_of(what: u64) -> u64 {
     what & ((1 << dropped::KIND_BITS) - 1)
 }
 
-/// Extracts the epoch up to which a drop list entry's blocks belong to a fork.
+/// Extracts a drop list entry's fork epoch. Blocks born in or before it belong to a fork and must
+/// not be freed.
 pub(crate) fn since_of(what: u64) -> u64 {
     what >> dropped::KIND_BITS
 }
@@ -119,8 +121,8 @@ impl Store {
         self.heap.set_count(page, count as u32 + 1)
     }
 
-    /// Owns the first page of a list, if any. A corrupt page is leaked with its trees and all later
-    /// pages, since their contents are unknown.
+    /// Makes a drop list's first page writable, if there is one. A corrupt page cannot be followed,
+    /// so it leaks, along with its trees and all later pages.
     fn own_counted_page(&mut self, pile: DropList, cell: Cell) -> Result<Option<(Offset, usize)>> {
         let at = self.heap.get(cell)? & OFFSET_MASK;
         if at == 0 {
@@ -138,8 +140,9 @@ impl Store {
         }
     }
 
-    /// Frees one node from a list and queues its children. Unreadable parts leak; if the pool is
-    /// full, nothing changes. Returns the trees skipped because they are older.
+    /// Frees one node from a drop list and queues its children. Corrupt parts leak. If the pool is
+    /// full, nothing changes. Returns the subtrees that were skipped because a snapshot or fork
+    /// still references them.
     pub(crate) fn free_next(&mut self, pile: DropList) -> Result<Vec<(u64, u64)>> {
         let cell = self.own_drop_list(pile)?;
         let Some((page, count)) = self.own_counted_page(pile, cell)? else { return Ok(Vec::new()) };
@@ -375,9 +378,9 @@ impl Store {
 struct FreePlan {
     /// The blocks to free, with their lengths.
     blocks: Vec<(Offset, usize)>,
-    /// Their subtrees.
+    /// The subtrees of those blocks, to be queued for freeing.
     trees: Vec<(u64, u64)>,
-    /// Older subtrees, which must not be freed.
+    /// Subtrees that a snapshot or fork still references, and that must not be freed.
     older: Vec<(u64, u64)>,
 }
 

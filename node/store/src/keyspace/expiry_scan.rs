@@ -168,7 +168,7 @@ impl<'a> View<'a> {
     }
 }
 
-/// Maximum number of keys buffered for exact ordering within a tick.
+/// Maximum number of keys buffered to sort those that expire within the same 64 ms.
 const SORTED_KEYS_MAX: usize = 1024;
 
 /// The iterator returned by [`View::by_expiry`].

@@ -85,7 +85,7 @@ impl Store {
         let written = ChunkWriter { cell }.write(&mut self.heap, 0, key.bytes);
         self.heap.seal(at, len)?;
         if written.is_err() {
-            // The value may be shared with another blob.
+            // Free the blob but not its value's trees, which another blob may share.
             self.free_blob_shallow(at)?;
         }
         written.map(|()| at)
@@ -108,7 +108,8 @@ impl Store {
         done
     }
 
-    /// Ensures space for linking a new blob, or frees it.
+    /// Ensures that there is space to link the new blob at `at`. If there is not, frees the blob
+    /// and fails.
     pub(crate) fn ensure_or_free(&mut self, at: Offset) -> Result<()> {
         let ensured = self.heap.alloc.ensure_headroom();
         if ensured.is_err() {
@@ -162,7 +163,7 @@ impl Store {
         Ok(place.old)
     }
 
-    /// Owns an existing key's blob and its path.
+    /// Makes an existing key's blob and the path to it writable, copying them if needed.
     pub(crate) fn own_blob(&mut self, db: Db, key: &Key<'_>) -> Result<(SlotEntry, Offset)> {
         let entry = self.own_slot(db, key.slot)?;
         let entries = self.by_key(key);

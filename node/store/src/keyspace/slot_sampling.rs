@@ -9,7 +9,7 @@ use crate::trie::earliest::body_words;
 pub struct SlotWeights<'a> {
     mem: &'a Mem,
     only_expiring: bool,
-    /// Each lower table, with the number of keys before it.
+    /// Each second-level slot table, with the total number of keys in the tables before it.
     tables: Vec<(u64, u64)>,
 }
 

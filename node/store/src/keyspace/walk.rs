@@ -17,7 +17,8 @@ pub type Visit<'v, 'a> = dyn FnMut(&Record<'a>) -> Result<bool> + 'v;
 const SLOTS: u64 = (slots::FANOUT * slots::FANOUT) as u64;
 /// Largest single-trie database in which a random key is selected by rank.
 const COUNTED_KEYS_MAX: u64 = 1024;
-/// Keys gathered per sweep step, plus up to one leaf.
+/// Target number of keys per sweep step. The last leaf is always finished, so a step may gather
+/// more.
 const SWEPT_KEYS: usize = 48;
 /// Hash bits in a cursor. The bits above them hold the slot.
 pub const CURSOR_HASH_BITS: u32 = 48;
@@ -52,7 +53,8 @@ impl<'a> View<'a> {
             }
             let position = visit_from(self.mem, trie, from, &mut |end, entries| {
                 go_on &= self.visit_leaf(entries, from, &mut *visit)?;
-                // Do not stop at a leaf too deep for a cursor to represent its end.
+                // A cursor holds only the upper hash bits. Keep going if this leaf's end needs
+                // more, since the scan could not resume there.
                 Ok(go_on || end << CURSOR_HASH_BITS != 0)
             })?;
             match position {
@@ -71,8 +73,8 @@ impl<'a> View<'a> {
     /// [`StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn sample(&self, db: Db, cursor: u64) -> Result<Option<Record<'a>>> {
         let mut slot = if db.is_flat() { 0 } else { cursor >> CURSOR_HASH_BITS };
-        // Use the same hash in every slot. Otherwise, with a few large slots, their first leaves
-        // would always be picked.
+        // Start from the cursor's hash even in later slots. Starting from 0 would nearly always
+        // pick a slot's first leaf when only a few slots have keys.
         let from = cursor << (64 - CURSOR_HASH_BITS);
         let mut drawn = None;
         while drawn.is_none()
@@ -152,7 +154,8 @@ impl<'a> View<'a> {
         Ok(0)
     }
 
-    /// Visits a leaf's keys from hash `from` on, in order. Returns `false` if any call did.
+    /// Visits a leaf's keys in hash order, starting at hash `from`. Returns `false` if `visit`
+    /// returned `false` for any of them.
     pub(crate) fn visit_leaf(
         &self,
         entries: &[Offset],

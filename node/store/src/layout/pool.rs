@@ -68,7 +68,8 @@ pub const NEWER_STREAMS: u32 = 32;
 pub const DERIVED: u32 = 128;
 /// The pool has held a JSON document, which an older build would treat as corruption.
 pub const JSON: u32 = 256;
-/// The pool has held a numbered hash field, which an older build would treat as corruption.
+/// The pool has held a hash field with an insertion-order number, which an older build would treat
+/// as corruption.
 pub const NUMBERED_FIELDS: u32 = 512;
 /// The pool has a table of databases, whose keys an older build would not see.
 pub const DATABASES: u32 = 1024;
@@ -486,12 +487,12 @@ pub mod slots {
 /// The earliest expiry time of the keys below a slot table, directory or leaf, stored in that
 /// block's header.
 ///
-/// It has 36 bits: `aux` above the upper 28 bits of `count`. They hold `NEVER - deadline_ms / 64`,
-/// but at least 1, so zero means no expiry.
+/// The value has 36 bits: the high 8 are the header's `aux`, and the low 28 are the top bits of its
+/// `count`. It is `NEVER - deadline_ms / 64`, clamped to at least 1, so that zero means no expiry.
 pub mod earliest {
     #![allow(missing_docs)]
     pub const TICK_BITS: u32 = 6;
-    /// Low bits of `count` that keep their usual meaning.
+    /// Number of low bits of `count` that are not used for the expiry time.
     pub const OWN_BITS: u32 = 4;
     pub const OWN_MASK: u32 = (1 << OWN_BITS) - 1;
     pub const NEVER: u64 = (1 << (40 - OWN_BITS)) - 1;
@@ -560,7 +561,8 @@ pub mod blob {
     pub const NESTED: u8 = 0x40;
     pub const TYPE_MASK: u8 = 0x0f;
     pub const NUMBERED: u8 = 0x0f;
-    /// The bits of a NUMBERED blob's `count` that keep their usual meaning.
+    /// The bits of a NUMBERED blob's `count` that are not used for the field's insertion-order
+    /// number.
     pub const NON_NUMBER_MASK: u32 = 0x00ff_ff00;
     /// Maximum inline key length: a block minus all optional fields.
     pub const KEY_INLINE_MAX: usize = 15_000;
@@ -677,7 +679,7 @@ pub mod dropped {
     pub const STATE: u64 = 17;
     /// The database table's tree of due times.
     pub const DUE: u64 = 18;
-    /// Its tree of pending background work.
+    /// The database table's tree of pending background work.
     pub const UNSETTLED: u64 = 19;
     /// The pages of a drop list, excluding the trees that they list.
     pub const BARE_PAGES: u64 = 20;

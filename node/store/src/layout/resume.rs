@@ -20,18 +20,19 @@ use super::pool::{
 pub const MAGIC: u64 = u64::from_ne_bytes(*b"cairnrsm");
 /// Base format version. A build that does not know a file's version replays the log instead.
 pub const VERSION: u64 = 2;
-/// The version if the pool uses features beyond [`FEATURES`], which its superblocks may not record
-/// yet.
+/// Format version used if the pool has features beyond [`FEATURES`]. It stops older builds from
+/// resuming, even if the superblocks do not record those features yet.
 pub const VERSION_WITH_NEW_FEATURES: u64 = 3;
-/// The version from engine version 4 on, for the same reason.
+/// Format version used from engine version 4 on, so that older builds do not resume from the file.
 pub const VERSION_WITH_ENGINE_V4: u64 = 4;
 /// The version from engine version 5 on.
 pub const VERSION_WITH_ENGINE_V5: u64 = 5;
 /// The pool features known to builds that support only the base [`VERSION`].
 pub const FEATURES: u32 = FULL_LIMIT | STREAMS | OVERFLOWING_KEYS | FIELD_TTLS | SHARDED;
 
-/// Offset in the pool file, after the first superblock, of a copy of the sequence. It is written
-/// just before the savepoint is published, and detects a pool reverted to an earlier state.
+/// Offset in the pool file of a copy of the savepoint sequence number, just after the first
+/// superblock. It is written just before each savepoint is published, to detect a pool file that
+/// was reverted to an earlier state.
 pub const MARK_AT: u64 = SUPERBLOCK_AT[0] + SUPERBLOCK as u64;
 const _: () = assert!(MARK_AT + PAGE <= SUPERBLOCK_AT[1]);
 

@@ -346,9 +346,9 @@ impl Chunk {
         Ok(sum)
     }
 
-    /// Whether `more` bytes may be inserted before element `slot`. A push at an end with no free
-    /// space shifts all elements, which is allowed only if it gains enough space to amortize the
-    /// cost for a queue.
+    /// Whether `more` bytes may be inserted before element `slot`. Pushing at an end with no free
+    /// space shifts all elements, so it is allowed only if a quarter of the chunk is free at the
+    /// other end. Otherwise a queue would shift on nearly every push.
     pub fn has_space(&self, slot: u64, more: u64) -> bool {
         let used = self.sum.bytes + more;
         let before = self.start - layout::BODY as u64;

@@ -226,7 +226,8 @@ fn walk_chunk<'a>(
 enum InsertOutcome {
     /// The elements were inserted.
     Done,
-    /// The chunk is full. This variant and the next two give the insert position.
+    /// The chunk is full, and the insert position is at its start. `End` and `Within` report a full
+    /// chunk for the other positions.
     Start,
     End,
     Within,
@@ -307,7 +308,8 @@ impl<'h> List<'h> {
         }
     }
 
-    /// Inserts elements into `anchor`'s chunk, before it or (`after` = 1) after it, if they fit.
+    /// Inserts elements next to the element at index `anchor`, if they fit in its chunk. `after` is
+    /// 0 to insert before it, or 1 to insert after it.
     fn put_beside(
         &mut self,
         anchor: u64,

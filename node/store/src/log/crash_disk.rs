@@ -73,7 +73,7 @@ impl Rng {
 /// Kinds of syncs, by purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SyncKind {
-    /// Of a new file, before it is renamed.
+    /// A sync of a new file, before it is renamed.
     NewFile,
     /// A directory sync.
     Dir,
@@ -88,7 +88,8 @@ pub enum SyncKind {
 struct Unsynced {
     /// Versions written since it was last durable.
     versions: Vec<Vec<u8>>,
-    /// The next sync covers it: no sync has failed since it was written.
+    /// Whether the next sync will persist this unit. False if a sync has failed since it was
+    /// written.
     is_dirty: bool,
 }
 
@@ -159,7 +160,7 @@ pub struct DiskSnapshot {
 
 struct Shared {
     inner: Mutex<Inner>,
-    /// Number of persist points reached.
+    /// Number of persist points (places where a crash can be simulated) reached so far.
     points: AtomicUsize,
     /// The persist point at which to take a snapshot.
     stash_at: AtomicUsize,
@@ -184,7 +185,8 @@ struct Callers {
     ignored: Option<String>,
 }
 
-/// A disk snapshot after each change, each marked in a pool's trace.
+/// Disk snapshots taken after every change. Each is marked in a pool's trace, so that log and pool
+/// can be crashed at the same moment.
 struct Journal {
     media: Arc<CrashMedia>,
     stashes: Vec<DiskSnapshot>,

@@ -139,9 +139,9 @@ impl ShardLog {
         b
     }
 
-    /// Decodes a mark into a shard state without locations, and the index range that it claims. The
-    /// range may be arbitrarily large, regardless of the log's length. Returns `None` if the mark
-    /// is invalid despite its checksum.
+    /// Decodes a mark record into the shard's state, without entry locations, and the range of
+    /// indexes that it says are retained. The range is untrusted and may far exceed the log's size.
+    /// Returns `None` if the mark is malformed.
     pub(crate) fn from_mark(b: &[u8]) -> Option<(Self, Range<u64>)> {
         if b.len() < layout::MARK_BYTES {
             return None;

@@ -15,7 +15,8 @@ type Locked<'a> = MutexGuard<'a, State>;
 
 impl Inner {
     pub(super) fn append_now(&self, entries: &[Entry<'_>]) -> Result<()> {
-        // One entry is the usual case, and allocates nothing.
+        // Keep the first checksum separate, so that the usual single-entry append does not
+        // allocate.
         let first = entries.first().map(Entry::payload_crc);
         let others: Vec<_> = entries.iter().skip(1).map(Entry::payload_crc).collect();
         let mut state = self.state.lock();
@@ -32,8 +33,9 @@ impl Inner {
         self.drain(&mut state)
     }
 
-    /// Whether a payload is large enough for its own direct write: 32 KiB with default segments.
-    /// Not on files, where each part would be a system call.
+    /// Whether to write a payload directly to the segment instead of buffering it. With default
+    /// segments the threshold is 32 KiB. Page-cached files always buffer, since each payload slice
+    /// would cost a system call.
     fn should_write_ahead(&self, entry: &Entry<'_>) -> bool {
         self.kind != LogKind::FileEverySec
             && entry.payload_len() as u64 >= (self.spares.segment_bytes / 512).max(128)
@@ -60,7 +62,8 @@ impl Inner {
 
     fn write_upto(&self, state: &mut Locked<'_>, upto: Position) -> Result<()> {
         if self.kind == LogKind::Dax {
-            // An empty append requests only this.
+            // Sync the data from earlier runs even if nothing is queued, because callers use an
+            // empty append to request that.
             self.sync_inherited_locked(state)?;
         }
         while state.poison.is_none() && state.written < upto {

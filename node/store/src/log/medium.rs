@@ -193,7 +193,8 @@ impl LogMedium for DirMedium {
             left -= n as u64;
         }
         file.write_all_at(head, 0)?;
-        // The O_DSYNC descriptor does not sync writes made through this one.
+        // Sync explicitly: unlike the descriptor used for appends, this one is not opened with
+        // O_DSYNC.
         cache_lines::asked(PersistOp::Sync);
         file.sync_all()?;
         self.adopt(&path)
@@ -210,7 +211,8 @@ impl LogMedium for DirMedium {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         if self.access == Access::ReadOnly {
-            // Unfinished files are ignored, so leaving one changes nothing.
+            // Recovery only removes unfinished files, which it also ignores, so a read-only open
+            // can leave them.
             return Ok(());
         }
         std::fs::remove_file(self.dir.join(name))

@@ -244,11 +244,12 @@ struct Inner {
     spares: Spares,
     /// Whether the log has no background threads and is stepped by its caller.
     by_hand: bool,
-    /// Only the log's thread writes. Changed under the state lock.
+    /// Whether all writes go through the log's thread, rather than being made inline by callers.
+    /// Changed under the state lock.
     is_queued: AtomicBool,
     /// Signalled when work is queued or the log is closing.
     work: Condvar,
-    /// Unsynced bytes exceed the threshold, or the log is closing.
+    /// Signalled when the unsynced bytes exceed the threshold, or the log is closing.
     unsynced: Condvar,
     /// Signalled when more of the log becomes durable.
     progress: Condvar,
@@ -256,8 +257,8 @@ struct Inner {
 
 /// How often a [`LogKind::FileEverySec`] log is synced.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// Unsynced bytes that trigger an early sync. Appends wait while a full segment's dirty bytes are
-/// synced.
+/// Number of unsynced bytes that triggers an early sync. This shortens the sync at the end of a
+/// segment, which blocks appends.
 const SYNC_EARLY_BYTES: u32 = 4 << 20;
 
 impl Log {
@@ -376,9 +377,9 @@ impl Log {
         self.inner.kind == LogKind::FileEverySec
     }
 
-    /// Moves all writes to the log's thread, even page-cache writes, which a stalled disk can also
-    /// block. A disk log is then no longer [immediate](Self::is_immediate). Call this before that
-    /// is first queried.
+    /// Moves all writes to the log's thread, because a stalled disk can block even page-cache
+    /// writes. A disk log is then no longer [immediate](Self::is_immediate), so call this before
+    /// the first call to `is_immediate`.
     pub fn queue_appends(&self) {
         if self.is_lazy() && !self.inner.by_hand {
             let mut state = self.inner.state.lock();
@@ -390,7 +391,8 @@ impl Log {
         }
     }
 
-    /// Whether appends are durable, in the sense of the log's kind, when they return.
+    /// Whether appends complete synchronously: on return, they are as durable as the log's
+    /// durability mode promises.
     #[must_use]
     pub fn is_immediate(&self) -> bool {
         self.inner.immediate()
@@ -654,7 +656,8 @@ impl Log {
     }
 }
 
-/// Segments allowed beyond twice the live bytes before the log counts as sparse.
+/// The log counts as sparse when its segments exceed twice the size of its live entries by more
+/// than this many segments.
 const SLACK_SEGMENTS: u64 = 4;
 /// Payload bytes located per replay batch.
 const REPLAY_BYTES: usize = 1 << 20;
@@ -748,7 +751,8 @@ impl Inner {
         let uuid = found.recovered.uuid;
         let spares =
             Spares::new(medium, uuid, segment_bytes, threads, found.spares, found.next_number);
-        // The boot id is stored in the current segment's header. On a full disk it stays unchanged.
+        // The boot id is stored in segment headers, so start a new segment after a reboot. If the
+        // disk is full, keep the old segment and boot id.
         if !found.resume.must_rotate && found.recovered.boot_id != options.boot_id {
             found.resume.must_rotate = spares.ensure_spare();
         }
@@ -779,7 +783,7 @@ impl Inner {
         let (now, result) = match result {
             Ok(()) if self.immediate() => (Some(done), Ok(())),
             Ok(()) => (state.attach(done), Ok(())),
-            // Even an error must not overtake earlier callbacks.
+            // Queue the error too, so that callbacks still run in submission order.
             Err(e) if state.poison.is_none() && !self.immediate() => {
                 let refuse = e.clone();
                 let done: Done = Box::new(move |before| done(before.and(Err(refuse))));
@@ -818,7 +822,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Syncs the data from earlier runs if needed. Returns whether it was.
+    /// Syncs the data from earlier runs, unless it is already durable. Returns whether a sync was
+    /// attempted.
     fn sync_inherited(&self) -> bool {
         let Some(inherited) = self.state.lock().inherited.clone() else { return false };
         let outcome = inherited.make_durable();
@@ -1046,7 +1051,7 @@ fn source_of(state: &State, loc: Loc) -> Result<EntrySource> {
     }
     let chunks = state.inflight.iter().map(|c| &**c).chain(&state.queue);
     let record = chunks.filter_map(|chunk| chunk.slice(loc)).next();
-    // An entry is written or queued, unless the write failed.
+    // An unwritten entry is always in a queued or in-flight chunk, unless its write failed.
     record.map(|r| EntrySource::Memory(r.to_vec())).ok_or_else(|| match &state.poison {
         Some(e) => e.clone(),
         None => LogError::Closed,

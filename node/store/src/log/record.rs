@@ -145,8 +145,8 @@ impl Record {
 
 /// Returns the seed for a segment's record header checksums.
 ///
-/// After a crash, recovery scans stale bytes from earlier generations, which clients chose. A
-/// secret seed prevents them from forging a record.
+/// After a crash, recovery scans stale bytes in recycled segments, which include client-supplied
+/// values. A secret seed prevents clients from crafting a value that passes as a record.
 pub(crate) fn salt(uuid: &[u8; 16], generation: u64) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     crc.update(uuid);

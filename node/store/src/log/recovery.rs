@@ -231,7 +231,8 @@ struct Newest {
     records: Vec<(u32, Record)>,
     first_live: u64,
     cut: Option<TornTail>,
-    /// A later segment was being opened, and its header gives this one's end.
+    /// Whether a crash interrupted the opening of a later segment, whose header records where this
+    /// segment ends.
     superseded: bool,
 }
 
@@ -255,8 +256,8 @@ fn newest(candidates: &[Candidate], window: &mut Window) -> Result<Option<Newest
     if !opened.records.is_empty() {
         return Ok(Some(opened));
     }
-    // A crash interrupted its opening: it has a header but no marks. It holds nothing else, and the
-    // previous segment is complete.
+    // A crash interrupted the opening of this segment, so it has a header but no mark records. It
+    // holds no entries, and the previous segment is complete.
     if top.header.prev_generation == 0 {
         return Ok(None);
     }
@@ -531,7 +532,8 @@ fn read_batch(
     let mut end = None;
     loop {
         let bad = |what| Ok(Some(BadRecord { offset, what }));
-        // The limit comes from another segment, and may be before the first record.
+        // `limit` may come from the next segment's header, so it cannot be trusted to be at least
+        // `offset`.
         if limit.saturating_sub(offset) < layout::RECORD_BYTES as u32 {
             return bad("too few bytes remain for a record");
         }
@@ -575,7 +577,8 @@ pub(crate) fn is_known_kind(code: u8) -> bool {
 }
 
 /// Whether records of this generation exist at or after `end`, the end of the last complete batch.
-/// One that declares the bad record durable proves corruption.
+/// If any of them says that the invalid record was already durable, that record is corrupt rather
+/// than torn, and this fails.
 fn scan_past_end(
     at: &Candidate,
     salt: u32,

@@ -16,7 +16,8 @@ use std::ops::Range;
 /// One shard's replay state.
 #[derive(Debug, Default)]
 pub(crate) struct Replayed {
-    /// The shard's log, excluding the `marked` entries, which directly precede its own.
+    /// The shard's log, without the entries in `marked`. Those come directly before its first
+    /// entry.
     log: ShardLog,
     /// Indices claimed by the mark that have not been purged or truncated since.
     marked: Range<u64>,
@@ -111,7 +112,8 @@ impl Replayed {
     pub(crate) fn complete(self) -> Result<ShardLog, u64> {
         let Self { mut log, marked, found } = self;
         let mut found_indices = found.keys().copied();
-        // Bounded by the entries found, however many are claimed.
+        // This stops at the first missing entry, so a mark that claims a huge range cannot make it
+        // slow.
         if let Some(missing) = marked.clone().find(|index| found_indices.next() != Some(*index)) {
             return Err(missing);
         }

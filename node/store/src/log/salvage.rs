@@ -1,8 +1,8 @@
-//! Salvages from a corrupt log the entries that follow an intact pool's last one.
+//! Salvages entries from a corrupt log, starting after the last entry applied to an intact pool.
 //!
 //! A normal open fails on corruption, since the lost contents are unknown. When there is no other
-//! copy of the data, this scans every segment for valid records and keeps the entries that follow
-//! the pool's last one without a gap. They are written to a new log; the old one is not modified.
+//! copy of the data, salvage scans every segment for valid records and keeps the entries up to the
+//! first gap. They are written to a new log; the old one is not modified.
 
 use super::error::{LogError, Result};
 use super::medium::{DirMedium, LogMedium};
@@ -116,8 +116,9 @@ impl Salvage {
         // A rewritten index implies a truncation, even if that record is lost.
         self.truncate_from(id.index.0);
         let last = self.last();
-        // After a hole, only an entry of the same term is known to follow: another leader may have
-        // replaced its predecessors. Entries in the pool are never replaced.
+        // After a corrupt range, accept an entry only if it has the same term as the previous one:
+        // the lost records may have replaced earlier entries with a new leader's. Entries already
+        // applied to the pool are never replaced, so any term may follow those.
         let follows = !*is_torn || last == self.from || id.term == last.term;
         if id.index == last.index.next() && id.term >= last.term && follows {
             self.kept.push(place);

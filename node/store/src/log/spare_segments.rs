@@ -33,9 +33,9 @@ const SPARES_MAX: usize = 3;
 /// Spares kept once the storage has been full.
 const SPARES_MAX_WHEN_FULL: usize = 1;
 
-/// Surplus files are removed after none was returned for this long. Under large writes, each
-/// checkpoint frees many files that are needed again immediately, and creating a file costs more
-/// than filling it.
+/// Surplus files are deleted only after no segment has been recycled for this long. Under heavy
+/// writes, each checkpoint frees many files that are needed again immediately, and creating a file
+/// costs more than filling it.
 const LINGER: Duration = Duration::from_millis(300);
 
 /// Retry interval for creating a file on full storage.
@@ -153,7 +153,7 @@ impl Spares {
         files.iter().for_each(|file| self.remove(&file.name));
     }
 
-    /// If the removal fails or a crash undoes it, the next open finds a spare.
+    /// Deletes a file, ignoring errors. If the file survives, the next open finds it again.
     fn remove(&self, name: &str) {
         let _ = self.medium.remove(name);
     }

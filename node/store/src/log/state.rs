@@ -91,9 +91,11 @@ pub(crate) struct Chunk {
     /// Offset of `buf` in the segment.
     pub base: u32,
     pub buf: Vec<u8>,
-    /// Bytes after `buf` that were written ahead.
+    /// Number of payload bytes after `buf` that were written directly to the segment, bypassing
+    /// this chunk.
     ahead_bytes: u32,
-    /// The entry whose payload is still being written ahead. The chunk must wait for that.
+    /// The entry whose payload is still being written directly to the segment. The chunk cannot be
+    /// written until that finishes.
     pub filling: Option<(ShardId, LogIndex)>,
     /// Set if this chunk opens a segment, whose header goes before the marks.
     opening: Option<Box<Opening>>,
@@ -164,7 +166,8 @@ pub(crate) struct State {
     chain: u32,
     chain_end: u32,
     pub next_generation: u64,
-    /// Stale records after the head could become valid, so continue in a new segment.
+    /// Whether the next record must start a new segment, for example because appending here could
+    /// make stale records past the log's end look valid.
     pub must_rotate: bool,
     pub queue: VecDeque<Chunk>,
     pub inflight: Option<Arc<Chunk>>,
@@ -431,11 +434,13 @@ impl State {
         self.check_usable()?;
         let Some(log) = self.shards.get(&shard) else { return Ok(()) };
         if let Some(last) = log.last {
-            // The purge record names the oldest segment that other shards still need.
+            // Purge first, because the purge record is what frees the segments that only this shard
+            // needed.
             self.purge(shard, last)?;
         }
         let flags = layout::FLAG_NOTHING | layout::FLAG_FORGOTTEN;
-        // If this record opens a segment, its marks still include the shard.
+        // Write the record before removing the shard, so that if it opens a new segment, that
+        // segment's marks still include the shard.
         self.record(shard, kind::TRUNCATE, flags, NO_LOG_ID, &[]);
         self.sync_next();
         self.shards.remove(&shard);
@@ -596,8 +601,8 @@ impl State {
             put(&mut buf, Record { payload_crc: crc_of(&[&mark]), ..record }, mark.len(), &[&mark]);
         }
         if self.shards.is_empty() {
-            // An opening batch is never empty: its completeness shows that the segment was fully
-            // opened.
+            // Write a placeholder mark if there are no shards. Recovery needs a complete opening
+            // batch to tell that the segment was fully opened.
             put(&mut buf, blank(generation, ShardId(0), kind::MARK, 0, NO_LOG_ID), 0, &[]);
         }
         let place = self.fixed.place.clone();
@@ -627,8 +632,8 @@ impl State {
         held.map(|live| live.segment.generation)
     }
 
-    /// Retires empty segments from the front of the chain. They are reusable once everything queued
-    /// so far, which records that they are unneeded, is durable.
+    /// Retires empty segments from the front of the chain. They may be reused only once everything
+    /// queued so far is durable, since that includes the record that frees them.
     fn retire(&mut self) {
         while self.segments.len() > 1 && self.segments[0].entries == 0 {
             if let Some(live) = self.segments.pop_front() {

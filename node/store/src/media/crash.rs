@@ -64,8 +64,8 @@ impl State {
     }
 }
 
-/// Durable bytes past a truncation point. A crash may restore them until the first fence after the
-/// medium regrows.
+/// Durable bytes removed by a truncation. A crash may bring them back, until the medium has regrown
+/// and been fenced.
 struct TruncatedTail {
     at: usize,
     bytes: Vec<u8>,
@@ -439,7 +439,8 @@ unsafe impl Media for CrashMedia {
         let at = file_bytes as usize;
         let mut bytes = state.durable.split_off(at.min(state.durable.len()));
         if let Some(before) = state.cut_off.take() {
-            // The earlier truncated data is further on, or became durable again and is in `bytes`.
+            // Merge in the tail from an earlier truncation. Skip any part of it that has become
+            // durable again, which `bytes` already holds.
             bytes.resize(bytes.len().max(before.at.saturating_sub(at)), 0);
             bytes.extend(before.bytes.into_iter().skip(at + bytes.len() - before.at));
         }

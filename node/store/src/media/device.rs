@@ -144,7 +144,8 @@ impl DeviceMedia {
         Ok(media)
     }
 
-    /// Whether the device is unused. A half-created pool is indistinguishable from foreign data.
+    /// Whether the device is unused, meaning that both superblocks are zeros. Fails if it holds
+    /// something other than a pool, which includes a half-created pool.
     fn is_blank(&self) -> Result<bool> {
         if self.bytes < SUPERBLOCK_AT[1] + PAGE {
             return Err(self.refused("the device is too small for a pool and ends", self.bytes));

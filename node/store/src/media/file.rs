@@ -175,8 +175,8 @@ impl FileMedia {
         allocate(&self.file, offset, len).map_err(|e| self.fail("allocating space for the pool", e))
     }
 
-    /// Detects external truncation before a checkpoint relies on lost data. The last page's tail
-    /// past the end reads as zeros, without a signal.
+    /// Checks that no other process has truncated the file, before a checkpoint relies on the lost
+    /// data. SIGBUS is not enough: the truncated part of the last page silently reads as zeros.
     fn check_not_truncated(&self) -> Result<()> {
         loop {
             let (cuts, mapped) = (self.cuts.load(Ordering::Acquire), self.len());
@@ -184,9 +184,9 @@ impl FileMedia {
             if len >= mapped {
                 return Ok(());
             }
-            // The writer may resize concurrently: it extends the file before the mapping, and
-            // counts a truncation before making it. Given the read order above, a remaining
-            // difference is external.
+            // The file is shorter than the mapping. Our own writer grows the file before the
+            // mapping, and increments `cuts` before truncating. So if neither value has changed,
+            // another process truncated the file.
             if self.len() == mapped && self.cuts.load(Ordering::Acquire) == cuts {
                 return Err(self.truncated_error(len));
             }

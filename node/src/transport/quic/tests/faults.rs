@@ -289,7 +289,7 @@ fn carry_back(from: &Weak<UdpSocket>, front: &UdpSocket, client: SocketAddr, pat
     }
 }
 
-/// QUIC alone could take as long as the outage lasted to retransmit the request.
+/// QUIC's exponential backoff alone could delay the retransmission by as long as the outage itself.
 #[test]
 #[ignore = "slow"]
 fn a_call_made_during_an_outage_completes_soon_after_it() {
@@ -492,7 +492,8 @@ fn secrets_rotate_without_downtime() {
         transport.serve(echo_handler());
         transport
     };
-    // Any two nodes are at most one rotation step apart.
+    // The steps of a secret rotation. In a rolling restart, any two nodes are at most one step
+    // apart.
     let steps = [old.to_owned(), format!("{old},{new}"), format!("{new}, {old}"), new.to_owned()];
     let meet = |a: &String, b: &String| {
         let (a, b) = (node(1, a.clone()), node(2, b.clone()));

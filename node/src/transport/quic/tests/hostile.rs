@@ -489,7 +489,7 @@ fn claims_of_another_identity_are_refused() {
         assert_eq!(refused.code, RefusedCode::Identity, "{}", refused.text);
         assert!(matches!(impostor.end(), ConnectionError::ApplicationClosed(_)));
     }
-    // After it has been accepted under its real identity.
+    // A false identity in a later message, after the client was accepted under its real one.
     let impostor = Impostor::of_node(9, &b);
     impostor.introduce(hello_of(9));
     let refused = impostor.refusal_of(&request(5, CLUSTER, &read));

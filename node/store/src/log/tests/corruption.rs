@@ -136,7 +136,8 @@ fn flips_in_unused_bytes_are_ignored() {
     let sample = sample();
     for (name, len) in sample.stash.after_kill().files() {
         let live = sample.live.iter().find(|(n, _)| *n == name);
-        // In an unused file only the header matters, since it might be the newest.
+        // In a spare file only the header matters: recovery reads it to decide whether the file is
+        // the newest segment.
         let end = live.map_or(layout::HEADER_BYTES, |(_, end)| *end);
         for at in (end..len).step_by(5) {
             let (model, _) = reopen(flipped(&sample, &name, at, at % 8)).expect("opens");
@@ -276,7 +277,7 @@ fn salvage_keeps_all_consecutive_entries() {
                 None => assert_eq!(last, newest, "only what fills up a record is wrong"),
             }
             if last < newest {
-                // One entry is lost, which makes the later ones unusable.
+                // Only one entry is corrupt, so salvaging from just after it recovers all the rest.
                 assert_eq!(salvaged(&disk, last + 1).last(), id(1, newest), "byte {at} of {name}");
                 cut_short += 1;
             }

@@ -265,7 +265,7 @@ fn wait_durable_syncs_the_entry() {
         let (log, _) = super::model::open(&left, LogKind::File).expect("opens");
         assert_eq!(log.last(super::basic::SHARD).map(|last| last.index), Some(LogIndex(index)));
     }
-    // Nothing to wait for.
+    // Waiting for an entry that the log does not hold returns immediately.
     log.wait_durable(super::basic::SHARD, LogIndex(9)).expect("not held");
 }
 

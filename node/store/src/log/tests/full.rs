@@ -64,7 +64,8 @@ fn log_reports_a_full_disk_early_and_recovers() {
     log.start("maker", |inner| inner.spares.run()).expect("a thread");
     let mut next = 0;
     let mut append = |log: &Log| {
-        // Append more slowly than file creation succeeds or fails.
+        // Pause so that the background thread's attempt to create a spare file finishes before the
+        // segment fills.
         std::thread::sleep(Duration::from_millis(1));
         next += 1;
         log.append_now(&[entry(1, next, &[&[7; 1000]])]).expect("there is room for it");
