@@ -466,7 +466,8 @@ fn encoding_limits_persist_and_are_shared_by_aliases() {
     node.stop();
 }
 
-/// A web page can have a browser send any body to any port.
+/// Guards against cross-protocol attacks, in which a web page makes a browser send Redis commands
+/// in an HTTP body.
 #[test]
 fn nothing_after_an_http_line_is_executed() {
     let dir = memory_scratch();
@@ -512,7 +513,7 @@ fn no_touch_reads_do_not_update_access_metadata() {
     node.stop();
 }
 
-/// Test suites set limits just above the current usage, and reset them with 0.
+/// Redis test suites set the memory limit just above current usage, and remove it by setting 0.
 #[test]
 fn a_standalone_node_accepts_any_memory_limit() {
     let dir = memory_scratch();

@@ -39,8 +39,8 @@ pub enum Cause {
     WrongType,
     /// The shard has applied a step of a later cluster operation.
     Superseded,
-    /// The request's dedup id is too old, so this attempt was not executed. The subcode tells this
-    /// from a `TOOLATE` that a script returns after writing.
+    /// The request's dedup id is too old, so this attempt was not executed. A subcode distinguishes
+    /// this error from a `TOOLATE` that a script returns after it has written data.
     StaleStamp,
 }
 

@@ -82,7 +82,8 @@ impl Checksums {
     /// Computes [`update`] without reading the bytes. Returns `None` if they are not a known chunk.
     #[must_use]
     pub fn update(&self, crc: u32, bytes: &[u8]) -> Option<u32> {
-        /// Each bit of a CRC, shifted forward by the length of one chunk.
+        /// Entry `i` is the change in the CRC after a chunk when bit `i` of the CRC before it is
+        /// flipped.
         static SHIFTED: LazyLock<[u32; 32]> =
             LazyLock::new(|| std::array::from_fn(|bit| combine(1 << bit, 0, CHUNK_BYTES)));
         let found = self.chunks.binary_search_by_key(&bytes.as_ptr().addr(), |it| it.address);

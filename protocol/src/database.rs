@@ -24,8 +24,8 @@ pub const FAMILIES: u64 = 1 << 31;
 pub const MEMBERS: u64 = 1 << 21;
 /// The hidden database of staged arguments and system records. Clients cannot select it.
 pub const STAGE: u64 = FAMILIES;
-/// Serial numbers of a slot's allocated families. [`STAGE`] uses the number below this range, and
-/// placeholders the one above.
+/// The serial numbers that a slot can assign to families. Serial 0 is reserved for [`STAGE`], and
+/// `SERIALS.end` for the slot's [`placeholder`].
 pub const SERIALS: Range<u32> = 1..TENANT_MARK - 1;
 /// The bit set in a tenant's serial number.
 pub const TENANT_MARK: u32 = (FAMILIES / SLOTS as u64 / 2) as u32;
@@ -33,7 +33,7 @@ pub const TENANT_MARK: u32 = (FAMILIES / SLOTS as u64 / 2) as u32;
 /// Fibonacci hashing multiplier (odd, near the slot count over the golden ratio): consecutive
 /// numbers map to distant slots.
 const SCATTER: u64 = 10_125;
-/// Its modular inverse, which maps a slot to the low bits of its families.
+/// The modular inverse of `SCATTER`. It maps a slot back to the low bits of its family numbers.
 const GATHER: u64 = 13_125;
 const _: () = assert!(SCATTER * GATHER % SLOTS as u64 == 1);
 
@@ -104,7 +104,8 @@ pub const fn is_hidden(db: u64) -> bool {
     db == scripts_db(db)
 }
 
-/// Returns the empty, read-only database that represents a slot's unallocated names.
+/// Returns the empty, read-only database that is used for any name that hashes to `slot` and has no
+/// database yet.
 #[must_use]
 pub const fn placeholder(slot: SlotId) -> u64 {
     allocated(slot, SERIALS.end)
@@ -123,7 +124,7 @@ pub const fn is_extended(db: u64) -> bool {
     db >= CLASSIC && db != STAGE
 }
 
-/// Returns the hash slot with which a family numbered 16 or higher migrates.
+/// Returns the hash slot that determines which shard owns a family numbered 16 or higher.
 #[must_use]
 pub fn slot(db: u64) -> SlotId {
     SlotId::new((family(db) * SCATTER % u64::from(SLOTS)) as u16).unwrap_or_default()

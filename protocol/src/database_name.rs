@@ -60,7 +60,7 @@ impl<'a> DatabaseName<'a> {
     /// Resolves the family number, given the user's home and the `current` database.
     ///
     /// # Errors
-    /// The name that must be looked up first.
+    /// If the family is given by name, returns that name for the caller to look up.
     pub fn family_number(&self, home: Option<u64>, current: u64) -> Result<u64, &'a [u8]> {
         match self.family {
             Family::Current => Ok(database::family(current)),

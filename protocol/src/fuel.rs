@@ -149,8 +149,8 @@ pub fn check_size(bytes: usize) {
     }
 }
 
-/// Checks `bytes` against the limit and deducts them, for a reply that still counts after its
-/// buffer is cleared.
+/// Deducts `bytes` from the remaining size limit, aborting the work if they exceed it. Used for
+/// replies that must still count after their buffer is cleared.
 pub fn charge_bytes(bytes: usize) {
     check_size(bytes);
     if bytes_left() < usize::MAX {

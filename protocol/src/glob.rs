@@ -34,8 +34,8 @@ pub fn matches(pattern: &[u8], text: &[u8], ignore_case: bool) -> bool {
             Some(used) => (p, t) = (p + used, t + 1),
             None => match resume {
                 Some((star, from)) => {
-                    // With a short pattern, the cost is proportional to the text, whose reader
-                    // burns the fuel.
+                    // Charge fuel only for long patterns. With a short one, the cost is
+                    // proportional to the text, which was already charged for when it was read.
                     if pattern.len() > 64 {
                         crate::fuel::burn(pattern.len() / 16);
                     }

@@ -68,8 +68,8 @@ pub struct DedupId {
     pub part: u16,
     /// The RESP version of the reply.
     pub proto: Proto,
-    /// Another attempt may be in flight, so the reply is recorded even for a script that writes
-    /// nothing.
+    /// Whether to record the reply even for a script that writes nothing, because another attempt
+    /// may be in flight.
     pub is_binding: bool,
     /// Reads do not update their keys' access metadata.
     pub peeks: bool,

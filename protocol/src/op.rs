@@ -71,8 +71,8 @@ pub struct EntryHeader {
     pub now_ms: u64,
     /// The seed for the operations' randomness.
     pub seed: u64,
-    /// The leader evicts keys afterwards to compensate, so the shard's memory limit rejects none of
-    /// the operations.
+    /// Whether this entry may exceed the shard's memory limit, because the leader will evict keys
+    /// afterwards.
     pub evicts_behind: bool,
     /// Pool space that the leader measured or budgeted for the operations, in KiB; 0 if
     /// unspecified.
@@ -541,8 +541,8 @@ impl<'a> OpRef<'a> {
     }
 }
 
-/// Splits off a leading 64-bit database number. Returns `None` if it is invalid or has a one-byte
-/// encoding.
+/// Splits off a leading 64-bit database number. Returns `None` if it is out of range, or is below
+/// 16 and so should have used the one-byte encoding.
 fn split_database(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let (db, rest) = bytes.split_first_chunk()?;
     let db = u64::from_le_bytes(*db);

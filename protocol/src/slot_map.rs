@@ -168,7 +168,7 @@ pub struct RangeOwner {
 pub struct ShardMap {
     /// Increases with each change.
     pub revision: u64,
-    /// The replication factor, as far as there are enough nodes.
+    /// The target number of replicas per shard. Shards have fewer if there are not enough nodes.
     pub replicas: u16,
     /// Nodes being drained.
     pub draining: BTreeSet<NodeId>,
@@ -466,7 +466,8 @@ mod tests {
         assert_eq!((Unit(5).to_string(), Unit::LAST.to_string()), ("5".into(), "db15".into()));
     }
 
-    /// The migrator relies on this to detect a stale map.
+    /// Rebalancing moves units only to shards with higher ids. The migrator relies on this to
+    /// detect a stale map.
     #[test]
     fn units_only_go_to_newer_shards() {
         let (mut map, mut count) = (ShardMap::unsharded(3), 0);

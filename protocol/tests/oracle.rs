@@ -212,8 +212,8 @@ fn command_info_matches_redis() {
                 row.remove(1);
             }
             if name == "msetnx" {
-                // Redis's tips allow splitting this command across shards, which go-redis then
-                // does.
+                // Skip the command tips. Cairn's differ on purpose, because Redis's make go-redis
+                // split MSETNX across shards.
                 row.remove(7);
             }
             if UNBLOCKED.contains(&name) {
@@ -431,9 +431,8 @@ fn broken_requests_get_the_same_error() {
 #[test]
 fn tolerated_requests_mean_the_same() {
     let mut redis = Redis::start();
-    // Each ends with an ECHO whose argument both must find, skipping any earlier input. A NUL
-    // within a line is not covered: Redis waits forever for the line's end, whereas Cairn
-    // continues.
+    // Each input ends with an ECHO, whose argument Redis and Cairn must parse identically. A NUL
+    // within a line is not tested: Redis waits forever for the line's end, whereas Cairn continues.
     let requests: [&[u8]; 8] = [
         b"*0\r\n*-5\r\n\r\n   \r\necho a\r\n",
         b"*2\r\n$4\r\nECHOxx$1\r\na\r\n",

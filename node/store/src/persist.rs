@@ -280,8 +280,8 @@ impl Mem {
         Ok(crc_matches(offset, self.bytes(offset, len)?))
     }
 
-    /// Enables verification on access for blocks born up to epoch `before`, until [`Mem::trust`]
-    /// covers them.
+    /// Makes reads verify the checksums of blocks allocated up to epoch `before`, until
+    /// [`Mem::trust`] marks those blocks as verified.
     pub(crate) fn verify_on_access(&self, before: u64) {
         self.before.store(before, Ordering::Relaxed);
         self.trusted_below.store(0, Ordering::Relaxed);

@@ -1,5 +1,5 @@
-//! Positional access to a record's second list, for readers that know each name's index. It touches
-//! no other elements, and can prefetch large ones.
+//! Reads a value's named elements (the second list of a `TwoLists` value) by index instead of
+//! searching by name. This touches no other elements, and lets the caller prefetch large ones.
 
 use std::ops::Range;
 

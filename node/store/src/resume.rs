@@ -150,7 +150,8 @@ pub(crate) struct Resume {
     events: [EventArea; 2],
     /// Index of the active event area.
     area: usize,
-    /// The last generation in that area, and the number of its events written.
+    /// The epoch of the last generation in the active event area, and how many of its events have
+    /// been written.
     generation: (u64, usize),
     /// Events up to this epoch are incomplete.
     lost_upto: u64,
@@ -177,7 +178,8 @@ impl Resume {
         file.set_len(layout::FILE_BYTES)?;
         let area = ResumeFile::new(file)?;
         area.allocate_range(0, layout::UNDO_AT)?;
-        // Unique among all processes that have used this pool.
+        // Start the savepoint sequence at the file's ctime, so that it differs from that of every
+        // earlier process.
         let sequence = ctime_ns(&area.file)?;
         Ok(Resume {
             file: Arc::new(Savepoints(area)),
@@ -231,8 +233,8 @@ impl Resume {
         false
     }
 
-    /// Grows the allocation at `at` from `backed` to `len` bytes. Returns false if that fails or
-    /// exceeds `most`.
+    /// Grows the file region at offset `at` from `backed` to `len` allocated bytes. Returns false
+    /// if allocation fails or `len` exceeds `most`.
     fn grow_region(&mut self, at: u64, backed: u64, len: u64, most: u64) -> bool {
         if len > most {
             return false;
@@ -460,7 +462,7 @@ impl Store {
 
     fn set_savepoint(&mut self) {
         if !self.heap.kept.is_empty() {
-            // Retried later if the pool is full.
+            // If the pool is full, the retained blocks are recorded later.
             let _ = self.record_retained();
         }
         self.record_events();
@@ -472,12 +474,14 @@ impl Store {
         };
         let Some(resume) = &mut self.heap.resume else { return };
         if self.features & !layout::FEATURES != 0 {
-            // Set first, so that an older build cannot resume from this savepoint.
+            // Raise the file's version before writing the savepoint, so that an older build cannot
+            // resume from it.
             resume.file().set(header::VERSION, version);
         }
         resume.set_savepoint(&self.heap.mem, words, &self.membership);
         if !self.heap.kept.is_empty() {
-            // The next process would not know about these retained blocks.
+            // Some blocks retained for a snapshot are listed only in memory. Resuming would lose
+            // track of them, so force a log replay.
             resume.file.invalidate();
         }
         self.heap.alloc.release_freed();
@@ -559,7 +563,8 @@ impl Store {
         let slabs = self.replay_slab_events(&left).ok().flatten();
         let root = check_root(&self.heap.mem, left.words[state::ROOT]);
         let (Some((slabs, dead_bytes)), Ok(())) = (slabs, root) else { return Ok(false) };
-        // If the saved state crashes this process too, the next one replays the log.
+        // Delete the resume file first, so that if resuming crashes this process, the next one
+        // replays the log instead.
         if std::fs::remove_file(resume_path(&pool)).is_err() {
             return Ok(false);
         }
@@ -591,7 +596,8 @@ impl Store {
             // The process may have died after writing the next sequence to the pool but before
             // publishing it.
             && mark.wrapping_sub(sequence) <= 1
-            // Any later open would have raised the ceiling.
+            // Every open raises the epoch ceiling, so an unchanged ceiling proves that no other
+            // process has opened the pool since.
             && file.get(header::CEILING) == self.checkpointed_ceiling()
             && file.get(header::LOST) != sequence;
         if !fits {
@@ -751,8 +757,8 @@ fn read_generations(
     all.is_sorted_by_key(|(epoch, _)| *epoch).then_some(all)
 }
 
-/// Marks an allocated block as needing a checksum: the writer's may cover changes that were since
-/// undone.
+/// Changes an allocation event so that the next checkpoint recomputes the block's checksum. The
+/// stored checksum may cover changes that have since been undone.
 fn unsealed(what: u64) -> u64 {
     match what & event::TAG {
         event::ALLOC_SEALED => event::ALLOC | what & OFFSET_MASK,

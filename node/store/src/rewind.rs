@@ -93,7 +93,8 @@ impl Store {
         self.load_snapshot_state()
     }
 
-    /// No reader pins the current generation, so its blocks are freed immediately.
+    /// Undoes the current generation. No reader can have pinned it, so its blocks are freed
+    /// immediately.
     fn undo_generation(&mut self) -> Result<()> {
         let alloc = &mut self.heap.alloc;
         alloc.release_freed();
@@ -103,8 +104,9 @@ impl Store {
         alloc.undo(&events)
     }
 
-    /// Readers may pin the generations that ended since the last epoch, so their blocks are retired
-    /// normally. Older blocks that died in them are revived.
+    /// Undoes the generations that ended since the last seal. Readers may have pinned them, so
+    /// their blocks are marked dead instead of freed immediately. Older blocks that died in them
+    /// become live again.
     fn retire_sealed_generations(&mut self) -> Result<()> {
         let (mut born, mut revived) = (BTreeSet::new(), Vec::new());
         for (_, events) in &mut self.sealed {

@@ -69,7 +69,7 @@ struct Link {
 struct NextOlder {
     position: usize,
     epoch: u64,
-    /// Its block, once owned.
+    /// The offset of the snapshot's block, once it has been made writable.
     owned: Option<Offset>,
 }
 
@@ -87,8 +87,8 @@ pub(crate) struct CatalogSummary {
     dropped: u64,
     /// Number of garbage records.
     pub(crate) garbage: u64,
-    /// Some garbage comes from a rollback. It references blocks retained by snapshots and later
-    /// garbage.
+    /// Whether some garbage comes from a rollback. The trees that a rollback abandons reference
+    /// blocks held by snapshots and by later garbage, so they must be freed first.
     is_of_rollback: bool,
 }
 
@@ -236,7 +236,8 @@ impl Store {
     pub fn drop_snapshot(&mut self, name: &[u8]) -> Result<SnapshotOutcome> {
         let Some(position) = self.position(name)? else { return Ok(SnapshotOutcome::NoSuch) };
         match self.record_retained() {
-            // The newest snapshot stays in the chain, so its unrecorded blocks can wait for space.
+            // The unrecorded blocks belong to the newest snapshot. It is not being unlinked, so
+            // they can be recorded later, when there is space.
             Err(StoreError::Full) if position > 0 || self.chains.is_of_rollback => {}
             Err(StoreError::Full) => self.release_unrecorded()?,
             entered => entered?,
@@ -403,8 +404,8 @@ impl Store {
         Ok(())
     }
 
-    /// Removes a snapshot from the chain. Its retained blocks become garbage; those born up to
-    /// `alive_upto` are live again.
+    /// Removes a snapshot from the chain and queues its retained blocks for garbage collection.
+    /// Blocks allocated up to epoch `alive_upto` become live again instead of being freed.
     fn unlink(&mut self, position: usize, alive_upto: u64) -> Result<()> {
         let cell = self.own_link(position)?;
         let at = self.heap.get(cell)?;
@@ -477,9 +478,9 @@ impl Store {
         Ok(at)
     }
 
-    /// For a rollback to `epoch`, marks the garbage of later snapshots so that blocks born by then
-    /// are live again. Marks from an earlier rollback are kept: the blocks it revived are already
-    /// accounted for.
+    /// For a rollback to `epoch`, marks the garbage of later snapshots so that blocks allocated up
+    /// to `epoch` become live again. Garbage that an earlier rollback marked keeps its mark, since
+    /// its revived blocks are already accounted for.
     fn revive_garbage(&mut self, epoch: u64) -> Result<()> {
         if self.catalogue == 0 {
             return Ok(());
@@ -522,7 +523,8 @@ impl Store {
         }
         let newest = self.own_snapshot(0)?;
         while let Some(&block) = self.heap.kept.last() {
-            // Recording frees no block visible to a snapshot, so the list only shrinks.
+            // This loop ends: extending the dead list frees no block that a snapshot references, so
+            // nothing is added to `kept`.
             self.push_retained(newest, block)?;
             self.heap.kept.pop();
         }
@@ -533,7 +535,8 @@ impl Store {
     pub(crate) fn update_catalog(&mut self) -> Result<()> {
         self.record_retained()?;
         if !self.has_snapshots_or_garbage() {
-            // Blocks that leaked, or went unrecorded in a crash, would otherwise stay counted.
+            // Reset the counter, which may still include blocks that leaked or that a crash left
+            // off the dead lists.
             self.heap.alloc.set_retained_bytes(0);
         }
         let kept_bytes = self.heap.alloc.usage().kept_bytes;
@@ -551,7 +554,7 @@ impl Store {
         self.heap.get(cell)
     }
 
-    /// Adds a retained block to the dead list of the owned snapshot at `at`.
+    /// Adds a retained block to the dead list of the snapshot at `at`, which must be writable.
     fn push_retained(&mut self, at: Offset, block: Offset) -> Result<()> {
         let pages = Cell::new(at, PAGES);
         let (mut page, mut count) = self.own_dead_list_page(pages)?.unwrap_or_default();
@@ -569,9 +572,9 @@ impl Store {
         self.heap.set(kept, kept_blocks)
     }
 
-    /// Owns the first page of a snapshot's dead list, if any. A corrupt page is leaked with its
-    /// blocks and all later pages. Returning an error instead would make retained blocks queue in
-    /// memory forever.
+    /// Makes the first page of a snapshot's dead list writable, if there is one. A corrupt page is
+    /// leaked with its blocks and all later pages, because returning an error would leave retained
+    /// blocks queued in memory forever.
     fn own_dead_list_page(&mut self, pages: Cell) -> Result<Option<(Offset, usize)>> {
         let at = self.heap.get(pages)?;
         if at == 0 {
@@ -664,7 +667,8 @@ impl Store {
         Ok(())
     }
 
-    /// Owns the first page of the list at `pages`, and returns its last block.
+    /// Makes the first page of the dead list at `pages` writable, and returns the last block listed
+    /// on it.
     fn peek_retained(&mut self, pages: Cell) -> Result<Offset> {
         let page = self.heap.own_unshared_at(pages, PAGE_LEN)?;
         match page_count(&self.heap.mem, page)? {

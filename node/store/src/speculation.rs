@@ -62,7 +62,8 @@ pub(crate) enum Speculation {
     OnBranch { other: Generation, is_paused: bool },
 }
 
-/// Free space required for an in-place speculation. Few scripts free more within its time limit.
+/// Free space required for an in-place speculation, which cannot reuse the blocks that it frees.
+/// Few scripts free more than this within the time limit.
 const IN_PLACE_BYTES: u64 = 2 << 20;
 
 impl Store {
@@ -95,8 +96,8 @@ impl Store {
         self.swap_generations();
     }
 
-    /// Whether an in-place speculation is running. If it runs out of space, one on a branch may
-    /// still fit.
+    /// Whether an in-place speculation is running. If it runs out of space, a retry in branch mode
+    /// may succeed, because that mode reuses freed blocks.
     pub fn is_speculating_in_place(&self) -> bool {
         matches!(self.speculation, Some(Speculation::InPlace { .. }))
     }
@@ -180,7 +181,8 @@ impl Store {
         std::mem::swap(&mut self.heap.epoch, &mut other.epoch);
         std::mem::swap(&mut self.heap.kept, &mut other.kept);
         self.heap.alloc.swap_generation_log(&mut other.counted);
-        // The first swap starts the speculation.
+        // The speculative generation has the higher epoch, so the speculation is paused when that
+        // generation is the inactive one.
         *is_paused = other.epoch > self.heap.epoch;
         self.heap.alloc.is_on_branch = !*is_paused;
         self.heap.mem.set_current_epoch(self.heap.epoch);
@@ -206,7 +208,8 @@ impl Alloc {
                 _ => {}
             }
         }
-        // No checkpoint will see the events that formatted these slabs.
+        // Undo the formatting of these slabs too, because the checkpointer will never see the
+        // events that assigned their size classes.
         let formatted = events.iter().filter(|&what| what & event::TAG == event::FORMAT);
         for (slab, _) in formatted.filter_map(|what| slab_of(what & OFFSET_MASK)) {
             self.unformat(slab);

@@ -36,8 +36,8 @@ pub enum Trees {
     TwoLists,
 }
 
-/// Indexed by type number: the TYPE reply, the trees, and the `incompat` bit set by the first such
-/// value.
+/// One row per type, indexed by type number: its TYPE reply, the trees that store it, and the
+/// `incompat` feature bit that a pool sets when it first stores that type.
 const TYPES: [(Type, &str, Trees, u32); 9] = [
     (Type::String, "string", Trees::None, 0),
     (Type::List, "list", Trees::List, 0),
@@ -47,7 +47,7 @@ const TYPES: [(Type, &str, Trees, u32); 9] = [
     (Type::Stream, "stream", Trees::TwoLists, STREAMS),
     (Type::Json, "ReJSON-RL", Trees::List, JSON),
     (Type::Artifact, "artifact", Trees::None, ARTIFACTS),
-    // Only written from engine version 4 on, which has its own bit.
+    // Needs no feature bit: module values require engine version 4, which already sets one.
     (Type::Module, "module", Trees::TwoLists, 0),
 ];
 

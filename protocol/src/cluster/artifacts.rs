@@ -25,7 +25,8 @@ pub enum ArtifactRequest {
     ReadChecked(Artifact, u64),
     /// List the artifacts that the node needs. Replies with [`ArtifactReply::Needs`].
     Needs {
-        /// Each replica first catches up with all acknowledged writes of its shard.
+        /// Whether each of the node's replicas must first apply all acknowledged writes of its
+        /// shard.
         is_proven: bool,
     },
 }
@@ -35,8 +36,8 @@ pub enum ArtifactRequest {
 pub struct NeededArtifact {
     /// The artifact's descriptor.
     pub artifact: Artifact,
-    /// A key in one of the node's pools references it. Otherwise it is still being sealed, or a
-    /// backup needs it.
+    /// Whether a key in one of the node's pools references the artifact. If not, it is still being
+    /// sealed or is needed by a backup.
     pub has_key: bool,
     /// The node stores its contents.
     pub is_held: bool,

@@ -58,7 +58,7 @@ pub struct WaitQueueId {
 pub struct QueuePosition {
     /// The wait queue.
     pub queue: WaitQueueId,
-    /// Any delivery for the client comes after this log index.
+    /// The log index at which the client was enqueued. Its result can only come from a later entry.
     pub since: LogIndex,
     /// The client's operation with each `$` resolved to an id; empty if it had none.
     pub op: Bytes,
@@ -82,7 +82,8 @@ impl DeliveryAck {
     /// Acknowledges everything.
     pub const ALL: DeliveryAck = DeliveryAck { upto: LogIndex(u64::MAX), below: u64::MAX };
 
-    /// Whether the delivery of entry `index` to `wait` is acknowledged.
+    /// Whether this acknowledges the result that log entry `index` produced for the blocked client
+    /// with wait id `wait`.
     #[must_use]
     pub fn covers(&self, wait: u64, index: LogIndex) -> bool {
         wait < self.below && index <= self.upto
@@ -182,7 +183,7 @@ pub struct DeliveryPage {
     pub line: WaitQueueId,
     /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// The log index after which the page is complete.
+    /// The page has every delivery after this log index, up to `upto`.
     pub since: LogIndex,
     /// The last log index covered.
     pub upto: LogIndex,

@@ -79,7 +79,7 @@ impl FeedItem<'_> {
 /// One page of the change feed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FeedPage<'a> {
-    /// The log index after which the page is complete.
+    /// The page has every item after this log index, up to `upto`.
     pub since: LogIndex,
     /// The last log index covered.
     pub upto: LogIndex,

@@ -22,9 +22,11 @@ const IN_STEP: u32 = 32;
 const KEEP_PIECE: u32 = 64;
 /// Reads do not update access metadata. Older builds ignore this flag.
 const NO_TOUCH: u32 = 128;
-/// [`PeerRequest::Remove`]. Echoed if supported; the reply's payload is the reason for a failure.
+/// The flag of [`PeerRequest::Remove`]. A node that supports it echoes it in the reply, whose
+/// payload is the reason for any failure.
 pub const REMOVE: u32 = 256;
-/// With `IN_STEP`: confirm leadership first. Older builds reply without confirming.
+/// Combined with `IN_STEP`, asks the receiver to confirm its leadership before replying. Older
+/// builds ignore this flag.
 const PROVEN: u32 = 512;
 /// [`PeerRequest::Report`]. Echoed if supported.
 pub const REPORT: u32 = 1 << 16;
@@ -117,8 +119,8 @@ pub enum BackupStep {
     Keep = 3,
     /// Finish the backup.
     End = 4,
-    /// Start a backup for a replica that cannot apply an entry. The id starts with a log index that
-    /// the pool must have reached.
+    /// Start a backup to repair a replica that cannot apply a log entry. The backup id begins with
+    /// the log index that the source pool must have reached.
     BeginBehind = 5,
 }
 
@@ -200,9 +202,9 @@ pub enum PeerRequest {
     Order(Bytes),
     /// Serve an encoded [`ArtifactRequest`](super::artifacts::ArtifactRequest). Served by any node.
     Artifacts(Bytes),
-    /// Return whether the replica fails to apply the operation at this log position, or is past it.
-    /// Served by any replica. The reply's `count` says which, and its payload is the last applied
-    /// entry.
+    /// Report whether this replica also fails to apply the operation at the given log position, or
+    /// has applied it. Served by any replica. The answer is in the reply's `count`, and the payload
+    /// identifies the last applied entry.
     Stuck(Bytes),
     /// Return a chunk of the leader's access metadata. The reply's payload is the leader's time
     /// (u64), the next cursor or 0 (u64), and the records of
@@ -235,12 +237,13 @@ pub enum PeerRequest {
     /// the wait id. The reply has `count` 1 with a [`DeliveryResult`](super::deliveries::DeliveryResult), or 0 with
     /// the client's [`QueuePosition`](super::deliveries::QueuePosition).
     Enqueue(ForwardedCommands, DeliveryAck),
-    /// Cancel a wait, or resolve one whose outcome is unknown. The reply has `count` 1 with the
-    /// delivery, 0 if there was and will be none, and 2 if that can no longer be determined.
+    /// Cancel a blocked client's wait, or look up its unknown outcome. The reply's `count` is 1 if
+    /// it carries the client's result, 0 if no result was or will be delivered, and 2 if the
+    /// outcome can no longer be determined.
     Withdraw {
         /// The wait id.
         wait: u64,
-        /// There was no delivery for it up to this entry.
+        /// The log index up to which the client is known to have had no result.
         since: LogIndex,
     },
     /// Long-poll the deliveries for the requester's clients: the reply is a
@@ -256,14 +259,14 @@ pub enum PeerRequest {
     /// The legacy form of [`PeerRequest::Enqueue`]. The reply has `count` 1 with the result, or 0 if the
     /// client was enqueued; its node then learns the result from the log.
     Wait(ForwardedCommands),
-    /// Keepalive for the requester's blocked clients. The reply's `count` identifies their list; a
-    /// change means that they were dropped in between.
+    /// Keepalive for the requester's blocked clients. The reply's `count` identifies the leader's
+    /// list of those clients. If it changes, the leader has dropped them since the last keepalive.
     StillWait {
         /// The id of any of these waits.
         session: u64,
     },
-    /// Cancel a legacy wait. The reply's payload is a log index that covers everything committed
-    /// for it.
+    /// Cancel a wait begun with [`PeerRequest::Wait`]. The reply's payload is a log index at or
+    /// after every entry committed for that client.
     Leave {
         /// The wait id, which was sent as the session when the wait began.
         session: u64,
@@ -289,8 +292,8 @@ pub fn encode_in_step(upto: LogIndex, voters: &[NodeId]) -> Bytes {
     numbers.flat_map(u64::to_le_bytes).collect()
 }
 
-/// Decodes the voters from that payload. They are present only after a leadership check, and never
-/// from released builds.
+/// Decodes the voters from the output of [`encode_in_step`]. They are present only if the sender
+/// confirmed its leadership, and released builds never send them.
 #[must_use]
 pub fn decode_voters(payload: &[u8]) -> Option<Vec<NodeId>> {
     let voters = payload.as_chunks().0.get(1..).filter(|voters| !voters.is_empty())?;
@@ -447,7 +450,7 @@ impl From<Forward> for PeerRequest {
             () if has(IN_STEP) => {
                 PeerRequest::InStep { upto: index_of(&payload), is_proven: has(PROVEN) }
             }
-            // The high bits are unused.
+            // A feed request carries its event classes in the low 32 bits of `session`.
             () if has(FEED) => {
                 PeerRequest::Feed { classes: session as u32, upto: index_of(&payload) }
             }

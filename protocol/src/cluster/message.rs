@@ -117,8 +117,8 @@ pub struct Introduce {
     pub met: Vec<Member>,
 }
 
-/// A proposal to bootstrap a cluster. Sent by the founding node, or back to it as a query by a node
-/// that has accepted.
+/// A proposal to bootstrap a cluster, sent by the founding node. A node that has accepted the
+/// proposal may send it back to ask for the outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootstrapRequest {
     /// The new cluster's id.
@@ -146,8 +146,9 @@ pub struct Join {
     pub capacity_bytes: u64,
     /// Its zone, for replica placement; may be empty.
     pub zone: String,
-    /// Whether the node has persisted that it belongs to the cluster, which admission requires. A
-    /// node that has not, but has a member's id, has lost that member's state.
+    /// Whether the node has recorded on disk that it belongs to the cluster, which it must do
+    /// before it is admitted. If this is false for an existing member's id, that member has lost
+    /// its state.
     pub kept: bool,
 }
 

@@ -10,8 +10,8 @@ use crate::number::IntText;
 use crate::once::PREFIX_WORDS;
 use crate::resp::Argv;
 
-/// For a user with a home, FLUSHALL is rewritten to FLUSHDB with this option, which empties family
-/// members 0 to 15.
+/// The FLUSHDB option that empties databases 0 to 15 of a user with a home database. That user's
+/// FLUSHALL is rewritten to use it.
 pub const FAMILY: &[u8] = b"FAMILY";
 
 /// Returns the positions that may hold a database argument, and whether it must follow the keyword
@@ -72,7 +72,8 @@ pub fn with_numbers(
 ) -> Result<Vec<Vec<u8>>, WireError> {
     let mut words: Vec<_> = argv.iter().map(<[u8]>::to_vec).collect();
     for ((at, name), db) in names(command, argv).zip(found) {
-        // A write still goes to its shard, which may have the reply to an earlier attempt.
+        // Only SELECT rejects `NO_BRANCH` here. A write must still reach its shard, because it may
+        // be a retry whose first reply is recorded there.
         match db.filter(|db| command != CommandId::Select || database::member(*db) != NO_BRANCH) {
             Some(db) => words[at] = IntText::unsigned(db).as_bytes().to_vec(),
             None if name.branch.is_some() => return Err(NO_SUCH_BRANCH),

@@ -61,8 +61,8 @@ pub enum Space {
     Moved,
     /// Changes the TTLs of existing hash fields.
     FieldDeadlines,
-    /// Removes elements anywhere in a collection: as many as it lists, unless its [`Effort`] gives
-    /// the count.
+    /// Removes elements from anywhere in a collection. Their number comes from the command's
+    /// [`Effort`] if that gives a count, and otherwise from its argument list.
     Less,
     /// Changes a stream's consumer groups, consumers and pending entries.
     Groups,
@@ -126,7 +126,7 @@ impl Space {
 /// The quantity that a command's execution time in the engine grows with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effort {
-    /// Only the arguments: roughly one lookup each.
+    /// The number of arguments, at roughly one lookup each.
     Short,
     /// The size of its keys' values. A read checks its budget and may be deferred.
     Keys,
@@ -173,9 +173,9 @@ pub enum Effort {
 pub enum ChangedKeys {
     /// None. Expired keys count as deleted even before they are reclaimed.
     Nothing,
-    /// A subset of those that its key specifications find, in any database.
+    /// Only keys named in its arguments, though possibly in another database.
     Named,
-    /// A subset of those listed from the second argument on.
+    /// Only keys listed from the second argument on.
     Evicted,
     /// Any key may change.
     Any,

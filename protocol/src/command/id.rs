@@ -1104,7 +1104,8 @@ command_ids! {
     /// `VRANGE`
     VRange = 882,
 
-    /// Stages a chunk of a large argument for a later operation: id, offset, bytes
+    /// Stores one chunk of a large argument for a later operation. Arguments: `stage-id offset
+    /// bytes`.
     InternalStage = 65280,
     /// Deletes expired keys
     InternalReclaim = 65281,
@@ -1112,55 +1113,63 @@ command_ids! {
     InternalDropStages = 65282,
     /// Executes the operations of a transaction atomically
     InternalExec = 65283,
-    /// Sets the encoding conversion thresholds: number, value, ...
+    /// Sets the size thresholds at which values change encoding. Arguments: pairs of
+    /// `setting-number value`.
     InternalLimits = 65284,
-    /// Sets the shard's memory limit: bytes
+    /// Sets the shard's memory limit. The argument is the limit in bytes.
     InternalMemory = 65285,
-    /// Evicts keys: whether only keys with a TTL, key ...
+    /// Evicts keys. The first argument says whether only keys with a TTL may be evicted; the rest
+    /// are the keys.
     InternalEvict = 65286,
-    /// Makes operations of the same entry fail with `OOM`: their indexes
+    /// Makes other operations in the same log entry fail with `OOM`. The argument lists their
+    /// indexes in the entry.
     InternalDeny = 65287,
-    /// Deletes the given keys if they have expired: key ...
+    /// Deletes the given keys if they have expired.
     InternalExpire = 65288,
-    /// Sets the shard's clock, even backwards: milliseconds since the Unix epoch
+    /// Sets the shard's clock, even backwards. The argument is the Unix time in milliseconds.
     InternalClock = 65289,
     /// Lets data fill the whole memory limit
     InternalFillLimit = 65290,
-    /// Runs a script as a restricted user: name, operation. Only the script's writes are logged
+    /// Runs a script with a user's ACL permissions. Only the script's writes are logged. Arguments:
+    /// `user-name encoded-operation`.
     InternalAs = 65291,
-    /// Removes expired hash fields, earliest first: key, maximum count
+    /// Removes a hash's expired fields, earliest first. Arguments: `key max-count`.
     InternalExpireFields = 65292,
     /// Changes which units the shard owns
     InternalUnits = 65293,
-    /// Replaces the shard map: its encoded text
+    /// Replaces the shard map. The argument is the new map, encoded as text.
     InternalShardMap = 65294,
-    /// Executes staged operations; must be last in its entry: id, bytes
+    /// Executes operations that were staged because they exceed one log record. Must be last in its
+    /// entry. Arguments: `stage-id length`.
     InternalLong = 65295,
-    /// Backfills an index with existing keys: index, its identity, cursor, key ...
+    /// Adds existing keys to an index. Arguments: `index-name index-id cursor key...`.
     InternalIndex = 65296,
-    /// Runs one shard's part of a search: command id, request, arguments. Never logged
+    /// Runs one shard's part of a search. Never logged. Arguments: `command-id request
+    /// argument...`.
     InternalSearch = 65297,
-    /// Changes a whole database: action, arguments
+    /// Changes a whole database. The first argument selects the action.
     InternalDatabase = 65298,
-    /// Performs one step of attaching an artifact to its key: key, descriptor, step
+    /// Performs one step of attaching an artifact to its key. Arguments: `key descriptor step`.
     InternalArtifact = 65299,
-    /// Returns the descriptor of a key's artifact: key
+    /// Returns the descriptor of the artifact stored at the given key.
     InternalArtifactOf = 65300,
     /// Switches all later entries to engine version 4
     InternalUpgrade = 65301,
     /// Returns the slots of database 0 that the shard owns
     InternalSlots = 65302,
-    /// Marks an earlier operation as aborted: its log position, reason
+    /// Marks an earlier operation that no replica could apply as aborted. Arguments: `log-position
+    /// reason`.
     InternalVoid = 65303,
-    /// Returns the recorded reply for its dedup id, or else bars that operation from executing
+    /// Returns the recorded reply of the operation with the same dedup id. If that operation has
+    /// not run, prevents it from running later.
     InternalRecall = 65304,
     /// Expires old dedup records, or imports those of another shard
     InternalReceipts = 65305,
-    /// Resolves a database or branch name to its number: name. Never logged
+    /// Resolves the given database or branch name to its number. Never logged.
     InternalName = 65306,
-    /// Changes one slot's database names: action, argument
+    /// Changes the database names that hash to one slot. The first argument selects the action.
     InternalNames = 65307,
-    /// Creates or deletes a tenant's database family: action, arguments
+    /// Creates or deletes a tenant's database family. The first argument selects the action.
     InternalTenant = 65308,
     /// Switches all later entries to engine version 5
     InternalUpgrade5 = 65309,

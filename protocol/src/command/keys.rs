@@ -48,7 +48,7 @@ fn is_replaced(spec: &Spec, keys: &KeySpec, argv: Argv<'_>) -> bool {
 /// large.
 #[must_use]
 pub fn has_all_keys(spec: &'static Spec, argv: Argv<'_>) -> bool {
-    // Keys after an option are alternative or additional ones.
+    // Keys introduced by an option, such as GEORADIUS's STORE or MIGRATE's KEYS, are not required.
     let is_optional = |keys: &KeySpec| match keys.begin {
         Begin::GeoStore { .. } => true,
         Begin::Keyword { .. } => spec.keys.len() > 1,
@@ -138,7 +138,8 @@ pub fn first_last_step(specs: &[KeySpec]) -> (i64, i64, i64) {
         }
         _ => None,
     });
-    // A last key counted from the end comes after any counted from the start.
+    // Pick the later position. Negative positions count from the end, so they win over positive
+    // ones.
     let further = |a: i64, b: i64| if a < 0 || b < 0 { a.min(b) } else { a.max(b) };
     ranges.reduce(|a, b| (a.0.min(b.0), further(a.1, b.1), a.2)).unwrap_or_default()
 }

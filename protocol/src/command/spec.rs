@@ -202,8 +202,8 @@ pub enum Begin {
     },
     /// After SORT's STORE, which may appear anywhere. Reported to clients as unknown.
     SortStore,
-    /// After the last STORE or STOREDIST of GEORADIUS, if that is this word. Reported to clients as
-    /// a search for the first.
+    /// After GEORADIUS's last STORE or STOREDIST option, if that option is `word`. COMMAND INFO
+    /// reports this as an ordinary keyword search, which finds the first occurrence.
     GeoStore {
         /// The keyword, in upper case.
         word: &'static str,
@@ -259,7 +259,7 @@ pub enum ArgCondition {
         /// Position of the first option.
         from: u16,
     },
-    /// They consist only of these keywords, each followed by the given number of arguments.
+    /// The arguments consist only of these keywords, each followed by the given number of values.
     Only {
         /// The keywords, in upper case, each with its argument count.
         words: &'static [(&'static str, u16)],
@@ -662,7 +662,7 @@ pub struct Spec {
     pub group: Group,
     /// The value type that the command operates on. The table sets it for a whole group of rows.
     pub value_type: ValueType,
-    /// Whether it uses access metadata, which is complete only on the leader.
+    /// Whether the command uses LRU/LFU access metadata, which is complete only on the leader.
     pub is_about_use: bool,
     /// Whether it takes no key and returns key names of its database.
     lists_keys: bool,
@@ -681,8 +681,9 @@ pub struct Spec {
     /// The engine version that introduced it. A cluster accepts a write only once every member
     /// supports that version.
     pub engine_version: u16,
-    /// An engine version that extends its behaviour, or 0. Its entry uses that version if every
-    /// member supports it, and otherwise [`engine_version`](Spec::engine_version).
+    /// A later engine version that extends the command's behaviour, or 0. The command is logged
+    /// with that version if every member supports it, and otherwise with
+    /// [`engine_version`](Spec::engine_version).
     pub better_with: u16,
     /// Forms that need a newer engine, if any.
     newer_forms: [Option<NewerForm>; 2],
@@ -1103,8 +1104,8 @@ impl Spec {
         has_parts && !self.flags.contains(Flags::DENYOOM)
     }
 
-    /// Whether it is internal maintenance on the shard that it is proposed to. Any other command is
-    /// rejected by a shard that does not own its keys or database.
+    /// Whether this is an internal maintenance operation, which runs on whichever shard it is
+    /// proposed to. A shard rejects any other command unless it owns the keys or database.
     #[must_use]
     pub const fn is_maintenance(&self) -> bool {
         self.is_internal() && !self.is_for_client

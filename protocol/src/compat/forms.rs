@@ -18,16 +18,16 @@ pub(crate) fn set(argv: Argv<'_>) -> bool {
     argv.len() > 4 && argv.iter().skip(3).any(|argument| is_one_of(argument, &COMPARISONS))
 }
 
-/// RESTORE of a module value, such as a JSON document. A staged payload appears only as its 8-byte
-/// id.
+/// Detects RESTORE of a module value, such as a JSON document. The length check excludes staged
+/// payloads, which appear here only as an 8-byte id.
 pub(crate) fn restore(argv: Argv<'_>) -> bool {
     argv.get(3).is_some_and(|payload| payload.len() > 8 && payload[0] == 7)
 }
 
-/// The command name of an FT.CREATE that copies an index from before engine version 4 to another
-/// shard. An option would not work: older builds reject unknown options, but never read the name.
+/// Replaces the command name in an FT.CREATE that copies a pre-version-4 index to another shard.
+/// The marker is in the name because older builds ignore the name but reject unknown options.
 pub const CREATE_ASCII: &[u8] = b"FT.CREATE/1";
-/// The equivalent for an index of version 4 or later.
+/// Like [`CREATE_ASCII`], for an index created with engine version 4 or later.
 pub const CREATE_UNICODE: &[u8] = b"FT.CREATE/2";
 
 /// FT.CREATE that copies a version 4 index. The target shard may not have switched to version 4

@@ -52,7 +52,8 @@ pub enum Rule {
     BoundedBackfill,
     /// Index growth is forecast and bounded. A key that exceeds the bound is left unindexed.
     BoundedIndexing,
-    /// A branch has a base for merges, and a migrating database keeps its expired keys for them.
+    /// A branch keeps its starting state as a merge base. A migrating database keeps its expired
+    /// keys, because merges need them.
     BranchBases,
     /// Shards report which units they counted, so that a migrating key is counted once.
     Census,
@@ -70,7 +71,8 @@ pub enum Rule {
     IndexOptions,
     /// Only the shard that owns a database runs clients' commands on its indexes.
     IndexOwnership,
-    /// A database can be deleted, or expire, without losing its rules.
+    /// A database can be deleted or expire while keeping its settings, such as its TTL and memory
+    /// limit.
     KeepDatabaseRules,
     /// The internal prefix of a group's or consumer's name does not count towards its length limit.
     LongGroupNames,
@@ -80,7 +82,8 @@ pub enum Rule {
     RestoreModuleTypes,
     /// CAIRN.DB SET accepts SCHEDULE.
     ScheduledSnapshots,
-    /// FT.ALTER stores SCHEMA ADD before a field that is named like an option.
+    /// FT.ALTER writes `SCHEMA ADD` into the stored definition before a field whose name could be
+    /// mistaken for an option.
     SeparatedAlter,
     /// The indexes of snapshots are always updated and backfilled.
     SnapshotIndexes,

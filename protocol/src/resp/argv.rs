@@ -47,8 +47,8 @@ impl<'a> Argv<'a> {
         Self { repr: Repr::Spans { buf, spans }, first: 0 }
     }
 
-    /// The caller has checked that the end offsets never decrease and that the last equals
-    /// `bytes.len()`.
+    /// Creates a view of an encoded operation's arguments. The end offsets must never decrease, and
+    /// the last must equal `bytes.len()`.
     pub(crate) fn encoded(ends: &'a [[u8; 4]], bytes: &'a [u8]) -> Self {
         Self { repr: Repr::Encoded { ends, bytes }, first: 0 }
     }

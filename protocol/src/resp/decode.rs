@@ -81,7 +81,7 @@ struct Request {
     /// request's end.
     end: u32,
     inline: bool,
-    /// Number of leading arguments that are hidden.
+    /// Number of leading arguments that `Frames::argv` skips, such as a `CAIRN.ONCE` prefix.
     hidden: u8,
 }
 
@@ -236,7 +236,7 @@ impl RequestDecoder {
         if let Some(error) = self.failed {
             return Err(error);
         }
-        // Spans are 32 bits, so any excess waits for the next call.
+        // Span offsets are 32 bits, so input beyond 4 GiB is left for the next call.
         let buf = &buf[..buf.len().min(u32::MAX as usize)];
         let mut start = 0;
         while start < buf.len() && frames.len() < max_requests {
@@ -323,8 +323,8 @@ impl RequestDecoder {
     }
 
     fn inline(&mut self, buf: &[u8], frames: &mut Frames) -> Result<DecodeStep, ProtocolError> {
-        // Otherwise both sides would hang: the peer waiting for a handshake reply, and we for a
-        // newline.
+        // Reject a TLS handshake immediately, or both sides would hang: the peer waiting for a
+        // handshake reply, and the decoder for a newline.
         if buf.starts_with(&TLS_HANDSHAKE) {
             return Err(ProtocolError::Tls);
         }

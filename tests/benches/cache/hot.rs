@@ -25,7 +25,8 @@ pub(crate) fn measure() {
         LOAD.run(server.address, 0..ROUNDS);
         row(server.name, "full", LOAD.run(server.address, ROUNDS..2 * ROUNDS), ROUNDS);
     }
-    // New keys come first, so that victims are chosen before any hot key is read again.
+    // Write new keys before reading, so that eviction runs before any hot key's access time is
+    // refreshed.
     let missed_at = |address| {
         LOAD.write(address, ROUNDS);
         LOAD.read(address)

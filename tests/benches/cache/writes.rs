@@ -41,7 +41,8 @@ struct Row {
     /// Value sizes in bytes, measured in order.
     sizes: &'static [usize],
     key_bytes: usize,
-    /// Percentage of one-hit keys, then the key count and Zipf exponent of the others.
+    /// The key distribution: the percentage of requests for keys used only once, the number of
+    /// other keys, and their Zipf exponent.
     keys: (u64, f64, f64),
 }
 

@@ -36,7 +36,8 @@ impl HeapMedia {
         // With a larger alignment the allocator would zero every page explicitly.
         let layout = Layout::from_size_align((capacity as usize + PAGE).max(MIN_ALLOC_BYTES), 8);
         let layout = layout.expect("the capacity fits in the address space");
-        // Bypass the global allocator: a counting one would also write the zeros.
+        // Bypass the global allocator: one that counts allocations would write the zeros explicitly
+        // and so touch every page.
         // SAFETY: the layout has a non-zero size.
         let allocated = unsafe { System.alloc_zeroed(layout) };
         if allocated.is_null() {

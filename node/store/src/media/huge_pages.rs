@@ -13,7 +13,8 @@ const MIN_FREE_PAGES: u64 = 32;
 /// Column of huge-page-sized blocks in `/proc/buddyinfo`, counting "Node 0, zone Normal".
 const COLUMN: usize = 4 + 9;
 
-/// Collapses a mapped tmpfs range into huge pages, where it is aligned and already has a page.
+/// Converts a mapped tmpfs range to huge pages. Only aligned 2 MiB parts that already contain an
+/// allocated page are converted.
 pub(crate) fn collapse(map: &Map, offset: u64, len: u64) {
     const MADV_COLLAPSE: libc::c_int = 25;
     let first = offset.next_multiple_of(HUGE_PAGE_BYTES);

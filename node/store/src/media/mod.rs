@@ -170,8 +170,9 @@ pub unsafe trait Media: Send + Sync {
     /// after this thread calls [`drain`](Self::drain). A [`fence_within`](Self::fence_within)
     /// counts only for its range.
     fn flush(&self, offset: u64, len: u64);
-    /// Makes another thread's fence cover this thread's flushes. CPUs order write-backs only by the
-    /// same thread's fences. A no-op where the fence is a sync.
+    /// Lets a fence on another thread make this thread's flushes durable. This is needed because a
+    /// CPU fence waits only for its own thread's cache-line write-backs. Does nothing on media
+    /// whose fence is a file sync.
     fn drain(&self) {}
     /// Blocks until all flushed ranges are durable.
     ///
@@ -187,8 +188,8 @@ pub unsafe trait Media: Send + Sync {
         let _ = (offset, len);
         self.fence()
     }
-    /// Receives the call site before each flush and fence, so that tests can check that each is
-    /// needed.
+    /// Called before each flush and fence with its source location, so that crash tests can omit
+    /// one call site at a time and check that it is needed.
     fn set_call_site(&self, site: Site) {
         let _ = site;
     }

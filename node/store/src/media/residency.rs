@@ -13,7 +13,7 @@ use std::io;
 /// # Errors
 /// The file is empty, or cannot be mapped.
 pub fn hold_in_cache(file: &File) -> io::Result<()> {
-    // Unlike a load, this does not raise SIGBUS on a disk error.
+    // Use `madvise`, because reading the mapped page directly would raise SIGBUS on a disk error.
     first_page(file)?.advise(0, PAGE, libc::MADV_POPULATE_READ);
     Ok(())
 }
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
     use std::os::fd::AsRawFd;
 
-    /// Bypasses the page cache, as on file systems with their own cache.
+    /// Writes with `O_DIRECT` to mimic file systems that bypass the page cache, such as ZFS.
     #[cairn_needs::needs(direct_io)]
     #[test]
     fn what_was_written_elsewhere_is_cached_once_it_is_held() {

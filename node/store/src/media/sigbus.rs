@@ -115,8 +115,8 @@ extern "C" fn on_sigbus(
     }
 }
 
-/// Restores the previous handler for a foreign fault. It gets the signal when the instruction is
-/// retried.
+/// Restores the previous SIGBUS handler after a fault outside the watched mappings. That handler
+/// receives the signal when the faulting instruction runs again.
 fn restore_previous_handler() {
     if let Some(before) = PREVIOUS_ACTION.get() {
         // SAFETY: this restores an action that the system returned, and `sigaction` is

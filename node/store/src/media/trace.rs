@@ -135,7 +135,7 @@ impl Event {
     }
 }
 
-/// A unit whose current contents are not durable.
+/// A page or cache line whose current contents are not durable.
 #[derive(Debug, Clone)]
 struct Dirty {
     durable: Box<[u8]>,
@@ -240,7 +240,7 @@ impl<'a> Replay<'a> {
         self.flushed.split_off(&len);
         self.durable_hash ^= hash(len, b"cut off");
         let before = self.cut_off.get_or_insert_default();
-        // Pages from an earlier truncation are further on.
+        // Keep the larger length: pages removed by an earlier truncation lie at higher offsets.
         before.pages.len = before.pages.len.max(pages.len);
         before.pages.pages.extend(pages.pages);
         before.has_grown = false;
@@ -289,7 +289,7 @@ impl<'a> Replay<'a> {
         self.now.unit(at, self.granularity.unit())
     }
 
-    /// Returns the dirty units, each with its number of versions.
+    /// Returns the offset of each dirty page or cache line, with its number of versions.
     pub fn dirty(&self) -> Vec<(u64, usize)> {
         self.dirty.iter().map(|(at, dirty)| (*at, dirty.versions.len())).collect()
     }
@@ -299,8 +299,8 @@ impl<'a> Replay<'a> {
         (self.durable.clone(), self.durable_hash)
     }
 
-    /// Restores truncated data into an image, if a crash could. Returns the hash delta, like
-    /// [`put`](Self::put).
+    /// Adds truncated pages back to a crash image, if a crash could still undo the truncation.
+    /// Returns the value to XOR into the image's hash.
     pub fn restore_truncated(&self, image: &mut Pages) -> Option<u64> {
         let cut_off = &self.cut_off.as_ref()?.pages;
         image.grow(cut_off.len);
@@ -308,9 +308,9 @@ impl<'a> Replay<'a> {
         Some(hash(cut_off.len, b"put back"))
     }
 
-    /// Writes version `version` of a unit over its durable contents in an image, taking only the
-    /// words whose index modulo 64 is set in `mask`. Returns the value to XOR into the image's
-    /// hash.
+    /// Writes one version of the dirty page or cache line at `at` into a crash image. To simulate a
+    /// torn write, word `i` is written only if bit `i % 64` of `mask` is set. Returns the value to
+    /// XOR into the image's hash.
     pub fn put(&self, image: &mut Pages, at: u64, version: usize, mask: u64) -> u64 {
         let Some(dirty) = self.dirty.get(&at) else { return 0 };
         let mut bytes = dirty.durable.clone();

@@ -83,7 +83,8 @@ pub struct Checkpointer {
     images: Vec<Option<SlabImage>>,
     /// Slabs touched by the current checkpoint.
     touched: Vec<u64>,
-    /// Slab records below this extent may be from an interrupted checkpoint.
+    /// The extents below this index have not been swept yet, and may hold slab records from an
+    /// interrupted checkpoint.
     unswept: u64,
     /// Whether the pool may be modified, which [`Checkpointer::begin`] enables.
     is_begun: bool,
@@ -122,8 +123,8 @@ impl Checkpointer {
         if self.is_begun {
             return Ok(());
         }
-        // The previous process may have died between storing this copy and its fence. Until it is
-        // durable, the other copy is the only one.
+        // The previous process may have died before syncing the newest superblock. Sync it before
+        // overwriting the other copy, which may be the only durable one.
         Superblock::keep(&self.mem, self.copy)?;
         if self.last.voids.len() > sb::ABORTED_RANGES_MAX / 2 {
             while self.sweep(u64::MAX)? {}
@@ -165,10 +166,12 @@ impl Checkpointer {
                 record::wipe_aborted(&self.mem, slab, &committed, self.committed.epoch)?;
             }
         }
-        // The next checkpoint may run on another thread.
+        // Complete this thread's flushes, because the next checkpoint's fence may run on another
+        // thread.
         self.mem.drain();
         if self.unswept == 0 {
-            // This becomes durable with the next superblock, which is written after the next fence.
+            // The aborted epoch ranges can be dropped now: the next checkpoint makes the zeroed
+            // records durable before it writes the superblock.
             self.last.voids.clear();
         }
         Ok(self.unswept > 0)
@@ -227,9 +230,9 @@ impl Checkpointer {
         Ok(DurableEpoch { state: self.last.clone(), dead, purge_upto, applied })
     }
 
-    /// Both superblocks' ceilings must cover an epoch before its records are written, or an open
-    /// after a crash would reuse its number. Earlier checkpoints ensure that. An epoch beyond the
-    /// ceiling is never written; the log still has its entries.
+    /// Rejects an epoch above the ceiling (the highest reserved epoch number) of either superblock,
+    /// because a restart after a crash would reuse its number. Checkpoints normally raise the
+    /// ceiling in time. The entries of a rejected epoch remain in the log.
     fn check_ceiling(&self, epoch: u64) -> Result<()> {
         let ceiling = self.last.ceiling;
         if epoch <= ceiling {
@@ -245,7 +248,8 @@ impl Checkpointer {
         self.last.uuid == sealed.uuid
     }
 
-    /// Marks a clean shutdown: no epoch above the root's was used.
+    /// Records a clean shutdown, which tells the next open that no epoch after the last checkpoint
+    /// was used.
     ///
     /// # Errors
     /// As [`Checkpointer::checkpoint`].
@@ -291,8 +295,8 @@ impl Checkpointer {
                     event::DEAD => {
                         *word &= !(1 << (index % 64));
                         died.push(offset);
-                        // The block was born and died in different generations of this checkpoint.
-                        // Pins may see it and scrubbing verifies it, so it needs a CRC.
+                        // A block that was both allocated and freed since the last checkpoint still
+                        // needs a CRC, because pinned readers may see it and scrubbing verifies it.
                         if *epoch > first && self.mem.word(offset)? & BIRTH_MASK >= first {
                             let bytes = CLASS_BYTES[class as usize];
                             self.mem.seal_block(offset, bytes.into())?;

@@ -20,7 +20,8 @@ pub(super) struct DeadBlocks {
     free: VecDeque<Vec<u64>>,
     /// Epochs pinned at the last release. Later pins see none of these blocks.
     pinned: Vec<u64>,
-    /// The fallback root sees blocks that died after this epoch.
+    /// The epoch of the previous checkpoint, which is kept as a fallback. It may still reference
+    /// blocks that died after this epoch.
     fallback_epoch: u64,
     /// Position of the per-block scan of `dying`, while space is needed.
     at: Option<(usize, usize)>,
@@ -38,8 +39,10 @@ pub(super) enum NextDead {
 }
 
 impl DeadBlocks {
-    /// Adds a checkpoint's dead blocks, by epoch of death, and frees those invisible to both
-    /// `pinned` (ascending) and `fallback_epoch`. If space `is_needed`, starts a per-block scan.
+    /// Queues a checkpoint's dead blocks, grouped by the epoch in which they died. Blocks become
+    /// reusable once neither the `pinned` epochs (ascending) nor `fallback_epoch` can reference
+    /// them. If `is_needed` is set, space is short, so the remaining blocks are then checked
+    /// individually.
     pub(super) fn release(
         &mut self,
         dead: Vec<(u64, Vec<u64>)>,
@@ -71,7 +74,8 @@ impl DeadBlocks {
         self.scan_next(mem)
     }
 
-    /// Peeks at the block that [`next`](Self::next) will return after `others` more, if known.
+    /// Looks ahead: returns the block that [`next`](Self::next) will yield after `others` other
+    /// blocks, if it is already known.
     #[inline]
     pub(super) fn peek(&self, others: usize) -> Option<u64> {
         let blocks = self.free.front()?;
@@ -134,14 +138,16 @@ impl DeadBlocks {
         !self.free.is_empty() || self.holds_upto(epoch)
     }
 
-    /// Whether any blocks that died up to `epoch` are not yet released.
+    /// Whether any blocks that died up to `epoch` are still held for a pin or the fallback
+    /// checkpoint.
     fn holds_upto(&self, epoch: u64) -> bool {
         let is_old = |(died, blocks): &(u64, Vec<u64>)| *died <= epoch && !blocks.is_empty();
         self.dying.iter().chain(&self.stuck).any(is_old)
     }
 }
 
-/// The last epoch whose dead blocks are all invisible.
+/// Returns the latest epoch whose dead blocks are referenced by neither a pin nor the fallback
+/// checkpoint.
 fn last_unseen(fallback_epoch: u64, pinned: &[u64]) -> u64 {
     pinned.first().map_or(fallback_epoch, |oldest| fallback_epoch.min(*oldest))
 }

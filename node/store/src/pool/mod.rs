@@ -43,7 +43,8 @@ use std::sync::Arc;
 /// Epoch numbers reserved by each open. After a crash, numbering continues past them, so none is
 /// reused.
 pub const EPOCHS_AHEAD: u64 = 1 << 24;
-/// Retained blocks buffered in memory before they are recorded under their snapshot.
+/// Maximum number of blocks retained for a snapshot that are buffered in memory before being added
+/// to its dead list.
 const RETAINED_BATCH: usize = 512;
 /// Headroom for the largest entries and the dead blocks that they leave until a checkpoint.
 const LOW_SPACE_BYTES: u64 = 3 << 20;
@@ -104,7 +105,8 @@ pub struct Store {
     pub(crate) ceiling: u64,
     /// Whether a log entry is being applied.
     pub(crate) is_amid_entry: bool,
-    /// Events of the generations that ended since the last seal.
+    /// The epoch and allocator events of each generation that ended since the last seal. Taking a
+    /// pin or a snapshot ends a generation.
     pub(crate) sealed: Vec<(u64, Vec<u64>)>,
     /// The state at the last seal, or when the pool was opened.
     pub(crate) last_seal: SealState,
@@ -130,7 +132,8 @@ pub struct Store {
     space_wanted: bool,
     /// Reclamation is waiting for dead blocks to be freed.
     pub(crate) reclaim_waits: bool,
-    /// Usage after a compaction pass that gained nothing. No pass starts until it changes.
+    /// Space usage after the last compaction pass that freed nothing. No new pass starts until the
+    /// usage changes.
     pub(crate) futile_pass: Option<FutilePass>,
     /// The speculative execution in progress.
     pub(crate) speculation: Option<Speculation>,
@@ -223,7 +226,8 @@ impl Store {
         let file_exists = exists(path)
             .map_err(|e| StoreError::io(format!("looking for the pool {}", path.display()), e))?;
         if path.is_symlink() && !file_exists {
-            // A new pool here would be mistaken for the temporarily missing one.
+            // The symlink's target may be missing only temporarily, so do not create an empty pool
+            // in its place.
             let operation =
                 format!("following the dangling symlink {} to the pool", path.display());
             return Err(StoreError::io(operation, std::io::ErrorKind::NotFound.into()));
@@ -301,7 +305,7 @@ impl Store {
         let committed = checkpointed_epochs(superblock);
         let options = PoolOptions { capacity_bytes: 0, new_hash_key: [0; 2], new_uuid: [0; 16] };
         let mut store = Store::new(mem, superblock, &committed, &options);
-        // Reading the snapshots reports any corruption.
+        // Ignore errors here: corruption is reported when the snapshots are read.
         let _ = store.load_snapshot_state();
         Ok((store, committed))
     }
@@ -474,8 +478,8 @@ impl Store {
             && (alloc.free_bytes() < low_watermark || alloc.free_slab_bytes() < LOW_SPACE_BYTES)
     }
 
-    /// Whether a checkpoint would free dead blocks that take much of the pool or may retain an
-    /// artifact's file. An idle pool would not checkpoint otherwise.
+    /// Whether an idle pool should checkpoint just to free dead blocks. That is worthwhile if they
+    /// take up much of the pool, or may keep an artifact's file from being deleted.
     fn would_checkpoint_free_space(&self) -> bool {
         (self.is_fragmented_with_dead() || self.has_artifacts())
             && self.dead.would_free(self.committed.epoch, &self.pins.epochs())
@@ -504,12 +508,12 @@ impl Store {
         let is_new = self.heap.alloc.epoch_events() > 0
             || !self.sealed.is_empty()
             || self.applied != self.sealed_applied();
-        // Even an empty checkpoint frees the blocks that died in the previous one. Truncating the
-        // file takes two.
+        // A checkpoint without changes is still useful: it frees the blocks that died in the
+        // previous checkpoint. Truncating the file needs two checkpoints.
         let is_dead_awaited =
             self.needs_dead_blocks() || self.draining || self.space_wanted || self.reclaim_waits;
-        // The log retains the entries that the fallback root lacks. If their space is needed, an
-        // empty checkpoint advances the fallback.
+        // The log cannot be purged past the fallback checkpoint. If space is needed, write a
+        // checkpoint even without changes, to advance the fallback.
         let is_log_awaited = self.space_wanted && self.fallback_applied != self.committed.applied;
         let is_due = is_new
             || self.awaits_truncation()
@@ -517,7 +521,8 @@ impl Store {
             || self.dead.is_held() && is_dead_awaited
             || self.would_checkpoint_free_space();
         if !is_due {
-            // Do not waste epoch numbers: only checkpoints raise the ceiling.
+            // Stay in the current epoch: only a limited range of epoch numbers is reserved, and
+            // only a checkpoint extends it.
             return None;
         }
         self.end_generation();
@@ -555,7 +560,7 @@ impl Store {
         self.heap.mem.set_current_epoch(self.heap.epoch);
     }
 
-    /// Whether the pool may hold derived data.
+    /// Whether the pool may hold data derived from keys, such as search indexes.
     #[inline]
     pub fn may_have_derived(&self) -> bool {
         use crate::layout::pool::{DATABASES, DERIVED};
@@ -634,7 +639,8 @@ impl Store {
         true
     }
 
-    /// Frees up to `budget` dead blocks. Each write frees a few, to amortize a checkpoint's worth.
+    /// Frees up to `budget` dead blocks. Each write frees a few, so that the blocks released by a
+    /// checkpoint are not all freed in one pause.
     pub(crate) fn recycle(&mut self, budget: usize) {
         if self.heap.kept.len() >= RETAINED_BATCH && !self.is_speculating() {
             let _ = self.record_retained();
@@ -660,8 +666,8 @@ impl Store {
             }
             match self.dead.next(&self.heap.mem) {
                 NextDead::Free(block) => {
-                    // A wrong list could hand out live blocks. Leaking is safe, and `check` reports
-                    // it.
+                    // If the allocator rejects the block, leak it rather than risk reusing live
+                    // data. `check` reports the leak.
                     drop(self.heap.alloc.reuse(block));
                 }
                 NextDead::Held => {}
@@ -670,8 +676,8 @@ impl Store {
         }
     }
 
-    /// Returns a predicate for whether deleting a record frees space soon. It does not while a
-    /// snapshot, fork or pin sees the record.
+    /// Returns a predicate that tells whether deleting a record would free space soon. It is false
+    /// while a snapshot, fork or pin still references the record.
     pub fn frees_space(&self, db: Db) -> impl Fn(&Record<'_>) -> bool {
         let oldest = self.pins.held.lock().keys().next().copied().unwrap_or(0);
         let seen_upto =

@@ -9,7 +9,8 @@ use crate::layout::pool::{EXTENT, dropped, root, snapshot};
 /// garbage.
 const SNAPSHOTS_PER_ENTRY_MAX: u64 = 256 + 64;
 const SNAPSHOT_BYTES: u64 = 512;
-/// The limit divided by this counts as negligible.
+/// The data counts as having reached the memory limit when less than `limit / NEGLIGIBLE_DIVISOR`
+/// remains.
 const NEGLIGIBLE_DIVISOR: u64 = 64;
 
 impl Store {
@@ -63,8 +64,8 @@ impl Store {
         Demand::of_block(root::LEN).and(page).and(page).and(page)
     }
 
-    /// Adds the dead-list space needed under a snapshot to `demand`: a word plus page overhead per
-    /// block, of at least 32 bytes.
+    /// Adds to `demand` the space needed to record replaced blocks on a snapshot's dead list.
+    /// Assumes the worst case: 9 bytes (an offset plus page overhead) for every 32-byte block.
     pub fn demand_with_dead_lists(&self, demand: Demand) -> Demand {
         if self.heap.keep_upto == 0 || demand.bytes == 0 {
             return demand;
@@ -74,8 +75,8 @@ impl Store {
         demand.and(pages)
     }
 
-    /// Bytes of blocks that are live, retained, or dead in this generation. Its increase measures a
-    /// speculative execution's demand.
+    /// Returns the total size of live blocks, blocks retained for snapshots, and recently dead
+    /// blocks. Its growth during a speculative execution is the space that the writes need.
     pub fn taken_bytes(&self) -> u64 {
         let usage = self.usage();
         usage.live_bytes + usage.kept_bytes + self.epoch_dead_bytes()
@@ -87,7 +88,8 @@ impl Store {
         usage.capacity_bytes.saturating_sub(usage.live_bytes + usage.kept_bytes)
     }
 
-    /// Whether snapshots retain more than the pool has free, while the limit would admit more data.
+    /// Whether snapshots are what fills the pool: the data is below the memory limit, but snapshots
+    /// retain more bytes than are free.
     pub fn is_filled_by_snapshots(&self) -> bool {
         self.fits_limit(self.limit_bytes() / NEGLIGIBLE_DIVISOR)
             && self.usage().kept_bytes > self.free_bytes()
@@ -104,7 +106,8 @@ impl Store {
         self.space_wanted = wanted;
     }
 
-    /// Reserves space from compaction for committed operations that are not yet applied.
+    /// Reserves space for operations that are committed but not yet applied, so that compaction
+    /// does not use it.
     pub fn reserve_for_committed(&mut self, demand: &Demand) {
         self.heap.alloc.promised_bytes = demand.bytes;
     }

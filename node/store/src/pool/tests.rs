@@ -137,7 +137,8 @@ fn fill_and_drop_tail(store: &mut Store, committer: &mut Checkpointer) -> u64 {
     let mut pass = Compaction::default();
     let cuts = (0..100).any(|_| {
         while store.compact(&mut pass, 1000, true).unwrap() == CompactionProgress::More {}
-        // The last extents were never used, so dropping only those does not count.
+        // Wait until over half of the extents are dropped, so that they include some that held
+        // data.
         let is_cut = store.heap.alloc.extents() < extents / 2;
         if !is_cut {
             write(store, committer, b"a");
@@ -171,8 +172,8 @@ fn regrowth_within_an_epoch_does_not_revive_old_bitmaps() {
     assert_reopens(mem, &[b"a"]);
 }
 
-/// Simulates a kill before retained blocks were recorded: they were counted, and would never be
-/// subtracted.
+/// Simulates a kill after retained blocks were counted but before they were added to a dead list.
+/// The counter must still return to zero when the last snapshot is dropped.
 #[test]
 fn retained_bytes_reset_when_no_snapshot_is_left() {
     let (mem, mut store, mut committer) = pool();
@@ -195,8 +196,8 @@ fn retained_bytes_reset_when_no_snapshot_is_left() {
     assert_reopens(mem, &[b"a", b"b", b"c", b"d"]);
 }
 
-/// On DAX, space is allocated by writing zeros. If those covered a record, a power loss could leave
-/// only its older copy.
+/// On DAX, space is allocated by writing zeros. Regrowing must not zero existing slab records, or a
+/// power loss could leave only a record's older copy.
 #[test]
 #[cfg_attr(not(target_arch = "x86_64"), ignore = "DAX is only for x86-64")]
 fn restored_extents_keep_their_records() {

@@ -94,8 +94,9 @@ impl Export {
         Ok(bytes)
     }
 
-    /// Chunk `number`, gathered in one go; `None` past the last. A node that serves others
-    /// meanwhile gathers slab by slab.
+    /// Gathers and encodes chunk `number` in one call, or returns `None` past the last chunk. A
+    /// node that is serving clients uses [`Export::gather`] instead, to release the lock between
+    /// slabs.
     ///
     /// # Errors
     /// As [`Export::gather`] and [`Export::seal`].
@@ -109,8 +110,8 @@ impl Export {
         self.pin.mem()
     }
 
-    /// Skips blocks of later epochs. Some older blocks are already dead; the receiver detects
-    /// those.
+    /// Copies the next slab's blocks into the chunk, except those allocated after the exported
+    /// checkpoint. This may include dead blocks, which the receiver frees.
     fn gather_slab(&self, store: &Store, chunk: &mut Chunk) -> Result<()> {
         let slab = chunk.next_slab;
         let Some((class, mut bits)) = store.heap.alloc.slab_in_use(slab)? else { return Ok(()) };

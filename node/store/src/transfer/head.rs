@@ -13,8 +13,8 @@ use std::path::Path;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Head {
     state: Superblock,
-    /// CRC of the superblock as the sender encoded it, possibly with other features than this
-    /// build's.
+    /// CRC of the superblock as the sender encoded it. Re-encoding could give a different CRC,
+    /// because the sender may set feature bits that this build lacks.
     crc: u32,
 }
 

@@ -160,7 +160,8 @@ impl Import {
         self.record_progress()
     }
 
-    /// Stores a slab. Its record marks all received blocks until the reachable ones are known.
+    /// Stores a slab and marks all its received blocks as in use. [`Import::finish`] later frees
+    /// the unreachable ones.
     fn put_slab(&self, slab: &Slab<'_>) -> Result<()> {
         for (at, block) in slab.blocks() {
             self.mem.store(at, block)?;
@@ -190,7 +191,8 @@ impl Import {
             return Err(TransferError::Incomplete { wanted: self.next, chunks });
         }
         let walked = self.walk(seen);
-        // A record torn by a crash below would look like corruption, so disable resuming first.
+        // Disable resuming before rewriting slab records: a crash could tear a record, which a
+        // resumed import would mistake for corruption.
         self.clear_progress()?;
         let (report, slabs) = walked?;
         slabs.iter().try_for_each(|slab| self.mark(slab))?;
@@ -257,11 +259,11 @@ impl Imported {
         &self.report
     }
 
-    /// Renames it over the pool at `over`, in the same directory. A store with the old pool open
-    /// keeps that until it is dropped.
+    /// Renames the received pool over the pool at `over`, which must be in the same directory. A
+    /// store that has the old pool open keeps using the old file.
     ///
     /// # Errors
-    /// [`TransferError::Store`], naming the file; on a medium that is no file, always.
+    /// [`TransferError::Store`] if the rename fails or the medium is not a file.
     pub fn install(self, over: &Path) -> Result<()> {
         let path = self.mem.media().path().map(Path::to_path_buf).unwrap_or_default();
         drop(self.mem);

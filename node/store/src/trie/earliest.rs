@@ -27,8 +27,9 @@ impl EarliestExpiry {
         (self != EarliestExpiry::NEVER).then_some(self.0 << TICK_BITS)
     }
 
-    /// Reads it from the node at `pointer`. The node is not verified: its corruption must not fail
-    /// a write to a sibling, and only hides unreadable keys.
+    /// Reads the earliest expiry time from the node at `pointer`. The node's checksum is not
+    /// verified, so that a corrupt node cannot fail a write to its sibling. A wrong time affects
+    /// only keys that are unreadable anyway.
     #[inline]
     pub(crate) fn below(mem: &Mem, pointer: u64) -> EarliestExpiry {
         let Some(Ok(head)) = (pointer != 0).then(|| head(mem, pointer & OFFSET_MASK)) else {
@@ -39,7 +40,7 @@ impl EarliestExpiry {
         )
     }
 
-    /// Reads it from a key's blob, also unverified.
+    /// Reads the expiry time from a key's blob, without verifying the blob's checksum.
     #[inline]
     pub(crate) fn of_blob(mem: &Mem, at: Offset) -> EarliestExpiry {
         let has_one = head(mem, at).is_ok_and(|head| head.aux & blob::DEADLINE != 0);
@@ -56,7 +57,8 @@ impl EarliestExpiry {
         heap.set_head(node, old.kind, (bits >> u32::BITS) as u8, bits as u32 | old.count & OWN_MASK)
     }
 
-    /// Returns the minimum of `read` over these blocks, stopping early at the lower bound `self`.
+    /// Returns the earliest time that `read` finds in these blocks. `self` is a known lower bound,
+    /// so the search stops on reaching it.
     #[inline]
     pub(crate) fn min_over(
         self,
@@ -98,7 +100,8 @@ impl ExpiryChange {
         if self.new < was {
             return self.new.write(heap, node);
         }
-        // An older leaf may have taken the place of the key's directory.
+        // Recompute the minimum if this key may have held it. Check that the node is writable: a
+        // removal may have replaced the key's directory with an immutable leaf from an older epoch.
         if self.old == was && self.new > was && heap.owns(node)? {
             return find(&heap.mem)?.write(heap, node);
         }

@@ -237,7 +237,8 @@ impl PrefetchCursor {
     fn fetch(&self, mem: &Mem, hash: u64) {
         match Pointer::of(self.word) {
             Ok(Pointer::Directory(directory, k)) if self.depth + k <= HASH_BITS => {
-                // Also its header, which writers read to check ownership.
+                // Also prefetch the directory's header, which writers read to decide whether to
+                // copy it.
                 mem.prefetch(directory);
                 mem.prefetch(directory_word(directory, index_in(hash, self.depth, k)).at);
             }
@@ -349,7 +350,8 @@ fn first_in_leaf(heap: &mut Heap, branch: Branch, hash: u64) -> Result<EntryAt> 
     Ok(EntryAt { word: leaf_word(leaf, 0), tag, old: None })
 }
 
-/// Owns the path to the leaf for `hash`, if any, and visits its entries' cells.
+/// Makes the path to the leaf for `hash` writable, and calls `visit` with the cell of each entry in
+/// that leaf, if it exists.
 ///
 /// # Errors
 /// [`StoreError::Full`]; any error from `visit`.

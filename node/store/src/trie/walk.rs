@@ -100,8 +100,8 @@ pub(crate) fn unshared_leaf_at(
     [root, other]: [u64; 2],
     hash: u64,
 ) -> Result<(Option<Offset>, Position)> {
-    // A shared node has the same depth in both tries. Below 12 levels sharing may be missed, which
-    // is harmless.
+    // Record the nodes on the other trie's path. A shared node has the same depth in both tries.
+    // Sharing deeper than 12 levels may be missed, which is harmless.
     let (mut theirs, mut level) = ([0; 12], 0);
     locate(mem, other, hash, |at| {
         theirs[level.min(11)] = at;

@@ -93,8 +93,8 @@ fn write_sharded(dir: &Path) -> Vec<u8> {
     bytes
 }
 
-/// Reads a whole backup, optionally restoring it to `into`. Later shards get their number as the
-/// extension.
+/// Reads a whole backup, optionally restoring it to `into`. For shards after the first, the shard
+/// number becomes the file extension.
 fn read(bytes: &[u8], into: Option<&Path>) -> Result<BackupHeader, BackupError> {
     let mut reader = BackupReader::open(bytes)?;
     loop {

@@ -98,7 +98,7 @@ fn size(phase: usize, rng: &mut Rng) -> usize {
     }
 }
 
-/// A pass started in one pool must not wait forever in its replacement.
+/// If a pool is replaced during a compaction pass, the pass must end instead of waiting forever.
 #[test]
 fn a_pass_ends_with_its_pool() {
     let filled = |uuid: u8, commits: usize| {
@@ -344,8 +344,8 @@ fn a_limit_below_a_file_without_free_slabs_is_reached() {
     pool.assert_consistent();
 }
 
-/// Compaction does not move dropped trees, and freeing such a small one barely changes the usage
-/// figures.
+/// A small dropped tree keeps the file from shrinking, because compaction does not move dropped
+/// trees. Once it is freed, compaction must run again, even though usage has barely changed.
 #[test]
 #[ignore = "slow"]
 fn a_pool_that_is_too_long_shrinks_once_its_end_is_free() {

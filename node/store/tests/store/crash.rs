@@ -149,7 +149,8 @@ fn name_of((kind, site): SkippedSite) -> String {
     let lines = source.lines().take(site.line() as usize).map(str::trim);
     let line = lines.clone().last().unwrap_or_default();
     let file = site.file().rsplit("src/").next().unwrap_or_default();
-    // Number it among identical lines, which is more stable than its line number.
+    // Identify the call site by its index among identical source lines, which changes less often
+    // than its line number.
     let same = lines.filter(|other| *other == line).count();
     format!("{kind:?} at {file} `{line}` #{same}")
 }
@@ -169,7 +170,7 @@ fn uncovered_sites(met: &BTreeMap<String, SkippedSite>) -> Vec<String> {
         let there = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(&folder);
         for entry in std::fs::read_dir(there).expect("a folder of sources") {
             let file = folder.join(entry.expect("an entry").file_name());
-            // These forward their caller's location.
+            // Flushes and fences in these files are recorded under their caller's location.
             if file.ends_with("persist.rs") || file.ends_with("superblock.rs") {
                 continue;
             }

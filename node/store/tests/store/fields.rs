@@ -275,7 +275,8 @@ fn expiring_fields_agree_with_a_model() {
     }
 }
 
-/// Older builds would treat such fields as corruption.
+/// Older builds would treat fields with TTLs as corruption, so a feature bit must keep them from
+/// opening the pool.
 #[test]
 fn first_field_ttl_sets_a_persistent_feature_bit() {
     let mut pool = Pool::new();
@@ -300,7 +301,8 @@ fn first_field_ttl_sets_a_persistent_feature_bit() {
     assert!(is_marked(&pool), "a restart forgets it");
 }
 
-/// Likewise for streams with metadata that older builds do not support.
+/// A feature bit must keep older builds from opening a pool with stream metadata that they do not
+/// support.
 #[test]
 fn first_newer_stream_sets_a_persistent_feature_bit() {
     let mut pool = Pool::new();
@@ -324,7 +326,8 @@ fn first_newer_stream_sets_a_persistent_feature_bit() {
     }
 }
 
-/// Otherwise their slabs could never be reused for other sizes.
+/// Compaction must move field expiry trees, or their slabs could never be reused for other block
+/// sizes.
 #[test]
 fn compaction_moves_field_expiry_trees() {
     let mut pool = Pool::new();

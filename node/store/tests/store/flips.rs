@@ -256,7 +256,7 @@ fn structures(bytes: &[u8], is_needed: impl Fn(&(u64, usize)) -> bool) -> Vec<St
     let kinds: Vec<u8> = blocks.keys().copied().collect();
     assert_eq!(kinds, (layout::kind::ROOT..=layout::kind::DERIVED).collect::<Vec<u8>>());
     for (kind, mut places) in blocks {
-        // Take one from each end, since blocks are allocated in order.
+        // Start with the last and the first block, to cover both new and old allocations.
         places.rotate_right(1);
         let needed = places.into_iter().filter(|place| is_needed(place)).take(2);
         let needed: Vec<_> = needed.collect();
@@ -397,8 +397,8 @@ fn a_flip_in_any_byte_of_any_structure_is_found_and_never_answered_wrong() {
     assert!(wrong.is_empty(), "{} of {flips}: {wrong:#?}", wrong.len());
 }
 
-/// A block whose birth epoch was corrupted into the current run must be verified once that epoch is
-/// checkpointed.
+/// Corruption can make an old block look newly allocated, which exempts it from checksum
+/// verification. It must be verified once the epoch that it claims is checkpointed.
 #[test]
 fn corrupt_birth_epoch_does_not_bypass_verification() {
     let (mem, mut store, mut committer) = fill();
@@ -408,7 +408,7 @@ fn corrupt_birth_epoch_does_not_bypass_verification() {
     put(&mut store, b"lifted");
     committer.checkpoint_now(&mut store).unwrap();
     let (bytes, _) = closed(&mem, &store, &mut committer);
-    // Epoch numbering is deterministic.
+    // Open a copy to learn the next epoch number, which is the same on every open of these bytes.
     let (store, _) = opened(&Pages::of(&bytes)).unwrap();
     let claimed = store.epoch().0;
     let at = store.get(Db(0), &store.key(b"lifted")).unwrap().unwrap().offset();
@@ -495,7 +495,8 @@ fn corruption_in_dropped_trees_leaks_and_the_rest_is_freed() {
                 leaks += u32::from(store.leaked().pieces > 0);
                 let usage = store.usage();
                 let why = format!("kind {kind}, byte {byte} of {at}");
-                // A dropped-tree page references more data than any other block.
+                // Allow a larger leak for a page of the dropped-tree list, which references more
+                // data than any other block.
                 let more = if kind == layout::kind::DROPPED { 1 << 20 } else { 200 << 10 };
                 assert!(usage.live_bytes < whole + more, "{why}: {usage:?}");
                 committer.close().unwrap();
@@ -608,7 +609,7 @@ fn corrupt_snapshots_leave_the_data_readable() {
             let value = found.map(|record| record.value().to_vec().unwrap());
             assert_eq!(&value.into_iter().collect::<Vec<_>>(), values);
         }
-        // A replay writes only to free blocks.
+        // Write as a log replay would, and check that no checkpointed block changes.
         let committed = mem.bytes(0, mem.media().len() as usize).unwrap().to_vec();
         for n in 0..500 {
             let name = format!("{{tag}}key:{n}").into_bytes();
@@ -632,8 +633,8 @@ fn corrupt_snapshots_leave_the_data_readable() {
 fn sweep_does_not_zero_a_corrupt_record() {
     use cairn_store::alloc::record::{CheckpointedEpochs, empty_bitmap, read, wipe_aborted, write};
     let len = layout::file_bytes(1) as usize;
-    // The epochs of both copies; the later one is the corrupt one. The pool was opened at 10, and
-    // is at 2000 when it is swept.
+    // Each pair has the epochs of a slab record's two copies, of which the newer gets corrupted.
+    // The pool was opened at epoch 10 and is swept at epoch 2000.
     for (older, newer) in [(5, 7), (5, 10), (10, 1500), (1400, 1500)] {
         for copy in [0, 1] {
             let mem = Arc::new(Mem::new(Box::new(HeapMedia::with_bytes(&vec![0; len], CAPACITY))));
@@ -658,7 +659,8 @@ fn sweep_does_not_zero_a_corrupt_record() {
     }
 }
 
-/// Likewise within the sweeping process, which opened the pool at an earlier epoch than the sweep.
+/// A corrupt slab record must still read as corrupt in the process that swept it, which opened the
+/// pool at an earlier epoch than the sweep's.
 #[test]
 #[ignore = "slow"]
 fn swept_corrupt_record_stays_corrupt_in_the_same_run() {

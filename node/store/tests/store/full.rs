@@ -354,7 +354,8 @@ fn a_pool_that_is_running_out_of_slabs_says_so_before_it_is_full() {
             cramped_at.get_or_insert(puts);
         }
     }
-    // The pool is full once it lacks the slabs for one change, about 1 MiB after the warning.
+    // Writes start failing about 1 MiB after `is_nearly_out_of_slabs` first returns true, when too
+    // few slabs remain for one write.
     let cramped_at = cramped_at.expect("it was said");
     println!("cramped after {cramped_at}, full after {puts}");
     assert!((cramped_at + 50..cramped_at + 200).contains(&puts));

@@ -121,7 +121,8 @@ fn long_members_sort_bytewise() {
     assert_consistent(&mem);
 }
 
-/// Otherwise their slabs could never be reused for other sizes.
+/// Compaction must move the chunks of long keys, or their slabs could never be reused for other
+/// block sizes.
 #[test]
 fn compaction_moves_key_chunks() {
     let (mem, mut store, mut committer) = open();

@@ -36,7 +36,8 @@ const fn read(id: Id, name: &'static str, arity: i16, effort: Effort) -> Spec {
     db_subcommand(Spec::read(id, name, arity, effort, Shards::One))
 }
 
-/// Not allowed in scripts, whose speculative execution cannot retain a database state.
+/// Builds the row of a database management write. Scripts may not call these, because scripts run
+/// speculatively and cannot snapshot a database.
 const fn write(id: Id, name: &'static str, arity: i16, changes: ChangedKeys) -> Spec {
     let row = Spec::write(id, name, arity, Space::Family, Effort::Keys, Shards::One);
     db_subcommand(row).changes(changes).flags(Flags::NOSCRIPT).reply(Reply::Simple)

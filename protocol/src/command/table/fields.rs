@@ -52,7 +52,7 @@ const fn remaining(id: Id, name: &'static str, summary: &'static str) -> Spec {
         .acl(Categories::HASH)
         .keys(READS)
         .reply(Reply::Array)
-        // This read needs a newer engine too, because a transaction puts it in the log.
+        // Reads inside a transaction are logged, so every replica must support this command.
         .engine_version(2)
         .about(Group::Hash, "7.4.0")
         .summary(summary)

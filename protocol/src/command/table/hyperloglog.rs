@@ -1,6 +1,7 @@
 //! Rows of the HyperLogLog commands.
 //!
-//! The reads need a newer engine too, because a transaction puts them in the log.
+//! Even the reads declare an engine version, because reads inside a transaction are logged and
+//! every replica must support them.
 
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{

@@ -82,13 +82,14 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::InternalUpgrade, "_upgrade", 1, Space::Root, Effort::Short, Shards::One)
         .changes(ChangedKeys::Nothing)
         .engine_version(4),
-    // No version requirement: a new shard must serve it before its own switch to engine 4. Nodes
-    // send it only after the first shard has switched.
+    // `_slots` declares no engine version, because a new shard must serve it before upgrading to
+    // version 4. Nodes send it only after the first shard has upgraded.
     Spec::read(Id::InternalSlots, "_slots", 1, Effort::Short, Shards::One),
     Spec::write(Id::InternalVoid, "_void", 3, Space::Root, Effort::Short, Shards::One)
         .changes(ChangedKeys::Nothing)
         .engine_version(4),
-    // As with `_slots`, a new shard accepts these two before its own switch.
+    // `_recall` and `_receipts` declare no engine version either, because a new shard must accept
+    // them before upgrading to version 4.
     Spec::write(Id::InternalRecall, "_recall", 4, Space::Root, Effort::Short, Shards::One)
         .changes(ChangedKeys::Nothing),
     Spec::write(Id::InternalReceipts, "_receipts", -3, Space::Deleted, Effort::Short, Shards::One)

@@ -277,7 +277,7 @@ pub(super) const ROWS: &[Spec] = &[
         ]),
     Spec::read(Id::ClusterScan, "clusterscan", -2, Effort::Short, Shards::One)
         .acl(Categories::KEYSPACE)
-        // The cursor hashes to the slot of the next keys.
+        // Route the cursor like a key: it hashes to the slot that is scanned next.
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::NOT_KEY)])
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
         .reply(Reply::Array)
@@ -448,7 +448,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output"])
         .reply(Reply::Bulk)
-        // This read needs a newer engine too, because a transaction puts it in the log.
+        // Reads inside a transaction are logged, so every replica must support this command.
         .engine_version(2)
         .about(Group::Generic, "2.6.0")
         .summary("Serialises a value for RESTORE.")
@@ -525,7 +525,8 @@ pub(super) const ROWS: &[Spec] = &[
                     others: &[("COPY", 0), ("REPLACE", 0), ("AUTH", 1), ("AUTH2", 2)],
                 },
                 ..KeySpec::range(0, -1, 1, MIGRATED.or(KeyFlags::INCOMPLETE))
-                    // INCOMPLETE applies only to clients, whose keyword search may miss.
+                    // COMMAND INFO reports INCOMPLETE because a client's search for KEYS may miss
+                    // keys. The server finds them all, so it drops that flag.
                     .by_option(ByOption { cases: &[], otherwise: MIGRATED })
             },
         ])

@@ -1,7 +1,7 @@
 //! Rows of the pub/sub commands.
 //!
-//! None may run ahead of earlier writes: a subscriber may read what was written before the message
-//! was published.
+//! They all wait for the connection's earlier writes, because a subscriber that receives a message
+//! expects to see the writes that preceded it.
 
 use crate::command::help;
 use crate::command::id::CommandId as Id;

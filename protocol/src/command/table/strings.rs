@@ -298,7 +298,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Bulk)
-        // This read needs a newer engine too, because a transaction puts it in the log.
+        // Reads inside a transaction are logged, so every replica must support this command.
         .engine_version(3)
         .about(Group::String, "8.4.0")
         .summary("Hashes a string with XXH3.")

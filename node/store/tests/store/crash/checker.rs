@@ -16,9 +16,11 @@ use std::sync::Arc;
 /// Controls how many of the possible crash images are checked.
 #[derive(Clone, Copy)]
 pub struct Effort {
-    /// With at most this many dirty units, try every subset.
+    /// With at most this many dirty units (pages or cache lines), check an image for every subset
+    /// of them.
     pub few: usize,
-    /// With more, try this many units and pages each alone and each omitted.
+    /// With more than `few` dirty units, sample this many units and pages. For each, check one
+    /// image where only it persists and one where only it is lost.
     pub each: usize,
     /// Number of additional random images.
     pub random: u64,
@@ -89,7 +91,8 @@ impl<'a> CrashChecker<'a> {
             match event {
                 Event::Flush(site, ..) | Event::Fence(site, _) => {
                     self.outcome.points += 1;
-                    // The pool has its final name before the checkpointer first writes to it.
+                    // Once the checkpointer writes to the pool, creation is complete, so a crash
+                    // must leave a valid pool.
                     if self.allowed == (0, 0)
                         && self.story.states[0] == State::Nothing
                         && site.file().ends_with("checkpoint.rs")
@@ -148,7 +151,8 @@ impl<'a> CrashChecker<'a> {
         }
     }
 
-    /// Tries each sampled range of `len` bytes alone, and omitted.
+    /// For a sample of dirty ranges of `len` bytes, checks one image where only that range persists
+    /// and one where only that range is lost.
     fn alone_and_missing(&mut self, units: &[(u64, usize)], len: u64, seen: &mut CheckedImages) {
         let mut stretches: Vec<u64> = units.iter().map(|(at, _)| at / len).collect();
         stretches.dedup();

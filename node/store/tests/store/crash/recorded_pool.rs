@@ -169,8 +169,8 @@ impl RecordedPool {
         Scenario { name, trace: self.media.take_trace(), states: self.states }
     }
 
-    /// Returns the image just before the fence that precedes the last superblock, with all stores
-    /// persisted. This maximizes the unreferenced data.
+    /// Returns the image of a crash in the last checkpoint, after all its data was written but
+    /// before its superblock. This leaves the most unreferenced data.
     pub fn die_in_last_checkpoint(self) -> Pages {
         let trace = self.media.take_trace();
         let fences =

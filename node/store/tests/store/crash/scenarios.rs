@@ -292,7 +292,7 @@ fn swept_at_open() -> Scenario {
     life.end("too many void epochs")
 }
 
-/// Extents not yet in the superblock still hold stale records.
+/// The pool grows into extents that hold stale slab records from a checkpoint that crashed.
 fn grown_again() -> Scenario {
     let mut life = RecordedPool::reopen(&died_growing(), 1);
     life.put("small", b"1");

@@ -12,7 +12,8 @@ pub fn speculate_and_undo(
 ) -> Option<(Pin, Content)> {
     let may_pause = rng.below(3) == 0;
     store.begin_speculation(may_pause);
-    // A branch starts a generation, and ending the previous one may update the catalog.
+    // Measure after the speculation begins: branch mode ends the current generation, which may
+    // update the snapshot catalog.
     let before = store.usage();
     let epoch = store.epoch().0 - u64::from(!store.may_keep_speculation());
     let mut tried = model.clone();
