@@ -67,7 +67,8 @@ struct Usage {
 }
 
 impl Usage {
-    /// Adds the counters of these nodes, times `sign`.
+    /// Adds the nodes' current counters, multiplied by `sign`. Pass -1 before a load and 1 after it
+    /// to get the difference.
     fn add(&mut self, nodes: &[&Node], sign: f64) {
         for node in nodes {
             let tasks = std::fs::read_dir(format!("/proc/{}/task", node.pid())).expect("it runs");

@@ -254,8 +254,8 @@ fn prepare(address: SocketAddr) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Returns redis-benchmark's default suite, except streams. LRANGE is given as a command, because
-/// the built-in test first fills its list, which would be measured too.
+/// Returns redis-benchmark's default suite, except streams. LRANGE is run as a custom command,
+/// because the built-in LRANGE test first fills its list, and that time would be measured too.
 fn default_runs() -> Vec<Run> {
     const TESTS: [&str; 15] = [
         "ping_inline",

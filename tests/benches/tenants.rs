@@ -13,8 +13,9 @@ use cairn_tests::process::{cpu_seconds, setting};
 use cairn_tests::resp::{Conn, Reply, ask};
 use cairn_tests::scratch::{Medium, Scratch};
 
-/// Name, connections, setup commands with their count, and load commands with their pipeline depth.
-/// `#` is a counter, `%` is 1000 bytes, and `;` separates commands.
+/// A noisy neighbour's workload: `(name, connections, (setup commands, repetitions), (load
+/// commands, pipeline depth))`. In the commands, `#` expands to a counter, `%` expands to 1000
+/// bytes, and `;` is the separator.
 type Workload = (&'static str, usize, (&'static str, u64), (&'static str, u64));
 
 const NOTHING: (&str, u64) = ("", 0);
@@ -137,7 +138,8 @@ fn measure_neighbour(&(name, connections, before, (each, at_once)): &Workload) -
         });
         for mut conn in conns {
             scope.spawn(move || {
-                // Hundreds of these threads would starve the probes of CPU.
+                // Lower the priority, or hundreds of load threads would starve the latency probes
+                // of CPU.
                 rustix::process::nice(19).expect("any thread may step back");
                 (0..1 << 30).all(|n| send(&mut conn, each, n * at_once..(n + 1) * at_once).is_ok())
             });

@@ -105,8 +105,8 @@ impl Sealer {
         }
     }
 
-    /// Asserts that each key holds an intact artifact, no older than it held when `least` was
-    /// acknowledged and no newer than `most + 1`.
+    /// Asserts that each key holds an intact artifact. No write up to artifact number `least` may
+    /// be lost, and no artifact may have a number above `most + 1`.
     pub fn assert_holds(address: SocketAddr, least: u64, most: u64) {
         for last in (least + 1).saturating_sub(KEYS).max(1)..=least {
             let bytes = read_ok(address, &key_of(last))

@@ -17,7 +17,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const CLIENTS: u64 = 4;
 /// Typical value sizes in bytes. Each is used for several rounds.
 const SIZES: [u64; 6] = [3000, 200, 30_000, 800, 12_000, 60];
-/// A round writes the memory limit divided by this, up to `PIPELINES_MAX` pipelines per client.
+/// Each round writes `1 / ROUND_PART` of the memory limit, but at most `PIPELINES_MAX` pipelines
+/// per client.
 const ROUND_PART: u64 = 3;
 const PIPELINES_MAX: u64 = 400;
 const SCRIPT: &str =
@@ -120,7 +121,7 @@ impl FullCache {
         for node in (0..self.nodes).map(|at| self.cluster.node(at)) {
             let is_within = || {
                 call_ok(node.address(), &["SET", "alive", "1"]);
-                // Compaction may borrow two extents.
+                // Allow 4 MiB extra, since compaction may temporarily grow the pool by two extents.
                 node.number("pool_bytes") <= cairn_store::pool_bytes(self.limit_bytes) + (4 << 20)
             };
             let info = || call_ok(node.address(), &["INFO", "cairn"]).text();

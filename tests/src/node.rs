@@ -49,8 +49,9 @@ fn build() -> PathBuf {
     let own = std::env::current_exe().expect("this program has a path");
     let profile_dir = own.parent().and_then(Path::parent).expect("cargo runs it from deps");
     let target_dir = profile_dir.parent().expect("cargo's target directory");
-    // Use the README's commands: others would select different dependency features and rebuild for
-    // minutes. These two test targets cause the binaries to be built.
+    // Build in the same way as the README's commands. Any other command would select different
+    // dependency features and recompile for minutes. Building the `serve` and `cli` tests also
+    // builds the binaries.
     let profile = profile_dir.file_name().and_then(|name| name.to_str()).expect("a profile's name");
     let command: &[&str] = match profile {
         "debug" => &["test", "--no-run", "--test=serve", "--test=cli"],
@@ -171,7 +172,7 @@ impl NodeOptions {
         self
     }
 
-    /// Overrides the client address in the ready line.
+    /// Connects to the node at `address` instead of the address that it prints at startup.
     pub fn reached_at(mut self, address: SocketAddr) -> NodeOptions {
         self.around.reached_at = Some(address);
         self

@@ -20,7 +20,7 @@ const BLOCKS: u16 = 200;
 /// The blocks that this process owns. Ports are allocated from the last.
 static CLAIMED: Mutex<Vec<Block>> = Mutex::new(Vec::new());
 
-/// A range of ports, owned by the process that listens on the first.
+/// A range of ports. A process claims the range by listening on its first port.
 struct Block {
     first: TcpListener,
     given: u16,
@@ -59,8 +59,9 @@ impl Block {
     }
 }
 
-/// Probes without occupying the port. A child forked by another thread holds a copy of every socket
-/// until `exec`, so an occupying probe could still block the server.
+/// Whether a TCP port and its UDP peer port are free. The check must not occupy either port: a
+/// child forked by another thread would inherit the socket until `exec`, and could keep the server
+/// from binding.
 fn is_free(port: u16) -> bool {
     let probe = TcpSocket::new_v4().expect("a socket");
     probe.set_reuseaddr(true).expect("Linux has the option");

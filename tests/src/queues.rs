@@ -18,7 +18,7 @@ use crate::rng::Rng;
 
 /// Queues per type. The last one stays empty.
 const QUEUES: u64 = 4;
-/// Longer than a node tries to find a leader.
+/// Reply timeout. It exceeds the time that a node spends looking for a leader.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum delay between pushes, so as not to saturate the machine.
 const PAUSE_US: u64 = 16_000;

@@ -265,7 +265,7 @@ impl<S: Read + Write> Conn<S> {
         self.input.drain(..self.at);
         self.at = 0;
         let held = self.input.len();
-        // Unoptimized, `resize` writes one byte at a time.
+        // Avoid `resize`, which writes one byte at a time in unoptimized builds.
         self.input.extend_from_slice(&[0; 64 * 1024]);
         let read = self.stream.read(&mut self.input[held..]);
         self.input.truncate(held + *read.as_ref().unwrap_or(&0));

@@ -44,7 +44,7 @@ impl Rng {
     }
 }
 
-/// Returns the seeds for a test. `full` is the number to run in the full tier; see
+/// Returns the seeds for a test. `full` is the number to run under `tests/full`; see
 /// [`cairn_protocol::seeds`].
 pub fn seeds(full: u64) -> Vec<u64> {
     cairn_protocol::seeds::seeds(full).collect()

@@ -260,10 +260,11 @@ impl Writer {
         self.progress.acknowledged.store(0, Ordering::SeqCst);
     }
 
-    /// Checks a node started from a disk image. `moment` counts the writes acknowledged when the
-    /// image was begun and sent when it was complete. `from` is an earlier state, such as
-    /// [`settled`](Self::settled), and is advanced past the acknowledged writes. Returns the
-    /// writer's key count.
+    /// Checks a node started from a disk image, and returns the writer's key count.
+    ///
+    /// `moment` holds the number of writes acknowledged before the disk copy began, and the number
+    /// sent before it ended. `from` is an earlier state, such as [`settled`](Self::settled), and is
+    /// advanced past the acknowledged writes.
     ///
     /// # Errors
     /// Describes missing or unexpected values.

@@ -28,7 +28,7 @@ fn sources(dir: &str) -> Vec<(PathBuf, String)> {
     found
 }
 
-/// Returns the numbered lines without comments, in which any word is allowed.
+/// Returns each line with its number. Comments are stripped, since they may mention banned names.
 fn code_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     text.lines()
         .enumerate()
@@ -189,8 +189,8 @@ fn paths_in(module: &[&str], text: &str) -> Vec<String> {
     paths
 }
 
-/// Asserts that each module under `house` is in one of the layers `floors`, listed bottom up, and
-/// imports no higher one.
+/// Asserts that each module under the path prefix `house` belongs to a layer and imports nothing
+/// from a higher layer. `floors` lists the layers from lowest to highest, separated by spaces.
 fn assert_layers(src: &str, house: &str, floors: &str) {
     let floor_of = |path: &str| {
         let name = path.strip_prefix(house)?.split("::").next()?;

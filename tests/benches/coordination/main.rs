@@ -31,11 +31,12 @@ use tokio::net::TcpStream;
 use rows::{ROWS, Row};
 
 const CLIENTS: u64 = 50;
-/// Pipeline depth, and the work of one measurement in SETs.
+/// Each pipeline depth, with the number of SETs per measurement. Costlier commands are sent fewer
+/// times, according to their weight.
 const PIPELINES: [(u64, u64); 2] = [(1, 40_000), (16, 400_000)];
 /// Elements delivered per measurement.
 const ELEMENTS: usize = 5_000;
-/// Clients with large values, and the MiB that each transfers per measurement.
+/// Number of clients that transfer large values, and the MiB that each transfers per measurement.
 const LARGE_CLIENTS: u64 = 4;
 const LARGE_MIB: usize = 96;
 /// Time for a server to block the clients that sent BRPOP.
@@ -47,7 +48,8 @@ fn main() {
     let mut table = Comparison::default();
     for row in ROWS {
         for (pipeline, sets) in PIPELINES {
-            // Without pipelining, the network cost is the same for all rows.
+            // Reduce the weight without pipelining: the network round trip then dominates, and
+            // costs the same for all commands.
             let weight = if pipeline == 1 { row.weight.div_ceil(10) } else { row.weight };
             let turns = sets / weight / (CLIENTS * pipeline);
             let name = format!("{} P{pipeline}", row.name);

@@ -48,7 +48,7 @@ enum Data {
     Nothing,
     /// Run this command once per request.
     Each(&'static str),
-    /// Run this command once per name.
+    /// Run this command once for each number below [`NAMES`].
     Named(&'static str),
     Filled(Collection),
     Places,

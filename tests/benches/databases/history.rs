@@ -136,7 +136,8 @@ pub fn merge(node: Node, count: u64, figures: &mut Figures) {
     for (changed, rounds) in [(10, rounds(100)), (count / 100, 3)] {
         let times = (0..rounds).map(|_| {
             generation += 1;
-            // The branch has the even numbers, and the origin the odd ones.
+            // Avoid conflicts: the branch writes even-numbered keys, and its origin odd-numbered
+            // ones.
             let numbers =
                 |len, odd| (0..len).map(move |n| (generation * 1000 + n) % (count / 2) * 2 + odd);
             let branch = timed(&mut conn, "CAIRN.DB BRANCH").0.text();

@@ -44,7 +44,7 @@ const REDIS: &str = "Redis Cluster, 6 shards";
 /// The servers that a row's clients connect to.
 #[derive(Clone, Copy)]
 enum Clients {
-    /// This address, for all keys.
+    /// A single server that receives the requests for all keys.
     At(SocketAddr),
     /// Whichever of these nodes has the given role.
     ByRole([SocketAddr; 3], &'static str),

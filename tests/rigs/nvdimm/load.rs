@@ -108,7 +108,7 @@ fn write(address: &str, w: u64) -> Result<()> {
             let value = value(w, n);
             client.push(&[b"SET", string.as_bytes(), &value]);
             client.push(&[b"HSET", hash.as_bytes(), field.as_bytes(), &value]);
-            // Last, because the list records the writer's progress.
+            // Push to the list last, because its length records how many batches are complete.
             client.push(&[b"RPUSH", list.as_bytes(), n.to_string().as_bytes()]);
         }
         client.send()?;
@@ -151,7 +151,7 @@ fn verify_place(client: &mut Client, w: u64, place: u64, acked: u64, there: u64)
         client.ask(&[b"GET", string.as_bytes()])?,
         client.ask(&[b"HGET", hash.as_bytes(), field.as_bytes()])?,
     ];
-    // A batch's string and field are written before its list, so one more batch may be there.
+    // The string and field are written before the list, so they may be one batch ahead of it.
     let newest = (place..=there).step_by(PLACES as usize).last();
     let sure = (place..acked).step_by(PLACES as usize).last();
     for (what, found) in ["string", "field"].into_iter().zip(found) {

@@ -15,9 +15,9 @@ const ROWS_A_WRITE: u64 = 500;
 /// The equally sized fields of a row that is stored as its own hash.
 const FEATURES: [&[u8]; 4] = [b"feat", b"ure1", b"ure2", b"_ts_"];
 const ZIPF_EXPONENT: f64 = 0.99;
-/// A prime multiplier for ranks, so that hot rows do not share pages.
+/// A prime that maps a popularity rank to a row number, scattering hot rows over different pages.
 const SCATTER: u64 = 2_654_435_761;
-/// Delay between a neighbour's commands.
+/// Delay between the commands of a concurrent client (see [`neighbour`]).
 const NEIGHBOUR_PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy)]

@@ -29,8 +29,7 @@ pub enum Bug {
     LeaseForgotten,
     /// Only part of an installed snapshot is durable.
     SnapshotHalf,
-    /// After a power loss, a pool resumes at the epoch after its root, even if an interrupted
-    /// checkpoint used that number.
+    /// After a power loss, a pool reuses the epoch number of the checkpoint that was interrupted.
     EpochReused,
     /// A paused machine cannot detect the pause.
     PauseUnseen,
@@ -40,7 +39,8 @@ pub enum Bug {
     FollowerBehind,
     /// A follower's read sees an entry that the leader has not applied yet.
     FollowerAhead,
-    /// A shard ignores the fencing tokens of steps sent by other nodes.
+    /// A shard ignores the fencing tokens on commands from other nodes, so it still obeys a deposed
+    /// coordinator.
     FenceIgnored,
 }
 
@@ -61,7 +61,8 @@ impl Bug {
     ];
 }
 
-/// Rewrites the superblocks as if no epoch after the root had been started.
+/// Injects [`Bug::EpochReused`]: rewrites the superblocks as if no epoch had begun since the last
+/// completed checkpoint.
 pub fn forget_epochs(pool: &mut [u8]) {
     for at in SUPERBLOCK_AT {
         let Some(bytes) = pool.get_mut(at as usize..at as usize + SUPERBLOCK) else { continue };

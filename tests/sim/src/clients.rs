@@ -27,8 +27,8 @@ use super::world::{World, on_behalf_of, run_on_member};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The read happens in a dry run, and only the write is logged. No other write may come between
-/// them.
+/// A script that sets a key and returns its old value. Its GET runs speculatively and only its SET
+/// is logged, so it tests that no other write comes between the two.
 const SWAP: &str =
     "local\twas=redis.call('GET',KEYS[1])redis.call('SET',KEYS[1],ARGV[1])return(was)";
 
@@ -181,8 +181,8 @@ async fn operate(
             world.count("operations without an answer");
             return false;
         }
-        // Not executed: there is no leader, a checkpoint has yet to free space, or a stage was lost
-        // with its leader.
+        // These errors mean that the command was not executed: there is no leader, a checkpoint has
+        // yet to free space, or a staged value was lost in a failover.
         Answer::Reply(reply, _)
             if ["-CLUSTERDOWN", "-OOM"].iter().any(|code| reply.starts_with(code))
                 || reply.starts_with("-TRYAGAIN")

@@ -32,8 +32,9 @@ fn fill(batch: &mut Batch, tag: &str, once: Option<DedupId>) {
     }
 }
 
-/// With `names`, the client sets dedup ids and retries on any node. Otherwise it relies on its
-/// node, and switches to new keys if it gets no reply.
+/// Runs one client that increments its counters. If `names` is true, the client sets its own dedup
+/// ids and retries on any node. Otherwise it relies on its node to retry, and switches to new keys
+/// if it gets no reply.
 pub(crate) async fn count(world: Arc<World>, history: History, until: u64, names: bool) {
     let (mut sender, mut done, mut time_us, mut repeats) = (history.next_value(), 0, 0, false);
     while let Some(member) = next_member(&world, until).await {
@@ -53,8 +54,8 @@ pub(crate) async fn count(world: Arc<World>, history: History, until: u64, names
             format!(":{odd}\r\n${}\r\n{odd}\r\n:{}\r\n:{}\r\n", odd.len(), done + 1, 2 * done + 2);
         let is_refusal =
             |line: &str| line.starts_with("-CLUSTERDOWN") || line.starts_with("-TRYAGAIN");
-        // Simulated clock skew exceeds the dedup window, and a newly started node uses its own
-        // clock.
+        // A request may legitimately be rejected as too old: the simulated clock skew exceeds the
+        // dedup window, and a newly started node uses its own clock.
         let is_late = |it: &Arc<HostedReplica>| {
             it.group.read().store().clock_ms() * 1000 > time_us + WINDOW_US
         };

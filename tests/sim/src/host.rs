@@ -52,8 +52,8 @@ impl Host {
         Ok(Arc::new(Host { machine, metrics, world, log, replicas: Mutex::default() }))
     }
 
-    /// Returns all replicas since the node started. Removed ones are kept, since routers may sleep
-    /// on their timers.
+    /// Returns every replica opened since the node started. Removed replicas are included, because
+    /// a router may still be waiting for one of their timers.
     pub fn replicas(&self) -> Vec<Arc<HostedReplica>> {
         self.replicas.lock().clone()
     }
@@ -94,7 +94,8 @@ impl ReplicaHost for Host {
     ) -> Result<Arc<Replica>, String> {
         let (machine, capacity_bytes) = (Arc::clone(&self.machine), CAPACITY_BYTES);
         if shard != ShardId::FIRST && !self.has_pool(shard) {
-            // Power may have failed while an earlier replica was being removed.
+            // Clear any state left by an earlier replica of this shard, in case a power failure
+            // interrupted its removal.
             self.forget(shard);
         }
         let joins = matches!(config, ReplicaConfig::Member { first: None, .. });
@@ -184,7 +185,8 @@ impl HostedReplica {
     pub fn next_timer(&self) -> Option<u64> {
         let due = self.executor.next_timer()?;
         let counted = self.machine.ticks().load(Ordering::Relaxed);
-        // Timers are late by the duration of undetected pauses.
+        // The executor's clock does not advance during a pause that it cannot detect, so its timers
+        // fire that much later.
         let late = counted.saturating_sub(self.executor.now().nanos());
         Some(self.machine.world_time(due.nanos() + late).max(self.machine.paused_until()))
     }
@@ -225,7 +227,7 @@ struct SimEnvironment {
     log: Arc<Log>,
     world: Arc<World>,
     machine: Arc<Machine>,
-    /// Clock and ticks at each operation's first lease check.
+    /// The machine's clock and CPU tick counter at the first lease check of each client operation.
     looked_at: Mutex<BTreeMap<u64, [u64; 2]>>,
 }
 
@@ -298,8 +300,8 @@ impl SimEnvironment {
         });
     }
 
-    /// Records a follower read, and checks that it is not ahead of the leader. A history would show
-    /// that only by chance.
+    /// Records a follower read, and checks that the follower has not applied more entries than the
+    /// leader. The linearizability check would catch that only by chance.
     fn record_follower_read(&self) {
         self.record_read(false);
         self.world.count("reads at followers");

@@ -85,7 +85,8 @@ pub struct Machine {
     starts: AtomicU64,
     /// Number of snapshots installed.
     installs: AtomicU64,
-    /// Persist points until the power fails; negative if disarmed.
+    /// Number of persist points (storage operations at which a crash can be injected) left until
+    /// the power fails. Negative if no failure is scheduled.
     fuse: AtomicI64,
     /// Like `fuse`, but counts only the pool's persist points.
     pool_fuse: AtomicI64,
@@ -222,7 +223,7 @@ impl Machine {
         self.starts.load(Ordering::Relaxed)
     }
 
-    /// Whether incarnation `start` of the node is running.
+    /// Whether the node is up and has not restarted since start number `start`.
     pub fn is_running(&self, start: u64) -> bool {
         self.is_up() && self.starts() == start
     }
@@ -379,7 +380,8 @@ impl Machine {
     pub fn open_log(&self) -> Result<(Log, Recovered), String> {
         let disk = self.hardware.lock().disk.clone();
         let medium = match self.bug {
-            // Wrap storage that syncs only on request.
+            // Use storage that does not sync by itself, so that `VoteLoser` decides which writes
+            // are durable.
             Some(Bug::VoteNotSynced) => VoteLoser::over(disk.medium(LogKind::FileEverySec)),
             _ => disk.medium(self.kind),
         };
@@ -411,7 +413,8 @@ impl Machine {
         opened.map(|(log, _)| log).map_err(|error| error.to_string())
     }
 
-    /// Returns the location of a shard's pool. `is_filling` applies only to a new pool.
+    /// Returns the location of a shard's pool, creating its storage if needed. `is_filling` is
+    /// ignored if the pool already exists.
     pub fn pool_location(
         self: &Arc<Self>,
         shard: ShardId,
@@ -507,7 +510,8 @@ impl PoolLocation for SimPoolLocation {
         }
         let arrived =
             self.with(|pool| pool.incoming.take()).flatten().ok_or("nothing has arrived")?;
-        // The bug does not affect later checkpoints.
+        // Stop injecting `Bug::SnapshotHalf`, so that later checkpoints of this pool are fully
+        // durable.
         arrived.stop_skipping();
         self.with(|pool| pool.own = arrived);
         self.0.installs.fetch_add(1, Ordering::Relaxed);

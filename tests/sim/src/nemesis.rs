@@ -166,7 +166,8 @@ pub async fn restart_failed(world: Arc<World>, until: u64) {
     }
 }
 
-/// State lost in a restart matters when the other members are partitioned from each other.
+/// Cuts one node off from a leader and restarts another. The restarted node's vote can then decide
+/// an election, which exposes any state that it lost.
 fn cut_one_and_restart_another(world: &Arc<World>) {
     let Some(leader) = some_leader(world) else { return };
     let others: Vec<_> =

@@ -157,7 +157,7 @@ impl RunPlan {
         RunPlan {
             members: 1,
             kind: LogKind::Memory,
-            // No round trip throttles its clients.
+            // Slow the clients down, since no replication round trip limits their request rate.
             think_us: self.think_us.max(50_000),
             trouble_us: self.trouble_us / 2,
             troubles: EnabledFaults {
@@ -206,7 +206,8 @@ impl RunPlan {
             _ => (20, 10_000),
         };
         let (tail_bytes, think_us): (&[u64], &[u64]) = match scene {
-            // Few, scattered writes per epoch.
+            // Use large values and slow clients, so that each checkpoint covers a few scattered
+            // writes.
             Scenario::TornCommit => (&[2000], &[20_000, 200_000]),
             _ => (&[0, 100, 2000], &[3_000, 20_000]),
         };

@@ -116,7 +116,8 @@ async fn overflow(world: Arc<World>, history: History, until: u64) {
     let (mut has_limit, mut written_bytes) = (false, 0);
     while let Some(member) = next_member(&world, until).await {
         let number = history.next_value();
-        // A standalone node resets the limit from its options at each start.
+        // Set the memory limit again if a standalone node has restarted, because startup resets it
+        // to the configured value.
         has_limit &= !world.plan().is_standalone()
             || member.group.read().store().limit_bytes() == CACHE_BYTES;
         if !has_limit {

@@ -319,7 +319,8 @@ impl World {
         self.member(machine.id).is_some_and(|member| member.group.leads())
     }
 
-    /// Starts a node on `machine`. Initial members get the initial membership at every start.
+    /// Starts a node on `machine`. A founding member is given the bootstrap member list at every
+    /// start, not only the first.
     pub fn start_node(self: &Arc<Self>, machine: &Arc<Machine>) {
         let first = (1..=self.plan.members).map(|id| (NodeId(id), super::address(NodeId(id))));
         let first = (machine.id.0 <= self.plan.members).then(|| first.collect());

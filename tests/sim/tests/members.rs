@@ -79,7 +79,8 @@ impl Scheduler for OnRuntime {
 struct PeerHandler {
     router: Arc<Router>,
     metrics: Metrics,
-    /// Remaining number of requests for a reply's next chunk to refuse as unavailable.
+    /// How many more `NextPiece` requests, which fetch the next chunk of a large reply, are refused
+    /// as unavailable.
     going: Arc<AtomicU64>,
 }
 
@@ -108,7 +109,7 @@ struct MemberNode {
     driver_thread: DriverThread,
     committer_thread: CheckpointerThread,
     metrics: Metrics,
-    /// The stop reasons reported to the process.
+    /// The reasons that the replica gave when it asked the process to stop.
     stops: Arc<Mutex<Vec<String>>>,
     /// See [`PeerHandler`].
     going: Arc<AtomicU64>,
@@ -232,7 +233,8 @@ impl ThreeMembers {
             .enable_all()
             .build()
             .expect("a runtime");
-        // These logs retain nothing, so a member that starts slowly needs a snapshot.
+        // Allow unlimited snapshot chunks: log retention is zero, so even a member that starts
+        // slowly needs a snapshot.
         let cuts = Arc::new(Cuts { off: AtomicU64::new(0), pieces: AtomicU64::new(u64::MAX) });
         let scheduler = OnRuntime(runtime.handle().clone(), Arc::clone(&cuts));
         let network = MemNetwork::new(Arc::new(scheduler));
@@ -317,7 +319,8 @@ fn three_members_replicate_and_survive_failover() {
                 assert_eq!(got, format!("$1\r\n{at}\r\n"));
             }
             if !node.group.leads() {
-                // On the leader, slow reads are left to the client's connection.
+                // Test KEYS only on followers. A leader hands slow reads back to the client's
+                // connection, and this test has none.
                 assert_eq!(node.call("KEYS nosuch*").await, "*0\r\n");
             }
         }

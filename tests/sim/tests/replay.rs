@@ -32,7 +32,8 @@ fn write_a_history(node: &Node, seed: u64, has_panics: bool) -> Conn {
             &["BLMOVE", "in", "out", "LEFT", "RIGHT", "0"],
         )
     };
-    // Speculative writes are kept only while no client is blocked.
+    // Start with a blocked client, which disables the fast path that keeps a script's speculative
+    // writes.
     let mut waiting = vec![wait()];
     for (number, step) in stream(seed, STEPS).into_iter().enumerate() {
         let mut args = match step {
@@ -73,7 +74,8 @@ fn standalone_state_equals_log_replay() {
         let node = options.env("TEST_CAIRN_PANIC_AT", "poison").start();
         let digest = |node: &Node| call_ok(node.address(), &["DEBUG", "DIGEST"]).text();
         call_ok(node.address(), &["DEBUG", "SET-ACTIVE-EXPIRE", "0"]);
-        // An aborted operation ends an epoch, which leaves less to replay.
+        // Inject panics for only one seed in four: an aborted operation forces a checkpoint, which
+        // leaves less log to replay.
         let _open = write_a_history(&node, seed, seed % 4 == 0);
         let index: u64 = node.info("raft_applied_index").parse().expect("a number");
         let live = digest(&node);

@@ -18,15 +18,15 @@ use cairn_sim::{Outcome, run};
 use cairn_store::log::LogKind;
 use cairn_tests::rng;
 
-/// Number of runs per test in the full tier. A time limit instead would make the seeds depend on
-/// machine speed.
+/// Number of runs per test under `tests/full`. It is a count, not a time limit, so that the seeds
+/// tested do not depend on machine speed.
 const DEFAULT_RUNS: u64 = 10;
 
 fn requested_runs() -> Option<u64> {
     setting("CAIRN_SCHEDULES")
 }
 
-/// Returns the seeds for a test. `full` is its number of runs in the full tier.
+/// Returns the seeds for a test. `full` is its number of runs under `tests/full`.
 fn seeds(full: u64) -> Vec<u64> {
     requested_runs().map_or_else(|| rng::seeds(full), |runs| exactly(runs).collect())
 }
@@ -271,8 +271,8 @@ fn counting(seed: u64) -> RunPlan {
     RunPlan { workload: Some(Workload::Counters), ..RunPlan::draw(seed) }
 }
 
-/// Runs a workload under faults, after checking that without faults it is deterministic and
-/// increments the counter `done`.
+/// Runs a workload under faults. First checks that a fault-free run is deterministic and increments
+/// the event counter named `done`.
 fn run_with(workload: Workload, done: &str) {
     let workload = Some(workload);
     let [one, other] =

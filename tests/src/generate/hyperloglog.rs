@@ -4,14 +4,14 @@ use crate::rng::Rng;
 
 use super::{Family, Step, known_argument};
 
-/// The sketches are not in `keys`: other families would corrupt them, and Redis keeps using a
-/// corrupt sketch.
+/// `keys` omits the HyperLogLog keys, so that other command families do not corrupt them. Redis
+/// keeps using a corrupt HyperLogLog, so the replies could differ.
 pub const FAMILY: Family =
     Family { common: COMMON, rare: RARE, keys: &[COUNTED], argument, special };
 
 const SKETCHES: &[&[u8]] = &[b"hll", b"hll:2", b"{t}hll"];
-/// Redis caches a single-key PFCOUNT in the string, which then differs. So this temporary copy is
-/// counted instead.
+/// The temporary copy on which single-key PFCOUNT runs. Redis caches the count inside the value, so
+/// counting the original would make its bytes differ between the servers.
 const COUNTED: &[u8] = b"hll:counted";
 
 const COMMON: &[&str] = &[

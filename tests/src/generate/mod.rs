@@ -268,8 +268,8 @@ const SMALL: &[&str] = &["0", "1", "2", "3", "10", "-1"];
 
 /// Generates an argument of kind `name`. Returns `None` for an unknown kind.
 fn argument(rng: &mut Rng, name: &str) -> Option<Vec<u8>> {
-    // Too far to expire during a run, and never repeated: comparing equal TTLs set a millisecond
-    // apart would depend on timing.
+    // A TTL too long to expire during a run. It is random, because comparing two equal TTLs set a
+    // millisecond apart would give a result that depends on timing.
     let far = 1000 + rng.below(900_000_000);
     let text = match name {
         "key" => return Some(key_of(rng, &strings::FAMILY)),

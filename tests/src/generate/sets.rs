@@ -81,7 +81,8 @@ fn special(rng: &mut Rng) -> Vec<Step> {
             vec![Step::Pop { key: set, count: Some(rng.below(most)) }]
         }
         3 => {
-            // Not a template: with its last word dropped, it would pop a random member.
+            // SPOP with an invalid count. It cannot be a template, because templates sometimes drop
+            // their last argument, and each server would then pop a different random member.
             let refused = *rng.pick(&["-1", "x", "", "1.0", "9223372036854775808"]);
             let args = [&b"SPOP"[..], &set, refused.as_bytes()].map(<[u8]>::to_vec);
             vec![Step::Call(args.to_vec())]

@@ -123,7 +123,8 @@ const LEX_ENDS: &[&str] = &[
 fn argument(rng: &mut Rng, name: &str) -> Option<Vec<u8>> {
     let text = match name {
         "zkey" => return Some(key_of(rng, &FAMILY)),
-        // Use a string key, since other sorted sets may have unequal scores.
+        // Occasionally use a key of the wrong type. Other sorted sets are unsuitable, since
+        // lexicographic ranges need equal scores.
         "lexkey" if rng.once_in(20) => return Some(key_of(rng, &strings::FAMILY)),
         "lexkey" => return Some(rng.pick(LEX_KEYS).to_vec()),
         "zmember" => return Some(member(rng)),

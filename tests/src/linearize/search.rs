@@ -143,8 +143,9 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Appends the operations that need no backtracking: reads of the current state and, after all
-    /// of those, writes that are never read. Any valid order can be rearranged to have them here.
+    /// Appends the operations that need no backtracking: first the reads of the current state, then
+    /// writes whose values are never read. This is safe because any valid order stays valid when
+    /// they are moved to this position.
     fn append_free_operations(&mut self) {
         let mut event = self.timeline.next[HEAD];
         while let Some(call) = self.timeline.call_from(event) {

@@ -173,8 +173,8 @@ impl Scenario {
         self.pause_for(300..301);
     }
 
-    /// Stops the clients, whose keys a rollback or a flush would change. The final check starts new
-    /// ones on empty data.
+    /// Stops the clients, because a rollback or a flush would change their keys. The final check
+    /// starts new clients on empty data.
     ///
     /// # Panics
     /// If their history so far fails the checks.
@@ -222,7 +222,8 @@ impl Scenario {
         for at in there..there + count {
             self.clients().add(self.address(at));
             self.queues.iter().for_each(|queues| queues.add(self.address(at)));
-            // A watched cluster is checked against its map, which a single-shard cluster lacks.
+            // Poll the new node's shard map only if polling has already begun, since an unsharded
+            // cluster has no map.
             if !self.watch.is_idle() {
                 self.watch.add(self.address(at));
             }

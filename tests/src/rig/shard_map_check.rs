@@ -17,7 +17,8 @@ use crate::resp::Conn;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Reply timeout, after which the watcher reconnects.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Slots of database 0, and the number of databases that are each on a single shard.
+/// The check covers all slots of database 0, and databases 1 to 15, each of which lives on a single
+/// shard.
 const SLOTS: usize = 16384;
 const DATABASES: usize = 15;
 

@@ -17,11 +17,11 @@ use crate::resp::{Conn, Reply};
 
 /// Approximate value size of a static key.
 const VALUE_BYTES: usize = 1000;
-/// Number of ballast keys written or read per pipeline.
+/// Number of static keys written or read per pipeline.
 const PIPELINE: u64 = 500;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Keys that are written once, so that shards have something to move.
+/// Static keys: written once and never changed, so that shards have data to migrate.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ballast {
     /// The number of keys.

@@ -225,7 +225,8 @@ impl Core {
         }
     }
 
-    /// Creates a flow from the source port in `back` to `to`, with a thread that forwards replies.
+    /// Sets up forwarding from one source port of node `from` to node `to`, and spawns a thread
+    /// that returns the replies through `back`.
     fn flow(self: &Arc<Core>, (from, to): (usize, usize), back: Exit) -> std::io::Result<Flow> {
         let address = SocketAddr::from((peer_ip(from), back.to.port()));
         let socket = Arc::new(socket(&self.namespaces, to, address)?);

@@ -298,7 +298,8 @@ impl Soak {
         panic!("seed {}: after {sent:?}: {}\n{log}", self.seed, complaints.join("; or else "));
     }
 
-    /// Returns each writer's state that matches `found`, assuming that `what` was executed last.
+    /// For each writer, returns the candidate state that matches the data in `found`, assuming that
+    /// `what` was the last snapshot command executed.
     fn match_states(
         &self,
         what: Option<&SnapshotCommand>,
@@ -338,7 +339,8 @@ impl Soak {
             Some(SentCommand { what: SnapshotCommand::RollBack(at), .. }) => {
                 self.summary.rolled_back += 1;
                 self.snapshots.truncate(at + 1);
-                // The snapshot's state is now known, and must be the same next time.
+                // The rollback revealed which candidate state the snapshot holds. Any later
+                // rollback to it must restore the same state.
                 let known = models
                     .iter()
                     .map(|model| Candidates { first: model.clone(), then: Vec::new() });

@@ -31,7 +31,8 @@ pub struct Controls {
     pub typical_bytes: AtomicU64,
 }
 
-/// The possible states: `first`, followed by any prefix of `then`.
+/// The states that a writer's keys may be in: `first`, with any prefix of the changes in `then`
+/// applied.
 #[derive(Clone, Debug, Default)]
 pub struct Candidates {
     /// The earliest possible state.
@@ -167,7 +168,8 @@ impl Writer {
 
     /// Reads this writer's keys. Also returns the times before and after reading.
     pub fn read_back(&self, conn: &mut Conn) -> (Model, (u64, u64)) {
-        // The node's clock may be read a little later than the request is seen.
+        // Widen the time interval, since the node does not read its clock exactly when a request
+        // arrives.
         const SLACK_MS: u64 = 5;
         let from_ms = now_ms() - SLACK_MS;
         let mut found = Model::default();

@@ -162,7 +162,8 @@ fn a_copy_of_a_running_member_is_refused() {
     let port = ports::claim(1);
     let beside = cluster.options(at).in_dir(&copy).set("port", &port.to_string());
     let beside = beside.set("peer-port", &(port + PEER_PORT_OFFSET).to_string());
-    // With the original `--join`, with none, and with only its own address.
+    // The copy must be refused with the original `--join` list, without `--join`, and when it lists
+    // only its own address.
     let own = format!("127.0.0.1:{}", port + PEER_PORT_OFFSET);
     for beside in [
         beside.clone(),

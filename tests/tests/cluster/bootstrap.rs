@@ -26,7 +26,8 @@ fn a_node_waiting_for_peers_logs_it_and_stops_gracefully() {
         .args(["--cluster-secret", SECRET, "--join", "127.0.0.1:1,127.0.0.1:2", "--dir"])
         .arg(scratch.path())
         .args(["--port", &ports::claim(1).to_string()])
-        // The tests' environment variables would be logged first, as unknown options.
+        // Clear the environment, or the node's log would start with warnings that the tests'
+        // variables are unknown options.
         .env_clear()
         .env("CAIRN_HTTP_PORT", "no")
         .stderr(Stdio::piped())
@@ -44,7 +45,8 @@ fn a_node_waiting_for_peers_logs_it_and_stops_gracefully() {
     assert!(!scratch.path().join("node.json").exists());
 }
 
-/// Otherwise a cluster could bootstrap with a member that never serves.
+/// A node must bind its client port before it contacts peers. Otherwise a cluster could bootstrap
+/// with a member that can never serve clients.
 #[test]
 fn a_port_in_use_is_reported_before_discovery() {
     let scratch = Scratch::new(Medium::Memory);
@@ -63,7 +65,8 @@ fn a_cluster_asked_for_without_addresses_is_refused() {
     let refusal = NodeOptions::new(scratch.path()).set("expect", "3").try_start();
     let refusal = refusal.expect_err("it would be alone").text;
     assert!(refusal.contains("--join"), "{refusal}");
-    // An empty disk with the founder's command line would start a second cluster.
+    // `--expect 1` is refused on an empty directory. Otherwise a founding node that lost its disk
+    // would start a second cluster.
     let refusal = NodeOptions::new(scratch.path()).set("expect", "1").try_start();
     let refusal = refusal.expect_err("there is nothing to begin with").text;
     assert!(refusal.contains("holds nothing"), "{refusal}");
@@ -167,7 +170,7 @@ fn a_standalone_node_grows_into_a_cluster() {
     assert!(refusal.contains("--expect 1"), "{refusal}");
 
     let first = lone.clone().set("expect", "1").start();
-    // It serves without any peers.
+    // The first member serves clients before any peer has joined.
     std::thread::sleep(Duration::from_secs(1));
     let mut conn = first.connect();
     assert_eq!(conn.call(&["SET", "later", "x"]).expect("answered").text(), "OK");

@@ -47,7 +47,7 @@ fn a_member_recovers_from_a_full_disk() {
     fs::remove_file(&ballast).expect("the ballast goes");
     let is_back = eventually(Duration::from_secs(20), || is_ready(0));
     assert!(is_back, "{}", cluster.node(0).log());
-    // Its vote is needed now: each of the others is restarted as the manual says.
+    // Restart the other two nodes in turn, so that the quorum depends on the recovered node.
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {

@@ -41,7 +41,7 @@ fn writes_that_a_full_cluster_refuses_are_never_seen() {
         }
     };
     limit("16mb");
-    // One write in twelve is a transaction.
+    // Wait for enough rejected writes to include a transaction, which only one write in twelve is.
     let nodes = || scene.cluster.nodes.iter().flatten();
     let refused = || nodes().map(|node| node.number("total_error_replies")).sum::<u64>();
     assert!(eventually(Duration::from_secs(60), || refused() > 600), "seed {seed}: it is not full");

@@ -126,7 +126,7 @@ fn the_leader_learns_which_keys_and_databases_a_follower_has_read() {
     };
     let (mut conn, key) = read_idle_key("CLIENT NO-TOUCH ON");
     assert!(!is_used(&mut conn, &key));
-    // Retry, since a leader change can lose the follower's access report.
+    // Retry, because a leader change can lose the follower's report that the key was read.
     assert!((0..3).any(|_| {
         let (_, key) = read_idle_key("PING");
         eventually(TIMEOUT / 6, || is_used(&mut leader, &key))
@@ -167,7 +167,8 @@ fn keys_expire_at_a_follower_by_the_leaders_clock() {
             let left_ms = say(&mut cluster.node(cluster.leader()).connect(), read).int();
             say(&mut follower.connect(), read).int() <= left_ms
         };
-        // Time may go back once, after a leader change.
+        // Allow a second attempt, because the shard's clock may step back once after a leader
+        // change.
         assert!((0..2).any(|_| at_a_follower(&cluster, is_in_order)), "{read}");
     }
 }

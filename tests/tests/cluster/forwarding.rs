@@ -45,7 +45,7 @@ fn unwatched_keys_abort_nothing() {
             assert_eq!(reply.items().len(), transaction.len(), "{ending:?}: {reply:?}");
         }
     }
-    // Watched keys still abort.
+    // A change to a key that is still watched does abort the transaction.
     for transaction in transactions {
         call(&mut conn, "WATCH k");
         call_ok(addresses[follower], &["INCR", "k"]);
@@ -77,7 +77,8 @@ fn unwatched_keys_abort_nothing() {
     }
 }
 
-/// The leader defers reads once a batch has 8 MiB of replies. Followers collect no replies.
+/// All replicas must record the same replies for deduplication, although only the leader builds the
+/// client's replies and defers reads once they reach 8 MiB.
 #[test]
 #[ignore = "slow"]
 fn replicas_save_the_same_replies_of_a_large_pipeline() {
@@ -134,8 +135,8 @@ fn an_empty_transaction_without_a_leader_has_one_reply() {
     call_ok(address, &["SET", "key", "value"]);
     cluster.kill9(leader);
     cluster.kill9((leader + 2) % 3);
-    // This read fails once the node has given up on its leader. A write sent earlier would be in
-    // doubt for 30 seconds.
+    // Use a failing read to wait until the node has given up on its leader. A write sent before
+    // then would wait 30 seconds with an unknown outcome.
     assert!(call(&mut cluster.node(left).connect(), "GET key").is_error());
     // A request sent to a leader that just died may have been executed, so the connection is
     // closed.
@@ -346,8 +347,8 @@ fn a_lost_command_does_not_leak_to_the_next_client() {
     assert_eq!(len, Some(0));
 }
 
-/// Kills `count` nodes, leader first, during a large SET. Returns the reply, and the length that
-/// the thread's next client finds.
+/// Kills `count` nodes, leader first, during a large SET. Returns the SET's reply, and the value's
+/// length as seen by the next client on the same I/O thread.
 fn set_large_value_while_nodes_die(count: usize) -> (std::io::Result<Reply>, Option<i64>) {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());

@@ -53,8 +53,8 @@ fn await_fully_replicated(cluster: &Cluster, through: usize) {
     assert!(eventually(TIMEOUT, is_told));
 }
 
-/// The node replays the first shard's log from before resharding, and must not assume that it is
-/// the only shard.
+/// A new node replays the first shard's log from before resharding. It must not conclude from those
+/// entries that the cluster has only one shard.
 #[test]
 #[ignore = "slow"]
 fn a_new_node_counts_all_keys_from_its_first_reply_on() {
@@ -230,7 +230,8 @@ fn a_node_whose_writes_wait_for_long_is_not_ready() {
     assert_eq!(ready(), 200);
 
     let frozen = Frozen::new(disk.at());
-    // With an active reader, only the log thread blocks on the disk.
+    // Keep a second client active, so that the write is handed to the log thread and only that
+    // thread blocks on the frozen disk.
     reader.call(&["GET", "key"]).expect("answered");
     writer.queue(&["SET", "key", "after"]);
     writer.flush().expect("sent");

@@ -74,7 +74,8 @@ fn certificates_can_replace_the_secret() {
     found.sort();
     assert_eq!(found, ["11", "12", "13"]);
 
-    // The same certificate with an empty disk: that id's votes and log are lost.
+    // A node with the same certificate but an empty disk is refused, because it has lost the votes
+    // and log of that node id.
     cluster.kill9(2);
     cluster.wipe(2);
     let refusal = cluster.options(2).try_start().expect_err("it is refused");
@@ -120,7 +121,7 @@ fn a_container_restart_is_not_a_reboot() {
         let is_ready = || is_healthy(cluster.node(1).address(), &["--ready"]);
         assert!(process::eventually(TIMEOUT, is_ready), "{}", cluster.node(1).log());
     }
-    // Without this file, the node cannot rule out a reboot.
+    // Without the `running` file, the node cannot tell a container restart from a reboot.
     cluster.kill9(1);
     std::fs::remove_file(dir.join("running")).expect("removed");
     let words = boot(4);
@@ -150,8 +151,8 @@ fn a_voter_whose_pool_and_log_are_gone_does_not_come_back_under_its_id() {
     cluster.assert_equal();
 }
 
-/// The member would be read-only and stale, so it refuses to start. Peers can refill it, and its
-/// data stays readable as a standalone node.
+/// A member with corrupt snapshots refuses to start, because it could only serve stale reads. It
+/// can be resynced from its peers, or started as a standalone node to read its data.
 #[test]
 #[ignore = "slow"]
 fn a_member_with_corrupt_snapshots_refuses_to_start() {

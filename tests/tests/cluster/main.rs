@@ -102,7 +102,8 @@ fn large_replies_are_forwarded() {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
     plan.set("memory", "512mb");
-    // A busy machine must not cause a failover: dedup records do not keep replies this large.
+    // Lengthen the timeouts so that a busy machine causes no failover. Replies this large are not
+    // kept in dedup records, so a retry could not recover them.
     plan.set("peer-rtt-ms", "300");
     let cluster = plan.started();
     let follower = (cluster.leader() + 1) % 3;
@@ -523,7 +524,8 @@ fn a_member_behind_the_log_gets_a_snapshot() {
         members == 3 && cluster.node(away).info("db0").starts_with("keys=2001,")
     };
     assert!(process::eventually(Duration::from_secs(60), is_in), "{}", cluster.node(away).log());
-    // The node learned its leader's id before its address.
+    // Forwarding must work although the new node learned the leader's id before the leader's
+    // address.
     call_ok(cluster.node(away).address(), &["SET", "probe", "through the newcomer"]);
     cluster.assert_equal();
 }
@@ -537,7 +539,8 @@ fn a_slow_command_causes_no_election() {
     const MEMBERS: usize = 100_000;
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
-    // Enough for the size estimate, which counts each source separately.
+    // The limit must cover the union's estimated size, which counts the source key each time that
+    // it is repeated.
     plan.set("memory", "8gb");
     let cluster = plan.started();
     let leader = cluster.leader();
@@ -560,7 +563,7 @@ fn a_slow_command_causes_no_election() {
     };
     let before = terms();
     let few = union(20).1;
-    // Enough sources to take several seconds.
+    // Scale the number of source keys so that the union takes about five seconds.
     let sources = (20.0 * 5.0 / few.as_secs_f64()).ceil() as usize;
     let (mut longest, over) = (Duration::ZERO, AtomicBool::new(false));
     let took = std::thread::scope(|scope| {

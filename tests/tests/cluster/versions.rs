@@ -248,7 +248,8 @@ fn a_build_with_a_feature_more_runs_beside_this_one() {
     let scratch = Scratch::new(Medium::Memory);
     let mut roll = RollingUpgrade::of(plan(&scratch).started());
     roll.replace(0, &other);
-    // A node of this build has been the leader since that restart.
+    // Restarting node 0 left the leadership with a node of this build, which therefore sends the
+    // snapshot.
     assert_ne!(roll.wipe(0), 0);
     roll.replace(1, &other);
     roll.replace(2, &ours);
@@ -277,8 +278,8 @@ fn both_named(log: &str) -> bool {
     })
 }
 
-/// The mismatch is detected before anything else is read, counted, and logged on both sides. The
-/// cluster treats the node as down, and readmits it after a downgrade.
+/// A protocol version mismatch is detected before any other data is read. Both sides count and log
+/// it. The cluster treats the newer node as down, and readmits it after a downgrade.
 // Promise: operations/upgrading.md#mixed-version-clusters
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
@@ -394,8 +395,9 @@ fn fill_up(cluster: &Cluster, at: usize) -> u64 {
     number("used_memory") * 100 / number("maxmemory")
 }
 
-/// The first release reserves more of the memory limit than this build. All members must admit the
-/// same writes, so the limit rises with the last upgrade. The released build then refuses to start.
+/// The first release leaves less of the memory limit for data than this build does. All members
+/// must admit the same writes, so the usable limit rises only after the last member is upgraded.
+/// The released build then refuses to start.
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
 fn the_limit_is_filled_once_no_member_is_of_the_released_build() {
@@ -560,7 +562,7 @@ fn no_shard_logs_what_a_released_member_does_not_know() {
     }
 }
 
-/// A branch created while any member runs the released build has no base on any replica.
+/// While any member runs the released build, no replica records a merge base for new branches.
 // Promise: reference/databases.md#merges
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
@@ -656,7 +658,8 @@ fn a_rollback_that_the_released_build_cannot_finish_is_completed() {
                 && all.iter().any(|it| *it != all[0])
         })
     };
-    // Replicas keep moving for a while after each shard is down to one.
+    // Wait for a stable placement: rebalancing continues for a while after each shard is reduced to
+    // one replica.
     let is_settled = || {
         let before = voters();
         std::thread::sleep(Duration::from_secs(4));
@@ -724,8 +727,8 @@ fn the_released_build_is_not_taken_in_after_the_switch() {
     cluster.assert_equal();
 }
 
-/// Released nodes read deliveries from their own replicas. Nodes of this build ask the leader, if
-/// it runs this build too.
+/// The builds differ in how they learn which element a blocked client gets. The released build
+/// reads its local replica, whereas this build asks the leader, if the leader also runs this build.
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
 fn blocked_clients_are_served_while_the_released_build_is_replaced() {

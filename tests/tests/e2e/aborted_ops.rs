@@ -116,7 +116,8 @@ fn panic_in_every_way(address: SocketAddr) {
         (0..3).map(|_| listener.receive().expect("told").items()[2].text()).collect();
     assert_eq!(told, ["l", "l", "end"], "each push that counts is told once");
 
-    // The first panics during speculative execution, the second only after it is committed.
+    // `poison` panics during speculative execution, and `poison-late` only after the entry is
+    // committed.
     for word in ["poison", "poison-late"] {
         let script =
             "redis.call('rpush', KEYS[1], 'd') return redis.pcall('rpush', KEYS[1], ARGV[1])";
@@ -192,7 +193,8 @@ fn a_node_starts_with_a_panicking_entry_in_its_log() {
     }
 }
 
-/// An earlier run applied the operation, so it may have been acknowledged.
+/// An operation that panics during replay is not aborted automatically if an earlier run applied
+/// it, because it may have been acknowledged.
 // Promise: reference/failure-modes.md#aborted-operations
 #[test]
 #[ignore = "slow"]
@@ -295,10 +297,10 @@ fn stuck_behind_a_dead_leader(dir: &Path) -> Cluster {
     make_leader(&mut cluster, 0);
     call_ok(cluster.node(0).address(), &words("RPUSH l a"));
     check(&mut cluster.node(0).connect(), &[("RPUSH l poison", "2")]);
-    // Restart the followers with the bug.
+    // Restart only the followers, with the panic trigger enabled.
     drop(cluster);
     for options in &options[1..] {
-        // Without this file they replay the entry.
+        // Delete the resume file, which forces the follower to replay the entry from its log.
         let _ = std::fs::remove_file(options.dir().join("shard-0.pool.resume"));
     }
     let bug = |(at, options)| if at == 0 { options } else { with_panic_trigger(options) };

@@ -22,8 +22,8 @@ fn start(policy: &str) -> (Scratch, Node) {
     (scratch, node)
 }
 
-/// Runs `test` under a node's memory limit, and then under a database's. Each has a margin of at
-/// most 1 MiB.
+/// Runs `test` under a node's memory limit, and then under a database's. Writes may overshoot
+/// either limit by a margin of at most 1 MiB.
 fn under_each_limit(test: impl Fn(&Node, &mut Conn, &str)) {
     for db in ["0", "42"] {
         let (_scratch, node) = start("noeviction");
@@ -142,8 +142,8 @@ fn a_transaction_is_admitted_or_refused_atomically() {
         assert_eq!(exec(conn, &[script, pop]), "OOM OOM");
         assert_eq!(exec(conn, &[pop, &["EVAL", "return 1", "0"], push]), "OOM OOM OOM");
         check(conn, &[("DEL {q}large:2", "1")]);
-        // This starts below the limit but would end beyond the margin. The arguments do not reveal
-        // the size of the copies.
+        // This transaction starts below the limit but would exceed it by more than the margin. It
+        // uses COPY, whose memory use cannot be predicted from its arguments.
         let value = "x".repeat(300_000);
         let (set, names) = (&["SET", "a", &value][..], ["b", "c", "d", "e", "f"]);
         let copies = names.map(|name| ["COPY", "a", name]);
@@ -153,7 +153,8 @@ fn a_transaction_is_admitted_or_refused_atomically() {
         commands.push(&["CAIRN.DB", "SNAPSHOT", "s"]);
         assert_eq!(exec(conn, &commands), ["OOM"; 8].join(" "));
         check(conn, &[("LLEN {q}jobs", "4"), ("EXISTS a b", "0")]);
-        // Only the final size counts.
+        // The transaction is admitted if it deletes the copies again, because only its final memory
+        // use counts.
         commands.pop();
         commands.push(&["DEL", "a", "b", "c", "d", "e", "f"]);
         assert_eq!(exec(conn, &commands), "d OK 1 1 1 1 1 6");
@@ -190,7 +191,7 @@ fn a_stage_is_freed_when_speculation_refuses_its_write() {
     // Use dissimilar tags, so that packing does not shrink them.
     let tags: String = (0..3000).map(|n| format!("{n:x<100},")).collect();
     let words = ["HSET", "d", "t", &tags, "more", &"x".repeat(800_000)];
-    // These writes would overflow the node if their staged arguments leaked.
+    // Repeat the rejected write often enough to fill the node if its staged arguments were leaked.
     (0..20).for_each(|_| assert!(ask(&mut conn, &words).text().starts_with("OOM this database")));
     check(&mut conn, &[("DBSIZE", "0")]);
 }

@@ -191,7 +191,8 @@ fn a_file_stays_for_keys_snapshots_branches_and_readers_and_no_longer() {
     put(&mut conn, "k", b"in branch").expect("sealed");
     let branch = ok(&mut conn, &["CAIRN.DB", "BRANCH"]);
     ok(&mut conn, &["FLUSHDB"]);
-    // The restarted node detects the reader through the kernel.
+    // The file that a reader still has open must survive a restart: the new process learns from the
+    // kernel that it is in use.
     let node = node.kill9().start();
     std::thread::sleep(SWEPT);
     assert_eq!(files(node.dir()).len(), 4);

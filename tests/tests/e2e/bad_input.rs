@@ -28,7 +28,8 @@ fn unharmed_meanwhile<T>(node: &Node, attack: impl FnOnce() -> T) -> T {
     let address = node.address();
     std::thread::scope(|scope| {
         let witness = scope.spawn(|| witness(address, &over));
-        // Stop the witness on a panic too, or the scope would wait for it forever.
+        // Stop the well-behaved client even on a panic, or the scope would wait for its thread
+        // forever.
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(attack));
         over.store(true, Ordering::Relaxed);
         let slowest = witness.join().expect("the other client is served");
@@ -257,7 +258,7 @@ fn a_client_that_never_reads_is_bounded_and_then_closed() {
             most = most.max(node.anonymous_bytes().saturating_sub(before));
             clients(&node) == 2
         });
-        // Only the witness and the setup connection remain.
+        // Only the well-behaved client and the setup connection remain.
         eprintln!("a client that never reads: at most {} KiB held for it", most / 1024);
         assert!(most < 64 * MIB, "{} MiB held for a client that does not read", most / MIB);
         assert!(closed, "a client that never reads is never closed");

@@ -16,9 +16,9 @@ use play::{Play, Server};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Scripts with lines of the form `client: command; command`. A `!` after the client means that a
-/// reply always comes. They cover Redis's own tests of blocking lists and sorted sets, and its
-/// documented order.
+/// Scenarios with lines of the form `client: command; command`. A `!` after the client means that
+/// the command is always answered, if only by a timeout. The scenarios cover Redis's own tests of
+/// blocking lists and sorted sets, and its documented order of serving clients.
 const SCRIPTS: &[&str] = &[
     // An element is available immediately, from the first non-empty key.
     "w: RPUSH l a b c d
@@ -44,7 +44,7 @@ const SCRIPTS: &[&str] = &[
      w: RPUSH l 2 3 4
      a: BLPOP l 0
      w: LLEN l",
-    // The first key written serves, and no client is served twice.
+    // A client blocked on several keys is served only once, from the first key that is written.
     "a: BLPOP x y z 0
      b: BLPOP z y 0
      w: RPUSH y 1 2 3
@@ -226,8 +226,8 @@ fn blocked_clients_are_served_as_in_redis() {
     node.stop();
 }
 
-/// Blocking commands, the following writes, and redis-server 8.8's replies; empty if the client
-/// stays blocked.
+/// Test cases: each client's blocking command, the writes that follow, and each client's reply from
+/// redis-server 8.8. An empty reply means that the client stays blocked.
 const SEVERAL_KEYS: &[(&[&str], &str, &[&str])] = &[
     (&["BLPOP b a 0"], BOTH, &["b 2"]),
     (&["BLPOP b a 0"], "RPUSH a 1; RPUSH b 2", &["a 1"]),

@@ -1,5 +1,5 @@
-//! A full cache keeps its hot keys across failovers, and overestimates neither refuse writes nor
-//! evict keys.
+//! A full cache keeps its hot keys across failovers. Overestimating a write's size must not cause
+//! it to be refused or keys to be evicted.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -89,7 +89,8 @@ fn a_cache_is_warm_at_a_new_leader() {
     let mut cluster = cluster.started();
     let (leader, addresses) = (cluster.leader(), cluster.addresses());
     warm_up(addresses[leader]);
-    // Once a follower has the access metadata for a later read, it has that of the hot keys too.
+    // Read a marker key, and wait until each follower knows of that read. It then also has the
+    // access metadata of the hot keys, which were read earlier.
     let late = "new:000000000000";
     std::thread::sleep(Duration::from_secs(2));
     for follower in [1, 2].map(|step| addresses[(leader + step) % 3]) {
@@ -151,8 +152,8 @@ fn no_estimate_refuses_a_script() {
     assert_eq!(node.connect().call(&["EVAL", script, "0"]).expect("a reply").text(), "50000");
 }
 
-/// Indexing increases a document's memory use, so the next write in the same entry starts above the
-/// limit.
+/// Indexing a document can push memory use over the limit in the middle of a log entry. The entry's
+/// remaining writes must still succeed.
 // Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
@@ -166,8 +167,8 @@ fn a_full_cache_with_an_index_takes_every_write_and_stays_full() {
     assert!(node.number("used_memory") > 13 << 20, "{}", node.info("used_memory"));
 }
 
-/// Each document's estimate assumes a copy of the whole index, and a migration batch has hundreds
-/// of documents.
+/// A migration batch must not be refused because of its estimated size, which assumes that each of
+/// its hundreds of documents copies the whole index.
 #[test]
 #[ignore = "slow"]
 fn indexed_documents_move_to_a_shard_that_has_room_for_them() {

@@ -128,7 +128,8 @@ fn find(browser: &mut Browser, selector: &str, text: &str) -> String {
     let found = format!(
         "[...document.querySelectorAll({selector:?})].find((it) => it.textContent.includes({text:?}))"
     );
-    // On a slow machine, a list pauses its search and must be continued.
+    // On a slow machine the page may pause a search, so click "Continue searching" whenever it
+    // appears.
     let go_on = "[...document.querySelectorAll('.more button')].find((it) => it.textContent === 'Continue searching')?.click()";
     browser.until(&format!("{go_on}; !document.querySelector('[aria-busy]') && !!{found}"));
     found

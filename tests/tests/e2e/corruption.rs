@@ -104,7 +104,8 @@ fn a_write_that_cannot_be_applied_ends_the_writes_and_not_the_reads() {
     };
     let node = options.start();
     let mut conn = node.connect();
-    // The path to the key is intact, so this is logged; the field's block is corrupt.
+    // The key lookup succeeds, so the write is logged. Applying it then hits the field's corrupt
+    // block.
     let reply = text(&mut conn, &["HSET", "hash", "field:777", "new"]);
     assert!(reply.starts_with("MISCONF") && reply.contains("checksum"), "{reply}");
     check(&node);
@@ -122,7 +123,8 @@ fn node_statistics_cover_all_shards() {
     let node = options.set("http-port", "0").expecting(Fault::Corruption).start();
     await_sharded(node.address(), 2, TIMEOUT);
     let mut conn = node.connect();
-    // The key is in the first half of the slots, so an intact pool is scrubbed after its own.
+    // Key `b` hashes to the first data shard, so the scrubber visits the corrupt pool first and an
+    // intact pool afterwards.
     (0..2000).for_each(|i| conn.queue(&["HSET", "b", &format!("f{i}"), &format!("content-{i}-")]));
     conn.settle(2000);
     assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "CREATE", "kept"]), "OK");

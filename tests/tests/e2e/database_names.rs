@@ -157,7 +157,8 @@ fn names_outlive_a_rollback_a_kill_a_backup_and_an_export() {
     cairn(&["export", text(&dir("rdb")), "--host", "127.0.0.1", "--port", &port])
         .expect("exported");
     let imported = NodeOptions::new(&dir("imported")).start();
-    // This name hashes to the slot of "ada", and takes the number that "ada" has in the file.
+    // Force a collision: `n12304` hashes to the same slot as `ada`, so it takes the database number
+    // that `ada` has in the exported file.
     check(&mut imported.connect(), &[("SELECT n12304", "OK")]);
     cairn(&["import", text(&dir("rdb")), "--to", &imported.address().to_string()])
         .expect("imported");

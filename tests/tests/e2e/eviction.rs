@@ -12,7 +12,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 const MEMORY: &str = "20mb";
 const VALUE_BYTES: usize = 1000;
-/// More keys of that size than fit in the limit.
+/// A number of keys with `VALUE_BYTES` values that exceeds the memory limit.
 const FULL: usize = 21_000;
 
 fn node(medium: Medium, policy: &str) -> (Scratch, Node) {
@@ -121,8 +121,8 @@ fn every_evicting_policy_stays_writable_for_several_times_the_limit() {
     }
 }
 
-/// Thousands of tiny keys are evicted at once, each copying its tree path. Writes several times the
-/// capacity, mixed with reads and deletes.
+/// Evicting thousands of tiny keys at once needs space itself, because each delete copies its tree
+/// path. The test writes several times the cache's capacity, mixed with reads and deletes.
 #[test]
 #[ignore = "slow"]
 fn tiny_keys_are_evicted_without_a_halt() {
@@ -383,13 +383,13 @@ fn a_cache_with_snapshots_takes_every_write() {
                 assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "DROP", &name(round - 2)]), "OK");
             }
         }
-        // Then with two permanent snapshots.
+        // Keep writing while the last two snapshots stay in place.
         (10..16).for_each(|round| write(round, "last round"));
     }
 }
 
-/// Evictions free nothing at first, so the pool grows. Otherwise each new key would evict the
-/// latest ones.
+/// Evicting keys that a snapshot retains frees no space, so the pool must grow. Otherwise each new
+/// key would evict the most recently written keys.
 // Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
@@ -635,7 +635,8 @@ fn the_limit_changes_while_running_and_outlives_a_kill() {
         assert!(reply.starts_with("ERR CONFIG SET failed"), "{reply}");
         assert!(reply.contains(reason), "{reply}");
     }
-    // A replay admits the same writes, although the command line has a lower limit.
+    // Log replay must admit the same writes as before, although the node restarts with the lower
+    // limit from its command line.
     let node = node.kill9().start();
     let mut conn = node.connect();
     assert_eq!(int(&mut conn, &["DBSIZE"]), 2 * FULL as i64);
@@ -654,7 +655,8 @@ fn the_limit_changes_while_running_and_outlives_a_kill() {
     assert!(int(&mut conn, &["DBSIZE"]) < FULL as i64);
 }
 
-/// Otherwise its delete would be applied without its replacement.
+/// If only the transaction's SET were refused, its DEL would remove the old data without storing
+/// the replacement.
 // Promise: reference/guarantees.md#transactions-and-watch
 #[test]
 fn a_transaction_on_a_full_node_does_all_or_nothing() {
@@ -689,7 +691,7 @@ fn a_transaction_on_a_full_node_does_all_or_nothing() {
     );
 }
 
-/// Each needs tens of thousands of evictions, and compaction.
+/// Making space for each large value takes tens of thousands of evictions, followed by compaction.
 #[test]
 #[ignore = "slow"]
 fn large_values_displace_tiny_keys_promptly() {
@@ -733,7 +735,7 @@ fn a_wide_mset_reserves_no_more_space_than_it_needs() {
     assert_eq!(conn.call(&keys("k", 1000)).expect("a reply").text(), "OK");
     let after = int(&mut conn, &["DBSIZE"]);
     assert!(after > before - 20_000, "{before} keys, and {after} after 1000 more");
-    // Needs more space than one batch of evictions frees.
+    // This transaction needs more space than one batch of evictions frees.
     let value = "x".repeat(300_000);
     conn.queue(&["MULTI"]);
     (0..10).for_each(|n| conn.queue(&["SET", &format!("large:{n}"), &value]));

@@ -383,7 +383,8 @@ fn a_missed_change_invalidates_everything() {
     let key = key.expect("one of them");
     assert_eq!(conn.call(&["CLIENT", "TRACKING", "ON"]).expect("answered").text(), "OK");
     assert_eq!(conn.call(&["GET", &key]).expect("answered").text(), "1");
-    // The pending poll gets one change. The following ones overflow the leader's backlog.
+    // Pause the node so that it misses changes. Its pending poll of the leader receives the first
+    // change, and the later changes overflow the leader's backlog.
     pause(node.pid());
     set(&format!("{key}-not"));
     std::thread::sleep(Duration::from_secs(1));
@@ -399,7 +400,8 @@ fn a_missed_change_invalidates_everything() {
 #[ignore = "slow"]
 fn a_pipeline_over_shards_gets_its_own_invalidations_with_its_replies() {
     let scratch = Scratch::new(Medium::Memory);
-    // Only a shard's leader promises this, so one node leads them all.
+    // Use a single node, because only a shard's leader guarantees to send a client's invalidations
+    // together with its replies.
     let cluster = Cluster::start_sharded(scratch.path(), SHARDS, 1, "1");
     let mut socket = TcpStream::connect(cluster.node(0).address()).expect("it listens");
     socket.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
@@ -448,7 +450,8 @@ fn events_are_neither_repeated_nor_reordered_while_replicas_leave_and_return() {
         let mover = scope.spawn(|| {
             for _ in 0..5 {
                 await_balance();
-                // The tag `3` belongs to this shard. Rebalancing moves a replica back.
+                // Move a replica of the shard that owns the hash tag `{3}`. Rebalancing then moves
+                // one back.
                 move_one(&cluster, 0);
             }
             await_balance();

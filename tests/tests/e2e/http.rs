@@ -83,7 +83,8 @@ fn tenants_and_other_databases_are_not_shown_to_a_user_with_a_home() {
     }
 }
 
-/// Each item requires permission for the equivalent command.
+/// A user sees each part of the status only if it may run the command that returns the same
+/// information.
 // Promise: operations/monitoring.md#access
 #[test]
 #[ignore = "slow"]
@@ -99,7 +100,7 @@ fn the_status_is_filtered_by_acl() {
     call_ok(address, &["SLOWLOG", "RESET"]);
     call_ok(address, &["GET", "secret-question"]);
     call_ok(address, &["ACL", "SETUSER", "viewer", "on", ">pw", "-@all", "+info"]);
-    // Permission for some keys does not reveal key sizes.
+    // A user who may access only some keys must not see key sizes.
     let some = ["~secret-*", "+info", "+scan", "+memory", "+client|list"];
     call_ok(address, &[&["ACL", "SETUSER", "some", "on", ">pw", "-@all"][..], &some[..]].concat());
     let may = ["+info", "+slowlog|get", "+cairn.snapshot|list"];

@@ -96,8 +96,8 @@ fn value(conn: &mut Conn, key: &[u8], ty: &str) -> String {
             let mut all = format!("{:?}", call(&[b"XRANGE", key, b"-", b"+"]));
             for group in groups.items() {
                 let name = group.items()[1].bytes().expect("a name");
-                // Name, consumers, pending entries and last id. Redis 7.0 does not replicate
-                // entries-read.
+                // Compare only the group's name, consumers, pending count and last id, because
+                // Redis 7.0 does not replicate `entries-read`.
                 all += &format!("{:?}", &group.items()[..8]);
                 let pending = call(&[b"XPENDING", key, name, b"-", b"+", b"100000"]);
                 // Skip the idle time, which keeps growing.

@@ -103,7 +103,8 @@ fn a_restored_copy_of_a_running_node_is_consistent() {
         }
     };
     for round in 0..4 {
-        // The first run leaves checkpoints, whose blocks the second replaces.
+        // Run first with frequent checkpoints, so that the second run has checkpointed blocks to
+        // replace.
         let node = options.set("epoch-ms", "20").start();
         let address = node.address();
         options = std::thread::scope(|scope| {
@@ -113,8 +114,8 @@ fn a_restored_copy_of_a_running_node_is_consistent() {
             std::thread::sleep(Duration::from_millis(300));
             node.kill9()
         });
-        // Two checkpoints between the copies would purge entries that the copied pool needs. A node
-        // refuses such a pair.
+        // Avoid checkpoints while the files are copied. Two checkpoints would purge log entries
+        // that the copied pool needs, and the node would refuse to start from the copy.
         let node = options.set("epoch-ms", "60000").set("epoch-ops", "100000000").start();
         let address = node.address();
         options = std::thread::scope(|scope| {

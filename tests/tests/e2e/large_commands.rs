@@ -174,7 +174,8 @@ fn a_large_transaction_is_atomic() {
     node.stop();
 }
 
-/// Its stages are freed at once, not by the sweep 15 seconds later.
+/// An aborted transaction's staged chunks are freed at once, without waiting 15 seconds for the
+/// background cleanup.
 #[test]
 fn an_aborted_large_transaction_leaves_no_stages() {
     let scratch = Scratch::new(Medium::Memory);

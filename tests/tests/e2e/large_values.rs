@@ -58,7 +58,8 @@ fn a_reply_is_consistent_under_concurrent_writes() {
         let mut conn = node.connect();
         set(&mut conn, "k", &value(0, LEN));
         std::thread::scope(|scope| {
-            // From a fast reader to one so slow that it is served from a copy.
+            // The readers range from fast to so slow that the node abandons zero-copy and sends a
+            // copy of the value.
             let readers = [0, 5, 60, 200].map(|pause| {
                 let node = &node;
                 scope.spawn(move || {

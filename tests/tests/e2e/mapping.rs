@@ -46,7 +46,8 @@ fn readers_share_a_file_until_the_value_changes() {
         let (text, file) = local.map("k");
         assert_eq!((&text, file), (&first, Local::of(&node).map("k").1));
         local.call(&["CAIRN.SNAPSHOT", "CREATE", "s"]);
-        // Neither in-place changes nor reused blocks may be mistaken for the old value.
+        // Each change must invalidate the mapped file, even if the value is modified in place or
+        // reuses its old blocks.
         for turn in 0..200 {
             let word = format!("{turn:04}");
             local.call(&["SETRANGE", "k", "0", &word]);

@@ -110,7 +110,8 @@ fn a_full_pool_refuses_a_merge_atomically() {
     // Overwrites do not increase the data size, so only the pool itself can fill up.
     let others = [(); 8].map(|()| branch_with(&mut conn, &[]));
     assert!(!others.iter().all(|other| fill(&mut conn, other, "c")));
-    // The pool grows beyond its limit for one large write, and not for the next.
+    // The pool may grow beyond its limit for one large write. This merge uses up that allowance, so
+    // the next merge is refused.
     ask(&mut conn, &["CAIRN.DB", "MERGE", &others[0]]);
     let merge = format!("CAIRN.DB MERGE {branch} THEIRS FORGET");
     check(&mut conn, &[(&merge, "OOM*"), ("GETRANGE k0 0 0", "c")]);

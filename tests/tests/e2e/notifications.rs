@@ -238,7 +238,8 @@ fn only_enabled_event_classes_are_sent() {
         "__keyevent@0__:new l",
         "__keyevent@0__:keymiss nosuch",
     ];
-    // The key expires actively, so its event may come at any position.
+    // The key is expired in the background, so its `expired` event may arrive anywhere among the
+    // others.
     let mut events: Vec<String> = (0..5).map(|_| listener.next()).collect();
     let expired = events.iter().position(|event| event == "__keyevent@0__:expired a");
     events.remove(expired.expect("its time has passed"));

@@ -258,7 +258,8 @@ fn clients_of_nodes_that_survive_see_only_a_pause() {
     }
 }
 
-/// A password change, in contrast, preserves the user's recorded replies.
+/// Deleting and recreating a user makes its recorded replies inaccessible, whereas changing its
+/// password does not.
 #[test]
 #[ignore = "slow"]
 fn a_new_user_gets_no_replies_of_a_deleted_one_with_its_name() {

@@ -132,7 +132,8 @@ fn an_unavailable_shard_leaves_the_nodes_ready_and_has_no_figures_in_the_status(
     for (at, writer) in writers.iter_mut().enumerate() {
         writer.send_raw(format!("SET key{at} 1\r\n").as_bytes()).expect("sent");
     }
-    // Writes with an unknown outcome wait longer than the node's stall threshold.
+    // Keep probing until the writes to the unavailable shards have waited longer than the threshold
+    // at which a node reports stalled writes.
     let (start, mut probes, mut failures) = (Instant::now(), 0, Vec::new());
     while start.elapsed() < Duration::from_secs(15) {
         for at in [one, other] {

@@ -143,7 +143,8 @@ async fn handles_reach_databases_snapshots_and_branches() -> Result<(), Error> {
     agent.incr("n").await?;
     until(async || Ok(cache.get("n").await? == Some(b"2".to_vec()))).await;
 
-    // The element of a cancelled pop returns to the handle's database.
+    // When a blocking pop is cancelled, its element is pushed back to the list in this handle's
+    // database.
     let mut pop = Box::pin(agent.blpop(["jobs"], None));
     assert!(timeout(Duration::ZERO, &mut pop).await.is_err());
     agent.rpush("jobs", ["one"]).await?;
@@ -169,8 +170,8 @@ async fn rust_values_are_stored_as_json() -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether each read is sent directly to its key's leader. A node counts only its own clients'
-/// commands.
+/// Whether the client sends each read directly to its key's leader. The leader's command statistics
+/// show this, because they exclude forwarded commands.
 async fn routes_to_leaders(client: &Client, cluster: &Cluster) -> Result<bool, Error> {
     let nodes: Vec<_> = cluster.nodes.iter().flatten().collect();
     let ranges = nodes[0].connect().call(&["CLUSTER", "SLOTS"]).expect("slots");

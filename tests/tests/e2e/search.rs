@@ -156,7 +156,7 @@ fn indexes_can_be_created_altered_and_dropped_during_migration() {
     let (create, alter) = ("FT.CREATE i SCHEMA t TAG", "FT.ALTER i SCHEMA ADD u TAG");
     (0..200).for_each(|n| drop(call(&mut conn, &format!("HSET k{n} t red u blue"))));
     assert_eq!(call(&mut conn, create).text(), "OK");
-    // The second time, new shards get keys from several others.
+    // Reshard twice. In the second resharding, each new shard receives keys from several shards.
     for shards in [3, 5] {
         let reply = call(&mut conn, &format!("CAIRN.CLUSTER SHARDS {shards}"));
         assert!(!reply.is_error(), "{reply:?}");

@@ -253,7 +253,7 @@ struct Pool {
 impl Pool {
     fn count_up(&self) {
         let mut conn: Option<Conn> = None;
-        // The last INCR is retried until it has a reply, too.
+        // Even after the stop request, keep retrying until the last INCR has a reply.
         while conn.is_none() || !self.is_done.load(Ordering::Relaxed) {
             conn = conn.or_else(|| self.dial());
             match conn.as_mut().map(|conn| conn.call(&["INCR", "counter"])) {

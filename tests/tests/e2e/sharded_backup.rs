@@ -261,7 +261,7 @@ fn an_abandoned_backup_leaves_nothing_behind() {
     assert!(second.text().contains("another backup"), "{second:?}");
     assert_eq!(snapshots(address), 0);
     drop(taker);
-    // A backup through another node needs the same pools.
+    // The abandoned backup must release its pools, so that a new backup can begin through any node.
     let begin = |at: usize| {
         let mut conn = cluster.node(at).connect();
         conn.call(&["CAIRN.BACKUP", "BEGIN"]).expect("answered").is_past("another backup")

@@ -148,7 +148,7 @@ fn slow_read_transactions_find_migrating_keys() {
     let spreading = std::thread::spawn(move || await_sharded(address, 6, TIMEOUT));
     for n in (0..KEYS).cycle().take_while(|_| !spreading.is_finished()) {
         let key = format!("key:{n}");
-        // LCS makes the transaction read from a pinned root.
+        // LCS is a slow command, so the transaction runs against a read snapshot.
         let asked = [vec!["MULTI"], vec!["GET", &key], vec!["LCS", &key, &key], vec!["EXEC"]];
         let exec = conn.call_all(&asked).expect("answered").remove(3);
         let found: Vec<_> = exec.items().iter().map(|reply| reply.text()).collect();

@@ -32,7 +32,8 @@ fn check_reads_during_stall(durability: &str) {
     let frozen = disk.freeze().expect("it freezes");
     conn.queue(&["SET", "k", "late"]);
     conn.flush().expect("sent");
-    // After this delay, a read of the other database has to log the access.
+    // Wait until a read of database 100 must log a new access time. That log write must not block
+    // the read.
     std::thread::sleep(Duration::from_secs(1));
     let mut reader = open(node.address(), TIMEOUT).expect("it listens");
     let asked =

@@ -214,7 +214,8 @@ fn one_corrupt_superblock_loses_no_data() {
         let options = options.expecting(Fault::Corruption);
         overwrite(&pool(scratch.path()), SUPERBLOCKS[copy] + 48, &[0xee; 64]);
         assert_all_keys_present(&options);
-        // The copy was repaired, so the other one can be corrupted next.
+        // Startup repaired the corrupt superblock, so the node also survives corruption of the
+        // other copy.
         options.start().stop();
         overwrite(&pool(scratch.path()), SUPERBLOCKS[1 - copy] + 48, &[0xee; 64]);
         assert_all_keys_present(&options);

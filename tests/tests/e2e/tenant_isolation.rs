@@ -13,8 +13,9 @@ use crate::databases::pipeline;
 use crate::shards::{call_text, check};
 use crate::tenants::{Login, call, two_tenants};
 
-/// The engine confines a command to its database, but server commands must enforce isolation
-/// themselves. Add a new one here only once it does. Otherwise mark its spec `for_tenants(false)`.
+/// The server commands that are known to enforce tenant isolation. Unlike engine commands, they are
+/// not confined to a database automatically. Add a new command here only once it enforces
+/// isolation; otherwise mark its spec `for_tenants(false)`.
 const CONFINED: &str = "
     select wait waitaof multi exec discard watch unwatch script|debug subscribe unsubscribe psubscribe punsubscribe
     publish pubsub|channels pubsub|numsub pubsub|numpat pubsub|shardchannels pubsub|shardnumsub ssubscribe

@@ -105,7 +105,7 @@ fn scripts_are_private_to_their_tenant() {
     let dump = ask(a, &["FUNCTION", "DUMP"]);
     ask(b, &[&b"FUNCTION"[..], b"RESTORE", dump.bytes().expect("a payload")]);
     check(b, &[("FCALL f 0", "a")]);
-    // Clients cannot select the hidden database by number.
+    // Clients cannot SELECT the hidden database that stores a tenant's scripts and functions.
     let family =
         ask(a, &["CAIRN.DB", "INFO"]).field("db").and_then(|db| db.int()).expect("a number");
     check(a, &[(&format!("SELECT {}", (((1 << 21) - 2) << 32) + family), "ERR*")]);

@@ -139,7 +139,8 @@ fn mutual_tls_works_with_third_party_clients() {
         text(&command.output().expect("cairn runs"))
     };
     assert_eq!(health(&["--port", &port, "--tls", "--cert", cert, "--key", key]), "");
-    // The same options as a container's environment would set.
+    // The probe also accepts the server's own port options, which it would inherit from a
+    // container's environment.
     let named = ["--port", "0", "--tls-port", &port, "--cacert", ca, "--cert", cert, "--key", key];
     assert_eq!(health(&named), "");
     assert!(health(&["--port", &port]).contains("speaks TLS"));

@@ -25,7 +25,7 @@ fn increment(conn: &mut Conn, key: &str) -> u64 {
     unreachable!("one of those who try succeeds")
 }
 
-/// Fails if EXEC does not check in-flight writes.
+/// EXEC must detect writes to a watched key that are still in flight, or increments would be lost.
 // Promise: reference/guarantees.md#transactions-and-watch
 #[test]
 #[ignore = "slow"]

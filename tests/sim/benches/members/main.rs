@@ -197,7 +197,8 @@ fn watch(leader: &Node, during: impl FnOnce()) -> Window {
 fn snapshot(seed: u64) {
     /// Maximum lag, in entries, of a caught-up follower: some are always in flight.
     const LAG_MAX: u64 = 200;
-    /// More than is written during the transfer, which does not hold back log purging.
+    /// Log retention. It must exceed what clients write during a snapshot transfer, because the
+    /// leader keeps purging its log meanwhile.
     const LOG_KEEP: &str = "64mb";
     let (keys, dir) = (keys(1_000_000), Scratch::new(Medium::Memory));
     let (mut cluster, leader) = filled(&dir, keys, &[("log-keep", LOG_KEEP)]);
@@ -268,7 +269,8 @@ fn snapshot(seed: u64) {
     }
     println!("A follower gets the pool of {keys} keys while 50 connections write:\n");
     table.print();
-    // On one machine, replicating to the third node costs CPU regardless of the transfer.
+    // Report both baselines: the nodes share one machine, so a third replica lowers throughput even
+    // without a snapshot transfer.
     println!(
         "\nThe leader's throughput meanwhile: {:.2} of what it is with three nodes in step, {:.2} of \
          what it was with two.",

@@ -37,7 +37,8 @@ impl Acknowledged {
             let ends = payload.len().saturating_sub(VALUE_BYTES - 1);
             let values = (0..ends).map(|at| &payload[at..at + VALUE_BYTES]);
             for value in values.filter(|bytes| is_value(bytes)) {
-                // Keep the first: later entries contain the value in a retry or a script's reply.
+                // The first entry that contains a value is its write. Later entries may repeat the
+                // value in a retry or a script's reply.
                 places.entry(value).or_insert(id.index);
             }
         }

@@ -22,8 +22,9 @@ pub(super) struct Durability {
 #[derive(Debug)]
 struct Quorum {
     sets: Vec<BTreeSet<NodeId>>,
-    /// Whether both sets need a majority, as for the entry that begins a joint configuration. A
-    /// later entry may be committed under the next configuration, which keeps only one set.
+    /// Whether the entry needs a majority of both voter sets, as the entry that begins a joint
+    /// configuration does. For later entries either set suffices, since they may be committed after
+    /// the joint configuration ends.
     needs_all_sets: bool,
 }
 

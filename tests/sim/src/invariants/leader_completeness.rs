@@ -9,7 +9,8 @@ use super::log_matching::read;
 use super::state_machine_safety::StateMachineSafety;
 use super::{Observation, Result, Violation};
 
-/// Leaders already checked. Once at election suffices, since a leader only appends.
+/// The (term, leader) pairs already checked. One check after the election suffices, since a leader
+/// only appends to its log.
 #[derive(Default)]
 pub(super) struct LeaderCompleteness(BTreeSet<(u64, NodeId)>);
 

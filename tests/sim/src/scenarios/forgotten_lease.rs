@@ -1,5 +1,6 @@
-//! One member is cut off from the leader and campaigns, in vain while the other still follows. That
-//! follower then crashes and restarts while the leader's lease is valid.
+//! One follower is cut off from the leader and campaigns, but cannot win while the second follower
+//! honours the leader's lease. The second follower then crashes and restarts before that lease
+//! expires.
 
 use std::time::Duration;
 

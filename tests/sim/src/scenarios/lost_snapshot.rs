@@ -12,8 +12,8 @@ pub(super) async fn run(stage: &ScenarioRunner) -> Option<()> {
     others[1..].iter().chain([&leader.machine]).for_each(|machine| stage.disconnect(away, machine));
     stage.pause_us(200_000, 800_000).await?;
     if away.survives_power_loss() && world.draw(2) == 0 {
-        // It makes no checkpoints while partitioned. The transfer has about a hundred persist
-        // points.
+        // Schedule a power failure during the snapshot transfer, which has about a hundred persist
+        // points. It cannot fire earlier, because a partitioned member makes no checkpoints.
         let most = world.draw_with(|rng| *rng.pick(&[10, 40, 150]));
         away.set_pool_fuse(world.draw(most) as i64);
         world.count("failures in a write");

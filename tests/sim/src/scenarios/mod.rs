@@ -18,7 +18,7 @@ use super::world::{Trap, World};
 pub enum Scenario {
     /// A leader pauses just before a read, and another is elected meanwhile.
     LateRead,
-    /// The same, with its clock frozen during the pause.
+    /// Like `LateRead`, but the leader's clock is also frozen during the pause.
     StoppedMachine,
     /// A follower crashes and restarts immediately while another member campaigns.
     ForgottenLease,
@@ -100,7 +100,8 @@ impl ScenarioRunner {
         }
     }
 
-    /// Returns the leader and the other machines in random rotation, if all are up.
+    /// Returns the leader and the other machines, starting with a random one. Returns `None` unless
+    /// there is a leader and at least three machines, all up.
     fn roles(&self) -> Option<(Arc<Member>, Vec<Arc<Machine>>)> {
         let leader = self.world.leader()?;
         let mut others = self.world.machines();
@@ -118,7 +119,8 @@ impl ScenarioRunner {
         self.close(one, other, false);
     }
 
-    /// Cuts a link with errors to senders, since a snapshot transfer would wait long for a reply.
+    /// Cuts a link so that senders get an error at once. If messages were dropped silently, a
+    /// snapshot transfer would wait a long time for its reply.
     fn disconnect(&self, one: &Machine, other: &Machine) {
         self.close(one, other, true);
     }

@@ -1,7 +1,7 @@
 //! Cluster-wide operations whose coordinator is paused, partitioned or killed midway.
 //!
-//! Slow links stretch an operation, and successive rounds inject the fault later, to hit every
-//! step. The simulation stops at each step exactly.
+//! Added link latency slows an operation down, and each round injects the fault a little later, so
+//! as to hit every step. The simulation in `tests/sim` covers the same cases with exact timing.
 
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -147,7 +147,8 @@ pub fn interrupt(scene: &mut Scenario, operation: Operation, hit: CoordinatorFau
     let reply = request.join().expect("the client does not panic");
     scene.steady();
     scene.pause_for(500..501);
-    // A request that was aborted or had not started runs once its node recovers.
+    // Check again: an operation that was aborted or had not started may run after its node
+    // recovers.
     let is_done_now = is_done(scene, other, operation, "after", &what);
     let can_repeat = !matches!(operation, Operation::Create | Operation::Drop);
     assert!(!(can_repeat && was_done && is_done_now), "{what}: it has undone later writes");

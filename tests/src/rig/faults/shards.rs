@@ -214,8 +214,8 @@ fn bad_network(scene: &mut Scenario) {
     scene.pause_for(2000..4000);
 }
 
-/// Moves single-replica shards between nodes. Once the new node leads, messages from the old one
-/// are dropped for a while: it must not leave before its removal is committed.
+/// Moves single-replica shards between nodes. Once the new node leads, messages from the old node
+/// are dropped for a while. The old node must keep its replica until its removal is committed.
 fn only_replicas_move(scene: &mut Scenario) {
     reshard_to_six(scene);
     for shard in 1..=2 {

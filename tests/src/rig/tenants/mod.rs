@@ -65,7 +65,7 @@ pub struct RigOptions {
 /// Runs all rounds. After a failure, continues with a new cluster.
 ///
 /// # Errors
-/// Each failure, with the seed that starts at that cluster.
+/// Lists each failure, with the seed that reruns the failed cluster's rounds.
 pub fn run(plan: RigOptions) -> Result<Report, String> {
     let (mut report, mut failures) = (Report::default(), Vec::new());
     for first in (0..plan.rounds).step_by(ROUNDS_PER_CLUSTER as usize) {

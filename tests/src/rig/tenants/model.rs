@@ -17,9 +17,10 @@ pub(super) enum Field {
 
 impl Field {
     pub(super) const ALL: [Field; 4] = [Field::Color, Field::Shape, Field::Size, Field::Note];
-    /// Number of document classes per field.
+    /// Number of classes that each field's values fall into. A test query matches the documents of
+    /// one class.
     pub(super) const CLASSES: u64 = 3;
-    /// Number of distinct sizes per class.
+    /// Number of distinct values of the `size` field within one class.
     const SIZES: u64 = 100;
 
     pub(super) fn name(self) -> &'static str {

@@ -17,7 +17,8 @@ const DISK_LOSSES: [Fault; 2] = [wipe, replace];
 
 /// Issues the round's command and injects faults. The cluster must be healthy.
 pub(super) fn disrupt(nodes: &mut Nodes<'_>, round: u64, rng: &mut Rng) -> Result<(), String> {
-    // Draw these first, since the command may take any number of attempts.
+    // Choose the faults first, so that they depend only on the seed and not on how often the
+    // command is retried.
     let mut hits = vec![*rng.pick(&FAULTS)];
     match rng.below(4) {
         0 => hits = vec![*rng.pick(&DISK_LOSSES)],
@@ -67,7 +68,8 @@ fn add_shards(nodes: &mut Nodes<'_>, rng: &mut Rng) -> Result<Vec<String>, Strin
 fn move_replica(nodes: &Nodes<'_>, rng: &mut Rng) -> Result<Vec<String>, String> {
     let layout = nodes.layout()?;
     let shard = &layout["shards"][1 + rng.below(nodes.shards) as usize];
-    // A shard that is lost before it has keys is recreated under a new number.
+    // The shard's number may differ from its position in the list: a shard that is lost before it
+    // has keys is recreated under a new number.
     let number = &shard["shard"];
     let there = texts(&shard["nodes"]);
     let from = there.get(rng.below(3) as usize);

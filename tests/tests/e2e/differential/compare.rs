@@ -16,8 +16,8 @@ struct Tolerance {
 
 const TOLERANCES: &[Tolerance] = &[
     Tolerance { name: "key-order", about: |args| is(args, &["KEYS"]), allows: same_set },
-    // The scan step compares the full sets. This checks only whether an arbitrary cursor is
-    // accepted.
+    // For a single SCAN call, check only that both servers accept the cursor. `Step::Scan` compares
+    // the results of full iterations.
     Tolerance {
         name: "scan-order",
         about: |args| is(args, &["SCAN"]),
@@ -126,7 +126,8 @@ const TOLERANCES: &[Tolerance] = &[
     },
 ];
 
-/// An additional tolerance once SORT has run.
+/// A tolerance that applies only after SORT has run, because Redis converts a sorted set to a
+/// skiplist when sorting it.
 const SORTED: Tolerance = Tolerance {
     name: "sort-encoding",
     about: |args| is_object(args, "ENCODING"),

@@ -50,7 +50,8 @@ struct Run {
     queued: Vec<Vec<Vec<u8>>>,
     /// Whether SORT has run.
     sorted: bool,
-    /// A pause fell inside a transaction, whose short TTLs start only at EXEC.
+    /// Whether a pause is still due after the open transaction, because TTLs set inside it start
+    /// only at EXEC.
     owes_pause: bool,
 }
 

@@ -29,7 +29,7 @@ fn await_saves(node: &Node, count: u64) {
 fn save_and_bgsave_write_an_rdb_file_where_redis_had_its_files() {
     let scratch = with_aof(&["SET old 1"]);
     let dump = scratch.path().join("dump.rdb");
-    // The node remembers the files across a restart.
+    // Restart, to check that the node still knows that it took over Redis's files.
     let node = NodeOptions::new(scratch.path()).start().kill9().start();
     let mut conn = node.connect();
     fill(node.address(), 0..10);
@@ -123,7 +123,8 @@ fn redis_takes_over_after_a_stop_and_the_stale_pool_is_refused() {
         check(&mut redis(dir, &flags).connect(), &[("INCR n", "1"), ("SAVE", "OK")]);
         let node = NodeOptions::new(dir).set("appendonly", appendonly).start();
         check(&mut node.connect(), &[("INCR n", "2")]);
-        // The AOF that the first stop leaves for Redis would be stale after the next write.
+        // A graceful stop writes an AOF for Redis. The next start must remove it, since any write
+        // would make it stale.
         let node = node.stop().0.start();
         assert!(!dir.join("appendonly.aof").exists());
         check(&mut node.connect(), &[("INCR n", "3")]);

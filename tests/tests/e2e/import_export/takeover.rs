@@ -326,7 +326,7 @@ fn a_takeover_that_ends_between_two_renames_is_completed_or_repeated() {
         let mut wanted = "1";
         for name in &steps[..undone] {
             if *name == "appendonly.aof" {
-                // Before the commit point Redis may run again.
+                // Until the takeover has moved the AOF aside, Redis may run again and append to it.
                 fs::rename(dir.join("redis-original").join(name), dir.join(name)).expect("moved");
                 append(&dir.join(name), &commands(&["INCR n"]));
                 wanted = "2";
@@ -361,7 +361,7 @@ fn a_member_and_a_node_with_a_pool_load_nothing_and_overwrite_nothing() {
     let node = options.start().stop().0.start();
     assert!(node.eventually_logs("dump.rdb is not loaded"));
     assert_eq!(fs::read(&dump).expect("left alone"), b"of Redis");
-    // A backup job must not keep copying the stale file.
+    // SAVE must replace Redis's old dump.rdb, or a backup job would keep copying stale data.
     check(&mut node.connect(), &[("DBSIZE", "0"), ("SAVE", "OK")]);
     assert!(fs::read(&dump).expect("saved").starts_with(b"REDIS"));
     assert_eq!(

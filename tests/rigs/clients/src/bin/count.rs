@@ -149,7 +149,8 @@ impl Model {
     }
 }
 
-/// Counts a failure, which invalidates the model.
+/// Counts a failure and prints the first few. Returns `None` so that the caller stops, since its
+/// model may no longer match the server.
 fn complain(total: &AtomicU64, why: impl Display) -> Option<()> {
     if total.fetch_add(1, Relaxed) < COMPLAINTS_MAX {
         eprintln!("{why}");
@@ -217,7 +218,8 @@ async fn main() -> Outcome<()> {
     for client in 0..clients {
         let mut library = Library::connect(name, url).await?;
         let prefix = format!("{prefix}:{client}");
-        // Stagger the clients' large values.
+        // Start each client at a different round, so that they do not all send large values at
+        // once.
         let first_round = client * ROUNDS_PER_LONG_VALUE / clients;
         tasks.spawn(async move {
             for failures in 0u64.. {
