@@ -12,15 +12,15 @@ use cairn_protocol::resp::Value;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::cache_store::CacheStore;
-use crate::clock::Clock;
+use crate::cluster_clock::Clock;
 use crate::cmd::Cmd;
 use crate::database_id::DatabaseId;
 use crate::error::{Error, connection_lost};
+use crate::exactly_once::Outcome;
 use crate::heartbeat::wait_until_unresponsive;
 use crate::hosts::Hosts;
-use crate::incoming::Incoming;
 use crate::inflight::{Inflight, Received};
-use crate::once::Outcome;
+use crate::reply_reader::Incoming;
 use crate::request::Request;
 use crate::request_ids::Stamp;
 use crate::socket::{Socket, Writer, write};

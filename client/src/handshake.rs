@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use cairn_protocol::resp::Value;
 
-use crate::clock::Clock;
+use crate::cluster_clock::Clock;
 use crate::cmd::Cmd;
 use crate::compat;
 use crate::database_id::DatabaseId;

@@ -2,10 +2,11 @@
 #![forbid(unsafe_code)]
 
 mod artifacts;
+mod async_iterators;
 mod cache;
 mod cache_store;
 mod client;
-mod clock;
+mod cluster_clock;
 mod cmd;
 pub mod commands;
 mod compat;
@@ -13,30 +14,29 @@ mod connect;
 mod connection;
 mod database;
 mod database_id;
-mod dedicated;
-#[cfg(target_os = "linux")]
-mod descriptors;
+mod dedicated_connections;
 mod error;
+mod exactly_once;
+#[cfg(target_os = "linux")]
+mod fd_passing;
 mod handshake;
 mod heartbeat;
 mod hosts;
-mod incoming;
 mod inflight;
 #[cfg(feature = "serde")]
 mod json;
-mod leaders;
-mod link;
-mod once;
+mod leader_routing;
 mod options;
 mod pipeline;
-mod replies;
+mod pipeline_replies;
+mod reconnect;
 mod reply;
+mod reply_reader;
 mod request;
 mod request_ids;
 mod retry;
-mod scan_streams;
 #[cfg(feature = "tower-sessions")]
-mod sessions;
+mod session_store;
 mod socket;
 mod subscription;
 mod tls;
@@ -44,6 +44,7 @@ mod url;
 mod watch;
 
 pub use artifacts::Artifact;
+pub use async_iterators::Items;
 pub use cache::Cache;
 pub use cairn_protocol::resp::Value;
 pub use client::Client;
@@ -55,11 +56,10 @@ pub use error::{Action, Error};
 pub use json::Json;
 pub use options::Options;
 pub use pipeline::Pipeline;
-pub use replies::FromReplies;
+pub use pipeline_replies::FromReplies;
 pub use reply::{FromValue, List, Pairs};
-pub use scan_streams::Items;
 #[cfg(feature = "tower-sessions")]
-pub use sessions::Sessions;
+pub use session_store::Sessions;
 pub use subscription::{Event, Message, Subscription};
 pub use tls::Tls;
 pub use watch::Watch;

@@ -9,7 +9,7 @@ use tracing::{Instrument, debug_span};
 use crate::client::Client;
 use crate::cmd::Cmd;
 use crate::error::Error;
-use crate::replies::FromReplies;
+use crate::pipeline_replies::FromReplies;
 use crate::reply::read;
 use crate::request::Request;
 

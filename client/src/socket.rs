@@ -6,11 +6,11 @@ use bytes::Buf;
 use cairn_protocol::resp::{Limits, Value};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
-use crate::clock::Clock;
+use crate::cluster_clock::Clock;
 use crate::cmd::Cmd;
 use crate::error::{Error, connection_lost};
 use crate::heartbeat::Heartbeat;
-use crate::incoming::Incoming;
+use crate::reply_reader::Incoming;
 
 pub(crate) type Writer = Box<dyn AsyncWrite + Send + Sync + Unpin>;
 

@@ -6,11 +6,11 @@ use crate::client::Client;
 use crate::cmd::Cmd;
 use crate::commands::transactions::exec_results;
 use crate::database_id::DatabaseId;
-use crate::dedicated::DedicatedConnection;
+use crate::dedicated_connections::DedicatedConnection;
 use crate::error::Error;
-use crate::once::NextAction;
+use crate::exactly_once::NextAction;
 use crate::pipeline::Pipeline;
-use crate::replies::FromReplies;
+use crate::pipeline_replies::FromReplies;
 use crate::reply::FromValue;
 use crate::retry::Effect;
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use cairn_node::ops::clock;
 use cairn_node::ops::config::{CommandLineError, Invocation, parse_command_line};
-use cairn_node::ops::telemetry;
+use cairn_node::ops::logging;
 use cairn_node::tools::Verdict;
 use cairn_node::{node, tools};
 
@@ -31,14 +31,14 @@ fn main() -> ExitCode {
         Ok(Invocation::ClientTool(args)) => tools::client_tool(*args),
         Err(CommandLineError::Usage(usage)) => usage.exit(),
         Err(CommandLineError::Config(error)) => {
-            telemetry::print_exit_reason(&error.to_string());
+            logging::print_exit_reason(&error.to_string());
             return ExitCode::from(USAGE_EXIT_CODE);
         }
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(what) => {
-            telemetry::print_exit_reason(&what);
+            logging::print_exit_reason(&what);
             ExitCode::FAILURE
         }
     }
@@ -47,7 +47,7 @@ fn main() -> ExitCode {
 /// Returns the exit code of `check`, `inspect` or `repair`.
 fn verdict_exit_code(outcome: Result<Verdict, String>) -> ExitCode {
     let verdict = outcome.unwrap_or_else(|what| {
-        telemetry::print_exit_reason(&what);
+        logging::print_exit_reason(&what);
         Verdict::Refused
     });
     verdict.into()

@@ -6,10 +6,10 @@
 mod housekeeping;
 mod listeners;
 mod password_check;
-mod ready;
+mod ready_message;
+mod redis_takeover;
 mod resources;
 mod start;
-mod takeover;
 
 use std::io;
 use std::net::SocketAddr;
@@ -27,24 +27,24 @@ use crate::ops::backoff::Backoff;
 use crate::ops::config::{Settings, unknown_variables};
 use crate::ops::lock_file::LockFile;
 use crate::ops::metrics::ThreadMetrics as Stats;
-use crate::ops::output::Output;
+use crate::ops::nonblocking_output::Output;
 use crate::ops::signals::{self, Signals};
-use crate::ops::{clock, telemetry};
+use crate::ops::{clock, logging};
 use crate::routing::Shards;
-use crate::server::clients::switchover;
-use crate::server::messages::messenger::Messenger;
+use crate::server::clients::planned_failover;
+use crate::server::messages::delivery_thread::Messenger;
 use crate::server::messages::shutdown_notice::redirect_clients;
-use crate::server::net::port_thread::{PortThread, register};
+use crate::server::net::listener_thread::{PortThread, register};
 use crate::server::net::unix_socket::UnixSocket;
-use crate::server::stop::{Stop, StopReason};
+use crate::server::shutdown_signal::{Stop, StopReason};
 use crate::server::tasks::drain::{DRIVE_INTERVAL, drain};
-use crate::server::tasks::handshake::Handshakes;
 use crate::server::tasks::listener::{AcceptTarget, ClientDispatcher, accept_all, accept_local};
+use crate::server::tasks::tls_handshake::Handshakes;
 use crate::server::{Shared, http, rdb, sentinel};
-use crate::shard::host::Host;
+use crate::shard::replica_host::Host;
 
-pub use ready::CONSOLE_AT;
-pub use takeover::Loader;
+pub use ready_message::CONSOLE_AT;
+pub use redis_takeover::Loader;
 
 /// How long a graceful shutdown waits for requests forwarded by other nodes.
 const FORWARD_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -215,7 +215,7 @@ impl Node {
             () = self.shared.artifacts.run_maintenance() => StopReason::Command,
             () = crate::server::stats::readiness::monitor_stalls(&self.shared) => StopReason::Command,
             () = self.load_users() => StopReason::Command,
-            () = crate::server::tasks::name_keepalive::run(&self.shared, &self.stats) => StopReason::Command,
+            () = crate::server::tasks::database_name_keepalive::run(&self.shared, &self.stats) => StopReason::Command,
         };
         self.shared.shard_manager.mark_stopping();
         self.transfer_leadership().await;
@@ -234,7 +234,7 @@ impl Node {
             routers.iter().skip(1).map(|router| router.replica().transfer_leadership(None)),
         );
         let (first, others) =
-            join(switchover::transfer_leadership(&self.shared, None, None), others).await;
+            join(planned_failover::transfer_leadership(&self.shared, None, None), others).await;
         let (start, manager) = (clock::now(), &self.shared.shard_manager);
         let mut backoff = Backoff::fast();
         while (first || others.contains(&true))
@@ -303,7 +303,7 @@ fn close_transport(peers: &Peers) {
 /// # Errors
 /// A startup failure, or the cause of an unrequested stop.
 pub fn serve(settings: Settings, started: Instant, load: Loader) -> Result<(), String> {
-    let log = telemetry::start(settings.log_level);
+    let log = logging::start(settings.log_level);
     signals::ignore_sighup_and_sigxfsz()?;
     cairn_store::reuse_long_buffers();
     for name in unknown_variables(std::env::vars_os()) {
@@ -355,7 +355,7 @@ mod tests {
         let node = Node::start(
             *settings,
             clock::now(),
-            telemetry::LogControl::none(),
+            logging::LogControl::none(),
             crate::tools::load_redis_files,
         )
         .unwrap();

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use cairn_node::node::Node;
 use cairn_node::ops::config::{Invocation, Settings, parse_command_line};
-use cairn_node::ops::telemetry::LogControl;
-use cairn_node::server::stop::{Stop, StopReason};
+use cairn_node::ops::logging::LogControl;
+use cairn_node::server::shutdown_signal::{Stop, StopReason};
 use cairn_node::tools::load_redis_files;
 use cairn_protocol::command::{AnsweredBy, Spec, TABLE};
 

@@ -5,7 +5,6 @@
 #![forbid(unsafe_code)]
 
 pub mod artifact;
-mod cause;
 pub mod checksum;
 pub mod cluster;
 pub mod command;
@@ -26,9 +25,10 @@ pub mod operation;
 pub mod resp;
 #[doc(hidden)]
 pub mod seeds;
+mod shard_errors;
 pub mod slot;
 pub mod slot_map;
 
-pub use cause::Cause;
 pub use error::WireError;
+pub use shard_errors::Cause;
 pub use slot::SlotId;

@@ -16,10 +16,10 @@ use std::time::Instant;
 use cairn_tests::bench::servers::in_memory;
 use cairn_tests::bench::{Table, conditions, is_wanted, median, rounds};
 use cairn_tests::cluster::{Cluster, call_ok};
+use cairn_tests::external_programs;
 use cairn_tests::node::Node;
 use cairn_tests::process::cpu_seconds;
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::tools;
 
 /// Each library, with its number of jobs per measurement.
 const LIBRARIES: [(&str, u32); 3] = [("bullmq", 2000), ("celery", 600), ("rq", 400)];
@@ -29,7 +29,7 @@ fn main() {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
     let requirements = tests.join("tests/e2e/clients/requirements.txt");
     let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    let python = tools::python_with_all(base, &requirements, "bullmq, celery, rq");
+    let python = external_programs::python_with_all(base, &requirements, "bullmq, celery, rq");
     let Some(lone) = in_memory() else { return };
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());

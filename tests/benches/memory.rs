@@ -17,12 +17,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use cairn_tests::bench::{Collection, Table, is_wanted, key, key_counts, load, send_pipelined};
+use cairn_tests::external_programs;
 use cairn_tests::node::{Node, NodeOptions};
-use cairn_tests::peer::Peer;
 use cairn_tests::process;
+use cairn_tests::redis_process::Peer;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch, disk_bytes};
-use cairn_tests::tools;
 
 /// Number of times that each key is overwritten.
 const OVERWRITES: u64 = 3;
@@ -39,7 +39,7 @@ const HEADING: &[&str] = &[
 
 fn main() {
     let mut table = Table::new(HEADING);
-    let redis_server = tools::find("redis-server", tools::REDIS_REMEDY);
+    let redis_server = external_programs::find("redis-server", external_programs::REDIS_REMEDY);
     if is_wanted("strings") {
         for keys in key_counts() {
             cairn(keys, &mut table);

@@ -10,13 +10,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cairn_tests::bench::{Table, is_wanted, key, key_counts, load, median, rounds, value};
+use cairn_tests::external_programs;
 use cairn_tests::node::{Node, NodeOptions};
-use cairn_tests::peer::Peer;
 use cairn_tests::process;
+use cairn_tests::redis_process::Peer;
 use cairn_tests::resp::Conn;
 use cairn_tests::rng::Rng;
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::tools;
 
 /// Number of keys that are never overwritten, so that their values are known.
 const PROBES: u64 = 1000;
@@ -27,7 +27,9 @@ fn main() {
         for medium in Medium::ALL {
             cairn(keys, medium, &mut table);
         }
-        if let Some(program) = tools::find("redis-server", tools::REDIS_REMEDY) {
+        if let Some(program) =
+            external_programs::find("redis-server", external_programs::REDIS_REMEDY)
+        {
             redis(&program, keys, "redis-server, RDB", &["--save", ""], &mut table);
             let aof = ["--save", "", "--appendonly", "yes"];
             redis(&program, keys, "redis-server, AOF", &aof, &mut table);

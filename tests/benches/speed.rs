@@ -29,10 +29,10 @@ use cairn_tests::bench::{
     Collection, Table, is_wanted, load, median, rounds, send_pipelined, valkey,
 };
 use cairn_tests::certificate_authority::Authority;
+use cairn_tests::external_programs::{self, REDIS_REMEDY};
 use cairn_tests::node::{NodeOptions, binary};
 use cairn_tests::process::setting;
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::tools::{self, REDIS_REMEDY};
 use cairn_tests::{load, ports};
 
 const KEYS: u64 = 1_000_000;
@@ -59,8 +59,8 @@ const PIPELINES: [(u64, u64, u64); 3] =
     [(1, 200_000, 100_000), (16, 2_000_000, 1_000_000), (64, 3_000_000, 1_500_000)];
 
 fn main() {
-    let Some(benchmark) = tools::find("redis-benchmark", REDIS_REMEDY) else { return };
-    let Some(redis) = tools::find("redis-server", REDIS_REMEDY) else { return };
+    let Some(benchmark) = external_programs::find("redis-benchmark", REDIS_REMEDY) else { return };
+    let Some(redis) = external_programs::find("redis-server", REDIS_REMEDY) else { return };
     let valkey = valkey();
     for (name, safety) in [
         ("memory", Durability::Memory),

@@ -7,11 +7,11 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::external_programs;
 use crate::process::setting;
 use crate::resp::push_request;
 use crate::rng::Rng;
 use crate::scratch::Medium;
-use crate::tools;
 
 /// Length of the values that benches store.
 pub const VALUE_BYTES: usize = 100;
@@ -296,5 +296,5 @@ impl Table {
 pub fn valkey() -> Option<PathBuf> {
     const REMEDY: &str = "micromamba create -p DIR -c conda-forge valkey-server";
     let named = std::env::var_os("CAIRN_VALKEY").map(PathBuf::from);
-    named.or_else(|| tools::find("valkey-server", REMEDY))
+    named.or_else(|| external_programs::find("valkey-server", REMEDY))
 }

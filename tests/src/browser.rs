@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
-use crate::{process, tools};
+use crate::{external_programs, process};
 
 /// Timeout for a condition on a page.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -28,7 +28,7 @@ pub struct Browser {
 impl Browser {
     /// Starts a browser with its profile in `dir`.
     pub fn start(dir: &Path) -> Browser {
-        let program = tools::program("chromium");
+        let program = external_programs::program("chromium");
         // Chromium reads descriptor 3 and writes descriptor 4.
         let mut child = Command::new("sh")
             .args(["-c", "exec \"$0\" \"$@\" 3<&0 4>&1 0</dev/null 1>&2"])

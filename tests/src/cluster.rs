@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::node::{Node, NodeOptions};
-use crate::pools;
+use crate::pool_inspection;
 use crate::ports::{self, PEER_PORT_OFFSET};
 use crate::process;
 use crate::resp::{Conn, Reply};
@@ -194,8 +194,8 @@ impl Cluster {
         let leader = self.leader();
         let order = (0..self.nodes.len()).filter(|at| *at != leader).chain([leader]);
         order.for_each(|at| self.stop(at));
-        let pools = self.options.iter().map(|options| pools::path_of(options.dir(), 0));
-        pools::assert_equal(&pools.collect::<Vec<_>>());
+        let pools = self.options.iter().map(|options| pool_inspection::path_of(options.dir(), 0));
+        pool_inspection::assert_equal(&pools.collect::<Vec<_>>());
     }
 }
 

@@ -1,14 +1,14 @@
 //! The harness shared by the end-to-end, crash and fault tests and the benchmarks.
 //!
 //! - Environment: [`rng`] (seeded randomness), [`process`] (process statistics), [`scratch`]
-//!   (temporary directories), [`mount`] (private file systems), [`tools`] (optional programs),
+//!   (temporary directories), [`mount`] (private file systems), [`external_programs`] (optional programs),
 //!   [`certificate_authority`] (certificates), [`ports`] (ports that stay reserved across restarts),
 //!   [`wall_clock`] (clock skew).
-//! - Servers: [`node`] (a `cairn` process), [`peer`] (a Redis or Valkey process), [`balancer`] (a
-//!   load balancer), [`pools`] (the data of stopped nodes).
+//! - Servers: [`node`] (a `cairn` process), [`redis_process`] (a Redis or Valkey process), [`balancer`] (a
+//!   load balancer), [`pool_inspection`] (the data of stopped nodes).
 //! - Clients: [`resp`] (blocking, and independent of Cairn's codec so that it can check it),
 //!   [`http`] (the console port), [`browser`] (rendered pages).
-//! - Workloads: [`writers`] (crash recovery), [`point_in_time`] (point-in-time consistency), [`queues`]
+//! - Workloads: [`crash_writers`] (crash recovery), [`point_in_time`] (point-in-time consistency), [`queue_workload`]
 //!   (blocked clients), [`generate`] (random commands), [`soak`] (long runs against a model),
 //!   [`load`] (measured load), [`bench`] (loading, medians, tables).
 //! - Checking: [`history`] (client operations), [`linearize`] (the linearizability checker),
@@ -23,6 +23,8 @@ pub mod bench;
 pub mod browser;
 pub mod certificate_authority;
 pub mod cluster;
+pub mod crash_writers;
+pub mod external_programs;
 pub mod full_cache;
 pub mod generate;
 pub mod history;
@@ -33,18 +35,16 @@ pub mod load;
 pub mod mount;
 pub mod node;
 pub mod node_log;
-pub mod peer;
 pub mod point_in_time;
-pub mod pools;
+pub mod pool_inspection;
 pub mod ports;
 pub mod process;
-pub mod queues;
+pub mod queue_workload;
+pub mod redis_process;
 pub mod resp;
 pub mod rig;
 pub mod rng;
 pub mod scratch;
 pub mod soak;
-pub mod tools;
 pub mod unix_client;
 pub mod wall_clock;
-pub mod writers;

@@ -34,7 +34,7 @@ use super::millis;
 use super::zsets::{Scored, ZEnd, with_keys, with_members};
 use crate::client::Client;
 use crate::cmd::Cmd;
-use crate::dedicated::Undo;
+use crate::dedicated_connections::Undo;
 use crate::error::Error;
 use crate::reply::{FromValue, List, Pairs, read};
 

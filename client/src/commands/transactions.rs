@@ -9,7 +9,7 @@ use crate::client::Client;
 use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::pipeline::Pipeline;
-use crate::replies::FromReplies;
+use crate::pipeline_replies::FromReplies;
 use crate::reply::{read, unexpected};
 
 impl Client {

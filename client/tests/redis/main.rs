@@ -1,14 +1,14 @@
 //! Client tests against redis-server. Typed methods are here; blocking, pub/sub and other features
 //! are in the modules.
 
+mod async_iterators;
 mod blocking;
 mod cache;
 mod failover;
-mod items;
 mod pipelines;
 mod scripts;
 #[cfg(feature = "tower-sessions")]
-mod sessions;
+mod session_store;
 mod subscriptions;
 
 use std::process::{Child, Command, Stdio};

@@ -13,7 +13,7 @@ mod model;
 mod tenant;
 
 pub use base::address::{URL_HELP, options_for, parse_url};
-pub use base::program::set_program_name;
+pub use base::program_name::set_program_name;
 pub use cairn_client::Options;
 pub use mcp::TOKEN_VARIABLE;
 

@@ -34,12 +34,12 @@ pub use base::expiry::has_passed;
 #[doc(hidden)]
 pub use base::failpoint;
 pub use base::failure::{Fatal, PANICKED, catch_panic};
-pub use base::seed::OpEnv;
+pub use base::seeded_rng::OpEnv;
 pub use capacity::effort::risk::{Risk, is_slow_read};
 pub use capacity::effort::{is_amplifying, is_amplifying_command};
-pub use capacity::estimate::{Estimate, demand_at_most, required_reserve};
 pub use capacity::eviction::{EvictingKeys, Eviction, Victims};
-pub use capacity::forecast::{Forecast, ForecastContext, can_speculate, forks, redefines};
+pub use capacity::limit_forecast::{Forecast, ForecastContext, can_speculate, forks, redefines};
+pub use capacity::space_estimate::{Estimate, demand_at_most, required_reserve};
 pub use capacity::speculation::Shortage;
 pub use commands::artifacts::ArtifactStep;
 pub use commands::databases::internal::DatabaseChange;
@@ -58,45 +58,45 @@ pub use entry::abort::{AbortCause, AbortedOp, OpPosition};
 pub use entry::applying::{ApplyError, EntryApplier, OpExecutor, apply_entry};
 pub use entry::command_limits::{CommandLimits, TimeLimits, TimeRules};
 pub use entry::engine::Engine;
+pub use entry::exactly_once::{CLAIMED, REPLY_BYTES, encode_recall};
 pub use entry::large_ops::{StagedOps, encode_staged_ref, staged_by, staged_for};
-pub use entry::once::{CLAIMED, REPLY_BYTES, encode_recall};
 pub use entry::ownership::is_tenant_scripting;
 pub use entry::read::{read_view, read_zero_copy};
 pub use entry::transaction::{ReplyParts, Transaction, encode_exec};
 pub use index::definition::with_approximation;
+pub use keyspace::database_names;
+pub use keyspace::database_rules::may_access_without_write;
 pub use keyspace::dedup::{SMALL_REPLY_BYTES, SavedOutcome, tenant_dedup_bytes};
+pub use keyspace::eviction_policy::EvictionPolicy;
 pub use keyspace::key_counts::KeyCounts;
-pub use keyspace::names;
 pub use keyspace::ownership::{
     UnitState, Units, UnitsChange, covers_database, cross_shard_error, databases_in, encode_put,
     encode_units,
 };
-pub use keyspace::policy::EvictionPolicy;
 pub use keyspace::prefetch::{
     Member, PREFETCH_WINDOW, Prefetch, fetch_members, first_key, member_of, prefetch_across_shards,
 };
-pub use keyspace::rules::may_access_without_write;
 pub use keyspace::shard_map::{decode_shard_map, encode_shard_map, read_shard_map};
-pub use keyspace::staged::LOST_STAGE;
+pub use keyspace::staged_arguments::LOST_STAGE;
 pub use keyspace::system_records;
 pub use keyspace::tenants::tenant_bytes;
 pub use keyspace::{Touch, ZeroCopyReply};
+pub use maintenance::active_expiry::{Expired, ExpiryCursor};
 pub use maintenance::backfill::BackfillBatch;
-pub use maintenance::reclaim::{Expired, ExpiryCursor};
 pub use observe::blocking_keys::KeyId;
 pub use observe::events::{EventBatch, EventClasses, EventPayload, EventRecord, Events};
 pub use observe::recency::{Recency, RecencyPolicy};
 pub use observe::running_script::RunningScript;
 pub use observe::watch::{Watch, Watches};
 pub use search::answer::Pages;
-pub use search::check::{IndexReport, check_indexes};
 pub use search::distributed::{DistributedSearch, SearchProgress};
 pub use search::index_lookup::IndexSurvey;
-pub use search::redefinition::{Redefinition, RedefinitionStep, ShardCommand};
-pub use transfer::export::{ExportOptions, ExportStats, export};
+pub use search::schema_change::{Redefinition, RedefinitionStep, ShardCommand};
+pub use search::verify_indexes::{IndexReport, check_indexes};
 pub use transfer::migration::{
     Definitions, MigrationSink, encode_changes, encode_dedup_records, encode_families, encode_key,
 };
+pub use transfer::rdb_export::{ExportOptions, ExportStats, export};
 pub use transfer::state_hash::{state_hash, value_hash};
-pub use values::limits::{FIRST_LATE_LIMIT, LIMITS, Limit, LimitKind, Limits};
+pub use values::encoding_limits::{FIRST_LATE_LIMIT, LIMITS, Limit, LimitKind, Limits};
 pub use values::rdb;

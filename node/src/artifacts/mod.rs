@@ -15,10 +15,10 @@
 //! |---|---|
 //! | [`file_store`] | this node's file store |
 //! | `checksums` | checksum verification before reads |
-//! | `cold` | the directories of the cold tiers |
+//! | `cold_tiers` | the directories of the cold tiers |
 //! | `tiers` | space reservation, and moves between tiers |
-//! | `draft` | unsealed files |
-//! | `needs` | the artifacts that this node's pools reference |
+//! | `unsealed_file` | unsealed files |
+//! | `references` | the artifacts that this node's pools reference |
 //! | `peers` | requests to and from other nodes |
 //! | `fetch` | fetching, and replication to a majority |
 //! | `maintenance` | periodic fetching, garbage collection and promotion |
@@ -28,7 +28,6 @@
 mod backup;
 mod checksums;
 mod cold_tiers;
-mod draft;
 mod fetch;
 pub mod file_store;
 mod maintenance;
@@ -36,6 +35,7 @@ mod peers;
 mod references;
 mod scrub;
 mod tiers;
+mod unsealed_file;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -52,10 +52,10 @@ use crate::shard::replica::Replica;
 use crate::transport::SharedTransport;
 pub use backup::ArtifactsBackup;
 pub use checksums::crc32_of;
-pub use draft::{AdoptedFile, Draft};
 use fetch::Fetch;
 use file_store::FileStore;
 use references::ReferenceCache;
+pub use unsealed_file::{AdoptedFile, Draft};
 
 /// A node's artifact service.
 pub struct Artifacts {

@@ -6,7 +6,7 @@ use cairn_protocol::resp::Argv;
 use cairn_store::Snapshot;
 use cairn_store::layout::backup::SNAPSHOT_PREFIX;
 
-use crate::routing::client::ShardClient;
+use crate::routing::shard_client::ShardClient;
 use crate::shard::backup::SNAPSHOT_TIMEOUT;
 
 /// Age at which a backup's snapshot counts as abandoned. No backup needs its snapshot this long.

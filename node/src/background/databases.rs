@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_engine::{DatabaseChange, names};
+use cairn_engine::{DatabaseChange, database_names};
 use cairn_protocol::command::CommandId;
 use cairn_store::Db;
 
@@ -14,7 +14,7 @@ use super::home_databases::Homes;
 use super::indexing::Indexer;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::ops::{clock, entropy};
-use crate::routing::client::ShardClient;
+use crate::routing::shard_client::ShardClient;
 use crate::shard::eviction::push_evictions;
 
 /// Databases per proposal: about a millisecond under the lock.
@@ -104,7 +104,7 @@ async fn push_maintenance(client: &mut ShardClient<'_>, homes: &mut Homes, due: 
     let expiring: Vec<Option<Vec<u8>>> = {
         let engine = client.replica().read();
         let name = |db: Db| {
-            let name = names::name_of(&engine.store().view(), db).ok().flatten();
+            let name = database_names::name_of(&engine.store().view(), db).ok().flatten();
             name.unwrap_or_else(|| db.0.to_string().into_bytes())
         };
         due.iter().map(|db| engine.may_lose_rules(*db).then(|| name(*db))).collect()

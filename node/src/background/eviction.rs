@@ -6,7 +6,7 @@ use cairn_engine::{EvictingKeys, Victims, encode_memory};
 use cairn_protocol::command::CommandId;
 
 use crate::ops::{clock, entropy};
-use crate::routing::client::ShardClient;
+use crate::routing::shard_client::ShardClient;
 use crate::shard::eviction::push_evictions;
 use crate::shard::replica::Replica;
 

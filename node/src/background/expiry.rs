@@ -9,7 +9,7 @@ use cairn_store::Db;
 
 use crate::ops::clock;
 use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
-use crate::routing::client::ShardClient;
+use crate::routing::shard_client::ShardClient;
 
 /// Poll interval.
 pub const INTERVAL: Duration = Duration::from_millis(100);

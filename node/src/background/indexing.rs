@@ -7,7 +7,7 @@ use cairn_protocol::command::CommandId;
 
 use super::expiry::INTERVAL;
 use crate::ops::clock;
-use crate::routing::client::ShardClient;
+use crate::routing::shard_client::ShardClient;
 
 /// Time budget per [`INTERVAL`].
 const TIME_BUDGET: Duration = INTERVAL.checked_div(4).expect("four is not zero");

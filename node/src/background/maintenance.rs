@@ -10,17 +10,17 @@ use cairn_store::Db;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::abandoned_snapshots::drop_backup_snapshots;
-use super::abandoned_stages::{self, AbandonedStages, drop_abandoned};
+use super::abandoned_staged_arguments::{self, AbandonedStages, drop_abandoned};
 use super::home_databases::Homes;
-use super::{databases, eviction, expiry, indexing, stale_names};
+use super::{databases, eviction, expiry, indexing, stale_database_names};
 use crate::ops::metrics::ThreadMetrics as Stats;
-use crate::routing::client::ShardClient;
 use crate::routing::router::Router;
+use crate::routing::shard_client::ShardClient;
 use crate::shard::batch::Submission;
 
 /// Ticks between checks for abandoned stages.
 const CLEANUP_TICKS: u64 =
-    (abandoned_stages::INTERVAL.as_millis() / expiry::INTERVAL.as_millis()) as u64;
+    (abandoned_staged_arguments::INTERVAL.as_millis() / expiry::INTERVAL.as_millis()) as u64;
 /// Ticks after startup at which a partly received snapshot is no longer expected to resume.
 const PARTIAL_SNAPSHOT_TICKS: u64 = 60 * CLEANUP_TICKS;
 
@@ -31,7 +31,7 @@ struct Maintenance {
     reclaimer: expiry::Reclaimer,
     indexer: indexing::Indexer,
     abandoned: AbandonedStages,
-    dedup_sweep: super::dedup::Sweep,
+    dedup_sweep: super::dedup_record_expiry::Sweep,
     /// Databases whose reads are not in the log yet.
     read: BTreeSet<Db>,
 }
@@ -65,7 +65,7 @@ impl Maintenance {
             }
             eviction::evict_excess(&mut client).await;
             self.indexer.backfill(&mut client).await;
-            stale_names::sweep(&mut client, tick).await;
+            stale_database_names::sweep(&mut client, tick).await;
             self.dedup_sweep.step(&mut client, tick).await;
             if replica.has_due_claims() {
                 expiry::propose_noop(&mut client).await;

@@ -34,10 +34,10 @@ use tokio::sync::mpsc::{Receiver, channel};
 use crate::ops::backoff::Backoff;
 use crate::ops::metrics::{Metrics, ThreadMetrics as Stats};
 use crate::raft::runtime::Executor;
-use crate::routing::client::ShardClient;
 use crate::routing::multi_shard::{Fanout, integer_in};
 use crate::routing::router::Router;
-use crate::routing::{ShardRoute, Shards, staging};
+use crate::routing::shard_client::ShardClient;
+use crate::routing::{ShardRoute, Shards, large_write_staging};
 use crate::shard::batch::{Submission, error_code};
 use crate::shard::pinned_read::PinnedRoot;
 use crate::shard::replica::Replica;
@@ -502,16 +502,16 @@ impl Migrator {
         let mut client = ShardClient::to(route, 0, &self.stats, &mut submission);
         let text = |error: WireError| error.text().into_owned();
         // Large values are staged in chunks, like a client's.
-        let is_long = ops.len() > staging::OPERATION_BYTES;
+        let is_long = ops.len() > large_write_staging::OPERATION_BYTES;
         let shorter = match is_long {
-            true => staging::stage_transaction(&mut client, ops).await.map_err(text)?,
+            true => large_write_staging::stage_transaction(&mut client, ops).await.map_err(text)?,
             false => None,
         };
         let ops = shorter.as_ref().map_or(ops, |(shorter, _)| shorter);
         let commands: Vec<_> = operations(ops).flatten().map(|op| op.command.spec()).collect();
         client.batch().push_exec(ops, &commands, false);
         match is_long && shorter.is_none() {
-            true => staging::run_staged(&mut client).await.map_err(text)?,
+            true => large_write_staging::run_staged(&mut client).await.map_err(text)?,
             false => client.run().await,
         }
         if client.is_lost() {

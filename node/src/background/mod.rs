@@ -1,15 +1,15 @@
 //! Background maintenance that a leader proposes.
 
 pub mod abandoned_snapshots;
-pub mod abandoned_stages;
+pub mod abandoned_staged_arguments;
+pub mod access_metadata;
 mod databases;
-mod dedup;
+mod dedup_record_expiry;
 pub mod eviction;
 pub mod expiry;
-pub mod history_usage;
 pub mod home_databases;
 pub mod indexing;
 pub mod maintenance;
 pub mod migration;
-pub mod recency;
-mod stale_names;
+pub mod snapshot_space_usage;
+mod stale_database_names;

@@ -7,13 +7,13 @@ pub mod certificates;
 mod duplicate_node;
 pub mod identity;
 pub mod peer_addresses;
+pub mod peer_service;
 pub mod placement;
-pub mod report;
-pub mod service;
 pub mod shards;
+pub mod status_report;
 pub mod unreachable_voters;
 pub mod unsynced_entries;
-pub mod users;
+pub mod user_sync;
 
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -40,9 +40,9 @@ use crate::transport::tls::{self, Identity as TlsIdentity};
 use bootstrap::{Bootstrap, BootstrapConfig};
 use certificates::Certificates;
 use identity::IdentityFile;
-use report::Reporter;
-use service::{MessageHandler, Service};
+use peer_service::{MessageHandler, Service};
 use shards::{ReplicaConfigFactory, ShardManager};
+use status_report::Reporter;
 
 /// The outcome of cluster discovery.
 pub enum JoinOutcome {
@@ -232,7 +232,7 @@ impl Peers {
     }
 
     /// Sets the callback that reloads users after another node changes them.
-    pub fn set_user_sync(&self, follower: users::UserSync) {
+    pub fn set_user_sync(&self, follower: user_sync::UserSync) {
         self.service.set_user_sync(follower);
     }
 

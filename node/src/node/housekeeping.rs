@@ -9,11 +9,11 @@ use cairn_store::media::Medium;
 use super::Node;
 use crate::background::{eviction, expiry};
 use crate::ops::{clock, host as machine};
-use crate::routing::client::ShardClient;
+use crate::routing::shard_client::ShardClient;
 use crate::server::tasks::cron;
 use crate::server::{acl, rdb};
 use crate::shard::batch::Submission;
-use crate::shard::paging;
+use crate::shard::page_prefetch;
 
 /// Ticks between refreshes of the run markers: about ten seconds.
 const RUN_MARKER_TICKS: u64 = 100;
@@ -87,7 +87,7 @@ impl Node {
             router.replica().wait_for_engine().await;
             replicas.push(Arc::clone(router.replica()));
         }
-        paging::review(&replicas, memory_bytes);
+        page_prefetch::review(&replicas, memory_bytes);
     }
 
     /// Restores the current users after a data rollback, and seeds them from this node's file if
@@ -103,7 +103,7 @@ impl Node {
             && shared.acl.changes() == 0
             && client.replica().supports(Rule::SharedSettings);
         if is_first && let Ok(users) = acl::file::configured(&settings) {
-            acl::records::push(&mut client.batch(), &acl::replace_users(shared, users));
+            acl::stored_users::push(&mut client.batch(), &acl::replace_users(shared, users));
         } else if !is_due {
             return;
         }

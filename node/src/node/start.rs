@@ -12,9 +12,9 @@ use cairn_store::media::{Dax, Medium};
 use tokio::task::JoinSet;
 
 use super::listeners::{BoundPorts, Listeners};
-use super::ready::{console_text, durability_on, medium_text, ready_line};
+use super::ready_message::{console_text, durability_on, medium_text, ready_line};
+use super::redis_takeover::{Loader, take_over};
 use super::resources::{affordable_clients, artifacts_bounds, capacity_bytes, no_less_than_before};
-use super::takeover::{Loader, take_over};
 use super::{Node, NotStarted, password_check};
 use crate::artifacts::Artifacts;
 use crate::artifacts::file_store::FileStore;
@@ -23,32 +23,32 @@ use crate::cluster::unsynced_entries::RunMarkers;
 use crate::cluster::{JoinOutcome, Peers, direct_advertise, sentinel_advertise};
 use crate::ops::config::{Config, DerivedPort, Settings, read_secret_files};
 use crate::ops::lock_file::LockFile;
+use crate::ops::logging::LogControl;
 use crate::ops::metrics::{Metrics, ThreadMetrics as Stats};
-use crate::ops::telemetry::LogControl;
 use crate::ops::{clock, entropy, systemd_cleanup};
 use crate::raft::runtime::{Alarm, Executor};
 use crate::raft::state_machine::GroupError;
 use crate::routing::Shards;
 use crate::server::acl::initial_sync::UserSyncState;
-use crate::server::acl::records::UserChange;
+use crate::server::acl::stored_users::UserChange;
 use crate::server::acl::user::User;
 use crate::server::acl::{self, Acl};
 use crate::server::clients::registry::Registry;
-use crate::server::messages::messenger::Messenger;
+use crate::server::messages::delivery_thread::Messenger;
 use crate::server::messages::notifications;
 use crate::server::net::certificate::Certificate;
 use crate::server::net::unix_socket::UnixSocket;
 use crate::server::rdb::Saves;
+use crate::server::shutdown_signal::{Stop, StopReason};
 use crate::server::stats::latency::LatencyMonitor;
-use crate::server::stop::{Stop, StopReason};
-use crate::server::tasks::handshake::{HANDSHAKES_MAX, Handshakes};
 use crate::server::tasks::listener::ClientDispatcher;
-use crate::server::tasks::shard_service;
+use crate::server::tasks::replica_setup;
+use crate::server::tasks::tls_handshake::{HANDSHAKES_MAX, Handshakes};
 use crate::server::{Identity, Shared, http};
 use crate::shard::batch::Submission;
-use crate::shard::host::{self, Host};
 use crate::shard::recovery::{self, RecoverySummary};
 use crate::shard::replica::ReplicaConfig;
+use crate::shard::replica_host::{self, Host};
 use crate::shard::threads::checkpointer::CheckpointPolicy;
 use crate::shard::{pool_device, start as replicas};
 
@@ -142,7 +142,7 @@ impl Node {
         }
         // Cannot fail: `late` is set only here.
         let _ = late.set(Arc::downgrade(&shared));
-        shard_service::configure_replica(&shared, shared.first_replica());
+        replica_setup::configure_replica(&shared, shared.first_replica());
         init_users(&shared, users_of_file)?;
         manager.watch_artifacts(&shared.artifacts);
         manager.start_existing_replicas()?;
@@ -291,7 +291,7 @@ impl Storage {
             peers.serve(&shards);
         }
         let counted = Arc::clone(metrics);
-        let common = host::HostConfig {
+        let common = replica_host::HostConfig {
             dir,
             durability,
             capacity_bytes,
@@ -455,7 +455,7 @@ fn store_configured_users(shared: &Shared, users: Vec<User>) -> Result<(), Strin
         return Ok(());
     }
     let submission = Submission::new();
-    acl::records::push(&mut submission.batch(), &change);
+    acl::stored_users::push(&mut submission.batch(), &change);
     shared.first_replica().submit(&submission);
     replicas::block_on(submission.wait(shared.first_replica()));
     if let Some((spec, code)) = submission.batch().failed().first() {
@@ -494,12 +494,12 @@ fn build_shard_manager(
     let (for_start, for_tasks, for_drop) = (shared(late), shared(late), shared(late));
     let on_start = move |replica: &Arc<_>| {
         if let Some(shared) = for_start() {
-            shard_service::configure_replica(&shared, replica);
+            replica_setup::configure_replica(&shared, replica);
         }
     };
     let spawn_tasks = move |router: Arc<_>, tasks: &mut JoinSet<()>| {
         if let Some(shared) = for_tasks() {
-            shard_service::spawn_replica_tasks(&shared, router, tasks);
+            replica_setup::spawn_replica_tasks(&shared, router, tasks);
         }
     };
     let on_drop = move || {

@@ -20,7 +20,7 @@ use super::fast_append::{self, FastAppend};
 use super::log_store::LogStore;
 use super::messages;
 use super::network::{self, Network};
-use super::responder::ProposalResponder;
+use super::proposal_responder::ProposalResponder;
 use super::runtime::{Executor, Instant, Ref};
 use super::state_machine::{Applier, SnapshotData, StateMachine, meta_of};
 use super::timeouts::Timeouts;

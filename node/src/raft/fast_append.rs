@@ -18,7 +18,7 @@ use cairn_protocol::ids::ShardId;
 use cairn_store::log::{self, Log};
 use parking_lot::Mutex;
 
-use super::{pacing, runtime};
+use super::{append_pacing, runtime};
 use crate::ops::backoff::Backoff;
 
 /// Maximum delay before openraft learns of an entry.
@@ -78,7 +78,7 @@ impl FastAppend {
             && state.holds == 0
             && (state.vote, Some(state.last?)) == (Some(append.vote), append.prev)
             && has_only_operations(append)
-            && !state.pending_append.iter().chain([append]).any(pacing::is_full);
+            && !state.pending_append.iter().chain([append]).any(append_pacing::is_full);
         if !is_steady {
             return None;
         }

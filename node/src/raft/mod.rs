@@ -4,10 +4,11 @@
 //! log, [`state_machine`] the engine, and [`network`] and [`messages`] the transport. [`runtime`]
 //! runs its tasks. [`lease`] caches leadership for reads, [`quorum_check`] detects a leader without
 //! a quorum, [`clock_sync`] provides the group's wall time, and [`timeouts`] scales with the round
-//! trip. [`pacing`] delays appends, and [`fast_append`] accepts them without openraft. [`standalone`] commits
+//! trip. [`append_pacing`] delays appends, and [`fast_append`] accepts them without openraft. [`standalone`] commits
 //! the entries of a standalone node. [`snapshot`] sends a whole pool to a member that is too far
 //! behind.
 
+pub(crate) mod append_pacing;
 pub(crate) mod clock_sync;
 pub(crate) mod consensus;
 mod entry_cache;
@@ -17,9 +18,8 @@ pub(crate) mod lease;
 pub mod log_store;
 pub(crate) mod messages;
 pub(crate) mod network;
-pub(crate) mod pacing;
+pub(crate) mod proposal_responder;
 pub(crate) mod quorum_check;
-pub(crate) mod responder;
 pub mod runtime;
 pub(crate) mod snapshot;
 pub(crate) mod standalone;

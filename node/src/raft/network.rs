@@ -27,11 +27,11 @@ use openraft::raft::{
 use openraft::{BasicNode, OptionalSend};
 use parking_lot::Mutex;
 
+use super::append_pacing::{self, FollowerPace, Pacing};
 use super::consensus::Raft;
 use super::fast_append::FastAppend;
 use super::follower_progress::FollowerPositions;
 use super::messages::Unreadable;
-use super::pacing::{self, FollowerPace, Pacing};
 use super::quorum_check::QuorumCheck;
 use super::snapshot::send;
 use super::state_machine::{GroupSnapshot, SnapshotData};
@@ -180,7 +180,7 @@ impl Peer {
             false => self.timeout + Duration::from_micros(len_bytes as u64 / MIN_BYTES_PER_US),
         };
         let (last, is_full) =
-            (append.entries.last().map(|entry| entry.id), pacing::is_full(&append));
+            (append.entries.last().map(|entry| entry.id), append_pacing::is_full(&append));
         let (reached, start) = (last.or(append.prev), executor.now());
         // Handle the reply at low priority. Clients wait only until a majority has replied, so a
         // later reply is not worth waking a thread for.

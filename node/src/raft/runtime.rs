@@ -8,9 +8,9 @@
 //! The executor also supplies time and randomness, either real or simulated from a seed.
 //! [`environment`] offers them to code outside its tasks.
 
-mod alarm;
 mod environment;
 mod mpsc;
+mod timer_wakeup;
 mod watch;
 
 use std::cell::{Cell, RefCell};
@@ -36,8 +36,8 @@ use rand::rngs::SmallRng;
 use tokio::sync::oneshot;
 use tokio::task::coop::unconstrained;
 
-pub use self::alarm::Alarm;
 pub use self::environment::{Machine, PausePoint};
+pub use self::timer_wakeup::Alarm;
 pub(super) use self::watch::Ref;
 use super::clock_sync::ClockSync;
 use crate::ops::clock;

@@ -19,7 +19,7 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{BasicNode, EntryPayload, OptionalSend};
 use parking_lot::RwLockReadGuard;
 
-use super::responder::ProposalFailure;
+use super::proposal_responder::ProposalFailure;
 use super::snapshot::offer::Offer;
 use super::types::{
     Batch, Leader, RaftLogId, StoredMembership, TypeConfig, decode_applied_membership,

@@ -25,7 +25,7 @@ use openraft::impls::{BasicNode, BoxedErrorSource, InlineBatch, Vote};
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 
-use super::responder::ProposalResponder;
+use super::proposal_responder::ProposalResponder;
 use super::runtime::GroupRuntime;
 
 /// openraft's type configuration for a shard's group.

@@ -19,12 +19,12 @@ use cairn_protocol::ids::{LogIndex, NodeId};
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Proto;
 
+use super::blocked_clients::{RemoteWaitResult, WaitGuard};
 use super::forwarder::{AttemptError, LEADER_BUSY, LeaderReply, NO_LEADER};
-use super::locator::{Leader, Locator};
-use super::remote::RemoteShard;
-use super::remote_waits::{RemoteWaitResult, WaitGuard};
+use super::leader_locator::{Leader, Locator};
+use super::remote_shard::RemoteShard;
 use super::router::{Router, UnknownOutcome};
-use super::serve_waits::LONG_POLL_TIMEOUT;
+use super::serve_blocking::LONG_POLL_TIMEOUT;
 use crate::ops::backoff::Backoff;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::shard::batch::replies::SentCommand;

@@ -14,7 +14,7 @@ use cairn_protocol::resp::Argv;
 
 use super::ShardRoute;
 use super::forwarder::{AttemptError, LEADER_BUSY, RetryDeadline};
-use super::locator::{Leader, Locator};
+use super::leader_locator::{Leader, Locator};
 use super::router::UnknownOutcome;
 use crate::ops::backoff::Backoff;
 use crate::ops::metrics::ThreadMetrics as Stats;

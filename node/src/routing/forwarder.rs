@@ -10,7 +10,7 @@ use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{NodeId, ShardId};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::reply_parts::split_ticket;
+use super::chunked_replies::split_ticket;
 use crate::compat::{NODE_REMOVED, refusal_code};
 use crate::raft::runtime::Instant;
 use crate::shard::batch::{Submission, Ticket};

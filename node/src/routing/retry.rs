@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_protocol::error::{Retry, retry_of};
 
-use super::locator::Locator;
+use super::leader_locator::Locator;
 use super::router::UnknownOutcome;
 use crate::ops::backoff::Backoff;
 use crate::ops::metrics::{Counter, ThreadMetrics as Stats};

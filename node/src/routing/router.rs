@@ -9,11 +9,11 @@ use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::ids::{LogIndex, NodeId};
 use parking_lot::{Mutex, RwLock};
 
+use super::chunked_replies::PendingReplies;
 use super::forwarder::{AttemptError, ForwardLimit, Forwarder};
-use super::locator::Locator;
-use super::remote::RemoteShard;
+use super::leader_locator::Locator;
+use super::remote_shard::RemoteShard;
 use super::remote_watch::RemoteWatches;
-use super::reply_parts::PendingReplies;
 use crate::ops::backoff::Backoff;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::raft::runtime::{Instant, PausePoint};

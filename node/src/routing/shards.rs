@@ -14,8 +14,8 @@ use cairn_protocol::slot_map::{ShardMap, Unit};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use super::locator::Locator;
-use super::remote::RemoteShard;
+use super::leader_locator::Locator;
+use super::remote_shard::RemoteShard;
 use super::router::{Router, UnknownOutcome};
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::shard::batch::{Submission, Ticket};

@@ -31,7 +31,7 @@ use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 
 use super::ShardRoute;
-use super::remote::RemoteShard;
+use super::remote_shard::RemoteShard;
 use super::router::Router;
 use crate::ops::config::{Durability, Reads};
 use crate::ops::metrics::Metrics as Counts;
@@ -832,7 +832,8 @@ fn a_new_leader_rejects_extending_an_unknown_watch() {
 fn watch_looks_for_a_leader() {
     let scene = Scenario::new();
     let argv = [&b"WATCH"[..], b"k"];
-    let told = super::locator::Locator::Raft(&scene.router).watch(17, 0, Argv::from(&argv), true);
+    let told =
+        super::leader_locator::Locator::Raft(&scene.router).watch(17, 0, Argv::from(&argv), true);
     assert_eq!(scene.wait(SOON, told), Some(true));
 }
 

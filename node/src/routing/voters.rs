@@ -9,7 +9,7 @@ use cairn_protocol::ids::{LogIndex, NodeId};
 use super::ShardRoute;
 use super::dispatch::LeaderSearch;
 use super::forwarder::AttemptError;
-use super::locator::{Leader, Locator};
+use super::leader_locator::{Leader, Locator};
 use crate::transport::Class;
 
 const REQUEST: PeerRequest = PeerRequest::InStep { upto: None, is_proven: true };

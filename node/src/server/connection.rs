@@ -15,7 +15,6 @@ mod admission;
 mod async_commands;
 mod async_loop;
 mod batch_limits;
-mod batches;
 mod blocking;
 mod blocking_fast_path;
 mod caller;
@@ -24,22 +23,23 @@ mod cluster_redirects;
 mod command_hooks;
 mod command_stats;
 mod cpu_usage;
-mod db_access;
+mod database_names;
+mod database_override;
+mod database_ttl_refresh;
+mod exactly_once;
 mod exec;
 mod fan_out;
 mod follower_reads;
 mod input_backlog;
 mod interrupt;
+mod large_deletes;
 mod large_reads;
 mod local_reads;
-mod many_deletes;
-mod names;
-mod once;
-mod other_database;
 mod page_prefetch;
+mod pending_batches;
 mod restore_compat;
 mod routes;
-mod scratch;
+mod scratch_buffers;
 mod search;
 mod shard_batches;
 mod socket;
@@ -73,12 +73,12 @@ use blocking::Blocked;
 use caller::Caller;
 use command_hooks::Hooks;
 use command_stats::CommandStats;
-use db_access::AccessLogger;
+use database_names::BranchCache;
+use database_ttl_refresh::AccessLogger;
 pub use input_backlog::TotalBacklogBytes;
-use names::BranchCache;
 use page_prefetch::fetch_pages;
 use routes::Routes;
-use scratch::Scratch;
+use scratch_buffers::Scratch;
 use socket::Socket;
 use tenant_limits::SLICE_REQUESTS;
 use thread::Thread;
@@ -167,7 +167,7 @@ pub(super) struct Connection {
     blocked: Option<Blocked>,
     /// The connection has awaited writes since it last sent replies.
     has_awaited_writes: bool,
-    /// The [`IoThreads::version`](super::tasks::io_threads::IoThreads::version) at which the
+    /// The [`IoThreads::version`](super::tasks::io_thread_pool::IoThreads::version) at which the
     /// connection was assigned its thread.
     placed_version: u64,
 }

@@ -1,6 +1,6 @@
 //! The server: listeners, connections and server-side commands.
 //!
-//! One acceptor distributes connections over the [`tasks::io_threads`], each a single-threaded
+//! One acceptor distributes connections over the [`tasks::io_thread_pool`], each a single-threaded
 //! runtime. A connection's task reads the available input, decodes all complete requests without
 //! copying, executes reads under the shard's read lock, submits writes as one batch, and sends all
 //! replies together, in order ([`connection`]). Everything is bounded: request bytes, requests per
@@ -17,8 +17,8 @@ pub mod messages;
 pub mod net;
 pub mod rdb;
 pub mod sentinel;
+pub mod shutdown_signal;
 pub mod stats;
-pub mod stop;
 pub mod tasks;
 
 use std::net::SocketAddr;
@@ -34,31 +34,31 @@ use parking_lot::Mutex;
 use crate::artifacts::Artifacts;
 use crate::cluster::shards::ShardManager;
 use crate::ops::config::Config;
+use crate::ops::logging::LogControl;
 use crate::ops::metrics::Metrics;
-use crate::ops::telemetry::LogControl;
 use crate::routing::Shards;
-use crate::routing::names::NameCache;
-use crate::server::clients::cursors::Cursors;
+use crate::routing::database_name_cache::NameCache;
+use crate::server::clients::aggregate_cursors::Cursors;
 use crate::server::clients::mapped_values::Mapped;
 use crate::server::clients::pause::Pause;
 use crate::server::clients::registry::Registry;
-use crate::server::messages::feeds::Feeds;
 use crate::server::messages::monitor::Monitors;
 use crate::server::messages::pubsub::PubSub;
+use crate::server::messages::remote_event_feeds::Feeds;
 use crate::server::messages::tracking::Tracking;
 use crate::server::net::certificate::Certificate;
 use crate::server::stats::command_log::AllCommandLogs;
 use crate::server::stats::hot_keys::HotKeys;
 use crate::server::stats::latency::LatencyMonitor;
 use crate::server::stats::slot_stats::SlotStats;
-use crate::server::tasks::io_threads::IoThreads;
+use crate::server::tasks::io_thread_pool::IoThreads;
 use crate::shard::checkpoints::NodeCheckpointStats;
 use crate::shard::recovery::RecoverySummary;
 use crate::shard::replica::Replica;
 use crate::shard::threads::scrubber::ScrubStats;
 use crate::transport::SharedTransport;
 use acl::Acl;
-use stop::Stop;
+use shutdown_signal::Stop;
 
 /// Properties of the node that are fixed for the life of the process.
 #[derive(Clone, Debug)]
@@ -103,7 +103,7 @@ pub struct Shared {
     /// The node's metrics.
     pub metrics: Arc<Metrics>,
     /// Recent metric samples.
-    pub history: http::history::History,
+    pub history: http::metrics_history::History,
     /// The memory usage breakdown, computed on demand.
     pub holders: http::memory_breakdown::MemoryBreakdown,
     /// The shards and the routes to them.
@@ -129,7 +129,7 @@ pub struct Shared {
     /// The connected clients.
     pub clients: Registry,
     /// Resource accounts of tenants.
-    pub accounts: Arc<clients::accounts::Accounts>,
+    pub accounts: Arc<clients::tenant_account_registry::Accounts>,
     /// Users and their permissions.
     pub acl: Acl,
     /// Cache of recently resolved database names.

@@ -21,7 +21,7 @@ use super::replica::Replica;
 use crate::ops::activity_counter::CountGuard;
 use crate::ops::backoff::Backoff;
 use crate::raft::runtime::{Executor, Instant};
-use crate::raft::snapshot::source::read_chunk;
+use crate::raft::snapshot::chunk_reader::read_chunk;
 
 /// How long the reader may take for one chunk.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -6,14 +6,14 @@
 //! [`Submission`], so the steady state allocates nothing.
 
 mod accessed_databases;
-pub mod answer;
 pub mod codec;
+pub(crate) mod dedup_ids;
 pub(crate) mod dry_run;
 mod execute;
-pub(crate) mod once;
+pub mod forwarded_reply;
+pub mod oversized;
 pub mod replies;
-pub mod staged;
-pub(crate) mod tenant;
+pub(crate) mod tenant_limits;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ pub use self::dry_run::ReadHook;
 use self::dry_run::{BatchBody, RecordedReplies, SpeculationState};
 pub(crate) use self::execute::BatchProgress;
 pub use self::replies::ExecutedCommand;
-use self::tenant::TenantState;
+use self::tenant_limits::TenantState;
 use super::group_commit::yield_to_ready_tasks;
 use super::pinned_read::PinnedRead;
 use super::replica::Replica;
@@ -114,7 +114,7 @@ pub struct Batch {
     /// (stored in the pool in chunks beforehand).
     staged: Option<StagedOps>,
     /// Set if this node assigned dedup ids, so that the batch can be retried.
-    sender: Option<once::Sender>,
+    sender: Option<dedup_ids::Sender>,
     /// Whether any logged operation is a read.
     logs_reads: bool,
     /// Whether the batch was answered without a log entry, because it was rejected or its WATCH

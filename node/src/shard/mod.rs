@@ -3,11 +3,12 @@
 //! A [`batch`] holds a connection's commands, and `group_commit` groups the batches of one thread.
 //! [`replica`] turns them into entries, applies committed ones and replies. [`recovery`] opens the
 //! files in `--dir`, and [`start`] builds a running replica from them. [`capacity`] and [`eviction`]
-//! ensure that no entry runs out of space, and [`disk_budget`] divides the device's capacity. [`host`]
+//! ensure that no entry runs out of space, and [`disk_budget`] divides the device's capacity. [`replica_host`]
 //! owns all replicas of a node; its [`threads`] checkpoint and scrub the pools and drive background
 //! work. [`pinned_read`] serves slow reads from a pinned root, [`waiters`] handles blocked clients,
-//! and [`paging`] prefetches pages of pools larger than memory.
+//! and [`page_prefetch`] prefetches pages of pools larger than memory.
 
+pub mod access_metadata_file;
 pub(crate) mod backup;
 pub mod batch;
 pub(crate) mod capacity;
@@ -15,19 +16,18 @@ pub mod checkpoints;
 pub mod convert_standalone;
 pub mod disk_budget;
 pub mod eviction;
+pub mod failed_operation_marker;
 pub(crate) mod group_commit;
-pub mod host;
-pub(crate) mod message_throttle;
-pub mod paging;
+pub(crate) mod logging_throttle;
+pub mod page_prefetch;
 pub mod pinned_read;
 pub mod pool_device;
 pub mod pool_file;
-pub mod recency_file;
 pub mod recovery;
 pub(crate) mod replay;
 pub mod replica;
+pub mod replica_host;
 pub mod start;
-pub mod stuck_marker;
 pub mod tenant_scheduler;
 pub mod threads;
 pub mod waiters;

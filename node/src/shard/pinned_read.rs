@@ -16,7 +16,7 @@ use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_protocol::{WireError, database};
 use cairn_store::{Db, Pin, StoreError, Value, View};
 
-use super::batch::tenant::STEPS_PER_CLOCK_READ;
+use super::batch::tenant_limits::STEPS_PER_CLOCK_READ;
 use super::tenant_scheduler::TenantPermit;
 use crate::ops::clock;
 

@@ -11,8 +11,8 @@ use cairn_protocol::ids::{LogIndex, NodeId, Term};
 use cairn_store::pool::{SuperblockCopy, inspect_superblocks};
 use cairn_store::{Checkpointer, Head, Import, Imported, Opened, PoolOptions, Store, resume_path};
 
-use super::recency_file::RecencyFile;
-use super::stuck_marker::StuckNote;
+use super::access_metadata_file::RecencyFile;
+use super::failed_operation_marker::StuckNote;
 use crate::raft::types::addresses;
 
 /// Extension of a pool whose replica has left its group.

@@ -15,8 +15,8 @@ use cairn_protocol::op::{EntryRef as Operations, OpRef, operations};
 use cairn_store::log::{Entry, EntryKind, Log, LogError, OwnedEntry};
 use cairn_store::{Db, Store, StoreError};
 
+use super::failed_operation_marker::StuckNote;
 use super::pool_file::PoolLocation;
-use super::stuck_marker::StuckNote;
 use crate::ops::config::MIN_MEMORY_BYTES;
 use crate::ops::host;
 

@@ -9,35 +9,35 @@
 //!
 //! A write passes three parts, each with private state: [`scripting`] dry-runs scripts,
 //! [`proposing`] builds the entry, and [`applying`] applies it. They share the Raft [`group`], the
-//! [`pool`], the [`queue`], the entries [in flight](in_flight) and the apply [`progress`], none of
+//! [`pool`], the [`queue`], the entries [in flight](in_flight) and the apply [`apply_progress`], none of
 //! which knows the replica. `Replica`'s own methods coordinate several parts.
 //!
 //! Lock order: driver, engine, a submission's batch, the entries in flight, the queue (held only
 //! for a push or swap). Readers take only the engine lock.
 
+mod apply_progress;
 mod applying;
 mod checkpoint_schedule;
 mod checkpointing;
 mod compat;
 mod engine_lock;
-mod feed;
 mod full_sync;
 mod group;
 mod in_flight;
+mod key_event_feed;
 mod leadership;
 mod log_retention;
-mod long_work;
 mod membership_change;
 mod peer_requests;
 mod pool;
 mod pool_space;
-mod progress;
 pub(crate) mod proposing;
 mod queue;
 mod quorum_reads;
 mod read_index;
 mod readiness;
 mod scripting;
+mod slow_write_tracker;
 mod start;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -52,21 +52,19 @@ use cairn_store::Db;
 use cairn_store::log::Log;
 use parking_lot::{Mutex, RwLockReadGuard};
 
+use self::apply_progress::Progress;
 use self::applying::Failures;
 pub(crate) use self::checkpoint_schedule::EpochSize;
 pub use self::engine_lock::DataGuard;
-use self::feed::FeedBuffer;
-pub(crate) use self::feed::ReaderStatus;
-pub use self::feed::{Feed, decode as decode_happening};
 use self::full_sync::Receiver;
 pub use self::group::{GroupMember, GroupStatus, RaftGroup, Role};
 use self::in_flight::InFlightEntries;
+use self::key_event_feed::FeedBuffer;
+pub(crate) use self::key_event_feed::ReaderStatus;
+pub use self::key_event_feed::{Feed, decode as decode_happening};
 use self::log_retention::LogRetention;
-pub use self::long_work::LongWork;
-use self::long_work::LongWorkTracker;
 use self::membership_change::MembershipChange;
 use self::pool::Pool;
-use self::progress::Progress;
 use self::proposing::Proposer;
 use self::queue::SubmissionQueue;
 use self::quorum_reads::Confirmations;
@@ -74,11 +72,13 @@ use self::read_index::FollowerReads;
 pub(crate) use self::read_index::ReadIndexGuard;
 pub use self::readiness::Unready;
 use self::scripting::{MAX_LOCK_HOLD, Scripting};
+pub use self::slow_write_tracker::LongWork;
+use self::slow_write_tracker::LongWorkTracker;
 pub use self::start::{ReplicaConfig, ReplicaParts};
 use super::backup::Backups;
-use super::batch::once::Senders;
+use super::batch::dedup_ids::Senders;
 use super::batch::{Batch, Submission, SubmissionOutcome};
-use super::paging::Paging;
+use super::page_prefetch::Paging;
 use super::pinned_read::PinnedRoot;
 use super::pool_file::PoolLocation;
 use super::tenant_scheduler::TenantScheduler;

@@ -10,7 +10,7 @@
 //!
 //! Only the leader has wait queues, for the clients of all nodes. In a cluster the log records each
 //! attempt's client, and every replica keeps the result until that client's node has it
-//! ([`undelivered`]). So deliveries survive any node's failure, and the client's node needs no
+//! ([`unacknowledged_results`]). So deliveries survive any node's failure, and the client's node needs no
 //! replica of the shard.
 //!
 //! Stream readers consume nothing: a new entry goes to all plain readers and to the first of each
@@ -23,7 +23,7 @@ pub mod delivery_attempt;
 pub mod queues;
 mod quotas;
 pub mod ready_keys;
-pub mod undelivered;
+pub mod unacknowledged_results;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -56,7 +56,7 @@ use self::quotas::{DeliveryQuotas, MAX_ATTEMPTS_PER_TENANT};
 use self::ready_keys::{ReadyKey, WrittenKeys, collect_ready_keys};
 use super::batch::{Batch, Submission, SubmissionOutcome};
 use crate::raft::runtime::Instant;
-use crate::shard::waiters::undelivered::Deliveries;
+use crate::shard::waiters::unacknowledged_results::Deliveries;
 
 /// Bit offset of the node's incarnation, which changes at each restart, in session and wait ids.
 pub const INCARNATION_SHIFT: u32 = 32;

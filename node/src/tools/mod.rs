@@ -12,26 +12,25 @@
 //! builds.
 
 mod backup;
-mod call;
 mod check;
 mod client_tools;
 mod cluster;
 mod compat;
 mod dev;
 mod export;
+mod fetch_rdb;
 mod files;
 mod health;
 mod import;
 mod inspect;
+mod redis_cli;
 mod repair;
 mod resp_client;
 mod restore;
-mod snapshot;
 mod socket;
 mod tls;
 
 pub use backup::backup;
-pub use call::call;
 pub use check::check;
 pub use client_tools::client_tool;
 pub use cluster::cluster;
@@ -40,6 +39,7 @@ pub use export::export;
 pub use health::health;
 pub use import::{import, load_redis_files};
 pub use inspect::inspect;
+pub use redis_cli::call;
 pub use repair::repair;
 pub use restore::restore;
 

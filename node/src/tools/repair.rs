@@ -20,14 +20,14 @@ use super::{Verdict, print_line, progress_bar};
 use crate::cluster::identity::IdentityFile;
 use crate::ops::config::RepairArgs;
 use crate::ops::entropy;
+use crate::ops::file_ownership::{Owner, is_running_as_root};
 use crate::ops::lock_file::LockFile;
-use crate::ops::ownership::{Owner, is_running_as_root};
 use crate::ops::units::utc_text;
 use crate::raft::types::is_only_member;
 use crate::raft::vote::Vote;
+use crate::shard::failed_operation_marker::StuckNote;
 use crate::shard::pool_file::{PoolFile, PoolLocation};
 use crate::shard::recovery::{Pairing, STANDALONE_NODE, boot_id, pairing};
-use crate::shard::stuck_marker::StuckNote;
 
 /// Directory names for the new log while it is written and once complete, and for the corrupt one.
 const UNFINISHED: &str = "log.unfinished";

@@ -7,7 +7,7 @@ use pkcs8::{EncryptedPrivateKeyInfo, SecretDocument};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
-use crate::ops::text;
+use crate::ops::text_file;
 
 const DASHES: &str = "-----";
 const BEGIN: &str = "-----BEGIN ";
@@ -128,7 +128,8 @@ fn read(bytes: &[u8]) -> Result<String, String> {
                     -inform der`, `openssl pkey -inform der` or `openssl pkcs12 -nodes`"
             .to_owned());
     }
-    let text = text::decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned());
+    let text =
+        text_file::decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned());
     // Unescape newlines from JSON or a single-line environment variable.
     Ok(text.replace("\\n", "\n"))
 }

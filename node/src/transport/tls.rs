@@ -35,7 +35,7 @@ use rustls::{
 };
 
 use super::pem;
-use crate::ops::{clock, text};
+use crate::ops::{clock, text_file};
 
 /// ALPN id that both sides must offer, which excludes other protocols.
 const ALPN: &[u8] = b"cairn-peer";
@@ -474,7 +474,7 @@ fn check_pair(
 }
 
 fn pem_in(path: &Path) -> Result<Vec<u8>, IdentityError> {
-    text::read_bytes(path).map_err(|why| file_error(path, why))
+    text_file::read_bytes(path).map_err(|why| file_error(path, why))
 }
 
 /// Reads the private key in a PEM file, decrypting it with `password` if needed.

@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 
 use cairn_protocol::artifact::{Artifact, KEY_BYTES_MAX};
 
-use crate::alloc::{record, slab_at, slab_of};
+use crate::alloc::{slab_at, slab_of, slab_record};
 use crate::blob::{Record, Type};
 use crate::error::{Result, StoreError};
 use crate::heap::Offset;
@@ -153,8 +153,8 @@ impl Store {
         let Some((class, bits)) = in_use.filter(|(class, _)| is_wanted(*class)) else {
             return Ok(Vec::new());
         };
-        let taken =
-            (0..record::capacity(class)).filter(|index| bits[index / 64] >> (index % 64) & 1 != 0);
+        let taken = (0..slab_record::capacity(class))
+            .filter(|index| bits[index / 64] >> (index % 64) & 1 != 0);
         Ok(taken.map(|index| slab_at(slab) + (index * ARTIFACT_BLOCK_BYTES) as u64).collect())
     }
 

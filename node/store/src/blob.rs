@@ -1,6 +1,6 @@
 //! Blobs: blocks that hold a key and its value.
 
-mod overflow;
+mod overflow_keys;
 
 use crate::alloc::Alloc;
 use crate::btree::{Btree, chunk_len};
@@ -8,10 +8,10 @@ use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset};
 use crate::keyspace::View;
 use crate::layout::pool::{BIRTH_MASK, BLOCK_MAX, CHUNK_BYTES, HEADER, OFFSET_MASK, blob, kind};
-use crate::media::streaming;
+use crate::media::non_temporal_copy;
 use crate::persist::Mem;
-pub use crate::types::{Encoding, Type};
-use overflow::{StoredKey, overflow_bytes};
+pub use crate::value_types::{Encoding, Type};
+use overflow_keys::{StoredKey, overflow_bytes};
 use std::ops::Range;
 
 /// Maximum value size: 512 MiB, as in Redis.
@@ -639,7 +639,8 @@ impl ChunkWriter {
     /// # Errors
     /// [`StoreError::Full`].
     pub fn write(&self, heap: &mut Heap, mut offset: u64, mut bytes: &[u8]) -> Result<()> {
-        let (size, is_long) = (CHUNK_BYTES as u64, bytes.len() >= streaming::THRESHOLD_BYTES);
+        let (size, is_long) =
+            (CHUNK_BYTES as u64, bytes.len() >= non_temporal_copy::THRESHOLD_BYTES);
         while !bytes.is_empty() {
             let (number, within) = (offset / size, (offset % size) as usize);
             let piece = (CHUNK_BYTES - within).min(bytes.len());

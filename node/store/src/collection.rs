@@ -5,13 +5,13 @@
 //! collection. [`Edit`] modifies one whose path from the root is owned, and updates the ancestors'
 //! counts once, at the end.
 
-mod expiring;
 pub(crate) mod field_order;
+mod field_ttl;
 mod list;
 mod stream;
 mod zset;
 
-pub(crate) use expiring::field_ttl_bytes;
+pub(crate) use field_ttl::field_ttl_bytes;
 pub(crate) use list::LIST_BYTES;
 pub use stream::STREAM_WORDS;
 pub(crate) use stream::{names_are_sorted, stream_accounted_bytes};
@@ -29,7 +29,7 @@ use crate::layout::pool::{blob as fields, dropped};
 use crate::persist::Mem;
 use crate::pool::Store;
 use crate::trie::{self, Position, visit_from};
-use crate::types::Trees;
+use crate::value_types::Trees;
 use std::result::Result as Outcome;
 
 /// Maximum size of a collection packed into its key's blob, in bytes.
@@ -95,7 +95,7 @@ impl<'a> View<'a> {
                 roots,
                 fields: record.fields_at(),
                 is_hash: record.ty() == Type::Hash,
-                due: expiring::count_expired_in(self, record),
+                due: field_ttl::count_expired_in(self, record),
                 next_number: field_order::next_number(self.mem, record),
             }),
             _ => None,

@@ -4,27 +4,27 @@
 //! Everything is reachable from one root block. A writer owns the path from the root before it
 //! modifies a leaf; a reader needs only the root's offset.
 
-pub(crate) use blocks::TreeBlock;
+pub(crate) use block_traversal::TreeBlock;
 pub use cold_pages::Lookup;
-pub use db::Db;
+pub use database_id::Db;
 pub use differences::EachDifference;
-pub(crate) use dropped::{DropList, kind_of, since_of};
 pub use expiry::ExpiryEntry;
 pub(crate) use expiry::ExpiryTree;
-pub(crate) use fields::{
+pub(crate) use field_expiry_index::{
     FIELD_EXPIRY_FLAG, count_expired_fields, field_expiry_tree, first_field_expiry,
 };
+pub(crate) use lazy_free::{DropList, kind_of, since_of};
 pub use view::View;
 pub(crate) use walk::slot_id;
 
-mod blocks;
+mod block_traversal;
 mod cold_pages;
-mod db;
+mod database_id;
 mod differences;
-mod dropped;
 mod expiry;
 mod expiry_scan;
-mod fields;
+mod field_expiry_index;
+mod lazy_free;
 mod put;
 mod put_inline;
 mod rename;

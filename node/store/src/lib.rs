@@ -4,9 +4,9 @@
 //! Uses no clock, randomness or sockets: times and seeds come in with each operation.
 //!
 //! Layers, bottom up: `layout` (on-disk formats) < `media` < `persist` < `alloc` < `heap` <
-//! `btree`, `trie`, `types` < `blob` < `order`, `list` < `keyspace`, `databases`, `pool`,
-//! `speculation` < `artifacts`, `limit`, `snapshot`, `compaction`, `check` < `transfer`. `log` and
-//! `cells` build on `layout` and `media`; `binary_dot_product` and `vectors` are independent;
+//! `btree`, `trie`, `value_types` < `blob` < `zset_order`, `list` < `keyspace`, `databases`, `pool`,
+//! `speculation` < `artifacts`, `memory_limit`, `snapshot`, `compaction`, `check` < `transfer`. `log` and
+//! `shared_atomics` build on `layout` and `media`; `binary_dot_product` and `dot_product` are independent;
 //! `fuzzing` is on top.
 
 #[cfg(test)]
@@ -23,9 +23,10 @@ pub mod compaction;
 mod compat;
 mod cpu_ticks;
 pub mod databases;
+pub mod dot_product;
 pub mod error;
 #[cfg(test)]
-mod flush_counts;
+mod flush_count_tests;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
 pub mod hash;
@@ -35,12 +36,11 @@ pub mod keyspace;
 #[doc(hidden)]
 pub mod kill_points;
 pub mod layout;
-mod limit;
 pub mod list;
 pub mod log;
 mod malloc;
 pub mod media;
-pub mod order;
+mod memory_limit;
 pub mod persist;
 pub mod pool;
 mod positional_access;
@@ -51,11 +51,11 @@ pub mod snapshot;
 mod speculation;
 pub mod transfer;
 pub mod trie;
-mod types;
 mod undo;
-pub mod vectors;
+mod value_types;
+pub mod zset_order;
 
-pub use alloc::space::{Demand, FreeSpace, SpaceReserve};
+pub use alloc::space_check::{Demand, FreeSpace, SpaceReserve};
 pub use alloc::{Leaked, Usage};
 pub use blob::{Encoding, LargeValue, Meta, Record, Type, Value, ValueId};
 pub use collection::{Edit, PACKED_MAX_BYTES, STREAM_WORDS, Tree};
@@ -67,10 +67,9 @@ pub use keyspace::{
     CURSOR_HASH_BITS, Change, Db, EachChange, EachDifference, ExpiryEntry, Key, Lookup,
     SlotWeights, View, cursor_at,
 };
-pub use limit::{limit_within, pool_bytes};
 pub use list::SeekResult;
 pub use malloc::reuse_long_buffers;
-pub use order::Bound;
+pub use memory_limit::{limit_within, pool_bytes};
 pub use pool::{Checkpointer, DurableEpoch, Opened, Pin, PoolOptions, SealedEpoch, Store};
 pub use positional_access::LocatedElements;
 #[cfg(debug_assertions)]
@@ -83,4 +82,5 @@ pub use transfer::{
     BackupError, BackupHeader, BackupReader, BackupWriter, Export, FrameWriter, Head, Import,
     Imported, TransferError,
 };
-pub use types::Trees;
+pub use value_types::Trees;
+pub use zset_order::Bound;

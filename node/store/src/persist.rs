@@ -9,7 +9,7 @@
 
 use crate::error::{Result, StoreError};
 use crate::layout::pool::{BIRTH_MASK, BLOCK_CRC, CLASS_BY_WORDS, CLASS_BYTES, HEADER};
-use crate::media::{Media, Medium, streaming};
+use crate::media::{Media, Medium, non_temporal_copy};
 use cairn_protocol::checksum::{Checksums, update};
 use std::panic::Location;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -265,7 +265,7 @@ impl Mem {
         self.store_half(offset + BLOCK_CRC as u64, 0)?;
         let at = self.checked_ptr(offset + HEADER as u64, body.len())?;
         // SAFETY: as for `store`.
-        unsafe { streaming::copy(body, at) };
+        unsafe { non_temporal_copy::copy(body, at) };
         let block = self.bytes(offset, len)?;
         let crc = crc_at(offset, &block[..HEADER]);
         let crc = known.and_then(|it| it.update(crc, body)).unwrap_or_else(|| update(crc, body));

@@ -20,14 +20,14 @@
 //!   after that point, when the only changes were those that the undo log reverts.
 //! - Log: it must reach the savepoint's entry, in the same term or a later one.
 
-use crate::alloc::record::{self, SlabRecord};
+use crate::alloc::slab_record::{self, SlabRecord};
 use crate::alloc::{Leaked, event, slab_of};
 use crate::error::Result;
 use crate::heap::Offset;
 use crate::keyspace::check_root;
 use crate::layout::pool::{CLASS_BYTES, OFFSET_MASK, PAGE, SLABS_PER_EXTENT, file_bytes};
 use crate::layout::resume::{self as layout, header, state};
-use crate::media::map::{Map, Sharing};
+use crate::media::mmap::{Map, Sharing};
 use crate::media::{Medium, allocate};
 use crate::persist::Mem;
 use crate::pool::Store;
@@ -632,13 +632,14 @@ impl Store {
         let mut dead_bytes = 0;
         for (_, events) in &left.generations {
             for (number, &what) in events.iter().enumerate() {
-                record::prefetch_ahead(&self.heap.mem, &slabs, events, number);
+                slab_record::prefetch_ahead(&self.heap.mem, &slabs, events, number);
                 let Some((slab, within)) = slab_of(what & OFFSET_MASK) else { return Ok(None) };
                 let Some(place) = slabs.get_mut(slab as usize) else { return Ok(None) };
                 if place.is_none() {
-                    let found = record::read(&self.heap.mem, slab, self.heap.alloc.checkpointed())?;
+                    let found =
+                        slab_record::read(&self.heap.mem, slab, self.heap.alloc.checkpointed())?;
                     let nothing =
-                        || SlabRecord { class: 0, bits: record::empty_bitmap(0), copy: 0 };
+                        || SlabRecord { class: 0, bits: slab_record::empty_bitmap(0), copy: 0 };
                     *place = Some(found.unwrap_or_else(nothing));
                 }
                 let died = place.as_mut().and_then(|slab| apply_event(slab, what, within));
@@ -686,10 +687,10 @@ fn apply_event(slab: &mut SlabRecord, what: u64, within: u64) -> Option<u64> {
         if slab.class as usize >= CLASS_BYTES.len() {
             return None;
         }
-        slab.bits = record::empty_bitmap(slab.class);
+        slab.bits = slab_record::empty_bitmap(slab.class);
         return Some(0);
     }
-    let index = record::index_of(slab.class, within)?;
+    let index = slab_record::index_of(slab.class, within)?;
     let (word, bit) = (&mut slab.bits[index / 64], 1 << (index % 64));
     let is_taken = *word & bit != 0;
     if is_taken == (what & event::TAG == event::ALLOC) {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use crate::media::allocate;
 use crate::media::huge_pages::{self, HUGE_PAGE_BYTES};
-use crate::media::map::{Map, Sharing};
+use crate::media::mmap::{Map, Sharing};
 
 /// I/O buffer size.
 const BUFFER_BYTES: usize = 256 << 10;

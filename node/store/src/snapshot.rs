@@ -13,7 +13,7 @@
 //! This metadata lives in blocks that no snapshot references, under a catalog that is checkpointed
 //! with the data root.
 
-use crate::alloc::space::SLABS_FOR_SNAPSHOTS;
+use crate::alloc::space_check::SLABS_FOR_SNAPSHOTS;
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Offset, expect};
 use crate::keyspace::{DropList, View};

@@ -12,7 +12,7 @@
 //! until the end: [`Store::seal`] and background work do nothing and retry later. Blocks that died
 //! long ago may still be reused meanwhile.
 
-use crate::alloc::space::{Demand, SpaceReserve};
+use crate::alloc::space_check::{Demand, SpaceReserve};
 use crate::alloc::{Alloc, Leaked, event, slab_of};
 use crate::error::Result;
 use crate::heap::Offset;

@@ -1,7 +1,7 @@
 //! The command table and the logic derived from it. The engine and the server implement the
 //! commands.
 //!
-//! - [`table`] has one row per command. [`spec`] defines the columns, and `execution` those that
+//! - [`table`] has one row per command. [`spec`] defines the columns, and `execution_properties` those that
 //!   control execution.
 //! - [`lookup()`] finds a row by name, and [`resolve()`] validates a request against it.
 //! - [`args`] parses arguments, [`keys`] finds the keys, and [`secrets`] the arguments to redact.
@@ -12,7 +12,7 @@ pub mod args;
 pub mod blocking;
 pub mod databases;
 pub mod describe;
-mod execution;
+mod execution_properties;
 pub mod help;
 pub mod id;
 pub mod keys;

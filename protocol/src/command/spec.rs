@@ -1,6 +1,6 @@
 //! The columns of the command table.
 
-pub use super::execution::{
+pub use super::execution_properties::{
     AnsweredBy, ChangedKeys, Effort, Merge, Shards, Space, Timing, ValueType,
 };
 use super::id::CommandId;

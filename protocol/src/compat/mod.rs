@@ -3,9 +3,9 @@
 //! Replicas must apply an entry identically, whatever their build and whenever they replay it. Code
 //! whose behaviour changed therefore keeps both variants, and chooses by naming a [`Rule`], never
 //! by comparing versions. New commands have their version in the command table instead, and
-//! [`forms`] detects new options of older commands.
+//! [`newer_syntax`] detects new options of older commands.
 
-pub mod forms;
+pub mod newer_syntax;
 
 /// A behaviour that an engine version introduced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,14 +1,14 @@
 //! A full cache, compared with redis-server and Valkey:
 //!
 //! - `writes`: cost and maximum latency of new keys after the cache has turned over three times;
-//! - `hot`: miss rate of hot keys, including right after `kill -9` and a failover;
+//! - `hot_keys`: miss rate of hot keys, including right after `kill -9` and a failover;
 //! - `traces`: miss rate on traces of real applications under each policy;
 //! - `soak`: an hour of mixed types, an index, snapshots and kills.
 //!
 //! `cargo bench -p cairn-tests --bench cache`; `CAIRN_BENCH_ONLY` for one of these names, or for a
 //! row of `writes`.
 
-mod hot;
+mod hot_keys;
 mod soak;
 mod traces;
 mod writes;
@@ -18,16 +18,16 @@ use std::path::PathBuf;
 
 use cairn_tests::bench::servers::Server;
 use cairn_tests::bench::{conditions, is_wanted, valkey};
+use cairn_tests::external_programs;
 use cairn_tests::node::NodeOptions;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::tools;
 
 fn main() {
     println!("{}", conditions(Medium::Memory));
     writes::measure();
     if is_wanted("hot") {
-        hot::measure();
+        hot_keys::measure();
     }
     if is_wanted("traces") {
         traces::measure();
@@ -42,7 +42,10 @@ type Program = Option<(&'static str, PathBuf)>;
 
 /// Returns Cairn and the other servers that are installed.
 fn programs() -> Vec<Program> {
-    let peers = [("redis", tools::find("redis-server", tools::REDIS_REMEDY)), ("valkey", valkey())];
+    let peers = [
+        ("redis", external_programs::find("redis-server", external_programs::REDIS_REMEDY)),
+        ("valkey", valkey()),
+    ];
     let found = peers.into_iter().filter_map(|(name, path)| Some((name, path?)));
     std::iter::once(None).chain(found.map(Some)).collect()
 }

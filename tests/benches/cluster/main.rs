@@ -24,21 +24,21 @@
 //! keys.
 
 mod etcd;
-mod replicated;
+mod redis_with_replicas;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use cairn_tests::bench::{self, Table, conditions, is_wanted, median, rounds, seconds};
 use cairn_tests::cluster::{Cluster, call_ok};
+use cairn_tests::external_programs::{self, REDIS_REMEDY};
 use cairn_tests::load::{self, Command, Open, Sample, Shape, key, resp};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::rng;
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::tools::{self, REDIS_REMEDY};
 
 use etcd::Etcd;
-use replicated::Replicated;
+use redis_with_replicas::Replicated;
 
 /// Number of preloaded keys.
 const KEYS: u64 = 100_000;
@@ -149,8 +149,8 @@ fn table(beside: &[&str]) -> Table {
 }
 
 fn three_nodes(medium: Medium, seed: u64) {
-    let Some(redis) = tools::find("redis-server", REDIS_REMEDY) else { return };
-    let Some(etcd) = tools::find("etcd", ETCD_REMEDY) else { return };
+    let Some(redis) = external_programs::find("redis-server", REDIS_REMEDY) else { return };
+    let Some(etcd) = external_programs::find("etcd", ETCD_REMEDY) else { return };
     let dirs = [Scratch::new(medium), Scratch::new(medium), Scratch::new(medium)];
     let mut cluster = Cluster::plan(dirs[0].path());
     cluster.set("memory", "1gb");

@@ -1,7 +1,7 @@
 //! The cost of queues, locks, rate limiters, large values and common commands, compared with
 //! redis-server and Valkey in the same run:
 //!
-//! - each row of `rows.rs`, with 50 clients and pipelines of 1 and 16;
+//! - each row of `workloads.rs`, with 50 clients and pipelines of 1 and 16;
 //! - `hand-over`: delivery of pushed elements to clients blocked in BRPOP;
 //! - `measure_large_values`: SET and GET of 1 and 4 MiB by four clients, and a fifth client's latency for small
 //!   GETs.
@@ -10,7 +10,7 @@
 //! (part of a name above), `CAIRN_VALKEY` (a valkey-server to use), `CAIRN_OLD` (an older build to
 //! compare with).
 
-mod rows;
+mod workloads;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use rows::{ROWS, Row};
+use workloads::{ROWS, Row};
 
 const CLIENTS: u64 = 50;
 /// Each pipeline depth, with the number of SETs per measurement. Costlier commands are sent fewer

@@ -1,12 +1,12 @@
 //! The cost of one database per agent.
 //!
-//! `cargo bench -p cairn-tests --bench databases`. `CAIRN_BENCH_ONLY` selects among `many`,
+//! `cargo bench -p cairn-tests --bench databases`. `CAIRN_BENCH_ONLY` selects among `many_databases`,
 //! `names`, `users`, `large`, `merge` and `churn`. In `CAIRN_BENCH_KEYS` (1000000,10000000), the
 //! first value is the number of databases and users, and the last is the key count of the large
 //! database. `CAIRN_BENCH_SECONDS` (60) is the duration of `churn`.
 
-mod history;
-mod many;
+mod many_databases;
+mod snapshots_and_branches;
 
 use std::time::Instant;
 
@@ -22,12 +22,12 @@ fn main() {
     let counts = key_counts();
     let (first, last) = (counts[0], counts[counts.len() - 1]);
     let parts: [(&str, Part, u64, u64); 6] = [
-        ("many", many::databases, first, 3000),
-        ("names", many::names, first, 2000),
-        ("users", many::users, first, 1000),
-        ("large", history::large, last, 400),
-        ("merge", history::merge, last, 400),
-        ("churn", history::churn, 100_000, 0),
+        ("many", many_databases::databases, first, 3000),
+        ("names", many_databases::names, first, 2000),
+        ("users", many_databases::users, first, 1000),
+        ("large", snapshots_and_branches::large, last, 400),
+        ("merge", snapshots_and_branches::merge, last, 400),
+        ("churn", snapshots_and_branches::churn, 100_000, 0),
     ];
     println!("{}", conditions(Medium::Memory));
     for (name, measure, count, bytes_each) in parts.into_iter().filter(|it| is_wanted(it.0)) {

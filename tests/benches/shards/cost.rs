@@ -17,10 +17,10 @@ use cairn_tests::bench::{self, Table, median};
 use cairn_tests::cluster::{Cluster, await_sharded, call_ok, layout};
 use cairn_tests::load::{self, Command, Sample, Shape};
 use cairn_tests::node::{NodeOptions, binary};
-use cairn_tests::peer::Peer;
 use cairn_tests::process::eventually;
+use cairn_tests::redis_process::Peer;
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::{ports, tools};
+use cairn_tests::{external_programs, ports};
 
 const KEYS: u64 = 100_000;
 const CONNECTIONS: u64 = 50;
@@ -278,7 +278,7 @@ pub fn run() {
     if let Some(old) = std::env::var_os("CAIRN_OLD") {
         field.start_cairn(Path::new(&old), true);
     }
-    if let Some(redis) = tools::find("redis-server", tools::REDIS_REMEDY) {
+    if let Some(redis) = external_programs::find("redis-server", external_programs::REDIS_REMEDY) {
         field.start_redis(&redis);
     }
     for (column, (name, ..)) in LOADS.iter().enumerate() {

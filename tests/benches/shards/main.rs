@@ -18,7 +18,7 @@ use cairn_tests::process::{cpu_seconds, eventually};
 use cairn_tests::resp::Conn;
 use cairn_tests::rng::Rng;
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::{ports, tools};
+use cairn_tests::{external_programs, ports};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
 const CLIENTS: u64 = 4;
@@ -156,7 +156,11 @@ fn restart(keys: u64) {
 /// Measures pipelines of 1 and 16 against one shard, 16 shards, any node of three, and the direct
 /// ports.
 fn ports() {
-    let Some(benchmark) = tools::find("redis-benchmark", tools::REDIS_REMEDY) else { return };
+    let Some(benchmark) =
+        external_programs::find("redis-benchmark", external_programs::REDIS_REMEDY)
+    else {
+        return;
+    };
     let scratches = [(); 3].map(|()| Scratch::new(Medium::Memory));
     let one = with_keys(&scratches[0], 0, "1");
     let many = with_keys(&scratches[1], 0, "16");

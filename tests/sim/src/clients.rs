@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use cairn_engine::Touch;
 use cairn_node::routing::ShardRoute;
-use cairn_node::routing::client::ShardClient;
+use cairn_node::routing::large_write_staging::run_staged;
 use cairn_node::routing::multi_shard::Fanout;
-use cairn_node::routing::staging::run_staged;
-use cairn_node::routing::target::{self, Target};
+use cairn_node::routing::shard_client::ShardClient;
+use cairn_node::routing::target_shards::{self, Target};
 use cairn_node::shard::batch::{Batch, Submission};
 use cairn_protocol::command::{AnsweredBy, resolve};
 use cairn_protocol::ids::ShardId;
@@ -263,7 +263,7 @@ pub(crate) async fn call(
         world.count("writes staged");
         return stage(world, member, session, fill).await;
     }
-    let unit = match target::of(spec, 0, argv) {
+    let unit = match target_shards::of(spec, 0, argv) {
         Ok(Target::Unit(unit)) => unit,
         // Commands that do not target a single unit occur only in single-shard runs.
         _ => Unit::default(),

@@ -2,30 +2,30 @@
 //!
 //! The product's Raft groups, logs and pools run on storage that loses unsynced writes
 //! ([`machine`]) and a network that drops, delays and duplicates messages ([`network`]). A single
-//! thread steps them ([`host`]) in simulated time ([`world`]). [`nemesis`] injects random faults
+//! thread steps them ([`replica_host`]) in simulated time ([`world`]). [`nemesis`] injects random faults
 //! and [`scenarios`] scripted ones, while [`clients`] read and write and [`invariants`] are checked at
 //! every step. The seed determines everything, so failures are reproducible ([`plan`], [`trace`]).
-//! [`bugs`] are injected to test the checkers. In some runs an operator adds [`shards`], so that
-//! keys and replicas migrate during the faults. Others interrupt cluster-wide [`operations`].
+//! [`injected_bugs`] are injected to test the checkers. In some runs an operator adds [`resharding_operator`], so that
+//! keys and replicas migrate during the faults. Others interrupt cluster-wide [`interrupted_operations`].
 //!
 //! All other tests and benches that link the server are in this crate too, so that editing the
 //! server does not rebuild `cairn-tests`.
 #![cfg(feature = "testing")]
 #![forbid(unsafe_code)]
 
-pub mod bugs;
 pub mod clients;
-mod counters;
-pub mod host;
+mod counter_clients;
+pub mod injected_bugs;
+pub mod interrupted_operations;
 pub mod invariants;
 pub mod machine;
 pub mod member;
 pub mod nemesis;
 pub mod network;
-pub mod operations;
 pub mod plan;
+pub mod replica_host;
+pub mod resharding_operator;
 pub mod scenarios;
-pub mod shards;
 pub mod trace;
 pub mod workloads;
 pub mod world;
@@ -133,7 +133,7 @@ fn run_phases(world: &Arc<World>, history: &History) {
         world.start_node(&machine);
     }
     if let Some(interruption) = plan.interruption {
-        operations::run(world, history, interruption);
+        interrupted_operations::run(world, history, interruption);
     }
     let until = world.now() + plan.chaos.as_nanos() as u64;
     for client in 0..plan.clients {
@@ -141,7 +141,7 @@ fn run_phases(world: &Arc<World>, history: &History) {
     }
     let jobs = workloads::start(world, history, until);
     if plan.shards > 1 {
-        world.spawn(shards::operate(Arc::clone(world), until));
+        world.spawn(resharding_operator::operate(Arc::clone(world), until));
         // Creating shards is slow under faults, so most runs delay the faults until migration
         // starts.
         if world.draw(4) > 0 {
@@ -187,7 +187,7 @@ fn recover(world: &Arc<World>, history: &History) {
         task.sleep(Duration::from_secs(1)).await;
         while !task.is_over() {
             if !task.is_changing()
-                && shards::are_settled(&task)
+                && resharding_operator::are_settled(&task)
                 && clients::settle(Arc::clone(&task), history.clone(), client).await
             {
                 return done.store(true, Ordering::Relaxed);
@@ -218,11 +218,12 @@ fn recover(world: &Arc<World>, history: &History) {
                 match (world.is_changing(), settled.load(Ordering::Relaxed)) {
                     (true, _) => "a change of members has not come to its end",
                     (_, true) => "not all members have applied all",
-                    _ if !shards::are_settled(world) => "keys or replicas have not arrived",
+                    _ if !resharding_operator::are_settled(world) =>
+                        "keys or replicas have not arrived",
                     (_, false) => "clients are not answered",
                 },
                 stands.join("\n"),
-                shards::map(world).map(|map| map.encode()).unwrap_or_default()
+                resharding_operator::map(world).map(|map| map.encode()).unwrap_or_default()
             ),
         });
     }
@@ -230,7 +231,7 @@ fn recover(world: &Arc<World>, history: &History) {
 
 /// Whether every replica has applied its leader's whole log.
 fn is_caught_up(world: &World) -> bool {
-    let has_all = |replica: &Arc<host::HostedReplica>| {
+    let has_all = |replica: &Arc<replica_host::HostedReplica>| {
         let (shard, (term, index)) =
             (replica.group.shard(), replica.group.read().store().applied());
         let last = world.leader_of(shard).and_then(|leader| leader.group.log().last(shard));

@@ -17,7 +17,7 @@ use cairn_store::{Checkpointer, Head, Import, Imported, Opened, PoolOptions, Sto
 use cairn_tests::rng::Rng;
 use parking_lot::Mutex;
 
-use super::bugs::{Bug, VoteLoser, forget_epochs};
+use super::injected_bugs::{Bug, VoteLoser, forget_epochs};
 use super::invariants::{Violation, pool_integrity};
 
 /// Capacity of each pool.

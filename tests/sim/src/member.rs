@@ -12,7 +12,7 @@ use cairn_node::cluster::shards::{
 use cairn_node::ops::metrics::ThreadMetrics as Stats;
 use cairn_node::raft::timeouts::Timeouts;
 use cairn_node::routing::Shards;
-use cairn_node::routing::remote::RemoteShard;
+use cairn_node::routing::remote_shard::RemoteShard;
 use cairn_node::shard::recovery;
 use cairn_node::shard::replica::{Replica, ReplicaConfig};
 use cairn_node::transport::mem::MemTransport;
@@ -23,10 +23,10 @@ use cairn_protocol::cluster::{Reply, Request, multi_batch};
 use cairn_protocol::ids::{ClusterId, NodeId, ShardId};
 use futures_util::future::join_all;
 
-use super::bugs::{Bug, falsify_read_index, without_dedup_ids, without_fences};
-use super::host::{HASH_KEY, Host};
+use super::injected_bugs::{Bug, falsify_read_index, without_dedup_ids, without_fences};
 use super::machine::{CAPACITY_BYTES, Machine};
-use super::shards::REPLICAS;
+use super::replica_host::{HASH_KEY, Host};
+use super::resharding_operator::REPLICAS;
 use super::workloads::Workload;
 use super::world::{World, on_behalf_of, run_on_member};
 

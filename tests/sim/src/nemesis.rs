@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use cairn_protocol::ids::NodeId;
 
-use super::host::HostedReplica;
 use super::machine::{CrashKind, Machine};
 use super::member::Member;
 use super::network::LinkQuality;
-use super::shards;
+use super::replica_host::HostedReplica;
+use super::resharding_operator;
 use super::world::{World, run_on_member};
 
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -229,7 +229,7 @@ fn change_members(world: &Arc<World>) {
     let replaced = machines.iter().find(|_| world.draw(machines.len() as u64) == 0);
     let replaced = replaced
         .or(machines.last())
-        .filter(|_| world.draw(3) > 0 && shards::are_placed(world))
+        .filter(|_| world.draw(3) > 0 && resharding_operator::are_placed(world))
         .cloned();
     if replaced.is_none() && machines.len() as u64 > world.plan().members {
         return world.end_change();

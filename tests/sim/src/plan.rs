@@ -6,8 +6,8 @@ use cairn_node::ops::config::Reads;
 use cairn_store::log::LogKind;
 use cairn_tests::rng::Rng;
 
-use super::bugs::Bug;
-use super::operations::{Fault, OperationKind};
+use super::injected_bugs::Bug;
+use super::interrupted_operations::{Fault, OperationKind};
 use super::scenarios::Scenario;
 use super::workloads::Workload;
 use super::world::World;

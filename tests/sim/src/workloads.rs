@@ -61,7 +61,7 @@ pub fn start(world: &Arc<World>, history: &History, until: u64) -> Arc<Mutex<Job
         Some(Workload::FullCache) => world.spawn(overflow(own(), history.clone(), until)),
         Some(Workload::Counters) => {
             for names in [false, true, false, true] {
-                world.spawn(crate::counters::count(own(), history.clone(), until, names));
+                world.spawn(crate::counter_clients::count(own(), history.clone(), until, names));
             }
         }
         Some(Workload::Jobs) => {

@@ -16,13 +16,13 @@ use cairn_tests::rng::Rng;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 
-use super::host::HostedReplica;
+use super::interrupted_operations::StepTrap;
 use super::invariants::{Invariants, Violation, leases};
 use super::machine::Machine;
 use super::member::Member;
 use super::network::Links;
-use super::operations::StepTrap;
 use super::plan::RunPlan;
+use super::replica_host::HostedReplica;
 use super::trace::{Event, Trace};
 
 /// The state of a simulation.

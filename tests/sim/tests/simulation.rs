@@ -9,8 +9,8 @@ use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
 use cairn_protocol::seeds::{exactly, setting};
-use cairn_sim::bugs::Bug;
-use cairn_sim::operations::{Fault, OperationKind};
+use cairn_sim::injected_bugs::Bug;
+use cairn_sim::interrupted_operations::{Fault, OperationKind};
 use cairn_sim::plan::RunPlan;
 use cairn_sim::scenarios::Scenario;
 use cairn_sim::workloads::Workload;

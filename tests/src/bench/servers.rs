@@ -5,11 +5,11 @@ use std::path::Path;
 use std::time::Instant;
 
 use super::{Table, median, rounds, valkey};
+use crate::external_programs::{self, REDIS_REMEDY};
 use crate::node::{Node, NodeOptions, binary};
-use crate::peer::Peer;
 use crate::process::cpu_seconds;
+use crate::redis_process::Peer;
 use crate::scratch::{Medium, Scratch};
-use crate::tools::{self, REDIS_REMEDY};
 
 /// A server under measurement.
 #[derive(Debug)]
@@ -64,7 +64,7 @@ const CLIENTS: &str = "11000";
 /// set, and redis-server and Valkey without persistence. Valkey is optional. If redis-server is
 /// missing, prints why and returns `None`.
 pub fn in_memory() -> Option<Vec<Server>> {
-    let redis = tools::find("redis-server", REDIS_REMEDY)?;
+    let redis = external_programs::find("redis-server", REDIS_REMEDY)?;
     let cairn = |name, program: &Path| {
         let dir = Scratch::new(Medium::Memory);
         let options = NodeOptions::new(dir.path()).set("maxclients", CLIENTS).set("memory", "2gb");

@@ -5,7 +5,7 @@
 //! history, and [`faults`] are injected meanwhile. [`scenario`] ties these together and checks that
 //! the history is linearizable, no acknowledged write is lost, no minority acknowledges anything,
 //! and replicas converge. With several shards, [`shard_map_check`] checks that each slot has one owner in
-//! every map revision, and [`sharding`] checks the pools.
+//! every map revision, and [`sharding_checks`] checks the pools.
 //!
 //! [`tenants`] is a separate rig on loopback, which checks indexes, databases and artifacts against
 //! a model.
@@ -16,6 +16,6 @@ mod minority_check;
 pub mod namespaces;
 pub mod scenario;
 pub mod shard_map_check;
-pub mod sharding;
+pub mod sharding_checks;
 pub mod switch;
 pub mod tenants;

@@ -12,14 +12,14 @@ use super::clients::{Clients, Recorded, gap};
 use super::minority_check::{Minority, check_minorities};
 use super::namespaces::{Namespaces, peer_address, peer_ip};
 use super::shard_map_check::{self, MapWatch};
-use super::sharding::{self, Ballast, ReplicaMove};
+use super::sharding_checks::{self, Ballast, ReplicaMove};
 use super::switch::Switch;
 use crate::cluster::{Cluster, SECRET, call_ok};
 use crate::linearize;
 use crate::mount::{self, Mounted};
 use crate::node::NodeOptions;
 use crate::process;
-use crate::queues::Queues;
+use crate::queue_workload::Queues;
 use crate::resp::{Conn, Reply};
 use crate::rng::Rng;
 use crate::scratch::{Medium, Scratch};
@@ -261,13 +261,13 @@ impl Scenario {
     /// Whether keys are migrating or replicas are moving.
     pub fn is_moving(&self) -> bool {
         let layout = self.layout(self.leader());
-        layout.is_none_or(|layout| sharding::is_settled(&layout).is_err())
+        layout.is_none_or(|layout| sharding_checks::is_settled(&layout).is_err())
     }
 
     /// Returns the replica moves in progress.
     pub fn moving_replicas(&self) -> Vec<ReplicaMove> {
         let layout = self.layout(self.leader());
-        layout.map(|layout| sharding::moving_replicas(&layout)).unwrap_or_default()
+        layout.map(|layout| sharding_checks::moving_replicas(&layout)).unwrap_or_default()
     }
 
     /// Returns the index of the running node with this id.
@@ -366,8 +366,8 @@ impl Scenario {
         }
         let at = (0..nodes).find(|at| all[*at].leads).expect("one was found");
         let layout = self.layout(at).ok_or("the leader does not say how the data lie")?;
-        sharding::is_settled(&layout)?;
-        let keys = sharding::key_of_each(&layout);
+        sharding_checks::is_settled(&layout)?;
+        let keys = sharding_checks::key_of_each(&layout);
         for (at, key) in (0..nodes).flat_map(|at| keys.iter().map(move |key| (at, key))) {
             let conn = Conn::open_within(self.address(at), Duration::from_secs(2));
             let reply = conn.and_then(|mut conn| conn.call(&["SET", key, "x"]));
@@ -484,8 +484,8 @@ impl Scenario {
         let (start, mut before, mut since) = (Instant::now(), Vec::new(), Instant::now());
         while since.elapsed() < STABLE_PERIOD {
             let layout = self.layout(self.leader()).unwrap_or_default();
-            let places = sharding::placement(&layout);
-            let settled = sharding::is_settled(&layout);
+            let places = sharding_checks::placement(&layout);
+            let settled = sharding_checks::is_settled(&layout);
             if places != before || settled.is_err() {
                 (before, since) = (places, Instant::now());
             }
@@ -498,7 +498,7 @@ impl Scenario {
     /// Waits until the cluster is stable, checks the keys, kills all nodes and checks their pools.
     fn check_shards(&mut self) -> Result<(), String> {
         self.await_stable();
-        let keys = sharding::check_keys(&self.cluster.addresses(), self.ballast)?;
+        let keys = sharding_checks::check_keys(&self.cluster.addresses(), self.ballast)?;
         self.watch.check()?;
         let id = |at| self.status(at)?.node.parse().ok().map(NodeId);
         let ids: Option<Vec<NodeId>> = (0..self.cluster.nodes.len()).map(id).collect();
@@ -506,7 +506,7 @@ impl Scenario {
         std::thread::sleep(CHECKPOINT_DELAY);
         (0..ids.len()).for_each(|at| self.cluster.kill9(at));
         let stopped = (0..).zip(ids).map(|(at, id)| (id, self.dir(at)));
-        sharding::check_pools(&stopped.collect::<Vec<_>>(), keys)
+        sharding_checks::check_pools(&stopped.collect::<Vec<_>>(), keys)
     }
 }
 

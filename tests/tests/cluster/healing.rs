@@ -14,7 +14,7 @@ use cairn_tests::mount::Mounted;
 use cairn_tests::node::{NodeOptions, binary, is_healthy};
 use cairn_tests::process::eventually;
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::{artifacts, http, pools};
+use cairn_tests::{artifacts, http, pool_inspection};
 use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -160,8 +160,8 @@ fn a_node_dies_just_after_resharding_starts() {
     let numbers = shards(&layout).iter().filter_map(|shard| shard["shard"].as_u64());
     let numbers: BTreeSet<u32> = numbers.map(|number| number as u32).collect();
     for node in cluster.nodes.iter().flatten() {
-        let has_no_others = || pools::shards_in(node.dir()) == numbers;
-        assert!(eventually(TIMEOUT, has_no_others), "{:?}", pools::shards_in(node.dir()));
+        let has_no_others = || pool_inspection::shards_in(node.dir()) == numbers;
+        assert!(eventually(TIMEOUT, has_no_others), "{:?}", pool_inspection::shards_in(node.dir()));
     }
 }
 

@@ -4,17 +4,17 @@
 //! `CAIRN_ROUNDS=n` sets the number of kills. [`faults`] uses network namespaces.
 
 mod backup;
+mod blocked_stderr;
 mod blocking;
 mod bootstrap;
+mod cluster_wide_operations;
 mod dev;
-mod disk;
 mod faults;
 mod follower_reads;
 mod forwarding;
+mod full_disk;
 mod healing;
 mod identity;
-mod logs;
-mod operations;
 mod replica_crashes;
 mod tenants;
 mod versions;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_tests::cluster::{Cluster, await_sharded, layout};
-use cairn_tests::pools::{path_of, shards_in};
+use cairn_tests::pool_inspection::{path_of, shards_in};
 use cairn_tests::process::eventually;
 use cairn_tests::scratch::{Medium, Scratch};
 

@@ -11,7 +11,7 @@ use cairn_protocol::cluster::envelope::FEATURES;
 use cairn_tests::cluster::{Cluster, await_sharded, call_ok, layout, open};
 use cairn_tests::node::binary;
 use cairn_tests::process::eventually;
-use cairn_tests::queues::Queues;
+use cairn_tests::queue_workload::Queues;
 use cairn_tests::rng::seeds;
 use cairn_tests::scratch::{Medium, Scratch};
 

@@ -1,18 +1,18 @@
 //! Blocked clients: delivery order compared with redis-server, and the ways to unblock.
 
-mod play;
+mod scenario_runner;
 
 use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
 use cairn_tests::node::{Node, NodeOptions, standalone_node};
-use cairn_tests::peer::Peer;
 use cairn_tests::process::{self, eventually};
+use cairn_tests::redis_process::Peer;
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
 
-use play::{Play, Server};
+use scenario_runner::{Play, Server};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -364,7 +364,10 @@ fn blocked(server: &dyn Server, command: &[&str]) -> (Conn, String) {
     let id = conn.call(&["CLIENT", "ID"]).expect("answered").text();
     conn.queue(command);
     conn.flush().expect("sent");
-    assert!(eventually(TIMEOUT, || play::is_blocked(server.address(), &id)), "{command:?}");
+    assert!(
+        eventually(TIMEOUT, || scenario_runner::is_blocked(server.address(), &id)),
+        "{command:?}"
+    );
     (conn, id)
 }
 

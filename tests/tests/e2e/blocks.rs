@@ -19,12 +19,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
+use cairn_tests::crash_writers::{PrefixState, Progress, WriteCounts, Writer};
 use cairn_tests::mount::{self, Mounted};
 use cairn_tests::node::{Node, NodeOptions, binary};
 use cairn_tests::process::setting;
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::writers::{PrefixState, Progress, WriteCounts, Writer};
 
 /// Number of writers that run while images are taken.
 const WRITERS: u64 = 4;

@@ -9,13 +9,13 @@ use cairn_tests::node::{Node, NodeOptions, is_healthy};
 use cairn_tests::node_log::Fault;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::{http, pools, process};
+use cairn_tests::{http, pool_inspection, process};
 
 const KEYS: usize = 20_000;
 
 /// Flips a bit of `text` in the first shard's pool.
 fn corrupt(dir: &Path, text: &str) {
-    assert!(corrupt_pool(&pools::path_of(dir, 0), text), "the value is in the pool");
+    assert!(corrupt_pool(&pool_inspection::path_of(dir, 0), text), "the value is in the pool");
 }
 
 /// Flips a bit of `text` in the pool at `path`. Returns false if `text` is not found.
@@ -131,7 +131,7 @@ fn node_statistics_cover_all_shards() {
     assert_eq!(node.info("snapshots"), "1");
     assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "DROP", "kept"]), "OK");
     let (options, _) = node.stop();
-    assert!(corrupt_pool(&pools::path_of(scratch.path(), 1), "content-777-"));
+    assert!(corrupt_pool(&pool_inspection::path_of(scratch.path(), 1), "content-777-"));
 
     let node = options.start();
     let passes = || node.number("scrub_passes");

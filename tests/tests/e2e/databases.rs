@@ -14,7 +14,7 @@ use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::backup::{back_up, restore, text};
-use crate::direct::{assert_succeeds, await_stable_leaders, redis_cluster, with_direct_ports};
+use crate::direct_port::{assert_succeeds, await_stable_leaders, redis_cluster, with_direct_ports};
 use crate::shards::{call_text, check};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use cairn_needs::needs;
+use cairn_tests::external_programs;
 use cairn_tests::node::{NodeOptions, standalone_node};
-use cairn_tests::peer::Peer;
+use cairn_tests::redis_process::Peer;
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::tools;
 
 /// Commands whose replies must match byte for byte.
 const ALIKE: &[&str] = &[
@@ -53,7 +53,7 @@ const ALIKE: &[&str] = &[
 #[needs(redis)]
 #[test]
 fn tools_are_answered_as_by_redis() {
-    let redis = tools::program("redis-server");
+    let redis = external_programs::program("redis-server");
     let scratch = Scratch::new(Medium::Memory);
     let dir = scratch.path().join("redis");
     std::fs::create_dir_all(&dir).expect("our own directory");
@@ -118,7 +118,7 @@ fn is_newly_for_scripts(name: &str) -> bool {
 #[test]
 #[ignore = "slow"]
 fn every_command_and_parameter_of_redis_is_known() {
-    let redis = tools::program("redis-server");
+    let redis = external_programs::program("redis-server");
     let scratch = Scratch::new(Medium::Memory);
     let dir = scratch.path().join("redis");
     std::fs::create_dir_all(&dir).expect("our own directory");

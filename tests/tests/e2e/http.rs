@@ -11,7 +11,7 @@ use cairn_tests::cluster::{Cluster, await_sharded, call_ok};
 use cairn_tests::http::{ask, get};
 use cairn_tests::node::NodeOptions;
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::{process, tools};
+use cairn_tests::{external_programs, process};
 use serde_json::Value;
 
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
@@ -154,7 +154,7 @@ fn http_requires_the_password_except_for_probes() {
 
 /// Asserts that promtool accepts the input.
 fn assert_accepted(args: &[&str], input: &str) {
-    let program = tools::program("promtool");
+    let program = external_programs::program("promtool");
     let mut judge = Command::new(program)
         .args(args)
         .stdin(Stdio::piped())

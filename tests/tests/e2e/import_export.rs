@@ -12,26 +12,26 @@ use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
 use cairn_tests::cluster::await_sharded;
+use cairn_tests::external_programs;
 use cairn_tests::generate::{Step, stream};
 use cairn_tests::node::{Node, NodeOptions, binary};
-use cairn_tests::peer::Peer;
 use cairn_tests::process::assert_in_time;
+use cairn_tests::redis_process::Peer;
 use cairn_tests::resp::{Conn, Reply, ask};
 use cairn_tests::rng::Rng;
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::soak::now_ms;
-use cairn_tests::tools;
 
 use crate::backup::text;
 
-mod following;
-mod loadable;
+mod live_import;
+mod rdb_compatibility;
+mod redis_directory_takeover;
 mod saving;
-mod takeover;
 
 /// Starts a redis-server with its data in `dir`.
 fn redis(dir: &Path, options: &[&str]) -> Peer {
-    let program = tools::program("redis-server");
+    let program = external_programs::program("redis-server");
     let plain = ["--save", "", "--appendonly", "no", "--enable-debug-command", "yes"];
     Peer::start(&program, dir, &[&plain[..], options].concat())
 }

@@ -10,7 +10,7 @@ use cairn_client::commands::json::{JsonSetOptions, Precision};
 use cairn_store::layout::pool::{JSON, sb};
 use cairn_tests::cluster::{Cluster, await_sharded, call_ok};
 use cairn_tests::node::{NodeOptions, standalone_node};
-use cairn_tests::pools;
+use cairn_tests::pool_inspection;
 use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::backup::{back_up, ok, restore, text};
@@ -64,7 +64,7 @@ fn documents_outlive_a_kill_and_travel_in_files() {
         cairn(&["check", "--deep", "--dir", text(options.dir())]).expect("the pool is sound");
         // The JSON feature bit must be set, so that older builds reject the pool.
         let mut mask = [0; 4];
-        let pool = fs::File::open(pools::path_of(options.dir(), 0)).expect("a pool");
+        let pool = fs::File::open(pool_inspection::path_of(options.dir(), 0)).expect("a pool");
         pool.read_exact_at(&mut mask, sb::INCOMPAT as u64).expect("a superblock");
         assert_ne!(u32::from_le_bytes(mask) & JSON, 0);
     }

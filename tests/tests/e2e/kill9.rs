@@ -1,17 +1,17 @@
 //! Repeated kill -9 under load loses no acknowledged write.
 //!
-//! `cairn_tests::writers` describes the workload and the check.
+//! `cairn_tests::crash_writers` describes the workload and the check.
 
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use cairn_tests::crash_writers::Writer;
 use cairn_tests::node::{Node, NodeOptions, binary};
 use cairn_tests::process::{pause, signal};
 use cairn_tests::resp::{Conn, ask};
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::writers::Writer;
 
 /// Runs the writers and kills the node while they are writing.
 fn round(node: Node, writers: &mut [Writer], load: Duration) -> NodeOptions {

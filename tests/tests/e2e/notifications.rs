@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use cairn_needs::needs;
 use cairn_tests::cluster::Cluster;
 use cairn_tests::node::standalone_node;
-use cairn_tests::peer::Peer;
+use cairn_tests::redis_process::Peer;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 

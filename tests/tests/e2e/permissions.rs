@@ -9,7 +9,7 @@ use cairn_protocol::command::spec::{Arg, ArgType};
 use cairn_protocol::command::{Categories, Flags, Spec, TABLE};
 use cairn_tests::cluster::open;
 use cairn_tests::node::standalone_node;
-use cairn_tests::peer::Peer;
+use cairn_tests::redis_process::Peer;
 use cairn_tests::resp::{Conn, Reply};
 
 use super::users::TIMEOUT;

@@ -6,8 +6,8 @@ use std::process::Command;
 
 use cairn_needs::needs;
 use cairn_tests::node::{Node, NodeOptions, binary};
-use cairn_tests::peer::Peer;
 use cairn_tests::ports;
+use cairn_tests::redis_process::Peer;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 

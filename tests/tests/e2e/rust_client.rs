@@ -2,7 +2,7 @@
 
 mod artifacts;
 mod commands;
-mod once;
+mod exactly_once;
 mod tenants;
 
 use std::collections::BTreeSet;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cairn_tests::cluster::{Cluster, blocked, call_ok, layout, open};
 use cairn_tests::process::{cpu_seconds, eventually};
-use cairn_tests::queues::Queues;
+use cairn_tests::queue_workload::Queues;
 use cairn_tests::resp::Conn;
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};

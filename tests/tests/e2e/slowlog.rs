@@ -2,7 +2,7 @@
 
 use cairn_needs::needs;
 use cairn_tests::node::standalone_node;
-use cairn_tests::peer::Peer;
+use cairn_tests::redis_process::Peer;
 use cairn_tests::resp::{Conn, Reply};
 
 const COMMANDS: &[&str] = &[

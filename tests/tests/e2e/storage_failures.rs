@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use cairn_needs::needs;
 use cairn_store::media::MEDIUM_FAILED_EXIT_CODE;
+use cairn_tests::external_programs;
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::{Node, NodeOptions, is_healthy, standalone_node};
 use cairn_tests::process;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::tools;
 
 use crate::startup_errors::truncate;
 
@@ -256,7 +256,7 @@ fn the_automatic_limit_fits_a_small_device_and_allows_restarts() {
 #[test]
 #[ignore = "slow"]
 fn a_file_system_without_fallocate_serves_and_keeps_its_data() {
-    let strace = tools::program("strace").display().to_string();
+    let strace = external_programs::program("strace").display().to_string();
     let inject = "inject=fallocate:error=EOPNOTSUPP";
     let within = [
         &strace,
@@ -290,7 +290,7 @@ fn a_file_system_without_fallocate_serves_and_keeps_its_data() {
 #[test]
 #[ignore = "slow"]
 fn interrupted_system_calls_are_retried() {
-    let strace = tools::program("strace");
+    let strace = external_programs::program("strace");
     let calls = "fallocate,msync,madvise,fstatfs,statfs,statx,recvfrom,sendto,writev";
     for medium in Medium::ALL {
         let scratch = Scratch::new(medium);

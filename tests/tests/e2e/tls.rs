@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
 use cairn_tests::certificate_authority::Authority;
+use cairn_tests::external_programs;
 use cairn_tests::node::{Node, NodeOptions, binary};
 use cairn_tests::ports;
 use cairn_tests::process::{assert_in_time, eventually};
 use cairn_tests::resp::Conn;
 use cairn_tests::rng::Rng;
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::tools;
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -92,9 +92,9 @@ fn text(output: &Output) -> String {
 #[needs(redis_tools, python)]
 #[test]
 fn mutual_tls_works_with_third_party_clients() {
-    let cli = tools::program("redis-cli");
+    let cli = external_programs::program("redis-cli");
     let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    let python = tools::python_with(base, "redis");
+    let python = external_programs::python_with(base, "redis");
     // TLS only.
     let tls = TlsNode::start(&[("port", "0"), ("requirepass", "secret")]);
     let port = tls.address.port().to_string();
@@ -151,7 +151,7 @@ fn mutual_tls_works_with_third_party_clients() {
 #[test]
 #[ignore = "slow"]
 fn x509_v1_client_certificates_signed_by_the_ca_are_accepted() {
-    let cli = tools::program("redis-cli");
+    let cli = external_programs::program("redis-cli");
     for version in ["TLSv1.2", "TLSv1.3"] {
         let tls = TlsNode::start(&[("tls-protocols", version)]);
         let (ours, strange) = (tls.file("ours"), tls.file("strange"));

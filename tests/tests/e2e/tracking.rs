@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use cairn_needs::needs;
 use cairn_tests::cluster::Cluster;
 use cairn_tests::node::{NodeOptions, standalone_node};
-use cairn_tests::peer::Peer;
 use cairn_tests::process::eventually;
+use cairn_tests::redis_process::Peer;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 

@@ -2,7 +2,7 @@
 
 pub mod address;
 pub mod json;
-pub mod program;
+pub mod program_name;
 pub mod terminal;
 
 use cairn_client::{Client, Cmd, Error, List};

@@ -1,7 +1,7 @@
 //! Command-line arguments of `cairn db`.
 
 use crate::base::database;
-use crate::base::program::with_program_name;
+use crate::base::program_name::with_program_name;
 
 const EXAMPLES: &str = "\
 A database is a name or a number, and a branch is DATABASE/BRANCH or its number.

@@ -1,7 +1,7 @@
 //! `cairn db`: the command-line interface to CAIRN.DB.
 
 mod args;
-mod text;
+mod report_format;
 
 use cairn_client::commands::merges::{MergeOptions, Winner};
 use cairn_client::{Client, Cmd, List, Options, Value};
@@ -22,7 +22,9 @@ pub async fn run(args: Args, options: Options) -> Outcome {
         DbCommand::Info { database } => {
             Report::fields(history::info(&client.database(database)).await?)
         }
-        DbCommand::Log { database } => text::log(history::log(&client.database(database)).await?),
+        DbCommand::Log { database } => {
+            report_format::log(history::log(&client.database(database)).await?)
+        }
         DbCommand::Diff(given) => diff(&client, given).await?,
         DbCommand::Merge(given) => return merge(&client, given, args.json).await,
         DbCommand::Snapshot { database, name, replace } => {
@@ -86,7 +88,7 @@ async fn list(client: &Client, prefix: Option<String>, limit: usize) -> Outcome<
     let has_more = found.len() > limit;
     found.sort_by_cached_key(|it| (it["name"].as_str().map(str::to_owned), it["db"].as_u64()));
     found.truncate(limit);
-    Ok(text::list(found, has_more))
+    Ok(report_format::list(found, has_more))
 }
 
 async fn diff(client: &Client, args: DiffArgs) -> Outcome<Report> {
@@ -109,7 +111,7 @@ async fn diff(client: &Client, args: DiffArgs) -> Outcome<Report> {
         (entry["key"], entry["change"]) = (bytes_to_json(&key), json!(change));
         entries.push(entry);
     }
-    Ok(text::diff(entries, has_more))
+    Ok(report_format::diff(entries, has_more))
 }
 
 async fn merge(client: &Client, args: MergeArgs, as_json: bool) -> Outcome {
@@ -132,7 +134,7 @@ async fn merge(client: &Client, args: MergeArgs, as_json: bool) -> Outcome {
         ),
         merged => (merged?, false),
     };
-    text::merge(&merged, !dry_run && !is_refused).print(as_json)?;
+    report_format::merge(&merged, !dry_run && !is_refused).print(as_json)?;
     if is_refused || merged.conflict_count > 0 && winner.is_none() {
         return Err(
             "there are conflicts, so nothing was merged: --ours or --theirs lets one side win"

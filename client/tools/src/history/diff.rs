@@ -4,7 +4,7 @@ use cairn_client::commands::databases::Other;
 use cairn_client::commands::merges::{Change, KeyChanges};
 use cairn_client::{Client, Cmd, Error};
 
-use super::lines::{self, TEXT_BYTES_MAX};
+use super::line_diff::{self, TEXT_BYTES_MAX};
 use crate::base::Outcome;
 use crate::base::json::{Json, bytes_to_json, json};
 
@@ -103,7 +103,7 @@ fn part_json(change: &Change, bytes_max: usize) -> Json {
         }
     };
     put("part", change.part.as_deref(), 0);
-    if let Some(patch) = old.zip(new).and_then(|(old, new)| lines::patch(old, new)) {
+    if let Some(patch) = old.zip(new).and_then(|(old, new)| line_diff::patch(old, new)) {
         put("patch", Some(patch.as_bytes()), 0);
     } else {
         let pairs = old.unwrap_or_default().iter().zip(new.unwrap_or_default());

@@ -1,7 +1,7 @@
 //! A database's snapshots and branches, and the differences between them.
 
 pub mod diff;
-pub mod lines;
+pub mod line_diff;
 
 use std::cmp::Reverse;
 

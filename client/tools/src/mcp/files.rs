@@ -9,7 +9,7 @@ use ring::digest::{SHA256, digest};
 use super::pagination::{Page, RESULT_BYTES_MAX};
 use crate::base::json::{Json, json};
 use crate::base::{Outcome, hex, scan_strings};
-use crate::history::lines::TEXT_BYTES_MAX;
+use crate::history::line_diff::TEXT_BYTES_MAX;
 
 pub const KEY_PREFIX: &str = "mcp:file:";
 /// A marker key that each write in a branch sets and deletes. A merge watches it to detect writes

@@ -9,9 +9,9 @@ use super::files::{ATTEMPTS_MAX, KEY_PREFIX, WRITTEN_KEY};
 use super::tools::Side;
 use crate::base::Outcome;
 use crate::base::json::{Json, json};
-use crate::base::program::with_program_name;
+use crate::base::program_name::with_program_name;
 use crate::history::diff::Diff;
-use crate::history::lines;
+use crate::history::line_diff;
 
 /// Maximum number of changed keys to watch.
 const KEYS_MAX: usize = 100_000;
@@ -91,7 +91,7 @@ async fn merged_text(main: &Client, branch: u64, key: &[u8]) -> Outcome<Option<(
     let change = main.database(branch).db_changes(key, None, 0).await?.changes.pop();
     let Some((change, ours)) = change.zip(text(main.get(key).await?)) else { return Ok(None) };
     let merge = move || {
-        let merged = lines::merge(text(change.old).as_deref(), &ours, &text(change.new)?)?;
+        let merged = line_diff::merge(text(change.old).as_deref(), &ours, &text(change.new)?)?;
         let is_new = merged != ours;
         Some((merged, is_new))
     };

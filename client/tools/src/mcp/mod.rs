@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use cairn_client::{Client, Options};
 use rmcp::ServiceExt;
 
-use crate::base::program::with_program_name;
+use crate::base::program_name::with_program_name;
 use crate::base::{Outcome, database, interrupted};
 pub use http::TOKEN_VARIABLE;
 use server::Server;

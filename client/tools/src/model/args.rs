@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use crate::base::database;
-use crate::base::program::with_program_name;
+use crate::base::program_name::with_program_name;
 
 const EXAMPLES: &str = "\
 Examples:

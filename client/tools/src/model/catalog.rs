@@ -5,7 +5,7 @@ use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 
 use crate::base::Outcome;
-use crate::base::program::with_program_name;
+use crate::base::program_name::with_program_name;
 use crate::base::terminal::is_printable;
 
 pub const KEY_PREFIX: &str = "model:{";

@@ -2,7 +2,7 @@
 
 mod args;
 mod catalog;
-mod checkpoint;
+mod completeness;
 mod safetensors;
 mod transfer;
 

@@ -8,7 +8,7 @@ use cairn_client::Error;
 use tokio::fs::File;
 
 use super::catalog::{Catalog, Model, VersionEntry};
-use super::{checkpoint, safetensors};
+use super::{completeness, safetensors};
 use crate::base::{Outcome, interrupted, random_id};
 
 /// An upload fails if its node is lost, and restarts on the next node.
@@ -102,7 +102,7 @@ fn collect_sources(root: &Path, path: &Path, sources: &mut Sources) -> Outcome {
     let name = path.strip_prefix(root)?.to_str().filter(|_| metadata.is_file());
     let name = name
         .ok_or_else(|| path_error(path, "a version takes only plain files with names in UTF-8"))?;
-    checkpoint::check(path).map_err(|why| path_error(path, why))?;
+    completeness::check(path).map_err(|why| path_error(path, why))?;
     if name.ends_with(".safetensors") {
         safetensors::check(path)
             .map_err(|why| path_error(path, format!("no valid safetensors file: {why}")))?;

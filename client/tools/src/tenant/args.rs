@@ -5,7 +5,7 @@ use std::time::Duration;
 use cairn_client::commands::tenants::TenantLimits;
 use cairn_protocol::number::parse_bytes;
 
-use crate::base::program::with_program_name;
+use crate::base::program_name::with_program_name;
 
 const EXAMPLES: &str = "\
 Examples:

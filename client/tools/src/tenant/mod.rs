@@ -1,7 +1,7 @@
 //! `cairn tenant`: the command-line interface to CAIRN.TENANT.
 
-mod accounts;
 mod args;
+mod usage;
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ pub async fn run(args: Args, options: Options) -> Outcome {
         TenantCommand::List => list(&client).await?,
         TenantCommand::Info { name } => {
             let name = name.or_else(|| options.username.clone()).ok_or("give a tenant's name")?;
-            Report::fields(accounts::total_usage(&client, &options, &name).await?)
+            Report::fields(usage::total_usage(&client, &options, &name).await?)
         }
         TenantCommand::Set { name, limits } => {
             if limits.to_tenant_limits() == TenantLimits::default() {

@@ -13,7 +13,7 @@ use cairn_store::{Db, Store, StoreError};
 
 use crate::base::effects::Effects;
 use crate::base::failure::Fatal;
-use crate::base::seed::OpEnv;
+use crate::base::seeded_rng::OpEnv;
 use crate::entry::engine::Engine;
 use crate::entry::transaction::Transaction;
 use crate::keyspace::admission::{AdmissionDecision, ChargedLimits, MemoryGauge};

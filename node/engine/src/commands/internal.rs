@@ -17,9 +17,9 @@ use cairn_store::{Db, Key, Store, Type};
 use crate::base::expiry::has_passed;
 use crate::base::failure::Outcome;
 use crate::keyspace::prefetch::{PREFETCH_WINDOW, Prefetch};
-use crate::keyspace::staged::missing;
+use crate::keyspace::staged_arguments::missing;
 use crate::keyspace::{SYSTEM_RECORD_META, WriteContext};
-use crate::values::limits::{self, Limits};
+use crate::values::encoding_limits::{self, Limits};
 
 /// A chunk of a staged argument.
 ///
@@ -294,7 +294,7 @@ pub(super) fn limits(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     for (place, value) in pairs() {
         let place = number(place.unwrap_or_default())? as usize;
         let value = number(value.unwrap_or_default())? as i64;
-        cx.store.set_setting(place, limits::stored_value(place, value))?;
+        cx.store.set_setting(place, encoding_limits::stored_value(place, value))?;
     }
     *cx.limits = Limits::of(&cx.store.view());
     w.ok();

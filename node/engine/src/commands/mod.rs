@@ -12,12 +12,12 @@ pub(crate) mod geo;
 mod hashes;
 mod hyperloglog;
 pub(crate) mod internal;
-mod iterate;
 pub(crate) mod json;
 pub(crate) mod keys;
 pub(crate) mod lists;
 pub(crate) mod object;
-pub(crate) mod scripts;
+mod scan_options;
+pub(crate) mod script_control;
 pub(crate) mod search;
 mod sets;
 pub(crate) mod snapshots;
@@ -341,8 +341,8 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         | Id::FunctionLoad
         | Id::FunctionRestore
         | Id::InternalAs => Rehearsed,
-        Id::ScriptKill | Id::FunctionKill => Read(scripts::kill),
-        Id::FunctionStats => Read(scripts::stats),
+        Id::ScriptKill | Id::FunctionKill => Read(script_control::kill),
+        Id::FunctionStats => Read(script_control::stats),
 
         Id::DbSnapshot => Write(databases::snapshot),
         Id::DbSnapshots => Read(databases::snapshots),

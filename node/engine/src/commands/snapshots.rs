@@ -12,11 +12,11 @@ use cairn_protocol::{Cause, WireError};
 use cairn_store::{Db, Meta, Snapshot, SnapshotOutcome, Store, StoreError};
 
 use crate::base::failure::Outcome;
-use crate::keyspace::member_numbers::MemberNumbers;
 use crate::keyspace::shard_map::read_shard_map;
+use crate::keyspace::snapshot_and_branch_ids::MemberNumbers;
 use crate::keyspace::system_records::{SystemRecord, scan_skipping_large_slots};
 use crate::keyspace::{ReadContext, WriteContext, tenants};
-use crate::values::limits::Limits;
+use crate::values::encoding_limits::Limits;
 
 /// Maximum number of snapshots. They are traversed under the shard's lock.
 const COUNT_MAX: usize = 256;

@@ -5,8 +5,8 @@ use cairn_protocol::command::Args;
 use cairn_protocol::number::parse_f64;
 use cairn_protocol::resp::{Argv, Writer};
 
-use crate::base::case::lower_case;
 use crate::base::failure::{Failure, Outcome};
+use crate::base::lowercase::lower_case;
 use crate::keyspace::{ReadContext, WriteContext};
 use crate::query::arguments::{size, unknown};
 use crate::values::module::suggestions::{STRING_BYTES_MAX, Suggestions, body, split};
@@ -166,7 +166,7 @@ fn dead_prefix_len(prefix: &[u8], string: &[u8]) -> Option<usize> {
 mod tests {
     use std::collections::BTreeSet;
 
-    use crate::base::seed::SeededRng;
+    use crate::base::seeded_rng::SeededRng;
     use crate::commands::test::TestEngine;
     use crate::query::text::fuzzy::Fuzzy;
 

@@ -11,10 +11,10 @@ use cairn_store::{Db, View};
 use super::scripts::ReadHook;
 use super::{CallDispatcher, DryRun, ScriptPermissions};
 use crate::base::failure::Fatal;
-use crate::base::seed::OpEnv;
+use crate::base::seeded_rng::OpEnv;
 use crate::capacity::speculation::Shortage;
 use crate::entry::engine::Engine;
-use crate::keyspace::names::name_of;
+use crate::keyspace::database_names::name_of;
 use crate::script::Host;
 
 /// A script's environment: speculative state, or a read-only root.

@@ -8,24 +8,24 @@
 //! A leader that needs no other votes may keep the speculative writes instead of applying them
 //! again.
 
-mod calls;
+mod database_names;
 mod environment;
 mod interpreters;
-mod limits;
-mod names;
+mod memory_admission;
 mod no_op_writes;
+mod script_calls;
 pub(crate) mod scripts;
 
-pub use calls::ScriptPermissions;
 pub use environment::ScriptEnv;
 pub use interpreters::Scripts;
 pub use no_op_writes::may_be_poll;
+pub use script_calls::ScriptPermissions;
 pub use scripts::ScriptRequest;
 pub use scripts::cached_scripts;
 pub(crate) use scripts::library_codes;
 
-use calls::CallDispatcher;
-use limits::Admission;
+use memory_admission::Admission;
+use script_calls::CallDispatcher;
 
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::spec::{AnsweredBy, ChangedKeys, Effort, Space};
@@ -37,8 +37,8 @@ use cairn_store::{Db, StoreError};
 
 use crate::base::effects::Effects;
 use crate::base::failure::Fatal;
-use crate::base::seed::{OpEnv, SeededRng, mix};
-use crate::capacity::forecast::forks;
+use crate::base::seeded_rng::{OpEnv, SeededRng, mix};
+use crate::capacity::limit_forecast::forks;
 use crate::entry::engine::Engine;
 use crate::entry::transaction::encode_script_writes;
 use crate::keyspace::Touch;

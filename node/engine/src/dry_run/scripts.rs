@@ -3,8 +3,8 @@
 //! Like all dry runs, they execute only on the leader. Script bodies are replicated by ordinary
 //! writes, as strings in a hidden database, under names that cannot collide with staged arguments.
 
+mod function_dump;
 mod functions;
-mod payload;
 pub(crate) mod registry;
 
 use std::sync::Arc;

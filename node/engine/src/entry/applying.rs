@@ -15,7 +15,7 @@ use cairn_store::{Key, StoreError};
 use crate::base::compat::ENGINE_VERSION;
 use crate::base::effects::Effects;
 use crate::base::failure::Fatal;
-use crate::base::seed::OpEnv;
+use crate::base::seeded_rng::OpEnv;
 use crate::entry::abort::{AbortedOp, OpPosition};
 use crate::entry::engine::Engine;
 use crate::entry::transaction::ReplyParts;

@@ -7,7 +7,7 @@ use cairn_protocol::fuel::LimitExceeded;
 use cairn_store::{Db, View};
 
 use crate::keyspace::admission::limit_of;
-use crate::keyspace::names::name_of;
+use crate::keyspace::database_names::name_of;
 
 /// Lower bound of the reply limit, which is otherwise twice the tenant's memory quota.
 const REPLY_BYTES_MIN: u64 = 8 << 20;

@@ -16,7 +16,7 @@ use cairn_store::{Db, Key, Pin, Store, StoreError};
 use crate::base::compat::ENGINE_VERSION_BASE;
 use crate::base::effects::Effects;
 use crate::base::failure::{Failure, Fatal, catch_panic};
-use crate::base::seed::OpEnv;
+use crate::base::seeded_rng::OpEnv;
 use crate::commands::{Handler, handler};
 use crate::entry::abort::AbortedOp;
 use crate::entry::command_limits::TimeLimits;
@@ -25,12 +25,12 @@ use crate::index::derived::AllDerived;
 use crate::keyspace::admission::AdmissionState;
 use crate::keyspace::dedup::DedupRecords;
 use crate::keyspace::ownership::{UnitState, Units};
-use crate::keyspace::staged::{apply_staged, drop_stages};
+use crate::keyspace::staged_arguments::{apply_staged, drop_stages};
 use crate::keyspace::{StoreWriter, WriteContext, prefetch};
 use crate::observe::recency::Recency;
 use crate::observe::running_script::RunningScript;
 use crate::observe::watch::Watches;
-use crate::values::limits::Limits;
+use crate::values::encoding_limits::Limits;
 
 /// The state machine that executes Redis commands against one shard's store.
 pub struct Engine {

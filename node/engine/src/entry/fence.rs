@@ -10,7 +10,7 @@ use cairn_store::Db;
 
 use crate::base::effects::Effects;
 use crate::base::failure::Fatal;
-use crate::base::seed::OpEnv;
+use crate::base::seeded_rng::OpEnv;
 use crate::entry::engine::Engine;
 use crate::keyspace::SYSTEM_RECORD_META;
 use crate::keyspace::system_records::{self, FENCE};

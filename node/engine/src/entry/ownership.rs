@@ -16,7 +16,7 @@ use crate::base::effects::Effects;
 use crate::entry::engine::Engine;
 use crate::keyspace::SYSTEM_RECORD_META;
 use crate::keyspace::admission::AdmissionDecision;
-use crate::keyspace::names;
+use crate::keyspace::database_names;
 use crate::keyspace::ownership::{
     UnitState, Units, UnitsChange, cross_shard_error, databases_in, owns_database,
 };
@@ -323,7 +323,7 @@ impl Engine {
             }
             for slot in unit.slots() {
                 self.store_writer().drop_slot(db, slot)?;
-                let name = names::record_name(slot);
+                let name = database_names::record_name(slot);
                 let directory = self.store.key(&name);
                 self.store_writer().remove_record(&directory)?;
             }

@@ -11,11 +11,11 @@ use cairn_store::{Db, Key, StoreError, View};
 use crate::base::effects::Effects;
 use crate::base::expiry::exists_at;
 use crate::base::failure::{Failure, Fatal, PANICKED, catch_panic};
-use crate::base::seed::OpEnv;
+use crate::base::seeded_rng::OpEnv;
 use crate::commands::{Handler, handler};
 use crate::entry::engine::Engine;
 use crate::keyspace::ownership::Units;
-use crate::keyspace::{ReadContext, RootHold, Touch, ZeroCopyReply, rules};
+use crate::keyspace::{ReadContext, RootHold, Touch, ZeroCopyReply, database_rules};
 use crate::observe::events::{EventClasses, EventName};
 use crate::observe::recency::Recency;
 
@@ -232,7 +232,7 @@ fn read_bounded(
 #[inline(never)]
 fn enter(cx: &mut ReadContext<'_>, spec: &Spec) -> Result<(), Failure> {
     cx.view = cx.view.with_cached_db(cx.db);
-    rules::before_read(cx, spec)?.map_or(Ok(()), |rejection| Err(rejection.into()))
+    database_rules::before_read(cx, spec)?.map_or(Ok(()), |rejection| Err(rejection.into()))
 }
 
 /// Converts a read's failure into an error reply, unless it is fatal.

@@ -8,7 +8,7 @@ use cairn_store::{Db, StoreError};
 
 use crate::base::effects::Effects;
 use crate::base::failure::Fatal;
-use crate::base::seed::{OpEnv, SeededRng};
+use crate::base::seeded_rng::{OpEnv, SeededRng};
 use crate::entry::engine::Engine;
 use crate::keyspace::dedup::SavedOutcome;
 use crate::keyspace::prefetch::{PREFETCH_WINDOW, Prefetch, first_key};

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use cairn_store::{Db, Store, View};
 use parking_lot::Mutex;
 
-use super::set::IndexSet;
+use super::database_indexes::IndexSet;
 
 /// Cache budget for databases 16 and up, of which there may be millions. A single database may
 /// exceed it.

@@ -11,14 +11,14 @@ use std::collections::BTreeMap;
 
 use cairn_protocol::Cause;
 use cairn_protocol::compat::Rule;
-use cairn_protocol::compat::forms::{CREATE_ASCII, CREATE_UNICODE};
+use cairn_protocol::compat::newer_syntax::{CREATE_ASCII, CREATE_UNICODE};
 use cairn_store::{Db, Encoding, Meta, Record, Store, Tree, Type, View};
 
 use super::definition::{Definition, decode_args, text_version};
-use super::elements::{Index, IndexState};
+use super::incremental_update::{Index, IndexState};
 use super::runs::PostingLists;
 use crate::base::failure::{Failure, Outcome};
-use crate::query::text::words::TextVersion;
+use crate::query::text::tokenizer::TextVersion;
 
 const DEFINITION: u8 = b'd';
 const ELEMENTS: u8 = b'e';

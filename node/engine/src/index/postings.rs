@@ -19,20 +19,20 @@
 //! | `s` | its segments |
 //! | `r` run, list, ID | a page |
 //! | `o` term, 0, field, ID, optional part | positions that overflow a block |
-//! | `l` top three bytes of an ID | document [lengths](super::lengths) |
+//! | `l` top three bytes of an ID | document [lengths](super::document_lengths) |
 //!
-//! Vector [codes](super::vector::codes) are in the first list.
+//! Vector [codes](super::vector::quantized_codes) are in the first list.
 //!
 //! Numbers are big-endian, so that they sort bytewise.
 
 use cairn_protocol::number::parse_f64;
 
 use super::definition::{Definition, Field, FieldType, Source};
-use super::document::{Value, decode_values, language, mismatch};
-use super::vector::{approximate, codes};
+use super::field_values::{Value, decode_values, language, mismatch};
+use super::vector::{approximate, quantized_codes};
 use crate::query::text::terms::Terms;
 use crate::values::geo::Position;
-use crate::values::stream::bytes::push_varint;
+use crate::values::stream::varint::push_varint;
 
 /// A document ID.
 pub(crate) type DocId = u32;
@@ -280,7 +280,7 @@ impl Postings {
             }
             (FieldType::Vector(space), Value::Text(blob)) => {
                 let numbers = space.numbers(blob).ok_or_else(|| mismatch(field, value))?;
-                codes::push(space, numbers, &mut self.codes);
+                quantized_codes::push(space, numbers, &mut self.codes);
                 approximate::admit(definition, at, &self.codes)?;
             }
             _ => return Err(mismatch(field, value)),

@@ -13,8 +13,8 @@ use cairn_store::{Db, Record, Store, Tree, View, cursor_at};
 use crate::base::failure::{Failure, Outcome};
 use crate::index::cache::IndexCache;
 use crate::index::catalogue;
-use crate::index::document::has_source_type;
-use crate::index::elements::{Index, IndexState, doc_id_of, document};
+use crate::index::field_values::has_source_type;
+use crate::index::incremental_update::{Index, IndexState, doc_id_of, document};
 use crate::keyspace::WriteContext;
 use crate::keyspace::admission::MemoryGauge;
 
@@ -145,7 +145,7 @@ pub(crate) fn apply_backfill(
     for (at, key) in argv.iter().enumerate().skip(3) {
         let is_left_out = index.definition.skips_existing && doc_id_of(&tree, key)?.is_none();
         let record = view.get(cx.db, &view.key(key))?;
-        let values = crate::index::document::values(&index.definition, &view, record.as_ref())?;
+        let values = crate::index::field_values::values(&index.definition, &view, record.as_ref())?;
         if !values.is_empty() && !is_left_out {
             documents.push((at, values));
         }

@@ -6,8 +6,8 @@ use cairn_store::{Db, DbInfo, Role};
 
 use super::{SYSTEM_RECORD_META, WriteContext};
 use crate::base::failure::{Failure, Outcome};
-use crate::keyspace::member_numbers::MemberNumbers;
-use crate::keyspace::rules::{check_writable, schedule_maintenance};
+use crate::keyspace::database_rules::{check_writable, schedule_maintenance};
+use crate::keyspace::snapshot_and_branch_ids::MemberNumbers;
 use crate::keyspace::tenants::has_tenants;
 
 impl WriteContext<'_> {

@@ -17,7 +17,7 @@ use cairn_protocol::resp::Proto;
 use cairn_store::{Db, Demand, Key, Result, SpaceReserve, Store};
 
 use crate::keyspace::StoreWriter;
-use crate::keyspace::shard::SYSTEM_RECORD_META;
+use crate::keyspace::shard_state::SYSTEM_RECORD_META;
 
 /// Replies up to this length are always saved, except for tenants.
 pub const SMALL_REPLY_BYTES: usize = 128;

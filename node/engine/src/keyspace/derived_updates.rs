@@ -162,11 +162,11 @@ mod tests {
 
     use super::*;
     use crate::base::compat::ENGINE_VERSION;
-    use crate::base::seed::{OpEnv, SeededRng};
+    use crate::base::seeded_rng::{OpEnv, SeededRng};
     use crate::commands::test::TestEngine;
     use crate::dry_run::DryRun;
     use crate::entry::transaction::encode_exec;
-    use crate::values::members::Members;
+    use crate::values::hashes_and_sets::Members;
 
     const RECORD: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
 

@@ -4,8 +4,8 @@ use cairn_store::{Encoding, Key, Meta, Store, Type};
 
 use super::{ReadContext, Touch, WriteContext};
 use crate::base::failure::Outcome;
+use crate::values::hashes_and_sets::{EditError, require};
 use crate::values::list::{List, ListEdit, move_to_tree};
-use crate::values::members::{EditError, require};
 use crate::values::packed::{Packed, PackedBuf};
 
 /// Returns the maximum growth from adding these elements. It is 0 for none, so that removals are

@@ -4,7 +4,7 @@ use cairn_store::{Encoding, Key, Meta, Store, Type};
 
 use super::{ReadContext, Touch, WriteContext};
 use crate::base::failure::Outcome;
-use crate::values::members::EditError;
+use crate::values::hashes_and_sets::EditError;
 use crate::values::stream::{self, Stream, StreamEdit};
 
 /// Metadata of a new stream.

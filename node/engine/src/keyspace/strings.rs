@@ -54,7 +54,7 @@ impl WriteContext<'_> {
     fn adopt_string(&mut self, key: &Key<'_>, id: &[u8], deadline_ms: Option<u64>) -> Outcome {
         let stage = self.key(id);
         let Some(record) = self.store.get(Db::STAGE, &stage)? else {
-            return Err(super::staged::missing());
+            return Err(super::staged_arguments::missing());
         };
         if record.value().len() <= string::EMBSTR_BYTES_MAX as u64 {
             let value = string::bytes(&record)?.into_owned();

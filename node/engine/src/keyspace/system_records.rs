@@ -9,9 +9,9 @@
 //! | scripts and functions, except tenants' | `dry_run::scripts` | restored | all | no |
 //! | numbers assigned to snapshots and branches | `member_numbers` | unchanged | per shard | no |
 //! | database names | `names` | unchanged | per shard | some minutes after their databases |
-//! | dedup records | `receipts` | unchanged | per shard | after two minutes |
+//! | dedup records | `dedup` | unchanged | per shard | after two minutes |
 //! | the shard map | `shard_map` | the first shard has no snapshots once there is a map | the first | no |
-//! | unit ownership | `units` | restored; no keys migrate while a snapshot exists | per shard | no |
+//! | unit ownership | `ownership` | restored; no keys migrate while a snapshot exists | per shard | no |
 //! | the highest fencing token | `entry::fence` | the rollback's token | per shard | no |
 
 use std::sync::Arc;

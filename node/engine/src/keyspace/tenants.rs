@@ -13,7 +13,7 @@ use cairn_store::{Db, DbInfo, Role, Rules, StoreError, View};
 
 use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
-use crate::keyspace::names::name_of;
+use crate::keyspace::database_names::name_of;
 use crate::keyspace::system_records::HAS_TENANTS;
 
 /// Delay before a changed history is measured. The due time is replicated, so a new leader also

@@ -4,8 +4,8 @@ use cairn_store::{Edit, Encoding, Key, Meta, Record, Store, Type, View};
 
 use super::WriteContext;
 use crate::base::failure::Outcome;
-use crate::values::limits::ListpackLimit;
-use crate::values::members::EditError;
+use crate::values::encoding_limits::ListpackLimit;
+use crate::values::hashes_and_sets::EditError;
 use crate::values::packed::{Packed, PackedBuf};
 use crate::values::zset::{
     Member, ZSet, ZSetEdit, ZSetStorage, copy_of, encoding_of, member_cost, pack, put_all, sort,

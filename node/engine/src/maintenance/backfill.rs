@@ -8,7 +8,7 @@ use cairn_store::{Db, Role, SpaceReserve, View};
 
 use crate::entry::engine::Engine;
 use crate::index::catalogue;
-use crate::index::elements::Index;
+use crate::index::incremental_update::Index;
 use crate::index::vector::approximate::Approximate;
 use crate::keyspace::backfill::{
     BYTES_MAX, SCANNED_KEYS_MAX, has_capacity, is_eligible, needs_backfill,

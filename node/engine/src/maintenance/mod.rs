@@ -1,5 +1,5 @@
 //! Background maintenance, planned by the leader and replicated as operations.
 
+pub(crate) mod active_expiry;
 pub(crate) mod backfill;
 mod dedup;
-pub(crate) mod reclaim;

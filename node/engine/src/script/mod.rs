@@ -14,18 +14,18 @@ mod errors;
 mod host;
 mod interpreter;
 mod json;
-mod library;
 mod msgpack;
 mod native;
 mod number;
-mod packing;
 mod pattern;
 mod random;
 mod redis;
+mod register_function;
 mod reply;
 mod sandbox;
 mod shebang;
 mod strings;
+mod struct_library;
 #[cfg(test)]
 mod tests;
 

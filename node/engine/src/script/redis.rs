@@ -10,8 +10,8 @@ use super::Sha;
 use super::context::Context;
 use super::errors::Thrown;
 use super::host;
-use super::library::register;
 use super::native::{Call, native, number, truncated};
+use super::register_function::register;
 
 /// The Redis version reported to scripts and by INFO.
 pub const REDIS_VERSION: &str = "8.8.0";

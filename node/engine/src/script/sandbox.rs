@@ -11,7 +11,7 @@ use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Valu
 use super::context::{Context, UncaughtError};
 use super::errors::{Thrown, bad_argument, fail, is_prelude, strip_prelude_location};
 use super::native::{Call, native};
-use super::{bits, json, msgpack, packing, random, redis, strings};
+use super::{bits, json, msgpack, random, redis, strings, struct_library};
 
 /// The chunk name of `prelude.lua` in messages and stack frames. The prelude hard-codes it too.
 pub(super) const PRELUDE: &str = "[cairn]";
@@ -117,7 +117,7 @@ impl Builder<'_> {
             ("bit", &bits::library(lua, self.context)?),
             ("cjson", &json::library(lua, self.context)?),
             ("cmsgpack", &msgpack::library(lua, self.context)?),
-            ("struct", &packing::library(lua, self.context)?),
+            ("struct", &struct_library::library(lua, self.context)?),
         ] {
             globals.raw_set(name, self.readonly_proxy(library)?)?;
         }

@@ -20,11 +20,11 @@ pub(crate) use nearest::{DocFilter, KnnLimits, Neighbour};
 
 use self::doc_sets::Union;
 use self::postings::{Blocks, POSTINGS_PER_ELEMENT};
-use super::expired::ExpiredFields;
+use super::expired_fields::ExpiredFields;
 use crate::base::failure::Outcome;
 use crate::index::definition::{Definition, Field};
-use crate::index::elements::{DocMeta, IndexState, document};
-use crate::index::lengths;
+use crate::index::document_lengths;
+use crate::index::incremental_update::{DocMeta, IndexState, document};
 use crate::index::postings::{
     DOCUMENT, DocId, GEO, MISSING, NUMERIC, TERM, number_of_bits, ordered_bits, prefix_end,
     tag_name, term_name, with_doc_id, word_of,
@@ -259,7 +259,7 @@ impl<'a> Evaluation<'a> {
         let mut found = Union::default();
         if self.lists.are_packed() {
             self.charge(state.documents / POSTINGS_PER_ELEMENT)?;
-            lengths::walk(&self.tree, 0, |row| {
+            document_lengths::walk(&self.tree, 0, |row| {
                 found.extend(row.documents());
                 true
             })?;

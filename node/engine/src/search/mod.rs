@@ -2,24 +2,24 @@
 //!
 //! | step | module |
 //! |---|---|
-//! | Shards reconcile their index definitions. | `survey`, `redefinition` |
+//! | Shards reconcile their index definitions. | `index_lookup`, `schema_change` |
 //! | The command is parsed. | `request` |
 //! | Each shard matches and scores its documents into a partial result, a `part`. | `evaluate`, `score`, `gather` |
 //! | The partial results are merged into one reply. | `answer` |
 //!
-//! `distributed` drives the last two steps when a node queries shards by message. `check` verifies each
+//! `distributed` drives the last two steps when a node queries shards by message. `verify_indexes` verifies each
 //! index against its keys.
 
 pub(crate) mod answer;
-pub(crate) mod check;
 pub(crate) mod distributed;
 mod doc_attributes;
 pub(crate) mod evaluate;
-mod expired;
+mod expired_fields;
 pub(crate) mod gather;
 pub(crate) mod index_lookup;
 pub(crate) mod part;
-pub(crate) mod redefinition;
 pub(crate) mod request;
+pub(crate) mod schema_change;
 pub(crate) mod score;
+pub(crate) mod verify_indexes;
 pub(crate) mod visibility;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 pub(crate) use wire::{decode, encode};
 
 use super::score::CorpusStats;
-use crate::index::elements::IndexState;
+use crate::index::incremental_update::IndexState;
 use crate::index::postings::DocId;
 use crate::query::expression::Value;
 use crate::query::pipeline::Row;

@@ -12,9 +12,9 @@ use super::evaluate::postings::{Blocks, POSTINGS_PER_ELEMENT, work_of};
 use super::evaluate::{Evaluation, FIELD_WORK, LOOKUP_WORK};
 use crate::base::failure::{Failure, Outcome};
 use crate::index::definition::FieldType as FieldKind;
-use crate::index::document::{Value, decode_values, values_of};
-use crate::index::elements::{IndexState, document};
-use crate::index::lengths;
+use crate::index::document_lengths;
+use crate::index::field_values::{Value, decode_values, values_of};
+use crate::index::incremental_update::{IndexState, document};
 use crate::index::postings::{DocId, occurrence_weight};
 use crate::index::runs::POSTINGS_MAX;
 use crate::query::syntax::ast::{Node, NodeKind};
@@ -275,14 +275,15 @@ impl Evaluation<'_> {
         {
             self.charge(LOOKUP_WORK)?;
             let before = lens.len();
-            lengths::walk(&self.tree, from, |row| {
+            document_lengths::walk(&self.tree, from, |row| {
                 let (rest, last) =
-                    (&numbers[lens.len()..], row.first + (lengths::DOCS_PER_ROW - 1));
-                let count = rest[..rest.len().min(lengths::DOCS_PER_ROW as usize)]
+                    (&numbers[lens.len()..], row.first + (document_lengths::DOCS_PER_ROW - 1));
+                let count = rest[..rest.len().min(document_lengths::DOCS_PER_ROW as usize)]
                     .partition_point(|it| *it <= last);
                 lens.extend(rest[..count].iter().map(|number| row.of(*number).unwrap_or(0)));
                 rest.get(count).is_some_and(|next| {
-                    u64::from(next.wrapping_sub(last) / lengths::DOCS_PER_ROW) < LOOKUP_WORK
+                    u64::from(next.wrapping_sub(last) / document_lengths::DOCS_PER_ROW)
+                        < LOOKUP_WORK
                 })
             })?;
             if lens.len() == before {
@@ -296,10 +297,12 @@ impl Evaluation<'_> {
                 );
             })?;
         }
-        lens.resize(numbers.len(), lengths::LENGTH_CAP);
-        if lens.contains(&lengths::LENGTH_CAP) {
-            for (len, number) in
-                lens.iter_mut().zip(numbers).filter(|(len, _)| **len == lengths::LENGTH_CAP)
+        lens.resize(numbers.len(), document_lengths::LENGTH_CAP);
+        if lens.contains(&document_lengths::LENGTH_CAP) {
+            for (len, number) in lens
+                .iter_mut()
+                .zip(numbers)
+                .filter(|(len, _)| **len == document_lengths::LENGTH_CAP)
             {
                 self.charge(LOOKUP_WORK)?;
                 *len = document(&self.tree, *number)?.map_or(0, |(_, known)| known.words);

@@ -5,7 +5,7 @@ use roaring::RoaringBitmap;
 
 use super::evaluate::{Evaluation, FIELD_WORK};
 use crate::base::failure::Outcome;
-use crate::index::elements::doc_id_of;
+use crate::index::incremental_update::doc_id_of;
 use crate::keyspace::ReadContext;
 
 /// Maximum expired keys looked up in the index. Beyond this, each document's key is checked

@@ -5,10 +5,10 @@ use cairn_store::{Db, Record, StoreError, Tree, Trees, Value, View};
 
 use crate::commands::databases::internal::DatabaseChange;
 use crate::keyspace::system_records::SystemRecord;
+use crate::values::encoding_limits::{FIRST_LATE_LIMIT, LIMITS};
 use crate::values::json::Document;
-use crate::values::limits::{FIRST_LATE_LIMIT, LIMITS};
 use crate::values::module::ModuleValue;
-use crate::values::rdb::entries;
+use crate::values::rdb::vector_sets_and_suggestions;
 
 /// The hash key. It must be the same on all nodes, but need not be secret, since the input is not
 /// adversarial.
@@ -59,7 +59,7 @@ pub fn value_hash(view: &View<'_>, record: &Record<'_>) -> Result<u64, StoreErro
     state.word(record.ty() as u64);
     match ModuleValue::of(view, record) {
         // Hash only the entries, since a vector set's partitions depend on the order of its writes.
-        Ok(value) => entries::write(&value, &mut |bytes| {
+        Ok(value) => vector_sets_and_suggestions::write(&value, &mut |bytes| {
             state.bytes(bytes);
             Ok(())
         })?,

@@ -3,8 +3,8 @@
 use cairn_store::{Record, Result, Store, Tree, Type, Value, View};
 
 use super::equal::{PAGE_ELEMENTS, page_of_list, page_of_stream, same_bytes};
+use super::hashes_and_sets::Members;
 use super::list::List;
-use super::members::Members;
 use super::module::{ModuleType, ModuleValue};
 use super::stream::Stream;
 use super::zset::ZSet;

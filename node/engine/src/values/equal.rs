@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use cairn_store::{Result, Value};
 
+use super::hashes_and_sets::Members;
 use super::json::{JsonType, Node};
 use super::list::List;
-use super::members::Members;
 use super::stream::group::{Consumer, Group, Groups, Pending};
 use super::stream::id::StreamId;
 use super::stream::{Stream, StreamMeta};

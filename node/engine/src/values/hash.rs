@@ -2,14 +2,14 @@
 //!
 //! As in Redis, a hash starts as a `listpack` and permanently becomes a `hashtable` once it has
 //! many fields or a long one. The actual storage is independent of that: see
-//! [`members`](super::members).
+//! [`members`](super::hashes_and_sets).
 
 use cairn_protocol::resp::Argv;
 use cairn_store::layout::pool::blob::KEY_MAX;
 use cairn_store::{Encoding, StoreError};
 
-use super::limits::ListpackLimit;
-use super::members::MembersEdit;
+use super::encoding_limits::ListpackLimit;
+use super::hashes_and_sets::MembersEdit;
 use crate::base::failure::{Failure, Outcome};
 
 /// Rejects a name that exceeds the store's maximum key length.

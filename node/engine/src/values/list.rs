@@ -7,8 +7,8 @@
 use cairn_store::list::listpack_len;
 use cairn_store::{Edit, Encoding, Record, Tree, Type, Value, View};
 
-use super::limits::ListLimit;
-use super::members::{EditError, require};
+use super::encoding_limits::ListLimit;
+use super::hashes_and_sets::{EditError, require};
 use super::packed::{Packed, PackedBuf, PackedCorruption};
 use crate::base::failure::Outcome;
 

@@ -2,20 +2,20 @@
 
 pub(crate) mod bitfield;
 pub(crate) mod bits;
-pub(crate) mod changes;
 pub(crate) mod collection_views;
+pub(crate) mod diff;
 pub(crate) mod digest;
+pub(crate) mod encoding_limits;
 mod equal;
-pub(crate) mod fields;
+pub(crate) mod fields_clause;
 pub(crate) mod geo;
 pub(crate) mod hash;
+pub(crate) mod hashes_and_sets;
 pub(crate) mod hyperloglog;
 pub(crate) mod json;
 pub(crate) mod lcs;
-pub(crate) mod limits;
 pub(crate) mod list;
 pub(crate) mod long_double;
-pub(crate) mod members;
 pub(crate) mod merging;
 pub(crate) mod module;
 pub(crate) mod packed;

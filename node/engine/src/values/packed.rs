@@ -282,7 +282,7 @@ impl PackedBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::seed::SeededRng;
+    use crate::base::seeded_rng::SeededRng;
 
     fn entries(buf: &PackedBuf) -> Vec<Vec<u8>> {
         buf.view().iter().map(|entry| entry.unwrap().to_vec()).collect()

@@ -3,7 +3,7 @@
 use cairn_store::{Record, Tree, Value, View};
 
 use super::module::vector_set::VectorSet;
-use super::rdb::{Target, downgrade, fields, graph, payload, write};
+use super::rdb::{Target, downgrade, hash_field_ttls, hnsw_graph, payload, write};
 use super::stream::rdb_format::{self, SerializedStream};
 use super::typed::{ChunkVisitor, RdbChunk, TypedValue, string};
 use crate::base::failure::Outcome;
@@ -31,7 +31,7 @@ impl<'a> RdbValue<'a> {
     /// Returns the RDB version that the value requires.
     pub(crate) fn version(&self) -> u16 {
         match self.kind() {
-            fields::KIND => fields::VERSION,
+            hash_field_ttls::KIND => hash_field_ttls::VERSION,
             downgrade::STREAM_WITH_NACKS => downgrade::NACK_VERSION,
             _ => payload::VERSION,
         }
@@ -50,7 +50,7 @@ impl<'a> RdbValue<'a> {
     pub(crate) fn kind(&self) -> u8 {
         match self {
             RdbValue::Stored(kind, _) | RdbValue::Ready(kind, _) => *kind,
-            RdbValue::Expiring(..) => fields::KIND,
+            RdbValue::Expiring(..) => hash_field_ttls::KIND,
         }
     }
 
@@ -66,7 +66,7 @@ impl<'a> RdbValue<'a> {
     /// Adds the HNSW graph that Redis requires in a vector set.
     pub(crate) fn with_graph(self) -> Outcome<RdbValue<'a>> {
         let (Some(set), kind) = (self.vectors(), self.kind()) else { return Ok(self) };
-        Ok(graph::serialize(&set)?.map_or(self, |bytes| RdbValue::Ready(kind, bytes)))
+        Ok(hnsw_graph::serialize(&set)?.map_or(self, |bytes| RdbValue::Ready(kind, bytes)))
     }
 
     /// Serializes a stream for `target`. Also returns whether only that target can read it.
@@ -96,7 +96,8 @@ impl<'a> RdbValue<'a> {
                 each(RdbChunk::Short(write::length(tree.len()).as_bytes()))?;
                 Ok(tree.for_each_ordered(&mut |field| {
                     each(RdbChunk::Short(
-                        fields::encode_expiry(field.deadline_ms(), *earliest_ms).as_bytes(),
+                        hash_field_ttls::encode_expiry(field.deadline_ms(), *earliest_ms)
+                            .as_bytes(),
                     ))?;
                     string(Value::Inline(&field.key()?), each)?;
                     string(field.value(), each).map(|()| true)

@@ -2,13 +2,13 @@
 //!
 //! As in Redis 7.2, a small set of integers is an `intset`, a small set of short members a
 //! `listpack`, and any other a `hashtable`. Conversions are one-way. The actual storage is
-//! independent of that: see [`members`](super::members).
+//! independent of that: see [`members`](super::hashes_and_sets).
 
 use cairn_protocol::number::parse_i64;
 use cairn_store::Encoding;
 
-use super::limits::SetLimits;
-use super::members::{EditError, MembersEdit};
+use super::encoding_limits::SetLimits;
+use super::hashes_and_sets::{EditError, MembersEdit};
 
 /// Returns the initial encoding for a new set of `count` members, starting with `first`.
 pub(crate) fn encoding_for(limits: SetLimits, first: &[u8], count: u64) -> Encoding {
@@ -84,7 +84,7 @@ pub(crate) fn add(
 
 #[cfg(test)]
 mod tests {
-    use super::super::limits::Limits;
+    use super::super::encoding_limits::Limits;
     use super::*;
 
     #[test]

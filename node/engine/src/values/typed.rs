@@ -5,11 +5,11 @@ use cairn_protocol::WireError;
 use cairn_store::{Record, Type, Value, View};
 
 use super::equal::{same_bytes, same_lists, same_members, same_nodes, same_scores, same_streams};
+use super::hashes_and_sets::Members;
 use super::json::Document;
 use super::list::List;
-use super::members::Members;
 use super::module::ModuleValue;
-use super::rdb::{Target, entries, modules, write};
+use super::rdb::{Target, modules, vector_sets_and_suggestions, write};
 use super::stream::{Stream, rdb_format};
 use super::zset::ZSet;
 use crate::base::failure::{Failure, Outcome};
@@ -131,7 +131,9 @@ impl<'a> TypedValue<'a> {
                 })
             }
             TypedValue::Module(value) => {
-                Ok(entries::write(value, &mut |bytes| each(RdbChunk::Short(bytes)))?)
+                Ok(vector_sets_and_suggestions::write(value, &mut |bytes| {
+                    each(RdbChunk::Short(bytes))
+                })?)
             }
             _ => Ok(each(RdbChunk::Short(&self.serialize_whole()?.ok_or_else(not_dumpable)?))?),
         }

@@ -6,7 +6,7 @@ use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::Db;
 
 use super::harness::{Replica, Rng, seeds};
-use super::requests::{RequestParams, any_request, any_write, writes};
+use super::request_generator::{RequestParams, any_request, any_write, writes};
 
 const START_MS: u64 = 1_700_000_000_000;
 

@@ -22,7 +22,9 @@ use cairn_protocol::resp::Argv;
 use self::scenario::{Faults, Form, Scenario, Words};
 use self::values::{ArgKind, NUMBERS, REPEATS, is_thorough, lengths};
 use super::harness::{Rng, seeds};
-use super::requests::{AnnotatedRequest, RequestParams, TYPES, any_described, stream_of, type_of};
+use super::request_generator::{
+    AnnotatedRequest, RequestParams, TYPES, any_described, stream_of, type_of,
+};
 
 /// Request templates for syntax that the command table does not describe: search options and
 /// embedded languages.

@@ -11,7 +11,7 @@ use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::Argv;
 
 use super::harness::{Replica, Rng, StoredKey, content, seeds};
-use super::requests::{RequestParams, any_request};
+use super::request_generator::{RequestParams, any_request};
 
 const START_MS: u64 = 1_700_000_000_000;
 

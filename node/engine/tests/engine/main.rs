@@ -3,20 +3,20 @@
 //!
 //! `CAIRN_SEEDS=N` runs N seeds of each, `CAIRN_SEED=S` replays one.
 
+mod command_table;
 mod corruption;
-mod demand;
 mod dry_run;
 mod edges;
 mod eviction;
-mod fields;
 mod harness;
+mod hash_field_ttls;
+mod hashes_and_sets;
 mod key_specs;
-mod kill;
 mod lists;
-mod members;
 mod merges;
 mod model;
-mod oracle;
-mod requests;
-mod table;
+mod redis_differential;
+mod request_generator;
+mod resume_after_kill;
+mod space_estimates;
 mod zsets;

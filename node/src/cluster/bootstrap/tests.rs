@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::*;
-use crate::cluster::service::Service;
+use crate::cluster::peer_service::Service;
 use crate::ops::metrics::Metrics;
 use crate::transport::BoxFuture;
 use crate::transport::mem::{Fate, MemNetwork, MessageInfo, Scheduler};

@@ -9,7 +9,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use super::ledger::{Ledger, NodeIndex, PlannedMove, ShardIndex};
+use super::planning_state::{Ledger, NodeIndex, PlannedMove, ShardIndex};
 use super::repair::is_fully_replicated;
 
 /// Thresholds for rebalancing.

@@ -8,7 +8,7 @@
 //! A temporarily unreachable node keeps its share, so the other shares do not change.
 
 use super::NodeState;
-use super::ledger::{Ledger, NodeIndex};
+use super::planning_state::{Ledger, NodeIndex};
 
 /// Bisection steps to find a level, which is tiny in a nearly empty cluster.
 const BISECTION_STEPS: usize = 48;

@@ -5,7 +5,7 @@
 //! third of its shards. A larger node has more replicas and so leads more, and the goal is always
 //! reachable.
 
-use super::ledger::{Ledger, NodeIndex, ShardIndex};
+use super::planning_state::{Ledger, NodeIndex, ShardIndex};
 use super::throttle::Throttle;
 use super::{Action, NodeState};
 

@@ -10,7 +10,7 @@
 mod balance;
 mod fair_share;
 mod leaders;
-mod ledger;
+mod planning_state;
 mod repair;
 #[cfg(test)]
 mod simulation;
@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use cairn_protocol::ids::{NodeId, ShardId};
 
 use leaders::Leaders;
-use ledger::Ledger;
+use planning_state::Ledger;
 use throttle::Throttle;
 
 /// A node's availability.

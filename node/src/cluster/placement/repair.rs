@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 
 use super::NodeState::{Draining, Lost, Unreachable, Up};
-use super::ledger::{Ledger, NodeIndex, PlannedMove, ShardIndex};
+use super::planning_state::{Ledger, NodeIndex, PlannedMove, ShardIndex};
 
 /// Plans all repairs, most urgent first, and applies them to `ledger`.
 pub(super) fn plan(ledger: &mut Ledger) -> Vec<PlannedMove> {

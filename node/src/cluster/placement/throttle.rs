@@ -3,7 +3,7 @@
 //! A shard's leader sends the copy. The source node also counts as a sender, but only within one
 //! step, because the input does not give the source of a change in progress.
 
-use super::ledger::{Ledger, NodeIndex, PlannedMove, ShardIndex};
+use super::planning_state::{Ledger, NodeIndex, PlannedMove, ShardIndex};
 use super::{Action, NodeState};
 
 /// The nodes and shards that are busy.

@@ -20,7 +20,7 @@ use super::operation::{Failure, OperationRequest};
 use super::plan::{self, ClusterView};
 use crate::cluster::placement::{Action, Node, NodeState, place, step};
 use crate::ops::backoff::Backoff;
-use crate::routing::client::ShardClient;
+use crate::routing::shard_client::ShardClient;
 use crate::shard::batch::Submission;
 use crate::shard::replica::{GroupMember, Role};
 use crate::transport::{Call, CallError, Class};

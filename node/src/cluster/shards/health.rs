@@ -1,6 +1,6 @@
 //! Shard health for two probes. *Readiness* covers this node's replicas; a leaderless shard counts
 //! against no node, or it would empty a load balancer. *Safe to stop* covers all shards, and
-//! [`safety`] decides it from a survey of the nodes.
+//! [`safe_to_stop`] decides it from a survey of the nodes.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +15,7 @@ use super::ShardManager;
 use super::coordinator::GRANULARITY_DIVISOR;
 use super::node_status::ShardStatus;
 use super::plan::{ClusterView, empty_shards};
-use super::safety::{self, Group};
+use super::safe_to_stop::{self, Group};
 use super::topology::LIVENESS_TIMEOUT;
 use crate::artifacts::Artifacts;
 use crate::cluster::placement::{Node, NodeState, next_target};
@@ -101,7 +101,7 @@ impl ShardManager {
         // A removed node gets no more updates from the cluster.
         let has_left =
             self.shards.first().replica().raft.is_removed() && self.shards.local().len() == 1;
-        if has_left { None } else { safety::why_unsafe_to_stop(groups, self.shards.node()) }
+        if has_left { None } else { safe_to_stop::why_unsafe_to_stop(groups, self.shards.node()) }
     }
 
     /// Polls all nodes and returns the start time. A node with an older report did not respond.

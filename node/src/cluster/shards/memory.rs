@@ -15,7 +15,7 @@ use cairn_protocol::ids::ShardId;
 
 use super::ShardManager;
 use super::node_status::NodeStatus;
-use crate::routing::client::ShardClient;
+use crate::routing::shard_client::ShardClient;
 use crate::shard::batch::Submission;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

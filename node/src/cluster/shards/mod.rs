@@ -3,7 +3,7 @@
 //! One [`ShardMap`], stored in the first shard, holds all three. Only that shard's leader, the
 //! coordinator, changes it ([`coordinator`], [`plan`]): on admin commands, and when nodes join, leave
 //! or fill up. It relies on each node's status report ([`node_status`]). All nodes reconcile with the
-//! map: they start and stop replicas ([`hosting`]), and each shard's leader changes its membership
+//! map: they start and stop replicas ([`local_replicas`]), and each shard's leader changes its membership
 //! ([`membership`]), sets its share of memory ([`memory`]) and migrates keys
 //! ([`crate::background::migration`]). The next leader therefore repeats any interrupted step.
 //! Cluster-wide snapshots and flushes are also recorded in the map ([`operation`]).
@@ -11,17 +11,17 @@
 mod backup;
 mod coordinator;
 mod health;
-mod hosting;
-mod layout;
+mod layout_report;
+mod local_replicas;
 mod membership;
 mod memory;
 #[cfg(test)]
 mod model_tests;
+mod node_removal;
 pub mod node_status;
 mod operation;
 mod plan;
-mod removal;
-mod safety;
+mod safe_to_stop;
 mod topology;
 
 use std::collections::BTreeMap;
@@ -49,8 +49,8 @@ use crate::shard::replica::{Replica, ReplicaConfig};
 use crate::transport::SharedTransport;
 pub use backup::ShardedBackup;
 pub use coordinator::{ADMIN_TIMEOUT, AdminCommand};
-pub use hosting::ReplicaHost;
-pub use layout::UnhealthyShards;
+pub use layout_report::UnhealthyShards;
+pub use local_replicas::ReplicaHost;
 use node_status::{NodeStatus, NodeStatuses};
 
 /// Builds the configuration of a replica of any shard but the first. The argument is true for the

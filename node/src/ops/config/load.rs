@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::options::{OPTIONS, OptionRow};
 use super::redis::{self, Directive};
 use super::settings::Settings;
-use crate::ops::text;
+use crate::ops::text_file;
 
 /// A configuration error. Its message gives the location and a remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,7 +79,7 @@ pub(super) fn settings_from(sources: &[&Source<'_>]) -> Result<Settings, ConfigE
         let Some(given) = sources.iter().find_map(|source| source(row)) else { continue };
         (row.set)(&mut settings, &given.value).map_err(|reason| ConfigError::Value {
             source: given.source,
-            reason: text::diagnose_unicode_space(&given.value).unwrap_or(reason),
+            reason: text_file::diagnose_unicode_space(&given.value).unwrap_or(reason),
             value: given.value,
         })?;
     }
@@ -98,7 +98,7 @@ pub(super) struct FileValues {
 impl FileValues {
     pub(super) fn read(path: &Path) -> Result<FileValues, ConfigError> {
         let file_error = |reason| ConfigError::File { path: path.to_owned(), reason };
-        FileValues::parse(path, &text::read_commented(path).map_err(file_error)?)
+        FileValues::parse(path, &text_file::read_commented(path).map_err(file_error)?)
     }
 
     pub(super) fn parse(path: &Path, text: &str) -> Result<FileValues, ConfigError> {
@@ -113,7 +113,8 @@ impl FileValues {
             let before = error.span().and_then(|span| text.get(..span.start));
             let at = before.map(|before| before.split('\n').count());
             let line = at.map(|at| format!("line {at}: ")).unwrap_or_default();
-            let blank = at.and_then(|at| text::diagnose_unicode_space(text.lines().nth(at - 1)?));
+            let blank =
+                at.and_then(|at| text_file::diagnose_unicode_space(text.lines().nth(at - 1)?));
             if let Some(why) = blank {
                 return content(format!("{line}{why}"));
             }

@@ -8,7 +8,7 @@ use cairn_protocol::resp::inline_split;
 use super::load::FileValues;
 use super::redis::file::is_redis_conf;
 use super::redis::row_of;
-use crate::ops::{atomic_file, text};
+use crate::ops::{atomic_file, text_file};
 
 /// The lines that replace all existing lines for one parameter.
 struct Replacement {
@@ -27,9 +27,9 @@ pub fn rewrite(
     parameters: &[(String, String)],
     users: Option<&[Vec<u8>]>,
 ) -> Result<(), String> {
-    let bytes = text::read_bytes(path)?;
+    let bytes = text_file::read_bytes(path)?;
     // Invalid UTF-8 can only occur in comments, and is preserved.
-    let old = text::decode(&bytes).map_or(bytes, String::into_bytes);
+    let old = text_file::decode(&bytes).map_or(bytes, String::into_bytes);
     let old_text = String::from_utf8_lossy(&old);
     let is_toml = path.extension().is_some_and(|extension| extension == "toml")
         || !is_redis_conf(path, &old_text)

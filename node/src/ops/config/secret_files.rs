@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use super::settings::Settings;
-use crate::ops::{entropy, text};
+use crate::ops::{entropy, text_file};
 
 /// Reads the passwords and the cluster secret from their files. A node that bootstraps a cluster
 /// generates a missing secret file, so nodes that share a directory need no manual setup.
@@ -45,7 +45,7 @@ fn refuse_both(option: &str, given: &str) -> Result<(), String> {
 /// # Errors
 /// The file is unreadable or empty.
 pub fn read_secret(path: &Path) -> Result<String, String> {
-    let text = text::read(path)
+    let text = text_file::read(path)
         .map_err(|why| format!("cannot read the secret in {}: {why}", path.display()))?;
     match text.trim() {
         "" => Err(format!("the secret file {} is empty", path.display())),

@@ -7,15 +7,15 @@ use std::path::PathBuf;
 use cairn_engine::{Eviction, EvictionPolicy};
 use cairn_protocol::command::CommandId;
 
+use super::keyspace_events::NotifyFlags;
 use super::no_op_params::InertValues;
-use super::notify::NotifyFlags;
 use super::options::OPTIONS;
 use super::password_hint::PasswordHint;
 use super::redis::{Directive, IgnoredDirectives};
 use super::redis_files::RedisFiles;
 use super::slot_stats::SlotMetrics;
 use super::values::{bind_text, integer, text_value};
-use crate::ops::telemetry::LogLevel;
+use crate::ops::logging::LogLevel;
 
 /// The minimum usable pool size, in bytes.
 pub const MIN_MEMORY_BYTES: u64 = 16 << 20;

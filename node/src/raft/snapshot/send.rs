@@ -12,8 +12,8 @@ use cairn_protocol::cluster::{Reply, Request};
 use cairn_store::{Export, Head, StoreError, TransferError};
 use openraft::type_config::TypeConfigExt;
 
+use super::chunk_reader::read_chunk;
 use super::offer::Offer;
-use super::source::read_chunk;
 use crate::ops::backoff::Backoff;
 use crate::raft::network::Peer;
 use crate::raft::state_machine::{Applier, wait_for_engine};

@@ -3,17 +3,17 @@
 //!
 //! The entry point is [`Fanout`], used by connections and by the node itself. [`multi_key`] handles
 //! multi-key commands, [`broadcast`] whole-database commands, [`key_counting`] KEYS and DBSIZE,
-//! [`search`] and [`definitions`] indexes, [`snapshots`] snapshot listings, and [`names`] database
+//! [`search`] and [`index_definitions`] indexes, [`snapshots`] snapshot listings, and [`database_names`] database
 //! names.
 
 mod broadcast;
-mod definitions;
+mod database_names;
+mod index_definitions;
 mod key_counting;
+mod merged_reply;
 mod multi_key;
-mod names;
-mod outcome;
-mod reply;
 mod search;
+mod shard_reply;
 mod snapshots;
 
 use std::time::Duration;
@@ -24,14 +24,14 @@ use cairn_protocol::once::DedupId;
 use cairn_protocol::resp::{Argv, Proto};
 use futures_util::future::join_all;
 
+pub use database_names::{NameLookup, integer_in};
+pub use merged_reply::MergedReply;
 pub use multi_key::DEDUP_ARGS_MAX;
-pub use names::{NameLookup, integer_in};
-pub use outcome::MergedReply;
-pub use reply::{LaneReplies, ShardReply, take_lane};
 pub use search::SearchOutcome;
+pub use shard_reply::{LaneReplies, ShardReply, take_lane};
 
 use super::router::UnknownOutcome;
-use super::target::Target;
+use super::target_shards::Target;
 use super::{ShardRoute, Shards};
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::shard::batch::{Batch, Submission};

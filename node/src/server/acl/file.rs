@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::user::{User, merge_selectors};
 use crate::ops::config::Settings;
-use crate::ops::{atomic_file, text};
+use crate::ops::{atomic_file, text_file};
 
 /// Returns the users defined by the `aclfile` or by the `user` lines of a redis.conf.
 ///
@@ -42,12 +42,12 @@ pub fn refuse_empty(settings: &Settings, users: &[User]) -> Result<(), String> {
 /// # Errors
 /// Lists the invalid lines.
 fn read(path: &Path, all_channels: bool) -> Result<Vec<User>, String> {
-    let content = text::read_commented(path)
+    let content = text_file::read_commented(path)
         .map_err(|why| format!("cannot read the users in {}: {why}", path.display()))?;
     let lines = (1..).zip(content.lines().map(str::trim));
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     collect(lines.map(|(number, line)| {
-        let user = text::diagnose_unicode_space(line)
+        let user = text_file::diagnose_unicode_space(line)
             .map_or_else(|| user_of(line.as_bytes(), all_channels), Err);
         (format!("{}:{number}", path.display()), user)
     }))
@@ -100,7 +100,7 @@ fn user_with<'a>(
 ///
 /// # Errors
 /// An I/O operation fails.
-pub fn write(path: &Path, users: &super::records::Rules) -> io::Result<()> {
+pub fn write(path: &Path, users: &super::stored_users::Rules) -> io::Result<()> {
     let lines =
         users.iter().map(|(name, rules)| [b"user ", &name[..], b" ", rules, b"\n"].concat());
     atomic_file::replace(path, &lines.collect::<Vec<_>>().concat())

@@ -16,12 +16,12 @@ use cairn_protocol::number::parse_u64;
 use cairn_protocol::resp::Value;
 use tokio::time::{sleep, timeout};
 
-use super::records::{CHANGES, USER, Users};
+use super::stored_users::{CHANGES, USER, Users};
 use super::{apply_users, refresh_users, warn_if_open};
 use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::ops::metrics::ThreadMetrics as Stats;
-use crate::routing::client::ShardClient;
+use crate::routing::shard_client::ShardClient;
 use crate::server::Shared;
 use crate::shard::batch::Submission;
 

@@ -1,6 +1,6 @@
 //! Access control: users as defined by ACL SETUSER.
 //!
-//! Users are replicated: they are stored in the hidden database ([`records`]), which every node
+//! Users are replicated: they are stored in the hidden database ([`stored_users`]), which every node
 //! polls ten times per second. A [`user`] has passwords and [`selector`]s. [`log`] records denials
 //! on this node, and [`file`] reads and writes Redis's `aclfile` format. [`initial_sync`] loads the
 //! users at startup; no client is admitted before that.
@@ -11,8 +11,8 @@ pub mod file;
 pub mod initial_sync;
 pub mod log;
 pub mod metadata;
-pub mod records;
 pub mod selector;
+pub mod stored_users;
 pub mod tenant;
 pub mod tenant_store;
 #[cfg(test)]
@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use cairn_engine::names;
+use cairn_engine::database_names;
 use cairn_engine::system_records::count_users;
 use cairn_protocol::WireError;
 use cairn_protocol::cluster::pubsub::SubscriptionKind;
@@ -43,11 +43,11 @@ use self::metadata::{Metadata, PasswordSource};
 use self::selector::denied_text;
 use self::user::{DEFAULT, User};
 use super::Shared;
-use crate::cluster::users::UserSync;
+use crate::cluster::user_sync::UserSync;
 use crate::ops::backoff::Backoff;
 use crate::ops::config::{AuthClients, Settings};
 use crate::ops::{clock, entropy};
-use crate::server::acl::records::{Rules, UserChange, Users};
+use crate::server::acl::stored_users::{Rules, UserChange, Users};
 use crate::shard::batch::Batch;
 use crate::shard::replica::Replica;
 
@@ -132,7 +132,7 @@ impl Acl {
 
     /// Parses stored rules and removes this node's disabled commands.
     fn parse(&self, name: &[u8], rules: &[u8]) -> Arc<User> {
-        Arc::new(records::parse_stored(name, rules).without_commands(&self.disabled))
+        Arc::new(stored_users::parse_stored(name, rules).without_commands(&self.disabled))
     }
 
     /// Looks up a stored user. A caller that holds the first shard's lock must pass its `view`.
@@ -146,8 +146,10 @@ impl Acl {
         };
         let in_memory = self.kept.read().rules.as_ref().map(|all| all.get(name).cloned());
         let rules = in_memory.unwrap_or_else(|| match view {
-            Some(view) => records::rules(view, name),
-            None => records::rules(self.first.get()?.upgrade()?.read_data().store().view(), name),
+            Some(view) => stored_users::rules(view, name),
+            None => {
+                stored_users::rules(self.first.get()?.upgrade()?.read_data().store().view(), name)
+            }
         });
         let user = rules.map(|rules| {
             let same = known.filter(|(known, _)| *known == rules);
@@ -173,8 +175,12 @@ impl Acl {
         let (mut rules, mut cursor) = (Rules::new(), 0);
         while let Some(first) = self.first.get().and_then(Weak::upgrade) {
             let limit = IN_MEMORY_MAX as usize;
-            cursor =
-                records::scan_users(first.read_data().store().view(), cursor, limit, &mut rules);
+            cursor = stored_users::scan_users(
+                first.read_data().store().view(),
+                cursor,
+                limit,
+                &mut rules,
+            );
             if cursor == 0 {
                 break;
             }
@@ -224,12 +230,12 @@ impl Acl {
     pub fn restore_after_rollback(&self, view: View<'_>, batch: &mut Batch) -> bool {
         let known = self.kept.read();
         // Compare with the local count: changes learned from the leader may still be replicating.
-        let is_older = records::changes(view) < self.own_changes.load(Ordering::Relaxed);
+        let is_older = stored_users::changes(view) < self.own_changes.load(Ordering::Relaxed);
         let Some(rules) = known.rules.as_ref().filter(|_| is_older) else { return false };
-        records::push_restore(
+        stored_users::push_restore(
             batch,
             (rules, known.changes),
-            &records::read(view).rules.unwrap_or_default(),
+            &stored_users::read(view).rules.unwrap_or_default(),
         );
         true
     }
@@ -316,7 +322,7 @@ pub fn refresh_users(shared: &Shared) {
     let found = {
         let engine = first.read_data();
         let view = engine.store().view();
-        let found = records::changes(view);
+        let found = stored_users::changes(view);
         shared.acl.own_changes.fetch_max(found, Ordering::Relaxed);
         if found <= known {
             return;
@@ -324,7 +330,7 @@ pub fn refresh_users(shared: &Shared) {
         if count_users(&view) > limit {
             Users { rules: None, changes: found }
         } else {
-            records::read(view)
+            stored_users::read(view)
         }
     };
     apply_users(shared, found);
@@ -469,14 +475,14 @@ pub fn check_script_command(
     let settings = shared.config.get();
     // Prefer the rules in the pool if they are newer: the script's user may have been created on
     // another node since this node last polled.
-    let changes = records::changes(view);
-    let newer = (changes > shared.acl.changes()).then(|| records::rules(view, name)).flatten();
+    let changes = stored_users::changes(view);
+    let newer = (changes > shared.acl.changes()).then(|| stored_users::rules(view, name)).flatten();
     let newer = newer.map(|rules| shared.acl.parse(name, &rules));
     // Pass `view` only if it belongs to the first shard, the only one with a nonzero change count.
     let user = newer.or_else(|| shared.acl.stored_user(name, (changes > 0).then_some(view)));
     let user = if name == DEFAULT { Some(shared.acl.default_of(user, &settings)) } else { user };
     let user = user.unwrap_or_else(|| Arc::new(User::new(name)));
-    let user = user.with_numbers(|name| names::number_of(&view, name).map(|db| db.0));
+    let user = user.with_numbers(|name| database_names::number_of(&view, name).map(|db| db.0));
     if user.tenant().is_some() {
         tenant::check_arguments(spec, argv)?;
     }

@@ -17,10 +17,10 @@ use cairn_protocol::{WireError, database_name};
 use cairn_store::Db;
 use futures_util::future::join_all;
 
-use super::records::{self, DELETIONS};
+use super::stored_users::{self, DELETIONS};
 use super::tenant::is_tenant;
 use super::user::User;
-use crate::cluster::users;
+use crate::cluster::user_sync;
 use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::routing::ShardRoute;
@@ -102,7 +102,9 @@ impl<'a> TenantStore<'a> {
             let (mut user, before) = self.read_tenant(name).await?;
             change(&mut user);
             if user.encode() == before
-                || self.write_users(|batch| records::push_if(batch, &user, Some(&before))).await?
+                || self
+                    .write_users(|batch| stored_users::push_if(batch, &user, Some(&before)))
+                    .await?
             {
                 return Ok(());
             }
@@ -116,7 +118,7 @@ impl<'a> TenantStore<'a> {
             Deletion { db: user.tenant().ok_or(NO_SUCH_TENANT)?.db, name: name.to_vec() };
         let line = deletion.line();
         let record =
-            |batch: &mut Batch| records::write(batch, CommandId::Append, &[DELETIONS, &line]);
+            |batch: &mut Batch| stored_users::write(batch, CommandId::Append, &[DELETIONS, &line]);
         match self.execute_on_shard(None, record).await {
             // Deletion must work when the pool is full, so proceed without the record.
             Err(refusal) if is_oom(&refusal) => {}
@@ -132,7 +134,10 @@ impl<'a> TenantStore<'a> {
         while let Some((mut user, rules)) = self.read_user(name).await?.filter(is_match) {
             if user.is_on() {
                 user.set_on(false);
-                match self.write_users(|batch| records::push_if(batch, &user, Some(&rules))).await {
+                match self
+                    .write_users(|batch| stored_users::push_if(batch, &user, Some(&rules)))
+                    .await
+                {
                     // There is no space to disable the user, possibly because of the tenant's own
                     // data. Deleting the data first is safe, since the full shard already rejects
                     // the tenant's writes.
@@ -142,7 +147,7 @@ impl<'a> TenantStore<'a> {
                 continue;
             }
             self.delete_family(deletion).await?;
-            self.write_users(|batch| records::push_remove_if(batch, name, &rules)).await?;
+            self.write_users(|batch| stored_users::push_remove_if(batch, name, &rules)).await?;
         }
         self.shared.forget_tenant(*db);
         self.forget(deletion).await
@@ -164,18 +169,23 @@ impl<'a> TenantStore<'a> {
             let others = all.iter().filter(|other| *other != deletion);
             let left: Vec<u8> = others.flat_map(Deletion::line).collect();
             let replace = |batch: &mut Batch| match left.is_empty() {
-                true => records::write(batch, CommandId::DelEx, &[DELETIONS, b"IFEQ", &before]),
-                false => {
-                    records::write(batch, CommandId::Set, &[DELETIONS, &left, b"IFEQ", &before])
+                true => {
+                    stored_users::write(batch, CommandId::DelEx, &[DELETIONS, b"IFEQ", &before])
                 }
+                false => stored_users::write(
+                    batch,
+                    CommandId::Set,
+                    &[DELETIONS, &left, b"IFEQ", &before],
+                ),
             };
             self.execute_on_shard(None, replace).await?;
         }
     }
 
     async fn read_deletions(&self) -> Result<Vec<u8>, WireError> {
-        let replies =
-            self.execute_on_shard(None, |batch| records::read_record(batch, DELETIONS)).await?;
+        let replies = self
+            .execute_on_shard(None, |batch| stored_users::read_record(batch, DELETIONS))
+            .await?;
         Ok(replies.first().and_then(Value::as_bytes).unwrap_or_default().to_vec())
     }
 
@@ -196,7 +206,8 @@ impl<'a> TenantStore<'a> {
 
     /// Reads the stored rules of a user, which need not be a tenant.
     pub async fn read_rules(&self, name: &[u8]) -> Result<Option<Vec<u8>>, WireError> {
-        let replies = self.execute_on_shard(None, |batch| records::push_read(batch, name)).await?;
+        let replies =
+            self.execute_on_shard(None, |batch| stored_users::push_read(batch, name)).await?;
         Ok(replies.first().and_then(Value::as_bytes).map(<[u8]>::to_vec))
     }
 
@@ -213,7 +224,7 @@ impl<'a> TenantStore<'a> {
         let shared = self.shared;
         super::catch_up(shared, changes).await;
         if let Some(peers) = &shared.peers {
-            users::announce(peers, shared.first_replica(), changes).await;
+            user_sync::announce(peers, shared.first_replica(), changes).await;
         }
     }
 

@@ -1,15 +1,15 @@
 //! The connected clients, and their state at this node.
 
-pub mod account;
-pub mod accounts;
-pub mod cursors;
+pub mod aggregate_cursors;
 pub mod mapped_values;
 pub mod outbox;
 pub mod pause;
-pub mod queue;
+pub mod planned_failover;
+pub mod quota_reservations;
 pub mod rate_limit;
 pub mod registry;
-pub mod reservations;
-pub(crate) mod role;
-pub mod switchover;
+pub(crate) mod reported_role;
+pub mod tenant_account;
+pub mod tenant_account_registry;
+pub mod transaction_queue;
 pub mod wake_list;

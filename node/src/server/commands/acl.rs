@@ -11,11 +11,11 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::{Context, FollowUp, SharedSettings, lossy};
 use crate::ops::{clock, entropy};
-use crate::routing::names::in_replica;
+use crate::routing::database_name_cache::in_replica;
 use crate::server::acl::databases::Databases;
 use crate::server::acl::metadata::PasswordSource;
-use crate::server::acl::records::UserChange;
 use crate::server::acl::selector::{Selector, denied_text};
+use crate::server::acl::stored_users::UserChange;
 use crate::server::acl::user::{DEFAULT, User, is_about_passwords, merge_selectors};
 use crate::server::acl::{self, file, tenant};
 

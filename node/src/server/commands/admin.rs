@@ -10,9 +10,9 @@ use super::scriptable::Caller;
 use super::{Context, FollowUp, WaitRequest};
 use crate::ops::clock;
 use crate::server::acl::user::User;
+use crate::server::shutdown_signal::StopReason;
 use crate::server::stats::command_log::{CommandLog, CommandLogs};
 use crate::server::stats::{info, tenant_info};
-use crate::server::stop::StopReason;
 
 /// The default entry count of SLOWLOG GET, as in Redis.
 const LOG_GET: usize = 10;

@@ -8,9 +8,9 @@ pub(super) mod client;
 mod cluster;
 mod config;
 pub(super) mod connection;
-mod cursor;
 mod debug;
 mod diagnostics;
+mod ft_cursor;
 mod hot_keys;
 mod migrate;
 mod pause;
@@ -40,7 +40,7 @@ pub(super) use self::migrate::MigrateArgs;
 pub(super) use self::persistence::Save;
 pub(super) use self::scriptable::answer_script;
 use super::Shared;
-use super::acl::records::UserChange;
+use super::acl::stored_users::UserChange;
 use super::clients::registry::Client;
 use super::clients::wake_list::WakeList;
 use super::commands::session::Session;
@@ -299,7 +299,7 @@ fn run(
         Id::LatencyHistory => diagnostics::history(cx, argv, w),
         Id::LatencyLatest => diagnostics::latest(cx, w),
         Id::LatencyReset => diagnostics::reset(cx, argv, w),
-        Id::FtCursor => cursor::cursor(cx, argv, w)?,
+        Id::FtCursor => ft_cursor::cursor(cx, argv, w)?,
         Id::ModuleList => diagnostics::modules(w),
         Id::ModuleLoad | Id::ModuleLoadEx | Id::ModuleUnload => {
             return Err(diagnostics::no_modules());

@@ -6,7 +6,7 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::{Context, FollowUp};
 use crate::server::Shared;
-use crate::server::clients::role::is_master;
+use crate::server::clients::reported_role::is_master;
 use crate::shard::replica::{GroupMember, Role};
 
 /// ROLE. The leader reports as master and the others as replicas, except to clients that need every

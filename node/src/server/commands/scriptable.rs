@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_engine::names;
+use cairn_engine::database_names;
 use cairn_protocol::WireError;
 use cairn_protocol::cluster::pubsub::SubscriptionKind;
 use cairn_protocol::command::{CommandId, Spec, describe, help};
@@ -122,7 +122,7 @@ pub(in crate::server) fn answer_script(
         Some(Err(refusal)) => Err(refusal),
         None => {
             let number_of = |name: &[u8]| {
-                names::number_of(&replica.read_data().store().view(), name).map(|db| db.0)
+                database_names::number_of(&replica.read_data().store().view(), name).map(|db| db.0)
             };
             // A user that was just deleted gets no result.
             let user = match user {

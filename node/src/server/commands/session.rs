@@ -13,9 +13,9 @@ use crate::cluster::shards::ShardedBackup;
 use crate::ops::config::Settings;
 use crate::server::acl::Acl;
 use crate::server::acl::user::User;
-use crate::server::clients::account::Account;
-use crate::server::clients::accounts::ConnectionPermit;
-use crate::server::clients::queue::{Queue, Watching};
+use crate::server::clients::tenant_account::Account;
+use crate::server::clients::tenant_account_registry::ConnectionPermit;
+use crate::server::clients::transaction_queue::{Queue, Watching};
 use crate::server::messages::monitor::Monitoring;
 use crate::server::messages::pubsub::subscriber::Subscriber;
 use crate::server::messages::tracking::Tracked;
@@ -45,7 +45,7 @@ pub struct SessionDraft {
     /// The unsealed file.
     pub draft: Arc<Draft>,
     /// The charge against the tenant's quota.
-    pub held: Option<crate::server::clients::reservations::DraftReservation>,
+    pub held: Option<crate::server::clients::quota_reservations::DraftReservation>,
 }
 
 /// A backup being streamed to the client.

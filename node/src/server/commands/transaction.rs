@@ -9,8 +9,8 @@ use cairn_store::Db;
 
 use super::Context;
 use crate::routing::ShardRoute;
-use crate::server::clients::account::NAME_OVERHEAD_BYTES;
-use crate::server::clients::queue::{Queue, Watching};
+use crate::server::clients::tenant_account::NAME_OVERHEAD_BYTES;
+use crate::server::clients::transaction_queue::{Queue, Watching};
 
 /// Maximum number of watches registered per acquisition of the shard's lock.
 const KEYS_PER_LOCK: usize = 64;

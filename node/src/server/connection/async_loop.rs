@@ -9,16 +9,16 @@ use cairn_protocol::resp::{Frames, Limits, RequestDecoder};
 
 use super::blocking::attempt_of;
 use super::classify::{NameLookup, NextStep, fail_transaction, warn_of_http};
+use super::database_names::NameResolver;
+use super::database_override::DatabasePrefix;
+use super::exactly_once::claim;
 use super::fan_out::{fan_out, refresh_map};
 use super::follower_reads::{FollowerReads, needs_read_indexes};
-use super::names::NameResolver;
-use super::once::claim;
-use super::other_database::DatabasePrefix;
 use super::restore_compat::convert_payloads;
-use super::scratch::Scratch;
+use super::scratch_buffers::Scratch;
 use super::tenant_limits::RateLimiter;
 use super::{Connection, Disconnected, Requests};
-use crate::server::clients::account::Account;
+use crate::server::clients::tenant_account::Account;
 
 /// On drop, refunds the CPU time that the tenant was charged in advance but did not use, even if
 /// the client disconnects.

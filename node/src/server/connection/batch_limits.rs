@@ -4,7 +4,7 @@ use cairn_engine::redefines;
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::resp::Argv;
 
-use super::batches::ShardBatches;
+use super::pending_batches::ShardBatches;
 use super::routes::Routes;
 use crate::server::commands::session::Session;
 use crate::shard::batch::Batch;

@@ -19,7 +19,7 @@ use super::command_hooks::Hooks;
 use super::command_stats::{CommandStats, note_call, note_failure};
 use super::interrupt::{Interrupt, interrupted};
 use super::routes::{Rerouting, Routes, migrating_error};
-use super::scratch::Scratch;
+use super::scratch_buffers::Scratch;
 use super::socket::Socket;
 use super::tenant_limits::SLICE_REQUESTS;
 use super::{BATCH_REQUESTS, Connection, Disconnected, Requests};
@@ -27,7 +27,7 @@ use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::routing::blocking::{BlockingCaller, WaitOutcome};
 use crate::routing::router::UnknownOutcome;
-use crate::routing::target::{self, Target};
+use crate::routing::target_shards::{self, Target};
 use crate::server::clients::registry::{Client, Unblock};
 use crate::server::row;
 use crate::shard::batch::ExecutedCommand;
@@ -79,7 +79,7 @@ impl Blocked {
             if interrupt.is_some() {
                 break (Ok(WaitOutcome::Left), interrupt);
             }
-            let wanted = OpRef::decode(&awaited).map(|op| target::of_operation(&op));
+            let wanted = OpRef::decode(&awaited).map(|op| target_shards::of_operation(&op));
             match wanted {
                 Ok(Ok(Target::Unit(unit)))
                     if routes.reroute(unit, &mut Rerouting::begin()).await => {}

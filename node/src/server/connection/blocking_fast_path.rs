@@ -10,7 +10,7 @@ use cairn_protocol::resp::frame::reply_end;
 use super::caller::Caller;
 use super::command_stats::{note_call, note_failure};
 use super::routes::Routes;
-use super::scratch::Scratch;
+use super::scratch_buffers::Scratch;
 use super::{Connection, Disconnected, Requests};
 use crate::ops::clock;
 use crate::shard::batch::ExecutedCommand;

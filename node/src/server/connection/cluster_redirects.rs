@@ -16,7 +16,7 @@ use super::caller::Caller;
 use super::routes::Routes;
 use crate::ops::backoff::Backoff;
 use crate::ops::clock;
-use crate::routing::{ShardRoute, target};
+use crate::routing::{ShardRoute, target_shards};
 use crate::server::stats::topology::address_of;
 
 /// The cross-slot error in Redis Cluster's exact wording, without Cairn's advice to use another
@@ -40,7 +40,7 @@ pub(super) fn redirect(
         return Some(refusal);
     }
     if let (Some(queue), CommandId::Exec) = (&caller.session.queue, spec.id) {
-        let of_one = target::of_transaction(queue.ops());
+        let of_one = target_shards::of_transaction(queue.ops());
         return of_one.err().filter(|error| *error == WireError::CrossSlot).map(|_| CROSS_SLOT);
     }
     let shared = &caller.thread.shared;

@@ -12,7 +12,7 @@ use super::caller::Caller;
 use super::routes::Routes;
 use super::socket::Socket;
 use crate::ops::clock;
-use crate::routing::staging;
+use crate::routing::large_write_staging;
 use crate::server::messages::tracking::{Mode, Tracker};
 use crate::shard::batch::ReadHook;
 
@@ -57,7 +57,7 @@ impl<'a> Hooks<'a> {
             // A forwarded or staged script does not report its reads, so track its declared keys.
             AnsweredBy::Script => {
                 !routes.replica().is_some_and(|replica| replica.is_standalone())
-                    || staging::is_too_long(argv)
+                    || large_write_staging::is_too_long(argv)
             }
             _ => matches!(
                 spec.id,

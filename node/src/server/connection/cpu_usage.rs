@@ -2,8 +2,8 @@
 
 use std::cell::Cell;
 
-use crate::server::clients::account::Account;
 use crate::server::clients::rate_limit::TIME_SLICE_NS;
+use crate::server::clients::tenant_account::Account;
 
 /// CPU time used in a connection's current time slice.
 #[derive(Debug, Default)]

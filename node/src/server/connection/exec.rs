@@ -15,14 +15,14 @@ use super::async_commands::wait_replicas::answer_wait_now;
 use super::batch_limits::{SUBMIT_BYTES, weight_bytes};
 use super::classify::fail_transaction;
 use super::command_stats::{note_call, note_failure};
-use super::once::{abandon_transaction, unit_of};
+use super::exactly_once::{abandon_transaction, unit_of};
 use super::routes::{Rerouting, migrating_error};
-use super::scratch::Scratch;
+use super::scratch_buffers::Scratch;
 use super::tenant_limits::RateLimiter;
 use super::transaction::{EngineReplies, ExecOutcome, TransactionRunner};
 use crate::ops::clock;
-use crate::routing::target;
-use crate::server::clients::queue::Queue;
+use crate::routing::target_shards;
+use crate::server::clients::transaction_queue::Queue;
 use crate::server::commands::session::Session;
 use crate::server::commands::{self, FollowUp};
 use crate::shard::batch::ExecutedCommand;
@@ -103,7 +103,7 @@ impl Connection {
                         // The watched keys migrated to a shard that does not have the watch.
                         break ExecOutcome::WatchConflict;
                     }
-                    let unit = target::of_transaction(queue.ops()).ok().flatten();
+                    let unit = target_shards::of_transaction(queue.ops()).ok().flatten();
                     match unit {
                         Some(unit) if self.routes.reroute(unit, &mut rerouting).await => {}
                         _ => break ExecOutcome::Elsewhere,

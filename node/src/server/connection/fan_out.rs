@@ -6,16 +6,16 @@ use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::Argv;
 
 use super::Disconnected;
-use super::async_commands::operations::run_operation;
+use super::async_commands::cluster_wide::run_operation;
 use super::caller::Caller;
 use super::command_stats::{CommandStats, note_call, note_failure};
 use super::routes::for_client;
-use super::scratch::Scratch;
+use super::scratch_buffers::Scratch;
 use super::search::search;
 use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::routing::multi_shard::MIGRATION_TIMEOUT;
-use crate::routing::target::Target;
+use crate::routing::target_shards::Target;
 use crate::server::Shared;
 use crate::shard::batch::ExecutedCommand;
 

@@ -11,7 +11,7 @@ use cairn_store::Db;
 use super::Requests;
 use super::caller::Caller;
 use super::routes::Routes;
-use super::scratch::Scratch;
+use super::scratch_buffers::Scratch;
 use crate::routing::follower_reads::is_use_due;
 use crate::server::commands::session::Session;
 use crate::shard::batch::is_long;

@@ -14,7 +14,7 @@ use tokio::time::timeout_at;
 use super::caller::Caller;
 use super::command_stats::{CommandStats, note_call, note_failure};
 use super::local_reads::ReadAuthority;
-use super::scratch::Scratch;
+use super::scratch_buffers::Scratch;
 use super::socket::Socket;
 use super::thread::Thread;
 use super::zero_copy::{Copied, END, SharedReply};

@@ -20,7 +20,7 @@ use super::Requests;
 use super::caller::Caller;
 use super::command_stats::{CommandStats, note_call, note_failure};
 use super::routes::Routes;
-use super::scratch::Scratch;
+use super::scratch_buffers::Scratch;
 use super::thread::Thread;
 use crate::ops::clock;
 use crate::ops::metrics::{Counter, LockKind};

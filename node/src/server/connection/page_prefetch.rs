@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use super::Requests;
 use super::routes::Routes;
 use crate::server::commands::session::Session;
-use crate::shard::paging::Prefetch;
+use crate::shard::page_prefetch::Prefetch;
 
 /// Loads the pages that these requests will need on this node.
 pub(super) async fn fetch_pages(session: &Session, routes: &mut Routes, requests: Requests<'_>) {

@@ -15,13 +15,13 @@ use cairn_protocol::{Cause, WireError};
 use cairn_store::Db;
 
 use super::Disconnected;
-use super::batches::ShardBatches;
 use super::caller::Caller;
+use super::pending_batches::ShardBatches;
 use crate::ops::backoff::Backoff;
 use crate::ops::clock;
-use crate::routing::client::ShardClient;
 use crate::routing::multi_shard::MIGRATION_TIMEOUT;
-use crate::routing::target::{self, Target};
+use crate::routing::shard_client::ShardClient;
+use crate::routing::target_shards::{self, Target};
 use crate::routing::{RoutingTable, ShardRoute};
 use crate::server::Shared;
 use crate::server::commands::session::Session;
@@ -160,7 +160,7 @@ impl Routes {
         if self.table().is_none() {
             return Some(self.shared.first_replica());
         }
-        let Ok(Target::Unit(unit)) = target::of(spec, db, argv) else { return None };
+        let Ok(Target::Unit(unit)) = target_shards::of(spec, db, argv) else { return None };
         self.replica_of(unit)
     }
 
@@ -240,9 +240,9 @@ impl Routes {
     ) -> Result<Located, WireError> {
         let target = match (&session.queue, spec.id) {
             (Some(queue), CommandId::Exec) => {
-                target::of_transaction(queue.ops())?.map_or(Target::Node, Target::Unit)
+                target_shards::of_transaction(queue.ops())?.map_or(Target::Node, Target::Unit)
             }
-            _ => target::of(spec, session.db, argv)?,
+            _ => target_shards::of(spec, session.db, argv)?,
         };
         Ok(match target {
             Target::Node => Located::Here,
@@ -287,7 +287,7 @@ impl Routes {
         argv: Argv<'_>,
         rerouting: &mut Rerouting,
     ) -> bool {
-        match target::of(spec, session.db, argv) {
+        match target_shards::of(spec, session.db, argv) {
             Ok(Target::Unit(unit)) => self.reroute(unit, rerouting).await,
             _ => false,
         }
@@ -322,7 +322,7 @@ impl Routes {
         sent: &SentCommand,
     ) -> Result<Vec<u8>, Disconnected> {
         let refuse = |error: &WireError| Ok(caller.encode_reply(|w| w.error(error)));
-        let unit = match target::of_operation(&sent.operation()) {
+        let unit = match target_shards::of_operation(&sent.operation()) {
             Ok(Target::Unit(unit)) => unit,
             Ok(_) => return refuse(&migrating_error()),
             Err(error) => return refuse(&error),

@@ -11,7 +11,7 @@ use super::caller::Caller;
 use crate::ops::clock;
 use crate::routing::multi_shard::{MergedReply, SearchOutcome};
 use crate::server::acl::selector::Denied;
-use crate::server::clients::cursors::Owner;
+use crate::server::clients::aggregate_cursors::Owner;
 
 /// Whether this node must coordinate a search even though all its keys are on one shard.
 pub(super) fn needs_search_coordination(

@@ -2,9 +2,9 @@
 
 use futures_util::future::join_all;
 
-use super::batches::Lane;
 use super::command_stats::take_replies;
-use super::scratch::Scratch;
+use super::pending_batches::Lane;
+use super::scratch_buffers::Scratch;
 use super::thread::Thread;
 use super::{Connection, Disconnected};
 use crate::ops::clock;

@@ -16,14 +16,14 @@ use futures_util::future::{Either, select};
 use tokio::task::yield_now;
 
 use super::input_backlog::Backlog;
-use super::scratch::Scratch;
+use super::scratch_buffers::Scratch;
 use super::thread::Thread;
 use super::{Disconnected, READ_BYTES, READ_BYTES_MAX, READ_REQUESTS};
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
-use crate::server::clients::account::{Account, UsageCounter};
 use crate::server::clients::outbox::OutboxChunk;
 use crate::server::clients::registry::Client;
+use crate::server::clients::tenant_account::{Account, UsageCounter};
 use crate::server::net::stream::Stream;
 
 /// A partial request larger than this is kept by swapping buffers instead of copying.

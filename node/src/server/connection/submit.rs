@@ -9,10 +9,10 @@ use cairn_protocol::command::{AnsweredBy, Spec};
 use super::command_stats::{note_call, take_replies};
 use super::large_reads::LargeReplies;
 use super::routes::{Rerouting, migrating_error};
-use super::scratch::Scratch;
-use super::{Connection, Disconnected, Requests, many_deletes};
+use super::scratch_buffers::Scratch;
+use super::{Connection, Disconnected, Requests, large_deletes};
 use crate::ops::clock;
-use crate::routing::staging;
+use crate::routing::large_write_staging;
 use crate::server::stats::latency::Event;
 use crate::shard::batch::ExecutedCommand;
 
@@ -90,7 +90,7 @@ impl Connection {
         let (argv, user) = (requests.argv(at), Arc::clone(&self.caller.session.user));
         let is_limited =
             spec.answered_by == AnsweredBy::Script && self.caller.session.is_restricted;
-        let how = staging::Write {
+        let how = large_write_staging::Write {
             spec,
             db: self.caller.session.db,
             argv,
@@ -103,7 +103,7 @@ impl Connection {
         let mut rerouting = Rerouting::begin();
         let proposed = loop {
             let mut shard = self.routes.shard_client(&self.caller, scratch.batches.submission());
-            let proposed = staging::propose(&mut shard, how).await;
+            let proposed = large_write_staging::propose(&mut shard, how).await;
             if shard.is_lost() {
                 return Err(Disconnected);
             }
@@ -149,7 +149,7 @@ impl Connection {
         let deleted = loop {
             let mut shard = self.routes.shard_client(&self.caller, scratch.batches.submission());
             let deleted =
-                many_deletes::delete(&mut shard, spec, self.caller.session.db, argv, &mut done)
+                large_deletes::delete(&mut shard, spec, self.caller.session.db, argv, &mut done)
                     .await;
             if shard.is_lost() {
                 return Err(Disconnected);

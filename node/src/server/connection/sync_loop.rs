@@ -12,17 +12,17 @@ use super::batch_limits::{
 };
 use super::classify::{Detour, NextStep};
 use super::command_stats::{note_call, note_failure};
+use super::exactly_once::claim_before;
 use super::exec::exec_is_plain;
 use super::local_reads::{
     CompletedRead, Lookahead, ReadRun, can_read_locally, prefetch_from_shards,
 };
-use super::once::claim_before;
-use super::scratch::Scratch;
+use super::scratch_buffers::Scratch;
 use super::search::needs_search_coordination;
-use super::{Connection, FLUSH_BYTES, Requests, many_deletes};
+use super::{Connection, FLUSH_BYTES, Requests, large_deletes};
 use crate::ops::clock;
-use crate::routing::target::Target;
-use crate::routing::{ShardRoute, staging};
+use crate::routing::target_shards::Target;
+use crate::routing::{ShardRoute, large_write_staging};
 use crate::server::acl::selector::is_search;
 use crate::server::commands;
 use crate::shard::batch::{ExecutedCommand, READS_PER_LOCK, is_brief, is_long};
@@ -171,7 +171,7 @@ impl Connection {
             return Err(NextStep::FanOut(spec, Target::Database(Merge::Documents)).into());
         }
         if self.caller.session.once.is_some() {
-            return match staging::is_needed(argv) {
+            return match large_write_staging::is_needed(argv) {
                 true => Err(NextStep::Claim(spec).into()),
                 false => self.dispatch_write(pass, scratch, spec, at),
             };
@@ -182,7 +182,7 @@ impl Connection {
         if scratch.batches.is_busy() || !pass.run.open(&self.caller.session, scratch) {
             // This read may be too large to forward. Submit the pending batch first, so that a
             // rejection affects only this read.
-            if scratch.batches.is_busy() && staging::is_needed(argv) {
+            if scratch.batches.is_busy() && large_write_staging::is_needed(argv) {
                 return Err(NextStep::Submit.into());
             }
             let silent = scratch.batches.drops_reply(&self.caller.session, &self.routes);
@@ -233,7 +233,7 @@ impl Connection {
         if spec.shards == Shards::All(Merge::Definitions) {
             return Err(NextStep::FanOut(spec, Target::Database(Merge::Definitions)).into());
         }
-        if is_script && staging::is_too_long(argv) {
+        if is_script && large_write_staging::is_too_long(argv) {
             return Err(NextStep::Stage(spec).into());
         }
         if scratch.batches.is_closed_to(&[spec]) {
@@ -243,10 +243,10 @@ impl Connection {
         if let Some(corruption) = self.routes.find_corruption(spec, self.caller.session.db, argv) {
             return Err(Detour::Refuse(Some(spec), corruption));
         }
-        if many_deletes::is_needed(self.routes.replica(), spec, argv) {
+        if large_deletes::is_needed(self.routes.replica(), spec, argv) {
             return Err(NextStep::DeleteInParts(spec).into());
         }
-        if staging::is_needed(argv) && spec.is_write() {
+        if large_write_staging::is_needed(argv) && spec.is_write() {
             return Err(NextStep::Stage(spec).into());
         }
         let held = self.queue_write(scratch, pass.requests, spec, at);

@@ -7,10 +7,10 @@ use cairn_protocol::resp::Argv;
 
 use super::Disconnected;
 use super::caller::Caller;
-use super::scratch::Scratch;
+use super::scratch_buffers::Scratch;
 use super::socket::Socket;
 use crate::server::acl::tenant::check_arguments;
-use crate::server::clients::account::{Account, NAME_OVERHEAD_BYTES, UsageCounter};
+use crate::server::clients::tenant_account::{Account, NAME_OVERHEAD_BYTES, UsageCounter};
 use crate::server::commands::session::Session;
 use crate::server::messages::tracking::Mode;
 use crate::shard::batch::Batch;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rustls::ServerConnection;
 
-use super::scratch::Scratch;
+use super::scratch_buffers::Scratch;
 use super::thread_handoff::DetachedConnection;
 use crate::ops::config::Settings;
 use crate::ops::entropy::Seeds;

@@ -19,14 +19,14 @@ use super::command_stats::{note_call, note_failure, take_replies};
 use super::large_reads::INTERNAL_ERROR_REPLY;
 use super::local_reads::{ReadAuthority, can_read_locally};
 use super::routes::Routes;
-use super::scratch::Scratch;
+use super::scratch_buffers::Scratch;
 use super::socket::Socket;
 use super::tenant_limits::record_limit_rejections;
 use super::watch::LeaderWatch;
 use crate::ops::clock;
 use crate::ops::metrics::LockKind;
-use crate::routing::staging;
-use crate::server::clients::queue::{Queue, Watching};
+use crate::routing::large_write_staging;
+use crate::server::clients::transaction_queue::{Queue, Watching};
 use crate::shard::batch::is_long;
 use crate::shard::tenant_scheduler::TenantPermit;
 
@@ -144,11 +144,11 @@ impl<'a> TransactionRunner<'a> {
             ExecOutcome::Refused(self.caller.encode_reply(|w| w.error(&refusal)))
         };
         let (mut body, mut stages) = (Cow::Borrowed(queue.ops()), Vec::new());
-        let mut is_too_long = body.len() > staging::OPERATION_BYTES;
+        let mut is_too_long = body.len() > large_write_staging::OPERATION_BYTES;
         // Stage large arguments separately, except with scripts, which need all their arguments
         // before anything is proposed.
         if !queue.holds_scripts() && body.len() >= SUBMIT_BYTES {
-            match staging::stage_transaction(&mut shard, &body).await {
+            match large_write_staging::stage_transaction(&mut shard, &body).await {
                 Ok(Some((shorter, ids))) => {
                     (body, stages, is_too_long) = (Cow::Owned(shorter), ids, false);
                 }
@@ -169,7 +169,7 @@ impl<'a> TransactionRunner<'a> {
         }
         if !is_too_long {
             shard.run().await;
-        } else if let Err(refusal) = staging::run_staged(&mut shard).await {
+        } else if let Err(refusal) = large_write_staging::run_staged(&mut shard).await {
             return refused(refusal);
         }
         // The leader clears the client's watches with the transaction.
@@ -185,7 +185,7 @@ impl<'a> TransactionRunner<'a> {
         parts.nanos = take_replies(&self.caller.thread, &mut shard.batch(), &mut parts.replies);
         match ends {
             None => {
-                staging::drop_stages(&mut shard, &stages).await;
+                large_write_staging::drop_stages(&mut shard, &stages).await;
                 ExecOutcome::WatchConflict
             }
             // A single error replaces all replies.

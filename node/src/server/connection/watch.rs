@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 
 use super::caller::Caller;
 use super::routes::Routes;
-use super::scratch::Scratch;
+use super::scratch_buffers::Scratch;
 use crate::routing::ShardRoute;
 use crate::server::commands::{self, FollowUp};
 

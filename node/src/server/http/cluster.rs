@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use super::access_control;
 use super::problems::{self, Level, MemberLiveness, Problem};
-use super::report::{merge_snapshots, report};
-use crate::cluster::report::{NoReport, ask};
+use super::status_report::{merge_snapshots, report};
+use crate::cluster::status_report::{NoReport, ask};
 use crate::ops::clock;
 use crate::ops::config::HTTP_PORT_OFFSET;
 use crate::server::Shared;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_engine::names::name_of;
+use cairn_engine::database_names::name_of;
 use cairn_protocol::ids::ShardId;
 use cairn_store::databases::cursor_of;
 use cairn_store::{Db, View};

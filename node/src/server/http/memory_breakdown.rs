@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::largest_families::LargestFamilies;
-use super::report::sanitize_text;
+use super::status_report::sanitize_text;
 use crate::ops::clock;
 use crate::routing::router::Router;
 

@@ -10,8 +10,8 @@
 //! | `/console/*`, `/login`, `/api/*` | internal to the console, and not stable |
 //!
 //! [`derived_port`] chooses the port, [`serve`] limits each caller's resources, and
-//! [`access_control`] controls access. [`report`] and [`problems`] describe this node, and
-//! [`cluster`] gathers the reports of all nodes. [`history`] stores the plots' samples,
+//! [`access_control`] controls access. [`status_report`] and [`problems`] describe this node, and
+//! [`cluster`] gathers the reports of all nodes. [`metrics_history`] stores the plots' samples,
 //! [`memory_breakdown`] breaks down memory usage, and [`prometheus`] renders the metrics.
 //! [`console_commands`] executes the database pages' commands for the callers that [`data_access`]
 //! allows.
@@ -21,13 +21,13 @@ mod cluster;
 mod console_assets;
 mod console_commands;
 mod data_access;
-pub mod history;
 mod largest_families;
 pub mod memory_breakdown;
+pub mod metrics_history;
 pub mod problems;
 mod prometheus;
-mod report;
 mod serve;
+mod status_report;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -66,7 +66,7 @@ const TEXT: &str = "text/plain; charset=utf-8";
 
 /// Returns this node's status report for other nodes' consoles; `None` after shutdown.
 pub fn report(shared: &Weak<Shared>) -> Option<Bytes> {
-    shared.upgrade().map(|shared| report::report(&shared).to_string().into())
+    shared.upgrade().map(|shared| status_report::report(&shared).to_string().into())
 }
 
 /// Returns this node's status.

@@ -12,7 +12,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 use crate::ops::metrics::{CommandTotals, Counter, Totals, command_bucket_end};
-use crate::server::clients::account::{Account, UsageCounter};
+use crate::server::clients::tenant_account::{Account, UsageCounter};
 use crate::server::stats::info::{LocalShardInfo, Snapshot};
 use crate::shard::replica::{GroupMember, Role};
 use crate::transport::{Class, LinkState, LinkStatus, RefusedCounts};

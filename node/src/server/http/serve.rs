@@ -18,7 +18,7 @@ use super::Site;
 use super::console_commands::Accept;
 use crate::server::Shared;
 use crate::server::net::ACCEPT_RETRY_INTERVAL;
-use crate::server::net::port_thread::{PortThread, register};
+use crate::server::net::listener_thread::{PortThread, register};
 
 /// Maximum concurrent connections; further ones are closed.
 const MAX_CONNECTIONS: usize = 64;

@@ -2,7 +2,7 @@
 //! `__keyevent@0__:del`) and invalidations ([`tracking`](super::tracking)).
 //!
 //! Each node derives events from the entries that it applies. For shards without a local replica it
-//! gets them from other nodes ([`feeds`](super::feeds)). The applying thread only queues events.
+//! gets them from other nodes ([`feeds`](super::remote_event_feeds)). The applying thread only queues events.
 //!
 //! Redis Cluster clients subscribe on every node and expect each event once, from the key's owner.
 //! Clients on the direct port are therefore notified only by the shard's leader.
@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::sleep;
 
-use super::feeds::{EventDedup, Source};
+use super::remote_event_feeds::{EventDedup, Source};
 use crate::ops::config::Settings;
 use crate::routing::router::Router;
 use crate::server::Shared;

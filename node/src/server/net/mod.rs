@@ -2,7 +2,7 @@
 
 pub(crate) mod buffer_cache;
 pub mod certificate;
-pub mod port_thread;
+pub mod listener_thread;
 pub(crate) mod stream;
 pub mod unix_socket;
 

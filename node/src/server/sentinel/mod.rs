@@ -4,11 +4,11 @@
 //! module runs no elections. The port has its own thread, authentication and commands, so it
 //! responds while the I/O threads are busy, and its requests cannot access data.
 //!
-//! [`deployment`] models the cluster in Sentinel's terms, and [`monitor`] tracks its changes.
+//! [`cluster_view`] models the cluster in Sentinel's terms, and [`monitor`] tracks its changes.
 //! [`serve`] handles the sockets, [`session`] the connection commands, and [`queries`] the cluster
 //! queries.
 
-mod deployment;
+mod cluster_view;
 mod monitor;
 mod queries;
 mod serve;

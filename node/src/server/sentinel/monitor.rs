@@ -10,7 +10,7 @@ use cairn_protocol::ids::NodeId;
 use tokio::sync::{broadcast, watch};
 use tokio::time::sleep;
 
-use super::deployment::{Deployment, Event};
+use super::cluster_view::{Deployment, Event};
 use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::server::Shared;

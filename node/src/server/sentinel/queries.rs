@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::deployment::{self, Address, Deployment, Instance};
+use super::cluster_view::{self, Address, Deployment, Instance};
 use super::monitor::Monitor;
 use crate::cluster::shards::{ADMIN_TIMEOUT, AdminCommand};
 use crate::server::Shared;
@@ -76,7 +76,7 @@ pub(super) async fn sentinel(
     match (query, &seen) {
         (Query::Help, _) => help(w),
         (Query::MyId, _) => {
-            w.bulk(deployment::id(shared, shared.first_replica().status().node).as_bytes());
+            w.bulk(cluster_view::id(shared, shared.first_replica().status().node).as_bytes());
         }
         (Query::Address, Some(Deployment { master, .. })) if master.is_up => {
             w.array(2);

@@ -17,8 +17,8 @@ use tokio_rustls::TlsAcceptor;
 use super::monitor::Monitor;
 use super::session::Session;
 use crate::server::Shared;
-use crate::server::clients::switchover;
-use crate::server::net::port_thread::{PortThread, register};
+use crate::server::clients::planned_failover;
+use crate::server::net::listener_thread::{PortThread, register};
 use crate::server::tasks::listener::{TOO_MANY_CLIENTS, accepted, tune};
 
 /// Timeout for the TLS handshake and for sending a reply.
@@ -47,7 +47,7 @@ pub fn start(
         let shared = weak.upgrade();
         Box::pin(async move {
             let Some(shared) = shared else { return false };
-            switchover::transfer_leadership(&shared, None, None).await
+            planned_failover::transfer_leadership(&shared, None, None).await
         })
     }));
     let shared = Arc::clone(shared);

@@ -9,7 +9,7 @@ use cairn_protocol::command::{CommandId as Id, Flags, is_http, lookup, resolve};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_protocol::{WireError, glob};
 
-use super::deployment::Event;
+use super::cluster_view::Event;
 use super::monitor::Monitor;
 use super::queries;
 use crate::server::acl::user::{DEFAULT, User};

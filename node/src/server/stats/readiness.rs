@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::ops::clock;
 use crate::ops::metrics::ThreadMetrics as Stats;
-use crate::routing::client::ShardClient;
+use crate::routing::shard_client::ShardClient;
 use crate::server::Shared;
 use crate::shard::batch::{Submission, error_code};
 use crate::shard::replica::Unready;

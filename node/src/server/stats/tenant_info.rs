@@ -11,7 +11,7 @@ use super::info::{self, Keys, Lines, REDIS_VERSION, Section};
 use crate::ops::clock;
 use crate::server::Shared;
 use crate::server::acl::tenant::Tenant;
-use crate::server::clients::account::{Account, UsageCounter};
+use crate::server::clients::tenant_account::{Account, UsageCounter};
 use crate::shard::replica::Replica;
 
 struct TenantView<'a> {

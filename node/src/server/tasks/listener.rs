@@ -13,7 +13,7 @@ use rustix::process::geteuid;
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, UnixListener};
 
-use super::handshake::HandshakeSender;
+use super::tls_handshake::HandshakeSender;
 use crate::ops::config::Settings;
 use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
 use crate::server::Shared;

@@ -1,11 +1,11 @@
 //! The server's background tasks: listeners, I/O threads and periodic maintenance.
 
 pub mod cron;
+pub mod database_name_keepalive;
 pub mod derived_port;
 pub mod drain;
-pub mod handshake;
 pub mod io_thread;
-pub mod io_threads;
+pub mod io_thread_pool;
 pub mod listener;
-pub mod name_keepalive;
-pub mod shard_service;
+pub mod replica_setup;
+pub mod tls_handshake;

@@ -19,9 +19,9 @@ use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::{Proto, Writer};
 
-use super::answer::{Answer, Part};
 use super::dry_run::holds_scripts;
 use super::execute::{Located, lacks, read};
+use super::forwarded_reply::{Answer, Part};
 use crate::ops::clock;
 use crate::raft::runtime::Instant;
 use crate::shard::batch::{
@@ -394,7 +394,7 @@ mod tests {
     use cairn_store::{PoolOptions, Store};
 
     use super::*;
-    use crate::shard::batch::answer::split_ready;
+    use crate::shard::batch::forwarded_reply::split_ready;
 
     fn push(batch: &mut Batch, command: &str) {
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();

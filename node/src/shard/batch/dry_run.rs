@@ -4,7 +4,7 @@
 //! recorded reply. If the batch is not proposed or committed, it reverts to the client's commands.
 //!
 //! A batch without scripts is also executed speculatively if only that can show whether it fits the
-//! memory limits, the pool, or its [tenant's limits](super::tenant). A step that does not is
+//! memory limits, the pool, or its [tenant's limits](super::tenant_limits). A step that does not is
 //! rejected atomically: the execution is rolled back and repeated without it.
 
 mod no_op_writes;
@@ -29,7 +29,7 @@ use cairn_protocol::op::{OpRef, operations, set_dedup_id};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::{Db, StoreError};
 
-use super::once::NOT_EXECUTED;
+use super::dedup_ids::NOT_EXECUTED;
 use super::{Batch, KEEP_BYTES, Source, Step, error_code, split_off};
 use crate::ops::clock;
 use crate::shard::capacity;

@@ -118,7 +118,7 @@ impl Batch {
             let is_this =
                 |next: &&(usize, PinnedRead)| next.0 == at && next.1.silent == step.silent;
             let op = OpRef::decode(bytes).expect("encode_op and OpRef::decode agree");
-            if super::once::is_read(&op) && put_off.next_if(is_this).is_some() {
+            if super::dedup_ids::is_read(&op) && put_off.next_if(is_this).is_some() {
                 continue;
             }
             let inner = match op.command {

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use crate::ops::backoff::Backoff;
 use crate::raft::consensus::Consensus;
 use crate::raft::runtime::{self, Executor, Instant};
-use crate::shard::message_throttle::MessageThrottle;
+use crate::shard::logging_throttle::MessageThrottle;
 use crate::shard::replica::{GroupMember, Replica, shard_suffix};
 
 /// Minimum interval between attempts to complete a previous leader's change.

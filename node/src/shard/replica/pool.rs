@@ -25,7 +25,7 @@ use crate::ops::metrics::{Counter, LockKind, ThreadMetrics as Stats};
 use crate::ops::{clock, entropy};
 use crate::raft::runtime::Executor;
 use crate::shard::eviction;
-use crate::shard::message_throttle::MessageThrottle;
+use crate::shard::logging_throttle::MessageThrottle;
 use crate::shard::pool_file::PoolLocation;
 use crate::shard::replica::EpochSize;
 

@@ -4,7 +4,7 @@
 //! postponed during the replay and restored afterwards, as [`key_ttls`](super::key_ttls) does for
 //! keys. Fields need a smaller offset.
 
-use cairn_engine::rdb::{Part, RdbError, downgrade, fields, payload, read_value, write};
+use cairn_engine::rdb::{Part, RdbError, downgrade, hash_field_ttls, payload, read_value, write};
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::{Argv, Value};
 
@@ -50,8 +50,8 @@ pub(super) fn postpone(write: Argv<'_>) -> Option<(usize, Vec<u8>)> {
 /// Postpones the field expiry times in a RESTORE payload. Returns `None` unless it is a valid hash
 /// with field TTLs.
 pub(super) fn postpone_in_payload(given: &[u8]) -> Option<Vec<u8>> {
-    given.first().filter(|kind| fields::is_kind(**kind))?;
-    let (kind, mut value) = payload::open_up_to(given, fields::VERSION)?.split_first()?;
+    given.first().filter(|kind| hash_field_ttls::is_kind(**kind))?;
+    let (kind, mut value) = payload::open_up_to(given, hash_field_ttls::VERSION)?.split_first()?;
     let (mut count, mut entries) = (0, Vec::new());
     let read = read_value(*kind, &mut value, &mut |part| {
         let (field, value, expiry_ms) = match part {
@@ -61,7 +61,7 @@ pub(super) fn postpone_in_payload(given: &[u8]) -> Option<Vec<u8>> {
             }
             _ => return Err(RdbError::Malformed),
         };
-        entries.extend_from_slice(fields::encode_expiry(expiry_ms, OFFSET_MS).as_bytes());
+        entries.extend_from_slice(hash_field_ttls::encode_expiry(expiry_ms, OFFSET_MS).as_bytes());
         write::push_string(&mut entries, field);
         write::push_string(&mut entries, value);
         count += 1;
@@ -69,8 +69,9 @@ pub(super) fn postpone_in_payload(given: &[u8]) -> Option<Vec<u8>> {
     });
     read.ok()?;
     let count = write::length(count);
-    let content = [&[fields::KIND][..], &OFFSET_MS.to_le_bytes(), count.as_bytes(), &entries];
-    Some(payload::seal(content.concat(), fields::VERSION))
+    let content =
+        [&[hash_field_ttls::KIND][..], &OFFSET_MS.to_le_bytes(), count.as_bytes(), &entries];
+    Some(payload::seal(content.concat(), hash_field_ttls::VERSION))
 }
 
 /// Restores the real expiry times of all fields. Assumes that the target has no other writers.

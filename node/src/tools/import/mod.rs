@@ -1,24 +1,24 @@
 //! `cairn import`: imports an RDB file or AOF, or replicates from a running Redis or Valkey. A new
-//! node loads Redis's files with the same code ([`staged`]).
+//! node loads Redis's files with the same code ([`via_private_node`]).
 
 mod aof;
 mod field_ttls;
-mod follow;
 mod indexes;
 mod input;
 mod key_ttls;
-mod link;
+mod live_migration;
 mod private_node;
 mod replay;
+mod replication_link;
 mod report;
 mod spool;
-mod staged;
 mod stream;
 mod target;
 mod translate;
+mod via_private_node;
 mod writer;
 
-pub use staged::load_redis_files;
+pub use via_private_node::load_redis_files;
 
 use std::io;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The import is incomplete; the message says what is missing and what to do.
 pub fn import(args: &ImportArgs) -> Result<(), String> {
     let input = match &args.from {
-        ImportFrom::Server(source) => return follow::follow(args, source),
+        ImportFrom::Server(source) => return live_migration::follow(args, source),
         ImportFrom::File(None) => {
             Input::of(Part::new("standard input".to_owned(), io::stdin(), None)?)
         }
@@ -64,7 +64,7 @@ pub fn import(args: &ImportArgs) -> Result<(), String> {
     };
     match input {
         Input::Rdb(part) => import_rdb(args, part),
-        Input::Aof(parts) => staged::import_aof(args, parts),
+        Input::Aof(parts) => via_private_node::import_aof(args, parts),
     }
 }
 

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use cairn_engine::script::Sha;
-use cairn_protocol::compat::forms::XAddNewerOptions;
+use cairn_protocol::compat::newer_syntax::XAddNewerOptions;
 use cairn_protocol::database;
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::resp::encode::push_request;

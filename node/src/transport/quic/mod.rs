@@ -10,7 +10,7 @@
 //! bulk data or a slow handler. Calls can be polled on any executor.
 //!
 //! - `socket`: sockets, buffers, tuning
-//! - `udp`: the UDP socket adapter for quinn
+//! - `quinn_udp_adapter`: the UDP socket adapter for quinn
 //! - `message`: message framing on a stream
 //! - `link`: one class's connection to one peer: connecting, backoff, in-flight limits
 //! - `dial`: outgoing connections and their Hello
@@ -27,9 +27,9 @@ mod heartbeats;
 mod link;
 mod message;
 mod mux;
+mod quinn_udp_adapter;
 mod serve;
 mod socket;
-mod udp;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;

@@ -15,7 +15,7 @@ use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::udp::UdpRuntime;
+use super::quinn_udp_adapter::UdpRuntime;
 use super::{Limits, NetError};
 use crate::transport::tls::Identity;
 

@@ -5,10 +5,10 @@
 //! computes those from each epoch's events instead. A crash loses all of this module's state; slabs
 //! load lazily from their records.
 
+pub(crate) mod compaction_victims;
 mod preallocation;
-pub mod record;
-pub(crate) mod space;
-pub(crate) mod victims;
+pub mod slab_record;
+pub(crate) mod space_check;
 
 use crate::error::{Result, StoreError};
 use crate::layout::pool::{
@@ -19,7 +19,7 @@ use crate::persist::{Mem, prefetch};
 use crate::resume::{Savepoints, Slabs};
 use crate::speculation::{AllocCounts, AllocMark, GenerationLog};
 use preallocation::Preallocation;
-use record::{Bits, CheckpointedEpochs};
+use slab_record::{Bits, CheckpointedEpochs};
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -104,13 +104,13 @@ impl Slab {
     }
 
     fn is_full(&self) -> bool {
-        self.used as usize == record::capacity(self.class)
+        self.used as usize == slab_record::capacity(self.class)
     }
 
     /// Allocates the first free block at or after the hint, and returns its index.
     #[inline]
     fn take(&mut self) -> Option<usize> {
-        let capacity = record::capacity(self.class);
+        let capacity = slab_record::capacity(self.class);
         if self.used as usize == capacity {
             return None;
         }
@@ -171,7 +171,7 @@ impl FromIterator<Slab> for Extent {
 enum RecordLookup {
     /// The slab has never been used.
     Nothing,
-    Record(record::SlabRecord),
+    Record(slab_record::SlabRecord),
     /// The slab's record is corrupt.
     Corrupt,
 }
@@ -346,7 +346,7 @@ impl Alloc {
             Some(_) => {
                 let found = match self.resumed.get(slab as usize) {
                     Some(Some(resumed)) => Some(resumed.clone()),
-                    _ => record::read(&self.mem, slab, &self.committed)?,
+                    _ => slab_record::read(&self.mem, slab, &self.committed)?,
                 };
                 Ok(found.map(|record| (record.class, record.bits)))
             }
@@ -548,7 +548,7 @@ impl Alloc {
     /// # Errors
     /// [`StoreError::Corrupt`] when there is no such slab.
     pub fn mark_dead(&mut self, offset: u64, len: usize) -> Result<()> {
-        let (slab, _) = slab_of(offset).ok_or_else(|| record::misplaced(offset))?;
+        let (slab, _) = slab_of(offset).ok_or_else(|| slab_record::misplaced(offset))?;
         let extent = (slab / SLABS_PER_EXTENT) as usize;
         self.load(extent)?;
         let bytes = Self::block_bytes(len) as u64;
@@ -622,10 +622,10 @@ impl Alloc {
 
     /// Returns the size of the block at `offset`, according to its slab's class.
     pub(crate) fn bytes_at(&mut self, offset: u64) -> Result<u64> {
-        let (slab, _) = slab_of(offset).ok_or_else(|| record::misplaced(offset))?;
+        let (slab, _) = slab_of(offset).ok_or_else(|| slab_record::misplaced(offset))?;
         self.load((slab / SLABS_PER_EXTENT) as usize)?;
         match self.slab(slab).class {
-            NO_CLASS => Err(record::misplaced(offset)),
+            NO_CLASS => Err(slab_record::misplaced(offset)),
             class => Ok(u64::from(CLASS_BYTES[class as usize])),
         }
     }
@@ -654,7 +654,7 @@ impl Alloc {
     pub(crate) fn prefetch_bits(&self, offset: u64) {
         let Some((_, within)) = slab_of(offset) else { return };
         let Some(slab) = self.loaded_slab(offset) else { return };
-        if let Some(index) = record::index_of(slab.class, within) {
+        if let Some(index) = slab_record::index_of(slab.class, within) {
             prefetch(&slab.bits[index / 64]);
         }
     }
@@ -719,9 +719,9 @@ impl Alloc {
     /// Frees a block allocated by a speculation, unless the speculation already freed it. Nothing
     /// else can have allocated it since.
     pub(crate) fn free_if_taken(&mut self, offset: u64) -> Result<()> {
-        let (slab, within) = slab_of(offset).ok_or_else(|| record::misplaced(offset))?;
+        let (slab, within) = slab_of(offset).ok_or_else(|| slab_record::misplaced(offset))?;
         let state = self.slab(slab);
-        let index = record::index_of(state.class, within);
+        let index = slab_record::index_of(state.class, within);
         let is_taken = index.is_some_and(|index| state.bits[index / 64] >> (index % 64) & 1 == 1);
         if is_taken { self.release(offset).map(drop) } else { Ok(()) }
     }
@@ -741,11 +741,11 @@ impl Alloc {
 
     #[inline(always)]
     fn release(&mut self, offset: u64) -> Result<u64> {
-        let (slab, within) = slab_of(offset).ok_or_else(|| record::misplaced(offset))?;
+        let (slab, within) = slab_of(offset).ok_or_else(|| slab_record::misplaced(offset))?;
         self.load((slab / SLABS_PER_EXTENT) as usize)?;
         let state = self.slab(slab);
-        let Some(index) = record::index_of(state.class, within) else {
-            return Err(record::misplaced(offset));
+        let Some(index) = slab_record::index_of(state.class, within) else {
+            return Err(slab_record::misplaced(offset));
         };
         let (word, bit) = (index / 64, 1u64 << (index % 64));
         if state.bits[word] & bit == 0 {
@@ -813,7 +813,7 @@ impl Alloc {
     }
 
     fn format(&mut self, slab: u64, class: usize) -> u64 {
-        let bits = record::empty_bitmap(class as u8);
+        let bits = slab_record::empty_bitmap(class as u8);
         *self.slab(slab) = Slab { class: class as u8, bits, ..Slab::empty() };
         self.slabs_in_use += 1;
         self.classes[class].current = Some(slab);
@@ -869,7 +869,7 @@ impl Alloc {
         if let Some(Some(resumed)) = self.resumed.get(slab as usize) {
             return Ok(RecordLookup::Record(resumed.clone()));
         }
-        match record::read(&self.mem, slab, &self.committed) {
+        match slab_record::read(&self.mem, slab, &self.committed) {
             Ok(found) => Ok(found.map_or(RecordLookup::Nothing, RecordLookup::Record)),
             Err(StoreError::Corrupt(_)) if !self.committed.is_fallback => Ok(RecordLookup::Corrupt),
             Err(error) => Err(error),
@@ -891,7 +891,7 @@ impl Alloc {
             }
         };
         let used: u32 = found.bits.iter().map(|word| word.count_ones()).sum();
-        let listed = (used as usize) < record::capacity(found.class);
+        let listed = (used as usize) < slab_record::capacity(found.class);
         if listed {
             self.classes[found.class as usize].partial.push_back(slab);
         }

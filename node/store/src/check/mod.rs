@@ -10,7 +10,7 @@ pub use statistics::Shape;
 
 use statistics::{ClassUse, DatabaseShape};
 
-use crate::alloc::record::{self, Bits, CheckpointedEpochs};
+use crate::alloc::slab_record::{self, Bits, CheckpointedEpochs};
 use crate::alloc::{Alloc, slab_of};
 use crate::artifacts::Reference;
 use crate::blob::{Chunks, Record, Roots, Type, Value};
@@ -30,13 +30,13 @@ use crate::layout::pool::{
 };
 use crate::list::{self, Sequence};
 use crate::media;
-use crate::order;
 use crate::persist::Mem;
 use crate::pool::{Store, Superblock};
 use crate::snapshot::Snapshot;
 use crate::trie;
-use crate::trie::earliest::{EarliestExpiry, body_words};
-use crate::types::Trees;
+use crate::trie::earliest_expiry::{EarliestExpiry, body_words};
+use crate::value_types::Trees;
+use crate::zset_order;
 use cairn_protocol::ids::{LogIndex, Term};
 use std::collections::HashMap;
 use std::path::Path;
@@ -285,7 +285,7 @@ impl<'a> Checker<'a> {
     /// Marks a block of `len` bytes as reached. It must be allocated, in the right class, reached
     /// only once and, in a deep check, match its checksum.
     fn reach(&mut self, at: Offset, len: usize) -> Result<()> {
-        let (number, within) = slab_of(at).ok_or_else(|| record::misplaced(at))?;
+        let (number, within) = slab_of(at).ok_or_else(|| slab_record::misplaced(at))?;
         let bytes = Alloc::block_bytes(len);
         let slab = self.slab(number)?;
         if slab.marked.is_empty() || CLASS_BYTES[slab.class as usize] as usize != bytes {
@@ -312,13 +312,13 @@ impl<'a> Checker<'a> {
 
     fn slab(&mut self, number: u64) -> Result<&mut Slab> {
         if !self.reached.contains_key(&number) {
-            let found = record::read(&self.mem(), number, &self.committed)?;
+            let found = slab_record::read(&self.mem(), number, &self.committed)?;
             let slab = match found {
                 Some(record) => Slab {
                     class: record.class,
-                    reached: record::empty_bitmap(record.class),
-                    kept: record::empty_bitmap(record.class),
-                    seen: record::empty_bitmap(record.class),
+                    reached: slab_record::empty_bitmap(record.class),
+                    kept: slab_record::empty_bitmap(record.class),
+                    seen: slab_record::empty_bitmap(record.class),
                     marked: record.bits,
                 },
                 None => Slab {
@@ -578,8 +578,9 @@ impl<'a> Checker<'a> {
         if record.ty() == Type::ZSet {
             entry_bytes += RANK_BYTES;
             let mem = self.mem();
-            let ranks =
-                order::check(&mem, roots.order, &mut |node| self.reach(node, btree::NODE_LEN))?;
+            let ranks = zset_order::check(&mem, roots.order, &mut |node| {
+                self.reach(node, btree::NODE_LEN)
+            })?;
             if ranks != members.keys {
                 return Err(StoreError::corrupt(
                     "a sorted set whose score index and member count disagree",
@@ -778,11 +779,11 @@ impl<'a> Checker<'a> {
 
     /// Returns a block's slab, bitmap word and bit.
     fn locate_bit(&mut self, at: Offset) -> Result<(&mut Slab, usize, u64)> {
-        let (number, within) = slab_of(at).ok_or_else(|| record::misplaced(at))?;
+        let (number, within) = slab_of(at).ok_or_else(|| slab_record::misplaced(at))?;
         let slab = self.slab(number)?;
         let bytes = CLASS_BYTES[slab.class as usize] as usize;
         if slab.marked.is_empty() || !(within as usize).is_multiple_of(bytes) {
-            return Err(record::misplaced(at));
+            return Err(slab_record::misplaced(at));
         }
         let index = within as usize / bytes;
         Ok((slab, index / 64, 1 << (index % 64)))
@@ -814,7 +815,7 @@ impl<'a> Checker<'a> {
                 walk.report.leaked_blocks += found.leaked;
                 let sum = walk.report.shape.class(class);
                 sum.slabs += 1;
-                sum.capacity += record::capacity(class) as u64;
+                sum.capacity += slab_record::capacity(class) as u64;
                 sum.live += found.live;
                 sum.kept += found.kept;
                 sum.leaked += found.leaked;

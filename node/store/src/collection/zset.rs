@@ -3,8 +3,8 @@
 use super::{Edit, Tree};
 use crate::blob::Record;
 use crate::error::{Result, StoreError};
-use crate::order::{self, Bound};
 use crate::pool::Store;
+use crate::zset_order::{self, Bound};
 use std::borrow::Cow;
 use std::ops::Range;
 
@@ -34,7 +34,7 @@ impl<'a> Tree<'a> {
     /// # Errors
     /// As [`Tree::score`].
     pub fn rank_of(&self, score: f64, name: &[u8]) -> Result<Option<u64>> {
-        order::rank_of(self.mem(), self.roots.order, score, name)
+        zset_order::rank_of(self.mem(), self.roots.order, score, name)
     }
 
     /// Counts the members below a bound.
@@ -42,7 +42,7 @@ impl<'a> Tree<'a> {
     /// # Errors
     /// As [`Tree::score`].
     pub fn count_below(&self, bound: Bound<'_>) -> Result<u64> {
-        order::count_below(self.mem(), self.roots.order, &bound)
+        zset_order::count_below(self.mem(), self.roots.order, &bound)
     }
 
     /// Visits members and scores from `from_rank` until `visit` returns `false`. With `reverse`,
@@ -56,7 +56,7 @@ impl<'a> Tree<'a> {
         reverse: bool,
         visit: &mut dyn FnMut(&[u8], f64) -> Result<bool>,
     ) -> Result<()> {
-        order::walk(self.mem(), self.roots.order, from_rank, reverse, &mut |member| {
+        zset_order::walk(self.mem(), self.roots.order, from_rank, reverse, &mut |member| {
             visit(&member.key()?, score_of(member)?)
         })
     }
@@ -76,7 +76,7 @@ impl<'a> Tree<'a> {
         if left == 0 {
             return Ok(());
         }
-        order::walk_scores(self.mem(), self.roots.order, ranks.start, |score, at| {
+        zset_order::walk_scores(self.mem(), self.roots.order, ranks.start, |score, at| {
             left -= 1;
             let Some(chosen) = choose(score) else { return Ok(left > 0) };
             let member = Record::read(self.mem(), at)?;
@@ -101,14 +101,14 @@ impl Edit<'_> {
         let at = self.write_member(&key, &score.to_bits().to_le_bytes())?;
         let cell = self.order_cell();
         if let Some(old_score) = old_score {
-            order::remove(&mut self.store.heap, cell, old_score, name)?;
+            zset_order::remove(&mut self.store.heap, cell, old_score, name)?;
         } else {
             self.bytes += RANK_BYTES;
         }
         if let Some(old) = self.link_member_or_free(&key, at)? {
             self.store.free_blob(old)?;
         }
-        order::insert(&mut self.store.heap, cell, score, at)?;
+        zset_order::insert(&mut self.store.heap, cell, score, at)?;
         Ok(old_score)
     }
 
@@ -119,7 +119,7 @@ impl Edit<'_> {
     pub fn zset_remove(&mut self, name: &[u8]) -> Result<Option<f64>> {
         let Some(score) = self.tree()?.score(name)? else { return Ok(None) };
         let cell = self.order_cell();
-        order::remove(&mut self.store.heap, cell, score, name)?;
+        zset_order::remove(&mut self.store.heap, cell, score, name)?;
         if let Some(old) = self.unlink_member(name)? {
             self.store.free_blob(old)?;
             self.bytes -= RANK_BYTES;

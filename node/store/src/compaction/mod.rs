@@ -1,7 +1,7 @@
 //! Compaction: moves blocks out of nearly empty slabs to free them, and out of the last extents to
 //! shrink the file.
 //!
-//! A pass surveys the slabs, marks the emptiest as victims ([`crate::alloc::victims`]), walks the
+//! A pass surveys the slabs, marks the emptiest as victims ([`crate::alloc::compaction_victims`]), walks the
 //! live data from the root, and copies each block in a victim slab, just as a write would. Like any
 //! dead block, the old copy is freed two checkpoints later. Victims that are not empty by then are
 //! reopened: a pass may miss blocks that move concurrently, and the next one finds them. When space
@@ -11,12 +11,12 @@
 //! rank; block offsets are only hints. Compaction is not replicated and affects no replicated
 //! state. A crash at any point recovers the last checkpoint.
 
+mod database_table;
 mod lookup;
-mod table;
 mod walk;
 
 use crate::alloc::Alloc;
-use crate::alloc::victims::{Survey, Unmovable, VictimSelection};
+use crate::alloc::compaction_victims::{Survey, Unmovable, VictimSelection};
 use crate::error::{Result, StoreError};
 use crate::heap::{Heap, Offset};
 use crate::layout::pool::SLAB;

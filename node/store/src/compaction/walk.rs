@@ -2,8 +2,8 @@
 //!
 //! Each step reads one leaf, and owns its path only if something must move. Steps are idempotent.
 
+use super::database_table::TREES;
 use super::lookup::Lookups;
-use super::table::TREES;
 use super::{CompactionStats, any_must_move};
 use crate::blob::{Chunks, Record, Roots, Type, Value};
 use crate::btree::{Btree, chunk_len};
@@ -12,11 +12,11 @@ use crate::heap::{Cell, Heap, Offset};
 use crate::keyspace::{Db, ExpiryTree, cursor_at, slot_id};
 use crate::layout::pool::{HEADER, OFFSET_MASK, blob as layout, list, root, slots};
 use crate::list::{Chunk, Sequence};
-use crate::order;
 use crate::persist::Mem;
 use crate::pool::Store;
 use crate::trie::{self, Position};
-use crate::types::Trees;
+use crate::value_types::Trees;
+use crate::zset_order;
 use cairn_protocol::slot::SlotId;
 
 /// The position of a pass.
@@ -226,7 +226,7 @@ fn move_zset_member(
 /// Copies a sorted set member's blob and points the order tree at the copy.
 fn copy_zset_member(heap: &mut Heap, order: Cell, at: Offset, len: usize) -> Result<Offset> {
     let copy = heap.copy(at, len)?;
-    if let Err(error) = order::repoint(heap, order, at, copy) {
+    if let Err(error) = zset_order::repoint(heap, order, at, copy) {
         heap.free(copy, len)?;
         return Err(error);
     }

@@ -7,21 +7,21 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `info` | reads database metadata and iterates over the table |
-//! | `change` | modifies root blocks and maintains the table's totals |
+//! | `metadata` | reads database metadata and iterates over the table |
+//! | `root_block_updates` | modifies root blocks and maintains the table's totals |
 //! | `forks` | shares blocks between databases and frees unreferenced ones |
 //! | `tenants` | maintains the counters in tenants' root blocks |
-//! | `retention` | measures the blocks retained only by a family's snapshots and branches |
+//! | `history_size` | measures the blocks retained only by a family's snapshots and branches |
 
-mod change;
 mod forks;
-mod info;
-mod retention;
+mod history_size;
+mod metadata;
+mod root_block_updates;
 mod tenants;
 
-pub(crate) use change::ActiveDb;
-pub use info::{DbInfo, Role, Rules, Schedule, TableSums};
-pub use retention::{HistorySize, RELATIVE_BYTES};
+pub use history_size::{HistorySize, RELATIVE_BYTES};
+pub use metadata::{DbInfo, Role, Rules, Schedule, TableSums};
+pub(crate) use root_block_updates::ActiveDb;
 pub use tenants::History;
 
 use cairn_protocol::slot_map::Unit;

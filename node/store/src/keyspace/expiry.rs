@@ -1,12 +1,12 @@
 //! Maintains the expiry index: a write records its key's expiry time in the [nodes above the
-//! key](crate::trie::earliest).
+//! key](crate::trie::earliest_expiry).
 //!
 //! Before engine version 4 the key is instead *listed* in the database's expiry tree: a B+tree
 //! keyed by (expiry time, slot, hash), whose value counts the keys that share all three. Listed
 //! keys are migrated out one by one, except in snapshots. The tree remains in use for hash
-//! [`fields`](super::fields), whose entries sort after those of keys.
+//! [`fields`](super::field_expiry_index), whose entries sort after those of keys.
 
-use super::fields::first_field_expiry;
+use super::field_expiry_index::first_field_expiry;
 use super::{Cell, Db, FIELD_EXPIRY_FLAG, Key, Record, SlotEntry, Store, View, word_of};
 use crate::btree::Btree;
 use crate::error::{Result, StoreError};
@@ -14,7 +14,7 @@ use crate::heap::Offset;
 use crate::layout::pool::{HEADER, root, slots};
 use crate::persist::Mem;
 use crate::trie;
-use crate::trie::earliest::{EarliestExpiry, ExpiryChange, body_words};
+use crate::trie::earliest_expiry::{EarliestExpiry, ExpiryChange, body_words};
 use cairn_protocol::compat::Rule;
 use cairn_protocol::slot::SlotId;
 

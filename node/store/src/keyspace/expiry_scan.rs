@@ -12,7 +12,7 @@ use crate::error::Result;
 use crate::heap::Offset;
 use crate::layout::pool::{OFFSET_MASK, root, slots};
 use crate::persist::Mem;
-use crate::trie::earliest::{EarliestExpiry, body_words, check_depth, pointers};
+use crate::trie::earliest_expiry::{EarliestExpiry, body_words, check_depth, pointers};
 use crate::trie::{self, Pointer};
 
 /// Callback for each key, or for corruption that hides keys; `false` ends the search.

@@ -9,7 +9,7 @@ use crate::error::Result;
 use crate::heap::{Cell, Offset};
 use crate::keyspace::DropList;
 use crate::layout::pool::dropped;
-use crate::trie::earliest::{EarliestExpiry, ExpiryChange};
+use crate::trie::earliest_expiry::{EarliestExpiry, ExpiryChange};
 use crate::trie::visit_from;
 
 /// A change to a key.

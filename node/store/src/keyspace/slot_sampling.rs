@@ -3,7 +3,7 @@
 use super::{Db, View};
 use crate::layout::pool::{HEADER, root, slots};
 use crate::persist::Mem;
-use crate::trie::earliest::body_words;
+use crate::trie::earliest_expiry::body_words;
 
 /// Key counts of a database's slots. Slots in a corrupt table count as empty.
 pub struct SlotWeights<'a> {

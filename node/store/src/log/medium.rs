@@ -5,8 +5,8 @@
 
 use crate::layout::log as layout;
 use crate::media::cache_lines::{self, PersistOp, WriteBack};
-use crate::media::map::{Map, Sharing};
-use crate::media::{allocate, streaming, uninterrupted};
+use crate::media::mmap::{Map, Sharing};
+use crate::media::{allocate, non_temporal_copy, uninterrupted};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
@@ -398,7 +398,9 @@ impl Mapping {
             let at = self.map.base().add(start);
             match word {
                 Some(word) => at.cast::<u64>().write_volatile(u64::from_ne_bytes(*word)),
-                None if bytes.len() >= streaming::THRESHOLD_BYTES => streaming::copy(bytes, at),
+                None if bytes.len() >= non_temporal_copy::THRESHOLD_BYTES => {
+                    non_temporal_copy::copy(bytes, at)
+                }
                 None => std::ptr::copy_nonoverlapping(bytes.as_ptr(), at, bytes.len()),
             }
             if let Some(write_back) = write_back {

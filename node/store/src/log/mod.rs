@@ -9,7 +9,7 @@
 //! * [`state`]: the write path.
 //! * [`spare_segments`]: preallocated segment files.
 //! * [`recovery`]: opening a log.
-//! * [`recovered_sync`]: syncing what recovery found.
+//! * [`sync_after_recovery`]: syncing what recovery found.
 //! * [`salvage`]: recovering entries from a corrupt log.
 //! * [`medium`]: file access.
 //! * `crash_disk`: a simulated disk, with the feature `testing`.
@@ -31,12 +31,12 @@ mod index;
 mod inline_writes;
 pub mod medium;
 mod record;
-mod recovered_sync;
 mod recovery;
 mod replay;
 mod salvage;
 mod spare_segments;
 mod state;
+mod sync_after_recovery;
 #[cfg(test)]
 mod tests;
 
@@ -46,7 +46,7 @@ pub use salvage::{Hole, Salvage};
 
 use crate::layout::log as layout;
 use crate::media::cache_lines::WriteBack;
-use crate::media::map::Sharing;
+use crate::media::mmap::Sharing;
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
 use index::Loc;
 use medium::{Access, DirMedium, LogMedium};

@@ -2,7 +2,7 @@
 
 use super::cache_lines::{self, PersistOp, WriteBack};
 use super::huge_pages::{self, HUGE_PAGE_BYTES};
-use super::map::{Map, Sharing, grants_map_sync};
+use super::mmap::{Map, Sharing, grants_map_sync};
 use super::page_cache::{PageCache, ResidencyCache};
 use super::syscalls::{allocate, exists, uninterrupted};
 use super::{Dax, Media, Medium};

@@ -4,7 +4,7 @@
 //! on demand. Without a free huge page the kernel would compact memory, which is slow, so the
 //! request is skipped then.
 
-use super::map::Map;
+use super::mmap::Map;
 
 /// Size of a huge page, in bytes.
 pub(crate) const HUGE_PAGE_BYTES: u64 = 2 << 20;
@@ -49,7 +49,7 @@ fn count(buddyinfo: &str) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::media::map::Sharing;
+    use crate::media::mmap::Sharing;
 
     #[test]
     fn counts_what_is_free_in_all_zones() {

@@ -8,32 +8,34 @@
 //! * [`DeviceMedia`]: DAX devices.
 //! * [`HeapMedia`]: process memory.
 //! * `CrashMedia`: simulated crashes, with the feature `testing`.
-//! * `map`: address reservations and mappings.
+//! * `mmap`: address reservations and mappings.
 //! * `cache_lines`: cache-line write-back.
-//! * `streaming`: non-temporal copies.
+//! * `non_temporal_copy`: non-temporal copies.
 //! * `syscalls`: system calls that retry on `EINTR`.
 //! * [`PageCache`]: page residency of a file on disk.
 
 pub(crate) mod cache_lines;
 #[cfg(any(test, feature = "testing"))]
-mod crash;
-mod device;
+mod crash_simulation;
+#[cfg(any(test, feature = "testing"))]
+mod crash_trace;
+mod devdax;
 mod file;
 mod heap;
 pub(crate) mod huge_pages;
-pub(crate) mod map;
+pub(crate) mod mmap;
+pub(crate) mod non_temporal_copy;
 mod page_cache;
 mod residency;
 mod sigbus;
-pub(crate) mod streaming;
 mod syscalls;
-#[cfg(any(test, feature = "testing"))]
-mod trace;
-mod writers;
+mod writer_detection;
 
 #[cfg(any(test, feature = "testing"))]
-pub use crash::{CrashMedia, Granularity, Image};
-pub use device::{DeviceMedia, device_bytes, is_device};
+pub use crash_simulation::{CrashMedia, Granularity, Image};
+#[cfg(any(test, feature = "testing"))]
+pub use crash_trace::{Event, Pages, Persist, Replay, SkippedSite, Trace};
+pub use devdax::{DeviceMedia, device_bytes, is_device};
 pub use file::FileMedia;
 pub(crate) use file::free_bytes_in;
 use file::kind_in;
@@ -43,9 +45,7 @@ pub use residency::{hold_in_cache, is_cached};
 pub use sigbus::EXIT_CODE as MEDIUM_FAILED_EXIT_CODE;
 pub(crate) use syscalls::exists;
 pub use syscalls::{allocate, try_lock, uninterrupted};
-#[cfg(any(test, feature = "testing"))]
-pub use trace::{Event, Pages, Persist, Replay, SkippedSite, Trace};
-pub use writers::has_writers;
+pub use writer_detection::has_writers;
 
 use crate::error::{Result, StoreError};
 use std::panic::Location;

@@ -3,7 +3,7 @@
 //! All of this is advisory. A wrong answer costs a page fault or a needless read, and changes no
 //! data.
 
-use super::map::Map;
+use super::mmap::Map;
 use crate::layout::pool::PAGE;
 use std::fs::File;
 use std::ops::Range;

@@ -1,6 +1,6 @@
 //! Page cache residency of a file.
 
-use super::map::{Map, Sharing};
+use super::mmap::{Map, Sharing};
 use super::syscalls::uninterrupted;
 use crate::layout::pool::PAGE;
 use std::fs::File;

@@ -11,7 +11,7 @@
 //! already ahead.
 
 use super::{EPOCHS_AHEAD, Superblock};
-use crate::alloc::record::{self, Bits, CheckpointedEpochs, SlabRecord};
+use crate::alloc::slab_record::{self, Bits, CheckpointedEpochs, SlabRecord};
 use crate::alloc::{event, slab_of};
 use crate::error::{Result, StoreError};
 use crate::layout::pool::{BIRTH_MASK, CLASS_BYTES, SLABS_PER_EXTENT, sb};
@@ -163,7 +163,7 @@ impl Checkpointer {
             self.unswept -= 1;
             for within in 0..SLABS_PER_EXTENT {
                 let slab = self.unswept * SLABS_PER_EXTENT + within;
-                record::wipe_aborted(&self.mem, slab, &committed, self.committed.epoch)?;
+                slab_record::wipe_aborted(&self.mem, slab, &committed, self.committed.epoch)?;
             }
         }
         // Complete this thread's flushes, because the next checkpoint's fence may run on another
@@ -274,20 +274,21 @@ impl Checkpointer {
         for (epoch, events) in &sealed.events {
             let mut died = Vec::new();
             for (number, &what) in events.iter().enumerate() {
-                record::prefetch_ahead(&self.mem, &self.images, events, number);
+                slab_record::prefetch_ahead(&self.mem, &self.images, events, number);
                 let offset = what & crate::layout::pool::OFFSET_MASK;
-                let (slab, within) = slab_of(offset).ok_or_else(|| record::misplaced(offset))?;
+                let (slab, within) =
+                    slab_of(offset).ok_or_else(|| slab_record::misplaced(offset))?;
                 let (SlabImage { record, touched: is_touched }, touched) = self.image(slab)?;
                 if !std::mem::replace(is_touched, true) {
                     touched.push(slab);
                 }
                 if what & event::TAG == event::FORMAT {
                     record.class = (what >> 48) as u8;
-                    record.bits = record::empty_bitmap(record.class);
+                    record.bits = slab_record::empty_bitmap(record.class);
                     continue;
                 }
-                let Some(index) = record::index_of(record.class, within) else {
-                    return Err(record::misplaced(offset));
+                let Some(index) = slab_record::index_of(record.class, within) else {
+                    return Err(slab_record::misplaced(offset));
                 };
                 let (class, word) = (record.class, &mut record.bits[index / 64]);
                 match what & event::TAG {
@@ -325,10 +326,11 @@ impl Checkpointer {
                     continue;
                 }
                 let offset = what & crate::layout::pool::OFFSET_MASK;
-                let (slab, within) = slab_of(offset).ok_or_else(|| record::misplaced(offset))?;
+                let (slab, within) =
+                    slab_of(offset).ok_or_else(|| slab_record::misplaced(offset))?;
                 let (SlabImage { record, .. }, _) = self.image(slab)?;
                 // A slab freed and reused within the epoch may have changed its class.
-                let Some(index) = record::index_of(record.class, within) else { continue };
+                let Some(index) = slab_record::index_of(record.class, within) else { continue };
                 if record.bits[index / 64] >> (index % 64) & 1 == 0 {
                     continue;
                 }
@@ -345,7 +347,7 @@ impl Checkpointer {
     /// Prefetches a block that will soon be checksummed, since another thread wrote it.
     #[inline]
     fn prefetch_block(&self, events: &[u64], number: usize) {
-        if let Some(&what) = events.get(number + record::EVENTS_AHEAD)
+        if let Some(&what) = events.get(number + slab_record::EVENTS_AHEAD)
             && what & event::TAG == event::ALLOC
         {
             let offset = what & crate::layout::pool::OFFSET_MASK;
@@ -362,7 +364,7 @@ impl Checkpointer {
         }
         let place = &mut self.images[index];
         if place.is_none() {
-            let found = record::read(&self.mem, slab, &self.committed)?;
+            let found = slab_record::read(&self.mem, slab, &self.committed)?;
             let nothing = || SlabRecord { class: 0, bits: Bits::default(), copy: 1 };
             let record = found.unwrap_or_else(nothing);
             *place = Some(SlabImage { record, touched: false });
@@ -376,6 +378,6 @@ impl Checkpointer {
         let (SlabImage { record, touched }, _) = self.image(slab)?;
         *touched = false;
         record.copy = 1 - record.copy;
-        record::write(&mem, slab, record.copy, epoch, record.class, &record.bits)
+        slab_record::write(&mem, slab, record.copy, epoch, record.class, &record.bits)
     }
 }

@@ -18,7 +18,7 @@ pub use superblock::{
     inspect_superblocks,
 };
 
-use crate::alloc::record::CheckpointedEpochs;
+use crate::alloc::slab_record::CheckpointedEpochs;
 use crate::alloc::{Alloc, Usage};
 use crate::blob::{LargeValue, Record, Value};
 use crate::compaction::FutilePass;

@@ -1,7 +1,7 @@
 //! Free-space queries for admission control.
 
 use super::Store;
-use crate::alloc::space::{Demand, FreeSpace, SpaceReserve};
+use crate::alloc::space_check::{Demand, FreeSpace, SpaceReserve};
 use crate::error::{Result, StoreError};
 use crate::layout::pool::{EXTENT, dropped, root, snapshot};
 

@@ -1,5 +1,5 @@
 use super::*;
-use crate::alloc::record::read;
+use crate::alloc::slab_record::read;
 use crate::blob::{Encoding, Meta, Type};
 use crate::check::check;
 use crate::compaction::{Compaction, CompactionProgress};

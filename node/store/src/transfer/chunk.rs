@@ -1,8 +1,8 @@
 //! Chunk encoding. The receiver validates a whole chunk before writing any of it.
 
 use super::{Result, TransferError, half, word};
-use crate::alloc::record::{self, Bits};
 use crate::alloc::slab_at;
+use crate::alloc::slab_record::{self, Bits};
 use crate::layout::pool::{BIRTH_MASK, CLASS_BYTES};
 use crate::layout::transfer::{SLABS_PER_CHUNK, chunk};
 use crate::persist::crc_matches;
@@ -151,13 +151,13 @@ fn parse_slab(bytes: &[u8], number: u64, epoch: u64) -> Option<(Slab<'_>, &[u8])
     if within >= SLABS_PER_CHUNK || usize::from(class) >= CLASS_BYTES.len() {
         return None;
     }
-    let mut bits = record::empty_bitmap(class);
+    let mut bits = slab_record::empty_bitmap(class);
     let (bitmap, rest) = rest.split_at_checked(bits.len() * 8)?;
     for (index, bits) in bits.iter_mut().enumerate() {
         *bits = word(bitmap, index * 8);
     }
     let last = bits.iter().rposition(|&word| word != 0)?;
-    if last * 64 + 64 - bits[last].leading_zeros() as usize > record::capacity(class) {
+    if last * 64 + 64 - bits[last].leading_zeros() as usize > slab_record::capacity(class) {
         return None;
     }
     let count = bits.iter().map(|word| word.count_ones()).sum::<u32>();

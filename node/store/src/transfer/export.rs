@@ -2,8 +2,8 @@
 
 use super::chunk::{self, Builder};
 use super::{Head, Result, TransferError};
-use crate::alloc::record::Bits;
 use crate::alloc::slab_at;
+use crate::alloc::slab_record::Bits;
 use crate::error::{Corrupt, StoreError};
 use crate::keyspace::View;
 use crate::layout::pool::{BIRTH_MASK, CLASS_BYTES, SLAB, SLABS_PER_EXTENT};

@@ -11,7 +11,7 @@
 
 use super::chunk::{self, Slab};
 use super::{Head, Result, TransferError, word};
-use crate::alloc::{record, slab_at};
+use crate::alloc::{slab_at, slab_record};
 use crate::check::{self, ImportedSlab, Report};
 use crate::error::{Corrupt, StoreError};
 use crate::layout::pool::{
@@ -167,7 +167,7 @@ impl Import {
             self.mem.store(at, block)?;
         }
         self.mem.flush(slab_at(slab.slab), SLAB);
-        record::write(&self.mem, slab.slab, 0, self.head.epoch().0, slab.class, &slab.bits)?;
+        slab_record::write(&self.mem, slab.slab, 0, self.head.epoch().0, slab.class, &slab.bits)?;
         Ok(())
     }
 
@@ -225,7 +225,7 @@ impl Import {
             return self.wipe_record(slab.number);
         }
         let epoch = self.head.epoch().0;
-        record::write(&self.mem, slab.number, 0, epoch, slab.class, &slab.needed)?;
+        slab_record::write(&self.mem, slab.number, 0, epoch, slab.class, &slab.needed)?;
         Ok(())
     }
 

@@ -6,7 +6,7 @@
 //! caches 16 bits of its key's hash, from a window that moves with depth, so splits rarely need to
 //! read the key.
 
-pub(crate) mod earliest;
+pub(crate) mod earliest_expiry;
 mod guarded_lookup;
 #[cfg(test)]
 mod tests;
@@ -16,7 +16,7 @@ pub(crate) use guarded_lookup::find_guarded;
 pub use walk::{Node, Position, node, visit_from};
 pub(crate) use walk::{entries, leaf_at, prefetch_leaves, prefetch_node, unshared_leaf_at};
 
-use self::earliest::EarliestExpiry;
+use self::earliest_expiry::EarliestExpiry;
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset, expect, head};
 use crate::layout::pool::earliest::OWN_MASK;
@@ -494,7 +494,7 @@ fn divide<E: Entries>(
     for (leaf, (words, count)) in leaves.into_iter().zip(sides).filter(|(leaf, _)| *leaf != 0) {
         fill_leaf(heap, leaf, &words[..count])?;
         if earliest != EarliestExpiry::NEVER {
-            earliest::of_leaf(&heap.mem, leaf, earliest)?.write(heap, leaf)?;
+            earliest_expiry::of_leaf(&heap.mem, leaf, earliest)?.write(heap, leaf)?;
         }
     }
     Ok(leaves)

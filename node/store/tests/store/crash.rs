@@ -9,7 +9,7 @@
 
 mod checker;
 mod content;
-mod large;
+mod large_histories;
 mod recorded_pool;
 mod scenarios;
 
@@ -61,7 +61,7 @@ const SAMPLED_POINTS: u64 = 60;
 fn crashes_drawn_from_large_histories_leave_one_epoch_or_the_other() {
     let (mut moments, mut images) = (0, 0);
     for seed in cairn_protocol::seeds::seeds(1) {
-        let story = large::history(seed);
+        let story = large_histories::history(seed);
         for granularity in [Granularity::Page, Granularity::CacheLine] {
             let stride = (story.trace.events.len() as u64 / SAMPLED_POINTS).max(1);
             let effort = Effort { few: 3, each: 1, random: 4, stride };

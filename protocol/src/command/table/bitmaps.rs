@@ -8,7 +8,7 @@ use crate::command::spec::{
     Arg, ArgCondition, ArgType, ByOption, Categories, Effort, Flags, Group, KeyFlags, KeySpec,
     Reply, Shards, Space, Spec,
 };
-use crate::compat::forms;
+use crate::compat::newer_syntax;
 
 /// The range unit of BITCOUNT and BITPOS.
 const UNIT: Arg = Arg::one_of("unit", &[Arg::flag("byte", "BYTE"), Arg::flag("bit", "BIT")])
@@ -108,7 +108,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::key("key", 1).multiple(),
         ])
         .engine_version(2)
-        .newer_form(3, forms::bitop),
+        .newer_form(3, newer_syntax::bitop),
     Spec::write(Id::BitField, "bitfield", -2, Space::Stretched, Effort::Bits, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::BITMAP)

@@ -7,7 +7,7 @@ use crate::command::spec::{
     Arg, ArgType, Categories, ChangedKeys, Effort, Flags, Group, KeyFlags, KeySpec, Merge, Reply,
     Shards, Space, Spec, Timing,
 };
-use crate::compat::{Rule, forms};
+use crate::compat::{Rule, newer_syntax};
 
 /// The Cairn version that introduced these commands.
 const SINCE: &str = "0.1.0";
@@ -157,13 +157,13 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("bytes", ArgType::Integer).token("MAXLEN").optional(),
         ]),
     read(Id::DbDiff, "cairn.db|diff", -4, Effort::Keys)
-        .newer_form(4, forms::diff_from_base)
+        .newer_form(4, newer_syntax::diff_from_base)
         .reply(Reply::Array)
         .summary("Iterates over the keys that were added, changed and removed since another state.")
         .complexity("O(N) for all pages, where N is the number of keys that the two do not share")
         .args(&[CURSOR, OTHER, COUNT]),
     write(Id::DbSet, "cairn.db|set", -2, ChangedKeys::Nothing)
-        .newer_form(4, forms::schedule)
+        .newer_form(4, newer_syntax::schedule)
         .flags(Flags::ADMIN)
         .summary("Sets the database's expiry, memory limit and history limits.")
         .args(&[

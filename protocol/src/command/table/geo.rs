@@ -7,7 +7,7 @@ use crate::command::id::CommandId as Id;
 use crate::command::spec::{
     Arg, ArgType, Categories, Effort, Flags, Group, KeyFlags, KeySpec, Reply, Shards, Space, Spec,
 };
-use crate::compat::forms;
+use crate::compat::newer_syntax;
 
 const READ: KeySpec = KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS));
 const STORED: KeyFlags = KeyFlags::OW.or(KeyFlags::UPDATE);
@@ -254,7 +254,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Like GEOSEARCH, but writes the matches to a key.")
         .complexity(SEARCH_COST)
         .history(&[UPPERCASE_ADDED, POLYGONS_ADDED])
-        .newer_form(3, forms::polygon_store)
+        .newer_form(3, newer_syntax::polygon_store)
         .args(&[
             Arg::key("destination", 0),
             Arg::key("source", 1),

@@ -8,7 +8,7 @@ use crate::command::spec::{
     Arg, ArgType, Begin, ByOption, Categories, ChangedKeys, Effort, Flags, Group, KeyFlags,
     KeySpec, Merge, Reply, Shards, Space, Spec, Timing,
 };
-use crate::compat::forms;
+use crate::compat::newer_syntax;
 
 /// The key flags of MIGRATE.
 const MIGRATED: KeyFlags = KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE);
@@ -460,7 +460,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])
         .reply(Reply::Simple)
         .engine_version(2)
-        .newer_form(3, forms::restore)
+        .newer_form(3, newer_syntax::restore)
         .better_with(3)
         .about(Group::Generic, "2.6.0")
         .summary("Writes a key from a DUMP payload.")
@@ -488,7 +488,7 @@ pub(super) const ROWS: &[Spec] = &[
         Shards::One,
     )
     .flags(Flags::DENYOOM.or(Flags::ASKING))
-    .newer_form(3, forms::restore)
+    .newer_form(3, newer_syntax::restore)
     .better_with(3)
     .acl(Categories::KEYSPACE.or(Categories::DANGEROUS))
     .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])

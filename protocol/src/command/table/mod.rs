@@ -13,8 +13,8 @@ mod cluster;
 mod connection;
 mod databases;
 mod diagnostics;
-mod fields;
 mod geo;
+mod hash_field_ttl;
 mod hashes;
 mod hyperloglog;
 mod internal;
@@ -48,7 +48,7 @@ const FAMILIES: &[(&[Spec], ValueType)] = &[
     (hyperloglog::ROWS, ValueType::String),
     (keys::ROWS, ValueType::Any),
     (hashes::ROWS, ValueType::Hash),
-    (fields::ROWS, ValueType::Hash),
+    (hash_field_ttl::ROWS, ValueType::Hash),
     (lists::ROWS, ValueType::List),
     (sets::ROWS, ValueType::Set),
     (transactions::ROWS, ValueType::Any),

@@ -5,7 +5,7 @@ use crate::command::spec::{
     Arg, ArgType, Categories, ChangedKeys, Effort, Flags, Group, Merge, Reply, Shards, Space, Spec,
     Timing,
 };
-use crate::compat::forms;
+use crate::compat::newer_syntax;
 
 const INDEX: Arg = Arg::value("index", ArgType::String);
 const ALIAS: Arg = Arg::value("alias", ArgType::String);
@@ -59,7 +59,7 @@ const fn look_up(id: Id, name: &'static str, arity: i16) -> Spec {
 
 pub(super) const ROWS: &[Spec] = &[
     define(Id::FtCreate, "ft.create", -5, Space::Definition, Effort::Short)
-        .newer_form(4, forms::create)
+        .newer_form(4, newer_syntax::create)
         .flags(Flags::DENYOOM)
         .about(Group::Search, "1.0.0")
         .summary("Creates an index over hashes or documents.")

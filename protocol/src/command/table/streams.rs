@@ -7,7 +7,7 @@ use crate::command::spec::{
     Arg, ArgType, Begin, Categories, Effort, Find, Flags, Group, KeyFlags, KeySpec, Reply, Shards,
     Space, Spec, Timing,
 };
-use crate::compat::forms;
+use crate::compat::newer_syntax;
 
 /// The keys after STREAMS: the first half of the remaining arguments. The second half is their ids.
 const fn streams_key_spec(from: i16) -> KeySpec {
@@ -93,7 +93,7 @@ pub(super) const ROWS: &[Spec] = &[
         .history(&[("6.2.0", "New: `NOMKSTREAM`, `MINID`, `LIMIT`."), ("7.0.0", "New: `<ms>-*`."), REFERENCES_ADDED])
         .args(&[Arg::key("key", 0), Arg::flag("nomkstream", "NOMKSTREAM").since("6.2.0").optional(), REFERENCES, PRODUCER, TRIM.optional(), Arg::one_of("id_or_auto", &[Arg::flag("auto_id", "*"), ID]), Arg::block("field_value", &[Arg::value("field", ArgType::String), Arg::value("value", ArgType::String)]).multiple()])
         .engine_version(2)
-        .newer_form(3, forms::xadd),
+        .newer_form(3, newer_syntax::xadd),
     Spec::read(Id::XLen, "xlen", 2, Effort::Short, Shards::One)
         .engine_version(2)
         .flags(Flags::FAST)
@@ -156,7 +156,7 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .args(&[Arg::key("key", 0), TRIM, REFERENCES])
         .engine_version(2)
-        .newer_form(3, forms::has_reference_option),
+        .newer_form(3, newer_syntax::has_reference_option),
     Spec::read(Id::XRead, "xread", -4, Effort::Keys, Shards::One)
         .flags(Flags::BLOCKING.or(Flags::MOVABLEKEYS))
         .acl(Categories::STREAM)
@@ -170,8 +170,8 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .args(&[COUNT, MAXCOUNT, MAXSIZE, BLOCK, STREAMS])
         .engine_version(2)
-        .newer_form(3, forms::newest_read)
-        .newer_form(4, forms::capped_read),
+        .newer_form(3, newer_syntax::newest_read)
+        .newer_form(4, newer_syntax::capped_read),
     Spec::write(Id::XReadGroup, "xreadgroup", -7, Space::Groups, Effort::Deliveries, Shards::One)
         .better_with(3)
         .flags(Flags::BLOCKING.or(Flags::MOVABLEKEYS))
@@ -186,8 +186,8 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .args(&[Arg::block("group_consumer", &[GROUP, CONSUMER]).token("GROUP"), COUNT, MAXCOUNT, MAXSIZE, BLOCK, Arg::value("min-idle-time", ArgType::Integer).token("CLAIM").optional(), Arg::flag("noack", "NOACK").optional(), STREAMS])
         .engine_version(2)
-        .newer_form(3, forms::claiming_read)
-        .newer_form(4, |argv| forms::reads_for_long_name(argv) || forms::capped_read(argv)),
+        .newer_form(3, newer_syntax::claiming_read)
+        .newer_form(4, |argv| newer_syntax::reads_for_long_name(argv) || newer_syntax::capped_read(argv)),
     Spec::write(Id::XAck, "xack", -4, Space::Groups, Effort::Deliveries, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::STREAM)
@@ -278,7 +278,7 @@ pub(super) const ROWS: &[Spec] = &[
         .history(&[("6.2.0", "New: `IDLE`. A bound may be exclusive.")])
         .args(&[Arg::key("key", 0), GROUP, Arg::block("filters", &[Arg::value("min-idle-time", ArgType::Integer).token("IDLE").since("6.2.0").optional(), Arg::value("start", ArgType::String), Arg::value("end", ArgType::String), Arg::value("count", ArgType::Integer), CONSUMER.optional()]).optional()]),
     Spec::write(Id::XClaim, "xclaim", -6, Space::Groups, Effort::Deliveries, Shards::One)
-        .newer_form(4, |argv| forms::is_long_consumer(argv.get(3)))
+        .newer_form(4, |argv| newer_syntax::is_long_consumer(argv.get(3)))
         .flags(Flags::FAST)
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -292,7 +292,7 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[Arg::key("key", 0), GROUP, CONSUMER, Arg::value("min-idle-time", ArgType::String), ID.multiple(), Arg::value("ms", ArgType::Integer).token("IDLE").optional(), Arg::value("unix-time-milliseconds", ArgType::UnixTime).token("TIME").optional(), Arg::value("count", ArgType::Integer).token("RETRYCOUNT").optional(), Arg::flag("force", "FORCE").optional(), Arg::flag("justid", "JUSTID").optional(), ID.token("LASTID").optional()])
         .engine_version(2),
     Spec::write(Id::XAutoClaim, "xautoclaim", -6, Space::Groups, Effort::Deliveries, Shards::One)
-        .newer_form(4, |argv| forms::is_long_consumer(argv.get(3)))
+        .newer_form(4, |argv| newer_syntax::is_long_consumer(argv.get(3)))
         .flags(Flags::FAST)
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
@@ -336,7 +336,7 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[Arg::key("key", 0), GROUP_NAME, ID_OR_LAST, Arg::flag("mkstream", "MKSTREAM").optional(), ENTRIES_READ])
         .engine_version(2),
     Spec::write(Id::XGroupCreateConsumer, "xgroup|createconsumer", 5, Space::Groups, Effort::Short, Shards::One)
-        .newer_form(4, |argv| forms::is_long_consumer(argv.get(4)))
+        .newer_form(4, |argv| newer_syntax::is_long_consumer(argv.get(4)))
         .within(Id::XGroup)
         .flags(Flags::DENYOOM)
         .acl(Categories::STREAM)

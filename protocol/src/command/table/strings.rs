@@ -5,7 +5,7 @@ use crate::command::spec::{
     Arg, ArgCondition, ArgType, ByOption, Categories, Effort, Flags, Group, KeyFlags, KeySpec,
     Merge, Reply, Shards, Space, Spec,
 };
-use crate::compat::forms;
+use crate::compat::newer_syntax;
 
 const IFEQ: Arg = Arg::value("ifeq-value", ArgType::String).token("IFEQ");
 const IFNE: Arg = Arg::value("ifne-value", ArgType::String).token("IFNE");
@@ -64,7 +64,7 @@ pub(super) const ROWS: &[Spec] = &[
             ("7.0.0", "`NX` may be combined with `GET`."),
             ("8.4.0", "New: `IFEQ`, `IFNE`, `IFDEQ`, `IFDNE`."),
         ])
-        .newer_form(3, forms::set)
+        .newer_form(3, newer_syntax::set)
         .args(&[
             Arg::key("key", 0),
             Arg::value("value", ArgType::String),

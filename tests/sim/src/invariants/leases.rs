@@ -2,7 +2,7 @@
 //! lease", Ongaro, section 6.4.1).
 
 use super::{Result, Violation};
-use crate::host::HostedReplica;
+use crate::replica_host::HostedReplica;
 
 pub(crate) fn check<'a>(members: impl Iterator<Item = &'a HostedReplica>) -> Result {
     let leaders: Vec<_> = members.filter(|m| m.group.leads()).collect();

@@ -1,7 +1,7 @@
 //! Invariants checked during and after a run, one per file. They include safety properties from
 //! Figure 3.2 of Diego Ongaro, "Consensus: Bridging Theory and Practice" (2014).
 
-mod acknowledged;
+mod acknowledged_writes;
 mod durability;
 mod election_safety;
 mod leader_completeness;
@@ -19,15 +19,15 @@ use cairn_node::shard::replica::Replica;
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_store::log::{LogId, ShardState};
 
-pub use self::acknowledged::Acknowledged;
+pub use self::acknowledged_writes::Acknowledged;
 use self::durability::Durability;
 use self::election_safety::ElectionSafety;
 use self::leader_completeness::LeaderCompleteness;
 use self::log_matching::LogMatching;
 pub use self::read_freshness::{ReadAttempt, ReadFreshness};
 use self::state_machine_safety::StateMachineSafety;
-use super::host::HostedReplica;
 use super::machine::Machine;
+use super::replica_host::HostedReplica;
 use super::trace::Event;
 
 /// A violated invariant.

@@ -3,7 +3,7 @@
 mod double_vote;
 mod forgotten_lease;
 mod late_read;
-mod lost_snapshot;
+mod snapshot_transfer_crash;
 mod torn_checkpoint;
 
 use std::sync::Arc;
@@ -53,7 +53,7 @@ pub async fn run(world: Arc<World>, scene: Scenario, until: u64) {
             Scenario::StoppedMachine => late_read::run(&stage, Trap::Unseen).await,
             Scenario::ForgottenLease => forgotten_lease::run(&stage).await,
             Scenario::DoubleVote => double_vote::run(&stage).await,
-            Scenario::LostSnapshot => lost_snapshot::run(&stage).await,
+            Scenario::LostSnapshot => snapshot_transfer_crash::run(&stage).await,
             Scenario::TornCommit => torn_checkpoint::run(&stage).await,
         };
         stage.clear();

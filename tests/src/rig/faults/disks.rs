@@ -12,7 +12,7 @@ use super::{DEFAULTS, Fault};
 use crate::resp::Conn;
 use crate::rig::scenario::Scenario;
 use crate::scratch::Medium;
-use crate::{process, tools};
+use crate::{external_programs, process};
 
 pub(super) static FAULTS: &[Fault] = &[
     Fault { name: "follower's is full", round: |s, _| full(s, false), ..DISKS },
@@ -25,7 +25,7 @@ const DISKS: Fault =
     Fault { family: "disks", medium: Medium::File, disk_mib: Some(700), available, ..DEFAULTS };
 
 fn available() -> Result<(), String> {
-    let found = tools::find("strace", "apt-get install strace");
+    let found = external_programs::find("strace", "apt-get install strace");
     found.map(drop).ok_or_else(|| "strace is missing: apt-get install strace".to_owned())
 }
 
@@ -75,7 +75,8 @@ pub(super) fn restart(scene: &mut Scenario, at: usize) {
 /// Attaches strace to fail disk system calls with EIO.
 fn inject(pid: u32) -> Child {
     let calls = "pwrite64,pwritev,fsync,fdatasync,msync,sync_file_range,fallocate";
-    let strace = tools::find("strace", "apt-get install strace").expect("looked for before");
+    let strace =
+        external_programs::find("strace", "apt-get install strace").expect("looked for before");
     Command::new(strace)
         .args(["-f", "-qq", "-o", "/dev/null", "-e", &format!("trace={calls}")])
         .args(["-e", &format!("inject={calls}:error=EIO"), "-p", &pid.to_string()])

@@ -2,14 +2,14 @@
 
 mod clocks;
 mod disks;
+pub mod interrupted_operations;
 mod kills;
 mod members;
 mod network;
-pub mod operations;
 mod partitions;
 mod pauses;
 mod shards;
-mod snapshots;
+mod snapshot_transfers;
 
 use std::time::Duration;
 
@@ -66,10 +66,10 @@ pub fn all() -> impl Iterator<Item = &'static Fault> {
         network::FAULTS,
         clocks::FAULTS,
         members::FAULTS,
-        snapshots::FAULTS,
+        snapshot_transfers::FAULTS,
         disks::FAULTS,
         shards::FAULTS,
-        operations::FAULTS,
+        interrupted_operations::FAULTS,
     ];
     families.into_iter().flatten()
 }

@@ -18,7 +18,7 @@ use crate::cluster::Cluster;
 use crate::node::binary;
 use crate::ports::{self, PEER_PORT_OFFSET};
 use crate::resp::{Conn, Reply};
-use crate::rig::sharding;
+use crate::rig::sharding_checks;
 use crate::scratch::{Medium, Scratch};
 
 /// Number of nodes: one more than the replication factor, so that replicas can move.
@@ -170,7 +170,7 @@ impl<'j> Nodes<'j> {
     /// on running nodes.
     fn healthy_layout(&self) -> Result<Value, String> {
         let layout = self.layout()?;
-        sharding::is_settled(&layout)?;
+        sharding_checks::is_settled(&layout)?;
         let running: Vec<String> = (0..NODES).map(|at| self.id_of(at)).collect::<Result<_, _>>()?;
         let running: BTreeSet<&str> = running.iter().map(String::as_str).collect();
         if running != members(&layout).into_iter().collect() {
@@ -202,7 +202,7 @@ impl<'j> Nodes<'j> {
     pub(super) fn check(mut self, keys: usize) -> Result<(), String> {
         let (mut before, mut since) = (Vec::new(), Instant::now());
         retry(|| {
-            let places = self.healthy_layout().map(|layout| sharding::placement(&layout));
+            let places = self.healthy_layout().map(|layout| sharding_checks::placement(&layout));
             if places.as_ref() != Ok(&before) {
                 (since, before) = (Instant::now(), places?);
             }
@@ -219,7 +219,7 @@ impl<'j> Nodes<'j> {
             return Err(format!("a node has logged: {line}"));
         }
         stopped.iter().try_for_each(|(_, dir)| check_deeply(dir))?;
-        sharding::check_pools(&stopped, keys as i64)
+        sharding_checks::check_pools(&stopped, keys as i64)
     }
 }
 

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use cairn_needs::needs;
+use cairn_tests::external_programs;
 use cairn_tests::node::{Node, NodeOptions, standalone_node};
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::tools;
 
 fn output(command: &mut Command) -> Output {
     command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"))
@@ -32,7 +32,7 @@ fn at(program: &Path, node: &Node) -> Command {
 #[test]
 #[ignore = "slow"]
 fn redis_cli_works_in_both_protocols_and_its_writes_survive_a_kill() {
-    let cli = tools::program("redis-cli");
+    let cli = external_programs::program("redis-cli");
     let (_scratch, mut node) = standalone_node();
     for flag in ["-2", "-3"] {
         let ask = |node: &Node, words: &[&str]| printed(at(&cli, node).arg(flag).args(words));
@@ -53,7 +53,7 @@ fn redis_cli_works_in_both_protocols_and_its_writes_survive_a_kill() {
 #[needs(redis_tools)]
 #[test]
 fn redis_cli_scans_and_takes_pipes_and_docs() {
-    let cli = tools::program("redis-cli");
+    let cli = external_programs::program("redis-cli");
     let (scratch, node) = standalone_node();
     let lines: String = (0..500).map(|i| format!("SET key:{i} {i}\r\n")).collect();
     let input = scratch.path().join("commands.txt");
@@ -73,7 +73,7 @@ fn redis_cli_scans_and_takes_pipes_and_docs() {
 #[test]
 #[ignore = "slow"]
 fn redis_benchmark_runs_and_what_it_wrote_survives() {
-    let benchmark = tools::program("redis-benchmark");
+    let benchmark = external_programs::program("redis-benchmark");
     for medium in Medium::ALL {
         let scratch = Scratch::new(medium);
         let node = NodeOptions::new(scratch.path()).start();
@@ -112,7 +112,7 @@ fn state(node: &Node) -> Vec<(String, String)> {
 #[test]
 fn redis_py_works_in_both_protocols_and_its_writes_survive_a_kill() {
     let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    let python = tools::python_with(base, "redis");
+    let python = external_programs::python_with(base, "redis");
     let script = base.join("redis_py.py");
     std::fs::write(&script, include_str!("redis_py.py")).expect("cargo's own directory");
     for protocol in ["2", "3"] {
@@ -139,7 +139,8 @@ impl Script {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/clients");
         let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
         let imports = "redis, flask_session, langchain_community.chat_message_histories.redis";
-        let python = tools::python_with_all(base, &folder.join("requirements.txt"), imports);
+        let python =
+            external_programs::python_with_all(base, &folder.join("requirements.txt"), imports);
         Script { python, path: folder.join(name) }
     }
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use cairn_needs::needs;
 use cairn_tests::generate::{self, Step, stream};
 use cairn_tests::node::{Node, NodeOptions};
-use cairn_tests::peer::Peer;
+use cairn_tests::redis_process::Peer;
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};

@@ -5,7 +5,7 @@ use cairn_tests::cluster::Cluster;
 use cairn_tests::node::standalone_node;
 use cairn_tests::process::eventually;
 
-use super::takeover::{check_redis_8, copy_of, names, recorded, with_aof};
+use super::redis_directory_takeover::{check_redis_8, copy_of, names, recorded, with_aof};
 use super::*;
 use crate::shards::{call_text, check};
 
@@ -201,7 +201,7 @@ fn redis_cli_fetches_an_rdb_file_and_replicas_are_still_refused() {
     std::os::unix::fs::symlink(binary(), &own_cli).expect("linked");
     fill(node.address(), 0..5);
     add_large(&mut node.connect());
-    for cli in [tools::program("redis-cli"), own_cli.clone()] {
+    for cli in [external_programs::program("redis-cli"), own_cli.clone()] {
         let fetched = fetch(&cli, node.address(), &file);
         assert!(fetched.status.success(), "{fetched:?}");
         assert_equal(contents(node.address()), loaded_by_redis(&file));
@@ -221,7 +221,7 @@ fn redis_cli_fetches_an_rdb_file_and_replicas_are_still_refused() {
     ];
     check(&mut node.connect(), &limited);
     artifacts::put(&mut node.connect(), "model", b"weights").expect("stored");
-    for cli in [tools::program("redis-cli"), own_cli] {
+    for cli in [external_programs::program("redis-cli"), own_cli] {
         let refused = fetch(&cli, node.address(), &file);
         assert!(!refused.status.success() && !file.exists(), "{refused:?}");
     }

@@ -15,12 +15,12 @@ use std::time::Duration;
 use cairn_needs::needs;
 use cairn_tests::balancer::Balancer;
 use cairn_tests::cluster::Cluster;
+use cairn_tests::external_programs;
 use cairn_tests::node::standalone_node;
-use cairn_tests::peer::Peer;
 use cairn_tests::process;
 use cairn_tests::process::setting;
+use cairn_tests::redis_process::Peer;
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::tools;
 
 /// Timeout for one program with the default number of tasks.
 const TIMEOUT: Duration = Duration::from_secs(240);
@@ -125,7 +125,7 @@ fn on_a_cluster(program: &Program, round: usize) {
 
 /// Kills redis-server halfway too, and restarts it with all acknowledged writes.
 fn on_redis_server(program: &Program) {
-    let redis = tools::program("redis-server");
+    let redis = external_programs::program("redis-server");
     let scratch = Scratch::new(Medium::Memory);
     let start = |mood: &str| {
         let dir = scratch.path().join(mood);
@@ -156,7 +156,7 @@ impl Program {
         let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
         let requirements = tests.join("clients/requirements.txt");
         let imports = "bullmq, celery, dramatiq, huey, limits, pottery, redis, rq, socketio, taskiq_redis, werkzeug";
-        let python = tools::python_with_all(base, &requirements, imports);
+        let python = external_programs::python_with_all(base, &requirements, imports);
         Program { python, path: tests.join("workers").join(name) }
     }
 

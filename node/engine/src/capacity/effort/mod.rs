@@ -2,7 +2,7 @@
 //! latency-sensitive tasks.
 
 mod indexing;
-pub(crate) mod paths;
+pub(crate) mod json_paths;
 pub(crate) mod risk;
 mod streams;
 
@@ -20,13 +20,13 @@ use cairn_store::{Db, Record, Store, Type};
 
 use self::streams::is_group_aware_trim;
 use crate::base::failure::{Failure, inspect_or_default};
-use crate::base::seed::OpEnv;
+use crate::base::seeded_rng::OpEnv;
 use crate::commands::keys::PayloadSummary;
 use crate::commands::zsets::RankRange;
 use crate::commands::{geo, lists};
 use crate::entry::engine::Engine;
 use crate::index::catalogue;
-use crate::index::elements::IndexState;
+use crate::index::incremental_update::IndexState;
 use crate::keyspace::admission::MemoryGauge;
 use crate::keyspace::{ReadContext, RootHold, Touch};
 use crate::values::list::List;
@@ -74,7 +74,7 @@ pub fn is_amplifying_command(spec: &Spec, argv: Argv<'_>) -> bool {
         Moved => moved_count(argv) > 1,
         // With extra arguments, the command may address several bit fields.
         Bits => argv.len() != 4 || parse_u64(&argv[2]).is_none_or(|bit| bit >= INLINE_BITS),
-        Paths => !paths::name_whole_documents(spec.id, argv),
+        Paths => !json_paths::name_whole_documents(spec.id, argv),
         Keys | Ranks | Scores | Names | Area | Deliveries | Payload | Offset | Expired
         | Documents | Changes => true,
     };
@@ -176,7 +176,7 @@ impl Engine {
                 elements(10 * keys).saturating_add(bytes.saturating_mul(times))
             }
             Effort::Keys => self.bytes_of_keys(op),
-            Effort::Paths if paths::are_single(op) => self.bytes_of_keys(op),
+            Effort::Paths if json_paths::are_single(op) => self.bytes_of_keys(op),
             // In the worst case, every value is written to every match.
             Effort::Paths => self.bytes_of_keys(op).saturating_mul(argv.total_bytes() as u64 / 8),
             Effort::Count => self.bytes_of_keys(op).min(elements(number(2).unwrap_or(0))),

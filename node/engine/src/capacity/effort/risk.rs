@@ -7,7 +7,7 @@ use cairn_protocol::number::parse_u64;
 use cairn_protocol::op::{OpRef, operations};
 
 use super::is_amplifying_command;
-use crate::capacity::forecast::forks;
+use crate::capacity::limit_forecast::forks;
 
 /// Maximum arguments or popped elements of a fast command.
 const SHORT_COUNT: u64 = 1000;

@@ -1,7 +1,7 @@
 //! Estimates the stream entries and pending entries that a command touches.
 
 use cairn_protocol::command::{CommandId, Spec};
-use cairn_protocol::compat::{Rule, forms};
+use cairn_protocol::compat::{Rule, newer_syntax};
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Argv;
@@ -10,7 +10,7 @@ use cairn_store::Db;
 use crate::commands::streams::{StreamReadRequest, trimmed_entries};
 use crate::entry::engine::Engine;
 use crate::values::stream::Stream;
-use crate::values::stream::producers::Producers;
+use crate::values::stream::idempotent_producers::Producers;
 
 /// A count argument up to this size is used directly as the estimate, since inspecting the stream
 /// would cost more than it saves.
@@ -22,7 +22,7 @@ const AUTOCLAIM_DEFAULT_COUNT: u64 = 100;
 /// 3).
 pub(crate) fn is_group_aware_trim(spec: &Spec, argv: Argv<'_>) -> bool {
     match spec.id {
-        CommandId::XAdd => forms::XAddNewerOptions::of(argv).asks_groups,
+        CommandId::XAdd => newer_syntax::XAddNewerOptions::of(argv).asks_groups,
         CommandId::XTrim => Rule::GroupAwareTrim.is_in(spec.engine_version_of(argv)),
         _ => false,
     }

@@ -12,7 +12,7 @@ use parking_lot::MutexGuard;
 use super::selection::{EvictionScope, KEYS_MAX};
 use super::{EvictingKeys, Eviction, Victims};
 use crate::entry::engine::Engine;
-use crate::keyspace::policy::EvictionPolicy;
+use crate::keyspace::eviction_policy::EvictionPolicy;
 use crate::keyspace::tenants::{TenantSize, TenantTracker, rules_of_all};
 
 /// Maximum tenants considered per selection.

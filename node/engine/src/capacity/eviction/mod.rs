@@ -4,7 +4,7 @@
 //! The victims are logged, and every replica deletes exactly those.
 
 mod fair_share;
-pub(crate) mod families;
+pub(crate) mod family_quotas;
 mod selection;
 #[cfg(test)]
 mod tests;
@@ -14,7 +14,7 @@ use cairn_store::{Db, StoreError};
 
 use self::selection::EvictionScope;
 use crate::entry::engine::Engine;
-use crate::keyspace::policy::EvictionPolicy;
+use crate::keyspace::eviction_policy::EvictionPolicy;
 
 pub use self::victims::{EvictingKeys, Victims};
 

@@ -13,9 +13,9 @@ use cairn_store::{CURSOR_HASH_BITS, Db, Record, SlotWeights, Store, StoreError, 
 
 use super::{EvictingKeys, Eviction, Victims};
 use crate::base::expiry::has_passed;
-use crate::base::seed::SeededRng;
+use crate::base::seeded_rng::SeededRng;
 use crate::entry::engine::Engine;
-use crate::keyspace::policy::EvictionPolicy;
+use crate::keyspace::eviction_policy::EvictionPolicy;
 use crate::observe::recency::db_scoped_hash;
 
 /// Maximum number of victims per selection. This many take a few milliseconds.

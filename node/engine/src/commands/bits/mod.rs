@@ -1,14 +1,14 @@
 //! Bitmap commands.
 
-mod combine;
-mod field;
-mod range;
-mod single;
+mod bitcount_bitpos;
+mod bitfield;
+mod bitop;
+mod setbit_getbit;
 
-pub(super) use combine::bitop;
-pub(super) use field::{bitfield, bitfield_ro};
-pub(super) use range::{bitcount, bitpos};
-pub(super) use single::{getbit, setbit};
+pub(super) use bitcount_bitpos::{bitcount, bitpos};
+pub(super) use bitfield::{bitfield, bitfield_ro};
+pub(super) use bitop::bitop;
+pub(super) use setbit_getbit::{getbit, setbit};
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::number::parse_i64;
@@ -34,6 +34,6 @@ pub(crate) fn required_len(op: &OpRef<'_>) -> u64 {
         CommandId::SetBit => {
             argv.get(2).and_then(|text| parse_offset(text).ok()).map_or(0, |bit| bit / 8 + 1)
         }
-        _ => field::parse(argv).map_or(0, |operations| field::required_len(&operations)),
+        _ => bitfield::parse(argv).map_or(0, |operations| bitfield::required_len(&operations)),
     }
 }

@@ -4,11 +4,11 @@ use cairn_protocol::command::Args;
 use cairn_protocol::{WireError, database};
 use cairn_store::{Db, DbInfo, Record, View};
 
-use super::definitions::definitions_of;
+use super::merge_indexes::definitions_of;
 use super::{custom_error, snapshot_named};
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
-use crate::keyspace::rules::check_exists;
+use crate::keyspace::database_rules::check_exists;
 use crate::values::typed::same_value;
 
 /// Tree nodes and keys visited per batch of a comparison.

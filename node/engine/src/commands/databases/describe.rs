@@ -6,10 +6,10 @@ use cairn_store::{Db, DbInfo, Role, StoreError, View};
 use super::{field, snapshot_named, snapshots_of};
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
+use crate::keyspace::database_names::name_of;
+use crate::keyspace::database_rules::check_exists;
+use crate::keyspace::eviction_policy::EvictionPolicy;
 use crate::keyspace::key_counts::KeyCounts;
-use crate::keyspace::names::name_of;
-use crate::keyspace::policy::EvictionPolicy;
-use crate::keyspace::rules::check_exists;
 use crate::keyspace::tenants::quota_usage_bytes;
 
 /// Writes the start of the map that describes a database. The caller adds `more` fields.

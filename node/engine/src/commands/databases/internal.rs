@@ -11,8 +11,8 @@ use cairn_store::{Db, DbInfo, Role, Rules, Schedule};
 
 use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
-use crate::keyspace::member_numbers::MemberNumbers;
-use crate::keyspace::rules::db_expiry_ms;
+use crate::keyspace::database_rules::db_expiry_ms;
+use crate::keyspace::snapshot_and_branch_ids::MemberNumbers;
 
 /// An internal change to one database.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -138,7 +138,7 @@ fn run_maintenance(cx: &mut WriteContext<'_>, is_home: bool) -> Outcome {
     let (db, mut info) = (cx.db, cx.db_meta(cx.db)?);
     if db_expiry_ms(info.used_ms, info.rules.ttl_ms).is_none_or(|at_ms| at_ms > cx.now_ms) {
         if cx.has_unit {
-            super::schedule::take_if_due(cx)?;
+            super::snapshot_schedule::take_if_due(cx)?;
         }
         return cx.reschedule_after_maintenance(db);
     }

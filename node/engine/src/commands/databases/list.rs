@@ -15,7 +15,7 @@ use super::describe::{describe, describe_use, qualified_name};
 use super::parse_count;
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
-use crate::keyspace::names::{Directory, number_of};
+use crate::keyspace::database_names::{Directory, number_of};
 use crate::keyspace::ownership::UnitState;
 
 /// Work budget per requested database. Skipping a snapshot or searching a name directory uses up

@@ -8,7 +8,7 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, DbInfo, Record, Role};
 
 use super::compare::{base_between, peek_key};
-use super::definitions::{self, CatalogChange};
+use super::merge_indexes::{self, CatalogChange};
 use super::{bulk_or_null, custom_error, field};
 use crate::base::expiry::has_passed;
 use crate::base::failure::{Failure, Outcome};
@@ -111,7 +111,7 @@ impl MergePlan {
                 keys.push((name.into_owned(), merged));
             }
         }
-        Ok(MergePlan { keys, added, definitions: definitions::merge(&view, sides, conflicts)? })
+        Ok(MergePlan { keys, added, definitions: merge_indexes::merge(&view, sides, conflicts)? })
     }
 
     fn growth_bytes(&self) -> u64 {
@@ -121,7 +121,7 @@ impl MergePlan {
 
     /// Applies definitions first, so that new indexes cover the merged keys immediately.
     fn apply(&self, cx: &mut WriteContext<'_>, branch: Db) -> Outcome {
-        definitions::apply(cx, &self.definitions)?;
+        merge_indexes::apply(cx, &self.definitions)?;
         self.keys.iter().try_for_each(|(name, merged)| cx.put_merged(name, merged, branch))?;
         Ok(cx.update_derived()?)
     }

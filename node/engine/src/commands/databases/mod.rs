@@ -1,29 +1,29 @@
 //! CAIRN.DB: commands on a whole database. Snapshots and branches are separately numbered databases
 //! in the same family.
 
-mod changes;
 mod compare;
-mod definitions;
 mod describe;
 mod diff;
-mod history;
 pub(crate) mod internal;
+mod key_diff;
 mod list;
 mod merge;
+mod merge_indexes;
 pub(crate) mod names;
-mod rules;
-mod schedule;
+mod settings;
+mod snapshot_schedule;
+mod snapshots_and_branches;
 pub(crate) mod tenants;
 #[cfg(test)]
 mod tests;
 
-pub(super) use changes::changes;
 pub(super) use describe::{info, number, snapshots};
 pub(super) use diff::diff;
-pub(super) use history::{adopt, branch, drop_one, forget, roll_back, snapshot};
+pub(super) use key_diff::changes;
 pub(super) use list::list;
 pub(super) use merge::merge;
-pub(super) use rules::set;
+pub(super) use settings::set;
+pub(super) use snapshots_and_branches::{adopt, branch, drop_one, forget, roll_back, snapshot};
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;

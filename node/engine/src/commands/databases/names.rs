@@ -11,7 +11,7 @@ use cairn_protocol::{WireError, database, database_name};
 use cairn_store::Db;
 
 use crate::base::failure::Outcome;
-use crate::keyspace::names::{Directory, Entry, branch_or_none, swept};
+use crate::keyspace::database_names::{Directory, Entry, branch_or_none, swept};
 use crate::keyspace::ownership::UnitState;
 use crate::keyspace::{ReadContext, WriteContext};
 

@@ -7,10 +7,10 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::{WireError, database, database_name};
 use cairn_store::{Db, DbInfo};
 
-use super::rules;
+use super::settings;
 use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
-use crate::keyspace::names::Directory;
+use crate::keyspace::database_names::Directory;
 use crate::keyspace::tenants::quota_usage_bytes;
 
 /// Creates, updates or deletes a tenant's family, and replies with its number, or 0 if there was
@@ -43,7 +43,7 @@ fn put(cx: &mut WriteContext<'_>, name: &[u8], args: Args<'_>) -> Outcome<Db> {
         }
     };
     let mut info = DbInfo { used_ms: cx.now_ms, ..cx.db_meta(db)? };
-    rules::apply_options(cx, &mut info.rules, args)?;
+    settings::apply_options(cx, &mut info.rules, args)?;
     longer.iter().try_for_each(|longer| cx.put_directory(longer))?;
     cx.put_db_meta(db, &info)?;
     if (1..quota_usage_bytes(&cx.store.view(), db)?).contains(&info.rules.limit_bytes) {

@@ -1,6 +1,6 @@
 mod equal_values;
 mod names;
-mod numbers;
+mod number_allocation;
 
 use cairn_protocol::op::operations;
 use cairn_protocol::seeds::seeds;
@@ -8,7 +8,7 @@ use cairn_protocol::slot_map::UnitRange;
 use cairn_store::{Db, Pin};
 
 use super::internal::DatabaseChange;
-use crate::base::seed::SeededRng;
+use crate::base::seeded_rng::SeededRng;
 use crate::commands::test::TestEngine;
 use crate::{ENGINE_VERSION, MigrationSink, encode_families, state_hash};
 

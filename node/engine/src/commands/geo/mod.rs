@@ -1,7 +1,7 @@
 //! Geospatial commands. Positions are stored in sorted sets.
 
 mod add;
-mod nearest;
+mod partial_sort;
 mod query;
 mod read;
 mod search;

@@ -7,7 +7,7 @@ use std::ops::Range;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::nearest::partial_sort;
+use super::partial_sort::partial_sort;
 use super::query::{Direction, GeoQuery};
 use super::{reply_distance, reply_position};
 use crate::base::failure::Outcome;

@@ -10,8 +10,8 @@ use crate::base::expiry::has_passed;
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, WriteContext};
 use crate::observe::events::EventName;
-use crate::values::fields::{self, FieldsClause};
-use crate::values::members::Members;
+use crate::values::fields_clause::{self, FieldsClause};
+use crate::values::hashes_and_sets::Members;
 
 /// Reply for a missing field.
 const NO_FIELD: i64 = -2;
@@ -99,7 +99,8 @@ fn expire(
 ) -> Outcome {
     let key = cx.key(&argv[1]);
     check_type(cx, &key)?;
-    let deadline_ms = fields::parse_expiry_ms(&argv[2], unit_ms, from_ms, command.spec().name)?;
+    let deadline_ms =
+        fields_clause::parse_expiry_ms(&argv[2], unit_ms, from_ms, command.spec().name)?;
     let (only_if, fields) = parse_expire(argv)?;
     let replies = set_field_expiry(cx, &key, fields, Some(deadline_ms), only_if)?;
     w.array(replies.len());

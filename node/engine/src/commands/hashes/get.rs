@@ -7,7 +7,7 @@ use cairn_store::{Key, Type};
 
 use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, WriteContext};
-use crate::values::fields::FieldsClause;
+use crate::values::fields_clause::FieldsClause;
 use crate::values::string;
 
 /// HGET key field

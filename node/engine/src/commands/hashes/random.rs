@@ -5,8 +5,8 @@ use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::{Type, Value};
 
 use crate::base::failure::Outcome;
-use crate::base::seed::SeededRng;
-use crate::commands::iterate::{check_sample_count, parse_negatable};
+use crate::base::seeded_rng::SeededRng;
+use crate::commands::scan_options::{check_sample_count, parse_negatable};
 use crate::keyspace::ReadContext;
 use crate::values::string;
 

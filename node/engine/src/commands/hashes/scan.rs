@@ -5,9 +5,9 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Encoding, Type};
 
 use crate::base::failure::Outcome;
-use crate::commands::iterate::{ScanOptions, parse_cursor, reply_with_cursor};
+use crate::commands::scan_options::{ScanOptions, parse_cursor, reply_with_cursor};
 use crate::keyspace::{ReadContext, Touch};
-use crate::values::members::Members;
+use crate::values::hashes_and_sets::Members;
 use crate::values::string;
 use crate::values::string_list::StringList;
 

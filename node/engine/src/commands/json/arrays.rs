@@ -6,7 +6,7 @@ use std::ops::Range;
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::nested::ReplyFormat;
+use super::resp_encoding::ReplyFormat;
 use super::{NO_ARRAY, checked_total_bytes, edit, path_at, reply_each, reply_len};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;

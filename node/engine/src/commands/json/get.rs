@@ -6,7 +6,7 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::nested::ReplyFormat;
+use super::resp_encoding::ReplyFormat;
 use super::{NO_PATH, checked_total_bytes, find};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch};

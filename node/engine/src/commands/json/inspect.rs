@@ -4,7 +4,8 @@ use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
 use super::{
-    NO_ARRAY, NO_KEY, NO_PATH, NO_STRING, checked_total_bytes, find, nested, path_at, reply_len,
+    NO_ARRAY, NO_KEY, NO_PATH, NO_STRING, checked_total_bytes, find, path_at, reply_len,
+    resp_encoding,
 };
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::ReadContext;
@@ -131,7 +132,7 @@ pub(crate) fn resp(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         legacy: [None, Some(NO_PATH), None],
         ..InspectSpec::default()
     };
-    spec.reply(cx, &argv[1], &path_at(argv, 2)?, w, nested::bracketed)
+    spec.reply(cx, &argv[1], &path_at(argv, 2)?, w, resp_encoding::bracketed)
 }
 
 /// JSON.DEBUG MEMORY key [path]

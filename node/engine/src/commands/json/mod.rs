@@ -7,8 +7,8 @@
 mod arrays;
 mod get;
 mod inspect;
-mod nested;
 mod remove;
+mod resp_encoding;
 mod scalars;
 mod set;
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
-use super::{NO_STRING, checked_total_bytes, edit, nested, path_at, reply_each, reply_len};
+use super::{NO_STRING, checked_total_bytes, edit, path_at, reply_each, reply_len, resp_encoding};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
 use crate::values::json::{Document, JsonType, Number, Path, parse, print_number};
@@ -78,7 +78,7 @@ fn reply_numbers(path: &Path, results: &[Option<Number>], w: &mut Writer<'_>) ->
         w.array(results.len());
         for result in results {
             match result {
-                Some(number) => nested::number(*number, w),
+                Some(number) => resp_encoding::number(*number, w),
                 None => w.null(),
             }
         }

@@ -2,8 +2,8 @@
 //! keys.
 
 mod model;
+mod mset;
 mod recorded;
-mod sets;
 
 use cairn_store::Db;
 

@@ -20,7 +20,7 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Record;
 
 use crate::base::failure::Outcome;
-use crate::base::seed::mix;
+use crate::base::seeded_rng::mix;
 use crate::keyspace::key_counts::KeyCounts;
 use crate::keyspace::{ReadContext, Touch, WriteContext};
 

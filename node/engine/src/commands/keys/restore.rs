@@ -12,14 +12,15 @@ use crate::base::expiry::ExpiryFormat;
 use crate::base::failure::{Failure, Outcome};
 use crate::commands::streams::cost_of_name;
 use crate::keyspace::WriteContext;
+use crate::values::encoding_limits::Limits;
 use crate::values::hash::check_name;
+use crate::values::hashes_and_sets::EditError;
 use crate::values::json::{self, DocumentChange};
-use crate::values::limits::Limits;
 use crate::values::list::LISTPACK_EMPTY_BYTES;
-use crate::values::members::EditError;
 use crate::values::packed::{PACKED_BYTES_MAX, PackedBuf, entry_bytes};
 use crate::values::rdb::{
-    self, Part, RdbError, StreamPart, entries, fields, modules, payload, read_value,
+    self, Part, RdbError, StreamPart, hash_field_ttls, modules, payload, read_value,
+    vector_sets_and_suggestions,
 };
 use crate::values::stream::rdb_format::StreamBuilder;
 use crate::values::stream::{self, STREAM_META_BYTES, StreamEdit, entry};
@@ -39,10 +40,12 @@ pub(crate) fn restore(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     let content = open(&argv[3], cx.store.supports(Rule::RestoreFieldTtls))?;
     // Replicas on older builds reject module values, or their newer encodings.
     if let [modules::KIND, value @ ..] = content
-        && !cx.supports(match modules::is_cbor(value) || entries::are_entries(value) {
-            true => Rule::RestoreModuleTypes,
-            false => Rule::RestoreJson,
-        })
+        && !cx.supports(
+            match modules::is_cbor(value) || vector_sets_and_suggestions::are_entries(value) {
+                true => Rule::RestoreModuleTypes,
+                false => Rule::RestoreJson,
+            },
+        )
     {
         return Err(RdbError::Unknown("a module's type").into());
     }
@@ -62,11 +65,13 @@ pub(crate) fn restore(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
 /// later. `all_know` means that all replicas accept them, which holds once `_FILLLIMIT` is
 /// committed.
 fn open(given: &[u8], all_know: bool) -> Outcome<&[u8]> {
-    let version_max = if all_know { fields::VERSION } else { payload::VERSION_MAX };
+    let version_max = if all_know { hash_field_ttls::VERSION } else { payload::VERSION_MAX };
     let content = payload::open_up_to(given, version_max)
         .ok_or(Failure::reply("ERR DUMP payload version or checksum are wrong"))?;
     match content.first() {
-        Some(kind) if fields::is_kind(*kind) && !all_know => Err(RdbError::Malformed.into()),
+        Some(kind) if hash_field_ttls::is_kind(*kind) && !all_know => {
+            Err(RdbError::Malformed.into())
+        }
         _ => Ok(content),
     }
 }
@@ -426,7 +431,7 @@ fn pack(content: &[u8], ty: Type, encoding: Encoding) -> Outcome<PackedBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::seed::SeededRng;
+    use crate::base::seeded_rng::SeededRng;
     use crate::commands::test::TestEngine;
     use crate::values::rdb::tests::{CONTENTS, PAYLOADS, mutated};
     use crate::values::rdb::write;
@@ -683,7 +688,7 @@ mod tests {
             let dumped = bench.run(&[b"DUMP", &key]);
             if dumped == b"$-1\r\n" {
                 // A hash whose fields have all expired does not exist.
-                assert!(fields::is_kind(payload[0]), "{}", payload.escape_ascii());
+                assert!(hash_field_ttls::is_kind(payload[0]), "{}", payload.escape_ascii());
                 continue;
             }
             // The restored value must round-trip.

@@ -12,7 +12,7 @@ use cairn_protocol::slot::{SlotId, slot_of, tag_of};
 use cairn_store::{CURSOR_HASH_BITS, Db, cursor_at};
 
 use crate::base::failure::{Failure, Outcome};
-use crate::commands::iterate::{ScanOptions, parse_cursor, reply_with_cursor};
+use crate::commands::scan_options::{ScanOptions, parse_cursor, reply_with_cursor};
 use crate::keyspace::ReadContext;
 use crate::values::string_list::StringList;
 

@@ -6,7 +6,7 @@ use cairn_store::Key;
 
 use super::{int, range};
 use crate::base::failure::{Failure, Outcome};
-use crate::commands::iterate::parse_negatable;
+use crate::commands::scan_options::parse_negatable;
 use crate::keyspace::{WriteContext, cost_of};
 use crate::observe::events::EventName;
 use crate::values::list::equals;

@@ -6,7 +6,7 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::{int, parse_count, range};
 use crate::base::failure::{Failure, Outcome};
-use crate::commands::iterate::parse_negatable;
+use crate::commands::scan_options::parse_negatable;
 use crate::keyspace::ReadContext;
 use crate::values::list::{List, equals};
 use crate::values::string;

@@ -2,15 +2,15 @@
 
 mod edit;
 mod get;
+mod lmove;
 mod pop;
 mod push;
-mod transfer;
 
 pub(super) use edit::{linsert, lrem, lset, ltrim};
 pub(super) use get::{lindex, llen, lpos, lrange};
+pub(super) use lmove::{lmove, lmovem, rpoplpush};
 pub(super) use pop::{lmpop, lpop, rpop};
 pub(super) use push::{lpush, lpushx, rpush, rpushx};
-pub(super) use transfer::{lmove, lmovem, rpoplpush};
 
 use cairn_protocol::WireError;
 use cairn_protocol::number::parse_i64;

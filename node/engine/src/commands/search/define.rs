@@ -3,17 +3,17 @@
 use cairn_protocol::Cause;
 use cairn_protocol::command::Args;
 use cairn_protocol::compat::Rule;
-use cairn_protocol::compat::forms::CREATE_ASCII;
+use cairn_protocol::compat::newer_syntax::CREATE_ASCII;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Store, Tree};
 
 use crate::base::failure::{Failure, Outcome};
 use crate::index::catalogue;
 use crate::index::definition::{Definition, encode, push, push_separated};
-use crate::index::elements::IndexState;
+use crate::index::incremental_update::IndexState;
 use crate::index::postings::DOCUMENT;
 use crate::keyspace::WriteContext;
-use crate::query::text::words::TextVersion;
+use crate::query::text::tokenizer::TextVersion;
 
 /// Maximum number of keys that one `FT.DROPINDEX ... DD` deletes.
 pub(crate) const DELETED_MAX: usize = 10_000;

@@ -10,7 +10,7 @@ use crate::index::definition::with_synonyms;
 use crate::keyspace::{ReadContext, WriteContext};
 use crate::query::syntax::schema::Schema;
 use crate::query::text::synonyms::Synonyms;
-use crate::query::text::words::{MAX_WORD_BYTES, normal_form};
+use crate::query::text::tokenizer::{MAX_WORD_BYTES, normal_form};
 
 /// Size limit of an index's synonyms, which every search copies.
 const SYNONYMS_BYTES_MAX: usize = 512 << 10;

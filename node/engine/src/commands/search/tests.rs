@@ -1,18 +1,18 @@
 //! Tests of the search commands.
 
 mod backfill;
+mod client_libraries;
 mod consistency;
-mod documents;
-mod libraries;
+mod json_documents;
 mod migration;
 mod options;
-mod packed;
+mod packed_postings;
 mod recorded;
 mod resource_limits;
 mod scores;
 mod shards;
+mod tokenization;
 mod vectors;
-mod words;
 
 use cairn_protocol::resp::Proto;
 

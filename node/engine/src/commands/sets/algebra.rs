@@ -8,8 +8,8 @@ use cairn_store::{Encoding, Meta, Type};
 
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, WriteContext};
-use crate::values::limits::SetLimits;
-use crate::values::members::{Members, require};
+use crate::values::encoding_limits::SetLimits;
+use crate::values::hashes_and_sets::{Members, require};
 use crate::values::set;
 use crate::values::string_list::StringList;
 

@@ -6,7 +6,7 @@ use cairn_store::{Encoding, Key, Store, Type};
 use crate::base::failure::Outcome;
 use crate::keyspace::{MembersPlan, WriteContext};
 use crate::observe::events::EventName;
-use crate::values::members::require;
+use crate::values::hashes_and_sets::require;
 use crate::values::set;
 
 /// SADD key member [member ...]

@@ -6,8 +6,8 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Encoding, Key, Meta, Type};
 
 use crate::base::failure::Outcome;
-use crate::base::seed::SeededRng;
-use crate::commands::iterate::{check_sample_count, parse_negatable};
+use crate::base::seeded_rng::SeededRng;
+use crate::commands::scan_options::{check_sample_count, parse_negatable};
 use crate::keyspace::{MembersPlan, ReadContext, WriteContext};
 use crate::values::set;
 use crate::values::string_list::StringList;

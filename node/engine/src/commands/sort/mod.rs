@@ -11,8 +11,8 @@ use cairn_store::{Store, Type, Value};
 
 use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, Touch, WriteContext};
+use crate::values::hashes_and_sets::Members;
 use crate::values::list::{End, List};
-use crate::values::members::Members;
 use crate::values::string;
 use crate::values::string_list::StringList;
 use crate::values::zset::ZSet;

@@ -4,7 +4,7 @@ use cairn_store::{Type, Value};
 
 use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, Touch};
-use crate::values::members::Members;
+use crate::values::hashes_and_sets::Members;
 
 /// A parsed pattern.
 pub(super) struct Pattern<'a> {

@@ -12,7 +12,7 @@ use crate::keyspace::{Growth, WriteContext};
 use crate::observe::events::EventName;
 use crate::values::stream::entry;
 use crate::values::stream::id::{IdArg, StreamId};
-use crate::values::stream::producers::{IdempotencyKey, Producers, cost_of_id};
+use crate::values::stream::idempotent_producers::{IdempotencyKey, Producers, cost_of_id};
 
 const NOT_GREATER: &str =
     "ERR The ID specified in XADD is equal or smaller than the target stream top item";

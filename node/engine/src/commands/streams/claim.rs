@@ -10,7 +10,7 @@ use super::{DeferredArray, check_name, custom_error, has_group, no_group, text};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, WriteContext};
 use crate::observe::events::EventName;
-use crate::values::members::EditError;
+use crate::values::hashes_and_sets::EditError;
 use crate::values::stream::entry;
 use crate::values::stream::group::Pending;
 use crate::values::stream::group_edit::GroupEdit;

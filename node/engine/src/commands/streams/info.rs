@@ -8,10 +8,10 @@ use super::{DeferredArray, clamp_deliveries, custom_error, text};
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
 use crate::observe::recency::consumer_id;
-use crate::values::limits;
+use crate::values::encoding_limits;
 use crate::values::stream::group::{Consumer, Group, Groups};
 use crate::values::stream::id::StreamId;
-use crate::values::stream::producers::Producers;
+use crate::values::stream::idempotent_producers::Producers;
 use crate::values::stream::{Progress, Stream, entry};
 
 /// Default number of entries, and of pending entries per group and consumer, that FULL lists.
@@ -58,7 +58,7 @@ pub(crate) fn info_stream(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
         cx.check_element_budget(full_reply_len(&stream, count)?)?;
     }
     // Emulate Redis's node counts, assuming small entries and no XDEL.
-    let node = limits::stream_node(&cx.view);
+    let node = encoding_limits::stream_node(&cx.view);
     let offset = totals.added.wrapping_sub(len) % node;
     let nodes = if len == 0 { 0 } else { (offset + len).div_ceil(node) };
     w.map(if count.is_some() { 15 } else { 16 });

@@ -2,6 +2,7 @@
 
 mod add;
 mod claim;
+mod delete_policy;
 mod groups;
 mod info;
 mod nack;
@@ -9,7 +10,6 @@ mod pending;
 mod quota;
 mod range;
 mod read;
-mod references;
 mod remove;
 mod reply_budget;
 #[cfg(test)]
@@ -17,6 +17,7 @@ mod tests;
 
 pub(super) use add::{xadd, xcfgset, xsetid};
 pub(super) use claim::{xautoclaim, xclaim};
+pub(super) use delete_policy::{xackdel, xdelex};
 pub(crate) use groups::cost_of_name;
 pub(super) use groups::{create, create_consumer, delete_consumer, destroy, set_id};
 pub(super) use info::{info_consumers, info_groups, info_stream};
@@ -25,7 +26,6 @@ pub(super) use pending::{xack, xpending};
 pub(super) use range::{xlen, xrange, xrevrange};
 pub(crate) use read::{ReadStart, StreamReadRequest};
 pub(super) use read::{xread, xreadgroup};
-pub(super) use references::{xackdel, xdelex};
 pub(crate) use remove::trimmed_entries;
 pub(super) use remove::{xdel, xtrim};
 

@@ -105,7 +105,7 @@ pub(crate) fn xnack(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         let mut count = 0;
         for id in &request.ids {
             let before = ledger.pending(*id)?;
-            let is_forced = || -> Result<bool, crate::values::members::EditError> {
+            let is_forced = || -> Result<bool, crate::values::hashes_and_sets::EditError> {
                 Ok(request.is_forced && ledger.edit.stream()?.seek(*id)?.is_there)
             };
             if before.is_some() || is_forced()? {

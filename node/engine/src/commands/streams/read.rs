@@ -13,7 +13,7 @@ use super::{DeferredArray, check_name, clamp_deliveries, custom_error, has_group
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, ReadContext, WriteContext};
 use crate::observe::events::EventName;
-use crate::values::members::EditError;
+use crate::values::hashes_and_sets::EditError;
 use crate::values::stream::group::Pending;
 use crate::values::stream::group_edit::GroupEdit;
 use crate::values::stream::id::StreamId;

@@ -4,14 +4,14 @@ use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::View;
 
-use super::references::RefPolicy;
+use super::delete_policy::RefPolicy;
 use super::{int, parse_ids};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, WriteContext};
-use crate::values::limits;
-use crate::values::members::EditError;
+use crate::values::encoding_limits;
+use crate::values::hashes_and_sets::EditError;
+use crate::values::stream::group_references::{AckChecker, remove_from_pels};
 use crate::values::stream::id::{IdArg, StreamId};
-use crate::values::stream::readers::{AckChecker, remove_from_pels};
 use crate::values::stream::{Stream, StreamEdit, StreamMeta, entry};
 
 /// Default limits of an approximate trim, in nodes and in entries.
@@ -69,7 +69,7 @@ impl Options {
             } else if requested.is_some() {
                 references = requested;
             } else if (is(b"MAXLEN") || is(b"MINID")) && more > 0 {
-                options.read_trim(limits::stream_node(view), argv, is(b"MAXLEN"))?;
+                options.read_trim(encoding_limits::stream_node(view), argv, is(b"MAXLEN"))?;
             } else if is(b"LIMIT") && more > 0 {
                 let count = u64::try_from(int(&argv[options.end + 1])?);
                 limit = Some(

@@ -4,7 +4,7 @@ use cairn_protocol::resp::Proto;
 
 use crate::commands::internal::encode_limits;
 use crate::commands::test::TestEngine;
-use crate::values::limits::LIMITS;
+use crate::values::encoding_limits::LIMITS;
 
 const INVALID: &str = "-ERR Invalid stream ID specified as stream command argument";
 const NOT_GREATER: &str =
@@ -387,7 +387,10 @@ fn a_stream_forgets_the_oldest_ids_of_its_producers() {
     let record = cx.record(cairn_store::Db(0), b"s").expect("a stream");
     let stream = crate::values::stream::Stream::of(&cx.store().view(), &record).expect("sound");
     let tree = stream.groups().expect("in trees").0;
-    assert_eq!(crate::values::stream::producers::Producers::stored(tree).expect("sound"), 2);
+    assert_eq!(
+        crate::values::stream::idempotent_producers::Producers::stored(tree).expect("sound"),
+        2
+    );
 }
 
 // Promise: reference/limits.md#data-and-commands

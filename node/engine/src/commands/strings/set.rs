@@ -5,7 +5,7 @@ use cairn_protocol::command::{Args, CommandId};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Key;
 
-use super::compare::Comparison;
+use super::conditional_writes::Comparison;
 use crate::base::expiry::ExpiryFormat;
 use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;

@@ -8,8 +8,8 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::{element_at, set_at, wrong_arity};
 use crate::base::failure::{Failure, Outcome};
-use crate::base::seed::SeededRng;
-use crate::commands::iterate::check_sample_count;
+use crate::base::seeded_rng::SeededRng;
+use crate::commands::scan_options::check_sample_count;
 use crate::keyspace::ReadContext;
 use crate::values::module::quantized::{Quantization, parts};
 

@@ -9,8 +9,8 @@ use super::{
 };
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, RootHold};
-use crate::query::attributes::Condition;
 use crate::query::budget::Budget;
+use crate::query::vsim_filter::Condition;
 use crate::values::module::vector_search::Filter;
 use crate::values::module::vector_set::{Element, VectorSet};
 use crate::values::vectors::DEFAULT_EFFORT;

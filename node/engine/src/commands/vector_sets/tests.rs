@@ -6,7 +6,7 @@ use cairn_protocol::resp::Proto;
 use cairn_store::Db;
 use serde_json::{Value, json};
 
-use crate::base::seed::SeededRng;
+use crate::base::seeded_rng::SeededRng;
 use crate::commands::test::TestEngine;
 use crate::recorded_replies::{bytes, read, recorded};
 use crate::transfer::migration::encode_key;

@@ -7,7 +7,7 @@ use cairn_protocol::resp::{Argv, Writer};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Missing, WriteContext, ZSetPlan};
 use crate::observe::events::EventName;
-use crate::values::members::EditError;
+use crate::values::hashes_and_sets::EditError;
 use crate::values::zset::member_cost;
 
 /// ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]

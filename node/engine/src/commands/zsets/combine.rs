@@ -9,7 +9,7 @@ use cairn_store::{Key, Record, Type, View};
 use super::{begin_members, reply_member};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch, WriteContext};
-use crate::values::members::Members;
+use crate::values::hashes_and_sets::Members;
 use crate::values::zset::{self, Member, ZSet};
 
 /// ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX | COUNT]

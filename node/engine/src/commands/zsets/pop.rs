@@ -9,7 +9,7 @@ use super::mirrored;
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{WriteContext, ZSetPlan};
 use crate::observe::events::EventName;
-use crate::values::members::EditError;
+use crate::values::hashes_and_sets::EditError;
 
 /// The end of a sorted set to pop from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

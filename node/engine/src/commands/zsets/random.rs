@@ -9,8 +9,8 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::{begin_members, find, reply_member, reply_span};
 use crate::base::failure::{Failure, Outcome};
-use crate::base::seed::SeededRng;
-use crate::commands::iterate::check_sample_count;
+use crate::base::seeded_rng::SeededRng;
+use crate::commands::scan_options::check_sample_count;
 use crate::keyspace::ReadContext;
 
 /// ZRANDMEMBER key [count [WITHSCORES]]

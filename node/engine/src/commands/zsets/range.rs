@@ -10,7 +10,7 @@ use cairn_store::Encoding;
 use super::{RankRange, find, mirrored, reply_span};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, WriteContext};
-use crate::values::limits::ListpackLimit;
+use crate::values::encoding_limits::ListpackLimit;
 use crate::values::zset::{self, LexRange, Member, ScoreRange, ZSet};
 
 /// ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]

@@ -7,7 +7,7 @@ use cairn_protocol::resp::{Argv, Writer};
 use super::RankRange;
 use crate::base::failure::Outcome;
 use crate::keyspace::{WriteContext, ZSetPlan};
-use crate::values::members::EditError;
+use crate::values::hashes_and_sets::EditError;
 use crate::values::zset::{LexRange, ScoreRange, ZSet};
 
 /// ZREM key member [member ...]

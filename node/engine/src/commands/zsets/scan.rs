@@ -5,7 +5,7 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Type;
 
 use crate::base::failure::Outcome;
-use crate::commands::iterate::{ScanOptions, parse_cursor, reply_with_cursor};
+use crate::commands::scan_options::{ScanOptions, parse_cursor, reply_with_cursor};
 use crate::keyspace::{ReadContext, Touch};
 use crate::values::string_list::StringList;
 use crate::values::zset::{ZSet, push_scanned_score};

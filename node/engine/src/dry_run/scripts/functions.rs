@@ -14,10 +14,10 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::{WireError, glob};
 use cairn_store::{Db, View};
 
-use super::payload::{self, PayloadError};
+use super::function_dump::{self, PayloadError};
 use super::{Interpreter, Outcome, ScriptRequest, is_valid_flush, registry, rights};
 use crate::base::compat::ENGINE_VERSION;
-use crate::commands::scripts::FUNCTION_COUNTS_KEY;
+use crate::commands::script_control::FUNCTION_COUNTS_KEY;
 use crate::dry_run::environment::ScriptHost;
 use crate::dry_run::{DryRun, ScriptEnv, ScriptPermissions};
 use crate::keyspace::system_records;
@@ -122,7 +122,7 @@ impl Interpreter {
             CommandId::FunctionList => return self.list(asks, out),
             CommandId::FunctionDump => {
                 let codes = self.functions.libraries.values().map(|known| &*known.code);
-                Writer::new(out, asks.proto).bulk(&payload::dump(codes));
+                Writer::new(out, asks.proto).bulk(&function_dump::dump(codes));
                 return Ok(());
             }
             CommandId::FunctionDelete => {
@@ -323,7 +323,7 @@ impl Interpreter {
         }
         let known = downgrade_payload(&argv[2]);
         let given = known.as_deref().unwrap_or(&argv[2]);
-        let codes = payload::restore(given).map_err(|refused| {
+        let codes = function_dump::restore(given).map_err(|refused| {
             WireError::Static(match refused {
                 PayloadError::Footer => "ERR DUMP payload version or checksum are wrong",
                 PayloadError::Content => "ERR given type is not a function",

@@ -3,22 +3,22 @@
 //! A definition is stored as its FT.CREATE arguments and reparsed on load. So there is one parser,
 //! and new options need no format change.
 
+mod document_rules;
 mod options;
-mod rules;
 mod vector;
 
 pub use vector::with_approximation;
 
 use cairn_protocol::resp::Argv;
 
-use super::document::Locator;
+use super::field_values::Locator;
 use super::vector::VectorSpace;
 use crate::base::failure::{Failure, Outcome};
 use crate::query::syntax::schema::{self, FieldKind, Schema};
 use crate::query::text::synonyms::Synonyms;
 use crate::query::text::tags::TagRules;
 use crate::query::text::terms::Analysis;
-use crate::query::text::words::TextVersion;
+use crate::query::text::tokenizer::TextVersion;
 
 /// Maximum fields per index, since a posting stores its field in one byte.
 pub(crate) const FIELDS_MAX: usize = 255;
@@ -38,9 +38,9 @@ pub(crate) struct Definition {
     pub(crate) analysis: Analysis,
     /// The default document score.
     pub(crate) score: f64,
-    pub(crate) score_field: Option<rules::Property>,
-    pub(crate) language_field: Option<rules::Property>,
-    filter: Option<rules::Filter>,
+    pub(crate) score_field: Option<document_rules::Property>,
+    pub(crate) language_field: Option<document_rules::Property>,
+    filter: Option<document_rules::Filter>,
     /// The index's [`Synonyms`], encoded as lines.
     synonyms: Vec<u8>,
     /// SKIPINITIALSCAN: existing keys are not indexed.

@@ -3,17 +3,17 @@
 use cairn_protocol::command::args::Args;
 use cairn_protocol::resp::Argv;
 
-use super::rules::{Filter, Property};
+use super::document_rules::{Filter, Property};
 use super::vector::vector;
 use super::{Definition, FIELD_SEPARATOR, FIELDS_MAX, Field, FieldType, SYNONYMS, Source};
 use crate::base::failure::{Failure, Outcome};
-use crate::index::document::Locator;
+use crate::index::field_values::Locator;
 use crate::query::arguments::{counted, unknown};
 use crate::query::text::language::Language;
 use crate::query::text::stop_words::StopWords;
 use crate::query::text::tags::TagRules;
 use crate::query::text::terms::Analysis;
-use crate::query::text::words::TextVersion;
+use crate::query::text::tokenizer::TextVersion;
 
 /// The default tag separator for hash fields.
 const SEPARATOR: u8 = b',';

@@ -9,7 +9,7 @@
 //! Numbers outside the columns are varints. A search reads only the columns that it needs.
 
 use crate::index::postings::{DocId, frequency, push_positions, read_positions};
-use crate::values::stream::bytes::{push_varint, take_varint};
+use crate::values::stream::varint::{push_varint, take_varint};
 
 /// Maximum postings per block.
 pub(crate) const POSTINGS_MAX: usize = 128;

@@ -17,8 +17,8 @@ use cairn_store::{Result, StoreError};
 use super::block::{Block, POSTINGS_MAX, Unpacked};
 use super::run::{RUN_BYTES, Run};
 use crate::index::postings::Elements;
-use crate::query::text::words::head_of;
-use crate::values::stream::bytes::{push_varint, take_varint};
+use crate::query::text::tokenizer::head_of;
+use crate::values::stream::varint::{push_varint, take_varint};
 
 /// Maximum size of a page and its name, unless it has a single block. Two such pages fill a store
 /// chunk.

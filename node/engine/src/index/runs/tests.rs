@@ -3,7 +3,7 @@
 use super::block::{Block, POSTINGS_MAX, Unpacked};
 use super::page::{MergeInput, Page, PageWriter, merge};
 use super::run::Run;
-use crate::base::seed::SeededRng;
+use crate::base::seeded_rng::SeededRng;
 use crate::index::postings::{Elements, push_positions};
 
 fn page_of(postings: &[(u32, Vec<u32>)]) -> Elements {

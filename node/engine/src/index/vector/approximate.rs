@@ -3,7 +3,7 @@
 
 use cairn_store::{Edit, Result, StoreError, Tree};
 
-use super::codes::{self, code_bytes};
+use super::quantized_codes::{self, code_bytes};
 use crate::index::definition::{Definition, FieldType, Source};
 use crate::index::postings::DocId;
 use crate::values::vectors::{Partitions, VectorId};
@@ -41,8 +41,8 @@ impl Approximate {
         move |tree, id, out| {
             let len = self.code_bytes() as u64;
             let start = u64::from(id.part) * len;
-            codes::read(tree, self.field, id.number, start..start + len)
-                .map(|code| codes::decode(&code, out))
+            quantized_codes::read(tree, self.field, id.number, start..start + len)
+                .map(|code| quantized_codes::decode(&code, out))
         }
     }
 
@@ -50,11 +50,11 @@ impl Approximate {
     /// unchanged.
     pub(crate) fn put(self, edit: &mut Edit<'_>, number: DocId, new: Option<&[u8]>) -> Result<()> {
         let (old, source) =
-            (codes::read(&edit.tree()?, self.field, number, 0..u64::MAX)?, self.source());
+            (quantized_codes::read(&edit.tree()?, self.field, number, 0..u64::MAX)?, self.source());
         for part in self.differing(&old, new.unwrap_or_default()) {
             self.partitions.remove(edit, VectorId { number, part }, &source)?;
         }
-        codes::put(edit, &codes::head(self.field, number), new)?;
+        quantized_codes::put(edit, &quantized_codes::head(self.field, number), new)?;
         self.differing(new.unwrap_or_default(), &old)
             .try_for_each(|part| self.partitions.insert(edit, VectorId { number, part }, &source))
     }
@@ -108,7 +108,7 @@ pub(crate) fn find_inconsistency(
     tree: &Tree<'_>,
 ) -> Result<Option<String>> {
     for it in Approximate::all(definition) {
-        let wanted = codes::count(tree, it.field, it.partitions.dimensions)?;
+        let wanted = quantized_codes::count(tree, it.field, it.partitions.dimensions)?;
         let fault = match it.partitions.check(tree, &it.source()) {
             Ok(vectors) if vectors == wanted => continue,
             Ok(vectors) => format!("{vectors} of its {wanted} vectors in partitions"),

@@ -6,7 +6,7 @@
 //! search reads only the nearest ones.
 
 pub(crate) mod approximate;
-pub(crate) mod codes;
+pub(crate) mod quantized_codes;
 
 use half::{bf16, f16};
 

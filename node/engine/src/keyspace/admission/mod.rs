@@ -16,7 +16,7 @@
 //! Replicas decide identically, since they count the same content against the same limits.
 //! Estimates play no part.
 
-mod growth;
+mod grace_allowance;
 mod reserve;
 
 use cairn_protocol::WireError;
@@ -26,7 +26,7 @@ use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::Argv;
 use cairn_store::{Db, Store, StoreError, View};
 
-use crate::keyspace::policy::EvictionPolicy;
+use crate::keyspace::eviction_policy::EvictionPolicy;
 use crate::keyspace::tenants::{self, TenantTracker};
 
 /// The margin is the limit divided by this, clamped to the bounds below. The pool keeps more than

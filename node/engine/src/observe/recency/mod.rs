@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 
 use self::stamp::{AccessStamp, IDLE_MS_MAX, USES_INITIAL};
 use self::table::{BUCKETS, StampLookup, Table, encode_use, fingerprint_of};
-use crate::base::seed::mix;
+use crate::base::seeded_rng::mix;
 
 pub use self::stamp::RecencyPolicy;
 

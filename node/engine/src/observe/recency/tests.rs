@@ -1,5 +1,5 @@
 use super::*;
-use crate::base::seed::mix;
+use crate::base::seeded_rng::mix;
 use crate::commands::test::TestEngine;
 
 const START_MS: u64 = 1_700_000_000_000;

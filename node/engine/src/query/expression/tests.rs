@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 
 use super::*;
 use crate::base::failure::Outcome;
-use crate::base::seed::SeededRng;
+use crate::base::seeded_rng::SeededRng;
 use crate::query::budget::Budget;
 
 /// A row of named values.

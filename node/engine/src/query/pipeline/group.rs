@@ -7,7 +7,7 @@ use super::indexed_row::{IndexedRow, owned};
 use super::sort::{compare, key};
 use super::{Row, property_bytes};
 use crate::base::failure::Outcome;
-use crate::base::seed::SeededRng;
+use crate::base::seeded_rng::SeededRng;
 use crate::query::budget::Budget;
 use crate::query::expression::{VALUE_BYTES, Value};
 

@@ -2,8 +2,8 @@
 
 use super::ast::{AnnOptions, HybridPolicy, Node, NodeKind};
 use super::error::{QueryError, quote};
+use super::numbers::{parse_count, parse_number};
 use super::parser::Parser;
-use super::values::{parse_count, parse_number};
 
 /// An attribute or option: its uppercase name, value and offset.
 pub(super) struct Attribute {

@@ -4,7 +4,7 @@ use super::ast::{Bound, Node, NodeKind};
 use super::error::{QueryError, quote};
 use super::parser::{Dialect, Group, Parser, known_fields};
 use super::schema::FieldKind;
-use crate::query::text::words::take_word;
+use crate::query::text::tokenizer::take_word;
 
 impl Parser<'_> {
     /// Parses a clause that starts with `@`.

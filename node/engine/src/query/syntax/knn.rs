@@ -4,9 +4,9 @@
 use super::ast::{AnnOptions, Knn, Node, NodeKind};
 use super::attributes::Attribute;
 use super::error::{QueryError, quote};
+use super::numbers::{parse_count, parse_number};
 use super::parser::Parser;
 use super::schema::FieldKind;
-use super::values::{parse_count, parse_number};
 
 impl Parser<'_> {
     /// Parses the whole query.

@@ -17,6 +17,7 @@ pub(crate) mod error;
 pub(crate) mod explain;
 mod fields;
 mod knn;
+mod numbers;
 mod operands;
 mod parser;
 mod ranges;
@@ -25,7 +26,6 @@ pub(crate) mod schema;
 mod tags;
 #[cfg(test)]
 mod tests;
-mod values;
 mod words;
 
 pub(crate) use parser::{Dialect, ParseOptions, parse};

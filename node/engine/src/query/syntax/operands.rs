@@ -6,7 +6,7 @@ use super::parser::{Dialect, Group, Parser};
 use super::reader::is_blank;
 use super::schema::FieldKind;
 use super::words::MatchMode;
-use crate::query::text::words::{is_separator, normal_form, take_word};
+use crate::query::text::tokenizer::{is_separator, normal_form, take_word};
 
 impl Parser<'_> {
     /// Skips separators that have no syntactic meaning.

@@ -1,7 +1,7 @@
 //! A cursor over query text.
 
 use super::error::QueryError;
-use crate::query::text::words::is_separator;
+use crate::query::text::tokenizer::is_separator;
 
 /// A position in a query's text.
 #[derive(Clone, Copy, Debug)]

@@ -10,7 +10,7 @@ use super::parser::{Dialect, Parser};
 use super::reader::is_blank;
 use super::schema::FieldKind;
 use crate::query::text::tags::TagRules;
-use crate::query::text::words::is_escapable;
+use crate::query::text::tokenizer::is_escapable;
 
 /// Fallback rules for fields that are not tag fields of the index.
 const ANY: TagRules = TagRules { separator: None, case_sensitive: false };

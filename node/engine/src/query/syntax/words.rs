@@ -7,7 +7,7 @@ use super::ast::{Node, NodeKind};
 use super::error::QueryError;
 use super::parser::{Parser, all_of, any_of};
 use super::schema::FieldKind;
-use crate::query::text::words::{TextVersion, inner_spans, is_syllable, normal_form};
+use crate::query::text::tokenizer::{TextVersion, inner_spans, is_syllable, normal_form};
 
 /// How a word is matched.
 #[derive(Clone, Copy)]

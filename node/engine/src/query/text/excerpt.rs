@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use super::language::Language;
 use super::terms::stem_term;
-use super::words::{TextVersion, spans, word_at};
+use super::tokenizer::{TextVersion, spans, word_at};
 
 /// The tags placed around a match.
 #[derive(Clone, Copy, Debug)]

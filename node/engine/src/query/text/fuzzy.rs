@@ -1,6 +1,6 @@
 //! Fuzzy matching.
 
-use super::characters::{Character, characters};
+use super::utf8_chars::{Character, characters};
 
 /// Matches words within a Levenshtein distance.
 #[derive(Clone, Debug)]

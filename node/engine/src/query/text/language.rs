@@ -2,7 +2,7 @@
 
 use snowball_stemmers_rs::{Algorithm, Stemmer};
 
-use super::words::TextVersion;
+use super::tokenizer::TextVersion;
 
 /// Shorter words are not stemmed.
 const MIN_STEMMED: usize = 4;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use super::words::{head_of, normal_form};
+use super::tokenizer::{head_of, normal_form};
 
 /// The default stop words.
 pub(crate) const DEFAULT: [&str; 33] = [

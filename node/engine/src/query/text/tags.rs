@@ -1,6 +1,6 @@
 //! Splitting and normalizing the values of TAG fields.
 
-use super::case::lower_case;
+use super::lowercase::lower_case;
 
 /// How a TAG field splits and normalizes its values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

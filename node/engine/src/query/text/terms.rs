@@ -1,9 +1,9 @@
 //! Extracts index terms from text.
 
 use super::language::Language;
-use super::stems::StemCache;
+use super::stem_cache::StemCache;
 use super::stop_words::StopWords;
-use super::words::{TextVersion, head_of, read_word_at, spans, word_at};
+use super::tokenizer::{TextVersion, head_of, read_word_at, spans, word_at};
 
 /// The prefix that marks an index term as a stem. No word starts with it, since control characters
 /// separate words.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::characters::{Character, characters};
+use super::utf8_chars::{Character, characters};
 
 /// One pattern element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

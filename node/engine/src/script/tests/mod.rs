@@ -1,9 +1,9 @@
 //! Script tests: compatibility with redis-server, known attacks, and panics.
 
 mod attacks;
-mod hashes;
+mod fuzz;
 mod libraries;
-mod random_bytes;
+mod string_hashing;
 
 use cairn_protocol::command::{AnsweredBy, lookup};
 use cairn_protocol::resp::{Argv, Proto};

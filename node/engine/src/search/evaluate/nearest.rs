@@ -11,10 +11,10 @@ use roaring::RoaringBitmap;
 use super::{Evaluation, FIELD_WORK, LOOKUP_WORK};
 use crate::base::failure::{Failure, Outcome};
 use crate::index::definition::{Field, FieldType};
-use crate::index::document::{Value, decode_values, values_of};
-use crate::index::elements::document;
+use crate::index::field_values::{Value, decode_values, values_of};
+use crate::index::incremental_update::document;
 use crate::index::postings::DocId;
-use crate::index::vector::codes::{self, Probe};
+use crate::index::vector::quantized_codes::{self, Probe};
 use crate::query::syntax::ast::{AnnOptions, HybridPolicy};
 
 /// Number of candidates to collect before reading their vectors, most promising first.
@@ -220,17 +220,18 @@ impl<'a> Evaluation<'a> {
         search: &mut KnnSearch<'_>,
     ) -> Outcome {
         let (tree, mut outcome) = (self.tree, Ok(()));
-        let first = codes::seek(&tree, &codes::head(at, 0))?.place;
+        let first = quantized_codes::seek(&tree, &quantized_codes::head(at, 0))?.place;
         tree.elements_prefetched(first, &mut |element| {
-            let is_of_field = with_bytes(element, |element| match codes::split(element) {
-                Some((field, number, codes)) if field == at => {
-                    if among.has(number) {
-                        search.consider(number, codes);
+            let is_of_field =
+                with_bytes(element, |element| match quantized_codes::split(element) {
+                    Some((field, number, codes)) if field == at => {
+                        if among.has(number) {
+                            search.consider(number, codes);
+                        }
+                        true
                     }
-                    true
-                }
-                _ => false,
-            })?;
+                    _ => false,
+                })?;
             search.work += 1;
             if search.work >= 256 {
                 outcome = self.charge_and_flush(search);
@@ -247,11 +248,12 @@ impl<'a> Evaluation<'a> {
         found: &RoaringBitmap,
         search: &mut KnnSearch<'_>,
     ) -> Outcome {
-        let mut finder = codes::Finder::new(self.tree, at)?;
+        let mut finder = quantized_codes::Finder::new(self.tree, at)?;
         for number in found {
             if let Some(element) = finder.element(number)? {
                 with_bytes(element, |element| {
-                    codes::split(element).map(|(_, _, codes)| search.consider(number, codes))
+                    quantized_codes::split(element)
+                        .map(|(_, _, codes)| search.consider(number, codes))
                 })?;
             }
             search.work += LOOKUP_WORK;

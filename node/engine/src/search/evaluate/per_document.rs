@@ -6,8 +6,8 @@ use roaring::RoaringBitmap;
 use super::{Evaluation, LOOKUP_WORK, area, is_within, terms_of};
 use crate::base::failure::Outcome;
 use crate::index::definition::FieldType as FieldKind;
-use crate::index::document::{Value, decode_values, values_of};
-use crate::index::elements::document;
+use crate::index::field_values::{Value, decode_values, values_of};
+use crate::index::incremental_update::document;
 use crate::index::postings::{DocId, parse_geo_point, tag_name, term_name, with_doc_id};
 use crate::query::syntax::ast::{Bound, Node, NodeKind, TagValue};
 

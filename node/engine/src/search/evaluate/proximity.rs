@@ -88,7 +88,7 @@ pub(super) fn match_unordered(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::seed::SeededRng;
+    use crate::base::seeded_rng::SeededRng;
 
     /// Tries every assignment of distinct positions to the query's words.
     fn can_choose(

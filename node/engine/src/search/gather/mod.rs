@@ -1,7 +1,7 @@
 //! Computes one shard's partial result.
 
-mod fusion;
-mod listing;
+mod ft_hybrid;
+mod ft_search;
 mod order;
 mod rows;
 
@@ -16,7 +16,7 @@ use super::score::{CorpusStats, Scorer, Scores, has_words};
 use crate::base::failure::{Failure, Outcome};
 use crate::index::catalogue;
 use crate::index::definition::{Field, FieldType};
-use crate::index::elements::{Index, IndexState, doc_id_of};
+use crate::index::incremental_update::{Index, IndexState, doc_id_of};
 use crate::index::postings::{ERROR, tag_name};
 use crate::index::runs::PostingLists;
 use crate::keyspace::ReadContext;
@@ -131,7 +131,7 @@ fn documents<'a>(
     (evaluation.slop, evaluation.in_order) = (matching.slop, matching.in_order);
     evaluation.name_distances(&query.root)?;
     let is_scored = match form {
-        ReplyForm::Listing(listing) => listing::is_scored(listing, &query, evaluation.definition),
+        ReplyForm::Listing(listing) => ft_search::is_scored(listing, &query, evaluation.definition),
         ReplyForm::Aggregation(aggregation) => aggregation.adds_scores,
         ReplyForm::Fusion(..) => true,
     };

@@ -6,14 +6,14 @@ use roaring::RoaringBitmap;
 use super::ShardSearch;
 use crate::base::failure::Outcome;
 use crate::index::definition::{Field, FieldType};
-use crate::index::document::{Value as Stored, decode_values, values_of};
-use crate::index::elements::IndexState;
+use crate::index::field_values::{Value as Stored, decode_values, values_of};
+use crate::index::incremental_update::IndexState;
 use crate::index::postings::{DocId, NUMERIC, ordered_bits, prefix_end};
 use crate::index::runs::POSTINGS_MAX;
 use crate::query::arguments::property_name;
 use crate::query::expression::Value;
 use crate::query::pipeline::{compare, unknown_property};
-use crate::query::text::case::lower_case;
+use crate::query::text::lowercase::lower_case;
 use crate::search::evaluate::FIELD_WORK;
 use crate::search::request::Listing;
 

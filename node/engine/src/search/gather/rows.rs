@@ -7,15 +7,15 @@ use cairn_store::Record;
 use super::{Matches, ShardSearch};
 use crate::base::failure::{Failure, Outcome};
 use crate::index::definition::{Definition, FieldType, Source};
-use crate::index::document::{Locator, RenderStyle, load_all_values, load_value};
+use crate::index::field_values::{Locator, RenderStyle, load_all_values, load_value};
 use crate::index::postings::DocId;
 use crate::query::arguments::Load;
 use crate::query::expression::Value;
 use crate::query::pipeline::{
     KEY, PipelineStep, Row, SCORE, property_bytes, required_properties, unknown_property,
 };
-use crate::query::text::case::lower_case;
-use crate::query::text::words::TextVersion;
+use crate::query::text::lowercase::lower_case;
+use crate::query::text::tokenizer::TextVersion;
 use crate::search::evaluate::FIELD_WORK;
 use crate::search::part::{Hit, SearchHits};
 use crate::search::request::Aggregation;

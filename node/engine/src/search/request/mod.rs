@@ -1,16 +1,16 @@
 //! Parses the commands that query an index.
 
 mod aggregation;
-mod fusion;
-mod listing;
+mod ft_hybrid;
+mod ft_search;
 mod matching;
 
 use cairn_protocol::command::{Args, CommandId};
 use cairn_protocol::resp::Argv;
 
 pub(crate) use aggregation::{Aggregation, Paging};
-pub(crate) use fusion::{Fusion, Method};
-pub(crate) use listing::{ForFields, Listing, RESULTS_MAX};
+pub(crate) use ft_hybrid::{Fusion, Method};
+pub(crate) use ft_search::{ForFields, Listing, RESULTS_MAX};
 pub(crate) use matching::MatchOptions;
 
 use crate::base::failure::{Failure, Outcome};

@@ -8,7 +8,7 @@ use roaring::RoaringBitmap;
 
 use super::{CorpusStats, K1, Scorer, has_words, is_conjunction, is_in_one_field, term_weight};
 use crate::base::failure::Outcome;
-use crate::index::lengths::{self, DOCS_PER_ROW, LENGTH_CAP, Row};
+use crate::index::document_lengths::{self, DOCS_PER_ROW, LENGTH_CAP, Row};
 use crate::index::postings::DocId;
 use crate::index::runs::{Block, POSTINGS_MAX};
 use crate::query::syntax::ast::{Node, NodeKind};
@@ -79,7 +79,7 @@ impl<'a> Evaluation<'a> {
         let first = first - first % WINDOW as DocId;
         self.charge(u64::from(last - first) / SPREAD_MAX)?;
         let mut rows = vec![Row::default(); ((last - first) / DOCS_PER_ROW) as usize + 1];
-        lengths::walk(&self.tree, first, |row| {
+        document_lengths::walk(&self.tree, first, |row| {
             rows.get_mut((row.first.wrapping_sub(first) / DOCS_PER_ROW) as usize)
                 .map(|it| *it = row)
                 .is_some()

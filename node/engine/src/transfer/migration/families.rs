@@ -17,9 +17,9 @@ use cairn_store::{Db, Role, StoreError, View};
 use super::{Definitions, encode_key};
 use crate::commands::databases::internal::DatabaseChange;
 use crate::commands::databases::names::NamesChange;
-use crate::keyspace::member_numbers::MemberNumbers;
-use crate::keyspace::names::Directory;
+use crate::keyspace::database_names::Directory;
 use crate::keyspace::ownership::databases_in;
+use crate::keyspace::snapshot_and_branch_ids::MemberNumbers;
 
 /// A sink that forwards operations in order.
 pub trait MigrationSink {

@@ -1,10 +1,10 @@
 //! Migration: encodes keys and database families as operations that recreate them on another shard.
 
-mod definitions;
 mod families;
+mod index_definitions;
 
-pub use definitions::Definitions;
 pub use families::{MigrationSink, encode_families};
+pub use index_definitions::Definitions;
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::number::IntText;

@@ -1,7 +1,7 @@
 //! Search areas, and the geohash cells that cover them.
 
 use super::cell::Bounds;
-use super::window::Window;
+use super::prefilter::Window;
 use super::{Cell, EARTH_RADIUS_M, Position, degrees, radians};
 
 /// Half the equator's length in the Mercator projection. A search with this radius covers the whole
@@ -203,7 +203,7 @@ fn covers(cell: Cell, reach: &Bounds) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::seed::SeededRng;
+    use crate::base::seeded_rng::SeededRng;
     use crate::values::geo::Side;
 
     /// Returns a random number between -1 and 1.

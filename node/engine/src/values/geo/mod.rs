@@ -8,11 +8,11 @@
 
 mod area;
 mod cell;
-mod window;
+mod prefilter;
 
 pub(crate) use area::{Area, Shape};
 pub(crate) use cell::Cell;
-pub(crate) use window::Side;
+pub(crate) use prefilter::Side;
 
 use std::f64::consts::PI;
 

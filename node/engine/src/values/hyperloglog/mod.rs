@@ -11,16 +11,16 @@
 //! Source: the comment that opens Redis's hyperloglog.c, and Heule, Nunkesser, Hall, "HyperLogLog
 //! in Practice", 2013.
 
-mod check;
 mod estimate;
+mod self_test;
 mod sparse;
 
 use std::borrow::Cow;
 
 use cairn_store::{Record, Value};
 
-pub(crate) use self::check::check;
 use self::estimate::Histogram;
+pub(crate) use self::self_test::check;
 pub(crate) use self::sparse::Run;
 use super::string;
 use crate::base::failure::{Failure, Outcome};

@@ -87,7 +87,7 @@ impl DocumentChange {
                 spliced(document, 0..document.len_bytes(), &splices)
             }
             (DocumentChange::Parts { .. }, Document::Whole(_)) => {
-                Err(super::form::corrupt_document())
+                Err(super::binary_encoding::corrupt_document())
             }
         }
     }

@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use cairn_store::{Record, Result, Tree, Type, Value, View};
 
-use super::form::{HEADER_BYTES_MAX, Header, corrupt_document};
+use super::binary_encoding::{HEADER_BYTES_MAX, Header, corrupt_document};
 use super::node::Node;
 
 /// A read-only document.

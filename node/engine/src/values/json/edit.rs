@@ -7,11 +7,11 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use super::binary_encoding::{self, Header, JsonType, Number, corrupt_document};
 use super::change::{DocumentChange, Splice};
 use super::document::Document;
-use super::form::{self, Header, JsonType, Number, corrupt_document};
 use super::node::Node;
-use super::packed::{self, PackedType};
+use super::packed_arrays::{self, PackedType};
 use super::parse::EncodedValue;
 use super::{BYTES_MAX, DEPTH_MAX, too_deep, too_long};
 use crate::base::failure::Outcome;
@@ -94,7 +94,7 @@ impl<'v> Edits<'v> {
     ) -> Outcome {
         check_depth(object, 1 + value.depth)?;
         let mut member = Vec::new();
-        form::write_string(name, &mut member);
+        binary_encoding::write_string(name, &mut member);
         member.extend_from_slice(&value.bytes);
         self.push_member(object, member)
     }
@@ -109,7 +109,7 @@ impl<'v> Edits<'v> {
     ) -> Outcome {
         let mut bytes = Vec::new();
         if own.is_none() {
-            form::write_string(name, &mut bytes);
+            binary_encoding::write_string(name, &mut bytes);
         }
         value.write(&mut bytes)?;
         match own {
@@ -255,7 +255,7 @@ fn repacked(array: &Node<'_>, pack: PackedType, edits: &[Edit<'_>]) -> Outcome<V
     }
     pending.for_each(|splice| body.extend_from_slice(&splice.bytes));
     let (mut numbers, mut out) = (Vec::new(), Vec::new());
-    let pack = match packed::read_numbers(&body, &mut numbers) {
+    let pack = match packed_arrays::read_numbers(&body, &mut numbers) {
         true if pack.preserves(&numbers) => Some(pack),
         true => PackedType::narrowest_for(&numbers),
         false => None,

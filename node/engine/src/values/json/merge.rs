@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_store::Result;
 
+use super::binary_encoding::{self, HEADER_BYTES_MAX, Header, JsonType};
 use super::document::Document;
 use super::edit::{Edits, check_depth};
-use super::form::{self, HEADER_BYTES_MAX, Header, JsonType};
 use super::node::Node;
 use super::parse::EncodedValue;
 use super::{BYTES_MAX, too_long};
@@ -61,7 +61,7 @@ fn merge_node(
     added.sort_by_key(|(_, new)| new.offset());
     for (name, new) in added {
         let mut member = Vec::new();
-        form::write_string(&name, &mut member);
+        binary_encoding::write_string(&name, &mut member);
         write_without_nulls(&new, &mut member)?;
         edits.push_member(target, member)?;
     }
@@ -73,16 +73,16 @@ fn write_without_nulls(patch: &Node<'_>, out: &mut Vec<u8>) -> Result<()> {
     if patch.kind() != JsonType::Object {
         return patch.write(out);
     }
-    let (start, mut count) = (form::begin(HEADER_BYTES_MAX, out), 0);
+    let (start, mut count) = (binary_encoding::begin(HEADER_BYTES_MAX, out), 0);
     for member in patch.members() {
         let (name, value) = member?;
         if value.kind() != JsonType::Null {
-            form::write_string(&name, out);
+            binary_encoding::write_string(&name, out);
             write_without_nulls(&value, out)?;
             count += 1;
         }
     }
     let bytes = (out.len() - start - HEADER_BYTES_MAX) as u32;
-    form::end(start, HEADER_BYTES_MAX, Header::Object { bytes, count }, out);
+    binary_encoding::end(start, HEADER_BYTES_MAX, Header::Object { bytes, count }, out);
     Ok(())
 }

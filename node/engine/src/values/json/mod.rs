@@ -7,10 +7,10 @@
 //! let Some(document) = Document::open(&view, &record)? else { .. };      // None: wrong type
 //! for node in path.find(document.root()?)? {     // the matches, in RedisJSON's order
 //!     match node.kind() {
-//!         Kind::String => node.string()?,        // Option<Cow<[u8]>>, unescaped
-//!         Kind::Integer | Kind::Float => node.as_f64(),
-//!         Kind::Boolean => node.as_bool(),
-//!         Kind::Array => node.children(),        // yields Result<Node>; for an object, its values
+//!         JsonType::String => node.string()?,        // Option<Cow<[u8]>>, unescaped
+//!         JsonType::Integer | JsonType::Float => node.as_f64(),
+//!         JsonType::Boolean => node.as_bool(),
+//!         JsonType::Array => node.children(),        // yields Result<Node>; for an object, its values
 //!         ..
 //!     }
 //!     node.floats(&mut numbers)?;                // reads a numeric array; false for anything else
@@ -29,43 +29,43 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `form` | the binary encoding of each JSON type |
-//! | `packed` | homogeneous numeric arrays |
-//! | `text` | string escaping |
+//! | `binary_encoding` | the binary encoding of each JSON type |
+//! | `packed_arrays` | homogeneous numeric arrays |
+//! | `escape` | string escaping |
 //! | `parse`, `print` | conversion from and to text |
 //! | `document` | storage: inline in the key's blob, or in chunks |
 //! | `node` | a value within a document |
 //! | `path` | the path language |
-//! | `edit`, `merge`, `sets` | edits, as replaced byte ranges |
+//! | `edit`, `merge`, `assignments` | edits, as replaced byte ranges |
 //! | `change` | the chunks to write for those edits |
 
+mod assignments;
+mod binary_encoding;
 mod change;
 mod document;
 mod edit;
-mod form;
+mod escape;
 mod merge;
 mod node;
-mod packed;
+mod packed_arrays;
 mod parse;
 mod path;
 mod print;
-mod sets;
 #[cfg(test)]
 mod tests;
-mod text;
 
+pub(crate) use assignments::set_all;
+pub(crate) use binary_encoding::{JsonType, Number};
 pub(crate) use change::{DocumentChange, WHOLE_BYTES_MAX};
 pub(crate) use document::Document;
 pub(crate) use edit::Edits;
-pub(crate) use form::{JsonType, Number};
+pub(crate) use escape::{escape, push_step};
 pub(crate) use merge::merge;
 pub(crate) use node::{Node, bytes_of};
-pub(crate) use packed::Precision;
+pub(crate) use packed_arrays::Precision;
 pub(crate) use parse::{EncodedValue, parse, parse_restored};
 pub(crate) use path::{Path, PathBudget, StaticStep};
 pub(crate) use print::{Layout, print_number};
-pub(crate) use sets::set_all;
-pub(crate) use text::{escape, push_step};
 
 use crate::base::failure::Failure;
 

@@ -6,9 +6,9 @@ use std::ops::Range;
 
 use cairn_store::Result;
 
+use super::binary_encoding::{Header, JsonType, Number, corrupt_document};
 use super::document::Cursor;
-use super::form::{Header, JsonType, Number, corrupt_document};
-use super::{DEPTH_MAX, print, text};
+use super::{DEPTH_MAX, escape, print};
 
 /// A value and its position in the document.
 #[derive(Clone, Copy)]
@@ -65,7 +65,7 @@ impl<'d> Node<'d> {
     /// Returns the unescaped text, if the node is a string.
     pub(crate) fn string(&self) -> Result<Option<Cow<'d, [u8]>>> {
         match self.head {
-            Header::String { .. } => Ok(Some(text::unescape(self.body_bytes()?))),
+            Header::String { .. } => Ok(Some(escape::unescape(self.body_bytes()?))),
             _ => Ok(None),
         }
     }
@@ -92,7 +92,7 @@ impl<'d> Node<'d> {
 
     /// Iterates over an object's members, with names unescaped.
     pub(crate) fn entries(&self) -> impl Iterator<Item = Result<Member<'d>>> + use<'d> {
-        self.members().map(|member| member.map(|(name, value)| (text::unescape(name), value)))
+        self.members().map(|member| member.map(|(name, value)| (escape::unescape(name), value)))
     }
 
     /// Matches up the members of several objects by name, in order of first appearance.

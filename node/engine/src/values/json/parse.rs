@@ -5,9 +5,9 @@ use std::ops::Range;
 
 use cairn_protocol::WireError;
 
-use super::form::{self, HEADER_BYTES_MAX, Header, Number};
-use super::packed::{self, COUNT_MAX, PackedType, Precision};
-use super::{BYTES_MAX, DEPTH_MAX, RESTORED_BYTES_MAX, text, too_deep, too_long};
+use super::binary_encoding::{self, HEADER_BYTES_MAX, Header, Number};
+use super::packed_arrays::{self, COUNT_MAX, PackedType, Precision};
+use super::{BYTES_MAX, DEPTH_MAX, RESTORED_BYTES_MAX, escape, too_deep, too_long};
 use crate::base::failure::{Failure, Outcome};
 
 /// Up to this many members, duplicate names are found by pairwise comparison instead of sorting.
@@ -130,9 +130,9 @@ impl<'t> Parser<'t> {
             Some(b'{' | b'[') if depth == DEPTH_MAX => return Err(too_deep()),
             Some(b'{') => self.object(depth + 1)?,
             Some(b'[') => self.array(depth + 1)?,
-            Some(b't') => self.word("true", form::TRUE)?,
-            Some(b'f') => self.word("false", form::FALSE)?,
-            Some(b'n') => self.word("null", form::NULL)?,
+            Some(b't') => self.word("true", binary_encoding::TRUE)?,
+            Some(b'f') => self.word("false", binary_encoding::FALSE)?,
+            Some(b'n') => self.word("null", binary_encoding::NULL)?,
             _ => return Err(self.syntax_error("expected value")),
         }
         if self.out.len() > self.bytes_max { Err(too_long()) } else { Ok(()) }
@@ -151,29 +151,29 @@ impl<'t> Parser<'t> {
     fn string(&mut self) -> Outcome {
         self.at += 1;
         let rest = self.rest();
-        let len = text::plain_len(rest);
+        let len = escape::plain_len(rest);
         if rest.get(len) != Some(&b'"') {
             return self.escaped_string();
         }
-        form::write_string(&rest[..len], &mut self.out);
+        binary_encoding::write_string(&rest[..len], &mut self.out);
         self.at += len + 1;
         Ok(())
     }
 
     fn escaped_string(&mut self) -> Outcome {
         const ROOM: usize = 5;
-        let start = form::begin(ROOM, &mut self.out);
+        let start = binary_encoding::begin(ROOM, &mut self.out);
         loop {
-            let plain = &self.rest()[..text::plain_len(self.rest())];
+            let plain = &self.rest()[..escape::plain_len(self.rest())];
             self.out.extend_from_slice(plain);
             self.at += plain.len();
             match self.peek() {
                 Some(b'"') => break,
                 Some(b'\\') => {
-                    let escape = text::read_escape(&self.rest()[1..]);
+                    let escape = escape::read_escape(&self.rest()[1..]);
                     let (character, len) =
                         escape.ok_or_else(|| self.syntax_error("invalid escape"))?;
-                    text::push_char(character, &mut self.out);
+                    escape::push_char(character, &mut self.out);
                     self.at += 1 + len;
                 }
                 _ => return Err(self.syntax_error("control character in a string")),
@@ -181,7 +181,7 @@ impl<'t> Parser<'t> {
         }
         self.at += 1;
         let bytes = (self.out.len() - start - ROOM) as u32;
-        form::end(start, ROOM, Header::String { bytes }, &mut self.out);
+        binary_encoding::end(start, ROOM, Header::String { bytes }, &mut self.out);
         Ok(())
     }
 
@@ -239,7 +239,7 @@ impl<'t> Parser<'t> {
     fn open(&mut self, depth: usize) -> usize {
         self.at += 1;
         self.deepest = self.deepest.max(depth);
-        form::begin(HEADER_BYTES_MAX, &mut self.out)
+        binary_encoding::begin(HEADER_BYTES_MAX, &mut self.out)
     }
 
     fn array(&mut self, depth: usize) -> Outcome {
@@ -252,7 +252,7 @@ impl<'t> Parser<'t> {
         }
         let body = start + HEADER_BYTES_MAX;
         let may_pack = count > 0 && (count <= COUNT_MAX || self.precision.is_some());
-        if may_pack && packed::read_numbers(&self.out[body..], &mut self.numbers) {
+        if may_pack && packed_arrays::read_numbers(&self.out[body..], &mut self.numbers) {
             let pack = match self.precision {
                 Some(Precision(pack)) => self.round(pack, body)?,
                 None => PackedType::narrowest_for(&self.numbers),
@@ -264,7 +264,7 @@ impl<'t> Parser<'t> {
             }
         }
         let head = Header::Array { bytes: (self.out.len() - body) as u32, count: count as u32 };
-        form::end(start, HEADER_BYTES_MAX, head, &mut self.out);
+        binary_encoding::end(start, HEADER_BYTES_MAX, head, &mut self.out);
         Ok(())
     }
 
@@ -307,7 +307,7 @@ impl<'t> Parser<'t> {
         };
         self.names.truncate(first);
         let bytes = (self.out.len() - start - HEADER_BYTES_MAX) as u32;
-        form::end(
+        binary_encoding::end(
             start,
             HEADER_BYTES_MAX,
             Header::Object { bytes, count: count as u32 },

@@ -4,7 +4,7 @@ use cairn_protocol::number::IntText;
 use cairn_store::Result;
 
 use super::DEPTH_MAX;
-use super::form::{Header, JsonType, Number, corrupt_document};
+use super::binary_encoding::{Header, JsonType, Number, corrupt_document};
 use super::node::Node;
 use crate::base::failure::{Failure, Outcome};
 use crate::values::string::LEN_BYTES_MAX;

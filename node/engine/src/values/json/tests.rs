@@ -1,7 +1,7 @@
 //! Tests of the parsers on corrupt input, and of the read API that indexes use.
 
 use super::*;
-use crate::base::seed::SeededRng;
+use crate::base::seeded_rng::SeededRng;
 
 const TEXTS: [&str; 5] = [
     r#"{"a":[1,-2,300,70000,5000000000],"b":{"a":null,"a":true,"":"x"},"c":[0.5,1e3,-0,1.5E-7]}"#,

@@ -9,8 +9,8 @@ use cairn_store::list::SeekResult;
 use cairn_store::{Edit, Result, Tree, Value};
 
 use super::{EntryVisitor, corrupt_value};
-use crate::base::case::lower_case;
 use crate::base::failure::{Failure, Outcome};
+use crate::base::lowercase::lower_case;
 
 /// Maximum string length. The lower-case and original forms both fit in an element's first chunk.
 pub(crate) const STRING_BYTES_MAX: usize = 1000;

@@ -158,7 +158,7 @@ fn float(value: f64, out: &mut Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::seed::SeededRng;
+    use crate::base::seeded_rng::SeededRng;
     use crate::values::rdb::tests::mutated;
 
     /// The scalars and containers are from appendix A of RFC 8949.

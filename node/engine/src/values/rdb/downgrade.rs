@@ -9,7 +9,7 @@
 //! Redis 27:  the same, with the IDs of NACKed entries after each group's consumers
 //! ```
 //!
-//! Hashes with [templates](super::templates) become plain hashes, and CBOR documents become text.
+//! Hashes with [templates](super::hash_templates) become plain hashes, and CBOR documents become text.
 //! Module metadata on keys is dropped. All values are [normalized](super::normalize).
 //!
 //! Producers' idempotency IDs are dropped. NACKed entries become pending for a placeholder
@@ -19,7 +19,8 @@ use super::modules::{self, ModuleId};
 use super::normalize::{may_apply, normalized};
 use super::skip::{skip, skip_counted, skip_lengths, skip_strings};
 use super::{
-    RdbError, Source, fields, payload, read_length, read_string, skip_string, templates, write,
+    RdbError, Source, hash_field_ttls, hash_templates, payload, read_length, read_string,
+    skip_string, write,
 };
 
 /// The newest supported RDB version, that of Redis 8.10.
@@ -77,10 +78,10 @@ pub fn is_newer(given: &[u8]) -> bool {
     match (version_of(given), given) {
         // These versions can need conversion too: Redis 8.0 has vector sets, and listpacks can
         // change without a new RDB version.
-        (Some(payload::VERSION_MAX..=fields::VERSION), [kind, value @ ..]) => {
+        (Some(payload::VERSION_MAX..=hash_field_ttls::VERSION), [kind, value @ ..]) => {
             may_apply(*kind, value)
         }
-        (version, _) => version.is_some_and(|version| version > fields::VERSION),
+        (version, _) => version.is_some_and(|version| version > hash_field_ttls::VERSION),
     }
 }
 
@@ -112,8 +113,8 @@ fn downgrade_type(
     match kind {
         VALKEY_HASH if is_valkey => hash(value).map(Some),
         STREAM_WITH_PRODUCERS | STREAM_WITH_NACKS => stream(kind, value).map(Some),
-        kind if templates::is_kind(kind) && !is_valkey => {
-            templates::Templates::default().read_hash(kind, &mut value).map(Some)
+        kind if hash_templates::is_kind(kind) && !is_valkey => {
+            hash_templates::Templates::default().read_hash(kind, &mut value).map(Some)
         }
         modules::KIND if modules::is_cbor(value) => {
             modules::downgrade_json(&ModuleId::read(&mut value)?, &mut value).map(Some)
@@ -140,7 +141,7 @@ fn hash(value: &[u8]) -> Result<Vec<u8>, RdbError> {
     if !rest.is_empty() {
         return Err(RdbError::Malformed);
     }
-    let mut out = vec![fields::KIND];
+    let mut out = vec![hash_field_ttls::KIND];
     out.extend_from_slice(&earliest_ms.to_le_bytes());
     out.extend_from_slice(write::length(all.len() as u64).as_bytes());
     for (strings, deadline_ms) in all {
@@ -240,7 +241,7 @@ pub(super) fn skip_array(source: &mut impl Source) -> Result<(), RdbError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::seed::SeededRng;
+    use crate::base::seeded_rng::SeededRng;
     use crate::commands::test::TestEngine;
     use crate::values::rdb::tests::mutated;
 

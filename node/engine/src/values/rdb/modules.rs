@@ -14,7 +14,8 @@ use std::fmt;
 use super::skip::{skip, skip_counted, skip_module};
 use super::strings::bytes;
 use super::{
-    Part, PartVisitor, RdbError, Source, array, cbor, entries, read_length, read_string, write,
+    Part, PartVisitor, RdbError, Source, array, cbor, read_length, read_string,
+    vector_sets_and_suggestions, write,
 };
 use crate::values::json::{DEPTH_MAX, Number, escape, print_number};
 
@@ -147,7 +148,9 @@ pub(super) fn read<E: From<RdbError>>(
 ) -> Result<(), E> {
     match ModuleId::read(source) {
         Ok(module) if module.is_json() => each(Part::Json(&module.read_json(source)?)),
-        Ok(module) if module.has_entries() => entries::read(&module, source, each),
+        Ok(module) if module.has_entries() => {
+            vector_sets_and_suggestions::read(&module, source, each)
+        }
         _ => Err(RdbError::Unknown("a module's type").into()),
     }
 }

@@ -4,10 +4,10 @@
 //! - Redis 8.8 and Valkey 9.1 write narrower back lengths in [listpacks](super::listpack).
 //! - Redis leaves the range of a vector uninitialized unless the vector is quantized to bytes.
 
-use super::entries::{VECTORS, four_integers, push_integers};
 use super::modules::{self, integer, string};
 use super::skip::skip;
 use super::strings::{byte, skip_string};
+use super::vector_sets_and_suggestions::{VECTORS, four_integers, push_integers};
 use super::{RdbError, STRING_BYTES_MAX, listpack, read_length, read_string, write};
 use crate::values::module::quantized::Quantization;
 
@@ -96,7 +96,7 @@ impl Rewrite<'_> {
         Ok(())
     }
 
-    /// See [`graph`](super::graph) for the layout.
+    /// See [`graph`](super::hnsw_graph) for the layout.
     fn vectors(&mut self) -> Result<(), RdbError> {
         read_length(&mut self.rest)?;
         let [_, count, settings, flags] = four_integers(&mut self.rest)?;
@@ -135,7 +135,7 @@ fn string_len(mut bytes: &[u8]) -> Result<u64, RdbError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::seed::SeededRng;
+    use crate::base::seeded_rng::SeededRng;
     use crate::commands::test::TestEngine;
     use crate::values::rdb::downgrade::{downgrade_payload, is_newer};
     use crate::values::rdb::listpack::{BackLength, Builder};
@@ -199,7 +199,7 @@ mod tests {
                 Quantization::Bit => &1u64.to_le_bytes(),
             };
             for text in [&[name], codes] {
-                super::super::entries::push_string(&mut out, text);
+                super::super::vector_sets_and_suggestions::push_string(&mut out, text);
             }
             let last = u64::from(1f32.to_bits()) | u64::from(range.to_bits()) << 32;
             push_integers(&mut out, [2, name.into(), last]);

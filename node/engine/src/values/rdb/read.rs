@@ -4,8 +4,8 @@ use cairn_protocol::number::parse_f64;
 
 use super::strings::{byte, bytes};
 use super::{
-    Entry, RdbError, Source, StreamPart, array, downgrade, fields, intset, listpack, modules,
-    read_length, read_string, stream, ziplist, zipmap,
+    Entry, RdbError, Source, StreamPart, array, downgrade, hash_field_ttls, intset, listpack,
+    modules, read_length, read_string, stream, ziplist, zipmap,
 };
 use crate::values::module::ModuleType;
 
@@ -75,7 +75,7 @@ pub fn read_value<E: From<RdbError>>(
                 }
             }
         }
-        kind if fields::is_kind(kind) => fields::read(kind, source, &mut each)?,
+        kind if hash_field_ttls::is_kind(kind) => hash_field_ttls::read(kind, source, &mut each)?,
         15 | 19 | 21 => stream::read(kind, source, &mut each)?,
         _ => return Err(RdbError::Malformed.into()),
     }

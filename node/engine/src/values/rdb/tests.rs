@@ -1,7 +1,7 @@
 //! Tests with valid and corrupted Redis payloads.
 
 use super::*;
-use crate::base::seed::SeededRng;
+use crate::base::seeded_rng::SeededRng;
 
 /// Payloads and their expected values: DUMP output of Redis 7.0.15, and hand-written older formats.
 pub(crate) const PAYLOADS: &[(&[u8], &str)] = &[

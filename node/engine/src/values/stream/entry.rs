@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use cairn_protocol::resp::Writer;
 use cairn_store::{StoreError, Value};
 
-use super::bytes::{push_string, push_varint, take_string, take_varint, varint_len};
 use super::id::StreamId;
+use super::varint::{push_string, push_varint, take_string, take_varint, varint_len};
 
 /// Maximum size of an encoded ID.
 const ID_BYTES_MAX: u64 = 18;

@@ -15,8 +15,8 @@
 
 use cairn_store::{StoreError, Tree};
 
-use super::bytes::{encode_varints, push_ordered, take_varint, take_varints};
 use super::id::StreamId;
+use super::varint::{encode_varints, push_ordered, take_varint, take_varints};
 
 const GROUPS: u8 = 1;
 const MEMBERS: u8 = 2;

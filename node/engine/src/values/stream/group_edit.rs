@@ -10,7 +10,7 @@ use super::group::{
     group_name, number_name, pending_name,
 };
 use super::id::StreamId;
-use crate::values::members::EditError;
+use crate::values::hashes_and_sets::EditError;
 
 /// An edit of a consumer group. Must be finished with [`GroupEdit::close`].
 pub(crate) struct GroupEdit<'x, 'e, 's> {

@@ -4,7 +4,7 @@ use cairn_protocol::WireError;
 use cairn_protocol::number::{IntText, MAX_INT_TEXT};
 use cairn_protocol::resp::Writer;
 
-use super::bytes::{push_ordered, take_ordered};
+use super::varint::{push_ordered, take_ordered};
 
 /// Maximum length of an ID in text form.
 const TEXT_BYTES_MAX: usize = 127;

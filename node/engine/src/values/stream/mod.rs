@@ -3,24 +3,24 @@
 //! [`Stream`] reads and [`StreamEdit`] modifies. A packed stream has no groups. Its first element
 //! holds the stream metadata, or is empty if the metadata can be derived from the entries.
 
-pub(crate) mod bytes;
 pub(crate) mod entry;
 pub(crate) mod group;
 pub(crate) mod group_edit;
+mod group_lag;
+pub(crate) mod group_references;
 pub(crate) mod id;
-pub(crate) mod producers;
-mod progress;
+pub(crate) mod idempotent_producers;
 pub(crate) mod rdb_format;
-pub(crate) mod readers;
+pub(crate) mod varint;
 
 use cairn_protocol::compat::Rule;
 use cairn_store::{Edit, Record, STREAM_WORDS, SeekResult, Store, Tree, Type, Value, View};
 
-use self::bytes::{push_varint, take_varint};
 use self::group::Groups;
+pub(crate) use self::group_lag::Progress;
 use self::id::StreamId;
-pub(crate) use self::progress::Progress;
-use super::members::{EditError, require};
+use self::varint::{push_varint, take_varint};
+use super::hashes_and_sets::{EditError, require};
 use super::packed::{Packed, PackedBuf, PackedCorruption};
 use crate::base::failure::Outcome;
 

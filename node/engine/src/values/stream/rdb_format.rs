@@ -5,10 +5,10 @@ use super::group::{
     number_name, pending_name,
 };
 use super::id::StreamId;
-use super::producers::Producers;
+use super::idempotent_producers::Producers;
 use super::{Progress, Stream, StreamEdit, StreamMeta, entry};
 use crate::base::failure::{Failure, Outcome};
-use crate::values::members::EditError;
+use crate::values::hashes_and_sets::EditError;
 use crate::values::rdb::downgrade::{PLACEHOLDER_CONSUMER, STREAM_WITH_NACKS};
 use crate::values::rdb::stream::{NodeWriter, encode_raw_id};
 use crate::values::rdb::{EntriesRead, EntryId, RdbError, StreamPart, Target, write};

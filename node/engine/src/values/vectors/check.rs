@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use cairn_store::{Result, Tree};
 
-use super::block::Code;
 use super::layout::{PartitionId, Reader};
 use super::point::Rotation;
+use super::quantized_block::Code;
 use super::{Partitions, VectorSource, corrupt_vector_index};
 
 impl Partitions {

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `a` | the [`State`] |
 //! | `b` partition u32, 0 | the centroid: a step f32 and an i16 per dimension. If free: the next free partition, u32 |
-//! | `b` partition u32, 1 and up | a [block](super::block) of members, or empty. Only the last block has unused lanes |
+//! | `b` partition u32, 1 and up | a [block](super::quantized_block) of members, or empty. Only the last block has unused lanes |
 //! | `c` level u8, member / 32 as u64 | the partitions of 32 members, each a u32; 0 for none |
 //!
 //! Partition IDs are consecutive from 1, and all partitions have the same number of elements, so a
@@ -14,8 +14,8 @@
 use cairn_store::binary_dot_product::LANES;
 use cairn_store::{Edit, LocatedElements, Result, Tree};
 
-use super::block::{Block, Code, Probe, Rank, block_bytes, scanned_bytes};
 use super::point::sum;
+use super::quantized_block::{Block, Code, Probe, Rank, block_bytes, scanned_bytes};
 use super::{Member, Partitions, corrupt_vector_index};
 
 const STATE: u8 = b'a';

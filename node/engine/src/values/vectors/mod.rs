@@ -11,16 +11,16 @@
 //! the same writes produce the same bytes on every CPU. Changing any constant used by writes
 //! requires a new engine version.
 
-mod block;
 mod check;
 mod kmeans;
 mod layout;
+mod nearest_partitions;
 mod point;
+mod quantized_block;
 mod search;
 mod split;
 #[cfg(test)]
 mod tests;
-mod walk;
 mod write;
 
 use cairn_store::{Result, StoreError, Tree};

@@ -6,7 +6,7 @@ use std::array::from_fn;
 use cairn_store::{Result, Tree};
 
 use super::{Member, Metric, Partitions, VectorId, VectorSource, corrupt_vector_index};
-use crate::base::seed::mix;
+use crate::base::seeded_rng::mix;
 
 /// Points are padded to a multiple of this many dimensions.
 const WIDTH_STEP: usize = 64;

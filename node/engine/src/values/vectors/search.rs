@@ -2,10 +2,10 @@
 
 use cairn_store::{Result, Tree};
 
-use super::block::{Probe, Rank};
 use super::layout::Reader;
+use super::nearest_partitions::Walk;
 use super::point::{NUMBER_MAX, Rotation, WIDTH_MAX};
-use super::walk::Walk;
+use super::quantized_block::{Probe, Rank};
 use super::{Metric, Partitions, VectorId};
 
 /// The default search effort, which gives a recall above 0.95 on text embeddings.

@@ -6,10 +6,10 @@
 
 use cairn_store::Result;
 
-use super::block::{Probe, Rank};
 use super::kmeans::{Halves, set_to_mean};
 use super::layout::Partition;
 use super::point::squared_distance;
+use super::quantized_block::{Probe, Rank};
 use super::write::Writer;
 
 /// Number of nearby partitions considered for reassignment.

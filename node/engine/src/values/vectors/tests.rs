@@ -9,7 +9,7 @@ use cairn_store::{Db, Edit, Encoding, Meta, PoolOptions, Store, Type};
 
 use super::point::{Rotation, dot, squared_distance};
 use super::*;
-use crate::base::seed::{SeededRng, mix};
+use crate::base::seeded_rng::{SeededRng, mix};
 
 /// Runs a test on an empty record.
 fn with_record(test: impl FnOnce(&mut Edit<'_>) -> Result<()>) {

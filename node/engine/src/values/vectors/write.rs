@@ -2,10 +2,10 @@
 
 use cairn_store::{Edit, Result};
 
-use super::block::{Probe, Rank, block_bytes};
 use super::layout::{Partition, PartitionId, Reader, State};
+use super::nearest_partitions::Walk;
 use super::point::Rotation;
-use super::walk::Walk;
+use super::quantized_block::{Probe, Rank, block_bytes};
 use super::{Member, Partitions, VectorId, VectorSource, corrupt_vector_index};
 
 impl Partitions {

@@ -6,8 +6,8 @@ use cairn_store::{Edit, Encoding, Store};
 
 use super::{Member, Pairs, SCORE_BYTES, ZSet, order, stored_score};
 use crate::base::failure::Outcome;
-use crate::values::limits::ListpackLimit;
-use crate::values::members::EditError;
+use crate::values::encoding_limits::ListpackLimit;
+use crate::values::hashes_and_sets::EditError;
 use crate::values::packed::{PACKED_BYTES_MAX, PackedBuf, PackedCorruption, entry_bytes};
 
 /// A sorted set being changed.

@@ -16,7 +16,7 @@ use cairn_protocol::WireError;
 use cairn_protocol::number::{push_f64, push_f64_17_digits};
 use cairn_store::{Bound, Encoding, Record, StoreError, Tree, Type, View};
 
-use super::limits::ListpackLimit;
+use super::encoding_limits::ListpackLimit;
 use super::packed::{Entries, EntryOffset, Packed, PackedCorruption};
 use crate::base::failure::{Failure, Outcome};
 

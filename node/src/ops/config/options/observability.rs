@@ -1,10 +1,10 @@
 //! Options for logging, notifications and diagnostics.
 
 use super::{Group, Mutability, OptionRow};
-use crate::ops::config::notify::NotifyFlags;
+use crate::ops::config::keyspace_events::NotifyFlags;
 use crate::ops::config::slot_stats::SlotMetrics;
 use crate::ops::config::values::{integer, one_of, text_value};
-use crate::ops::telemetry::LogLevel;
+use crate::ops::logging::LogLevel;
 
 /// Maximum length of a command log.
 const LOG_ENTRIES_MAX: u64 = 100_000;

@@ -8,7 +8,7 @@ use cairn_protocol::resp::inline_split;
 
 use super::Directive;
 use crate::ops::config::load::ConfigError;
-use crate::ops::text;
+use crate::ops::text_file;
 
 /// Maximum include depth, which stops include cycles.
 const DEPTH_MAX: usize = 16;
@@ -33,7 +33,7 @@ fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
 
 /// Reads a file and appends its directives to `out`.
 pub(super) fn read(path: &Path, depth: usize, out: &mut Vec<Directive>) -> Result<(), ConfigError> {
-    let text = text::read_commented(path)
+    let text = text_file::read_commented(path)
         .map_err(|reason| ConfigError::File { path: path.to_owned(), reason })?;
     parse(path, &text, depth, out)
 }
@@ -54,7 +54,7 @@ pub fn parse(
 pub(super) fn split(source: String, line: &str) -> Result<Directive, ConfigError> {
     let refused =
         |reason: &str| ConfigError::Directive { source: source.clone(), reason: reason.to_owned() };
-    if let Some(why) = text::diagnose_unicode_space(line) {
+    if let Some(why) = text_file::diagnose_unicode_space(line) {
         return Err(refused(&why));
     }
     let words = inline_split(line.as_bytes())

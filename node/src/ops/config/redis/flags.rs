@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use super::{Directive, file, is_known};
 use crate::ops::config::load::ConfigError;
 use crate::ops::config::options::OPTIONS;
-use crate::ops::text;
+use crate::ops::text_file;
 
 /// A command line, split into Cairn's arguments and Redis directives.
 #[derive(Debug, Default)]
@@ -69,7 +69,8 @@ impl SplitCommandLine {
         }
         if dash.is_some() {
             let path = Path::new("standard input");
-            let text = text::read_all(input).and_then(|bytes| text::decode_commented(&bytes));
+            let text =
+                text_file::read_all(input).and_then(|bytes| text_file::decode_commented(&bytes));
             let text = text.map_err(|reason| ConfigError::File { path: path.into(), reason })?;
             file::parse(path, &text, 0, &mut line.directives)?;
         }

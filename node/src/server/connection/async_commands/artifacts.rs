@@ -18,12 +18,12 @@ use cairn_store::Db;
 use super::key_ops::{KeyOpError, KeyOps};
 use super::tenants::TenantCommands;
 use crate::artifacts::{Draft, run_blocking};
-use crate::server::clients::reservations::DraftReservation;
+use crate::server::clients::quota_reservations::DraftReservation;
 use crate::server::commands::session::SessionDraft;
 use crate::server::connection::Disconnected;
 use crate::server::connection::caller::Caller;
 use crate::server::connection::routes::Routes;
-use crate::server::connection::scratch::Scratch;
+use crate::server::connection::scratch_buffers::Scratch;
 use crate::server::connection::socket::Socket;
 use crate::shard::batch::Batch;
 

@@ -17,12 +17,12 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::key_ops::{KeyOpError, KeyOps};
-use crate::server::clients::queue::Queue;
+use crate::server::clients::transaction_queue::Queue;
 use crate::server::commands::MigrateArgs;
 use crate::server::connection::Disconnected;
 use crate::server::connection::caller::Caller;
 use crate::server::connection::routes::Routes;
-use crate::server::connection::scratch::Scratch;
+use crate::server::connection::scratch_buffers::Scratch;
 use crate::server::connection::socket::Socket;
 use crate::server::connection::transaction::{ExecOutcome, TransactionRunner};
 use crate::server::connection::watch::LeaderWatch;

@@ -3,10 +3,10 @@
 
 mod artifacts;
 mod backup;
+pub(super) mod cluster_wide;
 mod key_ops;
-mod map;
 mod migrate;
-pub(super) mod operations;
+mod mmap_value;
 mod populate;
 pub(super) mod saving;
 pub(super) mod settings;
@@ -25,20 +25,20 @@ use super::cluster_redirects::{asks_for_slots, await_leaders};
 use super::command_stats::{note_call, note_failure};
 use super::interrupt::sleep_unless_interrupted;
 use super::routes::for_client;
-use super::scratch::Scratch;
+use super::scratch_buffers::Scratch;
 use super::thread::Thread;
 use super::{Connection, Disconnected, Requests};
 use crate::ops::clock;
 use crate::routing::router::Router;
-use crate::server::clients::switchover;
+use crate::server::clients::planned_failover;
 use crate::server::commands::{self, FollowUp};
-use crate::server::messages::{feeds, notifications};
+use crate::server::messages::{notifications, remote_event_feeds};
 use crate::shard::batch::{ExecutedCommand, error_code};
 use crate::shard::pinned_read::PinnedRoot;
 use artifacts::ArtifactCommands;
 use backup::BackupCommand;
-use map::MapCommand;
 use migrate::MigrateCommand;
+use mmap_value::MapCommand;
 use populate::PopulateCommand;
 use saving::{save_and_reply, send_snapshot};
 use settings::change_shared_settings;
@@ -133,7 +133,7 @@ impl Connection {
             }
             FollowUp::HandOver(to) => {
                 let handed =
-                    switchover::transfer_leadership(shared, to, Some(caller.client.id)).await;
+                    planned_failover::transfer_leadership(shared, to, Some(caller.client.id)).await;
                 answer_status(caller, scratch, handed.then_some("OK").ok_or(FAILOVER_FAILED))
             }
             FollowUp::Populate(population) => {
@@ -221,7 +221,7 @@ async fn digest(thread: &Thread) -> Result<String, Box<dyn Error>> {
 async fn await_feeds(caller: &mut Caller, out: &mut Vec<u8>, from: usize, command: CommandId) {
     let shared = Arc::clone(&caller.thread.shared);
     notifications::update_tenant_interest(&shared);
-    let has_all_feeds = feeds::wait_until_ready(&shared).await.is_ok();
+    let has_all_feeds = remote_event_feeds::wait_until_ready(&shared).await.is_ok();
     if has_all_feeds || command != CommandId::ClientTracking || caller.session.is_direct {
         return;
     }

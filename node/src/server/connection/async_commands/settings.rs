@@ -7,12 +7,12 @@ use cairn_protocol::ids::ShardId;
 use super::first_error;
 use super::tenants::TenantCommands;
 use crate::background::eviction;
-use crate::routing::client::ShardClient;
-use crate::server::acl::records::{self, UserChange};
+use crate::routing::shard_client::ShardClient;
+use crate::server::acl::stored_users::{self, UserChange};
 use crate::server::acl::{self};
 use crate::server::commands::SharedSettings;
 use crate::server::connection::caller::Caller;
-use crate::server::connection::scratch::Scratch;
+use crate::server::connection::scratch_buffers::Scratch;
 use crate::server::connection::socket::Socket;
 use crate::shard::batch::Batch;
 
@@ -69,7 +69,7 @@ async fn change_users(
 ) {
     let before = caller.thread.shared.acl.changes();
     let mut shard = caller.first_shard_client(scratch.batches.submission());
-    records::push(&mut shard.batch(), change);
+    stored_users::push(&mut shard.batch(), change);
     shard.run().await;
     replace_by_error(&shard, &mut scratch.out, from);
     if shard.is_lost() {

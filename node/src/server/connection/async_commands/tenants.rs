@@ -10,12 +10,12 @@ use cairn_protocol::resp::{Argv, Value};
 use cairn_protocol::{WireError, database_name};
 
 use crate::ops::config::NotifyFlags;
-use crate::server::acl::records::{self, Rules};
+use crate::server::acl::stored_users::{self, Rules};
 use crate::server::acl::tenant::{Tenant, is_tenant};
 use crate::server::acl::tenant_store::{IN_DOUBT, NO_SUCH_TENANT, TenantStore, count_in};
 use crate::server::acl::user::{DEFAULT, User};
 use crate::server::acl::{self};
-use crate::server::clients::account::UsageCounter;
+use crate::server::clients::tenant_account::UsageCounter;
 use crate::server::commands::random_password;
 use crate::server::connection::caller::Caller;
 use crate::server::stats::tenant_info::local_data_bytes;
@@ -102,7 +102,7 @@ impl<'a> TenantCommands<'a> {
             User::of_tenant(name, tenant).with_id(acl::new_id(&self.caller.thread.shared));
         let token = random_password(TOKEN_DIGITS)?;
         user.renew_password(&token, 0);
-        match self.store().write_users(|batch| records::push_if(batch, &user, None)).await? {
+        match self.store().write_users(|batch| stored_users::push_if(batch, &user, None)).await? {
             true => Ok(self.credentials(name, &token)),
             false => Err(EXISTS),
         }
@@ -169,7 +169,8 @@ impl<'a> TenantCommands<'a> {
         args.expect_end()?;
         let (mut users, engine) =
             (Rules::new(), self.caller.thread.shared.first_replica().read_data());
-        let next = records::scan_users(engine.store().view(), cursor, count as usize, &mut users);
+        let next =
+            stored_users::scan_users(engine.store().view(), cursor, count as usize, &mut users);
         let names = users
             .into_iter()
             .filter(|(_, rules)| is_tenant(rules))
@@ -263,7 +264,7 @@ impl<'a> TenantCommands<'a> {
         let tenants = self.store();
         let asked = tokio::time::timeout(
             USER_SYNC_TIMEOUT,
-            tenants.execute_on_shard(None, records::push_read_changes),
+            tenants.execute_on_shard(None, stored_users::push_read_changes),
         );
         let changes =
             asked.await.ok().and_then(|replies| parse_u64(replies.ok()?.first()?.as_bytes()?));

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::peers::PubSubPeer;
-use crate::cluster::service::MessageHandler;
+use crate::cluster::peer_service::MessageHandler;
 use crate::server::Shared;
 use crate::server::clients::wake_list::WakeList;
 use crate::transport::{Call, Class, SharedTransport};

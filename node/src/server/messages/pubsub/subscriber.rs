@@ -7,8 +7,8 @@ use bytes::Bytes;
 use cairn_protocol::cluster::pubsub::SubscriptionKind;
 
 use super::PubSub;
-use crate::server::clients::account::NAME_OVERHEAD_BYTES;
 use crate::server::clients::registry::Client;
+use crate::server::clients::tenant_account::NAME_OVERHEAD_BYTES;
 
 /// A client's subscriptions, which end on drop.
 #[derive(Debug)]

@@ -1,9 +1,9 @@
 //! Applies committed entries to the engine, and completes the submissions of those proposed by this
 //! node.
 
-mod run;
-mod stuck;
-mod verdict;
+mod abort_decision;
+mod entry_state;
+mod failed_operation;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,18 +15,18 @@ use cairn_store::log::LogId;
 use cairn_store::{Imported, StoreError};
 use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 
-pub(super) use self::run::{EntryRun, EntrySource};
-pub(super) use self::stuck::Failures;
-use self::stuck::{Failure, Resumption, roll_back};
-use crate::raft::responder::ProposalFailure;
+pub(super) use self::entry_state::{EntryRun, EntrySource};
+pub(super) use self::failed_operation::Failures;
+use self::failed_operation::{Failure, Resumption, roll_back};
+use crate::raft::proposal_responder::ProposalFailure;
 use crate::raft::snapshot::offer::Offer;
 use crate::raft::state_machine::{Applier, CommittedEntry, GroupError, OffloadedApply};
 use crate::shard::batch::SubmissionOutcome;
 use crate::shard::capacity;
+use crate::shard::failed_operation_marker::StuckNote;
 use crate::shard::replica::in_flight::InFlight;
 use crate::shard::replica::pool::adjust_capacity_to_limit;
 use crate::shard::replica::{EpochSize, Replica};
-use crate::shard::stuck_marker::StuckNote;
 use crate::shard::write_guard::WriteGuard;
 
 /// How many times a remote entry waits for space, and the timeout of each wait.

@@ -1,6 +1,6 @@
 //! A full sync replaces this replica's pool with a checkpoint of a peer's.
 //!
-//! The peer reads chunks from [one source](crate::raft::snapshot::source). Here the [`receiver`]
+//! The peer reads chunks from [one source](crate::raft::snapshot::chunk_reader). Here the [`receiver`]
 //! stores and verifies them, and [`install`] swaps the pool. Two wire protocols feed the receiver:
 //! a leader [pushes](push) to a member that is behind its log, and a member that cannot apply an
 //! entry [pulls](pull) from any member that could.

@@ -7,7 +7,7 @@ use cairn_store::{Head, Import, Imported};
 use parking_lot::Mutex;
 
 use crate::raft::runtime::Instant;
-use crate::shard::message_throttle::MessageThrottle;
+use crate::shard::logging_throttle::MessageThrottle;
 use crate::shard::replica::pool::Pool;
 
 /// Identifies a transfer. A replica pulls from one peer at a time.

@@ -12,7 +12,7 @@ use super::{GroupMember, RaftGroup};
 use crate::raft::consensus::{self, RaftStatus};
 use crate::raft::lease::Lease;
 use crate::raft::runtime::Instant;
-use crate::shard::replica::progress::Progress;
+use crate::shard::replica::apply_progress::Progress;
 use crate::shard::replica::shard_suffix;
 
 /// How long a stopped member trusts a leader's last message.

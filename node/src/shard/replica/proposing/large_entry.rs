@@ -11,7 +11,7 @@ use cairn_protocol::compat::Rule;
 use cairn_protocol::op::{OpRef, op_chunks, operations};
 
 use super::{Proposer, propose};
-use crate::shard::batch::staged::stage_id;
+use crate::shard::batch::oversized::stage_id;
 use crate::shard::batch::{Batch, Submission};
 use crate::shard::capacity::{RECORD_BYTES, STAGE_CHUNK_BYTES};
 use crate::shard::replica::Replica;

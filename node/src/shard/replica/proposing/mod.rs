@@ -1,13 +1,13 @@
 //! Builds log entries from submitted batches and proposes them to Raft.
 
 mod admission;
-mod direct_staging;
-mod driving;
 mod entry;
 pub(crate) mod internal_entries;
 mod keep_speculation;
+mod large_argument_fast_path;
 mod large_entry;
 mod no_op_writes;
+mod scheduling;
 mod speculation;
 
 use std::borrow::Cow;

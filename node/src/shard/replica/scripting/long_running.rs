@@ -28,8 +28,8 @@ use crate::shard::batch::Submission;
 use crate::shard::batch::dry_run::{DryRunContext, DryRunEnd};
 use crate::shard::capacity::leaf_operations;
 use crate::shard::replica::Replica;
-use crate::shard::replica::long_work::with_user;
 use crate::shard::replica::refuse;
+use crate::shard::replica::slow_write_tracker::with_user;
 
 /// Default delay before other writers get a BUSY error.
 const BUSY_AFTER: Duration = Duration::from_secs(5);

@@ -3,7 +3,7 @@
 pub(super) mod inline;
 mod log;
 pub(super) mod long_running;
-mod trace;
+mod monitor_buffer;
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use self::log::ScriptLog;
 use self::long_running::LongScript;
-use self::trace::{Monitor, Trace};
+use self::monitor_buffer::{Monitor, Trace};
 use crate::shard::replica::Replica;
 
 /// Maximum time that scripts may hold the engine lock.

@@ -8,6 +8,6 @@ mod basic;
 mod concurrent;
 mod corruption;
 mod crash;
-mod full;
+mod disk_full;
 mod model;
 mod with_pool;

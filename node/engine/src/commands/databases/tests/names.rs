@@ -4,7 +4,7 @@ use cairn_protocol::slot::slot_of;
 
 use super::*;
 use crate::NamesChange;
-use crate::keyspace::names::{VACANT_MS, number_of};
+use crate::keyspace::database_names::{VACANT_MS, number_of};
 
 fn change(bench: &mut TestEngine, change: NamesChange<'_>) -> String {
     let reply = bench.internal(|out| change.encode(out, placeholder(b"ada")));

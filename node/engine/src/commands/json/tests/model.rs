@@ -5,7 +5,7 @@ use cairn_store::Db;
 
 use super::{run, text_of};
 use crate::ENGINE_VERSION;
-use crate::base::seed::SeededRng;
+use crate::base::seeded_rng::SeededRng;
 use crate::commands::test::TestEngine;
 
 #[derive(Clone, Debug, PartialEq)]

@@ -6,11 +6,11 @@ use cairn_protocol::resp::Writer;
 use cairn_protocol::seeds::seeds;
 use cairn_store::Db;
 
-use crate::base::seed::{OpEnv, SeededRng};
+use crate::base::seeded_rng::{OpEnv, SeededRng};
 use crate::commands::databases::internal::DatabaseChange;
 use crate::commands::test::{TestEngine, encode};
 use crate::index::postings::RUN;
-use crate::index::{catalogue, elements};
+use crate::index::{catalogue, incremental_update};
 use crate::{
     BackfillBatch, EvictingKeys, Eviction, EvictionPolicy, check_indexes, encode_exec, state_hash,
 };
@@ -145,8 +145,8 @@ fn the_check_finds_each_way_in_which_an_index_differs_from_its_keys() {
         ),
         (
             |edit| {
-                let state = elements::IndexState::of(&edit.tree()?)?;
-                edit.set_words(elements::IndexState { documents: 3, ..state }.words())
+                let state = incremental_update::IndexState::of(&edit.tree()?)?;
+                edit.set_words(incremental_update::IndexState { documents: 3, ..state }.words())
             },
             "counts 3 documents",
         ),

@@ -11,11 +11,11 @@ use cairn_store::{Db, Type};
 use super::{index_all, run};
 use crate::base::compat::ENGINE_VERSION;
 use crate::base::expiry::exists_at;
-use crate::base::seed::{OpEnv, SeededRng};
+use crate::base::seeded_rng::{OpEnv, SeededRng};
 use crate::commands::test::TestEngine;
 use crate::dry_run::DryRun;
 use crate::entry::transaction::encode_exec;
-use crate::values::members::Members;
+use crate::values::hashes_and_sets::Members;
 
 const WORDS: [&str; 6] = ["red", "green", "blue", "redder", "x", "late"];
 

@@ -11,7 +11,7 @@ use cairn_protocol::slot_map::{Unit, UnitRange};
 use cairn_store::{Db, Pin};
 
 use super::backfill::{backfill_all, count, index_errors, reply_text, with_keys};
-use crate::base::seed::SeededRng;
+use crate::base::seeded_rng::SeededRng;
 use crate::commands::test::TestEngine;
 use crate::index::catalogue;
 use crate::{

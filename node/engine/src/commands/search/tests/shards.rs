@@ -5,7 +5,7 @@ use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_protocol::slot_map::{Unit, UnitRange};
 
 use super::{run, words};
-use crate::base::seed::OpEnv;
+use crate::base::seeded_rng::OpEnv;
 use crate::commands::test::TestEngine;
 use crate::keyspace::ownership::{UnitsChange, encode_units};
 use crate::search::distributed::{DistributedSearch, SearchProgress};

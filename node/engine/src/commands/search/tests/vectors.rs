@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use cairn_protocol::seeds::seeds;
 
 use super::{check, index_all, run};
-use crate::base::seed::SeededRng;
+use crate::base::seeded_rng::SeededRng;
 use crate::commands::test::TestEngine;
 use crate::index::vector::{ElementType, Metric, VectorSpace};
 

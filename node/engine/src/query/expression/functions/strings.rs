@@ -3,7 +3,7 @@
 
 use super::super::VALUE_BYTES;
 use super::{Cost, Value};
-use crate::query::text::case::lower_case;
+use crate::query::text::lowercase::lower_case;
 
 /// Bytes scanned per budget step.
 const BYTES_PER_STEP: u64 = 4;

@@ -2,7 +2,7 @@
 
 use super::super::Dialect::{One, Two};
 use super::*;
-use crate::base::seed::SeededRng;
+use crate::base::seeded_rng::SeededRng;
 
 #[test]
 fn errors_say_where_and_what() {

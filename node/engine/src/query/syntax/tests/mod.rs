@@ -1,8 +1,8 @@
 //! Tests of the query parser.
 
+mod client_queries;
 mod dialects;
 mod errors;
-mod libraries;
 mod recorded;
 
 use std::collections::BTreeMap;

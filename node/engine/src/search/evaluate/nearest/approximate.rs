@@ -3,7 +3,7 @@
 use super::{DocFilter, KnnLimits, KnnSearch, Neighbour, SEEK_COST};
 use crate::base::failure::Outcome;
 use crate::index::vector::approximate::Approximate;
-use crate::index::vector::codes::Probe;
+use crate::index::vector::quantized_codes::Probe;
 use crate::search::evaluate::Evaluation;
 use crate::values::vectors::{DEFAULT_EFFORT, Query};
 

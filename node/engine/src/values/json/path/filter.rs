@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 
 use regex_lite::{Regex, RegexBuilder};
 
+use super::super::binary_encoding::JsonType;
 use super::super::document::Document;
-use super::super::form::JsonType;
 use super::super::node::Node;
 use super::PathStep;
 use super::find::{PathBudget, matches};

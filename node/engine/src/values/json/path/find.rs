@@ -1,6 +1,6 @@
 //! Path evaluation. Each step maps one list of values to the next, so long paths do not recurse.
 
-use super::super::form::JsonType;
+use super::super::binary_encoding::JsonType;
 use super::super::node::Node;
 use super::PathStep;
 use crate::base::failure::{Failure, Outcome};

@@ -12,7 +12,7 @@
 
 use cairn_protocol::WireError;
 
-use super::super::{form, text};
+use super::super::{binary_encoding, escape};
 use super::PathStep;
 use super::filter::{Comparison, Filter, Pattern, Term};
 use crate::base::failure::{Failure, Outcome};
@@ -114,7 +114,7 @@ impl<'t> Parser<'t> {
             let mut names = Vec::new();
             while names.is_empty() || self.takes(",") {
                 let mut name = Vec::new();
-                text::escape(&self.string()?, &mut name);
+                escape::escape(&self.string()?, &mut name);
                 names.push(name);
             }
             return Ok(PathStep::Names(names));
@@ -244,8 +244,8 @@ impl<'t> Parser<'t> {
             }
             Some(b'"' | b'\'') => {
                 let (mut printed, mut value) = (Vec::new(), Vec::new());
-                text::escape(&self.string()?, &mut printed);
-                form::write_string(&printed, &mut value);
+                escape::escape(&self.string()?, &mut printed);
+                binary_encoding::write_string(&printed, &mut value);
                 Ok(Term::Value(value))
             }
             _ => {

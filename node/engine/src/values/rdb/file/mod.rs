@@ -17,10 +17,10 @@
 
 use cairn_protocol::number::parse_u64;
 
+use super::hash_templates::{self, Templates};
 use super::modules::{self, AuxData, ModuleId};
 use super::skip::{skip_module, skip_value};
 use super::strings::{byte, bytes};
-use super::templates::{self, Templates};
 use super::{Crc64, RdbError, Source, array, downgrade, payload, read_length, read_string, write};
 
 #[cfg(test)]
@@ -344,7 +344,7 @@ impl<S: Source> FileReader<S> {
                 }
                 kind => {
                     let name = read_string(source, scratch)?.to_vec();
-                    let value = match templates::is_kind(kind) && !self.is_valkey {
+                    let value = match hash_templates::is_kind(kind) && !self.is_valkey {
                         true => seal_value(self.templates.read_hash(kind, source)?),
                         false => read_file_value((kind, self.is_valkey), source, &name, scratch)?,
                     };

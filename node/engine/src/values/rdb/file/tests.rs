@@ -1,7 +1,7 @@
 //! Tests with valid, truncated and corrupt RDB files from Redis and Cairn.
 
 use super::*;
-use crate::base::seed::SeededRng;
+use crate::base::seeded_rng::SeededRng;
 use crate::values::rdb::tests::mutated;
 
 /// `SAVE` of redis-server 7.0.15: a function library, and small and large keys of all types in two

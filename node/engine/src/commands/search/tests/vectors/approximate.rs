@@ -5,7 +5,7 @@ use cairn_store::Db;
 
 use super::super::backfill::{index_errors, reply_text};
 use super::super::{index_all, run, words};
-use crate::base::seed::SeededRng;
+use crate::base::seeded_rng::SeededRng;
 use crate::commands::test::TestEngine;
 use crate::index::catalogue;
 use crate::with_approximation;

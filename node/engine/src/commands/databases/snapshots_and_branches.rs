@@ -1,0 +1,216 @@
+//! Creating, restoring and deleting snapshots and branches.
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::Args;
+use cairn_protocol::compat::Rule;
+use cairn_protocol::database::MEMBERS;
+use cairn_protocol::database_name::{NAME_BYTES_MAX, is_valid_branch_name};
+use cairn_protocol::resp::{Argv, Writer};
+use cairn_store::layout::pool::state::NAME_MAX;
+use cairn_store::{Db, DbInfo, Role, Rules};
+
+use super::compare::{base_between, has_changed_since, require_exists};
+use super::{custom_error, parse_unsigned, snapshot_named, snapshots_of};
+use crate::base::failure::{Failure, Outcome};
+use crate::keyspace::WriteContext;
+use crate::keyspace::database_names::branch_named;
+use crate::keyspace::snapshot_and_branch_ids::MemberNumbers;
+
+/// Maximum number of snapshots and branches per family. They are traversed under the shard's lock.
+pub(super) const RELATIVES_MAX: u64 = 1024;
+
+/// CAIRN.DB SNAPSHOT name [REPLACE]
+pub(crate) fn snapshot(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let (name, mut args) = (&argv[2], Args::new(argv, 3));
+    let replaces = args.keyword("REPLACE");
+    if !args.is_empty() {
+        return Err(WireError::Syntax.into());
+    }
+    if name.is_empty() || name.len() > NAME_MAX {
+        return Err(custom_error(format!("ERR the name of a snapshot has 1 to {NAME_MAX} bytes")));
+    }
+    let mut same = snapshots_of(&cx.store.view(), cx.db)?;
+    same.retain(|(_, it)| it.name == name);
+    if !same.is_empty() && !replaces {
+        return Err(custom_error(format!(
+            "SNAPSHOTEXISTS this database has a snapshot '{}' already: choose another name, or add REPLACE",
+            name.escape_ascii()
+        )));
+    }
+    w.int(take_snapshot(cx, name, same.into_iter().map(|(db, _)| db).collect())?.0 as i64);
+    Ok(())
+}
+
+/// Takes a snapshot, then drops those in `going` and the oldest ones beyond the KEEP limit.
+pub(super) fn take_snapshot(
+    cx: &mut WriteContext<'_>,
+    name: &[u8],
+    mut going: Vec<Db>,
+) -> Outcome<Db> {
+    if let Some(kept) = cx.db_meta(cx.db.family())?.rules.keep.checked_sub(1) {
+        let mut others = snapshots_of(&cx.store.view(), cx.db)?;
+        others.retain(|(db, _)| !going.contains(db));
+        going.extend(others.into_iter().skip(kept.into()).map(|(db, _)| db));
+    }
+    let info = DbInfo { role: Role::Snapshot, name: name.to_vec(), ..DbInfo::default() };
+    let made = create_member(cx, cx.db, info, going.len() as u64)?;
+    going.into_iter().try_for_each(|db| cx.delete_single_db(db))?;
+    Ok(made)
+}
+
+/// CAIRN.DB BRANCH [NAME branch] [SNAPSHOT name] [TTL milliseconds]
+pub(crate) fn branch(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let (mut from, mut ttl_ms, mut args) = (cx.db, 0, Args::new(argv, 2));
+    let (view, mut name) = (cx.store.view(), Vec::new());
+    while !args.is_empty() {
+        if let Some(name) = args.keyword_with_value("SNAPSHOT") {
+            from = snapshot_named(&view, cx.db, name)?;
+        } else if cx.supports(Rule::DatabaseNames)
+            && let Some(wanted) = args.keyword_with_value("NAME")
+        {
+            name = validate_branch_name(cx, wanted)?;
+        } else {
+            ttl_ms = parse_unsigned(args.keyword_with_value("TTL").ok_or(WireError::Syntax)?)?;
+        }
+    }
+    let branches = view.family(from)?.iter().filter(|(_, it)| it.role == Role::Branch).count();
+    if let Some(max) = cx.db_meta(from.family())?.rules.branches_below.checked_sub(1)
+        && branches >= usize::from(max)
+    {
+        return Err(custom_error(format!(
+            "BRANCHLIMIT this database may have {max} branches: delete one first (CAIRN.DB FORGET)"
+        )));
+    }
+    let info = DbInfo {
+        role: Role::Branch,
+        name,
+        inherited_bytes: view.bytes_with_derived(from),
+        rules: Rules { ttl_ms, ..Rules::default() },
+        ..DbInfo::default()
+    };
+    w.int(create_member(cx, from, info, 0)?.0 as i64);
+    Ok(())
+}
+
+/// Checks that `name` is a valid, unused branch name, and returns it.
+fn validate_branch_name(cx: &WriteContext<'_>, name: &[u8]) -> Outcome<Vec<u8>> {
+    if !is_valid_branch_name(name) {
+        return Err(custom_error(format!(
+            "ERR the name of a branch has 1 to {NAME_BYTES_MAX} letters, digits and signs of _-.:@+="
+        )));
+    }
+    if branch_named(&cx.store.view(), cx.db, name)?.is_some() {
+        return Err(custom_error(format!(
+            "BRANCHEXISTS this database has a branch '{}' already: choose another name, or forget that branch",
+            name.escape_ascii()
+        )));
+    }
+    Ok(name.to_vec())
+}
+
+/// Forks `from` into a new snapshot or branch. `going` is the number of others about to be deleted.
+fn create_member(cx: &mut WriteContext<'_>, from: Db, info: DbInfo, going: u64) -> Outcome<Db> {
+    cx.may_fork()?;
+    let view = cx.store.view();
+    if view.relatives(from)?.0 >= RELATIVES_MAX + going {
+        return Err(custom_error(format!(
+            "SNAPSHOTLIMIT this database has {RELATIVES_MAX} snapshots and branches, as many as there may be: drop \
+             one first, or set a rule (CAIRN.DB SET KEEP)"
+        )));
+    }
+    if going == 0 {
+        cx.admit_fork(from, info.role)?;
+    }
+    let mut first = cx.db_meta(from.family())?;
+    let has_base = info.role == Role::Branch && cx.supports(Rule::BranchBases);
+    let member = find_free_member(cx, from, first.next_member, has_base.into())?;
+    first.next_member = (member + 1 + u64::from(has_base)) % MEMBERS;
+    let (made, made_ms) = (from.relative(member), cx.now_ms);
+    cx.record_member_numbers(from, first.next_member)?;
+    cx.put_db_meta(from.family(), &first)?;
+    cx.put_db_meta(made, &DbInfo { origin: from.member(), made_ms, used_ms: made_ms, ..info })?;
+    cx.fork_silently(from, made)?;
+    if has_base {
+        let source = cx.db_meta(from)?;
+        let origin = if source.role == Role::Snapshot { source.origin } else { from.member() };
+        let base = from.relative(member + 1);
+        cx.put_db_meta(base, &DbInfo { role: Role::Base, origin, made_ms, ..DbInfo::default() })?;
+        cx.fork_silently(made, base)?;
+    }
+    Ok(made)
+}
+
+/// Finds an unused number for a new snapshot or branch in `db`'s family. If `more` is 1, the number
+/// after it must be unused too. `own` is the next-number counter stored in the family's root block.
+fn find_free_member(cx: &WriteContext<'_>, db: Db, own: u64, more: u64) -> Outcome<u64> {
+    let (view, is_final) = (cx.store.view(), cx.supports(Rule::UniqueMemberNumbers));
+    let next = if is_final { MemberNumbers::of(&view, db)?.next(db, own) } else { own };
+    let mut member = next.max(Db::CLASSIC);
+    // The last number is reserved, so that the counter never wraps to 0. The one before it holds a
+    // tenant's scripts.
+    let end = MEMBERS - 1 - u64::from(cairn_protocol::database::tenant(db.0).is_some());
+    while !is_final || member + more < end {
+        if view.role(db.relative(member))?.or(view.role(db.relative(member + more))?).is_none() {
+            return Ok(member);
+        }
+        member = ((member + 1) % MEMBERS).max(Db::CLASSIC);
+    }
+    Err(custom_error(format!(
+        "SNAPSHOTLIMIT database {} has used up its numbers for snapshots and branches, and none is given twice: go \
+         on in a database with another number or name",
+        db.family().0
+    )))
+}
+
+/// CAIRN.DB DROP name
+pub(crate) fn drop_one(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    cx.delete_single_db(snapshot_named(&cx.store.view(), cx.db, &argv[2])?)?;
+    w.ok();
+    Ok(())
+}
+
+/// CAIRN.DB ROLLBACK name
+pub(crate) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let from = snapshot_named(&cx.store.view(), cx.db, &argv[2])?;
+    cx.admit_replacements(&[(cx.db, from)])?;
+    cx.fork(from, cx.db)?;
+    w.ok();
+    Ok(())
+}
+
+/// CAIRN.DB ADOPT db [IFUNCHANGED]
+pub(crate) fn adopt(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let (from, mut args) = (cx.database(&argv[2])?, Args::new(argv, 3));
+    let is_guarded = args.keyword("IFUNCHANGED");
+    args.expect_end()?;
+    if from.family() != cx.db.family() {
+        return Err(Failure::reply(
+            "ERR only a branch, a snapshot or another relative of this database can be adopted",
+        ));
+    }
+    let reader = cx.as_reader();
+    require_exists(&reader.view, from)?;
+    if is_guarded && has_changed_since(&reader, base_between(&reader.view, cx.db, from)?)? {
+        return Err(Failure::reply(
+            "CONFLICT this database has changes that the branch lacks, so it was not adopted: CAIRN.DB MERGE keeps \
+             those of both",
+        ));
+    }
+    cx.admit_replacements(&[(cx.db, from)])?;
+    cx.fork(from, cx.db)?;
+    // Either database may be a branch of the other.
+    cx.advance_merge_base(from, cx.db)?;
+    cx.advance_merge_base(cx.db, from)?;
+    w.ok();
+    Ok(())
+}
+
+/// CAIRN.DB FORGET [KEEPRULES]
+pub(crate) fn forget(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let mut args = Args::new(argv, 2);
+    let keeps_rules = cx.supports(Rule::KeepDatabaseRules) && args.keyword("KEEPRULES");
+    args.expect_end()?;
+    cx.delete_db_keeping_rules(cx.db, keeps_rules)?;
+    w.ok();
+    Ok(())
+}

@@ -1,0 +1,145 @@
+//! An index with packed postings gives the same results as one that stores them individually.
+
+use cairn_protocol::seeds::seeds;
+use cairn_store::{Db, Store};
+
+use super::backfill::index_errors;
+use super::run;
+use crate::base::seeded_rng::SeededRng;
+use crate::commands::test::TestEngine;
+use crate::index::catalogue;
+use crate::index::postings::TERM;
+use crate::index::runs::PostingLists;
+
+const SCHEMA: &str = "SCHEMA~title~TEXT~WEIGHT~3~text~TEXT~tags~TAG~INDEXMISSING~n~NUMERIC~at~GEO";
+
+/// Creates the index `old` before the upgrade to engine version 4, and `new` after it.
+fn with_both() -> TestEngine {
+    let mut bench = TestEngine::before_upgrade();
+    assert_eq!(run(&mut bench, &format!("FT.CREATE~old~{SCHEMA}")), "+OK|");
+    bench.engine.store_mut().enable_engine_v4();
+    assert_eq!(run(&mut bench, &format!("FT.CREATE~new~{SCHEMA}")), "+OK|");
+    bench
+}
+
+/// Returns a random word from a skewed distribution: a few are frequent, most are rare.
+fn word(draws: &mut SeededRng) -> String {
+    let end = 1 << draws.below(12);
+    let letters = draws
+        .below(end)
+        .to_string()
+        .bytes()
+        .map(|digit| char::from(digit + 50))
+        .collect::<String>();
+    format!("wo{letters}{}", ["", "", "s", "ing"][draws.below(4) as usize])
+}
+
+fn text(draws: &mut SeededRng, words: u64) -> String {
+    (0..draws.below(words)).map(|_| word(draws) + " ").collect()
+}
+
+fn field(draws: &mut SeededRng, which: u64) -> String {
+    match which {
+        0 => format!("title~{}", text(draws, 4)),
+        1 if draws.below(60) == 0 => {
+            format!("text~{}", text(draws, 4).repeat(40 << draws.below(6)))
+        }
+        1 => format!("text~{}", text(draws, 40)),
+        2 if draws.below(40) == 0 => format!("tags~{}", word(draws).repeat(1 << draws.below(11))),
+        2 => format!("tags~{},{}", word(draws), word(draws)),
+        3 => format!("n~{}", draws.below(2000).saturating_sub(500)),
+        _ => format!("at~13.{},52.{}", draws.below(9), draws.below(9)),
+    }
+}
+
+fn query(draws: &mut SeededRng) -> String {
+    let ([a, b, c], n) = ([(); 3].map(|()| word(draws)), draws.below(1500));
+    let query = match draws.below(18) {
+        0 => a,
+        1 => format!("{a} {b}"),
+        2 => format!("{a} | ({b} {c})"),
+        3 => format!("\"{a} {b}\""),
+        4 => format!("({a} {b})=>{{$slop: 2}}"),
+        5 => format!("@title:{a} -{b}"),
+        6 => format!("{a}*"),
+        7 => format!("%{a}% @n:[{n} inf]"),
+        8 => format!("@tags:{{{a}}} {b}"),
+        9 => format!("@tags:{{*{a} | {b}*}}"),
+        10 => format!("@n:[{n} {}] @tags:{{wob}} wob", n + 2),
+        11 => format!("@at:[13.4 52.4 {} km]", 1 + n / 50),
+        12 => "ismissing(@tags)".to_owned(),
+        13 => format!("{a} | {b} | {c} | wob"),
+        14 => format!("(@title:{a})=>{{$weight: 0.{n}}} | @text:{b} | {c}"),
+        15 => format!("({a} | wob) ({b} | woc) -{c}"),
+        16 => format!("{a} | @n:[{n} inf]"),
+        _ => "*".to_owned(),
+    };
+    let orders = [
+        "WITHSCORES",
+        "WITHSCORES~SCORER~BM25",
+        "WITHSCORES~SCORER~DISMAX",
+        "SORTBY~n",
+        "SORTBY~n~DESC",
+    ];
+    format!("{query}~NOCONTENT~{}~DIALECT~2", orders[draws.below(7).saturating_sub(2) as usize])
+}
+
+/// Returns an index's size in bytes, and the number of runs that a term lookup searches.
+fn size(bench: &TestEngine, index: &[u8]) -> (u64, usize) {
+    let view = bench.engine.store().view();
+    let record = catalogue::elements(&view, Db(0), index).unwrap().unwrap();
+    let lists = PostingLists::of(&view.tree(&record).unwrap()).unwrap();
+    (Store::accounted_bytes(&record), lists.sources(&[TERM]).len())
+}
+
+#[test]
+#[ignore = "slow"]
+fn both_forms_answer_alike_while_segments_are_merged_and_changed() {
+    for seed in seeds(6).step_by(10) {
+        println!("seed {seed}");
+        let (mut draws, mut bench, mut keys) = (SeededRng::new(seed), with_both(), 1);
+        let empty = size(&bench, b"new");
+        for step in 1..=3000 {
+            let back = 1 << draws.below(12);
+            let (key, which) = (keys - draws.below(back.min(keys)), draws.below(5));
+            let command = match draws.below(10) {
+                0 => format!("DEL~k{key}"),
+                1 => format!("HDEL~k{key}~text~tags"),
+                2 | 3 => format!("HSET~k{key}~{}", field(&mut draws, which)),
+                _ => {
+                    keys += 1;
+                    format!(
+                        "HSET~k{keys}~{}",
+                        [0, 1, 2, 3, 4].map(|it| field(&mut draws, it)).join("~")
+                    )
+                }
+            };
+            assert!(run(&mut bench, &command).starts_with(':'), "{command}");
+            if step % 7 == 0 {
+                let query = query(&mut draws);
+                let [old, new] =
+                    ["old", "new"].map(|it| run(&mut bench, &format!("FT.SEARCH~{it}~{query}")));
+                assert!(old.starts_with('*') && old == new, "{step}: {query}\n{old}\n{new}");
+            }
+        }
+        assert_eq!(index_errors(&bench), [""; 0]);
+        assert_eq!(run(&mut bench, "FT.TAGVALS~old~tags"), run(&mut bench, "FT.TAGVALS~new~tags"));
+        let [(old_bytes, _), (bytes, runs)] = [b"old", b"new"].map(|it| size(&bench, it));
+        assert!(bytes < old_bytes / 2 && runs < 30, "{bytes} and {old_bytes} bytes, {runs} runs");
+        (1..=keys).for_each(|key| drop(run(&mut bench, &format!("DEL~k{key}"))));
+        assert_eq!(index_errors(&bench), [""; 0]);
+        // Only the segments of unfinished merges are still listed.
+        assert!(size(&bench, b"new").0 < empty.0 + 500);
+    }
+}
+
+#[test]
+fn a_document_that_is_too_long_for_the_row_of_lengths_scores_alike() {
+    let mut bench = with_both();
+    for (key, words) in [("a", 21_844), ("b", 21_845), ("c", 1)] {
+        run(&mut bench, &format!("HSET~{key}~text~x y~title~{}", "z ".repeat(words)));
+    }
+    let [old, new] = ["old", "new"]
+        .map(|it| run(&mut bench, &format!("FT.SEARCH~{it}~x z~NOCONTENT~WITHSCORES")));
+    assert!(old.starts_with("*7|:3") && old == new, "{old}\n{new}");
+}

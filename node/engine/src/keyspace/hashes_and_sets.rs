@@ -1,0 +1,244 @@
+//! Hash and set updates, including conversion from packed to tree form.
+
+use cairn_store::{Encoding, Key, Meta, Record, Store, Type, View};
+
+use super::WriteContext;
+use crate::base::failure::Outcome;
+use crate::values::hashes_and_sets::{EditError, Members, MembersEdit, move_to_tree, require};
+use crate::values::packed::{Packed, PackedBuf};
+use crate::values::string_list::StringList;
+
+/// Parameters of a hash or set update.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MembersPlan {
+    pub(crate) ty: Type,
+    /// The encoding to use if the collection is created.
+    pub(crate) fresh: Encoding,
+    /// Maximum growth in tree form. 0 marks a removal, which is never rejected.
+    pub(crate) cost: u64,
+}
+
+/// A key's state before an update.
+struct StoredMembers<T> {
+    meta: Meta,
+    /// Bytes of content, as the store counts them.
+    bytes: u64,
+    form: Form<T>,
+}
+
+enum Form<T> {
+    Packed,
+    Tree,
+    /// The change is a no-op on this tree, with the given result.
+    Settled(T),
+}
+
+impl WriteContext<'_> {
+    /// Updates a hash or set, creating it if missing and deleting it if it becomes empty.
+    ///
+    /// `settled` inspects a tree first; returning a result marks the update as a no-op and avoids
+    /// copying the path. `change` returns its result and whether it changed anything. It is rerun
+    /// on a tree if the packed form overflows.
+    #[inline]
+    pub(crate) fn change_members<T>(
+        &mut self,
+        key: &Key<'_>,
+        plan: MembersPlan,
+        settled: impl FnOnce(&Members<'_>) -> Outcome<Option<T>>,
+        mut change: impl FnMut(&mut MembersEdit<'_, '_>) -> Result<(T, bool), EditError>,
+    ) -> Outcome<T> {
+        let mut buf = PackedBuf::new();
+        let held = self.find_in(self.db, key, |view, record| {
+            load_members(view, record, plan.ty, &mut buf, settled)
+        })?;
+        let Some(StoredMembers { meta, bytes, form }) = held else {
+            let meta = Meta { ty: plan.ty, encoding: plan.fresh, deadline_ms: None };
+            return self.change_packed(key, plan, meta, 0, buf, change);
+        };
+        match form {
+            Form::Packed => self.change_packed(key, plan, meta, bytes, buf, change),
+            Form::Settled(answer) => Ok(answer),
+            Form::Tree => {
+                self.reserve_unless_free(plan.cost, plan.cost)?;
+                let done = self.edit(key, |edit| change(&mut MembersEdit::Tree(edit)));
+                done.map_err(EditError::into_failure)
+            }
+        }
+    }
+
+    /// Calls `visit` with the hash or set at a key, if the key exists now.
+    pub(crate) fn read_members<T>(
+        &mut self,
+        key: &Key<'_>,
+        ty: Type,
+        visit: impl FnOnce(&Members<'_>) -> Outcome<T>,
+    ) -> Outcome<Option<T>> {
+        self.find_in(self.db, key, |view, record| visit(&Members::of(view, record, ty)?))
+    }
+
+    /// Removes members, deleting the key if it becomes empty. Returns the number removed.
+    pub(crate) fn remove_members<'n>(
+        &mut self,
+        key: &Key<'_>,
+        ty: Type,
+        names: impl Iterator<Item = &'n [u8]> + Clone,
+    ) -> Outcome<i64> {
+        // The encoding is unused, since a removal never creates the key.
+        let plan = MembersPlan { ty, fresh: Encoding::Hashtable, cost: 0 };
+        let none_is_there = |members: &Members<'_>| {
+            for name in names.clone() {
+                if members.contains(name)? {
+                    return Ok(None);
+                }
+            }
+            Ok(Some(0))
+        };
+        self.change_members(key, plan, none_is_there, |members| {
+            let mut removed = 0;
+            for name in names.clone() {
+                removed += i64::from(members.remove(name)?);
+            }
+            Ok((removed, removed > 0))
+        })
+    }
+
+    /// Replaces the key with a set of these distinct members, or deletes it if there are none.
+    /// `refusable` subjects the write to the memory limits.
+    pub(crate) fn put_set(
+        &mut self,
+        key: &Key<'_>,
+        meta: Meta,
+        members: &StringList,
+        refusable: bool,
+    ) -> Outcome {
+        if members.len() == 0 {
+            if self.exists(key)? {
+                self.remove(key)?;
+            }
+            return Ok(());
+        }
+        let mut buf = PackedBuf::new();
+        if members.iter().all(|member| buf.push(member)) {
+            if refusable {
+                self.reserve(Store::cost(key.bytes.len(), buf.as_bytes().len() as u64))?;
+            }
+            self.put(key, meta, buf.as_bytes())
+        } else {
+            if refusable {
+                let bytes = members.iter().map(|member| Store::member_cost(member.len(), 0));
+                self.reserve(bytes.fold(Store::cost(key.bytes.len(), 0), u64::saturating_add))?;
+            }
+            self.build(key, meta, |edit| {
+                for member in members.iter() {
+                    edit.put(member, b"")?;
+                }
+                Ok(())
+            })
+        }
+    }
+
+    #[inline]
+    fn change_packed<T>(
+        &mut self,
+        key: &Key<'_>,
+        plan: MembersPlan,
+        mut meta: Meta,
+        bytes: u64,
+        mut buf: PackedBuf,
+        mut change: impl FnMut(&mut MembersEdit<'_, '_>) -> Result<(T, bool), EditError>,
+    ) -> Outcome<T> {
+        let encoding = &mut meta.encoding;
+        match change(&mut MembersEdit::Packed { buf: &mut buf, ty: plan.ty, encoding }) {
+            Ok((answer, changed)) => {
+                if changed {
+                    self.put_packed(key, plan.cost, meta, bytes, &buf)?;
+                }
+                Ok(answer)
+            }
+            Err(EditError::Outgrown) => self.promote_members(key, plan, buf, change),
+            Err(EditError::Failure(failure)) => Err(failure),
+        }
+    }
+
+    /// Stores a packed collection, or deletes the key if the collection is empty.
+    pub(super) fn put_packed(
+        &mut self,
+        key: &Key<'_>,
+        cost: u64,
+        meta: Meta,
+        old_bytes: u64,
+        buf: &PackedBuf,
+    ) -> Outcome {
+        if buf.len() == 0 {
+            self.remove(key)?;
+            return Ok(());
+        }
+        let value = buf.as_bytes();
+        let new_bytes = Store::cost(key.bytes.len(), value.len() as u64);
+        self.reserve_unless_free(cost, new_bytes.saturating_sub(old_bytes))?;
+        self.put(key, meta, value)
+    }
+
+    /// Converts an overflowing packed collection to a tree and reruns the change.
+    #[cold]
+    fn promote_members<T>(
+        &mut self,
+        key: &Key<'_>,
+        plan: MembersPlan,
+        mut buf: PackedBuf,
+        mut change: impl FnMut(&mut MembersEdit<'_, '_>) -> Result<(T, bool), EditError>,
+    ) -> Outcome<T> {
+        // Discard the failed attempt's buffer.
+        let held = self.find_in(self.db, key, |view, record| {
+            load_members(view, record, plan.ty, &mut buf, |_| Ok(None::<T>))
+        })?;
+        let meta = match held {
+            Some(held) => held.meta,
+            None => {
+                buf = PackedBuf::new();
+                Meta { ty: plan.ty, encoding: plan.fresh, deadline_ms: None }
+            }
+        };
+        let mut moved_bytes = Store::cost(key.bytes.len(), 0);
+        Members::Packed(buf.view(), plan.ty).for_each(&mut |name, value| {
+            moved_bytes += Store::member_cost(name.len(), value.len());
+            Ok(true)
+        })?;
+        self.reserve_unless_free(plan.cost, plan.cost.saturating_add(moved_bytes))?;
+        let now_ms = self.now_ms;
+        let done = self.build(key, meta, |edit| {
+            move_to_tree(&buf, plan.ty, edit)?;
+            change(&mut MembersEdit::Tree(edit.at(now_ms)))
+        });
+        done.map(|(answer, _)| answer).map_err(EditError::into_failure)
+    }
+
+    /// Reserves `bytes`, unless `cost` is 0, which marks a removal. Removals are never rejected,
+    /// even if they need space temporarily.
+    #[inline]
+    pub(super) fn reserve_unless_free(&mut self, cost: u64, bytes: u64) -> Outcome {
+        if cost == 0 { Ok(()) } else { self.reserve(bytes) }
+    }
+}
+
+#[inline]
+fn load_members<'v, T>(
+    view: &View<'v>,
+    record: &Record<'v>,
+    ty: Type,
+    buf: &mut PackedBuf,
+    settled: impl FnOnce(&Members<'_>) -> Outcome<Option<T>>,
+) -> Outcome<StoredMembers<T>> {
+    require(record, ty)?;
+    let form = match view.tree(record) {
+        Some(tree) => match settled(&Members::Tree(tree))? {
+            Some(answer) => Form::Settled(answer),
+            None => Form::Tree,
+        },
+        None => {
+            buf.load(&Packed::of(record)?);
+            Form::Packed
+        }
+    };
+    Ok(StoredMembers { meta: record.meta, bytes: record.bytes(), form })
+}

@@ -1,0 +1,159 @@
+//! Maintains the access metadata used for eviction: resizes it with the key count, persists it, and
+//! syncs it from leader to followers. A cache thus knows its hot keys after a restart or failover.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cairn_engine::Recency;
+use cairn_store::Cells;
+use cairn_store::layout::log::SEGMENT_BYTES;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::ops::clock;
+use crate::routing::router::Router;
+use crate::shard::access_metadata_file::RecencyFile;
+use crate::shard::replica::Replica;
+
+/// Interval between checks of the key count.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval at which a follower reports its reads to the leader.
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
+/// Minimum intervals between a follower's syncs, and between saves to disk.
+const SYNC_INTERVAL: Duration = Duration::from_millis(500);
+const SAVE_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval between syncs (or saves) is at least this multiple of the last one's duration.
+const SYNC_BACKOFF_FACTOR: u32 = 20;
+const SAVE_BACKOFF_FACTOR: u32 = 100;
+/// An access may be recorded this long after its timestamp.
+const LATE_MS: u64 = 50;
+
+/// Maintains the access metadata until the replica stops.
+pub async fn run(router: Arc<Router>) {
+    let report = async {
+        while !router.replica().is_standalone() && router.replica().stop_reason().is_none() {
+            sleep(REPORT_INTERVAL).await;
+            router.report_accesses().await;
+        }
+    };
+    tokio::join!(maintain_metadata(&router), report);
+}
+
+async fn maintain_metadata(router: &Router) {
+    let replica = router.replica();
+    let mut manager = RecencyManager::new(Arc::clone(replica));
+    let (mut synced_ms, mut next_sync) = (0, clock::now());
+    while replica.stop_reason().is_none() {
+        if manager.has_work() {
+            let work = move || {
+                manager.work();
+                manager
+            };
+            let Ok(back) = spawn_blocking(work).await else { return };
+            manager = back;
+        }
+        let start = clock::now();
+        if start >= next_sync && replica.read().needs_recency() {
+            synced_ms =
+                router.sync_recency(synced_ms).await.map_or(synced_ms, |ms| ms - LATE_MS.min(ms));
+            next_sync = clock::now() + SYNC_INTERVAL.max(start.elapsed() * SYNC_BACKOFF_FACTOR);
+        }
+        sleep(POLL_INTERVAL).await;
+        replica.wait_for_engine().await;
+    }
+}
+
+/// Manages the size and the file of the access metadata.
+struct RecencyManager {
+    replica: Arc<Replica>,
+    file: Option<RecencyFile>,
+    has_started: bool,
+    /// Whether the metadata's backing storage has been chosen. It then changes only on a resize.
+    is_placed: bool,
+    /// Time of the last change included in the file.
+    saved_ms: u64,
+    /// Earliest time of the next save.
+    next_save: Instant,
+}
+
+impl RecencyManager {
+    fn new(replica: Arc<Replica>) -> RecencyManager {
+        let (file, next_save) = (replica.location().recency(), clock::now() + SAVE_INTERVAL);
+        RecencyManager {
+            replica,
+            file,
+            has_started: false,
+            is_placed: false,
+            saved_ms: 0,
+            next_save,
+        }
+    }
+
+    fn has_work(&self) -> bool {
+        let engine = self.replica.read();
+        let is_usable = || self.is_placed && engine.recency_len() == engine.recency().cells().len();
+        let is_unsaved = !engine.store().is_in_memory() && self.is_due(engine.recency());
+        !self.has_started || engine.needs_recency() && (is_unsaved || !is_usable())
+    }
+
+    fn is_due(&self, recency: &Recency) -> bool {
+        recency.changed_ms() != self.saved_ms && clock::now() >= self.next_save
+    }
+
+    fn work(&mut self) {
+        let engine = self.replica.read();
+        let (len, usage) = (engine.recency_len(), engine.store().usage());
+        let (old, is_in_memory) = (Arc::clone(engine.recency()), engine.store().is_in_memory());
+        drop(engine);
+        // The pool and the log have priority for space.
+        let spare_bytes = usage.capacity_bytes.saturating_sub(usage.extents_bytes) + SEGMENT_BYTES;
+        let file = self.file.as_ref();
+        if !std::mem::replace(&mut self.has_started, true) {
+            let left = file.and_then(|file| file.open(is_in_memory, usage.capacity_bytes));
+            self.is_placed = left.is_some_and(|cells| self.replace(&old, cells));
+            if self.is_placed && !self.replica.eviction().is_on() {
+                // Eviction is off for the shard, so the file must have been saved for databases
+                // with their own eviction. Mark that as in use now, rather than at their first
+                // write.
+                old.mark_db_eviction();
+            }
+        } else if !self.is_placed || len != old.cells().len() {
+            let mapped = file.filter(|_| is_in_memory).and_then(|file| {
+                // An old file would give the next process stale access times.
+                file.create(len, spare_bytes).inspect_err(|_| file.remove()).ok()
+            });
+            let is_mapped = mapped.is_some();
+            self.replace(&old, mapped.unwrap_or_else(|| Cells::new(len)));
+            self.is_placed = true;
+            file.filter(|_| is_mapped)
+                .map(RecencyFile::install)
+                .into_iter()
+                .for_each(log_save_error);
+        } else if self.is_due(&old) {
+            let start = clock::now();
+            self.saved_ms = old.changed_ms();
+            file.map(|file| file.save(old.cells(), spare_bytes))
+                .into_iter()
+                .for_each(log_save_error);
+            self.next_save =
+                clock::now() + SAVE_INTERVAL.max(start.elapsed() * SAVE_BACKOFF_FACTOR);
+        }
+    }
+
+    /// Replaces `old`, which stays in use meanwhile, with metadata stored in `cells`. Returns false
+    /// if their contents are incompatible.
+    fn replace(&self, old: &Recency, cells: Cells) -> bool {
+        let start_ms = self.replica.wall_ms();
+        let Some(new) = old.successor(cells, start_ms).map(Arc::new) else { return false };
+        self.replica.pool.set_recency(Arc::clone(&new));
+        new.merge_from(old, start_ms.saturating_sub(LATE_MS), self.replica.wall_ms());
+        new.cells().request_huge_pages();
+        true
+    }
+}
+
+fn log_save_error(kept: std::io::Result<()>) {
+    if let Err(error) = kept {
+        tracing::debug!("cannot save access metadata for the next start: {error}");
+    }
+}

@@ -1,0 +1,421 @@
+//! Executes requests that other nodes forward to this shard.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_engine::{EventClasses, Fatal, LOST_STAGE, OpEnv, StagedOps};
+use cairn_protocol::cluster::envelope::FEATURE_DELIVERIES;
+use cairn_protocol::cluster::forward::{
+    BACKUP, ForwardedCommands, PeerRequest, REMOVE, SEVERAL, TIMED, WATCH_ABORTED, encode_in_step,
+};
+use cairn_protocol::cluster::message::{Forwarded, Refused, RefusedCode};
+use cairn_protocol::cluster::multi_batch;
+use cairn_protocol::ids::{LogIndex, NodeId, ShardId};
+use cairn_store::Db;
+use futures_util::future::join_all;
+use tokio::task::yield_now;
+
+use super::chunked_replies::REPLY_CHUNK_BYTES;
+use super::forwarder::AttemptError;
+use super::router::Router;
+use crate::compat::removed_refusal;
+use crate::ops::activity_counter::CountGuard;
+use crate::ops::entropy;
+use crate::ops::metrics::ThreadMetrics as Stats;
+use crate::shard::batch::codec::ReadProgress;
+use crate::shard::batch::forwarded_reply::{Answer, Part, ready_bytes, split_ready};
+use crate::shard::batch::oversized::{staged_in, with_staged};
+use crate::shard::batch::replies::SentCommand;
+use crate::shard::batch::{Batch, Submission, WatchGuard};
+use crate::shard::page_prefetch::Prefetch;
+use crate::shard::pinned_read::PinnedRead;
+use crate::shard::replica::{Replica, Role};
+use crate::transport::refused;
+
+/// Interval between sweeps of pending replies.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
+
+impl Router {
+    /// Whether any forwarded request or reply remainder is pending.
+    pub fn is_serving(&self) -> bool {
+        self.serving.load(Ordering::SeqCst) > 0 || self.pending.has_pending(self.now())
+    }
+
+    /// Sweeps pending replies forever: drops idle ones and releases old pins on the pool.
+    pub async fn sweep_pending(&self, stats: &Stats) {
+        loop {
+            self.sleep(SWEEP_INTERVAL).await;
+            let now = self.now();
+            self.pending.forget_old(now);
+            while let Some(read) = self.pending.held_too_long(now) {
+                let part = self.unpin_read(&read, stats).await;
+                self.pending.replace_read(&read, part);
+            }
+        }
+    }
+
+    /// Releases a deferred read's old pin, by moving the read to the current root or copying its
+    /// reply. Returns the part that replaces the read.
+    async fn unpin_read(&self, read: &Arc<PinnedRead>, stats: &Stats) -> Option<Part> {
+        if read.silent {
+            return Some(Part::Ready(Bytes::new()));
+        }
+        let (old, pinned) = (Arc::clone(read), self.replica.pin(stats));
+        let fresh = self.replica.executor().offload(move || old.repin_or_copy(pinned)).await?;
+        Some(match fresh {
+            Ok(fresh) => Part::Read(Arc::new(fresh), self.now()),
+            Err(whole) => Part::Ready(whole.into()),
+        })
+    }
+
+    /// Returns the number of remote clients that watch keys here.
+    pub fn remote_watch_count(&self) -> usize {
+        self.watches.len()
+    }
+
+    /// Executes a request forwarded by the node `from`.
+    ///
+    /// # Errors
+    /// [`RefusedCode::Failed`] if the request may have been executed. Any other code means that it
+    /// was not.
+    pub async fn serve(
+        self: Arc<Self>,
+        from: NodeId,
+        request: PeerRequest,
+        stats: Arc<Stats>,
+    ) -> Result<Forwarded, Refused> {
+        if let PeerRequest::Feed { classes, upto } = request {
+            // A long poll, which shutdown does not wait for.
+            return self.serve_feed(from, EventClasses::from_bits(classes), upto).await;
+        }
+        if let PeerRequest::Deliveries { .. } | PeerRequest::Withdraw { .. } = request {
+            // A former leader may have deliveries too.
+            return self.serve_waits(from, request).await;
+        }
+        let _served = CountGuard::begin(&self.serving);
+        match request {
+            PeerRequest::NextPiece { ticket } => self.next_chunk((from, ticket)).await,
+            PeerRequest::KeepPiece { ticket } => {
+                self.pending.keep_alive((from, ticket), self.now());
+                Ok(done())
+            }
+            PeerRequest::Backup { id, step } => {
+                let chunk = self.replica.serve_backup(from, id, step).await;
+                let chunk = chunk.map_err(|why| refused(RefusedCode::Failed, why))?;
+                let (count, payload) = (chunk.is_some().into(), chunk.unwrap_or_default().into());
+                Ok(Forwarded::Done { count, flags: BACKUP, payload })
+            }
+            PeerRequest::Stuck(at) => {
+                Ok(self.replica.failures.answer_stuck_query(&self.replica, &at))
+            }
+            _ if !self.replica.leads() => Ok(self.not_leader()),
+            // Tell a node that was removed while it was down, since it has no other way to find
+            // out. Only the first shard can tell, because every node is a member of it.
+            _ if self.replica.shard() == ShardId::FIRST && !self.replica.raft.has_member(from) => {
+                Err(removed_refusal())
+            }
+            PeerRequest::Recency { since_ms, from } => {
+                self.replica.wait_for_engine().await;
+                Ok(self.serve_recency(since_ms, from))
+            }
+            PeerRequest::Uses(uses) => {
+                self.recency().await.count_reported(&uses, self.replica.wall_ms());
+                Ok(done())
+            }
+            PeerRequest::Remove { node } => {
+                let error = self.replica.remove(node).await.err().unwrap_or_default();
+                Ok(Forwarded::Done { count: 0, flags: REMOVE, payload: error.into() })
+            }
+            PeerRequest::InStep { is_proven: true, .. }
+                if !self.replica.confirm_leadership().await =>
+            {
+                Ok(self.not_leader())
+            }
+            PeerRequest::InStep { upto, is_proven } => Ok(self.count_replica_acks(upto, is_proven)),
+            PeerRequest::Forget { session } => {
+                self.watches.take((from, session));
+                Ok(done())
+            }
+            PeerRequest::Watch { session, keys, is_first } => {
+                if is_first {
+                    self.watches.take((from, session));
+                }
+                self.replica.wait_for_engine().await;
+                let client = (from, session);
+                self.watches.watch(&self.replica, client, &keys, is_first).map(|()| done())
+            }
+            PeerRequest::StillWait { .. } | PeerRequest::Leave { .. } => {
+                self.serve_waits(from, request).await
+            }
+            PeerRequest::Enqueue(..) | PeerRequest::Wait(_) if !self.has_majority().await => {
+                Ok(self.not_leader())
+            }
+            PeerRequest::Enqueue(..) | PeerRequest::Wait(_) => {
+                self.serve_waits(from, request).await
+            }
+            // These requests are handled by a higher layer or earlier in this function. If one gets
+            // here, answer it like an empty batch.
+            PeerRequest::Report
+            | PeerRequest::Standing
+            | PeerRequest::Order(_)
+            | PeerRequest::Artifacts(_)
+            | PeerRequest::Feed { .. } => Ok(done()),
+            PeerRequest::Deliveries { .. }
+            | PeerRequest::Withdraw { .. }
+            | PeerRequest::ReadIndex(_) => Ok(done()),
+            PeerRequest::Users { .. } => Ok(done()),
+            PeerRequest::Commands(commands) => self.serve_commands(from, commands, &stats).await,
+            PeerRequest::Several(all) => {
+                let each = all.into_iter();
+                let each = each.map(|commands| self.serve_commands(from, commands, &stats));
+                let outcomes = join_all(each).await;
+                let (count, payload) = (0, multi_batch::encode_outcomes(&outcomes));
+                Ok(Forwarded::Done { count, flags: SEVERAL, payload })
+            }
+        }
+    }
+
+    async fn serve_commands(
+        &self,
+        from: NodeId,
+        commands: ForwardedCommands,
+        stats: &Stats,
+    ) -> Result<Forwarded, Refused> {
+        // Check for a quorum first. Executing consumes the client's watch, which a retry would
+        // need.
+        if !self.has_majority().await {
+            return Ok(self.not_leader());
+        }
+        match self.execute(from, &commands, stats).await {
+            Err(AttemptError::NoLeader | AttemptError::Overloaded) => Ok(self.not_leader()),
+            Err(AttemptError::Rejected(why)) => Err(refused(RefusedCode::Malformed, why)),
+            Err(AttemptError::Unknown) => {
+                Err(refused(RefusedCode::Failed, "the outcome is unknown"))
+            }
+            Ok(None) => {
+                Ok(Forwarded::Done { count: 0, flags: WATCH_ABORTED, payload: Bytes::new() })
+            }
+            Ok(Some(mut answer)) => {
+                if answer.flags & TIMED != 0 {
+                    Box::pin(self.read_ahead(&mut answer)).await;
+                }
+                self.pending.first_chunk(from, answer, self.now())
+            }
+        }
+    }
+
+    /// Runs a tenant's slow reads for the first chunk now, so that the answer can report their
+    /// duration.
+    async fn read_ahead(&self, answer: &mut Answer) {
+        let mut bytes = ready_bytes(&answer.parts);
+        for part in &mut answer.parts {
+            let read = match part {
+                Part::Read(read, _) if !read.is_brief() && bytes < REPLY_CHUNK_BYTES => {
+                    Arc::clone(read)
+                }
+                _ => continue,
+            };
+            let (_permit, start, silent) = (read.turn().await, self.now(), read.silent);
+            let Some(reply) = self.replica.executor().offload(move || read.run_whole()).await
+            else {
+                return;
+            };
+            answer.count = answer.count.saturating_add((self.now() - start).as_micros() as u32);
+            bytes += reply.len();
+            *part = Part::Ready(if silent { Bytes::new() } else { reply.into() });
+        }
+    }
+
+    /// Returns a `NotLeader` reply with a leader hint.
+    pub(super) fn not_leader(&self) -> Forwarded {
+        let leader = match self.replica.raft.role() {
+            Role::Leader => None,
+            Role::Follower(leader) => leader,
+        };
+        Forwarded::NotLeader { leader }
+    }
+
+    /// Executes forwarded commands. Returns `None` if the client's watch is unknown here, which
+    /// aborts its transaction.
+    async fn execute(
+        &self,
+        from: NodeId,
+        commands: &ForwardedCommands,
+        stats: &Stats,
+    ) -> Result<Option<Answer>, AttemptError> {
+        // Every transaction ends the client's watch, but the watch must stay active until execution
+        // finishes.
+        let watched = match commands.is_alone {
+            true => self.watches.take((from, commands.session)),
+            false => None,
+        };
+        let guard = watched.as_ref().filter(|_| commands.is_guarded);
+        let guard = guard.map(|session| session.guard.clone());
+        if commands.is_guarded && guard.is_none() {
+            // The keys were watched under another leader, or before this one restarted.
+            return Ok(None);
+        }
+        let submission = Submission::new();
+        match staged_in(commands) {
+            None => {
+                let unpacked = submission.batch().unpack(commands, guard);
+                unpacked.map_err(|error| AttemptError::Rejected(error.0))?;
+            }
+            Some(staged) => {
+                let (replica, to) = (Arc::clone(&self.replica), Arc::clone(&submission));
+                let commands = commands.clone();
+                // Offloaded, because this may be the replication thread.
+                let opening =
+                    move || unpack_staged(&replica, &commands, staged, guard, &mut to.batch());
+                let opened = self.replica.executor().offload(opening).await;
+                opened.unwrap_or(Err(AttemptError::Unknown))?;
+            }
+        }
+        let needed = submission.batch().engine_version();
+        if !self.replica.accepts_version(needed) {
+            // If the shard or its leader is new, it will soon switch to the required engine
+            // version, so let the sender retry.
+            return Err(match self.replica.all_support_engine_v4() || !self.replica.is_in_term() {
+                true => AttemptError::NoLeader,
+                false => {
+                    AttemptError::Rejected("another node has not been upgraded yet".to_owned())
+                }
+            });
+        }
+        if self.replica.paging.is_on() && submission.batch().is_read_only() {
+            Box::pin(self.fetch_pages(&submission)).await;
+        }
+        self.run_local(&submission, stats).await?;
+        let may_number = || self.forwarder().has_feature(from, FEATURE_DELIVERIES);
+        let answer = submission.batch().answer(commands.is_alone, may_number, self.now());
+        Ok(Some(answer))
+    }
+
+    /// Prefetches the pages that forwarded reads need.
+    async fn fetch_pages(&self, submission: &Submission) {
+        let sent = submission.batch().sent();
+        let mut wanted = Prefetch::of(&self.replica);
+        for op in sent.iter().flatten().map(SentCommand::operation) {
+            wanted.add(op.command.spec(), Db(op.db), op.argv());
+        }
+        wanted.fetch().await;
+    }
+
+    /// Answers reads a few per lock acquisition, as a connection does. Yields in between, because
+    /// this may be the replication thread.
+    pub(super) async fn answer_reads(&self, submission: &Submission, stats: &Stats) {
+        if let Err(fatal) = self.try_reads(submission, None, stats).await {
+            submission.batch().fail(&format!("CORRUPT {fatal}"));
+        }
+    }
+
+    /// Like [`Self::answer_reads`], at `now_ms` or else the local time. Fails on corruption.
+    pub(super) async fn try_reads(
+        &self,
+        submission: &Submission,
+        now_ms: Option<u64>,
+        stats: &Stats,
+    ) -> Result<(), Fatal> {
+        self.answer_or_pin(submission, now_ms, stats).await?;
+        // Retry if keys migrated after a read checked their ownership but before it pinned the
+        // root, since the pinned root lacks them.
+        while submission.batch().defers_keys_of_others() {
+            self.answer_or_pin(submission, now_ms, stats).await?;
+        }
+        Ok(())
+    }
+
+    async fn answer_or_pin(
+        &self,
+        submission: &Submission,
+        now_ms: Option<u64>,
+        stats: &Stats,
+    ) -> Result<(), Fatal> {
+        submission.batch().discard_replies();
+        let mut upto = ReadProgress::default();
+        loop {
+            self.replica.wait_for_data().await;
+            let now_ms = now_ms.unwrap_or_else(|| self.replica.wall_ms());
+            if self.answer_some(&mut submission.batch(), now_ms, &mut upto)? {
+                break;
+            }
+            yield_now().await;
+        }
+        let pin = |(start, read)| (start, read, self.replica.pin(stats));
+        let put_off = upto.put_off.into_iter().map(pin).collect();
+        submission.batch().defer(put_off);
+        Ok(())
+    }
+
+    fn answer_some(
+        &self,
+        batch: &mut Batch,
+        now_ms: u64,
+        upto: &mut ReadProgress,
+    ) -> Result<bool, Fatal> {
+        let engine = self.replica.read_data();
+        let now_ms = now_ms.max(engine.store().clock_ms());
+        // Reads are never replayed, so the seed can be random.
+        let at = OpEnv { now_ms, seed: entropy::random_u64() };
+        batch.answer_reads(&engine, &at, upto)
+    }
+
+    /// Returns the next chunk of a large reply, running any deferred reads in it.
+    async fn next_chunk(&self, place: (NodeId, u64)) -> Result<Forwarded, Refused> {
+        let mut left = self.pending.take(place.0, place.1)?;
+        let mut chunk = Vec::new();
+        loop {
+            let more = split_ready(&mut left, REPLY_CHUNK_BYTES - chunk.len());
+            chunk.extend_from_slice(&more);
+            if chunk.len() >= REPLY_CHUNK_BYTES {
+                break;
+            }
+            let Some(Part::Read(read, _)) = left.pop_front() else { break };
+            let (silent, _permit) = (read.silent, read.turn().await);
+            let reply = self.replica.executor().offload(move || read.run_whole()).await;
+            let reply = reply.ok_or_else(|| {
+                refused(RefusedCode::Failed, "a read failed with an internal error")
+            })?;
+            if !silent {
+                left.push_front(Part::Ready(reply.into()));
+            }
+        }
+        self.pending.next_chunk(place, chunk.into(), left, self.now())
+    }
+
+    /// Counts the other members that have the entry `upto`, which defaults to the last entry that
+    /// may have been acknowledged.
+    fn count_replica_acks(&self, upto: Option<LogIndex>, is_proven: bool) -> Forwarded {
+        let voters = if is_proven { self.replica.raft.newest_voters() } else { Vec::new() };
+        upto.inspect(|_| self.replica.raft.pause_append_batching());
+        let upto = upto.unwrap_or_else(|| self.replica.acknowledged());
+        Forwarded::Done {
+            count: u32::try_from(self.replica.raft.replicas_with(upto)).unwrap_or(u32::MAX),
+            flags: 0,
+            payload: encode_in_step(upto, &voters),
+        }
+    }
+}
+
+fn done() -> Forwarded {
+    Forwarded::Done { count: 0, flags: 0, payload: Bytes::new() }
+}
+
+/// Fills a batch with commands that were staged because they exceed a message.
+fn unpack_staged(
+    replica: &Replica,
+    commands: &ForwardedCommands,
+    staged: StagedOps,
+    guard: Option<WatchGuard>,
+    batch: &mut Batch,
+) -> Result<(), AttemptError> {
+    let ops = replica.read_data().staged_operations(staged);
+    let ops = ops.map_err(|damage| AttemptError::Rejected(format!("CORRUPT {damage}")))?;
+    let ops = ops.ok_or_else(|| AttemptError::Rejected(LOST_STAGE.to_owned()))?;
+    let unpacked = batch.unpack(&with_staged(commands, &ops), guard);
+    unpacked.map_err(|error| AttemptError::Rejected(error.0))?;
+    batch.set_staged(staged.id);
+    Ok(())
+}

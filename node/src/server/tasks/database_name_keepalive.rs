@@ -1,0 +1,48 @@
+//! Keeps alive the database names that this node's connections have resolved, even while those
+//! databases are empty.
+
+use std::collections::BTreeSet;
+
+use cairn_engine::Touch;
+use cairn_protocol::resp::Proto;
+
+use crate::ops::metrics::ThreadMetrics as Stats;
+use crate::routing::database_name_cache::NAME_TTL;
+use crate::routing::multi_shard::{Fanout, NameLookup};
+use crate::server::Shared;
+
+/// Renews the names periodically, forever.
+pub async fn run(shared: &Shared, stats: &Stats) {
+    let fanout = Fanout {
+        shards: &shared.shards,
+        stats,
+        session: 0,
+        db: 0,
+        proto: Proto::Resp2,
+        touch: Touch::Peek,
+        takes_stale: false,
+        means_led_here: false,
+        once: None,
+    };
+    loop {
+        tokio::time::sleep(NAME_TTL).await;
+        shared.name_cache.drop_old();
+        let held: BTreeSet<u64> =
+            shared.clients.all().iter().flat_map(|client| client.named_families()).collect();
+        let lookups: Vec<_> = held.iter().copied().map(NameLookup::of_number).collect();
+        let answers = held.into_iter().zip(fanout.find_numbers(&lookups).await);
+        let gone: BTreeSet<u64> =
+            answers.filter(|(_, it)| *it == Ok(None)).map(|(db, _)| db).collect();
+        // Close the clients whose database name has expired, which happens only if this node was
+        // partitioned for minutes. On reconnecting, they resolve the name to a new database number.
+        for client in shared.clients.all().iter().filter(|_| !gone.is_empty()) {
+            if !client.named_families().is_disjoint(&gone) {
+                tracing::warn!(
+                    "closing client {}: the number of its database has no name",
+                    client.address
+                );
+                client.kill();
+            }
+        }
+    }
+}
