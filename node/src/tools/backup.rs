@@ -396,8 +396,8 @@ fn remove_leftovers(dir: &Path) {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(UNFINISHED))
     {
-        let is_locked = File::open(entry.path()).is_ok_and(|file| try_lock(&file).is_err());
-        if !is_locked {
+        // A file that cannot be opened may be another user's running backup.
+        if File::open(entry.path()).is_ok_and(|file| try_lock(&file).is_ok()) {
             let _ = fs::remove_file(entry.path());
         }
     }
