@@ -81,7 +81,7 @@ fn unwatched_keys_abort_nothing() {
 /// client's replies and defers reads once they reach 8 MiB.
 #[test]
 #[ignore = "slow"]
-fn replicas_save_the_same_replies_of_a_large_pipeline() {
+fn a_deferred_read_does_not_see_a_later_write_of_its_pipeline() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
     let address = cluster.node((cluster.leader() + 1) % 3).address();

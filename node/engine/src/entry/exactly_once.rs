@@ -142,8 +142,10 @@ impl Engine {
         }
         let mut reply = std::mem::take(&mut self.reply);
         let mut own = Writer::new(&mut reply, once.proto);
-        let mut effects = match is_read {
-            true => self.read_once((op, &once), at, &mut own)?,
+        let effects = match is_read {
+            // Only the leader collects replies, so it may save fewer than its followers. Saved
+            // replies may differ between replicas: a retry gets the reply or NOREPLY.
+            true => self.read_once((op, &once), at, w.position() >= REPLY_BYTES, &mut own)?,
             false => execute(self, &mut own)?,
         };
         let is_refused = reply.starts_with(b"-");
@@ -170,13 +172,7 @@ impl Engine {
             // If the write was denied, its dedup record may not fit either.
             self.dedup.add(&self.store, &once, outcome, !is_denied);
         }
-        // Defer the read only after saving its outcome. Only the leader buffers replies, so
-        // replicas would diverge if the buffer's size affected what is saved.
-        if is_read && !is_refused && w.position() >= REPLY_BYTES {
-            effects = Effects { deferred: true, ..Effects::default() };
-        } else {
-            write_reply(&reply, w, parts);
-        }
+        write_reply(&reply, w, parts);
         if reply.capacity() <= BUFFER_BYTES {
             reply.clear();
             self.reply = reply;
@@ -190,11 +186,13 @@ impl Engine {
         &mut self,
         (op, once): (&OpRef<'_>, &DedupId),
         at: &OpEnv,
+        is_over_reply_limit: bool,
         w: &mut Writer<'_>,
     ) -> Result<Effects, Fatal> {
         self.take_op_denial();
         let (spec, db, argv) = (op.command.spec(), Db(op.db), op.argv());
-        let is_deferred = spec.effort == Effort::Long || self.store.is_speculating();
+        let is_deferred =
+            is_over_reply_limit || spec.effort == Effort::Long || self.store.is_speculating();
         if is_deferred && !self.is_misrouted(spec, db, argv) {
             return Ok(Effects { deferred: true, ..Effects::default() });
         }

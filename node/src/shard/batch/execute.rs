@@ -159,12 +159,8 @@ impl Batch {
         done: &mut BatchProgress,
         (step, op, key): (Step, &OpRef<'_>, Option<Key<'_>>),
     ) -> Result<(), ApplyError> {
-        let (start, mut at) = (self.replies.len(), applying.at());
-        // Only unlogged reads get a new random seed. A logged read keeps its seed, so that its
-        // reply matches the dedup record even if the read is deferred.
-        if matches!(step.source, Source::Read) {
-            at.seed = seed_of_read(at.seed, done.steps + 1);
-        }
+        let (start, at) = (self.replies.len(), applying.at());
+        let at = OpEnv { seed: seed_of_read(at.seed, done.steps + 1), ..at };
         let mut writer = Writer::new(&mut self.replies, self.proto);
         let effects = match step.source {
             Source::Read if start >= REPLY_BYTES && !lacks(engine, op) => {
