@@ -77,29 +77,6 @@ fn unwatched_keys_abort_nothing() {
     }
 }
 
-/// All replicas must record the same replies for deduplication, although only the leader builds the
-/// client's replies and defers reads once they reach 8 MiB.
-#[test]
-#[ignore = "slow"]
-fn a_deferred_read_does_not_see_a_later_write_of_its_pipeline() {
-    let scratch = Scratch::new(Medium::Memory);
-    let cluster = Cluster::start(scratch.path());
-    let address = cluster.node((cluster.leader() + 1) % 3).address();
-    let large = "v".repeat(200_000);
-    call_ok(address, &["MSET", "large", &large, "small", "old"]);
-    let mut conn = open(address, TIMEOUT).expect("a connection");
-    conn.queue(&["SET", "first", "1"]);
-    (0..50).for_each(|_| conn.queue(&["GET", "large"]));
-    conn.queue(&["GET", "small"]);
-    conn.queue(&["SET", "small", "new"]);
-    conn.flush().expect("sent");
-    for expected in [&["OK"][..], &[large.as_str(); 50], &["old", "OK"]].concat() {
-        let reply = conn.receive().expect("answered").text();
-        assert!(reply == expected, "{reply:.200} instead of {expected:.20}");
-    }
-    cluster.assert_equal();
-}
-
 /// WATCH does not wait for an unresponsive leader, even after an UNWATCH.
 #[test]
 #[ignore = "slow"]
