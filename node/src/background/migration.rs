@@ -557,7 +557,7 @@ impl Migrator {
             proto: Proto::Resp2,
             touch: Touch::Peek,
             takes_stale: false,
-            means_led_here: false,
+            only_locally_led: false,
             once: None,
         };
         let response =

@@ -3,7 +3,6 @@
 //! This is the node's lowest layer and imports no other. Only [`clock`] reads the wall clock, and
 //! only [`entropy`] draws randomness.
 
-pub mod activity_counter;
 pub mod atomic_file;
 pub mod backoff;
 pub mod cgroup;
@@ -12,6 +11,7 @@ pub mod config;
 pub mod entropy;
 pub mod file_ownership;
 pub mod host;
+pub mod in_progress_guard;
 pub mod lock_file;
 pub mod logging;
 pub mod metrics;

@@ -455,7 +455,7 @@ impl Consensus {
             let matched = metrics.replication.as_ref().and_then(|at| at.get(&node));
             matched.is_none_or(|at| at.as_ref().is_some_and(|id| id.index >= upto))
         };
-        // Allow a distant member two heartbeat timeouts.
+        // Use at least twice the heartbeat timeout, so that a high-latency member can reply.
         let answer = Duration::from_millis(self.raft.config().heartbeat_interval);
         let within = REMOVAL_NOTICE_TIMEOUT.max(answer * 2);
         // The member is removed even if this times out.

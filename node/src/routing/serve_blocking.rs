@@ -24,7 +24,8 @@ use crate::shard::waiters::delivery_attempt::Recipient;
 use crate::shard::waiters::{WaitEnd, Waiter};
 use crate::transport::refused;
 
-/// How long a long poll waits for a delivery before it returns empty.
+/// How long another node's long poll waits for a result for one of its blocked clients before
+/// returning empty.
 pub(super) const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// A node's clients get no more deliveries after this much silence from it.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);

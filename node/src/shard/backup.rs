@@ -18,8 +18,8 @@ use cairn_store::{BackupHeader, BackupWriter, Export, Store, StoreError, Transfe
 use parking_lot::Mutex;
 
 use super::replica::Replica;
-use crate::ops::activity_counter::CountGuard;
 use crate::ops::backoff::Backoff;
+use crate::ops::in_progress_guard::CountGuard;
 use crate::raft::runtime::{Executor, Instant};
 use crate::raft::snapshot::chunk_reader::read_chunk;
 

@@ -1,5 +1,5 @@
-//! `cairn repair`: salvages a log that startup rejects if the pools are intact, or skips an
-//! operation on which a shard is stuck.
+//! `cairn repair`: salvages a corrupt log, or skips an operation on which a shard is stuck.
+//! Salvaging requires intact pools.
 //!
 //! A corrupt log is never truncated automatically, since it may hold acknowledged writes. This tool
 //! shows what can be kept, and the operator accepts the loss explicitly. The corrupt log is kept

@@ -305,7 +305,7 @@ pub(crate) async fn submit(
         proto,
         touch,
         takes_stale: false,
-        means_led_here: false,
+        only_locally_led: false,
         once: None,
     };
     let ask = async {

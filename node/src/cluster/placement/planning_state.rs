@@ -26,7 +26,7 @@ pub(super) struct NodeEntry {
     /// Listed in the input. Permanently removed nodes are not.
     pub is_known: bool,
     pub capacity_bytes: f64,
-    /// The usage that moves to this node must not exceed.
+    /// A replica may move here only if the node's usage stays within this limit.
     pub limit_bytes: f64,
     pub held_bytes: f64,
     /// The sum of its replicas' weights.

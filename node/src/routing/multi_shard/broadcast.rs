@@ -93,13 +93,13 @@ impl Fanout<'_> {
         let mut words: Vec<Vec<u8>> = argv.iter().map(<[u8]>::to_vec).collect();
         let is_list = spec.id == CommandId::DbList;
         let cursor = parse_u64(&argv[1 + usize::from(is_list)]);
-        let means_led_here = self.means_led_here && !is_list;
+        let only_locally_led = self.only_locally_led && !is_list;
         let Some((mut unit, cursor)) =
             cursor.and_then(if is_list { unit_at } else { slot_at }).zip(cursor)
         else {
             return Ok(MergedReply::Refused(WireError::InvalidCursor));
         };
-        if means_led_here {
+        if only_locally_led {
             let from = self.next_selected_cursor(&self.shards.table(), cursor);
             let Some((next, from)) = from.and_then(|from| slot_at(from).zip(Some(from))) else {
                 return Ok(MergedReply::Page(0, b"*0\r\n".to_vec()));
@@ -116,7 +116,7 @@ impl Fanout<'_> {
             // At the end of its slot range, a shard returns the cursor at which the next shard
             // starts.
             if !is_elsewhere {
-                return Ok(match means_led_here {
+                return Ok(match only_locally_led {
                     true => self.with_selected_cursor(&table, reply),
                     false => MergedReply::One(reply),
                 });

@@ -32,7 +32,7 @@ impl Fanout<'_> {
     pub(super) fn needs_census(&self, spec: &Spec) -> bool {
         matches!(spec.id, CommandId::Keys | CommandId::DbSize)
             && !self.takes_stale
-            && !self.means_led_here
+            && !self.only_locally_led
             && self.shards.first().replica().read_data().store().supports(Rule::Census)
     }
 

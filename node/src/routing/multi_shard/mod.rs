@@ -58,7 +58,7 @@ pub struct Fanout<'a> {
     pub takes_stale: bool,
     /// Restricts the command to shards led here, since Redis Cluster clients query each master
     /// separately.
-    pub means_led_here: bool,
+    pub only_locally_led: bool,
     /// The client's dedup id.
     pub once: Option<DedupId>,
 }
@@ -167,7 +167,7 @@ impl Fanout<'_> {
         // Redis Cluster clients expect any one master to search all documents.
         let is_whole = spec.shards.spans_indexes();
         let is_flush = matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb);
-        if !self.means_led_here || is_whole || is_flush {
+        if !self.only_locally_led || is_whole || is_flush {
             return routes;
         }
         let leads = |route: &ShardRoute| route.replica().is_some_and(|replica| replica.leads());

@@ -263,7 +263,7 @@ pub async fn resume_deletions(shared: Arc<Shared>) {
         proto: Proto::Resp3,
         touch: Touch::Peek,
         takes_stale: false,
-        means_led_here: false,
+        only_locally_led: false,
         once: None,
     };
     let (store, mut earlier) = (TenantStore::new(&shared, fanout), Vec::new());

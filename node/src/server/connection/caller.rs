@@ -118,7 +118,7 @@ impl Caller {
             proto: self.session.proto,
             touch: self.session.touch,
             takes_stale: self.session.allows_stale_reads(),
-            means_led_here: self.session.is_direct,
+            only_locally_led: self.session.is_direct,
             once: self.session.once,
         }
     }

@@ -21,7 +21,7 @@ pub async fn run(shared: &Shared, stats: &Stats) {
         proto: Proto::Resp2,
         touch: Touch::Peek,
         takes_stale: false,
-        means_led_here: false,
+        only_locally_led: false,
         once: None,
     };
     loop {

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::indexed_row::{IndexedRow, owned};
+use super::property_lookup::{IndexedRow, owned};
 use super::sort::{compare, key};
 use super::{Row, property_bytes};
 use crate::base::failure::Outcome;

@@ -2,8 +2,8 @@
 //! is independent of the rows' source, so rows from several shards share one pipeline.
 
 mod group;
-mod indexed_row;
 mod parse;
+mod property_lookup;
 mod sort;
 
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 pub(crate) use parse::take_step;
 pub(crate) use sort::compare;
 
-use self::indexed_row::{IndexedRow, TypedRow, owned};
+use self::property_lookup::{IndexedRow, TypedRow, owned};
 use super::budget::Budget;
 use super::expression::{Expression, VALUE_BYTES, Value};
 use crate::base::failure::{Failure, Outcome};

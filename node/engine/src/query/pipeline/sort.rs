@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use super::indexed_row::IndexedRow;
+use super::property_lookup::IndexedRow;
 use crate::base::failure::Outcome;
 use crate::query::budget::Budget;
 use crate::query::expression::Value;

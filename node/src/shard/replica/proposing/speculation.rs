@@ -29,8 +29,8 @@ use crate::shard::replica::{Replica, refuse};
 /// Eviction rounds for the scripts at the head of the queue before they get an OOM error.
 const MAX_EVICTION_ROUNDS: u32 = 8;
 
-/// Bytes evicted in the first round, in addition to what the scripts added in their dry run.
-/// Doubles each round.
+/// Extra bytes to free beyond what the scripts' dry run needed. This margin doubles with each
+/// eviction round.
 const INITIAL_EVICTION_BYTES: u64 = 64 << 10;
 
 /// If a speculation runs out of space after allocating this many bytes, a checkpoint would not free

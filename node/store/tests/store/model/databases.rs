@@ -4,8 +4,8 @@ use cairn_store::{DbInfo, Role};
 
 use super::*;
 
-/// Three families with slot tables and two flat ones. Each family's first database precedes its
-/// relatives.
+/// Five families: 0, 1 and 2 use slot tables; 42 and 77 use a single trie. Each database is listed
+/// before its snapshots and branches.
 pub const DATABASES: [Db; 12] = [
     Db(0),
     Db(0).relative(16),
