@@ -105,8 +105,8 @@ impl Artifacts {
         let Some(since) = clock::now().checked_sub(GC_GRACE_PERIOD) else { return Ok(()) };
         let needed: HashSet<_> =
             self.needs(false).await?.artifacts.iter().map(|need| need.artifact.id).collect();
-        // Forget corrupt artifacts only when all replicas have caught up. A lagging one may not yet
-        // have the key that references the artifact.
+        // Forget corrupt artifacts only when all local replicas have caught up. A lagging one may
+        // not yet have the key that references the artifact.
         if self.shards.local().iter().all(|router| !self.is_behind(router.replica())) {
             self.shelf.forget_corrupt(|id| !needed.contains(&id));
         }

@@ -197,8 +197,9 @@ pub(crate) fn evict(
     spare: SpaceReserve,
 ) -> Result<(Arc<Submission>, ProjectedUsage), Demand> {
     let with_snapshots = before.and(engine.store().demand_of_snapshots());
-    // Give up if fewer than an eighth of the victims can be deleted. Repeatedly choosing thousands
-    // of victims to evict only a few dozen takes seconds.
+    // If more than the snapshot reserve must stay free, give up when fewer than an eighth of the
+    // victims can be deleted. Repeatedly choosing thousands of victims to evict only a few dozen
+    // takes seconds.
     let least = if spare > SpaceReserve::Snapshots { victims.len() / 8 } else { 0 };
     loop {
         let submission = Submission::new();

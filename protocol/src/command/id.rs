@@ -1142,7 +1142,8 @@ command_ids! {
     /// Executes operations that were staged because they exceed one log record. Must be last in its
     /// entry. Arguments: `stage-id length`.
     InternalLong = 65295,
-    /// Adds existing keys to an index. Arguments: `index-name index-id cursor key...`.
+    /// Adds existing keys to an index. Arguments: `index-name progress key...`, where `progress`
+    /// packs the index's identity, the next cursor and the number of keys scanned.
     InternalIndex = 65296,
     /// Runs one shard's part of a search. Never logged. Arguments: `command-id request
     /// argument...`.

@@ -2,13 +2,13 @@
 //!
 //! | record | owner | after a rollback | shards | garbage-collected |
 //! |---|---|---|---|---|
-//! | staged arguments and operations | `routing::staging`, `shard::replica::proposing` | deleted | local | when unreferenced |
+//! | staged arguments and operations | `routing::large_write_staging`, `shard::replica::proposing` | deleted | local | when unreferenced |
 //! | artifacts being sealed | `server::connection::async_commands::artifacts` | deleted | local | like staged arguments |
 //! | BITOP's partial result | `keyspace::strings` | deleted | local | never outlives its command |
 //! | users | `server::acl` | unchanged | the first | no |
 //! | scripts and functions, except tenants' | `dry_run::scripts` | restored | all | no |
-//! | numbers assigned to snapshots and branches | `member_numbers` | unchanged | per shard | no |
-//! | database names | `names` | unchanged | per shard | some minutes after their databases |
+//! | snapshot and branch numbers | `snapshot_and_branch_ids` | unchanged | per shard | no |
+//! | database names | `database_names` | unchanged | per shard | minutes after their databases |
 //! | dedup records | `dedup` | unchanged | per shard | after two minutes |
 //! | the shard map | `shard_map` | the first shard has no snapshots once there is a map | the first | no |
 //! | unit ownership | `ownership` | restored; no keys migrate while a snapshot exists | per shard | no |

@@ -146,8 +146,8 @@ impl Saves {
         self.state.lock().saves_at_stop = Some(saves);
     }
 
-    /// Whether the node saves automatically. If its directory has Redis files that it never loaded,
-    /// it does not save until the first explicit SAVE.
+    /// Whether the node saves automatically. With `--save-rdb auto`, a node that never loaded the
+    /// Redis files in its directory does not save until the first explicit SAVE.
     fn is_automatic(&self, shared: &Shared) -> bool {
         let files = &shared.config.get().redis_files;
         files.writes_rdb && (files.save_rdb.is_some() || self.state.lock().record.is_some())

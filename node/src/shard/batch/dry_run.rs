@@ -231,9 +231,8 @@ impl Batch {
         self.trial.write_nanos >= SLOW_NANOS
     }
 
-    /// Ends a dry run whose last step exceeded a limit. If this is the second step rejected for
-    /// that reason, all later potentially slow steps are rejected too, to bound the number of
-    /// reruns.
+    /// Ends a dry run whose last step exceeded a limit. If a step was already cut off, for any
+    /// reason, all later potentially slow steps are rejected too, to bound the number of reruns.
     fn end_at(&mut self, why: LimitExceeded, with: &DryRunContext<'_>) -> DryRunEnd {
         let is_late = why == LimitExceeded::Time && with.hold.is_some();
         let Some(allowance) = self.allowance().filter(|_| !is_late) else { return DryRunEnd::Late };

@@ -290,8 +290,9 @@ impl Store {
         } else if self.heap.alloc.has_victims() {
             let (alloc, keep_upto) = (&self.heap.alloc, self.heap.keep_upto);
             let walk = Box::new(Cursor::new(keep_upto));
-            // Lookups may miss blocks, so go straight to the full walk when shrinking the file,
-            // which requires emptying every slab at its end.
+            // Lookups may miss blocks, so they come first only in a pass that moves everything, or
+            // when space is low and no free slabs are needed. The file shrinks only if every slab
+            // at its end is emptied.
             if pass.everything || self.is_low_on_space() && !choice.needs_slabs(alloc.extents()) {
                 let tolerated = if pass.everything { 0 } else { alloc.victim_count() / 2 };
                 pass.walk = Some((walk, tolerated));

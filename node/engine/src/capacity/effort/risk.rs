@@ -82,8 +82,8 @@ impl Risk {
     }
 
     /// Whether a transaction is risky enough to need timing by speculative execution, but cannot be
-    /// timed: it has commands after a snapshot or branch operation, which speculative execution
-    /// skips.
+    /// timed: a write or a risky read follows a command that speculative execution skips (see
+    /// [`forks`]). CAIRN.DB SNAPSHOT does not count, since it changes no visible data.
     pub fn is_unmeasurable(op: &OpRef<'_>) -> bool {
         let body = op.argv().get(1).filter(|_| op.command == CommandId::InternalExec);
         let parts = || operations(body.unwrap_or_default()).flatten();
