@@ -238,6 +238,6 @@ fn the_tools_of_clients_import_downwards() {
 
 #[test]
 fn the_server_imports_downwards() {
-    let floors = "stop rdb net acl clients messages stats http commands connection tasks sentinel";
+    let floors = "shutdown_signal rdb net acl clients messages stats http commands connection tasks sentinel";
     assert_layers("node/src", "server::", floors);
 }
