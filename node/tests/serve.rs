@@ -503,9 +503,12 @@ fn no_touch_reads_do_not_update_access_metadata() {
     let replies: Vec<String> = (0..7).map(|_| client.reply()).collect();
     assert_eq!(replies, ["v", "+OK", "v", "+OK", "+QUEUED", "*1", "v"]);
     assert_eq!(client.ask("OBJECT FREQ k"), uses);
-    assert_eq!(client.ask("TOUCH k"), ":1");
-    let touched = client.ask("OBJECT FREQ k");
-    assert_ne!(touched, uses, "TOUCH touches all the same");
+    // Soon after startup the metadata moves to a new table, which can hide one concurrent access.
+    let mut counters = (0..3).map(|_| {
+        assert_eq!(client.ask("TOUCH k"), ":1");
+        client.ask("OBJECT FREQ k")
+    });
+    let touched = counters.find(|counter| *counter != uses).expect("TOUCH counts despite NO-TOUCH");
     assert_eq!(client.ask("CLIENT NO-TOUCH off"), "+OK");
     // The LFU counter increments probabilistically.
     let is_used = |_| client.ask("GET k") == "v" && client.ask("OBJECT FREQ k") != touched;
