@@ -515,10 +515,12 @@ fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
             (0..3).flat_map(|node| news.iter().map(move |request| (node, request)))
         {
             let reply = ask(&cluster, through, request);
-            // A follower on this build serves reads locally, and returns an empty result.
+            // Reads are not logged, so this build answers them, with an empty result: as a follower
+            // for its own clients, and as the leader for a released follower's.
+            let is_upgraded = || through < at || cluster.leader() < at;
             let is_read =
                 request.iter().any(|word| ["DBSIZE", "GET", "SUNIONCARD", "XREAD"].contains(word));
-            let is_empty = is_read && through < at && (reply.is_null() || reply.int() == Some(0));
+            let is_empty = is_read && (reply.is_null() || reply.int() == Some(0)) && is_upgraded();
             assert!(reply.is_error() || is_empty, "{} through {through}: {reply:?}", request[0]);
             call_ok(cluster.node(through).address(), &["INCR", "count"]);
         }
