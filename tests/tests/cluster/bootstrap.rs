@@ -34,7 +34,9 @@ fn a_node_waiting_for_peers_logs_it_and_stops_gracefully() {
         .spawn()
         .expect("it starts");
     let mut lines = BufReader::new(node.stderr.take().expect("its log")).lines();
-    let first = lines.next().expect("a line").expect("text");
+    // Warnings about the machine come first, such as small UDP buffers for a user other than root.
+    let first = lines.by_ref().map_while(Result::ok).find(|line| line.contains(" INFO "));
+    let first = first.expect("a line");
     assert!(first.contains("1 of 3 nodes have met at 127.0.0.1:1"), "{first}");
     process::terminate(node.id());
     let status = process::wait(&mut node, TIMEOUT).expect("it ends");
