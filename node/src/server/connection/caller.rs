@@ -19,7 +19,7 @@ use crate::server::commands::Context;
 use crate::server::commands::session::Session;
 use crate::shard::batch::{Batch, Submission};
 
-/// Who runs a connection's commands. Knows neither the socket nor the current shard.
+/// A connection's client, session and resource usage, without its socket or current shard.
 pub(super) struct Caller {
     pub(super) thread: Rc<Thread>,
     pub(super) client: Arc<Client>,

@@ -245,7 +245,7 @@ fn decrypt(
     buffer: &mut impl BufMut,
     spare_bytes: usize,
 ) -> io::Result<usize> {
-    debug_assert!(spare_bytes > 0, "whoever reads makes room, or takes what is there for the end");
+    debug_assert!(spare_bytes > 0, "a read into a full buffer would look like end of file");
     let mut left = spare_bytes;
     loop {
         let mut reader = session.reader();

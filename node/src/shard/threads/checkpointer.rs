@@ -363,7 +363,7 @@ struct Worker {
 #[derive(Default)]
 struct LoggedErrors {
     leak: bool,
-    evacuation: bool,
+    compaction: bool,
     reclaiming: bool,
     room: bool,
     sweep: bool,
@@ -572,7 +572,7 @@ impl Worker {
     fn compact(&mut self, last_resort: bool) -> CompactionProgress {
         let Replica { pool, in_flight, .. } = &*self.replica;
         pool.compact(&mut self.pass, last_resort, in_flight).unwrap_or_else(|error| {
-            log_once(&mut self.logged.evacuation, "compaction was aborted", &error);
+            log_once(&mut self.logged.compaction, "compaction was aborted", &error);
             pool.abandon_compaction(&mut self.pass);
             CompactionProgress::Done
         })

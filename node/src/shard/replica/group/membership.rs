@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use super::RaftGroup;
 use crate::raft::consensus::RaftStatus;
 
-/// What this node has learned from the memberships in its log.
+/// The membership state that this node derives from its log.
 #[derive(Default)]
 pub(super) struct Membership {
     /// Whether this node has ever been a voter.
