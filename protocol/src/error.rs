@@ -237,9 +237,10 @@ impl WireError {
             Self::WrongPass => "WRONGPASS invalid username-password pair or user is disabled.",
             Self::NoProto => "NOPROTO unsupported protocol version",
             Self::CrossSlot => {
-                "CROSSSLOT Keys in request don't hash to the same slot: give them a common {tag}, or \
-                 SELECT a database from 1 on, each of which is whole on one shard, or give the user a home \
-                 there (ACL SETUSER name home=100), which its clients see as database 0"
+                "CROSSSLOT Keys in request don't hash to the same slot: give them a common \
+                 {tag}, or SELECT a database other than 0, each of which is on a single shard, \
+                 or give the user a home there (ACL SETUSER name home=100), which its clients \
+                 see as database 0"
             }
             Self::TryAgain => "TRYAGAIN Multiple keys request during rehashing of slot",
             Self::Loading => "LOADING Redis is loading the dataset in memory",

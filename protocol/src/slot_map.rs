@@ -373,12 +373,12 @@ impl ShardMap {
         let mut next = 0;
         for owned in &map.owned {
             if owned.run.first.0 != next {
-                return Err(ParseMapError(format!("units from {next} on belong to nobody")));
+                return Err(ParseMapError(format!("units from {next} onward have no owner")));
             }
             next = owned.run.last.0 + 1;
         }
         if next != Unit::COUNT {
-            return Err(ParseMapError(format!("units from {next} on belong to nobody")));
+            return Err(ParseMapError(format!("units from {next} onward have no owner")));
         }
         Ok(map)
     }

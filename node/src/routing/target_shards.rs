@@ -71,7 +71,8 @@ pub fn of(spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<Target, WireEr
 fn spans_shards_error(spec: &Spec) -> WireError {
     let name = spec.name.to_ascii_uppercase().replace('|', " ");
     WireError::Custom(format!(
-        "ERR {name} is not possible where the data are spread over several shards, each of which has its own moment"
+        "ERR {name} is not supported in a sharded cluster: the shards share no single point in \
+         time"
     ))
 }
 

@@ -227,7 +227,9 @@ pub enum EnvelopeError {
 impl fmt::Display for EnvelopeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Short { found } => write!(f, "{found} bytes are no message header of {BYTES}"),
+            Self::Short { found } => {
+                write!(f, "message header has {found} bytes, expected {BYTES}")
+            }
             Self::Magic { found } => {
                 write!(f, "not a message of a cairn node: it starts with {found:02x?}")
             }

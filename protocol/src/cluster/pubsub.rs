@@ -115,7 +115,7 @@ pub struct Malformed;
 
 impl fmt::Display for Malformed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("what a node tells about publish and subscribe does not read")
+        f.write_str("malformed Pub/Sub message from a peer")
     }
 }
 

@@ -73,12 +73,12 @@ impl fmt::Display for WireError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Envelope(error) => error.fmt(f),
-            Self::Head { kind, why } => write!(f, "message {kind:?} does not read: {why}"),
+            Self::Head { kind, why } => write!(f, "message {kind:?} is malformed: {why}"),
             Self::Unexpected { kind, is_reply: true } => {
-                write!(f, "a reply {kind:?} came where none of it was due")
+                write!(f, "unexpected reply {kind:?}")
             }
             Self::Unexpected { kind, is_reply: false } => {
-                write!(f, "a request {kind:?} came where none was due")
+                write!(f, "unexpected request {kind:?}")
             }
             Self::TooLong { kind, part, len, limit } => {
                 write!(f, "{part} of message {kind:?} has {len} bytes, limit {limit}: split it")
@@ -267,7 +267,7 @@ fn take<T: Field>(envelope: &Envelope, bytes: &Bytes) -> Result<T, WireError> {
     let mut decoder = DecoderImpl::new(SliceReader::new(head), CODEC, payload);
     let body = T::take(&mut decoder).and_then(|body| {
         if decoder.reader().peek_read(1).is_some() {
-            return Err(DecodeError::Other("bytes left over behind its fields"));
+            return Err(DecodeError::Other("bytes left over after its fields"));
         }
         if !decoder.context().is_empty() {
             return Err(DecodeError::Other("payload left over"));

@@ -101,7 +101,7 @@ pub const fn reads_streams(command: CommandId) -> bool {
 
 fn too_long(bytes: usize) -> WireError {
     WireError::Custom(format!(
-        "ERR a command of {bytes} bytes is too long to wait: name fewer keys"
+        "ERR a command of {bytes} bytes is too large to block: name fewer keys"
     ))
 }
 

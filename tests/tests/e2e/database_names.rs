@@ -40,7 +40,7 @@ fn a_name_is_accepted_wherever_a_number_is() {
         ("CAIRN.IN ada CAIRN.DB SNAPSHOT s", ""),
         ("CAIRN.IN ada CAIRN.DB BRANCH NAME run", ""),
         ("CAIRN.IN ada CAIRN.DB BRANCH NAME run", "BRANCHEXISTS"),
-        ("CAIRN.IN ada CAIRN.DB BRANCH NAME a/b", "ERR the name of a branch"),
+        ("CAIRN.IN ada CAIRN.DB BRANCH NAME a/b", "ERR a branch name must be"),
         ("CAIRN.IN ada/run SET k new", "OK"),
         ("CAIRN.IN ada/run GET k", "new"),
         ("CAIRN.IN ada/s GET k", "NOSUCHDB"),

@@ -402,7 +402,7 @@ fn families_move_between_shards_with_their_history_while_they_are_used() {
     }
     numbers.remove(&3);
     assert_eq!(listed(&mut conn), numbers.into_iter().collect::<Vec<i64>>());
-    let apart = "ERR MOVE is not possible where the data are spread*";
+    let apart = "ERR MOVE is not supported in a sharded cluster*";
     check(
         &mut conn,
         &[

@@ -294,7 +294,7 @@ fn a_corrupt_file_is_an_error_with_its_offset() {
     assert!(reasons.iter().any(|why| refused.contains(why)), "{refused}");
     fs::write(&bad, b"no file of Redis").expect("written");
     let refused = cairn(&["import", text(&bad), "--to", &to]).expect_err("it is none");
-    assert!(refused.contains("no RDB file"), "{refused}");
+    assert!(refused.contains("not an RDB file"), "{refused}");
     let refused = cairn(&["import", "nosuch.rdb", "--to", &to]).expect_err("there is none");
     assert!(refused.contains("nosuch.rdb"), "{refused}");
 }

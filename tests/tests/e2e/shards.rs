@@ -229,7 +229,10 @@ fn several_shards_reply_like_one() {
             ("RENAME c {c}d", "OK"),
             ("SWAPDB 0 1", "ERR*"),
             ("MSET x 1 y", "ERR wrong number of arguments*"),
-            ("EVAL return(redis.call('MOVE',KEYS[1],5)) 1 c", "ERR MOVE is not possible*"),
+            (
+                "EVAL return(redis.call('MOVE',KEYS[1],5)) 1 c",
+                "ERR MOVE is not supported in a sharded cluster*",
+            ),
             ("SORT c BY w_*", "ERR BY and GET of SORT*"),
             ("CAIRN.SNAPSHOT CREATE now", "OK"),
             ("CAIRN.SNAPSHOT DROP now", "OK"),

@@ -220,7 +220,13 @@ fn an_acknowledged_change_applies_on_every_node() {
         check(conn, &[(script, "ERR ACL failure*")]);
         check(op, &[(&format!("CAIRN.TENANT SET t{n} CONNECTIONS 1 TIMELIMIT 7"), "OK")]);
         check(&mut node.connect(), &[(&login.0, "ERR max number*")]);
-        check(conn, &[("EVAL repeat\tuntil(false) 0", "TIMELIMIT this needs more than the 7 ms*")]);
+        check(
+            conn,
+            &[(
+                "EVAL repeat\tuntil(false) 0",
+                "TIMELIMIT the request exceeded the tenant's limit of 7 ms*",
+            )],
+        );
         let renewed = Login::of(op, &format!("RENEW t{n}"));
         check(&mut node.connect(), &[(&login.0, "WRONGPASS*")]);
         check(op, &[(&format!("CAIRN.TENANT SUSPEND t{n}"), "OK")]);

@@ -9,8 +9,8 @@ use cairn_protocol::op::OpRef;
 use cairn_store::StoreError;
 
 /// The reply to a command that has panicked.
-pub const PANICKED: &str = "ERR the command failed inside the server, and nothing of it was done: this is a bug, and the \
-                            server's log says where";
+pub const PANICKED: &str =
+    "ERR the command failed inside the server and had no effect: this is a bug; see the server log";
 
 /// Runs client-driven code and catches panics, so that a bug fails only that command.
 ///

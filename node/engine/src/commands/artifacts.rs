@@ -167,7 +167,7 @@ mod tests {
             ("COPY a b", ":1"),
             ("RENAME b c", "+OK"),
             ("MOVE c 1", ":1"),
-            ("DUMP a", "-ERR an artifact has no form for DUMP: read it with CAIRN.READ"),
+            ("DUMP a", "-ERR an artifact cannot be serialized by DUMP: read it with CAIRN.READ"),
         ]);
         let (longest, longer) = ("k".repeat(KEY_BYTES_MAX), "k".repeat(KEY_BYTES_MAX + 1));
         bench.check(&[(&format!("COPY a {longest}"), ":1")]);

@@ -36,7 +36,7 @@ pub fn check_create(name: &[u8], names: &[Vec<u8>]) -> Result<(), WireError> {
     }
     if names.len() >= COUNT_MAX {
         return Err(WireError::Custom(format!(
-            "SNAPSHOTLIMIT there are {COUNT_MAX} snapshots, as many as there may be: drop one first"
+            "SNAPSHOTLIMIT there are {COUNT_MAX} snapshots, the maximum: drop one first"
         )));
     }
     Ok(())
@@ -238,7 +238,7 @@ fn check_name(name: &[u8]) -> Result<(), WireError> {
         0 => Err(WireError::Static("ERR a snapshot needs a name")),
         1..=NAME_BYTES_MAX => Ok(()),
         len => Err(WireError::Custom(format!(
-            "ERR the name of a snapshot has at most {NAME_BYTES_MAX} bytes, this one has {len}"
+            "ERR a snapshot name must be at most {NAME_BYTES_MAX} bytes, got {len}"
         ))),
     }
 }
@@ -253,7 +253,7 @@ fn exists_error(name: &[u8]) -> WireError {
 fn not_found_error(name: &[u8]) -> WireError {
     let name = name.escape_ascii();
     Cause::NoSnapshot
-        .error(format!("there is no snapshot '{name}': CAIRN.SNAPSHOT LIST shows those there are"))
+        .error(format!("there is no snapshot '{name}': CAIRN.SNAPSHOT LIST lists the snapshots"))
 }
 
 /// Builds the error that lists the snapshots taken after `name`, newest first.
@@ -264,7 +264,8 @@ fn later_snapshots_error(name: &[u8], names: &[Vec<u8>]) -> WireError {
     names.truncate(LISTED_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     Cause::LaterSnapshots.error(format!(
-        "were taken after '{}': {}{more}; drop them first, or add DROPLATER to give them up",
+        "snapshots exist that were taken after '{}': {}{more}; drop them first, or add DROPLATER \
+         to discard them",
         name.escape_ascii(),
         names.join(", "),
     ))
@@ -316,25 +317,25 @@ mod tests {
             ),
             (
                 "CAIRN.SNAPSHOT DROP c",
-                "-NOSNAPSHOT there is no snapshot 'c': CAIRN.SNAPSHOT LIST shows those there are",
+                "-NOSNAPSHOT there is no snapshot 'c': CAIRN.SNAPSHOT LIST lists the snapshots",
             ),
             (
                 "CAIRN.SNAPSHOT ROLLBACK a",
-                "-LATERSNAPSHOTS were taken after 'a': 'b'; drop them first, or add DROPLATER to \
-                 give them up",
+                "-LATERSNAPSHOTS snapshots exist that were taken after 'a': 'b'; drop them \
+                 first, or add DROPLATER to discard them",
             ),
             ("CAIRN.SNAPSHOT ROLLBACK a NOW", "-ERR syntax error"),
             ("CAIRN.SNAPSHOT ROLLBACK a DROPLATER x", "-ERR syntax error"),
             ("CAIRN.SNAPSHOT ROLLBACK a droplater", "+OK"),
             (
                 "CAIRN.SNAPSHOT INFO b",
-                "-NOSNAPSHOT there is no snapshot 'b': CAIRN.SNAPSHOT LIST shows those there are",
+                "-NOSNAPSHOT there is no snapshot 'b': CAIRN.SNAPSHOT LIST lists the snapshots",
             ),
             ("CAIRN.SNAPSHOT INFO b c", "-ERR syntax error"),
         ]);
         let long = [b'n'; 256];
         let reply = bench.run(&[b"CAIRN.SNAPSHOT", b"CREATE", &long]);
-        assert!(reply.starts_with(b"-ERR the name of a snapshot has at most 255"));
+        assert!(reply.starts_with(b"-ERR a snapshot name must be at most 255"));
         assert!(bench.run(&[b"CAIRN.SNAPSHOT", b"CREATE", b""]).starts_with(b"-ERR a snapshot"));
         let reply = bench.run(&[b"CAIRN.SNAPSHOT", b"DROP", b"a\r\nb"]);
         assert!(reply.starts_with(b"-NOSNAPSHOT there is no snapshot 'a\\r\\nb'"));

@@ -258,9 +258,9 @@ impl CallDispatcher<'_> {
     }
 }
 
-const NOT_LOCAL: &str = "ERR Script attempted to access a key that is not on the shard of its declared keys: \
-                         give them a common {tag}, or use a database from 1 on";
+const NOT_LOCAL: &str = "ERR Script attempted to access a key that is not on the shard of its \
+     declared keys: give them a common {tag}, or use a database other than 0";
 const NOT_ALL: &str =
-    "ERR a script sees one shard, and the data are spread over several: ask for this outside of it";
+    "ERR a script sees one shard, but this command needs all shards: send it outside the script";
 const NOT_ALLOWED: WireError =
     WireError::Static("ERR This Redis command is not allowed from script");

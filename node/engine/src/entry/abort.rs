@@ -59,12 +59,10 @@ impl AbortCause {
         WireError::Static(match self {
             AbortCause::Panic => crate::base::failure::PANICKED,
             AbortCause::NoSpace => {
-                "OOM the command needs more room than the pool has, and nothing of it was done: write less at \
-                 a time, or raise maxmemory"
+                "OOM the command needs more space than the pool has, and had no effect: write \
+                 less at a time, or raise maxmemory"
             }
-            AbortCause::Operator => {
-                "ERR an operator has given the command up, and nothing of it was done"
-            }
+            AbortCause::Operator => "ERR an operator aborted the command; it had no effect",
         })
     }
 }

@@ -173,9 +173,11 @@ impl EntryApplier {
     /// Returns the error for the next script if its dry run saw an aborted operation's writes.
     #[inline]
     pub fn cascading_abort_error(&self, engine: &Engine) -> Option<WireError> {
-        engine.aborted_ops.iter().any(|(aborted, _)| aborted.cascades_to(self.position)).then_some(WireError::Static(
-            "TRYAGAIN a command before this one failed inside the server, and nothing of this one was done",
-        ))
+        engine.aborted_ops.iter().any(|(aborted, _)| aborted.cascades_to(self.position)).then_some(
+            WireError::Static(
+                "TRYAGAIN an earlier command failed inside the server, so this one had no effect",
+            ),
+        )
     }
 
     /// Finishes the entry.

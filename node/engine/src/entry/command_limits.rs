@@ -76,13 +76,13 @@ impl CommandLimits {
     pub fn limit_error(&self, cut_off: LimitExceeded) -> WireError {
         WireError::Custom(match cut_off {
             LimitExceeded::Time => format!(
-                "TIMELIMIT this needs more than the {} ms that the tenant has for it, and nothing of it was done: \
-                 divide the work, or have the limit raised (CAIRN.TENANT SET)",
+                "TIMELIMIT the request exceeded the tenant's limit of {} ms and had no effect: \
+                 split the work, or have the limit raised (CAIRN.TENANT SET)",
                 self.time_limit_ms
             ),
             LimitExceeded::Bytes => format!(
-                "OOM the reply or the writes of this come to more than the {} bytes that the tenant has for them, and \
-                 nothing of it was done: divide the work",
+                "OOM the request's reply or writes exceeded the tenant's limit of {} bytes, so \
+                 it had no effect: split the work",
                 self.reply_bytes
             ),
         })

@@ -532,7 +532,7 @@ impl Engine {
 fn oom_error(store: &Store, evicts: bool) -> WireError {
     if let Some(rejection) = store.storage_full_error() {
         return WireError::Custom(format!(
-            "OOM {rejection}; free space there, and writes are taken again within a second"
+            "OOM {rejection}; free space there, and writes resume within a second"
         ));
     }
     if !store.is_filled_by_snapshots() {
@@ -540,8 +540,8 @@ fn oom_error(store: &Store, evicts: bool) -> WireError {
         // snapshot exists, name it as the cause.
         return match evicts && store.newest_snapshot() != Epoch(0) {
             true => WireError::Static(
-                "OOM keys that a snapshot sees give no room when they are evicted: drop it (CAIRN.SNAPSHOT \
-                 LIST, CAIRN.SNAPSHOT DROP) or raise maxmemory",
+                "OOM evicting keys that a snapshot retains frees no space: drop the snapshot \
+                 (CAIRN.SNAPSHOT LIST, CAIRN.SNAPSHOT DROP) or raise maxmemory",
             ),
             false => WireError::OutOfMemory,
         };
@@ -549,11 +549,11 @@ fn oom_error(store: &Store, evicts: bool) -> WireError {
     let kept_mb = store.usage().kept_bytes.div_ceil(1 << 20);
     WireError::Custom(match store.newest_snapshot() {
         Epoch(0) => {
-            format!("OOM {kept_mb} MB that dropped snapshots kept are being freed: try again")
+            format!("OOM {kept_mb} MB from dropped snapshots are still being freed: try again")
         }
         _ => format!(
-            "OOM snapshots keep {kept_mb} MB beside the data, and no room is left: drop some \
-             (CAIRN.SNAPSHOT LIST, CAIRN.SNAPSHOT DROP) or raise maxmemory"
+            "OOM snapshots keep {kept_mb} MB in addition to the live data, and no space is left: \
+             drop some (CAIRN.SNAPSHOT LIST, CAIRN.SNAPSHOT DROP) or raise maxmemory"
         ),
     })
 }
@@ -565,7 +565,7 @@ fn oom_error(store: &Store, evicts: bool) -> WireError {
 fn write_error(failure: Failure) -> Result<WireError, StoreError> {
     match failure {
         Failure::Reply(error) => Ok(error),
-        Failure::Deferred => Ok(WireError::Static("ERR a write cannot be put off")),
+        Failure::Deferred => Ok(WireError::Static("ERR a write cannot be deferred")),
         Failure::Store(error @ StoreError::TooLong { .. }) => {
             Ok(WireError::Custom(format!("ERR {error}")))
         }

@@ -37,15 +37,15 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// accepted, since they may be in flight.
 const IN_FLIGHT_SLACK_MS: u64 = 2000;
 
-const NO_REPLY: &str =
-    "NOREPLY the command was begun before, and its reply is not kept: it is not executed again";
+const NO_REPLY: &str = "NOREPLY the command was already started and its reply was not saved: it \
+                        will not be executed again";
 /// Released client libraries match the words up to "minute".
 const TOO_LATE: &str = "the time is over a minute old, or its id has had a later one: not executed \
                         now, but it may have run before";
-const TOO_EARLY: &str =
-    "NOONCE the time is over a minute ahead: CAIRN.ONCE alone tells the cluster's";
+const TOO_EARLY: &str = "NOONCE the timestamp is over a minute ahead: CAIRN.ONCE without arguments \
+                         returns the cluster's time";
 const CLOSED: &str =
-    "NOONCE the room for kept replies is used up: use ids again, or raise maxmemory";
+    "NOONCE no space is left for deduplication records: reuse ids or raise maxmemory";
 
 /// Appends a `_recall` operation, which settles the outcome of the request `once`. If the request
 /// has run, the operation returns its saved reply. Otherwise it records the outcome `instead`, so

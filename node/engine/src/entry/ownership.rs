@@ -235,7 +235,7 @@ impl Engine {
             }
             UnitsChange::Await(_) if !self.store.snapshots()?.is_empty() => {
                 w.error_text(
-                    "ERR keys cannot move while there are snapshots, which hold them where they are",
+                    "ERR keys cannot migrate while there are snapshots: drop the snapshots first",
                 );
                 return Ok(Effects::default());
             }
@@ -258,7 +258,7 @@ impl Engine {
                 (UnitState::Nothing, 0)
             }
             _ => {
-                w.error_text("ERR these keys stand otherwise by now");
+                w.error_text("ERR the migration state of these keys has changed");
                 return Ok(Effects::default());
             }
         };

@@ -240,7 +240,7 @@ fn enter(cx: &mut ReadContext<'_>, spec: &Spec) -> Result<(), Failure> {
 fn read_error(failure: Failure) -> Result<WireError, StoreError> {
     match failure {
         Failure::Reply(error) => Ok(error),
-        Failure::Deferred => Ok(WireError::Static("ERR a read that nobody could finish")),
+        Failure::Deferred => Ok(WireError::Static("ERR this read cannot be deferred")),
         Failure::Store(error @ StoreError::Corrupt(_)) => Ok(WireError::Corrupt(error.to_string())),
         Failure::Store(error @ (StoreError::Full | StoreError::TooLong { .. })) => {
             Ok(WireError::Custom(format!("ERR {error}")))

@@ -128,7 +128,7 @@ pub(crate) fn apply_backfill(
     let word = |at: usize| argv[2].get(8 * at..8 * at + 8).and_then(|word| word.try_into().ok());
     let numbers = [word(0), word(1), word(2)].map(|word| word.map(u64::from_le_bytes));
     let [Some(identity), Some(next), Some(seen)] = numbers else {
-        return Err(Failure::reply("ERR a slice without its numbers"));
+        return Err(Failure::reply("ERR malformed index backfill operation"));
     };
     let view = cx.store.view();
     let Ok((index, tree)) = catalogue::find(&view, cx.db, &argv[1]) else {

@@ -118,7 +118,8 @@ impl<'a> Directory<'a> {
         let serial = self.last_serial().saturating_add(1);
         if !SERIALS.contains(&serial) {
             return Err(Failure::reply(
-                "NAMELIMIT the hash slot of this name has used up its numbers, and none is given twice: choose another name",
+                "NAMELIMIT the hash slot of this name has run out of database numbers, which are \
+                 never reused: choose another name",
             ));
         }
         let mark = tenant_in(name).map_or(0, |_| TENANT_MARK);
@@ -127,7 +128,8 @@ impl<'a> Directory<'a> {
         let longer = self.with(self.swept_ms(), serial, self.entries().chain([new]));
         if longer.bytes.len() > DIRECTORY_BYTES_MAX {
             return Err(Failure::reply(
-                "NAMELIMIT the hash slot of this name has as many names as it can hold: choose another name, or forget databases",
+                "NAMELIMIT the hash slot of this name has reached its limit of names: choose \
+                 another name, or forget databases",
             ));
         }
         Ok((longer, new.db))

@@ -88,7 +88,8 @@ impl WriteContext<'_> {
     pub(crate) fn may_fork(&self) -> Outcome {
         if self.store.is_speculating() {
             return Err(Failure::reply(
-                "ERR a transaction with a script cannot make snapshots or branches, or go back to one, or drop one",
+                "ERR a transaction with a script cannot create, roll back to or drop snapshots \
+                 or branches",
             ));
         }
         Ok(())

@@ -296,20 +296,20 @@ pub fn cross_shard_error(spec: &Spec, db: u64, argv: Argv<'_>) -> Option<WireErr
             return None;
         }
         _ if db == 0 && spec.parent == Some(CommandId::Db) => {
-            "database 0 lies on all of them; use another, or a home"
+            "database 0 spans all shards; use another database or a home"
         }
         CommandId::SwapDb if db == 0 => CROSS_DB_REASON,
         _ if databases::numeric_args(spec.id, argv).any(is_apart) => CROSS_DB_REASON,
         _ => return None,
     };
     Some(WireError::Custom(format!(
-        "ERR {} is not possible where the data are spread over several shards: {reason}",
+        "ERR {} is not supported in a sharded cluster: {reason}",
         spec.name.to_ascii_uppercase().replace('|', " ")
     )))
 }
 
 const CROSS_DB_REASON: &str =
-    "each database from 1 on is whole on one of them, and may be on another than the next";
+    "each database other than 0 is on a single shard, and two databases may be on different shards";
 
 /// Returns the databases with a root block in these units, grouped by family.
 ///
@@ -339,8 +339,8 @@ fn check_sort_patterns(argv: Argv<'_>) -> Option<WireError> {
         })
     };
     (2..argv.len()).any(is_other).then_some(WireError::Static(
-        "ERR BY and GET of SORT need patterns with the {tag} of its key where the data are spread over several \
-         shards, or a database from 1 on",
+        "ERR BY and GET of SORT need patterns with the {tag} of its key in a sharded cluster, or \
+         a database other than 0",
     ))
 }
 

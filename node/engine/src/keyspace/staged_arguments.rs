@@ -66,7 +66,7 @@ fn staged_arguments(cx: &WriteContext<'_>, op: &OpRef<'_>) -> Outcome<Vec<Option
 
 /// The error for a staged argument that was dropped midway, as after a leader change.
 pub const LOST_STAGE: &str =
-    "TRYAGAIN a large argument got lost on its way: send the command again";
+    "TRYAGAIN a large argument was lost in transit: send the command again";
 
 pub(crate) fn missing() -> Failure {
     Failure::reply(LOST_STAGE)

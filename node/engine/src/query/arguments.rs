@@ -7,11 +7,11 @@ use crate::base::failure::{Failure, Outcome};
 /// Parses a count followed by that many arguments.
 pub(crate) fn counted<'a>(args: &mut Args<'a>, option: &str) -> Outcome<Vec<&'a [u8]>> {
     let count = args.uint().map_err(|_| {
-        Failure::text(format!("ERR {option} needs the number of its arguments behind it"))
+        Failure::text(format!("ERR {option} must be followed by an argument count"))
     })?;
     if count > args.left() as u64 {
         return Err(Failure::text(format!(
-            "ERR {option} names {count} arguments, and fewer follow"
+            "ERR {option} declares {count} arguments, but fewer follow"
         )));
     }
     (0..count).map(|_| Ok(args.take()?)).collect()
@@ -42,7 +42,7 @@ pub(crate) fn loads(args: &mut Args<'_>, option: &str) -> Outcome<Vec<Load>> {
             None => Some(path),
         };
         let name =
-            name.ok_or_else(|| Failure::text(format!("ERR {option} needs a name behind AS")))?;
+            name.ok_or_else(|| Failure::text(format!("ERR {option} needs a name after AS")))?;
         loads.push(Load { path: path.to_vec(), name: name.to_vec() });
     }
     Ok(loads)

@@ -53,8 +53,8 @@ impl Budget {
         match self.work <= WORK_MAX {
             true => Ok(()),
             false => Err(Failure::text(format!(
-                "ERR this query looks at more than {WORK_MAX} entries of its index, and was given up: ask for less \
-                 by adding a filter with few matches"
+                "ERR this query scans more than {WORK_MAX} entries of its index and was aborted: \
+                 add a more selective filter"
             ))),
         }
     }
@@ -114,8 +114,8 @@ impl Budget {
         match self.bytes <= MEMORY_BYTES_MAX || self.is_brief {
             true => self.charge(bytes / BYTES_PER_ELEMENT),
             false => Err(Failure::reply(
-                "ERR the rows of this query take more than 1 GiB, and it was given up: ask for fewer documents or \
-                 fewer fields",
+                "ERR the rows of this query take more than 1 GiB, so it was aborted: request \
+                 fewer documents or fewer fields",
             )),
         }
     }

@@ -128,7 +128,7 @@ pub(crate) struct Condition<'a> {
 impl<'a> Condition<'a> {
     pub(crate) fn parse(text: &'a [u8]) -> Outcome<Condition<'a>> {
         if text.len() > TEXT_BYTES_MAX {
-            return Err(Failure::reply("ERR a FILTER expression may have 1 MiB"));
+            return Err(Failure::reply("ERR a FILTER expression is limited to 1 MiB"));
         }
         let mut parser = Parser { rest: text, members: 0 };
         let root = parser.chain(0, 0).filter(|_| parser.rest.is_empty()).ok_or_else(|| {

@@ -132,8 +132,8 @@ impl DistributedSearch {
         let definition = std::mem::take(&mut parts[0].definition);
         if parts[1..].iter().any(|part| part.definition != definition) {
             return Ok(Some(SearchProgress::Unsettled(WireError::Static(
-                "ERR the shards have different definitions of this index: send its last FT.ALTER again, or drop it \
-                 and create it anew",
+                "ERR the shards have different definitions of this index: send its last FT.ALTER \
+                 again, or drop it and recreate it",
             ))));
         }
         let (mut counts, mut bodies) = (None::<CorpusStats>, Vec::new());

@@ -255,7 +255,9 @@ impl EditError {
     pub(crate) fn into_failure(self) -> Failure {
         match self {
             EditError::Failure(failure) => failure,
-            EditError::Outgrown => Failure::reply("ERR a collection that fits nowhere"),
+            EditError::Outgrown => {
+                Failure::reply("ERR the collection is too large for its encoding")
+            }
         }
     }
 }

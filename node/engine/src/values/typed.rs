@@ -141,7 +141,7 @@ impl<'a> TypedValue<'a> {
 }
 
 fn not_dumpable() -> Failure {
-    Failure::reply("ERR an artifact has no form for DUMP: read it with CAIRN.READ")
+    Failure::reply("ERR an artifact cannot be serialized by DUMP: read it with CAIRN.READ")
 }
 
 /// Returns whether two records have the same type and value, ignoring their keys and TTLs.

@@ -34,8 +34,9 @@ pub(super) fn require_exists(view: &View<'_>, db: Db) -> Outcome<Db> {
 fn base_of(view: &View<'_>, branch: Db) -> Outcome<(Db, DbInfo)> {
     view.base_of(require_exists(view, branch)?)?.ok_or_else(|| {
         custom_error(format!(
-            "NOBASE database {} is no branch, or was made before branches kept the state at their fork: compare it \
-             by CAIRN.DB DIFF with DB, or take it whole by a plain CAIRN.DB ADOPT",
+            "NOBASE database {} is not a branch, or was created by a build that kept no merge \
+             base: compare it using CAIRN.DB DIFF with DB, or adopt all of it with a plain \
+             CAIRN.DB ADOPT",
             branch.0
         ))
     })

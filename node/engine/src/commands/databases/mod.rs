@@ -51,7 +51,8 @@ fn snapshot_named(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<Db> {
     found.map(|(snapshot, _)| snapshot).ok_or_else(|| {
         let name = name[..name.len().min(64)].escape_ascii();
         custom_error(format!(
-            "NOSUCHSNAPSHOT this database has no snapshot '{name}': CAIRN.DB SNAPSHOTS lists those it has"
+            "NOSUCHSNAPSHOT this database has no snapshot '{name}': CAIRN.DB SNAPSHOTS lists its \
+             snapshots"
         ))
     })
 }

@@ -95,7 +95,11 @@ fn assign_number(
         return Ok((None, None));
     }
     if database_name::tenant_in(name).is_some() {
-        return Err(WireError::Static("NOSUCHDB a name that begins with @ is a tenant's, and there is no such tenant: CAIRN.TENANT CREATE makes one").into());
+        return Err(WireError::Static(
+            "NOSUCHDB a name that begins with @ belongs to a tenant, \
+             and there is no such tenant: CAIRN.TENANT CREATE creates one",
+        )
+        .into());
     }
     cx.admit_name()?;
     directory.allocate(name).map(|(longer, db)| (Some(longer), Some(db)))

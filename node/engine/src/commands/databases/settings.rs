@@ -25,12 +25,14 @@ pub(crate) fn set(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     apply_options(cx, rules, Args::new(argv, 2))?;
     if cx.db == Db(0) && rules.ttl_ms | rules.limit_bytes != 0 {
         return Err(Failure::reply(
-            "ERR database 0 has no deadline and no limit of its own, since it may lie on all shards: use another",
+            "ERR database 0 cannot have its own TTL or limit because it may span all shards: use \
+             another database",
         ));
     }
     if cx.db.member() > 0 && (Rules { ttl_ms: 0, ..*rules }) != Rules::default() {
         return Err(custom_error(format!(
-            "ERR only TTL can be set here: the other rules of database {} hold for its whole family",
+            "ERR only TTL can be set here: the other settings of database {} apply to its whole \
+             family",
             cx.db.family().0
         )));
     }
@@ -54,9 +56,10 @@ pub(super) fn apply_options(
             rules.ttl_ms = parse_unsigned(ttl_ms)?;
         } else if let Some(bytes) = args.keyword_with_value("MAXMEMORY") {
             let bytes = str::from_utf8(bytes).ok().and_then(parse_bytes);
-            rules.limit_bytes = bytes.filter(|bytes| *bytes <= i64::MAX as u64).ok_or(
-                Failure::reply("ERR MAXMEMORY is a number of bytes, or an amount such as 64mb"),
-            )?;
+            rules.limit_bytes =
+                bytes.filter(|bytes| *bytes <= i64::MAX as u64).ok_or(Failure::reply(
+                    "ERR MAXMEMORY must be a number of bytes, or an amount such as 64mb",
+                ))?;
         } else if let Some(name) = args.keyword_with_value("POLICY") {
             rules.policy = parse_policy(name)? as u8;
         } else if let Some(count) = args.keyword_with_value("KEEP") {
@@ -80,7 +83,8 @@ fn validate_schedule(db: Db, seconds: u64, keep: u64) -> Outcome<Schedule> {
     match (seconds, keep) {
         (0, 0) => Ok(Schedule::default()),
         _ if db == Db(0) => Err(Failure::reply(
-            "ERR database 0 has no schedule, since it may lie on all shards: use another",
+            "ERR database 0 cannot have a schedule because it may span all shards: use another \
+             database",
         )),
         (1..=SECONDS_MAX, 1..=SCHEDULED_MAX) => {
             Ok(Schedule { seconds: seconds as u32, keep: keep as u16 })
@@ -98,8 +102,8 @@ fn parse_policy(name: &[u8]) -> Outcome<EvictionPolicy> {
         // one database cannot choose.
         Some((_, policy)) if policy.recency() == EvictionPolicy::NoEviction.recency() => Ok(policy),
         _ => Err(Failure::reply(
-            "ERR the POLICY of a database is one of noeviction, allkeys-lru, allkeys-random, volatile-lru, \
-             volatile-random and volatile-ttl",
+            "ERR the POLICY of a database must be one of noeviction, allkeys-lru, \
+             allkeys-random, volatile-lru, volatile-random and volatile-ttl",
         )),
     }
 }
@@ -107,6 +111,6 @@ fn parse_policy(name: &[u8]) -> Outcome<EvictionPolicy> {
 fn parse_member_limit(option: &str, text: &[u8], min: i64) -> Outcome<i64> {
     let count = parse_i64(text).filter(|count| (min..=RELATIVES_MAX as i64).contains(count));
     count.ok_or_else(|| {
-        custom_error(format!("ERR {option} is a number from {min} to {RELATIVES_MAX}"))
+        custom_error(format!("ERR {option} must be a number from {min} to {RELATIVES_MAX}"))
     })
 }

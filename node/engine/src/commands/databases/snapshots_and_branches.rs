@@ -27,7 +27,7 @@ pub(crate) fn snapshot(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
         return Err(WireError::Syntax.into());
     }
     if name.is_empty() || name.len() > NAME_MAX {
-        return Err(custom_error(format!("ERR the name of a snapshot has 1 to {NAME_MAX} bytes")));
+        return Err(custom_error(format!("ERR a snapshot name must be 1 to {NAME_MAX} bytes")));
     }
     let mut same = snapshots_of(&cx.store.view(), cx.db)?;
     same.retain(|(_, it)| it.name == name);
@@ -78,7 +78,8 @@ pub(crate) fn branch(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         && branches >= usize::from(max)
     {
         return Err(custom_error(format!(
-            "BRANCHLIMIT this database may have {max} branches: delete one first (CAIRN.DB FORGET)"
+            "BRANCHLIMIT this database is limited to {max} branches: delete one first (CAIRN.DB \
+             FORGET)"
         )));
     }
     let info = DbInfo {
@@ -96,7 +97,8 @@ pub(crate) fn branch(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 fn validate_branch_name(cx: &WriteContext<'_>, name: &[u8]) -> Outcome<Vec<u8>> {
     if !is_valid_branch_name(name) {
         return Err(custom_error(format!(
-            "ERR the name of a branch has 1 to {NAME_BYTES_MAX} letters, digits and signs of _-.:@+="
+            "ERR a branch name must be 1 to {NAME_BYTES_MAX} letters, digits or characters from \
+             _-.:@+="
         )));
     }
     if branch_named(&cx.store.view(), cx.db, name)?.is_some() {
@@ -114,8 +116,8 @@ fn create_member(cx: &mut WriteContext<'_>, from: Db, info: DbInfo, going: u64) 
     let view = cx.store.view();
     if view.relatives(from)?.0 >= RELATIVES_MAX + going {
         return Err(custom_error(format!(
-            "SNAPSHOTLIMIT this database has {RELATIVES_MAX} snapshots and branches, as many as there may be: drop \
-             one first, or set a rule (CAIRN.DB SET KEEP)"
+            "SNAPSHOTLIMIT this database has {RELATIVES_MAX} snapshots and branches, the \
+             maximum: drop one first, or set a retention limit (CAIRN.DB SET KEEP)"
         )));
     }
     if going == 0 {
@@ -156,8 +158,8 @@ fn find_free_member(cx: &WriteContext<'_>, db: Db, own: u64, more: u64) -> Outco
         member = ((member + 1) % MEMBERS).max(Db::CLASSIC);
     }
     Err(custom_error(format!(
-        "SNAPSHOTLIMIT database {} has used up its numbers for snapshots and branches, and none is given twice: go \
-         on in a database with another number or name",
+        "SNAPSHOTLIMIT database {} has run out of snapshot and branch numbers, which are never \
+         reused: use a database with another number or name",
         db.family().0
     )))
 }

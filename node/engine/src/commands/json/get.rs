@@ -78,7 +78,7 @@ pub(crate) fn mget(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         cairn_protocol::fuel::check_size(matched_bytes as usize);
         if matched_bytes > MGET_BYTES_MAX {
             return Err(Failure::reply(
-                "ERR the matches of JSON.MGET have more than 1 GiB together: ask for fewer keys at a time",
+                "ERR the matches of JSON.MGET exceed 1 GiB in total: request fewer keys at a time",
             ));
         }
         if nodes.is_empty() && path.is_legacy() {

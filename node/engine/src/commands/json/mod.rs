@@ -56,7 +56,7 @@ fn find<'d>(
 fn checked_total_bytes<'n>(nodes: impl IntoIterator<Item = &'n Node<'n>>) -> Outcome<u64> {
     match json::bytes_of(nodes) {
         bytes if bytes <= MATCHED_BYTES_MAX as u64 => Ok(bytes),
-        _ => Err(Failure::reply("ERR the matches of the path have more than 256 MiB together")),
+        _ => Err(Failure::reply("ERR the matches of the path exceed 256 MiB in total")),
     }
 }
 

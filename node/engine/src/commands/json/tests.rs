@@ -153,11 +153,7 @@ fn a_command_that_fails_late_changes_nothing() {
 fn mget_reply_size_is_bounded() {
     let mut bench = TestEngine::new();
     run(&mut bench, &["JSON.SET", "k", "$", &format!(r#""{}""#, "x".repeat(4 << 20))]);
-    assert_error(
-        &mut bench,
-        &[&["JSON.MGET"][..], &["k"; 300], &["$"]].concat(),
-        "more than 1 GiB",
-    );
+    assert_error(&mut bench, &[&["JSON.MGET"][..], &["k"; 300], &["$"]].concat(), "exceed 1 GiB");
 }
 
 #[test]

@@ -134,7 +134,8 @@ pub(crate) fn swapdb(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let (first, second) = (cx.database_to_write(&argv[1])?, cx.database_to_write(&argv[2])?);
     if first.is_flat() != second.is_flat() {
         return Err(Failure::reply(
-            "ERR SWAPDB exchanges two of the databases 0 to 15, or two from 16 on: they are stored differently",
+            "ERR SWAPDB cannot swap a database below 16 with one numbered 16 or higher: they are \
+             stored differently",
         ));
     }
     if database::tenant(first.0) != database::tenant(second.0) {

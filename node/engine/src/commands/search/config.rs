@@ -48,7 +48,7 @@ pub(crate) fn config(_: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
         }
         let name = name.escape_ascii();
         return Err(Failure::text(format!(
-            "ERR {name} cannot be changed: FT.CONFIG GET * says what holds"
+            "ERR {name} cannot be changed: FT.CONFIG GET * shows the current values"
         )));
     }
     if !args.keyword("GET") {

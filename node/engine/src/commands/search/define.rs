@@ -23,7 +23,7 @@ const NAME_BYTES_MAX: usize = 1000;
 fn check_name(name: &[u8]) -> Outcome {
     match name.len() {
         1..=NAME_BYTES_MAX => Ok(()),
-        _ => Err(Failure::reply("ERR the name of an index has 1 to 1000 bytes")),
+        _ => Err(Failure::reply("ERR an index name must be 1 to 1000 bytes")),
     }
 }
 
@@ -74,7 +74,8 @@ pub(crate) fn alter(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     let mut args = Args::new(argv, 2);
     if args.keyword("SKIPINITIALSCAN") {
         return Err(Failure::reply(
-            "ERR SKIPINITIALSCAN is for FT.CREATE: the documents of an index get its new fields, too",
+            "ERR SKIPINITIALSCAN is only valid in FT.CREATE: new fields are always indexed for \
+             existing documents",
         ));
     }
     if !(args.keyword("SCHEMA") && args.keyword("ADD")) || args.is_empty() {

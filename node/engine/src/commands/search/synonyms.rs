@@ -30,7 +30,7 @@ pub(crate) fn update(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     }
     let check_size = |bytes| match bytes <= SYNONYMS_BYTES_MAX {
         true => Ok(()),
-        false => Err(Failure::reply("ERR the synonyms of an index may take 512 KiB")),
+        false => Err(Failure::reply("ERR the synonyms of an index are limited to 512 KiB")),
     };
     check_size(argv.total_bytes() + args.left() * argv[2].len())?;
     let terms: Vec<_> = argv.iter().skip(args.position()).map(normal_form).collect();

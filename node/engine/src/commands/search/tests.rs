@@ -191,10 +191,10 @@ fn unsupported_options_give_clear_errors() {
     for (command, wanted) in [
         ("FT.CREATE~i~TEMPORARY~5~SCHEMA~a~TAG", "TEMPORARY is not supported"),
         ("FT.CREATE~i~FILTER~upper(@a)~SCHEMA~a~TAG", "use lower()"),
-        ("FT.CREATE~i~ON~JSON~FILTER~@b~SCHEMA~a~TAG", "no field of the SCHEMA"),
+        ("FT.CREATE~i~ON~JSON~FILTER~@b~SCHEMA~a~TAG", "not a field of the SCHEMA"),
         ("FT.CONFIG~SET~DEFAULT_DIALECT~2", "cannot be changed"),
         ("FT.SYNUPDATE~people~g~a\tb", "control characters"),
-        ("FT.CREATE~i~SCHEMA~a~VECTOR~FLAT~0", "TYPE is one of FLOAT32"),
+        ("FT.CREATE~i~SCHEMA~a~VECTOR~FLAT~0", "TYPE must be one of FLOAT32"),
         ("FT.CREATE~i~SCHEMA~a~TEXT~PHONETIC~dm:en", "PHONETIC is not supported"),
         ("FT.CREATE~i~SCHEMA~a~TAG~a~TAG", "Duplicate field"),
         ("FT.CREATE~i~SCHEMA~a~TAG~b", "needs a type"),

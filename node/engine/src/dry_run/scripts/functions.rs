@@ -141,7 +141,7 @@ impl Interpreter {
             }
             CommandId::FunctionFlush => self.drop_functions(stage, dry_run)?,
             CommandId::FunctionRestore => self.restore(stage, dry_run, asks.argv)?,
-            _ => return Err(WireError::Static("ERR this is no command about scripts").into()),
+            _ => return Err(WireError::Static("ERR this is not a scripting command").into()),
         }
         self.store_counts(stage, dry_run)?;
         Writer::new(out, asks.proto).ok();

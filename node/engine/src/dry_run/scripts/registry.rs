@@ -35,7 +35,8 @@ const TENANT_SCRIPTS_MAX: u64 = 10_000;
 pub(super) const NAME_BYTES: usize = 512;
 
 pub(super) const QUOTA_EXCEEDED: WireError = WireError::Static(
-    "OOM a tenant may keep 10000 scripts and libraries, in half of its MAXMEMORY: drop some (SCRIPT FLUSH, FUNCTION DELETE)",
+    "OOM a tenant is limited to 10000 scripts and libraries and, for their size, to half of its \
+     MAXMEMORY: drop some (SCRIPT FLUSH, FUNCTION DELETE)",
 );
 
 const LOADED: &[u8] = b"{script}:";

@@ -50,7 +50,8 @@ impl Filter {
         let condition = expression::parse(text).map_err(|it| Failure::text(format!("ERR {it}")))?;
         if condition.calls("upper") {
             return Err(Failure::reply(
-                "ERR upper() is not supported in the FILTER of an index: its letters differ between builds; use lower()",
+                "ERR upper() is not supported in the FILTER of an index: its case mapping \
+                 differs between builds; use lower()",
             ));
         }
         let (mut names, mut places) = (Vec::new(), BTreeMap::new());
@@ -58,7 +59,9 @@ impl Filter {
         for name in names {
             let place = Locator::named(definition, name)?.ok_or_else(|| {
                 let name = name.escape_ascii();
-                Failure::text(format!("ERR FILTER names `{name}`, which is no field of the SCHEMA"))
+                Failure::text(format!(
+                    "ERR FILTER names `{name}`, which is not a field of the SCHEMA"
+                ))
             })?;
             let is_numeric =
                 definition.field(name).is_some_and(|(_, it)| it.kind == FieldType::Numeric);

@@ -22,7 +22,7 @@ const SEPARATOR: u8 = b',';
 const UNSUPPORTED_OPTIONS: [(&str, &str); 3] = [
     ("PAYLOAD_FIELD", "payloads are not kept; use RETURN to get fields of a document"),
     ("TEMPORARY", "an index stays until FT.DROPINDEX"),
-    ("INDEXALL", "all documents are known anyway: leave it out"),
+    ("INDEXALL", "all documents are always tracked, so omit it"),
 ];
 
 /// Options that save memory in other servers by omitting data. Accepted and ignored.
@@ -46,13 +46,13 @@ pub(super) fn definition(arguments: Argv<'_>, version: TextVersion) -> Outcome<D
     let (mut filter, mut language, mut score) = (None, None, None);
     while !args.keyword("SCHEMA") {
         let Some(word) = args.peek() else {
-            return Err(Failure::reply("ERR FT.CREATE needs SCHEMA and fields behind it"));
+            return Err(Failure::reply("ERR FT.CREATE needs SCHEMA followed by fields"));
         };
         if args.keyword("ON") {
             definition.source = match args.take()? {
                 word if word.eq_ignore_ascii_case(b"HASH") => Source::Hash,
                 word if word.eq_ignore_ascii_case(b"JSON") => Source::Json,
-                _ => return Err(Failure::reply("ERR an index is ON HASH or ON JSON")),
+                _ => return Err(Failure::reply("ERR an index must be ON HASH or ON JSON")),
             };
         } else if args.keyword("PREFIX") {
             definition.prefixes =
@@ -65,13 +65,13 @@ pub(super) fn definition(arguments: Argv<'_>, version: TextVersion) -> Outcome<D
         } else if args.keyword("LANGUAGE") {
             let name = args.take()?;
             definition.analysis.language = Language::named(name).ok_or_else(|| {
-                Failure::text(format!("ERR no stems for language '{}'", name.escape_ascii()))
+                Failure::text(format!("ERR no stemmer for language '{}'", name.escape_ascii()))
             })?;
             definition.is_newer |= definition.analysis.language == Language::Chinese;
         } else if args.keyword("SCORE") {
             definition.score = args.float()?;
             if !(0.0..=1.0).contains(&definition.score) {
-                return Err(Failure::reply("ERR SCORE is a number from 0 to 1"));
+                return Err(Failure::reply("ERR SCORE must be a number from 0 to 1"));
             }
         } else if args.keyword("FILTER") {
             filter = Some(args.take()?);
@@ -130,7 +130,7 @@ fn fields_from(definition: &mut Definition, arguments: Argv<'_>, from: usize) ->
     }
     match definition.fields.len() {
         0..=FIELDS_MAX => Ok(()),
-        _ => Err(Failure::reply("ERR an index has at most 255 fields")),
+        _ => Err(Failure::reply("ERR an index can have at most 255 fields")),
     }
 }
 
@@ -205,7 +205,7 @@ fn option(field: &mut Field, args: &mut Args<'_>) -> Outcome<bool> {
             *weight = args.float()?;
             return match *weight >= 0.0 {
                 true => Ok(true),
-                false => Err(Failure::reply("ERR WEIGHT is a number from 0 on")),
+                false => Err(Failure::reply("ERR WEIGHT must be a non-negative number")),
             };
         }
         FieldType::Text { stemmed, .. } if args.keyword("NOSTEM") => {
@@ -219,7 +219,7 @@ fn option(field: &mut Field, args: &mut Args<'_>) -> Outcome<bool> {
         }
         FieldType::Tag(rules) if args.keyword("SEPARATOR") => {
             let &[separator] = args.take()? else {
-                return Err(Failure::reply("ERR SEPARATOR is one character"));
+                return Err(Failure::reply("ERR SEPARATOR must be one character"));
             };
             rules.separator = Some(separator);
             return Ok(true);

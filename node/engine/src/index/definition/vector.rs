@@ -105,14 +105,14 @@ pub(super) fn vector(
     let names = |name: &str, value: &str| given(name).is_some_and(|given| is(given, value));
     let element = ElementType::ALL.into_iter().find(|element| names("TYPE", element.name()));
     let element = element.ok_or_else(|| {
-        wrong(format!("TYPE is one of {}", ElementType::ALL.map(ElementType::name).join(", ")))
+        wrong(format!("TYPE must be one of {}", ElementType::ALL.map(ElementType::name).join(", ")))
     })?;
     let metric = Metric::ALL.into_iter().find(|metric| names("DISTANCE_METRIC", metric.name()));
     let metric = metric.ok_or_else(|| wrong("DISTANCE_METRIC is L2, IP or COSINE".to_owned()))?;
     let dimensions = given("DIM").and_then(parse_u64).and_then(|dim| usize::try_from(dim).ok());
     let dimensions = dimensions
         .filter(|dimensions| (1..=DIMENSIONS_MAX).contains(dimensions))
-        .ok_or_else(|| wrong(format!("DIM is a number from 1 to {DIMENSIONS_MAX}")))?;
+        .ok_or_else(|| wrong(format!("DIM must be a number from 1 to {DIMENSIONS_MAX}")))?;
     let mut listed: Vec<(_, Vec<u8>)> = vec![
         ("algorithm", algorithm.into()),
         ("data_type", element.name().into()),
@@ -122,7 +122,7 @@ pub(super) fn vector(
     for &(name, shown, default) in tunings {
         let Some(value) = given(name).or(default.map(str::as_bytes)) else { continue };
         if name != "COMPRESSION" && !parse_f64(value).is_some_and(|number| number >= 0.0) {
-            return Err(wrong(format!("{name} is a number from 0 on")));
+            return Err(wrong(format!("{name} must be a non-negative number")));
         }
         listed.push((shown, value.to_vec()));
     }

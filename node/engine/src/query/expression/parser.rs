@@ -135,7 +135,7 @@ impl Parser<'_> {
             signs.push(sign);
             self.at += 1;
             if signs.len() > MAX_DEPTH {
-                return Err(self.error("too many signs stand in a row"));
+                return Err(self.error("too many consecutive unary operators"));
             }
         }
         self.depth += signs.len();
@@ -165,7 +165,7 @@ impl Parser<'_> {
                 self.at += 1;
                 let name = self.name();
                 if name.is_empty() {
-                    return Err(self.error("expected the name of a property behind `@`"));
+                    return Err(self.error("expected the name of a property after `@`"));
                 }
                 Ok(Expression::Property(name))
             }
@@ -206,7 +206,7 @@ impl Parser<'_> {
             match (self.text.get(self.at), next) {
                 (None, _) => {
                     self.at = begin;
-                    return Err(self.error("this text never ends"));
+                    return Err(self.error("unterminated string"));
                 }
                 (Some(&byte), _) if byte == quote => {
                     self.at += 1;
@@ -261,7 +261,7 @@ impl Parser<'_> {
         let mut arguments = Vec::new();
         while !self.eat(")") {
             if !arguments.is_empty() && !self.eat(",") {
-                return Err(self.error("expected `,` or `)` behind the argument"));
+                return Err(self.error("expected `,` or `)` after the argument"));
             }
             arguments.push(self.binary(0)?);
         }

@@ -117,7 +117,7 @@ fn errors_say_where_and_what() {
         ("1 +", 3, "ends where a value"),
         ("(1", 2, "expected `)`"),
         ("1 2", 2, "expected an operator"),
-        ("'abc", 0, "never ends"),
+        ("'abc", 0, "unterminated string"),
         ("@", 1, "name of a property"),
         ("foo", 0, "write @foo"),
         ("nosuch(1)", 0, "no function `nosuch`"),

@@ -51,12 +51,12 @@ impl Parser<'_> {
             self.reader.expect("$", "expected an attribute, such as $weight: 2, or `}`")?;
             let name = self.reader.take_name().to_ascii_uppercase();
             self.reader.skip_blanks();
-            self.reader.expect(":", "expected `:` behind the name of the attribute")?;
+            self.reader.expect(":", "expected `:` after the name of the attribute")?;
             let value = self.value(b";}")?;
             attributes.push(Attribute { name, value, at });
             self.reader.skip_blanks();
             if !self.reader.eat(";") && self.reader.peek() != Some(b'}') {
-                return Err(self.reader.error("expected `;` or `}` behind the attribute"));
+                return Err(self.reader.error("expected `;` or `}` after the attribute"));
             }
         }
     }
@@ -95,7 +95,7 @@ fn set(node: &mut Node, Attribute { name, value, .. }: &Attribute) -> Result<(),
         b"PHONETIC" => drop(parse_bool(value)?),
         _ => {
             let NodeKind::VectorRange { distance_as, effort, .. } = &mut node.kind else {
-                return Err(format!("`${}` is no attribute of this part", quote(name)));
+                return Err(format!("`${}` is not an attribute of this clause", quote(name)));
             };
             if name == b"YIELD_DISTANCE_AS" {
                 *distance_as = Some(value.clone());
@@ -139,7 +139,7 @@ impl AnnOptions {
             }
             // These tune RediSearch's internals and never affect results.
             b"SEARCH_BUFFER_CAPACITY" | b"USE_SEARCH_HISTORY" | b"SHARD_K_RATIO" => {}
-            _ => return Err(format!("`{}` is no option of a vector search", quote(name))),
+            _ => return Err(format!("`{}` is not an option of a vector search", quote(name))),
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ impl Parser<'_> {
         let at = self.reader.at;
         let nests = self.request.dialect == Dialect::One;
         if self.in_field && !nests {
-            return Err(self.reader.error("a field cannot stand inside another field's value"));
+            return Err(self.reader.error("a field cannot appear inside another field's value"));
         }
         (self.field_at, self.reader.at) = (at, at + 1);
         let mut names = vec![self.field_name()?];
@@ -24,7 +24,7 @@ impl Parser<'_> {
         if let Some(comparison) = self.comparison(&names)? {
             return Ok(Some(comparison));
         }
-        self.reader.expect(":", "expected `:` behind the name of the field")?;
+        self.reader.expect(":", "expected `:` after the name of the field")?;
         self.reader.skip_blanks();
         let opening = self.reader.peek();
         if !matches!(opening, Some(b'{' | b'[')) {
@@ -32,7 +32,7 @@ impl Parser<'_> {
         }
         let field = names.swap_remove(0);
         if !names.is_empty() {
-            let reason = "tags and ranges are asked of one field: write (@a:{x} | @b:{x})";
+            let reason = "tags and ranges apply to one field: write (@a:{x} | @b:{x})";
             return Err(QueryError::syntax(self.reader.text, at, reason));
         }
         let kind = if opening == Some(b'{') { self.tags(field)? } else { self.range(field)? };
@@ -43,7 +43,7 @@ impl Parser<'_> {
     pub(super) fn field_name(&mut self) -> Result<Vec<u8>, QueryError> {
         let (name, len) = take_word(self.reader.rest());
         if len == 0 {
-            return Err(self.reader.error("expected the name of a field behind `@`"));
+            return Err(self.reader.error("expected the name of a field after `@`"));
         }
         self.reader.at += len;
         Ok(name)

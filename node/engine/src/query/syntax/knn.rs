@@ -31,7 +31,7 @@ impl Parser<'_> {
         if let Some(byte) = self.reader.peek() {
             return Err(self.reader.error(match byte {
                 b')' => "this bracket was never opened",
-                _ => "nothing can stand behind a search for neighbours",
+                _ => "nothing can follow a KNN clause",
             }));
         }
         if filter.is_none() && knn.is_none() {
@@ -55,7 +55,7 @@ impl Parser<'_> {
         self.reader.skip_blanks();
         let at = self.reader.at;
         let Some(k) = parse_count(&self.value(b"@]")?) else {
-            let reason = "expected the number of neighbours behind KNN";
+            let reason = "expected the number of neighbours after KNN";
             return Err(QueryError::syntax(self.reader.text, at, reason));
         };
         self.reader.skip_blanks();

@@ -109,9 +109,7 @@ impl Parser<'_> {
         self.reader.at += 1;
         let (node, _) = self.nested(Self::group)?;
         if self.reader.rest().starts_with(b"=>") {
-            return Err(self
-                .reader
-                .error("a search for neighbours stands behind the whole filter"));
+            return Err(self.reader.error("a KNN clause must follow the whole filter"));
         }
         self.reader.expect(")", &format!("expected `)` for the bracket at offset {opened}"))?;
         Ok(node)
@@ -161,7 +159,7 @@ impl Parser<'_> {
     /// Parses a quoted phrase. `None` if it has only stop words.
     fn phrase(&mut self) -> Result<Option<Node>, QueryError> {
         let Some(end) = self.reader.closing_quote() else {
-            let reason = "this quotation never ends; write \\\" to look for the character";
+            let reason = "unterminated quote; write \\\" to look for the character";
             return Err(self.reader.error(reason));
         };
         let text = &self.reader.text[self.reader.at + 1..end];
@@ -242,7 +240,7 @@ impl Parser<'_> {
         let word = self.word_or_param()?;
         let signs_behind = &"%%%"[..signs];
         let reason =
-            format!("expected `{signs_behind}` behind the word; write \\% for the character");
+            format!("expected `{signs_behind}` after the word; write \\% for the character");
         self.reader.expect(signs_behind, &reason)?;
         self.word_node(&word, MatchMode::Fuzzy(signs as u8))
     }
@@ -304,7 +302,7 @@ impl Parser<'_> {
         self.reader.expect("@", "expected a field: ismissing(@field)")?;
         let field = self.field_name()?;
         self.reader.skip_blanks();
-        self.reader.expect(")", "expected `)` behind the field of ismissing")?;
+        self.reader.expect(")", "expected `)` after the field of ismissing")?;
         match self.request.schema.field(&field) {
             Some(found) if !found.indexes_missing => {
                 let reason = "ismissing needs a field that FT.CREATE defined with INDEXMISSING";

@@ -174,7 +174,7 @@ impl Parser<'_> {
     pub(super) fn param(&mut self) -> Result<Vec<u8>, QueryError> {
         let name = self.reader.take_name();
         if name.is_empty() {
-            return Err(self.reader.error("expected the name of a parameter behind `$`"));
+            return Err(self.reader.error("expected the name of a parameter after `$`"));
         }
         let Some(value) = self.request.params.get(name) else {
             let name = super::error::quote(name);

@@ -73,7 +73,7 @@ impl Parser<'_> {
             return Err(self.reader.error("expected a unit here: m, km, mi or ft"));
         };
         self.reader.skip_blanks();
-        self.reader.expect("]", "expected `]` behind the unit")?;
+        self.reader.expect("]", "expected `]` after the unit")?;
         let reason = if lon.abs() > 180.0 || lat.abs() > MAX_LATITUDE {
             "the longitude comes first and lies within 180 degrees, the latitude within 85.05"
         } else if radius <= 0.0 || radius.is_infinite() {

@@ -41,7 +41,7 @@ impl Parser<'_> {
             if self.reader.eat("}") {
                 return Ok(NodeKind::Tags { field, values });
             }
-            self.reader.expect("|", "expected `|` or `}` behind the tag")?;
+            self.reader.expect("|", "expected `|` or `}` after the tag")?;
         }
     }
 
@@ -51,7 +51,7 @@ impl Parser<'_> {
             let pattern = self.pattern()?;
             self.reader.skip_blanks();
             if !matches!(self.reader.peek(), Some(b'|' | b'}')) {
-                return Err(self.reader.error("expected `|` or `}` behind the pattern w'...'"));
+                return Err(self.reader.error("expected `|` or `}` after the pattern w'...'"));
             }
             return Ok(TagValue::Wildcard(pattern));
         }

@@ -18,7 +18,7 @@ impl ShardSearch<'_> {
         let filter = fusion.filter.map(|text| self.matching.query(definition, text)).transpose()?;
         if self.query.knn.is_some() || filter.as_ref().is_some_and(|filter| filter.knn.is_some()) {
             return Err(Failure::reply(
-                "ERR the vector of FT.HYBRID stands behind VSIM, not in a query",
+                "ERR the vector of FT.HYBRID must follow VSIM, not appear in a query",
             ));
         }
         let filter = filter.map_or(Node::new(NodeKind::All), |filter| filter.root);

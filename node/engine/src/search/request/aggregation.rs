@@ -14,7 +14,7 @@ const IDLE_MS_MAX: u64 = 300_000;
 
 /// Options that FT.HYBRID does not support, with the reason.
 const UNSUPPORTED_IN_HYBRID: [(&str, &str); 2] = [
-    ("WITHCURSOR", "FT.HYBRID answers all rows at once; LIMIT takes them page by page"),
+    ("WITHCURSOR", "FT.HYBRID returns all rows at once; use LIMIT to paginate"),
     ("EXPLAINSCORE", "YIELD_SCORE_AS gives the scores of the text and of the vector"),
 ];
 
@@ -117,7 +117,7 @@ fn paging(args: &mut Args<'_>) -> Outcome<Paging> {
         let number = args.float().ok().filter(|number| *number >= 1.0);
         number
             .map(|number| number as u64)
-            .ok_or(Failure::reply("ERR COUNT and MAXIDLE of a cursor are numbers from 1 on"))
+            .ok_or(Failure::reply("ERR COUNT and MAXIDLE of a cursor must be positive integers"))
     };
     loop {
         if args.keyword("COUNT") {

@@ -60,7 +60,7 @@ impl<'a> Fusion<'a> {
                 text_score_as = Some(args.take()?);
             } else {
                 return Err(Failure::reply(
-                    "ERR FT.HYBRID needs VSIM @field $vector behind its query",
+                    "ERR FT.HYBRID needs VSIM @field $vector after its query",
                 ));
             }
         }
@@ -183,17 +183,17 @@ fn pairs<'a>(args: &mut Args<'a>, clause: &str) -> Outcome<Vec<[&'a [u8]; 2]>> {
     }
     match counted(args, clause)?.as_chunks() {
         (pairs, []) => Ok(pairs.to_vec()),
-        _ => Err(Failure::text(format!("ERR {clause} needs a value behind each name"))),
+        _ => Err(Failure::text(format!("ERR {clause} needs a value after each name"))),
     }
 }
 
 fn number(name: &[u8], value: &[u8]) -> Outcome<f64> {
-    let wrong = || Failure::text(format!("ERR {} is a number from 0 on", name.escape_ascii()));
+    let wrong =
+        || Failure::text(format!("ERR {} must be a non-negative number", name.escape_ascii()));
     parse_f64(value).filter(|number| *number >= 0.0).ok_or_else(wrong)
 }
 
 fn whole(name: &[u8], value: &[u8]) -> Outcome<u64> {
-    let wrong =
-        || Failure::text(format!("ERR {} is a whole number from 1 on", name.escape_ascii()));
+    let wrong = || Failure::text(format!("ERR {} must be a positive integer", name.escape_ascii()));
     parse_u64(value).filter(|number| *number > 0).ok_or_else(wrong)
 }

@@ -137,7 +137,7 @@ fn filter(args: &mut Args<'_>, matching: &mut MatchOptions<'_>) -> Outcome<bool>
         let field = args.take()?.to_vec();
         let (lon, lat, radius) = (args.float()?, args.float()?, args.float()?);
         let unit = DistanceUnit::named(args.take()?);
-        let unit = unit.ok_or(Failure::reply("ERR a distance is in m, km, ft or mi"))?;
+        let unit = unit.ok_or(Failure::reply("ERR the distance unit must be m, km, ft or mi"))?;
         NodeKind::Geo { field, lon, lat, radius, unit }
     } else {
         return Ok(false);

@@ -51,7 +51,7 @@ impl<'a> MatchOptions<'a> {
         } else if args.keyword("LANGUAGE") {
             let name = args.take()?;
             self.language = Some(Language::named(name).ok_or_else(|| {
-                Failure::text(format!("ERR no stems for language '{}'", name.escape_ascii()))
+                Failure::text(format!("ERR no stemmer for language '{}'", name.escape_ascii()))
             })?);
         } else if args.keyword("SCORER") {
             self.scorer = Scorer::named(args.take()?)?;
@@ -67,7 +67,7 @@ impl<'a> MatchOptions<'a> {
         } else if args.keyword("PARAMS") {
             let words = counted(args, "PARAMS")?;
             let (pairs, []) = words.as_chunks() else {
-                return Err(Failure::reply("ERR PARAMS needs a value behind each name"));
+                return Err(Failure::reply("ERR PARAMS needs a value after each name"));
             };
             self.params.extend(pairs.iter().map(|[name, value]| (name.to_vec(), value.to_vec())));
         } else {

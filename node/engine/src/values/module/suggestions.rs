@@ -29,7 +29,9 @@ pub(crate) fn split(body: &[u8]) -> (f32, &[u8]) {
 
 pub(super) fn check(string: &[u8], body: &[u8]) -> Outcome {
     if !(1..=STRING_BYTES_MAX).contains(&string.len()) || string.contains(&0) {
-        return Err(Failure::reply("ERR a suggestion has 1 to 1000 bytes, and none of them is 0"));
+        return Err(Failure::reply(
+            "ERR a suggestion must be 1 to 1000 bytes and contain no NUL byte",
+        ));
     }
     if split(body).0.is_nan() { Err(Failure::reply("ERR invalid score")) } else { Ok(()) }
 }

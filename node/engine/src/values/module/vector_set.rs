@@ -48,7 +48,7 @@ pub(super) fn split(format: VectorFormat, body: &[u8]) -> (&[u8], Option<&[u8]>)
 pub(super) fn check(format: VectorFormat, name: &[u8], body: &[u8]) -> Outcome {
     Store::check_name(name)?;
     if body.len() > BODY_BYTES_MAX {
-        return Err(Failure::reply("ERR a vector and its attributes may have 1 MiB"));
+        return Err(Failure::reply("ERR a vector and its attributes are limited to 1 MiB"));
     }
     let is_vector = format.is_vector(split(format, body).0);
     if is_vector { Ok(()) } else { Err(Failure::reply("ERR invalid vector specification")) }

@@ -71,7 +71,7 @@ fn number_exhaustion_affects_only_one_family() {
     assert_error(
         &mut bench,
         "CAIRN.DB SNAPSHOT last REPLACE",
-        "-SNAPSHOTLIMIT database 42 has used up",
+        "-SNAPSHOTLIMIT database 42 has run out of",
     );
     bench.check(&[("CAIRN.DB ROLLBACK last", "+OK"), ("CAIRN.DB FORGET", "+OK")]);
     for number in 1..10 {

@@ -90,7 +90,7 @@ fn an_aggregation_that_outgrows_its_memory_is_an_error() {
         (0..9).map(|n| format!("~APPLY~split('{}')~AS~l{n}", ["x"; 1000].join(","))).collect();
     let by: String = (0..9).map(|n| format!("~@l{n}")).collect();
     let reply = run(&mut bench, &format!("FT.AGGREGATE~i~*{lists}~GROUPBY~9{by}"));
-    assert!(reply.starts_with("-ERR") && reply.contains("was given up"), "{reply}");
+    assert!(reply.starts_with("-ERR") && reply.contains("was aborted"), "{reply}");
 }
 
 #[test]

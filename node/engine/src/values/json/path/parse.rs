@@ -165,7 +165,7 @@ impl<'t> Parser<'t> {
                     self.at += 1;
                 }
                 [b'\\', ..] => {
-                    return Err(self.syntax_error("a quote or a backslash behind a backslash"));
+                    return Err(self.syntax_error("a quote or a backslash after a backslash"));
                 }
                 [byte, ..] if byte == quote => break,
                 [byte, ..] => string.push(byte),

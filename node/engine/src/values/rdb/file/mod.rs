@@ -223,7 +223,7 @@ impl<S: Source> FileReader<S> {
                 ),
                 false,
             ),
-            _ => refused("it is no RDB file: it does not begin with REDIS".to_owned(), false),
+            _ => refused("it is not an RDB file: it does not begin with REDIS".to_owned(), false),
         }
     }
 
@@ -261,9 +261,7 @@ impl<S: Source> FileReader<S> {
             let what = match wrong {
                 _ if has_ended => "it ends before its end mark: it was cut short".to_owned(),
                 ItemError::Said(what) => what,
-                ItemError::Malformed => {
-                    "what stands there makes no sense: it is damaged".to_owned()
-                }
+                ItemError::Malformed => "the data there is invalid: it is damaged".to_owned(),
             };
             FileError {
                 what,
@@ -316,7 +314,7 @@ impl<S: Source> FileReader<S> {
                     return Ok(Some(Item::Library(code)));
                 }
                 LIBRARY_PRE_GA => {
-                    let what = "a library of functions as only a candidate of Redis 7.0 wrote it";
+                    let what = "a function library in the format of a Redis 7.0 release candidate";
                     return Err(ItemError::Said(what.to_owned()));
                 }
                 MODULE_DATA => {
@@ -359,7 +357,7 @@ impl<S: Source> FileReader<S> {
         if self.version >= CHECKSUM_VERSION {
             let stored_checksum = u64::from_le_bytes(array(&mut bytes(&mut self.source, 8)?)?);
             if stored_checksum != 0 && stored_checksum != sum {
-                let what = "its checksum does not fit: something before it is damaged";
+                let what = "its checksum does not match: something before it is damaged";
                 return Err(ItemError::Said(what.to_owned()));
             }
         }
@@ -399,7 +397,7 @@ fn read_file_value<S: Source>(
         write::STRING => Ok(FileValue::String(read_string(source, scratch)?.to_vec())),
         // This format has no end marker, so only the module could skip it.
         6 => Err(ItemError::Said(format!(
-            "the key '{}' is of a module's type as only a candidate of Redis 4.0 wrote it",
+            "the key '{}' has a module type in the format of a Redis 4.0 release candidate",
             name.escape_ascii()
         ))),
         modules::KIND => {

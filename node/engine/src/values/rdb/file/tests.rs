@@ -157,7 +157,7 @@ fn skipped_and_invalid_records() {
         ("0015", b"\xf0".to_vec(), Err("of kind 240")),
         ("0015", b"\x20\x01h\x05\x01x".to_vec(), Err("damaged")),
         ("0016", Vec::new(), Err("RDB version 16")),
-        ("000x", Vec::new(), Err("no RDB file")),
+        ("000x", Vec::new(), Err("not an RDB file")),
     ];
     for (version, parts, wanted) in rows {
         let (items, ended) = read(&file(version, &parts));
