@@ -446,7 +446,7 @@ impl Transport for MemTransport {
         Box::pin(async move {
             let there = there.filter(|_| this.network.has(&this.node));
             let there = there
-                .ok_or_else(|| unreachable(NodeId(0), &format!("nobody answers at {address}")))?;
+                .ok_or_else(|| unreachable(NodeId(0), &format!("no response from {address}")))?;
             let (id, class, shard) = (there.id, Class::Replication, ShardId::NONE);
             let call = Call { to: NodeId(0), class, shard, request, deadline };
             this.exchange(there, call).await.map(|reply| (id, reply))

@@ -347,7 +347,7 @@ impl Mem {
         {
             return Ok(());
         }
-        Err(StoreError::corrupt("a block whose checksum does not fit", block))
+        Err(StoreError::corrupt("a block whose checksum does not match", block))
     }
 
     /// Whether the medium needs explicit flushes.

@@ -220,7 +220,7 @@ fn a_flipped_bit_in_a_value_is_found_by_a_deep_check() {
     let at = find(&pool, "v".repeat(250).as_bytes());
     flip(&pool, at + 99);
     assert_output(&["check"], scratch.path(), CLEAN, &["--deep does"]);
-    let parts = ["problem: a block whose checksum does not fit", "at byte", "damaged"];
+    let parts = ["problem: a block whose checksum does not match", "at byte", "damaged"];
     assert_output(&["check", "--deep"], scratch.path(), CORRUPT, &parts);
 }
 

@@ -798,7 +798,7 @@ impl Net {
                 Ok(Err(DialError::Failed(why))) => return Err(unreachable(nobody, why)),
                 Err(_) => {
                     let after = deadline.as_millis();
-                    let why = format!("nobody answers at {address} within {after} ms");
+                    let why = format!("no response from {address} within {after} ms");
                     return Err(unreachable(nobody, why));
                 }
             };

@@ -305,7 +305,7 @@ impl<'a> Checker<'a> {
         let kind = crate::heap::head(&self.mem(), at)?.kind;
         self.report.shape.block(kind, len, bytes, self.dropping);
         if self.report.deep && !self.mem().block_crc_matches(at, bytes)? {
-            return Err(StoreError::corrupt("a block whose checksum does not fit", at));
+            return Err(StoreError::corrupt("a block whose checksum does not match", at));
         }
         Ok(())
     }
@@ -772,7 +772,7 @@ impl<'a> Checker<'a> {
         slab.seen[word] |= bit;
         self.report.blocks += 1;
         if self.report.deep && !self.mem().block_crc_matches(at, Alloc::block_bytes(len))? {
-            return Err(StoreError::corrupt("a block whose checksum does not fit", at));
+            return Err(StoreError::corrupt("a block whose checksum does not match", at));
         }
         Ok(true)
     }

@@ -85,7 +85,7 @@ impl Export {
         for slab in chunk::parse(&bytes, number, self.head_crc, self.head.epoch().0)? {
             if let Some(offset) = slab.first_corrupt() {
                 return Err(TransferError::Store(StoreError::Corrupt(Corrupt {
-                    what: "a block whose checksum does not fit".into(),
+                    what: "a block whose checksum does not match".into(),
                     offset,
                     path: self.mem().media().path().map(Into::into),
                 })));
