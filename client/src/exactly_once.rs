@@ -113,7 +113,7 @@ fn after_retry(request: &Request, outcome: &Outcome) -> NextAction {
 
 fn refuses_stamp(reply: &Value) -> bool {
     let Value::Error(text) = reply else { return false };
-    matches!(compat::cause_of(text), Some(Cause::NoReceipt | Cause::StaleStamp))
+    matches!(compat::cause_of(text), Some(Cause::DedupUnavailable | Cause::StaleStamp))
 }
 
 fn has_code(reply: &Value, codes: &[&str]) -> bool {

@@ -32,7 +32,7 @@ pub struct Checksums {
 struct Chunk {
     address: usize,
     crc_before: u32,
-    crc_behind: u32,
+    crc_after: u32,
 }
 
 impl Checksums {
@@ -68,7 +68,7 @@ impl Checksums {
         self.chunks.extend(chunks.iter().map(|chunk| {
             let crc_before = self.crc;
             self.crc = update(crc_before, chunk);
-            Chunk { address: chunk.as_ptr().addr(), crc_before, crc_behind: self.crc }
+            Chunk { address: chunk.as_ptr().addr(), crc_before, crc_after: self.crc }
         }));
         self.crc = update(self.crc, tail);
     }
@@ -90,7 +90,7 @@ impl Checksums {
         let chunk = &self.chunks[found.ok().filter(|_| bytes.len() == CHUNK_BYTES)?];
         let differs = crc ^ chunk.crc_before;
         let effects = SHIFTED.iter().zip(0..).map(|(effect, bit)| effect * (differs >> bit & 1));
-        let derived = effects.fold(chunk.crc_behind, |all, effect| all ^ effect);
+        let derived = effects.fold(chunk.crc_after, |all, effect| all ^ effect);
         debug_assert_eq!(derived, update(crc, bytes), "a chunk has changed since it was summed");
         Some(derived)
     }

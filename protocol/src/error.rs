@@ -89,7 +89,7 @@ pub enum WireError {
     TryAgain,
     /// The shard does not own the request's keys, so the sender must reroute it. Never sent to
     /// clients.
-    Elsewhere,
+    WrongShard,
     /// The slot has no leader. Carries the message without the code.
     ClusterDown(&'static str),
     /// The node is not ready.
@@ -152,8 +152,8 @@ const QUOTED_BYTES_MAX: usize = 128;
 impl WireError {
     /// Whether the error means that another shard owns the command's keys.
     #[must_use]
-    pub fn is_elsewhere(&self) -> bool {
-        matches!(self, WireError::Elsewhere)
+    pub fn is_wrong_shard(&self) -> bool {
+        matches!(self, WireError::WrongShard)
     }
 
     /// Creates the error for an unknown command.
@@ -217,7 +217,7 @@ impl WireError {
     fn fixed_text(&self) -> &'static str {
         match self {
             Self::WrongType => "WRONGTYPE Operation against a key holding the wrong kind of value",
-            Self::Elsewhere => "ELSEWHERE another shard has this key",
+            Self::WrongShard => "ELSEWHERE another shard has this key",
             Self::Syntax => "ERR syntax error",
             Self::NotInteger => "ERR value is not an integer or out of range",
             Self::NotFloat => "ERR value is not a valid float",

@@ -284,8 +284,8 @@ pub fn sample_entry(rng: &mut Rng) -> Vec<u8> {
         count,
         now_ms: rng.next_u64(),
         seed: rng.next_u64(),
-        evicts_behind: count == 3,
-        room_kib: rng.next_u64() as u32,
+        evicts_afterwards: count == 3,
+        space_kib: rng.next_u64() as u32,
     };
     let mut out = Vec::new();
     op::encode_entry_header(&mut out, &header);

@@ -70,7 +70,7 @@ pub struct DedupId {
     pub proto: Proto,
     /// Whether to record the reply even for a script that writes nothing, because another attempt
     /// may be in flight.
-    pub is_binding: bool,
+    pub always_records_reply: bool,
     /// Reads do not update their keys' access metadata.
     pub peeks: bool,
 }
@@ -79,7 +79,7 @@ impl DedupId {
     pub(crate) fn encode(&self) -> [u8; DEDUP_ID_BYTES] {
         let flags = u64::from(self.proto == Proto::Resp3)
             | (self.kind as u64) << 1
-            | u64::from(self.is_binding) << 2
+            | u64::from(self.always_records_reply) << 2
             | u64::from(self.peeks) << 3;
         let mut bytes = [self.step; DEDUP_ID_BYTES];
         bytes[..8].copy_from_slice(&self.sender.to_le_bytes());
@@ -105,7 +105,7 @@ impl DedupId {
             step: bytes[16],
             part: u16::from_le_bytes([bytes[17], bytes[18]]),
             proto: if has(0) { Proto::Resp3 } else { Proto::Resp2 },
-            is_binding: has(2),
+            always_records_reply: has(2),
             peeks: has(3),
         }
     }
@@ -156,8 +156,14 @@ mod tests {
         let (plain, kind, proto) = (op.clone(), SenderKind::Client, Proto::Resp3);
         let first =
             DedupId { sender: u64::MAX, time_us: TIME_US_MAX, peeks: true, ..DedupId::default() };
-        let second =
-            DedupId { kind, proto, step: 3, part: 700, is_binding: true, ..DedupId::default() };
+        let second = DedupId {
+            kind,
+            proto,
+            step: 3,
+            part: 700,
+            always_records_reply: true,
+            ..DedupId::default()
+        };
         for once in [Some(first), Some(second), None] {
             set_dedup_id(&mut op, 0, once);
             let read = OpRef::decode(&op).unwrap();

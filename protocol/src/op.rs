@@ -50,7 +50,7 @@ pub const OP_HEADER_BYTES: usize = 12;
 /// Maximum size of an operation. Larger arguments are staged first.
 pub const OP_BYTES_MAX: usize = (1 << 31) - 1;
 
-const FLAG_EVICTS_BEHIND: u8 = 1;
+const FLAG_EVICTS_AFTERWARDS: u8 = 1;
 const FLAG_STAGED: u8 = 1;
 const FLAG_DATABASE: u8 = 2;
 const FLAG_ONCE: u8 = 4;
@@ -73,18 +73,18 @@ pub struct EntryHeader {
     pub seed: u64,
     /// Whether this entry may exceed the shard's memory limit, because the leader will evict keys
     /// afterwards.
-    pub evicts_behind: bool,
+    pub evicts_afterwards: bool,
     /// Pool space that the leader measured or budgeted for the operations, in KiB; 0 if
     /// unspecified.
-    pub room_kib: u32,
+    pub space_kib: u32,
 }
 
 /// Appends an entry's header.
 pub fn encode_entry_header(out: &mut Vec<u8>, header: &EntryHeader) {
     let mut bytes = [0; ENTRY_HEADER_BYTES];
     bytes[0] = VERSION;
-    bytes[1] = if header.evicts_behind { FLAG_EVICTS_BEHIND } else { 0 };
-    bytes[24..28].copy_from_slice(&header.room_kib.to_le_bytes());
+    bytes[1] = if header.evicts_afterwards { FLAG_EVICTS_AFTERWARDS } else { 0 };
+    bytes[24..28].copy_from_slice(&header.space_kib.to_le_bytes());
     bytes[2..4].copy_from_slice(&header.engine_version.to_le_bytes());
     bytes[4..8].copy_from_slice(&header.count.to_le_bytes());
     bytes[8..16].copy_from_slice(&header.now_ms.to_le_bytes());
@@ -255,7 +255,7 @@ pub enum OpError {
         offset: usize,
     },
     /// The entry is corrupt: its lengths are inconsistent.
-    Damaged {
+    Corrupt {
         /// The byte offset.
         offset: usize,
     },
@@ -276,7 +276,7 @@ impl fmt::Display for OpError {
                 f,
                 "log entry names command {number} at byte {offset}, unknown to this build: start a newer node"
             ),
-            Self::Damaged { offset } => {
+            Self::Corrupt { offset } => {
                 write!(f, "log entry is damaged at byte {offset}: repair the replica from a peer")
             }
         }
@@ -299,12 +299,12 @@ impl<'a> EntryRef<'a> {
     /// See [`OpError`].
     pub fn decode(bytes: &'a [u8]) -> Result<Self, OpError> {
         let Some((head, body)) = bytes.split_first_chunk::<ENTRY_HEADER_BYTES>() else {
-            return Err(OpError::Damaged { offset: bytes.len() });
+            return Err(OpError::Corrupt { offset: bytes.len() });
         };
         if head[0] != VERSION {
             return Err(OpError::Version { found: head[0] });
         }
-        if head[1] & !FLAG_EVICTS_BEHIND != 0 {
+        if head[1] & !FLAG_EVICTS_AFTERWARDS != 0 {
             return Err(OpError::Reserved { offset: 1 });
         }
         if let Some(offset) = (28..ENTRY_HEADER_BYTES).find(|offset| head[*offset] != 0) {
@@ -315,8 +315,8 @@ impl<'a> EntryRef<'a> {
             count: u32_at(head, 4).unwrap_or_default(),
             now_ms: u64_at(head, 8).unwrap_or_default(),
             seed: u64_at(head, 16).unwrap_or_default(),
-            evicts_behind: head[1] == FLAG_EVICTS_BEHIND,
-            room_kib: u32_at(head, 24).unwrap_or_default(),
+            evicts_afterwards: head[1] == FLAG_EVICTS_AFTERWARDS,
+            space_kib: u32_at(head, 24).unwrap_or_default(),
         };
         Ok(Self { header, body })
     }
@@ -378,7 +378,7 @@ impl<'a> Iterator for Ops<'a> {
             return None;
         }
         let op = match self.left {
-            Some(0) => Err(OpError::Damaged { offset }),
+            Some(0) => Err(OpError::Corrupt { offset }),
             _ => OpRef::split_first(rest, offset),
         };
         match op {
@@ -423,13 +423,13 @@ impl<'a> OpRef<'a> {
     #[inline(always)]
     pub fn decode(bytes: &'a [u8]) -> Result<Self, OpError> {
         let (op, len) = Self::split_first(bytes, 0)?;
-        if len == bytes.len() { Ok(op) } else { Err(OpError::Damaged { offset: len }) }
+        if len == bytes.len() { Ok(op) } else { Err(OpError::Corrupt { offset: len }) }
     }
 
     /// Decodes the first operation of `bytes`, located at `offset`. Also returns its length.
     #[inline(always)]
     fn split_first(bytes: &'a [u8], offset: usize) -> Result<(Self, usize), OpError> {
-        let corrupt = |at: usize| OpError::Damaged { offset: offset + at };
+        let corrupt = |at: usize| OpError::Corrupt { offset: offset + at };
         let len = u32_at(bytes, 0).ok_or(corrupt(0))? as usize;
         let op = bytes.get(..len).ok_or(corrupt(0))?;
         let (head, rest) = op.split_first_chunk::<OP_HEADER_BYTES>().ok_or(corrupt(0))?;
@@ -566,8 +566,8 @@ mod tests {
         count: 2,
         now_ms: 0x0102_0304_0506,
         seed: 77,
-        evicts_behind: false,
-        room_kib: 0,
+        evicts_afterwards: false,
+        space_kib: 0,
     };
 
     #[test]
@@ -649,11 +649,11 @@ mod tests {
         for end in 0..bytes.len() {
             let outcome =
                 EntryRef::decode(&bytes[..end]).and_then(|e| e.ops().try_for_each(|o| o.map(drop)));
-            assert!(matches!(outcome, Err(OpError::Damaged { .. })), "cut at {end}");
+            assert!(matches!(outcome, Err(OpError::Corrupt { .. })), "cut at {end}");
         }
         let longer = [&bytes[..], &[0]].concat();
         let outcome = EntryRef::decode(&longer).unwrap().ops().last().unwrap();
-        assert_eq!(outcome.unwrap_err(), OpError::Damaged { offset: bytes.len() });
+        assert_eq!(outcome.unwrap_err(), OpError::Corrupt { offset: bytes.len() });
     }
 
     #[test]
@@ -670,15 +670,15 @@ mod tests {
         assert_eq!(broken(31, 1), OpError::Reserved { offset: 31 });
         assert_eq!(broken(37, 0x7f), OpError::UnknownCommand { number: 0x7f02, offset: 36 });
         assert_eq!(broken(39, 16), OpError::Reserved { offset: 39 });
-        assert_eq!(broken(39, 8), OpError::Damaged { offset: 40 }, "flag without a token");
+        assert_eq!(broken(39, 8), OpError::Corrupt { offset: 40 }, "flag without a token");
         assert_eq!(
             broken(39, 1),
-            OpError::Damaged { offset: 56 },
+            OpError::Corrupt { offset: 56 },
             "flag without a staged argument"
         );
-        assert_eq!(broken(43, 0xff), OpError::Damaged { offset: 40 }, "argc beyond the operation");
-        assert_eq!(broken(44, 200), OpError::Damaged { offset: 48 }, "ends that fall");
-        assert_eq!(broken(32, 0), OpError::Damaged { offset: 32 });
+        assert_eq!(broken(43, 0xff), OpError::Corrupt { offset: 40 }, "argc beyond the operation");
+        assert_eq!(broken(44, 200), OpError::Corrupt { offset: 48 }, "ends that fall");
+        assert_eq!(broken(32, 0), OpError::Corrupt { offset: 32 });
     }
 
     #[test]

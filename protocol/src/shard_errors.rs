@@ -28,13 +28,13 @@ pub enum Cause {
     /// Another quota, the pool or the storage device is full.
     NoSpace,
     /// Another shard owns the keys.
-    Elsewhere,
+    WrongShard,
     /// A script is blocking the shard.
     Busy,
     /// A transient failure: a retry may succeed.
     TryAgain,
     /// The shard cannot currently store a dedup record for the command.
-    NoReceipt,
+    DedupUnavailable,
     /// The key holds another type.
     WrongType,
     /// The shard has applied a step of a later cluster operation.
@@ -54,10 +54,10 @@ const ERROR_PATTERNS: [(Cause, &str, &str); 15] = [
     (Cause::LaterSnapshots, "LATERSNAPSHOTS", ""),
     (Cause::ShardFull, "OOM", " not allowed when used memory > 'maxmemory'."),
     (Cause::NoSpace, "OOM", ""),
-    (Cause::Elsewhere, "ELSEWHERE", ""),
+    (Cause::WrongShard, "ELSEWHERE", ""),
     (Cause::Busy, "BUSY", ""),
     (Cause::TryAgain, "TRYAGAIN", ""),
-    (Cause::NoReceipt, "NOONCE", ""),
+    (Cause::DedupUnavailable, "NOONCE", ""),
     (Cause::WrongType, "WRONGTYPE", ""),
     (Cause::Superseded, "SUPERSEDED", ""),
     (Cause::StaleStamp, "TOOLATE", " [STALESTAMP]"),
@@ -103,7 +103,7 @@ mod tests {
             assert_eq!(Cause::of(&cause.error("OOM already exists").text()), Some(cause));
         }
         assert_eq!(Cause::of(&WireError::OutOfMemory.text()), Some(Cause::ShardFull));
-        assert_eq!(Cause::of(&WireError::Elsewhere.text()), Some(Cause::Elsewhere));
+        assert_eq!(Cause::of(&WireError::WrongShard.text()), Some(Cause::WrongShard));
     }
 
     #[test]

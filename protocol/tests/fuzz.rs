@@ -87,7 +87,7 @@ fn declared_counts_are_not_trusted() {
     let mut bytes = vec![1, 0, 0, 0, 0xff, 0xff, 0xff, 0xff];
     bytes.extend([0; 24]);
     let mut ops = EntryRef::decode(&bytes).unwrap().ops();
-    assert!(matches!(ops.next(), Some(Err(OpError::Damaged { .. }))));
+    assert!(matches!(ops.next(), Some(Err(OpError::Corrupt { .. }))));
     assert!(ops.next().is_none());
 }
 

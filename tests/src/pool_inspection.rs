@@ -60,9 +60,9 @@ pub fn units_in(pool: &Path, shard: ShardId) -> (Vec<UnitRange>, Vec<UnitRange>)
     if shard != ShardId::FIRST {
         engine.start_without_units();
     }
-    let there = engine.units().runs().filter(|(_, holding)| *holding != UnitState::Nothing);
+    let there = engine.units().runs().filter(|(_, holding)| *holding != UnitState::Unowned);
     let (own, moving): (Vec<_>, Vec<_>) =
-        there.partition(|(_, holding)| *holding == UnitState::Own);
+        there.partition(|(_, holding)| *holding == UnitState::Owned);
     let runs = |some: Vec<(UnitRange, UnitState)>| some.into_iter().map(|(run, _)| run).collect();
     (runs(own), runs(moving))
 }

@@ -42,7 +42,7 @@ impl Artifacts {
     ) -> Result<Option<ArtifactsBackup>, String> {
         let mut all = self.needs(false).await?.artifacts;
         for node in holders {
-            match self.ask(*node, ArtifactRequest::Needs { is_proven: false }).await? {
+            match self.ask(*node, ArtifactRequest::Needs { is_linearizable: false }).await? {
                 ArtifactReply::Needs(needs) => all.extend(needs.artifacts),
                 _ => return Err(format!("node {node} cannot list its artifacts: see its log")),
             }

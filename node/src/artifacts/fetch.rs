@@ -40,7 +40,7 @@ impl Artifacts {
     ) -> Result<(), String> {
         let done = {
             let mut fetches = self.fetches.lock();
-            if self.shelf.touch(artifact.id) {
+            if self.artifact_store.touch(artifact.id) {
                 return Ok(());
             }
             let runtime = self.runtime.get().ok_or("ERR this node is not serving yet")?;
@@ -72,7 +72,7 @@ impl Artifacts {
                 refusals.push(why);
                 continue;
             }
-            let store = Arc::clone(&self.shelf);
+            let store = Arc::clone(&self.artifact_store);
             let into = match draft.take() {
                 Some(draft) => draft,
                 None => {
@@ -133,7 +133,7 @@ impl Artifacts {
     ) -> Result<Bytes, String> {
         let due_bytes = (artifact.len_bytes - offset).min(TRANSFER_CHUNK_BYTES);
         match self.ask(node, ArtifactRequest::ReadChecked(*artifact, offset)).await? {
-            ArtifactReply::Piece(chunk) if chunk.len() as u64 == due_bytes => Ok(chunk),
+            ArtifactReply::Chunk(chunk) if chunk.len() as u64 == due_bytes => Ok(chunk),
             ArtifactReply::Failed(why) => Err(format!("node {node}: {why}")),
             _ => Err(format!("the file at node {node} has the wrong length")),
         }
@@ -146,7 +146,7 @@ impl Artifacts {
     /// The reply for the client.
     pub async fn open(self: &Arc<Self>, artifact: Artifact) -> Result<File, String> {
         let open = || {
-            let store = Arc::clone(&self.shelf);
+            let store = Arc::clone(&self.artifact_store);
             run_blocking(move || {
                 store.checked_reader(&artifact).map_err(|error| unreadable(&artifact, &error))
             })
@@ -171,7 +171,7 @@ impl Artifacts {
     ) -> Result<Vec<u8>, String> {
         let range =
             offset.min(artifact.len_bytes)..offset.saturating_add(count).min(artifact.len_bytes);
-        let (store, len_bytes) = (Arc::clone(&self.shelf), range.end - range.start);
+        let (store, len_bytes) = (Arc::clone(&self.artifact_store), range.end - range.start);
         let (wanted, requested) =
             (range.clone(), if is_use { Requester::Client } else { Requester::Node });
         let local = run_blocking(move || {
@@ -203,8 +203,11 @@ impl Artifacts {
     fn unavailable(&self, artifact: &Artifact, refusals: &[String]) -> String {
         let others: String =
             refusals.iter().map(|why| format!("; {}", strip_error_code(why))).collect();
-        let own =
-            if self.shelf.is_corrupt(artifact.id) { "has found it damaged" } else { "lacks it" };
+        let own = if self.artifact_store.is_corrupt(artifact.id) {
+            "has found it damaged"
+        } else {
+            "lacks it"
+        };
         format!(
             "ERR no node that answers has the file of artifact {}: this node {own}{others}. Start the nodes that are \
              down, or put the artifact again",
@@ -259,7 +262,7 @@ impl Artifacts {
     async fn replicate_to(&self, node: NodeId, artifact: Artifact) -> Result<(), String> {
         if node == self.shards.node() {
             return self
-                .shelf
+                .artifact_store
                 .touch(artifact.id)
                 .then_some(())
                 .ok_or_else(|| "its file is gone".to_owned());
@@ -276,9 +279,9 @@ impl Artifacts {
         loop {
             // Protect the file from garbage collection. While replication waits for a slow node,
             // the pool may hold no staged reference to it.
-            self.shelf.touch(artifact.id);
+            self.artifact_store.touch(artifact.id);
             match self.ask(node, ArtifactRequest::Fetch(artifact)).await {
-                Ok(ArtifactReply::Held) => return Ok(()),
+                Ok(ArtifactReply::Stored) => return Ok(()),
                 Ok(ArtifactReply::Failed(why)) => return Err(format!("node {node}: {why}")),
                 Ok(_) => last_reply = clock::now(),
                 Err(why) if last_reply.elapsed() > UNREACHABLE_TIMEOUT => return Err(why),

@@ -90,7 +90,7 @@ impl Artifacts {
         let mut last_failure = None;
         loop {
             tokio::time::sleep(INTERVAL).await;
-            if self.shelf.is_empty() {
+            if self.artifact_store.is_empty() {
                 continue;
             }
             let failure = self.collect_garbage_once().await.err();
@@ -108,9 +108,9 @@ impl Artifacts {
         // Forget corrupt artifacts only when all local replicas have caught up. A lagging one may
         // not yet have the key that references the artifact.
         if self.shards.local().iter().all(|router| !self.is_behind(router.replica())) {
-            self.shelf.forget_corrupt(|id| !needed.contains(&id));
+            self.artifact_store.forget_corrupt(|id| !needed.contains(&id));
         }
-        let store = Arc::clone(&self.shelf);
+        let store = Arc::clone(&self.artifact_store);
         let mut idle =
             run_blocking(move || Ok(store.idle(since, |id| !needed.contains(&id)))).await?;
         // Ask all nodes twice. One round can miss a key that migrates to a shard that has already
@@ -123,7 +123,7 @@ impl Artifacts {
                 idle = unneeded(idle, self.shards.node(), &groups, &all);
             }
         }
-        let store = Arc::clone(&self.shelf);
+        let store = Arc::clone(&self.artifact_store);
         run_blocking(move || {
             store.remove(&idle, Some(since));
             store.promote();
@@ -159,13 +159,13 @@ fn unneeded(
     groups: &VotersByShard,
     all: &BTreeMap<NodeId, NeededArtifacts>,
 ) -> Vec<ArtifactId> {
-    let is_proven = |(shard, nodes): (&ShardId, &Vec<NodeId>)| {
+    let is_linearizable = |(shard, nodes): (&ShardId, &Vec<NodeId>)| {
         let proves =
             |node: &NodeId| all.get(node).is_some_and(|needs| needs.shards.contains(shard));
         nodes.iter().filter(|node| proves(node)).count() > nodes.len() / 2
             && (proves(&own) || !nodes.contains(&own))
     };
-    if !groups.iter().all(is_proven) {
+    if !groups.iter().all(is_linearizable) {
         return Vec::new();
     }
     let needs =

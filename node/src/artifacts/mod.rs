@@ -60,7 +60,7 @@ pub use unsealed_file::{AdoptedFile, Draft};
 /// A node's artifact service.
 pub struct Artifacts {
     /// The local file store.
-    pub shelf: Arc<FileStore>,
+    pub artifact_store: Arc<FileStore>,
     /// Scrub rate in bytes per second; 0 disables scrubbing.
     scrub_rate: u64,
     shards: Shards,
@@ -80,7 +80,7 @@ pub struct Artifacts {
 
 impl std::fmt::Debug for Artifacts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Artifacts").field("shelf", &self.shelf).finish_non_exhaustive()
+        f.debug_struct("Artifacts").field("shelf", &self.artifact_store).finish_non_exhaustive()
     }
 }
 
@@ -97,7 +97,7 @@ impl Artifacts {
         let (fetches, pinned, missing, filled, runtime) = Default::default();
         let (store, reference_cache) = (Arc::new(store), Mutex::new(ReferenceCache::new(stats)));
         Arc::new(Artifacts {
-            shelf: store,
+            artifact_store: store,
             scrub_rate,
             shards,
             peers,

@@ -65,14 +65,16 @@ impl Artifacts {
     /// Collects the artifacts needed by this node and by every peer that responds.
     pub(super) async fn collect_needs(
         self: &Arc<Self>,
-        is_proven: bool,
+        is_linearizable: bool,
     ) -> Result<BTreeMap<NodeId, NeededArtifacts>, String> {
-        let of = async |node| match self.ask(node, ArtifactRequest::Needs { is_proven }).await {
+        let of = async |node| match self.ask(node, ArtifactRequest::Needs { is_linearizable }).await
+        {
             Ok(ArtifactReply::Needs(needs)) => Some((node, needs)),
             _ => None,
         };
         let (own, others) =
-            join(self.needs(is_proven), join_all(self.other_members().into_iter().map(of))).await;
+            join(self.needs(is_linearizable), join_all(self.other_members().into_iter().map(of)))
+                .await;
         Ok(others.into_iter().flatten().chain([(self.shards.node(), own?)]).collect())
     }
 
@@ -83,8 +85,8 @@ impl Artifacts {
             match request {
                 ArtifactRequest::Fetch(artifact) => {
                     match tokio::time::timeout(FETCH_WAIT, self.fetch(artifact, Some(from))).await {
-                        Ok(fetched) => fetched.map(|()| ArtifactReply::Held),
-                        Err(_) => Ok(ArtifactReply::UnderWay),
+                        Ok(fetched) => fetched.map(|()| ArtifactReply::Stored),
+                        Err(_) => Ok(ArtifactReply::InProgress),
                     }
                 }
                 ArtifactRequest::Read(id, offset) => {
@@ -101,8 +103,8 @@ impl Artifacts {
                     })
                     .await
                 }
-                ArtifactRequest::Needs { is_proven } => {
-                    self.needs(is_proven).await.map(ArtifactReply::Needs)
+                ArtifactRequest::Needs { is_linearizable } => {
+                    self.needs(is_linearizable).await.map(ArtifactReply::Needs)
                 }
             }
         });
@@ -119,10 +121,10 @@ impl Artifacts {
         id: ArtifactId,
         read: impl FnOnce(&FileStore) -> io::Result<Option<Vec<u8>>> + Send + 'static,
     ) -> Result<ArtifactReply, String> {
-        let store = Arc::clone(&self.shelf);
+        let store = Arc::clone(&self.artifact_store);
         match run_blocking(move || read(&store).map_err(|error| error.to_string())).await? {
-            Some(chunk) => Ok(ArtifactReply::Piece(chunk.into())),
-            None if self.shelf.is_corrupt(id) => Err("its file is damaged".to_owned()),
+            Some(chunk) => Ok(ArtifactReply::Chunk(chunk.into())),
+            None if self.artifact_store.is_corrupt(id) => Err("its file is damaged".to_owned()),
             None => Err("it lacks the file".to_owned()),
         }
     }
@@ -144,10 +146,10 @@ impl Artifacts {
         }
         for (id, _) in holders_ahead.into_iter().filter(|(_, by)| *by <= 0) {
             let is_present = match node == self.shards.node() {
-                true => self.shelf.touch(id),
+                true => self.artifact_store.touch(id),
                 false => matches!(
                     self.ask(node, ArtifactRequest::Read(id, u64::MAX)).await,
-                    Ok(ArtifactReply::Piece(_))
+                    Ok(ArtifactReply::Chunk(_))
                 ),
             };
             if is_present {

@@ -58,15 +58,15 @@ impl ReferenceCache {
 }
 
 impl Artifacts {
-    /// Returns the artifacts that this node needs. With `is_proven`, a shard is listed only if its
+    /// Returns the artifacts that this node needs. With `is_linearizable`, a shard is listed only if its
     /// replica has first applied all acknowledged writes.
     pub(super) async fn needs(
         self: &Arc<Self>,
-        is_proven: bool,
+        is_linearizable: bool,
     ) -> Result<NeededArtifacts, String> {
         let routers = self.shards.local();
         let proves = async |router: &Arc<Router>| {
-            !is_proven
+            !is_linearizable
                 || tokio::time::timeout(CATCH_UP_TIMEOUT, router.catch_up()).await.unwrap_or(false)
         };
         let proven = join_all(routers.iter().map(proves)).await;
@@ -93,7 +93,7 @@ impl Artifacts {
         let need = |(artifact, has_key): (Artifact, bool)| NeededArtifact {
             artifact,
             has_key,
-            is_held: self.shelf.tier_of(artifact.id).is_some(),
+            is_held: self.artifact_store.tier_of(artifact.id).is_some(),
         };
         Ok(NeededArtifacts { shards, artifacts: all.into_values().map(need).collect() })
     }

@@ -24,7 +24,7 @@ impl Artifacts {
         }
         loop {
             tokio::time::sleep(PASS_INTERVAL).await;
-            if self.shelf.is_empty() {
+            if self.artifact_store.is_empty() {
                 continue;
             }
             // Ignore scan errors here: the garbage collection loop logs them.
@@ -38,12 +38,12 @@ impl Artifacts {
     }
 
     async fn scrub_one(&self, artifact: Artifact) -> Result<(), String> {
-        let Some(mut scrub) = self.shelf.begin_scrub(artifact) else { return Ok(()) };
+        let Some(mut scrub) = self.artifact_store.begin_scrub(artifact) else { return Ok(()) };
         let step_bytes = artifact.len_bytes.clamp(STEP_BYTES / 16, STEP_BYTES);
         let pause = Duration::from_secs_f64(step_bytes as f64 / self.scrub_rate as f64);
         let pause = if scrub.is_first() { pause } else { pause * RESCRUB_SLOWDOWN };
         loop {
-            let store = Arc::clone(&self.shelf);
+            let store = Arc::clone(&self.artifact_store);
             let stepped = run_blocking(move || {
                 let has_more = store.scrub_step(&mut scrub, STEP_BYTES);
                 Ok(has_more.map_err(|error| error.to_string())?.then_some(scrub))

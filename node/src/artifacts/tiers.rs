@@ -108,7 +108,7 @@ impl FileStore {
         let shares =
             self.tiers[0].parent().filter(|_| tier == 0).and_then(|dir| DiskBudget::of(dir).ok());
         let after_pools = shares
-            .map_or(u64::MAX, |shares| shares.there_bytes.saturating_sub(self.bounds.pools_bytes));
+            .map_or(u64::MAX, |shares| shares.usable_bytes.saturating_sub(self.bounds.pools_bytes));
         let kept_bytes = HEADROOM_BYTES
             .min(space.total_bytes / 8)
             .saturating_add(self.index.lock().reserved_bytes);

@@ -29,12 +29,12 @@ const TIME_BUDGET: Duration = Duration::from_millis(25);
 pub async fn log_accesses(client: &mut ShardClient<'_>, read: &mut BTreeSet<Db>) {
     while !read.is_empty() {
         let some: Vec<Db> = read.iter().take(DATABASES_PER_BATCH).copied().collect();
-        some.iter().for_each(|db| push(client, &DatabaseChange::Use, *db));
+        some.iter().for_each(|db| push(client, &DatabaseChange::Touch, *db));
         for &db in some.iter().filter(|db| db.member() >= Db::CLASSIC) {
             // Request maintenance explicitly: a snapshot from before engine version 4 is not marked
             // as due when its index needs a backfill.
             if client.replica().read().needs_backfill(db) {
-                push(client, &DatabaseChange::Tend, db);
+                push(client, &DatabaseChange::Maintain, db);
             }
         }
         client.run().await;
@@ -114,8 +114,8 @@ async fn push_maintenance(client: &mut ShardClient<'_>, homes: &mut Homes, due: 
     }
     for (db, name) in due.iter().zip(expiring) {
         match name.is_some_and(|name| homes.contains(&name)) {
-            true => push(client, &DatabaseChange::TendHome, *db),
-            false => push(client, &DatabaseChange::Tend, *db),
+            true => push(client, &DatabaseChange::MaintainHome, *db),
+            false => push(client, &DatabaseChange::Maintain, *db),
         }
     }
 }

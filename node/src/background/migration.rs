@@ -163,7 +163,7 @@ impl Migrator {
         }
         let units = Arc::clone(self.replica().read().units());
         let given = units.runs().find_map(|(run, state)| match state {
-            UnitState::Given(shard) => Some((run, shard)),
+            UnitState::Transferred(shard) => Some((run, shard)),
             _ => None,
         });
         if let Some((run, to)) = given {
@@ -178,7 +178,7 @@ impl Migrator {
         if self.settled.as_ref().is_some_and(is_same) {
             return Ok(false);
         }
-        let is_own = |unit| units.of(unit) == UnitState::Own;
+        let is_own = |unit| units.of(unit) == UnitState::Owned;
         let Some((run, to)) = self.next_chunk(&table.map, is_own) else {
             self.settled = Some((revision, units));
             return Ok(false);
@@ -257,7 +257,7 @@ impl Migrator {
             self.prepared_targets.push(to);
         }
         let attempt = self.executor().seeds().next_seed();
-        if self.change_ownership(&route, UnitsChange::Await(attempt), run, 0).await? == 0 {
+        if self.change_ownership(&route, UnitsChange::BeginImport(attempt), run, 0).await? == 0 {
             let definitions = match arrival {
                 RunOrder::First => Some(self.send_definitions(&route, attempt, run).await?),
                 _ => None,
@@ -289,7 +289,7 @@ impl Migrator {
 
     async fn release(&self, run: UnitRange, to: ShardId) -> Result<(), String> {
         let own = ShardRoute::Local(Arc::clone(&self.shard));
-        self.change_ownership(&own, UnitsChange::Give(to), run, 0).await.map(drop)
+        self.change_ownership(&own, UnitsChange::Transfer(to), run, 0).await.map(drop)
     }
 
     /// Transfers units whose ownership this shard has released. If `known` gives an attempt and the
@@ -311,7 +311,7 @@ impl Migrator {
             return self.cut_over(&route, run, attempt, Some(&before)).await;
         }
         let attempt = self.executor().seeds().next_seed();
-        match self.change_ownership(&route, UnitsChange::Await(attempt), run, 0).await? {
+        match self.change_ownership(&route, UnitsChange::BeginImport(attempt), run, 0).await? {
             0 => {
                 match self.run_order(&route, run).await? {
                     RunOrder::First => drop(self.send_definitions(&route, attempt, run).await?),
@@ -336,14 +336,15 @@ impl Migrator {
         before: Option<&Arc<PinnedRoot>>,
     ) -> Result<(), String> {
         let units = Arc::clone(self.replica().read().units());
-        let is_given = run.units().all(|unit| units.of(unit) == UnitState::Given(route.shard()));
+        let is_given =
+            run.units().all(|unit| units.of(unit) == UnitState::Transferred(route.shard()));
         if !is_given || !self.replica().leads() || !self.replica().is_in_term() {
             return Err("this node is no longer the leader".to_owned());
         }
         // The run can no longer change here.
         let last = Arc::new(self.replica().pin(&self.stats));
         self.copy(route, attempt, run, &last, before, false).await?;
-        self.change_ownership(route, UnitsChange::Take(attempt), run, 0).await?;
+        self.change_ownership(route, UnitsChange::FinishImport(attempt), run, 0).await?;
         drop(last);
         self.clear(run).await
     }
@@ -556,7 +557,7 @@ impl Migrator {
             db: 0,
             proto: Proto::Resp2,
             touch: Touch::Peek,
-            takes_stale: false,
+            allows_stale: false,
             only_locally_led: false,
             once: None,
         };

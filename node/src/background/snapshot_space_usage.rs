@@ -97,5 +97,5 @@ fn measure_within(view: &View<'_>, db: Db, blocks_max: u64) -> Option<DatabaseCh
     // The result is provisional while blocks are still being freed. In that case, record one
     // overwritten byte as unmeasured, which triggers another measurement.
     let at = history.replaced_bytes.saturating_sub((!weight.is_settled).into());
-    Some(DatabaseChange::Weighed { bytes: weight.bytes, at })
+    Some(DatabaseChange::HistoryMeasured { bytes: weight.bytes, at })
 }

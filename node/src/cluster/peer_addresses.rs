@@ -171,7 +171,7 @@ mod tests {
             matched: None,
             seen_ms: None,
             missing_ms: None,
-            missed_ms: 1000,
+            unreachable_after_ms: 1000,
         };
         let advertised = |node, address: &str| (NodeId(node), address.to_owned());
         let members = [member(1, "a:1"), member(2, "b:1")];

@@ -110,7 +110,7 @@ impl Service {
         ask: PeerRequest,
     ) -> Result<Reply, Refused> {
         let answer = match (manager, ask) {
-            (Some(manager), PeerRequest::Order(command)) => manager.serve_admin(&command).await,
+            (Some(manager), PeerRequest::Admin(command)) => manager.serve_admin(&command).await,
             (Some(manager), _) => Some(manager.status_reply()),
             _ => None,
         };
@@ -243,7 +243,7 @@ impl Handler for Service {
                 if ask == PeerRequest::Report {
                     return ready(self.report(from));
                 }
-                if matches!(ask, PeerRequest::Standing | PeerRequest::Order(_)) {
+                if matches!(ask, PeerRequest::NodeStatus | PeerRequest::Admin(_)) {
                     return Box::pin(Service::ask_shard_manager(self.manager.get().cloned(), ask));
                 }
                 if let PeerRequest::ReadIndex(read_index) = ask {

@@ -61,7 +61,7 @@ mod tests {
             matched: None,
             seen_ms: (missing_ms < 1000).then_some(missing_ms),
             missing_ms: Some(missing_ms),
-            missed_ms: 1000,
+            unreachable_after_ms: 1000,
         };
         let (mut warned, mut members) = (BTreeSet::new(), [1, 2, 3, 4].map(|node| member(node, 0)));
         assert!(new_warnings(&members, &mut warned).is_empty());

@@ -23,7 +23,7 @@ pub(super) fn capacity_bytes(settings: &mut Settings, dir: &Path) -> Result<u64,
     let shares = DiskBudget::of(dir).map_err(|error| {
         format!("cannot determine the free space of {}: {error}", dir.display())
     })?;
-    let available = shares.there_bytes;
+    let available = shares.usable_bytes;
     let chosen = match settings.memory {
         Some(given) if given < MIN_MEMORY_BYTES => {
             return Err(format!("--memory {given} bytes is too small: the minimum is 16mb"));

@@ -278,7 +278,7 @@ impl Storage {
         let (replica, checkpointer, found) = replicas::start(
             recovery,
             Executor::with_alarm(Arc::clone(&alarm)),
-            peers.map_or(ReplicaConfig::Alone, Peers::replica_config),
+            peers.map_or(ReplicaConfig::Standalone, Peers::replica_config),
             capacity_bytes,
             [metrics.register_thread(), metrics.register_thread()],
             Box::new(move |error: &GroupError| stop_callback(error)),
@@ -389,8 +389,8 @@ fn build_shared(
         waits: Default::default(),
         scrubbing: Arc::clone(&base.host.scrubbing),
         shard_manager: ends.shard_manager,
-        copied_out: Default::default(),
-        sent_ahead: Default::default(),
+        reply_copy_budget: Default::default(),
+        input_backlog_bytes: Default::default(),
         certificate: ends.certificate,
         io_threads: Default::default(),
         clients: Registry::new(entropy::random_u64() as u32),
@@ -521,7 +521,8 @@ fn build_shard_manager(
         is_new,
         has_password: (!settings.requirepass.is_empty()).into(),
     };
-    let configure = peers.map_or_else(|| Box::new(|_| ReplicaConfig::Alone) as _, Peers::configure);
+    let configure =
+        peers.map_or_else(|| Box::new(|_| ReplicaConfig::Standalone) as _, Peers::configure);
     let peers = peers.map(|peers| (Arc::clone(peers.transport()), peers.local_member()));
     let hooks = (Box::new(on_start) as _, Box::new(spawn_tasks) as _, Box::new(on_drop) as _);
     ShardManager::new(Arc::clone(host), shards.clone(), own, peers, configure, hooks, stats)

@@ -350,7 +350,7 @@ impl Consensus {
     pub async fn install(&self, imported: Imported, vote: m::Vote) -> Result<m::Vote, String> {
         let meta = meta_of(imported.head())
             .ok_or("the received snapshot has a membership that this build cannot read")?;
-        let snapshot = Snapshot { meta, snapshot: SnapshotData::Arrived(Box::new(imported)) };
+        let snapshot = Snapshot { meta, snapshot: SnapshotData::Received(Box::new(imported)) };
         let asked = messages::from_vote(vote);
         let _paused = self.steady.pause().await;
         let installed = self.raft.install_full_snapshot(asked, snapshot).await;

@@ -86,7 +86,7 @@ pub struct LeaderView {
     /// When the group lost its leader, in executor nanoseconds; 0 if it has one.
     leaderless_since: AtomicU64,
     /// The term in which a leadership transfer started. That term has no lease any more.
-    handed_over: Mutex<Option<u64>>,
+    transfer_term: Mutex<Option<u64>>,
 }
 
 impl LeaderView {
@@ -103,8 +103,8 @@ impl LeaderView {
 
     /// Records the leader, the term and this node's lease expiry.
     pub fn update(&self, leads: bool, leader: Option<NodeId>, term: u64, until: Option<Instant>) {
-        let handed_over = self.handed_over.lock();
-        let allowed = *handed_over != Some(term) && !self.without_lease.load(Ordering::Acquire);
+        let transfer_term = self.transfer_term.lock();
+        let allowed = *transfer_term != Some(term) && !self.without_lease.load(Ordering::Acquire);
         let until = until.filter(|_| allowed);
         // Clear the old lease before changing the term, and set the new one afterwards.
         if self.term.load(Ordering::Relaxed) != term || until.is_none() {
@@ -118,8 +118,8 @@ impl LeaderView {
 
     /// Revokes the lease for the rest of this term.
     pub fn revoke_lease(&self) {
-        let mut handed_over = self.handed_over.lock();
-        *handed_over = Some(self.term.load(Ordering::SeqCst));
+        let mut transfer_term = self.transfer_term.lock();
+        *transfer_term = Some(self.term.load(Ordering::SeqCst));
         self.lease_until.store(0, Ordering::SeqCst);
     }
 

@@ -166,7 +166,7 @@ fn not_durable(index: LogIndex) -> String {
 fn failed(error: LogError) -> io::Error {
     let kind = match &error {
         LogError::Io { kind, .. } => *kind,
-        LogError::Damaged { .. } => io::ErrorKind::InvalidData,
+        LogError::Corrupt { .. } => io::ErrorKind::InvalidData,
         _ => io::ErrorKind::Other,
     };
     io::Error::new(kind, error)

@@ -80,7 +80,7 @@ impl StandaloneLeader {
         // A weak reference avoids a cycle between the task and its waker.
         drop(runtime::current().spawn(apply_all(Arc::downgrade(&alone))));
         // Each term starts with a blank entry that records it.
-        alone.append(CommittedEntry::Nothing);
+        alone.append(CommittedEntry::Blank);
         poll_fn(|cx| {
             alone.starter.register(cx.waker());
             match alone.has_ended.load(Ordering::Acquire) {

@@ -49,11 +49,11 @@ pub type GroupSnapshot = Snapshot<Leader, NodeId, BasicNode, SnapshotData>;
 /// The contents of a snapshot.
 pub enum SnapshotData {
     /// No data: only tells openraft that a checkpoint exists.
-    Committed,
+    Checkpointed,
     /// The pool's last checkpoint, to be sent.
     Sending(Arc<Offer>, Weak<dyn Applier>),
     /// A fully received pool that replaces the local one.
-    Arrived(Box<Imported>),
+    Received(Box<Imported>),
 }
 
 /// The completion of a slow apply that was offloaded to another thread.
@@ -77,9 +77,9 @@ pub enum CommittedEntry {
     /// An encoded batch of operations (`cairn_protocol::op`).
     Operations(ChecksummedBytes),
     /// A membership, encoded as the pool stores it.
-    Members(Vec<u8>),
+    Membership(Vec<u8>),
     /// A new leader's blank entry.
-    Nothing,
+    Blank,
 }
 
 /// openraft's interface to its replica. A trait, because the two refer to each other.
@@ -175,9 +175,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let agreed = match entry.payload {
                 EntryPayload::Normal(Batch(operations)) => CommittedEntry::Operations(operations),
                 EntryPayload::Membership(members) => {
-                    CommittedEntry::Members(encode_applied_membership(id, &members))
+                    CommittedEntry::Membership(encode_applied_membership(id, &members))
                 }
-                EntryPayload::Blank => CommittedEntry::Nothing,
+                EntryPayload::Blank => CommittedEntry::Blank,
             };
             if let Some(aside) = group.apply(id, agreed).map_err(failed)? {
                 aside.await.map_err(failed)?;
@@ -195,7 +195,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn install_snapshot(&mut self, _: &Meta, data: SnapshotData) -> io::Result<()> {
         match data {
-            SnapshotData::Arrived(imported) => {
+            SnapshotData::Received(imported) => {
                 wait_for_engine(&*self.group()?).await;
                 self.group()?.install(*imported).map_err(io::Error::other)
             }
@@ -238,7 +238,7 @@ fn snapshot(group: &dyn Applier) -> io::Result<Option<GroupSnapshot>> {
     let Some(upto) = group.purge_upto() else { return Ok(None) };
     let meta =
         SnapshotMeta { last_log_id: Some(raft_id(upto)), last_membership: membership(group)? };
-    Ok(Some(Snapshot { meta, snapshot: SnapshotData::Committed }))
+    Ok(Some(Snapshot { meta, snapshot: SnapshotData::Checkpointed }))
 }
 
 /// Returns the metadata of a pool in transfer, or `None` if its membership is absent or unreadable

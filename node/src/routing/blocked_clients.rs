@@ -70,7 +70,7 @@ struct WaitState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RemoteWaitResult {
     /// A delivery arrived.
-    Found(DeliveryResult),
+    Delivered(DeliveryResult),
     /// The leader dropped the wait queue before the client was served.
     Dismissed,
     /// A delivery may have been made, but its record is gone.
@@ -100,7 +100,7 @@ impl Wait {
                 self.state.lock().op = Some(op.to_vec());
                 return;
             }
-            found => RemoteWaitResult::Found(found),
+            found => RemoteWaitResult::Delivered(found),
         };
         self.end(end);
     }
@@ -108,7 +108,7 @@ impl Wait {
     /// Sets the result. A delivery is never overwritten.
     fn end(&self, end: RemoteWaitResult) {
         let mut state = self.state.lock();
-        if !matches!(state.end, Some(RemoteWaitResult::Found(_))) {
+        if !matches!(state.end, Some(RemoteWaitResult::Delivered(_))) {
             state.end = Some(end);
         }
         let waker = state.waker.take();
@@ -296,14 +296,14 @@ mod tests {
         waits.apply_page(page(queue(1, 1), 0, 6, &[(first.number(), reply())]));
         assert_eq!(
             (first.take_end(), second.take_end()),
-            (Some(RemoteWaitResult::Found(reply())), None)
+            (Some(RemoteWaitResult::Delivered(reply())), None)
         );
         // The leader changes.
         let third = queued(&waits, queue(2, 1), 8);
         waits.apply_page(page(queue(2, 1), 0, 9, &[(second.number(), reply())]));
         assert_eq!(
             (second.take_end(), third.take_end()),
-            (Some(RemoteWaitResult::Found(reply())), None)
+            (Some(RemoteWaitResult::Delivered(reply())), None)
         );
         waits.apply_page(page(queue(2, 2), 0, 9, &[]));
         assert_eq!(

@@ -62,9 +62,9 @@ pub enum WaitOutcome {
     /// Served, with the reply to the client's operation.
     Served(Bytes),
     /// Cancelled before anything was delivered.
-    Left,
+    Cancelled,
     /// The keys migrated to another shard. Holds the operation to retry there.
-    Elsewhere(Vec<u8>),
+    WrongShard(Vec<u8>),
     /// Failed with this error.
     Refused(String),
 }
@@ -74,7 +74,7 @@ enum WaitAttempt {
     /// The wait is over.
     Done(WaitOutcome),
     /// A delivery arrived.
-    Found(DeliveryResult),
+    Delivered(DeliveryResult),
     /// The client left this leader's queue without a delivery, as after a leader change.
     Dismissed,
     /// The node was unreachable or rejected the request.
@@ -121,11 +121,11 @@ impl RemoteShard {
             drop(wait);
             match attempt {
                 WaitAttempt::Done(outcome) => return Ok(outcome),
-                WaitAttempt::Found(DeliveryResult::Reply(reply)) => {
+                WaitAttempt::Delivered(DeliveryResult::Reply(reply)) => {
                     return Ok(WaitOutcome::Served(reply));
                 }
-                WaitAttempt::Found(DeliveryResult::Elsewhere) => {
-                    return Ok(WaitOutcome::Elsewhere(op));
+                WaitAttempt::Delivered(DeliveryResult::WrongShard) => {
+                    return Ok(WaitOutcome::WrongShard(op));
                 }
                 WaitAttempt::Dismissed if !caller.leaves.load(Ordering::Relaxed) => {
                     // During a leadership transfer the leader dismisses clients immediately. Sleep
@@ -133,7 +133,7 @@ impl RemoteShard {
                     forwarder.sleep(REQUEUE_INTERVAL).await;
                     (deadline, backoff) = (forwarder.search_deadline(), Backoff::doubling());
                 }
-                WaitAttempt::Found(DeliveryResult::Ids(_)) | WaitAttempt::Dismissed => {
+                WaitAttempt::Delivered(DeliveryResult::Ids(_)) | WaitAttempt::Dismissed => {
                     (deadline, backoff) = (forwarder.search_deadline(), Backoff::doubling());
                 }
                 WaitAttempt::NoLeader
@@ -149,7 +149,7 @@ impl RemoteShard {
                 }
             }
         }
-        Ok(WaitOutcome::Left)
+        Ok(WaitOutcome::Cancelled)
     }
 
     /// Returns the local replica's applied index, or 0 without a replica. A client that blocks now
@@ -176,11 +176,11 @@ impl RemoteShard {
             wait.deliver(DeliveryResult::Ids(op.clone().into()));
         }
         Ok(match end? {
-            WaitEnd::Found(found) => WaitAttempt::Found(found),
-            WaitEnd::Left => WaitAttempt::Done(WaitOutcome::Left),
+            WaitEnd::Served(found) => WaitAttempt::Delivered(found),
+            WaitEnd::Cancelled => WaitAttempt::Done(WaitOutcome::Cancelled),
             WaitEnd::Failed(why) => WaitAttempt::Done(WaitOutcome::Refused(why)),
-            WaitEnd::Dismissed => WaitAttempt::Dismissed,
-            WaitEnd::Doubted => {
+            WaitEnd::LeadershipLost => WaitAttempt::Dismissed,
+            WaitEnd::InDoubt => {
                 self.waits.mark_requested(wait);
                 self.withdraw_and_resolve(wait).await?
             }
@@ -218,7 +218,7 @@ impl RemoteShard {
                     (Ok(payload), 0) => QueuePosition::decode(payload).ok_or(UnknownOutcome)?,
                     (Ok(payload), _) => {
                         return DeliveryResult::decode(payload)
-                            .map(WaitAttempt::Found)
+                            .map(WaitAttempt::Delivered)
                             .ok_or(UnknownOutcome);
                     }
                     (Err(_), _) => return self.withdraw_and_resolve(wait).await,
@@ -235,7 +235,7 @@ impl RemoteShard {
         self.waits.mark_queued(wait, position);
         on_wait();
         match wait.wait(caller.leaves).await {
-            Some(RemoteWaitResult::Found(found)) => Ok(WaitAttempt::Found(found)),
+            Some(RemoteWaitResult::Delivered(found)) => Ok(WaitAttempt::Delivered(found)),
             Some(RemoteWaitResult::Dismissed) => Ok(WaitAttempt::Dismissed),
             Some(RemoteWaitResult::Lost) => Err(UnknownOutcome),
             None => self.withdraw_and_resolve(wait).await,
@@ -261,7 +261,9 @@ impl RemoteShard {
             // Prefer a result that arrived during the request. The replicas drop a delivery once it
             // is received, so the response may not include it.
             match (wait.take_end(), response) {
-                (Some(RemoteWaitResult::Found(found)), _) => return Ok(WaitAttempt::Found(found)),
+                (Some(RemoteWaitResult::Delivered(found)), _) => {
+                    return Ok(WaitAttempt::Delivered(found));
+                }
                 (Some(RemoteWaitResult::Dismissed), _) => return Ok(WaitAttempt::Dismissed),
                 (Some(RemoteWaitResult::Lost), _) => return Err(UnknownOutcome),
                 (None, Ok(Forwarded::Done { flags, count, payload })) if flags & ENQUEUE != 0 => {
@@ -273,7 +275,7 @@ impl RemoteShard {
                                 wait.deliver(found);
                                 return Ok(WaitAttempt::Dismissed);
                             }
-                            return Ok(WaitAttempt::Found(found));
+                            return Ok(WaitAttempt::Delivered(found));
                         }
                         // Retry.
                         (Err(_), 1) => {}
@@ -357,13 +359,13 @@ impl RemoteShard {
             batch.push_again(&SentCommand { op: op.to_vec(), writes: true });
         }
         self.run(&mut submission, caller.session, caller.stats).await?;
-        let (mut reply, is_elsewhere) = (Vec::new(), submission.batch().is_misrouted());
+        let (mut reply, is_wrong_shard) = (Vec::new(), submission.batch().is_misrouted());
         submission.batch().take_replies(&mut reply);
-        if is_elsewhere {
-            return Ok(WaitAttempt::Found(DeliveryResult::Elsewhere));
+        if is_wrong_shard {
+            return Ok(WaitAttempt::Delivered(DeliveryResult::WrongShard));
         }
         if !is_null_reply(&reply) {
-            return Ok(WaitAttempt::Found(DeliveryResult::Reply(reply.into())));
+            return Ok(WaitAttempt::Delivered(DeliveryResult::Reply(reply.into())));
         }
         on_wait();
         let end = self.forwarder().now() + OLD_LEADER_POLL_INTERVAL;

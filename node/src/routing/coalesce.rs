@@ -130,7 +130,7 @@ async fn send(
 ) -> Arc<[ForwardResult]> {
     let is_old = THREAD.with_borrow(|thread| thread.old.iter().any(|(node, _)| *node == to));
     if all.len() > 1 && !is_old {
-        match ask(PeerRequest::Several(all.clone())).await {
+        match ask(PeerRequest::MultiBatch(all.clone())).await {
             Ok(Forwarded::Done { flags, payload, .. }) if flags & SEVERAL != 0 => {
                 let outcomes = multi_batch::decode_outcomes(&payload).unwrap_or_default();
                 return outcomes
@@ -164,9 +164,18 @@ mod tests {
     use super::*;
 
     fn commands(session: u64) -> ForwardedCommands {
-        let (is_alone, is_guarded, touches) = (false, false, true);
+        let (is_single_transaction, checks_watches, touches) = (false, false, true);
         let (kind, steps) = (ForwardKind::Write, Bytes::from_static(b"steps"));
-        ForwardedCommands { kind, session, resp: 2, is_alone, is_guarded, touches, count: 1, steps }
+        ForwardedCommands {
+            kind,
+            session,
+            resp: 2,
+            is_single_transaction,
+            checks_watches,
+            touches,
+            count: 1,
+            steps,
+        }
     }
 
     fn done(session: u64) -> Forwarded {
@@ -184,7 +193,7 @@ mod tests {
         let ask = move |ask: PeerRequest| {
             *counted.lock() += 1;
             Box::pin(ready(match ask {
-                PeerRequest::Several(all) => answer(all),
+                PeerRequest::MultiBatch(all) => answer(all),
                 PeerRequest::Commands(one) => Ok(done(one.session)),
                 other => panic!("{other:?}"),
             })) as BoxFuture<ForwardResult>

@@ -32,7 +32,7 @@ impl Router {
         for some in Vec::from_iter(unlogged).chunks(DATABASES_PER_BATCH) {
             let (submission, spec) = (Submission::new(), CommandId::InternalDatabase.spec());
             for db in some {
-                submission.batch().push_encoded(spec, |out| DatabaseChange::Use.encode(out, *db));
+                submission.batch().push_encoded(spec, |out| DatabaseChange::Touch.encode(out, *db));
             }
             tokio::select! {
                 biased;

@@ -129,7 +129,8 @@ impl Locator<'_> {
             if is_client_read && Box::pin(follower.read_as_follower(submission, stats)).await {
                 return Ok(());
             }
-            let needs_accesses = submission.batch().commands().iter().any(|spec| spec.is_about_use);
+            let needs_accesses =
+                submission.batch().commands().iter().any(|spec| spec.needs_access_metadata);
             if needs_accesses && !follower.replica.progress.is_offloaded() {
                 Box::pin(follower.report_accesses()).await;
             }
@@ -205,7 +206,7 @@ impl Locator<'_> {
     pub async fn unwatch(self, session: u64) {
         if let Leader::Remote(leader) = self.leader() {
             // Ignore errors: if the leader has changed, the new one has no watch to clear.
-            let _ = self.ask(leader, Class::Replication, PeerRequest::Forget { session }).await;
+            let _ = self.ask(leader, Class::Replication, PeerRequest::Unwatch { session }).await;
         }
     }
 }

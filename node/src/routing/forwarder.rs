@@ -168,7 +168,7 @@ impl Forwarder<'_> {
         class: Class,
         request: PeerRequest,
     ) -> Result<Forwarded, CallError> {
-        if let PeerRequest::Several(mut own) = request {
+        if let PeerRequest::MultiBatch(mut own) = request {
             // A client has one batch at a time.
             let own = own.pop().expect("`pack` adds one batch");
             return self.send_coalesced(to, own).await;
@@ -193,7 +193,7 @@ impl Forwarder<'_> {
     /// Checks whether a node responds.
     pub async fn is_alive(&self, node: NodeId) -> bool {
         // A no-op, since no client has session 0. Any reply counts.
-        let probe = self.send(node, Class::Heartbeat, PeerRequest::Forget { session: 0 });
+        let probe = self.send(node, Class::Heartbeat, PeerRequest::Unwatch { session: 0 });
         tokio::select! {
             biased;
             response = probe => matches!(response, Ok(_) | Err(CallError::Refused { .. })),
@@ -265,7 +265,7 @@ impl Forwarder<'_> {
     pub async fn fetch_rest(&self, from: Ticket) -> Result<(Bytes, Option<Ticket>), CallError> {
         let Ticket { node, number } = from;
         let next =
-            self.send(node, Class::Snapshot, PeerRequest::NextPiece { ticket: number }).await?;
+            self.send(node, Class::Snapshot, PeerRequest::NextChunk { ticket: number }).await?;
         let Forwarded::Done { flags, payload, .. } = next else {
             return Err(CallError::BadReply { to: node, why: "no piece".into() });
         };
@@ -277,7 +277,8 @@ impl Forwarder<'_> {
         self.sleep(KEEPALIVE_INTERVAL).await;
         let Ticket { node, number } = rest;
         // A failure surfaces at the next fetch.
-        let _ = self.send(node, Class::Snapshot, PeerRequest::KeepPiece { ticket: number }).await;
+        let _ =
+            self.send(node, Class::Snapshot, PeerRequest::KeepReplyAlive { ticket: number }).await;
     }
 
     /// Builds the request for a batch. A small batch may be coalesced with others.
@@ -286,9 +287,9 @@ impl Forwarder<'_> {
         self.any_replica.assign_dedup_ids(&mut batch, false);
         let commands = batch.pack(session);
         let is_read = commands.kind == ForwardKind::Read;
-        let kind = BatchKind { is_read, is_transaction: commands.is_alone };
+        let kind = BatchKind { is_read, is_transaction: commands.is_single_transaction };
         let request = match batch.is_short() {
-            true => PeerRequest::Several(vec![commands]),
+            true => PeerRequest::MultiBatch(vec![commands]),
             false => PeerRequest::Commands(commands),
         };
         (request, kind)

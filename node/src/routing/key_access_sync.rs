@@ -27,7 +27,7 @@ impl Router {
         let accesses = self.recency().await.take_unreported();
         let Role::Follower(Some(leader)) = self.replica.raft.role() else { return };
         for report in accesses.chunks(ACCESSES_PER_REPORT) {
-            let request = PeerRequest::Uses(report.concat().into());
+            let request = PeerRequest::KeyAccesses(report.concat().into());
             let is_supported = self.forwarder().has_feature(leader, FEATURE_READ_INDEX);
             if !is_supported || self.ask_leader(leader, request).await.is_err() {
                 return;

@@ -294,8 +294,10 @@ impl Router {
             }
             Role::Follower(leader) => leader?,
         };
-        let response =
-            self.ask_leader(leader, PeerRequest::InStep { upto, is_proven: false }).await.ok()?;
+        let response = self
+            .ask_leader(leader, PeerRequest::ReplicatedCount { upto, is_linearizable: false })
+            .await
+            .ok()?;
         let Forwarded::Done { count, payload, .. } = response else { return None };
         let upto = index_of(&payload)?;
         Some((count as usize, upto))
@@ -352,7 +354,7 @@ impl Router {
             Role::Follower(leader) => leader?,
         };
         let response = self
-            .ask_leader(leader, PeerRequest::InStep { upto: None, is_proven: true })
+            .ask_leader(leader, PeerRequest::ReplicatedCount { upto: None, is_linearizable: true })
             .await
             .ok()?;
         let Forwarded::Done { payload, .. } = response else { return None };

@@ -84,13 +84,15 @@ impl Router {
                 self.serve_deliveries(from, wait, received, queue).await
             }
             PeerRequest::Wait(commands) => self.enqueue_older(from, &commands).await,
-            PeerRequest::StillWait { session } => Ok(match self.queue_of(from, session).await {
-                Some(queue) => {
-                    let count = u32::try_from(queue.number).unwrap_or(u32::MAX);
-                    Forwarded::Done { count, flags: WAIT, payload: Default::default() }
-                }
-                None => self.not_leader(),
-            }),
+            PeerRequest::WaitKeepAlive { session } => {
+                Ok(match self.queue_of(from, session).await {
+                    Some(queue) => {
+                        let count = u32::try_from(queue.number).unwrap_or(u32::MAX);
+                        Forwarded::Done { count, flags: WAIT, payload: Default::default() }
+                    }
+                    None => self.not_leader(),
+                })
+            }
             PeerRequest::Leave { session } => Ok(self.leave_older(from, session).await),
             _ => Err(refused(RefusedCode::Malformed, "no such blocked client")),
         }
@@ -139,13 +141,13 @@ impl Router {
                     QueuePosition { queue, since, op }.encode(),
                 )
             }
-            Some(WaitEnd::Found(delivery)) => {
+            Some(WaitEnd::Served(delivery)) => {
                 waiters.deliveries().mark_answered(who);
                 self.answer_delivery(from, &delivery)
             }
             Some(WaitEnd::Failed(why)) => Err(refused(RefusedCode::Malformed, why)),
-            Some(WaitEnd::Doubted) => Err(unknown()),
-            Some(WaitEnd::Left | WaitEnd::Dismissed) => Ok(self.not_leader()),
+            Some(WaitEnd::InDoubt) => Err(unknown()),
+            Some(WaitEnd::Cancelled | WaitEnd::LeadershipLost) => Ok(self.not_leader()),
         }
     }
 
@@ -165,8 +167,8 @@ impl Router {
         if let Some(waiter) = &known {
             waiters.leave(waiter);
             match self.with_timeout(waiter.end()).await {
-                Ok(WaitEnd::Left) => {}
-                Ok(WaitEnd::Found(delivery)) => return self.answer_delivery(who.node, &delivery),
+                Ok(WaitEnd::Cancelled) => {}
+                Ok(WaitEnd::Served(delivery)) => return self.answer_delivery(who.node, &delivery),
                 _ => return Ok(self.not_leader()),
             }
         } else {
@@ -276,7 +278,7 @@ impl Router {
         self.try_first(&waiter).await?;
         match waiter.take_end() {
             None => Ok(queued),
-            Some(WaitEnd::Found(DeliveryResult::Reply(reply))) => {
+            Some(WaitEnd::Served(DeliveryResult::Reply(reply))) => {
                 Ok(Forwarded::Done { count: 1, flags: WAIT, payload: reply })
             }
             Some(WaitEnd::Failed(why)) => Err(refused(RefusedCode::Malformed, why)),

@@ -96,8 +96,8 @@ impl Router {
         }
         let _served = CountGuard::begin(&self.serving);
         match request {
-            PeerRequest::NextPiece { ticket } => self.next_chunk((from, ticket)).await,
-            PeerRequest::KeepPiece { ticket } => {
+            PeerRequest::NextChunk { ticket } => self.next_chunk((from, ticket)).await,
+            PeerRequest::KeepReplyAlive { ticket } => {
                 self.pending.keep_alive((from, ticket), self.now());
                 Ok(done())
             }
@@ -120,7 +120,7 @@ impl Router {
                 self.replica.wait_for_engine().await;
                 Ok(self.serve_recency(since_ms, from))
             }
-            PeerRequest::Uses(uses) => {
+            PeerRequest::KeyAccesses(uses) => {
                 self.recency().await.count_reported(&uses, self.replica.wall_ms());
                 Ok(done())
             }
@@ -128,13 +128,15 @@ impl Router {
                 let error = self.replica.remove(node).await.err().unwrap_or_default();
                 Ok(Forwarded::Done { count: 0, flags: REMOVE, payload: error.into() })
             }
-            PeerRequest::InStep { is_proven: true, .. }
+            PeerRequest::ReplicatedCount { is_linearizable: true, .. }
                 if !self.replica.confirm_leadership().await =>
             {
                 Ok(self.not_leader())
             }
-            PeerRequest::InStep { upto, is_proven } => Ok(self.count_replica_acks(upto, is_proven)),
-            PeerRequest::Forget { session } => {
+            PeerRequest::ReplicatedCount { upto, is_linearizable } => {
+                Ok(self.count_replica_acks(upto, is_linearizable))
+            }
+            PeerRequest::Unwatch { session } => {
                 self.watches.take((from, session));
                 Ok(done())
             }
@@ -146,7 +148,7 @@ impl Router {
                 let client = (from, session);
                 self.watches.watch(&self.replica, client, &keys, is_first).map(|()| done())
             }
-            PeerRequest::StillWait { .. } | PeerRequest::Leave { .. } => {
+            PeerRequest::WaitKeepAlive { .. } | PeerRequest::Leave { .. } => {
                 self.serve_waits(from, request).await
             }
             PeerRequest::Enqueue(..) | PeerRequest::Wait(_) if !self.has_majority().await => {
@@ -158,8 +160,8 @@ impl Router {
             // These requests are handled by a higher layer or earlier in this function. If one gets
             // here, answer it like an empty batch.
             PeerRequest::Report
-            | PeerRequest::Standing
-            | PeerRequest::Order(_)
+            | PeerRequest::NodeStatus
+            | PeerRequest::Admin(_)
             | PeerRequest::Artifacts(_)
             | PeerRequest::Feed { .. } => Ok(done()),
             PeerRequest::Deliveries { .. }
@@ -167,7 +169,7 @@ impl Router {
             | PeerRequest::ReadIndex(_) => Ok(done()),
             PeerRequest::Users { .. } => Ok(done()),
             PeerRequest::Commands(commands) => self.serve_commands(from, commands, &stats).await,
-            PeerRequest::Several(all) => {
+            PeerRequest::MultiBatch(all) => {
                 let each = all.into_iter();
                 let each = each.map(|commands| self.serve_commands(from, commands, &stats));
                 let outcomes = join_all(each).await;
@@ -247,13 +249,13 @@ impl Router {
     ) -> Result<Option<Answer>, AttemptError> {
         // Every transaction ends the client's watch, but the watch must stay active until execution
         // finishes.
-        let watched = match commands.is_alone {
+        let watched = match commands.is_single_transaction {
             true => self.watches.take((from, commands.session)),
             false => None,
         };
-        let guard = watched.as_ref().filter(|_| commands.is_guarded);
+        let guard = watched.as_ref().filter(|_| commands.checks_watches);
         let guard = guard.map(|session| session.guard.clone());
-        if commands.is_guarded && guard.is_none() {
+        if commands.checks_watches && guard.is_none() {
             // The keys were watched under another leader, or before this one restarted.
             return Ok(None);
         }
@@ -289,7 +291,8 @@ impl Router {
         }
         self.run_local(&submission, stats).await?;
         let may_number = || self.forwarder().has_feature(from, FEATURE_DELIVERIES);
-        let answer = submission.batch().answer(commands.is_alone, may_number, self.now());
+        let answer =
+            submission.batch().answer(commands.is_single_transaction, may_number, self.now());
         Ok(Some(answer))
     }
 
@@ -344,8 +347,8 @@ impl Router {
             yield_now().await;
         }
         let pin = |(start, read)| (start, read, self.replica.pin(stats));
-        let put_off = upto.put_off.into_iter().map(pin).collect();
-        submission.batch().defer(put_off);
+        let deferred_reads = upto.deferred_reads.into_iter().map(pin).collect();
+        submission.batch().defer(deferred_reads);
         Ok(())
     }
 
@@ -387,8 +390,8 @@ impl Router {
 
     /// Counts the other members that have the entry `upto`, which defaults to the last entry that
     /// may have been acknowledged.
-    fn count_replica_acks(&self, upto: Option<LogIndex>, is_proven: bool) -> Forwarded {
-        let voters = if is_proven { self.replica.raft.newest_voters() } else { Vec::new() };
+    fn count_replica_acks(&self, upto: Option<LogIndex>, is_linearizable: bool) -> Forwarded {
+        let voters = if is_linearizable { self.replica.raft.newest_voters() } else { Vec::new() };
         upto.inspect(|_| self.replica.raft.pause_append_batching());
         let upto = upto.unwrap_or_else(|| self.replica.acknowledged());
         Forwarded::Done {

@@ -23,7 +23,7 @@ pub enum Target {
     /// By all shards.
     All(Merge),
     /// By all shards, atomically.
-    Together,
+    AllAtomically,
 }
 
 /// Returns where a request is executed.
@@ -63,7 +63,7 @@ pub fn of(spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<Target, WireEr
         Shards::All(merge) if spec.id == CommandId::DbList => Ok(Target::Database(merge)),
         Shards::All(_) if db > 0 => Ok(Target::Unit(first)),
         Shards::All(merge) => Ok(Target::Database(merge)),
-        Shards::Together => Ok(Target::Together),
+        Shards::AllAtomically => Ok(Target::AllAtomically),
         Shards::Refused => Err(spans_shards_error(spec)),
     }
 }
@@ -88,7 +88,7 @@ pub fn of_transaction(ops: &[u8]) -> Result<Option<Unit>, WireError> {
             Target::Node => {}
             Target::Unit(_) => return Err(WireError::CrossSlot),
             Target::Keys(_) => return Err(WireError::CrossSlot),
-            Target::Database(_) | Target::All(_) | Target::Together => {
+            Target::Database(_) | Target::All(_) | Target::AllAtomically => {
                 return Err(spans_shards_error(op.command.spec()));
             }
         }
@@ -153,7 +153,7 @@ mod tests {
             (0, "COPY a a DB 0", unit("a")),
             (0, "SWAPDB 1 2", refused),
             (0, "CAIRN.BACKUP BEGIN", Ok(Target::Node)),
-            (0, "CAIRN.SNAPSHOT CREATE a", Ok(Target::Together)),
+            (0, "CAIRN.SNAPSHOT CREATE a", Ok(Target::AllAtomically)),
             (0, "PING", Ok(Target::Node)),
             (0, "DBSIZE", Ok(Target::Database(Merge::Sum))),
             (3, "DBSIZE", whole.clone()),

@@ -718,7 +718,7 @@ fn pool_of_a_peer() -> (SnapshotBegin, Vec<SnapshotChunk>) {
     let stats = [counts.register_thread(), counts.register_thread()];
     let (executor, on_stop) = (Executor::new(), Box::new(|_: &_| ()));
     let (peer, mut committer, _) =
-        start::start(recovery, executor, ReplicaConfig::Alone, 64 << 20, stats, on_stop)
+        start::start(recovery, executor, ReplicaConfig::Standalone, 64 << 20, stats, on_stop)
             .expect("starts");
     for _ in 0..5 {
         let submission = Submission::new();

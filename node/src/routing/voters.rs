@@ -12,7 +12,7 @@ use super::forwarder::AttemptError;
 use super::leader_locator::{Leader, Locator};
 use crate::transport::Class;
 
-const REQUEST: PeerRequest = PeerRequest::InStep { upto: None, is_proven: true };
+const REQUEST: PeerRequest = PeerRequest::ReplicatedCount { upto: None, is_linearizable: true };
 
 impl ShardRoute {
     /// Returns the current voters, or `None` if no leader is found in time.

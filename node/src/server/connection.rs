@@ -205,7 +205,7 @@ impl Connection {
         let limits = self.caller.session.limits(&self.caller.thread.settings());
         self.socket.set_limits(&limits);
         self.socket.account = self.caller.session.account().cloned();
-        self.caller.client.lacks_login.store(!self.caller.session.authenticated, Ordering::Relaxed);
+        self.caller.client.needs_auth.store(!self.caller.session.authenticated, Ordering::Relaxed);
         self.decoder.set_limits(limits);
     }
 
@@ -315,7 +315,7 @@ impl Connection {
         loop {
             // Before authentication, decode one request at a time, since a login raises the size
             // limits for the next request.
-            let limit = match &self.caller.session.seat {
+            let limit = match &self.caller.session.connection_permit {
                 Some(_) => SLICE_REQUESTS,
                 None if self.caller.session.authenticated => BATCH_REQUESTS,
                 None => 1,

@@ -119,9 +119,9 @@ pub struct Shared {
     /// Scrubbing progress.
     pub scrubbing: Arc<ScrubStats>,
     /// The budget for replies copied out of the pool for slow clients.
-    pub copied_out: connection::CopyBudget,
+    pub reply_copy_budget: connection::CopyBudget,
     /// Bytes of requests buffered while their clients are not reading replies.
-    pub sent_ahead: connection::TotalBacklogBytes,
+    pub input_backlog_bytes: connection::TotalBacklogBytes,
     /// The TLS server certificate; `None` if TLS is disabled.
     pub certificate: Option<Arc<Certificate>>,
     /// The threads that serve connections.

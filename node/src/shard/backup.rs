@@ -54,7 +54,7 @@ pub enum BackupPoint {
     /// All entries up to this index.
     Upto(LogIndex),
     /// The cluster-wide snapshot taken for the backup with this id.
-    Moment([u8; 16]),
+    ClusterSnapshot([u8; 16]),
 }
 
 impl BackupPoint {
@@ -62,7 +62,7 @@ impl BackupPoint {
     fn is_in(self, applied: LogIndex, has: impl FnOnce(&[u8]) -> bool) -> bool {
         match self {
             BackupPoint::Upto(upto) => applied >= upto,
-            BackupPoint::Moment(id) => has(&backup_snapshot_name(&id)),
+            BackupPoint::ClusterSnapshot(id) => has(&backup_snapshot_name(&id)),
         }
     }
 }
@@ -300,7 +300,7 @@ impl Replica {
 
     /// Waits for a checkpoint that contains `point`, and pins it.
     async fn await_checkpoint(&self, point: BackupPoint) -> Result<Export, String> {
-        let (start, mut is_asked) = (self.executor().now(), false);
+        let (start, mut is_requested) = (self.executor().now(), false);
         let mut backoff = Backoff::fast();
         loop {
             let export = self.read().store().export();
@@ -313,18 +313,18 @@ impl Replica {
             let is_applied = |store: &Store| {
                 point.is_in(self.applied(), |name| matches!(store.pin_snapshot(name), Ok(Some(_))))
             };
-            if !is_asked && is_applied(self.read().store()) {
+            if !is_requested && is_applied(self.read().store()) {
                 self.pool.pace.request_checkpoint();
-                is_asked = true;
+                is_requested = true;
             }
             let within = match point {
                 BackupPoint::Upto(_) => CHECKPOINT_TIMEOUT,
-                BackupPoint::Moment(_) => SNAPSHOT_TIMEOUT,
+                BackupPoint::ClusterSnapshot(_) => SNAPSHOT_TIMEOUT,
             };
             if self.executor().now() - start > within || self.stop_reason().is_some() {
                 let lacks = match point {
                     BackupPoint::Upto(upto) => format!("those up to {upto} were acknowledged"),
-                    BackupPoint::Moment(_) => {
+                    BackupPoint::ClusterSnapshot(_) => {
                         format!("the snapshot of shard {} was taken", self.shard())
                     }
                 };
@@ -348,7 +348,7 @@ impl Replica {
         id: [u8; 16],
         step: BackupStep,
     ) -> Result<Option<Vec<u8>>, String> {
-        if matches!(step, BackupStep::Begin | BackupStep::BeginBehind) {
+        if matches!(step, BackupStep::Begin | BackupStep::BeginRepair) {
             if !self.raft.is_populated() {
                 return Err("this node has not synced the shard yet".to_owned());
             }
@@ -356,14 +356,15 @@ impl Replica {
             self.backups.remote.lock().take_if(|(node, _)| *node == to);
             // The low 64 bits of the backup id are the log index that the backup must include.
             let upto = BackupPoint::Upto(LogIndex(u128::from_le_bytes(id) as u64));
-            let point = if step == BackupStep::Begin { BackupPoint::Moment(id) } else { upto };
+            let point =
+                if step == BackupStep::Begin { BackupPoint::ClusterSnapshot(id) } else { upto };
             let backup = self.begin_backup(id, point).await?;
             let header = backup.metadata().encode().to_vec();
             *self.backups.remote.lock() = Some((to, backup));
             return Ok(Some(header));
         }
         let backup = self.backups.read_by(to, id)?;
-        if step == BackupStep::Keep {
+        if step == BackupStep::KeepAlive {
             backup.keep_alive(self);
             return Ok(None);
         }

@@ -57,7 +57,7 @@ enum Source {
     /// In `raw`: a finished reply.
     Raw,
     /// In `writes`: the effects of a script's dry run, if any. Its reply is already known.
-    Rehearsed,
+    DryRun,
 }
 
 /// One command of a batch.
@@ -293,7 +293,7 @@ impl Batch {
         let needed = tried.map(|op| op.engine_version());
         self.engine_version = needed.fold(self.engine_version, u16::max);
         let better = delivery_attempts.iter().flat_map(DeliveryAttempt::operations);
-        let better = better.map(|op| op.command.spec().better_with);
+        let better = better.map(|op| op.command.spec().extended_in_version);
         self.preferred_version = better.fold(self.preferred_version, u16::max);
         self.delivery_attempts = delivery_attempts;
     }
@@ -370,7 +370,7 @@ impl Batch {
         self.wide |= !staged.is_empty() || is_amplifying_command(spec, argv);
         self.scripts |= spec.answered_by == AnsweredBy::Script;
         self.forks |= forks(spec.id);
-        self.preferred_version = self.preferred_version.max(spec.better_with);
+        self.preferred_version = self.preferred_version.max(spec.extended_in_version);
         self.engine_version = self.engine_version.max(spec.engine_version_in(db, argv));
         self.write_count += 1;
         self.push_step(Source::Write, silent, self.writes.len() - start);
@@ -414,7 +414,7 @@ impl Batch {
         self.forks |= commands.iter().any(|spec| forks(spec.id));
         let needed = operations(body).flatten().map(|op| op.engine_version());
         self.engine_version = needed.fold(self.engine_version, u16::max);
-        let better = commands.iter().map(|spec| spec.better_with);
+        let better = commands.iter().map(|spec| spec.extended_in_version);
         self.preferred_version = better.fold(self.preferred_version, u16::max);
         self.write_count += 1;
         self.inner_count += commands.len() as u32;
@@ -605,7 +605,7 @@ impl Batch {
         } else {
             out.extend_from_slice(&self.replies);
         }
-        let is_tried = self.trial.is_asked_for || self.sent.is_some();
+        let is_tried = self.trial.is_required || self.sent.is_some();
         if std::mem::take(&mut self.scripts) || is_tried || self.tenant.is_some() {
             self.undo_dry_run();
             self.trial = SpeculationState::default();

@@ -135,7 +135,7 @@ pub(crate) fn check_space(
             let is_receipt =
                 is_read && op.dedup_id().is_some() || op.command == CommandId::InternalRecall;
             let spare =
-                if is_receipt { SpaceReserve::AChange } else { required_reserve(op.command) };
+                if is_receipt { SpaceReserve::OneChange } else { required_reserve(op.command) };
             if (spare <= SpaceReserve::Snapshots) != frees || is_read && !is_receipt {
                 continue;
             }
@@ -217,8 +217,8 @@ pub(crate) fn has_long_write(engine: &Engine, entry: &Entry<'_>) -> bool {
 
 /// Checks that an entry fits in the pool; otherwise returns the space that it needs.
 pub(crate) fn fit(engine: &Engine, entry: &Entry<'_>) -> Result<(), Demand> {
-    let (store, said) = (engine.store(), u64::from(entry.header().room_kib) << 10);
-    let (mut sum, mut spare) = (Demand::of_nodes(said), SpaceReserve::AChange);
+    let (store, said) = (engine.store(), u64::from(entry.header().space_kib) << 10);
+    let (mut sum, mut spare) = (Demand::of_nodes(said), SpaceReserve::OneChange);
     if said == 0 || store.is_storage_full() {
         let (mut denied, mut estimate, mut needed) =
             (BTreeSet::new(), Estimate::default(), SpaceReserve::None);

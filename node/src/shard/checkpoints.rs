@@ -27,9 +27,9 @@ pub struct CheckpointStats {
     /// The last log index covered by a checkpoint.
     pub applied_index: AtomicU64,
     /// Compaction counters.
-    pub evacuated: Mutex<CompactionStats>,
+    pub compacted: Mutex<CompactionStats>,
     /// Whether a compaction pass is running.
-    pub evacuating: AtomicBool,
+    pub compacting: AtomicBool,
 }
 
 /// Checkpoint statistics summed over all pools of a node.
@@ -44,9 +44,9 @@ pub struct CheckpointTotals {
     /// When the last checkpoint finished, in Unix milliseconds; 0 before the first.
     pub at_ms: u64,
     /// Compaction counters.
-    pub evacuated: CompactionStats,
+    pub compacted: CompactionStats,
     /// Whether a compaction pass is running.
-    pub is_evacuating: bool,
+    pub is_compacting: bool,
 }
 
 impl CheckpointTotals {
@@ -57,13 +57,13 @@ impl CheckpointTotals {
         if read(&pool.at_ms) > self.at_ms {
             (self.at_ms, self.last_us) = (read(&pool.at_ms), read(&pool.last_us));
         }
-        let (sum, more) = (&mut self.evacuated, *pool.evacuated.lock());
+        let (sum, more) = (&mut self.compacted, *pool.compacted.lock());
         sum.passes += more.passes;
         sum.blocks += more.blocks;
         sum.bytes += more.bytes;
         sum.missed_slabs += more.missed_slabs;
         sum.damaged += more.damaged;
-        self.is_evacuating |= pool.evacuating.load(Ordering::Relaxed);
+        self.is_compacting |= pool.compacting.load(Ordering::Relaxed);
     }
 }
 
@@ -82,7 +82,7 @@ impl NodeCheckpointStats {
         let (pools, gone) = &mut *self.0.lock();
         if let Some(pool) = pools.remove(&shard) {
             gone.add(&pool);
-            gone.is_evacuating = false;
+            gone.is_compacting = false;
         }
     }
 

@@ -88,7 +88,8 @@ impl ShardConversion {
         let metrics = Metrics::new(0);
         let stats = [metrics.register_thread(), metrics.register_thread()];
         let (executor, on_stop) = (Executor::with_alarm(Arc::clone(alarm)), Box::new(|_: &_| ()));
-        let started = start(recovery, executor, ReplicaConfig::Alone, limit_bytes, stats, on_stop)?;
+        let started =
+            start(recovery, executor, ReplicaConfig::Standalone, limit_bytes, stats, on_stop)?;
         let (replica, committer, _) = started;
         let commits = Checkpoints::new(Arc::clone(&replica), committer);
         Ok(ShardConversion { replica, commits, limit_bytes })
@@ -140,7 +141,7 @@ impl ShardConversion {
         let spec = CommandId::InternalUnits.spec();
         self.run(|batch| {
             batch.push_encoded(spec, |out| {
-                encode_units(out, UnitsChange::Release, UnitRange::ALL, 0)
+                encode_units(out, UnitsChange::Resume, UnitRange::ALL, 0)
             });
             batch.fence_last(Fence::RESET);
         })?;

@@ -22,7 +22,7 @@ const OVERHEAD_BYTES: u64 = 4 << 20;
 #[derive(Clone, Copy, Debug)]
 pub struct DiskBudget {
     /// The node's own usage plus the free space.
-    pub there_bytes: u64,
+    pub usable_bytes: u64,
     segment_bytes: u64,
 }
 
@@ -34,19 +34,19 @@ impl DiskBudget {
     pub fn of(dir: &Path) -> io::Result<DiskBudget> {
         let free_space = host::disk_space(dir)?;
         Ok(DiskBudget {
-            there_bytes: free_space.free_bytes.saturating_add(own_files_bytes(dir)),
+            usable_bytes: free_space.free_bytes.saturating_add(own_files_bytes(dir)),
             segment_bytes: segment_bytes(free_space),
         })
     }
 
     /// Returns the largest memory limit whose pool fits beside the log.
     pub fn limit_bytes(&self) -> u64 {
-        limit_within(self.there_bytes.saturating_sub(self.overhead_bytes()))
+        limit_within(self.usable_bytes.saturating_sub(self.overhead_bytes()))
     }
 
     /// Returns the space left for retaining entries for lagging members, given this memory limit.
     pub fn log_keep_bytes(&self, limit_bytes: u64) -> u64 {
-        self.there_bytes.saturating_sub(pool_bytes(limit_bytes) + self.overhead_bytes())
+        self.usable_bytes.saturating_sub(pool_bytes(limit_bytes) + self.overhead_bytes())
     }
 
     fn overhead_bytes(&self) -> u64 {
@@ -83,7 +83,7 @@ mod tests {
     fn of_mib(mib: u64) -> DiskBudget {
         let bytes = mib << 20;
         let segment_bytes = segment_bytes(DiskSpace { free_bytes: bytes, total_bytes: bytes });
-        DiskBudget { there_bytes: bytes, segment_bytes }
+        DiskBudget { usable_bytes: bytes, segment_bytes }
     }
 
     #[test]
@@ -93,7 +93,7 @@ mod tests {
             let limit = shares.limit_bytes();
             assert!(limit >= MIN_MEMORY_BYTES, "{mib} MiB: {limit}");
             let taken = pool_bytes(limit) + SEGMENTS * shares.segment_bytes;
-            assert!(taken < shares.there_bytes, "{mib} MiB: {taken} bytes are promised");
+            assert!(taken < shares.usable_bytes, "{mib} MiB: {taken} bytes are promised");
             assert!(shares.log_keep_bytes(limit) < 16, "the pool has all");
             assert!(shares.log_keep_bytes(limit / 2) > limit / 3, "{mib} MiB");
         }

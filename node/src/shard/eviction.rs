@@ -223,8 +223,8 @@ pub(crate) fn evict(
 }
 
 /// Returns the memory that a batch may need, including its delivery attempts.
-pub(crate) fn need(engine: &Engine, batch: &Batch, evicts_behind: bool) -> u64 {
-    if evicts_behind {
+pub(crate) fn need(engine: &Engine, batch: &Batch, evicts_afterwards: bool) -> u64 {
+    if evicts_afterwards {
         // Count only the batch's own size. If it adds more, keys are evicted after it is applied.
         let adds = |op: OpRef<'_>| {
             let spec = op.command.spec();

@@ -16,12 +16,16 @@ pub struct StuckNote {
     /// The error, on one line.
     pub reason: String,
     /// Whether an operator has accepted the loss of the operation.
-    pub is_given_up: bool,
+    pub is_loss_accepted: bool,
 }
 
 impl StuckNote {
     pub(crate) fn new(at: OpPosition, reason: &dyn fmt::Display) -> StuckNote {
-        StuckNote { at, reason: reason.to_string().replace(['\n', '\r'], " "), is_given_up: false }
+        StuckNote {
+            at,
+            reason: reason.to_string().replace(['\n', '\r'], " "),
+            is_loss_accepted: false,
+        }
     }
 
     /// Parses the file's contents.
@@ -30,14 +34,14 @@ impl StuckNote {
         let (entry, op) = lines.next()?.split_once(' ')?;
         let at = OpPosition { entry: LogIndex(entry.parse().ok()?), op: op.parse().ok()? };
         let reason = lines.next()?.to_owned();
-        Some(StuckNote { at, reason, is_given_up: lines.next() == Some(GIVEN_UP) })
+        Some(StuckNote { at, reason, is_loss_accepted: lines.next() == Some(GIVEN_UP) })
     }
 }
 
 impl fmt::Display for StuckNote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{} {}\n{}", self.at.entry, self.at.op, self.reason)?;
-        if self.is_given_up { writeln!(f, "{GIVEN_UP}") } else { Ok(()) }
+        if self.is_loss_accepted { writeln!(f, "{GIVEN_UP}") } else { Ok(()) }
     }
 }
 
@@ -49,7 +53,7 @@ mod tests {
     fn a_reason_cannot_forge_the_operators_consent() {
         let note = StuckNote::new(OpPosition { entry: LogIndex(7), op: 2 }, &"a key\ngiven up");
         assert_eq!(StuckNote::parse(&note.to_string()), Some(note.clone()));
-        let given_up = StuckNote { is_given_up: true, ..note };
+        let given_up = StuckNote { is_loss_accepted: true, ..note };
         assert_eq!(StuckNote::parse(&given_up.to_string()), Some(given_up));
     }
 }

@@ -100,7 +100,7 @@ impl PinnedRoot {
     /// Executes a read, without deferring it if it is slow.
     pub fn read(&self, op: &OpRef<'_>, at: &OpEnv, w: &mut Writer<'_>) -> Effects {
         if self.lacks(op.command.spec(), Db(op.db), op.argv()) {
-            w.error(&WireError::Elsewhere);
+            w.error(&WireError::WrongShard);
             return Effects { elsewhere: 1, ..Effects::default() };
         }
         self.bounded(op, w, |w| {
@@ -122,7 +122,11 @@ impl PinnedRoot {
                 read_zero_copy(view, (&self.recency, &self.units), command, self.touch, at, w)
             })
         };
-        if op.command.spec().effort == Effort::Lent { read(w) } else { self.bounded(op, w, read) }
+        if op.command.spec().effort == Effort::ZeroCopy {
+            read(w)
+        } else {
+            self.bounded(op, w, read)
+        }
     }
 
     /// Runs `read` under the limits of the operation's tenant, if any.
@@ -235,13 +239,13 @@ impl PinnedRead {
     }
 
     /// Whether the read must be rerouted to another shard.
-    pub(crate) fn is_elsewhere(&self) -> bool {
+    pub(crate) fn is_wrong_shard(&self) -> bool {
         self.pinned.lacks(self.spec(), Db(self.operation().db), self.argv())
     }
 
     /// Whether it costs only a lookup, because its result is zero-copy.
     pub fn is_brief(&self) -> bool {
-        self.spec().effort == Effort::Lent
+        self.spec().effort == Effort::ZeroCopy
     }
 
     /// Acquires a tenant permit, if this is a tenant's slow read.

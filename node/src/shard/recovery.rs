@@ -178,8 +178,8 @@ pub fn recover_all(
     capacity_bytes: u64,
 ) -> Result<Vec<Recovery>, String> {
     let options = |shard| {
-        let there_bytes = std::fs::metadata(pool_path(dir, shard)).map_or(0, |meta| meta.len());
-        let capacity_bytes = capacity_bytes.max(there_bytes.saturating_mul(2));
+        let usable_bytes = std::fs::metadata(pool_path(dir, shard)).map_or(0, |meta| meta.len());
+        let capacity_bytes = capacity_bytes.max(usable_bytes.saturating_mul(2));
         Options { dir, shard, durability, capacity_bytes, member: None }
     };
     let first = recover(options(ShardId::FIRST))?;
@@ -224,10 +224,10 @@ fn open_pool(
     open: impl FnOnce(&PoolFile, &PoolOptions) -> Result<(Store, Checkpointer, Opened), String>,
 ) -> Result<OpenPool, String> {
     let pool_path = pool_path(options.dir, options.shard);
-    let there_bytes = std::fs::metadata(&pool_path).map_or(0, |meta| meta.len());
+    let usable_bytes = std::fs::metadata(&pool_path).map_or(0, |meta| meta.len());
     let pool_options = PoolOptions {
         // A lowered limit must not make replay reject writes acknowledged under the old one.
-        capacity_bytes: pool_bytes(options.capacity_bytes).max(there_bytes.saturating_mul(2)),
+        capacity_bytes: pool_bytes(options.capacity_bytes).max(usable_bytes.saturating_mul(2)),
         new_hash_key: options
             .member
             .map_or_else(|| [entropy::random_u64(), entropy::random_u64()], |own| own.hash_key),
@@ -404,7 +404,7 @@ fn check_pair(
     let (dir, pool, shard) = (options.dir.display(), location.describe(), options.shard);
     let (term, applied) = opened.applied;
     let last = match pairing(opened.applied, recovered, shard) {
-        Pairing::Whole => {
+        Pairing::Consistent => {
             location.clear_install_marker();
             return Ok(());
         }
@@ -467,7 +467,7 @@ fn record_term(log: &Log, shard: ShardId, term: Term) -> Result<(), String> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pairing {
     /// The log has all entries after the pool's last.
-    Whole,
+    Consistent,
     /// Entries are missing between the pool and the log.
     PoolTooOld {
         /// The log's first index.
@@ -489,7 +489,7 @@ pub fn pairing((_, applied): (Term, LogIndex), recovered: &Recovered, shard: Sha
         let first = state.first.unwrap_or(LogIndex(last.0 + 1));
         return Pairing::PoolTooOld { first };
     }
-    if last >= applied { Pairing::Whole } else { Pairing::LogTooShort { last } }
+    if last >= applied { Pairing::Consistent } else { Pairing::LogTooShort { last } }
 }
 
 fn notes(opened: &Opened, recovered: &Recovered) -> Vec<String> {

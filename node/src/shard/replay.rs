@@ -152,7 +152,7 @@ fn apply(
     let whole = engine.expand_staged(&entry.payload);
     let whole = whole.map_err(|source| at_first(Fatal { command: "_long", source }.into()))?;
     let operations = Operations::decode(whole.as_deref().unwrap_or(&entry.payload));
-    let operations = operations.map_err(|damage| at_first(ApplyError::Damaged(damage)))?;
+    let operations = operations.map_err(|damage| at_first(ApplyError::Corrupt(damage)))?;
     let mut applying = EntryApplier::new(term, index, operations.header()).map_err(at_first)?;
     let applied = apply_entry(&mut &mut *engine, &operations, &mut applying, until);
     applied.map_err(|why| ReplayError::At(applying.position(), term, why))?;
@@ -288,8 +288,9 @@ fn get_past(
         }
         cause =
             cause.filter(|cause| *cause != AbortCause::NoSpace || *widened == Some((*at, true)));
-        let is_given_up = location.stuck().is_some_and(|note| note.at == *at && note.is_given_up);
-        let cause = cause.or(is_given_up.then_some(AbortCause::Operator));
+        let is_loss_accepted =
+            location.stuck().is_some_and(|note| note.at == *at && note.is_loss_accepted);
+        let cause = cause.or(is_loss_accepted.then_some(AbortCause::Operator));
         let Some(cause) = cause.filter(|_| !engine.is_aborted(*at)) else {
             location.set_stuck(Some(&StuckNote::new(*at, fatal)));
             return Err(match fatal.source.is_out_of_space() {
@@ -302,7 +303,7 @@ fn get_past(
                 )),
             });
         };
-        let void = AbortedOp { at: *at, cause, takes_transactions: true };
+        let void = AbortedOp { at: *at, cause, aborts_later_transactions: true };
         tracing::error!("{at} is void, and is skipped from now on: {fatal}");
         ahead.voids.push((void, entries.append_abort(&void).map_err(IncompleteReplay::Refused)?));
     }

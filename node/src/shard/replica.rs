@@ -183,10 +183,10 @@ impl Replica {
     }
 
     /// Assigns dedup ids that make a batch safe to retry, if it writes and all nodes support that.
-    pub(crate) fn assign_dedup_ids(&self, batch: &mut Batch, is_binding: bool) {
+    pub(crate) fn assign_dedup_ids(&self, batch: &mut Batch, always_records_reply: bool) {
         if batch.lacks_dedup_ids() && !self.is_standalone() && self.supports(Rule::Deduplication) {
             let sender = self.senders.take(self.wall_ms(), || self.executor.seeds().next_seed());
-            batch.assign_dedup_ids(sender, is_binding);
+            batch.assign_dedup_ids(sender, always_records_reply);
         }
     }
 
@@ -328,7 +328,7 @@ impl Replica {
 
     /// Waits while an offloaded entry is partly applied, which makes the readable data outdated.
     pub async fn await_entry(&self) {
-        while self.progress.is_offloaded() && self.progress.is_halfway() {
+        while self.progress.is_offloaded() && self.progress.is_partly_applied() {
             self.executor.sleep(APPLY_POLL_INTERVAL).await;
         }
     }
@@ -355,9 +355,9 @@ impl Replica {
         let before = self.progress.replace_term(term);
         // Record the deliveries first, so that a thread that sees the entry as applied also sees
         // them.
-        let has_found = self.waiters.on_applied(index);
+        let has_unreported_deliveries = self.waiters.on_applied(index);
         self.progress.set_applied(index);
-        if has_found {
+        if has_unreported_deliveries {
             self.waiters.publish_deliveries();
         }
         if before != term {
@@ -426,7 +426,7 @@ impl Replica {
         let why = self.raft.stop_reason().map_or("", |error| &error.reason);
         self.waiters.dismiss(&match self.has_left.load(Ordering::Acquire) {
             // Other replicas will serve these clients.
-            true => WaitEnd::Dismissed,
+            true => WaitEnd::LeadershipLost,
             false => WaitEnd::Failed(format!("MISCONF {why}")),
         });
         true

@@ -37,7 +37,7 @@ pub fn start(
 ) -> Result<Started, String> {
     let Recovery { shard, engine, location, mut committer, log, found, has_all, .. } = recovery;
     let node = match &config {
-        ReplicaConfig::Alone => STANDALONE_NODE,
+        ReplicaConfig::Standalone => STANDALONE_NODE,
         ReplicaConfig::Member { .. } if found.halted.is_some() => {
             return Err(found.halted.as_deref().map(read_only_member_error).unwrap_or_default());
         }

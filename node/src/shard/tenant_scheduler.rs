@@ -134,13 +134,13 @@ impl TenantPermit {
             let allowance = CommandLimits::of(&engine.store().view(), Db(tenant));
             let limits = Arc::clone(engine.time_limits());
             drop(engine);
-            let TimeRules { time_limit_ms, cpu_ms, is_shut_out } = limits.of(&allowance.name);
+            let TimeRules { time_limit_ms, cpu_ms, is_suspended } = limits.of(&allowance.name);
             turn.backoff_factor = 1000u64.checked_div(cpu_ms).unwrap_or(0).max(2) as u32 - 1;
             let mut batch = submission.batch();
             batch.limit_to(CommandLimits { time_limit_ms, ..allowance });
             // Reject only batches that were waiting in the queue, so that the operator can still
             // work on a suspended tenant's data.
-            if is_shut_out && turn.has_waited {
+            if is_suspended && turn.has_waited {
                 batch.reject_suspended();
             }
         }

@@ -70,7 +70,7 @@ pub struct Waiters {
     /// Number of blocked clients, including first attempts. The fast path checks only this.
     count: AtomicUsize,
     /// Some changed keys can serve blocked clients.
-    has_news: AtomicBool,
+    any_key_ready: AtomicBool,
     /// This node's id.
     pub node: NodeId,
     /// The log is replicated, so each attempt records its client.
@@ -82,7 +82,7 @@ pub struct Waiters {
     wait_queue: Mutex<WaitQueue>,
     deliveries: Mutex<Deliveries>,
     /// The entry being applied has deliveries that cannot be reported yet.
-    has_found: AtomicBool,
+    has_unreported_deliveries: AtomicBool,
     /// Wakes long polls on new deliveries and on a leader change.
     news: Notify,
 }
@@ -132,7 +132,7 @@ pub struct Waiter {
     op: Vec<u8>,
     /// The operation with each stream id `$` replaced by the stream's last id. Set after the first
     /// attempt.
-    settled_op: OnceLock<Vec<u8>>,
+    op_with_resolved_ids: OnceLock<Vec<u8>>,
     proto: Proto,
     /// Whether the client's node runs an older build, which reads deliveries from its own replica.
     reads_log: bool,
@@ -159,13 +159,13 @@ struct State {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WaitEnd {
     /// It was served.
-    Found(DeliveryResult),
+    Served(DeliveryResult),
     /// It cancelled before being served.
-    Left,
+    Cancelled,
     /// This node lost leadership without committing a delivery.
-    Dismissed,
+    LeadershipLost,
     /// This node lost leadership with an attempt in flight. The next leader knows the outcome.
-    Doubted,
+    InDoubt,
     /// The shard has stopped, for this reason.
     Failed(String),
 }
@@ -178,14 +178,14 @@ impl Waiter {
 
     /// Returns the encoded operation to attempt.
     pub fn op(&self) -> &[u8] {
-        self.settled_op.get().unwrap_or(&self.op)
+        self.op_with_resolved_ids.get().unwrap_or(&self.op)
     }
 
     /// Resolves each `$` to the current last id, after an attempt found nothing.
     pub fn resolve_ids(&self, engine: &Engine, now_ms: u64) {
         if let Some(op) = engine.with_last_ids(&self.decoded_op(), now_ms) {
             // The first resolution wins.
-            let _ = self.settled_op.set(op);
+            let _ = self.op_with_resolved_ids.set(op);
         }
     }
 
@@ -196,7 +196,7 @@ impl Waiter {
 
     /// Returns the operation with each `$` resolved, if it had any.
     pub fn resolved_op(&self) -> Option<&Vec<u8>> {
-        self.settled_op.get()
+        self.op_with_resolved_ids.get()
     }
 
     /// Returns the term in which it was queued.
@@ -465,14 +465,14 @@ impl Waiters {
     pub fn new(node: NodeId, watches: Arc<Watches>, (term, applied): (Term, LogIndex)) -> Waiters {
         Waiters {
             count: AtomicUsize::new(0),
-            has_news: AtomicBool::new(false),
+            any_key_ready: AtomicBool::new(false),
             node,
             is_shared: AtomicBool::new(false),
             delivered_upto: AtomicU64::new(applied.0),
             watches,
             wait_queue: Mutex::new(WaitQueue { term, ..WaitQueue::default() }),
             deliveries: Mutex::new(Deliveries::starting_after(applied)),
-            has_found: AtomicBool::new(false),
+            has_unreported_deliveries: AtomicBool::new(false),
             news: Notify::new(),
         }
     }
@@ -527,7 +527,7 @@ impl Waiters {
     /// Whether follow-up attempts are pending.
     #[inline]
     pub fn has_ready_keys(&self) -> bool {
-        self.has_news.load(Ordering::Relaxed)
+        self.any_key_ready.load(Ordering::Relaxed)
     }
 
     /// Registers a client with its encoded operation, until [`Waiters::forget`].
@@ -543,11 +543,19 @@ impl Waiters {
         proto: Proto,
         reads_log: bool,
     ) -> Arc<Waiter> {
-        let (settled_op, state) = (OnceLock::new(), Mutex::default());
+        let (op_with_resolved_ids, state) = (OnceLock::new(), Mutex::default());
         let claim_ms = AtomicU64::new(0);
         let tenant = OpRef::decode(&op).ok().and_then(|op| database::tenant(op.db));
-        let waiter =
-            Arc::new(Waiter { who, tenant, op, settled_op, proto, reads_log, claim_ms, state });
+        let waiter = Arc::new(Waiter {
+            who,
+            tenant,
+            op,
+            op_with_resolved_ids,
+            proto,
+            reads_log,
+            claim_ms,
+            state,
+        });
         self.wait_queue.lock().clients.insert(who, Arc::clone(&waiter));
         self.count.fetch_add(1, Ordering::Relaxed);
         waiter
@@ -654,7 +662,7 @@ impl Waiters {
             && wait_queue.ready_key(engine, place, now_ms).is_some()
         {
             wait_queue.news.push(place);
-            self.has_news.store(true, Ordering::Relaxed);
+            self.any_key_ready.store(true, Ordering::Relaxed);
         }
     }
 
@@ -678,7 +686,7 @@ impl Waiters {
     /// applied.
     pub fn follow_up(self: &Arc<Self>, engine: &Engine, now_ms: u64) -> Option<Arc<Submission>> {
         let mut wait_queue = self.wait_queue.lock();
-        self.has_news.store(false, Ordering::Relaxed);
+        self.any_key_ready.store(false, Ordering::Relaxed);
         let news = std::mem::take(&mut wait_queue.news);
         let ready_keys =
             news.iter().filter_map(|place| wait_queue.ready_key(engine, *place, now_ms)).collect();
@@ -709,9 +717,9 @@ impl Waiters {
                     wait_queue.quotas.charge(tenant, reply.len());
                 }
                 self.retain_delivery(waiter, &found);
-                WaitEnd::Found(found)
+                WaitEnd::Served(found)
             }
-            None if state.leaves => WaitEnd::Left,
+            None if state.leaves => WaitEnd::Cancelled,
             None => {
                 let Some(number) = state.number else {
                     waiter.resolve_ids(engine, 0);
@@ -732,8 +740,8 @@ impl Waiters {
             }
         };
         let is_error = match &end {
-            WaitEnd::Found(DeliveryResult::Reply(reply)) => reply.starts_with(b"-"),
-            end => matches!(end, WaitEnd::Found(DeliveryResult::Elsewhere)),
+            WaitEnd::Served(DeliveryResult::Reply(reply)) => reply.starts_with(b"-"),
+            end => matches!(end, WaitEnd::Served(DeliveryResult::WrongShard)),
         };
         let number = state.number.filter(|_| is_error);
         let places = number.map_or(Vec::new(), |number| wait_queue.queues.keys_of(number).to_vec());
@@ -779,12 +787,12 @@ impl Waiters {
             return;
         }
         let end = match (outcome, state.number) {
-            (SubmissionOutcome::Unknown, _) => WaitEnd::Doubted,
+            (SubmissionOutcome::Unknown, _) => WaitEnd::InDoubt,
             (SubmissionOutcome::NotLeader, Some(number)) if !state.leaves => {
                 return wait_queue.queues.requeue(number);
             }
-            (SubmissionOutcome::NotLeader, Some(_)) => WaitEnd::Left,
-            _ => WaitEnd::Dismissed,
+            (SubmissionOutcome::NotLeader, Some(_)) => WaitEnd::Cancelled,
+            _ => WaitEnd::LeadershipLost,
         };
         self.finish(&mut wait_queue, waiter, &mut state, end);
         drop((state, wait_queue));
@@ -831,7 +839,7 @@ impl Waiters {
         let mut state = waiter.state.lock();
         state.leaves = true;
         if state.end.is_none() && !state.is_tried && state.number.is_some() {
-            self.finish(&mut wait_queue, waiter, &mut state, WaitEnd::Left);
+            self.finish(&mut wait_queue, waiter, &mut state, WaitEnd::Cancelled);
         }
         let waker = state.waker.take();
         drop((state, wait_queue));
@@ -844,7 +852,7 @@ impl Waiters {
     pub fn begin_term(&self, term: Term) {
         let mut wait_queue = self.wait_queue.lock();
         wait_queue.term = term;
-        self.dismiss_all(wait_queue, &WaitEnd::Dismissed);
+        self.dismiss_all(wait_queue, &WaitEnd::LeadershipLost);
         self.news.notify_waiters();
     }
 
@@ -887,7 +895,7 @@ impl Waiters {
     fn retain_delivery(&self, waiter: &Waiter, found: &DeliveryResult) {
         if self.is_shared() && !waiter.reads_log && waiter.who.node != self.node {
             self.deliveries.lock().add(waiter.who, found.clone());
-            self.has_found.store(true, Ordering::Relaxed);
+            self.has_unreported_deliveries.store(true, Ordering::Relaxed);
         }
     }
 
@@ -905,7 +913,7 @@ impl Waiters {
         let ids = || engine.with_last_ids(op, 0).filter(|_| *is_first);
         if let Some(found) = found.or_else(|| ids().map(|op| DeliveryResult::Ids(op.into()))) {
             deliveries.add(*to, found);
-            self.has_found.store(true, Ordering::Relaxed);
+            self.has_unreported_deliveries.store(true, Ordering::Relaxed);
         }
     }
 
@@ -913,16 +921,16 @@ impl Waiters {
     #[inline]
     pub fn on_applied(&self, index: LogIndex) -> bool {
         self.delivered_upto.store(index.0, Ordering::Relaxed);
-        let has_found = self.has_found.load(Ordering::Relaxed);
-        if has_found {
+        let has_unreported_deliveries = self.has_unreported_deliveries.load(Ordering::Relaxed);
+        if has_unreported_deliveries {
             self.deliveries.lock().publish(index);
         }
-        has_found
+        has_unreported_deliveries
     }
 
     /// Wakes the long polls, now that the deliveries' entry counts as applied.
     pub fn publish_deliveries(&self) {
-        self.has_found.store(false, Ordering::Release);
+        self.has_unreported_deliveries.store(false, Ordering::Release);
         self.news.notify_waiters();
     }
 
@@ -976,7 +984,7 @@ impl Waiters {
             None => {
                 self.forget_node(&mut wait_queue, node);
                 let is_tried = wait_queue.clients.range(clients_of(node)).next().is_some();
-                if is_tried || self.has_found.load(Ordering::Acquire) {
+                if is_tried || self.has_unreported_deliveries.load(Ordering::Acquire) {
                     return None;
                 }
                 wait_queue.lists += 1;
@@ -1013,7 +1021,7 @@ impl Waiters {
             // A client with an attempt in flight is dropped when that completes.
             state.leaves = true;
             if !state.is_tried {
-                self.finish(wait_queue, &waiter, &mut state, WaitEnd::Left);
+                self.finish(wait_queue, &waiter, &mut state, WaitEnd::Cancelled);
             }
         }
     }

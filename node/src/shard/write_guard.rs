@@ -34,7 +34,7 @@ pub(crate) struct WriteGuard<'g> {
     /// Nanoseconds from earlier holds that [`WriteGuard::lap`] has not reported yet.
     before: u64,
     /// The start of the current lap within this lock hold.
-    lapped: Instant,
+    lap_start: Instant,
     /// The total duration of all laps so far.
     work_nanos: u64,
     /// Readers use a read snapshot, so the lock must not yield: they would see newer data and then
@@ -59,7 +59,7 @@ impl<'g> WriteGuard<'g> {
             since,
             short,
             before,
-            lapped: since,
+            lap_start: since,
             work_nanos,
             has_read_snapshot: false,
         }
@@ -89,27 +89,27 @@ impl<'g> WriteGuard<'g> {
     /// Yields the lock between two batches if it has been held long enough. Call right after
     /// [`Self::lap`].
     pub fn yield_if_due(&mut self) {
-        if nanos(self.since, self.lapped) >= BATCHES_NANOS {
-            self.pause(self.lapped);
+        if nanos(self.since, self.lap_start) >= BATCHES_NANOS {
+            self.pause(self.lap_start);
         }
     }
 
     fn pause(&mut self, now: Instant) {
         self.stats.record_lock_hold(LockKind::Write, nanos(self.since, now));
-        self.before += nanos(self.lapped, now);
+        self.before += nanos(self.lap_start, now);
         if !self.has_read_snapshot {
             RwLockWriteGuard::bump(&mut self.engine);
         }
         self.since = clock::now();
-        self.lapped = self.since;
+        self.lap_start = self.since;
     }
 
     /// Returns the nanoseconds of work since the previous lap, and starts a new one.
     pub fn lap(&mut self) -> u64 {
         let now = clock::now();
-        let lap = self.before + nanos(self.lapped, now);
+        let lap = self.before + nanos(self.lap_start, now);
         self.before = 0;
-        self.lapped = now;
+        self.lap_start = now;
         self.work_nanos += lap;
         lap
     }
@@ -118,7 +118,7 @@ impl<'g> WriteGuard<'g> {
     /// right after [`Self::lap`].
     pub fn end(self) -> u64 {
         self.half_applied.store(false, Ordering::Relaxed);
-        self.stats.record_lock_hold(LockKind::Write, nanos(self.since, self.lapped));
+        self.stats.record_lock_hold(LockKind::Write, nanos(self.since, self.lap_start));
         self.work_nanos
     }
 }

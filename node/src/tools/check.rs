@@ -40,8 +40,8 @@ impl Findings {
     fn verdict(&self) -> Verdict {
         match (self.problems.is_empty() && self.wrong_indexes.is_empty(), self.repairs.is_empty()) {
             (true, true) => Verdict::Clean,
-            (true, false) => Verdict::Mendable,
-            (false, _) => Verdict::Damaged,
+            (true, false) => Verdict::Recoverable,
+            (false, _) => Verdict::Corrupt,
         }
     }
 
@@ -56,7 +56,7 @@ impl Findings {
         self.wrong_indexes.iter().for_each(|wrong| print_line(&format!("problem: {wrong}")));
         match self.verdict() {
             Verdict::Clean => print_line("clean"),
-            Verdict::Mendable => print_line("intact; start the node to repair this"),
+            Verdict::Recoverable => print_line("intact; start the node to repair this"),
             _ if self.problems.is_empty() => print_line(
                 "wrong indexes: all keys are intact, but search results do not match them; \
                  recreate each index as its line says, once for the whole cluster",
@@ -237,7 +237,7 @@ fn check_log(files: &Files, findings: &mut Findings) -> Result<Option<Recovered>
             }));
             Ok(Some(recovered))
         }
-        Err(error @ LogError::Damaged { .. }) => {
+        Err(error @ LogError::Corrupt { .. }) => {
             findings.problems.push(error.to_string());
             Ok(None)
         }
@@ -254,7 +254,7 @@ fn check_pair(
 ) {
     let (pool, log_dir, applied_index) = (pool.display(), files.log.display(), applied.1);
     match pairing(applied, log, shard) {
-        Pairing::Whole => {}
+        Pairing::Consistent => {}
         Pairing::PoolTooOld { first } => findings.problems.push(format!(
             "the pool {pool} holds entries up to {applied_index}, the log {log_dir} only those from \
              {first}: the pool is older than its log"

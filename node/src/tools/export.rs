@@ -176,7 +176,7 @@ fn warn(written: &ExportStats, target: Target) {
         (written.left_out, format!("snapshots and branches of databases {backup}")),
         (written.indexes, "indexes are not in the file: define them again with FT.CREATE".into()),
         (
-            written.lasting_hashes,
+            written.hashes_with_dropped_ttls,
             "hashes have fields that expire. Redis 7.2 has no field TTLs: in the file they never \
              expire"
                 .into(),

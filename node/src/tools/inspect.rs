@@ -48,7 +48,7 @@ struct PoolFindings {
 impl Findings {
     fn verdict(&self) -> Verdict {
         let pools = self.pools.iter().map(PoolFindings::verdict);
-        let log = matches!(&self.log, Some(Err(_))).then_some(Verdict::Damaged);
+        let log = matches!(&self.log, Some(Err(_))).then_some(Verdict::Corrupt);
         pools.chain(log).max().unwrap_or(Verdict::Clean)
     }
 }
@@ -70,8 +70,8 @@ impl PoolFindings {
             || matches!(&self.walk, Some(Err(_)))
             || matches!(&self.walk, Some(Ok(report)) if !report.is_clean());
         match (is_damaged, self.copies.iter().any(is_bad)) {
-            (true, _) => Verdict::Damaged,
-            (false, true) => Verdict::Mendable,
+            (true, _) => Verdict::Corrupt,
+            (false, true) => Verdict::Recoverable,
             (false, false) => Verdict::Clean,
         }
     }

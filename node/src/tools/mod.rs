@@ -55,9 +55,9 @@ pub enum Verdict {
     /// Nothing is wrong.
     Clean = 0,
     /// No data is lost, and the next start repairs the inconsistencies.
-    Mendable = 1,
+    Recoverable = 1,
     /// Something is corrupt.
-    Damaged = 4,
+    Corrupt = 4,
     /// The check could not run: no pool, a running node, a newer format or an I/O error.
     Refused = 8,
 }

@@ -79,7 +79,7 @@ pub fn repair(args: &RepairArgs) -> Result<Verdict, String> {
     let node = require_sole_member(&args.dir, &pools)?;
     if !args.accept_loss {
         print_line("nothing was changed. To keep what is recoverable, rerun with --accept-loss");
-        return Ok(Verdict::Damaged);
+        return Ok(Verdict::Corrupt);
     }
     write(&args.dir, kept, node)?;
     let aside = set_aside(&args.dir, &files)?;
@@ -101,16 +101,16 @@ fn skip_stuck_operations(files: &Files, accept_loss: bool) -> Result<Option<Verd
             SuperblockCopy::Bad(_) => None,
         });
         let (applied, pool) = (applied.max().unwrap_or_default(), PoolFile::new(path));
-        let is_open = |note: &StuckNote| note.at.entry > applied && !note.is_given_up;
+        let is_open = |note: &StuckNote| note.at.entry > applied && !note.is_loss_accepted;
         let Some(note) = pool.stuck().filter(is_open) else { continue };
         print_line(&format!("problem: shard {shard} is stuck at {}: {}", note.at, note.reason));
         print_line(
             "lost: that operation and the later transactions of its entry, even if they were acknowledged",
         );
         if accept_loss {
-            pool.write_stuck(&StuckNote { is_given_up: true, ..note })?;
+            pool.write_stuck(&StuckNote { is_loss_accepted: true, ..note })?;
         }
-        verdict = Some(if accept_loss { Verdict::Clean } else { Verdict::Damaged });
+        verdict = Some(if accept_loss { Verdict::Clean } else { Verdict::Corrupt });
     }
     match verdict {
         Some(Verdict::Clean) => print_line(
@@ -172,7 +172,7 @@ fn diagnose_log(files: &Files, pools: &[Pool]) -> Result<Option<String>, String>
     }
     let found = match Log::inspect(&files.log) {
         Ok((found, _)) => found,
-        Err(LogError::Damaged { file, offset, what }) => {
+        Err(LogError::Corrupt { file, offset, what }) => {
             return Ok(Some(format!("{file} is damaged at offset {offset}: {what}")));
         }
         Err(error) => return Err(error.to_string()),
@@ -183,7 +183,7 @@ fn diagnose_log(files: &Files, pools: &[Pool]) -> Result<Option<String>, String>
             _ => format!(" of shard {}", pool.shard),
         };
         match pairing(pool.state.applied, &found, pool.shard) {
-            Pairing::Whole => None,
+            Pairing::Consistent => None,
             Pairing::PoolTooOld { first } => {
                 Some(format!("the log begins with entry {first}{of_shard} only"))
             }

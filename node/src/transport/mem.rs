@@ -51,11 +51,11 @@ pub enum Fate {
     /// Delivered after this delay. Different delays reorder messages.
     Deliver(Duration),
     /// Duplicated, with a delay for each copy.
-    Twice(Duration, Duration),
+    Duplicate(Duration, Duration),
     /// Silently dropped: the call waits for its deadline.
     Lost,
     /// The connection fails: the call ends as unreachable for a request, or as broken for a reply.
-    Cut,
+    Disconnect,
 }
 
 /// Controls message delivery, time and task execution.
@@ -181,9 +181,9 @@ impl InFlightCall {
         let scheduler = self.network.scheduler.clone();
         match scheduler.fate(&self.flight) {
             Fate::Lost => {}
-            Fate::Cut => self.answer(Err(unreachable(self.to.id, "the connection is cut"))),
+            Fate::Disconnect => self.answer(Err(unreachable(self.to.id, "the connection is cut"))),
             Fate::Deliver(after) => self.spawn_delivery(message, after),
-            Fate::Twice(first, second) => {
+            Fate::Duplicate(first, second) => {
                 self.clone().spawn_delivery(message.clone(), first);
                 self.spawn_delivery(message, second);
             }
@@ -215,12 +215,12 @@ impl InFlightCall {
         };
         match self.network.scheduler.fate(&flight) {
             Fate::Lost => {}
-            Fate::Cut => {
+            Fate::Disconnect => {
                 let why = "the connection was cut".to_owned();
                 self.answer(Err(CallError::Broken { to: self.to.id, why }));
             }
             // The caller takes only the first reply, so a duplicate would have no effect.
-            Fate::Deliver(after) | Fate::Twice(after, _) => {
+            Fate::Deliver(after) | Fate::Duplicate(after, _) => {
                 self.pause(after).await;
                 self.answer(Ok(reply));
             }

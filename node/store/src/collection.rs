@@ -52,7 +52,7 @@ impl Roots {
             Trees::Fields => {
                 out.extend([(self.tree, dropped::KEYS), (self.order, dropped::EXPIRY)])
             }
-            Trees::Ranked => out.extend([(self.tree, dropped::KEYS), (self.order, dropped::ORDER)]),
+            Trees::Scored => out.extend([(self.tree, dropped::KEYS), (self.order, dropped::ORDER)]),
             Trees::List => out.push((self.tree, dropped::LIST)),
             Trees::TwoLists => {
                 out.extend([(self.tree, dropped::LIST), (self.order, dropped::LIST)])

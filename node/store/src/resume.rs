@@ -442,20 +442,20 @@ impl Store {
     /// Marks the start of an entry. No savepoint is taken until it ends.
     #[inline]
     pub fn begin_entry(&mut self) {
-        self.is_amid_entry = !self.is_speculating();
+        self.is_applying_entry = !self.is_speculating();
     }
 
     /// Marks the end of an entry and takes a savepoint.
     #[inline]
     pub fn end_entry(&mut self) {
-        self.is_amid_entry = false;
+        self.is_applying_entry = false;
         self.savepoint();
     }
 
     /// Takes a savepoint, unless an entry or a speculative execution is in progress.
     #[inline]
     fn savepoint(&mut self) {
-        if self.heap.resume.is_some() && !self.is_amid_entry && !self.is_speculating() {
+        if self.heap.resume.is_some() && !self.is_applying_entry && !self.is_speculating() {
             self.set_savepoint();
         }
     }

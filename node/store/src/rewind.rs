@@ -78,7 +78,7 @@ impl Store {
             resume.invalidate_upto(self.heap.epoch);
         }
         self.abort_operation();
-        self.is_amid_entry = false;
+        self.is_applying_entry = false;
         self.undo_generation()?;
         self.retire_sealed_generations()?;
         let last = self.last_seal.clone();

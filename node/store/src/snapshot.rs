@@ -48,11 +48,11 @@ pub enum SnapshotOutcome {
     /// The operation succeeded.
     Done,
     /// There is no snapshot of that name.
-    NoSuch,
+    NotFound,
     /// A snapshot of that name already exists.
     Exists,
     /// This many later snapshots block the rollback.
-    Later(u64),
+    NewerSnapshots(u64),
 }
 
 /// A snapshot's block in the chain, with its main fields.
@@ -89,7 +89,7 @@ pub(crate) struct CatalogSummary {
     pub(crate) garbage: u64,
     /// Whether some garbage comes from a rollback. The trees that a rollback abandons reference
     /// blocks held by snapshots and by later garbage, so they must be freed first.
-    is_of_rollback: bool,
+    has_rollback_garbage: bool,
 }
 
 fn read_word(mem: &Mem, block: Offset, word: usize) -> Result<u64> {
@@ -234,15 +234,15 @@ impl Store {
     /// # Errors
     /// [`StoreError::Full`] when even the reserve is exhausted; [`StoreError::Corrupt`].
     pub fn drop_snapshot(&mut self, name: &[u8]) -> Result<SnapshotOutcome> {
-        let Some(position) = self.position(name)? else { return Ok(SnapshotOutcome::NoSuch) };
+        let Some(position) = self.position(name)? else { return Ok(SnapshotOutcome::NotFound) };
         match self.record_retained() {
             // The unrecorded blocks belong to the newest snapshot. It is not being unlinked, so
             // they can be recorded later, when there is space.
-            Err(StoreError::Full) if position > 0 || self.chains.is_of_rollback => {}
+            Err(StoreError::Full) if position > 0 || self.chains.has_rollback_garbage => {}
             Err(StoreError::Full) => self.release_unrecorded()?,
             entered => entered?,
         }
-        if self.chains.is_of_rollback {
+        if self.chains.has_rollback_garbage {
             // Trees abandoned by a rollback may reference blocks that this snapshot retains, so
             // unlink it after they are freed.
             let cell = self.own_link(position)?;
@@ -278,11 +278,11 @@ impl Store {
     /// # Errors
     /// [`StoreError::Full`] when even the reserve is exhausted; [`StoreError::Corrupt`].
     pub fn roll_back(&mut self, name: &[u8], drop_later: bool) -> Result<SnapshotOutcome> {
-        let Some(position) = self.position(name)? else { return Ok(SnapshotOutcome::NoSuch) };
+        let Some(position) = self.position(name)? else { return Ok(SnapshotOutcome::NotFound) };
         let links = self.links()?;
         let later = links[..position].iter().filter(|link| !link.dropped).count();
         if later > 0 && !drop_later {
-            return Ok(SnapshotOutcome::Later(later as u64));
+            return Ok(SnapshotOutcome::NewerSnapshots(later as u64));
         }
         self.record_retained()?;
         let target = links[position];
@@ -292,7 +292,7 @@ impl Store {
         self.revive_garbage(target.epoch)?;
         self.revive_newest_dead_list()?;
         self.abandon_live_root(target)?;
-        self.chains.is_of_rollback = self.has_garbage();
+        self.chains.has_rollback_garbage = self.has_garbage();
         Ok(SnapshotOutcome::Done)
     }
 
@@ -323,7 +323,7 @@ impl Store {
         };
         if self.count_garbage().is_err() {
             // Garbage collection will report the corruption.
-            self.chains.is_of_rollback = true;
+            self.chains.has_rollback_garbage = true;
         }
         self.update_snapshot_reserve();
         if self.catalogue != 0 {
@@ -347,7 +347,7 @@ impl Store {
             if self.chains.garbage > most {
                 return Err(StoreError::corrupt("garbage of snapshots that leads to itself", at));
             }
-            self.chains.is_of_rollback |=
+            self.chains.has_rollback_garbage |=
                 read_word(mem, at, GARBAGE_ALIVE)? | read_word(mem, at, GARBAGE_TREES)? != 0;
             at = read_word(mem, at, GARBAGE_OLDER)?;
         }
@@ -606,7 +606,7 @@ impl Store {
             let at = self.heap.own_unshared_at(cell, GARBAGE_LEN)?;
             expect(&self.heap.mem, at, kind::GARBAGE, "garbage of a snapshot")?;
             let older = Cell::new(at, GARBAGE_OLDER);
-            if !self.chains.is_of_rollback || self.heap.get(older)? == 0 {
+            if !self.chains.has_rollback_garbage || self.heap.get(older)? == 0 {
                 break at;
             }
             cell = older;
@@ -629,14 +629,14 @@ impl Store {
         self.heap.set(cell, older)?;
         self.heap.free_unshared(at, GARBAGE_LEN)?;
         self.chains.garbage = self.chains.garbage.saturating_sub(1);
-        self.chains.is_of_rollback &= self.has_garbage();
+        self.chains.has_rollback_garbage &= self.has_garbage();
         self.update_snapshot_reserve();
         Ok(())
     }
 
     /// Whether any dropped snapshots are still in the chain and can now be unlinked.
     pub(crate) fn has_pending_unlink(&self) -> bool {
-        self.chains.dropped > 0 && !self.chains.is_of_rollback
+        self.chains.dropped > 0 && !self.chains.has_rollback_garbage
     }
 
     /// Unlinks one snapshot that was dropped while garbage still needed it.

@@ -29,7 +29,7 @@ pub enum Trees {
     /// A trie of names, and their order by expiry time.
     Fields,
     /// A trie of names, and their order by score.
-    Ranked,
+    Scored,
     /// A list.
     List,
     /// A list, a second list of named elements, and engine-defined metadata words.
@@ -42,7 +42,7 @@ const TYPES: [(Type, &str, Trees, u32); 9] = [
     (Type::String, "string", Trees::None, 0),
     (Type::List, "list", Trees::List, 0),
     (Type::Set, "set", Trees::Members, 0),
-    (Type::ZSet, "zset", Trees::Ranked, 0),
+    (Type::ZSet, "zset", Trees::Scored, 0),
     (Type::Hash, "hash", Trees::Fields, 0),
     (Type::Stream, "stream", Trees::TwoLists, STREAMS),
     (Type::Json, "ReJSON-RL", Trees::List, JSON),

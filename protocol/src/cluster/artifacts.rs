@@ -15,10 +15,10 @@ pub const TRANSFER_CHUNK_BYTES: u64 = 1 << 20;
 /// An artifact request to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ArtifactRequest {
-    /// Store this artifact, fetching it from the sender if needed. Replies with [`ArtifactReply::Held`],
-    /// [`ArtifactReply::UnderWay`] or [`ArtifactReply::Failed`].
+    /// Store this artifact, fetching it from the sender if needed. Replies with [`ArtifactReply::Stored`],
+    /// [`ArtifactReply::InProgress`] or [`ArtifactReply::Failed`].
     Fetch(Artifact),
-    /// Send the chunk at this offset. Replies with [`ArtifactReply::Piece`] or [`ArtifactReply::Failed`].
+    /// Send the chunk at this offset. Replies with [`ArtifactReply::Chunk`] or [`ArtifactReply::Failed`].
     Read(ArtifactId, u64),
     /// Like a read, but first verifies the chunk against this descriptor. Older builds treat it as
     /// [`ArtifactRequest::Read`].
@@ -27,7 +27,7 @@ pub enum ArtifactRequest {
     Needs {
         /// Whether each of the node's replicas must first apply all acknowledged writes of its
         /// shard.
-        is_proven: bool,
+        is_linearizable: bool,
     },
 }
 
@@ -56,13 +56,13 @@ pub struct NeededArtifacts {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ArtifactReply {
     /// The node has stored the artifact.
-    Held,
+    Stored,
     /// The node is still fetching the artifact.
-    UnderWay,
+    InProgress,
     /// The request failed, for this reason.
     Failed(String),
     /// A chunk of the artifact.
-    Piece(Bytes),
+    Chunk(Bytes),
     /// The artifacts that the node needs.
     Needs(NeededArtifacts),
 }
@@ -78,7 +78,7 @@ impl ArtifactRequest {
                 [&ArtifactRequest::Read(artifact.id, *offset).encode()[..], &artifact.encode()]
                     .concat()
             }
-            ArtifactRequest::Needs { is_proven } => vec![3, u8::from(*is_proven)],
+            ArtifactRequest::Needs { is_linearizable } => vec![3, u8::from(*is_linearizable)],
         }
         .into()
     }
@@ -98,7 +98,9 @@ impl ArtifactRequest {
                         .map(|it| ArtifactRequest::ReadChecked(it, offset)),
                 }
             }
-            (3, [is_proven]) => Some(ArtifactRequest::Needs { is_proven: *is_proven != 0 }),
+            (3, [is_linearizable]) => {
+                Some(ArtifactRequest::Needs { is_linearizable: *is_linearizable != 0 })
+            }
             _ => None,
         }
     }
@@ -109,10 +111,10 @@ impl ArtifactReply {
     #[must_use]
     pub fn encode(self) -> (u32, Bytes) {
         match self {
-            ArtifactReply::Held => (1, Bytes::new()),
-            ArtifactReply::UnderWay => (2, Bytes::new()),
+            ArtifactReply::Stored => (1, Bytes::new()),
+            ArtifactReply::InProgress => (2, Bytes::new()),
             ArtifactReply::Failed(why) => (3, why.into()),
-            ArtifactReply::Piece(bytes) => (4, bytes),
+            ArtifactReply::Chunk(bytes) => (4, bytes),
             ArtifactReply::Needs(NeededArtifacts { shards, artifacts }) => {
                 let mut bytes = (shards.len() as u32).to_le_bytes().to_vec();
                 bytes.extend(shards.iter().flat_map(|shard| shard.0.to_le_bytes()));
@@ -129,10 +131,10 @@ impl ArtifactReply {
     #[must_use]
     pub fn decode(kind: u32, bytes: Bytes) -> Option<ArtifactReply> {
         match kind {
-            1 => Some(ArtifactReply::Held),
-            2 => Some(ArtifactReply::UnderWay),
+            1 => Some(ArtifactReply::Stored),
+            2 => Some(ArtifactReply::InProgress),
             3 => Some(ArtifactReply::Failed(String::from_utf8_lossy(&bytes).into_owned())),
-            4 => Some(ArtifactReply::Piece(bytes)),
+            4 => Some(ArtifactReply::Chunk(bytes)),
             5 => decode_needs(&bytes).map(ArtifactReply::Needs),
             _ => None,
         }
@@ -160,7 +162,7 @@ mod tests {
 
     #[test]
     fn requests_round_trip_and_truncated_ones_are_rejected() {
-        let needs = ArtifactRequest::Needs { is_proven: true };
+        let needs = ArtifactRequest::Needs { is_linearizable: true };
         for request in
             [ArtifactRequest::Fetch(ARTIFACT), ArtifactRequest::Read(ARTIFACT.id, 7), needs]
         {
@@ -189,8 +191,10 @@ mod tests {
             artifacts,
         });
         let (failed, piece) =
-            (ArtifactReply::Failed("why".into()), ArtifactReply::Piece("bytes".into()));
-        for answer in [ArtifactReply::Held, ArtifactReply::UnderWay, failed, piece, needs.clone()] {
+            (ArtifactReply::Failed("why".into()), ArtifactReply::Chunk("bytes".into()));
+        for answer in
+            [ArtifactReply::Stored, ArtifactReply::InProgress, failed, piece, needs.clone()]
+        {
             let (kind, bytes) = answer.clone().encode();
             assert_eq!(ArtifactReply::decode(kind, bytes), Some(answer));
         }

@@ -70,7 +70,7 @@ pub enum DeliveryResult {
     /// The reply to the blocked client's operation.
     Reply(Bytes),
     /// Its keys have migrated to another shard.
-    Elsewhere,
+    WrongShard,
     /// No result yet. Carries the operation with each `$` resolved to an id, for use from now on.
     Ids(Bytes),
 }
@@ -147,7 +147,7 @@ impl DeliveryResult {
     pub fn len_bytes(&self) -> usize {
         match self {
             DeliveryResult::Reply(bytes) | DeliveryResult::Ids(bytes) => bytes.len(),
-            DeliveryResult::Elsewhere => 0,
+            DeliveryResult::WrongShard => 0,
         }
     }
 
@@ -155,7 +155,7 @@ impl DeliveryResult {
     pub fn encode(&self, out: &mut Vec<u8>) {
         let (kind, bytes) = match self {
             DeliveryResult::Reply(reply) => (1, &reply[..]),
-            DeliveryResult::Elsewhere => (2, &[][..]),
+            DeliveryResult::WrongShard => (2, &[][..]),
             DeliveryResult::Ids(op) => (3, &op[..]),
         };
         out.push(kind);
@@ -169,7 +169,7 @@ impl DeliveryResult {
         bytes.advance(1);
         match kind {
             1 => Some(DeliveryResult::Reply(bytes)),
-            2 if bytes.is_empty() => Some(DeliveryResult::Elsewhere),
+            2 if bytes.is_empty() => Some(DeliveryResult::WrongShard),
             3 => Some(DeliveryResult::Ids(bytes)),
             _ => None,
         }
@@ -238,7 +238,7 @@ mod tests {
     fn page() -> DeliveryPage {
         let deliveries = vec![
             (7, DeliveryResult::Reply(Bytes::from_static(b"+x\r\n"))),
-            (8, DeliveryResult::Elsewhere),
+            (8, DeliveryResult::WrongShard),
             (9, DeliveryResult::Ids(Bytes::from_static(b"op"))),
         ];
         let queue = WaitQueueId { term: Term(3), number: 2 };

@@ -51,7 +51,7 @@ pub const ENGINE_4: u64 = 128;
 /// The engine can apply entries of version 5.
 pub const ENGINE_5: u64 = 2048;
 /// The node supports [`PeerRequest::ReadIndex`](super::forward::PeerRequest::ReadIndex) and
-/// [`PeerRequest::Uses`](super::forward::PeerRequest::Uses).
+/// [`PeerRequest::KeyAccesses`](super::forward::PeerRequest::KeyAccesses).
 pub const FEATURE_READ_INDEX: u64 = 1024;
 /// A Hello may append the sender's client address to its peer address, after a space.
 pub const FEATURE_CLIENT_ADDRESS: u64 = 2;

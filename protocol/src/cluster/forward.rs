@@ -32,20 +32,20 @@ const PROVEN: u32 = 512;
 pub const REPORT: u32 = 1 << 16;
 /// [`PeerRequest::ReadIndex`]. Sent only to nodes that support it, and echoed.
 pub const READ_INDEX: u32 = 1 << 17;
-/// [`PeerRequest::Uses`]. Sent only to nodes that support it.
+/// [`PeerRequest::KeyAccesses`]. Sent only to nodes that support it.
 const USES: u32 = 1 << 18;
 /// The flag of [`PeerRequest::Users`].
 const USERS: u32 = 1 << 19;
 
-/// [`PeerRequest::Wait`] and [`PeerRequest::StillWait`]. Echoed if supported. Older builds execute the operation
+/// [`PeerRequest::Wait`] and [`PeerRequest::WaitKeepAlive`]. Echoed if supported. Older builds execute the operation
 /// normally and keep no wait queue.
 pub const WAIT: u32 = 1 << 20;
 /// [`PeerRequest::Leave`]. Echoed if supported.
 pub const LEAVE: u32 = 1 << 21;
 
-/// [`PeerRequest::Standing`]. Echoed if supported.
+/// [`PeerRequest::NodeStatus`]. Echoed if supported.
 pub const STANDING: u32 = 1 << 22;
-/// [`PeerRequest::Order`]. Echoed if supported.
+/// [`PeerRequest::Admin`]. Echoed if supported.
 pub const ORDER: u32 = 1 << 23;
 
 /// [`PeerRequest::Backup`]. Echoed if supported.
@@ -54,7 +54,7 @@ pub const BACKUP: u32 = 1 << 24;
 /// [`PeerRequest::Feed`]. Echoed if supported.
 pub const FEED: u32 = 1 << 25;
 
-/// [`PeerRequest::Several`]. Echoed if supported.
+/// [`PeerRequest::MultiBatch`]. Echoed if supported.
 pub const SEVERAL: u32 = 1 << 26;
 
 /// [`PeerRequest::Enqueue`] and [`PeerRequest::Withdraw`]. Sent only to nodes that support it, and echoed.
@@ -97,9 +97,9 @@ pub struct ForwardedCommands {
     /// RESP version of the replies: 2 or 3.
     pub resp: u8,
     /// The commands are one transaction, whose replies are returned individually.
-    pub is_alone: bool,
+    pub is_single_transaction: bool,
     /// Execute only if the session's watched keys are unchanged.
-    pub is_guarded: bool,
+    pub checks_watches: bool,
     /// Whether reads update their keys' access metadata.
     pub touches: bool,
     /// Number of commands.
@@ -116,12 +116,12 @@ pub enum BackupStep {
     /// Fetch the next chunk.
     Next = 2,
     /// Keep the backup alive.
-    Keep = 3,
+    KeepAlive = 3,
     /// Finish the backup.
     End = 4,
     /// Start a backup to repair a replica that cannot apply a log entry. The backup id begins with
     /// the log index that the source pool must have reached.
-    BeginBehind = 5,
+    BeginRepair = 5,
 }
 
 impl BackupStep {
@@ -130,8 +130,8 @@ impl BackupStep {
         match number {
             1 => BackupStep::Begin,
             2 => BackupStep::Next,
-            3 => BackupStep::Keep,
-            5 => BackupStep::BeginBehind,
+            3 => BackupStep::KeepAlive,
+            5 => BackupStep::BeginRepair,
             _ => BackupStep::End,
         }
     }
@@ -144,12 +144,12 @@ pub enum PeerRequest {
     Commands(ForwardedCommands),
     /// Execute several clients' batches independently. The reply has each outcome ([`multi_batch`]),
     /// and is sent once all are done.
-    Several(Vec<ForwardedCommands>),
+    MultiBatch(Vec<ForwardedCommands>),
     /// Return the read index of these shards, regardless of the envelope's shard ([`read_index`]).
     ReadIndex(Vec<ShardId>),
     /// Record accesses to keys that a follower has read. The format is in
     /// `node/engine/src/observe/recency/table.rs`.
-    Uses(Bytes),
+    KeyAccesses(Bytes),
     /// Reply once the node enforces the current ACL users. Served by any node.
     Users {
         /// The users' change counter.
@@ -165,28 +165,28 @@ pub enum PeerRequest {
         is_first: bool,
     },
     /// Clear a client's watches, after it disconnects or unwatches.
-    Forget {
+    Unwatch {
         /// The id of the client's connection.
         session: u64,
     },
     /// Fetch the next chunk of a large reply.
-    NextPiece {
+    NextChunk {
         /// The reply's ticket.
         ticket: u64,
     },
     /// Keep a large reply alive: its next chunk will be fetched later.
-    KeepPiece {
+    KeepReplyAlive {
         /// The reply's ticket.
         ticket: u64,
     },
     /// Return how many other members have replicated an entry. The reply's payload comes from
     /// [`encode_in_step`].
-    InStep {
+    ReplicatedCount {
         /// The entry; `None` for the last applied one.
         upto: Option<LogIndex>,
         /// The receiver must first confirm its leadership, so that no later entry can have been
         /// acknowledged elsewhere.
-        is_proven: bool,
+        is_linearizable: bool,
     },
     /// Remove a member from the group.
     Remove {
@@ -196,10 +196,10 @@ pub enum PeerRequest {
     /// Return the node's status. Served by any node.
     Report,
     /// Return the node's capacity and usage, and the shards that it leads.
-    Standing,
+    NodeStatus,
     /// Run an operator's resharding or placement command, given as text. The reply has `count` 1
     /// and the reason if it was rejected, and otherwise the result.
-    Order(Bytes),
+    Admin(Bytes),
     /// Serve an encoded [`ArtifactRequest`](super::artifacts::ArtifactRequest). Served by any node.
     Artifacts(Bytes),
     /// Report whether this replica also fails to apply the operation at the given log position, or
@@ -261,7 +261,7 @@ pub enum PeerRequest {
     Wait(ForwardedCommands),
     /// Keepalive for the requester's blocked clients. The reply's `count` identifies the leader's
     /// list of those clients. If it changes, the leader has dropped them since the last keepalive.
-    StillWait {
+    WaitKeepAlive {
         /// The id of any of these waits.
         session: u64,
     },
@@ -284,7 +284,7 @@ pub fn index_of(payload: &Bytes) -> Option<LogIndex> {
     payload.first_chunk().map(|bytes| LogIndex(u64::from_le_bytes(*bytes)))
 }
 
-/// Encodes the reply to [`PeerRequest::InStep`]: the entry's index, then the shard's voters, eight
+/// Encodes the reply to [`PeerRequest::ReplicatedCount`]: the entry's index, then the shard's voters, eight
 /// bytes each.
 #[must_use]
 pub fn encode_in_step(upto: LogIndex, voters: &[NodeId]) -> Bytes {
@@ -318,13 +318,13 @@ impl From<PeerRequest> for Forward {
                 session: commands.session,
                 sequence: 0,
                 resp: commands.resp,
-                flags: flag(commands.is_alone, ALONE)
-                    | flag(commands.is_guarded, GUARDED)
+                flags: flag(commands.is_single_transaction, ALONE)
+                    | flag(commands.checks_watches, GUARDED)
                     | flag(!commands.touches, NO_TOUCH),
                 count: commands.count,
                 payload: commands.steps,
             },
-            PeerRequest::Several(all) => {
+            PeerRequest::MultiBatch(all) => {
                 Forward { count: 0, ..note(0, SEVERAL, multi_batch::encode_commands(all)) }
             }
             PeerRequest::ReadIndex(shards) => Forward {
@@ -332,18 +332,18 @@ impl From<PeerRequest> for Forward {
                 count: 0,
                 ..note(0, READ_INDEX, read_index::encode_shards(&shards))
             },
-            PeerRequest::Uses(uses) => Forward { count: 0, ..note(0, USES, uses) },
+            PeerRequest::KeyAccesses(uses) => Forward { count: 0, ..note(0, USES, uses) },
             PeerRequest::Users { changes } => {
                 Forward { kind: ForwardKind::Read, count: 0, ..note(changes, USERS, Bytes::new()) }
             }
             PeerRequest::Watch { session, keys, is_first } => {
                 note(session, WATCH | flag(is_first, FORGET), keys)
             }
-            PeerRequest::Forget { session } => note(session, FORGET, Bytes::new()),
-            PeerRequest::NextPiece { ticket } => note(ticket, NEXT_PIECE, Bytes::new()),
-            PeerRequest::KeepPiece { ticket } => note(ticket, KEEP_PIECE, Bytes::new()),
-            PeerRequest::InStep { upto, is_proven } => {
-                note(0, IN_STEP | flag(is_proven, PROVEN), index_bytes(upto))
+            PeerRequest::Unwatch { session } => note(session, FORGET, Bytes::new()),
+            PeerRequest::NextChunk { ticket } => note(ticket, NEXT_PIECE, Bytes::new()),
+            PeerRequest::KeepReplyAlive { ticket } => note(ticket, KEEP_PIECE, Bytes::new()),
+            PeerRequest::ReplicatedCount { upto, is_linearizable } => {
+                note(0, IN_STEP | flag(is_linearizable, PROVEN), index_bytes(upto))
             }
             PeerRequest::Feed { classes, upto } => Forward {
                 kind: ForwardKind::Read,
@@ -367,14 +367,14 @@ impl From<PeerRequest> for Forward {
                 let forward = Forward::from(PeerRequest::Commands(commands));
                 Forward { flags: forward.flags | WAIT, ..forward }
             }
-            PeerRequest::StillWait { session } => {
+            PeerRequest::WaitKeepAlive { session } => {
                 Forward { count: 0, ..note(session, WAIT, Bytes::new()) }
             }
             PeerRequest::Leave { session } => note(session, LEAVE, Bytes::new()),
-            PeerRequest::Standing => {
+            PeerRequest::NodeStatus => {
                 Forward { kind: ForwardKind::Read, count: 0, ..note(0, STANDING, Bytes::new()) }
             }
-            PeerRequest::Order(order) => Forward { count: 0, ..note(0, ORDER, order) },
+            PeerRequest::Admin(order) => Forward { count: 0, ..note(0, ORDER, order) },
             PeerRequest::Artifacts(request) => Forward { count: 0, ..note(0, ARTIFACTS, request) },
             PeerRequest::Stuck(at) => {
                 Forward { kind: ForwardKind::Read, count: 0, ..note(0, STUCK, at) }
@@ -415,8 +415,8 @@ impl From<Forward> for PeerRequest {
                         kind,
                         session,
                         resp,
-                        is_alone: false,
-                        is_guarded: false,
+                        is_single_transaction: false,
+                        checks_watches: false,
                         touches: true,
                         count,
                         steps: payload,
@@ -425,31 +425,32 @@ impl From<Forward> for PeerRequest {
                 )
             }
             () if has(READ_INDEX) => PeerRequest::ReadIndex(read_index::decode_shards(&payload)),
-            () if has(USES) => PeerRequest::Uses(payload),
+            () if has(USES) => PeerRequest::KeyAccesses(payload),
             () if has(USERS) => PeerRequest::Users { changes: session },
             () if has(REPORT) => PeerRequest::Report,
-            () if has(STANDING) => PeerRequest::Standing,
+            () if has(STANDING) => PeerRequest::NodeStatus,
             () if has(ARTIFACTS) => PeerRequest::Artifacts(payload),
             () if has(STUCK) => PeerRequest::Stuck(payload),
             () if has(RECENCY) => PeerRequest::Recency {
                 since_ms: session,
                 from: payload.first_chunk().copied().map_or(0, u64::from_le_bytes),
             },
-            () if has(ORDER) => PeerRequest::Order(payload),
+            () if has(ORDER) => PeerRequest::Admin(payload),
             // A malformed list is treated as empty, and gets no outcomes.
             () if has(SEVERAL) => {
-                PeerRequest::Several(multi_batch::decode_commands(&payload).unwrap_or_default())
+                PeerRequest::MultiBatch(multi_batch::decode_commands(&payload).unwrap_or_default())
             }
             () if has(BACKUP) => PeerRequest::Backup {
                 id: payload.first_chunk().copied().unwrap_or_default(),
                 step: BackupStep::of(session),
             },
-            () if has(NEXT_PIECE) => PeerRequest::NextPiece { ticket: session },
-            () if has(KEEP_PIECE) => PeerRequest::KeepPiece { ticket: session },
+            () if has(NEXT_PIECE) => PeerRequest::NextChunk { ticket: session },
+            () if has(KEEP_PIECE) => PeerRequest::KeepReplyAlive { ticket: session },
             () if has(REMOVE) => PeerRequest::Remove { node: NodeId(session) },
-            () if has(IN_STEP) => {
-                PeerRequest::InStep { upto: index_of(&payload), is_proven: has(PROVEN) }
-            }
+            () if has(IN_STEP) => PeerRequest::ReplicatedCount {
+                upto: index_of(&payload),
+                is_linearizable: has(PROVEN),
+            },
             // A feed request carries its event classes in the low 32 bits of `session`.
             () if has(FEED) => {
                 PeerRequest::Feed { classes: session as u32, upto: index_of(&payload) }
@@ -457,9 +458,9 @@ impl From<Forward> for PeerRequest {
             () if has(WATCH) => {
                 PeerRequest::Watch { session, keys: payload, is_first: has(FORGET) }
             }
-            () if has(FORGET) => PeerRequest::Forget { session },
+            () if has(FORGET) => PeerRequest::Unwatch { session },
             () if has(LEAVE) => PeerRequest::Leave { session },
-            () if has(WAIT) && count == 0 => PeerRequest::StillWait { session },
+            () if has(WAIT) && count == 0 => PeerRequest::WaitKeepAlive { session },
             () if has(WAIT) => {
                 let flags = flags & !WAIT;
                 let forward = Forward { kind, session, sequence: 0, resp, flags, count, payload };
@@ -472,8 +473,8 @@ impl From<Forward> for PeerRequest {
                 kind,
                 session,
                 resp,
-                is_alone: has(ALONE),
-                is_guarded: has(GUARDED),
+                is_single_transaction: has(ALONE),
+                checks_watches: has(GUARDED),
                 touches: !has(NO_TOUCH),
                 count,
                 steps: payload,
@@ -502,15 +503,15 @@ mod tests {
             kind: ForwardKind::Read,
             session: 7,
             resp: 3,
-            is_alone: true,
-            is_guarded: true,
+            is_single_transaction: true,
+            checks_watches: true,
             touches: false,
             count: 2,
             steps: Bytes::from_static(b"steps"),
         };
         let plain = ForwardedCommands {
-            is_alone: false,
-            is_guarded: false,
+            is_single_transaction: false,
+            checks_watches: false,
             touches: true,
             ..commands.clone()
         };
@@ -524,34 +525,34 @@ mod tests {
             (PeerRequest::Commands(plain), 0, 7),
             (PeerRequest::Watch { session, keys: keys.clone(), is_first: false }, 4, 9),
             (PeerRequest::Watch { session, keys, is_first: true }, 4 | 8, 9),
-            (PeerRequest::Forget { session }, 8, 9),
-            (PeerRequest::NextPiece { ticket: 3 }, 16, 3),
-            (PeerRequest::KeepPiece { ticket: 3 }, 64, 3),
-            (PeerRequest::InStep { upto: None, is_proven: false }, 32, 0),
-            (PeerRequest::InStep { upto, is_proven: true }, 32 | 512, 0),
+            (PeerRequest::Unwatch { session }, 8, 9),
+            (PeerRequest::NextChunk { ticket: 3 }, 16, 3),
+            (PeerRequest::KeepReplyAlive { ticket: 3 }, 64, 3),
+            (PeerRequest::ReplicatedCount { upto: None, is_linearizable: false }, 32, 0),
+            (PeerRequest::ReplicatedCount { upto, is_linearizable: true }, 32 | 512, 0),
             (PeerRequest::Remove { node: NodeId(4) }, 256, 4),
             (PeerRequest::Report, 1 << 16, 0),
             (PeerRequest::ReadIndex(vec![ShardId(3), ShardId(0)]), 1 << 17, 0),
-            (PeerRequest::Uses(Bytes::from_static(b"one use.")), 1 << 18, 0),
+            (PeerRequest::KeyAccesses(Bytes::from_static(b"one use.")), 1 << 18, 0),
             (PeerRequest::Users { changes: 9 }, 1 << 19, 9),
-            (PeerRequest::Standing, 1 << 22, 0),
+            (PeerRequest::NodeStatus, 1 << 22, 0),
             (PeerRequest::Artifacts(Bytes::from_static(b"question")), 1 << 29, 0),
-            (PeerRequest::Order(Bytes::from_static(b"shards 16")), 1 << 23, 0),
+            (PeerRequest::Admin(Bytes::from_static(b"shards 16")), 1 << 23, 0),
             (PeerRequest::Backup { id: [7; 16], step: BackupStep::Begin }, 1 << 24, 1),
             (PeerRequest::Backup { id: [7; 16], step: BackupStep::Next }, 1 << 24, 2),
-            (PeerRequest::Backup { id: [7; 16], step: BackupStep::Keep }, 1 << 24, 3),
+            (PeerRequest::Backup { id: [7; 16], step: BackupStep::KeepAlive }, 1 << 24, 3),
             (PeerRequest::Backup { id: [7; 16], step: BackupStep::End }, 1 << 24, 4),
-            (PeerRequest::Backup { id: [7; 16], step: BackupStep::BeginBehind }, 1 << 24, 5),
+            (PeerRequest::Backup { id: [7; 16], step: BackupStep::BeginRepair }, 1 << 24, 5),
             (PeerRequest::Stuck(Bytes::from_static(b"twelve bytes")), 1 << 30, 0),
             (PeerRequest::Recency { since_ms: 7, from: 8 }, 1 << 31, 7),
             (PeerRequest::Feed { classes: 1 << 31, upto }, 1 << 25, 1 << 31),
             (PeerRequest::Feed { classes: 3, upto: None }, 1 << 25, 3),
-            (PeerRequest::Several(vec![waiting.clone(), waiting.clone()]), 1 << 26, 0),
+            (PeerRequest::MultiBatch(vec![waiting.clone(), waiting.clone()]), 1 << 26, 0),
             (PeerRequest::Enqueue(waiting.clone(), received), 1 << 27, 7),
             (PeerRequest::Withdraw { wait: 9, since: LogIndex(5) }, 1 << 27, 9),
             (PeerRequest::Deliveries { wait: 9, received, queue }, 1 << 28, 9),
             (PeerRequest::Wait(waiting), 1 << 20, 7),
-            (PeerRequest::StillWait { session }, 1 << 20, 9),
+            (PeerRequest::WaitKeepAlive { session }, 1 << 20, 9),
             (PeerRequest::Leave { session }, 1 << 21, 9),
         ];
         for (ask, flags, session) in rows {

@@ -1,5 +1,5 @@
 //! Several clients' batches for one leader, coalesced into one message, and their outcomes: the
-//! payloads of [`PeerRequest::Several`](super::forward::PeerRequest::Several) and its reply.
+//! payloads of [`PeerRequest::MultiBatch`](super::forward::PeerRequest::MultiBatch) and its reply.
 //!
 //! ```text
 //! batch                                   outcome
@@ -147,8 +147,17 @@ mod tests {
 
     fn commands(session: u64, kind: ForwardKind, steps: &'static [u8]) -> ForwardedCommands {
         let steps = Bytes::from_static(steps);
-        let (is_alone, is_guarded, touches) = (false, false, session != 9);
-        ForwardedCommands { kind, session, resp: 3, is_alone, is_guarded, touches, count: 2, steps }
+        let (is_single_transaction, checks_watches, touches) = (false, false, session != 9);
+        ForwardedCommands {
+            kind,
+            session,
+            resp: 3,
+            is_single_transaction,
+            checks_watches,
+            touches,
+            count: 2,
+            steps,
+        }
     }
 
     fn refused(code: RefusedCode, text: &str) -> Outcome {

@@ -51,7 +51,7 @@ pub enum Space {
     /// Stores its arguments, and copies one part of the key's value.
     Part,
     /// Like a partial update, but may extend the string to a given offset or bit.
-    Stretched,
+    Extended,
     /// Writes its key in this database and in another.
     OtherDatabase,
 
@@ -60,10 +60,10 @@ pub enum Space {
     /// Moves elements from the first collection to the second.
     Moved,
     /// Changes the TTLs of existing hash fields.
-    FieldDeadlines,
+    FieldTtls,
     /// Removes elements from anywhere in a collection. Their number comes from the command's
     /// [`Effort`] if that gives a count, and otherwise from its argument list.
-    Less,
+    RemovedElements,
     /// Changes a stream's consumer groups, consumers and pending entries.
     Groups,
     /// Rewrites the parts of a JSON document that its paths match, with the given values.
@@ -72,7 +72,7 @@ pub enum Space {
     /// Stores a copy of a key, possibly in another database.
     Copy,
     /// Stores a value computed from other keys.
-    Made,
+    Computed,
     /// Stores the value of the DUMP payload in the third argument.
     Restored,
 
@@ -163,7 +163,7 @@ pub enum Effort {
     /// The sum of its nested operations.
     Operations,
     /// A read of one string. A large value is sent zero-copy.
-    Lent,
+    ZeroCopy,
     /// A read that is always slow, and never runs under the shard's lock.
     Long,
 }
@@ -196,7 +196,7 @@ pub enum Shards {
     /// All shards, and the replies are merged.
     All(Merge),
     /// All shards, atomically.
-    Together,
+    AllAtomically,
     /// Rejected if there is more than one shard.
     Refused,
 }
@@ -240,14 +240,14 @@ pub enum Merge {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timing {
     /// After all earlier commands have been answered. Queued inside MULTI.
-    InTurn,
+    InOrder,
     /// Immediately: its reply depends neither on earlier writes nor on a protocol switch, and it
     /// neither closes the connection nor blocks. Queued inside MULTI.
-    AtOnce,
-    /// Like [`Timing::InTurn`], but not queued inside MULTI.
-    InTurnUnqueued,
-    /// Like [`Timing::AtOnce`], but not queued inside MULTI.
-    AtOnceUnqueued,
+    Immediate,
+    /// Like [`Timing::InOrder`], but not queued inside MULTI.
+    InOrderUnqueued,
+    /// Like [`Timing::Immediate`], but not queued inside MULTI.
+    ImmediateUnqueued,
 }
 
 impl Timing {
@@ -255,8 +255,8 @@ impl Timing {
     #[must_use]
     pub const fn is_immediate(self) -> bool {
         match self {
-            Self::AtOnce | Self::AtOnceUnqueued => true,
-            Self::InTurn | Self::InTurnUnqueued => false,
+            Self::Immediate | Self::ImmediateUnqueued => true,
+            Self::InOrder | Self::InOrderUnqueued => false,
         }
     }
 
@@ -264,8 +264,8 @@ impl Timing {
     #[must_use]
     pub const fn is_queued(self) -> bool {
         match self {
-            Self::InTurn | Self::AtOnce => true,
-            Self::InTurnUnqueued | Self::AtOnceUnqueued => false,
+            Self::InOrder | Self::Immediate => true,
+            Self::InOrderUnqueued | Self::ImmediateUnqueued => false,
         }
     }
 }

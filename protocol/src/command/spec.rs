@@ -663,7 +663,7 @@ pub struct Spec {
     /// The value type that the command operates on. The table sets it for a whole group of rows.
     pub value_type: ValueType,
     /// Whether the command uses LRU/LFU access metadata, which is complete only on the leader.
-    pub is_about_use: bool,
+    pub needs_access_metadata: bool,
     /// Whether it takes no key and returns key names of its database.
     lists_keys: bool,
     /// The component that handles it.
@@ -684,7 +684,7 @@ pub struct Spec {
     /// A later engine version that extends the command's behaviour, or 0. The command is logged
     /// with that version if every member supports it, and otherwise with
     /// [`engine_version`](Spec::engine_version).
-    pub better_with: u16,
+    pub extended_in_version: u16,
     /// Forms that need a newer engine, if any.
     newer_forms: [Option<NewerForm>; 2],
     /// Whether this is an internal operation that a node sends on behalf of a client.
@@ -797,18 +797,18 @@ impl Spec {
             reply: Reply::Any,
             group: Group::Internal,
             value_type: ValueType::Any,
-            is_about_use: false,
+            needs_access_metadata: false,
             lists_keys: false,
             answered_by,
             space: Space::Nothing,
             effort: Effort::Short,
             changes: ChangedKeys::Nothing,
             shards,
-            timing: Timing::InTurn,
+            timing: Timing::InOrder,
             member: 0,
             member_step: 0,
             engine_version: 1,
-            better_with: 0,
+            extended_in_version: 0,
             newer_forms: [None; 2],
             is_for_client: false,
             for_tenants: None,
@@ -888,8 +888,8 @@ impl Spec {
     }
 
     /// Sets the engine version that extends the command's behaviour.
-    pub const fn better_with(mut self, version: u16) -> Self {
-        self.better_with = version;
+    pub const fn extended_in_version(mut self, version: u16) -> Self {
+        self.extended_in_version = version;
         self
     }
 
@@ -1054,7 +1054,7 @@ impl Spec {
     /// Marks a command that uses access metadata.
     #[must_use]
     pub const fn uses_access_metadata(mut self) -> Self {
-        self.is_about_use = true;
+        self.needs_access_metadata = true;
         self
     }
 
@@ -1071,7 +1071,9 @@ impl Spec {
     pub const fn is_read_at_any_replica(&self) -> bool {
         let is_data_command =
             !self.keys.is_empty() || self.lists_keys || matches!(self.effort, Effort::Documents);
-        matches!(self.answered_by, AnsweredBy::Read) && is_data_command && !self.is_about_use
+        matches!(self.answered_by, AnsweredBy::Read)
+            && is_data_command
+            && !self.needs_access_metadata
     }
 
     /// Returns whether the command is a write that goes through the log.
@@ -1099,7 +1101,7 @@ impl Spec {
     /// memory limit.
     #[must_use]
     pub const fn shrinks_in_place(&self) -> bool {
-        let has_parts = matches!(self.space, Space::Less)
+        let has_parts = matches!(self.space, Space::RemovedElements)
             || matches!(self.value_type, ValueType::Hash | ValueType::Json);
         has_parts && !self.flags.contains(Flags::DENYOOM)
     }

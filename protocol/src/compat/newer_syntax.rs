@@ -88,7 +88,7 @@ pub(crate) fn hsetex(argv: Argv<'_>) -> bool {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct XAddNewerOptions {
     /// Whether KEEPREF, DELREF or ACKED is given.
-    pub asks_groups: bool,
+    pub has_ref_policy: bool,
     /// The half-open argument range of IDMP or IDMPAUTO, for an idempotent producer.
     pub producer: Option<(usize, usize)>,
     /// The position of the id.
@@ -103,7 +103,7 @@ impl XAddNewerOptions {
         while let Some(word) = args.peek() {
             let at = args.position();
             if is_one_of(word, &REFERENCES) {
-                add.asks_groups = true;
+                add.has_ref_policy = true;
                 let _ = args.take();
             } else if args.keyword("MAXLEN") || args.keyword("MINID") {
                 let _ = args.keyword("~") || args.keyword("=");
@@ -124,7 +124,7 @@ impl XAddNewerOptions {
 
 pub(crate) fn xadd(argv: Argv<'_>) -> bool {
     let add = XAddNewerOptions::of(argv);
-    add.asks_groups || add.producer.is_some()
+    add.has_ref_policy || add.producer.is_some()
 }
 
 /// The options that control consumer group references to removed entries.

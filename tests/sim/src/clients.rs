@@ -304,7 +304,7 @@ pub(crate) async fn submit(
         db: 0,
         proto,
         touch,
-        takes_stale: false,
+        allows_stale: false,
         only_locally_led: false,
         once: None,
     };
@@ -316,7 +316,7 @@ pub(crate) async fn submit(
                 all.fresh_reads.record_request(session, all.acknowledged.count())
             });
             let asked = asker.ask(way, &fill).await.ok()?;
-            if !asked.is_elsewhere {
+            if !asked.is_wrong_shard {
                 return Some(Answer::of(asked.reply, way.shard()));
             }
             table.record_misroute(unit, way.shard());

@@ -42,7 +42,8 @@ pub(crate) async fn count(world: Arc<World>, history: History, until: u64, names
             time_us = (member.group.wall_ms() * 1000).max(time_us + 1);
         }
         let (kind, tag) = (SenderKind::Client, format!("{{{sender}}}"));
-        let once = DedupId { kind, sender, time_us, is_binding: true, ..DedupId::default() };
+        let once =
+            DedupId { kind, sender, time_us, always_records_reply: true, ..DedupId::default() };
         let fill = |batch: &mut Batch| fill(batch, &tag, names.then_some(once));
         let unit = Unit::of(0, tag.as_bytes());
         let reply = match submit(&world, &member, history.next_value(), unit, fill).await {

@@ -151,7 +151,7 @@ fn config(
     first: Option<Vec<(NodeId, String)>>,
 ) -> ReplicaConfig {
     if world.plan().is_standalone() {
-        return ReplicaConfig::Alone;
+        return ReplicaConfig::Standalone;
     }
     let (keep_bytes, reads) = (world.plan().keep_bytes, world.plan().reads);
     let (transport, timeouts) = (Arc::clone(transport), Timeouts::default());
@@ -211,8 +211,8 @@ impl Handler for PeerHandler {
                         on_behalf_of(&world, operation, served)
                     };
                     match PeerRequest::from(forward) {
-                        PeerRequest::Standing => Ok(member.shard_manager.status_reply()),
-                        PeerRequest::Order(text) => {
+                        PeerRequest::NodeStatus => Ok(member.shard_manager.status_reply()),
+                        PeerRequest::Admin(text) => {
                             let obeyed = member.shard_manager.serve_admin(&text);
                             let longest = Duration::from_secs(3600);
                             match run_on_member(&world, &member, longest, obeyed).await {
@@ -231,7 +231,7 @@ impl Handler for PeerHandler {
                             }))
                         }
                         // Serve each batch separately, so that reads are checked per client.
-                        PeerRequest::Several(all) => {
+                        PeerRequest::MultiBatch(all) => {
                             let each = all.into_iter();
                             let each =
                                 each.map(|one| serve(one.session, PeerRequest::Commands(one)));

@@ -104,9 +104,9 @@ impl Links {
         let fate = self.draw(flight, rng);
         let what = match fate {
             Fate::Deliver(_) => "delivered",
-            Fate::Twice(..) => "delivered twice",
+            Fate::Duplicate(..) => "delivered twice",
             Fate::Lost => "lost",
-            Fate::Cut => "cut",
+            Fate::Disconnect => "cut",
         };
         *self.counts.entry(what).or_default() += 1;
         if flight.kind == Kind::Append && !flight.is_reply {
@@ -117,7 +117,7 @@ impl Links {
 
     fn draw(&self, flight: &MessageInfo, rng: &mut Rng) -> Fate {
         if self.closed.contains(&(flight.from, flight.to)) {
-            return if self.refuses { Fate::Cut } else { Fate::Lost };
+            return if self.refuses { Fate::Disconnect } else { Fate::Lost };
         }
         let is_vote = matches!(flight.kind, Kind::Vote | Kind::PreVote);
         if !is_vote && self.muted.contains(&(flight.from, flight.to)) {
@@ -129,13 +129,13 @@ impl Links {
             return Fate::Lost;
         }
         if drawn < lost + cut {
-            return Fate::Cut;
+            return Fate::Disconnect;
         }
         let delay = self.weather.delay(rng);
         // Raft messages tolerate duplication. Forwarded requests are not duplicated: a stream
         // delivers them once, and only their sender retries.
         if drawn < lost + cut + twice && flight.kind != Kind::Forward {
-            return Fate::Twice(delay, self.weather.delay(rng));
+            return Fate::Duplicate(delay, self.weather.delay(rng));
         }
         Fate::Deliver(delay)
     }

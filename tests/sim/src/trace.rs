@@ -36,9 +36,9 @@ impl Event {
                 (flight.shard, flight.len_bytes).hash(hasher);
                 match fate {
                     Fate::Deliver(after) => after.hash(hasher),
-                    Fate::Twice(first, second) => (first, second).hash(hasher),
+                    Fate::Duplicate(first, second) => (first, second).hash(hasher),
                     Fate::Lost => 1.hash(hasher),
-                    Fate::Cut => 2.hash(hasher),
+                    Fate::Disconnect => 2.hash(hasher),
                 }
             }
             Event::Stands(node, shard, term, leads, last, applied) => {

@@ -458,7 +458,7 @@ impl Scheduler for SimScheduler {
         let is_up = |id| world.machines.lock().get(&id).is_some_and(|machine| machine.is_up());
         let fate = match (is_up(flight.from), is_up(flight.to)) {
             (false, _) => Fate::Lost,
-            (true, false) => Fate::Cut,
+            (true, false) => Fate::Disconnect,
             (true, true) => world.links.lock().fate(flight, &mut world.rng.lock()),
         };
         world.record(Event::Sent(*flight, fate));

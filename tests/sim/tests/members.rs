@@ -54,11 +54,11 @@ impl Scheduler for OnRuntime {
     fn fate(&self, flight: &MessageInfo) -> Fate {
         let off = self.1.off.load(Ordering::SeqCst);
         if flight.from.0 == off || flight.to.0 == off {
-            return Fate::Cut;
+            return Fate::Disconnect;
         }
         if flight.kind == Kind::SnapshotChunk && !flight.is_reply {
             let passes = take_one(&self.1.pieces);
-            return if passes { Fate::Deliver(Duration::ZERO) } else { Fate::Cut };
+            return if passes { Fate::Deliver(Duration::ZERO) } else { Fate::Disconnect };
         }
         Fate::Deliver(Duration::ZERO)
     }
@@ -89,7 +89,7 @@ impl Handler for PeerHandler {
         match incoming.request {
             Request::Forward(forward) => {
                 let ask = PeerRequest::from(forward);
-                if matches!(ask, PeerRequest::NextPiece { .. }) && take_one(&self.going) {
+                if matches!(ask, PeerRequest::NextChunk { .. }) && take_one(&self.going) {
                     let going = refused(RefusedCode::Unavailable, "it is going");
                     return Box::pin(std::future::ready(Err(going)));
                 }

@@ -29,14 +29,14 @@ pub struct ForecastContext {
     /// A precomputed estimate, if there is a single operation.
     pub known: Option<Estimate>,
     /// Bytes of data that earlier pending operations may add.
-    pub coming_bytes: u64,
-    /// Pool space that the pending operations may need. Unlike `coming_bytes`, this includes index
+    pub pending_added_bytes: u64,
+    /// Pool space that the pending operations may need. Unlike `pending_added_bytes`, this includes index
     /// growth.
     pub demand_bytes: u64,
     /// Bytes of data that the shard will free before the operations run.
-    pub going_bytes: u64,
+    pub pending_freed_bytes: u64,
     /// Whether the leader will evict keys after the operations.
-    pub evicts_behind: bool,
+    pub evicts_afterwards: bool,
 }
 
 impl Engine {
@@ -48,15 +48,16 @@ impl Engine {
 
     /// Predicts whether `ops` can be proposed without speculative execution.
     pub fn forecast(&self, ops: Ops<'_>, outlook: &ForecastContext) -> Forecast {
-        let shard = MemoryGauge::of_shard(&self.store).map(|it| it.evicting(outlook.evicts_behind));
-        let (mut coming_bytes, mut forecast) = (outlook.coming_bytes, Forecast::Fits);
-        let mut unseen_bytes = coming_bytes;
-        if outlook.demand_bytes > coming_bytes && self.forecasts_commands() {
-            coming_bytes = outlook.demand_bytes;
+        let shard =
+            MemoryGauge::of_shard(&self.store).map(|it| it.evicting(outlook.evicts_afterwards));
+        let (mut pending_added_bytes, mut forecast) = (outlook.pending_added_bytes, Forecast::Fits);
+        let mut unapplied_bytes = pending_added_bytes;
+        if outlook.demand_bytes > pending_added_bytes && self.forecasts_commands() {
+            pending_added_bytes = outlook.demand_bytes;
         }
         for op in ops.flatten() {
             let estimate = outlook.known.unwrap_or_else(|| {
-                let mut estimate = Estimate::after_pending(unseen_bytes);
+                let mut estimate = Estimate::after_pending(unapplied_bytes);
                 estimate.add(self, &op);
                 estimate
             });
@@ -66,12 +67,12 @@ impl Engine {
                     &op,
                     &estimate,
                     shard,
-                    &ForecastContext { coming_bytes, ..*outlook },
+                    &ForecastContext { pending_added_bytes, ..*outlook },
                 );
                 forecast = forecast.max(of_op);
             }
-            coming_bytes = coming_bytes.saturating_add(estimate.added_bytes());
-            unseen_bytes = unseen_bytes.saturating_add(estimate.requested_bytes);
+            pending_added_bytes = pending_added_bytes.saturating_add(estimate.added_bytes());
+            unapplied_bytes = unapplied_bytes.saturating_add(estimate.requested_bytes);
         }
         forecast
     }
@@ -84,12 +85,15 @@ impl Engine {
         shard: Option<MemoryGauge>,
         outlook: &ForecastContext,
     ) -> Forecast {
-        let under = |gauge: MemoryGauge, staged_bytes: u64, going_bytes| {
+        let under = |gauge: MemoryGauge, staged_bytes: u64, pending_freed_bytes| {
             // A write that starts below the limit may always add up to `margin_bytes`.
             let fits = |bytes: u64| {
                 let bytes = bytes.saturating_add(staged_bytes);
                 bytes <= gauge.margin_bytes
-                    || gauge.fits(bytes.saturating_add(outlook.coming_bytes), going_bytes)
+                    || gauge.fits(
+                        bytes.saturating_add(outlook.pending_added_bytes),
+                        pending_freed_bytes,
+                    )
             };
             match (fits(estimate.requested_bytes), fits(estimate.added_bytes())) {
                 (false, _) => Forecast::Overshoots,
@@ -97,7 +101,8 @@ impl Engine {
                 (true, true) => Forecast::Fits,
             }
         };
-        let mut forecast = shard.map_or(Forecast::Fits, |it| under(it, 0, outlook.going_bytes));
+        let mut forecast =
+            shard.map_or(Forecast::Fits, |it| under(it, 0, outlook.pending_freed_bytes));
         let (mut last_db, mut defines, mut staged_bytes) = (None, false, 0);
         // Migrated keys already passed their family's quota on the source shard.
         for part in writes_of(op).take_while(|part| !begins_put(op, part)) {
@@ -195,8 +200,8 @@ mod tests {
 
     #[test]
     fn only_possible_overshoots_need_speculation() {
-        let mut bench = TestEngine::full_at(4 << 20);
-        bench.check(&[("SETRANGE filler 4000000 x", ":4000001"), ("RPUSH l 1", ":1")]);
+        let mut fixture = TestEngine::full_at(4 << 20);
+        fixture.check(&[("SETRANGE filler 4000000 x", ":4000001"), ("RPUSH l 1", ":1")]);
         for (commands, wanted) in [
             // Exceeds the headroom below the limit, but not the margin.
             ("SETRANGE a 100000 x|SETRANGE b 100000 x", Forecast::Fits),
@@ -212,7 +217,7 @@ mod tests {
                 |command: &str| encoded(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
             let mut exec = Vec::new();
             encode_exec(&mut exec, &commands.split('|').flat_map(each).collect::<Vec<_>>());
-            let forecast = bench.engine.forecast(operations(&exec), &ForecastContext::default());
+            let forecast = fixture.engine.forecast(operations(&exec), &ForecastContext::default());
             assert_eq!(forecast, wanted, "{commands}");
         }
     }

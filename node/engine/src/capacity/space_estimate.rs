@@ -60,13 +60,13 @@ pub struct Estimate {
     /// Bytes of data that the operations are known to add.
     pub requested_bytes: u64,
     /// Further bytes of data that the operations may add.
-    doubted_bytes: u64,
+    uncertain_bytes: u64,
     keys: u64,
     /// Bytes copied on write within values and within indexes, respectively.
     copied_bytes: u64,
     index_copied_bytes: u64,
     /// Bytes that earlier, unapplied operations may have added to a key.
-    unseen_bytes: u64,
+    unapplied_bytes: u64,
 }
 
 fn add(sum: &mut u64, more: u64) {
@@ -75,9 +75,9 @@ fn add(sum: &mut u64, more: u64) {
 
 impl Estimate {
     /// Creates an empty estimate for operations that will run after pending ones, which add
-    /// `unseen_bytes`.
-    pub fn after_pending(unseen_bytes: u64) -> Estimate {
-        Estimate { unseen_bytes, ..Estimate::default() }
+    /// `unapplied_bytes`.
+    pub fn after_pending(unapplied_bytes: u64) -> Estimate {
+        Estimate { unapplied_bytes, ..Estimate::default() }
     }
 
     /// Returns the estimate for deleting `keys` keys.
@@ -87,7 +87,7 @@ impl Estimate {
 
     /// Returns the content bytes that the operations may add.
     pub fn added_bytes(&self) -> u64 {
-        self.requested_bytes.saturating_add(self.doubted_bytes)
+        self.requested_bytes.saturating_add(self.uncertain_bytes)
     }
 
     /// Whether the operations may change an index.
@@ -146,7 +146,7 @@ impl Estimate {
             // limits never stop a transaction partway.
             let before = self.requested_bytes;
             inspect_or_default(&part, || self.add_command(engine, &part));
-            self.unseen_bytes = self.unseen_bytes.max(self.requested_bytes - before);
+            self.unapplied_bytes = self.unapplied_bytes.max(self.requested_bytes - before);
         }
     }
 
@@ -178,11 +178,11 @@ impl Estimate {
                 let record = database_names::record_name(cairn_protocol::database::slot(op.db));
                 self.keys += 1;
                 self.write(engine, op, 1);
-                return add(&mut self.doubted_bytes, engine.content_bytes(Db::STAGE, &record));
+                return add(&mut self.uncertain_bytes, engine.content_bytes(Db::STAGE, &record));
             }
             Units | Index => add(&mut self.copied_bytes, EDIT_COPY_BYTES + engine.effort(op)),
-            Stage | Definition | Part | Stretched | OtherDatabase | Elements | Moved
-            | FieldDeadlines | Less | Groups | Document | Copy | Made | Restored => {
+            Stage | Definition | Part | Extended | OtherDatabase | Elements | Moved | FieldTtls
+            | RemovedElements | Groups | Document | Copy | Computed | Restored => {
                 self.edit(engine, op);
             }
         }
@@ -207,17 +207,17 @@ impl Estimate {
             // database.
             let sizes =
                 view.family(db).into_iter().flatten().map(|(db, _)| view.bytes_with_derived(db));
-            self.unseen_bytes = sizes.fold(self.unseen_bytes, u64::max);
+            self.unapplied_bytes = sizes.fold(self.unapplied_bytes, u64::max);
         }
     }
 
     /// Accounts for a merge, which may copy every key that the branch changed.
     fn merge(&mut self, engine: &Engine, op: &OpRef<'_>) {
         let (keys, bytes) = engine.changes_of_branch(op).unwrap_or_default();
-        let bytes = bytes.saturating_add(self.unseen_bytes);
+        let bytes = bytes.saturating_add(self.unapplied_bytes);
         self.family(engine, op);
         self.keys += keys;
-        add(&mut self.doubted_bytes, bytes.saturating_mul(COMPUTED_FACTOR));
+        add(&mut self.uncertain_bytes, bytes.saturating_mul(COMPUTED_FACTOR));
         add(&mut self.copied_bytes, keys.saturating_mul(EDIT_COPY_BYTES));
         // Count both databases' indexes, since the merge may add the branch's indexes to the origin
         // before it writes the keys.
@@ -239,8 +239,8 @@ impl Estimate {
         for index in indexes.values() {
             let words = index.tokenized_bytes(bytes, None);
             let (added, copied) = index.maintenance_bytes(bytes.div_ceil(keys.max(1)));
-            add(&mut self.doubted_bytes, bytes.saturating_add(added.saturating_mul(keys)));
-            add(&mut self.doubted_bytes, words.saturating_mul(SCATTERED_FACTOR));
+            add(&mut self.uncertain_bytes, bytes.saturating_add(added.saturating_mul(keys)));
+            add(&mut self.uncertain_bytes, words.saturating_mul(SCATTERED_FACTOR));
             add(&mut self.index_copied_bytes, copied.saturating_mul(keys));
             add(&mut self.index_copied_bytes, words.max(bytes).saturating_mul(TEXT_COPY_FACTOR));
         }
@@ -254,27 +254,27 @@ impl Estimate {
         let each = bytes / count;
         self.own = self.own.and(Demand::of_lengths(bytes, each..=each + OVERHEAD_BYTES / 3));
         self.add_content(bytes + bytes / 8 + count * OVERHEAD_BYTES);
-        add(&mut self.unseen_bytes, staged_bytes);
+        add(&mut self.unapplied_bytes, staged_bytes);
     }
 
     fn add_content(&mut self, bytes: u64) {
         add(&mut self.requested_bytes, bytes);
-        add(&mut self.unseen_bytes, bytes);
+        add(&mut self.unapplied_bytes, bytes);
     }
 
     /// Adds a command that edits a value or builds one from more than its arguments.
     fn edit(&mut self, engine: &Engine, op: &OpRef<'_>) {
         use Space::*;
-        let (spec, argv, unseen_bytes) = (op.command.spec(), op.argv(), self.unseen_bytes);
+        let (spec, argv, unapplied_bytes) = (op.command.spec(), op.argv(), self.unapplied_bytes);
         let (args, own_bytes) = (argv.len() as u64, self.own.bytes);
         let is_in_order = matches!(spec.value_type, ValueType::List | ValueType::Stream);
         self.keys += 1;
         let is_dense = is_in_order || spec.value_type == ValueType::VectorSet;
         self.write(engine, op, if is_dense { 1 + args / 8 } else { args.max(2) - 1 });
         let own_bytes = self.own.bytes - own_bytes;
-        let held = || engine.bytes_of_keys(op).saturating_add(unseen_bytes);
+        let held = || engine.bytes_of_keys(op).saturating_add(unapplied_bytes);
         let scattered = || engine.extra_effort(op).saturating_mul(SCATTERED_FACTOR);
-        let (doubted_bytes, copied_bytes) = match spec.space {
+        let (uncertain_bytes, copied_bytes) = match spec.space {
             // Double the argument size: element names are stored twice, and a stored number may be
             // larger than its text. Splits are rare, so the pool's reserve covers them.
             _ if spec.value_type == ValueType::VectorSet => {
@@ -282,8 +282,8 @@ impl Estimate {
             }
             _ if spec.value_type == ValueType::Suggestions => (2 * own_bytes, 0),
             Elements if is_in_order => (0, scattered()),
-            Elements | FieldDeadlines => (0, args * KEY_PATH_BYTES),
-            Less if spec.value_type == ValueType::List => {
+            Elements | FieldTtls => (0, args * KEY_PATH_BYTES),
+            RemovedElements if spec.value_type == ValueType::List => {
                 let count =
                     argv.get(2).and_then(|it| parse_u64(it.strip_prefix(b"-").unwrap_or(it)));
                 (
@@ -295,11 +295,11 @@ impl Estimate {
                         .min(held()),
                 )
             }
-            Less => (0, scattered().saturating_add(args * KEY_PATH_BYTES)),
+            RemovedElements => (0, scattered().saturating_add(args * KEY_PATH_BYTES)),
             // The elements are copied before their old blocks are freed.
             Moved if is_amplifying_command(spec, argv) => {
-                let bytes = engine.extra_effort(op).saturating_add(unseen_bytes);
-                self.unseen_bytes = bytes;
+                let bytes = engine.extra_effort(op).saturating_add(unapplied_bytes);
+                self.unapplied_bytes = bytes;
                 (bytes, bytes / 4)
             }
             // The definition is rewritten whole, and stores each synonym and its group twice.
@@ -313,7 +313,7 @@ impl Estimate {
             Groups => (engine.extra_effort(op), scattered()),
             Part if spec.categories.contains(Categories::HYPERLOGLOG) => (UNPACKED_BYTES, 0),
             Part if spec.value_type == ValueType::Stream => (0, scattered()),
-            Stretched => {
+            Extended => {
                 let len = match op.command {
                     CommandId::SetRange => argv.get(2).and_then(parse_u64).unwrap_or(0),
                     _ => bits::required_len(op),
@@ -347,9 +347,9 @@ impl Estimate {
                 (0, 0)
             }
             // SORT with GET can store the values of arbitrary keys for each element.
-            Made if is_sort_get_store(op) => (u64::MAX, 0),
-            Copy | OtherDatabase | Made => {
-                let (is_copy, mut bytes) = (spec.space != Made, unseen_bytes);
+            Computed if is_sort_get_store(op) => (u64::MAX, 0),
+            Copy | OtherDatabase | Computed => {
+                let (is_copy, mut bytes) = (spec.space != Computed, unapplied_bytes);
                 for (at, flags) in keys_and_flags(spec, argv) {
                     if if is_copy { at == 1 } else { flags.contains(KeyFlags::RO) } {
                         add(&mut bytes, engine.content_bytes(Db(op.db), &argv[at]));
@@ -365,7 +365,7 @@ impl Estimate {
             }
             _ => (0, 0),
         };
-        add(&mut self.doubted_bytes, doubted_bytes);
+        add(&mut self.uncertain_bytes, uncertain_bytes);
         add(&mut self.copied_bytes, copied_bytes.saturating_add(EDIT_COPY_BYTES));
     }
 
@@ -397,9 +397,9 @@ impl Estimate {
                 let new_bytes = match spec.space {
                     Indexed => old_bytes,
                     Restored => engine.restored_bytes(op),
-                    _ if renames(op) || spec.space == Copy => {
-                        engine.content_bytes(Db(op.db), &argv[1]).saturating_add(self.unseen_bytes)
-                    }
+                    _ if renames(op) || spec.space == Copy => engine
+                        .content_bytes(Db(op.db), &argv[1])
+                        .saturating_add(self.unapplied_bytes),
                     // In the worst case, all arguments are written to every value of the document.
                     Document
                         if !json_paths::name_whole_documents(op.command, argv)
@@ -422,10 +422,10 @@ impl Estimate {
                         false => derived.tokenized_bytes(new_bytes, fields),
                     };
                     let (added, copied) = derived.maintenance_bytes(new_bytes.max(old_bytes));
-                    add(&mut self.doubted_bytes, if new_bytes > 0 { added } else { 0 });
+                    add(&mut self.uncertain_bytes, if new_bytes > 0 { added } else { 0 });
                     add(&mut self.index_copied_bytes, copied);
-                    add(&mut self.doubted_bytes, new_bytes);
-                    add(&mut self.doubted_bytes, words.saturating_mul(SCATTERED_FACTOR));
+                    add(&mut self.uncertain_bytes, new_bytes);
+                    add(&mut self.uncertain_bytes, words.saturating_mul(SCATTERED_FACTOR));
                     let is_kept = fields.is_some() && words == 0;
                     let gone = if is_kept {
                         0
@@ -487,6 +487,6 @@ pub fn required_reserve(command: CommandId) -> SpaceReserve {
         _ if spec.answered_by == AnsweredBy::Read => SpaceReserve::None,
         _ if spec.flags.contains(Flags::DENYOOM) => SpaceReserve::Deletes,
         Family => SpaceReserve::Snapshots,
-        _ => SpaceReserve::AChange,
+        _ => SpaceReserve::OneChange,
     }
 }

@@ -24,7 +24,7 @@ pub struct Shortage {
     /// The error for the client.
     pub refusal: WireError,
     /// Whether evicting keys from the shard would make the write fit.
-    pub yields_to_eviction: bool,
+    pub eviction_would_help: bool,
     /// Partial writes were made: roll back and reject the whole operation.
     pub invalidates_speculation: bool,
 }
@@ -37,11 +37,11 @@ impl Shortage {
         // If the limit has a margin and the shard is not full, the write was rejected for its own
         // size, so eviction would not help.
         let is_crowded = |shard: MemoryGauge| shard.is_full() || shard.margin_bytes == 0;
-        let yields_to_eviction = cause == Cause::ShardFull
+        let eviction_would_help = cause == Cause::ShardFull
             && engine.admission.gauge(&engine.store).is_some_and(is_crowded);
         Some(Shortage {
             refusal: WireError::Custom(text),
-            yields_to_eviction,
+            eviction_would_help,
             invalidates_speculation: true,
         })
     }
@@ -91,7 +91,7 @@ impl Baseline {
         let shard = self.shard.as_ref().filter(|_| adds.to_shard);
         family.into_iter().chain(shard).find(|gauge| gauge.is_full()).map(|gauge| Shortage {
             refusal: gauge.oom_error(),
-            yields_to_eviction: gauge.family.is_none(),
+            eviction_would_help: gauge.family.is_none(),
             invalidates_speculation: false,
         })
     }
@@ -135,11 +135,11 @@ impl Baseline {
             let before =
                 MemoryGauge { held_bytes: before.held_bytes, evicts: before.evicts, ..now };
             if is_short(&before, grown_bytes) {
-                let yields_to_eviction = now.family.is_none() && grown_bytes <= now.limit_bytes;
+                let eviction_would_help = now.family.is_none() && grown_bytes <= now.limit_bytes;
                 let rejection = now.oom_error();
                 return Ok(Some(Shortage {
                     refusal: rejection,
-                    yields_to_eviction,
+                    eviction_would_help,
                     invalidates_speculation: true,
                 }));
             }

@@ -25,7 +25,7 @@ pub enum ArtifactStep {
     /// Like `Set` if the key does not exist. Otherwise drops the staging record and replies null.
     SetNew,
     /// Imports the key from another shard, with this expiry time.
-    Arrive(Option<u64>),
+    Import(Option<u64>),
 }
 
 impl ArtifactStep {
@@ -35,7 +35,7 @@ impl ArtifactStep {
             ArtifactStep::Stage => vec![0],
             ArtifactStep::Set => vec![1],
             ArtifactStep::SetNew => vec![2],
-            ArtifactStep::Arrive(until) => {
+            ArtifactStep::Import(until) => {
                 [3].into_iter().chain(until.into_iter().flat_map(u64::to_le_bytes)).collect()
             }
         };
@@ -49,7 +49,7 @@ impl ArtifactStep {
             [1] => Some(ArtifactStep::Set),
             [2] => Some(ArtifactStep::SetNew),
             [3, until @ ..] => {
-                Some(ArtifactStep::Arrive(until.first_chunk().copied().map(u64::from_le_bytes)))
+                Some(ArtifactStep::Import(until.first_chunk().copied().map(u64::from_le_bytes)))
             }
             _ => None,
         }
@@ -87,7 +87,7 @@ pub(super) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
             cx.admission.reserved_bytes = artifact.len_bytes.saturating_add(cost);
             cx.put(&key, META, &value)?;
         }
-        ArtifactStep::Arrive(deadline_ms) => {
+        ArtifactStep::Import(deadline_ms) => {
             cx.reserve(cost)?;
             cx.put(&key, Meta { deadline_ms, ..META }, &value)?;
         }
@@ -127,36 +127,36 @@ mod tests {
 
     const ARTIFACT: Artifact = Artifact { id: ArtifactId([5; 16]), len_bytes: 1 << 40, crc32: 7 };
 
-    fn step(bench: &mut TestEngine, step: ArtifactStep) -> String {
-        let reply = bench.internal(|out| step.encode(out, Db(0), b"a", &ARTIFACT));
+    fn step(fixture: &mut TestEngine, step: ArtifactStep) -> String {
+        let reply = fixture.internal(|out| step.encode(out, Db(0), b"a", &ARTIFACT));
         String::from_utf8_lossy(&reply).trim_end().to_owned()
     }
 
     fn sealed() -> TestEngine {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         assert_eq!(
-            [ArtifactStep::Stage, ArtifactStep::Set].map(|it| step(&mut bench, it)),
+            [ArtifactStep::Stage, ArtifactStep::Set].map(|it| step(&mut fixture, it)),
             ["+OK"; 2]
         );
-        bench
+        fixture
     }
 
     #[test]
     fn setting_an_artifact_consumes_its_staging_record() {
-        let mut bench = sealed();
-        assert_eq!(bench.engine.store().len(Db::STAGE), 0);
+        let mut fixture = sealed();
+        assert_eq!(fixture.engine.store().len(Db::STAGE), 0);
         let lost = "-TRYAGAIN the artifact took too long to reach a majority: seal it again";
-        assert_eq!(step(&mut bench, ArtifactStep::Set), lost);
-        assert_eq!(step(&mut bench, ArtifactStep::Stage), "+OK");
-        assert_eq!(step(&mut bench, ArtifactStep::SetNew), "$-1");
-        assert_eq!(bench.engine.store().len(Db::STAGE), 0);
+        assert_eq!(step(&mut fixture, ArtifactStep::Set), lost);
+        assert_eq!(step(&mut fixture, ArtifactStep::Stage), "+OK");
+        assert_eq!(step(&mut fixture, ArtifactStep::SetNew), "$-1");
+        assert_eq!(fixture.engine.store().len(Db::STAGE), 0);
     }
 
     #[test]
     fn key_commands_work_and_value_commands_fail() {
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
-        let mut bench = sealed();
-        bench.check(&[
+        let mut fixture = sealed();
+        fixture.check(&[
             ("TYPE a", "+artifact"),
             ("GET a", wrong),
             ("APPEND a x", wrong),
@@ -170,13 +170,13 @@ mod tests {
             ("DUMP a", "-ERR an artifact cannot be serialized by DUMP: read it with CAIRN.READ"),
         ]);
         let (longest, longer) = ("k".repeat(KEY_BYTES_MAX), "k".repeat(KEY_BYTES_MAX + 1));
-        bench.check(&[(&format!("COPY a {longest}"), ":1")]);
+        fixture.check(&[(&format!("COPY a {longest}"), ":1")]);
         for command in ["COPY", "RENAME"] {
-            let reply = bench.run(&[command.as_bytes(), b"a", longer.as_bytes()]);
+            let reply = fixture.run(&[command.as_bytes(), b"a", longer.as_bytes()]);
             let reply = String::from_utf8_lossy(&reply);
             assert!(reply.contains("the key of an artifact"), "{reply}");
         }
-        let found = bench.engine.store().artifacts().expect("it is sound");
+        let found = fixture.engine.store().artifacts().expect("it is sound");
         assert!(found.iter().filter(|it| it.artifact == ARTIFACT && !it.is_staged).count() >= 3);
     }
 

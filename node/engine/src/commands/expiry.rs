@@ -152,8 +152,8 @@ mod tests {
 
     #[test]
     fn times_are_reported_in_each_unit() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("TTL k", ":-2"),
             ("PTTL k", ":-2"),
             ("EXPIRETIME k", ":-2"),
@@ -169,16 +169,16 @@ mod tests {
             ("PEXPIRETIME k", ":1700000001600"),
             ("EXPIRETIME k", ":1700000002"),
         ]);
-        bench.advance_ms(1599);
-        bench.check(&[("PTTL k", ":1"), ("TTL k", ":0"), ("GET k", "$1|v")]);
-        bench.advance_ms(1);
-        bench.check(&[("PTTL k", ":-2"), ("GET k", "$-1")]);
+        fixture.advance_ms(1599);
+        fixture.check(&[("PTTL k", ":1"), ("TTL k", ":0"), ("GET k", "$1|v")]);
+        fixture.advance_ms(1);
+        fixture.check(&[("PTTL k", ":-2"), ("GET k", "$-1")]);
     }
 
     #[test]
     fn ttls_are_set_and_cleared() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("EXPIRE k 10", ":0"),
             ("PERSIST k", ":0"),
             ("SET k v", "+OK"),
@@ -197,11 +197,11 @@ mod tests {
 
     #[test]
     fn past_expiry_time_deletes_the_key() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for command in
             ["EXPIRE k 0", "EXPIRE k -1", "PEXPIRE k -5", "EXPIREAT k 1", "PEXPIREAT k -1"]
         {
-            bench.check(&[
+            fixture.check(&[
                 ("SET k v", "+OK"),
                 (command, ":1"),
                 ("EXISTS k", ":0"),
@@ -222,17 +222,17 @@ mod tests {
             ("XX GT", [":0", ":0", ":0", ":1"]),
             ("XX LT", [":0", ":0", ":1", ":0"]),
         ];
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for (options, wanted) in rows {
             let cases = [("SET k v", "50"), ("SET k v", "200"), ("SET k v EX 100", "50")];
             for ((set, seconds), wanted) in
                 cases.into_iter().chain([("SET k v EX 100", "200")]).zip(wanted)
             {
                 let expire = format!("EXPIRE k {seconds} {options}");
-                bench.check(&[(set, "+OK"), (expire.trim_end(), wanted)]);
+                fixture.check(&[(set, "+OK"), (expire.trim_end(), wanted)]);
             }
         }
-        bench.check(&[
+        fixture.check(&[
             ("SET k v EX 100", "+OK"),
             ("EXPIRE k 100 GT", ":0"),
             ("EXPIRE k 100 LT", ":0"),
@@ -244,8 +244,8 @@ mod tests {
     #[test]
     fn options_are_checked_before_anything_else() {
         let both = "-ERR NX and XX, GT or LT options at the same time are not compatible";
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("EXPIRE k 1 NX XX", both),
             ("EXPIRE k x LT NX", both),
             ("EXPIRE k 1 GT LT", "-ERR GT and LT options at the same time are not compatible"),
@@ -255,7 +255,7 @@ mod tests {
             ("EXPIREAT k 9223372036854775807", "-ERR invalid expire time in 'expireat' command"),
             ("PEXPIREAT k 9223372036854775807", ":0"),
         ]);
-        let reply = bench.run(&[b"EXPIRE", b"k", b"1", b"a\r\nb\0c"]);
+        let reply = fixture.run(&[b"EXPIRE", b"k", b"1", b"a\r\nb\0c"]);
         assert_eq!(reply, b"-ERR Unsupported option a  b\r\n");
     }
 }

@@ -206,8 +206,8 @@ mod tests {
 
     #[test]
     fn elements_are_counted() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("PFADD k", ":1"),
             ("PFADD k", ":0"),
             ("PFCOUNT k", ":0"),
@@ -234,12 +234,12 @@ mod tests {
     #[test]
     fn encoding_matches_redis() {
         // The expected bytes are those that redis-server 7.0 writes.
-        let mut bench = TestEngine::new();
-        bench.run(&[b"PFADD", b"k"]);
+        let mut fixture = TestEngine::new();
+        fixture.run(&[b"PFADD", b"k"]);
         let empty = b"$18\r\nHYLL\x01\0\0\0\0\0\0\0\0\0\0\x80\x7f\xff\r\n";
-        assert_eq!(bench.run(&[b"GET", b"k"]), empty);
-        bench.run(&[b"PFADD", b"k", b"a", b"b", b"c"]);
-        let reply = bench.run(&[b"GET", b"k"]);
+        assert_eq!(fixture.run(&[b"GET", b"k"]), empty);
+        fixture.run(&[b"PFADD", b"k", b"a", b"b", b"c"]);
+        let reply = fixture.run(&[b"GET", b"k"]);
         assert_eq!(reply.escape_ascii().to_string(), THREE);
     }
 
@@ -247,9 +247,9 @@ mod tests {
 
     #[test]
     fn cached_count_is_used_until_registers_change() {
-        let mut bench = TestEngine::new();
-        bench.run(&[b"SET", b"k", b"HYLL\x01\0\0\0\x2a\x01\0\0\0\0\0\0\x7f\xff"]);
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.run(&[b"SET", b"k", b"HYLL\x01\0\0\0\x2a\x01\0\0\0\0\0\0\x7f\xff"]);
+        fixture.check(&[
             ("PFCOUNT k", ":298"),
             ("PFCOUNT k k", ":0"),
             ("PFADD k a", ":1"),
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn invalid_sketches_are_rejected() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let header = |encoding: u8| [b"HYLL", &[encoding][..], &[0; 10], b"\x80"].concat();
         let with = |runs: &[u8]| [&header(1), runs].concat();
         let rows: [(Vec<u8>, &[u8]); 14] = [
@@ -280,7 +280,7 @@ mod tests {
             (with(&[0x7f, 0xff].repeat(100_000)), CORRUPT),
         ];
         for (number, (value, error)) in rows.iter().enumerate() {
-            bench.run(&[b"SET", b"k", value]);
+            fixture.run(&[b"SET", b"k", value]);
             let commands: [&[&[u8]]; 8] = [
                 &[b"PFADD", b"k", b"a"],
                 &[b"PFADD", b"k"],
@@ -292,11 +292,11 @@ mod tests {
                 &[b"PFDEBUG", b"DECODE", b"k"],
             ];
             for command in commands {
-                assert_eq!(bench.run(command), *error, "{number}: {}", command[0].escape_ascii());
+                assert_eq!(fixture.run(command), *error, "{number}: {}", command[0].escape_ascii());
             }
-            bench.check(&[("STRLEN k", &format!(":{}", value.len())), ("EXISTS d", ":0")]);
+            fixture.check(&[("STRLEN k", &format!(":{}", value.len())), ("EXISTS d", ":0")]);
         }
-        bench.check(&[
+        fixture.check(&[
             ("RPUSH l x", ":1"),
             ("PFADD l a", WRONG_TYPE),
             ("PFCOUNT l", WRONG_TYPE),
@@ -306,20 +306,20 @@ mod tests {
 
     #[test]
     fn any_registers_have_a_count() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for byte in [0xff, 0x55, 0xcf, 0] {
             let mut value = vec![byte; DENSE_BYTES];
             value[..16].copy_from_slice(b"HYLL\0\0\0\0\0\0\0\0\0\0\0\x80");
-            bench.run(&[b"SET", b"k", &value]);
-            assert!(bench.run(&[b"PFCOUNT", b"k"]).starts_with(b":"));
-            bench.check(&[("PFMERGE k k", "+OK"), ("STRLEN k", ":12304")]);
+            fixture.run(&[b"SET", b"k", &value]);
+            assert!(fixture.run(&[b"PFCOUNT", b"k"]).starts_with(b":"));
+            fixture.check(&[("PFMERGE k k", "+OK"), ("STRLEN k", ":12304")]);
         }
     }
 
     #[test]
     fn debugging() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("PFDEBUG ENCODING k", "-ERR The specified key does not exist"),
             ("PFADD k a", ":1"),
             ("PFDEBUG ENCODING k", "+sparse"),
@@ -331,21 +331,21 @@ mod tests {
             ("PFCOUNT k", ":1"),
             ("PFSELFTEST", "+OK"),
         ]);
-        assert!(bench.run(&[b"PFDEBUG", b"GETREG", b"k"]).starts_with(b"*16384\r\n:0\r\n"));
-        assert!(bench.defers(&format!("PFCOUNT{}", " k".repeat(100))));
-        assert!(!bench.defers("PFCOUNT k k"));
+        assert!(fixture.run(&[b"PFDEBUG", b"GETREG", b"k"]).starts_with(b"*16384\r\n:0\r\n"));
+        assert!(fixture.defers(&format!("PFCOUNT{}", " k".repeat(100))));
+        assert!(!fixture.defers("PFCOUNT k k"));
     }
 
     #[test]
     fn one_element_at_a_time_leaves_the_same_string_as_several() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for n in 0..6000 {
             let element = n.to_string();
             let element = element.as_bytes();
-            let alone = bench.run(&[b"PFADD", b"alone", element]);
-            assert_eq!(alone, bench.run(&[b"PFADD", b"twice", element, element]), "{n}");
+            let alone = fixture.run(&[b"PFADD", b"alone", element]);
+            assert_eq!(alone, fixture.run(&[b"PFADD", b"twice", element, element]), "{n}");
         }
-        bench.check(&[("PFDEBUG ENCODING alone", "+dense")]);
-        assert!(bench.run(&[b"GET", b"alone"]) == bench.run(&[b"GET", b"twice"]));
+        fixture.check(&[("PFDEBUG ENCODING alone", "+dense")]);
+        assert!(fixture.run(&[b"GET", b"alone"]) == fixture.run(&[b"GET", b"twice"]));
     }
 }

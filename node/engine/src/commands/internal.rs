@@ -407,80 +407,82 @@ mod tests {
 
     #[test]
     fn a_staged_value_becomes_the_value() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let large: Vec<u8> = (0..3_000_000u32).map(|n| (n % 251) as u8).collect();
         for (offset, piece) in large.chunks(1 << 20).enumerate() {
-            let reply = bench.internal(|out| encode_stage(out, 9, (offset << 20) as u64, piece));
+            let reply = fixture.internal(|out| encode_stage(out, 9, (offset << 20) as u64, piece));
             assert!(reply.starts_with(b":"), "{}", reply.escape_ascii());
         }
-        bench.check(&[("SET k old EX 100", "+OK"), ("DBSIZE", ":1")]);
-        let reply = bench.run_staged(&[b"SET", b"k", b"", b"KEEPTTL"], &[(2, 9)]);
+        fixture.check(&[("SET k old EX 100", "+OK"), ("DBSIZE", ":1")]);
+        let reply = fixture.run_staged(&[b"SET", b"k", b"", b"KEEPTTL"], &[(2, 9)]);
         assert_eq!(reply, b"+OK\r\n");
-        let reply = bench.run(&[b"GET", b"k"]);
+        let reply = fixture.run(&[b"GET", b"k"]);
         assert_eq!(reply, [&b"$3000000\r\n"[..], &large, b"\r\n"].concat());
-        bench.check(&[("TTL k", ":100"), ("OBJECT ENCODING k", "$3|raw"), ("DBSIZE", ":1")]);
-        assert_eq!(bench.engine.store().len(Db::STAGE), 0);
+        fixture.check(&[("TTL k", ":100"), ("OBJECT ENCODING k", "$3|raw"), ("DBSIZE", ":1")]);
+        assert_eq!(fixture.engine.store().len(Db::STAGE), 0);
     }
 
     #[test]
     fn commands_that_do_not_keep_a_staged_argument_leave_no_stage() {
-        let mut bench = TestEngine::new();
-        bench.check(&[("SET k old", "+OK")]);
-        bench.stage(1, b"new");
-        assert_eq!(bench.run_staged(&[b"SET", b"k", b"", b"NX"], &[(2, 1)]), b"$-1\r\n");
-        bench.stage(2, b"er");
-        assert_eq!(bench.run_staged(&[b"APPEND", b"k", b""], &[(2, 2)]), b":5\r\n");
-        bench.stage(3, b"X");
-        assert_eq!(bench.run_staged(&[b"SETRANGE", b"k", b"1", b""], &[(3, 3)]), b":5\r\n");
-        bench.stage(4, b"X");
-        assert!(bench.run_staged(&[b"SETRANGE", b"k", b"-1", b""], &[(3, 4)]).starts_with(b"-ERR"));
-        bench.check(&[("GET k", "$5|oXder")]);
-        assert_eq!(bench.engine.store().len(Db::STAGE), 0);
+        let mut fixture = TestEngine::new();
+        fixture.check(&[("SET k old", "+OK")]);
+        fixture.stage(1, b"new");
+        assert_eq!(fixture.run_staged(&[b"SET", b"k", b"", b"NX"], &[(2, 1)]), b"$-1\r\n");
+        fixture.stage(2, b"er");
+        assert_eq!(fixture.run_staged(&[b"APPEND", b"k", b""], &[(2, 2)]), b":5\r\n");
+        fixture.stage(3, b"X");
+        assert_eq!(fixture.run_staged(&[b"SETRANGE", b"k", b"1", b""], &[(3, 3)]), b":5\r\n");
+        fixture.stage(4, b"X");
+        assert!(
+            fixture.run_staged(&[b"SETRANGE", b"k", b"-1", b""], &[(3, 4)]).starts_with(b"-ERR")
+        );
+        fixture.check(&[("GET k", "$5|oXder")]);
+        assert_eq!(fixture.engine.store().len(Db::STAGE), 0);
     }
 
     #[test]
     fn a_small_staged_value_is_encoded_by_its_content() {
-        let mut bench = TestEngine::new();
-        bench.stage(1, b"17");
-        bench.stage(2, b"text");
-        let reply = bench.run_staged(&[b"MSET", b"a", b"", b"b", b""], &[(2, 1), (4, 2)]);
+        let mut fixture = TestEngine::new();
+        fixture.stage(1, b"17");
+        fixture.stage(2, b"text");
+        let reply = fixture.run_staged(&[b"MSET", b"a", b"", b"b", b""], &[(2, 1), (4, 2)]);
         assert_eq!(reply, b"+OK\r\n");
-        bench.check(&[
+        fixture.check(&[
             ("OBJECT ENCODING a", "$3|int"),
             ("OBJECT ENCODING b", "$6|embstr"),
             ("MGET a b", "*2|$2|17|$4|text"),
         ]);
-        assert_eq!(bench.engine.store().len(Db::STAGE), 0);
+        assert_eq!(fixture.engine.store().len(Db::STAGE), 0);
     }
 
     #[test]
     fn a_lost_stage_fails_the_whole_command() {
-        let mut bench = TestEngine::new();
-        bench.stage(1, b"17");
-        let reply = bench.run_staged(&[b"MSET", b"a", b"", b"b", b""], &[(2, 1), (4, 2)]);
+        let mut fixture = TestEngine::new();
+        fixture.stage(1, b"17");
+        let reply = fixture.run_staged(&[b"MSET", b"a", b"", b"b", b""], &[(2, 1), (4, 2)]);
         assert!(reply.starts_with(b"-TRYAGAIN"), "{}", reply.escape_ascii());
-        bench.check(&[("DBSIZE", ":0")]);
-        let reply = bench.internal(|out| encode_stage(out, 5, 10, b"x"));
+        fixture.check(&[("DBSIZE", ":0")]);
+        let reply = fixture.internal(|out| encode_stage(out, 5, 10, b"x"));
         assert!(reply.starts_with(b"-TRYAGAIN"));
     }
 
     #[test]
     fn stages_are_dropped_by_id() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for id in 1..=4 {
-            bench.stage(id, b"x");
+            fixture.stage(id, b"x");
         }
-        assert_eq!(bench.internal(|out| encode_drop_stages(out, &[1, 2, 99])), b":2\r\n");
-        assert_eq!(bench.internal(|out| encode_drop_stages(out, &[3, 4])), b":2\r\n");
-        assert_eq!(bench.engine.store().len(Db::STAGE), 0);
+        assert_eq!(fixture.internal(|out| encode_drop_stages(out, &[1, 2, 99])), b":2\r\n");
+        assert_eq!(fixture.internal(|out| encode_drop_stages(out, &[3, 4])), b":2\r\n");
+        assert_eq!(fixture.engine.store().len(Db::STAGE), 0);
     }
 
     #[test]
     fn limits_control_hash_encoding_and_persist() {
-        let mut bench = TestEngine::new();
-        bench.check(&[("HSET old a 1 b 2 c 3", ":3")]);
-        assert_eq!(bench.internal(|out| encode_limits(out, &[(0, 2), (1, 5)])), b"+OK\r\n");
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[("HSET old a 1 b 2 c 3", ":3")]);
+        assert_eq!(fixture.internal(|out| encode_limits(out, &[(0, 2), (1, 5)])), b"+OK\r\n");
+        fixture.check(&[
             ("HSET new a 1 b 2", ":2"),
             ("OBJECT ENCODING new", "$8|listpack"),
             ("OBJECT ENCODING old", "$8|listpack"),
@@ -493,53 +495,53 @@ mod tests {
             ("HSET old a 1", ":0"),
             ("OBJECT ENCODING old", "$9|hashtable"),
         ]);
-        assert_eq!(Limits::of(&bench.engine.store().view()), *bench.engine.limits());
-        assert_eq!(bench.engine.limits().get(1), Some(5));
-        bench.check(&[("FLUSHALL", "+OK")]);
-        bench.internal(|out| encode_limits(out, &[(0, 512), (7, -5)]));
-        let view = bench.engine.store().view();
+        assert_eq!(Limits::of(&fixture.engine.store().view()), *fixture.engine.limits());
+        assert_eq!(fixture.engine.limits().get(1), Some(5));
+        fixture.check(&[("FLUSHALL", "+OK")]);
+        fixture.internal(|out| encode_limits(out, &[(0, 512), (7, -5)]));
+        let view = fixture.engine.store().view();
         assert_eq!(
             (view.setting(0), view.setting(1), view.setting(7)),
             (None, Some(5), Some(-5i64 as u64))
         );
-        let reply = bench.internal(|out| encode_limits(out, &[(99, 1)]));
+        let reply = fixture.internal(|out| encode_limits(out, &[(99, 1)]));
         assert!(reply.starts_with(b"-ERR"), "{}", reply.escape_ascii());
     }
 
     #[test]
     fn fill_limit_makes_the_whole_limit_usable() {
-        let (mut bench, limit_bytes) = (TestEngine::legacy(), 4 << 20);
-        bench.internal(|out| encode_memory(out, limit_bytes));
+        let (mut fixture, limit_bytes) = (TestEngine::legacy(), 4 << 20);
+        fixture.internal(|out| encode_memory(out, limit_bytes));
         let value = [b'x'; 1000];
         let mut written = 0;
-        let mut fill = |bench: &mut TestEngine| {
-            while bench.run(&[b"SET", format!("k{written}").as_bytes(), &value]) == b"+OK\r\n" {
+        let mut fill = |fixture: &mut TestEngine| {
+            while fixture.run(&[b"SET", format!("k{written}").as_bytes(), &value]) == b"+OK\r\n" {
                 written += 1;
             }
-            bench.engine.store().content_bytes()
+            fixture.engine.store().content_bytes()
         };
-        let before = fill(&mut bench);
+        let before = fill(&mut fixture);
         assert!(before < limit_bytes / 100 * 51, "{before}");
-        assert_eq!(bench.internal(encode_fill_limit), b"+OK\r\n");
-        let after = fill(&mut bench);
+        assert_eq!(fixture.internal(encode_fill_limit), b"+OK\r\n");
+        let after = fill(&mut fixture);
         assert!((limit_bytes - 2000..=limit_bytes).contains(&after), "{after}");
     }
 
     #[test]
     fn reclaim_deletes_what_expired_up_to_its_limit() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for n in 0..10 {
-            bench.check(&[(&format!("SET k{n} v PX {}", n + 1), "+OK")]);
+            fixture.check(&[(&format!("SET k{n} v PX {}", n + 1), "+OK")]);
         }
-        bench.db = Db(3);
-        bench.check(&[("SET elsewhere v PX 1", "+OK"), ("SET stays v", "+OK")]);
-        assert_eq!(bench.internal(|out| encode_reclaim(out, 100)), b":0\r\n");
-        bench.advance_ms(5);
-        assert_eq!(bench.internal(|out| encode_reclaim(out, 2)), b":2\r\n");
-        assert_eq!(bench.effects.expired, 2);
-        assert_eq!(bench.internal(|out| encode_reclaim(out, 100)), b":4\r\n");
-        bench.check(&[("DBSIZE", ":1")]);
-        bench.db = Db(0);
-        bench.check(&[("DBSIZE", ":5"), ("EXISTS k4 k5", ":1")]);
+        fixture.db = Db(3);
+        fixture.check(&[("SET elsewhere v PX 1", "+OK"), ("SET stays v", "+OK")]);
+        assert_eq!(fixture.internal(|out| encode_reclaim(out, 100)), b":0\r\n");
+        fixture.advance_ms(5);
+        assert_eq!(fixture.internal(|out| encode_reclaim(out, 2)), b":2\r\n");
+        assert_eq!(fixture.effects.expired, 2);
+        assert_eq!(fixture.internal(|out| encode_reclaim(out, 100)), b":4\r\n");
+        fixture.check(&[("DBSIZE", ":1")]);
+        fixture.db = Db(0);
+        fixture.check(&[("DBSIZE", ":5"), ("EXISTS k4 k5", ":1")]);
     }
 }

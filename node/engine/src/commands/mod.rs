@@ -47,11 +47,14 @@ const _: () = {
         let has_handler = match spec.answered_by {
             AnsweredBy::Read => matches!(handler(spec.id), Handler::Read(_)),
             AnsweredBy::Write => {
-                matches!(handler(spec.id), Handler::Write(_) | Handler::Several | Handler::Records)
+                matches!(
+                    handler(spec.id),
+                    Handler::Write(_) | Handler::Transaction | Handler::Records
+                )
             }
-            AnsweredBy::Script => matches!(handler(spec.id), Handler::Rehearsed),
+            AnsweredBy::Script => matches!(handler(spec.id), Handler::DryRun),
             AnsweredBy::Server | AnsweredBy::Attempt => {
-                matches!(handler(spec.id), Handler::Elsewhere)
+                matches!(handler(spec.id), Handler::Server)
             }
         };
         if !has_handler {
@@ -67,21 +70,21 @@ pub(crate) enum Handler {
     Read(Read),
     Write(Write),
     /// A transaction: the engine executes its commands itself.
-    Several,
+    Transaction,
     /// Uses system records that the engine caches: migration units, the shard map, dedup records.
     Records,
     /// The shard's leader does a dry run and replicates the effects ([`Scripts`](crate::Scripts)).
-    Rehearsed,
+    DryRun,
     /// Handled by the server, because the command concerns the connection or node rather than the
     /// data.
-    Elsewhere,
+    Server,
 }
 
 /// Returns the handler for `command`.
 #[inline]
 pub(crate) const fn handler(command: CommandId) -> Handler {
     use CommandId as Id;
-    use Handler::{Elsewhere, Read, Records, Rehearsed, Several, Write};
+    use Handler::{DryRun, Read, Records, Server, Transaction, Write};
     match command {
         Id::Get => Read(strings::get),
         Id::Set => Write(strings::set),
@@ -340,7 +343,7 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         | Id::FunctionList
         | Id::FunctionLoad
         | Id::FunctionRestore
-        | Id::InternalAs => Rehearsed,
+        | Id::InternalAs => DryRun,
         Id::ScriptKill | Id::FunctionKill => Read(script_control::kill),
         Id::FunctionStats => Read(script_control::stats),
 
@@ -413,7 +416,7 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::InternalDropStages => Write(internal::drop_stages),
         Id::InternalReclaim => Write(internal::reclaim),
         Id::InternalExpire => Write(internal::expire),
-        Id::InternalExec => Several,
+        Id::InternalExec => Transaction,
         Id::InternalUnits | Id::InternalShardMap | Id::InternalRecall | Id::InternalReceipts => {
             Records
         }
@@ -432,6 +435,6 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::InternalSearch => Read(crate::search::distributed::answer_part),
         Id::InternalIndex => Write(crate::keyspace::backfill::apply_backfill),
 
-        _ => Elsewhere,
+        _ => Server,
     }
 }

@@ -99,8 +99,8 @@ mod tests {
 
     #[test]
     fn reports_encodings_and_references() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("OBJECT ENCODING k", "$-1"),
             ("OBJECT REFCOUNT k", "$-1"),
             ("SET k 9999", "+OK"),
@@ -118,10 +118,10 @@ mod tests {
 
     #[test]
     fn introspection_does_not_reset_idle_time() {
-        let mut bench = TestEngine::new();
-        bench.check(&[("SET k v", "+OK"), ("OBJECT IDLETIME x", "$-1")]);
-        bench.advance_ms(5_000);
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[("SET k v", "+OK"), ("OBJECT IDLETIME x", "$-1")]);
+        fixture.advance_ms(5_000);
+        fixture.check(&[
             ("EXISTS k", ":1"),
             ("TTL k", ":-1"),
             ("TYPE k", "+string"),
@@ -130,34 +130,34 @@ mod tests {
             ("TOUCH k", ":1"),
             ("OBJECT IDLETIME k", ":0"),
         ]);
-        bench.advance_ms(3_000);
-        bench.check(&[("GET k", "$1|v"), ("OBJECT IDLETIME k", ":0")]);
+        fixture.advance_ms(3_000);
+        fixture.check(&[("GET k", "$1|v"), ("OBJECT IDLETIME k", ":0")]);
     }
 
     #[test]
     fn each_policy_reports_its_own_figure() {
-        let mut bench = TestEngine::new();
-        bench.check(&[("SET k v", "+OK"), ("OBJECT FREQ x", "$-1")]);
-        let reply = bench.run(&[b"OBJECT", b"FREQ", b"k"]);
+        let mut fixture = TestEngine::new();
+        fixture.check(&[("SET k v", "+OK"), ("OBJECT FREQ x", "$-1")]);
+        let reply = fixture.run(&[b"OBJECT", b"FREQ", b"k"]);
         assert!(reply.starts_with(b"-ERR An LFU maxmemory policy is not selected, access freq"));
-        bench.engine.recency().set_policy(RecencyPolicy::Frequency);
-        assert!(bench.run(&[b"OBJECT", b"FREQ", b"k"]).starts_with(b":5"));
-        let reply = bench.run(&[b"OBJECT", b"IDLETIME", b"k"]);
+        fixture.engine.recency().set_policy(RecencyPolicy::Frequency);
+        assert!(fixture.run(&[b"OBJECT", b"FREQ", b"k"]).starts_with(b":5"));
+        let reply = fixture.run(&[b"OBJECT", b"IDLETIME", b"k"]);
         assert!(reply.starts_with(b"-ERR An LFU maxmemory policy is selected, idle time not"));
     }
 
     #[test]
     fn memory_usage_counts_the_value() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("MEMORY USAGE k", "$-1"),
             ("MEMORY USAGE k SAMPLES -1", "-ERR syntax error"),
             ("MEMORY USAGE k SAMPLES", "-ERR syntax error"),
             ("MEMORY USAGE k SAMPLES x", "-ERR value is not an integer or out of range"),
             ("MEMORY USAGE k FOO 1", "-ERR syntax error"),
         ]);
-        bench.run(&[b"SET", b"k", &[b'x'; 1000]]);
-        let reply = bench.run(&[b"MEMORY", b"USAGE", b"k", b"SAMPLES", b"0"]);
+        fixture.run(&[b"SET", b"k", &[b'x'; 1000]]);
+        let reply = fixture.run(&[b"MEMORY", b"USAGE", b"k", b"SAMPLES", b"0"]);
         let bytes: u64 = String::from_utf8(reply).unwrap()[1..].trim().parse().unwrap();
         assert!((1001..2000).contains(&bytes), "{bytes}");
     }

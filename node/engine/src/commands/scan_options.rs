@@ -21,7 +21,7 @@ pub(super) struct ScanOptions<'a> {
     /// The TYPE filter. SCAN only.
     pub(super) ty: Option<&'a [u8]>,
     /// NOVALUES (HSCAN) or NOSCORES (ZSCAN): return only names.
-    pub(super) names_alone: bool,
+    pub(super) names_only: bool,
 }
 
 /// The target of a scan, which determines the valid options.
@@ -44,7 +44,7 @@ impl<'a> ScanOptions<'a> {
 
     fn parse(mut args: Args<'a>, of: ScanTarget) -> Outcome<ScanOptions<'a>> {
         let mut options =
-            ScanOptions { pattern: None, count: COUNT_DEFAULT, ty: None, names_alone: false };
+            ScanOptions { pattern: None, count: COUNT_DEFAULT, ty: None, names_only: false };
         while !args.is_empty() {
             if let Some(pattern) = args.keyword_with_value("MATCH") {
                 options.pattern = Some(pattern);
@@ -61,12 +61,12 @@ impl<'a> ScanOptions<'a> {
                 if of != ScanTarget::Members(Type::Hash) {
                     return Err(Failure::reply("ERR NOVALUES option can only be used in HSCAN"));
                 }
-                options.names_alone = true;
+                options.names_only = true;
             } else if args.keyword("NOSCORES") {
                 if of != ScanTarget::Members(Type::ZSet) {
                     return Err(Failure::reply("ERR NOSCORES option can only be used in ZSCAN"));
                 }
-                options.names_alone = true;
+                options.names_only = true;
             } else {
                 return Err(WireError::Syntax.into());
             }

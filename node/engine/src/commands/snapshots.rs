@@ -65,7 +65,7 @@ pub(super) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let name = name(argv)?;
     if read_shard_map(&cx.store.view()).is_some() {
         // The keys are on other shards, or are migrating there.
-        return Err(WireError::Elsewhere.into());
+        return Err(WireError::WrongShard.into());
     }
     cx.may_fork()?;
     check_create(name, &names_of(cx.store.snapshots()?))?;
@@ -80,7 +80,7 @@ pub(super) fn drop_one(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
     let name = name(argv)?;
     cx.may_fork()?;
     match cx.store.drop_snapshot(name)? {
-        SnapshotOutcome::NoSuch => Err(not_found_error(name).into()),
+        SnapshotOutcome::NotFound => Err(not_found_error(name).into()),
         _ => reply_ok(w),
     }
 }
@@ -101,8 +101,8 @@ pub(super) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
     };
     let tenants = tenants::rules_of_all(&cx.store.view())?;
     match cx.store.roll_back(name, drop_later)? {
-        SnapshotOutcome::NoSuch => return Err(not_found_error(name).into()),
-        SnapshotOutcome::Later(_) => {
+        SnapshotOutcome::NotFound => return Err(not_found_error(name).into()),
+        SnapshotOutcome::NewerSnapshots(_) => {
             return Err(later_snapshots_error(name, &names_of(cx.store.snapshots()?)).into());
         }
         SnapshotOutcome::Done | SnapshotOutcome::Exists => {}
@@ -284,8 +284,8 @@ mod tests {
 
     #[test]
     fn rollback_restores_data_and_keeps_the_snapshot() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SET k old", "+OK"),
             ("RPUSH list a b", ":2"),
             ("CAIRN.SNAPSHOT CREATE before", "+OK"),
@@ -306,8 +306,8 @@ mod tests {
 
     #[test]
     fn errors_name_the_cause() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("CAIRN.SNAPSHOT CREATE a", "+OK"),
             ("CAIRN.SNAPSHOT CREATE b", "+OK"),
             (
@@ -334,64 +334,64 @@ mod tests {
             ("CAIRN.SNAPSHOT INFO b c", "-ERR syntax error"),
         ]);
         let long = [b'n'; 256];
-        let reply = bench.run(&[b"CAIRN.SNAPSHOT", b"CREATE", &long]);
+        let reply = fixture.run(&[b"CAIRN.SNAPSHOT", b"CREATE", &long]);
         assert!(reply.starts_with(b"-ERR a snapshot name must be at most 255"));
-        assert!(bench.run(&[b"CAIRN.SNAPSHOT", b"CREATE", b""]).starts_with(b"-ERR a snapshot"));
-        let reply = bench.run(&[b"CAIRN.SNAPSHOT", b"DROP", b"a\r\nb"]);
+        assert!(fixture.run(&[b"CAIRN.SNAPSHOT", b"CREATE", b""]).starts_with(b"-ERR a snapshot"));
+        let reply = fixture.run(&[b"CAIRN.SNAPSHOT", b"DROP", b"a\r\nb"]);
         assert!(reply.starts_with(b"-NOSNAPSHOT there is no snapshot 'a\\r\\nb'"));
     }
 
     #[test]
     fn snapshot_count_is_limited() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for n in 0..super::COUNT_MAX {
-            bench.check(&[(&format!("CAIRN.SNAPSHOT CREATE s{n}"), "+OK")]);
+            fixture.check(&[(&format!("CAIRN.SNAPSHOT CREATE s{n}"), "+OK")]);
         }
-        assert!(bench.run(&[b"CAIRN.SNAPSHOT", b"CREATE", b"x"]).starts_with(b"-SNAPSHOTLIMIT"));
-        let reply = bench.run(&[b"CAIRN.SNAPSHOT", b"ROLLBACK", b"s0"]);
+        assert!(fixture.run(&[b"CAIRN.SNAPSHOT", b"CREATE", b"x"]).starts_with(b"-SNAPSHOTLIMIT"));
+        let reply = fixture.run(&[b"CAIRN.SNAPSHOT", b"ROLLBACK", b"s0"]);
         assert!(String::from_utf8_lossy(&reply).contains("'s248' and 247 more; drop"));
-        bench.check(&[
+        fixture.check(&[
             ("CAIRN.SNAPSHOT DROP s7", "+OK"),
             ("CAIRN.SNAPSHOT CREATE x", "+OK"),
             ("CAIRN.SNAPSHOT ROLLBACK s0 DROPLATER", "+OK"),
         ]);
-        assert_eq!(bench.engine.store().snapshots().unwrap().len(), 1);
+        assert_eq!(fixture.engine.store().snapshots().unwrap().len(), 1);
     }
 
     #[test]
     fn list_and_info_describe_snapshots() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("CAIRN.SNAPSHOT LIST", "*0"),
             ("CAIRN.SNAPSHOT INFO", "*6|$5|count|:0|$9|count-max|:256|$10|kept-bytes|:0"),
             ("SET k v", "+OK"),
             ("CAIRN.SNAPSHOT CREATE a", "+OK"),
         ]);
-        let live = bench.engine.store().snapshots().unwrap()[0].live_bytes;
+        let live = fixture.engine.store().snapshots().unwrap()[0].live_bytes;
         let line = |kept: u32, now_ms: u64| {
             format!(
                 "*10|$4|name|$1|a|$8|taken-ms|:{now_ms}|$9|log-index|:0|$10|live-bytes|:{live}\
                  |$11|kept-blocks|:{kept}"
             )
         };
-        let now_ms = bench.now_ms();
-        bench.check(&[
+        let now_ms = fixture.now_ms();
+        fixture.check(&[
             ("CAIRN.SNAPSHOT LIST", &format!("*1|{}", line(0, now_ms))),
             ("CAIRN.SNAPSHOT INFO a", &line(0, now_ms)),
         ]);
-        bench.check(&[("SET k w", "+OK"), ("CAIRN.SNAPSHOT CREATE b", "+OK")]);
-        let kept = bench.engine.store().snapshots().unwrap()[1].kept_blocks;
+        fixture.check(&[("SET k w", "+OK"), ("CAIRN.SNAPSHOT CREATE b", "+OK")]);
+        let kept = fixture.engine.store().snapshots().unwrap()[1].kept_blocks;
         assert!(kept >= 2, "root and blob at least: {kept}");
-        bench.check(&[("CAIRN.SNAPSHOT INFO a", &line(kept as u32, now_ms))]);
-        assert!(bench.engine.store().view().snapshots_retained_bytes().unwrap() > 0);
+        fixture.check(&[("CAIRN.SNAPSHOT INFO a", &line(kept as u32, now_ms))]);
+        assert!(fixture.engine.store().view().snapshots_retained_bytes().unwrap() > 0);
     }
 
     #[test]
     fn rollback_restores_encoding_limits() {
-        let mut bench = TestEngine::new();
-        bench.check(&[("CAIRN.SNAPSHOT CREATE a", "+OK")]);
-        assert_eq!(bench.internal(|out| encode_limits(out, &[(0, 2)])), b"+OK\r\n");
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[("CAIRN.SNAPSHOT CREATE a", "+OK")]);
+        assert_eq!(fixture.internal(|out| encode_limits(out, &[(0, 2)])), b"+OK\r\n");
+        fixture.check(&[
             ("HSET three a 1 b 2 c 3", ":3"),
             ("OBJECT ENCODING three", "$9|hashtable"),
             ("CAIRN.SNAPSHOT ROLLBACK a", "+OK"),
@@ -402,32 +402,32 @@ mod tests {
 
     #[test]
     fn only_rollback_invalidates_watches() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let watch: Arc<Watch> = Arc::default();
-        let now_ms = bench.now_ms();
-        bench.engine.watch(&watch, bench.db, b"missing", now_ms).unwrap();
-        bench.check(&[("CAIRN.SNAPSHOT CREATE a", "+OK"), ("CAIRN.SNAPSHOT CREATE b", "+OK")]);
-        bench.check(&[("CAIRN.SNAPSHOT DROP b", "+OK")]);
+        let now_ms = fixture.now_ms();
+        fixture.engine.watch(&watch, fixture.db, b"missing", now_ms).unwrap();
+        fixture.check(&[("CAIRN.SNAPSHOT CREATE a", "+OK"), ("CAIRN.SNAPSHOT CREATE b", "+OK")]);
+        fixture.check(&[("CAIRN.SNAPSHOT DROP b", "+OK")]);
         assert!(!watch.is_dirty(now_ms));
-        bench.check(&[("CAIRN.SNAPSHOT ROLLBACK a", "+OK")]);
+        fixture.check(&[("CAIRN.SNAPSHOT ROLLBACK a", "+OK")]);
         assert!(watch.is_dirty(now_ms));
     }
 
     #[test]
     fn rollback_drops_staged_arguments() {
-        let mut bench = TestEngine::new();
-        bench.stage(9, b"half");
-        bench.check(&[("CAIRN.SNAPSHOT CREATE a", "+OK")]);
-        bench.check(&[("CAIRN.SNAPSHOT ROLLBACK a", "+OK")]);
-        assert!(bench.engine.store().is_empty(cairn_store::Db::STAGE));
-        let reply = bench.run_staged(&[b"SET", b"k", b""], &[(2, 9)]);
+        let mut fixture = TestEngine::new();
+        fixture.stage(9, b"half");
+        fixture.check(&[("CAIRN.SNAPSHOT CREATE a", "+OK")]);
+        fixture.check(&[("CAIRN.SNAPSHOT ROLLBACK a", "+OK")]);
+        assert!(fixture.engine.store().is_empty(cairn_store::Db::STAGE));
+        let reply = fixture.run_staged(&[b"SET", b"k", b""], &[(2, 9)]);
         assert!(reply.starts_with(b"-TRYAGAIN"));
     }
 
     /// Creates users, takes a snapshot, and then changes them.
-    fn change_users(bench: &mut TestEngine) {
-        bench.db = Db::STAGE;
-        bench.check(&[
+    fn change_users(fixture: &mut TestEngine) {
+        fixture.db = Db::STAGE;
+        fixture.check(&[
             ("SET {acl}user:gone old", "+OK"),
             ("SET {acl}user:changed old", "+OK"),
             ("SET {script}one body", "+OK"),
@@ -442,10 +442,10 @@ mod tests {
 
     #[test]
     fn a_rollback_leaves_users_as_they_are() {
-        let mut bench = TestEngine::new();
-        change_users(&mut bench);
-        bench.engine.begin_entry(Rule::RollbackKeepsUsers.since());
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        change_users(&mut fixture);
+        fixture.engine.begin_entry(Rule::RollbackKeepsUsers.since());
+        fixture.check(&[
             ("CAIRN.SNAPSHOT ROLLBACK a", "+OK"),
             ("GET {acl}user:gone", "$-1"),
             ("GET {acl}user:changed", "$3|new"),
@@ -459,9 +459,9 @@ mod tests {
     /// the same.
     #[test]
     fn legacy_rollback_restores_users() {
-        let mut bench = TestEngine::before_upgrade();
-        change_users(&mut bench);
-        bench.check(&[
+        let mut fixture = TestEngine::before_upgrade();
+        change_users(&mut fixture);
+        fixture.check(&[
             ("CAIRN.SNAPSHOT ROLLBACK a", "+OK"),
             ("GET {acl}user:gone", "$3|old"),
             ("GET {acl}user:changed", "$3|old"),
@@ -471,18 +471,18 @@ mod tests {
 
     #[test]
     fn users_survive_rollback_to_full_memory() {
-        let mut bench = TestEngine::full_at(4 << 20);
+        let mut fixture = TestEngine::full_at(4 << 20);
         let (value, mut names) = (vec![b'x'; 256 << 10], 0..);
-        while !bench
+        while !fixture
             .run(&[b"SET", format!("{}", names.next().unwrap_or(0)).as_bytes(), &value])
             .starts_with(b"-OOM")
         {}
-        bench.check(&[("CAIRN.SNAPSHOT CREATE full", "+OK"), ("FLUSHALL", "+OK")]);
-        bench.db = Db::STAGE;
+        fixture.check(&[("CAIRN.SNAPSHOT CREATE full", "+OK"), ("FLUSHALL", "+OK")]);
+        fixture.db = Db::STAGE;
         let rules = vec![b'r'; 512 << 10];
-        assert_eq!(bench.run(&[b"SET", b"{acl}user:made", &rules]), b"+OK\r\n");
-        bench.engine.begin_entry(Rule::RollbackKeepsUsers.since());
-        bench.check(&[
+        assert_eq!(fixture.run(&[b"SET", b"{acl}user:made", &rules]), b"+OK\r\n");
+        fixture.engine.begin_entry(Rule::RollbackKeepsUsers.since());
+        fixture.check(&[
             ("CAIRN.SNAPSHOT ROLLBACK full", "+OK"),
             ("STRLEN {acl}user:made", ":524288"),
         ]);
@@ -490,15 +490,15 @@ mod tests {
 
     #[test]
     fn rollback_recomputes_free_space() {
-        let mut bench = TestEngine::full_at(4 << 20);
+        let mut fixture = TestEngine::full_at(4 << 20);
         let (value, mut names) = (vec![b'x'; 256 << 10], 0..);
-        let mut set = |bench: &mut TestEngine| {
+        let mut set = |fixture: &mut TestEngine| {
             let name = format!("{}", names.next().unwrap_or(0));
-            bench.run(&[b"SET", name.as_bytes(), &value])
+            fixture.run(&[b"SET", name.as_bytes(), &value])
         };
-        while !set(&mut bench).starts_with(b"-OOM") {}
-        bench.check(&[("CAIRN.SNAPSHOT CREATE full", "+OK"), ("FLUSHALL", "+OK")]);
-        bench.check(&[("SET k v", "+OK"), ("CAIRN.SNAPSHOT ROLLBACK full", "+OK")]);
-        assert!(set(&mut bench).starts_with(b"-OOM"));
+        while !set(&mut fixture).starts_with(b"-OOM") {}
+        fixture.check(&[("CAIRN.SNAPSHOT CREATE full", "+OK"), ("FLUSHALL", "+OK")]);
+        fixture.check(&[("SET k v", "+OK"), ("CAIRN.SNAPSHOT ROLLBACK full", "+OK")]);
+        assert!(set(&mut fixture).starts_with(b"-OOM"));
     }
 }

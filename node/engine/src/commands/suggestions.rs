@@ -172,8 +172,8 @@ mod tests {
 
     #[test]
     fn suggestions_are_ranked_changed_and_restored() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("FT.SUGADD s Éclair 2 PAYLOAD cake", ":1"),
             ("FT.SUGADD s éclat 3", ":2"),
             ("FT.SUGGET s ÉCL MAX 1 WITHPAYLOADS", "*2|$6|éclat|$-1"),
@@ -182,9 +182,9 @@ mod tests {
             ("FT.SUGGET s ecl", "*0"),
             ("TYPE s", "+trietype0"),
         ]);
-        assert!(bench.run_line("VREM s éclat").starts_with(b"-WRONGTYPE"));
-        bench.dump_and_restore("s", "t");
-        bench.check(&[
+        assert!(fixture.run_line("VREM s éclat").starts_with(b"-WRONGTYPE"));
+        fixture.dump_and_restore("s", "t");
+        fixture.check(&[
             ("FT.SUGGET t écl MAX 1 WITHSCORES WITHPAYLOADS", "*3|$7|Éclair|$1|4|$4|cake"),
             ("FT.SUGDEL t éclair", ":0"),
             ("FT.SUGDEL t Éclair", ":1"),
@@ -196,19 +196,19 @@ mod tests {
 
     #[test]
     fn a_fuzzy_search_skips_no_string_that_is_near() {
-        let (mut bench, mut draws) = (TestEngine::new(), SeededRng::new(1));
+        let (mut fixture, mut draws) = (TestEngine::new(), SeededRng::new(1));
         let mut word = || -> String {
             (0..=draws.below(5)).map(|_| ['a', 'b', 'é', 'è'][draws.below(4) as usize]).collect()
         };
         let all: BTreeSet<_> = (0..300).map(|_| word()).collect();
-        all.iter().for_each(|word| drop(bench.run_line(&format!("FT.SUGADD s {word} 1"))));
+        all.iter().for_each(|word| drop(fixture.run_line(&format!("FT.SUGADD s {word} 1"))));
         for prefix in (0..100).map(|_| word()) {
             let mut near = Fuzzy::new(prefix.as_bytes(), 1);
             let is_near = |it: &&String| {
                 (0..=it.len()).filter_map(|end| it.get(..end)).any(|it| near.matches(it.as_bytes()))
             };
             let wanted = format!("*{}\r", all.iter().filter(is_near).count());
-            let reply = bench.run_line(&format!("FT.SUGGET s {prefix} FUZZY MAX 999"));
+            let reply = fixture.run_line(&format!("FT.SUGGET s {prefix} FUZZY MAX 999"));
             assert!(reply.starts_with(wanted.as_bytes()), "{prefix}");
         }
     }

@@ -27,16 +27,16 @@ pub(crate) struct TestEngine {
 
 impl TestEngine {
     pub(crate) fn new() -> TestEngine {
-        let mut bench = TestEngine::legacy();
-        bench.engine.store_mut().enable_engine_v5();
-        bench
+        let mut fixture = TestEngine::legacy();
+        fixture.engine.store_mut().enable_engine_v5();
+        fixture
     }
 
     /// Creates an engine that follows each entry's version, as before the upgrade to version 4.
     pub(crate) fn before_upgrade() -> TestEngine {
-        let mut bench = TestEngine::legacy();
-        bench.engine.store_mut().enable_full_limit();
-        bench
+        let mut fixture = TestEngine::legacy();
+        fixture.engine.store_mut().enable_full_limit();
+        fixture
     }
 
     /// Creates an engine that behaves like a replica of an older build.
@@ -57,9 +57,9 @@ impl TestEngine {
 
     /// Creates an engine with capacity for about `bytes` of content.
     pub(crate) fn full_at(bytes: u64) -> TestEngine {
-        let mut bench = TestEngine::new();
-        bench.limit_free_space(bytes);
-        bench
+        let mut fixture = TestEngine::new();
+        fixture.limit_free_space(bytes);
+        fixture
     }
 
     /// Sets a limit that leaves about `bytes` free.

@@ -51,7 +51,7 @@ impl Admission {
         self.is_logged = engine.store.supports(Rule::WriteAdmission);
         let db = Db(op.db);
         if db == Db::STAGE && !self.writes_functions {
-            return Ok(AdmissionDecision::Open);
+            return Ok(AdmissionDecision::Undecided);
         }
         let adds = ChargedLimits::of(op.command.spec(), db, op.argv());
         self.baseline.capture(engine, db, adds).map_err(script_fatal)?;
@@ -121,13 +121,13 @@ impl DryRun {
     ) -> Result<Option<WireError>, Fatal> {
         let barred = self.admission.barred.clone().map(|refusal| Shortage {
             refusal,
-            yields_to_eviction: false,
+            eviction_would_help: false,
             invalidates_speculation: false,
         });
         let Some(shortage) = barred.or_else(|| self.admission.baseline.full(adds)) else {
             return Ok(None);
         };
-        if shortage.yields_to_eviction {
+        if shortage.eviction_would_help {
             stage.request_eviction()?;
         }
         Ok(Some(self.admission.refused.insert(shortage).refusal.clone()))

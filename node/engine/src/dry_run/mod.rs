@@ -256,7 +256,7 @@ impl DryRun {
         let reply_start = w.position();
         engine.admission.verdict = verdict;
         let applied = engine.apply(&op, &at, w);
-        engine.admission.verdict = AdmissionDecision::Open;
+        engine.admission.verdict = AdmissionDecision::Undecided;
         engine.version = version;
         let effects = applied?;
         self.admission.after_write(engine, w.since(reply_start));
@@ -359,7 +359,7 @@ impl Engine {
         // The next entry numbers its operations from zero.
         self.number = 0;
         self.admission.reset_headroom();
-        self.admission.verdict = AdmissionDecision::Open;
+        self.admission.verdict = AdmissionDecision::Undecided;
     }
 }
 

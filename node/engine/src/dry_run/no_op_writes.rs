@@ -111,49 +111,50 @@ mod tests {
     use crate::commands::test::{TestEngine, encode};
     use crate::{ENGINE_VERSION, OpEnv};
 
-    fn is_unlogged(bench: &mut TestEngine, line: &str) -> bool {
+    fn is_unlogged(fixture: &mut TestEngine, line: &str) -> bool {
         let (mut op, mut reply) = (Vec::new(), Vec::new());
-        encode(&mut op, bench.db, line);
-        let mut rehearsal = DryRun::new(OpEnv { now_ms: bench.now_ms(), seed: 1 }, ENGINE_VERSION);
-        bench.engine.begin_speculation(false);
+        encode(&mut op, fixture.db, line);
+        let mut rehearsal =
+            DryRun::new(OpEnv { now_ms: fixture.now_ms(), seed: 1 }, ENGINE_VERSION);
+        fixture.engine.begin_speculation(false);
         let (op, w) = (OpRef::decode(&op).unwrap(), &mut Writer::new(&mut reply, Proto::Resp2));
-        let is_unlogged = rehearsal.poll(&mut bench.engine, &op, w).unwrap();
-        bench.engine.end_speculation().unwrap();
+        let is_unlogged = rehearsal.poll(&mut fixture.engine, &op, w).unwrap();
+        fixture.engine.end_speculation().unwrap();
         is_unlogged
     }
 
     #[test]
     fn a_consumer_is_logged_when_its_stored_time_is_too_old() {
-        let (mut bench, poll) = (TestEngine::new(), "XREADGROUP GROUP g c STREAMS s >");
-        bench.check(&[("XGROUP CREATE s g $ MKSTREAM", "+OK")]);
-        assert!(!is_unlogged(&mut bench, poll), "it creates the consumer");
-        bench.check(&[(poll, "*-1")]);
-        bench.advance_ms(SEEN_LAG_MS - 1);
-        assert!(is_unlogged(&mut bench, poll));
-        bench.advance_ms(1);
+        let (mut fixture, poll) = (TestEngine::new(), "XREADGROUP GROUP g c STREAMS s >");
+        fixture.check(&[("XGROUP CREATE s g $ MKSTREAM", "+OK")]);
+        assert!(!is_unlogged(&mut fixture, poll), "it creates the consumer");
+        fixture.check(&[(poll, "*-1")]);
+        fixture.advance_ms(SEEN_LAG_MS - 1);
+        assert!(is_unlogged(&mut fixture, poll));
+        fixture.advance_ms(1);
         let info = "*1|*8|$4|name|$1|c|$7|pending|:0|$4|idle|:1|$8|inactive|:-1";
-        bench.check(&[("XINFO CONSUMERS s g", info)]);
-        assert!(!is_unlogged(&mut bench, poll));
+        fixture.check(&[("XINFO CONSUMERS s g", info)]);
+        assert!(!is_unlogged(&mut fixture, poll));
 
-        bench.check(&[(poll, "*-1"), ("XADD s 1-1 f v", "$3|1-1")]);
-        assert!(!is_unlogged(&mut bench, poll), "it delivers");
-        bench.run_line(poll);
-        assert!(!is_unlogged(&mut bench, "XREADGROUP GROUP g c STREAMS s 0"), "it counts");
-        assert!(!is_unlogged(&mut bench, "XCLAIM s g c 0 9-9 LASTID 9-9"), "it moves the group");
-        assert!(is_unlogged(&mut bench, "XAUTOCLAIM s g c 1000 0"));
-        bench.advance_ms(SEEN_LAG_PENDING_MS);
-        assert!(!is_unlogged(&mut bench, poll));
+        fixture.check(&[(poll, "*-1"), ("XADD s 1-1 f v", "$3|1-1")]);
+        assert!(!is_unlogged(&mut fixture, poll), "it delivers");
+        fixture.run_line(poll);
+        assert!(!is_unlogged(&mut fixture, "XREADGROUP GROUP g c STREAMS s 0"), "it counts");
+        assert!(!is_unlogged(&mut fixture, "XCLAIM s g c 0 9-9 LASTID 9-9"), "it moves the group");
+        assert!(is_unlogged(&mut fixture, "XAUTOCLAIM s g c 1000 0"));
+        fixture.advance_ms(SEEN_LAG_PENDING_MS);
+        assert!(!is_unlogged(&mut fixture, poll));
     }
 
     #[test]
     fn a_poll_is_logged_if_it_deletes_an_expired_key_or_renews_its_database() {
-        let mut bench = TestEngine::new();
-        bench.db = Db(42);
-        bench.check(&[("RPUSH l a", ":1"), ("PEXPIRE l 5", ":1")]);
-        bench.check(&[("CAIRN.DB SET TTL 20000", "+OK")]);
-        bench.advance_ms(1000);
-        assert!(!is_unlogged(&mut bench, "LPOP l") && is_unlogged(&mut bench, "LPOP none"));
-        bench.advance_ms(1);
-        assert!(!is_unlogged(&mut bench, "LPOP none"));
+        let mut fixture = TestEngine::new();
+        fixture.db = Db(42);
+        fixture.check(&[("RPUSH l a", ":1"), ("PEXPIRE l 5", ":1")]);
+        fixture.check(&[("CAIRN.DB SET TTL 20000", "+OK")]);
+        fixture.advance_ms(1000);
+        assert!(!is_unlogged(&mut fixture, "LPOP l") && is_unlogged(&mut fixture, "LPOP none"));
+        fixture.advance_ms(1);
+        assert!(!is_unlogged(&mut fixture, "LPOP none"));
     }
 }

@@ -8,28 +8,28 @@ use crate::commands::test::TestEngine;
 use crate::entry::transaction::encode_exec;
 
 /// Dry-runs commands and returns their replies and the recorded operations.
-fn run_dry(bench: &mut TestEngine, at: OpEnv, commands: &[&str]) -> (Vec<String>, Vec<u8>) {
-    bench.engine.begin_speculation(false);
+fn run_dry(fixture: &mut TestEngine, at: OpEnv, commands: &[&str]) -> (Vec<String>, Vec<u8>) {
+    fixture.engine.begin_speculation(false);
     let mut rehearsal = DryRun::new(at, ENGINE_VERSION);
     let answer = |command: &&str| {
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let (argv, mut reply) = (Argv::from(&words[..]), Vec::new());
         let mut w = Writer::new(&mut reply, Proto::Resp2);
         let spec = resolve(argv).expect("a command");
-        rehearsal.execute(&mut bench.engine, spec, Db(0), argv, &mut w).expect("a sound pool");
+        rehearsal.execute(&mut fixture.engine, spec, Db(0), argv, &mut w).expect("a sound pool");
         String::from_utf8_lossy(&reply).into_owned()
     };
     let replies = commands.iter().map(answer).collect();
-    bench.engine.end_speculation().expect("a sound pool");
+    fixture.engine.end_speculation().expect("a sound pool");
     (replies, rehearsal.operations().to_vec())
 }
 
-fn apply(bench: &mut TestEngine, at: &OpEnv, recorded: &[u8]) -> Vec<u8> {
+fn apply(fixture: &mut TestEngine, at: &OpEnv, recorded: &[u8]) -> Vec<u8> {
     let (mut op, mut reply) = (Vec::new(), Vec::new());
     encode_exec(&mut op, recorded);
     let op = OpRef::decode(&op).expect("encoded above");
     let mut w = Writer::new(&mut reply, Proto::Resp2);
-    bench.engine.apply(&op, at, &mut w).expect("a sound pool");
+    fixture.engine.apply(&op, at, &mut w).expect("a sound pool");
     reply
 }
 
@@ -39,10 +39,10 @@ fn recorded(ops: &[u8]) -> Vec<CommandId> {
 
 #[test]
 fn only_changes_are_recorded() {
-    let mut bench = TestEngine::new();
-    bench.check(&[("SET k v", "+OK"), ("SET gone v PX 5", "+OK")]);
-    bench.advance_ms(5);
-    let at = OpEnv { now_ms: bench.now_ms(), seed: 7 };
+    let mut fixture = TestEngine::new();
+    fixture.check(&[("SET k v", "+OK"), ("SET gone v PX 5", "+OK")]);
+    fixture.advance_ms(5);
+    let at = OpEnv { now_ms: fixture.now_ms(), seed: 7 };
     let commands = [
         "GET k",
         "SET k w NX",
@@ -54,22 +54,22 @@ fn only_changes_are_recorded() {
         "EXPIRE nosuch 5",
         "SWAPDB 1 2",
     ];
-    let (replies, ops) = run_dry(&mut bench, at, &commands);
+    let (replies, ops) = run_dry(&mut fixture, at, &commands);
     assert_eq!(replies[0], "$1\r\nv\r\n");
     assert_eq!(replies[4], "$1\r\n1\r\n", "it sees what it wrote");
     // A write deletes an expired key on access. SWAPDB does not count its changes.
     use CommandId::{Del, Set, SwapDb};
     assert_eq!(recorded(&ops), [Set, Del, SwapDb]);
-    bench.check(&[("GET l", "$-1"), ("DBSIZE", ":1")]);
-    assert_eq!(apply(&mut bench, &at, &ops), b"*3\r\n+OK\r\n:0\r\n+OK\r\n");
-    bench.check(&[("GET l", "$1|1"), ("DBSIZE", ":2")]);
+    fixture.check(&[("GET l", "$-1"), ("DBSIZE", ":1")]);
+    assert_eq!(apply(&mut fixture, &at, &ops), b"*3\r\n+OK\r\n:0\r\n+OK\r\n");
+    fixture.check(&[("GET l", "$1|1"), ("DBSIZE", ":2")]);
 }
 
 #[test]
 fn random_choices_replay_identically() {
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     let members: Vec<String> = (0..100).map(|n| n.to_string()).collect();
-    bench.run(
+    fixture.run(
         &["SADD", "s"]
             .into_iter()
             .chain(members.iter().map(String::as_str))
@@ -77,13 +77,13 @@ fn random_choices_replay_identically() {
             .collect::<Vec<_>>(),
     );
     for seed in 0..20 {
-        let at = OpEnv { now_ms: bench.now_ms(), seed };
+        let at = OpEnv { now_ms: fixture.now_ms(), seed };
         // No-ops and reads consume no seed.
         let commands =
             ["SPOP s", "SPOP nosuch", "SRANDMEMBER s", "SPOP s", "SET k v NX GET", "SPOP s"];
-        let (replies, ops) = run_dry(&mut bench, at, &commands);
+        let (replies, ops) = run_dry(&mut fixture, at, &commands);
         let told: String = [0, 3, 5].iter().map(|at| replies[*at].as_str()).collect();
-        let replies = String::from_utf8(apply(&mut bench, &at, &ops)).expect("text");
+        let replies = String::from_utf8(apply(&mut fixture, &at, &ops)).expect("text");
         let applied: String = replies.split_inclusive("\r\n").skip(1).collect();
         assert_eq!(applied.replace("$-1\r\n", ""), told, "seed {seed}");
     }
@@ -91,45 +91,45 @@ fn random_choices_replay_identically() {
 
 #[test]
 fn speculative_changes_do_not_notify() {
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     let watch = std::sync::Arc::default();
-    bench.engine.watch(&watch, Db(0), b"k", bench.now_ms()).expect("a sound pool");
-    let at = OpEnv { now_ms: bench.now_ms(), seed: 1 };
-    let (_, ops) = run_dry(&mut bench, at, &["SET k v", "FLUSHALL", "SET k w"]);
-    assert!(!watch.is_dirty(bench.now_ms()));
-    apply(&mut bench, &at, &ops);
-    assert!(watch.is_dirty(bench.now_ms()));
+    fixture.engine.watch(&watch, Db(0), b"k", fixture.now_ms()).expect("a sound pool");
+    let at = OpEnv { now_ms: fixture.now_ms(), seed: 1 };
+    let (_, ops) = run_dry(&mut fixture, at, &["SET k v", "FLUSHALL", "SET k w"]);
+    assert!(!watch.is_dirty(fixture.now_ms()));
+    apply(&mut fixture, &at, &ops);
+    assert!(watch.is_dirty(fixture.now_ms()));
 }
 
 #[test]
 fn before_v4_each_speculative_write_is_limit_checked() {
-    let mut bench = TestEngine::before_upgrade();
-    bench.limit_free_space(3 << 20);
+    let mut fixture = TestEngine::before_upgrade();
+    fixture.limit_free_space(3 << 20);
     let value = "x".repeat(1 << 20);
-    let at = OpEnv { now_ms: bench.now_ms(), seed: 1 };
+    let at = OpEnv { now_ms: fixture.now_ms(), seed: 1 };
     let commands: Vec<String> = (0..5).map(|n| format!("SET k{n} {value}")).collect();
     let commands: Vec<&str> = commands.iter().map(String::as_str).collect();
-    let (replies, ops) = run_dry(&mut bench, at, &commands);
+    let (replies, ops) = run_dry(&mut fixture, at, &commands);
     let stored = replies.iter().filter(|reply| *reply == "+OK\r\n").count();
     assert!((1..5).contains(&stored) && replies[4].starts_with("-OOM"), "{stored}");
     assert_eq!(recorded(&ops).len(), stored);
-    let replies = apply(&mut bench, &at, &ops);
+    let replies = apply(&mut fixture, &at, &ops);
     assert_eq!(replies, format!("*{stored}\r\n{}", "+OK\r\n".repeat(stored)).into_bytes());
 }
 
 #[test]
 fn before_v4_oom_invalidates_the_dry_run() {
-    let mut bench = TestEngine::before_upgrade();
-    bench.check(&[("RPUSH jobs a", ":1")]);
-    bench.limit_free_space(100_000);
-    let mut rehearsal = DryRun::new(OpEnv { now_ms: bench.now_ms(), seed: 1 }, 3);
-    bench.engine.begin_speculation(false);
+    let mut fixture = TestEngine::before_upgrade();
+    fixture.check(&[("RPUSH jobs a", ":1")]);
+    fixture.limit_free_space(100_000);
+    let mut rehearsal = DryRun::new(OpEnv { now_ms: fixture.now_ms(), seed: 1 }, 3);
+    fixture.engine.begin_speculation(false);
     for (command, is_spoiled) in [("RPOP jobs", false), ("SETRANGE k 200000 x", true)] {
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let (argv, mut reply) = (Argv::from(&words[..]), Vec::new());
         let (spec, mut w) = (resolve(argv).unwrap(), Writer::new(&mut reply, Proto::Resp2));
-        rehearsal.execute(&mut bench.engine, spec, Db(0), argv, &mut w).expect("a sound pool");
-        let shortage = rehearsal.shortage(bench.engine.store(), false).expect("a sound pool");
+        rehearsal.execute(&mut fixture.engine, spec, Db(0), argv, &mut w).expect("a sound pool");
+        let shortage = rehearsal.shortage(fixture.engine.store(), false).expect("a sound pool");
         assert_eq!(shortage.is_some_and(|it| it.invalidates_speculation), is_spoiled, "{command}");
     }
     let mut op = Vec::new();
@@ -164,14 +164,15 @@ fn dry_run_is_not_final_if_replay_would_differ() {
         // This changes no member, but re-encodes the set.
         (&format!("ZADD z XX{absent}"), false),
     ] {
-        let mut bench = TestEngine::new();
-        bench.check(&[("ZADD z 1 a", ":1"), ("SET k v", "+OK")]);
+        let mut fixture = TestEngine::new();
+        fixture.check(&[("ZADD z 1 a", ":1"), ("SET k v", "+OK")]);
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let (argv, mut w) = (Argv::from(&words[..]), Writer::suppressed());
-        let mut rehearsal = DryRun::new(OpEnv { now_ms: bench.now_ms(), seed: 1 }, ENGINE_VERSION);
-        bench.engine.begin_speculation(false);
+        let mut rehearsal =
+            DryRun::new(OpEnv { now_ms: fixture.now_ms(), seed: 1 }, ENGINE_VERSION);
+        fixture.engine.begin_speculation(false);
         let spec = resolve(argv).expect("a command");
-        rehearsal.execute(&mut bench.engine, spec, Db(0), argv, &mut w).expect("a sound pool");
+        rehearsal.execute(&mut fixture.engine, spec, Db(0), argv, &mut w).expect("a sound pool");
         assert_eq!(rehearsal.is_final(), is_final, "{command}");
     }
 }

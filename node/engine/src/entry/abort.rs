@@ -76,7 +76,7 @@ pub struct AbortedOp {
     pub cause: AbortCause,
     /// Whether the entry's later transactions are aborted too. They may come from scripts whose dry
     /// runs saw this operation's writes.
-    pub takes_transactions: bool,
+    pub aborts_later_transactions: bool,
 }
 
 impl AbortedOp {
@@ -91,7 +91,7 @@ impl AbortedOp {
             ..EntryHeader::default()
         };
         encode_entry_header(&mut entry, &header);
-        let how = [self.cause as u8, self.takes_transactions.into()];
+        let how = [self.cause as u8, self.aborts_later_transactions.into()];
         let words = [&b"_void"[..], &self.at.encode(), &how];
         encode_op(&mut entry, CommandId::InternalVoid, 0, Argv::from(&words));
         entry
@@ -108,19 +108,19 @@ impl AbortedOp {
         if op.command != CommandId::InternalVoid {
             return None;
         }
-        let &[cause, takes_transactions] = op.argv().get(2)? else { return None };
+        let &[cause, aborts_later_transactions] = op.argv().get(2)? else { return None };
         let cause = match cause {
             1 => AbortCause::Panic,
             2 => AbortCause::NoSpace,
             _ => AbortCause::Operator,
         };
         let at = OpPosition::decode(op.argv().get(1)?)?;
-        Some(AbortedOp { at, cause, takes_transactions: takes_transactions != 0 })
+        Some(AbortedOp { at, cause, aborts_later_transactions: aborts_later_transactions != 0 })
     }
 
     /// Whether the transaction or script at `at` may have seen the aborted writes.
     pub(crate) fn cascades_to(&self, at: OpPosition) -> bool {
-        self.takes_transactions && self.at.entry == at.entry && self.at.op < at.op
+        self.aborts_later_transactions && self.at.entry == at.entry && self.at.op < at.op
     }
 }
 

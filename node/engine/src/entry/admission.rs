@@ -14,8 +14,8 @@ impl Engine {
     /// Sets whether the next operations may exceed the shard's memory limit because the leader will
     /// evict keys afterwards. The setting lasts until their entry or speculative execution ends.
     #[inline]
-    pub fn set_evicts_after(&mut self, evicts_behind: bool) {
-        self.admission.evicts_behind = evicts_behind;
+    pub fn set_evicts_after(&mut self, evicts_afterwards: bool) {
+        self.admission.evicts_afterwards = evicts_afterwards;
     }
 
     /// Sets whether the current speculative execution may use the space reserved for committed
@@ -38,7 +38,7 @@ impl Engine {
         self.admission.ahead_bytes =
             self.admission.ahead_bytes.saturating_sub(AdmissionState::UNRESERVED_BYTES);
         match &self.admission.verdict {
-            AdmissionDecision::Open => {
+            AdmissionDecision::Undecided => {
                 // The operation's staged arguments are already stored. Exclude them from the usage,
                 // so that they do not cause its own rejection.
                 let own_bytes = if op.has_staged() { self.staged_bytes(op) } else { 0 };
@@ -71,7 +71,7 @@ impl Engine {
                 Ok(None) => continue,
                 Ok(Some(rejection)) => AdmissionDecision::Refused(rejection),
                 // The operation will hit the same corruption and report it.
-                Err(_) => AdmissionDecision::Open,
+                Err(_) => AdmissionDecision::Undecided,
             };
             return;
         }

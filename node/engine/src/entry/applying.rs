@@ -29,7 +29,7 @@ pub struct EntryApplier {
     /// The timestamp shared by all operations, and the first operation's seed.
     first: OpEnv,
     engine_version: u16,
-    evicts_behind: bool,
+    evicts_afterwards: bool,
 }
 
 impl EntryApplier {
@@ -42,12 +42,12 @@ impl EntryApplier {
         index: LogIndex,
         header: &EntryHeader,
     ) -> Result<EntryApplier, ApplyError> {
-        let EntryHeader { engine_version, now_ms, seed, evicts_behind, .. } = *header;
+        let EntryHeader { engine_version, now_ms, seed, evicts_afterwards, .. } = *header;
         if engine_version > ENGINE_VERSION {
             return Err(ApplyError::Newer(engine_version));
         }
         let (position, first) = (OpPosition { entry: index, op: 0 }, OpEnv { now_ms, seed });
-        Ok(EntryApplier { term, position, first, engine_version, evicts_behind })
+        Ok(EntryApplier { term, position, first, engine_version, evicts_afterwards })
     }
 
     /// Creates a placeholder for serving a batch's reads when there is no entry.
@@ -59,7 +59,7 @@ impl EntryApplier {
             position,
             first,
             engine_version: ENGINE_VERSION,
-            evicts_behind: false,
+            evicts_afterwards: false,
         }
     }
 
@@ -115,7 +115,7 @@ impl EntryApplier {
             return Err(ApplyError::Executed(aborted));
         }
         engine.begin_entry(self.engine_version);
-        engine.set_evicts_after(self.evicts_behind);
+        engine.set_evicts_after(self.evicts_afterwards);
         let start = w.position();
         engine.watches.events.open();
         // Skip deduplication for an aborted operation, since writing its dedup record may be what
@@ -219,7 +219,7 @@ pub enum ApplyError {
     /// The entry requires an engine version that this build does not support.
     Newer(u16),
     /// Its operations cannot be decoded.
-    Damaged(OpError),
+    Corrupt(OpError),
     /// An operation could not be executed.
     Failed(Fatal),
     /// It aborts an operation that this replica has already executed.
@@ -233,7 +233,7 @@ impl fmt::Display for ApplyError {
                 f,
                 "it asks for engine version {needed}, this build has {ENGINE_VERSION}: start a newer cairn"
             ),
-            ApplyError::Damaged(corruption) => corruption.fmt(f),
+            ApplyError::Corrupt(corruption) => corruption.fmt(f),
             ApplyError::Failed(fatal) => fatal.fmt(f),
             ApplyError::Executed(aborted) => {
                 write!(f, "it declares {} void, which was executed here", aborted.at)
@@ -263,7 +263,7 @@ pub fn apply_entry(
         if until == Some(applying.position) {
             break;
         }
-        to.execute(&op.map_err(ApplyError::Damaged)?, applying)?;
+        to.execute(&op.map_err(ApplyError::Corrupt)?, applying)?;
     }
     Ok(())
 }

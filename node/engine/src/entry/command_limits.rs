@@ -20,7 +20,7 @@ pub struct TimeRules {
     /// CPU time per second; 0 is unlimited.
     pub cpu_ms: u64,
     /// The tenant is suspended or deleted.
-    pub is_shut_out: bool,
+    pub is_suspended: bool,
 }
 
 /// Looks up a tenant's settings by name. A deleted tenant's name is empty.

@@ -77,12 +77,12 @@ impl Engine {
         }
         match self.excess_of(db)? {
             Some(_) => {
-                self.crowded.insert(db.family());
+                self.over_quota.insert(db.family());
                 self.recency.mark_db_eviction();
                 self.store.set_due_if_earlier(db.family(), now_ms)
             }
             None => {
-                self.crowded.remove(&db.family());
+                self.over_quota.remove(&db.family());
                 Ok(())
             }
         }
@@ -95,7 +95,7 @@ impl Engine {
         let limit =
             limit_of(&view, db)?.filter(|(_, policy)| *policy != EvictionPolicy::NoEviction);
         let Some((limit_bytes, policy)) = limit else { return Ok(None) };
-        if !may_evict(view.history(db)?.weighed_bytes, limit_bytes) {
+        if !may_evict(view.history(db)?.measured_bytes, limit_bytes) {
             return Ok(None);
         }
         let excess = quota_usage_bytes(&view, db)?.saturating_sub(limit_bytes);
@@ -106,7 +106,7 @@ impl Engine {
     /// Whether a write has put a family over its quota, so that it must evict.
     #[inline]
     pub fn has_family_over_quota(&self) -> bool {
-        !self.crowded.is_empty()
+        !self.over_quota.is_empty()
     }
 
     /// Whether expiry would delete the database's settings along with its keys. If so, the caller

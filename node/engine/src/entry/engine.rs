@@ -43,7 +43,7 @@ pub struct Engine {
     time_limits: Arc<TimeLimits>,
     /// An empty registry that is swapped with `watches` while notifications are suppressed.
     pub(crate) no_watches: Arc<Watches>,
-    pub(crate) is_deaf: bool,
+    pub(crate) is_muted: bool,
     limits: Limits,
     pub(crate) admission: AdmissionState,
     /// The version in the current entry's header. [`Engine::effective_version`] returns the effective version.
@@ -55,13 +55,13 @@ pub struct Engine {
     /// The units this shard owns.
     pub(crate) units: Arc<Units>,
     /// The ownership state of all units until the store records one.
-    pub(crate) begins_with: UnitState,
+    pub(crate) initial_unit_state: UnitState,
     /// The units that the current transaction imports into.
     pub(crate) puts: Option<UnitRange>,
     /// Data derived from keys, such as indexes.
     pub(crate) derived: AllDerived,
     /// Families that a write has put over their quota. Only the leader acts on this.
-    pub(crate) crowded: BTreeSet<Db>,
+    pub(crate) over_quota: BTreeSet<Db>,
     /// Aborted operations, each with the entry that aborted it. Retained until an epoch includes
     /// that entry.
     pub(crate) aborted_ops: Vec<(AbortedOp, LogIndex)>,
@@ -108,17 +108,17 @@ impl Engine {
             running: Arc::default(),
             time_limits: Arc::default(),
             no_watches: Arc::default(),
-            is_deaf: false,
+            is_muted: false,
             limits,
             admission: AdmissionState::default(),
             version: ENGINE_VERSION_BASE,
             number: 0,
             denied: BTreeSet::new(),
             units,
-            begins_with: UnitState::Own,
+            initial_unit_state: UnitState::Owned,
             puts: None,
             derived: AllDerived::default(),
-            crowded: BTreeSet::new(),
+            over_quota: BTreeSet::new(),
             aborted_ops: Vec::new(),
             dedup: DedupRecords::default(),
             reply: Vec::new(),
@@ -172,8 +172,8 @@ impl Engine {
     }
 
     /// Suppresses or restores watch and event notifications.
-    pub(crate) fn set_muted(&mut self, is_deaf: bool) {
-        if std::mem::replace(&mut self.is_deaf, is_deaf) != is_deaf {
+    pub(crate) fn set_muted(&mut self, is_muted: bool) {
+        if std::mem::replace(&mut self.is_muted, is_muted) != is_muted {
             std::mem::swap(&mut self.watches, &mut self.no_watches);
         }
     }
@@ -334,7 +334,7 @@ impl Engine {
         let write = match handler(op.command) {
             Handler::Write(write) => write,
             Handler::Read(_) => return self.read_hashed(spec, Db(op.db), argv, key, at, w),
-            Handler::Several => return self.exec(op, at, w, parts),
+            Handler::Transaction => return self.exec(op, at, w, parts),
             Handler::Records => {
                 let changed = match op.command {
                     CommandId::InternalShardMap => self.change_shard_map(argv, w),
@@ -353,26 +353,24 @@ impl Engine {
                 };
                 return changed.map_err(|source| Fatal { command: spec.name, source });
             }
-            Handler::Rehearsed => {
+            Handler::DryRun => {
                 w.error_text("ERR scripts are executed before the log, not by it");
                 return Ok(Effects::default());
             }
-            Handler::Elsewhere
-                if matches!(op.command, CommandId::Publish | CommandId::SPublish) =>
-            {
+            Handler::Server if matches!(op.command, CommandId::Publish | CommandId::SPublish) => {
                 // Published by a script. Each replica notifies its local subscribers.
                 self.watches.events.begin_operation(&self.store, Db(op.db));
                 self.watches.events.record_published(op);
                 return Ok(Effects::default());
             }
-            Handler::Elsewhere => {
+            Handler::Server => {
                 w.error_text("ERR this command is answered by the server, not by the log");
                 return Ok(Effects::default());
             }
         };
         // Skip the ownership check for a step of a cluster operation, which has a fencing token. It
         // applies to whichever units the shard owns, and must run even while clients are blocked.
-        let is_elsewhere = !self.units.owns_all()
+        let is_wrong_shard = !self.units.owns_all()
             && op.fence().is_none()
             && (self.is_misrouted(spec, Db(op.db), argv) || self.lacks_fence(op));
         let fatal = |source| Fatal { command: spec.name, source };
@@ -385,19 +383,19 @@ impl Engine {
         if rejection.is_none() {
             rejection = self.admit(op).map_err(fatal)?;
         }
-        let is_executed = !is_elsewhere && rejection.is_none() && !is_denied;
+        let is_executed = !is_wrong_shard && rejection.is_none() && !is_denied;
         let (start, evicts) = (w.position(), self.evicts());
-        let has_unit = !may_have_block || self.owns(db, b"");
+        let owns_unit = !may_have_block || self.owns(db, b"");
         let tenant = db
             .belongs_to_tenant()
             .then(|| self.before_tenant_write(op))
             .transpose()
             .map_err(fatal)?;
         let mut cx = self.context(op.command, db, OpEnv { now_ms, ..*at });
-        (cx.has_unit, cx.hashed, cx.op) = (has_unit, key, Some(*op));
+        (cx.owns_unit, cx.hashed, cx.op) = (owns_unit, key, Some(*op));
         cx.staged = (op.has_staged() && spec.space.adopts_values()).then_some(*op);
-        let outcome = if is_elsewhere {
-            drop_stages(&mut cx, op).and(Err(WireError::Elsewhere.into()))
+        let outcome = if is_wrong_shard {
+            drop_stages(&mut cx, op).and(Err(WireError::WrongShard.into()))
         } else if let Some(rejection) = rejection {
             drop_stages(&mut cx, op).and(Err(rejection.into()))
         } else if is_denied {
@@ -431,7 +429,7 @@ impl Engine {
             Err(failure) => {
                 w.truncate_to(start);
                 let error = write_error(failure).map_err(fatal)?;
-                effects.elsewhere = u32::from(error.is_elsewhere());
+                effects.elsewhere = u32::from(error.is_wrong_shard());
                 w.error(&error);
                 Ok(effects)
             }
@@ -444,8 +442,8 @@ impl Engine {
         let version = self.effective_version();
         WriteContext {
             now_ms: at.now_ms,
-            has_unit: true,
-            is_arriving: self.puts.is_some(),
+            owns_unit: true,
+            is_importing: self.puts.is_some(),
             store: StoreWriter::new(&mut self.store, &mut self.derived),
             recency: &self.recency,
             watches: &self.watches,
@@ -500,7 +498,7 @@ impl Engine {
     pub(crate) fn reset_entry_state(&mut self) {
         self.number = 0;
         self.version = ENGINE_VERSION_BASE;
-        self.admission.evicts_behind = false;
+        self.admission.evicts_afterwards = false;
         self.denied.clear();
     }
 
@@ -604,21 +602,22 @@ mod tests {
 
     #[test]
     fn invalid_operations_fail_without_changes() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let arity = b"-ERR wrong number of arguments for 'set' command\r\n";
-        assert_eq!(bench.internal(|out| out.extend(op(CommandId::Set, &[b"SET", b"k"]))), arity);
-        let reply = bench.internal(|out| out.extend(op(CommandId::Ping, &[b"PING"])));
+        assert_eq!(fixture.internal(|out| out.extend(op(CommandId::Set, &[b"SET", b"k"]))), arity);
+        let reply = fixture.internal(|out| out.extend(op(CommandId::Ping, &[b"PING"])));
         assert!(reply.starts_with(b"-ERR"));
-        let reply = bench.internal(|out| out.extend(op(CommandId::InternalReclaim, &[b"x", b"y"])));
+        let reply =
+            fixture.internal(|out| out.extend(op(CommandId::InternalReclaim, &[b"x", b"y"])));
         assert!(reply.starts_with(b"-ERR"));
-        bench.check(&[("DBSIZE", ":0")]);
+        fixture.check(&[("DBSIZE", ":0")]);
     }
 
     #[test]
     fn a_read_among_the_operations_is_answered() {
-        let mut bench = TestEngine::new();
-        bench.check(&[("SET k v", "+OK")]);
-        let reply = bench.internal(|out| out.extend(op(CommandId::Get, &[b"GET", b"k"])));
+        let mut fixture = TestEngine::new();
+        fixture.check(&[("SET k v", "+OK")]);
+        let reply = fixture.internal(|out| out.extend(op(CommandId::Get, &[b"GET", b"k"])));
         assert_eq!(reply, b"$1\r\nv\r\n");
     }
 
@@ -631,7 +630,7 @@ mod tests {
             misses,
             ..Effects::default()
         };
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let rows: &[(&[&[u8]], Effects)] = &[
             (&[b"SET", b"k", b"v"], effects(1, 0, 0, 0)),
             (&[b"GET", b"k"], effects(0, 0, 1, 0)),
@@ -645,51 +644,55 @@ mod tests {
             (&[b"EXPIRE", b"x", b"1"], effects(0, 0, 0, 0)),
         ];
         for (words, wanted) in rows {
-            bench.run(words);
-            assert_eq!(bench.effects, *wanted, "{}", words[0].escape_ascii());
+            fixture.run(words);
+            assert_eq!(fixture.effects, *wanted, "{}", words[0].escape_ascii());
         }
-        bench.advance_ms(5);
-        bench.run(&[b"DEL", b"a"]);
-        assert_eq!(bench.effects, effects(0, 1, 0, 0));
-        bench.run(&[b"FLUSHALL"]);
-        assert_eq!(bench.effects, Effects::default());
+        fixture.advance_ms(5);
+        fixture.run(&[b"DEL", b"a"]);
+        assert_eq!(fixture.effects, effects(0, 1, 0, 0));
+        fixture.run(&[b"FLUSHALL"]);
+        assert_eq!(fixture.effects, Effects::default());
     }
 
     #[test]
     fn time_runs_backwards_only_where_an_operation_says_so() {
-        let mut bench = TestEngine::new();
-        bench.check(&[("SET k v PX 100", "+OK")]);
-        let now_ms = bench.now_ms();
-        bench.engine.finish_entry(Term(1), LogIndex(1), now_ms + 1000);
-        bench.check(&[("GET k", "$-1"), ("SET k v PX 100 GET", "$-1"), ("PTTL k", ":100")]);
-        bench.engine.finish_entry(Term(1), LogIndex(2), now_ms);
-        assert_eq!(bench.engine.store().clock_ms(), now_ms + 1000);
-        bench.check(&[("SET k v PX 100", "+OK"), ("OBJECT IDLETIME k", ":0")]);
-        assert_eq!(bench.internal(|out| internal::encode_clock(out, now_ms)), b"+OK\r\n");
+        let mut fixture = TestEngine::new();
+        fixture.check(&[("SET k v PX 100", "+OK")]);
+        let now_ms = fixture.now_ms();
+        fixture.engine.finish_entry(Term(1), LogIndex(1), now_ms + 1000);
+        fixture.check(&[("GET k", "$-1"), ("SET k v PX 100 GET", "$-1"), ("PTTL k", ":100")]);
+        fixture.engine.finish_entry(Term(1), LogIndex(2), now_ms);
+        assert_eq!(fixture.engine.store().clock_ms(), now_ms + 1000);
+        fixture.check(&[("SET k v PX 100", "+OK"), ("OBJECT IDLETIME k", ":0")]);
+        assert_eq!(fixture.internal(|out| internal::encode_clock(out, now_ms)), b"+OK\r\n");
         // Keys written in the meantime keep their expiry times.
-        bench.check(&[("PTTL k", ":1100"), ("OBJECT IDLETIME k", ":0"), ("SET k v PX 100", "+OK")]);
-        bench.engine.finish_entry(Term(1), LogIndex(3), now_ms);
-        assert_eq!(bench.engine.store().clock_ms(), now_ms);
-        bench.advance_ms(100);
-        bench.check(&[("GET k", "$-1")]);
+        fixture.check(&[
+            ("PTTL k", ":1100"),
+            ("OBJECT IDLETIME k", ":0"),
+            ("SET k v PX 100", "+OK"),
+        ]);
+        fixture.engine.finish_entry(Term(1), LogIndex(3), now_ms);
+        assert_eq!(fixture.engine.store().clock_ms(), now_ms);
+        fixture.advance_ms(100);
+        fixture.check(&[("GET k", "$-1")]);
     }
 
     #[test]
     fn prehashed_keys_give_the_same_results() {
-        let mut bench = TestEngine::new();
-        let at = OpEnv { now_ms: bench.now_ms(), seed: 0 };
+        let mut fixture = TestEngine::new();
+        let at = OpEnv { now_ms: fixture.now_ms(), seed: 0 };
         let set = op(CommandId::Set, &[b"SET", b"k", b"v"]);
         let set = OpRef::decode(&set).unwrap();
         let name = set.argv().get(1).unwrap();
-        let key = bench.engine.hash(name);
-        bench.engine.prefetch(&[(Db(0), key)]);
+        let key = fixture.engine.hash(name);
+        fixture.engine.prefetch(&[(Db(0), key)]);
         let mut w = Writer::suppressed();
-        bench.engine.apply_hashed(&set, Some(key), &at, &mut w).unwrap();
+        fixture.engine.apply_hashed(&set, Some(key), &at, &mut w).unwrap();
         for (other, wanted) in [(name, &b"$1\r\nv\r\n"[..]), (b"x", b"$-1\r\n")] {
             let (mut reply, argv) = (Vec::new(), [&b"GET"[..], other]);
             let mut w = Writer::new(&mut reply, Proto::Resp2);
             let (argv, spec) = (Argv::from(&argv), CommandId::Get.spec());
-            bench.engine.read_hashed(spec, Db(0), argv, Some(key), &at, &mut w).unwrap();
+            fixture.engine.read_hashed(spec, Db(0), argv, Some(key), &at, &mut w).unwrap();
             assert_eq!(reply, wanted);
         }
     }
@@ -697,13 +700,13 @@ mod tests {
     #[test]
     fn cached_headroom_does_not_affect_the_limit() {
         // A replica with cached headroom must decide like a restarted one that recomputes it.
-        let mut bench = TestEngine::full_at(3 << 20);
+        let mut fixture = TestEngine::full_at(3 << 20);
         let mut fresh = TestEngine::full_at(3 << 20);
         let value = vec![b'x'; 30_000];
         let mut refused = 0;
         for n in 0..150 {
             let name = format!("key:{n}");
-            let reply = bench.run(&[b"SET", name.as_bytes(), &value]);
+            let reply = fixture.run(&[b"SET", name.as_bytes(), &value]);
             fresh.engine.store_mut();
             assert_eq!(fresh.run(&[b"SET", name.as_bytes(), &value]), reply, "{n}");
             refused += u32::from(reply.starts_with(b"-OOM"));
@@ -718,13 +721,13 @@ mod tests {
         let growing: [&[&[u8]]; 2] =
             [&[b"EXPIRE", b"KEY", b"100"], &[b"RENAME", b"KEY", &long_name]];
         for (words, keys) in growing.into_iter().zip([60_000, 3000]) {
-            let mut bench = TestEngine::new();
+            let mut fixture = TestEngine::new();
             let names: Vec<String> = (0..keys).map(|n| format!("key:{n}")).collect();
             for name in &names {
-                bench.run(&[b"SET", name.as_bytes(), b"v"]);
+                fixture.run(&[b"SET", name.as_bytes(), b"v"]);
             }
-            bench.limit_free_space((1 << 20) + 20_000);
-            bench.check(&[("SET asks v", "+OK")]);
+            fixture.limit_free_space((1 << 20) + 20_000);
+            fixture.check(&[("SET asks v", "+OK")]);
             for name in &names {
                 let target = format!("{}{name}", "n".repeat(200));
                 let words: Vec<&[u8]> = words
@@ -735,9 +738,9 @@ mod tests {
                         word => word,
                     })
                     .collect();
-                assert!(!bench.run(&words).starts_with(b"-"));
+                assert!(!fixture.run(&words).starts_with(b"-"));
             }
-            let reply = bench.run(&[b"SET", b"large", &vec![b'x'; 1_000_000]]);
+            let reply = fixture.run(&[b"SET", b"large", &vec![b'x'; 1_000_000]]);
             assert!(reply.starts_with(b"-OOM"), "after {}", words[0].escape_ascii());
         }
     }

@@ -24,7 +24,7 @@ use crate::keyspace::dedup::{Closed, DedupRecords, DedupRejection, SavedOutcome,
 use crate::keyspace::ownership::UnitState;
 
 /// The reply to a `_recall` that found no earlier attempt of its request and recorded
-/// [`SavedOutcome::Nothing`]. The request can no longer execute.
+/// [`SavedOutcome::NoReply`]. The request can no longer execute.
 pub const CLAIMED: &[u8] = b"+CLAIMED\r\n";
 /// Reply size beyond which a batch's reads are deferred, to run as the client consumes replies.
 pub const REPLY_BYTES: usize = 8 << 20;
@@ -85,7 +85,7 @@ fn is_retryable(outcome: SavedOutcome<'_>) -> bool {
         SavedOutcome::Reply(_, [b'-', text @ ..]) => {
             retry_of(code_of(&String::from_utf8_lossy(text))) != Retry::Never
         }
-        outcome => outcome == SavedOutcome::Elsewhere,
+        outcome => outcome == SavedOutcome::WrongShard,
     }
 }
 
@@ -119,16 +119,21 @@ impl Engine {
         }
         if let Some(rejection) = self.dedup.rejection(&once, at.now_ms) {
             match rejection {
-                DedupRejection::Seen(SavedOutcome::Reply(proto, reply)) if proto == once.proto => {
+                DedupRejection::Duplicate(SavedOutcome::Reply(proto, reply))
+                    if proto == once.proto =>
+                {
                     write_reply(reply, w, parts)
                 }
-                DedupRejection::Seen(SavedOutcome::Elsewhere) => w.error(&WireError::Elsewhere),
-                DedupRejection::Seen(_) => w.error_text(NO_REPLY),
+                DedupRejection::Duplicate(SavedOutcome::WrongShard) => {
+                    w.error(&WireError::WrongShard)
+                }
+                DedupRejection::Duplicate(_) => w.error_text(NO_REPLY),
                 DedupRejection::TooLate => w.error(&Cause::StaleStamp.error(TOO_LATE)),
                 DedupRejection::TooEarly => w.error_text(TOO_EARLY),
-                DedupRejection::Closed => w.error_text(CLOSED),
+                DedupRejection::BudgetExhausted => w.error_text(CLOSED),
             }
-            let elsewhere = (rejection == DedupRejection::Seen(SavedOutcome::Elsewhere)).into();
+            let elsewhere =
+                (rejection == DedupRejection::Duplicate(SavedOutcome::WrongShard)).into();
             return Ok(Effects { elsewhere, ..self.skip(op, at)? });
         }
         let is_read = op.command.spec().answered_by == AnsweredBy::Read;
@@ -150,9 +155,9 @@ impl Engine {
         };
         let is_refused = reply.starts_with(b"-");
         let (outcome, may_be_transient) = match embedded_outcome(op) {
-            _ if effects.elsewhere > 0 && is_refused => (SavedOutcome::Elsewhere, true),
-            Some(embedded) if !is_refused => (embedded, embedded == SavedOutcome::Elsewhere),
-            _ if effects.deferred => (SavedOutcome::Nothing, false),
+            _ if effects.elsewhere > 0 && is_refused => (SavedOutcome::WrongShard, true),
+            Some(embedded) if !is_refused => (embedded, embedded == SavedOutcome::WrongShard),
+            _ if effects.deferred => (SavedOutcome::NoReply, false),
             // A read may fail on this replica alone, so its error must not decide whether the
             // outcome is recorded.
             _ => (SavedOutcome::Reply(once.proto, &reply), !is_read),
@@ -246,18 +251,18 @@ impl Engine {
     /// Handles `_RECALL unit form reply` when its request ID is new.
     pub(crate) fn recall(&self, op: &OpRef<'_>, w: &mut Writer<'_>) -> Effects {
         let unit = op.argv()[1].try_into().ok().map(u16::from_le_bytes).and_then(Unit::new);
-        let is_here = unit.is_none_or(|unit| self.units.of(unit) == UnitState::Own);
+        let is_here = unit.is_none_or(|unit| self.units.of(unit) == UnitState::Owned);
         let outcome = if is_here {
-            embedded_outcome(op).unwrap_or(SavedOutcome::Nothing)
+            embedded_outcome(op).unwrap_or(SavedOutcome::NoReply)
         } else {
-            SavedOutcome::Elsewhere
+            SavedOutcome::WrongShard
         };
         match outcome {
-            SavedOutcome::Nothing => w.raw(CLAIMED),
-            SavedOutcome::Elsewhere => w.error(&WireError::Elsewhere),
+            SavedOutcome::NoReply => w.raw(CLAIMED),
+            SavedOutcome::WrongShard => w.error(&WireError::WrongShard),
             SavedOutcome::Reply(_, reply) => w.raw(reply),
         }
-        Effects { elsewhere: (outcome == SavedOutcome::Elsewhere).into(), ..Effects::default() }
+        Effects { elsewhere: (outcome == SavedOutcome::WrongShard).into(), ..Effects::default() }
     }
 
     /// Imports a dedup record from another shard (`_RECEIPTS merge name value`), or purges old

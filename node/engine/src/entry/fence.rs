@@ -108,8 +108,8 @@ mod tests {
     fn encode(out: &mut Vec<u8>, line: &str) {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         match line {
-            "hold" => encode_units(out, UnitsChange::Hold, UnitRange::ALL, 0),
-            "release" => encode_units(out, UnitsChange::Release, UnitRange::ALL, 0),
+            "hold" => encode_units(out, UnitsChange::Pause, UnitRange::ALL, 0),
+            "release" => encode_units(out, UnitsChange::Resume, UnitRange::ALL, 0),
             _ => {
                 let argv = Argv::from(&words[..]);
                 encode_op(out, resolve(argv).unwrap().id, 0, argv);
@@ -117,29 +117,29 @@ mod tests {
         }
     }
 
-    fn fenced(bench: &mut TestEngine, fence: Fence, line: &str) -> String {
-        code(bench.internal(|out| {
+    fn fenced(fixture: &mut TestEngine, fence: Fence, line: &str) -> String {
+        code(fixture.internal(|out| {
             encode(out, line);
             set_fence(out, 0, fence);
         }))
     }
 
-    fn step(bench: &mut TestEngine, id: u64, step: FenceStep, line: &str) -> String {
-        fenced(bench, Fence::new(id, step), line)
+    fn step(fixture: &mut TestEngine, id: u64, step: FenceStep, line: &str) -> String {
+        fenced(fixture, Fence::new(id, step), line)
     }
 
     /// Runs all three steps of an operation and returns the execute step's reply.
-    fn operate(bench: &mut TestEngine, id: u64, line: &str) -> String {
-        step(bench, id, Hold, "hold");
-        let reply = step(bench, id, Execute, line);
-        step(bench, id, Release, "release");
+    fn operate(fixture: &mut TestEngine, id: u64, line: &str) -> String {
+        step(fixture, id, Hold, "hold");
+        let reply = step(fixture, id, Execute, line);
+        step(fixture, id, Release, "release");
         reply
     }
 
-    fn change(bench: &mut TestEngine, change: UnitsChange) -> String {
+    fn change(fixture: &mut TestEngine, change: UnitsChange) -> String {
         let unit = Unit::of(0, b"elsewhere");
         code(
-            bench.internal(|out| {
+            fixture.internal(|out| {
                 encode_units(out, change, UnitRange { first: unit, last: unit }, 0)
             }),
         )
@@ -147,86 +147,90 @@ mod tests {
 
     /// Returns a shard that owns all slots but one.
     fn shard() -> TestEngine {
-        let mut bench = TestEngine::new();
-        change(&mut bench, UnitsChange::Give(ShardId(2)));
-        change(&mut bench, UnitsChange::Clear);
-        bench
+        let mut fixture = TestEngine::new();
+        change(&mut fixture, UnitsChange::Transfer(ShardId(2)));
+        change(&mut fixture, UnitsChange::Clear);
+        fixture
     }
 
     #[test]
     fn a_repeated_operation_does_not_undo_later_writes() {
         for line in ["CAIRN.SNAPSHOT ROLLBACK a", "FLUSHALL", "FLUSHDB"] {
-            let mut bench = shard();
-            assert_eq!(operate(&mut bench, 3, "CAIRN.SNAPSHOT CREATE a"), "+OK");
-            bench.check(&[("SET k before", "+OK")]);
-            assert_eq!(operate(&mut bench, 5, line), "+OK");
-            bench.check(&[("GET k", "$-1"), ("SET k after", "+OK")]);
-            assert_eq!(step(&mut bench, 5, Hold, "hold"), "+OK");
-            assert_eq!(step(&mut bench, 5, Execute, line), "+OK");
-            assert!(!bench.engine.is_held());
-            bench.check(&[("GET k", "$5|after")]);
+            let mut fixture = shard();
+            assert_eq!(operate(&mut fixture, 3, "CAIRN.SNAPSHOT CREATE a"), "+OK");
+            fixture.check(&[("SET k before", "+OK")]);
+            assert_eq!(operate(&mut fixture, 5, line), "+OK");
+            fixture.check(&[("GET k", "$-1"), ("SET k after", "+OK")]);
+            assert_eq!(step(&mut fixture, 5, Hold, "hold"), "+OK");
+            assert_eq!(step(&mut fixture, 5, Execute, line), "+OK");
+            assert!(!fixture.engine.is_held());
+            fixture.check(&[("GET k", "$5|after")]);
         }
     }
 
     #[test]
     fn steps_of_older_operations_are_rejected() {
-        let mut bench = shard();
-        assert_eq!(step(&mut bench, 7, Hold, "hold"), "+OK");
-        assert_eq!(step(&mut bench, 6, Release, "release"), "-SUPERSEDED");
-        bench.check(&[("GET k", ELSEWHERE)]);
-        assert_eq!(step(&mut bench, 8, Execute, "CAIRN.SNAPSHOT DROP a"), "+OK");
-        assert_eq!(step(&mut bench, 7, Execute, "CAIRN.SNAPSHOT CREATE a"), "-SUPERSEDED");
-        assert_eq!(step(&mut bench, 8, Release, "release"), "+OK");
-        assert_eq!(step(&mut bench, 7, Hold, "hold"), "-SUPERSEDED");
-        bench.check(&[("GET k", "$-1"), ("CAIRN.SNAPSHOT LIST", "*0")]);
+        let mut fixture = shard();
+        assert_eq!(step(&mut fixture, 7, Hold, "hold"), "+OK");
+        assert_eq!(step(&mut fixture, 6, Release, "release"), "-SUPERSEDED");
+        fixture.check(&[("GET k", ELSEWHERE)]);
+        assert_eq!(step(&mut fixture, 8, Execute, "CAIRN.SNAPSHOT DROP a"), "+OK");
+        assert_eq!(step(&mut fixture, 7, Execute, "CAIRN.SNAPSHOT CREATE a"), "-SUPERSEDED");
+        assert_eq!(step(&mut fixture, 8, Release, "release"), "+OK");
+        assert_eq!(step(&mut fixture, 7, Hold, "hold"), "-SUPERSEDED");
+        fixture.check(&[("GET k", "$-1"), ("CAIRN.SNAPSHOT LIST", "*0")]);
     }
 
     #[test]
     fn a_step_that_fails_does_not_count_as_done() {
-        let mut bench = shard();
+        let mut fixture = shard();
         for _ in 0..2 {
-            assert_eq!(step(&mut bench, 4, Execute, "CAIRN.SNAPSHOT ROLLBACK a"), "-NOSNAPSHOT");
+            assert_eq!(step(&mut fixture, 4, Execute, "CAIRN.SNAPSHOT ROLLBACK a"), "-NOSNAPSHOT");
         }
     }
 
     #[test]
     fn a_shard_takes_no_step_without_a_token() {
-        let mut bench = shard();
-        operate(&mut bench, 3, "CAIRN.SNAPSHOT CREATE a");
-        bench.check(&[("SET k v", "+OK")]);
+        let mut fixture = shard();
+        operate(&mut fixture, 3, "CAIRN.SNAPSHOT CREATE a");
+        fixture.check(&[("SET k v", "+OK")]);
         for line in ["hold", "release", "FLUSHALL", "FLUSHDB", "CAIRN.SNAPSHOT ROLLBACK a"] {
-            assert_eq!(code(bench.internal(|out| encode(out, line))), "-ELSEWHERE", "{line}");
+            assert_eq!(code(fixture.internal(|out| encode(out, line))), "-ELSEWHERE", "{line}");
         }
         for line in ["FLUSHALL", "FLUSHDB", "DBSIZE", "KEYS *"] {
             let mut body = Vec::new();
             encode(&mut body, line);
-            assert_eq!(code(bench.internal(|out| encode_exec(out, &body))), "-ELSEWHERE", "{line}");
+            assert_eq!(
+                code(fixture.internal(|out| encode_exec(out, &body))),
+                "-ELSEWHERE",
+                "{line}"
+            );
         }
-        bench.check(&[("GET k", "$1|v")]);
+        fixture.check(&[("GET k", "$1|v")]);
     }
 
     #[test]
     fn no_keys_arrive_or_leave_during_an_operation() {
         let mut source = TestEngine::new();
-        change(&mut source, UnitsChange::Give(ShardId(2)));
+        change(&mut source, UnitsChange::Transfer(ShardId(2)));
         assert_eq!(step(&mut source, 4, Hold, "hold"), "-TRYAGAIN");
 
         let mut target = TestEngine::new();
         target.engine.start_without_units();
-        assert_eq!(change(&mut target, UnitsChange::Await(1)), ":0");
+        assert_eq!(change(&mut target, UnitsChange::BeginImport(1)), ":0");
         assert_eq!(step(&mut target, 4, Hold, "hold"), "+OK");
         assert!(target.engine.is_held(), "although it has no keys");
-        assert_eq!(change(&mut target, UnitsChange::Take(1)), "-ERR");
-        assert_eq!(change(&mut target, UnitsChange::Await(2)), "-TRYAGAIN");
+        assert_eq!(change(&mut target, UnitsChange::FinishImport(1)), "-ERR");
+        assert_eq!(change(&mut target, UnitsChange::BeginImport(2)), "-TRYAGAIN");
         step(&mut target, 4, Release, "release");
-        assert_eq!(change(&mut target, UnitsChange::Await(2)), ":0");
+        assert_eq!(change(&mut target, UnitsChange::BeginImport(2)), ":0");
     }
 
     #[test]
     fn a_restored_shard_forgets_its_token() {
-        let mut bench = shard();
-        step(&mut bench, 90, Hold, "hold");
-        assert_eq!(fenced(&mut bench, Fence::RESET, "release"), "+OK");
-        assert_eq!(operate(&mut bench, 2, "FLUSHALL"), "+OK");
+        let mut fixture = shard();
+        step(&mut fixture, 90, Hold, "hold");
+        assert_eq!(fenced(&mut fixture, Fence::RESET, "release"), "+OK");
+        assert_eq!(operate(&mut fixture, 2, "FLUSHALL"), "+OK");
     }
 }

@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn entry_expands_only_when_fully_staged() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let set = |key: &[u8]| {
             let mut op = Vec::new();
             encode_op(&mut op, CommandId::Set, 0, Argv::from(&[&b"SET"[..], key, b"1"]));
@@ -112,18 +112,18 @@ mod tests {
         let mut name = Vec::new();
         encode_staged_ref(&mut name, staged);
         let folded = entry(2, Rule::LargeOps.since(), &[&first, &name]);
-        assert_eq!(bench.engine.expand_staged(&folded).unwrap(), None, "nothing is staged");
+        assert_eq!(fixture.engine.expand_staged(&folded).unwrap(), None, "nothing is staged");
         let (start, rest) = ops.split_at(10);
-        bench.internal(|out| encode_stage(out, 7, 0, start));
-        assert_eq!(bench.engine.expand_staged(&folded).unwrap(), None, "a part is");
-        bench.internal(|out| encode_stage(out, 7, 10, rest));
+        fixture.internal(|out| encode_stage(out, 7, 0, start));
+        assert_eq!(fixture.engine.expand_staged(&folded).unwrap(), None, "a part is");
+        fixture.internal(|out| encode_stage(out, 7, 10, rest));
         let whole = entry(3, Rule::LargeOps.since(), &[&first, &ops]);
-        assert_eq!(bench.engine.expand_staged(&folded).unwrap(), Some(whole));
+        assert_eq!(fixture.engine.expand_staged(&folded).unwrap(), Some(whole));
         // A value that looks like a stage reference is not expanded.
         let mut value = Vec::new();
         let words = [&b"SET"[..], b"k", &name];
         encode_op(&mut value, CommandId::Set, 0, Argv::from(&words));
         let plain = entry(1, Rule::LargeOps.since(), &[&value]);
-        assert_eq!(bench.engine.expand_staged(&plain).unwrap(), None);
+        assert_eq!(fixture.engine.expand_staged(&plain).unwrap(), None);
     }
 }

@@ -33,7 +33,7 @@ pub fn is_tenant_scripting(spec: &Spec, db: u64) -> bool {
 impl Units {
     /// Whether the shard owns `key`'s unit.
     pub fn owns(&self, db: Db, key: &[u8]) -> bool {
-        self.owns_all() || self.of(Unit::of(db.0, key)) == UnitState::Own
+        self.owns_all() || self.of(Unit::of(db.0, key)) == UnitState::Owned
     }
 
     /// Whether a command names a key that another shard owns. `checks_indexes` tells whether
@@ -51,7 +51,7 @@ impl Units {
             return false;
         }
         let is_here = |at: usize| self.owns(db, &argv[at]);
-        let is_leaving = || self.runs().any(|(_, held)| matches!(held, UnitState::Given(_)));
+        let is_leaving = || self.runs().any(|(_, held)| matches!(held, UnitState::Transferred(_)));
         match spec.id {
             CommandId::DbSize
             | CommandId::FlushAll
@@ -102,8 +102,8 @@ impl Units {
         let is_sent_ahead =
             !db.is_in_table() && matches!(spec.id, CommandId::FtCreate | CommandId::FtAliasAdd);
         match self.of(Unit::of_family(db.0)) {
-            UnitState::Awaited(_) => is_sent_ahead || !checks_indexes,
-            holding => holding == UnitState::Own,
+            UnitState::Importing(_) => is_sent_ahead || !checks_indexes,
+            holding => holding == UnitState::Owned,
         }
     }
 }
@@ -130,13 +130,13 @@ impl Engine {
 
     /// Makes the shard own no units by default, as all but a cluster's first shard do.
     pub fn start_without_units(&mut self) {
-        self.begins_with = UnitState::Nothing;
+        self.initial_unit_state = UnitState::Unowned;
         self.reload_units();
     }
 
     /// Reloads unit ownership from the store.
     pub(crate) fn reload_units(&mut self) {
-        self.units = Arc::new(Units::read(&self.store.view(), self.begins_with));
+        self.units = Arc::new(Units::read(&self.store.view(), self.initial_unit_state));
     }
 
     /// Whether a command names a key that another shard owns.
@@ -173,9 +173,9 @@ impl Engine {
         let is_here = match first.map(|first| UnitsChange::read(first.argv())) {
             None if self.units.owns_all() => true,
             None => !body().any(|part| self.is_part_misrouted(&part)),
-            Some(Some((UnitsChange::Put(attempt), run))) => {
+            Some(Some((UnitsChange::Import(attempt), run))) => {
                 self.puts = Some(run);
-                run.units().all(|unit| self.units.of(unit) == UnitState::Awaited(attempt))
+                run.units().all(|unit| self.units.of(unit) == UnitState::Importing(attempt))
             }
             // Other ownership changes are not allowed in a transaction.
             Some(_) => false,
@@ -183,7 +183,7 @@ impl Engine {
         if !is_here {
             self.puts = None;
             self.number = self.number.wrapping_add(u32::try_from(body().count()).unwrap_or(0));
-        } else if self.puts.is_some() && !self.is_deaf {
+        } else if self.puts.is_some() && !self.is_muted {
             // Migration must not trigger client notifications.
             std::mem::swap(&mut self.watches, &mut self.no_watches);
         }
@@ -195,8 +195,8 @@ impl Engine {
 
     /// Ends a transaction.
     pub fn end_exec(&mut self) {
-        self.admission.verdict = AdmissionDecision::Open;
-        if self.puts.take().is_some() && !self.is_deaf {
+        self.admission.verdict = AdmissionDecision::Undecided;
+        if self.puts.take().is_some() && !self.is_muted {
             std::mem::swap(&mut self.watches, &mut self.no_watches);
         }
     }
@@ -212,8 +212,8 @@ impl Engine {
             w.error(&WireError::Syntax);
             return Ok(Effects::default());
         };
-        if matches!(change, UnitsChange::Hold | UnitsChange::Release) {
-            match self.hold(change == UnitsChange::Hold, op.fence().is_some())? {
+        if matches!(change, UnitsChange::Pause | UnitsChange::Resume) {
+            match self.hold(change == UnitsChange::Pause, op.fence().is_some())? {
                 Ok(has_changed) => w.int(has_changed.into()),
                 Err(rejection) => w.error(&rejection),
             }
@@ -221,41 +221,45 @@ impl Engine {
         }
         let all = |holding| run.units().all(|unit| self.units.of(unit) == holding);
         let (holding, reply) = match change {
-            UnitsChange::Put(_) => {
+            UnitsChange::Import(_) => {
                 w.ok();
                 return Ok(Effects::default());
             }
-            UnitsChange::Await(_) | UnitsChange::Take(_) if all(UnitState::Own) => {
+            UnitsChange::BeginImport(_) | UnitsChange::FinishImport(_) if all(UnitState::Owned) => {
                 w.int(1);
                 return Ok(Effects::default());
             }
-            UnitsChange::Await(_) if self.is_in_operation() => {
+            UnitsChange::BeginImport(_) if self.is_in_operation() => {
                 w.error(&Cause::TryAgain.error("an operation on all shards is under way"));
                 return Ok(Effects::default());
             }
-            UnitsChange::Await(_) if !self.store.snapshots()?.is_empty() => {
+            UnitsChange::BeginImport(_) if !self.store.snapshots()?.is_empty() => {
                 w.error_text(
                     "ERR keys cannot migrate while there are snapshots: drop the snapshots first",
                 );
                 return Ok(Effects::default());
             }
-            UnitsChange::Await(attempt)
+            UnitsChange::BeginImport(attempt)
                 if run.units().all(|unit| {
-                    matches!(self.units.of(unit), UnitState::Nothing | UnitState::Awaited(_))
+                    matches!(self.units.of(unit), UnitState::Unowned | UnitState::Importing(_))
                 }) =>
             {
                 self.drop_units(run)?;
-                (UnitState::Awaited(attempt), 0)
+                (UnitState::Importing(attempt), 0)
             }
-            UnitsChange::Take(attempt) if all(UnitState::Awaited(attempt)) => (UnitState::Own, 1),
-            UnitsChange::Give(shard) if all(UnitState::Own) => {
-                (UnitState::Given(shard), i64::from(run.count()))
+            UnitsChange::FinishImport(attempt) if all(UnitState::Importing(attempt)) => {
+                (UnitState::Owned, 1)
+            }
+            UnitsChange::Transfer(shard) if all(UnitState::Owned) => {
+                (UnitState::Transferred(shard), i64::from(run.count()))
             }
             UnitsChange::Clear
-                if run.units().all(|unit| matches!(self.units.of(unit), UnitState::Given(_))) =>
+                if run
+                    .units()
+                    .all(|unit| matches!(self.units.of(unit), UnitState::Transferred(_))) =>
             {
                 self.drop_units(run)?;
-                (UnitState::Nothing, 0)
+                (UnitState::Unowned, 0)
             }
             _ => {
                 w.error_text("ERR the migration state of these keys has changed");
@@ -263,7 +267,7 @@ impl Engine {
             }
         };
         self.persist_units(self.units.with(run, holding))?;
-        if let UnitsChange::Give(_) = change {
+        if let UnitsChange::Transfer(_) = change {
             // Watched keys may now change on another shard.
             self.watches.touch_run(run);
         }
@@ -283,17 +287,17 @@ impl Engine {
         is_fenced: bool,
     ) -> Result<Result<bool, WireError>, StoreError> {
         if !is_fenced && self.store.supports(Rule::Fencing) {
-            return Ok(Err(WireError::Elsewhere));
+            return Ok(Err(WireError::WrongShard));
         }
         let before = Arc::clone(&self.units);
         let mut units = before.with_paused(is_held);
         if is_held && is_fenced {
-            if before.runs().any(|(_, holding)| matches!(holding, UnitState::Given(_))) {
+            if before.runs().any(|(_, holding)| matches!(holding, UnitState::Transferred(_))) {
                 return Ok(Err(Cause::TryAgain.error("keys are migrating to another shard")));
             }
-            for (run, _) in before.runs().filter(|(_, it)| matches!(it, UnitState::Awaited(_))) {
+            for (run, _) in before.runs().filter(|(_, it)| matches!(it, UnitState::Importing(_))) {
                 self.drop_units(run)?;
-                units = units.with(run, UnitState::Nothing);
+                units = units.with(run, UnitState::Unowned);
             }
         }
         self.persist_units(units)?;
@@ -373,9 +377,9 @@ mod tests {
 
     /// Uses version 4, because later versions require a fencing token for cluster-wide operations.
     fn engine_v4() -> TestEngine {
-        let mut bench = TestEngine::legacy();
-        bench.engine.store_mut().enable_engine_v4();
-        bench
+        let mut fixture = TestEngine::legacy();
+        fixture.engine.store_mut().enable_engine_v4();
+        fixture
     }
 
     fn run_of(key: &str) -> UnitRange {
@@ -383,16 +387,16 @@ mod tests {
         UnitRange { first: unit, last: unit }
     }
 
-    fn change(bench: &mut TestEngine, change: UnitsChange, run: UnitRange) -> String {
-        let reply = bench.internal(|out| encode_units(out, change, run, 0));
+    fn change(fixture: &mut TestEngine, change: UnitsChange, run: UnitRange) -> String {
+        let reply = fixture.internal(|out| encode_units(out, change, run, 0));
         String::from_utf8(reply).unwrap().trim_end().to_owned()
     }
 
-    fn put(bench: &mut TestEngine, attempt: u64, run: UnitRange, words: &[&[u8]]) -> String {
+    fn put(fixture: &mut TestEngine, attempt: u64, run: UnitRange, words: &[&[u8]]) -> String {
         let mut body = Vec::new();
         encode_put(&mut body, attempt, run);
         encode_op(&mut body, CommandId::Set, 0, Argv::from(words));
-        let reply = bench.internal(|out| encode_exec(out, &body));
+        let reply = fixture.internal(|out| encode_exec(out, &body));
         String::from_utf8(reply).unwrap().trim_end().replace("\r\n", "|")
     }
 
@@ -400,15 +404,15 @@ mod tests {
     fn runs_are_cut_and_joined() {
         let run = |first, last| UnitRange::new(first, last).unwrap();
         let units = Units::default();
-        assert!(units.owns_all() && units.of(Unit::LAST) == UnitState::Own);
+        assert!(units.owns_all() && units.of(Unit::LAST) == UnitState::Owned);
         let given =
-            units.with(run(10, 20), UnitState::Nothing).with(run(15, 30), UnitState::Awaited(7));
+            units.with(run(10, 20), UnitState::Unowned).with(run(15, 30), UnitState::Importing(7));
         let standing = [9, 10, 14, 15, 30, 31].map(|n| given.of(Unit::new(n).unwrap()));
-        use UnitState::{Awaited, Nothing, Own};
-        assert_eq!(standing, [Own, Nothing, Nothing, Awaited(7), Awaited(7), Own]);
+        use UnitState::{Importing, Owned, Unowned};
+        assert_eq!(standing, [Owned, Unowned, Unowned, Importing(7), Importing(7), Owned]);
         assert_eq!(given.runs().count(), 4);
-        assert!(given.with(run(10, 30), Own).owns_all());
-        assert!(given.with(UnitRange::ALL, Own).owns_all());
+        assert!(given.with(run(10, 30), Owned).owns_all());
+        assert!(given.with(UnitRange::ALL, Owned).owns_all());
     }
 
     #[test]
@@ -419,7 +423,7 @@ mod tests {
         here.check(&[("MSET a 1 {a}b 2 other 3", "+OK")]);
         there.check(&[("SET a x", ELSEWHERE), ("GET a", ELSEWHERE), ("DBSIZE", ":0")]);
         assert_eq!(there.effects.elsewhere, 0);
-        assert_eq!(change(&mut there, UnitsChange::Await(7), run), ":0");
+        assert_eq!(change(&mut there, UnitsChange::BeginImport(7), run), ":0");
         assert_eq!(put(&mut there, 7, run, &[b"SET", b"a", b"1"]), "*2|+OK|+OK");
         assert_eq!(put(&mut there, 6, run, &[b"SET", b"a", b"late"]), ELSEWHERE);
         there.check(&[
@@ -428,7 +432,7 @@ mod tests {
             ("KEYS *", "*0"),
             ("RANDOMKEY", "$-1"),
         ]);
-        assert_eq!(change(&mut here, UnitsChange::Give(ShardId(3)), run), ":1");
+        assert_eq!(change(&mut here, UnitsChange::Transfer(ShardId(3)), run), ":1");
         here.check(&[
             ("SET a 2", ELSEWHERE),
             ("GET {a}b", ELSEWHERE),
@@ -436,11 +440,15 @@ mod tests {
             ("GET other", "$1|3"),
             ("DBSIZE", ":1"),
         ]);
-        assert_eq!(change(&mut there, UnitsChange::Take(7), run), ":1");
-        assert_eq!(change(&mut there, UnitsChange::Take(7), run), ":1", "a second word is no harm");
+        assert_eq!(change(&mut there, UnitsChange::FinishImport(7), run), ":1");
+        assert_eq!(
+            change(&mut there, UnitsChange::FinishImport(7), run),
+            ":1",
+            "a second word is no harm"
+        );
         there.check(&[("GET a", "$1|1"), ("SET a 5", "+OK"), ("DBSIZE", ":1")]);
         // A retried migration finds that the unit has already arrived.
-        assert_eq!(change(&mut there, UnitsChange::Await(8), run), ":1");
+        assert_eq!(change(&mut there, UnitsChange::BeginImport(8), run), ":1");
         there.check(&[("GET a", "$1|5")]);
         assert_eq!(change(&mut here, UnitsChange::Clear, run), ":0");
         assert_eq!(here.engine.store().len(Db(0)), 1);
@@ -449,30 +457,30 @@ mod tests {
 
     #[test]
     fn hold_blocks_commands_and_rollback_restores_it() {
-        let mut bench = engine_v4();
-        bench.check(&[("MSET a 1 b 2", "+OK")]);
-        assert_eq!(change(&mut bench, UnitsChange::Hold, UnitRange::ALL), ":1");
+        let mut fixture = engine_v4();
+        fixture.check(&[("MSET a 1 b 2", "+OK")]);
+        assert_eq!(change(&mut fixture, UnitsChange::Pause, UnitRange::ALL), ":1");
         for command in ["GET a", "SET a 2", "DBSIZE", "KEYS *", "SCAN 0", "FLUSHALL"] {
-            bench.check(&[(command, ELSEWHERE)]);
+            fixture.check(&[(command, ELSEWHERE)]);
         }
-        bench.check(&[("CAIRN.SNAPSHOT CREATE moment", "+OK")]);
-        assert_eq!(change(&mut bench, UnitsChange::Release, UnitRange::ALL), ":1");
+        fixture.check(&[("CAIRN.SNAPSHOT CREATE moment", "+OK")]);
+        assert_eq!(change(&mut fixture, UnitsChange::Resume, UnitRange::ALL), ":1");
         assert_eq!(
-            change(&mut bench, UnitsChange::Release, UnitRange::ALL),
+            change(&mut fixture, UnitsChange::Resume, UnitRange::ALL),
             ":0",
             "nobody was held"
         );
-        bench.check(&[("SET a 2", "+OK"), ("DBSIZE", ":2")]);
-        bench.check(&[("CAIRN.SNAPSHOT ROLLBACK moment", "+OK"), ("GET a", ELSEWHERE)]);
-        assert_eq!(change(&mut bench, UnitsChange::Release, UnitRange::ALL), ":1");
-        bench.check(&[("GET a", "$1|1")]);
+        fixture.check(&[("SET a 2", "+OK"), ("DBSIZE", ":2")]);
+        fixture.check(&[("CAIRN.SNAPSHOT ROLLBACK moment", "+OK"), ("GET a", ELSEWHERE)]);
+        assert_eq!(change(&mut fixture, UnitsChange::Resume, UnitRange::ALL), ":1");
+        fixture.check(&[("GET a", "$1|1")]);
     }
 
     #[test]
     fn cross_shard_commands_are_rejected_in_scripts_too() {
-        let mut bench = TestEngine::new();
-        bench.check(&[("SET a 1", "+OK"), ("MOVE a 1", ":1"), ("SET a 1", "+OK")]);
-        assert_eq!(change(&mut bench, UnitsChange::Give(ShardId(3)), run_of("b")), ":1");
+        let mut fixture = TestEngine::new();
+        fixture.check(&[("SET a 1", "+OK"), ("MOVE a 1", ":1"), ("SET a 1", "+OK")]);
+        assert_eq!(change(&mut fixture, UnitsChange::Transfer(ShardId(3)), run_of("b")), ":1");
         for refused in [
             &[&b"MOVE"[..], b"a", b"5"][..],
             &[b"COPY", b"a", b"c", b"DB", b"5"],
@@ -480,9 +488,9 @@ mod tests {
             &[b"SORT", b"a", b"BY", b"w_*"],
             &[b"SORT", b"a", b"GET", b"{w_*}"],
         ] {
-            assert!(bench.run(refused).starts_with(b"-ERR"), "{refused:?}");
+            assert!(fixture.run(refused).starts_with(b"-ERR"), "{refused:?}");
         }
-        bench.check(&[
+        fixture.check(&[
             ("RPUSH l 3 1 2", ":3"),
             ("MSET {l}1 3 {l}2 2 {l}3 1", "+OK"),
             ("SORT l BY {l}*", "*3|$1|3|$1|2|$1|1"),
@@ -493,54 +501,59 @@ mod tests {
 
     #[test]
     fn misrouted_transaction_is_rejected_atomically() {
-        let mut bench = TestEngine::new();
-        assert_eq!(change(&mut bench, UnitsChange::Give(ShardId(1)), run_of("a")), ":1");
+        let mut fixture = TestEngine::new();
+        assert_eq!(change(&mut fixture, UnitsChange::Transfer(ShardId(1)), run_of("a")), ":1");
         let mut body = Vec::new();
         for key in [&b"other"[..], b"a"] {
             let argv = [&b"SET"[..], key, b"1"];
             encode_op(&mut body, CommandId::Set, 0, Argv::from(&argv));
         }
-        let reply = bench.internal(|out| encode_exec(out, &body));
+        let reply = fixture.internal(|out| encode_exec(out, &body));
         assert_eq!(String::from_utf8(reply).unwrap().trim_end(), ELSEWHERE);
-        assert_eq!(bench.effects.elsewhere, 1);
-        bench.check(&[("DBSIZE", ":0")]);
+        assert_eq!(fixture.effects.elsewhere, 1);
+        fixture.check(&[("DBSIZE", ":0")]);
     }
 
     #[test]
     fn keyspace_wide_commands_respect_migration() {
-        let mut bench = engine_v4();
-        bench.check(&[("MSET a 1 other 2", "+OK")]);
+        let mut fixture = engine_v4();
+        fixture.check(&[("MSET a 1 other 2", "+OK")]);
         let watch = Arc::default();
-        bench.engine.watch(&watch, Db(0), b"a", 0).unwrap();
+        fixture.engine.watch(&watch, Db(0), b"a", 0).unwrap();
         assert!(!watch.is_dirty(0));
-        change(&mut bench, UnitsChange::Give(ShardId(1)), run_of("a"));
+        change(&mut fixture, UnitsChange::Transfer(ShardId(1)), run_of("a"));
         assert!(watch.is_dirty(0), "it may change elsewhere");
         // FLUSHALL is rejected, because keys already copied to the target shard would survive it.
-        bench.check(&[("FLUSHALL", ELSEWHERE), ("DBSIZE", ":1")]);
+        fixture.check(&[("FLUSHALL", ELSEWHERE), ("DBSIZE", ":1")]);
         let slot = Unit::of(0, b"a").get();
         let at = (u64::from(slot) << 48).to_string();
-        bench.check(&[(&format!("SCAN {at}"), ELSEWHERE)]);
-        let reply = bench.run(&[b"SCAN", b"0", b"COUNT", b"100"]);
+        fixture.check(&[(&format!("SCAN {at}"), ELSEWHERE)]);
+        let reply = fixture.run(&[b"SCAN", b"0", b"COUNT", b"100"]);
         let reply = String::from_utf8(reply).unwrap();
         assert!(reply.contains(&at), "the next shard goes on there: {reply}");
-        change(&mut bench, UnitsChange::Clear, run_of("a"));
-        bench.check(&[("FLUSHALL", "+OK"), ("DBSIZE", ":0")]);
+        change(&mut fixture, UnitsChange::Clear, run_of("a"));
+        fixture.check(&[("FLUSHALL", "+OK"), ("DBSIZE", ":0")]);
         // Other databases are never split across shards.
         let whole = Unit::of(3, b"");
-        change(&mut bench, UnitsChange::Give(ShardId(1)), UnitRange { first: whole, last: whole });
-        bench.db = Db(3);
-        bench.check(&[("DBSIZE", ELSEWHERE), ("KEYS *", ELSEWHERE), ("FLUSHDB", ELSEWHERE)]);
+        change(
+            &mut fixture,
+            UnitsChange::Transfer(ShardId(1)),
+            UnitRange { first: whole, last: whole },
+        );
+        fixture.db = Db(3);
+        fixture.check(&[("DBSIZE", ELSEWHERE), ("KEYS *", ELSEWHERE), ("FLUSHDB", ELSEWHERE)]);
     }
 
     #[test]
     fn ownership_survives_reload() {
-        let mut bench = TestEngine::new();
-        change(&mut bench, UnitsChange::Give(ShardId(4)), UnitRange::new(5, 9).unwrap());
-        let units = Arc::clone(bench.engine.units());
-        bench.engine.reload_units();
-        assert_eq!(*bench.engine.units(), units);
-        assert_eq!(units.of(Unit::new(5).unwrap()), UnitState::Given(ShardId(4)));
-        let wrong = change(&mut bench, UnitsChange::Take(1), UnitRange::new(5, 9).unwrap());
+        let mut fixture = TestEngine::new();
+        change(&mut fixture, UnitsChange::Transfer(ShardId(4)), UnitRange::new(5, 9).unwrap());
+        let units = Arc::clone(fixture.engine.units());
+        fixture.engine.reload_units();
+        assert_eq!(*fixture.engine.units(), units);
+        assert_eq!(units.of(Unit::new(5).unwrap()), UnitState::Transferred(ShardId(4)));
+        let wrong =
+            change(&mut fixture, UnitsChange::FinishImport(1), UnitRange::new(5, 9).unwrap());
         assert!(wrong.starts_with("-ERR"), "{wrong}");
     }
 }

@@ -90,7 +90,7 @@ impl Engine {
         w: &mut Writer<'_>,
     ) -> Result<Effects, Fatal> {
         if self.is_misrouted(spec, db, argv) {
-            w.error(&WireError::Elsewhere);
+            w.error(&WireError::WrongShard);
             return Ok(Effects { elsewhere: 1, ..Effects::default() });
         }
         if let Some(rejection) = self.check_cross_shard(spec, db, argv) {
@@ -190,7 +190,7 @@ fn execute(
         if cx.view.may_have_block(cx.db) {
             enter(&mut cx, spec)?;
             if cx.hold == RootHold::Lock
-                && spec.effort != Effort::Lent
+                && spec.effort != Effort::ZeroCopy
                 && database::tenant(cx.db.0).is_some()
             {
                 return read_bounded(start, &mut || read(&mut cx, argv, w));
@@ -209,7 +209,7 @@ fn execute(
             return Ok((Effects { deferred: true, ..Effects::default() }, None));
         }
         let error = read_error(failure).map_err(|source| Fatal { command: spec.name, source })?;
-        cx.effects.elsewhere = u32::from(error.is_elsewhere());
+        cx.effects.elsewhere = u32::from(error.is_wrong_shard());
         w.error(&error);
     }
     Ok((cx.effects, cx.zero_copy))

@@ -42,8 +42,8 @@ impl Engine {
                     }
                     group.last
                 }
-                (Ok(ReadStart::Behind(_)), Some(_)) => return true,
-                (Ok(ReadStart::Behind(id)), None) => id,
+                (Ok(ReadStart::After(_)), Some(_)) => return true,
+                (Ok(ReadStart::After(id)), None) => id,
                 // Any entry will do.
                 (Ok(ReadStart::Newest), _) => StreamId::MIN,
                 (Ok(ReadStart::New), None) => return true,
@@ -139,40 +139,40 @@ mod tests {
 
     #[test]
     fn claiming_reader_wakes_after_idle_time() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("XADD s 1 f v", "$3|1-0"),
             ("XADD s 2 f v", "$3|2-0"),
             ("XGROUP CREATE s g 0", "+OK"),
             ("XREADGROUP GROUP g c COUNT 1 STREAMS s >", "*1|*2|$1|s|*1|*2|$3|1-0|*2|$1|f|$1|v"),
         ]);
-        let now_ms = bench.now_ms();
-        bench.advance_ms(10);
-        bench
+        let now_ms = fixture.now_ms();
+        fixture.advance_ms(10);
+        fixture
             .check(&[("XREADGROUP GROUP g c STREAMS s >", "*1|*2|$1|s|*1|*2|$3|2-0|*2|$1|f|$1|v")]);
-        let due = |bench: &TestEngine, command: &str| {
+        let due = |fixture: &TestEngine, command: &str| {
             let op = encoded(command);
             let op = OpRef::decode(&op).unwrap();
-            let due = bench.engine.next_claim_ms(&op, 0);
-            let finds = |at| bench.engine.is_stream_read_ready(&op, at);
+            let due = fixture.engine.next_claim_ms(&op, 0);
+            let finds = |at| fixture.engine.is_stream_read_ready(&op, at);
             assert!(due.is_none_or(|due| finds(due) && !finds(due - 1)), "{command}");
             due
         };
-        assert_eq!(due(&bench, "XREADGROUP GROUP g d BLOCK 0 STREAMS s >"), None);
-        assert_eq!(due(&bench, "XREADGROUP GROUP g d CLAIM 500 BLOCK 0 STREAMS s 0"), None);
+        assert_eq!(due(&fixture, "XREADGROUP GROUP g d BLOCK 0 STREAMS s >"), None);
+        assert_eq!(due(&fixture, "XREADGROUP GROUP g d CLAIM 500 BLOCK 0 STREAMS s 0"), None);
         let claims = "XREADGROUP GROUP g d CLAIM 500 BLOCK 0 STREAMS s >";
-        assert_eq!(due(&bench, claims), Some(now_ms + 500));
-        bench.check(&[("XDEL s 1", ":1")]);
-        assert_eq!(due(&bench, claims), Some(now_ms + 510));
-        bench.check(&[("XNACK s g SILENT IDS 1 2", ":1")]);
-        assert_eq!(due(&bench, claims), Some(500));
+        assert_eq!(due(&fixture, claims), Some(now_ms + 500));
+        fixture.check(&[("XDEL s 1", ":1")]);
+        assert_eq!(due(&fixture, claims), Some(now_ms + 510));
+        fixture.check(&[("XNACK s g SILENT IDS 1 2", ":1")]);
+        assert_eq!(due(&fixture, claims), Some(500));
     }
 
     #[test]
     fn blocked_reader_wakes_on_new_entries() {
-        let mut bench = TestEngine::new();
-        bench.check(&[("XADD s 1 f v", "$3|1-0"), ("XADD s 2 f v", "$3|2-0")]);
-        bench.check(&[("XGROUP CREATE s g $", "+OK"), ("XGROUP CREATE s h 0", "+OK")]);
+        let mut fixture = TestEngine::new();
+        fixture.check(&[("XADD s 1 f v", "$3|1-0"), ("XADD s 2 f v", "$3|2-0")]);
+        fixture.check(&[("XGROUP CREATE s g $", "+OK"), ("XGROUP CREATE s h 0", "+OK")]);
         for (command, wanted) in [
             ("XREAD BLOCK 0 STREAMS s $", false),
             ("XREAD BLOCK 0 STREAMS none s 0 1", true),
@@ -186,11 +186,11 @@ mod tests {
         ] {
             let op = encoded(command);
             let op = OpRef::decode(&op).unwrap();
-            assert_eq!(bench.engine.is_stream_read_ready(&op, 0), wanted, "{command}");
+            assert_eq!(fixture.engine.is_stream_read_ready(&op, 0), wanted, "{command}");
         }
         let op = encoded("XREAD BLOCK 0 STREAMS s none s $ $ 1");
-        let op = bench.engine.with_last_ids(&OpRef::decode(&op).unwrap(), 0).unwrap();
+        let op = fixture.engine.with_last_ids(&OpRef::decode(&op).unwrap(), 0).unwrap();
         assert_eq!(op, encoded("XREAD BLOCK 0 STREAMS s none s 2-0 0-0 1"));
-        assert_eq!(bench.engine.with_last_ids(&OpRef::decode(&op).unwrap(), 0), None);
+        assert_eq!(fixture.engine.with_last_ids(&OpRef::decode(&op).unwrap(), 0), None);
     }
 }

@@ -54,12 +54,12 @@ impl Engine {
         let (mut history, live_bytes) = (view.history(db)?, view.live_bytes(db)?);
         if space == Space::Family {
             // Keys restored by a rollback no longer count as history.
-            history.weighed_bytes =
-                history.weighed_bytes.saturating_sub(live_bytes.saturating_sub(before.live_bytes));
+            history.measured_bytes =
+                history.measured_bytes.saturating_sub(live_bytes.saturating_sub(before.live_bytes));
         }
         if may_fork || op.command == CommandId::InternalArtifact {
             history.bytes_max = history_bytes_max(&view, db)?;
-            history.weighed_bytes = history.weighed_bytes.min(history.bytes_max);
+            history.measured_bytes = history.measured_bytes.min(history.bytes_max);
         }
         if effects.changed > 0 || live_bytes != before.live_bytes || space == Space::Indexed {
             // Written bytes that did not grow the family must have replaced other bytes.
@@ -70,19 +70,19 @@ impl Engine {
             history.replaced_bytes = history.replaced_bytes.saturating_add(bytes.max(1));
         }
         if history.bytes_max == 0 {
-            history = History { weighed_at: history.replaced_bytes, ..history };
+            history = History { replaced_at_measurement: history.replaced_bytes, ..history };
         }
         self.store.put_history(db, history)?;
         if history.unmeasured_bytes() == 0 {
             return Ok(());
         }
-        self.admission.tenants.get_mut().unweighed.insert(db);
+        self.admission.tenants.get_mut().unmeasured.insert(db);
         self.store.set_due_if_earlier(db, now_ms + MEASURE_WITHIN_MS)
     }
 
     /// Returns the tenants whose history has changed since the last call.
     pub fn take_unmeasured(&self) -> BTreeSet<Db> {
-        std::mem::take(&mut self.admission.tenants.lock().unweighed)
+        std::mem::take(&mut self.admission.tenants.lock().unmeasured)
     }
 
     /// Invalidates cached tenant sizes. Call when any tenant may have changed.

@@ -108,7 +108,7 @@ impl Engine {
     ) -> Result<Effects, Fatal> {
         let mut parts = Transaction::new(op, at)?;
         if !self.begin_exec(op) {
-            w.error(&WireError::Elsewhere);
+            w.error(&WireError::WrongShard);
             return Ok(Effects { elsewhere: 1, ..Effects::default() });
         }
         if wanted.as_ref().is_none_or(|wanted| wanted.is_array) {
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn commands_run_in_order_and_errors_are_replies() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let body = body(&[
             (CommandId::Set, 0, "SET a 1"),
             (CommandId::Incr, 0, "INCR a"),
@@ -161,17 +161,17 @@ mod tests {
             (CommandId::Get, 0, "GET a"),
             (CommandId::Get, 3, "GET a"),
         ]);
-        let reply = bench.internal(|out| encode_exec(out, &body));
+        let reply = fixture.internal(|out| encode_exec(out, &body));
         let wanted = "*6|+OK|:2|+OK|-ERR value is not an integer or out of range|$1|2|$5|other|";
         assert_eq!(String::from_utf8(reply).unwrap(), wanted.replace('|', "\r\n"));
-        assert_eq!((bench.effects.changed, bench.effects.hits), (3, 2));
-        assert_eq!(bench.internal(|out| encode_exec(out, &[])), b"*0\r\n");
+        assert_eq!((fixture.effects.changed, fixture.effects.hits), (3, 2));
+        assert_eq!(fixture.internal(|out| encode_exec(out, &[])), b"*0\r\n");
     }
 
     #[test]
     fn malformed_transaction_is_not_executed() {
-        let mut bench = TestEngine::new();
-        let at = OpEnv { now_ms: bench.now_ms(), seed: 0 };
+        let mut fixture = TestEngine::new();
+        let at = OpEnv { now_ms: fixture.now_ms(), seed: 0 };
         let good = body(&[(CommandId::Set, 0, "SET a 1")]);
         let mut nested = good.clone();
         encode_exec(&mut nested, &good);
@@ -182,8 +182,8 @@ mod tests {
             encode_exec(&mut op, &bad);
             let op = OpRef::decode(&op).unwrap();
             let mut w = Writer::suppressed();
-            assert!(bench.engine.apply(&op, &at, &mut w).is_err());
-            bench.check(&[("EXISTS a", ":0")]);
+            assert!(fixture.engine.apply(&op, &at, &mut w).is_err());
+            fixture.check(&[("EXISTS a", ":0")]);
         }
     }
 

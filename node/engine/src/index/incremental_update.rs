@@ -30,25 +30,25 @@ pub(crate) struct IndexState {
     /// The backfill scan cursor.
     pub(crate) cursor: u64,
     /// Keys scanned by backfill, plus one; 0 once it is complete.
-    pub(crate) looked_at: u64,
+    pub(crate) scanned_count: u64,
     /// Distinguishes this index from earlier ones with the same name.
     pub(crate) identity: u64,
 }
 
 impl IndexState {
     pub(crate) fn of(tree: &Tree<'_>) -> cairn_store::Result<IndexState> {
-        let [last, documents, words, failures, cursor, looked_at, identity] = tree.words()?;
-        Ok(IndexState { last, documents, words, failures, cursor, looked_at, identity })
+        let [last, documents, words, failures, cursor, scanned_count, identity] = tree.words()?;
+        Ok(IndexState { last, documents, words, failures, cursor, scanned_count, identity })
     }
 
     /// Whether keys that predate the index, or some of its fields, are still being backfilled.
     pub(crate) fn is_backfilling(self) -> bool {
-        self.looked_at != 0
+        self.scanned_count != 0
     }
 
     pub(crate) fn words(self) -> [u64; STREAM_WORDS] {
-        let IndexState { last, documents, words, failures, cursor, looked_at, identity } = self;
-        [last, documents, words, failures, cursor, looked_at, identity]
+        let IndexState { last, documents, words, failures, cursor, scanned_count, identity } = self;
+        [last, documents, words, failures, cursor, scanned_count, identity]
     }
 }
 

@@ -45,7 +45,7 @@ impl WriteContext<'_> {
                 })?;
             }
             MergeEdit::Entries { from, entries, totals } => {
-                self.change_stream(key, Growth::Unasked, |edit| {
+                self.change_stream(key, Growth::Unchecked, |edit| {
                     let later = edit.stream()?.len() - from;
                     if later > 0 {
                         edit.remove(*from, later)?;

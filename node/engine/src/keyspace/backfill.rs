@@ -173,12 +173,12 @@ pub(crate) fn apply_backfill(
         }
         false => ((next != 0).then_some(next), seen),
     };
-    let (cursor, looked_at) =
-        next.map_or((0, 0), |next| (next, state.looked_at.saturating_add(seen)));
+    let (cursor, scanned_count) =
+        next.map_or((0, 0), |next| (next, state.scanned_count.saturating_add(seen)));
     cx.change_indexes(next.is_none().then_some(&index.name).as_slice(), |store| {
         index.edit(store, |edit| {
             let now = IndexState::of(&edit.tree()?)?;
-            edit.set_words(IndexState { cursor, looked_at, ..now }.words())
+            edit.set_words(IndexState { cursor, scanned_count, ..now }.words())
         })
     })?;
     w.ok();

@@ -65,7 +65,7 @@ pub(crate) fn check_writable(view: &View<'_>, db: Db) -> Result<Option<WireError
 
 /// Whether a command operates on the client's selected database.
 pub(crate) fn uses_selected_db(spec: &Spec) -> bool {
-    let is_for_all = spec.space == Space::All || spec.shards == Shards::Together;
+    let is_for_all = spec.space == Space::All || spec.shards == Shards::AllAtomically;
     !spec.is_maintenance()
         && !is_for_all
         && !matches!(spec.id, CommandId::DbList | CommandId::SwapDb)

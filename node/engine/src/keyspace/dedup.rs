@@ -85,9 +85,9 @@ impl TenantReplies {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SavedOutcome<'a> {
     /// Execution started, but the reply was not saved.
-    Nothing,
+    NoReply,
     /// The operation did not run, because another shard owned its keys.
-    Elsewhere,
+    WrongShard,
     /// The operation's reply and its protocol.
     Reply(Proto, &'a [u8]),
 }
@@ -95,8 +95,8 @@ pub enum SavedOutcome<'a> {
 impl<'a> SavedOutcome<'a> {
     pub(crate) fn encode(self) -> (u8, &'a [u8]) {
         match self {
-            SavedOutcome::Nothing => (0, &[]),
-            SavedOutcome::Elsewhere => (1, &[]),
+            SavedOutcome::NoReply => (0, &[]),
+            SavedOutcome::WrongShard => (1, &[]),
             SavedOutcome::Reply(Proto::Resp2, reply) => (2, reply),
             SavedOutcome::Reply(Proto::Resp3, reply) => (3, reply),
         }
@@ -104,10 +104,10 @@ impl<'a> SavedOutcome<'a> {
 
     pub(crate) fn decode(form: u8, reply: &'a [u8]) -> SavedOutcome<'a> {
         match form {
-            1 => SavedOutcome::Elsewhere,
+            1 => SavedOutcome::WrongShard,
             2 => SavedOutcome::Reply(Proto::Resp2, reply),
             3 => SavedOutcome::Reply(Proto::Resp3, reply),
-            _ => SavedOutcome::Nothing,
+            _ => SavedOutcome::NoReply,
         }
     }
 }
@@ -116,13 +116,13 @@ impl<'a> SavedOutcome<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DedupRejection<'a> {
     /// It is a duplicate.
-    Seen(SavedOutcome<'a>),
+    Duplicate(SavedOutcome<'a>),
     /// It may be a duplicate whose dedup record is gone.
     TooLate,
     /// Its timestamp is so far ahead that the record would be retained too long.
     TooEarly,
     /// The dedup budget is exhausted.
-    Closed,
+    BudgetExhausted,
 }
 
 /// Dedup state shared by all senders of a kind.
@@ -199,7 +199,7 @@ pub(crate) struct DedupRecords {
     is_changed: bool,
     /// Cached horizons, by sender kind.
     horizons: [Option<Horizon>; 2],
-    of_tenants: TenantReplies,
+    tenant_replies: TenantReplies,
 }
 
 impl DedupRecords {
@@ -279,7 +279,7 @@ impl DedupRecords {
                 Some(SavedOutcome::Reply(proto, b":0\r\n"))
             }
             (0, SavedOutcome::Reply(_, [b':' | b'+' | b'-', ..])) => Some(saved),
-            _ => (known == 0 || part == 0).then_some(SavedOutcome::Nothing),
+            _ => (known == 0 || part == 0).then_some(SavedOutcome::NoReply),
         })
     }
 
@@ -289,7 +289,7 @@ impl DedupRecords {
         if known_us == once.time_us
             && let Some(saved) = self.find((once.step, once.part))
         {
-            return Some(DedupRejection::Seen(saved));
+            return Some(DedupRejection::Duplicate(saved));
         }
         let horizon = self.horizons[once.kind as usize].unwrap_or_default();
         let is_far = once.kind == SenderKind::Client && once.time_us.abs_diff(now_us) > WINDOW_US;
@@ -302,8 +302,10 @@ impl DedupRecords {
             } else {
                 DedupRejection::TooEarly
             }),
-            () if horizon.closed == Closed::ToNew && known_us == 0 => Some(DedupRejection::Closed),
-            () => (horizon.closed == Closed::ToAll).then_some(DedupRejection::Closed),
+            () if horizon.closed == Closed::ToNew && known_us == 0 => {
+                Some(DedupRejection::BudgetExhausted)
+            }
+            () => (horizon.closed == Closed::ToAll).then_some(DedupRejection::BudgetExhausted),
         }
     }
 
@@ -328,14 +330,14 @@ impl DedupRecords {
         saved: SavedOutcome<'k>,
     ) -> SavedOutcome<'k> {
         if time_of(&self.bytes) != once.time_us {
-            self.of_tenants.release(once.sender);
+            self.tenant_replies.release(once.sender);
         }
         let len = saved.encode().1.len();
         let is_free = len <= TINY_REPLY_BYTES || !db.belongs_to_tenant() || store.is_speculating();
-        if is_free || self.of_tenants.take(store, (db.family(), once.sender), len) {
+        if is_free || self.tenant_replies.take(store, (db.family(), once.sender), len) {
             saved
         } else {
-            SavedOutcome::Nothing
+            SavedOutcome::NoReply
         }
     }
 
@@ -355,7 +357,7 @@ impl DedupRecords {
             self.bytes.extend_from_slice(&once.time_us.to_le_bytes());
             self.last = None;
         }
-        let (form, reply) = if fits { saved } else { SavedOutcome::Nothing }.encode();
+        let (form, reply) = if fits { saved } else { SavedOutcome::NoReply }.encode();
         let [low, high] = once.part.to_le_bytes();
         let head = [[once.step, low, high, form], (reply.len() as u32).to_le_bytes()];
         self.bytes.extend_from_slice(head.as_flattened());
@@ -396,7 +398,7 @@ impl DedupRecords {
             if time_of(&self.bytes) < before_us {
                 newest_us = newest_us.max(time_of(&self.bytes));
                 self.sender = None;
-                self.of_tenants.release(sender);
+                self.tenant_replies.release(sender);
                 writer.remove_record(&writer.key(&name_of((kind, sender))))?;
             }
         }

@@ -104,7 +104,7 @@ impl WriteContext<'_> {
     fn bound_of_derived(&self, db: Db) -> cairn_store::Result<(u64, Option<MemoryGauge>)> {
         let may_leave_out = self.store.supports(Rule::BoundedIndexing);
         let is_speculating = self.store.is_speculating();
-        let limit = MemoryGauge::lowest(&self.store, Some(db).filter(|_| !self.is_arriving))?;
+        let limit = MemoryGauge::lowest(&self.store, Some(db).filter(|_| !self.is_importing))?;
         let bound = limit.filter(|_| may_leave_out || is_speculating);
         Ok((bound.map_or(u64::MAX, |it| it.ceiling_bytes()), limit.filter(|_| is_speculating)))
     }
@@ -224,8 +224,8 @@ mod tests {
     }
 
     /// Asserts that the stored derived data matches a scan of all keys.
-    fn check(bench: &TestEngine, what: &str) {
-        let view = bench.engine.store().view();
+    fn check(fixture: &TestEngine, what: &str) {
+        let view = fixture.engine.store().view();
         for db in Db::classic() {
             let mut sizes = BTreeMap::new();
             view.scan(db, 0, &mut |record| {
@@ -272,24 +272,25 @@ mod tests {
     fn derived_data_tracks_all_writes() {
         for seed in cairn_protocol::seeds::seeds(20) {
             println!("seed {seed}");
-            let (mut draws, mut bench) = (SeededRng::new(seed), TestEngine::new());
-            bench.engine.derived.fixed.push(Arc::new(Sizes));
+            let (mut draws, mut fixture) = (SeededRng::new(seed), TestEngine::new());
+            fixture.engine.derived.fixed.push(Arc::new(Sizes));
             for step in 0..600 {
-                bench.advance_ms(draws.below(4));
+                fixture.advance_ms(draws.below(4));
                 let words = any(&mut draws);
                 let argv: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-                let at = OpEnv { now_ms: bench.now_ms(), seed };
+                let at = OpEnv { now_ms: fixture.now_ms(), seed };
                 match draws.below(20) {
                     0 => {
                         // A script's dry run, which is rolled back.
-                        bench.engine.begin_speculation(false);
+                        fixture.engine.begin_speculation(false);
                         let mut rehearsal = DryRun::new(at, ENGINE_VERSION);
                         let (argv, mut w) = (Argv::from(&argv[..]), Writer::suppressed());
                         let spec = resolve(argv).expect("a command");
-                        let done = rehearsal.execute(&mut bench.engine, spec, Db(0), argv, &mut w);
+                        let done =
+                            rehearsal.execute(&mut fixture.engine, spec, Db(0), argv, &mut w);
                         done.expect("sound");
-                        check(&bench, "a rehearsed command");
-                        bench.engine.end_speculation().expect("sound");
+                        check(&fixture, "a rehearsed command");
+                        fixture.engine.end_speculation().expect("sound");
                     }
                     1 => {
                         let mut body = Vec::new();
@@ -298,28 +299,28 @@ mod tests {
                             let argv = Argv::from(&argv[..]);
                             encode_op(&mut body, resolve(argv).expect("a command").id, 0, argv);
                         }
-                        bench.internal(|out| encode_exec(out, &body));
+                        fixture.internal(|out| encode_exec(out, &body));
                     }
                     2 if step % 3 == 0 => {
-                        bench.run(&[b"CAIRN.SNAPSHOT", b"CREATE", b"s"]);
+                        fixture.run(&[b"CAIRN.SNAPSHOT", b"CREATE", b"s"]);
                     }
-                    2 => drop(bench.run(&[b"CAIRN.SNAPSHOT", b"ROLLBACK", b"s", b"DROPLATER"])),
-                    3 => drop(bench.internal(|out| crate::encode_reclaim(out, 3))),
-                    _ => drop(bench.run(&argv)),
+                    2 => drop(fixture.run(&[b"CAIRN.SNAPSHOT", b"ROLLBACK", b"s", b"DROPLATER"])),
+                    3 => drop(fixture.internal(|out| crate::encode_reclaim(out, 3))),
+                    _ => drop(fixture.run(&argv)),
                 }
-                check(&bench, &format!("step {step}: {}", words.join(" ")));
+                check(&fixture, &format!("step {step}: {}", words.join(" ")));
             }
         }
     }
 
     #[test]
     fn dropping_a_slot_removes_derived_data() {
-        let mut bench = TestEngine::new();
-        bench.engine.derived.fixed.push(Arc::new(Sizes));
-        bench.check(&[("SET k1 value", "+OK"), ("SET k2 value", "+OK"), ("SET other v", "+OK")]);
-        let slot = bench.engine.store().key(b"k1").slot;
-        bench.engine.store_writer().drop_slot(Db(0), slot).expect("sound");
-        check(&bench, "its slot had left");
-        bench.check(&[("DBSIZE", ":2")]);
+        let mut fixture = TestEngine::new();
+        fixture.engine.derived.fixed.push(Arc::new(Sizes));
+        fixture.check(&[("SET k1 value", "+OK"), ("SET k2 value", "+OK"), ("SET other v", "+OK")]);
+        let slot = fixture.engine.store().key(b"k1").slot;
+        fixture.engine.store_writer().drop_slot(Db(0), slot).expect("sound");
+        check(&fixture, "its slot had left");
+        fixture.check(&[("DBSIZE", ":2")]);
     }
 }

@@ -65,7 +65,7 @@ impl EvictionPolicy {
     pub fn recency(self) -> RecencyPolicy {
         match self {
             EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu => RecencyPolicy::Frequency,
-            EvictionPolicy::AllKeysLrfu | EvictionPolicy::VolatileLrfu => RecencyPolicy::Blend,
+            EvictionPolicy::AllKeysLrfu | EvictionPolicy::VolatileLrfu => RecencyPolicy::Lrfu,
             EvictionPolicy::AllKeysLrm | EvictionPolicy::VolatileLrm => RecencyPolicy::LastWrite,
             _ => RecencyPolicy::LastUse,
         }

@@ -30,7 +30,7 @@ enum Form<T> {
     Packed,
     Tree,
     /// The change is a no-op on this tree, with the given result.
-    Settled(T),
+    Unchanged(T),
 }
 
 impl WriteContext<'_> {
@@ -57,7 +57,7 @@ impl WriteContext<'_> {
         };
         match form {
             Form::Packed => self.change_packed(key, plan, meta, bytes, buf, change),
-            Form::Settled(answer) => Ok(answer),
+            Form::Unchanged(answer) => Ok(answer),
             Form::Tree => {
                 self.reserve_unless_free(plan.cost, plan.cost)?;
                 let done = self.edit(key, |edit| change(&mut MembersEdit::Tree(edit)));
@@ -232,7 +232,7 @@ fn load_members<'v, T>(
     require(record, ty)?;
     let form = match view.tree(record) {
         Some(tree) => match settled(&Members::Tree(tree))? {
-            Some(answer) => Form::Settled(answer),
+            Some(answer) => Form::Unchanged(answer),
             None => Form::Tree,
         },
         None => {

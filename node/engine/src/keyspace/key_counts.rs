@@ -15,7 +15,7 @@ pub struct KeyCounts {
     /// Live keys with a TTL.
     pub expires: u64,
     /// The scan limit was reached, so the counts include some expired keys.
-    pub(crate) is_rough: bool,
+    pub(crate) is_approximate: bool,
 }
 
 impl KeyCounts {
@@ -34,7 +34,7 @@ impl KeyCounts {
         });
         due += view.listed(db, now_ms).unwrap_or_default();
         let [keys, expires] = [view.len(db), view.expires(db)].map(|all| all.saturating_sub(due));
-        KeyCounts { keys, expires, is_rough: search.is_break() }
+        KeyCounts { keys, expires, is_approximate: search.is_break() }
     }
 
     /// Estimates the average remaining TTL by sampling keys that have one.
@@ -61,33 +61,33 @@ mod tests {
     use super::*;
     use crate::commands::test::TestEngine;
 
-    fn census(bench: &TestEngine) -> (u64, u64, u64) {
-        let (view, now_ms) = (bench.engine.store().view(), bench.now_ms());
+    fn census(fixture: &TestEngine) -> (u64, u64, u64) {
+        let (view, now_ms) = (fixture.engine.store().view(), fixture.now_ms());
         let census = KeyCounts::of(&view, Db(0), now_ms);
         (census.keys, census.expires, KeyCounts::mean_ttl_ms(&view, Db(0), now_ms))
     }
 
     #[test]
     fn expired_keys_are_not_counted() {
-        let mut bench = TestEngine::new();
-        assert_eq!(census(&bench), (0, 0, 0));
-        bench.check(&[("SET a 1", "+OK"), ("SET b 1 PX 10", "+OK"), ("SET c 1 PX 30", "+OK")]);
-        assert_eq!(census(&bench), (3, 2, 20));
-        bench.advance_ms(9);
-        assert_eq!(census(&bench), (3, 2, 11));
-        bench.advance_ms(1);
-        assert_eq!(census(&bench), (2, 1, 20));
-        bench.advance_ms(20);
-        assert_eq!(census(&bench), (1, 0, 0));
+        let mut fixture = TestEngine::new();
+        assert_eq!(census(&fixture), (0, 0, 0));
+        fixture.check(&[("SET a 1", "+OK"), ("SET b 1 PX 10", "+OK"), ("SET c 1 PX 30", "+OK")]);
+        assert_eq!(census(&fixture), (3, 2, 20));
+        fixture.advance_ms(9);
+        assert_eq!(census(&fixture), (3, 2, 11));
+        fixture.advance_ms(1);
+        assert_eq!(census(&fixture), (2, 1, 20));
+        fixture.advance_ms(20);
+        assert_eq!(census(&fixture), (1, 0, 0));
     }
 
     #[test]
     fn sampled_mean_ttl_is_accurate() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for n in 1..=1000 {
-            bench.check(&[(&format!("SET key{n} x PX {}", n * 1000), "+OK")]);
+            fixture.check(&[(&format!("SET key{n} x PX {}", n * 1000), "+OK")]);
         }
-        let (_, expires, mean_ms) = census(&bench);
+        let (_, expires, mean_ms) = census(&fixture);
         assert_eq!(expires, 1000);
         // The tolerance is three standard errors of the sample mean.
         assert!((450_000..=550_000).contains(&mean_ms), "{mean_ms}");

@@ -292,9 +292,9 @@ pub(crate) struct WriteContext<'a> {
     pub(crate) entry_version: u16,
     pub(crate) db: Db,
     /// Whether the shard owns the database. If not, only the leader's internal operations run.
-    pub(crate) has_unit: bool,
+    pub(crate) owns_unit: bool,
     /// The keys are migrating from another shard, where they passed their family's quota.
-    pub(crate) is_arriving: bool,
+    pub(crate) is_importing: bool,
     pub(crate) now_ms: u64,
     /// Seed for the operation's random choices.
     pub(crate) seed: u64,
@@ -378,7 +378,7 @@ impl WriteContext<'_> {
     #[inline]
     pub(crate) fn expires_immediately(&self, deadline_ms: Option<u64>) -> bool {
         has_passed(deadline_ms, self.now_ms)
-            && !(self.is_arriving && self.db != Db(0) && self.supports(Rule::BranchBases))
+            && !(self.is_importing && self.db != Db(0) && self.supports(Rule::BranchBases))
     }
 
     /// Like [`find`](Self::find), but counts a hit or miss. For commands that reply with the value.

@@ -27,42 +27,42 @@ const RUN_BYTES: usize = 13;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnitState {
     /// Not owned.
-    Nothing,
+    Unowned,
     /// Owned.
-    Own,
+    Owned,
     /// Handed over to the given shard, which may not have taken it yet.
-    Given(ShardId),
+    Transferred(ShardId),
     /// Being imported, in the given attempt.
-    Awaited(u64),
+    Importing(u64),
     /// Owned, but clients are blocked during an atomic cluster-wide operation.
-    Still,
+    Paused,
 }
 
 impl UnitState {
     fn to_parts(self) -> (u8, u64) {
         match self {
-            UnitState::Nothing => (0, 0),
-            UnitState::Own => (1, 0),
-            UnitState::Given(shard) => (2, shard.0.into()),
-            UnitState::Awaited(attempt) => (3, attempt),
-            UnitState::Still => (4, 0),
+            UnitState::Unowned => (0, 0),
+            UnitState::Owned => (1, 0),
+            UnitState::Transferred(shard) => (2, shard.0.into()),
+            UnitState::Importing(attempt) => (3, attempt),
+            UnitState::Paused => (4, 0),
         }
     }
 
     fn from_parts(kind: u8, number: u64) -> Option<UnitState> {
         match kind {
-            0 => Some(UnitState::Nothing),
-            1 => Some(UnitState::Own),
-            2 => Some(UnitState::Given(ShardId(number.try_into().ok()?))),
-            3 => Some(UnitState::Awaited(number)),
-            4 => Some(UnitState::Still),
+            0 => Some(UnitState::Unowned),
+            1 => Some(UnitState::Owned),
+            2 => Some(UnitState::Transferred(ShardId(number.try_into().ok()?))),
+            3 => Some(UnitState::Importing(number)),
+            4 => Some(UnitState::Paused),
             _ => None,
         }
     }
 
     /// Whether the shard may store keys of the unit that clients must not see.
     fn is_hidden(self) -> bool {
-        matches!(self, UnitState::Given(_) | UnitState::Awaited(_))
+        matches!(self, UnitState::Transferred(_) | UnitState::Importing(_))
     }
 }
 
@@ -79,7 +79,7 @@ pub(crate) static ALL: Units = Units { runs: Vec::new() };
 impl Units {
     fn of_all(holding: UnitState) -> Units {
         match holding {
-            UnitState::Own => Units::default(),
+            UnitState::Owned => Units::default(),
             holding => Units { runs: vec![(UnitRange::ALL, holding)] },
         }
     }
@@ -89,7 +89,7 @@ impl Units {
         let unread = || Units::of_all(unknown);
         // If the record is corrupt, serve nothing. The scrubber reports it.
         let Ok(found) = view.get(Db::STAGE, &view.key(UNITS)) else {
-            return Units::of_all(UnitState::Nothing);
+            return Units::of_all(UnitState::Unowned);
         };
         let Some(record) = found else { return unread() };
         let bytes = record.value().to_vec().unwrap_or_default();
@@ -102,7 +102,7 @@ impl Units {
             Some((run, UnitState::from_parts(*kind, number)?))
         });
         let runs: Option<Vec<_>> = runs.collect();
-        runs.map_or_else(|| Units::of_all(UnitState::Nothing), |runs| Units { runs }.coalesce())
+        runs.map_or_else(|| Units::of_all(UnitState::Unowned), |runs| Units { runs }.coalesce())
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -125,14 +125,14 @@ impl Units {
 
     /// Whether clients are blocked for an atomic cluster-wide operation.
     pub fn is_paused(&self) -> bool {
-        self.runs.iter().any(|(_, holding)| *holding == UnitState::Still)
+        self.runs.iter().any(|(_, holding)| *holding == UnitState::Paused)
     }
 
     /// Returns a copy with all owned units paused or resumed.
     pub(crate) fn with_paused(&self, is_held: bool) -> Units {
         let (from, to) = match is_held {
-            true => (UnitState::Own, UnitState::Still),
-            false => (UnitState::Still, UnitState::Own),
+            true => (UnitState::Owned, UnitState::Paused),
+            false => (UnitState::Paused, UnitState::Owned),
         };
         let change = |(run, holding)| (run, if holding == from { to } else { holding });
         Units { runs: self.runs().map(change).collect() }.coalesce()
@@ -140,20 +140,20 @@ impl Units {
 
     /// Returns sorted ranges covering every unit.
     pub fn runs(&self) -> impl Iterator<Item = (UnitRange, UnitState)> {
-        let all = self.owns_all().then_some((UnitRange::ALL, UnitState::Own));
+        let all = self.owns_all().then_some((UnitRange::ALL, UnitState::Owned));
         self.runs.iter().copied().chain(all)
     }
 
     /// Returns a unit's state.
     pub fn of(&self, unit: Unit) -> UnitState {
         let at = self.runs.partition_point(|(run, _)| run.last < unit);
-        self.runs.get(at).map_or(UnitState::Own, |(_, holding)| *holding)
+        self.runs.get(at).map_or(UnitState::Owned, |(_, holding)| *holding)
     }
 
     /// Returns the first unowned slot of database 0 at or after `slot`, if any.
     pub(crate) fn next_gap(&self, slot: u16) -> Option<u16> {
         let behind = self.runs.iter().filter(|(run, held)| {
-            run.first.db() == 0 && run.last.get() >= slot && *held != UnitState::Own
+            run.first.db() == 0 && run.last.get() >= slot && *held != UnitState::Owned
         });
         behind.map(|(run, _)| run.first.get().max(slot)).next()
     }
@@ -164,12 +164,12 @@ impl Units {
         if self.owns_all() || db == Db::STAGE {
             return Ok(true);
         }
-        Ok(matches!(self.of(Unit::of(db.0, &record.key()?)), UnitState::Own | UnitState::Still))
+        Ok(matches!(self.of(Unit::of(db.0, &record.key()?)), UnitState::Owned | UnitState::Paused))
     }
 
     /// Whether clients may see a database that is stored whole on one shard.
     pub fn is_family_visible(&self, db: Db) -> bool {
-        matches!(self.of(Unit::of_family(db.0)), UnitState::Own | UnitState::Still)
+        matches!(self.of(Unit::of_family(db.0)), UnitState::Owned | UnitState::Paused)
     }
 
     /// Whether the shard may store keys that clients must not see.
@@ -209,7 +209,7 @@ impl Units {
             }
         }
         match &runs[..] {
-            [(UnitRange::ALL, UnitState::Own)] => Units::default(),
+            [(UnitRange::ALL, UnitState::Owned)] => Units::default(),
             _ => Units { runs },
         }
     }
@@ -220,31 +220,31 @@ impl Units {
 pub enum UnitsChange {
     /// Starts the given import attempt and drops leftover keys. Replies 0, or 1 if the units are
     /// already owned.
-    Await(u64),
+    BeginImport(u64),
     /// Marks the rest of the transaction as an import for the given attempt.
-    Put(u64),
+    Import(u64),
     /// Completes the import and takes ownership. Replies 1.
-    Take(u64),
+    FinishImport(u64),
     /// Hands the units to the given shard and stops changing them here. Replies with their count.
-    Give(ShardId),
+    Transfer(ShardId),
     /// Drops the local keys once the target owns the units.
     Clear,
     /// Pauses all owned units, blocking clients. Replies 1.
-    Hold,
+    Pause,
     /// Resumes the units. Replies 1, or 0 if they were not paused.
-    Release,
+    Resume,
 }
 
 impl UnitsChange {
     fn to_parts(self) -> (u8, u64) {
         match self {
-            UnitsChange::Await(attempt) => (1, attempt),
-            UnitsChange::Put(attempt) => (2, attempt),
-            UnitsChange::Take(attempt) => (3, attempt),
-            UnitsChange::Give(shard) => (4, shard.0.into()),
+            UnitsChange::BeginImport(attempt) => (1, attempt),
+            UnitsChange::Import(attempt) => (2, attempt),
+            UnitsChange::FinishImport(attempt) => (3, attempt),
+            UnitsChange::Transfer(shard) => (4, shard.0.into()),
             UnitsChange::Clear => (5, 0),
-            UnitsChange::Hold => (6, 0),
-            UnitsChange::Release => (7, 0),
+            UnitsChange::Pause => (6, 0),
+            UnitsChange::Resume => (7, 0),
         }
     }
 
@@ -253,13 +253,13 @@ impl UnitsChange {
         let (kind, number) = argv.get(2)?.split_first()?;
         let number = u64::from_le_bytes(number.try_into().ok()?);
         let change = match kind {
-            1 => UnitsChange::Await(number),
-            2 => UnitsChange::Put(number),
-            3 => UnitsChange::Take(number),
-            4 => UnitsChange::Give(ShardId(number.try_into().ok()?)),
+            1 => UnitsChange::BeginImport(number),
+            2 => UnitsChange::Import(number),
+            3 => UnitsChange::FinishImport(number),
+            4 => UnitsChange::Transfer(ShardId(number.try_into().ok()?)),
             5 => UnitsChange::Clear,
-            6 => UnitsChange::Hold,
-            7 => UnitsChange::Release,
+            6 => UnitsChange::Pause,
+            7 => UnitsChange::Resume,
             _ => return None,
         };
         let (first, last) = argv.get(3)?.split_first_chunk()?;
@@ -280,7 +280,7 @@ pub fn encode_units(out: &mut Vec<u8>, change: UnitsChange, run: UnitRange, dead
 
 /// Appends the first operation of an import transaction.
 pub fn encode_put(out: &mut Vec<u8>, attempt: u64, run: UnitRange) {
-    encode_units(out, UnitsChange::Put(attempt), run, 0);
+    encode_units(out, UnitsChange::Import(attempt), run, 0);
 }
 
 /// Returns an error if a command cannot run on sharded data, because it would change another
@@ -362,7 +362,7 @@ pub fn covers_database(db: u64, mut runs: Vec<(u16, u16)>) -> bool {
 /// Returns the ranges of a database's units that this shard serves.
 pub(crate) fn own_units(units: &Units, db: Db) -> Vec<(u16, u16)> {
     let (first, last) = units_of(db.0);
-    let own = units.runs().filter(|(_, holding)| *holding == UnitState::Own);
+    let own = units.runs().filter(|(_, holding)| *holding == UnitState::Owned);
     let cut = own.map(|(run, _)| (run.first.get().max(first), run.last.get().min(last)));
     cut.filter(|(first, last)| first <= last).collect()
 }

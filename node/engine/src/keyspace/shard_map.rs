@@ -38,12 +38,12 @@ mod tests {
 
     #[test]
     fn map_revisions_must_be_consecutive() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let mut map = ShardMap::unsharded(3);
         let mut push = |revision| {
             map.revision = revision;
-            let reply = bench.internal(|out| encode_shard_map(out, &map));
-            let kept = read_shard_map(&bench.engine.store().view());
+            let reply = fixture.internal(|out| encode_shard_map(out, &map));
+            let kept = read_shard_map(&fixture.engine.store().view());
             (reply == b":1\r\n", kept.map(|map| map.revision))
         };
         assert_eq!(push(2), (false, None));

@@ -15,9 +15,9 @@ const NEW_STREAM_META: Meta =
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Growth {
     /// Reserves this many bytes, counted in tree form, or fails.
-    Asked(u64),
+    Reserved(u64),
     /// May grow the stream, but is never rejected.
-    Unasked,
+    Unchecked,
 }
 
 impl<'a> ReadContext<'a> {
@@ -63,7 +63,7 @@ impl WriteContext<'_> {
             Ok((answer, false)) => Ok(answer),
             Ok((answer, true)) => {
                 let value = buf.as_bytes();
-                if let Growth::Asked(_) = growth {
+                if let Growth::Reserved(_) = growth {
                     let new_bytes = Store::cost(key.bytes.len(), value.len() as u64);
                     self.reserve(new_bytes.saturating_sub(bytes))?;
                 }
@@ -99,8 +99,8 @@ impl WriteContext<'_> {
 
     fn grow(&mut self, growth: Growth, more: u64) -> Outcome {
         match growth {
-            Growth::Asked(bytes) => self.reserve(bytes.saturating_add(more)),
-            Growth::Unasked => {
+            Growth::Reserved(bytes) => self.reserve(bytes.saturating_add(more)),
+            Growth::Unchecked => {
                 self.admission.reset_headroom();
                 Ok(())
             }

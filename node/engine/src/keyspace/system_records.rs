@@ -53,7 +53,7 @@ pub enum SystemRecord {
     /// The names of one slot's databases.
     Names,
     /// A sender's dedup record.
-    Receipt,
+    Dedup,
     /// Anything else.
     Other,
 }
@@ -67,9 +67,7 @@ impl SystemRecord {
             _ if name.starts_with(SCRIPTS) => SystemRecord::Script,
             _ if name.starts_with(NUMBERS) => SystemRecord::Numbers,
             _ if name.starts_with(NAMES) => SystemRecord::Names,
-            _ if SenderKind::ALL.iter().any(|it| name.starts_with(it.tag())) => {
-                SystemRecord::Receipt
-            }
+            _ if SenderKind::ALL.iter().any(|it| name.starts_with(it.tag())) => SystemRecord::Dedup,
             SHARD_MAP | UNITS | FENCE | SCRATCH => SystemRecord::Other,
             _ => match name.try_into() {
                 Ok(number) => SystemRecord::Staged(u64::from_le_bytes(number)),
@@ -82,10 +80,7 @@ impl SystemRecord {
     pub(crate) fn outlives_rollback(self) -> bool {
         matches!(
             self,
-            SystemRecord::Users
-                | SystemRecord::Numbers
-                | SystemRecord::Names
-                | SystemRecord::Receipt
+            SystemRecord::Users | SystemRecord::Numbers | SystemRecord::Names | SystemRecord::Dedup
         )
     }
 
@@ -120,14 +115,14 @@ pub fn scan_skipping_large_slots<'a>(
     visit: &mut dyn FnMut(&Record<'a>) -> cairn_store::Result<bool>,
 ) -> cairn_store::Result<()> {
     let [nodes, clients] = SenderKind::ALL.map(SenderKind::slot);
-    let crowded = [slot_of(USERS), slot_of(NAMES), nodes, clients].map(|slot| {
+    let over_quota = [slot_of(USERS), slot_of(NAMES), nodes, clients].map(|slot| {
         (view.slot_len(Db::STAGE, slot).unwrap_or(0) > SCANNED_SLOT_LEN_MAX).then_some(slot)
     });
     let (mut next, mut proceed) = (Some(0), true);
     while let Some(cursor) = next.take().filter(|_| proceed) {
         view.scan(Db::STAGE, cursor, &mut |record| {
             let slot = slot_of(&record.key()?);
-            if crowded.contains(&Some(slot)) {
+            if over_quota.contains(&Some(slot)) {
                 next = Some(cursor_at(u64::from(slot.get()) + 1, 0));
                 return Ok(false);
             }

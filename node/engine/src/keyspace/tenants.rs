@@ -24,7 +24,7 @@ pub(crate) const MEASURE_WITHIN_MS: u64 = 1000;
 #[derive(Debug, Default)]
 pub(crate) struct TenantTracker {
     /// Tenants whose history has changed.
-    pub(crate) unweighed: BTreeSet<Db>,
+    pub(crate) unmeasured: BTreeSet<Db>,
     /// Tenants resized since eviction last checked; None if all must be checked.
     pub(crate) resized: Option<BTreeSet<Db>>,
     /// The sizes that eviction last saw.
@@ -60,14 +60,14 @@ pub fn tenant_bytes(view: &View<'_>, db: Db) -> u64 {
 /// Returns the bytes charged to a family's quota.
 pub(crate) fn quota_usage_bytes(view: &View<'_>, db: Db) -> Result<u64, StoreError> {
     let view = view.with_cached_db(db.family());
-    Ok(view.live_bytes(db)?.saturating_add(view.history(db)?.weighed_bytes))
+    Ok(view.live_bytes(db)?.saturating_add(view.history(db)?.measured_bytes))
 }
 
 /// Returns the history size assumed for admission: the last measurement, plus any unmeasured bytes
 /// beyond half the limit, capped at the largest possible size.
 pub(crate) fn presumed_bytes(history: &History, limit_bytes: u64) -> u64 {
-    let doubted_bytes = history.unmeasured_bytes().saturating_sub(limit_bytes / 2);
-    history.weighed_bytes.saturating_add(doubted_bytes).min(history.bytes_max)
+    let uncertain_bytes = history.unmeasured_bytes().saturating_sub(limit_bytes / 2);
+    history.measured_bytes.saturating_add(uncertain_bytes).min(history.bytes_max)
 }
 
 /// Whether a family with this much history may evict. Evicting a key retained by a snapshot frees
@@ -108,13 +108,24 @@ pub(crate) fn rules_of_all(view: &View<'_>) -> Result<BTreeMap<Db, Rules>, Store
 
 impl WriteContext<'_> {
     /// Records the leader's history measurement, unless a later one exists.
-    pub(crate) fn record_history_size(&mut self, weighed_bytes: u64, weighed_at: u64) -> Outcome {
+    pub(crate) fn record_history_size(
+        &mut self,
+        measured_bytes: u64,
+        replaced_at_measurement: u64,
+    ) -> Outcome {
         let history = self.store.view().history(self.db)?;
-        let weighed_at = if self.is_arriving { history.weighed_at } else { weighed_at };
-        if (history.weighed_at..=history.replaced_bytes).contains(&weighed_at) {
-            self.store
-                .inner
-                .put_history(self.db, History { weighed_bytes, weighed_at, ..history })?;
+        let replaced_at_measurement = if self.is_importing {
+            history.replaced_at_measurement
+        } else {
+            replaced_at_measurement
+        };
+        if (history.replaced_at_measurement..=history.replaced_bytes)
+            .contains(&replaced_at_measurement)
+        {
+            self.store.inner.put_history(
+                self.db,
+                History { measured_bytes, replaced_at_measurement, ..history },
+            )?;
         }
         Ok(())
     }
@@ -135,8 +146,11 @@ impl WriteContext<'_> {
         for (db, is_tenant_root) in all.into_iter().rev() {
             if is_tenant_root {
                 let History { replaced_bytes, .. } = self.store.view().history(db)?;
-                let none =
-                    History { replaced_bytes, weighed_at: replaced_bytes, ..History::default() };
+                let none = History {
+                    replaced_bytes,
+                    replaced_at_measurement: replaced_bytes,
+                    ..History::default()
+                };
                 self.store.inner.put_history(db, none)?;
                 self.store.inner.drop_db(db)?;
             } else {

@@ -48,7 +48,7 @@ enum StoredForm<T> {
     Packed,
     Tree,
     /// The edit is a no-op on this tree, with the given result.
-    Settled(T),
+    Unchanged(T),
 }
 
 impl<T> Stored<T> {
@@ -79,7 +79,7 @@ impl WriteContext<'_> {
             found => found.unwrap_or_else(Stored::nothing),
         };
         let done = match form {
-            StoredForm::Settled(done) => Ok(done),
+            StoredForm::Unchanged(done) => Ok(done),
             StoredForm::Tree => {
                 plan.reserve(self, plan.cost)?;
                 let limit = self.limits.zset();
@@ -183,7 +183,7 @@ fn stored<'v, T>(
             StoredForm::Packed
         }
         tree @ ZSet::Tree(_) => match settled(&tree)? {
-            Some(done) => StoredForm::Settled(done),
+            Some(done) => StoredForm::Unchanged(done),
             None => StoredForm::Tree,
         },
     };

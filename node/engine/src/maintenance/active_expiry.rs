@@ -233,30 +233,30 @@ mod tests {
     use super::*;
     use crate::commands::test::TestEngine;
 
-    fn reclaim(bench: &mut TestEngine) -> bool {
-        let expired = bench.engine.expired(bench.now_ms(), &mut ExpiryCursor::default(), 100);
-        expired.encode(|encode| drop(bench.internal(encode)));
+    fn reclaim(fixture: &mut TestEngine) -> bool {
+        let expired = fixture.engine.expired(fixture.now_ms(), &mut ExpiryCursor::default(), 100);
+        expired.encode(|encode| drop(fixture.internal(encode)));
         expired.has_more
     }
 
     #[test]
     fn keys_leave_the_expiry_tree_after_upgrade_and_expire_on_time() {
-        let mut bench = TestEngine::before_upgrade();
-        (1..=1000).for_each(|n| bench.check(&[(&format!("SET key{n} v EX {n}"), "+OK")]));
-        bench.check(&[("CAIRN.SNAPSHOT CREATE listed", "+OK")]);
-        let listed_bytes = bench.engine.store.content_bytes();
-        assert!(!reclaim(&mut bench), "older members could not follow");
-        bench.engine.store.enable_engine_v4();
-        while reclaim(&mut bench) {}
-        assert_eq!(listed_bytes - bench.engine.store.content_bytes(), 1000 * 48);
+        let mut fixture = TestEngine::before_upgrade();
+        (1..=1000).for_each(|n| fixture.check(&[(&format!("SET key{n} v EX {n}"), "+OK")]));
+        fixture.check(&[("CAIRN.SNAPSHOT CREATE listed", "+OK")]);
+        let listed_bytes = fixture.engine.store.content_bytes();
+        assert!(!reclaim(&mut fixture), "older members could not follow");
+        fixture.engine.store.enable_engine_v4();
+        while reclaim(&mut fixture) {}
+        assert_eq!(listed_bytes - fixture.engine.store.content_bytes(), 1000 * 48);
 
-        bench.check(&[("CAIRN.SNAPSHOT ROLLBACK listed", "+OK")]);
-        (0..3).for_each(|_| assert!(reclaim(&mut bench)));
-        assert_eq!(bench.engine.store.view().listed(Db(0), u64::MAX).unwrap(), 700);
-        bench.advance_ms(500_000);
-        bench.check(&[("DBSIZE", ":500"), ("TTL key501", ":1")]);
-        while reclaim(&mut bench) {}
-        assert_eq!(bench.engine.store.len(Db(0)), 500);
-        assert!(!bench.engine.store.view().may_list(Db(0)));
+        fixture.check(&[("CAIRN.SNAPSHOT ROLLBACK listed", "+OK")]);
+        (0..3).for_each(|_| assert!(reclaim(&mut fixture)));
+        assert_eq!(fixture.engine.store.view().listed(Db(0), u64::MAX).unwrap(), 700);
+        fixture.advance_ms(500_000);
+        fixture.check(&[("DBSIZE", ":500"), ("TTL key501", ":1")]);
+        while reclaim(&mut fixture) {}
+        assert_eq!(fixture.engine.store.len(Db(0)), 500);
+        assert!(!fixture.engine.store.view().may_list(Db(0)));
     }
 }

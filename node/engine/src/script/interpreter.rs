@@ -55,7 +55,7 @@ pub struct LuaVm {
     /// Memory that `libraries` use outside the Lua heap.
     registered_bytes: usize,
     /// Lua heap size after the last collection by [`LuaVm::collect_garbage`].
-    tidy_bytes: usize,
+    bytes_after_gc: usize,
 }
 
 /// The code to run. A library function gets its keys and arguments as parameters.
@@ -110,10 +110,10 @@ impl LuaVm {
     /// Collects garbage if there may be a lot, before the interpreter goes idle. Returns the bytes
     /// in use.
     pub(crate) fn collect_garbage(&mut self) -> usize {
-        if self.lua.used_memory() > 2 * self.tidy_bytes + (256 << 10) {
+        if self.lua.used_memory() > 2 * self.bytes_after_gc + (256 << 10) {
             // If this fails, the next collection frees the garbage.
             let _ = self.lua.gc_collect();
-            self.tidy_bytes = self.lua.used_memory();
+            self.bytes_after_gc = self.lua.used_memory();
         }
         self.lua.used_memory() + self.registered_bytes
     }
@@ -135,7 +135,7 @@ impl LuaVm {
             buffers: RefCell::default(),
             poll_rate,
             registered_bytes: 0,
-            tidy_bytes: 0,
+            bytes_after_gc: 0,
         })
     }
 
@@ -352,7 +352,7 @@ impl LuaVm {
             return Err(thrown(lua, &value)?);
         }
         let start = out.len();
-        ReplyEncoder { names, context, proto, out, start, unasked: 0 }.write(&value, 0)
+        ReplyEncoder { names, context, proto, out, start, values_since_poll: 0 }.write(&value, 0)
     }
 
     /// Converts keys and arguments for the prelude's entry points.

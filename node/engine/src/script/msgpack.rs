@@ -41,7 +41,7 @@ fn pack(call: &Call<'_>) -> mlua::Result<LuaString> {
     if call.args.is_empty() {
         return Err(call.arg_error(0, "MessagePack pack needs input."));
     }
-    let mut packer = Packer { call, out: Vec::new(), unasked: 0 };
+    let mut packer = Packer { call, out: Vec::new(), values_since_poll: 0 };
     for arg in &call.args {
         packer.value(arg, 0)?;
     }
@@ -53,14 +53,14 @@ struct Packer<'a> {
     call: &'a Call<'a>,
     out: Vec<u8>,
     /// Values written since the host was last polled.
-    unasked: usize,
+    values_since_poll: usize,
 }
 
 impl Packer<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
-        self.unasked += 1;
-        if self.unasked == 4096 {
-            self.unasked = 0;
+        self.values_since_poll += 1;
+        if self.values_since_poll == 4096 {
+            self.values_since_poll = 0;
             self.call.context.check()?;
         }
         match value {
@@ -184,7 +184,8 @@ fn unpack(call: &Call<'_>, limit: Option<(i64, i64)>) -> mlua::Result<MultiValue
     };
     call.context.check_if_large(len)?;
     let all = limit == 0 && offset == 0;
-    let mut unpacker = Unpacker { lua: call.lua, context: call.context, rest, unasked: 0 };
+    let mut unpacker =
+        Unpacker { lua: call.lua, context: call.context, rest, values_since_poll: 0 };
     let mut values = MultiValue::new();
     // An empty table takes one byte in MessagePack, and about 80 in Lua.
     call.context.without_memory_limit(call.lua, 80 * len + 1024, || {
@@ -210,7 +211,7 @@ struct Unpacker<'a> {
     context: &'a Context,
     rest: &'a [u8],
     /// Values read since the host was last polled.
-    unasked: usize,
+    values_since_poll: usize,
 }
 
 impl<'a> Unpacker<'a> {
@@ -233,9 +234,9 @@ impl<'a> Unpacker<'a> {
     }
 
     fn value(&mut self, depth: usize) -> mlua::Result<Value> {
-        self.unasked += 1;
-        if self.unasked == 16384 {
-            self.unasked = 0;
+        self.values_since_poll += 1;
+        if self.values_since_poll == 16384 {
+            self.values_since_poll = 0;
             self.context.check()?;
         }
         let [kind] = self.array()?;

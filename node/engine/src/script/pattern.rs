@@ -148,14 +148,14 @@ pub(super) struct Matcher<'a> {
     matched: State<'a>,
     retries: Vec<(State<'a>, Retry<'a>)>,
     steps: usize,
-    may_go_on: &'a dyn Fn() -> mlua::Result<()>,
+    should_continue: &'a dyn Fn() -> mlua::Result<()>,
 }
 
 impl<'a> Matcher<'a> {
     pub(super) fn new(
         text: &'a [u8],
         pattern: &'a [u8],
-        may_go_on: &'a dyn Fn() -> mlua::Result<()>,
+        should_continue: &'a dyn Fn() -> mlua::Result<()>,
     ) -> Matcher<'a> {
         Matcher {
             text,
@@ -164,7 +164,7 @@ impl<'a> Matcher<'a> {
             matched: State::default(),
             retries: Vec::new(),
             steps: 0,
-            may_go_on,
+            should_continue,
         }
     }
 
@@ -233,7 +233,7 @@ impl<'a> Matcher<'a> {
         self.steps += steps;
         if self.steps >= POLL_STEPS {
             self.steps = 0;
-            (self.may_go_on)().map_err(MatchError::Stopped)?;
+            (self.should_continue)().map_err(MatchError::Stopped)?;
         }
         Ok(())
     }

@@ -167,7 +167,7 @@ pub(super) struct ReplyEncoder<'a> {
     /// Offset of the reply in `out`.
     pub(super) start: usize,
     /// Values written since the host was last polled.
-    pub(super) unasked: usize,
+    pub(super) values_since_poll: usize,
 }
 
 impl ReplyEncoder<'_> {
@@ -176,9 +176,9 @@ impl ReplyEncoder<'_> {
     }
 
     pub(super) fn write(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
-        self.unasked += 1;
-        if self.unasked == 4096 {
-            self.unasked = 0;
+        self.values_since_poll += 1;
+        if self.values_since_poll == 4096 {
+            self.values_since_poll = 0;
             self.context.check()?;
         }
         match value {

@@ -68,8 +68,8 @@ fn find_or_match(call: &Call<'_>, find: bool) -> mlua::Result<MultiValue> {
         return Ok(values);
     }
     let (pattern, anchored) = unanchored(pattern);
-    let may_go_on = || call.context.check();
-    let mut matcher = Matcher::new(text, pattern, &may_go_on);
+    let should_continue = || call.context.check();
+    let mut matcher = Matcher::new(text, pattern, &should_continue);
     match matcher.find_from(start, anchored).map_err(|fault| thrown(call, fault))? {
         Some((start, end)) => {
             if find {
@@ -101,8 +101,8 @@ fn unanchored(pattern: &[u8]) -> (&[u8], bool) {
 pub(super) fn search(call: &Call<'_>) -> mlua::Result<MultiValue> {
     let (text, pattern) = (call.string(1)?, call.string(2)?);
     let (text, pattern) = (&*text.as_bytes(), &*pattern.as_bytes());
-    let may_go_on = || call.context.check();
-    let mut matcher = Matcher::new(text, pattern, &may_go_on);
+    let should_continue = || call.context.check();
+    let mut matcher = Matcher::new(text, pattern, &should_continue);
     let start = call.integer(3)? as usize;
     let found =
         matcher.find_from(start, is_true(call.get(4))).map_err(|fault| thrown(call, fault))?;
@@ -152,8 +152,8 @@ pub(super) fn gsub(call: &Call<'_>) -> mlua::Result<(LuaString, i64)> {
     let max = call.integer_or(4, text.len() as i64 + 1)?;
     let pattern = pattern.as_bytes();
     let (pattern, anchored) = unanchored(&pattern);
-    let may_go_on = || call.context.check();
-    let mut matcher = Matcher::new(text, pattern, &may_go_on);
+    let should_continue = || call.context.check();
+    let mut matcher = Matcher::new(text, pattern, &should_continue);
     let (mut out, mut at, mut count) = (Vec::with_capacity(text.len()), 0, 0);
     // The template is scanned for each match, even if it expands to nothing.
     let with_bytes = call.get(3).as_string().map_or(0, |with| with.as_bytes().len());

@@ -119,7 +119,7 @@ impl DistributedSearch {
         let parts: Option<Vec<ShardResult>> =
             replies.iter().map(|reply| decode_shard_reply(reply)).collect();
         let mut parts = parts.ok_or_else(build_mismatch)?;
-        parts.retain(|part| part.body != ResultBody::Nothing);
+        parts.retain(|part| part.body != ResultBody::NoKeys);
         if parts.iter().any(|part| part.body == ResultBody::Denied) {
             return Ok(Some(SearchProgress::Denied));
         }

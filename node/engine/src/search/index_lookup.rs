@@ -49,7 +49,7 @@ impl IndexSurvey {
         }
         let (ShardResult { units, definition: encoded, body }, mut survey) =
             (decode_shard_reply(reply)?, IndexSurvey::default());
-        if let ResultBody::Facts(IndexInfo { name: index, state, .. }) = body {
+        if let ResultBody::Info(IndexInfo { name: index, state, .. }) = body {
             (survey.meaning, survey.is_filling) =
                 (Some(ResolvedIndex { index, encoded }), state.is_backfilling());
         }
@@ -70,14 +70,14 @@ impl IndexSurvey {
 /// Builds this shard's reply, without parsing the definition or reading other names.
 pub(super) fn answer(cx: &ReadContext<'_>, name: &[u8]) -> Outcome<ShardResult> {
     if cx.units.is_paused() {
-        return Err(WireError::Elsewhere.into());
+        return Err(WireError::WrongShard.into());
     }
     let mut part = ShardResult { units: own_units(cx.units, cx.db), ..ShardResult::default() };
     match catalogue::resolve(&cx.view, cx.db, name) {
         Ok(name) if !part.units.is_empty() => {
             part.definition = catalogue::definition(&cx.view, cx.db, &name)?;
             let state = catalogue::state(&cx.view, cx.db, &name)?.unwrap_or_default();
-            part.body = ResultBody::Facts(IndexInfo { name, state, ..IndexInfo::default() });
+            part.body = ResultBody::Info(IndexInfo { name, state, ..IndexInfo::default() });
         }
         Ok(_) | Err(Failure::Reply(_)) => {}
         Err(failure) => return Err(failure),

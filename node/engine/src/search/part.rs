@@ -38,12 +38,12 @@ pub(crate) struct ShardResult {
 pub(crate) enum ResultBody {
     /// The shard has no keys of the database.
     #[default]
-    Nothing,
+    NoKeys,
     /// The index covers keys that the client may not read.
     Denied,
     /// The shard's own statistics. It needs those of all shards before it can score.
     Counts(CorpusStats),
-    Facts(IndexInfo),
+    Info(IndexInfo),
     Tags(Vec<Vec<u8>>),
     Found(SearchHits),
 }

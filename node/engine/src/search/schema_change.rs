@@ -47,7 +47,7 @@ pub enum RedefinitionStep {
     /// Keys are migrating: survey again shortly.
     Wait,
     /// Execute these, [record](Redefinition::record_reply) the replies, then survey again.
-    Tell(Vec<ShardCommand>),
+    Execute(Vec<ShardCommand>),
     /// The change has finished, with this reply for the client.
     Done(Vec<u8>),
 }
@@ -134,14 +134,14 @@ impl Redefinition {
             && index != self.name()
         {
             self.words[1] = index.clone();
-            return RedefinitionStep::Tell(Vec::new());
+            return RedefinitionStep::Execute(Vec::new());
         }
         let before = std::mem::replace(&mut self.seen, holders.iter().cloned().collect());
         let orders = self.client_commands(&holders, givers);
         if orders.is_empty() {
             self.repairs(&holders, &before)
         } else {
-            RedefinitionStep::Tell(orders)
+            RedefinitionStep::Execute(orders)
         }
     }
 
@@ -189,7 +189,7 @@ impl Redefinition {
                 RedefinitionStep::Done(self.reply.take().unwrap_or_else(|| CONTENDED.to_vec()))
             }
             true if self.rounds > ROUNDS_MAX => RedefinitionStep::Done(CONTENDED.to_vec()),
-            true => RedefinitionStep::Tell(orders),
+            true => RedefinitionStep::Execute(orders),
         }
     }
 

@@ -45,7 +45,7 @@ pub struct ExportStats {
     /// Function libraries exported.
     pub libraries: u64,
     /// Hashes exported without their field TTLs.
-    pub lasting_hashes: u64,
+    pub hashes_with_dropped_ttls: u64,
     /// Database snapshots and branches omitted.
     pub left_out: u64,
     /// Artifacts omitted.
@@ -238,7 +238,7 @@ fn value_of<'a>(
     done.specific_streams += u64::from(is_specific);
     match value {
         RdbValue::Expiring(..) if !options.has_field_ttls => {
-            done.lasting_hashes += 1;
+            done.hashes_with_dropped_ttls += 1;
             Ok(RdbValue::Stored(write::HASH, TypedValue::of(view, record)?))
         }
         // The vector set could not be converted to Redis's HNSW format.

@@ -35,7 +35,7 @@ pub fn state_hash(view: View<'_>) -> Result<u64, StoreError> {
     }
     view.databases(0, &mut |db, view| {
         let mut info = Vec::new();
-        DatabaseChange::Put(view.db_info(db)?.unwrap_or_default()).encode(&mut info, db);
+        DatabaseChange::SetMetadata(view.db_info(db)?.unwrap_or_default()).encode(&mut info, db);
         state.bytes(&info);
         if db.belongs_to_tenant() {
             state.word(view.file_bytes(db)?);
@@ -82,7 +82,7 @@ impl StateHasher {
     fn database(&mut self, view: &View<'_>, db: Db, number: u64) -> Result<(), StoreError> {
         let scanned = view.scan(db, 0, &mut |record| {
             // Skip dedup records, whose saved replies can differ between replicas.
-            if db == Db::STAGE && SystemRecord::named(&record.key()?) == SystemRecord::Receipt {
+            if db == Db::STAGE && SystemRecord::named(&record.key()?) == SystemRecord::Dedup {
                 return Ok(true);
             }
             self.word(number);
@@ -110,7 +110,7 @@ impl StateHasher {
         match record.ty().trees() {
             Trees::List => self.list(&tree),
             Trees::TwoLists => self.stream(&tree),
-            Trees::None | Trees::Members | Trees::Fields | Trees::Ranked => self.members(&tree),
+            Trees::None | Trees::Members | Trees::Fields | Trees::Scored => self.members(&tree),
         }
     }
 

@@ -16,7 +16,7 @@ use super::repair::is_fully_replicated;
 #[derive(Clone, Copy)]
 struct Thresholds {
     /// Nodes within this fraction of their fair share count as balanced.
-    even_within: f64,
+    balance_tolerance: f64,
     /// Minimum margin between the target's new fill and the source's old fill.
     gain: f64,
     /// Whether existing replicas may move, as well as planned repairs.
@@ -25,8 +25,9 @@ struct Thresholds {
 
 /// Thresholds for changing the target of a planned repair. They are tight because the change is
 /// free before copying starts, whereas a badly placed replica would have to move again.
-const REPAIRS: Thresholds = Thresholds { even_within: 0.01, gain: 0.01, moves_settled: false };
-const ALL: Thresholds = Thresholds { even_within: 0.08, gain: 0.03, moves_settled: true };
+const REPAIRS: Thresholds =
+    Thresholds { balance_tolerance: 0.01, gain: 0.01, moves_settled: false };
+const ALL: Thresholds = Thresholds { balance_tolerance: 0.08, gain: 0.03, moves_settled: true };
 
 /// All moves that leave both nodes within this fraction of their shares rank equally.
 const MOVE_TOLERANCE: f64 = 0.05;
@@ -112,9 +113,9 @@ impl<'a> Balance<'a> {
         let mut sources = targets.clone();
         sources.retain(|(_, node)| rules.moves_settled || !self.arrivals[*node].is_empty());
         while let (Some(&(emptiest, to)), Some(&(fullest, _))) = (targets.first(), sources.last()) {
-            let is_far_below = emptiest.0 < 1.0 - rules.even_within;
+            let is_far_below = emptiest.0 < 1.0 - rules.balance_tolerance;
             let least =
-                if is_far_below { emptiest.0 + rules.gain } else { 1.0 + rules.even_within };
+                if is_far_below { emptiest.0 + rules.gain } else { 1.0 + rules.balance_tolerance };
             if fullest.0 <= least {
                 break;
             }

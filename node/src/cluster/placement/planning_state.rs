@@ -70,7 +70,7 @@ pub(super) struct Ledger {
     /// The replication factor, capped by the available nodes.
     pub copies: usize,
     /// The configured replication factor.
-    pub wanted_copies: usize,
+    pub replication_factor: usize,
 }
 
 impl Ledger {
@@ -84,8 +84,8 @@ impl Ledger {
         let is_up = |index: &NodeIndex| nodes[*index].state == NodeState::Up;
         let eligible: Vec<_> = (0..nodes.len()).filter(is_up).collect();
         let unreachable = nodes.iter().filter(|node| node.state == NodeState::Unreachable).count();
-        let wanted_copies = situation.replicas.max(1);
-        let copies = wanted_copies.min(eligible.len() + unreachable).max(1);
+        let replication_factor = situation.replicas.max(1);
+        let copies = replication_factor.min(eligible.len() + unreachable).max(1);
 
         let capacity_bytes: f64 = eligible.iter().map(|index| nodes[*index].capacity_bytes).sum();
         let replica_count = (situation.shards.len() * copies).max(1);
@@ -109,7 +109,7 @@ impl Ledger {
         });
         let shards = shards.collect();
         let zone_count = zones.len();
-        let mut ledger = Ledger { nodes, shards, eligible, zone_count, copies, wanted_copies };
+        let mut ledger = Ledger { nodes, shards, eligible, zone_count, copies, replication_factor };
         ledger.add_replicas();
         fair_share::assign(&mut ledger, 0.0);
         ledger

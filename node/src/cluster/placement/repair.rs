@@ -55,7 +55,7 @@ fn replace_lost(ledger: &Ledger, shard: ShardIndex) -> Option<Change> {
         // No replacement is available. Keep the dead member, which may return, unless it raises the
         // quorum size or blocks a drain.
         let should_remove = majority(members - 1) < majority(members) || draining.is_some();
-        let is_surplus = remaining >= ledger.copies && members > ledger.wanted_copies;
+        let is_surplus = remaining >= ledger.copies && members > ledger.replication_factor;
         let is_dropped = should_remove || is_surplus || !ledger.nodes[gone].is_known;
         return is_dropped.then_some((Some(gone), None));
     }

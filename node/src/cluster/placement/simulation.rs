@@ -52,7 +52,7 @@ struct World {
 #[derive(Clone, Copy, Debug)]
 struct ClusterShape {
     nodes: u64,
-    replicas_a_node: u64,
+    replicas_per_node: u64,
     /// Each zone's share of the nodes, in tenths. Empty without zones.
     zones: &'static [u64],
     /// Whether all nodes have the same capacity.
@@ -82,12 +82,12 @@ impl World {
         for _ in 0..kind.nodes {
             world.join();
         }
-        let shards = (kind.nodes * kind.replicas_a_node / 3) as usize;
+        let shards = (kind.nodes * kind.replicas_per_node / 3) as usize;
         for (id, nodes) in (0..).zip(place(&world.situation, shards)) {
             let leader = Some(nodes[world.rng.below(nodes.len() as u64) as usize]);
             let replicas = Replicas { nodes, leader, bytes: 0, is_changing: false, is_down: false };
             world.situation.shards.insert(ShardId(id), replicas);
-            let average = 64 * GIB / kind.replicas_a_node * kind.full_percent / 100;
+            let average = 64 * GIB / kind.replicas_per_node * kind.full_percent / 100;
             world.sizes.insert(ShardId(id), average / 2 + world.rng.below(average));
         }
         world
@@ -505,16 +505,16 @@ fn is_long() -> bool {
 }
 
 const SMALL: ClusterShape =
-    ClusterShape { nodes: 5, replicas_a_node: 16, zones: &[], is_equal: true, full_percent: 50 };
+    ClusterShape { nodes: 5, replicas_per_node: 16, zones: &[], is_equal: true, full_percent: 50 };
 
 #[test]
 fn clusters_converge_to_balance_with_few_moves() {
     let kinds = [
         ClusterShape { nodes: 3, ..SMALL },
         SMALL,
-        ClusterShape { nodes: 4, replicas_a_node: 9, ..SMALL },
+        ClusterShape { nodes: 4, replicas_per_node: 9, ..SMALL },
         ClusterShape { nodes: 10, zones: &[4, 3, 3], full_percent: 35, ..SMALL },
-        ClusterShape { nodes: 12, replicas_a_node: 60, ..SMALL },
+        ClusterShape { nodes: 12, replicas_per_node: 60, ..SMALL },
         ClusterShape { nodes: 30, is_equal: false, ..SMALL },
         ClusterShape { nodes: 40, zones: &[3, 3, 2, 2], is_equal: false, ..SMALL },
         ClusterShape {

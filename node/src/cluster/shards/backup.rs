@@ -149,7 +149,7 @@ impl ShardManager {
         let local = self.shards.by_id(shard).map(|router| Arc::clone(router.replica()));
         if let Some(replica) = local.filter(|own| own.raft.is_populated() && !own.raft.is_removed())
         {
-            match replica.begin_backup(id, BackupPoint::Moment(id)).await {
+            match replica.begin_backup(id, BackupPoint::ClusterSnapshot(id)).await {
                 Ok(backup) => {
                     let metadata = backup.metadata().clone();
                     return Ok(ShardBackup::new(
@@ -169,7 +169,7 @@ impl ShardManager {
                 let metadata = metadata.as_deref().and_then(|metadata| metadata.first_chunk());
                 let metadata =
                     metadata.map(|metadata: &[u8; header::LEN]| BackupHeader::decode(metadata));
-                let metadata = metadata.unwrap_or(Err(BackupError::Other));
+                let metadata = metadata.unwrap_or(Err(BackupError::NotABackup));
                 metadata
                     .map_err(|error| format!("node {node} sent an invalid backup reply: {error}"))
             });
@@ -314,7 +314,7 @@ impl ShardedBackup {
         let id = self.metadata.id;
         let parts = self.parts.iter();
         // A failure surfaces when that pool is read.
-        join_all(parts.map(|part| part.source.ask(part.shard, id, BackupStep::Keep))).await;
+        join_all(parts.map(|part| part.source.ask(part.shard, id, BackupStep::KeepAlive))).await;
     }
 }
 

@@ -53,7 +53,7 @@ pub enum AdminCommand {
     /// Move a shard's replica from the first node to the second.
     Move(ShardId, NodeId, NodeId),
     /// Transfer leadership of the first shard.
-    HandOver,
+    TransferLeadership,
     /// Remove a member that no shard needs.
     Remove(NodeId),
 }
@@ -67,7 +67,7 @@ impl AdminCommand {
             AdminCommand::Drain(node, true) => format!("drain {node}"),
             AdminCommand::Drain(node, false) => format!("undrain {node}"),
             AdminCommand::Move(shard, from, to) => format!("move {shard} {from} {to}"),
-            AdminCommand::HandOver => "hand-over".to_owned(),
+            AdminCommand::TransferLeadership => "hand-over".to_owned(),
             AdminCommand::Remove(node) => format!("remove {node}"),
         }
     }
@@ -83,7 +83,7 @@ impl AdminCommand {
             ["move", shard, from, to] => {
                 AdminCommand::Move(ShardId(shard.parse().ok()?), node(from)?, node(to)?)
             }
-            ["hand-over"] => AdminCommand::HandOver,
+            ["hand-over"] => AdminCommand::TransferLeadership,
             ["remove", id] => AdminCommand::Remove(node(id)?),
             _ => return None,
         })
@@ -299,7 +299,7 @@ impl ShardManager {
         deadline: Duration,
     ) -> Result<Option<Result<String, String>>, CallError> {
         let Some((transport, _)) = &self.peers else { return Ok(None) };
-        let request = Request::Forward(PeerRequest::Order(text.into()).into());
+        let request = Request::Forward(PeerRequest::Admin(text.into()).into());
         let (class, shard) = (Class::Replication, ShardId::FIRST);
         Ok(match transport.call(Call { to, class, shard, request, deadline }).await? {
             Reply::Forward(Forwarded::Done { count, flags, payload }) if flags & ORDER != 0 => {
@@ -350,7 +350,7 @@ impl ShardManager {
         let known = self.stored_map();
         let mut map = known.unwrap_or_else(|| ShardMap::unsharded(self.settings.replicas));
         let done = match command {
-            AdminCommand::HandOver => return self.transfer_leadership().await,
+            AdminCommand::TransferLeadership => return self.transfer_leadership().await,
             AdminCommand::Remove(node) => return self.remove_checked(node).await,
             AdminCommand::Shards(count) => self.reshard(&mut map, count),
             _ if map.shards.is_empty() => {

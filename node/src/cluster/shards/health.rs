@@ -242,7 +242,7 @@ impl ShardManager {
             });
             let healthy = healthy.map(|(node, _)| *node).collect();
             let mut claims = reports.values().filter_map(|(_, status)| status.leads.get(&shard));
-            let Some(led) = claims.find(|led| !led.is_missed) else {
+            let Some(led) = claims.find(|led| !led.is_quorum_lost) else {
                 let last = self
                     .statuses
                     .last_quorum_status(shard)

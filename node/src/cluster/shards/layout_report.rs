@@ -38,7 +38,7 @@ impl ShardManager {
             .collect();
         let wanted = members.len().min(usize::from(table.map.replicas));
         for shard in table.map.shards.keys() {
-            let working = led.get(shard).filter(|led| !led.is_missed);
+            let working = led.get(shard).filter(|led| !led.is_quorum_lost);
             match working.map(|led| led.voters.iter().filter(|n| answering.contains(n)).count()) {
                 None => unhealthy_shards.down.push(*shard),
                 Some(voters) if voters < wanted => unhealthy_shards.short.push(*shard),
@@ -120,7 +120,7 @@ impl ShardManager {
         // Ignore unresponsive leaders, since a dead node's last report still claims leadership.
         let led = self.statuses.shard_status(shard);
         let (leader, led) =
-            led.filter(|(by, led)| self.is_responsive(*by) && !led.is_missed).unzip();
+            led.filter(|(by, led)| self.is_responsive(*by) && !led.is_quorum_lost).unzip();
         let last = self.statuses.last_quorum_status(shard).map(|(_, last)| last);
         let units = units.cloned().unwrap_or_default();
         // Trust a report of zero units to migrate only if the leader had seen this revision of the

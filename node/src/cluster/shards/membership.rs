@@ -21,11 +21,11 @@ const TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) enum MembershipStep {
     /// Promote these nodes together. Unreachable members of `leaving` are removed in the same
     /// change.
-    Admit { nodes: Vec<NodeId>, leaving: BTreeSet<NodeId> },
+    Promote { nodes: Vec<NodeId>, leaving: BTreeSet<NodeId> },
     /// Remove this member.
     Remove(NodeId),
     /// Transfer leadership to this voter, or to any.
-    HandOver(Option<NodeId>),
+    TransferLeadership(Option<NodeId>),
 }
 
 /// Returns the next step for the leader `own` to reconcile its group with `placed`. `is_known`
@@ -44,7 +44,7 @@ pub(super) fn next_step(
         // from the map.
         let are_known = missing.iter().all(|node| is_known(*node));
         let leaving = surplus.map(|member| member.node).collect();
-        return are_known.then_some(MembershipStep::Admit { nodes: missing, leaving });
+        return are_known.then_some(MembershipStep::Promote { nodes: missing, leaving });
     }
     // Remove an unreachable member first: the others may be needed for the quorum.
     if let Some(member) = surplus.min_by_key(|member| member.is_reachable()) {
@@ -55,7 +55,7 @@ pub(super) fn next_step(
     let is_there = |node: &NodeId| members.iter().any(|m| m.node == *node && m.is_reachable());
     let first = placed.nodes.first().copied().filter(|node| is_there(node) && is_known(*node));
     let leads_on = placed.nodes.contains(&own) && first.is_none_or(|first| first == own);
-    (!leads_on).then_some(MembershipStep::HandOver(first))
+    (!leads_on).then_some(MembershipStep::TransferLeadership(first))
 }
 
 impl ShardManager {
@@ -98,14 +98,14 @@ impl ShardManager {
         let step = if first.raft.is_removed() {
             // This node was removed from the cluster, so it must give up leadership: it gets no map
             // updates, and no node polls its status.
-            Some(MembershipStep::HandOver(None))
+            Some(MembershipStep::TransferLeadership(None))
         } else {
             self.readdress(replica, &members, &known).await;
             next_step(self.shards.node(), placed, &members, |node| address(node).is_some())
         };
         let shard = replica.shard();
         match step {
-            Some(MembershipStep::Admit { nodes, leaving }) => {
+            Some(MembershipStep::Promote { nodes, leaving }) => {
                 let nodes = nodes.iter().filter_map(|node| Some((*node, address(*node)?.as_str())));
                 replica.admit_all(&nodes.collect::<Vec<_>>(), leaving);
             }
@@ -113,13 +113,13 @@ impl ShardManager {
                 Ok(()) => tracing::info!("node {node} has no replica of shard {shard} any more"),
                 Err(why) => tracing::debug!("node {node} stays a member of shard {shard}: {why}"),
             },
-            Some(MembershipStep::HandOver(to))
+            Some(MembershipStep::TransferLeadership(to))
                 if self.now() - *handed_over >= TRANSFER_INTERVAL =>
             {
                 *handed_over = self.now();
                 replica.transfer_leadership(to).await;
             }
-            Some(MembershipStep::HandOver(_)) | None => {}
+            Some(MembershipStep::TransferLeadership(_)) | None => {}
         }
     }
 

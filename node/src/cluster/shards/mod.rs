@@ -175,7 +175,7 @@ impl ShardManager {
         self.shards.first().replica().executor().sleep(duration).await;
     }
 
-    /// Sets the handler of [`AdminCommand::HandOver`].
+    /// Sets the handler of [`AdminCommand::TransferLeadership`].
     pub fn set_switchover(&self, switchover: Switchover) {
         self.switchover.get_or_init(|| switchover);
     }

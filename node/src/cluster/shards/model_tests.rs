@@ -99,7 +99,10 @@ impl World {
         let led = |(shard, (by, led)): (&ShardId, &(NodeId, ShardStatus))| {
             (
                 *shard,
-                ShardStatus { is_missed: led.is_missed || silence(by) >= Some(3), ..led.clone() },
+                ShardStatus {
+                    is_quorum_lost: led.is_quorum_lost || silence(by) >= Some(3),
+                    ..led.clone()
+                },
             )
         };
         let nodes = self.members.keys();
@@ -183,7 +186,7 @@ impl World {
             voters: group.all_voters().into_iter().collect(),
             members: group.all_voters().union(&group.learners).copied().collect(),
             is_changing: group.next.is_some(),
-            is_missed: !works,
+            is_quorum_lost: !works,
             revision,
             leaving,
             ..ShardStatus::default()
@@ -207,7 +210,7 @@ impl World {
         let members: Vec<_> = group.voters.union(&group.learners).map(member).collect();
         let is_known = |node| self.members.contains_key(&node);
         match next_step(leader, placed, &members, is_known) {
-            Some(MembershipStep::Admit { nodes, leaving }) => {
+            Some(MembershipStep::Promote { nodes, leaving }) => {
                 let are_filled = nodes.iter().all(|node| group.learners.contains(node));
                 if are_filled && nodes.iter().all(|node| self.is_up(*node)) {
                     let remains = |node: &&NodeId| self.is_up(**node) || !leaving.contains(node);
@@ -226,7 +229,7 @@ impl World {
                     group.next = Some(without.voters);
                 }
             }
-            Some(MembershipStep::HandOver(to)) => {
+            Some(MembershipStep::TransferLeadership(to)) => {
                 let others = group.voters.iter().copied();
                 let others = others.filter(|node| *node != leader && self.is_up(*node));
                 let next = self.pick(others.filter(|n| to.is_none_or(|to| to == *n)).collect());
@@ -326,7 +329,7 @@ fn member(node: NodeId, is_voter: bool, is_up: bool) -> GroupMember {
         matched: None,
         seen_ms: is_up.then_some(0),
         missing_ms: None,
-        missed_ms: 1000,
+        unreachable_after_ms: 1000,
     }
 }
 
@@ -367,7 +370,7 @@ fn a_newcomer_takes_the_vote_of_a_dead_member_in_one_step() {
     let step = next_step(NodeId(1), &placed, &members, |_| true);
     assert_eq!(
         step,
-        Some(MembershipStep::Admit { nodes: vec![NodeId(4)], leaving: [NodeId(3)].into() })
+        Some(MembershipStep::Promote { nodes: vec![NodeId(4)], leaving: [NodeId(3)].into() })
     );
 }
 

@@ -38,7 +38,7 @@ pub struct ShardStatus {
     /// A membership change is not yet committed, and may still need a departing member.
     pub is_changing: bool,
     /// Whether the leader has lost its quorum.
-    pub is_missed: bool,
+    pub is_quorum_lost: bool,
     /// Data size counted against the limit.
     pub bytes: u64,
     /// The memory limit.
@@ -111,7 +111,7 @@ impl NodeStatus {
                 "voters": ids(&led.voters),
                 "members": ids(&led.members),
                 "is_changing": led.is_changing,
-                "is_missed": led.is_missed,
+                "is_missed": led.is_quorum_lost,
                 "bytes": led.bytes,
                 "limit_bytes": led.limit_bytes,
                 "keys": led.keys,
@@ -154,7 +154,7 @@ impl NodeStatus {
                 voters: ids(&of["voters"]),
                 members: ids(&of["members"]),
                 is_changing: of["is_changing"] == true,
-                is_missed: of["is_missed"] == true,
+                is_quorum_lost: of["is_missed"] == true,
                 bytes: number(of, "bytes"),
                 limit_bytes: number(of, "limit_bytes"),
                 keys: keys.filter_map(pair).collect(),
@@ -213,20 +213,20 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
     let leaving = |map: &ShardMap| {
         let others = map.owned().iter().filter(|owned| owned.shard != replica.shard());
         let local = others.flat_map(|owned| {
-            let held = units.runs().filter(|(_, state)| *state != UnitState::Nothing);
+            let held = units.runs().filter(|(_, state)| *state != UnitState::Unowned);
             held.map(|(run, _)| u64::from(run.overlap(owned.run)))
         });
         local.sum::<u64>()
     };
     let served =
-        units.runs().filter(|(_, state)| matches!(state, UnitState::Own | UnitState::Still));
+        units.runs().filter(|(_, state)| matches!(state, UnitState::Owned | UnitState::Paused));
     let slots = served.map(|(run, _)| slots_in(run)).sum();
     let others = view.totals();
     ShardStatus {
         voters: voters.collect(),
         members: members.iter().map(|member| member.node).collect(),
         is_changing,
-        is_missed: replica.raft.has_lost_quorum(),
+        is_quorum_lost: replica.raft.has_lost_quorum(),
         bytes: store.content_bytes(),
         limit_bytes: store.limit_bytes(),
         keys: (0..Db::CLASSIC).map(key_counts).chain([(others.keys, others.expires)]).collect(),
@@ -248,7 +248,7 @@ pub(super) fn slots_in(run: UnitRange) -> u64 {
 pub struct NodeStatuses {
     nodes: Mutex<BTreeMap<NodeId, (Instant, NodeStatus)>>,
     /// Each shard's last report from a leader with a quorum, retained after that leader is gone.
-    last_led: Mutex<BTreeMap<ShardId, (Instant, ShardStatus)>>,
+    last_leader_reports: Mutex<BTreeMap<ShardId, (Instant, ShardStatus)>>,
 }
 
 impl NodeStatuses {
@@ -282,11 +282,11 @@ impl NodeStatuses {
         for (reported_at, status) in known.values() {
             let is_old = now - *reported_at >= old;
             for (shard, led) in &status.leads {
-                let is_missed = led.is_missed || is_old;
+                let is_quorum_lost = led.is_quorum_lost || is_old;
                 words.push((
-                    (!is_missed, *reported_at),
+                    (!is_quorum_lost, *reported_at),
                     *shard,
-                    ShardStatus { is_missed, ..led.clone() },
+                    ShardStatus { is_quorum_lost, ..led.clone() },
                 ));
             }
         }
@@ -321,10 +321,10 @@ impl NodeStatuses {
         if nodes.get(&node).is_some_and(|(newest, _)| *newest > requested_at) {
             return;
         }
-        let mut last_led = self.last_led.lock();
-        for (shard, led) in status.leads.iter().filter(|(_, led)| !led.is_missed) {
-            if last_led.get(shard).is_none_or(|(newest, _)| *newest <= requested_at) {
-                last_led.insert(*shard, (requested_at, led.clone()));
+        let mut last_leader_reports = self.last_leader_reports.lock();
+        for (shard, led) in status.leads.iter().filter(|(_, led)| !led.is_quorum_lost) {
+            if last_leader_reports.get(shard).is_none_or(|(newest, _)| *newest <= requested_at) {
+                last_leader_reports.insert(*shard, (requested_at, led.clone()));
             }
         }
         nodes.insert(node, (requested_at, status));
@@ -332,7 +332,7 @@ impl NodeStatuses {
 
     /// Returns the time and contents of a shard's last report from a leader with a quorum.
     pub fn last_quorum_status(&self, shard: ShardId) -> Option<(Instant, ShardStatus)> {
-        self.last_led.lock().get(&shard).cloned()
+        self.last_leader_reports.lock().get(&shard).cloned()
     }
 
     /// Polls `nodes`, and forgets former members.
@@ -349,7 +349,7 @@ impl NodeStatuses {
 }
 
 async fn ask(transport: &SharedTransport, node: NodeId) -> Option<NodeStatus> {
-    let request = Request::Forward(PeerRequest::Standing.into());
+    let request = Request::Forward(PeerRequest::NodeStatus.into());
     let (class, shard, deadline) = (Class::Replication, ShardId::FIRST, REQUEST_TIMEOUT);
     match transport.call(Call { to: node, class, shard, request, deadline }).await {
         Ok(Reply::Forward(Forwarded::Done { flags, payload, .. })) if flags & STANDING != 0 => {
@@ -410,7 +410,7 @@ mod tests {
             voters: vec![NodeId(1), NodeId(u64::MAX >> 1)],
             members: vec![NodeId(1)],
             is_changing: true,
-            is_missed: true,
+            is_quorum_lost: true,
             bytes: 5,
             limit_bytes: 10,
             keys: vec![(3, 1), (0, 0)],

@@ -27,7 +27,7 @@ pub(super) struct ClusterView {
 impl ClusterView {
     /// Returns a shard's status if its leader has a quorum.
     fn working(&self, shard: ShardId) -> Option<&ShardStatus> {
-        self.led.get(&shard).filter(|led| !led.is_missed)
+        self.led.get(&shard).filter(|led| !led.is_quorum_lost)
     }
 
     fn is_lost(&self, node: NodeId) -> bool {

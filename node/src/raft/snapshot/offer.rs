@@ -67,7 +67,7 @@ pub struct Offer {
 struct Transfers {
     /// Members with an unfinished transfer.
     wanting: BTreeSet<NodeId>,
-    under_way: usize,
+    in_progress: usize,
     /// Each member's furthest progress, and when it was reached.
     furthest: BTreeMap<NodeId, (u64, Instant)>,
     /// Time of creation or of the last progress report.
@@ -111,7 +111,7 @@ impl Offers {
         };
         let tries = Transfers {
             wanting: BTreeSet::new(),
-            under_way: 0,
+            in_progress: 0,
             furthest: BTreeMap::new(),
             last: now,
             has_arrived: false,
@@ -158,7 +158,7 @@ impl State {
         }
         let until = tries.last + CATCH_UP_TIMEOUT;
         tries.is_withdrawn |= now >= until;
-        let is_wanted = !tries.wanting.is_empty() || tries.under_way > 0;
+        let is_wanted = !tries.wanting.is_empty() || tries.in_progress > 0;
         if tries.has_arrived && !is_wanted && !tries.is_withdrawn {
             self.places.push(Retained { kept: offer.kept, until });
         }
@@ -185,7 +185,7 @@ impl Offer {
 
     /// Starts or resumes a transfer to a member.
     pub fn begin(&self, to: NodeId) -> TransferAttempt<'_> {
-        self.tries.lock().under_way += 1;
+        self.tries.lock().in_progress += 1;
         TransferAttempt { offer: self, to }
     }
 
@@ -223,7 +223,7 @@ impl TransferAttempt<'_> {
 
 impl Drop for TransferAttempt<'_> {
     fn drop(&mut self) {
-        self.offer.tries.lock().under_way -= 1;
+        self.offer.tries.lock().in_progress -= 1;
     }
 }
 

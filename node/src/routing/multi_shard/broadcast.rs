@@ -63,14 +63,14 @@ impl Fanout<'_> {
         let mut is_due = is_flush;
         while start.elapsed() < MIGRATION_TIMEOUT {
             let needs_retry =
-                |(answered, _): &(ShardReply, CommandPart)| answered.is_elsewhere || is_due;
+                |(answered, _): &(ShardReply, CommandPart)| answered.is_wrong_shard || is_due;
             let (again, over): (Vec<_>, Vec<_>) =
                 replies.into_iter().zip(parts).partition(needs_retry);
             (replies, parts) = over.into_iter().unzip();
             if again.is_empty() {
                 break;
             }
-            is_due = is_flush && again.iter().any(|(answered, _)| answered.is_elsewhere);
+            is_due = is_flush && again.iter().any(|(answered, _)| answered.is_wrong_shard);
             backoff.wait().await;
             let again: Vec<CommandPart> = again.into_iter().map(|(_, part)| part).collect();
             replies.extend(self.ask_all(spec, &again).await?);
@@ -112,10 +112,10 @@ impl Fanout<'_> {
             let route = table.route(table.holder(unit)).ok_or(UnknownOutcome)?;
             let answered =
                 self.ask_all(spec, &[CommandPart::of(route, &words)]).await?.into_iter().next();
-            let ShardReply { reply, is_elsewhere } = answered.unwrap_or_default();
+            let ShardReply { reply, is_wrong_shard } = answered.unwrap_or_default();
             // At the end of its slot range, a shard returns the cursor at which the next shard
             // starts.
-            if !is_elsewhere {
+            if !is_wrong_shard {
                 return Ok(match only_locally_led {
                     true => self.with_selected_cursor(&table, reply),
                     false => MergedReply::One(reply),
@@ -192,7 +192,7 @@ impl Fanout<'_> {
         let (start, mut backoff) = (clock::now(), Backoff::fast());
         while start.elapsed() < MIGRATION_TIMEOUT {
             let replies = self.ask_all(spec, &parts).await?;
-            if !replies.iter().any(|answered| answered.is_elsewhere) {
+            if !replies.iter().any(|answered| answered.is_wrong_shard) {
                 return Ok(Some(replies.into_iter().map(|answered| answered.reply).collect()));
             }
             backoff.wait().await;

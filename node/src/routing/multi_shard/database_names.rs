@@ -55,7 +55,7 @@ impl NameLookup {
     }
 
     fn push_write(&self, batch: &mut Batch) {
-        let give = NamesChange::Give(&self.text);
+        let give = NamesChange::Assign(&self.text);
         batch.push_encoded(CommandId::InternalNames.spec(), |out| give.encode(out, self.db));
     }
 }
@@ -80,7 +80,7 @@ impl Fanout<'_> {
                 answers[at] == Ok(VACANT_NAME)
                     || answers[at] == Ok(UNKNOWN_NAME) && some[at].allocates
             });
-            let writer = Fanout { takes_stale: false, ..*self };
+            let writer = Fanout { allows_stale: false, ..*self };
             writer.ask_holders(some, open, NameLookup::push_write, answers).await;
         }
         let number = |reply: i64| (reply > UNKNOWN_NAME).then_some(reply.cast_unsigned());
@@ -114,8 +114,8 @@ impl Fanout<'_> {
                     open.extend(part);
                     continue;
                 };
-                for (&at, (reply, is_elsewhere)) in part.iter().zip(lane.each()) {
-                    if is_elsewhere {
+                for (&at, (reply, is_wrong_shard)) in part.iter().zip(lane.each()) {
+                    if is_wrong_shard {
                         table.record_misroute(unit(at), *shard);
                         open.push(at);
                     } else {

@@ -28,7 +28,7 @@ impl Fanout<'_> {
         argv: Argv<'_>,
     ) -> Result<MergedReply, UnknownOutcome> {
         // A stale read could cause a needless index rebuild.
-        let fanout = Fanout { takes_stale: false, ..*self };
+        let fanout = Fanout { allows_stale: false, ..*self };
         let mut change = Redefinition::new(spec.id, self.db, argv);
         let Some(reply) = fanout.carry_out(&mut change).await? else {
             return Ok(MergedReply::Refused(WireError::TryAgain));
@@ -61,7 +61,7 @@ impl Fanout<'_> {
         while last_step.elapsed() < MIGRATION_TIMEOUT {
             let routes = self.database_routes();
             let answers = self.survey(&routes, &change.survey_args()).await?;
-            let is_blocked = answers.iter().any(|answer| answer.is_elsewhere);
+            let is_blocked = answers.iter().any(|answer| answer.is_wrong_shard);
             let replies = answers.into_iter().map(|answer| answer.reply);
             let replies: Vec<_> = routes.iter().map(ShardRoute::shard).zip(replies).collect();
             let plan = if is_blocked {
@@ -72,7 +72,9 @@ impl Fanout<'_> {
             let has_stepped = match plan {
                 RedefinitionStep::Done(reply) => return Ok(Some(reply)),
                 RedefinitionStep::Wait => false,
-                RedefinitionStep::Tell(orders) => self.send_steps(&routes, orders, change).await?,
+                RedefinitionStep::Execute(orders) => {
+                    self.send_steps(&routes, orders, change).await?
+                }
             };
             if let Some(reply) = change.outcome() {
                 return Ok(Some(reply));
@@ -103,7 +105,7 @@ impl Fanout<'_> {
         let mut has_stepped = false;
         for result in join_all(requests).await {
             let (order, answer) = result?;
-            if !answer.is_elsewhere {
+            if !answer.is_wrong_shard {
                 change.record_reply(order, answer.reply);
                 has_stepped = true;
             }
@@ -138,7 +140,8 @@ impl Fanout<'_> {
         let (start, survey_args) = (clock::now(), IndexSurvey::request_args(b""));
         let words: Vec<Vec<u8>> = argv.iter().map(<[u8]>::to_vec).collect();
         let has_keys = |it: &ShardReply| {
-            !it.is_elsewhere && IndexSurvey::read(&it.reply).is_none_or(|survey| survey.has_keys())
+            !it.is_wrong_shard
+                && IndexSurvey::read(&it.reply).is_none_or(|survey| survey.has_keys())
         };
         let mut backoff = Backoff::fast();
         while start.elapsed() < MIGRATION_TIMEOUT {
@@ -151,7 +154,7 @@ impl Fanout<'_> {
                 {
                     let parts = [CommandPart::of(&route, &words)];
                     let answer = self.ask_all(spec, &parts).await?.pop().ok_or(UnknownOutcome)?;
-                    if !answer.is_elsewhere {
+                    if !answer.is_wrong_shard {
                         return Ok(MergedReply::One(answer.reply));
                     }
                 }

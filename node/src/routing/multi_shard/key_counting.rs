@@ -31,7 +31,7 @@ impl Fanout<'_> {
     /// stale or node-local reads do not need exact coverage.
     pub(super) fn needs_census(&self, spec: &Spec) -> bool {
         matches!(spec.id, CommandId::Keys | CommandId::DbSize)
-            && !self.takes_stale
+            && !self.allows_stale
             && !self.only_locally_led
             && self.shards.first().replica().read_data().store().supports(Rule::Census)
     }
@@ -75,11 +75,11 @@ impl Fanout<'_> {
             batch.push_read(spec, self.db, argv, false);
             batch.push_read(slots, self.db, Argv::from(&name), false);
         });
-        let ShardReply { reply: replies, is_elsewhere } = asked.await?;
+        let ShardReply { reply: replies, is_wrong_shard } = asked.await?;
         let (before, rest) = replies.split_at(reply_end(&replies).ok_or(UnknownOutcome)?);
         let (reply, after) = rest.split_at(reply_end(rest).ok_or(UnknownOutcome)?);
         let slots = parse_slots_reply(before).unwrap_or_default();
-        let counts = !is_elsewhere && (before == after || reply.starts_with(b"-"));
+        let counts = !is_wrong_shard && (before == after || reply.starts_with(b"-"));
         Ok(counts.then(|| Share { reply: reply.to_vec(), slots }))
     }
 }

@@ -55,7 +55,7 @@ pub struct Fanout<'a> {
     /// How the client's reads update access metadata.
     pub touch: Touch,
     /// Stale reads from local replicas are allowed.
-    pub takes_stale: bool,
+    pub allows_stale: bool,
     /// Restricts the command to shards led here, since Redis Cluster clients query each master
     /// separately.
     pub only_locally_led: bool,
@@ -96,7 +96,7 @@ impl Fanout<'_> {
                 let routes = self.shards.table().routes().cloned().collect();
                 self.broadcast(spec, argv, self.select_shards(spec, routes), merge).await
             }
-            Target::Together => self.describe_snapshots(spec, argv).await,
+            Target::AllAtomically => self.describe_snapshots(spec, argv).await,
             Target::Node | Target::Unit(_) => Err(UnknownOutcome),
         }
     }
@@ -111,8 +111,8 @@ impl Fanout<'_> {
         fill: impl FnOnce(&mut Batch),
     ) -> Result<ShardReply, UnknownOutcome> {
         let answer = self.ask_for_each(route, fill).await?;
-        let is_elsewhere = answer.again.iter().any(Option::is_some);
-        Ok(ShardReply { reply: answer.replies, is_elsewhere })
+        let is_wrong_shard = answer.again.iter().any(Option::is_some);
+        Ok(ShardReply { reply: answer.replies, is_wrong_shard })
     }
 
     /// Like [`Self::ask`], but keeps the replies separate.
@@ -129,7 +129,7 @@ impl Fanout<'_> {
             batch.set_origin(self.session);
             fill(&mut batch);
         }
-        if !self.takes_stale || !route.read_stale(&submission, self.stats).await {
+        if !self.allows_stale || !route.read_stale(&submission, self.stats).await {
             route.run(&mut submission, self.session, self.stats).await?;
         }
         let take = |batch: &mut Batch, replies: &mut Vec<u8>| {

@@ -62,7 +62,7 @@ impl Fanout<'_> {
             };
             has_begun |= replies.iter().any(|it| !it.reply.starts_with(b"-"));
             let lacks_dedup_record =
-                |it: &ShardReply| Cause::of_reply(&it.reply) == Some(Cause::NoReceipt);
+                |it: &ShardReply| Cause::of_reply(&it.reply) == Some(Cause::DedupUnavailable);
             if has_begun && replies.iter().any(lacks_dedup_record) {
                 // Some parts have executed, so do not pass on the shard's error: it would tell the
                 // client that resending the whole command without a dedup id is safe.
@@ -71,8 +71,8 @@ impl Fanout<'_> {
                 return Ok(MergedReply::Refused(Cause::TryAgain.error(why)));
             }
             left.clear();
-            for (part, ShardReply { reply, is_elsewhere }) in parts.into_iter().zip(replies) {
-                if is_elsewhere {
+            for (part, ShardReply { reply, is_wrong_shard }) in parts.into_iter().zip(replies) {
+                if is_wrong_shard {
                     self.record_misroute(&table, argv, &part);
                     left.extend(part.keys);
                     continue;
@@ -128,8 +128,8 @@ impl Fanout<'_> {
         }
         let mut each = Vec::new();
         for answer in join_all(asked).await {
-            for (reply, is_elsewhere) in answer?.each() {
-                each.push(ShardReply { reply: reply.to_vec(), is_elsewhere });
+            for (reply, is_wrong_shard) in answer?.each() {
+                each.push(ShardReply { reply: reply.to_vec(), is_wrong_shard });
             }
         }
         Ok(each)

@@ -11,7 +11,7 @@ pub struct ShardReply {
     /// The whole reply.
     pub reply: Vec<u8>,
     /// Another shard owns some or all of the keys.
-    pub is_elsewhere: bool,
+    pub is_wrong_shard: bool,
 }
 
 /// The replies to a batch.

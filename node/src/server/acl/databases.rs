@@ -202,6 +202,6 @@ fn needs_all_databases(spec: &Spec, argv: Argv<'_>) -> bool {
         Id::ClusterGetKeysInSlot | Id::ClusterCountKeysInSlot => true,
         // Invalidation messages name keys without their database.
         Id::ClientTracking => argv.iter().any(|word| word.eq_ignore_ascii_case(b"bcast")),
-        _ => spec.shards == Shards::Together,
+        _ => spec.shards == Shards::AllAtomically,
     }
 }

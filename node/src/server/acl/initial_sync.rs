@@ -30,7 +30,7 @@ use crate::shard::batch::Submission;
 pub enum UserSyncState {
     /// Not loaded: no client is admitted.
     #[default]
-    Nothing,
+    NotLoaded,
     /// As of the node's last shutdown.
     Stale,
     /// Synchronized with the cluster.
@@ -72,8 +72,8 @@ pub async fn sync_users(shared: &Shared, stats: &Stats) {
                     apply_users(shared, found);
                     true
                 }
-                Ok(FetchOutcome::NothingNew) => true,
-                Ok(FetchOutcome::Nothing) | Err(_) => false,
+                Ok(FetchOutcome::UpToDate) => true,
+                Ok(FetchOutcome::Unavailable) | Err(_) => false,
             }
             && timeout(LEADER_TIMEOUT, shared.shard_manager.refresh_map(stats)).await == Ok(true);
         refresh_users(shared);
@@ -81,12 +81,12 @@ pub async fn sync_users(shared: &Shared, stats: &Stats) {
         let sync_state = match is_caught_up || has_fetched {
             _ if awaits_file() => before,
             true => UserSyncState::Current,
-            false if before == UserSyncState::Nothing && replica.raft.is_populated() => {
+            false if before == UserSyncState::NotLoaded && replica.raft.is_populated() => {
                 UserSyncState::Stale
             }
             false => before,
         };
-        if before == UserSyncState::Nothing && sync_state != before {
+        if before == UserSyncState::NotLoaded && sync_state != before {
             let now = clock::now();
             if replica.expects_switch()
                 && now < *switch_deadline.get_or_insert(now + SWITCH_TIMEOUT)
@@ -111,7 +111,7 @@ pub async fn sync_users(shared: &Shared, stats: &Stats) {
             return;
         }
         match sync_state {
-            UserSyncState::Nothing => backoff.wait().await,
+            UserSyncState::NotLoaded => backoff.wait().await,
             _ => serving_backoff.wait().await,
         }
     }
@@ -145,20 +145,20 @@ enum FetchOutcome {
     /// A newer set of users.
     Users(Users),
     /// This node's users are current.
-    NothingNew,
+    UpToDate,
     /// No reply, or the users changed during the read.
-    Nothing,
+    Unavailable,
 }
 
 async fn fetch_users(shared: &Shared, stats: &Stats) -> FetchOutcome {
     let mut submission = Submission::new();
     let mut client = ShardClient::new(shared.shards.first(), 0, stats, &mut submission);
     match changes(&mut client).await {
-        Some(changes) if changes <= shared.acl.changes() => FetchOutcome::NothingNew,
+        Some(changes) if changes <= shared.acl.changes() => FetchOutcome::UpToDate,
         Some(changes) => read_users(&mut client, changes)
             .await
-            .map_or(FetchOutcome::Nothing, FetchOutcome::Users),
-        None => FetchOutcome::Nothing,
+            .map_or(FetchOutcome::Unavailable, FetchOutcome::Users),
+        None => FetchOutcome::Unavailable,
     }
 }
 

@@ -265,7 +265,7 @@ impl Acl {
         let _ = self
             .sync_state
             .subscribe()
-            .wait_for(|sync_state| *sync_state != UserSyncState::Nothing)
+            .wait_for(|sync_state| *sync_state != UserSyncState::NotLoaded)
             .await;
     }
 

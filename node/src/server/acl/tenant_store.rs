@@ -69,7 +69,7 @@ pub struct TenantStore<'a> {
 impl<'a> TenantStore<'a> {
     /// Creates a store that sends requests on behalf of `fanout`.
     pub fn new(shared: &'a Shared, fanout: Fanout<'a>) -> TenantStore<'a> {
-        let fanout = Fanout { proto: Proto::Resp3, takes_stale: false, once: None, ..fanout };
+        let fanout = Fanout { proto: Proto::Resp3, allows_stale: false, once: None, ..fanout };
         TenantStore { shared, fanout }
     }
 
@@ -242,7 +242,7 @@ impl<'a> TenantStore<'a> {
             let (table, unit) = (fanout.shards.table(), family.map(Unit::of_family));
             let route = unit.and_then(|unit| table.route(table.holder(unit))).unwrap_or(&first);
             let answer = fanout.ask(route, &fill).await.map_err(|_| IN_DOUBT)?;
-            let Some(unit) = unit.filter(|_| answer.is_elsewhere) else {
+            let Some(unit) = unit.filter(|_| answer.is_wrong_shard) else {
                 return values_in(&answer.reply);
             };
             table.record_misroute(unit, route.shard());
@@ -262,7 +262,7 @@ pub async fn resume_deletions(shared: Arc<Shared>) {
         db: 0,
         proto: Proto::Resp3,
         touch: Touch::Peek,
-        takes_stale: false,
+        allows_stale: false,
         only_locally_led: false,
         once: None,
     };

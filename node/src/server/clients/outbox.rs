@@ -137,7 +137,7 @@ pub enum PutOutcome {
     /// The queue was empty; the caller must wake the connection.
     First,
     /// The queue already had messages, so the connection needs no wakeup.
-    Behind,
+    Appended,
     /// The high-water mark was crossed; the caller must wake the connection immediately.
     HighWater,
     /// The limit was exceeded; the caller must close the client.
@@ -157,7 +157,7 @@ impl Outbox {
         let bytes = message.len() as u64;
         if bytes == 0 {
             // The message has no representation in this protocol.
-            return PutOutcome::Behind;
+            return PutOutcome::Appended;
         }
         let before = self.waiting_bytes.fetch_add(bytes, Ordering::Release);
         let now = before + bytes;
@@ -172,7 +172,7 @@ impl Outbox {
             _ if before < WAKE_THRESHOLD_BYTES && now >= WAKE_THRESHOLD_BYTES => {
                 PutOutcome::HighWater
             }
-            _ => PutOutcome::Behind,
+            _ => PutOutcome::Appended,
         }
     }
 
@@ -257,12 +257,12 @@ mod tests {
         let encode = |w: &mut Writer<'_>| w.raw(b"12345");
         let mut message = Message::new(&encode);
         assert_eq!(outbox.put(&mut message, 10), PutOutcome::First);
-        assert_eq!(outbox.put(&mut message, 10), PutOutcome::Behind);
+        assert_eq!(outbox.put(&mut message, 10), PutOutcome::Appended);
         let taken = outbox.take();
         assert_eq!((taken[0].bytes(), outbox.waiting_bytes()), (&b"1234512345"[..], 10));
         assert_eq!(outbox.take().len(), 0);
         outbox.note_sent(5);
-        assert_eq!(outbox.put(&mut message, 10), PutOutcome::Behind);
+        assert_eq!(outbox.put(&mut message, 10), PutOutcome::Appended);
         assert_eq!(outbox.put(&mut message, 10), PutOutcome::OverLimit);
         assert_eq!(outbox.put(&mut message, 0), PutOutcome::Closed);
         assert!(outbox.take().is_empty(), "nobody will send them");
@@ -285,7 +285,7 @@ mod tests {
             put.push(outbox.put(&mut Message::new(&|w| w.raw(&text)), 0));
             wanted.extend(text);
         }
-        let mut wanted_put = [PutOutcome::Behind; 7];
+        let mut wanted_put = [PutOutcome::Appended; 7];
         (wanted_put[0], wanted_put[5]) = (PutOutcome::First, PutOutcome::HighWater);
         assert_eq!(put, wanted_put);
         let mut sent = Vec::new();

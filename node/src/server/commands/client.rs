@@ -56,7 +56,7 @@ fn databases(cx: &Context<'_>) -> u64 {
 fn check_users(cx: &Context<'_>, filter: &Filter) -> Result<(), WireError> {
     for predicate in filter.wanted.iter().chain(&filter.unwanted) {
         if let ClientPredicate::User(user) = predicate
-            && cx.session.seat.is_none()
+            && cx.session.connection_permit.is_none()
             && cx.shared.acl.user(user, &cx.shared.config.get()).is_none()
         {
             return Err(WireError::Custom(format!("ERR No such user '{}'", lossy(user))));
@@ -392,7 +392,8 @@ pub(super) fn unblock(
     };
     let id = parse_i64(&argv[2]).ok_or(WireError::NotInteger)?;
     let client = u64::try_from(id).ok().and_then(|id| cx.shared.clients.get(id));
-    let client = client.filter(|other| cx.session.seat.is_none() || cx.client.may_reach(other));
+    let client =
+        client.filter(|other| cx.session.connection_permit.is_none() || cx.client.may_reach(other));
     w.int(client.is_some_and(|client| client.unblock(how)).into());
     Ok(())
 }

@@ -98,11 +98,11 @@ pub(super) enum FollowUp {
         is_forced: bool,
     },
     /// Changes the shard layout and replies with the outcome.
-    Order(AdminCommand),
+    Admin(AdminCommand),
     /// Replies with the shard layout.
     Layout,
     /// Transfers leadership to the given or the best member, and replies with the outcome.
-    HandOver(Option<NodeId>),
+    TransferLeadership(Option<NodeId>),
     /// Runs DEBUG POPULATE.
     Populate(PopulateArgs),
     /// Replies with a digest of all data.
@@ -245,7 +245,7 @@ fn run(
         Id::AclUsers => acl::users(cx, w),
         Id::AclWhoAmI => acl::who_am_i(cx, w),
         Id::ConfigGet => config::get(cx, argv, w),
-        Id::ConfigSet if cx.session.seat.is_some() => return Ok(FollowUp::Tenant),
+        Id::ConfigSet if cx.session.connection_permit.is_some() => return Ok(FollowUp::Tenant),
         _ if spec.parent == Some(Id::Tenant) && spec.id != Id::TenantHelp => {
             return Ok(FollowUp::Tenant);
         }
@@ -271,7 +271,7 @@ fn run(
         Id::RaftRemove => return replication::remove(cx, argv),
         Id::LayoutStatus => return Ok(FollowUp::Layout),
         _ if spec.parent == Some(Id::Layout) && spec.id != Id::LayoutHelp => {
-            return shards::parse_layout_change(cx, spec, argv).map(FollowUp::Order);
+            return shards::parse_layout_change(cx, spec, argv).map(FollowUp::Admin);
         }
         Id::BackupBegin => return Ok(FollowUp::Backup(BackupStep::Begin)),
         Id::BackupNext => return Ok(FollowUp::Backup(BackupStep::Next)),

@@ -105,7 +105,7 @@ pub(super) fn failover(cx: &Context<'_>, argv: Argv<'_>) -> Result<FollowUp, Wir
         Some(node) if node == replica.status().node => {
             Err(WireError::Static("ERR this node is already the leader"))
         }
-        to => Ok(FollowUp::HandOver(to)),
+        to => Ok(FollowUp::TransferLeadership(to)),
     }
 }
 

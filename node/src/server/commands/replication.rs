@@ -137,7 +137,7 @@ pub(super) fn status(cx: &mut Context<'_>, w: &mut Writer<'_>) {
         (b"purged_index", index(status.purged)),
         (b"snapshot_index", number(cx.shared.commits.checkpointed_index(replica.shard()))),
         (b"lease_ms", number(status.lease_ms)),
-        (b"last_io_ms", status.heard_ms.map_or(-1, number)),
+        (b"last_io_ms", status.last_contact_ms.map_or(-1, number)),
         (b"stale_ms", status.stale_ms.map_or(-1, number)),
         (b"member", replica.raft.is_member().into()),
     ];
@@ -195,7 +195,7 @@ mod tests {
             matched: None,
             seen_ms: None,
             missing_ms: None,
-            missed_ms: 0,
+            unreachable_after_ms: 0,
         };
         let members =
             [member(7, "10.0.0.1:16379"), member(8, "db-2:16379"), member(9, "[::1]:26379")];

@@ -63,7 +63,7 @@ pub enum BackupPools {
     /// A single shard.
     One(Arc<Backup>),
     /// Multiple shards.
-    Spread(Box<ShardedBackup>),
+    Sharded(Box<ShardedBackup>),
 }
 
 /// A connection's state between commands.
@@ -86,7 +86,7 @@ pub struct Session {
     /// The shard map was refreshed for the current command.
     pub has_current_map: bool,
     /// The user's rules contain unresolved database names.
-    pub lacks_numbers: bool,
+    pub has_unresolved_db_names: bool,
     /// Whether the client is authenticated and may run commands.
     pub authenticated: bool,
     /// The current user.
@@ -96,7 +96,7 @@ pub struct Session {
     /// The [`Acl::version`] at which `user` was loaded.
     pub(crate) acl_version: u64,
     /// The connection's slot in its tenant's quota.
-    pub seat: Option<ConnectionPermit>,
+    pub connection_permit: Option<ConnectionPermit>,
     /// Memory used by the watched keys.
     pub watched_bytes: usize,
     /// The CLIENT REPLY mode.
@@ -141,12 +141,12 @@ impl Session {
             has_entered_once: false,
             has_replaced_names: false,
             has_current_map: false,
-            lacks_numbers: has_unresolved_names(&user),
+            has_unresolved_db_names: has_unresolved_names(&user),
             authenticated: user.is_open(),
             is_restricted: !user.is_unrestricted(),
             user,
             acl_version,
-            seat: None,
+            connection_permit: None,
             watched_bytes: 0,
             replies: ReplyMode::On,
             queue: None,
@@ -173,13 +173,14 @@ impl Session {
     /// Switches to another tenant, or none, and drops all state tied to the previous one.
     pub fn switch_tenant(&mut self, permit: Option<ConnectionPermit>) {
         (self.subscriber, self.tracked, self.monitoring) = (None, None, None);
-        (self.watching, self.draft, self.backup, self.seat) = (None, None, None, permit);
+        (self.watching, self.draft, self.backup, self.connection_permit) =
+            (None, None, None, permit);
     }
 
     /// Returns the authenticated tenant's account, if any.
     #[inline]
     pub fn account(&self) -> Option<&Arc<Account>> {
-        self.seat.as_ref().map(|permit| &permit.account)
+        self.connection_permit.as_ref().map(|permit| &permit.account)
     }
 
     /// Returns the tenant that owns the current database, if any.
@@ -203,7 +204,7 @@ impl Session {
 
     fn become_user(&mut self, user: Arc<User>) {
         self.is_restricted = !user.is_unrestricted();
-        self.lacks_numbers = has_unresolved_names(&user);
+        self.has_unresolved_db_names = has_unresolved_names(&user);
         if user.home() != self.user.home() {
             *self.selected.as_mut().unwrap_or(&mut self.db) = user.home().unwrap_or(0);
         }

@@ -129,7 +129,8 @@ pub(super) fn tracking(
     let options = Options::parse(cx, argv)?;
     match argv[2].to_ascii_lowercase().as_slice() {
         b"on" => {
-            let before = cx.session.tracked.as_ref().map(|tracked| &tracked.tracker.wishes.mode);
+            let before =
+                cx.session.tracked.as_ref().map(|tracked| &tracked.tracker.tracking_options.mode);
             let validated = options.validate(before)?;
             let number = session_of(cx.shared.clients.incarnation(), cx.client.id);
             let is_direct = cx.session.is_direct;
@@ -157,7 +158,7 @@ pub(super) fn caching(
              OPTOUT mode enabled",
         );
     };
-    let mode = &tracked.tracker.wishes.mode;
+    let mode = &tracked.tracker.tracking_options.mode;
     match argv[2].to_ascii_lowercase().as_slice() {
         b"yes" if *mode != Mode::OptIn => {
             return refuse(
@@ -178,7 +179,10 @@ pub(super) fn caching(
 
 /// Returns the redirect target's id: 0 for none, -1 if tracking is off.
 fn redirect(cx: &Context<'_>) -> i64 {
-    cx.session.tracked.as_ref().map_or(-1, |tracked| tracked.tracker.wishes.redirect as i64)
+    cx.session
+        .tracked
+        .as_ref()
+        .map_or(-1, |tracked| tracked.tracker.tracking_options.redirect as i64)
 }
 
 /// CLIENT GETREDIR
@@ -189,7 +193,7 @@ pub(super) fn get_redir(cx: &Context<'_>, w: &mut Writer<'_>) {
 /// CLIENT TRACKINGINFO
 pub(super) fn info(cx: &Context<'_>, w: &mut Writer<'_>) {
     let tracker = cx.session.tracked.as_ref().map(|tracked| &tracked.tracker);
-    let mode = tracker.map(|tracker| &tracker.wishes.mode);
+    let mode = tracker.map(|tracker| &tracker.tracking_options.mode);
     let has_flag = cx.session.has_caching_flag();
     let (opt_in, opt_out) = (mode == Some(&Mode::OptIn), mode == Some(&Mode::OptOut));
     let flags = [
@@ -200,7 +204,7 @@ pub(super) fn info(cx: &Context<'_>, w: &mut Writer<'_>) {
         (opt_in && has_flag, "caching-yes"),
         (opt_out, "optout"),
         (opt_out && has_flag, "caching-no"),
-        (tracker.is_some_and(|tracker| tracker.wishes.no_loop), "noloop"),
+        (tracker.is_some_and(|tracker| tracker.tracking_options.no_loop), "noloop"),
         (cx.client.is_redirect_broken(), "broken_redirect"),
     ];
     let flags: Vec<&str> = flags.iter().filter(|(set, _)| *set).map(|(_, name)| *name).collect();

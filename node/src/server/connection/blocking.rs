@@ -75,9 +75,9 @@ impl Blocked {
             let left = longest.map(|longest| longest.saturating_sub(since.elapsed()));
             let (waited, interrupt) =
                 self.wait_in_queue(caller, routes, socket, op, left, &waits_from).await;
-            let Ok(WaitOutcome::Elsewhere(awaited)) = waited else { break (waited, interrupt) };
+            let Ok(WaitOutcome::WrongShard(awaited)) = waited else { break (waited, interrupt) };
             if interrupt.is_some() {
-                break (Ok(WaitOutcome::Left), interrupt);
+                break (Ok(WaitOutcome::Cancelled), interrupt);
             }
             let wanted = OpRef::decode(&awaited).map(|op| target_shards::of_operation(&op));
             match wanted {
@@ -102,7 +102,7 @@ impl Blocked {
         match waited {
             Ok(WaitOutcome::Served(reply)) => shape.write(&reply, &mut out),
             Ok(WaitOutcome::Refused(why)) => Writer::new(&mut out, proto).error_text(&why),
-            Ok(WaitOutcome::Left | WaitOutcome::Elsewhere(_)) => match interrupt {
+            Ok(WaitOutcome::Cancelled | WaitOutcome::WrongShard(_)) => match interrupt {
                 Some(Interrupt::Closed) => {
                     socket.send_final_messages();
                     return Err(Disconnected);
@@ -155,7 +155,7 @@ impl Blocked {
     ) -> (Result<WaitOutcome, UnknownOutcome>, Option<Interrupt>) {
         let shard = routes.current_route().shard();
         let Some(shard) = caller.thread.shared.shards.remote(shard) else {
-            return (Ok(WaitOutcome::Elsewhere(op)), None);
+            return (Ok(WaitOutcome::WrongShard(op)), None);
         };
         let leaves = AtomicBool::new(false);
         let (session, proto) = (caller.session_id(), caller.session.proto);
@@ -179,7 +179,7 @@ impl Blocked {
         match early.await.unwrap_or(Err(Interrupt::PartlySent)) {
             Ok(waited) => (waited, None),
             Err(Interrupt::PartlySent) if is_over.get() => {
-                (Ok(WaitOutcome::Left), Some(Interrupt::PartlySent))
+                (Ok(WaitOutcome::Cancelled), Some(Interrupt::PartlySent))
             }
             // A delivery may already be in flight; if so, the client still gets it.
             Err(interrupt) => {

@@ -52,12 +52,12 @@ impl Connection {
             return Err(Disconnected);
         }
         self.caller.thread.stats.record_wait(clock::nanos_since(start));
-        let (mut replies, is_elsewhere, rest, nanos) = {
+        let (mut replies, is_wrong_shard, rest, nanos) = {
             let mut batch = scratch.batches.current();
-            let (is_elsewhere, nanos) = (batch.is_misrouted(), batch.apply_nanos());
+            let (is_wrong_shard, nanos) = (batch.is_misrouted(), batch.apply_nanos());
             let (mut replies, rest) = (Vec::new(), batch.take_rest());
             self.caller.thread.stats.count_effects(&batch.take_replies(&mut replies));
-            (replies, is_elsewhere, rest, nanos)
+            (replies, is_wrong_shard, rest, nanos)
         };
         // If another leader executed them, fetch the remainder of large replies from it.
         self.routes
@@ -65,7 +65,7 @@ impl Connection {
             .fetch_all(rest, &mut replies)
             .await
             .map_err(|_| Disconnected)?;
-        if is_elsewhere {
+        if is_wrong_shard {
             return Ok(0);
         }
         let (mut answered, mut left, begin) = (0, &replies[..], scratch.out.len());

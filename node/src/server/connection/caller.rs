@@ -117,7 +117,7 @@ impl Caller {
             db: self.session.db,
             proto: self.session.proto,
             touch: self.session.touch,
-            takes_stale: self.session.allows_stale_reads(),
+            allows_stale: self.session.allows_stale_reads(),
             only_locally_led: self.session.is_direct,
             once: self.session.once,
         }

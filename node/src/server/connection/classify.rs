@@ -108,7 +108,7 @@ impl Connection {
         has_hooks: bool,
     ) -> Result<(&'static Spec, Option<ShardRoute>), Detour> {
         let (argv, mut entered, mut resolved) = (requests.argv(at), Ok(()), None);
-        if self.caller.session.lacks_numbers
+        if self.caller.session.has_unresolved_db_names
             && self.caller.session.authenticated
             && resolve(argv).is_ok_and(needs_resolved_names)
         {
@@ -184,9 +184,9 @@ impl Connection {
             return Ok((spec, None));
         }
         match self.routes.locate(&self.caller.session, &scratch.batches, spec, argv) {
-            Ok(Located::Here) => Ok((spec, None)),
-            Ok(Located::There(route)) => Ok((spec, Some(route))),
-            Ok(Located::Several(target)) => {
+            Ok(Located::CurrentShard) => Ok((spec, None)),
+            Ok(Located::OtherShard(route)) => Ok((spec, Some(route))),
+            Ok(Located::MultiShard(target)) => {
                 if has_hooks {
                     self.hooks().track_read_keys(&self.routes, spec, argv);
                 }

@@ -39,7 +39,7 @@ impl<'a> Hooks<'a> {
     fn read_tracker(self) -> Option<&'a Arc<Tracker>> {
         let tracker = &self.caller.session.tracked.as_ref()?.tracker;
         let has_caching_flag = self.caller.session.has_caching_flag();
-        let is_tracked = match tracker.wishes.mode {
+        let is_tracked = match tracker.tracking_options.mode {
             Mode::All => true,
             Mode::OptIn => has_caching_flag,
             Mode::OptOut => !has_caching_flag,

@@ -129,7 +129,7 @@ impl<'a> NameResolver<'a> {
                 found?;
             }
         }
-        self.caller.session.lacks_numbers = false;
+        self.caller.session.has_unresolved_db_names = false;
         Ok(())
     }
 

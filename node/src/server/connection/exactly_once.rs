@@ -102,7 +102,7 @@ fn parse_once_prefix(
         step: step as u8,
         part: 0,
         proto: caller.session.proto,
-        is_binding: true,
+        always_records_reply: true,
         peeks: caller.session.touch == Touch::Peek,
     })
 }
@@ -139,7 +139,7 @@ pub(super) async fn claim(
     };
     let reply = match spec.id {
         CommandId::Discard => abandon_transaction(caller, routes, unit).await?,
-        _ => recall(caller, routes, unit, SavedOutcome::Nothing).await?,
+        _ => recall(caller, routes, unit, SavedOutcome::NoReply).await?,
     };
     if reply == CLAIMED {
         return Ok(true);

@@ -98,7 +98,7 @@ impl Connection {
             let executed =
                 runner.run(&self.socket, &mut self.watch, scratch, &queue, watching.as_ref());
             match executed.await {
-                ExecOutcome::Elsewhere => {
+                ExecOutcome::WrongShard => {
                     if watching.is_some() {
                         // The watched keys migrated to a shard that does not have the watch.
                         break ExecOutcome::WatchConflict;
@@ -106,7 +106,7 @@ impl Connection {
                     let unit = target_shards::of_transaction(queue.ops()).ok().flatten();
                     match unit {
                         Some(unit) if self.routes.reroute(unit, &mut rerouting).await => {}
-                        _ => break ExecOutcome::Elsewhere,
+                        _ => break ExecOutcome::WrongShard,
                     }
                 }
                 executed => break executed,
@@ -118,7 +118,7 @@ impl Connection {
             }
             ExecOutcome::WatchConflict => return self.answer_watch_conflict(scratch, &queue).await,
             ExecOutcome::Refused(reply) => scratch.out.extend_from_slice(&reply),
-            ExecOutcome::Elsewhere => {
+            ExecOutcome::WrongShard => {
                 Writer::new(&mut scratch.out, proto).error(&migrating_error())
             }
         }

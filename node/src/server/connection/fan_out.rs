@@ -30,7 +30,7 @@ pub(super) async fn fan_out(
     caller.last_command = spec.id;
     let start = clock::now();
     let ordered = match target {
-        Target::Together | Target::All(Merge::Ok) | Target::Database(Merge::Ok) => {
+        Target::AllAtomically | Target::All(Merge::Ok) | Target::Database(Merge::Ok) => {
             run_operation(&caller.thread.shared, spec, argv).await
         }
         Target::Database(Merge::Documents) => Some(search(caller, spec, argv).await?),

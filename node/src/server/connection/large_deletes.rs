@@ -49,7 +49,8 @@ pub(crate) fn is_needed(
 fn fitting(replica: &Replica, mut count: usize) -> usize {
     let engine = replica.read_data();
     let demand = |count| Estimate::of_deletes(count as u64).demand(engine.store());
-    while count > 0 && !capacity::has_space(engine.store(), &demand(count), SpaceReserve::AChange) {
+    while count > 0 && !capacity::has_space(engine.store(), &demand(count), SpaceReserve::OneChange)
+    {
         count /= 2;
     }
     count
@@ -81,11 +82,11 @@ pub(crate) async fn delete(
         if shard.is_lost() {
             break;
         }
-        let (mut replies, is_elsewhere) = (Vec::new(), shard.batch().is_misrouted());
+        let (mut replies, is_wrong_shard) = (Vec::new(), shard.batch().is_misrouted());
         done.1 += shard.batch().take_replies(&mut replies);
         let refusal = sum_replies(&replies, &mut done.0);
         match refusal {
-            Some(_) if is_elsewhere => return Err(WireError::Elsewhere),
+            Some(_) if is_wrong_shard => return Err(WireError::WrongShard),
             None => (left, limit) = (later, MAX_PART_KEYS.min(limit * 2)),
             // The leader may have less free space than this node. Retrying is safe: each key counts
             // once.

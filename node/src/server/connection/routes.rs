@@ -38,7 +38,7 @@ pub(super) fn migrating_error() -> WireError {
 
 /// Replaces the internal wrong-shard error with one meant for clients.
 pub(super) fn for_client(mut reply: Vec<u8>) -> Vec<u8> {
-    if Cause::of_reply(&reply) == Some(Cause::Elsewhere) {
+    if Cause::of_reply(&reply) == Some(Cause::WrongShard) {
         reply.clear();
         Writer::new(&mut reply, Proto::Resp2).error(&migrating_error());
     }
@@ -48,11 +48,11 @@ pub(super) fn for_client(mut reply: Vec<u8>) -> Vec<u8> {
 /// Where a request must execute, relative to the connection's current shard.
 pub(super) enum Located {
     /// On the current shard, or the request has no keys.
-    Here,
+    CurrentShard,
     /// On another shard.
-    There(ShardRoute),
+    OtherShard(ShardRoute),
     /// On several shards.
-    Several(Target),
+    MultiShard(Target),
 }
 
 /// The timeout and backoff of one command whose keys are migrating.
@@ -245,14 +245,14 @@ impl Routes {
             _ => target_shards::of(spec, session.db, argv)?,
         };
         Ok(match target {
-            Target::Node => Located::Here,
+            Target::Node => Located::CurrentShard,
             Target::Unit(unit) => {
                 let current = self.current.as_ref().map(ShardRoute::shard);
                 let other = self.sticky_shard_of(batches, unit).filter(|it| Some(*it) != current);
                 let route = other.and_then(|other| self.table()?.route(other).cloned());
-                route.map_or(Located::Here, Located::There)
+                route.map_or(Located::CurrentShard, Located::OtherShard)
             }
-            several => Located::Several(several),
+            several => Located::MultiShard(several),
         })
     }
 
@@ -306,7 +306,7 @@ impl Routes {
         self.current = self.route_of(unit);
         loop {
             let asked = caller.execute_on_shard(&self.current_route(), &fill).await?;
-            if !asked.is_elsewhere {
+            if !asked.is_wrong_shard {
                 return Ok(asked.reply);
             }
             if !self.reroute(unit, &mut rerouting).await {
@@ -331,7 +331,7 @@ impl Routes {
         while self.reroute(unit, &mut rerouting).await {
             let Some(route) = self.current.clone() else { break };
             let asked = caller.execute_on_shard(&route, |batch| batch.push_again(sent)).await?;
-            if !asked.is_elsewhere {
+            if !asked.is_wrong_shard {
                 return Ok(asked.reply);
             }
         }

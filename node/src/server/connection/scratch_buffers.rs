@@ -39,9 +39,9 @@ impl Scratch {
     }
 
     #[inline]
-    pub(super) fn reset(&mut self, long_buffers: &LargeBufferCache) {
+    pub(super) fn reset(&mut self, large_buffers: &LargeBufferCache) {
         if self.input.capacity() > KEEP_BYTES {
-            long_buffers.keep(std::mem::take(&mut self.input));
+            large_buffers.keep(std::mem::take(&mut self.input));
         }
         if self.out.capacity() > KEEP_BYTES {
             self.out = Vec::new();

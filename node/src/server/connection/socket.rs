@@ -74,7 +74,7 @@ impl Socket {
             account: None,
             partial: Vec::new(),
             request_bytes: 0,
-            backlog: RefCell::new(Backlog::new(&thread.shared.sent_ahead)),
+            backlog: RefCell::new(Backlog::new(&thread.shared.input_backlog_bytes)),
             request_bytes_max: Cell::new(0),
             broken: Cell::new(false),
         }
@@ -185,7 +185,7 @@ impl Socket {
         if input.capacity() - input.len() >= least {
             return;
         }
-        match self.thread.long_buffers.take(input.len(), input.len() + claimed.max(least)) {
+        match self.thread.large_buffers.take(input.len(), input.len() + claimed.max(least)) {
             Some(mut idle) => {
                 idle.extend_from_slice(input);
                 *input = idle;

@@ -154,7 +154,7 @@ impl Connection {
             if shard.is_lost() {
                 return Err(Disconnected);
             }
-            if !deleted.as_ref().is_err_and(WireError::is_elsewhere) {
+            if !deleted.as_ref().is_err_and(WireError::is_wrong_shard) {
                 break deleted;
             }
             if !self.routes.reroute_command(&self.caller.session, spec, argv, &mut rerouting).await

@@ -140,7 +140,7 @@ impl Connection {
             AnsweredBy::Server
                 if spec.timing.is_immediate() && self.caller.session.once.is_none() =>
             {
-                let is_timed = pass.times_each || self.caller.session.seat.is_some();
+                let is_timed = pass.times_each || self.caller.session.connection_permit.is_some();
                 let (start, from) = (is_timed.then(clock::now), scratch.out.len());
                 self.run_in_place(scratch, pass.requests, spec, at);
                 // Zero after a pending write, since the reply then goes into the batch.

@@ -134,11 +134,11 @@ pub(super) fn check_limits(
             at_most(0, NAME_BYTES_MAX, "a client's name").map(|()| 0)?
         }
         Id::ClientTracking if argv.len() > 3 => {
-            let had_bytes = match caller.session.tracked.as_ref().map(|it| &it.tracker.wishes.mode)
-            {
-                Some(Mode::Broadcast(prefixes)) => prefixes.iter().map(|it| it.len()).sum(),
-                _ => 0,
-            };
+            let had_bytes =
+                match caller.session.tracked.as_ref().map(|it| &it.tracker.tracking_options.mode) {
+                    Some(Mode::Broadcast(prefixes)) => prefixes.iter().map(|it| it.len()).sum(),
+                    _ => 0,
+                };
             let queued_bytes =
                 caller.session.queue.as_ref().map_or(0, |queue| queue.server_bytes());
             at_most(had_bytes + queued_bytes, NAME_BYTES_MAX, "a client's prefixes").map(|()| 0)?

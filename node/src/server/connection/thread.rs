@@ -54,7 +54,7 @@ pub(crate) struct Thread {
     /// Number of buffer sets currently borrowed.
     scratches_taken: Cell<usize>,
     /// Reusable buffers for large requests.
-    pub long_buffers: LargeBufferCache,
+    pub large_buffers: LargeBufferCache,
     seeds: RefCell<Seeds>,
     /// Subscribers to wake after this thread's connections have published.
     pub wake_list: WakeList,
@@ -71,7 +71,7 @@ impl Thread {
             settings_version: Cell::new(shared.config.version()),
             scratches: RefCell::default(),
             scratches_taken: Cell::new(0),
-            long_buffers: LargeBufferCache::default(),
+            large_buffers: LargeBufferCache::default(),
             seeds: RefCell::default(),
             wake_list: WakeList::default(),
             placed: Cell::new(number),
@@ -121,7 +121,7 @@ impl Thread {
     /// Clears the buffers and returns them to the pool.
     pub fn put_scratch(&self, mut scratch: Box<Scratch>) {
         self.scratches_taken.set(self.scratches_taken.get() - 1);
-        scratch.reset(&self.long_buffers);
+        scratch.reset(&self.large_buffers);
         let mut scratches = self.scratches.borrow_mut();
         if scratches.len() < KEEP_SCRATCHES {
             scratches.push(scratch);

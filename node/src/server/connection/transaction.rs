@@ -92,7 +92,7 @@ pub(super) enum ExecOutcome {
     /// Not executed, with the error reply.
     Refused(Vec<u8>),
     /// Not executed, because another shard owns the keys.
-    Elsewhere,
+    WrongShard,
 }
 
 /// Runs one client's transactions on its current shard.
@@ -178,7 +178,7 @@ impl<'a> TransactionRunner<'a> {
             socket.abort_output();
             return ExecOutcome::Refused(Vec::new());
         }
-        let is_elsewhere = shard.batch().is_misrouted();
+        let is_wrong_shard = shard.batch().is_misrouted();
         record_limit_rejections(&self.caller.session, &shard.batch());
         let ends = shard.batch().take_parts();
         let mut parts = EngineReplies::default();
@@ -189,7 +189,7 @@ impl<'a> TransactionRunner<'a> {
                 ExecOutcome::WatchConflict
             }
             // A single error replaces all replies.
-            Some(_) if is_elsewhere => ExecOutcome::Elsewhere,
+            Some(_) if is_wrong_shard => ExecOutcome::WrongShard,
             Some(ends) if ends.last().copied().unwrap_or(0) != parts.replies.len() => {
                 self.caller.charge(parts.nanos);
                 ExecOutcome::Refused(parts.replies)

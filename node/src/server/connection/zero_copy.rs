@@ -202,7 +202,7 @@ impl Socket {
 
     /// Reserves budget for copying a slow client's reply. Closes the client if none is left.
     pub(super) fn reserve_copy(&self, bytes: u64) -> Result<CopyReservation<'_>, Disconnected> {
-        self.thread.shared.copied_out.reserve(bytes).ok_or_else(|| {
+        self.thread.shared.reply_copy_budget.reserve(bytes).ok_or_else(|| {
             self.thread.stats.count(Counter::client_output_buffer_limit_disconnections, 1);
             tracing::warn!(
                 "closing client {}: it is slow to read replies of {bytes} bytes that must be \

@@ -141,7 +141,7 @@ pub fn check(
     if caller.kind == RequestKind::Probe {
         return Ok(None);
     }
-    if acl.sync_state() == UserSyncState::Nothing {
+    if acl.sync_state() == UserSyncState::NotLoaded {
         return Err(AccessDenial::NotReady);
     }
     let default_user = acl.default_user(settings);

@@ -60,7 +60,7 @@ pub async fn status(shared: &Shared) -> Value {
             is_voter: false,
             matched: None,
             seen_ms: None,
-            missed_ms: 1000,
+            unreachable_after_ms: 1000,
             missing_ms: None,
         };
         reports.push(MemberReport { member, report: Ok(report(shared)) });
@@ -129,9 +129,9 @@ fn assemble(own: NodeId, leader: Option<NodeId>, reports: &[MemberReport]) -> Va
         .iter()
         .find(|reports| Some(reports.member.node) == leader)
         .map(|reports| &reports.report);
-    let is_missed = matches!(report, Some(Ok(report)) if report["misses_majority"] == true);
-    let has_majority =
-        !is_missed && voters().filter(|reports| reports.answers()).count() * 2 > voters().count();
+    let is_quorum_lost = matches!(report, Some(Ok(report)) if report["misses_majority"] == true);
+    let has_majority = !is_quorum_lost
+        && voters().filter(|reports| reports.answers()).count() * 2 > voters().count();
     // Ignore the last known leader if it has no quorum.
     let leader = leader.filter(|_| has_majority);
     let nodes: Vec<Value> = reports.iter().map(|one| node(one, own, leader, reports)).collect();
@@ -226,7 +226,7 @@ mod tests {
             is_voter: true,
             matched: Some(LogIndex(1)),
             seen_ms: None,
-            missed_ms: 1000,
+            unreachable_after_ms: 1000,
             missing_ms: None,
         };
         MemberReport { member, report }

@@ -92,7 +92,7 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
              resyncs from its peers.",
         );
     }
-    if s.is_taken_out {
+    if s.was_removed {
         report(
             Level::Bad,
             "It was taken out of its cluster, and takes no commands.".into(),
@@ -341,7 +341,7 @@ mod tests {
     use crate::shard::replica::GroupStatus;
 
     fn healthy() -> Snapshot {
-        let raft = GroupStatus { heard_ms: Some(0), ..GroupStatus::default() };
+        let raft = GroupStatus { last_contact_ms: Some(0), ..GroupStatus::default() };
         Snapshot {
             role: Role::Leader,
             raft,
@@ -370,7 +370,7 @@ mod tests {
             [Level::Bad]
         );
         assert_eq!(levels(|s| s.unready = Some(Unready::Behind)), [Level::Note]);
-        assert_eq!(levels(|s| (s.is_member, s.is_taken_out) = (false, true)), [Level::Bad]);
+        assert_eq!(levels(|s| (s.is_member, s.was_removed) = (false, true)), [Level::Bad]);
         let joins = |s: &mut Snapshot| (s.is_member, s.is_voter) = (false, false);
         assert_eq!(levels(joins), [Level::Note]);
         assert_eq!(levels(|s| s.is_voter = false), [Level::Note]);

@@ -293,16 +293,16 @@ static FAMILIES: &[Family] = &[
     // Background work.
     counter("cairn_pool_commits", "Pool checkpoints.", |s| one(s.commits)),
     gauge("cairn_pool_commit_last_duration_seconds", "Duration of the last checkpoint.", |s| {
-        one(microseconds(s.commit_us_last))
+        one(microseconds(s.checkpoint_us_last))
     }),
     gauge("cairn_pool_commit_max_duration_seconds", "Duration of the longest checkpoint.", |s| {
-        one(microseconds(s.commit_us_max))
+        one(microseconds(s.checkpoint_us_max))
     }),
     gauge("cairn_pool_uncommitted_entries", "Entries that a restart would replay.", |s| {
-        one(s.uncommitted_entries)
+        one(s.entries_since_checkpoint)
     }),
-    counter("cairn_evacuation_passes", "Compaction passes.", |s| one(s.evacuated.passes)),
-    counter("cairn_evacuated_bytes", "Bytes moved by compaction.", |s| one(s.evacuated.bytes)),
+    counter("cairn_evacuation_passes", "Compaction passes.", |s| one(s.compacted.passes)),
+    counter("cairn_evacuated_bytes", "Bytes moved by compaction.", |s| one(s.compacted.bytes)),
     counter(
         "cairn_scrub_passes",
         "Completed scrub passes over all pools.",
@@ -377,7 +377,7 @@ static FAMILIES: &[Family] = &[
     })
     .by("shard"),
     gauge("cairn_shard_damaged_blocks", "Corrupt blocks in the shard's pool.", |s| {
-        by_shard(s, |shard| shard.damaged_blocks)
+        by_shard(s, |shard| shard.corrupt_blocks)
     })
     .by("shard"),
     gauge(

@@ -88,7 +88,7 @@ pub struct Tracker {
     /// The client uses the direct port, so it reads only local shards.
     is_direct: bool,
     /// The tracking options.
-    pub wishes: TrackingOptions,
+    pub tracking_options: TrackingOptions,
 }
 
 /// Keeps tracking enabled for a client until dropped.
@@ -203,7 +203,7 @@ impl Tracking {
             bytes_max,
             session,
             is_direct,
-            wishes: options,
+            tracking_options: options,
         });
         self.trackers.write().insert((tenant, client.id), Arc::clone(&tracker));
         Tracked { tracking: Arc::clone(self), tracker }
@@ -237,7 +237,7 @@ impl Tracking {
     /// target.
     pub async fn wait_for_invalidations(&self, shared: &Shared, tracker: &Tracker) {
         self.wait_for_dispatch().await;
-        let Some(other) = shared.clients.get(tracker.wishes.redirect) else { return };
+        let Some(other) = shared.clients.get(tracker.tracking_options.redirect) else { return };
         let since = Instant::now();
         let mut backoff = Backoff::fast();
         // The target is already awake and usually finishes within a timer tick, so yield first.
@@ -252,10 +252,11 @@ impl Tracking {
     /// Returns the statistics for INFO.
     pub fn counts(&self) -> TrackingCounts {
         let trackers = self.trackers.read();
-        let prefixes = trackers.values().filter_map(|tracker| match &tracker.wishes.mode {
-            Mode::Broadcast(prefixes) => Some(prefixes),
-            _ => None,
-        });
+        let prefixes =
+            trackers.values().filter_map(|tracker| match &tracker.tracking_options.mode {
+                Mode::Broadcast(prefixes) => Some(prefixes),
+                _ => None,
+            });
         let prefixes: BTreeSet<&Box<[u8]>> = prefixes.flatten().collect();
         let keys = self.keys.lock();
         TrackingCounts {
@@ -341,7 +342,7 @@ impl Tracking {
                 let Some(tracker) = trackers.get(&(tenant, *id)) else { return false };
                 let is_exempt =
                     tracker.skips_own_change(origin) || db.is_some_and(|db| !tracker.may_use(db));
-                if !is_exempt && !matches!(tracker.wishes.mode, Mode::Broadcast(_)) {
+                if !is_exempt && !matches!(tracker.tracking_options.mode, Mode::Broadcast(_)) {
                     recipients.push(tracker);
                 }
                 is_exempt
@@ -370,7 +371,7 @@ impl Tracking {
     /// Invalidates all caches after changes may have been missed, unless nothing is cached.
     pub fn invalidate_if_cached(&self, shared: &Shared, settings: &Settings) {
         let keeps_unread =
-            |tracker: &Arc<Tracker>| matches!(tracker.wishes.mode, Mode::Broadcast(_));
+            |tracker: &Arc<Tracker>| matches!(tracker.tracking_options.mode, Mode::Broadcast(_));
         let keeps_some = self.keys.lock().values().any(|keys| keys.items > 0);
         if keeps_some || self.trackers.read().values().any(keeps_unread) {
             self.invalidate_all(shared, settings, None);
@@ -397,7 +398,7 @@ impl Tracking {
         let trackers = self.trackers.read();
         let mut by_prefix: BTreeMap<&[u8], Vec<&Arc<Tracker>>> = BTreeMap::new();
         for tracker in of_tenant(&trackers, tenant) {
-            if let Mode::Broadcast(prefixes) = &tracker.wishes.mode {
+            if let Mode::Broadcast(prefixes) = &tracker.tracking_options.mode {
                 prefixes
                     .iter()
                     .for_each(|prefix| by_prefix.entry(prefix).or_default().push(tracker));
@@ -437,7 +438,7 @@ impl Tracker {
     }
 
     fn skips_own_change(&self, origin: u64) -> bool {
-        self.wishes.no_loop && origin == self.session
+        self.tracking_options.no_loop && origin == self.session
     }
 }
 
@@ -475,7 +476,7 @@ fn send_invalidation<'t>(
     let (mut any, mut subscriber) = (Message::new(&to_any), Message::new(&to_subscriber));
     let limits = &settings.output_limits;
     for tracker in trackers {
-        let (client, other) = (&tracker.client, tracker.wishes.redirect);
+        let (client, other) = (&tracker.client, tracker.tracking_options.redirect);
         if other == 0 {
             client.push_message(&mut any, limits);
             continue;

@@ -35,7 +35,7 @@ pub(super) struct Monitor {
     pub switched: Cell<Instant>,
     /// When the leader was first found missing.
     lost: Cell<Option<Instant>>,
-    is_cut_off: watch::Sender<bool>,
+    is_partitioned: watch::Sender<bool>,
 }
 
 impl Monitor {
@@ -47,7 +47,7 @@ impl Monitor {
             master: Cell::new(None),
             switched: Cell::new(clock::now()),
             lost: Cell::new(None),
-            is_cut_off: watch::Sender::new(false),
+            is_partitioned: watch::Sender::new(false),
         }
     }
 
@@ -83,7 +83,7 @@ impl Monitor {
     /// Resolves when this node is partitioned; immediately if it already is.
     pub async fn until_partitioned(&self) {
         // Cannot fail, since `self` owns the sender.
-        let _ = self.is_cut_off.subscribe().wait_for(|is_cut_off| *is_cut_off).await;
+        let _ = self.is_partitioned.subscribe().wait_for(|is_partitioned| *is_partitioned).await;
     }
 
     /// Publishes changes for as long as the node runs.
@@ -94,17 +94,17 @@ impl Monitor {
             // Only a standalone node uses the local address.
             let seen = self.observe(Ipv4Addr::UNSPECIFIED.into());
             // A joining node knows no members yet, and counts as partitioned.
-            let is_cut_off =
+            let is_partitioned =
                 seen.as_ref().is_none_or(|seen| self.is_lost_for(seen, PARTITION_TIMEOUTS));
-            self.is_cut_off
-                .send_if_modified(|was| std::mem::replace(was, is_cut_off) != is_cut_off);
+            self.is_partitioned
+                .send_if_modified(|was| std::mem::replace(was, is_partitioned) != is_partitioned);
             let Some(seen) = seen else { continue };
             for event in before.iter().flat_map(|before| seen.events_since(before, &self.name)) {
                 // Fails only if there are no subscribers.
                 let _ = self.events.send(event);
             }
             was_led |= seen.master.is_up;
-            if is_cut_off && std::mem::take(&mut was_led) {
+            if is_partitioned && std::mem::take(&mut was_led) {
                 self.close_data_clients();
             }
             before = Some(seen);

@@ -144,7 +144,7 @@ async fn failover(shared: &Shared, seen: &Deployment, peer: SocketAddr) -> Resul
     if !seen.master.is_up || !seen.others.iter().any(|other| other.is_voter) {
         return Err(WireError::Static("NOGOODSLAVE No suitable replica to promote"));
     }
-    let handed = shared.shard_manager.submit_admin(AdminCommand::HandOver).await;
+    let handed = shared.shard_manager.submit_admin(AdminCommand::TransferLeadership).await;
     handed.map(drop).map_err(|why| WireError::Custom(format!("ERR {why}")))
 }
 

@@ -63,7 +63,7 @@ pub struct LocalShardInfo {
     /// Whether the replica has halted.
     pub is_halted: bool,
     /// Corrupt blocks in its pool.
-    pub damaged_blocks: u64,
+    pub corrupt_blocks: u64,
     /// On the leader, the number of entries by which the slowest member lags.
     pub lag_entries: u64,
 }
@@ -162,19 +162,19 @@ pub struct Snapshot {
     /// In some shard, snapshots occupy space that data could use.
     pub filled_by_snapshots: bool,
     pub pool_used_bytes: u64,
-    pub evacuating: bool,
-    pub evacuated: CompactionStats,
+    pub compacting: bool,
+    pub compacted: CompactionStats,
     pub log: LogUsage,
     pub committed_index: u64,
     /// Entries that a restart would replay, in all shards.
-    pub uncommitted_entries: u64,
+    pub entries_since_checkpoint: u64,
     pub commits: u64,
     /// The end of the last checkpoint, or else the node's start.
-    pub committed_at_ms: u64,
+    pub checkpointed_at_ms: u64,
     /// The state of the RDB file, if the node keeps one.
     pub rdb: Option<rdb::Status>,
-    pub commit_us_last: u64,
-    pub commit_us_max: u64,
+    pub checkpoint_us_last: u64,
+    pub checkpoint_us_max: u64,
     pub scrub_passes: u64,
     pub scrub_extents: [u64; 2],
     pub scrub_corrupt: u64,
@@ -202,7 +202,7 @@ pub struct Snapshot {
     /// The node is a member of its group, as far as it knows.
     pub is_member: bool,
     /// The node was removed from its group.
-    pub is_taken_out: bool,
+    pub was_removed: bool,
     /// The node is a voter in the committed membership.
     pub is_voter: bool,
     /// Clients must authenticate.
@@ -237,7 +237,7 @@ pub fn gather(shared: &Shared, names: &ClientNames) -> Snapshot {
         zone: settings.zone.clone(),
         unixsocket: settings.unixsocket.clone().unwrap_or_default().display().to_string(),
         mapped_bytes: shared.mapped.usage().bytes,
-        artifacts: shared.artifacts.shelf.usage(),
+        artifacts: shared.artifacts.artifact_store.usage(),
         artifacts_missing: shared.artifacts.missing(),
         tls_certificate_until: certificate.map(Certificate::expires_at).unwrap_or_default(),
         tls_certificate_days: certificate.and_then(Certificate::days_left),
@@ -299,7 +299,7 @@ pub fn gather(shared: &Shared, names: &ClientNames) -> Snapshot {
         role: shared.first_replica().raft.role(),
         is_master: is_master(shared.first_replica().raft.role(), &settings, names),
         is_member: shared.first_replica().raft.is_member(),
-        is_taken_out: shared.first_replica().raft.is_removed(),
+        was_removed: shared.first_replica().raft.is_removed(),
         is_voter: shared.first_replica().raft.is_voter(),
         raft,
         requires_password: !shared.acl.default_user(&settings).is_open(),
@@ -313,17 +313,17 @@ pub fn gather(shared: &Shared, names: &ClientNames) -> Snapshot {
     snapshot.committed_index = shared.commits.checkpointed_index(shared.first_replica().shard());
     snapshot.commits = commits.count;
     snapshot.rdb = settings.redis_files.writes_rdb.then(|| shared.saves.status(&shared.shards));
-    snapshot.committed_at_ms = match commits.at_ms {
+    snapshot.checkpointed_at_ms = match commits.at_ms {
         0 => clock::wall_ms().saturating_sub(clock::millis(identity.started.elapsed())),
         at_ms => at_ms,
     };
-    (snapshot.commit_us_last, snapshot.commit_us_max) = (commits.last_us, commits.max_us);
-    (snapshot.evacuating, snapshot.evacuated) = (commits.is_evacuating, commits.evacuated);
+    (snapshot.checkpoint_us_last, snapshot.checkpoint_us_max) = (commits.last_us, commits.max_us);
+    (snapshot.compacting, snapshot.compacted) = (commits.is_compacting, commits.compacted);
     let (scrubbing, scrubbed) = (&shared.scrubbing, shared.scrubbing.total());
     snapshot.scrub_passes = scrubbing.passes.load(Ordering::Relaxed);
     snapshot.scrub_extents = [scrubbed.extents_done, scrubbed.extents];
     snapshot.scrub_corrupt = scrubbed.damaged;
-    snapshot.scrub_corrupt_at = scrubbed.first_damaged_at;
+    snapshot.scrub_corrupt_at = scrubbed.first_corrupt_at;
     snapshot.scrub_trusted = scrubbing.trusted.load(Ordering::Relaxed);
     from_store(shared, settings.databases, &mut snapshot);
     snapshot
@@ -357,7 +357,7 @@ fn from_store(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     snapshot.keyspace = (0..databases).map(|db| keys_of(&view, Db(db), now_ms)).collect();
     let (term, index) = store.applied();
     (snapshot.applied_term, snapshot.applied_index) = (term.0, index.0);
-    snapshot.uncommitted_entries = index.0.saturating_sub(snapshot.committed_index);
+    snapshot.entries_since_checkpoint = index.0.saturating_sub(snapshot.committed_index);
     snapshot.clock_ms = store.clock_ms();
     snapshot.has_switched = store.upgraded_version() == Some(cairn_engine::ENGINE_VERSION);
     drop(engine);
@@ -421,12 +421,12 @@ fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
         snapshot.snapshots = snapshot.snapshots.max(snapshots);
         snapshot.cached_scripts = snapshot.cached_scripts.max(cached_scripts(store.view()));
         let committed = shared.commits.checkpointed_index(shard);
-        snapshot.uncommitted_entries += store.applied().1.0.saturating_sub(committed);
+        snapshot.entries_since_checkpoint += store.applied().1.0.saturating_sub(committed);
         snapshot.shards.push(LocalShardInfo {
             shard: shard.0,
             leads: replica.leads(),
             is_halted: replica.stop_reason().is_some(),
-            damaged_blocks: shared.scrubbing.of(shard).damaged,
+            corrupt_blocks: shared.scrubbing.of(shard).damaged,
             lag_entries,
             keys: store.view().all_keys(),
             bytes: store.content_bytes(),
@@ -635,7 +635,7 @@ fn memory(s: &Snapshot, lines: &mut Lines) {
     lines.field("mem_clients_slaves", 0);
     lines.field("mem_aof_buffer", 0);
     lines.field("mem_allocator", "cairn-pool");
-    lines.field("active_defrag_running", u8::from(s.evacuating));
+    lines.field("active_defrag_running", u8::from(s.compacting));
     lines.field("lazyfree_pending_objects", u8::from(s.lazyfree));
     lines.field("lazyfreed_objects", s.dropped_trees);
 }
@@ -644,11 +644,11 @@ impl Snapshot {
     /// Returns the RDB save status. Without an RDB file, pool checkpoints are reported as saves.
     pub fn saves(&self) -> rdb::Status {
         self.rdb.unwrap_or(rdb::Status {
-            changes: self.uncommitted_entries,
+            changes: self.entries_since_checkpoint,
             running: None,
-            saved_at: self.committed_at_ms / 1000,
+            saved_at: self.checkpointed_at_ms / 1000,
             has_failed: false,
-            took: Some(Duration::from_micros(self.commit_us_last)),
+            took: Some(Duration::from_micros(self.checkpoint_us_last)),
             count: self.commits,
         })
     }
@@ -759,7 +759,7 @@ fn replication(s: &Snapshot, lines: &mut Lines) {
             lines.field("master_port", port);
             let is_up = leader.is_some() && s.raft.hears_leader() && s.is_member;
             lines.field("master_link_status", if is_up { "up" } else { "down" });
-            let seconds = s.raft.heard_ms.map_or(-1, |ms| number(ms / 1000));
+            let seconds = s.raft.last_contact_ms.map_or(-1, |ms| number(ms / 1000));
             lines.field("master_last_io_seconds_ago", seconds);
             lines.field("slave_repl_offset", s.applied_index);
             lines.field("slave_read_only", 0);
@@ -870,17 +870,17 @@ fn cairn(s: &Snapshot, lines: &mut Lines) {
     lines.field("databases_keys", s.databases.keys);
     lines.field("databases_bytes", s.databases.bytes);
     lines.field("databases_snapshots", s.databases.snapshots);
-    lines.field("evacuation_running", u8::from(s.evacuating));
-    lines.field("evacuation_passes", s.evacuated.passes);
-    lines.field("evacuated_blocks", s.evacuated.blocks);
-    lines.field("evacuated_bytes", s.evacuated.bytes);
-    lines.field("evacuation_damaged_blocks", s.evacuated.damaged);
+    lines.field("evacuation_running", u8::from(s.compacting));
+    lines.field("evacuation_passes", s.compacted.passes);
+    lines.field("evacuated_blocks", s.compacted.blocks);
+    lines.field("evacuated_bytes", s.compacted.bytes);
+    lines.field("evacuation_damaged_blocks", s.compacted.damaged);
     lines.field("raft_applied_term", s.applied_term);
     lines.field("raft_applied_index", s.applied_index);
     lines.field("epoch_committed_index", s.committed_index);
     lines.field("shard_clock_ms", s.clock_ms);
-    lines.field("epoch_commit_last_usec", s.commit_us_last);
-    lines.field("epoch_commit_max_usec", s.commit_us_max);
+    lines.field("epoch_commit_last_usec", s.checkpoint_us_last);
+    lines.field("epoch_commit_max_usec", s.checkpoint_us_max);
     let [done, extents] = s.scrub_extents;
     lines.field("scrub_passes", s.scrub_passes);
     lines.field("scrub_progress_percent", (done * 100).checked_div(extents).unwrap_or(100));
@@ -1044,7 +1044,7 @@ mod tests {
             matched: Some(LogIndex(5)),
             seen_ms,
             missing_ms: seen_ms,
-            missed_ms: 1000,
+            unreachable_after_ms: 1000,
         };
         let snapshot =
             Snapshot { members: [Some(40), Some(3999), None].map(member).into(), ..snapshot() };

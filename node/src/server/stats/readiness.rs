@@ -34,7 +34,7 @@ struct StallState {
     /// index was first seen.
     stalled: BTreeMap<ShardId, (LogIndex, Instant)>,
     /// The longest time that a client had been waiting for any shard, as of the last check.
-    of_clients: Duration,
+    longest_client_wait: Duration,
 }
 
 impl WriteStalls {
@@ -42,7 +42,7 @@ impl WriteStalls {
     pub fn longest(&self, now: Instant) -> Duration {
         let waiting = self.0.lock();
         let of_replicas = waiting.stalled.values().map(|(_, since)| now.duration_since(*since));
-        of_replicas.fold(waiting.of_clients, Duration::max)
+        of_replicas.fold(waiting.longest_client_wait, Duration::max)
     }
 
     /// Returns the longest stall among the replicas selected by `counts`.
@@ -53,14 +53,14 @@ impl WriteStalls {
     }
 
     /// Records the replicas that have pending work, with their applied indexes.
-    fn note(&self, busy: Vec<(ShardId, LogIndex)>, of_clients: Duration, now: Instant) {
+    fn note(&self, busy: Vec<(ShardId, LogIndex)>, longest_client_wait: Duration, now: Instant) {
         let mut waiting = self.0.lock();
         let stalled = busy.into_iter().map(|(shard, applied)| {
             let before = waiting.stalled.get(&shard).filter(|(before, _)| *before == applied);
             (shard, before.copied().unwrap_or((applied, now)))
         });
         let stalled = stalled.collect();
-        *waiting = StallState { stalled, of_clients };
+        *waiting = StallState { stalled, longest_client_wait };
     }
 }
 
@@ -71,10 +71,10 @@ pub async fn monitor_stalls(shared: &Shared) {
         let (routers, now) = (shared.shards.local(), clock::now());
         let busy = routers.iter().map(|shard| shard.replica()).filter(|one| one.has_waiting());
         let clients = shared.clients.all();
-        let of_clients = clients.iter().map(|client| client.shard_wait_ms(now)).max();
+        let longest_client_wait = clients.iter().map(|client| client.shard_wait_ms(now)).max();
         shared.waits.note(
             busy.map(|replica| (replica.shard(), replica.applied())).collect(),
-            Duration::from_millis(of_clients.unwrap_or(0)),
+            Duration::from_millis(longest_client_wait.unwrap_or(0)),
             now,
         );
     }

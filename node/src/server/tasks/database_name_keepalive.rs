@@ -20,7 +20,7 @@ pub async fn run(shared: &Shared, stats: &Stats) {
         db: 0,
         proto: Proto::Resp2,
         touch: Touch::Peek,
-        takes_stale: false,
+        allows_stale: false,
         only_locally_led: false,
         once: None,
     };

@@ -49,7 +49,7 @@ pub fn configure_replica(shared: &Arc<Shared>, replica: &Arc<Replica>) {
         TimeRules {
             time_limit_ms: tenant.map_or(UNKNOWN_TIME_LIMIT_MS, |it| it.time_limit_ms),
             cpu_ms: tenant.map_or(0, |it| it.cpu_ms),
-            is_shut_out: user.as_ref().map_or(name.is_empty(), |user| !user.is_on()),
+            is_suspended: user.as_ref().map_or(name.is_empty(), |user| !user.is_on()),
         }
     }));
     let (weak, monitors) = (Arc::downgrade(shared), Arc::clone(&shared.monitors));

@@ -47,7 +47,7 @@ pub struct ReadProgress {
     steps: usize,
     reads: usize,
     raw: usize,
-    pub(crate) put_off: Vec<(usize, DeferredRead)>,
+    pub(crate) deferred_reads: Vec<(usize, DeferredRead)>,
 }
 
 /// Forwarded steps that this build cannot decode.
@@ -72,9 +72,10 @@ impl Batch {
 
     /// Whether it is small and answered promptly, so that it can be coalesced with others.
     pub fn is_short(&self) -> bool {
-        let is_brief = |spec: &&'static Spec| matches!(spec.effort, Effort::Short | Effort::Lent);
+        let is_brief =
+            |spec: &&'static Spec| matches!(spec.effort, Effort::Short | Effort::ZeroCopy);
         // A tenant's other commands may be delayed by the tenant scheduler.
-        let is_get = |spec: &&'static Spec| spec.effort == Effort::Lent;
+        let is_get = |spec: &&'static Spec| spec.effort == Effort::ZeroCopy;
         self.split.is_none()
             && (self.tenant.is_none() || self.commands.iter().all(is_get))
             && !self.wide
@@ -93,8 +94,8 @@ impl Batch {
             kind: if self.is_read_only() { ForwardKind::Read } else { ForwardKind::Write },
             session,
             resp: if self.proto == Proto::Resp3 { 3 } else { 2 },
-            is_alone: self.split.is_some(),
-            is_guarded: self.guard.is_some(),
+            is_single_transaction: self.split.is_some(),
+            checks_watches: self.guard.is_some(),
             touches: self.touch == Touch::Use,
             count: u32::try_from(self.steps.len()).unwrap_or(u32::MAX),
             steps: Bytes::from(packed),
@@ -108,7 +109,7 @@ impl Batch {
         for step in &self.steps {
             let (tag, from) = match step.source {
                 // A dry run's effects are never forwarded.
-                Source::Write | Source::Rehearsed => (0, &mut writes),
+                Source::Write | Source::DryRun => (0, &mut writes),
                 Source::Read => (1, &mut reads),
                 Source::Raw => (2, &mut raw),
             };
@@ -139,7 +140,7 @@ impl Batch {
             rest = &tail[len as usize..];
             self.unpack_step(tag, len, bytes)?;
         }
-        if commands.is_alone {
+        if commands.is_single_transaction {
             self.split = Some(Vec::new());
         }
         if !commands.touches {
@@ -183,14 +184,14 @@ impl Batch {
         self.logs_reads |= is_read;
         self.wide |= is_amplifying(&op);
         self.scripts |= holds_scripts(&op);
-        self.preferred_version = self.preferred_version.max(spec.better_with);
+        self.preferred_version = self.preferred_version.max(spec.extended_in_version);
         self.engine_version = self.engine_version.max(op.engine_version());
         if op.command == CommandId::InternalExec {
             let parts = Transaction::new(&op, &OpEnv { now_ms: 0, seed: 0 }).map_err(unreadable)?;
             for (part, _) in parts {
                 let spec = part.command.spec();
                 self.engine_version = self.engine_version.max(part.engine_version());
-                self.preferred_version = self.preferred_version.max(spec.better_with);
+                self.preferred_version = self.preferred_version.max(spec.extended_in_version);
                 self.commands.push(spec);
                 self.inner_count += 1;
             }
@@ -239,7 +240,7 @@ impl Batch {
                     replies.extend_from_slice(split_off(&mut raw, step.len));
                     upto.raw += step.len as usize;
                 }
-                Source::Write | Source::Rehearsed => {}
+                Source::Write | Source::DryRun => {}
                 Source::Read => {
                     let bytes = split_off(&mut reads, step.len);
                     upto.reads += step.len as usize;
@@ -247,13 +248,14 @@ impl Batch {
                         continue;
                     };
                     let mut writer = Writer::new(replies, self.proto);
-                    let comes_late = start >= super::REPLY_BYTES || !upto.put_off.is_empty();
+                    let comes_late = start >= super::REPLY_BYTES || !upto.deferred_reads.is_empty();
                     let effects = match comes_late && !lacks(engine, &op) {
                         true => Effects { deferred: true, ..Effects::default() },
                         false => read(engine, &op, key, self.touch, &at, &mut writer)?,
                     };
                     if effects.deferred {
-                        upto.put_off.push((start, DeferredRead { op: bytes.to_vec(), at, silent }));
+                        upto.deferred_reads
+                            .push((start, DeferredRead { op: bytes.to_vec(), at, silent }));
                     } else {
                         self.effects += effects;
                         if effects.elsewhere > 0 {
@@ -289,7 +291,7 @@ impl Batch {
 
     /// Whether another shard owns the keys of a deferred read.
     pub(crate) fn defers_keys_of_others(&self) -> bool {
-        self.deferred.iter().any(|(_, read)| read.is_elsewhere())
+        self.deferred.iter().any(|(_, read)| read.is_wrong_shard())
     }
 
     /// Discards the replies to its reads, before a retry.

@@ -87,10 +87,16 @@ impl Batch {
 
     /// Assigns dedup ids to operations without one from their client. Reads before the last write
     /// are logged too, since a retry would otherwise see that write.
-    pub(crate) fn assign_dedup_ids(&mut self, sender: Sender, is_binding: bool) {
+    pub(crate) fn assign_dedup_ids(&mut self, sender: Sender, always_records_reply: bool) {
         let (time_us, proto, peeks) = (sender.time_us, self.proto, self.touch == Touch::Peek);
-        let own =
-            DedupId { sender: sender.id, time_us, proto, is_binding, peeks, ..DedupId::default() };
+        let own = DedupId {
+            sender: sender.id,
+            time_us,
+            proto,
+            always_records_reply,
+            peeks,
+            ..DedupId::default()
+        };
         self.sender = Some(sender);
         let count =
             self.steps.iter().rposition(|it| it.source == Source::Write).map_or(0, |at| at + 1);
@@ -109,7 +115,7 @@ impl Batch {
                     self.writes.extend_from_slice(split_off(&mut reads, step.len));
                     (self.write_count, self.logs_reads) = (self.write_count + 1, true);
                 }
-                Source::Raw | Source::Rehearsed => continue,
+                Source::Raw | Source::DryRun => continue,
             }
             if dedup_id_of(&self.writes[start..]).is_none_or(|once| once.kind == SenderKind::Node) {
                 set_dedup_id(&mut self.writes, start, Some(DedupId { part, ..own }));

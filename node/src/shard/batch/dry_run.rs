@@ -51,7 +51,7 @@ impl DryRunContext<'_> {
     /// reply if the step must be rejected.
     fn refusal_for(&mut self, shortage: Option<Shortage>) -> Result<Option<WireError>, Fatal> {
         let Some(shortage) = shortage else { return Ok(None) };
-        if shortage.yields_to_eviction {
+        if shortage.eviction_would_help {
             self.stage.request_eviction()?;
         }
         Ok(shortage.invalidates_speculation.then_some(shortage.refusal))
@@ -97,18 +97,18 @@ impl std::fmt::Debug for ReadHook {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DryRunEnd {
     /// All steps ran.
-    Whole,
+    Complete,
     /// A step must be rejected. Roll back and run again.
-    Again,
+    Retry,
     /// A step is too slow to run inline. Run the batch again on a worker thread.
-    Late,
+    TooSlow,
 }
 
 /// A batch's state across speculative executions.
 #[derive(Debug, Default)]
 pub(super) struct SpeculationState {
     /// Speculative execution is required even without scripts.
-    pub(super) is_asked_for: bool,
+    pub(super) is_required: bool,
     /// The pool may exceed its limit in the next run.
     may_exceed: bool,
     /// The last step that ran.
@@ -123,7 +123,7 @@ pub(super) struct SpeculationState {
 
 impl SpeculationState {
     pub(super) fn cut_off(&mut self, step: usize, refusal: WireError) {
-        self.is_asked_for = true;
+        self.is_required = true;
         self.refused.insert(step, refusal);
         self.cut_off.push(step);
     }
@@ -189,12 +189,12 @@ impl Batch {
 
     /// Whether it must be executed speculatively before it is proposed.
     pub(crate) fn needs_speculation(&self) -> bool {
-        (self.scripts || self.trial.is_asked_for) && self.sent.is_none()
+        (self.scripts || self.trial.is_required) && self.sent.is_none()
     }
 
     /// Requires speculative execution even without scripts.
     pub(crate) fn require_speculation(&mut self) {
-        self.trial.is_asked_for = true;
+        self.trial.is_required = true;
     }
 
     /// Whether the batch has a client's snapshot or branch command, which speculative execution
@@ -235,7 +235,9 @@ impl Batch {
     /// reason, all later potentially slow steps are rejected too, to bound the number of reruns.
     fn end_at(&mut self, why: LimitExceeded, with: &DryRunContext<'_>) -> DryRunEnd {
         let is_late = why == LimitExceeded::Time && with.hold.is_some();
-        let Some(allowance) = self.allowance().filter(|_| !is_late) else { return DryRunEnd::Late };
+        let Some(allowance) = self.allowance().filter(|_| !is_late) else {
+            return DryRunEnd::TooSlow;
+        };
         let (refusal, meter, last) =
             (allowance.limit_error(why), self.meter(None), self.trial.last_step);
         let is_hit = |step, op: &OpRef<'_>| {
@@ -245,7 +247,7 @@ impl Batch {
         let steps: Vec<usize> =
             steps.filter_map(|(step, op)| is_hit(step, &op).then_some(step)).collect();
         steps.into_iter().for_each(|step| self.trial.cut_off(step, refusal.clone()));
-        DryRunEnd::Again
+        DryRunEnd::Retry
     }
 
     /// Sets the callback for its scripts' reads, used if they run on this node.
@@ -289,7 +291,7 @@ impl Batch {
             _ => return ended,
         };
         // Only the step that failed gets an error.
-        if self.refuse_last_step(refusal) { Ok(DryRunEnd::Again) } else { ended }
+        if self.refuse_last_step(refusal) { Ok(DryRunEnd::Retry) } else { ended }
     }
 
     fn dry_run_steps(
@@ -337,7 +339,7 @@ impl Batch {
                 };
                 if let Some(refusal) = with.refusal_for(shortage)? {
                     self.refuse_last_step(refusal);
-                    return Ok(DryRunEnd::Again);
+                    return Ok(DryRunEnd::Retry);
                 }
                 (told.is_final, needs_entry) = (false, true);
                 made.writes.extend_from_slice(bytes);
@@ -378,18 +380,18 @@ impl Batch {
             let shortage = dry_run.shortage(with.stage.engine()?.store(), is_transaction)?;
             if let Some(refusal) = with.refusal_for(shortage)? {
                 self.refuse_last_step(refusal);
-                return Ok(DryRunEnd::Again);
+                return Ok(DryRunEnd::Retry);
             }
             let body = dry_run.operations();
-            needs_entry |= !body.is_empty() || once.is_some_and(|once| once.is_binding);
+            needs_entry |= !body.is_empty() || once.is_some_and(|once| once.always_records_reply);
             if !body.is_empty() || once.is_some() {
                 let reply = once.map(|_| told.last_reply(is_transaction, self.proto));
                 let kept = reply.as_deref().map(|reply| match reply.len() {
                     _ if body.is_empty() && dry_run.effects().elsewhere > 0 => {
-                        SavedOutcome::Elsewhere
+                        SavedOutcome::WrongShard
                     }
                     len if len > SMALL_REPLY_BYTES && from + len > LOGGED_REPLY_BYTES_MAX => {
-                        SavedOutcome::Nothing
+                        SavedOutcome::NoReply
                     }
                     _ => SavedOutcome::Reply(self.proto, reply),
                 });
@@ -409,17 +411,17 @@ impl Batch {
                     made.inner_count += 1;
                     needed = needed.max(part.engine_version());
                     self.preferred_version =
-                        self.preferred_version.max(part.command.spec().better_with);
+                        self.preferred_version.max(part.command.spec().extended_in_version);
                 }
             }
             let len = (made.writes.len() - from) as u32;
-            made.steps.push(Step { source: Source::Rehearsed, len, ..*step });
+            made.steps.push(Step { source: Source::DryRun, len, ..*step });
             told.is_final &= dry_run.is_final();
             buffer = dry_run.into_buffer();
         }
         if !needs_entry {
             // Scripts that wrote nothing can be rerun, and need no dedup records.
-            let scripts = made.steps.iter_mut().filter(|step| step.source == Source::Rehearsed);
+            let scripts = made.steps.iter_mut().filter(|step| step.source == Source::DryRun);
             scripts.for_each(|step| step.len = 0);
             made.writes.clear();
             made.write_count = 0;
@@ -433,7 +435,7 @@ impl Batch {
         self.engine_version = needed;
         self.told = told;
         self.sent = Some(made);
-        Ok(DryRunEnd::Whole)
+        Ok(DryRunEnd::Complete)
     }
 
     /// Whether the dry run had all the effects of applying the batch.
@@ -530,7 +532,7 @@ impl Batch {
         if with.stage.is_misrouted((spec, db, argv))
             || runs_in_family && with.stage.is_misrouted(any_key)
         {
-            Writer::new(reply, proto).error(&WireError::Elsewhere);
+            Writer::new(reply, proto).error(&WireError::WrongShard);
             dry_run.count_misrouted();
             return Ok(());
         }

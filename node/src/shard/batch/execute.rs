@@ -40,7 +40,7 @@ impl<'a> RemainingBytes<'a> {
     #[inline]
     fn take(&mut self, step: &Step) -> &'a [u8] {
         let bytes = match step.source {
-            Source::Write | Source::Rehearsed => &mut self.writes,
+            Source::Write | Source::DryRun => &mut self.writes,
             Source::Read => &mut self.reads,
             Source::Raw => &mut self.raw,
         };
@@ -96,9 +96,7 @@ impl Batch {
                 let (engine, bytes) = (turn.engine(), left.take(step));
                 *at = match step.source {
                     Source::Raw => Located::Raw(bytes),
-                    Source::Rehearsed if bytes.is_empty() || self.told.is_kept => {
-                        Located::Raw(bytes)
-                    }
+                    Source::DryRun if bytes.is_empty() || self.told.is_kept => Located::Raw(bytes),
                     _ => Located::operation_at(engine, bytes, self.located.take()),
                 };
                 keys.extend(at.key());
@@ -109,7 +107,7 @@ impl Batch {
             for located in &located[..count] {
                 let (step, start) = (self.steps[done.steps], self.replies.len());
                 match located {
-                    _ if step.source == Source::Rehearsed => {
+                    _ if step.source == Source::DryRun => {
                         self.apply_dry_run_step(turn, applying, done, (step, located))?;
                     }
                     Located::Raw(reply) => self.replies.extend_from_slice(reply),
@@ -240,7 +238,7 @@ impl Batch {
                 let effects = applying.next(turn.engine(), op, None, &mut Writer::suppressed())?;
                 turn.after_operation(op.command.spec(), step.len as usize);
                 // Its keys may have migrated since the dry run.
-                refusal = refusal.or((effects.elsewhere > 0).then_some(WireError::Elsewhere));
+                refusal = refusal.or((effects.elsewhere > 0).then_some(WireError::WrongShard));
             }
             Located::Raw([]) => {}
             Located::Raw(_) => applying.skip_kept(),
@@ -251,7 +249,7 @@ impl Batch {
             answer.emit(&mut self.replies, self.split.as_mut(), &mut commands, &mut self.failed);
         (done.commands, done.answers) = (self.commands.len() - commands.len(), done.answers + 1);
         self.effects += told;
-        if told.elsewhere > 0 || refusal.as_ref().is_some_and(WireError::is_elsewhere) {
+        if told.elsewhere > 0 || refusal.as_ref().is_some_and(WireError::is_wrong_shard) {
             self.elsewhere.add(done.steps);
         }
         if let Some(refusal) = refusal {

@@ -103,11 +103,11 @@ impl Batch {
     pub fn executed_commands(&self) -> Vec<ExecutedCommand<'_>> {
         let (steps, mut writes) = self.as_sent();
         let (mut reads, mut replies) = (&self.reads[..], Replies(&self.replies));
-        let mut put_off = self.deferred.iter().peekable();
+        let mut deferred_reads = self.deferred.iter().peekable();
         let mut ran = Vec::new();
         for step in steps {
             let bytes = match step.source {
-                Source::Write | Source::Rehearsed => split_off(&mut writes, step.len),
+                Source::Write | Source::DryRun => split_off(&mut writes, step.len),
                 Source::Read => split_off(&mut reads, step.len),
                 Source::Raw => {
                     replies.take(step.silent);
@@ -118,7 +118,7 @@ impl Batch {
             let is_this =
                 |next: &&(usize, PinnedRead)| next.0 == at && next.1.silent == step.silent;
             let op = OpRef::decode(bytes).expect("encode_op and OpRef::decode agree");
-            if super::dedup_ids::is_read(&op) && put_off.next_if(is_this).is_some() {
+            if super::dedup_ids::is_read(&op) && deferred_reads.next_if(is_this).is_some() {
                 continue;
             }
             let inner = match op.command {
@@ -173,7 +173,7 @@ impl Batch {
                     op: split_off(&mut reads, step.len).to_vec(),
                     writes: false,
                 }),
-                Source::Write | Source::Rehearsed => {
+                Source::Write | Source::DryRun => {
                     Some(SentCommand::of_logged(split_off(&mut writes, step.len)))
                 }
             });

@@ -47,16 +47,16 @@ pub(super) struct TenantState {
     /// The combined risk that the batch's writes exceed the tenant's limits.
     risk: Risk,
     /// Whether any command may need the entire time limit.
-    has_long: bool,
+    has_slow_command: bool,
     /// Whether any command is so large that its dry run needs a worker thread.
     is_large: bool,
     /// Whether index maintenance may make any of the commands slow.
-    has_upkeep: bool,
+    has_index_maintenance: bool,
     /// Whether the batch needs a dry run on a worker thread, and has already let other batches go
     /// first.
     is_late: bool,
     /// Whether the batch was removed from the shard's queue without being executed.
-    is_sent_back: bool,
+    is_dequeued: bool,
     /// Whether the tenant is over its share and may not add data.
     is_above_share: bool,
     /// The limits of its speculative execution.
@@ -100,7 +100,7 @@ impl Batch {
         let Some(op) = op else { return };
         let risk = Risk::of(&op);
         tenant.risk.0 += risk.0;
-        tenant.has_long |= risk >= Risk::LONG;
+        tenant.has_slow_command |= risk >= Risk::LONG;
         tenant.is_large |=
             risk >= Risk::LONG && last.is_some_and(|step| step.len > LONG_SOURCE_BYTES);
         if risk >= Risk::LONG && !self.scripts && Risk::is_unmeasurable(&op) {
@@ -113,7 +113,7 @@ impl Batch {
     #[inline]
     pub fn fills_turn(&self) -> bool {
         let is_full = |it: &TenantState| {
-            it.has_long
+            it.has_slow_command
                 || it.risk >= Risk::TURN
                 || self.steps.len() >= TURN_STEPS
                 || self.writes.len() >= TURN_BYTES
@@ -131,7 +131,7 @@ impl Batch {
             return;
         };
         let mut sum = 0;
-        tenant.has_upkeep = leaf_operations(operations(&self.writes)).any(|op| {
+        tenant.has_index_maintenance = leaf_operations(operations(&self.writes)).any(|op| {
             sum += if has_indexes {
                 engine.index_maintenance_cost(&op, SLOW_INDEXING_BYTES)
             } else {
@@ -139,7 +139,7 @@ impl Batch {
             };
             sum >= SLOW_INDEXING_BYTES || matches!(op.command.spec().space, Space::Index)
         });
-        if tenant.has_upkeep {
+        if tenant.has_index_maintenance {
             tenant.risk = tenant.risk.max(Risk::LONG);
         }
     }
@@ -155,7 +155,7 @@ impl Batch {
 
     /// Requires speculative execution within these limits.
     pub(crate) fn limit_to(&mut self, allowance: CommandLimits) {
-        self.trial.is_asked_for |= self.scripts || can_speculate(operations(&self.writes));
+        self.trial.is_required |= self.scripts || can_speculate(operations(&self.writes));
         if let Some(tenant) = &mut self.tenant {
             tenant.allowance = Some(allowance);
         }
@@ -200,13 +200,13 @@ impl Batch {
         let Some(tenant) = self.tenant.as_mut().filter(|it| is_untried && is_timed(it)) else {
             return false;
         };
-        tenant.is_sent_back = true;
+        tenant.is_dequeued = true;
         true
     }
 
     /// Clears and returns the requeued flag.
     pub(crate) fn take_requeued(&mut self) -> bool {
-        self.tenant.as_mut().is_some_and(|it| std::mem::take(&mut it.is_sent_back))
+        self.tenant.as_mut().is_some_and(|it| std::mem::take(&mut it.is_dequeued))
     }
 
     /// Whether the dry run should go straight to a worker thread, without being tried inline.
@@ -235,7 +235,7 @@ impl Batch {
         let time = hold.or(limit_ms.map(Duration::from_millis));
         Meter {
             is_on: allowance.is_some(),
-            counts_all: self.tenant.as_ref().is_some_and(|it| it.has_upkeep),
+            counts_all: self.tenant.as_ref().is_some_and(|it| it.has_index_maintenance),
             left_nanos: time.and_then(|time| time.as_nanos().try_into().ok()).unwrap_or(u64::MAX),
             left_bytes: allowance.map_or(usize::MAX, |it| it.reply_bytes),
         }

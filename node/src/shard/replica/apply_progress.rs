@@ -27,7 +27,7 @@ pub(crate) struct Progress {
     /// An apply is offloaded to another thread, or applying is suspended.
     is_offloaded: AtomicBool,
     /// An entry is partly applied, and the engine lock may be released meanwhile.
-    is_halfway: AtomicBool,
+    is_partly_applied: AtomicBool,
 }
 
 impl Progress {
@@ -39,7 +39,7 @@ impl Progress {
             begun: AtomicU64::new(index.0),
             advanced: Notify::new(),
             is_offloaded: AtomicBool::new(false),
-            is_halfway: AtomicBool::new(false),
+            is_partly_applied: AtomicBool::new(false),
             executor: Arc::clone(executor),
         }
     }
@@ -85,8 +85,8 @@ impl Progress {
     }
 
     #[inline]
-    pub(super) fn is_halfway(&self) -> bool {
-        self.is_halfway.load(Ordering::Relaxed)
+    pub(super) fn is_partly_applied(&self) -> bool {
+        self.is_partly_applied.load(Ordering::Relaxed)
     }
 
     /// Marks an entry as partly applied until [`WriteGuard::end`].
@@ -96,12 +96,12 @@ impl Progress {
         engine: RwLockWriteGuard<'g, Engine>,
         stats: &'g Stats,
     ) -> WriteGuard<'g> {
-        WriteGuard::begin(engine, &self.is_halfway, stats)
+        WriteGuard::begin(engine, &self.is_partly_applied, stats)
     }
 
     /// Forgets a partly applied entry, whose pool is about to be replaced.
     pub(super) fn abandon_entry(&self) {
-        self.is_halfway.store(false, Ordering::Relaxed);
+        self.is_partly_applied.store(false, Ordering::Relaxed);
     }
 
     /// Returns the last index whose effects a local reader may have seen, even partially.

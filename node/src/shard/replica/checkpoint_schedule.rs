@@ -37,7 +37,7 @@ pub(crate) struct EpochPace {
     /// The totals when the last epoch was sealed.
     sealed: [AtomicU64; 4],
     /// Whether a sealed epoch is being made durable.
-    is_committing: AtomicBool,
+    is_checkpointing: AtomicBool,
     /// Writers wait for a checkpoint: they are a whole epoch ahead, or out of space.
     is_paused: AtomicBool,
     /// Start of the pause, for statistics only.
@@ -109,7 +109,7 @@ impl EpochPace {
 
     /// Records that an epoch was sealed and its checkpoint has started.
     pub(super) fn on_sealed(&self) {
-        self.is_committing.store(true, Ordering::SeqCst);
+        self.is_checkpointing.store(true, Ordering::SeqCst);
         for (sealed, applied) in self.sealed.iter().zip(&self.applied) {
             sealed.store(applied.load(Ordering::Relaxed), Ordering::Relaxed);
         }
@@ -117,7 +117,7 @@ impl EpochPace {
 
     /// Records the end of the checkpoint.
     pub(super) fn on_checkpoint(&self) {
-        self.is_committing.store(false, Ordering::SeqCst);
+        self.is_checkpointing.store(false, Ordering::SeqCst);
     }
 
     /// Counts applied work, and requests a checkpoint when the epoch is full or space is `tight`.
@@ -139,12 +139,12 @@ impl EpochPace {
             // Pause before the request, so that the checkpoint's end sees the pause.
             self.pause();
         }
-        if tight || epochs >= 1 && !self.is_committing.load(Ordering::SeqCst) {
+        if tight || epochs >= 1 && !self.is_checkpointing.load(Ordering::SeqCst) {
             return (epoch.on_full)();
         }
         if epochs >= 1 {
             self.pause();
-            if !self.is_committing.load(Ordering::SeqCst) {
+            if !self.is_checkpointing.load(Ordering::SeqCst) {
                 // The checkpoint has just ended and may have missed the pause. Request another,
                 // which resumes the writers.
                 (epoch.on_full)();

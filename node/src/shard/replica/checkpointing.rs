@@ -17,7 +17,7 @@ impl Replica {
     pub(crate) fn seal(&self) -> Option<SealedEpoch> {
         let mut engine = self.pool.engine.write();
         // Epochs must end on entry boundaries, because replay applies whole entries.
-        while self.progress.is_halfway() || self.failures.is_held() {
+        while self.progress.is_partly_applied() || self.failures.is_held() {
             if self.raft.is_stopped() || self.failures.is_held() {
                 return None;
             }

@@ -25,7 +25,7 @@ pub(super) struct EngineLock {
     /// Whether an operation failed midway, which blocks access to the engine. Holding the lock
     /// instead would not work: another thread may do the rollback, and guards cannot move between
     /// threads. Changed only under the write lock.
-    is_torn: AtomicBool,
+    is_poisoned: AtomicBool,
 }
 
 impl EngineLock {
@@ -33,7 +33,7 @@ impl EngineLock {
         EngineLock {
             lock: RwLock::new(engine),
             snapshot: RwLock::default(),
-            is_torn: AtomicBool::new(false),
+            is_poisoned: AtomicBool::new(false),
         }
     }
 
@@ -111,13 +111,13 @@ impl EngineLock {
     /// Tries to lock the engine itself, without blocking.
     #[inline]
     pub(super) fn try_read(&self) -> Option<RwLockReadGuard<'_, Engine>> {
-        self.lock.try_read().filter(|_| !self.is_torn.load(Ordering::Relaxed))
+        self.lock.try_read().filter(|_| !self.is_poisoned.load(Ordering::Relaxed))
     }
 
     /// Tries the engine, then the read snapshot. Does not yield to a waiting writer.
     pub(super) fn try_read_recursive(&self) -> Option<DataGuard<'_>> {
         let engine =
-            self.lock.try_read_recursive().filter(|_| !self.is_torn.load(Ordering::Relaxed));
+            self.lock.try_read_recursive().filter(|_| !self.is_poisoned.load(Ordering::Relaxed));
         engine
             .map(|engine| RwLockReadGuard::map(engine, |engine| engine))
             .or_else(|| self.read_snapshot())
@@ -137,7 +137,7 @@ impl EngineLock {
     fn lock_consistent<G>(&self, take: impl Fn() -> G) -> G {
         loop {
             let guard = take();
-            if !self.is_torn.load(Ordering::Relaxed) {
+            if !self.is_poisoned.load(Ordering::Relaxed) {
                 return guard;
             }
             drop(guard);
@@ -147,13 +147,13 @@ impl EngineLock {
 
     /// Blocks all access until [`repair`](Self::repair) has run. The caller holds the write lock.
     pub(super) fn mark_torn(&self) {
-        self.is_torn.store(true, Ordering::Relaxed);
+        self.is_poisoned.store(true, Ordering::Relaxed);
     }
 
     /// Restores the engine's consistency and unblocks access.
     pub(super) fn repair(&self, restore: impl FnOnce(&mut Engine)) {
         let mut engine = self.lock.write();
         restore(&mut engine);
-        self.is_torn.store(false, Ordering::Relaxed);
+        self.is_poisoned.store(false, Ordering::Relaxed);
     }
 }

@@ -34,8 +34,8 @@ pub(super) struct InFlight {
     pub(super) staged: Option<StagedOps>,
     /// Whether this entry may exceed the shard's memory limit, because the leader will evict keys
     /// afterwards.
-    pub(super) evicts_behind: bool,
-    pub(super) long_values: Option<Box<LongValues>>,
+    pub(super) evicts_afterwards: bool,
+    pub(super) large_values: Option<Box<LongValues>>,
 }
 
 /// The payload of an entry with large values. Its batches are applied from this buffer, to reuse
@@ -60,7 +60,7 @@ impl InFlight {
         let needed = submissions.iter().map(|submission| submission.batch().engine_version());
         let engine_version = needed.fold(ENGINE_VERSION_BASE, u16::max);
         let projected = ProjectedUsage::default();
-        let (may_take_long, staged, evicts_behind) = (false, None, false);
+        let (may_take_long, staged, evicts_afterwards) = (false, None, false);
         InFlight {
             term: Term(0),
             now_ms,
@@ -70,15 +70,15 @@ impl InFlight {
             projected,
             may_take_long,
             staged,
-            evicts_behind,
-            long_values: None,
+            evicts_afterwards,
+            large_values: None,
         }
     }
 
     /// Builds the entry's header, for `count` operations.
     pub(super) fn header(&self, count: u32) -> EntryHeader {
-        let InFlight { now_ms, engine_version, seed, evicts_behind, .. } = *self;
-        EntryHeader { engine_version, count, now_ms, seed, evicts_behind, room_kib: 0 }
+        let InFlight { now_ms, engine_version, seed, evicts_afterwards, .. } = *self;
+        EntryHeader { engine_version, count, now_ms, seed, evicts_afterwards, space_kib: 0 }
     }
 }
 

@@ -214,7 +214,7 @@ impl<'r> Feed<'r> {
     /// Returns the last entry whose events a new subscription would partly miss.
     fn last_incomplete_entry(&self, engine: &Engine) -> LogIndex {
         let (_, applied) = engine.store().applied();
-        if self.progress.is_halfway() { applied.next() } else { applied }
+        if self.progress.is_partly_applied() { applied.next() } else { applied }
     }
 
     /// Registers or refreshes a reader that has received all events up to `upto`.

@@ -40,7 +40,7 @@ pub(crate) struct MembershipChange {
 
 #[derive(Debug, Default)]
 struct ChangeState {
-    under_way: Option<Arc<Newcomer>>,
+    in_progress: Option<Arc<Newcomer>>,
     /// Learners abandoned for lack of progress, and when.
     stuck: BTreeMap<NodeId, Instant>,
     /// Nodes that are waiting to join and were already logged.
@@ -78,7 +78,7 @@ impl MembershipChange {
     /// change is running. If that change's learner has the same address, it is marked as replaced.
     fn begin(&self, node: NodeId, address: &str) -> Option<Arc<Newcomer>> {
         let mut changes = self.state.lock();
-        if let Some(other) = changes.under_way.clone() {
+        if let Some(other) = changes.in_progress.clone() {
             let is_replaced = !address.is_empty() && other.address == address && other.node != node;
             other.is_replaced.fetch_or(is_replaced, Ordering::Relaxed);
             let is_news = !address.is_empty() && other.node != node && changes.waiting.insert(node);
@@ -93,13 +93,13 @@ impl MembershipChange {
             return None;
         }
         let newcomer = Newcomer::new(node, address);
-        changes.under_way = Some(Arc::clone(&newcomer));
+        changes.in_progress = Some(Arc::clone(&newcomer));
         Some(newcomer)
     }
 
     fn end(&self) {
         let mut changes = self.state.lock();
-        changes.under_way = None;
+        changes.in_progress = None;
         changes.waiting.clear();
     }
 

@@ -20,7 +20,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// it, so later ones share the next round.
 #[derive(Debug, Default)]
 pub(super) struct Confirmations {
-    is_under_way: bool,
+    is_in_progress: bool,
     waiting: Vec<oneshot::Sender<bool>>,
 }
 
@@ -28,12 +28,12 @@ impl Confirmations {
     /// Queues `answer` for the next round. Returns true if the caller must start it.
     fn wait(&mut self, answer: oneshot::Sender<bool>) -> bool {
         self.waiting.push(answer);
-        !std::mem::replace(&mut self.is_under_way, true)
+        !std::mem::replace(&mut self.is_in_progress, true)
     }
 
     /// Takes the callers for the next round. If there are none, the rounds end.
     fn next_round(&mut self) -> Vec<oneshot::Sender<bool>> {
-        self.is_under_way = !self.waiting.is_empty();
+        self.is_in_progress = !self.waiting.is_empty();
         std::mem::take(&mut self.waiting)
     }
 }

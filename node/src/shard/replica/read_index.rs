@@ -47,7 +47,7 @@ pub(crate) struct FollowerReads {
     commits: Mutex<Commits>,
     /// Reads are forwarded until this time, in executor nanoseconds; 0 if not paused.
     paused_until: AtomicU64,
-    misses_in_a_row: AtomicU32,
+    consecutive_misses: AtomicU32,
 }
 
 #[derive(Default)]
@@ -88,7 +88,7 @@ impl FollowerReads {
             pending_requests: AtomicUsize::new(0),
             commits: Mutex::default(),
             paused_until: AtomicU64::new(0),
-            misses_in_a_row: AtomicU32::new(0),
+            consecutive_misses: AtomicU32::new(0),
         }
     }
 
@@ -109,7 +109,7 @@ impl FollowerReads {
         if self.is_paused() {
             return;
         }
-        let misses = self.misses_in_a_row.fetch_add(1, Ordering::Relaxed);
+        let misses = self.consecutive_misses.fetch_add(1, Ordering::Relaxed);
         let pause = (lost * PAUSE_FACTOR).max(PAUSE_MIN) * (1 << misses.min(DOUBLINGS_MAX));
         let until = self.executor.now() + pause.min(PAUSE_MAX);
         self.paused_until.store(until.nanos(), Ordering::Relaxed);
@@ -117,8 +117,8 @@ impl FollowerReads {
 
     /// Records a successful follower read, which resets the backoff.
     pub(crate) fn record_hit(&self) {
-        if self.misses_in_a_row.load(Ordering::Relaxed) > 0 && !self.is_paused() {
-            self.misses_in_a_row.store(0, Ordering::Relaxed);
+        if self.consecutive_misses.load(Ordering::Relaxed) > 0 && !self.is_paused() {
+            self.consecutive_misses.store(0, Ordering::Relaxed);
             self.paused_until.store(0, Ordering::Relaxed);
         }
     }

@@ -38,7 +38,7 @@ use crate::transport::SharedTransport;
 /// How a replica reaches consensus.
 pub enum ReplicaConfig {
     /// Standalone: this node is the only voter and becomes leader immediately.
-    Alone,
+    Standalone,
     /// Member of a Raft group. A group without log or pool is bootstrapped with the members in
     /// `first`, if given.
     Member {
@@ -61,7 +61,7 @@ pub enum ReplicaConfig {
 impl ReplicaConfig {
     fn timeouts(&self) -> Timeouts {
         match self {
-            ReplicaConfig::Alone => Timeouts::default(),
+            ReplicaConfig::Standalone => Timeouts::default(),
             ReplicaConfig::Member { timeouts, .. } => *timeouts,
         }
     }
@@ -132,7 +132,7 @@ impl Replica {
         let driver = replica.driver.lock();
         replica.executor.block_on(async {
             let (transport, first) = match config {
-                ReplicaConfig::Alone => {
+                ReplicaConfig::Standalone => {
                     replica.raft.set_standalone(StandaloneLeader::lead(log, node, weak).await?);
                     return Ok(());
                 }

@@ -70,7 +70,7 @@ fn group_and_checkpointer(dir: &std::path::Path) -> (Arc<Replica>, Checkpointer)
     let metrics = Metrics::new(0);
     let stats = [metrics.register_thread(), metrics.register_thread()];
     let (executor, on_stop) = (Executor::new(), Box::new(|_: &_| ()));
-    let alone = ReplicaConfig::Alone;
+    let alone = ReplicaConfig::Standalone;
     let started = start::start(recovery, executor, alone, capacity_bytes, stats, on_stop);
     let (group, committer, _) = started.expect("starts");
     (group, committer)

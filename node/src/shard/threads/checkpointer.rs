@@ -341,7 +341,7 @@ struct Worker {
     commits: Checkpoints,
     pace: CheckpointPolicy,
     /// An early checkpoint was requested.
-    is_asked: Arc<AtomicBool>,
+    is_requested: Arc<AtomicBool>,
     /// Scheduled end of the epoch.
     until: Instant,
     /// Start of the epoch, and the applied operation count at the last poll.
@@ -354,7 +354,7 @@ struct Worker {
     /// End of the writers' time slice.
     time_slice_end: Instant,
     /// Checkpoints still needed to free the slabs that compaction emptied while space was low.
-    commits_owed: u32,
+    checkpoints_needed: u32,
     logged: LoggedErrors,
     disk_checked_at: Instant,
 }
@@ -409,8 +409,8 @@ impl Worker {
         pace: CheckpointPolicy,
         mailbox: &Arc<Mailbox>,
     ) -> Worker {
-        let is_asked = Arc::<AtomicBool>::default();
-        let (mailbox, asks) = (Arc::clone(mailbox), Arc::clone(&is_asked));
+        let is_requested = Arc::<AtomicBool>::default();
+        let (mailbox, asks) = (Arc::clone(mailbox), Arc::clone(&is_requested));
         let hurry = move || {
             asks.store(true, Ordering::Release);
             mailbox.post(|asked| asked.commit = true);
@@ -424,14 +424,14 @@ impl Worker {
             replica,
             commits,
             pace,
-            is_asked,
+            is_requested,
             until: clock::now(),
             since: (clock::now(), 0),
             slices: 0,
             pass: Compaction::default(),
             next_pass_at: clock::now(),
             time_slice_end: clock::now(),
-            commits_owed: 0,
+            checkpoints_needed: 0,
             logged: LoggedErrors::default(),
             disk_checked_at: clock::now(),
         }
@@ -487,8 +487,11 @@ impl Worker {
             return Ok(Duration::ZERO);
         }
         let rest = self.remaining_time();
-        if self.is_asked.swap(false, Ordering::AcqRel) || rest.is_zero() || self.commits_owed > 0 {
-            (self.slices, self.commits_owed) = (0, self.commits_owed.saturating_sub(1));
+        if self.is_requested.swap(false, Ordering::AcqRel)
+            || rest.is_zero()
+            || self.checkpoints_needed > 0
+        {
+            (self.slices, self.checkpoints_needed) = (0, self.checkpoints_needed.saturating_sub(1));
             let worked = self.checkpoint_and_maintain();
             self.or_stop(worked)?;
             self.since = (clock::now(), self.replica.pool.pace.applied_ops());
@@ -519,9 +522,9 @@ impl Worker {
         }
         // Dead blocks left by compaction do not trigger a checkpoint on their own.
         let dead_bytes = self.replica.read().store().epoch_dead_bytes();
-        self.commits_owed = if has_more { 0 } else { 2 };
+        self.checkpoints_needed = if has_more { 0 } else { 2 };
         if dead_bytes >= epoch_size(&self.replica, self.pace).dead_bytes {
-            self.is_asked.store(true, Ordering::Release);
+            self.is_requested.store(true, Ordering::Release);
         }
         true
     }
@@ -625,8 +628,8 @@ impl Worker {
     }
 
     fn publish_compaction_stats(&self) {
-        *self.commits.stats.evacuated.lock() = self.pass.stats();
-        self.commits.stats.evacuating.store(self.pass.is_running(), Ordering::Relaxed);
+        *self.commits.stats.compacted.lock() = self.pass.stats();
+        self.commits.stats.compacting.store(self.pass.is_running(), Ordering::Relaxed);
     }
 
     fn recycle(&self) {
@@ -652,7 +655,7 @@ impl Worker {
         self.replica.resume();
         while self.reclaim_some() {
             std::thread::yield_now();
-            if self.is_asked.load(Ordering::Acquire) {
+            if self.is_requested.load(Ordering::Acquire) {
                 break;
             }
         }
@@ -672,7 +675,7 @@ impl Worker {
     fn shrink_file(&self) {
         loop {
             match self.replica.pool.shrink() {
-                Ok(true) if !self.is_asked.load(Ordering::Acquire) => std::thread::yield_now(),
+                Ok(true) if !self.is_requested.load(Ordering::Acquire) => std::thread::yield_now(),
                 Ok(_) => return,
                 // Only space is lost. The store backs off before retrying.
                 Err(error) => {

@@ -48,7 +48,7 @@ pub struct PoolScrub {
     /// Corrupt blocks found in the current or previous pass, whichever is more.
     pub damaged: u64,
     /// File offset of the first corrupt block.
-    pub first_damaged_at: u64,
+    pub first_corrupt_at: u64,
 }
 
 impl ScrubStats {
@@ -62,7 +62,7 @@ impl ScrubStats {
         let mut sum = PoolScrub::default();
         for pool in self.pools.lock().values() {
             if sum.damaged == 0 {
-                sum.first_damaged_at = pool.first_damaged_at;
+                sum.first_corrupt_at = pool.first_corrupt_at;
             }
             sum.extents_done += pool.extents_done;
             sum.extents += pool.extents;
@@ -259,7 +259,7 @@ impl Worker {
         }
         self.update_stats(|pool| {
             pool.damaged = damaged;
-            pool.first_damaged_at = if damaged == 0 { 0 } else { pool.first_damaged_at };
+            pool.first_corrupt_at = if damaged == 0 { 0 } else { pool.first_corrupt_at };
         });
         self.is_pass_complete = true;
         true
@@ -304,7 +304,7 @@ impl Worker {
         self.stats.trusted.store(false, Ordering::Relaxed);
         self.update_stats(|pool| {
             pool.damaged = pool.damaged.max(damaged);
-            pool.first_damaged_at = if is_first { at } else { pool.first_damaged_at };
+            pool.first_corrupt_at = if is_first { at } else { pool.first_corrupt_at };
         });
         let mem = engine.store().mem_arc();
         let path = mem.media().path().map_or_else(String::new, |path| path.display().to_string());

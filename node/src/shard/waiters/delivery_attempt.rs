@@ -226,7 +226,7 @@ pub fn execute(
         0 => {
             (is_there && !is_null_reply(&reply)).then(|| DeliveryResult::Reply(Bytes::from(reply)))
         }
-        _ => Some(DeliveryResult::Elsewhere),
+        _ => Some(DeliveryResult::WrongShard),
     };
     Ok((found, effects))
 }

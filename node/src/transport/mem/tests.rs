@@ -110,7 +110,7 @@ async fn a_lost_message_times_out() {
 #[tokio::test(start_paused = true)]
 async fn a_duplicate_is_executed_twice_and_answered_once() {
     let later = Duration::from_millis(50);
-    let (_network, a, _b, seen) = pair(vec![Fate::Twice(Duration::ZERO, later), AT_ONCE]);
+    let (_network, a, _b, seen) = pair(vec![Fate::Duplicate(Duration::ZERO, later), AT_ONCE]);
     assert_eq!(
         a.call(read_index_call()).await,
         Ok(Reply::ReadIndex(ReadIndex::At(Some(log_id(1)))))
@@ -130,7 +130,7 @@ async fn delays_let_one_message_overtake_another() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cut_is_unreachable_before_and_broken_after() {
-    let (_network, a, _b, _) = pair(vec![Fate::Cut, AT_ONCE, Fate::Cut]);
+    let (_network, a, _b, _) = pair(vec![Fate::Disconnect, AT_ONCE, Fate::Disconnect]);
     assert!(matches!(a.call(read_index_call()).await, Err(CallError::Unreachable { .. })));
     let error = a.call(read_index_call()).await.expect_err("the reply is cut");
     assert!(matches!(error, CallError::Broken { .. }) && error.may_be_executed());

@@ -65,7 +65,7 @@ pub(super) struct FastPath {
     /// discarded.
     open: Option<(Connection, u64)>,
     /// Earliest time for the next connection attempt.
-    dials_from: Option<Instant>,
+    next_dial_at: Option<Instant>,
 }
 
 impl FastPath {
@@ -95,8 +95,8 @@ pub(super) fn stream_to(
         _ => fast_path.close(),
     }
     let now = Instant::now();
-    if fast_path.dials_from.is_none_or(|from| now >= from) {
-        fast_path.dials_from = Some(now + net.limits.connect_timeout + net.limits.backoff_max);
+    if fast_path.next_dial_at.is_none_or(|from| now >= from) {
+        fast_path.next_dial_at = Some(now + net.limits.connect_timeout + net.limits.backoff_max);
         tokio::spawn(connect(Arc::clone(net), Arc::clone(peer), generation));
     }
     None

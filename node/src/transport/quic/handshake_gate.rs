@@ -82,8 +82,8 @@ impl State {
         let is_trusted = is_known || limits.trusts_loopback && address.is_loopback();
         let own = self.from.get(&address).copied().unwrap_or_default();
         let reserved = if is_known { 0 } else { limits.handshakes_max / 4 };
-        let is_over_limit = !is_trusted && own >= limits.handshakes_each;
-        if !is_proven && (is_over_limit || self.waiting >= limits.handshakes_trusted) {
+        let is_over_limit = !is_trusted && own >= limits.handshakes_per_address;
+        if !is_proven && (is_over_limit || self.waiting >= limits.address_validation_threshold) {
             GateDecision::ValidateAddress
         } else if is_over_limit || self.waiting >= limits.handshakes_max - reserved {
             GateDecision::Full
@@ -115,8 +115,8 @@ mod tests {
     fn limits() -> Limits {
         Limits {
             handshakes_max: 16,
-            handshakes_trusted: 6,
-            handshakes_each: 3,
+            address_validation_threshold: 6,
+            handshakes_per_address: 3,
             ..Limits::default()
         }
     }

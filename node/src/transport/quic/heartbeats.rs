@@ -43,7 +43,7 @@ pub(super) struct HeartbeatQueue(Mutex<QueueState>);
 struct QueueState {
     calls: Vec<QueuedHeartbeat>,
     /// Several heartbeats were coalesced last time.
-    were_several: bool,
+    was_coalesced: bool,
 }
 
 /// Sends a group's heartbeat, coalesced with those of other groups.
@@ -81,12 +81,12 @@ struct CoalesceGuard {
 
 impl CoalesceGuard {
     async fn end(mut self) -> Vec<QueuedHeartbeat> {
-        if self.peer.heartbeats.0.lock().were_several {
+        if self.peer.heartbeats.0.lock().was_coalesced {
             time::sleep(COALESCE_WINDOW).await;
         }
         let mut waiting = self.peer.heartbeats.0.lock();
         self.is_over = true;
-        waiting.were_several = waiting.calls.len() > 1;
+        waiting.was_coalesced = waiting.calls.len() > 1;
         std::mem::take(&mut waiting.calls)
     }
 }

@@ -136,12 +136,12 @@ pub struct Limits {
     /// Maximum pending handshakes. A quarter are reserved for known peer addresses.
     pub handshakes_max: usize,
     /// Maximum pending handshakes per unknown address.
-    pub handshakes_each: usize,
-    /// Whether loopback addresses are exempt from `handshakes_each`, since several nodes may share
+    pub handshakes_per_address: usize,
+    /// Whether loopback addresses are exempt from `handshakes_per_address`, since several nodes may share
     /// a machine.
     pub trusts_loopback: bool,
     /// Number of pending handshakes at which new clients must first pass QUIC address validation.
-    pub handshakes_trusted: usize,
+    pub address_validation_threshold: usize,
     /// Maximum incoming connections.
     pub connections_max: usize,
     /// Whether to probe for an MTU larger than standard Ethernet's.
@@ -161,9 +161,9 @@ impl Default for Limits {
             message_timeout: Duration::from_secs(10),
             handshake_timeout: Duration::from_secs(3),
             handshakes_max: 128,
-            handshakes_each: 8,
+            handshakes_per_address: 8,
             trusts_loopback: true,
-            handshakes_trusted: 32,
+            address_validation_threshold: 32,
             connections_max: 1024,
             tries_jumbo_frames: true,
         }

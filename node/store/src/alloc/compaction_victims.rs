@@ -42,7 +42,7 @@ pub(crate) struct Survey {
     /// Number of non-empty slabs in each extent.
     in_use: Vec<u8>,
     /// One past the last extent with an unmovable slab.
-    stuck_upto: u64,
+    unmovable_upto: u64,
 }
 
 impl Default for Survey {
@@ -53,7 +53,7 @@ impl Default for Survey {
             unmovable_free_blocks: vec![0; CLASS_BYTES.len()],
             slabs: 0,
             in_use: Vec::new(),
-            stuck_upto: 0,
+            unmovable_upto: 0,
         }
     }
 }
@@ -217,7 +217,7 @@ impl Alloc {
     /// Whether the block's slab is being compacted.
     #[inline]
     pub(crate) fn is_compacting(&self, block: u64) -> bool {
-        self.slabs_leaving > 0 && self.is_in_victim(block)
+        self.slabs_compacting > 0 && self.is_in_victim(block)
     }
 
     fn is_in_victim(&self, block: u64) -> bool {
@@ -229,12 +229,12 @@ impl Alloc {
 
     /// Whether any slab is being compacted.
     pub(crate) fn has_victims(&self) -> bool {
-        self.slabs_leaving > 0
+        self.slabs_compacting > 0
     }
 
     /// Number of slabs being compacted.
     pub(crate) fn victim_count(&self) -> u64 {
-        self.slabs_leaving
+        self.slabs_compacting
     }
 
     /// Returns a slab's blocks if it is being compacted.
@@ -254,7 +254,7 @@ impl Alloc {
     }
 
     fn low_water_slabs(&self) -> u64 {
-        2 * SLABS_PER_CHANGE as u64 + self.promised_bytes.div_ceil(SLAB)
+        2 * SLABS_PER_CHANGE as u64 + self.reserved_bytes.div_ceil(SLAB)
     }
 
     /// Whether deletes have space, beyond the reserve for dropping snapshots.
@@ -294,7 +294,7 @@ impl Alloc {
             survey.in_use.push(SLABS_PER_EXTENT as u8);
             let loads = self.extents[extent as usize].is_none();
             if let Err(error) = self.load(extent as usize) {
-                survey.stuck_upto = extent + 1;
+                survey.unmovable_upto = extent + 1;
                 survey.slabs += SLABS_PER_EXTENT;
                 return Err(error);
             }
@@ -317,7 +317,7 @@ impl Alloc {
             if self.slab(slab).class == NO_CLASS {
                 if self.slab(slab).is_corrupt {
                     survey.slabs += 1;
-                    survey.stuck_upto = extent + 1;
+                    survey.unmovable_upto = extent + 1;
                 } else {
                     survey.in_use[extent as usize] -= 1;
                 }
@@ -326,7 +326,7 @@ impl Alloc {
             let is_stuck = stuck.any && self.is_unmovable(slab, stuck, births)?;
             self.slab(slab).stuck = is_stuck;
             if is_stuck {
-                survey.stuck_upto = extent + 1;
+                survey.unmovable_upto = extent + 1;
             }
             survey.add(self.slab(slab));
         }
@@ -360,7 +360,7 @@ impl Alloc {
         // Shrink a full pool back to its limit, even if that leaves little headroom.
         let most =
             self.extents_allowed().max((slabs + self.low_water_slabs()).div_ceil(SLABS_PER_EXTENT));
-        let fit = Alloc::extents_for(slabs).min(most).max(survey.stuck_upto);
+        let fit = Alloc::extents_for(slabs).min(most).max(survey.unmovable_upto);
         let shorter = self.is_oversized(fit) || extents > self.extents_allowed();
         let cut = if shorter {
             survey.truncation_point(fit, extents, self.low_water_slabs())
@@ -435,7 +435,7 @@ impl Alloc {
         let state = self.slab(slab);
         state.leaving = true;
         let (class, used) = (state.class as usize, state.used);
-        self.slabs_leaving += 1;
+        self.slabs_compacting += 1;
         if self.classes[class].current == Some(slab) {
             self.classes[class].current = None;
         }
@@ -449,7 +449,7 @@ impl Alloc {
         if extent >= self.extents() || self.extents[extent as usize].is_none() {
             return 0;
         }
-        let before = self.slabs_leaving;
+        let before = self.slabs_compacting;
         for slab in extent * SLABS_PER_EXTENT..(extent + 1) * SLABS_PER_EXTENT {
             let state = self.slab(slab);
             if !state.leaving {
@@ -459,12 +459,12 @@ impl Alloc {
             let list = !state.listed && !state.is_full();
             state.listed |= list;
             let class = state.class as usize;
-            self.slabs_leaving -= 1;
+            self.slabs_compacting -= 1;
             if list {
                 self.classes[class].partial.push_back(slab);
             }
         }
-        before - self.slabs_leaving
+        before - self.slabs_compacting
     }
 }
 

@@ -213,7 +213,7 @@ pub struct Alloc {
     /// Slabs assigned to a class, in the loaded extents.
     slabs_in_use: u64,
     /// Slabs being compacted.
-    slabs_leaving: u64,
+    slabs_compacting: u64,
     extents_loaded: u64,
     /// The first extent that might still be unloaded.
     unloaded: usize,
@@ -226,7 +226,7 @@ pub struct Alloc {
     /// The highest extent count that either superblock may record.
     pub(crate) counted_extents: u64,
     /// Extent limit while the pool is over capacity, including working space for compaction.
-    extents_meanwhile: u64,
+    temporary_extent_limit: u64,
     live_bytes: u64,
     dead_bytes: u64,
     kept_bytes: u64,
@@ -234,7 +234,7 @@ pub struct Alloc {
     epoch_bytes: u64,
     epoch_dead_bytes: u64,
     /// Space reserved for committed operations, which compaction must not use.
-    pub(crate) promised_bytes: u64,
+    pub(crate) reserved_bytes: u64,
     /// Slabs reserved for dropping snapshots.
     pub(crate) held_slabs: u64,
     /// Whether the pool is in cache mode, where keys are evicted to free space.
@@ -292,21 +292,21 @@ impl Alloc {
             classes: CLASS_BYTES.iter().map(|_| Class::default()).collect(),
             free_slabs: BTreeSet::new(),
             slabs_in_use: 0,
-            slabs_leaving: 0,
+            slabs_compacting: 0,
             extents_loaded: 0,
             unloaded: 0,
             capacity_bytes,
             extents_mapped_at_most: most_bytes / (EXTENT + RECORDS_PER_EXTENT_BYTES),
             preallocation: Preallocation::default(),
             counted_extents: extents,
-            extents_meanwhile: extents + SHRINK_HEADROOM_EXTENTS,
+            temporary_extent_limit: extents + SHRINK_HEADROOM_EXTENTS,
             live_bytes,
             dead_bytes: 0,
             kept_bytes: 0,
             events: Vec::new(),
             epoch_bytes: 0,
             epoch_dead_bytes: 0,
-            promised_bytes: 0,
+            reserved_bytes: 0,
             held_slabs: 0,
             is_cache: false,
             is_applying_committed: false,
@@ -401,7 +401,7 @@ impl Alloc {
     /// excess, as far as the live data allows.
     pub fn set_capacity(&mut self, capacity_bytes: u64) {
         if capacity_bytes < self.capacity_bytes {
-            self.extents_meanwhile = self.extents() + SHRINK_HEADROOM_EXTENTS;
+            self.temporary_extent_limit = self.extents() + SHRINK_HEADROOM_EXTENTS;
         }
         self.capacity_bytes = capacity_bytes;
     }
@@ -774,7 +774,7 @@ impl Alloc {
     #[inline(never)]
     fn vacate(&mut self, slab: u64) {
         let left = std::mem::replace(self.slab(slab), Slab::empty());
-        self.slabs_leaving -= u64::from(left.leaving);
+        self.slabs_compacting -= u64::from(left.leaving);
         self.slabs_in_use -= 1;
         self.free_slabs.insert(slab);
     }
@@ -908,7 +908,7 @@ impl Alloc {
         let mut most = self.extents_allowed();
         if self.extents() > most {
             let used = self.usage().used_bytes.div_ceil(EXTENT) + SHRINK_HEADROOM_EXTENTS;
-            let meanwhile = self.extents_meanwhile.min(self.extents_mapped_at_most);
+            let meanwhile = self.temporary_extent_limit.min(self.extents_mapped_at_most);
             most = most.max(used.min(meanwhile));
         }
         most.saturating_sub(self.extents()) * SLABS_PER_EXTENT
@@ -935,7 +935,7 @@ impl Alloc {
     fn emergency_extent_limit(&self) -> u64 {
         let emergency_limit = self.extents_allowed() + EMERGENCY_EXTENTS;
         if self.extents() > emergency_limit {
-            self.extents_meanwhile + EMERGENCY_EXTENTS
+            self.temporary_extent_limit + EMERGENCY_EXTENTS
         } else {
             emergency_limit
         }

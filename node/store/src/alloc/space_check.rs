@@ -95,7 +95,7 @@ pub enum SpaceReserve {
     /// Enough to drop a snapshot, if any exist. Deletes must leave this reserve.
     Snapshots,
     /// Enough for one change of any kind.
-    AChange,
+    OneChange,
     /// Enough for one change, plus a copy-on-write delete.
     Deletes,
 }
@@ -112,7 +112,7 @@ impl SpaceReserve {
     fn slabs(self) -> u64 {
         match self {
             SpaceReserve::None | SpaceReserve::Snapshots => 0,
-            SpaceReserve::AChange => SLABS_PER_CHANGE as u64,
+            SpaceReserve::OneChange => SLABS_PER_CHANGE as u64,
             SpaceReserve::Deletes => SLABS_PER_CHANGE as u64 + SLABS_FOR_DELETES,
         }
     }
@@ -126,7 +126,7 @@ pub struct FreeSpace {
     /// Free bytes in the partial slabs of each class.
     by_class: [u64; CLASS_BYTES.len()],
     /// Number of slabs that would be available if the pool were empty.
-    slabs_ever: u64,
+    slabs_if_empty: u64,
     /// Slabs reserved for dropping snapshots.
     held: u64,
 }
@@ -152,7 +152,7 @@ impl FreeSpace {
 
     /// Whether `demand` would fit in an empty pool.
     pub fn fits_empty_pool(&self, demand: &Demand, spare: SpaceReserve) -> bool {
-        self.slabs_ever >= max_slabs(demand, spare, self.held)
+        self.slabs_if_empty >= max_slabs(demand, spare, self.held)
     }
 }
 
@@ -185,8 +185,8 @@ impl Alloc {
 
     /// The space in free slabs alone, which needs no scan.
     pub(crate) fn free_slab_space(&self) -> FreeSpace {
-        let (by_class, slabs_ever) = ([0; _], self.extents_allowed() * SLABS_PER_EXTENT);
-        FreeSpace { slabs: self.available_slabs(), by_class, slabs_ever, held: self.held_slabs }
+        let (by_class, slabs_if_empty) = ([0; _], self.extents_allowed() * SLABS_PER_EXTENT);
+        FreeSpace { slabs: self.available_slabs(), by_class, slabs_if_empty, held: self.held_slabs }
     }
 
     /// Returns the free space. In a large pool, partial slabs are not counted.

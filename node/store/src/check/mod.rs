@@ -227,7 +227,7 @@ struct SlotCounts {
     /// Hashes that have fields with a TTL.
     expiring: u64,
     /// Nodes whose earliest expiry time differs from their children's minimum.
-    misdated: u64,
+    wrong_expiry: u64,
 }
 
 impl SlotCounts {
@@ -238,7 +238,7 @@ impl SlotCounts {
         children: impl Iterator<Item = EarliestExpiry>,
     ) {
         let earliest = children.min().unwrap_or(EarliestExpiry::NEVER);
-        self.misdated += u64::from(EarliestExpiry::below(mem, node) != earliest);
+        self.wrong_expiry += u64::from(EarliestExpiry::below(mem, node) != earliest);
     }
 }
 
@@ -412,10 +412,10 @@ impl<'a> Checker<'a> {
                     counted.deadlines
                 ));
             }
-        } else if deadlines + counted.misdated > 0 {
+        } else if deadlines + counted.wrong_expiry > 0 {
             self.report.problem(format!(
                 "{} nodes of {db} have an incorrect earliest expiry time, and {deadlines} entries remain in its expiry tree",
-                counted.misdated
+                counted.wrong_expiry
             ));
         }
         if expiring != counted.expiring {
@@ -479,7 +479,7 @@ impl<'a> Checker<'a> {
             counted.deadlines += here.deadlines;
             counted.bytes += here.bytes;
             counted.expiring += here.expiring;
-            counted.misdated += here.misdated;
+            counted.wrong_expiry += here.wrong_expiry;
         }
         (self.progress)(self.report.keys, self.total);
         Ok(())

@@ -67,7 +67,7 @@ pub struct CompactionStats {
     /// Corrupt blocks left in place.
     pub damaged: u64,
     /// Offset of the first corrupt block.
-    pub first_damaged_at: Option<u64>,
+    pub first_corrupt_at: Option<u64>,
 }
 
 /// A pool's compaction state: the current pass, if any, and statistics.
@@ -94,13 +94,13 @@ pub struct Compaction {
 enum Phase {
     #[default]
     Idle,
-    Surveys(Survey),
-    Closes(VictimSelection, u64),
-    Walks(Box<Cursor>),
+    Surveying(Survey),
+    Closing(VictimSelection, u64),
+    Walking(Box<Cursor>),
     /// Waiting for the old copies of moved blocks to be freed. That requires this epoch to be
     /// checkpointed, and recovery to no longer be able to fall back to it.
-    Drains(u64),
-    Opens(u64),
+    Draining(u64),
+    Reopening(u64),
 }
 
 impl Compaction {
@@ -122,7 +122,7 @@ impl Compaction {
 
 fn reopen(extents: u64) -> Phase {
     // Reopen slabs from the last extent backwards, since the file may be truncated in the meantime.
-    Phase::Opens(extents)
+    Phase::Reopening(extents)
 }
 
 impl Store {
@@ -212,11 +212,11 @@ impl Store {
         }
         match std::mem::take(&mut pass.stage) {
             Phase::Idle => self.begin_pass(pass, last_resort),
-            Phase::Surveys(survey) => self.survey_step(pass, survey),
-            Phase::Closes(choice, next) => self.mark_victims_step(pass, choice, next),
-            Phase::Walks(cursor) => return self.walk_step(pass, cursor, budget, last_resort),
-            Phase::Drains(epoch) => return Ok(self.drain(pass, epoch, budget)),
-            Phase::Opens(next) => self.reopen_step(pass, next),
+            Phase::Surveying(survey) => self.survey_step(pass, survey),
+            Phase::Closing(choice, next) => self.mark_victims_step(pass, choice, next),
+            Phase::Walking(cursor) => return self.walk_step(pass, cursor, budget, last_resort),
+            Phase::Draining(epoch) => return Ok(self.drain(pass, epoch, budget)),
+            Phase::Reopening(next) => self.reopen_step(pass, next),
         }
         Ok(if pass.is_running() { CompactionProgress::More } else { CompactionProgress::Done })
     }
@@ -227,7 +227,7 @@ impl Store {
         if pass.everything || self.is_fragmented() {
             pass.began = self.usage_fingerprint();
             (pass.yielded, pass.is_last_resort, pass.walk) = (false, last_resort, None);
-            pass.stage = Phase::Surveys(Survey::default());
+            pass.stage = Phase::Surveying(Survey::default());
         }
     }
 
@@ -256,11 +256,11 @@ impl Store {
     fn survey_step(&mut self, pass: &mut Compaction, mut survey: Survey) {
         let stuck = self.unmovable();
         match self.heap.alloc.survey(&mut survey, stuck) {
-            Ok(true) => pass.stage = Phase::Surveys(survey),
+            Ok(true) => pass.stage = Phase::Surveying(survey),
             Ok(false) => self.choose(pass, &survey),
             Err(error) => {
                 pass.record_error(&error);
-                pass.stage = Phase::Surveys(survey);
+                pass.stage = Phase::Surveying(survey);
             }
         }
     }
@@ -276,7 +276,7 @@ impl Store {
             Some(choice) => {
                 pass.is_last_resort |=
                     !pass.everything && !choice.needs_slabs(self.heap.alloc.extents());
-                pass.stage = Phase::Closes(choice, 0);
+                pass.stage = Phase::Closing(choice, 0);
             }
             None => self.end_pass(pass),
         }
@@ -286,7 +286,7 @@ impl Store {
         let end = (next + EXTENTS_PER_STEP).min(self.heap.alloc.extents());
         (next..end).for_each(|extent| self.heap.alloc.mark_victims(&mut choice, extent));
         pass.stage = if end < self.heap.alloc.extents() {
-            Phase::Closes(choice, end)
+            Phase::Closing(choice, end)
         } else if self.heap.alloc.has_victims() {
             let (alloc, keep_upto) = (&self.heap.alloc, self.heap.keep_upto);
             let walk = Box::new(Cursor::new(keep_upto));
@@ -296,9 +296,9 @@ impl Store {
             if pass.everything || self.is_low_on_space() && !choice.needs_slabs(alloc.extents()) {
                 let tolerated = if pass.everything { 0 } else { alloc.victim_count() / 2 };
                 pass.walk = Some((walk, tolerated));
-                Phase::Walks(Box::new(Cursor::of_lookups(keep_upto)))
+                Phase::Walking(Box::new(Cursor::of_lookups(keep_upto)))
             } else {
-                Phase::Walks(walk)
+                Phase::Walking(walk)
             }
         } else {
             self.end_pass(pass);
@@ -361,7 +361,7 @@ impl Store {
                 Err(error) => return Err(error),
             }
         }
-        pass.stage = Phase::Walks(cursor);
+        pass.stage = Phase::Walking(cursor);
         Ok(CompactionProgress::More)
     }
 
@@ -372,13 +372,13 @@ impl Store {
             return CompactionProgress::More;
         }
         self.draining = true;
-        pass.stage = Phase::Walks(cursor);
+        pass.stage = Phase::Walking(cursor);
         CompactionProgress::Waits
     }
 
     fn end_walk(&mut self, pass: &mut Compaction) {
         self.draining = true;
-        pass.stage = Phase::Drains(self.heap.epoch);
+        pass.stage = Phase::Draining(self.heap.epoch);
     }
 
     /// Waits until the old copies are freed.
@@ -392,7 +392,7 @@ impl Store {
             self.draining = false;
             pass.stage = match pass.walk.take() {
                 Some((walk, tolerated)) if self.heap.alloc.victim_count() > tolerated => {
-                    Phase::Walks(walk)
+                    Phase::Walking(walk)
                 }
                 _ => {
                     pass.done.passes += 1;
@@ -401,7 +401,7 @@ impl Store {
             };
             return CompactionProgress::More;
         }
-        pass.stage = Phase::Drains(epoch);
+        pass.stage = Phase::Draining(epoch);
         CompactionProgress::Waits
     }
 
@@ -410,7 +410,7 @@ impl Store {
         let missed = (begin..next).map(|extent| self.heap.alloc.reopen(extent));
         pass.done.missed_slabs += missed.sum::<u64>();
         if begin > 0 && self.heap.alloc.has_victims() {
-            pass.stage = Phase::Opens(begin);
+            pass.stage = Phase::Reopening(begin);
             return;
         }
         self.end_pass(pass);
@@ -455,7 +455,7 @@ impl CompactionStats {
     fn record_error(&mut self, error: &StoreError) {
         if let StoreError::Corrupt(corrupt) = error {
             self.damaged += 1;
-            self.first_damaged_at.get_or_insert(corrupt.offset);
+            self.first_corrupt_at.get_or_insert(corrupt.offset);
         }
     }
 

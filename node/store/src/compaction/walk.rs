@@ -33,7 +33,7 @@ enum WalkPhase {
     /// [Lookups](super::lookup) instead of a walk.
     Lookups(Lookups),
     /// The walk has not started.
-    Begins,
+    NotStarted,
     /// In the database table: the tree, and the rank of the next leaf.
     Table(usize, u64),
     /// In the expiry tree, at the leaf with this rank.
@@ -101,7 +101,7 @@ impl ChunkPosition {
 
 impl Cursor {
     pub(super) fn new(keep_upto: u64) -> Cursor {
-        Cursor { keep_upto, db: Db(0), part: WalkPhase::Begins, fetched: 0 }
+        Cursor { keep_upto, db: Db(0), part: WalkPhase::NotStarted, fetched: 0 }
     }
 
     pub(super) fn of_lookups(keep_upto: u64) -> Cursor {
@@ -117,7 +117,7 @@ impl Cursor {
     pub(super) fn skip(&mut self) {
         match &mut self.part {
             WalkPhase::Lookups(_) => {}
-            WalkPhase::Begins | WalkPhase::Table(..) => self.part = WalkPhase::Expiry(0),
+            WalkPhase::NotStarted | WalkPhase::Table(..) => self.part = WalkPhase::Expiry(0),
             WalkPhase::Expiry(_) => self.part = WalkPhase::Keys(Keys::default()),
             WalkPhase::Keys(keys) => match keys.value.take() {
                 Some((hash, _)) => keys.leaf.done = Some(hash),
@@ -267,7 +267,7 @@ impl Store {
         let db = cursor.db;
         match &mut cursor.part {
             WalkPhase::Lookups(lookups) => return self.look_up_next(lookups, done, left),
-            WalkPhase::Begins => {
+            WalkPhase::NotStarted => {
                 *left = left.saturating_sub(1);
                 self.compact_roots()?;
                 cursor.part = WalkPhase::Table(0, 0);

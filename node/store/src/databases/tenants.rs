@@ -13,23 +13,23 @@ pub struct History {
     /// Upper bound: the size of the snapshots and branches if they shared no blocks.
     pub bytes_max: u64,
     /// The retained bytes as last [measured](View::measure_history) by a leader.
-    pub weighed_bytes: u64,
+    pub measured_bytes: u64,
     /// Cumulative bytes that writes may have replaced or deleted while snapshots or branches
     /// existed.
     pub replaced_bytes: u64,
     /// The value of `replaced_bytes` at the last measurement.
-    pub weighed_at: u64,
+    pub replaced_at_measurement: u64,
 }
 
 impl History {
     /// Bytes replaced since the last measurement.
     pub fn unmeasured_bytes(&self) -> u64 {
-        self.replaced_bytes.saturating_sub(self.weighed_at)
+        self.replaced_bytes.saturating_sub(self.replaced_at_measurement)
     }
 
     /// Encodes the counters for the pool.
     pub fn to_words(self) -> [u64; 4] {
-        [self.bytes_max, self.weighed_bytes, self.replaced_bytes, self.weighed_at]
+        [self.bytes_max, self.measured_bytes, self.replaced_bytes, self.replaced_at_measurement]
     }
 }
 
@@ -67,9 +67,9 @@ impl View<'_> {
         let word = |index| self.mem.word(Cell::new(at, state::HISTORY + index).at);
         Ok(History {
             bytes_max: word(0)?,
-            weighed_bytes: word(1)?,
+            measured_bytes: word(1)?,
             replaced_bytes: word(2)?,
-            weighed_at: word(3)?,
+            replaced_at_measurement: word(3)?,
         })
     }
 }

@@ -17,7 +17,7 @@ pub enum Change<'c, 'a> {
     /// The key was added or modified.
     Put(&'c Record<'a>),
     /// The key with this name was deleted.
-    Gone(&'c [u8]),
+    Deleted(&'c [u8]),
 }
 
 /// Callback for each change.
@@ -74,7 +74,7 @@ impl<'a> View<'a> {
             let record = Record::read(self.mem, entry)?;
             let name = record.key()?;
             if self.get(db, &self.key(&name))?.is_none() {
-                each(Change::Gone(&name))?;
+                each(Change::Deleted(&name))?;
             }
         }
         Ok(())
@@ -172,7 +172,7 @@ mod tests {
                 Change::Put(record) => {
                     found.insert(text(&record.key()?), text(&record.value().to_vec()?));
                 }
-                Change::Gone(name) => {
+                Change::Deleted(name) => {
                     found.insert(text(name), "(gone)".to_owned());
                 }
             }

@@ -25,7 +25,7 @@ pub enum LogError {
         message: String,
     },
     /// Stored data is corrupt.
-    Damaged {
+    Corrupt {
         /// The file's path.
         file: String,
         /// Byte offset in the file.
@@ -96,7 +96,7 @@ impl LogError {
 
     /// Corruption at `offset` of `file`.
     pub(crate) fn corrupt(file: impl Into<String>, offset: u64, what: impl Into<String>) -> Self {
-        Self::Damaged { file: file.into(), offset, what: what.into() }
+        Self::Corrupt { file: file.into(), offset, what: what.into() }
     }
 }
 
@@ -115,7 +115,7 @@ impl fmt::Display for LogError {
                     _ => "check the disk, then restart the node",
                 })
             }
-            Self::Damaged { file, offset, what } => write!(
+            Self::Corrupt { file, offset, what } => write!(
                 f,
                 "log: {file} is damaged at offset {offset}: {what}; nothing was changed. Rejoin a \
                  cluster member with an empty --dir to resync it from its peers. For a standalone \

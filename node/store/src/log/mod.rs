@@ -243,7 +243,7 @@ struct Inner {
     state: Mutex<State>,
     spares: Spares,
     /// Whether the log has no background threads and is stepped by its caller.
-    by_hand: bool,
+    is_manual: bool,
     /// Whether all writes go through the log's thread, rather than being made inline by callers.
     /// Changed under the state lock.
     is_queued: AtomicBool,
@@ -265,7 +265,7 @@ impl Log {
     /// Opens or creates the log.
     ///
     /// # Errors
-    /// [`LogError::Damaged`], [`LogError::Newer`] or [`LogError::Foreign`] for bad files, and
+    /// [`LogError::Corrupt`], [`LogError::Newer`] or [`LogError::Foreign`] for bad files, and
     /// [`LogError::Io`] for failed system calls. Each names the file and the remedy. Existing files
     /// are left unchanged.
     pub fn open(options: &LogOptions) -> Result<(Self, Recovered)> {
@@ -381,7 +381,7 @@ impl Log {
     /// writes. A disk log is then no longer [immediate](Self::is_immediate), so call this before
     /// the first call to `is_immediate`.
     pub fn queue_appends(&self) {
-        if self.is_lazy() && !self.inner.by_hand {
+        if self.is_lazy() && !self.inner.is_manual {
             let mut state = self.inner.state.lock();
             // Let callers that are writing inline finish first.
             while self.is_immediate() && (state.inflight.is_some() || !state.queue.is_empty()) {
@@ -474,7 +474,7 @@ impl Log {
     ///
     /// # Errors
     /// [`LogError::NotHeld`] when the range begins where no entry is held, or reaches beyond the
-    /// last; [`LogError::Damaged`] and [`LogError::Io`].
+    /// last; [`LogError::Corrupt`] and [`LogError::Io`].
     pub fn read(
         &self,
         shard: ShardId,
@@ -766,9 +766,9 @@ impl Inner {
         };
         let state = Mutex::new(State::new(fixed, found.resume));
         let (work, unsynced, progress) = Default::default();
-        let (kind, by_hand) = (options.kind, !threads);
+        let (kind, is_manual) = (options.kind, !threads);
         let is_queued = AtomicBool::new(kind == LogKind::File);
-        let inner = Self { kind, state, spares, by_hand, is_queued, work, unsynced, progress };
+        let inner = Self { kind, state, spares, is_manual, is_queued, work, unsynced, progress };
         Ok((inner, found.recovered))
     }
 
@@ -928,7 +928,7 @@ impl Inner {
     }
 
     fn flush(&self) -> Result<()> {
-        while self.by_hand && self.step() {}
+        while self.is_manual && self.step() {}
         self.sync_inherited();
         let mut state = self.state.lock();
         if self.kind == LogKind::FileEverySec {
@@ -969,7 +969,7 @@ impl Inner {
                 self.flush()?;
                 continue;
             }
-            if !self.by_hand {
+            if !self.is_manual {
                 self.progress.wait(&mut state);
                 continue;
             }

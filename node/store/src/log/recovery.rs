@@ -70,7 +70,7 @@ pub(crate) fn recover(medium: &Arc<dyn LogMedium>, fresh_uuid: [u8; 16]) -> Resu
                 shards: BTreeMap::new(),
                 segments: Vec::new(),
                 end: 0,
-                spoken_for: 0,
+                known_durable_bytes: 0,
                 inherited: inherited(medium, &candidates, None),
                 chain: 0,
                 next_generation,
@@ -85,7 +85,7 @@ pub(crate) fn recover(medium: &Arc<dyn LogMedium>, fresh_uuid: [u8; 16]) -> Resu
     let chain = chain(&candidates, &newest)?;
     let (shards, scanned_bytes) = replay(&chain, &newest, &mut window)?;
     let tail = newest.tail(&mut window)?;
-    let spoken_for = tail.range.start;
+    let known_durable_bytes = tail.range.start;
     let inherited = inherited(medium, &candidates, Some(tail));
     let needed = |c: &Candidate| chain.iter().any(|n| n.file.number == c.file.number);
     let spares = candidates.iter().filter(|c| !needed(c)).map(|c| c.file.clone()).collect();
@@ -104,7 +104,7 @@ pub(crate) fn recover(medium: &Arc<dyn LogMedium>, fresh_uuid: [u8; 16]) -> Resu
         shards,
         segments,
         end: newest.scan.end,
-        spoken_for,
+        known_durable_bytes,
         inherited,
         chain: newest.scan.chain,
         next_generation,

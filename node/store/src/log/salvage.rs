@@ -213,7 +213,7 @@ fn segments(medium: &Arc<dyn LogMedium>) -> Result<(Vec<Candidate>, Vec<Hole>)> 
         let Some(number) = number.filter(|n| file_name(*n) == name) else { continue };
         match candidate(medium, number, &name) {
             Ok(segment) => found.extend(segment.filter(|s| s.header.generation > 0)),
-            Err(LogError::Damaged { file, .. }) => {
+            Err(LogError::Corrupt { file, .. }) => {
                 let len_bytes = medium.open(&name).and_then(|file| file.len_bytes());
                 let len_bytes = len_bytes.map_err(|e| failed(&e))?;
                 holes.push(Hole { file, offset: 0, len_bytes });

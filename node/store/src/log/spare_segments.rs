@@ -64,7 +64,7 @@ pub(crate) struct Spares {
     ahead: bool,
     state: Mutex<SpareState>,
     /// No spare is ready. Readable without the lock.
-    is_bare: AtomicBool,
+    has_no_spare: AtomicBool,
     changed: Condvar,
 }
 
@@ -78,11 +78,11 @@ impl Spares {
         next_number: u32,
     ) -> Self {
         let (surplus, making, wanted, stop) = (Vec::new(), false, false, false);
-        let is_bare = AtomicBool::new(files.is_empty());
+        let has_no_spare = AtomicBool::new(files.is_empty());
         let (keep, refusal) = (SPARES_MAX, None);
         let state = SpareState { files, surplus, keep, next_number, making, wanted, refusal, stop };
         let (state, changed) = (Mutex::new(state), Condvar::new());
-        Self { medium, uuid, segment_bytes, ahead, state, is_bare, changed }
+        Self { medium, uuid, segment_bytes, ahead, state, has_no_spare, changed }
     }
 
     /// Takes a spare, waits for the one being created, or creates one now.
@@ -92,7 +92,7 @@ impl Spares {
             if let Some(file) = state.files.pop() {
                 let next = state.surplus.pop();
                 state.files.extend(next);
-                self.is_bare.store(state.files.is_empty(), Ordering::Release);
+                self.has_no_spare.store(state.files.is_empty(), Ordering::Release);
                 state.wanted = self.ahead && state.files.is_empty();
                 if state.wanted {
                     self.changed.notify_all();
@@ -116,7 +116,7 @@ impl Spares {
             let number = state.number();
             let Ok(file) = self.make(number) else { return false };
             state.files.push(file);
-            self.is_bare.store(false, Ordering::Release);
+            self.has_no_spare.store(false, Ordering::Release);
         }
         true
     }
@@ -160,7 +160,7 @@ impl Spares {
 
     fn notify_ready(&self, state: &mut SpareState) {
         state.refusal = None;
-        self.is_bare.store(false, Ordering::Release);
+        self.has_no_spare.store(false, Ordering::Release);
         self.changed.notify_all();
     }
 
@@ -173,7 +173,7 @@ impl Spares {
     /// Whether no spare is ready. Always false without the background thread.
     #[inline]
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.ahead && self.is_bare.load(Ordering::Acquire)
+        self.ahead && self.has_no_spare.load(Ordering::Acquire)
     }
 
     /// Returns the last creation error, if any. Requests a spare if needed, without waiting.

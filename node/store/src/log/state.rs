@@ -190,7 +190,7 @@ pub(crate) struct Resume {
     pub segments: Vec<Arc<Segment>>,
     pub end: u32,
     /// Bytes of the newest segment known to be durable.
-    pub spoken_for: u32,
+    pub known_durable_bytes: u32,
     pub inherited: Arc<Inherited>,
     pub chain: u32,
     pub next_generation: u64,
@@ -213,7 +213,7 @@ impl State {
             shards: resume.shards,
             head,
             written: head,
-            durable: (head.0, resume.spoken_for),
+            durable: (head.0, resume.known_durable_bytes),
             inherited: Some(resume.inherited),
             inherited_to: head,
             chain: resume.chain,

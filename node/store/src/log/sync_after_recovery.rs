@@ -35,7 +35,7 @@ impl Inherited {
     /// Blocks until all inherited data is durable. Idempotent.
     ///
     /// # Errors
-    /// [`LogError::Io`], which is fatal; [`LogError::Damaged`] if the kernel has evicted pages that
+    /// [`LogError::Io`], which is fatal; [`LogError::Corrupt`] if the kernel has evicted pages that
     /// never reached storage.
     pub(crate) fn make_durable(&self) -> Result<()> {
         let mut is_durable = self.is_durable.lock();

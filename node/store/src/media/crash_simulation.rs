@@ -47,20 +47,20 @@ struct State {
     point: u64,
     seed: u64,
     hook: Option<Hook>,
-    images_a_point: u32,
+    images_per_point: u32,
     drop_fence: Option<u64>,
     drop_flush: Option<u64>,
     fences: u64,
     flushes: u64,
     /// After this many fences, all flushes and fences are ignored.
-    dead_behind: u64,
+    ignore_after_fences: u64,
     recorder: Option<Recorder>,
     cut_off: Option<TruncatedTail>,
 }
 
 impl State {
     fn is_dead(&self) -> bool {
-        self.fences >= self.dead_behind
+        self.fences >= self.ignore_after_fences
     }
 }
 
@@ -199,12 +199,12 @@ impl CrashMedia {
             point: 0,
             seed: seed | 1,
             hook: None,
-            images_a_point: 1,
+            images_per_point: 1,
             drop_fence: None,
             drop_flush: None,
             fences: 0,
             flushes: 0,
-            dead_behind: u64::MAX,
+            ignore_after_fences: u64::MAX,
             recorder: None,
             cut_off: None,
         };
@@ -215,11 +215,11 @@ impl CrashMedia {
         self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// Calls `hook` with `images_a_point` images at every flush, fence and truncation from now on.
-    pub fn on_persist(&self, images_a_point: u32, hook: Hook) {
+    /// Calls `hook` with `images_per_point` images at every flush, fence and truncation from now on.
+    pub fn on_persist(&self, images_per_point: u32, hook: Hook) {
         let mut state = self.lock();
         state.hook = Some(hook);
-        state.images_a_point = images_a_point;
+        state.images_per_point = images_per_point;
     }
 
     /// Calls `watcher` at every flush, fence and truncation from now on, before it takes effect; it
@@ -256,12 +256,12 @@ impl CrashMedia {
     /// its stores remain. Lasts until [`revive`](Self::revive).
     pub fn die_after(&self, fences: u64) {
         let mut state = self.lock();
-        state.dead_behind = state.fences + fences;
+        state.ignore_after_fences = state.fences + fences;
     }
 
     /// Ends a simulated process death.
     pub fn revive(&self) {
-        self.lock().dead_behind = u64::MAX;
+        self.lock().ignore_after_fences = u64::MAX;
     }
 
     /// Stops skipping flushes and fences.
@@ -361,7 +361,7 @@ impl CrashMedia {
     fn persist_point(&self, state: &mut State, at: &'static str) {
         state.point += 1;
         let Some(mut hook) = state.hook.take() else { return };
-        for _ in 0..state.images_a_point {
+        for _ in 0..state.images_per_point {
             let bytes = self.image(state);
             hook(Image { point: state.point - 1, at, bytes });
         }

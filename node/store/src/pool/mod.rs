@@ -104,7 +104,7 @@ pub struct Store {
     /// The last epoch that this run may use.
     pub(crate) ceiling: u64,
     /// Whether a log entry is being applied.
-    pub(crate) is_amid_entry: bool,
+    pub(crate) is_applying_entry: bool,
     /// The epoch and allocator events of each generation that ended since the last seal. Taking a
     /// pin or a snapshot ends a generation.
     pub(crate) sealed: Vec<(u64, Vec<u64>)>,
@@ -121,7 +121,7 @@ pub struct Store {
     pins: Arc<Pins>,
     /// The epoch in which tail extents were last dropped. The file is truncated once both
     /// superblocks have reached it.
-    cut_epoch: u64,
+    truncation_epoch: u64,
     /// Compaction is waiting for checkpoints to free dead blocks.
     pub(crate) draining: bool,
     /// Corruption has stopped snapshot garbage collection.
@@ -338,7 +338,7 @@ impl Store {
             membership: sb.membership.clone(),
             uuid: sb.uuid,
             ceiling: sb.ceiling + EPOCHS_AHEAD,
-            is_amid_entry: false,
+            is_applying_entry: false,
             sealed: Vec::new(),
             last_seal: SealState::of(sb),
             dead: DeadBlocks::default(),
@@ -347,7 +347,7 @@ impl Store {
             committed: sb.clone(),
             pins: Arc::default(),
             // A crash may have left the file longer than the superblocks say.
-            cut_epoch: sb.ceiling + 1,
+            truncation_epoch: sb.ceiling + 1,
             draining: false,
             is_garbage_stuck: false,
             are_forks_stuck: false,

@@ -20,7 +20,7 @@ impl Store {
     /// Drops free tail extents if the file is much longer than needed, or over capacity.
     pub(crate) fn truncate_tail(&mut self) {
         if self.heap.alloc.truncate_tail() {
-            self.cut_epoch = self.heap.epoch;
+            self.truncation_epoch = self.heap.epoch;
         }
     }
 
@@ -35,8 +35,8 @@ impl Store {
 
     /// Whether truncation is waiting for up to two more checkpoints, which may be empty.
     pub(super) fn awaits_truncation(&self) -> bool {
-        self.fallback_epoch < self.cut_epoch
-            && self.cut_epoch != u64::MAX
+        self.fallback_epoch < self.truncation_epoch
+            && self.truncation_epoch != u64::MAX
             && self.surplus_bytes() > 0
     }
 
@@ -48,11 +48,11 @@ impl Store {
     /// more extents are freed.
     pub fn shrink_step(&mut self) -> Result<bool> {
         let surplus = self.surplus_bytes();
-        if surplus == 0 || self.fallback_epoch < self.cut_epoch || self.is_speculating() {
+        if surplus == 0 || self.fallback_epoch < self.truncation_epoch || self.is_speculating() {
             return Ok(false);
         }
         let len = self.heap.mem.media().len() - surplus.min(TRUNCATE_STEP_BYTES);
-        self.heap.mem.shrink(len).inspect_err(|_| self.cut_epoch = u64::MAX)?;
+        self.heap.mem.shrink(len).inspect_err(|_| self.truncation_epoch = u64::MAX)?;
         self.heap.alloc.reset_preallocation();
         let has_more = surplus > TRUNCATE_STEP_BYTES;
         if !has_more {

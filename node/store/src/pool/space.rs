@@ -109,7 +109,7 @@ impl Store {
     /// Reserves space for operations that are committed but not yet applied, so that compaction
     /// does not use it.
     pub fn reserve_for_committed(&mut self, demand: &Demand) {
-        self.heap.alloc.promised_bytes = demand.bytes;
+        self.heap.alloc.reserved_bytes = demand.bytes;
     }
 
     /// Sets whether the following writes are committed and must not run out of space. If so, the

@@ -252,7 +252,7 @@ impl FrameWriter {
 #[non_exhaustive]
 pub enum BackupError {
     /// The input is not a backup.
-    Other,
+    NotABackup,
     /// The backup was written by a newer build.
     Newer {
         /// The build that wrote it.
@@ -263,12 +263,12 @@ pub enum BackupError {
         known: String,
     },
     /// The backup is truncated.
-    CutShort {
+    Truncated {
         /// The length at which the input ended.
         bytes: u64,
     },
     /// The backup is corrupt.
-    Damaged {
+    Corrupt {
         /// The corrupt part.
         what: String,
         /// Its byte offset.
@@ -280,14 +280,14 @@ pub enum BackupError {
 
 impl BackupError {
     fn corrupt(what: impl Into<String>, at: u64) -> BackupError {
-        BackupError::Damaged { what: what.into(), at }
+        BackupError::Corrupt { what: what.into(), at }
     }
 }
 
 impl fmt::Display for BackupError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            BackupError::Other => {
+            BackupError::NotABackup => {
                 f.write_str("it is not a Cairn backup: it does not begin with CAIRNBK")
             }
             BackupError::Newer { written_by, found, known } => write!(
@@ -295,11 +295,11 @@ impl fmt::Display for BackupError {
                 "{written_by} wrote it ({found}), and this build reads {known}: use that build, or a \
                  newer one"
             ),
-            BackupError::CutShort { bytes } => write!(
+            BackupError::Truncated { bytes } => write!(
                 f,
                 "it ends after {bytes} bytes, before its end marker: it is truncated and cannot be restored"
             ),
-            BackupError::Damaged { what, at } => {
+            BackupError::Corrupt { what, at } => {
                 write!(f, "{what}, at byte {at}, is damaged: use another backup")
             }
             BackupError::Io(error) => error.fmt(f),
@@ -484,7 +484,7 @@ fn read_header<R: Read>(source: &mut Source<R>) -> Result<BackupHeader, BackupEr
     let read = source.read(&mut first);
     let magic = ((source.bytes() - before) as usize).min(header::MAGIC.len());
     if first[..magic] != header::MAGIC[..magic] {
-        return Err(BackupError::Other);
+        return Err(BackupError::NotABackup);
     }
     read?;
     BackupHeader::decode(&first)
@@ -494,8 +494,8 @@ fn read_header<R: Read>(source: &mut Source<R>) -> Result<BackupHeader, BackupEr
 fn read_inner_header<R: Read>(source: &mut Source<R>) -> Result<BackupHeader, BackupError> {
     let at = source.bytes();
     read_header(source).map_err(|error| match error {
-        BackupError::Other => BackupError::corrupt("the beginning of a pool", at),
-        BackupError::Damaged { what, .. } => BackupError::corrupt(what, at),
+        BackupError::NotABackup => BackupError::corrupt("the beginning of a pool", at),
+        BackupError::Corrupt { what, .. } => BackupError::corrupt(what, at),
         error => error,
     })
 }
@@ -583,7 +583,7 @@ impl<R: Read> Source<R> {
             match self.from.read(&mut into[filled..]) {
                 Ok(0) => {
                     self.add(&into[..filled]);
-                    return Err(BackupError::CutShort { bytes: self.bytes() });
+                    return Err(BackupError::Truncated { bytes: self.bytes() });
                 }
                 Ok(read) => filled += read,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -607,7 +607,7 @@ impl<R: Read> Source<R> {
     /// Checks that the input has no trailing data.
     fn expect_eof(&mut self) -> Result<(), BackupError> {
         match self.read(&mut [0]) {
-            Err(BackupError::CutShort { .. }) => Ok(()),
+            Err(BackupError::Truncated { .. }) => Ok(()),
             Ok(()) => Err(BackupError::corrupt("the data after its end marker", self.bytes() - 1)),
             Err(error) => Err(error),
         }

@@ -109,7 +109,7 @@ impl<'a> Slab<'a> {
 /// `epoch`.
 ///
 /// # Errors
-/// [`TransferError::Damaged`], naming the chunk.
+/// [`TransferError::Corrupt`], naming the chunk.
 pub(super) fn parse(bytes: &[u8], number: u64, head_crc: u32, epoch: u64) -> Result<Vec<Slab<'_>>> {
     let corrupt = |why: &str| {
         TransferError::corrupt(format!(

@@ -41,7 +41,7 @@ impl Head {
     /// Decodes a head from a peer.
     ///
     /// # Errors
-    /// [`TransferError::Damaged`], [`TransferError::Newer`].
+    /// [`TransferError::Corrupt`], [`TransferError::Newer`].
     pub fn decode(bytes: &[u8]) -> Result<Head> {
         let corrupt = |why: &str| TransferError::corrupt(format!("the pool's head ({why})"));
         if bytes.len() != head::LEN || bytes[..7] != head::MAGIC[..7] {

@@ -126,7 +126,7 @@ impl Import {
     /// Validates and stores a chunk. Duplicates are ignored.
     ///
     /// # Errors
-    /// [`TransferError::Damaged`], [`TransferError::OutOfOrder`]: nothing has changed; [`TransferError::Store`] when the medium failed: final.
+    /// [`TransferError::Corrupt`], [`TransferError::OutOfOrder`]: nothing has changed; [`TransferError::Store`] when the medium failed: final.
     pub fn put(&mut self, number: u64, bytes: &[u8]) -> Result<()> {
         let given = number;
         if number > self.next || number >= self.head.chunks() {

@@ -32,7 +32,7 @@ use std::path::PathBuf;
 #[non_exhaustive]
 pub enum TransferError {
     /// A head or chunk is corrupt.
-    Damaged {
+    Corrupt {
         /// A description of the corrupt part and the problem.
         what: String,
     },
@@ -81,7 +81,7 @@ pub enum TransferError {
 
 impl TransferError {
     pub(crate) fn corrupt(what: impl Into<String>) -> TransferError {
-        TransferError::Damaged { what: what.into() }
+        TransferError::Corrupt { what: what.into() }
     }
 }
 
@@ -97,7 +97,7 @@ impl From<StoreError> for TransferError {
 impl fmt::Display for TransferError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            TransferError::Damaged { what } => {
+            TransferError::Corrupt { what } => {
                 write!(f, "{what} was corrupted in transit: request it again")
             }
             TransferError::OutOfOrder { wanted, given } => {

@@ -204,7 +204,7 @@ fn truncated_backup_is_rejected_at_any_length() {
         let near_the_end = bytes.len() - 64..bytes.len();
         for len in (0..bytes.len()).step_by(101).chain(0..300).chain(near_the_end) {
             let refused = read(&bytes[..len], None).expect_err("it is not whole");
-            assert!(matches!(refused, BackupError::CutShort { .. }), "{len}: {refused}");
+            assert!(matches!(refused, BackupError::Truncated { .. }), "{len}: {refused}");
         }
     }
 }
@@ -264,7 +264,7 @@ fn newer_and_foreign_formats_are_rejected() {
     }
     bytes[..8].copy_from_slice(b"REDIS001");
     for other in [&bytes[..], b"REDIS", b"hello\n"] {
-        assert!(matches!(read(other, None), Err(BackupError::Other)));
+        assert!(matches!(read(other, None), Err(BackupError::NotABackup)));
     }
 }
 

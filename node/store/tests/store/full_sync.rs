@@ -210,7 +210,7 @@ fn oversized_or_invalid_head_is_rejected_up_front() {
     }
     for at in (0..7).chain(head::SUPERBLOCK..head::LEN) {
         let error = changed(at, !bytes[at]);
-        assert!(matches!(error, TransferError::Damaged { .. }), "{at}: {error}");
+        assert!(matches!(error, TransferError::Corrupt { .. }), "{at}: {error}");
     }
     for len in 0..bytes.len() {
         assert!(Head::decode(&bytes[..len]).is_err(), "{len} bytes");

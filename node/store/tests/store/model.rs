@@ -761,7 +761,7 @@ fn history(store: &Store) -> History {
 
 /// Applies one random snapshot operation to both the store and the model.
 fn step_snapshots(store: &mut Store, model: &mut History, rng: &mut Rng) {
-    use SnapshotOutcome::{Done, Exists, Later, NoSuch};
+    use SnapshotOutcome::{Done, Exists, NewerSnapshots, NotFound};
     let name = format!("snapshot {}", rng.below(6)).into_bytes();
     let position = model.snapshots.iter().position(|(taken, _)| *taken == name);
     match rng.below(10) {
@@ -774,16 +774,16 @@ fn step_snapshots(store: &mut Store, model: &mut History, rng: &mut Rng) {
         }
         4..=6 => {
             let outcome = store.drop_snapshot(&name).unwrap();
-            assert_eq!(outcome, if position.is_some() { Done } else { NoSuch });
+            assert_eq!(outcome, if position.is_some() { Done } else { NotFound });
             position.map(|position| model.snapshots.remove(position));
         }
         _ => {
             let drop_later = rng.below(2) == 0;
             let outcome = store.roll_back(&name, drop_later).unwrap();
-            let Some(position) = position else { return assert_eq!(outcome, NoSuch) };
+            let Some(position) = position else { return assert_eq!(outcome, NotFound) };
             let later = model.snapshots.len() - position - 1;
             if later > 0 && !drop_later {
-                return assert_eq!(outcome, Later(later as u64));
+                return assert_eq!(outcome, NewerSnapshots(later as u64));
             }
             assert_eq!(outcome, Done);
             model.snapshots.truncate(position + 1);

@@ -13,11 +13,11 @@ const USERNAME: Arg = Arg::value("username", ArgType::String);
 const BY_USERS: &str = "O(users)";
 
 const fn sub(id: Id, name: &'static str, arity: i16) -> Spec {
-    Spec::server(id, name, arity, Timing::InTurn, Shards::Node).within(Id::Acl)
+    Spec::server(id, name, arity, Timing::InOrder, Shards::Node).within(Id::Acl)
 }
 
 pub(super) const ROWS: &[Spec] = &[
-    Spec::server(Id::Acl, "acl", -2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::Acl, "acl", -2, Timing::InOrder, Shards::Node)
         .about(Group::Server, "6.0.0")
         .summary("Manages users and their permissions.")
         .complexity("See each subcommand.")

@@ -17,7 +17,7 @@ const READ: &[KeySpec] = &[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACC
 
 /// A command that waits for files or other nodes, and so is not allowed in transactions or scripts.
 const fn row(id: Id, name: &'static str, arity: i16, flags: Flags) -> Spec {
-    Spec::server(id, name, arity, Timing::InTurn, Shards::One)
+    Spec::server(id, name, arity, Timing::InOrder, Shards::One)
         .flags(flags.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .about(Group::Cairn, SINCE)
 }

@@ -16,7 +16,7 @@ const UNIT: Arg = Arg::one_of("unit", &[Arg::flag("byte", "BYTE"), Arg::flag("bi
     .optional();
 
 pub(super) const ROWS: &[Spec] = &[
-    Spec::write(Id::SetBit, "setbit", 4, Space::Stretched, Effort::Bits, Shards::One)
+    Spec::write(Id::SetBit, "setbit", 4, Space::Extended, Effort::Bits, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::BITMAP)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
@@ -79,7 +79,7 @@ pub(super) const ROWS: &[Spec] = &[
             .optional(),
         ])
         .engine_version(2),
-    Spec::write(Id::BitOp, "bitop", -4, Space::Made, Effort::Keys, Shards::One)
+    Spec::write(Id::BitOp, "bitop", -4, Space::Computed, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::BITMAP)
         .keys(&[
@@ -109,7 +109,7 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .engine_version(2)
         .newer_form(3, newer_syntax::bitop),
-    Spec::write(Id::BitField, "bitfield", -2, Space::Stretched, Effort::Bits, Shards::One)
+    Spec::write(Id::BitField, "bitfield", -2, Space::Extended, Effort::Bits, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::BITMAP)
         .keys(&[KeySpec::range(

@@ -13,7 +13,7 @@ const SINCE: &str = "0.1.0";
 const NAME: Arg = Arg::value("name", ArgType::String);
 
 pub(super) const ROWS: &[Spec] = &[
-    Spec::server(Id::Snapshot, "cairn.snapshot", -2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::Snapshot, "cairn.snapshot", -2, Timing::InOrder, Shards::Node)
         .about(Group::Cairn, SINCE)
         .summary("Groups the commands for snapshots of all databases.")
         .complexity("See each subcommand.")
@@ -25,7 +25,7 @@ pub(super) const ROWS: &[Spec] = &[
         3,
         Space::Tables,
         Effort::Short,
-        Shards::Together,
+        Shards::AllAtomically,
     )
     .changes(ChangedKeys::Nothing)
     .within(Id::Snapshot)
@@ -41,7 +41,7 @@ pub(super) const ROWS: &[Spec] = &[
         3,
         Space::Snapshot,
         Effort::Short,
-        Shards::Together,
+        Shards::AllAtomically,
     )
     .changes(ChangedKeys::Nothing)
     .within(Id::Snapshot)
@@ -57,9 +57,9 @@ pub(super) const ROWS: &[Spec] = &[
         -3,
         Space::Tables,
         Effort::Short,
-        Shards::Together,
+        Shards::AllAtomically,
     )
-    .better_with(3)
+    .extended_in_version(3)
     .changes(ChangedKeys::Any)
     .within(Id::Snapshot)
     .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
@@ -68,39 +68,39 @@ pub(super) const ROWS: &[Spec] = &[
     .summary("Rolls all data back to a snapshot.")
     .complexity("O(N) where N is the number of snapshots, whatever the data")
     .args(&[NAME, Arg::flag("droplater", "DROPLATER").optional()]),
-    Spec::read(Id::SnapshotList, "cairn.snapshot|list", 2, Effort::Short, Shards::Together)
+    Spec::read(Id::SnapshotList, "cairn.snapshot|list", 2, Effort::Short, Shards::AllAtomically)
         .within(Id::Snapshot)
         .reply(Reply::Array)
         .about(Group::Cairn, SINCE)
         .summary("Lists the snapshots, newest first.")
         .complexity("O(N) where N is the number of snapshots"),
-    Spec::read(Id::SnapshotInfo, "cairn.snapshot|info", -2, Effort::Short, Shards::Together)
+    Spec::read(Id::SnapshotInfo, "cairn.snapshot|info", -2, Effort::Short, Shards::AllAtomically)
         .within(Id::Snapshot)
         .reply(Reply::Map)
         .about(Group::Cairn, SINCE)
         .summary("Describes one snapshot, or totals for all snapshots.")
         .complexity("O(N) where N is the number of snapshots")
         .args(&[NAME.optional()]),
-    Spec::server(Id::SnapshotHelp, "cairn.snapshot|help", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::SnapshotHelp, "cairn.snapshot|help", 2, Timing::InOrder, Shards::Node)
         .within(Id::Snapshot)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
         .about(Group::Cairn, SINCE)
         .summary("Explains the subcommands.")
         .complexity("O(1)"),
-    Spec::server(Id::Raft, "cairn.raft", -2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::Raft, "cairn.raft", -2, Timing::InOrder, Shards::Node)
         .about(Group::Cairn, SINCE)
         .summary("Groups the commands for Raft status and membership.")
         .complexity("See each subcommand.")
         .help(help::RAFT),
-    Spec::server(Id::RaftStatus, "cairn.raft|status", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::RaftStatus, "cairn.raft|status", 2, Timing::InOrder, Shards::Node)
         .within(Id::Raft)
         .flags(Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE))
         .reply(Reply::Map)
         .about(Group::Cairn, SINCE)
         .summary("Returns this node's Raft state.")
         .complexity("O(N) where N is the number of members"),
-    Spec::server(Id::RaftRemove, "cairn.raft|remove", -3, Timing::InTurn, Shards::All(Merge::Ok))
+    Spec::server(Id::RaftRemove, "cairn.raft|remove", -3, Timing::InOrder, Shards::All(Merge::Ok))
         .within(Id::Raft)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
@@ -108,26 +108,26 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Permanently removes a member, given its ID or address.")
         .complexity("O(1)")
         .args(&[Arg::value("node", ArgType::String), Arg::flag("force", "FORCE").optional()]),
-    Spec::server(Id::RaftHelp, "cairn.raft|help", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::RaftHelp, "cairn.raft|help", 2, Timing::InOrder, Shards::Node)
         .within(Id::Raft)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
         .about(Group::Cairn, SINCE)
         .summary("Explains the subcommands.")
         .complexity("O(1)"),
-    Spec::server(Id::Layout, "cairn.cluster", -2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::Layout, "cairn.cluster", -2, Timing::InOrder, Shards::Node)
         .about(Group::Cairn, SINCE)
         .summary("Groups the commands for sharding and replica placement.")
         .complexity("See each subcommand.")
         .help(help::LAYOUT),
-    Spec::server(Id::LayoutStatus, "cairn.cluster|status", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::LayoutStatus, "cairn.cluster|status", 2, Timing::InOrder, Shards::Node)
         .within(Id::Layout)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Bulk)
         .about(Group::Cairn, SINCE)
         .summary("Returns the placement of shards on nodes, as JSON.")
         .complexity("O(N) where N is the number of nodes and shards"),
-    Spec::server(Id::LayoutShards, "cairn.cluster|shards", 3, Timing::InTurn, Shards::Node)
+    Spec::server(Id::LayoutShards, "cairn.cluster|shards", 3, Timing::InOrder, Shards::Node)
         .within(Id::Layout)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
@@ -135,7 +135,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Reshards the data to the given number of shards.")
         .complexity("O(1) before the answer; then all keys that move are copied")
         .args(&[Arg::value("count", ArgType::Integer)]),
-    Spec::server(Id::LayoutReplicas, "cairn.cluster|replicas", 3, Timing::InTurn, Shards::Node)
+    Spec::server(Id::LayoutReplicas, "cairn.cluster|replicas", 3, Timing::InOrder, Shards::Node)
         .within(Id::Layout)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
@@ -143,7 +143,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Changes how many replicas each shard has.")
         .complexity("O(1) before the answer; then replicas are copied")
         .args(&[Arg::value("count", ArgType::Integer)]),
-    Spec::server(Id::LayoutDrain, "cairn.cluster|drain", 3, Timing::InTurn, Shards::Node)
+    Spec::server(Id::LayoutDrain, "cairn.cluster|drain", 3, Timing::InOrder, Shards::Node)
         .within(Id::Layout)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
@@ -151,7 +151,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Moves all replicas off a node, given its ID or address.")
         .complexity("O(1) before the answer; then replicas are copied")
         .args(&[Arg::value("node", ArgType::String)]),
-    Spec::server(Id::LayoutUndrain, "cairn.cluster|undrain", 3, Timing::InTurn, Shards::Node)
+    Spec::server(Id::LayoutUndrain, "cairn.cluster|undrain", 3, Timing::InOrder, Shards::Node)
         .within(Id::Layout)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
@@ -159,7 +159,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Allows replicas on a drained node again.")
         .complexity("O(1)")
         .args(&[Arg::value("node", ArgType::String)]),
-    Spec::server(Id::LayoutMove, "cairn.cluster|move", 5, Timing::InTurn, Shards::Node)
+    Spec::server(Id::LayoutMove, "cairn.cluster|move", 5, Timing::InOrder, Shards::Node)
         .within(Id::Layout)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
@@ -171,19 +171,19 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("from", ArgType::String),
             Arg::value("to", ArgType::String),
         ]),
-    Spec::server(Id::LayoutHelp, "cairn.cluster|help", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::LayoutHelp, "cairn.cluster|help", 2, Timing::InOrder, Shards::Node)
         .within(Id::Layout)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
         .about(Group::Cairn, SINCE)
         .summary("Explains the subcommands.")
         .complexity("O(1)"),
-    Spec::server(Id::Backup, "cairn.backup", -2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::Backup, "cairn.backup", -2, Timing::InOrder, Shards::Node)
         .about(Group::Cairn, SINCE)
         .summary("Groups the commands that `cairn backup` uses.")
         .complexity("See each subcommand.")
         .help(help::BACKUP),
-    Spec::server(Id::BackupBegin, "cairn.backup|begin", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::BackupBegin, "cairn.backup|begin", 2, Timing::InOrder, Shards::Node)
         .within(Id::Backup)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Map)
@@ -192,28 +192,28 @@ pub(super) const ROWS: &[Spec] = &[
             "Starts a point-in-time backup on this connection, and describes it.",
         )
         .complexity("O(1)"),
-    Spec::server(Id::BackupNext, "cairn.backup|next", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::BackupNext, "cairn.backup|next", 2, Timing::InOrder, Shards::Node)
         .within(Id::Backup)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Bulk)
         .about(Group::Cairn, SINCE)
         .summary("Returns the backup's next chunk of up to a megabyte, or null at the end.")
         .complexity("O(N) where N is the number of bytes"),
-    Spec::server(Id::BackupEnd, "cairn.backup|end", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::BackupEnd, "cairn.backup|end", 2, Timing::InOrder, Shards::Node)
         .within(Id::Backup)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
         .about(Group::Cairn, SINCE)
         .summary("Releases this connection's backup.")
         .complexity("O(1)"),
-    Spec::server(Id::BackupHelp, "cairn.backup|help", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::BackupHelp, "cairn.backup|help", 2, Timing::InOrder, Shards::Node)
         .within(Id::Backup)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)
         .about(Group::Cairn, SINCE)
         .summary("Explains the subcommands.")
         .complexity("O(1)"),
-    Spec::server(Id::Map, "cairn.map", 2, Timing::InTurn, Shards::One)
+    Spec::server(Id::Map, "cairn.map", 2, Timing::InOrder, Shards::One)
         .flags(Flags::READONLY.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])

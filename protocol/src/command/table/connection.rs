@@ -6,7 +6,7 @@ use crate::command::secrets::Secret;
 use crate::command::spec::{Arg, ArgType, Categories, Flags, Group, Reply, Shards, Spec, Timing};
 
 pub(super) const ROWS: &[Spec] = &[
-    Spec::server(Id::Hello, "hello", -1, Timing::InTurn, Shards::Node)
+    Spec::server(Id::Hello, "hello", -1, Timing::InOrder, Shards::Node)
         .flags(
             Flags::NOSCRIPT
                 .or(Flags::LOADING)
@@ -39,7 +39,7 @@ pub(super) const ROWS: &[Spec] = &[
             ],
         )
         .optional()]),
-    Spec::server(Id::Auth, "auth", -2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::Auth, "auth", -2, Timing::InOrder, Shards::Node)
         .flags(
             Flags::NOSCRIPT
                 .or(Flags::LOADING)
@@ -59,12 +59,12 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("username", ArgType::String).since("6.0.0").optional(),
             Arg::value("password", ArgType::String),
         ]),
-    Spec::server(Id::Client, "client", -2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::Client, "client", -2, Timing::InOrder, Shards::Node)
         .about(Group::Connection, "2.4.0")
         .summary("Inspects and controls connections.")
         .complexity("See each subcommand.")
         .help(help::CLIENT),
-    Spec::server(Id::ClientId, "client|id", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ClientId, "client|id", 2, Timing::InOrder, Shards::Node)
         .within(Id::Client)
         .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
@@ -72,7 +72,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Connection, "5.0.0")
         .summary("Identifies this connection by a number.")
         .complexity("O(1)"),
-    Spec::server(Id::ClientInfo, "client|info", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ClientInfo, "client|info", 2, Timing::InOrder, Shards::Node)
         .within(Id::Client)
         .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
@@ -81,7 +81,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Connection, "6.2.0")
         .summary("Describes this connection in one line.")
         .complexity("O(1)"),
-    Spec::server(Id::ClientList, "client|list", -2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ClientList, "client|list", -2, Timing::InOrder, Shards::Node)
         .within(Id::Client)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
@@ -117,7 +117,7 @@ pub(super) const ROWS: &[Spec] = &[
                 .since("6.2.0")
                 .optional(),
         ]),
-    Spec::server(Id::ClientGetName, "client|getname", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ClientGetName, "client|getname", 2, Timing::InOrder, Shards::Node)
         .within(Id::Client)
         .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
@@ -125,7 +125,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Connection, "2.6.9")
         .summary("Reads this connection's label.")
         .complexity("O(1)"),
-    Spec::server(Id::ClientSetName, "client|setname", 3, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ClientSetName, "client|setname", 3, Timing::InOrder, Shards::Node)
         .within(Id::Client)
         .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
@@ -134,7 +134,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Labels this connection.")
         .complexity("O(1)")
         .args(&[Arg::value("connection-name", ArgType::String)]),
-    Spec::server(Id::ClientSetInfo, "client|setinfo", 4, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ClientSetInfo, "client|setinfo", 4, Timing::InOrder, Shards::Node)
         .within(Id::Client)
         .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
@@ -149,7 +149,7 @@ pub(super) const ROWS: &[Spec] = &[
                 Arg::value("libver", ArgType::String).token("LIB-VER"),
             ],
         )]),
-    Spec::server(Id::ClientKill, "client|kill", -3, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ClientKill, "client|kill", -3, Timing::InOrder, Shards::Node)
         .within(Id::Client)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
@@ -200,7 +200,7 @@ pub(super) const ROWS: &[Spec] = &[
                 .multiple(),
             ],
         )]),
-    Spec::server(Id::ClientCapa, "client|capa", -3, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ClientCapa, "client|capa", -3, Timing::InOrder, Shards::Node)
         .within(Id::Client)
         .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY))
         .acl(Categories::CONNECTION)
@@ -213,7 +213,7 @@ pub(super) const ROWS: &[Spec] = &[
         Id::ClientMaintNotifications,
         "client|maint_notifications",
         -3,
-        Timing::InTurn,
+        Timing::InOrder,
         Shards::Node,
     )
     .within(Id::Client)
@@ -227,7 +227,7 @@ pub(super) const ROWS: &[Spec] = &[
         Arg::one_of("enabled", &[Arg::flag("on", "ON"), Arg::flag("off", "OFF")]),
         Arg::value("type", ArgType::String).token("MOVING-ENDPOINT-TYPE").optional(),
     ]),
-    Spec::server(Id::ClientNoEvict, "client|no-evict", 3, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ClientNoEvict, "client|no-evict", 3, Timing::InOrder, Shards::Node)
         .within(Id::Client)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
@@ -237,7 +237,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Exempts this connection from client eviction, or ends that.")
         .complexity("O(1)")
         .args(&[Arg::one_of("enabled", &[Arg::flag("on", "ON"), Arg::flag("off", "OFF")])]),
-    Spec::server(Id::ClientNoTouch, "client|no-touch", 3, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ClientNoTouch, "client|no-touch", 3, Timing::InOrder, Shards::Node)
         .within(Id::Client)
         .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
@@ -246,7 +246,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Stops or resumes updates of access metadata by this connection.")
         .complexity("O(1)")
         .args(&[Arg::one_of("enabled", &[Arg::flag("on", "ON"), Arg::flag("off", "OFF")])]),
-    Spec::server(Id::ClientReply, "client|reply", 3, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ClientReply, "client|reply", 3, Timing::InOrder, Shards::Node)
         .within(Id::Client)
         .flags(Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
@@ -257,7 +257,7 @@ pub(super) const ROWS: &[Spec] = &[
             "on_off_skip",
             &[Arg::flag("on", "ON"), Arg::flag("off", "OFF"), Arg::flag("skip", "SKIP")],
         )]),
-    Spec::server(Id::ClientUnblock, "client|unblock", -3, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ClientUnblock, "client|unblock", -3, Timing::InOrder, Shards::Node)
         .within(Id::Client)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
         .acl(Categories::CONNECTION)
@@ -274,7 +274,7 @@ pub(super) const ROWS: &[Spec] = &[
             )
             .optional(),
         ]),
-    Spec::server(Id::ClientHelp, "client|help", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ClientHelp, "client|help", 2, Timing::InOrder, Shards::Node)
         .within(Id::Client)
         .flags(Flags::LOADING.or(Flags::STALE))
         .acl(Categories::CONNECTION)
@@ -282,7 +282,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Connection, "5.0.0")
         .summary("Explains the subcommands.")
         .complexity("O(1)"),
-    Spec::server(Id::Ping, "ping", -1, Timing::AtOnce, Shards::Node)
+    Spec::server(Id::Ping, "ping", -1, Timing::Immediate, Shards::Node)
         .flags(Flags::FAST)
         .acl(Categories::CONNECTION)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
@@ -290,7 +290,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Replies with PONG, or with the argument.")
         .complexity("O(1)")
         .args(&[Arg::value("message", ArgType::String).optional()]),
-    Spec::server(Id::Echo, "echo", 2, Timing::AtOnce, Shards::Node)
+    Spec::server(Id::Echo, "echo", 2, Timing::Immediate, Shards::Node)
         .flags(Flags::LOADING.or(Flags::STALE).or(Flags::FAST))
         .acl(Categories::CONNECTION)
         .reply(Reply::Bulk)
@@ -298,7 +298,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Replies with the argument.")
         .complexity("O(1)")
         .args(&[Arg::value("message", ArgType::String)]),
-    Spec::server(Id::Quit, "quit", -1, Timing::InTurnUnqueued, Shards::Node)
+    Spec::server(Id::Quit, "quit", -1, Timing::InOrderUnqueued, Shards::Node)
         .flags(
             Flags::NOSCRIPT
                 .or(Flags::LOADING)
@@ -313,7 +313,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Replies and then disconnects.")
         .complexity("O(1)")
         .deprecated("7.2.0", "closing the socket"),
-    Spec::server(Id::Reset, "reset", 1, Timing::InTurnUnqueued, Shards::Node)
+    Spec::server(Id::Reset, "reset", 1, Timing::InOrderUnqueued, Shards::Node)
         .flags(
             Flags::NOSCRIPT
                 .or(Flags::LOADING)

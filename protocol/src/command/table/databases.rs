@@ -44,7 +44,7 @@ const fn write(id: Id, name: &'static str, arity: i16, changes: ChangedKeys) -> 
 }
 
 pub(super) const ROWS: &[Spec] = &[
-    Spec::server(Id::Once, "cairn.once", -1, Timing::InTurn, Shards::Node)
+    Spec::server(Id::Once, "cairn.once", -1, Timing::InOrder, Shards::Node)
         .flags(Flags::NOSCRIPT)
         .acl(Categories::CONNECTION)
         .reply(Reply::Integer)
@@ -64,7 +64,7 @@ pub(super) const ROWS: &[Spec] = &[
             ],
         )
         .optional()]),
-    Spec::server(Id::In, "cairn.in", -3, Timing::InTurn, Shards::Node)
+    Spec::server(Id::In, "cairn.in", -3, Timing::InOrder, Shards::Node)
         .flags(Flags::NOSCRIPT)
         .acl(Categories::CONNECTION)
         .secrets(&[Secret::OfCommand(2)])
@@ -77,7 +77,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("command", ArgType::String),
             Arg::value("argument", ArgType::String).optional().multiple(),
         ]),
-    Spec::server(Id::Db, "cairn.db", -2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::Db, "cairn.db", -2, Timing::InOrder, Shards::Node)
         .about(Group::Cairn, SINCE)
         .summary("Groups the commands that manage the selected database.")
         .complexity("See each subcommand.")
@@ -199,7 +199,7 @@ pub(super) const ROWS: &[Spec] = &[
     )
     .complexity("O(1) for every call")
     .args(&[CURSOR, Arg::value("prefix", ArgType::String).token("PREFIX").optional(), COUNT]),
-    Spec::server(Id::DbHelp, "cairn.db|help", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::DbHelp, "cairn.db|help", 2, Timing::InOrder, Shards::Node)
         .within(Id::Db)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)

@@ -127,7 +127,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Reads members' coordinates.")
         .complexity("O(members given)")
         .args(&[Arg::key("key", 0), MEMBER.multiple()]),
-    Spec::write(Id::GeoRadius, "georadius", -6, Space::Made, Effort::Area, Shards::One)
+    Spec::write(Id::GeoRadius, "georadius", -6, Space::Computed, Effort::Area, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::MOVABLEKEYS))
         .acl(Categories::GEO)
         .keys(&[
@@ -159,7 +159,7 @@ pub(super) const ROWS: &[Spec] = &[
         Id::GeoRadiusByMember,
         "georadiusbymember",
         -5,
-        Space::Made,
+        Space::Computed,
         Effort::Area,
         Shards::One,
     )
@@ -241,27 +241,34 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity(SEARCH_COST)
         .history(&[UPPERCASE_ADDED, POLYGONS_ADDED])
         .args(&[Arg::key("key", 0), FROM, BY, ORDER, COUNT, WITHCOORD, WITHDIST, WITHHASH]),
-    Spec::write(Id::GeoSearchStore, "geosearchstore", -8, Space::Made, Effort::Area, Shards::One)
-        .flags(Flags::DENYOOM)
-        .acl(Categories::GEO)
-        .keys(&[
-            KeySpec::range(1, 0, 1, STORED),
-            KeySpec::range(2, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS)),
-        ])
-        .reply(Reply::Integer)
-        .engine_version(2)
-        .about(Group::Geo, "6.2.0")
-        .summary("Like GEOSEARCH, but writes the matches to a key.")
-        .complexity(SEARCH_COST)
-        .history(&[UPPERCASE_ADDED, POLYGONS_ADDED])
-        .newer_form(3, newer_syntax::polygon_store)
-        .args(&[
-            Arg::key("destination", 0),
-            Arg::key("source", 1),
-            FROM,
-            BY,
-            ORDER,
-            COUNT,
-            Arg::flag("storedist", "STOREDIST").optional(),
-        ]),
+    Spec::write(
+        Id::GeoSearchStore,
+        "geosearchstore",
+        -8,
+        Space::Computed,
+        Effort::Area,
+        Shards::One,
+    )
+    .flags(Flags::DENYOOM)
+    .acl(Categories::GEO)
+    .keys(&[
+        KeySpec::range(1, 0, 1, STORED),
+        KeySpec::range(2, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS)),
+    ])
+    .reply(Reply::Integer)
+    .engine_version(2)
+    .about(Group::Geo, "6.2.0")
+    .summary("Like GEOSEARCH, but writes the matches to a key.")
+    .complexity(SEARCH_COST)
+    .history(&[UPPERCASE_ADDED, POLYGONS_ADDED])
+    .newer_form(3, newer_syntax::polygon_store)
+    .args(&[
+        Arg::key("destination", 0),
+        Arg::key("source", 1),
+        FROM,
+        BY,
+        ORDER,
+        COUNT,
+        Arg::flag("storedist", "STOREDIST").optional(),
+    ]),
 ];

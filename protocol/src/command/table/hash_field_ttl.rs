@@ -32,8 +32,8 @@ const fn expire(
     summary: &'static str,
     args: &'static [Arg; 4],
 ) -> Spec {
-    Spec::write(id, name, -6, Space::FieldDeadlines, Effort::Short, Shards::One)
-        .better_with(3)
+    Spec::write(id, name, -6, Space::FieldTtls, Effort::Short, Shards::One)
+        .extended_in_version(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(UPDATES)
@@ -103,7 +103,7 @@ pub(super) const ROWS: &[Spec] = &[
         "hpexpiretime",
         "Tells when hash fields expire, in Unix milliseconds.",
     ),
-    Spec::write(Id::HPersist, "hpersist", -5, Space::FieldDeadlines, Effort::Short, Shards::One)
+    Spec::write(Id::HPersist, "hpersist", -5, Space::FieldTtls, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::HASH)
         .keys(UPDATES)
@@ -113,8 +113,8 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Clears the TTLs of hash fields.")
         .complexity(COMPLEXITY)
         .args(HASH_AND_FIELDS),
-    Spec::write(Id::HGetEx, "hgetex", -5, Space::FieldDeadlines, Effort::Short, Shards::One)
-        .better_with(3)
+    Spec::write(Id::HGetEx, "hgetex", -5, Space::FieldTtls, Effort::Short, Shards::One)
+        .extended_in_version(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
@@ -139,7 +139,7 @@ pub(super) const ROWS: &[Spec] = &[
             FIELDS,
         ]),
     Spec::write(Id::HSetEx, "hsetex", -6, Space::Elements, Effort::Short, Shards::One)
-        .better_with(3)
+        .extended_in_version(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(UPDATES)
@@ -182,7 +182,7 @@ pub(super) const ROWS: &[Spec] = &[
             .token("FIELDS"),
         ])
         .newer_form(3, newer_syntax::hsetex),
-    Spec::write(Id::HGetDel, "hgetdel", -5, Space::Less, Effort::Short, Shards::One)
+    Spec::write(Id::HGetDel, "hgetdel", -5, Space::RemovedElements, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])

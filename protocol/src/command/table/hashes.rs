@@ -8,7 +8,7 @@ use crate::command::spec::{
 pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::HSet, "hset", -4, Space::Elements, Effort::Short, Shards::One)
         .member_step(2)
-        .better_with(3)
+        .extended_in_version(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -27,7 +27,7 @@ pub(super) const ROWS: &[Spec] = &[
             .multiple(),
         ]),
     Spec::write(Id::HSetNx, "hsetnx", 4, Space::Elements, Effort::Short, Shards::One)
-        .better_with(3)
+        .extended_in_version(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
@@ -63,7 +63,7 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[Arg::key("key", 0), Arg::value("field", ArgType::String).multiple()]),
     Spec::write(Id::HMSet, "hmset", -4, Space::Elements, Effort::Short, Shards::One)
         .member_step(2)
-        .better_with(3)
+        .extended_in_version(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -89,7 +89,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Reads a whole hash.")
         .complexity("O(fields)")
         .args(&[Arg::key("key", 0)]),
-    Spec::write(Id::HDel, "hdel", -3, Space::Less, Effort::Short, Shards::One)
+    Spec::write(Id::HDel, "hdel", -3, Space::RemovedElements, Effort::Short, Shards::One)
         .member_step(1)
         .flags(Flags::FAST)
         .acl(Categories::HASH)
@@ -139,7 +139,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(fields)")
         .args(&[Arg::key("key", 0)]),
     Spec::write(Id::HIncrBy, "hincrby", 4, Space::Elements, Effort::Short, Shards::One)
-        .better_with(3)
+        .extended_in_version(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
@@ -154,7 +154,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("increment", ArgType::Integer),
         ]),
     Spec::write(Id::HIncrByFloat, "hincrbyfloat", 4, Space::Elements, Effort::Short, Shards::One)
-        .better_with(3)
+        .extended_in_version(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])

@@ -48,7 +48,7 @@ pub(super) const ROWS: &[Spec] = &[
         Id::InternalExpireFields,
         "_expirefields",
         3,
-        Space::Less,
+        Space::RemovedElements,
         Effort::Count,
         Shards::One,
     )

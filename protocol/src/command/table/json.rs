@@ -156,12 +156,12 @@ pub(super) const ROWS: &[Spec] = &[
     read(Id::JsonResp, "json.resp", -2, "1.0.0")
         .summary("Returns the values matching a path, as nested replies.")
         .args(KEY_AND_PATH),
-    Spec::server(Id::JsonDebug, "json.debug", -2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::JsonDebug, "json.debug", -2, Timing::InOrder, Shards::Node)
         .about(Group::Json, "1.0.0")
         .summary("Inspects JSON documents.")
         .complexity("See each subcommand.")
         .help(help::JSON_DEBUG),
-    Spec::server(Id::JsonDebugHelp, "json.debug|help", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::JsonDebugHelp, "json.debug|help", 2, Timing::InOrder, Shards::Node)
         .within(Id::JsonDebug)
         .flags(Flags::LOADING.or(Flags::STALE))
         .acl(Categories::JSON)

@@ -335,7 +335,7 @@ pub(super) const ROWS: &[Spec] = &[
             &[Arg::flag("async", "ASYNC").since("4.0.0"), Arg::flag("sync", "SYNC").since("6.2.0")],
         )
         .optional()]),
-    Spec::server(Id::Select, "select", 2, Timing::AtOnce, Shards::Node)
+    Spec::server(Id::Select, "select", 2, Timing::Immediate, Shards::Node)
         .flags(Flags::LOADING.or(Flags::STALE).or(Flags::FAST))
         .acl(Categories::CONNECTION)
         .reply(Reply::Simple)
@@ -363,7 +363,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Transfers a key from the selected database to another.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::value("db", ArgType::Integer)]),
-    Spec::server(Id::Object, "object", -2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::Object, "object", -2, Timing::InOrder, Shards::Node)
         .about(Group::Generic, "2.2.3")
         .summary("Inspects a key's metadata.")
         .complexity("See each subcommand.")
@@ -389,7 +389,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Reads a key's LFU counter.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
-    Spec::server(Id::ObjectHelp, "object|help", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ObjectHelp, "object|help", 2, Timing::InOrder, Shards::Node)
         .within(Id::Object)
         .flags(Flags::LOADING.or(Flags::STALE))
         .acl(Categories::KEYSPACE)
@@ -418,7 +418,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Counts the references to a value.")
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
-    Spec::server(Id::Wait, "wait", 3, Timing::InTurn, Shards::All(Merge::Min))
+    Spec::server(Id::Wait, "wait", 3, Timing::InOrder, Shards::All(Merge::Min))
         .flags(Flags::BLOCKING)
         .acl(Categories::CONNECTION)
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
@@ -430,7 +430,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("numreplicas", ArgType::Integer),
             Arg::value("timeout", ArgType::Integer),
         ]),
-    Spec::server(Id::WaitAof, "waitaof", 4, Timing::InTurn, Shards::All(Merge::Min))
+    Spec::server(Id::WaitAof, "waitaof", 4, Timing::InOrder, Shards::All(Merge::Min))
         .flags(Flags::BLOCKING)
         .acl(Categories::CONNECTION)
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
@@ -461,7 +461,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Simple)
         .engine_version(2)
         .newer_form(3, newer_syntax::restore)
-        .better_with(3)
+        .extended_in_version(3)
         .about(Group::Generic, "2.6.0")
         .summary("Writes a key from a DUMP payload.")
         .complexity("O(size of the value), times log(members) for a sorted set")
@@ -489,7 +489,7 @@ pub(super) const ROWS: &[Spec] = &[
     )
     .flags(Flags::DENYOOM.or(Flags::ASKING))
     .newer_form(3, newer_syntax::restore)
-    .better_with(3)
+    .extended_in_version(3)
     .acl(Categories::KEYSPACE.or(Categories::DANGEROUS))
     .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])
     .reply(Reply::Simple)
@@ -512,7 +512,7 @@ pub(super) const ROWS: &[Spec] = &[
         Arg::value("seconds", ArgType::Integer).token("IDLETIME").since("5.0.0").optional(),
         Arg::value("frequency", ArgType::Integer).token("FREQ").since("5.0.0").optional(),
     ]),
-    Spec::server(Id::Migrate, "migrate", -6, Timing::InTurn, Shards::One)
+    Spec::server(Id::Migrate, "migrate", -6, Timing::InOrder, Shards::One)
         .flags(Flags::WRITE.or(Flags::MOVABLEKEYS))
         .acl(Categories::KEYSPACE.or(Categories::DANGEROUS))
         .keys(&[
@@ -573,7 +573,7 @@ pub(super) const ROWS: &[Spec] = &[
             .optional(),
             Arg::key("key", 1).token("KEYS").since("3.0.6").optional().multiple(),
         ]),
-    Spec::write(Id::Sort, "sort", -2, Space::Made, Effort::Keys, Shards::One)
+    Spec::write(Id::Sort, "sort", -2, Space::Computed, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::MOVABLEKEYS))
         .acl(
             Categories::DANGEROUS

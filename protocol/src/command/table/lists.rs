@@ -172,7 +172,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("pivot", ArgType::String),
             Arg::value("element", ArgType::String),
         ]),
-    Spec::write(Id::LRem, "lrem", 4, Space::Less, Effort::Keys, Shards::One)
+    Spec::write(Id::LRem, "lrem", 4, Space::RemovedElements, Effort::Keys, Shards::One)
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .reply(Reply::Integer)

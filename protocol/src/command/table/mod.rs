@@ -247,7 +247,7 @@ mod tests {
                 Shards::Split(merge) => (merge, "multi_shard"),
                 Shards::All(Merge::Cursor) => (Merge::Cursor, "special"),
                 Shards::All(merge) => (merge, "all_shards"),
-                Shards::Node | Shards::One | Shards::Together | Shards::Refused => continue,
+                Shards::Node | Shards::One | Shards::AllAtomically | Shards::Refused => continue,
             };
             let response = match merge {
                 Merge::Ok => Some("all_succeeded"),

@@ -4,24 +4,24 @@ use crate::command::id::CommandId as Id;
 use crate::command::spec::{Arg, ArgType, Categories, Flags, Group, Shards, Spec, Timing};
 
 pub(super) const ROWS: &[Spec] = &[
-    Spec::server(Id::Save, "save", 1, Timing::InTurn, Shards::Node)
+    Spec::server(Id::Save, "save", 1, Timing::InOrder, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING).or(Flags::NO_MULTI))
         .about(Group::Server, "1.0.0")
         .summary("Requests a save and waits for it.")
         .complexity("O(keys)"),
-    Spec::server(Id::BgSave, "bgsave", -1, Timing::InTurn, Shards::Node)
+    Spec::server(Id::BgSave, "bgsave", -1, Timing::InOrder, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Server, "1.0.0")
         .summary("Requests a save in the background.")
         .complexity("O(1)")
         .history(&[("3.2.2", "New: `SCHEDULE`.")])
         .args(&[Arg::flag("schedule", "SCHEDULE").since("3.2.2").optional()]),
-    Spec::server(Id::BgRewriteAof, "bgrewriteaof", 1, Timing::InTurn, Shards::Node)
+    Spec::server(Id::BgRewriteAof, "bgrewriteaof", 1, Timing::InOrder, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Server, "1.0.0")
         .summary("Requests compaction of the log.")
         .complexity("O(1)"),
-    Spec::server(Id::LastSave, "lastsave", 1, Timing::InTurn, Shards::Node)
+    Spec::server(Id::LastSave, "lastsave", 1, Timing::InOrder, Shards::Node)
         .flags(Flags::LOADING.or(Flags::STALE).or(Flags::FAST))
         .acl(Categories::ADMIN.or(Categories::DANGEROUS))
         .tips(&["nondeterministic_output"])
@@ -29,7 +29,7 @@ pub(super) const ROWS: &[Spec] = &[
         .for_tenants(true)
         .summary("Tells when data were last saved, in Unix seconds.")
         .complexity("O(1)"),
-    Spec::server(Id::ReplicaOf, "replicaof", 3, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ReplicaOf, "replicaof", 3, Timing::InOrder, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Server, "5.0.0")
         .summary("Asks the server to follow a primary, or to stop following.")
@@ -44,7 +44,7 @@ pub(super) const ROWS: &[Spec] = &[
                 Arg::block("no-one", &[Arg::flag("no", "NO"), Arg::flag("one", "ONE")]),
             ],
         )]),
-    Spec::server(Id::SlaveOf, "slaveof", 3, Timing::InTurn, Shards::Node)
+    Spec::server(Id::SlaveOf, "slaveof", 3, Timing::InOrder, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
         .about(Group::Server, "1.0.0")
         .summary("The older name of REPLICAOF.")
@@ -60,7 +60,7 @@ pub(super) const ROWS: &[Spec] = &[
                 Arg::block("no-one", &[Arg::flag("no", "NO"), Arg::flag("one", "ONE")]),
             ],
         )]),
-    Spec::server(Id::Failover, "failover", -1, Timing::InTurn, Shards::Node)
+    Spec::server(Id::Failover, "failover", -1, Timing::InOrder, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE))
         .about(Group::Server, "6.2.0")
         .summary("Asks a primary to hand its role to a replica.")
@@ -79,11 +79,11 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::flag("abort", "ABORT").optional(),
             Arg::value("milliseconds", ArgType::Integer).token("TIMEOUT").optional(),
         ]),
-    Spec::server(Id::Sync, "sync", 1, Timing::InTurn, Shards::Node)
+    Spec::server(Id::Sync, "sync", 1, Timing::InOrder, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING).or(Flags::NO_MULTI))
         .about(Group::Server, "1.0.0")
         .summary("Requests the data set, as a Redis replica does."),
-    Spec::server(Id::PSync, "psync", -3, Timing::InTurn, Shards::Node)
+    Spec::server(Id::PSync, "psync", -3, Timing::InOrder, Shards::Node)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING).or(Flags::NO_MULTI))
         .about(Group::Server, "2.8.0")
         .summary("Requests the data set, as a Redis replica does.")
@@ -91,7 +91,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("replicationid", ArgType::String),
             Arg::value("offset", ArgType::Integer),
         ]),
-    Spec::server(Id::ReplConf, "replconf", -1, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ReplConf, "replconf", -1, Timing::InOrder, Shards::Node)
         .flags(
             Flags::ADMIN
                 .or(Flags::NOSCRIPT)

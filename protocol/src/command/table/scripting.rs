@@ -87,12 +87,12 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Like FCALL, but refuses writes.")
         .complexity(FUNCTION_COST)
         .args(&arguments("function")),
-    Spec::server(Id::Script, "script", -2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::Script, "script", -2, Timing::InOrder, Shards::Node)
         .about(Group::Scripting, "2.6.0")
         .summary("Manages cached scripts.")
         .complexity("See each subcommand.")
         .help(help::SCRIPT),
-    Spec::server(Id::ScriptDebug, "script|debug", 3, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ScriptDebug, "script|debug", 3, Timing::InOrder, Shards::Node)
         .within(Id::Script)
         .flags(Flags::NOSCRIPT)
         .acl(Categories::SCRIPTING)
@@ -125,7 +125,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(cached scripts)")
         .history(&[("6.2.0", "New: `ASYNC`, `SYNC`.")])
         .args(&[ASYNC_OR_SYNC.since("6.2.0")]),
-    Spec::server(Id::ScriptHelp, "script|help", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ScriptHelp, "script|help", 2, Timing::InOrder, Shards::Node)
         .within(Id::Script)
         .flags(Flags::LOADING.or(Flags::STALE))
         .acl(Categories::SCRIPTING)
@@ -152,7 +152,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Caches a script and returns its SHA-1.")
         .complexity("O(source length)")
         .args(&[Arg::value("script", ArgType::String)]),
-    Spec::server(Id::Function, "function", -2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::Function, "function", -2, Timing::InOrder, Shards::Node)
         .about(Group::Scripting, "7.0.0")
         .summary("Manages libraries of Lua functions.")
         .complexity("See each subcommand.")
@@ -185,7 +185,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Removes every library.")
         .complexity("O(functions)")
         .args(&[ASYNC_OR_SYNC]),
-    Spec::server(Id::FunctionHelp, "function|help", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::FunctionHelp, "function|help", 2, Timing::InOrder, Shards::Node)
         .within(Id::Function)
         .flags(Flags::LOADING.or(Flags::STALE))
         .acl(Categories::SCRIPTING)

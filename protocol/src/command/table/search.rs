@@ -239,7 +239,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::flag("limited", "LIMITED").optional(),
             QUERY.token("QUERY"),
         ]),
-    Spec::server(Id::FtCursor, "ft.cursor", -4, Timing::InTurn, Shards::Node)
+    Spec::server(Id::FtCursor, "ft.cursor", -4, Timing::InOrder, Shards::Node)
         .flags(Flags::READONLY.or(Flags::NOSCRIPT))
         .acl(Categories::SEARCH)
         .about(Group::Search, "1.1.0")

@@ -17,7 +17,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(elements given)")
         .history(&[("2.4.0", "Takes several members.")])
         .args(&[Arg::key("key", 0), Arg::value("member", ArgType::String).multiple()]),
-    Spec::write(Id::SRem, "srem", -3, Space::Less, Effort::Short, Shards::One)
+    Spec::write(Id::SRem, "srem", -3, Space::RemovedElements, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::SET)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
@@ -66,7 +66,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Reads a whole set.")
         .complexity("O(members)")
         .args(&[Arg::key("key", 0)]),
-    Spec::write(Id::SPop, "spop", -2, Space::Less, Effort::Count, Shards::One)
+    Spec::write(Id::SPop, "spop", -2, Space::RemovedElements, Effort::Count, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::SET)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
@@ -158,7 +158,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("limit", ArgType::Integer).token("LIMIT").optional(),
         ])
         .engine_version(4),
-    Spec::write(Id::SInterStore, "sinterstore", -3, Space::Made, Effort::Keys, Shards::One)
+    Spec::write(Id::SInterStore, "sinterstore", -3, Space::Computed, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::SET)
         .keys(&[
@@ -179,7 +179,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Lists the members found in any given set.")
         .complexity("O(members of all inputs)")
         .args(&[Arg::key("key", 0).multiple()]),
-    Spec::write(Id::SUnionStore, "sunionstore", -3, Space::Made, Effort::Keys, Shards::One)
+    Spec::write(Id::SUnionStore, "sunionstore", -3, Space::Computed, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::SET)
         .keys(&[
@@ -200,7 +200,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Lists the members found only in the first set.")
         .complexity("O(members of all inputs)")
         .args(&[Arg::key("key", 0).multiple()]),
-    Spec::write(Id::SDiffStore, "sdiffstore", -3, Space::Made, Effort::Keys, Shards::One)
+    Spec::write(Id::SDiffStore, "sdiffstore", -3, Space::Computed, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::SET)
         .keys(&[

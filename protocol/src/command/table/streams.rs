@@ -128,7 +128,7 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .history(&[("6.2.0", "A bound may be exclusive.")])
         .args(&[Arg::key("key", 0), Arg::value("end", ArgType::String), Arg::value("start", ArgType::String), COUNT]),
-    Spec::write(Id::XDel, "xdel", -3, Space::Less, Effort::Short, Shards::One)
+    Spec::write(Id::XDel, "xdel", -3, Space::RemovedElements, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
@@ -173,7 +173,7 @@ pub(super) const ROWS: &[Spec] = &[
         .newer_form(3, newer_syntax::newest_read)
         .newer_form(4, newer_syntax::capped_read),
     Spec::write(Id::XReadGroup, "xreadgroup", -7, Space::Groups, Effort::Deliveries, Shards::One)
-        .better_with(3)
+        .extended_in_version(3)
         .flags(Flags::BLOCKING.or(Flags::MOVABLEKEYS))
         .acl(Categories::STREAM)
         .keys(&[streams_key_spec(4)])
@@ -317,13 +317,13 @@ pub(super) const ROWS: &[Spec] = &[
         .history(&[("7.0.0", "New: `entries_added`, `max_deleted_entry_id`.")])
         .args(&[Arg::key("key", 0), Arg::value("last-id", ArgType::String), Arg::value("entries_added", ArgType::Integer).token("ENTRIESADDED").since("7.0.0").optional(), Arg::value("max_deleted_entry_id", ArgType::String).token("MAXDELETEDID").since("7.0.0").optional()])
         .engine_version(2),
-    Spec::server(Id::XGroup, "xgroup", -2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::XGroup, "xgroup", -2, Timing::InOrder, Shards::Node)
         .about(Group::Stream, "5.0.0")
         .summary("Manages consumer groups.")
         .complexity("See each subcommand.")
         .help(help::XGROUP),
     Spec::write(Id::XGroupCreate, "xgroup|create", -5, Space::Groups, Effort::Short, Shards::One)
-        .better_with(3)
+        .extended_in_version(3)
         .within(Id::XGroup)
         .flags(Flags::DENYOOM)
         .acl(Categories::STREAM)
@@ -369,7 +369,7 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .args(&[Arg::key("key", 0), GROUP_NAME])
         .engine_version(2),
-    Spec::server(Id::XGroupHelp, "xgroup|help", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::XGroupHelp, "xgroup|help", 2, Timing::InOrder, Shards::Node)
         .within(Id::XGroup)
         .flags(Flags::LOADING.or(Flags::STALE))
         .acl(Categories::STREAM)
@@ -378,7 +378,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::write(Id::XGroupSetId, "xgroup|setid", -5, Space::Groups, Effort::Short, Shards::One)
-        .better_with(3)
+        .extended_in_version(3)
         .within(Id::XGroup)
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -389,7 +389,7 @@ pub(super) const ROWS: &[Spec] = &[
         .history(&[("7.0.0", "New: `entries_read`.")])
         .args(&[Arg::key("key", 0), GROUP_NAME, ID_OR_LAST, ENTRIES_READ])
         .engine_version(2),
-    Spec::server(Id::XInfo, "xinfo", -2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::XInfo, "xinfo", -2, Timing::InOrder, Shards::Node)
         .about(Group::Stream, "5.0.0")
         .summary("Inspects streams.")
         .complexity("See each subcommand.")
@@ -418,7 +418,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)")
         .history(&[("7.0.0", "New: `entries-read`, `lag`.")])
         .args(&[Arg::key("key", 0)]),
-    Spec::server(Id::XInfoHelp, "xinfo|help", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::XInfoHelp, "xinfo|help", 2, Timing::InOrder, Shards::Node)
         .within(Id::XInfo)
         .flags(Flags::LOADING.or(Flags::STALE))
         .acl(Categories::STREAM)

@@ -25,7 +25,7 @@ const UNIX_MILLISECONDS: Arg =
     Arg::value("unix-time-milliseconds", ArgType::UnixTime).token("PXAT");
 
 pub(super) const ROWS: &[Spec] = &[
-    Spec::read(Id::Get, "get", 2, Effort::Lent, Shards::One)
+    Spec::read(Id::Get, "get", 2, Effort::ZeroCopy, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
@@ -384,7 +384,7 @@ pub(super) const ROWS: &[Spec] = &[
             .optional(),
             Arg::flag("enx", "ENX").optional(),
         ]),
-    Spec::write(Id::SetRange, "setrange", 4, Space::Stretched, Effort::Offset, Shards::One)
+    Spec::write(Id::SetRange, "setrange", 4, Space::Extended, Effort::Offset, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -397,7 +397,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("offset", ArgType::Integer),
             Arg::value("value", ArgType::String),
         ]),
-    Spec::read(Id::GetRange, "getrange", 4, Effort::Lent, Shards::One)
+    Spec::read(Id::GetRange, "getrange", 4, Effort::ZeroCopy, Shards::One)
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Bulk)
@@ -409,7 +409,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("start", ArgType::Integer),
             Arg::value("end", ArgType::Integer),
         ]),
-    Spec::read(Id::SubStr, "substr", 4, Effort::Lent, Shards::One)
+    Spec::read(Id::SubStr, "substr", 4, Effort::ZeroCopy, Shards::One)
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Bulk)

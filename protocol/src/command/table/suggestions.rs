@@ -42,7 +42,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::flag("incr", "INCR").optional(),
             Arg::value("payload", ArgType::String).token("PAYLOAD").optional(),
         ]),
-    write(Id::FtSugDel, "ft.sugdel", 3, Space::Less)
+    write(Id::FtSugDel, "ft.sugdel", 3, Space::RemovedElements)
         .reply(Reply::Integer)
         .summary("Deletes a suggestion.")
         .args(&[KEY, STRING]),

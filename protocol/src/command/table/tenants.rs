@@ -26,7 +26,7 @@ const fn limit(name: &'static str, token: &'static str) -> Arg {
 }
 
 const fn sub(id: Id, name: &'static str, arity: i16, reply: Reply) -> Spec {
-    Spec::server(id, name, arity, Timing::InTurn, Shards::Node)
+    Spec::server(id, name, arity, Timing::InOrder, Shards::Node)
         .within(Id::Tenant)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .engine_version(Rule::DatabaseNames.since())
@@ -37,7 +37,7 @@ const fn sub(id: Id, name: &'static str, arity: i16, reply: Reply) -> Spec {
 }
 
 pub(super) const ROWS: &[Spec] = &[
-    Spec::server(Id::Tenant, "cairn.tenant", -2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::Tenant, "cairn.tenant", -2, Timing::InOrder, Shards::Node)
         .about(Group::Cairn, SINCE)
         .summary("Groups the commands for tenants, each of which sees an isolated server.")
         .complexity("See each subcommand.")
@@ -65,7 +65,7 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[NAME, Arg::flag("keep", "KEEP").optional()]),
     sub(Id::TenantDelete, "cairn.tenant|delete", 3, Reply::Integer)
         .summary("Deletes a tenant and all its data."),
-    Spec::server(Id::TenantHelp, "cairn.tenant|help", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::TenantHelp, "cairn.tenant|help", 2, Timing::InOrder, Shards::Node)
         .within(Id::Tenant)
         .flags(Flags::LOADING.or(Flags::STALE))
         .reply(Reply::Array)

@@ -7,7 +7,7 @@ use crate::command::spec::{Arg, ArgType, Categories, Flags, Group, Reply, Shards
 const CLIENT_FLAGS: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
 
 pub(super) const ROWS: &[Spec] = &[
-    Spec::server(Id::ClientTracking, "client|tracking", -3, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ClientTracking, "client|tracking", -3, Timing::InOrder, Shards::Node)
         .within(Id::Client)
         .flags(CLIENT_FLAGS)
         .acl(Categories::CONNECTION)
@@ -28,7 +28,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::flag("optout", "OPTOUT").optional(),
             Arg::flag("noloop", "NOLOOP").optional(),
         ]),
-    Spec::server(Id::ClientCaching, "client|caching", 3, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ClientCaching, "client|caching", 3, Timing::InOrder, Shards::Node)
         .within(Id::Client)
         .flags(CLIENT_FLAGS)
         .acl(Categories::CONNECTION)
@@ -37,7 +37,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Opts the next command in to or out of key tracking.")
         .complexity("O(1)")
         .args(&[Arg::one_of("mode", &[Arg::flag("yes", "YES"), Arg::flag("no", "NO")])]),
-    Spec::server(Id::ClientTrackingInfo, "client|trackinginfo", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ClientTrackingInfo, "client|trackinginfo", 2, Timing::InOrder, Shards::Node)
         .within(Id::Client)
         .flags(CLIENT_FLAGS)
         .acl(Categories::CONNECTION)
@@ -45,7 +45,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Connection, "6.2.0")
         .summary("Shows this connection's tracking settings.")
         .complexity("O(1)"),
-    Spec::server(Id::ClientGetRedir, "client|getredir", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ClientGetRedir, "client|getredir", 2, Timing::InOrder, Shards::Node)
         .within(Id::Client)
         .flags(CLIENT_FLAGS)
         .acl(Categories::CONNECTION)
@@ -53,7 +53,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Connection, "6.0.0")
         .summary("Tells which client receives this connection's invalidations.")
         .complexity("O(1)"),
-    Spec::server(Id::ClientPause, "client|pause", -3, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ClientPause, "client|pause", -3, Timing::InOrder, Shards::Node)
         .within(Id::Client)
         .flags(Flags::ADMIN.or(CLIENT_FLAGS))
         .acl(Categories::CONNECTION)
@@ -68,7 +68,7 @@ pub(super) const ROWS: &[Spec] = &[
                 .since("6.2.0")
                 .optional(),
         ]),
-    Spec::server(Id::ClientUnpause, "client|unpause", 2, Timing::InTurn, Shards::Node)
+    Spec::server(Id::ClientUnpause, "client|unpause", 2, Timing::InOrder, Shards::Node)
         .within(Id::Client)
         .flags(Flags::ADMIN.or(CLIENT_FLAGS))
         .acl(Categories::CONNECTION)
@@ -76,7 +76,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Connection, "6.2.0")
         .summary("Ends a pause early.")
         .complexity("O(paused clients)"),
-    Spec::server(Id::Monitor, "monitor", 1, Timing::InTurn, Shards::Node)
+    Spec::server(Id::Monitor, "monitor", 1, Timing::InOrder, Shards::Node)
         .flags(Flags::ADMIN.or(CLIENT_FLAGS))
         .reply(Reply::Simple)
         .about(Group::Server, "1.0.0")

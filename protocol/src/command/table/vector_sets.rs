@@ -56,7 +56,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("attributes", ArgType::String).token("SETATTR").optional(),
             Arg::value("numlinks", ArgType::Integer).token("M").optional(),
         ]),
-    write(Id::VRem, "vrem", 3, Space::Less)
+    write(Id::VRem, "vrem", 3, Space::RemovedElements)
         .summary("Removes an element from a vector set.")
         .args(&[KEY, ELEMENT]),
     write(Id::VSetAttr, "vsetattr", 4, Space::Part)

@@ -91,7 +91,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("increment", ArgType::Integer),
             Arg::value("member", ArgType::String),
         ]),
-    Spec::write(Id::ZRem, "zrem", -3, Space::Less, Effort::Short, Shards::One)
+    Spec::write(Id::ZRem, "zrem", -3, Space::RemovedElements, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::SORTEDSET)
         .keys(REMOVES)
@@ -206,7 +206,7 @@ pub(super) const ROWS: &[Spec] = &[
             LIMIT.since("6.2.0").optional(),
             WITHSCORES,
         ]),
-    Spec::write(Id::ZRangeStore, "zrangestore", -5, Space::Made, Effort::Keys, Shards::One)
+    Spec::write(Id::ZRangeStore, "zrangestore", -5, Space::Computed, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::SORTEDSET)
         .keys(&[
@@ -306,7 +306,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("min", ArgType::String),
             LIMIT.optional(),
         ]),
-    Spec::write(Id::ZRemRangeByRank, "zremrangebyrank", 4, Space::Less, Effort::Ranks, Shards::One)
+    Spec::write(Id::ZRemRangeByRank, "zremrangebyrank", 4, Space::RemovedElements, Effort::Ranks, Shards::One)
         .acl(Categories::SORTEDSET)
         .keys(REMOVES)
         .reply(Reply::Integer)
@@ -324,7 +324,7 @@ pub(super) const ROWS: &[Spec] = &[
         Id::ZRemRangeByScore,
         "zremrangebyscore",
         4,
-        Space::Less,
+        Space::RemovedElements,
         Effort::Scores,
         Shards::One,
     )
@@ -341,7 +341,7 @@ pub(super) const ROWS: &[Spec] = &[
         Arg::value("min", ArgType::Double),
         Arg::value("max", ArgType::Double),
     ]),
-    Spec::write(Id::ZRemRangeByLex, "zremrangebylex", 4, Space::Less, Effort::Names, Shards::One)
+    Spec::write(Id::ZRemRangeByLex, "zremrangebylex", 4, Space::RemovedElements, Effort::Names, Shards::One)
         .acl(Categories::SORTEDSET)
         .keys(REMOVES)
         .reply(Reply::Integer)
@@ -355,7 +355,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("min", ArgType::String),
             Arg::value("max", ArgType::String),
         ]),
-    Spec::write(Id::ZPopMin, "zpopmin", -2, Space::Less, Effort::Count, Shards::One)
+    Spec::write(Id::ZPopMin, "zpopmin", -2, Space::RemovedElements, Effort::Count, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::SORTEDSET)
         .keys(POPS)
@@ -366,7 +366,7 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .complexity(POP_COST)
         .args(&[Arg::key("key", 0), Arg::value("count", ArgType::Integer).optional()]),
-    Spec::write(Id::ZPopMax, "zpopmax", -2, Space::Less, Effort::Count, Shards::One)
+    Spec::write(Id::ZPopMax, "zpopmax", -2, Space::RemovedElements, Effort::Count, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::SORTEDSET)
         .keys(POPS)
@@ -377,7 +377,7 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .complexity(POP_COST)
         .args(&[Arg::key("key", 0), Arg::value("count", ArgType::Integer).optional()]),
-    Spec::write(Id::ZMPop, "zmpop", -4, Space::Less, Effort::LastCount, Shards::One)
+    Spec::write(Id::ZMPop, "zmpop", -4, Space::RemovedElements, Effort::LastCount, Shards::One)
         .flags(Flags::MOVABLEKEYS)
         .acl(Categories::SORTEDSET)
         .keys(&[KeySpec::counted(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
@@ -441,7 +441,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::key("key", 0).multiple(),
             WITHSCORES,
         ]),
-    Spec::write(Id::ZUnionStore, "zunionstore", -4, Space::Made, Effort::Keys, Shards::One)
+    Spec::write(Id::ZUnionStore, "zunionstore", -4, Space::Computed, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::MOVABLEKEYS))
         .acl(Categories::SORTEDSET)
         .keys(STORES_COUNTED)
@@ -460,7 +460,7 @@ pub(super) const ROWS: &[Spec] = &[
             WEIGHTS,
             AGGREGATE,
         ]),
-    Spec::write(Id::ZInterStore, "zinterstore", -4, Space::Made, Effort::Keys, Shards::One)
+    Spec::write(Id::ZInterStore, "zinterstore", -4, Space::Computed, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::MOVABLEKEYS))
         .acl(Categories::SORTEDSET)
         .keys(STORES_COUNTED)
@@ -477,7 +477,7 @@ pub(super) const ROWS: &[Spec] = &[
             WEIGHTS,
             AGGREGATE,
         ]),
-    Spec::write(Id::ZDiffStore, "zdiffstore", -4, Space::Made, Effort::Keys, Shards::One)
+    Spec::write(Id::ZDiffStore, "zdiffstore", -4, Space::Computed, Effort::Keys, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::MOVABLEKEYS))
         .acl(Categories::SORTEDSET)
         .keys(STORES_COUNTED)

@@ -68,7 +68,7 @@ pub fn is_amplifying_command(spec: &Spec, argv: Argv<'_>) -> bool {
     use Effort::*;
     let is_wide = match spec.effort {
         Short if is_group_aware_trim(spec, argv) => true,
-        Short | Lent | Long | Operations => false,
+        Short | ZeroCopy | Long | Operations => false,
         Count => argv.len() > 2,
         LastCount => argv.get(argv.len() - 1).and_then(parse_u64).is_some_and(|count| count > 1),
         Moved => moved_count(argv) > 1,
@@ -120,7 +120,7 @@ impl Engine {
             // Discount these commands: copying a string is much faster per byte than processing
             // collection elements.
             _ if spec.id == BitOp || spec.space == Space::Copy => self.extra_effort(op) / 4,
-            (Effort::Keys, Space::Made) => self.extra_effort(op),
+            (Effort::Keys, Space::Computed) => self.extra_effort(op),
             (Effort::Keys | Effort::Paths | Effort::Bits | Effort::Offset | Effort::Expired, _) => {
                 0
             }
@@ -169,7 +169,7 @@ impl Engine {
             Effort::Short if is_group_aware_trim(spec, argv) => {
                 elements(self.entries_affected(op, 1).unwrap_or(0))
             }
-            Effort::Short | Effort::Lent | Effort::Long => 0,
+            Effort::Short | Effort::ZeroCopy | Effort::Long => 0,
             Effort::Changes => {
                 let (keys, bytes) = self.changes_of_branch(op).unwrap_or_default();
                 let times = if self.has_derived() { INDEXING_FACTOR } else { 1 };
@@ -358,37 +358,37 @@ mod tests {
 
     use super::*;
 
-    fn effort(bench: &TestEngine, command: &str) -> u64 {
+    fn effort(fixture: &TestEngine, command: &str) -> u64 {
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let argv = Argv::from(&words[..]);
         let mut bytes = Vec::new();
         encode_op(&mut bytes, resolve(argv).expect("a command").id, 0, argv);
-        bench.engine.effort(&OpRef::decode(&bytes).expect("as encoded"))
+        fixture.engine.effort(&OpRef::decode(&bytes).expect("as encoded"))
     }
 
-    fn run(bench: &mut TestEngine, command: &str) {
-        assert!(!bench.run_line(command).starts_with(b"-"), "{command}");
+    fn run(fixture: &mut TestEngine, command: &str) {
+        assert!(!fixture.run_line(command).starts_with(b"-"), "{command}");
     }
 
     #[test]
     fn a_staged_value_counts_though_it_may_need_no_copy() {
-        let (mut bench, mut set) = (TestEngine::new(), Vec::new());
-        bench.stage(7, &vec![1; 1 << 20]);
+        let (mut fixture, mut set) = (TestEngine::new(), Vec::new());
+        fixture.stage(7, &vec![1; 1 << 20]);
         let argv = [&b"SET"[..], b"k", b""];
         encode_op_staged(&mut set, CommandId::Set, 0, Argv::from(&argv), &[(2, 7)]);
-        assert!(bench.engine.effort(&OpRef::decode(&set).expect("as encoded")) > 200_000);
+        assert!(fixture.engine.effort(&OpRef::decode(&set).expect("as encoded")) > 200_000);
     }
 
     #[test]
     fn distinguishes_slow_from_fast_commands() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for start in (0..20_000).step_by(1000) {
             let scores = (start..start + 1000).map(|n| format!(" {n} member-{n}"));
-            run(&mut bench, &format!("ZADD z{}", scores.collect::<String>()));
+            run(&mut fixture, &format!("ZADD z{}", scores.collect::<String>()));
             let elements = (start..start + 1000).map(|n| format!(" element-{n}"));
-            run(&mut bench, &format!("RPUSH l{}", elements.collect::<String>()));
+            run(&mut fixture, &format!("RPUSH l{}", elements.collect::<String>()));
         }
-        run(&mut bench, "SETRANGE s 500000 x");
+        run(&mut fixture, "SETRANGE s 500000 x");
         let long = [
             "ZUNIONSTORE d 1 z",
             "ZUNIONSTORE d 3 z none z",
@@ -403,7 +403,11 @@ mod tests {
             "BITOP NOT d s",
         ];
         for command in long {
-            assert!(effort(&bench, command) > 200_000, "{command}: {}", effort(&bench, command));
+            assert!(
+                effort(&fixture, command) > 200_000,
+                "{command}: {}",
+                effort(&fixture, command)
+            );
         }
         let short = [
             "ZADD z 1 member-1",
@@ -420,7 +424,7 @@ mod tests {
             "BITFIELD t GET u8 0 SET u8 #100 1",
         ];
         for command in short {
-            assert!(effort(&bench, command) < 2_000, "{command}: {}", effort(&bench, command));
+            assert!(effort(&fixture, command) < 2_000, "{command}: {}", effort(&fixture, command));
         }
     }
 }

@@ -56,7 +56,7 @@ impl Risk {
             }
             _ if matches!(spec.id, CommandId::Scan | CommandId::ClusterScan) => Risk::LONG,
             _ if compares_digest(op) => Risk::LONG,
-            (AnsweredBy::Read, Effort::Short | Effort::Lent) => Risk::of_reply(op),
+            (AnsweredBy::Read, Effort::Short | Effort::ZeroCopy) => Risk::of_reply(op),
             (AnsweredBy::Read, _) => Risk::LONG,
             // Each element can be popped only once, so replies cannot repeat a value.
             (_, Effort::Count | Effort::LastCount) if is_few() => Risk(0),

@@ -22,7 +22,7 @@ const AUTOCLAIM_DEFAULT_COUNT: u64 = 100;
 /// 3).
 pub(crate) fn is_group_aware_trim(spec: &Spec, argv: Argv<'_>) -> bool {
     match spec.id {
-        CommandId::XAdd => newer_syntax::XAddNewerOptions::of(argv).asks_groups,
+        CommandId::XAdd => newer_syntax::XAddNewerOptions::of(argv).has_ref_policy,
         CommandId::XTrim => Rule::GroupAwareTrim.is_in(spec.engine_version_of(argv)),
         _ => false,
     }

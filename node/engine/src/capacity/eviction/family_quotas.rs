@@ -21,7 +21,7 @@ impl Engine {
     ) -> Victims {
         let losing: BTreeSet<Db> = going.iter().map(|(db, _)| db.family()).collect();
         let mut victims = Victims::default();
-        for &family in self.crowded.difference(&losing).take(FAMILIES_PER_ENTRY) {
+        for &family in self.over_quota.difference(&losing).take(FAMILIES_PER_ENTRY) {
             victims.join(self.victims_of_family(family, samples, draw));
         }
         victims

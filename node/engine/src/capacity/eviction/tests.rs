@@ -6,36 +6,36 @@ fn rules(policy: EvictionPolicy) -> Eviction {
     Eviction { policy, samples: 5 }
 }
 
-fn choose(bench: &TestEngine, policy: EvictionPolicy, bytes: u64, seed: u64) -> Victims {
-    let at = (bench.now_ms(), seed);
-    bench.engine.choose_victims(rules(policy), bytes, at, &EvictingKeys::default()).unwrap()
+fn choose(fixture: &TestEngine, policy: EvictionPolicy, bytes: u64, seed: u64) -> Victims {
+    let at = (fixture.now_ms(), seed);
+    fixture.engine.choose_victims(rules(policy), bytes, at, &EvictingKeys::default()).unwrap()
 }
 
 fn names(victims: &Victims) -> Vec<String> {
     victims.names.iter().map(|(_, name)| String::from_utf8(name.clone()).unwrap()).collect()
 }
 
-fn evict(bench: &mut TestEngine, victims: &Victims) -> u32 {
+fn evict(fixture: &mut TestEngine, victims: &Victims) -> u32 {
     let mut evicted = 0;
     victims.encode(|encode| {
-        bench.internal(encode);
-        evicted += bench.effects.evicted;
+        fixture.internal(encode);
+        evicted += fixture.effects.evicted;
     });
     evicted
 }
 
 /// Creates keys `old:n` and, ten seconds later, `new:n`. Every other key has a TTL.
 fn filled(policy: EvictionPolicy) -> TestEngine {
-    let mut bench = TestEngine::new();
-    bench.engine.recency.set_policy(policy.recency());
+    let mut fixture = TestEngine::new();
+    fixture.engine.recency.set_policy(policy.recency());
     for age in ["old", "new"] {
         for n in 0..500 {
             let more = if n % 2 == 0 { format!(" EX {}", 1000 - n) } else { String::new() };
-            bench.check(&[(&format!("SET {age}:{n} v{more}"), "+OK")]);
+            fixture.check(&[(&format!("SET {age}:{n} v{more}"), "+OK")]);
         }
-        bench.advance_ms(10_000);
+        fixture.advance_ms(10_000);
     }
-    bench
+    fixture
 }
 
 #[test]
@@ -51,12 +51,12 @@ fn evicts_the_requested_bytes() {
         if policy == EvictionPolicy::NoEviction {
             continue;
         }
-        let mut bench = filled(policy);
-        let before = bench.engine.store.content_bytes();
-        let victims = choose(&bench, policy, 5_000, 3);
+        let mut fixture = filled(policy);
+        let before = fixture.engine.store.content_bytes();
+        let victims = choose(&fixture, policy, 5_000, 3);
         assert!((5_000..5_200).contains(&victims.bytes()), "{name}: {}", victims.bytes());
-        assert_eq!(evict(&mut bench, &victims) as usize, victims.names.len(), "{name}");
-        let freed = before - bench.engine.store.content_bytes();
+        assert_eq!(evict(&mut fixture, &victims) as usize, victims.names.len(), "{name}");
+        let freed = before - fixture.engine.store.content_bytes();
         assert_eq!(freed, victims.bytes(), "{name}");
     }
 }
@@ -65,35 +65,35 @@ fn evicts_the_requested_bytes() {
 #[ignore = "slow"]
 fn evicts_exactly_the_evictable_keys() {
     for (name, policy) in EvictionPolicy::NAMES {
-        let mut bench = filled(policy);
-        let victims = choose(&bench, policy, u64::MAX, 1);
-        evict(&mut bench, &victims);
+        let mut fixture = filled(policy);
+        let victims = choose(&fixture, policy, u64::MAX, 1);
+        evict(&mut fixture, &victims);
         let left = match name.split_once('-') {
             Some(("allkeys", _)) => 0,
             Some(_) => 500,
             None => 1000,
         };
-        assert_eq!(bench.engine.store.len(Db(0)), left, "{name}");
+        assert_eq!(fixture.engine.store.len(Db(0)), left, "{name}");
     }
 }
 
 #[test]
 fn halving_updates_the_totals() {
-    let mut bench = filled(EvictionPolicy::AllKeysRandom);
+    let mut fixture = filled(EvictionPolicy::AllKeysRandom);
     for n in 0..300 {
-        bench.db = Db(n % 3);
-        bench.check(&[(&format!("SET other:{n} {}", "x".repeat(n as usize)), "+OK")]);
+        fixture.db = Db(n % 3);
+        fixture.check(&[(&format!("SET other:{n} {}", "x".repeat(n as usize)), "+OK")]);
     }
-    let mut victims = choose(&bench, EvictionPolicy::AllKeysRandom, 40_000, 3);
+    let mut victims = choose(&fixture, EvictionPolicy::AllKeysRandom, 40_000, 3);
     let all = victims.names.len();
     victims.halve();
     assert_eq!((victims.names.len(), victims.hashes().len()), (all / 2, all / 2));
     for (db, name) in &victims.names {
-        assert!(victims.hashes().contains(&(*db, bench.engine.store.key(name).hash)));
+        assert!(victims.hashes().contains(&(*db, fixture.engine.store.key(name).hash)));
     }
-    let before = bench.engine.store.content_bytes();
-    assert_eq!(evict(&mut bench, &victims) as usize, all / 2);
-    assert_eq!(before - bench.engine.store.content_bytes(), victims.bytes());
+    let before = fixture.engine.store.content_bytes();
+    assert_eq!(evict(&mut fixture, &victims) as usize, all / 2);
+    assert_eq!(before - fixture.engine.store.content_bytes(), victims.bytes());
     while !victims.is_empty() {
         victims.halve();
     }
@@ -105,9 +105,9 @@ fn lru_keeps_recent_keys() {
     for policy in
         [EvictionPolicy::AllKeysLru, EvictionPolicy::VolatileLru, EvictionPolicy::AllKeysLrfu]
     {
-        let mut bench = filled(policy);
-        bench.check(&[("GET old:0", "$1|v")]);
-        let chosen = names(&choose(&bench, policy, 10_000, 9));
+        let mut fixture = filled(policy);
+        fixture.check(&[("GET old:0", "$1|v")]);
+        let chosen = names(&choose(&fixture, policy, 10_000, 9));
         let young = chosen.iter().filter(|name| name.starts_with("new")).count();
         assert!(young * 20 < chosen.len(), "{young} of {}", chosen.len());
         assert!(!chosen.contains(&"old:0".to_owned()));
@@ -117,13 +117,13 @@ fn lru_keeps_recent_keys() {
 /// All keys share one of the 16384 hash slots, and sampling must reach any of them.
 #[test]
 fn sampling_covers_keys_with_one_hash_tag() {
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     for n in 0..2000 {
-        bench.run(&[b"SET", format!("{{tag}}{n}").as_bytes(), b"v"]);
+        fixture.run(&[b"SET", format!("{{tag}}{n}").as_bytes(), b"v"]);
     }
     let mut chosen = std::collections::HashSet::new();
     for seed in 0..200 {
-        chosen.extend(names(&choose(&bench, EvictionPolicy::AllKeysRandom, 1, seed)));
+        chosen.extend(names(&choose(&fixture, EvictionPolicy::AllKeysRandom, 1, seed)));
     }
     assert!(chosen.len() > 100, "only {} of 2000 ever go", chosen.len());
 }
@@ -134,13 +134,13 @@ fn lfu_keeps_frequent_keys() {
     for policy in
         [EvictionPolicy::AllKeysLfu, EvictionPolicy::VolatileLfu, EvictionPolicy::VolatileLrfu]
     {
-        let mut bench = filled(policy);
+        let mut fixture = filled(policy);
         for _ in 0..300 {
             for n in 0..100 {
-                bench.run(&[b"GET", format!("old:{n}").as_bytes()]);
+                fixture.run(&[b"GET", format!("old:{n}").as_bytes()]);
             }
         }
-        let chosen = names(&choose(&bench, policy, 10_000, 9));
+        let chosen = names(&choose(&fixture, policy, 10_000, 9));
         let often = |name: &&String| {
             name.strip_prefix("old:").is_some_and(|n| n.parse::<u32>().unwrap() < 100)
         };
@@ -151,20 +151,20 @@ fn lfu_keeps_frequent_keys() {
 
 #[test]
 fn volatile_ttl_orders_across_databases() {
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     for (db, name, seconds) in [(0, "c", 30), (0, "a", 10), (5, "b", 20), (5, "d", 40)] {
-        bench.db = Db(db);
-        bench.check(&[(&format!("SET {name} v EX {seconds}"), "+OK")]);
+        fixture.db = Db(db);
+        fixture.check(&[(&format!("SET {name} v EX {seconds}"), "+OK")]);
     }
-    bench.check(&[("SET stays v", "+OK")]);
-    let one = choose(&bench, EvictionPolicy::VolatileTtl, 1, 1);
+    fixture.check(&[("SET stays v", "+OK")]);
+    let one = choose(&fixture, EvictionPolicy::VolatileTtl, 1, 1);
     assert_eq!(names(&one), ["a"]);
-    let three = choose(&bench, EvictionPolicy::VolatileTtl, one.bytes() * 2 + 1, 1);
+    let three = choose(&fixture, EvictionPolicy::VolatileTtl, one.bytes() * 2 + 1, 1);
     assert_eq!(names(&three), ["a", "c", "b"], "by database, then by deadline");
-    let at = (bench.now_ms(), 1);
+    let at = (fixture.now_ms(), 1);
     let but = one.into_hashes();
     let rules = rules(EvictionPolicy::VolatileTtl);
-    let next = bench.engine.choose_victims(rules, 1, at, &but).unwrap();
+    let next = fixture.engine.choose_victims(rules, 1, at, &but).unwrap();
     assert_eq!(names(&next), ["b"]);
 }
 
@@ -172,14 +172,14 @@ fn volatile_ttl_orders_across_databases() {
 #[ignore = "slow"]
 fn space_eviction_skips_snapshot_keys() {
     for policy in EvictionPolicy::NAMES.map(|(_, policy)| policy) {
-        let mut bench = filled(policy);
-        bench.check(&[("CAIRN.SNAPSHOT CREATE a", "+OK")]);
+        let mut fixture = filled(policy);
+        fixture.check(&[("CAIRN.SNAPSHOT CREATE a", "+OK")]);
         for n in 0..50 {
-            bench.check(&[(&format!("SET young:{n} v EX 5000"), "+OK")]);
+            fixture.check(&[(&format!("SET young:{n} v EX 5000"), "+OK")]);
         }
-        let at = (bench.now_ms(), 1);
+        let at = (fixture.now_ms(), 1);
         let all =
-            bench.engine.choose_for_space(rules(policy), u64::MAX, at, &EvictingKeys::default());
+            fixture.engine.choose_for_space(rules(policy), u64::MAX, at, &EvictingKeys::default());
         let all = names(&all.unwrap());
         let wanted = if policy == EvictionPolicy::NoEviction { 0 } else { 50 };
         assert_eq!(all.len(), wanted, "{policy:?}");
@@ -189,51 +189,51 @@ fn space_eviction_skips_snapshot_keys() {
 
 #[test]
 fn persisted_victim_is_spared() {
-    let mut bench = TestEngine::new();
-    bench.check(&[("SET a v EX 10", "+OK"), ("SET b v EX 10", "+OK")]);
-    let victims = choose(&bench, EvictionPolicy::VolatileRandom, u64::MAX, 1);
-    bench.check(&[("PERSIST a", ":1"), ("DEL b", ":1"), ("SET c v", "+OK")]);
-    assert_eq!(evict(&mut bench, &victims), 0);
-    bench.check(&[("EXISTS a c", ":2")]);
-    assert_eq!(bench.internal(|out| encode_evict(out, Db(0), false, [&b"a"[..]])), b":1\r\n");
-    assert_eq!((bench.effects.evicted, bench.effects.changed), (1, 1));
-    bench.check(&[("EXISTS a c", ":1")]);
+    let mut fixture = TestEngine::new();
+    fixture.check(&[("SET a v EX 10", "+OK"), ("SET b v EX 10", "+OK")]);
+    let victims = choose(&fixture, EvictionPolicy::VolatileRandom, u64::MAX, 1);
+    fixture.check(&[("PERSIST a", ":1"), ("DEL b", ":1"), ("SET c v", "+OK")]);
+    assert_eq!(evict(&mut fixture, &victims), 0);
+    fixture.check(&[("EXISTS a c", ":2")]);
+    assert_eq!(fixture.internal(|out| encode_evict(out, Db(0), false, [&b"a"[..]])), b":1\r\n");
+    assert_eq!((fixture.effects.evicted, fixture.effects.changed), (1, 1));
+    fixture.check(&[("EXISTS a c", ":1")]);
 }
 
 #[test]
 fn the_limit_is_an_operation() {
     use crate::commands::internal::encode_memory;
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     let value = vec![b'x'; 1 << 20];
-    assert_eq!(bench.internal(|out| encode_memory(out, 8 << 20)), b"+OK\r\n");
+    assert_eq!(fixture.internal(|out| encode_memory(out, 8 << 20)), b"+OK\r\n");
     let set =
-        |bench: &mut TestEngine, n: u32| bench.run(&[b"SET", n.to_string().as_bytes(), &value]);
-    assert_eq!(set(&mut bench, 0), b"+OK\r\n");
-    assert!((1..9).any(|n| set(&mut bench, n).starts_with(b"-OOM")));
-    bench.internal(|out| encode_memory(out, 24 << 20));
-    assert_eq!(set(&mut bench, 9), b"+OK\r\n");
-    bench.internal(|out| encode_memory(out, 8 << 20));
-    assert!(set(&mut bench, 10).starts_with(b"-OOM"));
+        |fixture: &mut TestEngine, n: u32| fixture.run(&[b"SET", n.to_string().as_bytes(), &value]);
+    assert_eq!(set(&mut fixture, 0), b"+OK\r\n");
+    assert!((1..9).any(|n| set(&mut fixture, n).starts_with(b"-OOM")));
+    fixture.internal(|out| encode_memory(out, 24 << 20));
+    assert_eq!(set(&mut fixture, 9), b"+OK\r\n");
+    fixture.internal(|out| encode_memory(out, 8 << 20));
+    assert!(set(&mut fixture, 10).starts_with(b"-OOM"));
 }
 
 /// A five-key sample, or a single window of the clock sweep, would also evict the older warm keys.
 #[test]
 #[ignore = "slow"]
 fn sweep_skips_warm_databases_and_slots() {
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     for (db, name, keys) in [(1, "cold", 20_000), (0, "warm", 4000), (1, "{warm}", 4000)] {
-        bench.db = Db(db);
+        fixture.db = Db(db);
         for n in 0..keys {
-            bench.run(&[b"SET", format!("{name}:{n}").as_bytes(), b"v"]);
-            bench.advance_ms(1);
+            fixture.run(&[b"SET", format!("{name}:{n}").as_bytes(), b"v"]);
+            fixture.advance_ms(1);
         }
     }
     for seed in 0..40 {
-        let victims = choose(&bench, EvictionPolicy::AllKeysLru, 20_000, seed);
-        assert!(victims.len() > 200 && evict(&mut bench, &victims) > 200);
+        let victims = choose(&fixture, EvictionPolicy::AllKeysLru, 20_000, seed);
+        assert!(victims.len() > 200 && evict(&mut fixture, &victims) > 200);
     }
-    assert!(bench.engine.store.len(Db(1)) < 16_000);
-    let warm_keys = bench.run(&[b"KEYS", b"{warm}*"]);
+    assert!(fixture.engine.store.len(Db(1)) < 16_000);
+    let warm_keys = fixture.run(&[b"KEYS", b"{warm}*"]);
     assert!(warm_keys.starts_with(b"*4000\r\n"), "{}", warm_keys[..6].escape_ascii());
-    assert_eq!(bench.engine.store.len(Db(0)), 4000);
+    assert_eq!(fixture.engine.store.len(Db(0)), 4000);
 }

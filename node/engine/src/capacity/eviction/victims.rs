@@ -32,7 +32,7 @@ impl Hasher for PrehashedHasher {
 #[derive(Debug, Default)]
 pub struct Victims {
     /// The databases in which keys without a TTL may be evicted too.
-    of_all_keys: BTreeSet<Db>,
+    allkeys_dbs: BTreeSet<Db>,
     pub(super) names: Vec<(Db, Vec<u8>)>,
     /// Each victim's database, hash and size, parallel to `names`.
     counted: Vec<(Db, u64, u64)>,
@@ -86,7 +86,7 @@ impl Victims {
             return;
         }
         self.idle = (self.idle.0 + others.idle.0, self.idle.1 + others.idle.1);
-        self.of_all_keys.extend(others.of_all_keys);
+        self.allkeys_dbs.extend(others.allkeys_dbs);
         for (name, (db, hash, bytes)) in others.names.into_iter().zip(others.counted) {
             if self.hashes.insert((db, hash)) {
                 self.names.push(name);
@@ -103,7 +103,7 @@ impl Victims {
         self.sort();
         if !only_expiring {
             let runs = self.names.chunk_by(|one, next| one.0 == next.0);
-            self.of_all_keys = runs.map(|run| run[0].0).collect();
+            self.allkeys_dbs = runs.map(|run| run[0].0).collect();
         }
     }
 
@@ -126,7 +126,7 @@ impl Victims {
     /// Splits the victims into eviction operations and calls `push` with an encoder for each.
     pub fn encode(&self, mut push: impl FnMut(&dyn Fn(&mut Vec<u8>))) {
         for (db, names) in batch_key_names(&self.names, KEYS_PER_OP) {
-            push(&|out| encode_evict(out, db, !self.of_all_keys.contains(&db), names.clone()));
+            push(&|out| encode_evict(out, db, !self.allkeys_dbs.contains(&db), names.clone()));
         }
     }
 

@@ -115,8 +115,8 @@ mod tests {
 
     #[test]
     fn counts() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("BITCOUNT k", ":0"),
             ("BITCOUNT k 0", SYNTAX),
             ("BITCOUNT k 0 x nonsense", NOT_INTEGER),
@@ -145,8 +145,8 @@ mod tests {
 
     #[test]
     fn finds() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("BITPOS k 0", ":0"),
             ("BITPOS k 1 0 -1", ":-1"),
             ("BITPOS k 2", "-ERR The bit argument must be 1 or 0."),
@@ -164,22 +164,22 @@ mod tests {
             ("BITPOS k 1 0 -1 nonsense", SYNTAX),
             ("BITPOS k 1 0 -1 BIT BIT", SYNTAX),
         ]);
-        bench.run(&[b"SET", b"k", b"\xff\xff\xff"]);
-        bench.check(&[
+        fixture.run(&[b"SET", b"k", b"\xff\xff\xff"]);
+        fixture.check(&[
             ("BITPOS k 0", ":24"),
             ("BITPOS k 0 1", ":24"),
             ("BITPOS k 0 0 -1", ":-1"),
             ("BITPOS k 0 0 -1 BIT", ":-1"),
             ("BITPOS k 0 3", ":-1"),
         ]);
-        bench.run(&[b"SET", b"k", b""]);
-        bench.check(&[("BITPOS k 0", ":-1"), ("BITPOS k 1", ":-1"), ("BITCOUNT k", ":0")]);
+        fixture.run(&[b"SET", b"k", b""]);
+        fixture.check(&[("BITPOS k 0", ":-1"), ("BITPOS k 1", ":-1"), ("BITCOUNT k", ":0")]);
     }
 
     #[test]
     fn large_scans_are_deferred() {
-        let mut bench = TestEngine::new();
-        bench.check(&[("SETRANGE k 999999 x", ":1000000")]);
+        let mut fixture = TestEngine::new();
+        fixture.check(&[("SETRANGE k 999999 x", ":1000000")]);
         for (command, is_put_off) in [
             ("BITCOUNT k", true),
             ("BITCOUNT k 0 100000", false),
@@ -190,9 +190,9 @@ mod tests {
             ("GETBIT k 7999999", false),
             ("BITFIELD_RO k GET u8 7999992", false),
         ] {
-            assert_eq!(bench.defers(command), is_put_off, "{command}");
+            assert_eq!(fixture.defers(command), is_put_off, "{command}");
         }
-        bench.check(&[
+        fixture.check(&[
             ("BITCOUNT k", ":4"),
             ("BITPOS k 1", ":7999993"),
             ("BITPOS k 1 900000", ":7999993"),

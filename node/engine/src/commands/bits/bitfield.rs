@@ -199,8 +199,8 @@ mod tests {
 
     #[test]
     fn fields_are_read_set_and_added_to() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("BITFIELD k", "*0"),
             ("BITFIELD k GET u8 0", "*1|:0"),
             ("EXISTS k", ":0"),
@@ -218,14 +218,14 @@ mod tests {
             ("STRLEN k", ":16"),
             ("BITFIELD k SET u63 0 -1 GET u63 0", "*2|:4617878467915022336|:9223372036854775807"),
         ]);
-        bench.set_proto(Proto::Resp3);
-        bench.check(&[("BITFIELD k OVERFLOW FAIL INCRBY u63 0 1 SET u8 0 256", "*2|_|_")]);
+        fixture.set_proto(Proto::Resp3);
+        fixture.check(&[("BITFIELD k OVERFLOW FAIL INCRBY u63 0 1 SET u8 0 256", "*2|_|_")]);
     }
 
     #[test]
     fn failed_write_still_extends_the_string() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("BITFIELD k OVERFLOW FAIL SET u4 12 16 GET u8 1000", "*2|$-1|:0"),
             ("GET k", "$2|\0\0"),
             ("SET k a EX 10", "+OK"),
@@ -239,13 +239,13 @@ mod tests {
             ("OBJECT ENCODING n", "$3|raw"),
             ("BITFIELD n SET u8 0 55", "*1|:55"),
         ]);
-        assert_eq!(bench.effects.changed, 0);
+        assert_eq!(fixture.effects.changed, 0);
     }
 
     #[test]
     fn invalid_arguments_change_nothing() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("BITFIELD k SET u8 0 1 GET u64 0", NO_TYPE),
             ("BITFIELD k SET i65 0 1", NO_TYPE),
             ("BITFIELD k GET u8 -1", OFFSET),
@@ -275,9 +275,9 @@ mod tests {
 
     #[test]
     fn large_string_is_updated_by_chunk() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let mut bytes: Vec<u8> = (0..100_000u32).map(|n| (n % 251) as u8).collect();
-        bench.run(&[b"SET", b"k", &bytes]);
+        fixture.run(&[b"SET", b"k", &bytes]);
         // The second field spans two chunks, and the last is past the end of the string.
         let places = [3, CHUNK_BYTES - 4, CHUNK_BYTES + 90, 2 * CHUNK_BYTES - 1, 99_999, 120_000];
         let mut command = "BITFIELD k".to_owned();
@@ -285,7 +285,7 @@ mod tests {
             command += &format!(" SET i64 {} 72623859790382856", place * 8);
         }
         assert!(
-            bench
+            fixture
                 .run(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>())
                 .starts_with(b"*6")
         );
@@ -293,6 +293,6 @@ mod tests {
         for place in places {
             bytes[place..place + 8].copy_from_slice(&[1, 2, 3, 4, 5, 6, 7, 8]);
         }
-        assert!(bench.run(&[b"GET", b"k"]) == [&b"$120008\r\n"[..], &bytes, b"\r\n"].concat());
+        assert!(fixture.run(&[b"GET", b"k"]) == [&b"$120008\r\n"[..], &bytes, b"\r\n"].concat());
     }
 }

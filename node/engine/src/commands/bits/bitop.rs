@@ -61,9 +61,9 @@ mod tests {
 
     #[test]
     fn combines() {
-        let mut bench = TestEngine::new();
-        bench.run(&[b"SET", b"a", b"\xff\x0f\xaa"]);
-        bench.run(&[b"SET", b"b", b"\x0f\xff", b"EX", b"10"]);
+        let mut fixture = TestEngine::new();
+        fixture.run(&[b"SET", b"a", b"\xff\x0f\xaa"]);
+        fixture.run(&[b"SET", b"b", b"\x0f\xff", b"EX", b"10"]);
         for (command, wanted) in [
             ("BITOP AND d a b", &b"\x0f\x0f\0"[..]),
             ("BITOP or d a b none", b"\xff\xff\xaa"),
@@ -80,14 +80,14 @@ mod tests {
             ("BITOP ONE d a a a", b"\0\0\0"),
             ("BITOP ONE d a", b"\xff\x0f\xaa"),
         ] {
-            bench.check(&[(command, ":3")]);
+            fixture.check(&[(command, ":3")]);
             assert_eq!(
-                bench.run(&[b"GET", b"d"]),
+                fixture.run(&[b"GET", b"d"]),
                 [b"$3\r\n", wanted, b"\r\n"].concat(),
                 "{command}"
             );
         }
-        bench.check(&[
+        fixture.check(&[
             ("OBJECT ENCODING d", "$3|raw"),
             ("BITOP OR b b a", ":3"),
             ("TTL b", ":-1"),
@@ -112,12 +112,12 @@ mod tests {
 
     #[test]
     fn large_results_are_built_in_chunks() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let len = 2 * WRITE_CHUNK_BYTES as usize + 1000;
         let a: Vec<u8> = (0..len).map(|n| (n % 251) as u8).collect();
         let b: Vec<u8> = (0..len / 2).map(|n| (n % 241) as u8).collect();
-        bench.run(&[b"SET", b"a", &a]);
-        bench.run(&[b"SET", b"b", &b, b"EX", b"10"]);
+        fixture.run(&[b"SET", b"a", &a]);
+        fixture.run(&[b"SET", b"b", &b, b"EX", b"10"]);
         let both = |n: usize| b.get(n).copied().unwrap_or(0);
         let xor: Vec<u8> = (0..len).map(|n| a[n] ^ both(n)).collect();
         let and: Vec<u8> = (0..len).map(|n| xor[n] & both(n)).collect();
@@ -125,16 +125,16 @@ mod tests {
         for (command, wanted) in
             [("BITOP XOR a a b", xor.clone()), ("BITOP AND b a b", and.clone())]
         {
-            bench.check(&[(command, &format!(":{len}"))]);
+            fixture.check(&[(command, &format!(":{len}"))]);
             let target = &command.as_bytes()[command.len() - 5..command.len() - 4];
-            let reply = bench.run(&[b"GET", if command.contains("XOR") { b"a" } else { target }]);
+            let reply = fixture.run(&[b"GET", if command.contains("XOR") { b"a" } else { target }]);
             assert!(reply == [format!("${len}\r\n").as_bytes(), &wanted, b"\r\n"].concat());
         }
-        bench.check(&[("TTL b", ":-1"), ("DBSIZE", ":2"), ("OBJECT ENCODING b", "$3|raw")]);
+        fixture.check(&[("TTL b", ":-1"), ("DBSIZE", ":2"), ("OBJECT ENCODING b", "$3|raw")]);
         let diff: Vec<u8> = (0..len).map(|n| xor[n] & !and.get(n).copied().unwrap_or(0)).collect();
-        bench.check(&[("BITOP DIFF d a b", &format!(":{len}"))]);
-        let reply = bench.run(&[b"GET", b"d"]);
+        fixture.check(&[("BITOP DIFF d a b", &format!(":{len}"))]);
+        let reply = fixture.run(&[b"GET", b"d"]);
         assert!(reply == [format!("${len}\r\n").as_bytes(), &diff, b"\r\n"].concat());
-        assert_eq!(bench.engine.store().len(Db::STAGE), 0);
+        assert_eq!(fixture.engine.store().len(Db::STAGE), 0);
     }
 }

@@ -54,8 +54,8 @@ mod tests {
 
     #[test]
     fn single_bits() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("GETBIT k 100", ":0"),
             ("SETBIT k 7 1", ":0"),
             ("GET k", "$1|\x01"),
@@ -75,10 +75,10 @@ mod tests {
         for offset in ["-1", "x", "", "#1", "1.0", "4294967296", "9223372036854775808"] {
             for (command, more) in [("SETBIT", &[&b"1"[..]][..]), ("GETBIT", &[])] {
                 let words = [&[command.as_bytes(), b"k", offset.as_bytes()], more].concat();
-                assert_eq!(bench.run(&words), format!("{NO_OFFSET}\r\n").as_bytes(), "{offset}");
+                assert_eq!(fixture.run(&words), format!("{NO_OFFSET}\r\n").as_bytes(), "{offset}");
             }
         }
-        bench.check(&[
+        fixture.check(&[
             ("SETBIT k 1 2", NO_BIT),
             ("SETBIT k 1 -1", NO_BIT),
             ("SETBIT k 1 x", NO_BIT),
@@ -87,8 +87,8 @@ mod tests {
 
     #[test]
     fn edits_make_strings_raw_and_no_ops_are_not_counted() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SET k 1", "+OK"),
             ("SETBIT k 0 0", ":0"),
             ("OBJECT ENCODING k", "$3|raw"),
@@ -96,17 +96,17 @@ mod tests {
             ("SETBIT k 1 1", ":1"),
             ("TTL k", ":10"),
         ]);
-        bench.check(&[("SETBIT k 1 1", ":1")]);
-        assert_eq!(bench.effects.changed, 0);
-        bench.check(&[("SETBIT k 1 0", ":1")]);
-        assert_eq!(bench.effects.changed, 1);
+        fixture.check(&[("SETBIT k 1 1", ":1")]);
+        assert_eq!(fixture.effects.changed, 0);
+        fixture.check(&[("SETBIT k 1 0", ":1")]);
+        assert_eq!(fixture.effects.changed, 1);
     }
 
     #[test]
     #[ignore = "slow"]
     fn the_last_bit_of_the_longest_string() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SETBIT k 4294967295 1", ":0"),
             ("STRLEN k", ":536870912"),
             ("GETBIT k 4294967295", ":1"),
@@ -120,9 +120,9 @@ mod tests {
 
     #[test]
     fn full_store_rejects_growth() {
-        let mut bench = TestEngine::full_at(256 * 1024);
+        let mut fixture = TestEngine::full_at(256 * 1024);
         let oom = "-OOM command not allowed when used memory > 'maxmemory'.";
-        bench.check(&[
+        fixture.check(&[
             ("SETBIT k 1 1", ":0"),
             ("SETBIT k 9000000 1", oom),
             ("BITFIELD k SET u8 9000000 1", oom),

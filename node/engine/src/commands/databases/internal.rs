@@ -18,22 +18,22 @@ use crate::keyspace::snapshot_and_branch_ids::MemberNumbers;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DatabaseChange {
     /// Records a read access.
-    Use,
+    Touch,
     /// Runs due maintenance: deletes the database if it has expired, or else runs its snapshot
     /// schedule and sets the next due time.
-    Tend,
+    Maintain,
     /// Sets the metadata in the root block.
-    Put(DbInfo),
+    SetMetadata(DbInfo),
     /// Replaces the contents with a fork of this family member.
     Fork(u64),
     /// Deletes the database.
-    Forget,
+    Delete,
     /// Imports the member-number counters of migrating families. Not specific to one database.
-    Numbers(Vec<u8>),
-    /// Like `Tend`, but keeps the rules, for a user's home database.
-    TendHome,
+    ImportCounters(Vec<u8>),
+    /// Like `Maintain`, but keeps the rules, for a user's home database.
+    MaintainHome,
     /// Records the measured size of a tenant's history.
-    Weighed {
+    HistoryMeasured {
         /// The measured size.
         bytes: u64,
         /// The family's replaced-bytes counter at the time of measurement.
@@ -45,14 +45,14 @@ impl DatabaseChange {
     /// Encodes the change as an operation, appending it to `out`.
     pub fn encode(&self, out: &mut Vec<u8>, db: Db) {
         let (numbers, name): (Vec<u64>, &[u8]) = match self {
-            DatabaseChange::Use => (vec![1], b""),
-            DatabaseChange::Tend => (vec![2], b""),
+            DatabaseChange::Touch => (vec![1], b""),
+            DatabaseChange::Maintain => (vec![2], b""),
             DatabaseChange::Fork(member) => (vec![3, *member], b""),
-            DatabaseChange::Forget => (vec![4], b""),
-            DatabaseChange::Numbers(rows) => (vec![6], rows),
-            DatabaseChange::TendHome => (vec![7], b""),
-            DatabaseChange::Weighed { bytes, at } => (vec![8, *bytes, *at], b""),
-            DatabaseChange::Put(info) => {
+            DatabaseChange::Delete => (vec![4], b""),
+            DatabaseChange::ImportCounters(rows) => (vec![6], rows),
+            DatabaseChange::MaintainHome => (vec![7], b""),
+            DatabaseChange::HistoryMeasured { bytes, at } => (vec![8, *bytes, *at], b""),
+            DatabaseChange::SetMetadata(info) => {
                 let DbInfo { role, origin, made_ms, used_ms, inherited_bytes, next_member, .. } =
                     *info;
                 let Rules { ttl_ms, limit_bytes, policy, keep, branches_below, schedule } =
@@ -75,10 +75,10 @@ impl DatabaseChange {
         let words = argv.get(1)?.as_chunks().0.iter();
         let numbers: Vec<u64> = words.map(|word| u64::from_le_bytes(*word)).collect();
         Some(match numbers[..] {
-            [1] => DatabaseChange::Use,
-            [2] => DatabaseChange::Tend,
+            [1] => DatabaseChange::Touch,
+            [2] => DatabaseChange::Maintain,
             [3, member @ ..MEMBERS] => DatabaseChange::Fork(member),
-            [4] => DatabaseChange::Forget,
+            [4] => DatabaseChange::Delete,
             [5, role, origin, made_ms, used_ms, inherited_bytes, next_member, ref rules @ ..] => {
                 let &[ttl_ms, limit_bytes, policy, keep, branches_below, ref more @ ..] = rules
                 else {
@@ -88,7 +88,7 @@ impl DatabaseChange {
                 let branches_below = branches_below.try_into().ok()?;
                 let schedule = Schedule::from_bits(more.first().map_or(0, |bits| *bits as u32));
                 let roles = [Role::Plain, Role::Branch, Role::Snapshot, Role::Base];
-                DatabaseChange::Put(DbInfo {
+                DatabaseChange::SetMetadata(DbInfo {
                     role: roles.into_iter().find(|known| *known as u64 == role)?,
                     name: argv.get(2)?.to_vec(),
                     origin: origin % MEMBERS,
@@ -99,9 +99,9 @@ impl DatabaseChange {
                     rules: Rules { ttl_ms, limit_bytes, policy, keep, branches_below, schedule },
                 })
             }
-            [6] => DatabaseChange::Numbers(argv.get(2)?.to_vec()),
-            [7] => DatabaseChange::TendHome,
-            [8, bytes, at] => DatabaseChange::Weighed { bytes, at },
+            [6] => DatabaseChange::ImportCounters(argv.get(2)?.to_vec()),
+            [7] => DatabaseChange::MaintainHome,
+            [8, bytes, at] => DatabaseChange::HistoryMeasured { bytes, at },
             _ => return None,
         })
     }
@@ -112,15 +112,17 @@ impl DatabaseChange {
 pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let db = cx.db;
     match DatabaseChange::decode(argv).filter(|_| db != Db::STAGE).ok_or(WireError::Syntax)? {
-        DatabaseChange::Use => cx.record_db_access(db)?,
-        DatabaseChange::Tend => run_maintenance(cx, false)?,
-        DatabaseChange::TendHome => run_maintenance(cx, true)?,
-        DatabaseChange::Weighed { bytes, at } => cx.record_history_size(bytes, at)?,
-        DatabaseChange::Put(info) => cx.put_db_meta(db, &info)?,
+        DatabaseChange::Touch => cx.record_db_access(db)?,
+        DatabaseChange::Maintain => run_maintenance(cx, false)?,
+        DatabaseChange::MaintainHome => run_maintenance(cx, true)?,
+        DatabaseChange::HistoryMeasured { bytes, at } => cx.record_history_size(bytes, at)?,
+        DatabaseChange::SetMetadata(info) => cx.put_db_meta(db, &info)?,
         DatabaseChange::Fork(member) => cx.fork(db.relative(member), db)?,
-        DatabaseChange::Forget if db.member() == 0 => cx.delete_db(db)?,
-        DatabaseChange::Forget => cx.delete_single_db(db)?,
-        DatabaseChange::Numbers(rows) => import_member_numbers(cx, &MemberNumbers::decode(&rows))?,
+        DatabaseChange::Delete if db.member() == 0 => cx.delete_db(db)?,
+        DatabaseChange::Delete => cx.delete_single_db(db)?,
+        DatabaseChange::ImportCounters(rows) => {
+            import_member_numbers(cx, &MemberNumbers::decode(&rows))?
+        }
     }
     w.ok();
     Ok(())
@@ -137,12 +139,12 @@ fn import_member_numbers(cx: &mut WriteContext<'_>, rows: &MemberNumbers) -> Out
 fn run_maintenance(cx: &mut WriteContext<'_>, is_home: bool) -> Outcome {
     let (db, mut info) = (cx.db, cx.db_meta(cx.db)?);
     if db_expiry_ms(info.used_ms, info.rules.ttl_ms).is_none_or(|at_ms| at_ms > cx.now_ms) {
-        if cx.has_unit {
+        if cx.owns_unit {
             super::snapshot_schedule::take_if_due(cx)?;
         }
         return cx.reschedule_after_maintenance(db);
     }
-    if !cx.has_unit {
+    if !cx.owns_unit {
         // Do not expire a migrating database: it only looks idle because its accesses are recorded
         // on the other shard.
         info.used_ms = cx.now_ms;

@@ -114,8 +114,8 @@ pub(crate) fn list(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     let (prefix, max) = (args.keyword_with_value("PREFIX"), parse_count(&mut args)?);
     cx.check_element_budget(if prefix.is_some() { max * STEPS_PER_DATABASE } else { max })?;
     let own =
-        cx.units.runs().find(|(run, holding)| run.contains(unit) && *holding == UnitState::Own);
-    let (run, _) = own.ok_or(WireError::Elsewhere)?;
+        cx.units.runs().find(|(run, holding)| run.contains(unit) && *holding == UnitState::Owned);
+    let (run, _) = own.ok_or(WireError::WrongShard)?;
     let end = cursor_at(u64::from(run.last.get() + 1), 0);
     let mut page =
         Page { view: cx.view, prefix, own: cursor..end, max, steps: 0, found: Vec::new() };

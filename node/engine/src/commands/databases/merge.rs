@@ -42,9 +42,9 @@ pub(crate) fn merge(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     if conflicts.count > 0 && conflicts.preferred.is_none() {
         return Err(conflict_error(&conflicts));
     }
-    let going_bytes =
+    let pending_freed_bytes =
         forgets.then(|| cx.store.view().db_totals(branch)).transpose()?.map(|it| it.bytes);
-    cx.admit_merge(plan.growth_bytes(), going_bytes)?;
+    cx.admit_merge(plan.growth_bytes(), pending_freed_bytes)?;
     plan.apply(cx, branch)?;
     match forgets {
         true => delete_merged_branch(cx, branch),

@@ -22,10 +22,10 @@ pub(super) enum CatalogEntry {
 
 /// A merge's change to one index or alias.
 pub(super) enum CatalogChange {
-    Gone,
+    Dropped,
     Alias(Vec<u8>),
     /// A new, empty index.
-    Made(Index, IndexState),
+    Created(Index, IndexState),
     /// The index gains fields or changes synonyms, and keeps its documents.
     Altered(Index, IndexState),
 }
@@ -62,11 +62,11 @@ pub(super) fn merge(
     let mut changes = Vec::new();
     for (&name, &defined) in &merged {
         let change = match defined {
-            Some(CatalogEntry::Alias(index)) if !is_index(index) => CatalogChange::Gone,
+            Some(CatalogEntry::Alias(index)) if !is_index(index) => CatalogChange::Dropped,
             _ if defined == ours.get(name) => continue,
             Some(CatalogEntry::Alias(index)) => CatalogChange::Alias(index.clone()),
             Some(CatalogEntry::Index(_)) => their_index(view, sides, name)?,
-            None => CatalogChange::Gone,
+            None => CatalogChange::Dropped,
         };
         changes.push((name.clone(), change));
     }
@@ -79,12 +79,15 @@ fn their_index(view: &View<'_>, [_, db, branch]: [Db; 3], name: &[u8]) -> Outcom
     if let Some(own) = catalogue::state(view, db, name)?.filter(|own| own.identity == identity)
         && appended_args(&catalogue::definition(view, db, name)?, &index.encoded).is_some()
     {
-        return Ok(CatalogChange::Altered(index, IndexState { cursor: 0, looked_at: 1, ..own }));
+        return Ok(CatalogChange::Altered(
+            index,
+            IndexState { cursor: 0, scanned_count: 1, ..own },
+        ));
     }
     let has_keys = !index.definition.skips_existing && !view.is_empty(db);
-    Ok(CatalogChange::Made(
+    Ok(CatalogChange::Created(
         index,
-        IndexState { looked_at: has_keys.into(), identity, ..IndexState::default() },
+        IndexState { scanned_count: has_keys.into(), identity, ..IndexState::default() },
     ))
 }
 
@@ -100,9 +103,9 @@ pub(super) fn apply(cx: &mut WriteContext<'_>, changes: &[(Vec<u8>, CatalogChang
                 catalogue::remove(store, db, name, std::slice::from_ref(name))?;
             }
             match change {
-                CatalogChange::Gone => Ok(()),
+                CatalogChange::Dropped => Ok(()),
                 CatalogChange::Alias(index) => catalogue::put_alias(store, db, name, Some(index)),
-                CatalogChange::Made(it, state) => {
+                CatalogChange::Created(it, state) => {
                     catalogue::create(store, db, name, &it.encoded, *state)
                 }
                 CatalogChange::Altered(index, state) => {

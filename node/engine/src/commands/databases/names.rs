@@ -17,27 +17,27 @@ use crate::keyspace::{ReadContext, WriteContext};
 
 /// The reply for a name that has no database number assigned.
 pub const UNKNOWN_NAME: i64 = 0;
-/// The reply for a name that needs [`NamesChange::Give`] before its number is used.
+/// The reply for a name that needs [`NamesChange::Assign`] before its number is used.
 pub const VACANT_NAME: i64 = -1;
 
 /// A change to one slot's name directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NamesChange<'a> {
     /// Assigns a number to the name unless it has one. Replies with the number.
-    Give(&'a [u8]),
+    Assign(&'a [u8]),
     /// Marks names that have no database, and removes those already marked.
     Sweep,
     /// Imports a directory from another shard.
-    Put(&'a [u8]),
+    Import(&'a [u8]),
 }
 
 impl NamesChange<'_> {
     /// Encodes the change as an operation on the slot of `db`, appending it to `out`.
     pub fn encode(self, out: &mut Vec<u8>, db: u64) {
         let argv: [&[u8]; 3] = match self {
-            NamesChange::Give(name) => [b"_names", b"give", name],
+            NamesChange::Assign(name) => [b"_names", b"give", name],
             NamesChange::Sweep => [b"_names", b"sweep", b""],
-            NamesChange::Put(directory) => [b"_names", b"put", directory],
+            NamesChange::Import(directory) => [b"_names", b"put", directory],
         };
         encode_op(out, CommandId::InternalNames, db, Argv::from(&argv));
     }
@@ -50,8 +50,8 @@ fn entry_of<'a>(directory: &'a Directory<'_>, db: Db, name: &[u8]) -> Option<Ent
 /// Replies with the database number of a name, or of a branch in the current family. Syntax: `_NAME
 /// (name | /branch)`.
 pub(crate) fn find(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    if cx.units.of(Unit::of_family(cx.db.0)) != UnitState::Own {
-        return Err(WireError::Elsewhere.into());
+    if cx.units.of(Unit::of_family(cx.db.0)) != UnitState::Owned {
+        return Err(WireError::WrongShard.into());
     }
     if let Some(branch) = argv[1].strip_prefix(b"/") {
         w.int(branch_or_none(&cx.view, cx.db, branch)?.0 as i64);
@@ -67,8 +67,8 @@ pub(crate) fn find(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
 
 /// Applies a [`NamesChange`] to a slot's name directory. Syntax: `_NAMES change argument`.
 pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    if !cx.has_unit && !cx.is_arriving {
-        return Err(WireError::Elsewhere.into());
+    if !cx.owns_unit && !cx.is_importing {
+        return Err(WireError::WrongShard.into());
     }
     let slot = database::slot(cx.db.0);
     let (changed, db) = match &argv[1] {

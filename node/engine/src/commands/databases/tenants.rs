@@ -16,8 +16,8 @@ use crate::keyspace::tenants::quota_usage_bytes;
 /// Creates, updates or deletes a tenant's family, and replies with its number, or 0 if there was
 /// none. Syntax: `_TENANT PUT @name [rule ...]` or `_TENANT DELETE @name [number]`.
 pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    if !cx.has_unit {
-        return Err(WireError::Elsewhere.into());
+    if !cx.owns_unit {
+        return Err(WireError::WrongShard.into());
     }
     let mut args = Args::new(argv, 2);
     let name = args.take()?;

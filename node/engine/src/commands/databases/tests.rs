@@ -49,7 +49,7 @@ fn apply(bench: &mut TestEngine, mut ops: &[u8]) {
 fn tick(bench: &mut TestEngine) {
     let (now_ms, mut ops) = (bench.now_ms(), Vec::new());
     for db in bench.engine.recency().take_databases() {
-        bench.internal(|out| DatabaseChange::Use.encode(out, db));
+        bench.internal(|out| DatabaseChange::Touch.encode(out, db));
     }
     let due = bench.engine.due_databases(now_ms, 100);
     let expired = bench.engine.expired_in(&due, now_ms, 1000);
@@ -58,7 +58,7 @@ fn tick(bench: &mut TestEngine) {
     for &db in &due {
         bench.engine.next_to_index_in(db).iter().for_each(|slice| slice.encode(&mut ops));
         bench.engine.victims_of_family(db, 5, (now_ms, now_ms)).encode(|encode| encode(&mut ops));
-        DatabaseChange::Tend.encode(&mut ops, db);
+        DatabaseChange::Maintain.encode(&mut ops, db);
     }
     apply(bench, &ops);
 }

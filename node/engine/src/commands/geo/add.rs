@@ -40,8 +40,8 @@ mod tests {
 
     #[test]
     fn members_get_positions() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania", ":2"),
             ("ZSCORE g Palermo", "$16|3479099956230698"),
             ("GEOADD g 13.361389 38.115556 Palermo", ":0"),
@@ -52,14 +52,14 @@ mod tests {
             ("TYPE g", "+zset"),
             ("OBJECT ENCODING g", "$8|listpack"),
         ]);
-        assert_eq!(bench.effects.changed, 0);
+        assert_eq!(fixture.effects.changed, 0);
     }
 
     #[test]
     fn errors() {
         let syntax = "-ERR syntax error";
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SET s v", "+OK"),
             (
                 "GEOADD s 1 1 a",

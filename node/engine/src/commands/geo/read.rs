@@ -69,8 +69,8 @@ mod tests {
 
     #[test]
     fn positions_distances_and_geohashes() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania", ":2"),
             ("GEODIST g Palermo Catania", "$11|166274.1516"),
             ("GEODIST g Palermo Catania km", "$8|166.2742"),
@@ -85,8 +85,8 @@ mod tests {
             ("GEOPOS none x", "*1|*-1"),
             ("GEOPOS g", "*0"),
         ]);
-        bench.set_proto(Proto::Resp3);
-        bench.check(&[
+        fixture.set_proto(Proto::Resp3);
+        fixture.check(&[
             ("GEOPOS g x Palermo", "*2|_|*2|,13.36138933897018433|,38.11555639549629859"),
             ("GEODIST g Palermo Catania km", "$8|166.2742"),
             ("GEODIST g Palermo x", "_"),
@@ -95,9 +95,9 @@ mod tests {
 
     #[test]
     fn errors() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
-        bench.check(&[
+        fixture.check(&[
             ("SET s v", "+OK"),
             ("GEODIST s a b", wrong),
             ("GEOPOS s a", wrong),

@@ -217,18 +217,18 @@ mod tests {
     const SYNTAX: &str = "-ERR syntax error";
 
     fn sicily() -> TestEngine {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("GEOADD s 13.361389 38.115556 Palermo 15.087269 37.502669 Catania", ":2"),
             ("GEOADD s 12.758489 38.788135 edge1 17.241510 38.788135 edge2", ":2"),
         ]);
-        bench
+        fixture
     }
 
     #[test]
     fn the_examples_of_the_documentation() {
-        let mut bench = sicily();
-        bench.check(&[
+        let mut fixture = sicily();
+        fixture.check(&[
             ("GEOSEARCH s FROMLONLAT 15 37 BYRADIUS 200 km ASC", "*2|$7|Catania|$7|Palermo"),
             (
                 "GEOSEARCH s FROMLONLAT 15 37 BYBOX 400 400 km ASC WITHCOORD WITHDIST",
@@ -249,8 +249,8 @@ mod tests {
             ),
             ("GEORADIUS_RO s 15 37 200 km ASC COUNT 1 ANY", "*1|$7|Palermo"),
         ]);
-        bench.set_proto(Proto::Resp3);
-        bench.check(&[(
+        fixture.set_proto(Proto::Resp3);
+        fixture.check(&[(
             "GEORADIUSBYMEMBER_RO s Catania 1 m WITHCOORD WITHDIST",
             "*1|*3|$7|Catania|$6|0.0000|*2|,15.08726745843887329|,37.50266842333162032",
         )]);
@@ -259,10 +259,10 @@ mod tests {
     /// Expected replies are from valkey-server 9.1.
     #[test]
     fn polygon_search_needs_no_centre() {
-        let mut bench = sicily();
+        let mut fixture = sicily();
         let few = "-ERR GEOSEARCH BYPOLYGON must have at least 3 vertices";
         let square = "BYPOLYGON 4 12 37 16 37 16 39 12 39";
-        bench.check(&[
+        fixture.check(&[
             ("GEOADD s 13.583333 37.316667 Agrigento 0 0 zero", ":2"),
             (
                 &format!("GEOSEARCH s {square} WITHDIST ASC"),
@@ -297,8 +297,8 @@ mod tests {
 
     #[test]
     fn results_are_stored() {
-        let mut bench = sicily();
-        bench.check(&[
+        let mut fixture = sicily();
+        fixture.check(&[
             ("SET d x PX 1000", "+OK"),
             ("GEORADIUS s 15 37 200 km STORE d", ":2"),
             ("TTL d", ":-1"),
@@ -322,11 +322,11 @@ mod tests {
 
     #[test]
     fn errors() {
-        let mut bench = sicily();
+        let mut fixture = sicily();
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
         let member = "-ERR could not decode requested zset member";
         let from = "-ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for ";
-        bench.check(&[
+        fixture.check(&[
             ("SET str v", "+OK"),
             ("GEORADIUS str x 1 1 m", wrong),
             ("GEOSEARCH str x x x x x", wrong),
@@ -368,17 +368,17 @@ mod tests {
 
     #[test]
     fn only_the_cells_around_the_centre_are_looked_at() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for n in 0..3000 {
             let longitude = format!("{}", -170.0 + f64::from(n) / 10.0);
             let name = format!("m{n}");
-            bench.run(&[b"GEOADD", b"g", longitude.as_bytes(), b"10", name.as_bytes()]);
+            fixture.run(&[b"GEOADD", b"g", longitude.as_bytes(), b"10", name.as_bytes()]);
         }
-        assert!(!bench.defers("GEOSEARCH g FROMMEMBER m1500 BYRADIUS 500 km"));
-        assert!(bench.defers("GEOSEARCH g FROMMEMBER m1500 BYRADIUS 15000 km"));
-        assert!(bench.defers("GEORADIUS_RO g 0 0 15000 km COUNT 1"));
-        assert!(!bench.defers("GEORADIUS_RO g 0 0 15000 km COUNT 1 ANY"));
-        assert!(bench.defers("GEORADIUS_RO g 0 0 15000 km COUNT 2000 ANY"));
-        bench.check(&[("GEORADIUS g 0 0 25000 km STORE d", ":3000")]);
+        assert!(!fixture.defers("GEOSEARCH g FROMMEMBER m1500 BYRADIUS 500 km"));
+        assert!(fixture.defers("GEOSEARCH g FROMMEMBER m1500 BYRADIUS 15000 km"));
+        assert!(fixture.defers("GEORADIUS_RO g 0 0 15000 km COUNT 1"));
+        assert!(!fixture.defers("GEORADIUS_RO g 0 0 15000 km COUNT 1 ANY"));
+        assert!(fixture.defers("GEORADIUS_RO g 0 0 15000 km COUNT 2000 ANY"));
+        fixture.check(&[("GEORADIUS g 0 0 25000 km STORE d", ":3000")]);
     }
 }

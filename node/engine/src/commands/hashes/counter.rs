@@ -85,10 +85,10 @@ mod tests {
 
     #[test]
     fn integers() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let not_integer = "-ERR hash value is not an integer";
         let overflow = "-ERR increment or decrement would overflow";
-        bench.check(&[
+        fixture.check(&[
             ("HINCRBY h n 5", ":5"),
             ("HINCRBY h n -7", ":-2"),
             ("HGET h n", "$2|-2"),
@@ -102,15 +102,15 @@ mod tests {
             ("HINCRBY absent n x", "-ERR value is not an integer or out of range"),
             ("EXISTS absent", ":0"),
         ]);
-        bench.run(&[b"HSET", b"h", b"long", &[b'1'; 20_000]]);
-        bench.check(&[("HINCRBY h long 1", not_integer), ("HGET h n", "$2|-2")]);
+        fixture.run(&[b"HSET", b"h", b"long", &[b'1'; 20_000]]);
+        fixture.check(&[("HINCRBY h long 1", not_integer), ("HGET h n", "$2|-2")]);
     }
 
     #[test]
     fn floats() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let not_float = "-ERR hash value is not a float";
-        bench.check(&[
+        fixture.check(&[
             ("HINCRBYFLOAT h n 10.50", "$4|10.5"),
             ("HINCRBYFLOAT h n 0.1", "$4|10.6"),
             ("HINCRBYFLOAT h n -5e0", "$3|5.6"),
@@ -125,9 +125,9 @@ mod tests {
             ("HGET h n", "$3|5.6"),
             ("OBJECT ENCODING h", "$8|listpack"),
         ]);
-        bench.run(&[b"HINCRBYFLOAT", b"h", b"n", b"1e100"]);
-        bench.check(&[("OBJECT ENCODING h", "$9|hashtable"), ("HSTRLEN h n", ":100")]);
-        bench.run(&[b"HSET", b"h", b"long", &[b'1'; 20_000]]);
-        bench.check(&[("HINCRBYFLOAT h long 1", not_float)]);
+        fixture.run(&[b"HINCRBYFLOAT", b"h", b"n", b"1e100"]);
+        fixture.check(&[("OBJECT ENCODING h", "$9|hashtable"), ("HSTRLEN h n", ":100")]);
+        fixture.run(&[b"HSET", b"h", b"long", &[b'1'; 20_000]]);
+        fixture.check(&[("HINCRBYFLOAT h long 1", not_float)]);
     }
 }

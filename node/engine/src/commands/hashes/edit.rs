@@ -97,8 +97,8 @@ mod tests {
 
     #[test]
     fn fields_are_set_and_counted() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("HSET h a 1 b 2", ":2"),
             ("HSET h a 3 c 4", ":1"),
             ("HSET h d 1 d 2", ":1"),
@@ -124,27 +124,30 @@ mod tests {
 
     #[test]
     fn edits_keep_the_key_ttl() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("HSET h a 1", ":1"),
             ("EXPIRE h 10", ":1"),
             ("HSET h b 1", ":1"),
             ("HDEL h a", ":1"),
             ("TTL h", ":10"),
         ]);
-        bench.advance_ms(10_000);
-        bench.check(&[("HSET h c 1", ":1"), ("TTL h", ":-1"), ("HLEN h", ":1")]);
+        fixture.advance_ms(10_000);
+        fixture.check(&[("HSET h c 1", ":1"), ("TTL h", ":-1"), ("HLEN h", ":1")]);
     }
 
     #[test]
     fn a_large_hash_answers_as_a_small_one() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for n in 0..3000 {
             let (field, value) = (format!("field:{n}"), format!("value:{n}"));
-            assert_eq!(bench.run(&[b"HSET", b"h", field.as_bytes(), value.as_bytes()]), b":1\r\n");
-            assert_eq!(bench.run(&[b"HSETNX", b"h", field.as_bytes(), b"x"]), b":0\r\n");
+            assert_eq!(
+                fixture.run(&[b"HSET", b"h", field.as_bytes(), value.as_bytes()]),
+                b":1\r\n"
+            );
+            assert_eq!(fixture.run(&[b"HSETNX", b"h", field.as_bytes(), b"x"]), b":0\r\n");
         }
-        bench.check(&[
+        fixture.check(&[
             ("HLEN h", ":3000"),
             ("HGET h field:7", "$7|value:7"),
             ("HSET h field:7 other field:x y", ":1"),
@@ -163,59 +166,59 @@ mod tests {
         ]);
         for n in 0..3000 {
             let field = format!("field:{n}");
-            assert_eq!(bench.run(&[b"HDEL", b"moved", field.as_bytes()]), b":1\r\n");
+            assert_eq!(fixture.run(&[b"HDEL", b"moved", field.as_bytes()]), b":1\r\n");
         }
-        bench.check(&[("EXISTS moved", ":0"), ("HLEN copy", ":3000"), ("DEL copy", ":1")]);
+        fixture.check(&[("EXISTS moved", ":0"), ("HLEN copy", ":3000"), ("DEL copy", ":1")]);
     }
 
     #[test]
     fn a_value_may_be_long_and_a_field_may_not_be_too_long() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let (long, too_long) = (vec![b'v'; 100_000], vec![b'f'; 4_000_001]);
-        assert_eq!(bench.run(&[b"HSET", b"h", b"a", &long, b"b", b"2"]), b":2\r\n");
+        assert_eq!(fixture.run(&[b"HSET", b"h", b"a", &long, b"b", b"2"]), b":2\r\n");
         assert_eq!(
-            bench.run(&[b"HGET", b"h", b"a"]),
+            fixture.run(&[b"HGET", b"h", b"a"]),
             [b"$100000\r\n", &long[..], b"\r\n"].concat()
         );
-        bench.check(&[("HSTRLEN h a", ":100000")]);
+        fixture.check(&[("HSTRLEN h a", ":100000")]);
         let refused = b"-ERR a field of 4000001 bytes is longer than the 4000000 allowed\r\n";
         for words in [
             &[&b"HSET"[..], b"h", b"c", b"1", &too_long, b"2"][..],
             &[b"HSETNX", b"h", &too_long, b"2"],
         ] {
-            assert_eq!(bench.run(words), refused);
+            assert_eq!(fixture.run(words), refused);
         }
-        bench.check(&[("HLEN h", ":2")]);
+        fixture.check(&[("HLEN h", ":2")]);
     }
 
     #[test]
     fn encodings_are_those_of_redis_and_stay() {
-        let mut bench = TestEngine::new();
-        let encoding = |bench: &mut TestEngine, wanted: &str| {
-            bench.check(&[("OBJECT ENCODING h", wanted)]);
+        let mut fixture = TestEngine::new();
+        let encoding = |fixture: &mut TestEngine, wanted: &str| {
+            fixture.check(&[("OBJECT ENCODING h", wanted)]);
         };
         for long in [&[&b"h"[..], &[b'f'; 65], b"v"], &[b"h", b"f", &[b'v'; 65]]] {
-            bench.run(&[b"HSET", b"h", &[b'f'; 64], &[b'v'; 64]]);
-            encoding(&mut bench, "$8|listpack");
-            bench.run(&[&[&b"HSET"[..]], &long[..]].concat());
-            encoding(&mut bench, "$9|hashtable");
-            bench.run(&[b"HDEL", b"h", long[1]]);
-            encoding(&mut bench, "$9|hashtable");
-            bench.check(&[("DEL h", ":1")]);
+            fixture.run(&[b"HSET", b"h", &[b'f'; 64], &[b'v'; 64]]);
+            encoding(&mut fixture, "$8|listpack");
+            fixture.run(&[&[&b"HSET"[..]], &long[..]].concat());
+            encoding(&mut fixture, "$9|hashtable");
+            fixture.run(&[b"HDEL", b"h", long[1]]);
+            encoding(&mut fixture, "$9|hashtable");
+            fixture.check(&[("DEL h", ":1")]);
         }
         for n in 0..512 {
-            bench.run(&[b"HSET", b"h", format!("{n}").as_bytes(), b"some value"]);
+            fixture.run(&[b"HSET", b"h", format!("{n}").as_bytes(), b"some value"]);
         }
-        encoding(&mut bench, "$8|listpack");
-        bench.check(&[("HSETNX h more 1", ":1")]);
-        encoding(&mut bench, "$9|hashtable");
-        bench.check(&[("HDEL h more", ":1")]);
-        encoding(&mut bench, "$9|hashtable");
+        encoding(&mut fixture, "$8|listpack");
+        fixture.check(&[("HSETNX h more 1", ":1")]);
+        encoding(&mut fixture, "$9|hashtable");
+        fixture.check(&[("HDEL h more", ":1")]);
+        encoding(&mut fixture, "$9|hashtable");
     }
 
     #[test]
     fn only_real_changes_are_counted() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let fields: Vec<String> = (0..400).map(|n| format!("field:{n}")).collect();
         for key in ["small", "large"] {
             let many = if key == "large" { &fields[..] } else { &fields[..2] };
@@ -232,20 +235,20 @@ mod tests {
                 (format!("HDEL {key} n"), 0),
             ];
             for (command, wanted) in rows {
-                bench.run_line(&command);
-                assert_eq!(bench.effects.changed, wanted, "{command:.40}");
+                fixture.run_line(&command);
+                assert_eq!(fixture.effects.changed, wanted, "{command:.40}");
             }
         }
     }
 
     #[test]
     fn full_store_rejects_hset_but_allows_hdel() {
-        let mut bench = TestEngine::full_at(256 * 1024);
+        let mut fixture = TestEngine::full_at(256 * 1024);
         let value = vec![b'x'; 1000];
         let refused = b"-OOM command not allowed when used memory > 'maxmemory'.\r\n";
         let mut set = 0;
         let reply = loop {
-            let reply = bench.run(&[b"HSET", b"h", format!("{set}").as_bytes(), &value]);
+            let reply = fixture.run(&[b"HSET", b"h", format!("{set}").as_bytes(), &value]);
             if reply != b":1\r\n" {
                 break reply;
             }
@@ -253,10 +256,10 @@ mod tests {
         };
         assert_eq!(reply, refused);
         assert!((150..300).contains(&set), "{set}");
-        bench.check(&[("HLEN h", &format!(":{set}"))]);
+        fixture.check(&[("HLEN h", &format!(":{set}"))]);
         for n in 0..set {
-            assert_eq!(bench.run(&[b"HDEL", b"h", format!("{n}").as_bytes()]), b":1\r\n");
+            assert_eq!(fixture.run(&[b"HDEL", b"h", format!("{n}").as_bytes()]), b":1\r\n");
         }
-        bench.check(&[("EXISTS h", ":0"), ("HSET small a 1", ":1")]);
+        fixture.check(&[("EXISTS h", ":0"), ("HSET small a 1", ":1")]);
     }
 }

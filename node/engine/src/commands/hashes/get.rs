@@ -102,9 +102,9 @@ mod tests {
 
     #[test]
     fn missing_keys_and_fields() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value";
-        bench.check(&[
+        fixture.check(&[
             ("HSET h a 1 empty-next 2", ":2"),
             ("HGET h a", "$1|1"),
             ("HGET h b", "$-1"),
@@ -129,15 +129,15 @@ mod tests {
 
     #[test]
     fn works_with_a_long_key() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let long = vec![b'k'; 15_000];
         for n in 0..60 {
-            bench.run(&[b"HSET", &long, format!("field:{n}").as_bytes(), b"v"]);
+            fixture.run(&[b"HSET", &long, format!("field:{n}").as_bytes(), b"v"]);
         }
-        assert_eq!(bench.run(&[b"HLEN", &long]), b":60\r\n");
-        assert_eq!(bench.run(&[b"HGET", &long, b"field:59"]), b"$1\r\nv\r\n");
-        assert_eq!(bench.run(&[b"HDEL", &long, b"field:0"]), b":1\r\n");
-        assert_eq!(bench.run(&[b"RENAME", &long, b"h"]), b"+OK\r\n");
-        bench.check(&[("HLEN h", ":59"), ("HGET h field:1", "$1|v")]);
+        assert_eq!(fixture.run(&[b"HLEN", &long]), b":60\r\n");
+        assert_eq!(fixture.run(&[b"HGET", &long, b"field:59"]), b"$1\r\nv\r\n");
+        assert_eq!(fixture.run(&[b"HDEL", &long, b"field:0"]), b":1\r\n");
+        assert_eq!(fixture.run(&[b"RENAME", &long, b"h"]), b"+OK\r\n");
+        fixture.check(&[("HLEN h", ":59"), ("HGET h field:1", "$1|v")]);
     }
 }

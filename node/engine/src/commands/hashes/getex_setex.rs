@@ -23,8 +23,8 @@ use crate::values::hashes_and_sets::Members;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TtlOption {
     /// No option: HGETEX keeps TTLs, HSETEX clears them.
-    Unsaid,
-    Deadline(u64),
+    Unspecified,
+    Expiry(u64),
     Persist,
     Keep,
 }
@@ -35,15 +35,15 @@ struct Options<'a> {
     /// Whether the key must exist (XX) or must not (NX).
     key_exists: Option<bool>,
     /// Whether all fields must exist (FXX) or none may (FNX).
-    all_there: Option<bool>,
+    fields_exist: Option<bool>,
     fields: FieldsClause<'a>,
 }
 
 impl<'a> Options<'a> {
     fn parse(argv: Argv<'a>, now_ms: u64, command: CommandId) -> Outcome<Options<'a>> {
         let (sets, name) = (command == CommandId::HSetEx, command.spec().name);
-        let (mut until, mut fields) = (TtlOption::Unsaid, None);
-        let (mut key_exists, mut all_there) = (None, None);
+        let (mut until, mut fields) = (TtlOption::Unspecified, None);
+        let (mut key_exists, mut fields_exist) = (None, None);
         let one_of = if sets {
             "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"
         } else {
@@ -72,26 +72,26 @@ impl<'a> Options<'a> {
                     FieldsClause::parse_at(argv, at - 1, width, "ERR invalid number of fields")?;
                 at = fields.insert(named).end();
             } else if let Some(&(_, unit_ms, from_ms)) = times.iter().find(|(name, ..)| is(name)) {
-                if until != TtlOption::Unsaid {
+                if until != TtlOption::Unspecified {
                     return Err(Failure::reply(one_of));
                 }
                 let time = argv.get(at).ok_or(Failure::reply("ERR missing expire time"))?;
-                until = TtlOption::Deadline(fields_clause::parse_expiry_ms(
+                until = TtlOption::Expiry(fields_clause::parse_expiry_ms(
                     time, unit_ms, from_ms, name,
                 )?);
                 at += 1;
             } else if sets && is(b"KEEPTTL") || !sets && is(b"PERSIST") {
-                if until != TtlOption::Unsaid {
+                if until != TtlOption::Unspecified {
                     return Err(Failure::reply(one_of));
                 }
                 until = if sets { TtlOption::Keep } else { TtlOption::Persist };
             } else if sets && (is(b"FXX") || is(b"FNX")) {
-                if all_there.is_some() {
+                if fields_exist.is_some() {
                     return Err(Failure::reply(
                         "ERR Only one of FXX or FNX arguments can be specified",
                     ));
                 }
-                all_there = Some(is(b"FXX"));
+                fields_exist = Some(is(b"FXX"));
             } else if sets && (is(b"XX") || is(b"NX")) {
                 if key_exists.is_some_and(|exists| exists != is(b"XX")) {
                     return Err(WireError::Syntax.into());
@@ -101,7 +101,12 @@ impl<'a> Options<'a> {
                 return Err(unknown_argument_error(word));
             }
         }
-        Ok(Options { until, key_exists, all_there, fields: fields.ok_or(missing_fields_error())? })
+        Ok(Options {
+            until,
+            key_exists,
+            fields_exist,
+            fields: fields.ok_or(missing_fields_error())?,
+        })
     }
 }
 
@@ -112,11 +117,11 @@ pub(crate) fn hgetex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     check_type(cx, &key)?;
     let Options { until, fields, .. } = Options::parse(argv, cx.now_ms, CommandId::HGetEx)?;
     let deadline_ms = match until {
-        TtlOption::Deadline(deadline_ms) => Some(deadline_ms),
+        TtlOption::Expiry(deadline_ms) => Some(deadline_ms),
         _ => None,
     };
     reply_values(cx, &key, fields, has_passed(deadline_ms, cx.now_ms), w)?;
-    if until != TtlOption::Unsaid {
+    if until != TtlOption::Unspecified {
         set_field_expiry(cx, &key, fields, deadline_ms, ExpireCondition::Always)?;
     }
     Ok(())
@@ -125,10 +130,10 @@ pub(crate) fn hgetex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 /// HSETEX key [NX | XX] [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds |
 /// PXAT unix-time-milliseconds | KEEPTTL] FIELDS numfields field value [field value ...]
 pub(crate) fn hsetex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let Options { until, key_exists, all_there, fields } =
+    let Options { until, key_exists, fields_exist, fields } =
         Options::parse(argv, cx.now_ms, CommandId::HSetEx)?;
     let key = cx.key(&argv[1]);
-    let is_past = matches!(until, TtlOption::Deadline(at) if has_passed(Some(at), cx.now_ms));
+    let is_past = matches!(until, TtlOption::Expiry(at) if has_passed(Some(at), cx.now_ms));
     let (mut cost, limit) = (0u64, cx.limits.hash());
     for (field, value) in fields.pairs() {
         hash::check_name("a field", field)?;
@@ -140,9 +145,9 @@ pub(crate) fn hsetex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         if key_exists.is_some_and(|exists| exists != (hash.len() > 0)) {
             return Ok(false);
         }
-        let Some(all_there) = all_there else { return Ok(true) };
+        let Some(fields_exist) = fields_exist else { return Ok(true) };
         for field in fields.names() {
-            if hash.contains(field)? != all_there {
+            if hash.contains(field)? != fields_exist {
                 return Ok(false);
             }
         }
@@ -166,13 +171,13 @@ pub(crate) fn hsetex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
                 match until {
                     // The field would expire immediately.
                     _ if is_past => changed |= hash.remove(field)?,
-                    TtlOption::Deadline(deadline_ms) => {
+                    TtlOption::Expiry(deadline_ms) => {
                         hash.put_with_expiry(field, value, deadline_ms)?;
                     }
                     TtlOption::Keep => {
                         hash.put_keep_ttl(field, value)?;
                     }
-                    TtlOption::Unsaid | TtlOption::Persist => {
+                    TtlOption::Unspecified | TtlOption::Persist => {
                         hash.put(field, value)?;
                     }
                 }
@@ -187,7 +192,7 @@ pub(crate) fn hsetex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         let behind = cx.event_mark();
         cx.emit_event(&EventName::HSET, &key);
         cx.reorder_events(before, behind);
-    } else if set && matches!(until, TtlOption::Deadline(_)) {
+    } else if set && matches!(until, TtlOption::Expiry(_)) {
         cx.emit_event(&EventName::HEXPIRE, &key);
     }
     w.int(set.into());

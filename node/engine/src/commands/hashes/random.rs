@@ -88,17 +88,17 @@ mod tests {
     }
 
     fn filled(fields: usize) -> TestEngine {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for n in 0..fields {
-            bench.run(&[b"HSET", b"h", format!("f{n}").as_bytes(), format!("v{n}").as_bytes()]);
+            fixture.run(&[b"HSET", b"h", format!("f{n}").as_bytes(), format!("v{n}").as_bytes()]);
         }
-        bench
+        fixture
     }
 
     #[test]
     fn shapes_follow_protocol_and_options() {
-        let mut bench = filled(1);
-        bench.check(&[
+        let mut fixture = filled(1);
+        fixture.check(&[
             ("HRANDFIELD h", "$2|f0"),
             ("HRANDFIELD x", "$-1"),
             ("HRANDFIELD x 5", "*0"),
@@ -107,8 +107,8 @@ mod tests {
             ("HRANDFIELD h -2", "*2|$2|f0|$2|f0"),
             ("HRANDFIELD h -2 WITHVALUES", "*4|$2|f0|$2|v0|$2|f0|$2|v0"),
         ]);
-        bench.set_proto(Proto::Resp3);
-        bench.check(&[
+        fixture.set_proto(Proto::Resp3);
+        fixture.check(&[
             ("HRANDFIELD x", "_"),
             ("HRANDFIELD x 5", "*0"),
             ("HRANDFIELD h 5 withvalues", "*1|*2|$2|f0|$2|v0"),
@@ -117,10 +117,10 @@ mod tests {
 
     #[test]
     fn refuses_what_redis_refuses() {
-        let mut bench = filled(1);
+        let mut fixture = filled(1);
         let range = "-ERR value is out of range, value must between -9223372036854775807 and \
                      9223372036854775807";
-        bench.check(&[
+        fixture.check(&[
             ("HRANDFIELD h x", "-ERR value is not an integer or out of range"),
             ("HRANDFIELD h x foo", "-ERR value is not an integer or out of range"),
             ("HRANDFIELD h -9223372036854775808", range),
@@ -139,14 +139,14 @@ mod tests {
     #[ignore = "slow"]
     fn sampling_is_deterministic_and_uniform() {
         for fields in [10, 300] {
-            let mut bench = filled(fields);
+            let mut fixture = filled(fields);
             let mut counts = BTreeMap::new();
             let draws = 40 * fields as u64;
             for seed in 0..draws {
-                bench.seed = seed;
-                let once = bench.run(&[b"HRANDFIELD", b"h"]);
-                bench.seed = seed;
-                assert_eq!(bench.run(&[b"HRANDFIELD", b"h"]), once);
+                fixture.seed = seed;
+                let once = fixture.run(&[b"HRANDFIELD", b"h"]);
+                fixture.seed = seed;
+                assert_eq!(fixture.run(&[b"HRANDFIELD", b"h"]), once);
                 *counts.entry(once).or_insert(0u64) += 1;
             }
             assert_eq!(counts.len(), fields);
@@ -157,11 +157,11 @@ mod tests {
     #[test]
     fn a_count_asks_for_different_fields() {
         for fields in [10, 300] {
-            let mut bench = filled(fields);
+            let mut fixture = filled(fields);
             for count in [1, 2, 5, fields / 4, fields / 2, fields - 1, fields, fields + 1] {
                 let wanted = count.min(fields);
                 for _ in 0..20 {
-                    let reply = bench.run(&[
+                    let reply = fixture.run(&[
                         b"HRANDFIELD",
                         b"h",
                         count.to_string().as_bytes(),
@@ -174,7 +174,7 @@ mod tests {
                     assert!(pairs.iter().all(|(field, value)| field == value));
                 }
             }
-            let reply = bench.run(&[b"HRANDFIELD", b"h", b"-50"]);
+            let reply = fixture.run(&[b"HRANDFIELD", b"h", b"-50"]);
             assert_eq!(words(&reply).len(), 50);
         }
     }

@@ -74,7 +74,7 @@ pub(crate) fn hscan(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
         seen += 1;
         if options.matches(field) {
             found.push(field);
-            if !options.names_alone {
+            if !options.names_only {
                 found.push_value(value)?;
             }
         }
@@ -100,26 +100,26 @@ mod tests {
     use crate::commands::test::TestEngine;
 
     /// Fills a hash beyond the packed size limit, in neither name order nor hash order.
-    fn fill_small(bench: &mut TestEngine) -> Vec<String> {
+    fn fill_small(fixture: &mut TestEngine) -> Vec<String> {
         let names: Vec<String> = (0..128).map(|n| format!("field-{}", n * 37 % 128)).collect();
         for name in &names {
-            bench.check(&[(&format!("HSET h {name} {}", "v".repeat(64)), ":1")]);
+            fixture.check(&[(&format!("HSET h {name} {}", "v".repeat(64)), ":1")]);
         }
         names
     }
 
-    fn assert_listed(bench: &mut TestEngine, key: &str, names: &[String]) {
+    fn assert_listed(fixture: &mut TestEngine, key: &str, names: &[String]) {
         let listed: String = names.iter().map(|name| format!("|${}|{name}", name.len())).collect();
-        bench.check(&[(&format!("HKEYS {key}"), &format!("*{}{listed}", names.len()))]);
+        fixture.check(&[(&format!("HKEYS {key}"), &format!("*{}{listed}", names.len()))]);
     }
 
     #[test]
     fn small_hash_keeps_insertion_order() {
-        let mut bench = TestEngine::new();
-        bench.engine.begin_entry(crate::ENGINE_VERSION);
-        let mut names = fill_small(&mut bench);
-        assert_listed(&mut bench, "h", &names);
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.engine.begin_entry(crate::ENGINE_VERSION);
+        let mut names = fill_small(&mut fixture);
+        assert_listed(&mut fixture, "h", &names);
+        fixture.check(&[
             ("HSET h field-37 other", ":0"),
             ("HEXPIRE h 1000 FIELDS 1 field-74", "*1|:1"),
             ("EXPIRE h 1000", ":1"),
@@ -130,28 +130,29 @@ mod tests {
             ("HGET copied field-37", "$5|other"),
         ]);
         names.rotate_left(1);
-        assert_listed(&mut bench, "moved", &names);
-        assert_listed(&mut bench, "copied", &names);
+        assert_listed(&mut fixture, "moved", &names);
+        assert_listed(&mut fixture, "copied", &names);
     }
 
     #[test]
     #[ignore = "slow"]
     fn insertion_order_survives_sequence_wraparound() {
-        let mut bench = TestEngine::new();
-        bench.engine.begin_entry(crate::ENGINE_VERSION);
-        let mut names = fill_small(&mut bench);
+        let mut fixture = TestEngine::new();
+        fixture.engine.begin_entry(crate::ENGINE_VERSION);
+        let mut names = fill_small(&mut fixture);
         for turn in 0..65_450 {
             let name = &names[turn % names.len()];
-            bench.check(&[(&format!("HDEL h {name}"), ":1"), (&format!("HSET h {name} v"), ":1")]);
+            fixture
+                .check(&[(&format!("HDEL h {name}"), ":1"), (&format!("HSET h {name} v"), ":1")]);
         }
         names.rotate_left(65_450 % 128);
-        assert_listed(&mut bench, "h", &names);
+        assert_listed(&mut fixture, "h", &names);
     }
 
     #[test]
     fn all_fields_come_in_each_protocols_shape() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("HSET h a 1 b 2", ":2"),
             ("HGETALL h", "*4|$1|a|$1|1|$1|b|$1|2"),
             ("HKEYS h", "*2|$1|a|$1|b"),
@@ -160,8 +161,8 @@ mod tests {
             ("HKEYS x", "*0"),
             ("HVALS x", "*0"),
         ]);
-        bench.set_proto(Proto::Resp3);
-        bench.check(&[
+        fixture.set_proto(Proto::Resp3);
+        fixture.check(&[
             ("HGETALL h", "%2|$1|a|$1|1|$1|b|$1|2"),
             ("HKEYS h", "*2|$1|a|$1|b"),
             ("HVALS h", "*2|$1|1|$1|2"),
@@ -174,8 +175,8 @@ mod tests {
 
     #[test]
     fn scan_takes_what_redis_takes() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("HSET h a 1 b 2 ab 3", ":3"),
             ("HSCAN h 0", "*2|$1|0|*6|$1|a|$1|1|$1|b|$1|2|$2|ab|$1|3"),
             ("HSCAN h 7 MATCH a* COUNT 1", "*2|$1|0|*4|$1|a|$1|1|$2|ab|$1|3"),
@@ -199,14 +200,14 @@ mod tests {
 
     #[test]
     fn scan_returns_every_stable_field() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let names: BTreeSet<String> = (0..1000).map(|n| format!("field:{n}")).collect();
         for name in &names {
-            bench.run(&[b"HSET", b"h", name.as_bytes(), b"v"]);
+            fixture.run(&[b"HSET", b"h", name.as_bytes(), b"v"]);
         }
         let (mut cursor, mut seen, mut steps) = ("0".to_owned(), BTreeSet::new(), 0);
         loop {
-            let reply = bench.run(&[b"HSCAN", b"h", cursor.as_bytes(), b"COUNT", b"10"]);
+            let reply = fixture.run(&[b"HSCAN", b"h", cursor.as_bytes(), b"COUNT", b"10"]);
             let text = String::from_utf8(reply).unwrap();
             let lines: Vec<&str> = text.split("\r\n").collect();
             seen.extend(lines[4..lines.len() - 1].chunks(4).map(|pair| pair[1].to_owned()));
@@ -215,7 +216,7 @@ mod tests {
                 break;
             }
             cursor = lines[2].to_owned();
-            bench.run(&[b"HSET", b"h", format!("go:{steps}").as_bytes(), b"v"]);
+            fixture.run(&[b"HSET", b"h", format!("go:{steps}").as_bytes(), b"v"]);
         }
         seen.retain(|name| name.starts_with("field:"));
         assert_eq!(seen, names);
@@ -224,35 +225,35 @@ mod tests {
 
     #[test]
     fn scan_of_large_listpack_is_deferred() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         // Keep hashes and sets of up to 5000 members as listpacks.
-        bench.internal(|out| encode_limits(out, &[(0, 5000), (3, 5000)]));
+        fixture.internal(|out| encode_limits(out, &[(0, 5000), (3, 5000)]));
         for n in 0..1500 {
             let name = format!("name:{n}");
-            bench.run(&[b"HSET", b"hash", name.as_bytes(), b"v"]);
-            bench.run(&[b"SADD", b"set", name.as_bytes()]);
+            fixture.run(&[b"HSET", b"hash", name.as_bytes(), b"v"]);
+            fixture.run(&[b"SADD", b"set", name.as_bytes()]);
         }
-        bench.check(&[
+        fixture.check(&[
             ("OBJECT ENCODING hash", "$8|listpack"),
             ("OBJECT ENCODING set", "$8|listpack"),
         ]);
-        assert!(bench.defers("HSCAN hash 0 COUNT 10"));
-        assert!(bench.defers("SSCAN set 0 COUNT 10"));
+        assert!(fixture.defers("HSCAN hash 0 COUNT 10"));
+        assert!(fixture.defers("SSCAN set 0 COUNT 10"));
     }
 
     #[test]
     fn large_reads_are_deferred_before_replying() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let fields: Vec<String> = (0..1001).map(|n| format!("field:{n}")).collect();
         let set = format!("HSET h {} v", fields.join(" v "));
-        bench.check(&[(&set, ":1001")]);
+        fixture.check(&[(&set, ":1001")]);
         for command in
             ["HGETALL h", "HKEYS h", "HVALS h", "HRANDFIELD h 1001", "HRANDFIELD h -1001"]
         {
-            assert!(bench.defers(command), "{command}");
+            assert!(fixture.defers(command), "{command}");
         }
         for command in ["HGET h a", "HLEN h", "HRANDFIELD h 1000", "HSCAN h 0 COUNT 100"] {
-            assert!(!bench.defers(command), "{command}");
+            assert!(!fixture.defers(command), "{command}");
         }
     }
 }

@@ -65,8 +65,8 @@ mod tests {
 
     #[test]
     fn the_bytes_are_those_of_the_format() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SET n 10", "+OK"),
             ("SET s abc", "+OK"),
             ("RPUSH l a 12", ":2"),
@@ -75,7 +75,7 @@ mod tests {
             ("DUMP none", "$-1"),
         ]);
         let mut body = |key: &[u8]| {
-            let reply = bench.run(&[b"DUMP", key]);
+            let reply = fixture.run(&[b"DUMP", key]);
             let start = reply.iter().position(|&byte| byte == b'\n').unwrap() + 1;
             reply[start..reply.len() - 10].to_vec()
         };
@@ -89,10 +89,12 @@ mod tests {
 
     #[test]
     fn large_dumps_are_deferred() {
-        let mut bench = TestEngine::new();
-        bench.run(&[b"SET", b"s", &vec![b'v'; 300_000]]);
-        bench.run(&[b"RPUSH", b"l", &vec![b'v'; 300_000]]);
-        bench.run(&[b"RPUSH", b"short", &vec![b'v'; 3000]]);
-        assert!(bench.defers("DUMP s") && bench.defers("DUMP l") && !bench.defers("DUMP short"));
+        let mut fixture = TestEngine::new();
+        fixture.run(&[b"SET", b"s", &vec![b'v'; 300_000]]);
+        fixture.run(&[b"RPUSH", b"l", &vec![b'v'; 300_000]]);
+        fixture.run(&[b"RPUSH", b"short", &vec![b'v'; 3000]]);
+        assert!(
+            fixture.defers("DUMP s") && fixture.defers("DUMP l") && !fixture.defers("DUMP short")
+        );
     }
 }

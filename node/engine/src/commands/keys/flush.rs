@@ -50,33 +50,33 @@ mod tests {
 
     #[test]
     fn flushdb_empties_one_and_flushall_every_database() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for db in [0, 1, 15] {
-            bench.db = Db(db);
-            bench.check(&[("SET k v EX 10", "+OK")]);
+            fixture.db = Db(db);
+            fixture.check(&[("SET k v EX 10", "+OK")]);
         }
-        bench.check(&[("FLUSHDB", "+OK"), ("DBSIZE", ":0")]);
-        bench.db = Db(1);
-        bench.check(&[("DBSIZE", ":1"), ("FLUSHALL async", "+OK")]);
+        fixture.check(&[("FLUSHDB", "+OK"), ("DBSIZE", ":0")]);
+        fixture.db = Db(1);
+        fixture.check(&[("DBSIZE", ":1"), ("FLUSHALL async", "+OK")]);
         for db in [0, 1, 15] {
-            bench.db = Db(db);
-            bench.check(&[("DBSIZE", ":0"), ("GET k", "$-1"), ("SET k v", "+OK")]);
+            fixture.db = Db(db);
+            fixture.check(&[("DBSIZE", ":0"), ("GET k", "$-1"), ("SET k v", "+OK")]);
         }
     }
 
     #[test]
     fn staged_arguments_outlive_a_flush() {
-        let mut bench = TestEngine::new();
-        bench.stage(7, b"value");
-        bench.check(&[("FLUSHALL SYNC", "+OK")]);
-        assert_eq!(bench.run_staged(&[b"SET", b"k", b""], &[(2, 7)]), b"+OK\r\n");
-        bench.check(&[("GET k", "$5|value")]);
+        let mut fixture = TestEngine::new();
+        fixture.stage(7, b"value");
+        fixture.check(&[("FLUSHALL SYNC", "+OK")]);
+        assert_eq!(fixture.run_staged(&[b"SET", b"k", b""], &[(2, 7)]), b"+OK\r\n");
+        fixture.check(&[("GET k", "$5|value")]);
     }
 
     #[test]
     fn other_modes_are_errors() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SET k v", "+OK"),
             ("FLUSHALL foo", "-ERR syntax error"),
             ("FLUSHDB ASYNC SYNC", "-ERR syntax error"),

@@ -115,7 +115,7 @@ fn first_existing(cx: &ReadContext<'_>) -> Outcome<Option<Vec<u8>>> {
 pub(super) fn dbsize(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let hidden = if cx.units.owns_all() { 0 } else { cx.units.hidden_keys(&cx.view, cx.db) };
     let mut census = KeyCounts::of(&cx.view, cx.db, cx.now_ms);
-    if census.is_rough {
+    if census.is_approximate {
         cx.check_element_budget(census.expires)?;
         census = KeyCounts::within(&cx.view, cx.db, cx.now_ms, u64::MAX);
     }
@@ -134,8 +134,8 @@ mod tests {
 
     #[test]
     fn keys_are_counted_and_deleted() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("MSET a 1 b 2 c 3", "+OK"),
             ("EXISTS a b a x", ":3"),
             ("TOUCH a x", ":1"),
@@ -151,10 +151,10 @@ mod tests {
 
     #[test]
     fn expired_keys_are_invisible() {
-        let mut bench = TestEngine::new();
-        bench.check(&[("SET a 1 PX 10", "+OK"), ("SET b 1 PX 10", "+OK")]);
-        bench.advance_ms(10);
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[("SET a 1 PX 10", "+OK"), ("SET b 1 PX 10", "+OK")]);
+        fixture.advance_ms(10);
+        fixture.check(&[
             ("EXISTS a", ":0"),
             ("TOUCH a", ":0"),
             ("TYPE a", "+none"),
@@ -170,16 +170,16 @@ mod tests {
 
     #[test]
     fn randomkey_follows_the_seed_and_reaches_every_key() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for n in 0..20 {
-            bench.check(&[(&format!("SET key{n} x"), "+OK")]);
+            fixture.check(&[(&format!("SET key{n} x"), "+OK")]);
         }
         let mut seen = BTreeSet::new();
         for seed in 0..400 {
-            bench.seed = seed;
-            let once = bench.run(&[b"RANDOMKEY"]);
-            bench.seed = seed;
-            assert_eq!(bench.run(&[b"RANDOMKEY"]), once);
+            fixture.seed = seed;
+            let once = fixture.run(&[b"RANDOMKEY"]);
+            fixture.seed = seed;
+            assert_eq!(fixture.run(&[b"RANDOMKEY"]), once);
             seen.insert(once);
         }
         assert_eq!(seen.len(), 20);

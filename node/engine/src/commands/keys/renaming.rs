@@ -160,8 +160,8 @@ mod tests {
 
     #[test]
     fn rename_keeps_ttl_and_encoding() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SET a 12 EX 10", "+OK"),
             ("SET b old", "+OK"),
             ("RENAME a b", "+OK"),
@@ -185,33 +185,33 @@ mod tests {
     fn copy_of_large_collection_counts_against_the_limit() {
         for (command, pairs) in [("RPUSH", false), ("SADD", false), ("HSET", true), ("ZADD", true)]
         {
-            let mut bench = TestEngine::new();
+            let mut fixture = TestEngine::new();
             for n in 0..1000 {
                 let (score, name) = (format!("{n}"), format!("{n}").repeat(50));
                 let words: [&[u8]; 4] =
                     [command.as_bytes(), b"large", score.as_bytes(), name.as_bytes()];
                 let single = [words[0], words[1], words[3]];
-                bench.run(if pairs { &words } else { &single });
+                fixture.run(if pairs { &words } else { &single });
             }
-            let before = bench.engine.store().content_bytes();
+            let before = fixture.engine.store().content_bytes();
             assert!((150 << 10..390 << 10).contains(&before), "{command}: {before}");
-            bench.check(&[("COPY large other", ":1")]);
-            let after = bench.engine.store().content_bytes();
-            bench.limit_free_space(after - before - (64 << 10));
-            bench.check(&[
+            fixture.check(&[("COPY large other", ":1")]);
+            let after = fixture.engine.store().content_bytes();
+            fixture.limit_free_space(after - before - (64 << 10));
+            fixture.check(&[
                 ("COPY large third", "-OOM command not allowed when used memory > 'maxmemory'."),
                 ("EXISTS third", ":0"),
             ]);
-            assert_eq!(bench.engine.store().content_bytes(), after, "{command}");
+            assert_eq!(fixture.engine.store().content_bytes(), after, "{command}");
         }
     }
 
     #[test]
     fn expired_keys_neither_move_nor_block() {
-        let mut bench = TestEngine::new();
-        bench.check(&[("SET a 1 PX 10", "+OK"), ("SET b 1", "+OK"), ("SET c 1 PX 10", "+OK")]);
-        bench.advance_ms(10);
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[("SET a 1 PX 10", "+OK"), ("SET b 1", "+OK"), ("SET c 1 PX 10", "+OK")]);
+        fixture.advance_ms(10);
+        fixture.check(&[
             ("RENAME a b", "-ERR no such key"),
             ("COPY a x", ":0"),
             ("MOVE a 1", ":0"),
@@ -222,10 +222,10 @@ mod tests {
 
     #[test]
     fn copy_keeps_the_source() {
-        let mut bench = TestEngine::before_upgrade();
+        let mut fixture = TestEngine::before_upgrade();
         let large = vec![b'x'; 50_000];
-        bench.run(&[b"SET", b"large", &large, b"EX", b"10"]);
-        bench.check(&[
+        fixture.run(&[b"SET", b"large", &large, b"EX", b"10"]);
+        fixture.check(&[
             ("COPY large other", ":1"),
             ("STRLEN other", ":50000"),
             ("TTL other", ":10"),
@@ -244,14 +244,14 @@ mod tests {
             ("COPY large other DB 16", "-ERR DB index is out of range"),
             ("COPY large other DB x", "-ERR value is not an integer or out of range"),
         ]);
-        bench.db = Db(1);
-        bench.check(&[("STRLEN large", ":50000")]);
+        fixture.db = Db(1);
+        fixture.check(&[("STRLEN large", ":50000")]);
     }
 
     #[test]
     fn move_and_swapdb() {
-        let mut bench = TestEngine::before_upgrade();
-        bench.check(&[
+        let mut fixture = TestEngine::before_upgrade();
+        fixture.check(&[
             ("SET a 1 EX 10", "+OK"),
             ("MOVE a 1", ":1"),
             ("MOVE a 1", ":0"),
@@ -269,7 +269,7 @@ mod tests {
             ("SWAPDB 0 16", "-ERR DB index is out of range"),
             ("SWAPDB 0 99999999999999999999", "-ERR invalid second DB index"),
         ]);
-        bench.db = Db(1);
-        bench.check(&[("GET a", "$1|2")]);
+        fixture.db = Db(1);
+        fixture.check(&[("GET a", "$1|2")]);
     }
 }

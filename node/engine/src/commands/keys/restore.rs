@@ -447,7 +447,7 @@ mod tests {
 
     /// Returns an engine with small and large keys of every type, and the keys' names.
     fn filled() -> (TestEngine, Vec<String>) {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let mut keys = Vec::new();
         for (len, size) in [(1, 1), (5, 40), (100, 8), (600, 3), (3000, 10), (20, 500)] {
             for command in ["SET", "RPUSH", "SADD", "HSET", "ZADD"] {
@@ -460,16 +460,16 @@ mod tests {
                         "ZADD" => &[b"ZADD", key.as_bytes(), number, text],
                         _ => &[command.as_bytes(), key.as_bytes(), text],
                     };
-                    assert!(!bench.run(words).starts_with(b"-"));
+                    assert!(!fixture.run(words).starts_with(b"-"));
                 }
                 keys.push(key);
             }
         }
         for n in 0..600 {
-            bench.run(&[b"SADD", b"numbers", n.to_string().as_bytes()]);
-            bench.run(&[b"SADD", b"few", (n % 300).to_string().as_bytes()]);
+            fixture.run(&[b"SADD", b"numbers", n.to_string().as_bytes()]);
+            fixture.run(&[b"SADD", b"few", (n % 300).to_string().as_bytes()]);
         }
-        bench.run(&[b"SET", b"long", &vec![b'v'; 2 << 20]]);
+        fixture.run(&[b"SET", b"long", &vec![b'v'; 2 << 20]]);
         keys.extend(["numbers", "few", "long"].map(str::to_owned));
         for (len, size) in [(1, 1), (5, 40), (250, 10), (20, 500), (2, 20_000)] {
             let key = format!("XADD:{len}:{size}");
@@ -480,11 +480,11 @@ mod tests {
                 let mut words = vec!["XADD", &key, &id, field, &value];
                 words.extend(if n % 5 == 4 { &["more", "-5"][..] } else { &[] });
                 let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-                assert!(bench.run(&words).starts_with(b"$"));
+                assert!(fixture.run(&words).starts_with(b"$"));
             }
             keys.push(key);
         }
-        bench.check(&[
+        fixture.check(&[
             ("XDEL XADD:5:40 1-1", ":1"),
             ("XGROUP CREATE XADD:250:10 g 0", "+OK"),
             ("XGROUP CREATE XADD:250:10 idle 5 ENTRIESREAD 3", "+OK"),
@@ -493,20 +493,20 @@ mod tests {
         ]);
         for consumer in ["a", "b", "a"] {
             let words = format!("XREADGROUP GROUP g {consumer} COUNT 40 STREAMS XADD:250:10 >");
-            assert!(bench.run_line(&words).starts_with(b"*1"));
+            assert!(fixture.run_line(&words).starts_with(b"*1"));
         }
-        bench.check(&[("XACK XADD:250:10 g 1-0 1-3", ":2"), ("XDEL XADD:250:10 1-4", ":1")]);
+        fixture.check(&[("XACK XADD:250:10 g 1-0 1-3", ":2"), ("XDEL XADD:250:10 1-4", ":1")]);
         keys.push("none".to_owned());
-        (bench, keys)
+        (fixture, keys)
     }
 
     #[test]
     fn dump_and_restore_round_trip() {
-        let (mut bench, keys) = filled();
+        let (mut fixture, keys) = filled();
         for key in &keys {
             let key = key.as_bytes();
-            let payload = bulk(&bench.run(&[b"DUMP", key]));
-            assert_eq!(bench.run(&[b"RESTORE", b"copy", b"0", &payload]), b"+OK\r\n");
+            let payload = bulk(&fixture.run(&[b"DUMP", key]));
+            assert_eq!(fixture.run(&[b"RESTORE", b"copy", b"0", &payload]), b"+OK\r\n");
             let read: &[&[&[u8]]] = &[
                 &[b"TYPE"],
                 &[b"OBJECT", b"ENCODING"],
@@ -517,24 +517,24 @@ mod tests {
             ];
             for words in read {
                 let [original, copy] =
-                    [key, b"copy"].map(|key| bench.run(&[*words, &[key]].concat()));
+                    [key, b"copy"].map(|key| fixture.run(&[*words, &[key]].concat()));
                 let is_same =
                     original == copy || words[0] == b"DUMP" && original.len() == copy.len();
                 assert!(is_same, "{} {}", key.escape_ascii(), words[0].escape_ascii());
             }
-            bench.run(&[b"DEL", b"copy"]);
+            fixture.run(&[b"DEL", b"copy"]);
         }
     }
 
     #[test]
     fn restores_redis_payloads() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for (payload, _) in PAYLOADS {
-            assert_eq!(bench.run(&[b"RESTORE", b"k", b"0", payload, b"replace"]), b"+OK\r\n");
+            assert_eq!(fixture.run(&[b"RESTORE", b"k", b"0", payload, b"replace"]), b"+OK\r\n");
         }
-        bench.check(&[("LRANGE k 0 -1", "*3|$1|1|$1|2|$1|3")]);
+        fixture.check(&[("LRANGE k 0 -1", "*3|$1|1|$1|2|$1|3")]);
         for (content, wanted) in CONTENTS {
-            let reply = bench.run(&[b"RESTORE", b"k", b"0", &sealed(content), b"REPLACE"]);
+            let reply = fixture.run(&[b"RESTORE", b"k", b"0", &sealed(content), b"REPLACE"]);
             let wanted = if wanted.is_empty() { "-ERR Bad data format\r\n" } else { "+OK\r\n" };
             assert_eq!(reply, wanted.as_bytes(), "{}", content.escape_ascii());
         }
@@ -542,10 +542,10 @@ mod tests {
 
     #[test]
     fn restores_redis_stream_state() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let (stream, _) = PAYLOADS.iter().find(|(_, shown)| shown.starts_with("5-1")).expect("one");
-        assert_eq!(bench.run(&[b"RESTORE", b"s", b"0", stream]), b"+OK\r\n");
-        bench.check(&[
+        assert_eq!(fixture.run(&[b"RESTORE", b"s", b"0", stream]), b"+OK\r\n");
+        fixture.check(&[
             ("XRANGE s - +", "*3|*2|$3|5-1|*4|$1|a|$1|1|$1|b|$1|x|*2|$3|6-0|*2|$1|c|$5|hello|*2|$3|7-0|*4|$1|a|$1|1|$1|b|$2|zz"),
             ("XPENDING s g", "*4|:2|$3|6-0|$3|7-0|*2|*2|$2|me|$1|1|*2|$3|you|$1|1"),
             ("XACK s g 7-0", ":1"),
@@ -560,14 +560,14 @@ mod tests {
 
     #[test]
     fn options() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let payload = PAYLOADS[0].0;
-        let restore = |bench: &mut TestEngine, key: &str, ttl: &str, options: &str| {
+        let restore = |fixture: &mut TestEngine, key: &str, ttl: &str, options: &str| {
             let mut words = vec![&b"RESTORE"[..], key.as_bytes(), ttl.as_bytes(), payload];
             words.extend(options.split(' ').filter(|word| !word.is_empty()).map(str::as_bytes));
-            String::from_utf8(bench.run(&words)).expect("text").trim_end().to_owned()
+            String::from_utf8(fixture.run(&words)).expect("text").trim_end().to_owned()
         };
-        let later = (bench.now_ms() + 5000).to_string();
+        let later = (fixture.now_ms() + 5000).to_string();
         let rows = [
             ("a", "0", "", "+OK"),
             ("a", "0", "", "-BUSYKEY Target key name already exists."),
@@ -586,22 +586,22 @@ mod tests {
             ("c", "1", "ABSTTL", "+OK"),
         ];
         for (key, ttl, options, wanted) in rows {
-            assert_eq!(restore(&mut bench, key, ttl, options), wanted, "{key} {ttl} {options}");
+            assert_eq!(restore(&mut fixture, key, ttl, options), wanted, "{key} {ttl} {options}");
         }
-        bench.check(&[
+        fixture.check(&[
             ("PTTL a", ":1000"),
             ("PTTL b", ":5000"),
             ("OBJECT IDLETIME b", ":500"),
             ("OBJECT IDLETIME a", ":0"),
             ("EXISTS c", ":0"),
         ]);
-        assert_eq!(restore(&mut bench, "a", "1", "ABSTTL REPLACE"), "+OK");
-        bench.check(&[("EXISTS a", ":0")]);
+        assert_eq!(restore(&mut fixture, "a", "1", "ABSTTL REPLACE"), "+OK");
+        fixture.check(&[("EXISTS a", ":0")]);
     }
 
     #[test]
     fn invalid_payloads_change_nothing() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let member = vec![b'm'; 4_000_001];
         let mut long = vec![2, 1, 0x80, 0x00, 0x3d, 0x09, 0x01];
         long.extend_from_slice(&member);
@@ -619,29 +619,29 @@ mod tests {
             (b"\x01\x00".to_vec(), bad),
             (Vec::new(), bad),
         ];
-        bench.check(&[("SET k v", "+OK")]);
+        fixture.check(&[("SET k v", "+OK")]);
         for (content, wanted) in rows {
-            let reply = bench.run(&[b"RESTORE", b"k", b"0", &sealed(&content), b"REPLACE"]);
+            let reply = fixture.run(&[b"RESTORE", b"k", b"0", &sealed(&content), b"REPLACE"]);
             assert_eq!(String::from_utf8_lossy(&reply), wanted);
-            assert_eq!(bench.effects.changed, 0);
+            assert_eq!(fixture.effects.changed, 0);
         }
         let checksum = b"-ERR DUMP payload version or checksum are wrong\r\n";
         for payload in [&b""[..], b"abc", b"0123456789", &payload::seal(b"\x00\x01a".to_vec(), 80)]
         {
-            assert_eq!(bench.run(&[b"RESTORE", b"k", b"0", payload, b"REPLACE"]), checksum);
+            assert_eq!(fixture.run(&[b"RESTORE", b"k", b"0", payload, b"REPLACE"]), checksum);
         }
-        bench.check(&[("GET k", "$1|v")]);
+        fixture.check(&[("GET k", "$1|v")]);
         // The same payload without the duplicate.
         assert_eq!(
-            bench.run(&[b"RESTORE", b"k", b"0", &sealed(&twice(2, b"\x01a")), b"REPLACE"]),
+            fixture.run(&[b"RESTORE", b"k", b"0", &sealed(&twice(2, b"\x01a")), b"REPLACE"]),
             b"+OK\r\n"
         );
-        bench.check(&[("SCARD k", ":3001")]);
+        fixture.check(&[("SCARD k", ":3001")]);
     }
 
     #[test]
     fn decompression_stops_at_the_memory_limit() {
-        let mut bench = TestEngine::full_at(1 << 20);
+        let mut fixture = TestEngine::full_at(1 << 20);
         // A hundred compressed elements, each a megabyte of one repeated byte.
         let piece = 2 + 1 + (1 << 20) / 264 * 264;
         let mut element = vec![0x01, b'a', b'a', 0x00, b'a'];
@@ -654,38 +654,38 @@ mod tests {
             content.extend_from_slice(write::length(piece).as_bytes());
             content.extend_from_slice(&element);
         }
-        let reply = bench.run(&[b"RESTORE", b"k", b"0", &sealed(&content)]);
+        let reply = fixture.run(&[b"RESTORE", b"k", b"0", &sealed(&content)]);
         assert_eq!(reply, b"-OOM command not allowed when used memory > 'maxmemory'.\r\n");
     }
 
     #[test]
     #[ignore = "slow"]
     fn corrupt_payloads_leave_the_engine_consistent() {
-        let (mut bench, keys) = filled();
+        let (mut fixture, keys) = filled();
         let mut contents: Vec<Vec<u8>> =
             CONTENTS.iter().map(|(content, _)| content.to_vec()).collect();
         contents.extend(PAYLOADS.iter().map(|(sealed, _)| payload::open(sealed).unwrap().to_vec()));
         for key in keys.iter().filter(|key| !key.starts_with("long")) {
-            let payload = bulk(&bench.run(&[b"DUMP", key.as_bytes()]));
+            let payload = bulk(&fixture.run(&[b"DUMP", key.as_bytes()]));
             contents.push(payload::open(&payload).unwrap().to_vec());
         }
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let (mut restored, mut refused) = (0, 0);
         for seed in 0..6000 {
             if seed % 100 == 0 {
                 // Without checkpoints, replaced values are never freed.
-                bench = TestEngine::new();
+                fixture = TestEngine::new();
             }
             let mut draws = SeededRng::new(seed);
             let content = &contents[draws.below(contents.len() as u64) as usize];
             let payload = sealed(&mutated(&mut draws, content));
             let key = [b'0' + draws.below(5) as u8];
-            if bench.run(&[b"RESTORE", &key, b"0", &payload, b"REPLACE"]).starts_with(b"-") {
+            if fixture.run(&[b"RESTORE", &key, b"0", &payload, b"REPLACE"]).starts_with(b"-") {
                 refused += 1;
                 continue;
             }
             restored += 1;
-            let dumped = bench.run(&[b"DUMP", &key]);
+            let dumped = fixture.run(&[b"DUMP", &key]);
             if dumped == b"$-1\r\n" {
                 // A hash whose fields have all expired does not exist.
                 assert!(hash_field_ttls::is_kind(payload[0]), "{}", payload.escape_ascii());
@@ -693,7 +693,7 @@ mod tests {
             }
             // The restored value must round-trip.
             let again = bulk(&dumped);
-            assert_eq!(bench.run(&[b"RESTORE", b"again", b"0", &again, b"REPLACE"]), b"+OK\r\n");
+            assert_eq!(fixture.run(&[b"RESTORE", b"again", b"0", &again, b"REPLACE"]), b"+OK\r\n");
         }
         assert!(restored > 500 && refused > 500, "{restored} {refused}");
     }

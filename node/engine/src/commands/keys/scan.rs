@@ -56,7 +56,7 @@ fn scan_page(
     let slot = u16::try_from(cursor >> CURSOR_HASH_BITS).unwrap_or(u16::MAX);
     let gap = if cx.db == Db(0) { cx.units.next_gap(slot) } else { None };
     if gap == Some(slot) {
-        return Err(WireError::Elsewhere.into());
+        return Err(WireError::WrongShard.into());
     }
     let (mut found, mut seen) = (StringList::default(), 0);
     let next = cx.view.scan(cx.db, cursor, &mut |record| {
@@ -146,8 +146,8 @@ mod tests {
 
     #[test]
     fn keys_matches_and_hides_the_expired() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("KEYS *", "*0"),
             ("MSET one 1 two 2", "+OK"),
             ("SET three 3 PX 10", "+OK"),
@@ -155,16 +155,16 @@ mod tests {
             ("KEYS th*", "*1|$5|three"),
             ("KEYS [a-o]*", "*1|$3|one"),
         ]);
-        assert!(bench.run(&[b"KEYS", b"*"]).starts_with(b"*3\r\n"));
-        bench.advance_ms(10);
-        bench.check(&[("KEYS th*", "*0")]);
-        assert!(bench.run(&[b"KEYS", b"*"]).starts_with(b"*2\r\n"));
+        assert!(fixture.run(&[b"KEYS", b"*"]).starts_with(b"*3\r\n"));
+        fixture.advance_ms(10);
+        fixture.check(&[("KEYS th*", "*0")]);
+        assert!(fixture.run(&[b"KEYS", b"*"]).starts_with(b"*2\r\n"));
     }
 
     #[test]
     fn refuses_what_redis_refuses() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SCAN x", "-ERR invalid cursor"),
             ("SCAN 0 COUNT 0", "-ERR syntax error"),
             ("SCAN 0 COUNT -5", "-ERR syntax error"),
@@ -179,13 +179,13 @@ mod tests {
 
     #[test]
     fn scan_sees_every_key_that_stays_and_bounds_each_step() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let names: BTreeSet<String> = (0..500).map(|n| format!("key:{n}")).collect();
         for name in &names {
-            bench.run(&[b"SET", name.as_bytes(), b"v"]);
+            fixture.run(&[b"SET", name.as_bytes(), b"v"]);
         }
         for (count, steps_min, steps_max) in [(1, 100, 500), (10, 20, 50), (1000, 1, 1)] {
-            let (seen, steps) = walk(&mut bench, count);
+            let (seen, steps) = walk(&mut fixture, count);
             assert_eq!(seen, names, "COUNT {count}");
             assert!((steps_min..=steps_max).contains(&steps), "COUNT {count}: {steps} steps");
         }
@@ -193,14 +193,14 @@ mod tests {
 
     #[test]
     fn scan_sees_what_stays_while_other_keys_come_and_go() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let stay: BTreeSet<String> = (0..200).map(|n| format!("stay:{n}")).collect();
         for name in &stay {
-            bench.run(&[b"SET", name.as_bytes(), b"v"]);
+            fixture.run(&[b"SET", name.as_bytes(), b"v"]);
         }
         let (mut cursor, mut seen, mut round) = (b"0".to_vec(), BTreeSet::new(), 0);
         loop {
-            let reply = bench.run(&[b"SCAN", &cursor, b"COUNT", b"7", b"MATCH", b"stay:*"]);
+            let reply = fixture.run(&[b"SCAN", &cursor, b"COUNT", b"7", b"MATCH", b"stay:*"]);
             let (next, names) = parse(&reply);
             seen.extend(names);
             if next == b"0" {
@@ -208,9 +208,9 @@ mod tests {
             }
             cursor = next;
             for n in 0..20 {
-                bench.run(&[b"SET", format!("go:{round}:{n}").as_bytes(), b"v"]);
+                fixture.run(&[b"SET", format!("go:{round}:{n}").as_bytes(), b"v"]);
                 if round > 0 {
-                    bench.run(&[b"DEL", format!("go:{}:{n}", round - 1).as_bytes()]);
+                    fixture.run(&[b"DEL", format!("go:{}:{n}", round - 1).as_bytes()]);
                 }
             }
             round += 1;
@@ -220,8 +220,8 @@ mod tests {
 
     #[test]
     fn clusterscan_iterates_by_slot() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("MSET foo 1 {foo}b 2 a 3 b 4", "+OK"),
             ("CLUSTERSCAN 0", "*2|$9|0-{06S}-0|*0"),
             ("CLUSTERSCAN 0 SLOT 12182", "*2|$9|0-{9Le}-0|*0"),
@@ -237,7 +237,7 @@ mod tests {
         ]);
         let (mut cursor, mut seen) = (b"0".to_vec(), BTreeSet::new());
         for _ in 0..9 {
-            let (next, names) = parse(&bench.run(&[b"CLUSTERSCAN", &cursor, b"COUNT", b"1"]));
+            let (next, names) = parse(&fixture.run(&[b"CLUSTERSCAN", &cursor, b"COUNT", b"1"]));
             seen.extend(names);
             cursor = next;
             if cursor == b"0" {
@@ -249,8 +249,8 @@ mod tests {
 
     #[test]
     fn scan_filters_by_type_and_pattern() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("MSET a 1 b 2", "+OK"),
             ("SCAN 0 TYPE string MATCH a", "*2|$1|0|*1|$1|a"),
             ("SCAN 0 type STRING match b count 100", "*2|$1|0|*1|$1|b"),
@@ -258,10 +258,10 @@ mod tests {
         ]);
     }
 
-    fn walk(bench: &mut TestEngine, count: u64) -> (BTreeSet<String>, usize) {
+    fn walk(fixture: &mut TestEngine, count: u64) -> (BTreeSet<String>, usize) {
         let (mut cursor, mut seen, mut steps) = (b"0".to_vec(), BTreeSet::new(), 0);
         loop {
-            let reply = bench.run(&[b"SCAN", &cursor, b"COUNT", count.to_string().as_bytes()]);
+            let reply = fixture.run(&[b"SCAN", &cursor, b"COUNT", count.to_string().as_bytes()]);
             let (next, names) = parse(&reply);
             seen.extend(names);
             steps += 1;

@@ -9,7 +9,8 @@ use crate::keyspace::ownership::UnitState;
 
 /// `_slots`: replies with a string of slot ranges, each a first and a last slot of two bytes.
 pub(crate) fn slots(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let own = cx.units.runs().filter(|(run, held)| *held == UnitState::Own && run.first.db() == 0);
+    let own =
+        cx.units.runs().filter(|(run, held)| *held == UnitState::Owned && run.first.db() == 0);
     let ends = own.flat_map(|(run, _)| [run.first.get(), run.last.get().min(SLOTS - 1)]);
     w.bulk(&ends.flat_map(u16::to_le_bytes).collect::<Vec<u8>>());
     Ok(())

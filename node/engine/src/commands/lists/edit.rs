@@ -137,8 +137,8 @@ mod tests {
 
     #[test]
     fn elements_are_set_and_inserted() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("RPUSH l a b c", ":3"),
             ("LSET l 0 x", "+OK"),
             ("LSET l -1 z", "+OK"),
@@ -161,8 +161,8 @@ mod tests {
 
     #[test]
     fn elements_are_removed_from_either_end() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("RPUSH l a b a c a b a", ":7"),
             ("LREM l 1 a", ":1"),
             ("LREM l -2 a", ":2"),
@@ -186,8 +186,8 @@ mod tests {
 
     #[test]
     fn ltrim_keeps_only_the_range() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("RPUSH l a b c d e", ":5"),
             ("LTRIM l 1 -2", "+OK"),
             ("LRANGE l 0 -1", "*3|$1|b|$1|c|$1|d"),

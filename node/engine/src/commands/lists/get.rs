@@ -145,9 +145,9 @@ mod tests {
 
     #[test]
     fn elements_are_read_by_index() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let not_integer = "-ERR value is not an integer or out of range";
-        bench.check(&[
+        fixture.check(&[
             ("RPUSH l a b c", ":3"),
             ("LLEN l", ":3"),
             ("LLEN x", ":0"),
@@ -178,8 +178,8 @@ mod tests {
 
     #[test]
     fn lpos_finds_indexes() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("RPUSH l a b c 1 2 3 c c", ":8"),
             ("LPOS l c", ":2"),
             ("LPOS l c RANK 2", ":6"),
@@ -204,14 +204,14 @@ mod tests {
 
     #[test]
     fn large_reads_are_deferred_before_replying() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let elements: Vec<String> = (0..1001).map(|n| format!("e{n}")).collect();
-        bench.check(&[(&format!("RPUSH l {}", elements.join(" ")), ":1001")]);
+        fixture.check(&[(&format!("RPUSH l {}", elements.join(" ")), ":1001")]);
         for command in ["LRANGE l 0 -1", "LPOS l x"] {
-            assert!(bench.defers(command), "{command}");
+            assert!(fixture.defers(command), "{command}");
         }
         for command in ["LRANGE l 1 -1", "LPOS l x MAXLEN 100", "LLEN l", "LINDEX l 500"] {
-            assert!(!bench.defers(command), "{command}");
+            assert!(!fixture.defers(command), "{command}");
         }
     }
 }

@@ -121,9 +121,9 @@ mod tests {
 
     #[test]
     fn an_element_moves() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value";
-        bench.check(&[
+        fixture.check(&[
             ("RPUSH l a b c", ":3"),
             ("LMOVE l m LEFT RIGHT", "$1|a"),
             ("LMOVE l m right left", "$1|c"),

@@ -138,10 +138,10 @@ mod tests {
 
     #[test]
     fn elements_are_popped_at_either_end() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let out_of_range = "-ERR value is out of range, must be positive";
         let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value";
-        bench.check(&[
+        fixture.check(&[
             ("RPUSH l a b c d e f", ":6"),
             ("LPOP l", "$1|a"),
             ("RPOP l", "$1|f"),
@@ -160,15 +160,15 @@ mod tests {
             ("LPOP s", wrong_type),
             ("RPOP s 0", wrong_type),
         ]);
-        bench.set_proto(Proto::Resp3);
-        bench.check(&[("LPOP l", "_"), ("LPOP l 1", "_"), ("LMPOP 1 l LEFT", "_")]);
+        fixture.set_proto(Proto::Resp3);
+        fixture.check(&[("LPOP l", "_"), ("LPOP l 1", "_"), ("LMPOP 1 l LEFT", "_")]);
     }
 
     #[test]
     fn the_first_list_that_is_there_is_popped() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let numkeys = "-ERR numkeys should be greater than 0";
-        bench.check(&[
+        fixture.check(&[
             ("RPUSH l a b c d", ":4"),
             ("LMPOP 2 x l LEFT", "*2|$1|l|*1|$1|a"),
             ("LMPOP 2 x l right COUNT 2", "*2|$1|l|*2|$1|d|$1|c"),

@@ -61,9 +61,9 @@ mod tests {
 
     #[test]
     fn elements_are_pushed_one_after_another() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value";
-        bench.check(&[
+        fixture.check(&[
             ("RPUSH l a b", ":2"),
             ("LPUSH l c d", ":4"),
             ("LRANGE l 0 -1", "*4|$1|d|$1|c|$1|a|$1|b"),
@@ -87,13 +87,13 @@ mod tests {
 
     #[test]
     fn a_large_list_answers_as_a_small_one() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for n in 0..3000 {
             let element = format!("element:{n}");
-            let reply = bench.run(&[b"RPUSH", b"l", element.as_bytes()]);
+            let reply = fixture.run(&[b"RPUSH", b"l", element.as_bytes()]);
             assert_eq!(reply, format!(":{}\r\n", n + 1).as_bytes());
         }
-        bench.check(&[
+        fixture.check(&[
             ("LLEN l", ":3000"),
             ("LINDEX l 7", "$9|element:7"),
             ("LINDEX l -1", "$12|element:2999"),
@@ -121,25 +121,25 @@ mod tests {
 
     #[test]
     fn elements_may_be_long() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for len in [1000, 1001, 5000, 16_400, 100_000] {
             let long = vec![b'v'; len];
-            bench.run(&[b"RPUSH", b"l", &long, b"short"]);
-            let reply = bench.run(&[b"LINDEX", b"l", b"-2"]);
+            fixture.run(&[b"RPUSH", b"l", &long, b"short"]);
+            let reply = fixture.run(&[b"LINDEX", b"l", b"-2"]);
             assert_eq!(reply, [format!("${len}\r\n").as_bytes(), &long, b"\r\n"].concat());
-            assert_eq!(bench.run(&[b"LREM", b"l", b"0", &long]), b":1\r\n");
+            assert_eq!(fixture.run(&[b"LREM", b"l", b"0", &long]), b":1\r\n");
         }
-        bench.check(&[("LLEN l", ":5"), ("DEL l", ":1")]);
+        fixture.check(&[("LLEN l", ":5"), ("DEL l", ":1")]);
     }
 
     #[test]
     fn encodings_are_those_of_redis() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         // 12 bytes each plus 7 of listpack overhead: 681 elements take 8179 bytes.
         for n in 0..681 {
-            bench.run(&[b"RPUSH", b"l", format!("element{n:03}").as_bytes()]);
+            fixture.run(&[b"RPUSH", b"l", format!("element{n:03}").as_bytes()]);
         }
-        bench.check(&[
+        fixture.check(&[
             ("OBJECT ENCODING l", "$8|listpack"),
             ("RPUSH l 12345678901234", ":682"),
             ("OBJECT ENCODING l", "$9|quicklist"),
@@ -152,9 +152,9 @@ mod tests {
             ("OBJECT ENCODING l", "$8|listpack"),
         ]);
         let long = [b'x'; 8186];
-        bench.run(&[b"RPUSH", b"one", &long[..8185]]);
-        bench.run(&[b"RPUSH", b"two", &long]);
-        bench.check(&[
+        fixture.run(&[b"RPUSH", b"one", &long[..8185]]);
+        fixture.run(&[b"RPUSH", b"two", &long]);
+        fixture.check(&[
             ("OBJECT ENCODING one", "$8|listpack"),
             ("OBJECT ENCODING two", "$9|quicklist"),
             ("LSET two 0 short", "+OK"),
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn only_real_changes_are_counted() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let elements: Vec<String> = (0..400).map(|n| format!("element:{n}")).collect();
         for key in ["small", "large"] {
             let many = if key == "large" { &elements[..] } else { &elements[..4] };
@@ -191,20 +191,20 @@ mod tests {
                 (format!("LTRIM {key} 1 0"), 0),
             ];
             for (command, wanted) in rows {
-                bench.run_line(&command);
-                assert_eq!(bench.effects.changed, wanted, "{command:.40}");
+                fixture.run_line(&command);
+                assert_eq!(fixture.effects.changed, wanted, "{command:.40}");
             }
         }
     }
 
     #[test]
     fn full_store_rejects_pushes_but_allows_removal() {
-        let mut bench = TestEngine::full_at(256 * 1024);
+        let mut fixture = TestEngine::full_at(256 * 1024);
         let value = vec![b'x'; 900];
         let refused = b"-OOM command not allowed when used memory > 'maxmemory'.\r\n";
         let mut len = 0;
         let reply = loop {
-            let reply = bench.run(&[b"RPUSH", b"l", &value]);
+            let reply = fixture.run(&[b"RPUSH", b"l", &value]);
             if reply != format!(":{}\r\n", len + 1).as_bytes() {
                 break reply;
             }
@@ -212,7 +212,7 @@ mod tests {
         };
         assert_eq!(reply, refused);
         assert!((150..300).contains(&len), "{len}");
-        bench.check(&[("LLEN l", &format!(":{len}")), ("LTRIM l 5 10", "+OK"), ("LLEN l", ":6")]);
-        bench.check(&[("LTRIM l 1 0", "+OK"), ("EXISTS l", ":0"), ("RPUSH l a", ":1")]);
+        fixture.check(&[("LLEN l", &format!(":{len}")), ("LTRIM l 5 10", "+OK"), ("LLEN l", ":6")]);
+        fixture.check(&[("LTRIM l 1 0", "+OK"), ("EXISTS l", ":0"), ("RPUSH l a", ":1")]);
     }
 }

@@ -62,7 +62,7 @@ pub(crate) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     cx.reserve(bytes + Store::list_cost())?;
     let has_keys = !definition.skips_existing && !cx.store.is_empty(cx.db);
     let state =
-        IndexState { looked_at: has_keys.into(), identity: cx.seed, ..IndexState::default() };
+        IndexState { scanned_count: has_keys.into(), identity: cx.seed, ..IndexState::default() };
     let db = cx.db;
     cx.change_indexes(&[name], |store| catalogue::create(store, db, name, &encoded, state))?;
     w.ok();
@@ -94,7 +94,7 @@ pub(crate) fn alter(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     }
     cx.reserve(Store::cost(index.name.len() + 1, encoded.len() as u64))?;
     if !cx.store.is_empty(cx.db) {
-        (state.cursor, state.looked_at) = (0, 1);
+        (state.cursor, state.scanned_count) = (0, 1);
     }
     cx.change_indexes(&[&index.name], |store| {
         catalogue::put_definition(store, index.db, &index.name, &encoded)?;

@@ -300,8 +300,8 @@ mod tests {
 
     #[test]
     fn results_of_small_sets() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SADD a 1 2 3", ":3"),
             ("SADD b 2 3 4", ":3"),
             ("SADD c 3", ":1"),
@@ -319,8 +319,8 @@ mod tests {
             ("SINTERCARD 2 a b limit 0", ":2"),
             ("SINTERCARD 2 a x", ":0"),
         ]);
-        bench.set_proto(Proto::Resp3);
-        bench.check(&[
+        fixture.set_proto(Proto::Resp3);
+        fixture.check(&[
             ("SINTER c a", "~1|$1|3"),
             ("SUNION c", "~1|$1|3"),
             ("SDIFF a b", "~1|$1|1"),
@@ -330,8 +330,8 @@ mod tests {
 
     #[test]
     fn results_are_stored_and_replace_what_was_there() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SADD a 1 2 3", ":3"),
             ("SADD b 2 3 4", ":3"),
             ("SET d v EX 100", "+OK"),
@@ -353,9 +353,9 @@ mod tests {
 
     #[test]
     fn refuses_what_redis_refuses() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let keys = "-ERR numkeys should be greater than 0";
-        bench.check(&[
+        fixture.check(&[
             ("SADD a 1", ":1"),
             ("SET str v", "+OK"),
             ("SINTER x str", WRONG_TYPE),
@@ -379,13 +379,13 @@ mod tests {
 
     #[test]
     fn large_sets_agree_with_the_standard_library() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let set = |from: u32, to: u32| (from..to).map(|n| format!("m{n}")).collect::<BTreeSet<_>>();
         let sets = [set(0, 2000), set(1000, 2500), set(1990, 2010)];
         for (name, set) in ["a", "b", "c"].iter().zip(&sets) {
             let members: Vec<&str> = set.iter().map(String::as_str).collect();
             for some in members.chunks(500) {
-                bench.run(
+                fixture.run(
                     &[
                         &[&b"SADD"[..], name.as_bytes()],
                         &some.iter().map(|m| m.as_bytes()).collect::<Vec<_>>()[..],
@@ -401,18 +401,18 @@ mod tests {
         let diff: BTreeSet<_> = a.difference(b).filter(|m| !c.contains(*m)).cloned().collect();
         for (command, wanted) in [("SINTER", inter), ("SUNION", union), ("SDIFF", diff)] {
             let reply =
-                String::from_utf8(bench.run(&[command.as_bytes(), b"a", b"b", b"c"])).unwrap();
+                String::from_utf8(fixture.run(&[command.as_bytes(), b"a", b"b", b"c"])).unwrap();
             let got: BTreeSet<_> =
                 reply.split("\r\n").filter(|l| l.starts_with('m')).map(str::to_owned).collect();
             assert_eq!(got, wanted, "{command}");
             let count = format!(":{}", wanted.len());
-            bench.check(&[(&format!("{command}STORE d a b c"), &count), ("SCARD d", &count)]);
+            fixture.check(&[(&format!("{command}STORE d a b c"), &count), ("SCARD d", &count)]);
         }
     }
 
     #[test]
     fn encodings_of_results_are_those_of_redis() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let numbers = |n: i64| (0..n).map(|n| n.to_string()).collect::<Vec<_>>().join(" ");
         for command in [
             format!("SADD many {}", numbers(500)),
@@ -420,10 +420,10 @@ mod tests {
             format!("SADD tail {}", (10..300).map(|n| n.to_string()).collect::<Vec<_>>().join(" ")),
             "SADD few 1 2 x".to_owned(),
         ] {
-            bench.run_line(&command);
+            fixture.run_line(&command);
         }
         let encoding = "OBJECT ENCODING d";
-        bench.check(&[
+        fixture.check(&[
             ("SINTERSTORE d many mixed", ":300"),
             (encoding, "$6|intset"),
             ("SUNIONSTORE d many few", ":501"),

@@ -98,8 +98,8 @@ mod tests {
 
     #[test]
     fn members_are_added_and_removed_once() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SADD s a b a", ":2"),
             ("SADD s a c", ":1"),
             ("SCARD s", ":3"),
@@ -112,24 +112,24 @@ mod tests {
             ("SADD str a", WRONG_TYPE),
             ("SREM str a", WRONG_TYPE),
         ]);
-        assert_eq!(bench.run(&[b"SADD", b"s", b"", b"\x00\xff"]), b":2\r\n");
-        assert_eq!(bench.run(&[b"SISMEMBER", b"s", b""]), b":1\r\n");
-        assert_eq!(bench.run(&[b"SREM", b"s", b"\x00\xff"]), b":1\r\n");
+        assert_eq!(fixture.run(&[b"SADD", b"s", b"", b"\x00\xff"]), b":2\r\n");
+        assert_eq!(fixture.run(&[b"SISMEMBER", b"s", b""]), b":1\r\n");
+        assert_eq!(fixture.run(&[b"SREM", b"s", b"\x00\xff"]), b":1\r\n");
         let too_long = vec![b'm'; 4_000_001];
         let refused = b"-ERR a member of 4000001 bytes is longer than the 4000000 allowed\r\n";
-        assert_eq!(bench.run(&[b"SADD", b"s", b"a", &too_long]), refused);
-        bench.check(&[("SCARD s", ":1")]);
+        assert_eq!(fixture.run(&[b"SADD", b"s", b"a", &too_long]), refused);
+        fixture.check(&[("SCARD s", ":1")]);
     }
 
     #[test]
     fn a_large_set_answers_as_a_small_one() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for n in 0..3000 {
             let member = format!("member:{n}");
-            assert_eq!(bench.run(&[b"SADD", b"s", member.as_bytes()]), b":1\r\n");
-            assert_eq!(bench.run(&[b"SADD", b"s", member.as_bytes()]), b":0\r\n");
+            assert_eq!(fixture.run(&[b"SADD", b"s", member.as_bytes()]), b":1\r\n");
+            assert_eq!(fixture.run(&[b"SADD", b"s", member.as_bytes()]), b":0\r\n");
         }
-        bench.check(&[
+        fixture.check(&[
             ("SCARD s", ":3000"),
             ("SMISMEMBER s member:7 member:3000", "*2|:1|:0"),
             ("COPY s copy", ":1"),
@@ -144,8 +144,8 @@ mod tests {
 
     #[test]
     fn members_move_or_stay() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SADD s a b", ":2"),
             ("SADD d b", ":1"),
             ("SMOVE s d a", ":1"),
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn encodings_are_those_of_redis_and_stay() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let numbers = |n: i64| (0..n).map(|n| n.to_string()).collect::<Vec<_>>().join(" ");
         let rows = [
             ("SADD s 1 2 3".to_owned(), "intset"),
@@ -186,12 +186,12 @@ mod tests {
             ("SADD s -0".to_owned(), "listpack"),
         ];
         for (command, wanted) in rows {
-            bench.run_line(&command);
+            fixture.run_line(&command);
             let wanted = format!("${}|{wanted}", wanted.len());
-            bench.check(&[("OBJECT ENCODING s", &wanted), ("DEL s", ":1")]);
+            fixture.check(&[("OBJECT ENCODING s", &wanted), ("DEL s", ":1")]);
         }
         for (member, wanted) in [("x", "$8|listpack"), (&"m".repeat(65)[..], "$9|hashtable")] {
-            bench.check(&[
+            fixture.check(&[
                 ("SADD s 1 2", ":2"),
                 (&format!("SADD s {member}"), ":1"),
                 (&format!("SREM s {member}"), ":1"),
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn only_real_changes_are_counted() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let members: Vec<String> = (0..400).map(|n| format!("member:{n}")).collect();
         for key in ["small", "large"] {
             let many = if key == "large" { &members[..] } else { &members[..4] };
@@ -223,29 +223,29 @@ mod tests {
                 ("DEL other".to_owned(), 1),
             ];
             for (command, wanted) in rows {
-                bench.run_line(&command);
-                assert_eq!(bench.effects.changed, wanted, "{command:.40}");
+                fixture.run_line(&command);
+                assert_eq!(fixture.effects.changed, wanted, "{command:.40}");
             }
         }
     }
 
     #[test]
     fn full_store_rejects_sadd_but_allows_removal() {
-        let mut bench = TestEngine::full_at(256 * 1024);
+        let mut fixture = TestEngine::full_at(256 * 1024);
         let name = |n: u32| format!("{n}{}", "x".repeat(1000));
         let mut added = 0;
-        while bench.run(&[b"SADD", b"s", name(added).as_bytes()]) == b":1\r\n" {
+        while fixture.run(&[b"SADD", b"s", name(added).as_bytes()]) == b":1\r\n" {
             added += 1;
         }
         assert!((150..300).contains(&added), "{added}");
-        let reply = bench.run(&[b"SADD", b"s", name(added).as_bytes()]);
+        let reply = fixture.run(&[b"SADD", b"s", name(added).as_bytes()]);
         assert_eq!(reply, b"-OOM command not allowed when used memory > 'maxmemory'.\r\n");
-        bench.check(&[("SCARD s", &format!(":{added}"))]);
-        assert!(bench.run(&[b"SPOP", b"s", b"100"]).starts_with(b"*100\r\n"));
-        bench.check(&[("SADD small a", ":1")]);
+        fixture.check(&[("SCARD s", &format!(":{added}"))]);
+        assert!(fixture.run(&[b"SPOP", b"s", b"100"]).starts_with(b"*100\r\n"));
+        fixture.check(&[("SADD small a", ":1")]);
         for n in 0..added {
-            bench.run(&[b"SREM", b"s", name(n).as_bytes()]);
+            fixture.run(&[b"SREM", b"s", name(n).as_bytes()]);
         }
-        bench.check(&[("EXISTS s", ":0")]);
+        fixture.check(&[("EXISTS s", ":0")]);
     }
 }

@@ -85,8 +85,8 @@ mod tests {
 
     #[test]
     fn missing_keys_and_members() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SADD s a b", ":2"),
             ("SISMEMBER s a", ":1"),
             ("SISMEMBER s x", ":0"),
@@ -102,14 +102,14 @@ mod tests {
             ("SCARD str", WRONG_TYPE),
             ("SMEMBERS str", WRONG_TYPE),
         ]);
-        bench.set_proto(Proto::Resp3);
-        bench.check(&[("SMEMBERS s", "~2|$1|a|$1|b"), ("SMEMBERS x", "~0")]);
+        fixture.set_proto(Proto::Resp3);
+        fixture.check(&[("SMEMBERS s", "~2|$1|a|$1|b"), ("SMEMBERS x", "~0")]);
     }
 
     #[test]
     fn scan_takes_what_redis_takes() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SADD s a b ab", ":3"),
             ("SSCAN s 0", "*2|$1|0|*3|$1|a|$1|b|$2|ab"),
             ("SSCAN s 7 MATCH a* COUNT 1", "*2|$1|0|*2|$1|a|$2|ab"),
@@ -121,26 +121,26 @@ mod tests {
             ("SSCAN str 0 FOO", WRONG_TYPE),
         ]);
         let members: Vec<String> = (0..500).map(|n| format!("m{n}")).collect();
-        bench.check(&[(&format!("SADD large {}", members.join(" ")), ":500")]);
-        let reply = bench.run(&[b"SSCAN", b"large", b"0", b"COUNT", b"20"]);
+        fixture.check(&[(&format!("SADD large {}", members.join(" ")), ":500")]);
+        let reply = fixture.run(&[b"SSCAN", b"large", b"0", b"COUNT", b"20"]);
         assert!(!reply.starts_with(b"*2\r\n$1\r\n0\r\n"));
         let numbers: Vec<String> = (0..500).map(|n| n.to_string()).collect();
-        bench.check(&[(&format!("SADD numbers {}", numbers.join(" ")), ":500")]);
-        let reply = bench.run(&[b"SSCAN", b"numbers", b"0", b"COUNT", b"20"]);
+        fixture.check(&[(&format!("SADD numbers {}", numbers.join(" ")), ":500")]);
+        let reply = fixture.run(&[b"SSCAN", b"numbers", b"0", b"COUNT", b"20"]);
         assert!(reply.starts_with(b"*2\r\n$1\r\n0\r\n*500\r\n"));
     }
 
     #[test]
     fn large_reads_are_deferred_before_replying() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let members: Vec<String> = (0..1001).map(|n| format!("member:{n}")).collect();
-        bench.check(&[(&format!("SADD s {}", members.join(" ")), ":1001"), ("SADD t a", ":1")]);
+        fixture.check(&[(&format!("SADD s {}", members.join(" ")), ":1001"), ("SADD t a", ":1")]);
         for command in ["SMEMBERS s", "SRANDMEMBER s 1001", "SINTER s", "SUNION s t", "SDIFF s t"] {
-            assert!(bench.defers(command), "{command}");
+            assert!(fixture.defers(command), "{command}");
         }
         for command in ["SCARD s", "SRANDMEMBER s 5", "SINTER s t", "SDIFF t s", "SINTERCARD 2 s t"]
         {
-            assert!(!bench.defers(command), "{command}");
+            assert!(!fixture.defers(command), "{command}");
         }
     }
 }

@@ -164,10 +164,11 @@ mod tests {
     const RANGE: &str = "-ERR value is out of range, must be positive";
 
     fn filled(members: usize) -> TestEngine {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let members: Vec<String> = (0..members).map(|n| format!("m{n}")).collect();
-        bench.check(&[(&format!("SADD s {}", members.join(" ")), &format!(":{}", members.len()))]);
-        bench
+        fixture
+            .check(&[(&format!("SADD s {}", members.join(" ")), &format!(":{}", members.len()))]);
+        fixture
     }
 
     /// Returns the members in a reply.
@@ -178,8 +179,8 @@ mod tests {
 
     #[test]
     fn shapes_follow_protocol_and_options() {
-        let mut bench = filled(1);
-        bench.check(&[
+        let mut fixture = filled(1);
+        fixture.check(&[
             ("SRANDMEMBER s", "$2|m0"),
             ("SRANDMEMBER x", "$-1"),
             ("SRANDMEMBER x 3", "*0"),
@@ -192,8 +193,8 @@ mod tests {
             ("EXISTS s", ":0"),
             ("SADD s m0", ":1"),
         ]);
-        bench.set_proto(Proto::Resp3);
-        bench.check(&[
+        fixture.set_proto(Proto::Resp3);
+        fixture.check(&[
             ("SRANDMEMBER x", "_"),
             ("SRANDMEMBER x 3", "*0"),
             ("SRANDMEMBER s 3", "*1|$2|m0"),
@@ -207,10 +208,10 @@ mod tests {
 
     #[test]
     fn refuses_what_redis_refuses() {
-        let mut bench = filled(1);
+        let mut fixture = filled(1);
         let not_integer = "-ERR value is not an integer or out of range";
         let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value";
-        bench.check(&[
+        fixture.check(&[
             ("SPOP s -1", RANGE),
             ("SPOP s x", RANGE),
             ("SPOP x -1", RANGE),
@@ -231,12 +232,12 @@ mod tests {
     #[ignore = "slow"]
     fn every_member_is_drawn_about_equally_often() {
         for len in [10, 300] {
-            let mut bench = filled(len);
+            let mut fixture = filled(len);
             let mut counts = BTreeMap::new();
             for _ in 0..40 * len {
-                let drawn = members(&bench.run(&[b"SPOP", b"s"]));
+                let drawn = members(&fixture.run(&[b"SPOP", b"s"]));
                 let member = drawn[0].as_bytes().to_vec();
-                assert_eq!(bench.run(&[b"SADD", b"s", &member]), b":1\r\n");
+                assert_eq!(fixture.run(&[b"SADD", b"s", &member]), b":1\r\n");
                 *counts.entry(member).or_insert(0u64) += 1;
             }
             assert_eq!(counts.len(), len);
@@ -248,22 +249,22 @@ mod tests {
     fn spop_removes_exactly_the_returned_members() {
         for len in [2, 10, 60, 300] {
             for count in [1, 2, len / 5, len / 2, len - len / 6, len - 1, len, len + 1] {
-                let mut bench = filled(len);
-                bench.check(&[("EXPIRE s 100", ":1")]);
-                let popped = members(&bench.run(&[b"SPOP", b"s", count.to_string().as_bytes()]));
-                let left = members(&bench.run(&[b"SMEMBERS", b"s"]));
+                let mut fixture = filled(len);
+                fixture.check(&[("EXPIRE s 100", ":1")]);
+                let popped = members(&fixture.run(&[b"SPOP", b"s", count.to_string().as_bytes()]));
+                let left = members(&fixture.run(&[b"SMEMBERS", b"s"]));
                 let all: BTreeSet<_> = popped.iter().chain(&left).collect();
                 assert_eq!(popped.len(), count.min(len), "{count} of {len}");
                 assert_eq!((all.len(), popped.len() + left.len()), (len, len), "{count} of {len}");
                 let ttl = if left.is_empty() { ":-2" } else { ":100" };
-                bench.check(&[("TTL s", ttl)]);
+                fixture.check(&[("TTL s", ttl)]);
             }
         }
     }
 
     #[test]
     fn nearly_emptied_set_is_rebuilt() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let numbers: Vec<String> = (0..300).map(|n| n.to_string()).collect();
         let rows = [
             (format!("SADD s {}", numbers.join(" ")), 299, "$6|intset"),
@@ -272,22 +273,22 @@ mod tests {
             ("SADD s a b c d e f g h".to_owned(), 7, "$8|listpack"),
         ];
         for (command, count, wanted) in rows {
-            bench.run_line(&command);
-            bench.run(&[b"SPOP", b"s", count.to_string().as_bytes()]);
-            bench.check(&[("OBJECT ENCODING s", wanted), ("DEL s", ":1")]);
+            fixture.run_line(&command);
+            fixture.run(&[b"SPOP", b"s", count.to_string().as_bytes()]);
+            fixture.check(&[("OBJECT ENCODING s", wanted), ("DEL s", ":1")]);
         }
     }
 
     #[test]
     fn a_count_asks_for_different_members() {
         for len in [10, 300] {
-            let mut bench = filled(len);
+            let mut fixture = filled(len);
             for count in [1, len / 4, len / 2, len - 1, len, len + 1] {
-                let reply = bench.run(&[b"SRANDMEMBER", b"s", count.to_string().as_bytes()]);
+                let reply = fixture.run(&[b"SRANDMEMBER", b"s", count.to_string().as_bytes()]);
                 let drawn: BTreeSet<_> = members(&reply).into_iter().collect();
                 assert_eq!(drawn.len(), count.min(len));
             }
-            assert_eq!(members(&bench.run(&[b"SRANDMEMBER", b"s", b"-999"])).len(), 999);
+            assert_eq!(members(&fixture.run(&[b"SRANDMEMBER", b"s", b"-999"])).len(), 999);
         }
     }
 }

@@ -290,8 +290,8 @@ mod tests {
     const SYNTAX: &str = "-ERR syntax error";
 
     fn filled() -> TestEngine {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("RPUSH l 3 1 2", ":3"),
             ("RPUSH words b a C c", ":4"),
             ("SADD s 3 1 2", ":3"),
@@ -303,16 +303,16 @@ mod tests {
             ("HSET h_3 f 3", ":1"),
             ("SET str v", "+OK"),
         ]);
-        bench
+        fixture
     }
 
     #[test]
     fn store_of_repeated_large_value_respects_the_limit() {
-        let mut bench = TestEngine::full_at(1 << 20);
+        let mut fixture = TestEngine::full_at(1 << 20);
         let large = vec![b'9'; 50_000];
-        bench.run(&[b"SET", b"w_1", &large]);
-        bench.run(&[&[&b"RPUSH"[..], b"l"][..], &[&b"1"[..]; 100]].concat());
-        bench.check(&[
+        fixture.run(&[b"SET", b"w_1", &large]);
+        fixture.run(&[&[&b"RPUSH"[..], b"l"][..], &[&b"1"[..]; 100]].concat());
+        fixture.check(&[
             ("SET d v", "+OK"),
             (
                 "SORT l BY nosort GET w_* STORE d",
@@ -402,8 +402,8 @@ mod tests {
 
     #[test]
     fn results_are_stored_as_lists_and_replace_what_was_there() {
-        let mut bench = filled();
-        bench.check(&[
+        let mut fixture = filled();
+        fixture.check(&[
             ("SET d v EX 100", "+OK"),
             ("SORT l STORE d", ":3"),
             ("LRANGE d 0 -1", "*3|$1|1|$1|2|$1|3"),
@@ -422,9 +422,9 @@ mod tests {
         ]);
         let members: Vec<String> = (0..3000).rev().map(|n| n.to_string()).collect();
         for some in members.chunks(500) {
-            bench.check(&[(&format!("SADD many {}", some.join(" ")), ":500")]);
+            fixture.check(&[(&format!("SADD many {}", some.join(" ")), ":500")]);
         }
-        bench.check(&[
+        fixture.check(&[
             ("SORT many STORE d", ":3000"),
             ("LRANGE d 0 1", "*2|$1|0|$1|1"),
             ("LINDEX d -1", "$4|2999"),
@@ -432,11 +432,11 @@ mod tests {
             ("SORT many LIMIT 0 10 STORE d", ":10"),
             ("OBJECT ENCODING d", "$8|listpack"),
         ]);
-        assert_eq!(bench.effects.changed, 0);
-        bench.check(&[("SORT many LIMIT 0 10 STORE d", ":10")]);
-        assert_eq!(bench.effects.changed, 1);
-        assert!(bench.defers("SORT_RO many"));
-        assert!(!bench.defers("SORT_RO d"));
+        assert_eq!(fixture.effects.changed, 0);
+        fixture.check(&[("SORT many LIMIT 0 10 STORE d", ":10")]);
+        assert_eq!(fixture.effects.changed, 1);
+        assert!(fixture.defers("SORT_RO many"));
+        assert!(!fixture.defers("SORT_RO d"));
     }
 
     #[test]

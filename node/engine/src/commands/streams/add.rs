@@ -32,7 +32,7 @@ pub(crate) fn xadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     }
     let key = cx.key(&argv[1]);
     let last = cx.read_stream(&key, |stream| Ok(stream.metadata()?.last))?;
-    if last.is_none() && options.is_for_existing {
+    if last.is_none() && options.no_mkstream {
         w.null();
         return Ok(());
     }
@@ -47,7 +47,7 @@ pub(crate) fn xadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
         cost += cost_of_id();
     }
     let now_ms = cx.now_ms;
-    let (id, trimmed) = cx.change_stream(&key, Growth::Asked(cost), |edit| {
+    let (id, trimmed) = cx.change_stream(&key, Growth::Reserved(cost), |edit| {
         if let Some(sent) = &sent
             && let Some(known) = Producers::deduplicate(edit, sent, id, now_ms)?
         {
@@ -111,7 +111,7 @@ pub(crate) fn xcfgset(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     if duration_s.or(ids_max).is_none() {
         return Err(Failure::reply("ERR At least one parameter must be specified"));
     }
-    cx.change_stream(&key, Growth::Asked(cost_of_id()), |edit| {
+    cx.change_stream(&key, Growth::Reserved(cost_of_id()), |edit| {
         Producers::set_limits(edit, duration_s, ids_max)?;
         Ok(((), true))
     })?;
@@ -162,7 +162,7 @@ pub(crate) fn xsetid(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         ));
     }
     // The metadata of a packed stream may grow by a few words.
-    cx.change_stream(&key, Growth::Asked(64), |edit| {
+    cx.change_stream(&key, Growth::Reserved(64), |edit| {
         let mut totals = edit.stream()?.metadata()?;
         totals.last = last;
         totals.added = added.unwrap_or(totals.added);

@@ -184,7 +184,7 @@ pub(crate) fn xclaim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         if claim.is_forced { ids.len() as u64 } else { 0 },
     )?;
     let (key, mut out) = (cx.key(&argv[1]), DeferredArray::new(w));
-    let is_new = cx.change_stream(&key, Growth::Unasked, |edit| {
+    let is_new = cx.change_stream(&key, Growth::Unchecked, |edit| {
         let Some(mut ledger) = GroupEdit::open(edit, group)? else { return Ok((false, false)) };
         let mut changed = last > ledger.group.last;
         ledger.group.last = ledger.group.last.max(last);
@@ -233,7 +233,7 @@ pub(crate) fn xautoclaim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
     check_name(consumer)?;
     admit_consumer(cx, (&argv[1], group, consumer), 0)?;
     let (key, mut out) = (cx.key(&argv[1]), DeferredArray::new(w));
-    let (is_new, next, deleted) = cx.change_stream(&key, Growth::Unasked, |edit| {
+    let (is_new, next, deleted) = cx.change_stream(&key, Growth::Unchecked, |edit| {
         let mut deleted = Vec::new();
         let Some(mut ledger) = GroupEdit::open(edit, group)? else {
             return Ok(((false, StreamId::MIN, deleted), false));

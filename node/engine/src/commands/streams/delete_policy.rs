@@ -50,7 +50,7 @@ enum DeleteResult {
     Unknown,
     Deleted,
     /// Some group has not read or acknowledged the entry.
-    Stays,
+    StillReferenced,
 }
 
 /// `[KEEPREF | DELREF | ACKED] IDS numids id [id ...]`
@@ -103,7 +103,7 @@ fn delete(
     let (readers, mut found, mut fates) = (AckChecker::of(&stream)?, BTreeSet::new(), Vec::new());
     for id in ids {
         let fate = if references == RefPolicy::Acked && !readers.is_acked_by_all(*id)? {
-            DeleteResult::Stays
+            DeleteResult::StillReferenced
         } else {
             let sought = stream.seek(*id)?;
             let is_new = sought.is_there && found.insert((sought.place, *id));
@@ -128,7 +128,7 @@ fn reply_results(cx: &WriteContext<'_>, key: &Key<'_>, fates: &[DeleteResult], w
         w.int(match fate {
             DeleteResult::Unknown => -1,
             DeleteResult::Deleted => 1,
-            DeleteResult::Stays => 2,
+            DeleteResult::StillReferenced => 2,
         });
     }
     if fates.contains(&DeleteResult::Deleted) {
@@ -146,7 +146,7 @@ pub(crate) fn xdelex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         return Ok(());
     }
     let (ids, references) = (request.ids(argv)?, request.references);
-    let fates = cx.change_stream(&key, Growth::Unasked, |edit| {
+    let fates = cx.change_stream(&key, Growth::Unchecked, |edit| {
         let fates = delete(edit, &ids, references)?;
         let is_forgotten = references == RefPolicy::Delete && remove_from_pels(edit, &ids)?;
         let has_changed = is_forgotten || fates.contains(&DeleteResult::Deleted);
@@ -166,7 +166,7 @@ pub(crate) fn xackdel(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
         return Ok(());
     }
     let (ids, references) = (request.ids(argv)?, request.references);
-    let fates = cx.change_stream(&key, Growth::Unasked, |edit| {
+    let fates = cx.change_stream(&key, Growth::Unchecked, |edit| {
         let mut acked = BTreeSet::new();
         let Some(mut ledger) = GroupEdit::open(edit, group)? else {
             return Ok((Vec::new(), false));
@@ -191,8 +191,8 @@ pub(crate) fn xackdel(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
             fates.iter_mut().zip(&ids).filter(|(fate, _)| **fate == DeleteResult::Deleted)
         {
             let at = acked.binary_search(id).ok().and_then(|at| deleted.get(at));
-            if at == Some(&DeleteResult::Stays) {
-                *fate = DeleteResult::Stays;
+            if at == Some(&DeleteResult::StillReferenced) {
+                *fate = DeleteResult::StillReferenced;
             }
         }
         Ok((fates, !acked.is_empty()))
@@ -212,13 +212,13 @@ mod tests {
 
     #[test]
     fn approximate_trim_with_references_works_per_entry() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for n in 1..=350 {
-            bench.run(&[b"XADD", b"s", format!("{n}").as_bytes(), b"f", b"v"]);
+            fixture.run(&[b"XADD", b"s", format!("{n}").as_bytes(), b"f", b"v"]);
         }
-        bench.check(&[("XGROUP CREATE s g 0", "+OK")]);
-        bench.run(&[b"XREADGROUP", b"GROUP", b"g", b"c", b"STREAMS", b"s", b">"]);
-        bench.check(&[
+        fixture.check(&[("XGROUP CREATE s g 0", "+OK")]);
+        fixture.run(&[b"XREADGROUP", b"GROUP", b"g", b"c", b"STREAMS", b"s", b">"]);
+        fixture.check(&[
             ("XTRIM s MAXLEN ~ 100 ACKED", ":0"),
             ("XACK s g 1 2 3 350", ":4"),
             ("XTRIM s MAXLEN ~ 100 ACKED LIMIT 99", ":0"),
@@ -227,6 +227,6 @@ mod tests {
             ("XTRIM s MINID ~ 120 DELREF", ":19"),
             ("XLEN s", ":231"),
         ]);
-        assert!(bench.run(&[b"XPENDING", b"s", b"g"]).starts_with(b"*4\r\n:230\r\n"));
+        assert!(fixture.run(&[b"XPENDING", b"s", b"g"]).starts_with(b"*4\r\n:230\r\n"));
     }
 }

@@ -22,16 +22,16 @@ pub(crate) fn cost_of_name(name: &[u8]) -> u64 {
 
 /// `[MKSTREAM] [ENTRIESREAD entries-read]`
 struct Options {
-    makes_stream: bool,
+    mkstream: bool,
     entries_read: Option<u64>,
 }
 
 impl Options {
     fn parse(argv: Argv<'_>, may_make: bool) -> Outcome<Options> {
-        let (mut args, mut makes_stream, mut entries_read) = (Args::new(argv, 5), false, None);
+        let (mut args, mut mkstream, mut entries_read) = (Args::new(argv, 5), false, None);
         while !args.is_empty() {
             if may_make && args.keyword("MKSTREAM") {
-                makes_stream = true;
+                mkstream = true;
             } else if let Some(count) = args.keyword_with_value("ENTRIESREAD") {
                 entries_read = match int(count)? {
                     -1 => None,
@@ -47,7 +47,7 @@ impl Options {
                 )));
             }
         }
-        Ok(Options { makes_stream, entries_read })
+        Ok(Options { mkstream, entries_read })
     }
 }
 
@@ -95,7 +95,7 @@ pub(crate) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let (key, name) = (cx.key(&argv[2]), &argv[3]);
     let read =
         |stream: &Stream<'_>| Ok((find_group(stream, name)?.is_some(), stream.metadata()?.last));
-    let found = match options.makes_stream {
+    let found = match options.mkstream {
         true => cx.read_stream(&key, read)?,
         false => Some(with_stream(cx, &key, read)?),
     };
@@ -106,7 +106,7 @@ pub(crate) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     }
     check_name(name)?;
     let version = cx.version;
-    cx.change_stream(&key, Growth::Asked(cost_of_name(name)), |edit| {
+    cx.change_stream(&key, Growth::Reserved(cost_of_name(name)), |edit| {
         let mut totals = edit.stream()?.metadata()?;
         let group = Group {
             number: totals.next_group,
@@ -135,7 +135,7 @@ pub(crate) fn set_id(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let (group, last) = require_group(cx, &key, name)?;
     let last = if &argv[4] == b"$" { last } else { StreamId::parse_any(&argv[4], 0)? };
     let version = cx.version;
-    cx.change_stream(&key, Growth::Unasked, |edit| {
+    cx.change_stream(&key, Growth::Unchecked, |edit| {
         let totals = edit.stream()?.metadata()?;
         let entries_read = Progress::cap_entries_read(&totals, entries_read, version);
         let group = Group { last, entries_read, ..group };
@@ -151,7 +151,7 @@ pub(crate) fn destroy(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     let (key, name) = (cx.key(&argv[2]), &argv[3]);
     let found = with_stream(cx, &key, |stream| find_group(stream, name))?;
     if let Some(group) = found {
-        cx.change_stream(&key, Growth::Unasked, |edit| {
+        cx.change_stream(&key, Growth::Unchecked, |edit| {
             edit.remove_named(&group_name(name))?;
             edit.remove_named_range(group_range(group.number))?;
             let mut totals = edit.stream()?.metadata()?;
@@ -183,7 +183,7 @@ pub(crate) fn create_consumer(
     let is_new = exists != Some(true);
     if is_new {
         let now_ms = cx.now_ms;
-        cx.change_stream(&key, Growth::Asked(cost_of_name(consumer)), |edit| {
+        cx.change_stream(&key, Growth::Reserved(cost_of_name(consumer)), |edit| {
             if let Some(mut ledger) = GroupEdit::open(edit, name)? {
                 ledger.select_consumer(consumer, now_ms)?;
                 ledger.close()?;
@@ -209,7 +209,7 @@ pub(crate) fn delete_consumer(
     })?;
     let mut pending = 0;
     if found.flatten().is_some() {
-        pending = cx.change_stream(&key, Growth::Unasked, |edit| {
+        pending = cx.change_stream(&key, Growth::Unchecked, |edit| {
             let Some(mut ledger) = GroupEdit::open(edit, name)? else { return Ok((0, false)) };
             let pending = ledger.remove_consumer(consumer)?;
             ledger.close()?;

@@ -304,18 +304,18 @@ mod tests {
 
     #[test]
     fn lag_counts_only_readable_entries() {
-        let mut bench = TestEngine::new();
-        bench.engine.begin_entry(ENGINE_VERSION);
-        bench.check_all(include_str!("tests/lag.txt"));
+        let mut fixture = TestEngine::new();
+        fixture.engine.begin_entry(ENGINE_VERSION);
+        fixture.check_all(include_str!("tests/lag.txt"));
     }
 
     /// Older builds store ENTRIESREAD unclamped, so until the upgrade this build must too, or
     /// replicas would diverge.
     #[test]
     fn legacy_engine_does_not_clamp_entries_read() {
-        let mut bench = TestEngine::before_upgrade();
-        bench.check(&[("XADD s 1 f v", "$3|1-0"), ("XGROUP CREATE s g 1 ENTRIESREAD 9", "+OK")]);
-        let reply = bench.run(&[b"XINFO", b"GROUPS", b"s"]);
+        let mut fixture = TestEngine::before_upgrade();
+        fixture.check(&[("XADD s 1 f v", "$3|1-0"), ("XGROUP CREATE s g 1 ENTRIESREAD 9", "+OK")]);
+        let reply = fixture.run(&[b"XINFO", b"GROUPS", b"s"]);
         let reply = String::from_utf8(reply).unwrap();
         assert!(reply.contains("entries-read\r\n:9\r\n"), "{reply}");
     }

@@ -100,7 +100,7 @@ pub(crate) fn xnack(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     if request.is_forced {
         super::quota::admit_pending(cx, request.ids.len())?;
     }
-    let count = cx.change_stream(&key, Growth::Unasked, |edit| {
+    let count = cx.change_stream(&key, Growth::Unchecked, |edit| {
         let Some(mut ledger) = GroupEdit::open(edit, group)? else { return Ok((0, false)) };
         let mut count = 0;
         for id in &request.ids {
@@ -131,18 +131,18 @@ mod tests {
 
     #[test]
     fn nacked_entries_are_dumped_under_a_placeholder_consumer() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("XADD s 1 f v", "$3|1-0"),
             ("XGROUP CREATE s g 0", "+OK"),
             ("XGROUP CREATECONSUMER s g nobody", ":1"),
             ("XNACK s g FAIL IDS 1 1 FORCE", ":1"),
         ]);
-        let dumped = bench.run(&[b"DUMP", b"s"]);
+        let dumped = fixture.run(&[b"DUMP", b"s"]);
         let start = dumped.iter().position(|byte| *byte == b'\n').unwrap() + 1;
         let payload = &dumped[start..dumped.len() - 2];
-        assert_eq!(bench.run(&[b"RESTORE", b"t", b"0", payload]), b"+OK\r\n");
-        bench.check(&[
+        assert_eq!(fixture.run(&[b"RESTORE", b"t", b"0", payload]), b"+OK\r\n");
+        fixture.check(&[
             ("XPENDING t g", "*4|:1|$3|1-0|$3|1-0|*1|*2|$7|nobody_|$1|1"),
             ("XAUTOCLAIM t g c 1000 - JUSTID", "*3|$3|0-0|*1|$3|1-0|*0"),
         ]);
@@ -150,18 +150,18 @@ mod tests {
 
     #[test]
     fn group_counts_nacked_entries() {
-        let mut bench = TestEngine::new();
-        bench.check(&[("XADD s 1 f v", "$3|1-0"), ("XGROUP CREATE s g 0", "+OK")]);
-        let counts = |bench: &mut TestEngine, wanted: &str| {
-            let reply = bench.run(&[b"XINFO", b"STREAM", b"s", b"FULL"]);
+        let mut fixture = TestEngine::new();
+        fixture.check(&[("XADD s 1 f v", "$3|1-0"), ("XGROUP CREATE s g 0", "+OK")]);
+        let counts = |fixture: &mut TestEngine, wanted: &str| {
+            let reply = fixture.run(&[b"XINFO", b"STREAM", b"s", b"FULL"]);
             let reply = String::from_utf8(reply).unwrap();
             let wanted = format!("nacked-count\r\n:{wanted}\r\n");
             assert!(reply.contains(&wanted), "{reply}");
         };
-        counts(&mut bench, "0");
-        bench.check(&[("XNACK s g FAIL IDS 1 1 FORCE", ":1")]);
-        counts(&mut bench, "1");
-        bench.check(&[("XCLAIM s g c 0 1 JUSTID", "*1|$3|1-0")]);
-        counts(&mut bench, "0");
+        counts(&mut fixture, "0");
+        fixture.check(&[("XNACK s g FAIL IDS 1 1 FORCE", ":1")]);
+        counts(&mut fixture, "1");
+        fixture.check(&[("XCLAIM s g c 0 1 JUSTID", "*1|$3|1-0")]);
+        counts(&mut fixture, "0");
     }
 }

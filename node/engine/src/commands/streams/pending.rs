@@ -28,7 +28,7 @@ pub(crate) fn xack(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     })?;
     let pending = pending.unwrap_or_default();
     if !pending.is_empty() {
-        cx.change_stream(&key, Growth::Unasked, |edit| {
+        cx.change_stream(&key, Growth::Unchecked, |edit| {
             if let Some(mut ledger) = GroupEdit::open(edit, group)? {
                 pending.iter().try_for_each(|(id, pending)| ledger.remove(*id, *pending))?;
                 ledger.close()?;

@@ -23,7 +23,7 @@ use crate::values::stream::{Progress, Stream, entry};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReadStart {
     /// After an ID. For XREADGROUP, this reads the consumer's pending entries.
-    Behind(StreamId),
+    After(StreamId),
     /// `$`: after the last entry.
     Last,
     /// `+`: at the last entry.
@@ -187,7 +187,7 @@ impl ReadStart {
             id => match StreamId::parse(id, 0)? {
                 // Redis represents `>` as the maximum ID.
                 StreamId::MAX if is_grouped => Ok(ReadStart::New),
-                id => Ok(ReadStart::Behind(id)),
+                id => Ok(ReadStart::After(id)),
             },
         }
     }
@@ -222,7 +222,7 @@ pub(crate) fn xread(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
         let Some(stream) = stream else { continue };
         let from = match start {
             ReadStart::Newest => stream.len().saturating_sub(1),
-            ReadStart::Behind(id) => match id.next() {
+            ReadStart::After(id) => match id.next() {
                 Some(first) => stream.seek(first)?.place,
                 None => continue,
             },
@@ -292,7 +292,7 @@ pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
         };
         let (key, now_ms, engine_version) = (cx.key(name), cx.now_ms, cx.version);
         let mut entries = DeferredArray::new(w);
-        let (is_new, left) = cx.change_stream(&key, Growth::Unasked, |edit| {
+        let (is_new, left) = cx.change_stream(&key, Growth::Unchecked, |edit| {
             let Some(mut ledger) = GroupEdit::open(edit, group)? else {
                 return Err(no_group(name, group).into());
             };
@@ -302,7 +302,7 @@ pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
             let mut delivery =
                 Delivery { now_ms, engine_version, count, caps, no_ack, beside: &[] };
             match start {
-                ReadStart::Behind(id) => delivery.redeliver(&mut ledger, id, &mut entries)?,
+                ReadStart::After(id) => delivery.redeliver(&mut ledger, id, &mut entries)?,
                 _ => {
                     if let Some(idle_ms) = claim_ms {
                         delivery.claim_idle(&mut ledger, idle_ms, &mut entries)?;
@@ -477,14 +477,14 @@ mod tests {
 
     #[test]
     fn claim_returns_longest_idle_first() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let entry = |n: u64, beside: &str| format!("*4|$3|{n}-0|*2|$1|f|$1|v|{beside}");
         for n in 1..=5 {
-            bench.run(&[b"XADD", b"s", format!("{n}").as_bytes(), b"f", b"v"]);
+            fixture.run(&[b"XADD", b"s", format!("{n}").as_bytes(), b"f", b"v"]);
         }
-        bench.check(&[("XGROUP CREATE s g 0", "+OK")]);
+        fixture.check(&[("XGROUP CREATE s g 0", "+OK")]);
         for (count, wait_ms) in [(b"1", 10), (b"2", 10)] {
-            bench.run(&[
+            fixture.run(&[
                 b"XREADGROUP",
                 b"GROUP",
                 b"g",
@@ -495,10 +495,10 @@ mod tests {
                 b"s",
                 b">",
             ]);
-            bench.advance_ms(wait_ms);
+            fixture.advance_ms(wait_ms);
         }
         let read = "XREADGROUP GROUP g d CLAIM";
-        bench.check(&[
+        fixture.check(&[
             // New entries follow, up to COUNT.
             (
                 &format!("{read} 20 COUNT 2 STREAMS s >"),
@@ -507,8 +507,8 @@ mod tests {
             ("XDEL s 2", ":1"),
             ("XNACK s g FAIL IDS 1 4", ":1"),
         ]);
-        let now_ms = bench.now_ms();
-        bench.check(&[
+        let now_ms = fixture.now_ms();
+        fixture.check(&[
             (
                 &format!("{read} 10 NOACK STREAMS s >"),
                 &format!(

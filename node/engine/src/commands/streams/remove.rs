@@ -45,7 +45,7 @@ pub(super) struct Trim {
 pub(super) struct Options {
     pub(super) trim: Option<Trim>,
     /// NOMKSTREAM.
-    pub(super) is_for_existing: bool,
+    pub(super) no_mkstream: bool,
     /// Index of XADD's producer argument, and whether an idempotency ID follows it.
     pub(super) producer: Option<(usize, bool)>,
     /// XADD's ID argument, or `None` for `*`.
@@ -58,7 +58,7 @@ impl Options {
     /// Parses the options. Reports errors in the same order as Redis.
     pub(super) fn parse(view: &View<'_>, argv: Argv<'_>, is_xadd: bool) -> Outcome<Options> {
         let mut options =
-            Options { trim: None, is_for_existing: false, producer: None, id: None, end: 2 };
+            Options { trim: None, no_mkstream: false, producer: None, id: None, end: 2 };
         let (mut limit, mut references) = (None, None);
         while let Some(word) = argv.get(options.end) {
             let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
@@ -77,7 +77,7 @@ impl Options {
                 );
                 options.end += 1;
             } else if is_xadd && is(b"NOMKSTREAM") {
-                options.is_for_existing = true;
+                options.no_mkstream = true;
             } else if is_xadd && is(b"IDMPAUTO") && more > 0 {
                 options.read_producer(argv, false)?;
             } else if is_xadd && is(b"IDMP") && more > 1 {
@@ -295,7 +295,7 @@ pub(crate) fn xtrim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     })?;
     let excess = excess.unwrap_or(0);
     if excess > 0 {
-        cx.change_stream(&key, Growth::Unasked, |edit| {
+        cx.change_stream(&key, Growth::Unchecked, |edit| {
             let totals = edit.stream()?.metadata()?;
             trim(edit, &totals, options.trim)?;
             edit.set_metadata(totals)?;
@@ -324,7 +324,7 @@ pub(crate) fn xdel(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     let found = found.unwrap_or_default();
     if let Some(&(_, last)) = found.last() {
         let places: Vec<u64> = found.iter().map(|(place, _)| *place).collect();
-        cx.change_stream(&key, Growth::Unasked, |edit| {
+        cx.change_stream(&key, Growth::Unchecked, |edit| {
             let mut totals = edit.stream()?.metadata()?;
             edit.remove_each(&places)?;
             totals.deleted = totals.deleted.max(last);

@@ -13,21 +13,21 @@ const LAST: &str = "18446744073709551615-18446744073709551615";
 
 /// Creates a stream `s` with entries 1-0, 2-0 ..., each with a value of `len` bytes.
 fn filled(entries: u64, len: usize) -> TestEngine {
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     let value = "v".repeat(len);
     for n in 1..=entries {
         let reply =
-            bench.run(&[b"XADD", b"s", format!("{n}-0").as_bytes(), b"f", value.as_bytes()]);
+            fixture.run(&[b"XADD", b"s", format!("{n}-0").as_bytes(), b"f", value.as_bytes()]);
         assert!(reply.starts_with(b"$"), "{}", reply.escape_ascii());
     }
-    bench
+    fixture
 }
 
 #[test]
 fn ids_increase() {
-    let mut bench = TestEngine::new();
-    let now = bench.now_ms();
-    bench.check(&[
+    let mut fixture = TestEngine::new();
+    let now = fixture.now_ms();
+    fixture.check(&[
         ("XADD s * f v", &format!("$15|{now}-0")),
         ("XADD s * f v", &format!("$15|{now}-1")),
         ("XADD s 5 f v", NOT_GREATER),
@@ -46,17 +46,17 @@ fn ids_increase() {
         ("EXISTS u", ":0"),
     ]);
     // IDs stay unique when the clock goes back.
-    bench.check(&[("XADD u 99999999999999-7 f v", "$16|99999999999999-7")]);
-    bench.check(&[("XADD u * f v", "$16|99999999999999-8")]);
+    fixture.check(&[("XADD u 99999999999999-7 f v", "$16|99999999999999-7")]);
+    fixture.check(&[("XADD u * f v", "$16|99999999999999-8")]);
 }
 
 #[test]
 fn ranges_of_both_forms() {
     for len in [1, 300] {
-        let mut bench = filled(30, len);
+        let mut fixture = filled(30, len);
         let value = format!("${len}|{}", "v".repeat(len));
         let entry = |n: u64| format!("*2|${}|{n}-0|*2|$1|f|{value}", if n < 10 { 3 } else { 4 });
-        bench.check(&[
+        fixture.check(&[
             ("XLEN s", ":30"),
             ("XRANGE s 5 5", &format!("*1|{}", entry(5))),
             ("XRANGE s (5-0 + COUNT 2", &format!("*2|{}|{}", entry(6), entry(7))),
@@ -78,8 +78,8 @@ fn ranges_of_both_forms() {
 #[test]
 fn a_stream_without_entries_stays() {
     for len in [1, 300] {
-        let mut bench = filled(10, len);
-        bench.check(&[
+        let mut fixture = filled(10, len);
+        fixture.check(&[
             ("XDEL s 3 3 99", ":1"),
             ("XTRIM s MAXLEN 0", ":9"),
             ("XLEN s", ":0"),
@@ -96,8 +96,8 @@ fn a_stream_without_entries_stays() {
 
 #[test]
 fn approximate_trims_take_whole_nodes() {
-    let mut bench = filled(1050, 3);
-    bench.check(&[
+    let mut fixture = filled(1050, 3);
+    fixture.check(&[
         ("XTRIM s MAXLEN ~ 1000", ":0"),
         ("XTRIM s MAXLEN ~ 940", ":100"),
         ("XTRIM s MAXLEN = 920", ":30"),
@@ -110,22 +110,22 @@ fn approximate_trims_take_whole_nodes() {
 
 #[test]
 fn approximate_trims_go_by_the_size_of_nodes() {
-    let mut bench = filled(1000, 3);
-    let node_of = |bench: &mut TestEngine, entries| {
+    let mut fixture = filled(1000, 3);
+    let node_of = |fixture: &mut TestEngine, entries| {
         let number = LIMITS.iter().position(|limit| limit.name == "stream-node-max-entries");
         let changes = [(number.expect("a limit"), entries)];
-        assert_eq!(bench.internal(|out| encode_limits(out, &changes)), b"+OK\r\n");
+        assert_eq!(fixture.internal(|out| encode_limits(out, &changes)), b"+OK\r\n");
     };
-    node_of(&mut bench, 7);
-    bench.check(&[("XTRIM s MAXLEN ~ 980", ":14"), ("XTRIM s MAXLEN ~ 0", ":700")]);
-    node_of(&mut bench, 0);
-    bench.check(&[("XTRIM s MAXLEN ~ 100", ":186"), ("XLEN s", ":100")]);
+    node_of(&mut fixture, 7);
+    fixture.check(&[("XTRIM s MAXLEN ~ 980", ":14"), ("XTRIM s MAXLEN ~ 0", ":700")]);
+    node_of(&mut fixture, 0);
+    fixture.check(&[("XTRIM s MAXLEN ~ 100", ":186"), ("XLEN s", ":100")]);
 }
 
 #[test]
 fn option_errors_match_redis() {
-    let mut bench = filled(3, 1);
-    bench.check(&[
+    let mut fixture = filled(3, 1);
+    fixture.check(&[
         (
             "XTRIM s MAXLEN 1 LIMIT 5",
             "-ERR syntax error, LIMIT cannot be used without the special ~ option",
@@ -150,15 +150,15 @@ fn option_errors_match_redis() {
         ("XREAD BLOCK 0 COUNT 1 STREAMS t s 0 2", "*1|*2|$1|s|*1|*2|$3|3-0|*2|$1|f|$1|v"),
         ("XLEN s t", "-ERR wrong number of arguments for 'xlen' command"),
     ]);
-    bench.set_proto(Proto::Resp3);
-    bench.check(&[("XREAD STREAMS s 2", "%1|$1|s|*1|*2|$3|3-0|*2|$1|f|$1|v")]);
+    fixture.set_proto(Proto::Resp3);
+    fixture.check(&[("XREAD STREAMS s 2", "%1|$1|s|*1|*2|$3|3-0|*2|$1|f|$1|v")]);
 }
 
 #[test]
 fn plus_reads_the_last_existing_entry() {
-    let mut bench = filled(3, 1);
+    let mut fixture = filled(3, 1);
     let newest = |n: u64| format!("*1|*2|$1|s|*1|*2|$3|{n}-0|*2|$1|f|$1|v");
-    bench.check(&[
+    fixture.check(&[
         ("XREAD COUNT 5 STREAMS none s + +", &newest(3)),
         ("XDEL s 3", ":1"),
         ("XREAD BLOCK 0 STREAMS s +", &newest(2)),
@@ -176,9 +176,9 @@ fn plus_reads_the_last_existing_entry() {
 
 #[test]
 fn delivered_entries_are_pending_until_acknowledged() {
-    let mut bench = filled(3, 1);
+    let mut fixture = filled(3, 1);
     let entry = |n: u64| format!("*2|$3|{n}-0|*2|$1|f|$1|v");
-    bench.check(&[
+    fixture.check(&[
         ("XGROUP CREATE s g 0", "+OK"),
         ("XGROUP CREATE s g 0", "-BUSYGROUP Consumer Group name already exists"),
         (
@@ -192,8 +192,8 @@ fn delivered_entries_are_pending_until_acknowledged() {
         ("XDEL s 2", ":1"),
         ("XREADGROUP GROUP g alice STREAMS s 0", "*1|*2|$1|s|*1|*2|$3|2-0|*-1"),
     ]);
-    bench.advance_ms(500);
-    bench.check(&[
+    fixture.advance_ms(500);
+    fixture.check(&[
         ("XPENDING s g IDLE 500 - + 10", "*2|*4|$3|2-0|$5|alice|:500|:1|*4|$3|3-0|$3|bob|:500|:1"),
         ("XPENDING s g - + 10 bob", "*1|*4|$3|3-0|$3|bob|:500|:1"),
         ("XCLAIM s g alice 501 3", "*0"),
@@ -211,8 +211,8 @@ fn delivered_entries_are_pending_until_acknowledged() {
         ("XGROUP DESTROY s g", ":1"),
         ("XGROUP DESTROY s g", ":0"),
     ]);
-    let store = bench.engine.store();
-    let record = store.get(bench.db, &store.key(b"s")).unwrap().unwrap();
+    let store = fixture.engine.store();
+    let record = store.get(fixture.db, &store.key(b"s")).unwrap().unwrap();
     let mut left = 0;
     let count = &mut |_: &[u8], _: &[u8]| {
         left += 1;
@@ -224,8 +224,8 @@ fn delivered_entries_are_pending_until_acknowledged() {
 
 #[test]
 fn published_attacks_are_answered() {
-    let mut bench = filled(3, 1);
-    bench.check(&[
+    let mut fixture = filled(3, 1);
+    fixture.check(&[
         ("XGROUP CREATE s g 0", "+OK"),
         ("XREADGROUP GROUP g c COUNT 9223372036854775807 NOACK STREAMS s >", &{
             let entries: String = (1..=3).map(|n| format!("|*2|$3|{n}-0|*2|$1|f|$1|v")).collect();
@@ -259,7 +259,7 @@ fn published_attacks_are_answered() {
         &[b"XREADGROUP", b"GROUP", b"g", &name, b"STREAMS", b"s", b">"],
         &[b"XCLAIM", b"s", b"g", &name, b"0", b"1"],
     ] {
-        let reply = bench.run(words);
+        let reply = fixture.run(words);
         assert!(reply.starts_with(b"-ERR a name of 20000 bytes"), "{}", reply.escape_ascii());
     }
 }
@@ -267,8 +267,8 @@ fn published_attacks_are_answered() {
 #[test]
 fn emits_keyspace_events() {
     use crate::{EventClasses, EventPayload};
-    let mut bench = filled(3, 1);
-    bench.engine.watches().listen(EventClasses::STREAM.or(EventClasses::GENERIC));
+    let mut fixture = filled(3, 1);
+    fixture.engine.watches().listen(EventClasses::STREAM.or(EventClasses::GENERIC));
     for (command, wanted) in [
         ("XADD s 4 f v", "xadd"),
         ("XADD s MAXLEN 1 5 f v", "xadd xtrim"),
@@ -284,8 +284,8 @@ fn emits_keyspace_events() {
         ("XGROUP DESTROY s g", "xgroup-destroy"),
         ("XSETID s 9", "xsetid"),
     ] {
-        bench.run_line(command);
-        let told: Vec<_> = bench.engine.watches().events.take().key_events;
+        fixture.run_line(command);
+        let told: Vec<_> = fixture.engine.watches().events.take().key_events;
         let names = told.iter().map(|told| match &told.what {
             EventPayload::Event { name, .. } => &**name,
             _ => "?",
@@ -296,12 +296,12 @@ fn emits_keyspace_events() {
 
 #[test]
 fn a_long_entry_is_found_by_its_id() {
-    let mut bench = filled(3, 1);
+    let mut fixture = filled(3, 1);
     let long = vec![b'x'; 100_000];
-    bench.run(&[b"XADD", b"s", b"4", b"f", &long]);
-    bench.run(&[b"XADD", b"s", b"5", b"f", b"v"]);
-    assert!(bench.run(&[b"XRANGE", b"s", b"4", b"4"]).len() > 100_000);
-    bench.check(&[
+    fixture.run(&[b"XADD", b"s", b"4", b"f", &long]);
+    fixture.run(&[b"XADD", b"s", b"5", b"f", b"v"]);
+    assert!(fixture.run(&[b"XRANGE", b"s", b"4", b"4"]).len() > 100_000);
+    fixture.check(&[
         ("XRANGE s 5 +", "*1|*2|$3|5-0|*2|$1|f|$1|v"),
         ("XDEL s 4", ":1"),
         ("XRANGE s (3 4", "*0"),
@@ -310,13 +310,13 @@ fn a_long_entry_is_found_by_its_id() {
 
 #[test]
 fn producer_retries_are_deduplicated() {
-    let mut bench = TestEngine::new();
-    let now = bench.now_ms();
+    let mut fixture = TestEngine::new();
+    let now = fixture.now_ms();
     let [first, second, third] = [0, 1, 2].map(|seq| format!("$15|{now}-{seq}"));
     let only_new = "-ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs";
     let twice = "-ERR syntax error, IDMP/IDMPAUTO specified multiple times";
     let clear = "idmp-duration|:100|$12|idmp-maxsize|:100|$12|pids-tracked|:0|$12|iids-tracked|:0";
-    bench.check(&[
+    fixture.check(&[
         ("XADD s NOMKSTREAM IDMP p i * a 1", "$-1"),
         ("XADD s IDMP p i * a 1", &first),
         ("XADD s IDMP p i MAXLEN 0 * a 2", &first),
@@ -344,31 +344,31 @@ fn producer_retries_are_deduplicated() {
         ([b"IDMP", b"p", b"", b"*"], "IDMP requires a non-empty idempotent ID"),
         ([b"IDMPAUTO", b"", b"*", b"f"], "IDMPAUTO requires a non-empty producer ID"),
     ] {
-        let reply = bench.run(&[&[&b"XADD"[..], b"s"][..], &arguments, &[b"f", b"v"]].concat());
+        let reply = fixture.run(&[&[&b"XADD"[..], b"s"][..], &arguments, &[b"f", b"v"]].concat());
         assert_eq!(reply, format!("-ERR syntax error, {text}\r\n").as_bytes());
     }
-    let told = bench.run(&[b"XINFO", b"STREAM", b"s"]);
+    let told = fixture.run(&[b"XINFO", b"STREAM", b"s"]);
     let told = String::from_utf8(told).expect("text").replace("\r\n", "|");
     let counted = "pids-tracked|:2|$12|iids-tracked|:3|$10|iids-added|:3|$15|iids-duplicates|:3";
     assert!(told.contains(counted), "{told}");
-    bench.advance_ms(100_000);
-    let told = bench.run(&[b"XINFO", b"STREAM", b"s"]);
+    fixture.advance_ms(100_000);
+    let told = fixture.run(&[b"XINFO", b"STREAM", b"s"]);
     let told = String::from_utf8(told).expect("text").replace("\r\n", "|");
     assert!(told.contains(clear), "{told}");
     let later = format!("$15|{}-0", now + 100_000);
-    bench.check(&[("XADD s IDMP p i * a 1", &later), ("XADD s IDMP p i * a 1", &later)]);
+    fixture.check(&[("XADD s IDMP p i * a 1", &later), ("XADD s IDMP p i * a 1", &later)]);
 }
 
 #[test]
 fn a_stream_forgets_the_oldest_ids_of_its_producers() {
-    let mut bench = TestEngine::new();
-    bench.check(&[("XGROUP CREATE s g $ MKSTREAM", "+OK"), ("XCFGSET s IDMP-MAXSIZE 2", "+OK")]);
+    let mut fixture = TestEngine::new();
+    fixture.check(&[("XGROUP CREATE s g $ MKSTREAM", "+OK"), ("XCFGSET s IDMP-MAXSIZE 2", "+OK")]);
     let mut add = |producer: &str, id: &str| {
-        bench.advance_ms(1);
-        let before = bench.run(&[b"XLEN", b"s"]);
+        fixture.advance_ms(1);
+        let before = fixture.run(&[b"XLEN", b"s"]);
         let id = id.as_bytes();
-        bench.run(&[b"XADD", b"s", b"IDMP", producer.as_bytes(), id, b"*", b"a", b"1"]);
-        bench.run(&[b"XLEN", b"s"]) != before
+        fixture.run(&[b"XADD", b"s", b"IDMP", producer.as_bytes(), id, b"*", b"a", b"1"]);
+        fixture.run(&[b"XLEN", b"s"]) != before
     };
     let long = "p".repeat(5000);
     for producer in ["p", &long] {
@@ -378,12 +378,12 @@ fn a_stream_forgets_the_oldest_ids_of_its_producers() {
     }
     // An idle producer expires while others send.
     (0..50).for_each(|number| assert!(add(&format!("once:{number}"), "1")));
-    bench.advance_ms(100_000);
+    fixture.advance_ms(100_000);
     for number in 0..200 {
         let id = format!("{number}");
-        bench.run(&[b"XADD", b"s", b"IDMP", b"p", id.as_bytes(), b"*", b"a", b"1"]);
+        fixture.run(&[b"XADD", b"s", b"IDMP", b"p", id.as_bytes(), b"*", b"a", b"1"]);
     }
-    let cx = &mut bench.engine;
+    let cx = &mut fixture.engine;
     let record = cx.record(cairn_store::Db(0), b"s").expect("a stream");
     let stream = crate::values::stream::Stream::of(&cx.store().view(), &record).expect("sound");
     let tree = stream.groups().expect("in trees").0;
@@ -397,23 +397,23 @@ fn a_stream_forgets_the_oldest_ids_of_its_producers() {
 #[test]
 fn names_of_groups_and_consumers_are_served_up_to_their_limit() {
     for len in [1000, 1001, 14_990, 15_000] {
-        let mut bench = filled(3, 1);
+        let mut fixture = filled(3, 1);
         let [group, a, b, c, d] = ["g", "a", "b", "c", "d"].map(|letter| letter.repeat(len));
         let one = |name: &str| format!("*2|${len}|{name}|$1|1");
         let pending = format!("*4|:3|$3|1-0|$3|3-0|*3|{}|{}|{}", one(&b), one(&c), one(&d));
-        bench.check(&[
+        fixture.check(&[
             (&format!("XGROUP CREATE s {group} 0"), "+OK"),
             (&format!("XGROUP CREATECONSUMER s {group} {a}"), ":1"),
         ]);
         let read = format!("XREADGROUP GROUP {group} {b} STREAMS s >");
-        assert!(bench.run_line(&read).starts_with(b"*1"));
-        bench.check(&[
+        assert!(fixture.run_line(&read).starts_with(b"*1"));
+        fixture.check(&[
             (&format!("XCLAIM s {group} {c} 0 1-0 JUSTID"), "*1|$3|1-0"),
             (&format!("XAUTOCLAIM s {group} {d} 0 3-0 JUSTID"), "*3|$3|0-0|*1|$3|3-0|*0"),
             (&format!("XPENDING s {group}"), &pending),
         ]);
-        assert_eq!(restored_copy(&mut bench), b"+OK\r\n");
-        bench.check(&[
+        assert_eq!(restored_copy(&mut fixture), b"+OK\r\n");
+        fixture.check(&[
             (&format!("XPENDING copy {group}"), &pending),
             (&format!("XPENDING copy {group} - + 1"), &format!("*1|*4|$3|1-0|${len}|{c}|:0|:1")),
             (&format!("XACK copy {group} 1-0"), ":1"),
@@ -421,8 +421,8 @@ fn names_of_groups_and_consumers_are_served_up_to_their_limit() {
             (&format!("XGROUP DESTROY copy {group}"), ":1"),
         ]);
     }
-    let (mut bench, name) = (filled(1, 1), "n".repeat(15_001));
-    bench.check(&[("XGROUP CREATE s g 0", "+OK")]);
+    let (mut fixture, name) = (filled(1, 1), "n".repeat(15_001));
+    fixture.check(&[("XGROUP CREATE s g 0", "+OK")]);
     for command in [
         "XGROUP CREATE s NAME 0",
         "XGROUP CREATECONSUMER s g NAME",
@@ -430,28 +430,29 @@ fn names_of_groups_and_consumers_are_served_up_to_their_limit() {
         "XCLAIM s g NAME 0 1-0 FORCE",
         "XAUTOCLAIM s g NAME 0 0",
     ] {
-        bench.check(&[(&command.replace("NAME", &name), TOO_LONG), ("XINFO CONSUMERS s g", "*0")]);
+        fixture
+            .check(&[(&command.replace("NAME", &name), TOO_LONG), ("XINFO CONSUMERS s g", "*0")]);
     }
 }
 
 const TOO_LONG: &str = "-ERR a name of 15001 bytes is longer than the 15000 allowed";
 
 /// Dumps `s` and restores it as `copy`.
-fn restored_copy(bench: &mut TestEngine) -> Vec<u8> {
-    let dumped = bench.run(&[b"DUMP", b"s"]);
+fn restored_copy(fixture: &mut TestEngine) -> Vec<u8> {
+    let dumped = fixture.run(&[b"DUMP", b"s"]);
     let start = dumped.iter().position(|byte| *byte == b'\n').expect("a line") + 1;
-    bench.run(&[b"RESTORE", b"copy", b"0", &dumped[start..dumped.len() - 2]])
+    fixture.run(&[b"RESTORE", b"copy", b"0", &dumped[start..dumped.len() - 2]])
 }
 
 /// Engine version 3 halted on a long consumer name, so its log may end with one. Names that it
 /// rejected must still be rejected.
 #[test]
 fn long_names_in_an_older_log_replay() {
-    let mut bench = TestEngine::before_upgrade();
-    bench.check(&[
+    let mut fixture = TestEngine::before_upgrade();
+    fixture.check(&[
         ("XGROUP CREATE s g $ MKSTREAM", "+OK"),
         (&format!("XGROUP CREATE s {} $", "g".repeat(15_000)), TOO_LONG),
         (&format!("XGROUP CREATECONSUMER s g {}", "c".repeat(1001)), ":1"),
     ]);
-    assert_eq!(restored_copy(&mut bench), b"+OK\r\n");
+    assert_eq!(restored_copy(&mut fixture), b"+OK\r\n");
 }

@@ -133,8 +133,8 @@ mod tests {
 
     #[test]
     fn set_compares_the_current_value() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SET s hello", "+OK"),
             ("SET s new IFEQ x", "$-1"),
             ("SET s new IFEQ hello", "+OK"),
@@ -163,8 +163,8 @@ mod tests {
 
     #[test]
     fn conditions_of_set_go_together_as_in_redis() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SET s v", "+OK"),
             // A trailing NX or XX applies too.
             ("SET s a IFEQ v NX", "$-1"),
@@ -192,11 +192,11 @@ mod tests {
 
     #[test]
     fn keys_are_deleted_if_they_hold_a_value() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let arity = "-ERR wrong number of arguments for 'delex' command";
         let condition = "-ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE";
         let string = "-ERR Key should be of string type if conditions are specified";
-        bench.check(&[
+        fixture.check(&[
             ("DELEX none", ":0"),
             ("DELEX none FOO bar", ":0"),
             ("DELEX none IFNE a", ":0"),
@@ -222,29 +222,29 @@ mod tests {
             ("DELIFEQ l a", WRONG),
             ("SET s hello PX 5", "+OK"),
         ]);
-        bench.advance_ms(5);
-        bench.check(&[("DELEX s IFEQ hello", ":0"), ("DELIFEQ s hello", ":0"), ("DBSIZE", ":1")]);
+        fixture.advance_ms(5);
+        fixture.check(&[("DELEX s IFEQ hello", ":0"), ("DELIFEQ s hello", ":0"), ("DBSIZE", ":1")]);
     }
 
     #[test]
     fn large_values_are_compared_and_digested_in_place() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let (long, mut other) = (vec![b'a'; 2_000_000], vec![b'a'; 2_000_000]);
         other[1_999_999] = b'b';
-        bench.run(&[b"SET", b"s", &long]);
-        assert_eq!(bench.run(&[b"DIGEST", b"s"]), b"$16\r\n293afa13cbf0d7d6\r\n");
-        assert_eq!(bench.run(&[b"DELIFEQ", b"s", &other]), b":0\r\n");
+        fixture.run(&[b"SET", b"s", &long]);
+        assert_eq!(fixture.run(&[b"DIGEST", b"s"]), b"$16\r\n293afa13cbf0d7d6\r\n");
+        assert_eq!(fixture.run(&[b"DELIFEQ", b"s", &other]), b":0\r\n");
         // Large arguments are staged before their command.
-        bench.stage(7, &other);
+        fixture.stage(7, &other);
         let set: &[&[u8]] = &[b"SET", b"s", b"v", b"IFEQ", &other];
-        assert_eq!(bench.run_staged(set, &[(4, 7)]), b"$-1\r\n");
-        bench.stage(8, &long);
-        bench.stage(9, &other);
+        assert_eq!(fixture.run_staged(set, &[(4, 7)]), b"$-1\r\n");
+        fixture.stage(8, &long);
+        fixture.stage(9, &other);
         let set: &[&[u8]] = &[b"SET", b"s", &other, b"IFEQ", &long];
-        assert_eq!(bench.run_staged(set, &[(2, 9), (4, 8)]), b"+OK\r\n");
-        bench.stage(10, &other);
+        assert_eq!(fixture.run_staged(set, &[(2, 9), (4, 8)]), b"+OK\r\n");
+        fixture.stage(10, &other);
         let delete: &[&[u8]] = &[b"DELEX", b"s", b"IFEQ", &other];
-        assert_eq!(bench.run_staged(delete, &[(3, 10)]), b":1\r\n");
-        assert_eq!(bench.engine.store().len(cairn_store::Db::STAGE), 0);
+        assert_eq!(fixture.run_staged(delete, &[(3, 10)]), b":1\r\n");
+        assert_eq!(fixture.engine.store().len(cairn_store::Db::STAGE), 0);
     }
 }

@@ -87,8 +87,8 @@ mod tests {
 
     #[test]
     fn integers() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("INCR k", ":1"),
             ("INCRBY k 41", ":42"),
             ("DECR k", ":41"),
@@ -114,8 +114,8 @@ mod tests {
 
     #[test]
     fn an_appended_number_counts_and_becomes_int_again() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SET k 1", "+OK"),
             ("APPEND k 0", ":2"),
             ("OBJECT ENCODING k", "$3|raw"),
@@ -126,22 +126,22 @@ mod tests {
 
     #[test]
     fn increments_keep_the_ttl() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SET k 1 EX 10", "+OK"),
             ("INCR k", ":2"),
             ("TTL k", ":10"),
             ("INCRBYFLOAT k 0.5", "$3|2.5"),
             ("TTL k", ":10"),
         ]);
-        bench.advance_ms(10_000);
-        bench.check(&[("INCR k", ":1"), ("TTL k", ":-1")]);
+        fixture.advance_ms(10_000);
+        fixture.check(&[("INCR k", ":1"), ("TTL k", ":-1")]);
     }
 
     #[test]
     fn floats() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("INCRBYFLOAT k 10.50", "$4|10.5"),
             ("INCRBYFLOAT k 0.1", "$4|10.6"),
             ("INCRBYFLOAT k -5", "$3|5.6"),
@@ -158,8 +158,8 @@ mod tests {
             ("SET k 1e45", "+OK"),
             ("INCRBYFLOAT k 0", "$46|1000000000000000000010386253980881820456058880"),
         ]);
-        bench.check(&[("OBJECT ENCODING k", "$3|raw")]);
-        bench.run(&[b"SET", b"k", b"1\x001"]);
-        bench.check(&[("INCRBYFLOAT k 1", NOT_FLOAT)]);
+        fixture.check(&[("OBJECT ENCODING k", "$3|raw")]);
+        fixture.run(&[b"SET", b"k", b"1\x001"]);
+        fixture.check(&[("INCRBYFLOAT k 1", NOT_FLOAT)]);
     }
 }

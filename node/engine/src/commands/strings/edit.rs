@@ -114,8 +114,8 @@ mod tests {
 
     #[test]
     fn appends() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("APPEND k 12", ":2"),
             ("OBJECT ENCODING k", "$3|int"),
             ("APPEND k 3", ":3"),
@@ -125,33 +125,37 @@ mod tests {
             ("APPEND t y", ":2"),
             ("TTL t", ":10"),
         ]);
-        bench.advance_ms(10_000);
-        bench.check(&[("APPEND t z", ":1"), ("TTL t", ":-1"), ("OBJECT ENCODING t", "$6|embstr")]);
-        assert_eq!(bench.run(&[b"APPEND", b"t", b""]), b":1\r\n");
-        bench.check(&[("OBJECT ENCODING t", "$3|raw")]);
-        assert_eq!(bench.run(&[b"APPEND", b"empty", b""]), b":0\r\n");
-        bench.check(&[("EXISTS empty", ":1"), ("OBJECT ENCODING empty", "$6|embstr")]);
+        fixture.advance_ms(10_000);
+        fixture.check(&[
+            ("APPEND t z", ":1"),
+            ("TTL t", ":-1"),
+            ("OBJECT ENCODING t", "$6|embstr"),
+        ]);
+        assert_eq!(fixture.run(&[b"APPEND", b"t", b""]), b":1\r\n");
+        fixture.check(&[("OBJECT ENCODING t", "$3|raw")]);
+        assert_eq!(fixture.run(&[b"APPEND", b"empty", b""]), b":0\r\n");
+        fixture.check(&[("EXISTS empty", ":1"), ("OBJECT ENCODING empty", "$6|embstr")]);
     }
 
     #[test]
     fn a_value_grows_from_inline_to_chunks() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let piece = [b'x'; 5000];
         let mut whole = Vec::new();
         for _ in 0..10 {
-            bench.run(&[b"APPEND", b"k", &piece]);
+            fixture.run(&[b"APPEND", b"k", &piece]);
             whole.extend_from_slice(&piece);
         }
-        bench.check(&[("SETRANGE k 16380 0123456789", ":50000")]);
+        fixture.check(&[("SETRANGE k 16380 0123456789", ":50000")]);
         whole[16380..16390].copy_from_slice(b"0123456789");
-        let reply = bench.run(&[b"GET", b"k"]);
+        let reply = fixture.run(&[b"GET", b"k"]);
         assert_eq!(reply, [&b"$50000\r\n"[..], &whole, b"\r\n"].concat());
     }
 
     #[test]
     fn writes_ranges() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SETRANGE k 3 abc", ":6"),
             ("GET k", "$6|\0\0\0abc"),
             ("OBJECT ENCODING k", "$3|raw"),
@@ -171,15 +175,15 @@ mod tests {
             ("EXISTS new", ":0"),
         ]);
         for (key, len) in [(&b"k"[..], &b":9\r\n"[..]), (b"absent", b":0\r\n")] {
-            assert_eq!(bench.run(&[b"SETRANGE", key, b"536870912", b""]), len);
+            assert_eq!(fixture.run(&[b"SETRANGE", key, b"536870912", b""]), len);
         }
-        bench.check(&[("EXISTS absent", ":0")]);
+        fixture.check(&[("EXISTS absent", ":0")]);
     }
 
     #[test]
     fn the_longest_string_can_be_made_and_no_longer_one() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SETRANGE k 536870911 x", ":536870912"),
             ("APPEND k y", TOO_LONG),
             ("SETRANGE k 536870911 yz", TOO_LONG),
@@ -193,25 +197,25 @@ mod tests {
     #[test]
     fn a_full_store_keeps_what_it_has() {
         let oom = b"-OOM command not allowed when used memory > 'maxmemory'.\r\n";
-        let mut bench = TestEngine::full_at(256 * 1024);
+        let mut fixture = TestEngine::full_at(256 * 1024);
         let value = vec![b'x'; 300 * 1024];
-        bench.check(&[("SET k abc", "+OK")]);
-        assert_eq!(bench.run(&[b"APPEND", b"k", &value]), oom);
-        assert_eq!(bench.run(&[b"SET", b"k", &value]), oom);
-        assert_eq!(bench.run(&[b"SET", b"k", &value, b"GET"]), oom);
-        assert_eq!(bench.run(&[b"SETRANGE", b"k", b"300000", b"x"]), oom);
-        assert_eq!(bench.run(&[b"SETRANGE", b"new", b"300000", b"x"]), oom);
-        bench.check(&[("GET k", "$3|abc"), ("EXISTS new", ":0"), ("DEL k", ":1")]);
+        fixture.check(&[("SET k abc", "+OK")]);
+        assert_eq!(fixture.run(&[b"APPEND", b"k", &value]), oom);
+        assert_eq!(fixture.run(&[b"SET", b"k", &value]), oom);
+        assert_eq!(fixture.run(&[b"SET", b"k", &value, b"GET"]), oom);
+        assert_eq!(fixture.run(&[b"SETRANGE", b"k", b"300000", b"x"]), oom);
+        assert_eq!(fixture.run(&[b"SETRANGE", b"new", b"300000", b"x"]), oom);
+        fixture.check(&[("GET k", "$3|abc"), ("EXISTS new", ":0"), ("DEL k", ":1")]);
     }
 
     #[test]
     fn edit_needs_free_space_only_for_growth() {
-        let mut bench = TestEngine::full_at(1024 * 1024);
+        let mut fixture = TestEngine::full_at(1024 * 1024);
         let value = vec![b'x'; 600 * 1024];
-        bench.run(&[b"SET", b"k", &value]);
-        bench.check(&[("APPEND k y", ":614401"), ("SETRANGE k 614400 z", ":614401")]);
-        let reply = bench.run(&[b"APPEND", b"k", &value]);
+        fixture.run(&[b"SET", b"k", &value]);
+        fixture.check(&[("APPEND k y", ":614401"), ("SETRANGE k 614400 z", ":614401")]);
+        let reply = fixture.run(&[b"APPEND", b"k", &value]);
         assert!(reply.starts_with(b"-OOM"), "{}", reply.escape_ascii());
-        bench.check(&[("STRLEN k", ":614401")]);
+        fixture.check(&[("STRLEN k", ":614401")]);
     }
 }

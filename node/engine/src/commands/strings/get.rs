@@ -115,8 +115,8 @@ mod tests {
 
     #[test]
     fn reads() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("GET k", "$-1"),
             ("STRLEN k", ":0"),
             ("GETRANGE k 0 -1", "$0|"),
@@ -133,14 +133,14 @@ mod tests {
 
     #[test]
     fn large_values_come_back_whole_and_in_part() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let large: Vec<u8> = (0..100_000u32).map(|n| (n % 251) as u8).collect();
-        bench.run(&[b"SET", b"k", &large]);
-        let reply = bench.run(&[b"GET", b"k"]);
+        fixture.run(&[b"SET", b"k", &large]);
+        let reply = fixture.run(&[b"GET", b"k"]);
         assert_eq!(reply, [&b"$100000\r\n"[..], &large, b"\r\n"].concat());
         for (from, to) in [(0, 0), (16_367, 16_369), (16_000, 50_000), (99_999, 99_999)] {
             let (start, end) = (from.to_string(), to.to_string());
-            let reply = bench.run(&[b"GETRANGE", b"k", start.as_bytes(), end.as_bytes()]);
+            let reply = fixture.run(&[b"GETRANGE", b"k", start.as_bytes(), end.as_bytes()]);
             let part = &large[from..=to];
             let header = format!("${}\r\n", part.len());
             assert_eq!(reply, [header.as_bytes(), part, b"\r\n"].concat());

@@ -32,7 +32,7 @@ struct Options<'a> {
     expire: Option<(ExpiryFormat, &'a [u8])>,
     persists: bool,
     /// ENX: set a TTL only if the key has none.
-    keeps_deadline: bool,
+    keeps_existing_ttl: bool,
 }
 
 impl<'a> Options<'a> {
@@ -43,7 +43,7 @@ impl<'a> Options<'a> {
                 || take_value(&mut options.lower, "LBOUND", &mut args)
                 || take_value(&mut options.upper, "UBOUND", &mut args)
                 || take_word(&mut options.saturates, "SATURATE", &mut args)
-                || take_word(&mut options.keeps_deadline, "ENX", &mut args)
+                || take_word(&mut options.keeps_existing_ttl, "ENX", &mut args)
                 || options.expire.is_none()
                     && take_word(&mut options.persists, "PERSIST", &mut args)
                 || options.take_expire(&mut args))
@@ -51,7 +51,7 @@ impl<'a> Options<'a> {
                 return Err(WireError::Syntax.into());
             }
         }
-        if options.persists && options.keeps_deadline {
+        if options.persists && options.keeps_existing_ttl {
             return Err(WireError::Syntax.into());
         }
         Ok(options)
@@ -103,7 +103,7 @@ impl<'a> Options<'a> {
         if !is_bounded {
             return Err(Failure::reply("ERR LBOUND can't be greater than UBOUND"));
         }
-        if self.keeps_deadline && self.expire.is_none() {
+        if self.keeps_existing_ttl && self.expire.is_none() {
             return Err(Failure::reply("ERR ENX flag requires an expiration"));
         }
         let name = CommandId::IncrEx.spec().name;
@@ -244,7 +244,7 @@ fn put(
     new_deadline: Option<u64>,
     options: &Options<'_>,
 ) -> Outcome {
-    let expires = new_deadline.is_some() && !(options.keeps_deadline && old_deadline.is_some());
+    let expires = new_deadline.is_some() && !(options.keeps_existing_ttl && old_deadline.is_some());
     let deadline = match (expires, options.persists) {
         (true, _) => new_deadline,
         (_, true) => None,
@@ -273,8 +273,8 @@ mod tests {
 
     #[test]
     fn integers_stay_within_their_bounds() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("INCREX k", "*2|:1|:1"),
             ("INCREX k BYINT 9", "*2|:10|:9"),
             ("INCREX k UBOUND 11", "*2|:11|:1"),
@@ -301,8 +301,8 @@ mod tests {
 
     #[test]
     fn floats_stay_within_their_bounds() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SET f 10.5", "+OK"),
             ("INCREX f BYFLOAT 0.1", "*2|$4|10.6|$3|0.1"),
             ("INCREX f BYFLOAT 5 UBOUND 12", "*2|$4|10.6|$1|0"),
@@ -323,16 +323,16 @@ mod tests {
             ("STRLEN f", ":6"),
         ]);
         // Saturates at the largest long double, which is printed in full.
-        bench.run(&[b"INCREX", b"f", b"BYFLOAT", b"1e4932", b"SATURATE"]);
-        bench.check(&[("STRLEN f", ":4933"), ("GETRANGE f 0 9", "$10|1189731495")]);
-        bench.set_proto(Proto::Resp3);
-        bench.check(&[("SET f 1", "+OK"), ("INCREX f BYFLOAT 1.5", "*2|,2.5|,1.5")]);
+        fixture.run(&[b"INCREX", b"f", b"BYFLOAT", b"1e4932", b"SATURATE"]);
+        fixture.check(&[("STRLEN f", ":4933"), ("GETRANGE f 0 9", "$10|1189731495")]);
+        fixture.set_proto(Proto::Resp3);
+        fixture.check(&[("SET f 1", "+OK"), ("INCREX f BYFLOAT 1.5", "*2|,2.5|,1.5")]);
     }
 
     #[test]
     fn ttls_are_set_kept_and_cleared() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("INCREX k EX 10", "*2|:1|:1"),
             ("TTL k", ":10"),
             ("INCREX k", "*2|:2|:1"),
@@ -353,8 +353,8 @@ mod tests {
 
     #[test]
     fn error_precedence_matches_redis() {
-        let mut bench = TestEngine::new();
-        bench.check(&[("RPUSH l a", ":1"), ("SET s abc", "+OK")]);
+        let mut fixture = TestEngine::new();
+        fixture.check(&[("RPUSH l a", ":1"), ("SET s abc", "+OK")]);
         for options in [
             "BYINT",
             "BYINT 5 BYINT 6",
@@ -371,7 +371,7 @@ mod tests {
             "KEEPTTL",
             "FOO",
         ] {
-            bench.check(&[(&format!("INCREX l {options}"), SYNTAX)]);
+            fixture.check(&[(&format!("INCREX l {options}"), SYNTAX)]);
         }
         let crossed = "-ERR LBOUND can't be greater than UBOUND";
         for (options, wanted) in [
@@ -388,9 +388,9 @@ mod tests {
             ("EX x", "-ERR value is not an integer or out of range"),
             ("BYINT 1", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
         ] {
-            bench.check(&[(&format!("INCREX l {options}"), wanted)]);
+            fixture.check(&[(&format!("INCREX l {options}"), wanted)]);
         }
-        bench.check(&[
+        fixture.check(&[
             ("INCREX s", "-ERR value is not an integer or out of range"),
             ("INCREX s BYFLOAT 1", "-ERR value is not a valid float"),
         ]);

@@ -125,8 +125,8 @@ mod tests {
 
     #[test]
     fn replies_with_text_length_or_matches() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("MSET a ohmytext b mynewtext", "+OK"),
             ("LCS a b", "$6|mytext"),
             ("LCS a b LEN", ":6"),
@@ -140,14 +140,14 @@ mod tests {
             ("LCS absent a LEN", ":0"),
             ("LCS absent a IDX", "*4|$7|matches|*0|$3|len|:0"),
         ]);
-        bench.set_proto(Proto::Resp3);
-        bench.check(&[("LCS absent a IDX", "%2|$7|matches|*0|$3|len|:0")]);
+        fixture.set_proto(Proto::Resp3);
+        fixture.check(&[("LCS absent a IDX", "%2|$7|matches|*0|$3|len|:0")]);
     }
 
     #[test]
     fn refuses_what_redis_refuses() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("LCS a b FOO", "-ERR syntax error"),
             ("LCS a b MINMATCHLEN", "-ERR syntax error"),
             ("LCS a b MINMATCHLEN x", "-ERR value is not an integer or out of range"),
@@ -157,8 +157,8 @@ mod tests {
             ),
         ]);
         let large = vec![b'x'; 20_000];
-        bench.run(&[b"SET", b"a", &large]);
-        bench.check(&[(
+        fixture.run(&[b"SET", b"a", &large]);
+        fixture.check(&[(
             "LCS a a LEN",
             "-ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
         )]);

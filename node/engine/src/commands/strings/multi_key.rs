@@ -36,7 +36,7 @@ pub(crate) fn mget(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
 /// MSET key value [key value ...]
 pub(crate) fn mset(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     check_pairs(argv, CommandId::MSet)?;
-    set_pairs(cx, argv, pairs(argv), Lifetime::Endless)?;
+    set_pairs(cx, argv, pairs(argv), Lifetime::Persistent)?;
     w.ok();
     Ok(())
 }
@@ -46,7 +46,7 @@ pub(crate) fn msetnx(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     check_pairs(argv, CommandId::MSetNx)?;
     let proceed = existence_matches(cx, argv, pairs(argv), false)?;
     if proceed {
-        set_pairs(cx, argv, pairs(argv), Lifetime::Endless)?;
+        set_pairs(cx, argv, pairs(argv), Lifetime::Persistent)?;
     }
     w.int(proceed.into());
     Ok(())
@@ -65,8 +65,8 @@ pub(crate) fn msetex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let options = Options::parse(Args::new(argv, end), OptionSyntax::MSetEx)?;
     let lifetime = match options.expiry_time(cx.now_ms, CommandId::MSetEx)? {
         Some(deadline_ms) => Lifetime::Until(deadline_ms),
-        None if options.keep_ttl => Lifetime::Kept,
-        None => Lifetime::Endless,
+        None if options.keep_ttl => Lifetime::KeepTtl,
+        None => Lifetime::Persistent,
     };
     let pairs = (2..end).step_by(2);
     let proceed = match options.only_if {
@@ -102,11 +102,11 @@ fn check_pairs(argv: Argv<'_>, command: CommandId) -> Outcome {
 /// The TTL to set.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Lifetime {
-    Endless,
+    Persistent,
     /// An expiry time. If it is in the past, the keys are deleted.
     Until(u64),
     /// KEEPTTL.
-    Kept,
+    KeepTtl,
 }
 
 /// Returns the argument positions of the keys. Each key is followed by its value.
@@ -133,9 +133,9 @@ fn set_pairs(
         some.fetch(cx.store.view(), cx.recency);
         for ((_, key), at) in some.keys().iter().zip(&mut pairs) {
             let deadline_ms = match lifetime {
-                Lifetime::Endless => None,
+                Lifetime::Persistent => None,
                 Lifetime::Until(deadline_ms) => Some(deadline_ms),
-                Lifetime::Kept => cx.find(key, |record| Ok(record.deadline_ms()))?.flatten(),
+                Lifetime::KeepTtl => cx.find(key, |record| Ok(record.deadline_ms()))?.flatten(),
             };
             cx.set_string(key, argv, at + 1, deadline_ms)?;
             if let Lifetime::Until(deadline_ms) = lifetime
@@ -154,8 +154,8 @@ mod tests {
 
     #[test]
     fn pairs_are_set_and_read_in_order() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("MSET a 1 b 2 a 3", "+OK"),
             ("MGET a b c a", "*4|$1|3|$1|2|$-1|$1|3"),
             ("OBJECT ENCODING a", "$3|int"),
@@ -167,14 +167,14 @@ mod tests {
 
     #[test]
     fn mset_clears_ttls() {
-        let mut bench = TestEngine::new();
-        bench.check(&[("SET a 1 EX 10", "+OK"), ("MSET a 2", "+OK"), ("TTL a", ":-1")]);
+        let mut fixture = TestEngine::new();
+        fixture.check(&[("SET a 1 EX 10", "+OK"), ("MSET a 2", "+OK"), ("TTL a", ":-1")]);
     }
 
     #[test]
     fn msetnx_sets_all_or_none() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("MSETNX a 1 b 2", ":1"),
             ("MSETNX c 1 b 3", ":0"),
             ("MGET a b c", "*3|$1|1|$1|2|$-1"),
@@ -182,14 +182,14 @@ mod tests {
             ("GET d", "$1|2"),
             ("SET e x PX 5", "+OK"),
         ]);
-        bench.advance_ms(5);
-        bench.check(&[("MSETNX e 1 f 2", ":1"), ("MGET e f", "*2|$1|1|$1|2")]);
+        fixture.advance_ms(5);
+        fixture.check(&[("MSETNX e 1 f 2", ":1"), ("MGET e f", "*2|$1|1|$1|2")]);
     }
 
     #[test]
     fn msetex_is_atomic_with_one_ttl() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("MSETEX 2 a 1 b 2", ":1"),
             ("MSETEX 2 c 1 b 3 NX", ":0"),
             ("MSETEX 2 c 1 b 3 XX", ":0"),
@@ -209,16 +209,16 @@ mod tests {
             ("MSETEX 2 l 1 a 2 XX EXAT 1", ":1"),
             ("EXISTS l a", ":0"),
         ]);
-        bench.advance_ms(60);
-        bench.check(&[("MSETEX 1 d 1 XX", ":0"), ("MSETEX 1 d 1 NX", ":1")]);
+        fixture.advance_ms(60);
+        fixture.check(&[("MSETEX 1 d 1 XX", ":0"), ("MSETEX 1 d 1 NX", ":1")]);
     }
 
     #[test]
     fn msetex_errors() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let (count, pairs) = ("-ERR invalid numkeys value", "-ERR wrong number of key-value pairs");
         let syntax = "-ERR syntax error";
-        bench.check(&[
+        fixture.check(&[
             ("MSETEX 0 a 1", count),
             ("MSETEX -1 a 1", count),
             ("MSETEX x a 1", count),
@@ -241,24 +241,24 @@ mod tests {
 
     #[test]
     fn a_key_that_is_too_long_fails_all_of_the_pairs() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let long = vec![b'k'; 4_000_001];
         for command in [&b"MSET"[..], b"MSETNX"] {
-            let reply = bench.run(&[command, b"a", b"1", &long, b"2"]);
+            let reply = fixture.run(&[command, b"a", b"1", &long, b"2"]);
             let wanted = b"-ERR a key of 4000001 bytes is longer than the 4000000 allowed\r\n";
             assert_eq!(reply.escape_ascii().to_string(), wanted.escape_ascii().to_string());
         }
-        assert_eq!(bench.run(&[b"GET", &long]), b"$-1\r\n");
-        bench.check(&[("DBSIZE", ":0")]);
+        assert_eq!(fixture.run(&[b"GET", &long]), b"$-1\r\n");
+        fixture.check(&[("DBSIZE", ":0")]);
     }
 
     #[test]
     fn a_full_store_takes_none_of_the_pairs() {
-        let mut bench = TestEngine::full_at(256 * 1024);
+        let mut fixture = TestEngine::full_at(256 * 1024);
         let value = vec![b'x'; 100 * 1024];
-        bench.check(&[("SET a old", "+OK")]);
-        let reply = bench.run(&[b"MSET", b"a", &value, b"b", &value, b"c", &value]);
+        fixture.check(&[("SET a old", "+OK")]);
+        let reply = fixture.run(&[b"MSET", b"a", &value, b"b", &value, b"c", &value]);
         assert_eq!(reply, b"-OOM command not allowed when used memory > 'maxmemory'.\r\n");
-        bench.check(&[("MGET a b c", "*3|$3|old|$-1|$-1"), ("MSET a 1 b 2", "+OK")]);
+        fixture.check(&[("MGET a b c", "*3|$3|old|$-1|$-1"), ("MSET a 1 b 2", "+OK")]);
     }
 }

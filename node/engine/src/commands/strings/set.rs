@@ -256,8 +256,8 @@ mod tests {
 
     #[test]
     fn conditions() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SET k a XX", "$-1"),
             ("SET k a NX", "+OK"),
             ("SET k b NX", "$-1"),
@@ -286,7 +286,7 @@ mod tests {
 
     #[test]
     fn options_that_do_not_fit_together() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for options in [
             "NX XX",
             "XX NX",
@@ -301,18 +301,18 @@ mod tests {
             "GET EX",
             "KEEPTTL PXAT",
         ] {
-            bench.check(&[(&format!("SET k v {options}"), "-ERR syntax error")]);
+            fixture.check(&[(&format!("SET k v {options}"), "-ERR syntax error")]);
         }
         for options in ["NX", "GET", "KEEPTTL", "PERSIST EX 1", "EX 1 PERSIST", "EX", "PX 1 EX 1"] {
-            bench.check(&[(&format!("GETEX k {options}"), "-ERR syntax error")]);
+            fixture.check(&[(&format!("GETEX k {options}"), "-ERR syntax error")]);
         }
-        bench.check(&[("EXISTS k", ":0")]);
+        fixture.check(&[("EXISTS k", ":0")]);
     }
 
     #[test]
     fn repeated_options_are_not_an_error() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SET k v EX 10 EX 20", "+OK"),
             ("TTL k", ":20"),
             ("SET k v KEEPTTL KEEPTTL XX xx", "+OK"),
@@ -322,8 +322,8 @@ mod tests {
 
     #[test]
     fn ttls() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SET k v EX 10", "+OK"),
             ("PTTL k", ":10000"),
             ("SET k v PX 1500", "+OK"),
@@ -349,8 +349,8 @@ mod tests {
 
     #[test]
     fn invalid_expiry_times() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SET k v EX 0", EXPIRE_SET),
             ("SET k v PX -1", EXPIRE_SET),
             ("SET k v EX 9223372036854775807", EXPIRE_SET),
@@ -368,8 +368,8 @@ mod tests {
 
     #[test]
     fn getex_changes_only_the_ttl() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SET k 5", "+OK"),
             ("GETEX k", "$1|5"),
             ("TTL k", ":-1"),
@@ -388,18 +388,18 @@ mod tests {
 
     #[test]
     fn expired_keys_are_absent() {
-        let mut bench = TestEngine::new();
-        bench.check(&[("SET k old PX 10", "+OK"), ("SET kept old PX 10", "+OK")]);
-        bench.advance_ms(10);
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[("SET k old PX 10", "+OK"), ("SET kept old PX 10", "+OK")]);
+        fixture.advance_ms(10);
+        fixture.check(&[
             ("SET k new XX", "$-1"),
             ("SET k new GET", "$-1"),
             ("TTL k", ":-1"),
             ("SET kept new KEEPTTL", "+OK"),
             ("TTL kept", ":-1"),
         ]);
-        bench.check(&[("SET k old PX 10", "+OK")]);
-        bench.advance_ms(10);
-        bench.check(&[("GETDEL k", "$-1"), ("DBSIZE", ":1")]);
+        fixture.check(&[("SET k old PX 10", "+OK")]);
+        fixture.advance_ms(10);
+        fixture.check(&[("GETDEL k", "$-1"), ("DBSIZE", ":1")]);
     }
 }

@@ -187,8 +187,8 @@ mod tests {
 
     #[test]
     fn members_are_added_and_updated() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("ZADD z 1 a 2 b", ":2"),
             ("ZADD z 3 a 4 c", ":1"),
             ("ZADD z CH 3 a 5 c 6 d", ":2"),
@@ -201,8 +201,8 @@ mod tests {
 
     #[test]
     fn options_exclude_members() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("ZADD z XX 1 a", ":0"),
             ("EXISTS z", ":0"),
             ("ZADD z XX INCR 1 a", "$-1"),
@@ -221,16 +221,16 @@ mod tests {
 
     #[test]
     fn increments() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("ZINCRBY z 1.5 a", "$3|1.5"),
             ("ZINCRBY z -0.25 a", "$4|1.25"),
             ("ZINCRBY z inf a", "$3|inf"),
             ("ZINCRBY z -inf a", "-ERR resulting score is not a number (NaN)"),
             ("ZSCORE z a", "$3|inf"),
         ]);
-        bench.set_proto(Proto::Resp3);
-        bench.check(&[
+        fixture.set_proto(Proto::Resp3);
+        fixture.check(&[
             ("ZINCRBY z 0.1 b", ",0.1"),
             ("ZADD z INCR -inf b", ",-inf"),
             ("ZADD z NX INCR 1 b", "_"),
@@ -241,8 +241,8 @@ mod tests {
     fn errors() {
         let float = "-ERR value is not a valid float";
         let syntax = "-ERR syntax error";
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SET s v", "+OK"),
             ("ZADD s 1 a", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
             ("ZADD z 1 a 2", syntax),
@@ -268,21 +268,21 @@ mod tests {
 
     #[test]
     fn a_member_too_long_refuses_them_all() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let long = "x".repeat(4_000_001);
         let refused = "-ERR a member of 4000001 bytes is longer than the 4000000 allowed";
-        bench.check(&[(&format!("ZADD z 1 a 2 {long}"), refused), ("EXISTS z", ":0")]);
+        fixture.check(&[(&format!("ZADD z 1 a 2 {long}"), refused), ("EXISTS z", ":0")]);
         let longest = &long[1..];
-        bench.check(&[(&format!("ZADD z 1 a 2 {longest}"), ":2"), ("ZRANK z a", ":0")]);
+        fixture.check(&[(&format!("ZADD z 1 a 2 {longest}"), ":2"), ("ZRANK z a", ":0")]);
     }
 
     #[test]
     fn the_encoding_changes_at_redis_limits_and_sticks() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for n in 0..128 {
-            bench.run(&[b"ZADD", b"z", b"1", format!("m{n}").as_bytes()]);
+            fixture.run(&[b"ZADD", b"z", b"1", format!("m{n}").as_bytes()]);
         }
-        bench.check(&[
+        fixture.check(&[
             ("OBJECT ENCODING z", "$8|listpack"),
             ("ZADD z 1 m128", ":1"),
             ("OBJECT ENCODING z", "$8|skiplist"),
@@ -290,7 +290,7 @@ mod tests {
             ("OBJECT ENCODING z", "$8|skiplist"),
         ]);
         let (fits, too_long) = ("x".repeat(64), "x".repeat(65));
-        bench.check(&[
+        fixture.check(&[
             (&format!("ZADD l 1 {fits}"), ":1"),
             ("OBJECT ENCODING l", "$8|listpack"),
             (&format!("ZADD l 1 {too_long}"), ":1"),
@@ -301,19 +301,19 @@ mod tests {
         // Passing more members than a listpack may hold converts the set, even if they are all
         // duplicates.
         let many = " 1 a".repeat(129);
-        bench.check(&[
+        fixture.check(&[
             ("ZADD h 1 a", ":1"),
             (&format!("ZADD h{many}"), ":0"),
             ("OBJECT ENCODING h", "$8|skiplist"),
         ]);
-        assert_eq!(bench.effects.changed, 0);
+        assert_eq!(fixture.effects.changed, 0);
     }
 
     #[test]
     fn only_skiplist_keeps_negative_zero() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let long = "x".repeat(65);
-        bench.check(&[
+        fixture.check(&[
             ("ZADD z -0 a", ":1"),
             ("ZSCORE z a", "$1|0"),
             (&format!("ZADD z -0 {long}"), ":1"),
@@ -327,7 +327,7 @@ mod tests {
 
     #[test]
     fn only_changes_count() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for (command, changed) in [
             ("ZADD z 1 a 2 b", 1),
             ("ZADD z 1 a", 0),
@@ -337,22 +337,22 @@ mod tests {
             ("ZADD z CH 2 a", 1),
             ("ZADD z x y", 0),
         ] {
-            bench.run_line(command);
-            assert_eq!(bench.effects.changed, changed, "{command}");
+            fixture.run_line(command);
+            assert_eq!(fixture.effects.changed, changed, "{command}");
         }
     }
 
     #[test]
     fn zadd_keeps_the_ttl() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("ZADD z 1 a", ":1"),
             ("PEXPIRE z 100", ":1"),
             ("ZADD z 2 b", ":1"),
             ("PTTL z", ":100"),
         ]);
-        bench.advance_ms(100);
-        bench.check(&[("ZADD z XX 1 a", ":0"), ("ZADD z 7 c", ":1"), ("ZCARD z", ":1")]);
-        assert_eq!(bench.engine.store().len(bench.db), 1);
+        fixture.advance_ms(100);
+        fixture.check(&[("ZADD z XX 1 a", ":0"), ("ZADD z 7 c", ":1"), ("ZCARD z", ":1")]);
+        assert_eq!(fixture.engine.store().len(fixture.db), 1);
     }
 }

@@ -145,8 +145,8 @@ mod tests {
 
     #[test]
     fn either_end_is_popped() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("ZADD z 1 a 2 b 3 c 4 d 5 e", ":5"),
             ("ZPOPMIN z", "*2|$1|a|$1|1"),
             ("ZPOPMAX z", "*2|$1|e|$1|5"),
@@ -161,9 +161,9 @@ mod tests {
 
     #[test]
     fn resp3_pairs_them_up_when_they_are_counted() {
-        let mut bench = TestEngine::new();
-        bench.set_proto(Proto::Resp3);
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.set_proto(Proto::Resp3);
+        fixture.check(&[
             ("ZADD z 1 a 2 b 3 c", ":3"),
             ("ZPOPMIN z", "*2|$1|a|,1"),
             ("ZPOPMIN z 1", "*1|*2|$1|b|,2"),
@@ -173,27 +173,27 @@ mod tests {
 
     #[test]
     fn the_first_key_that_exists_is_popped() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("ZADD z 1 a 2 b 3 c", ":3"),
             ("ZMPOP 2 none z MIN", "*2|$1|z|*1|*2|$1|a|$1|1"),
             ("ZMPOP 2 z none max COUNT 5", "*2|$1|z|*2|*2|$1|c|$1|3|*2|$1|b|$1|2"),
             ("ZMPOP 2 z none MAX", "*-1"),
         ]);
-        bench.set_proto(Proto::Resp3);
-        bench.check(&[("ZADD z 1 a", ":1"), ("ZMPOP 1 z MIN", "*2|$1|z|*1|*2|$1|a|,1")]);
-        bench.check(&[("ZMPOP 1 z MIN", "_")]);
+        fixture.set_proto(Proto::Resp3);
+        fixture.check(&[("ZADD z 1 a", ":1"), ("ZMPOP 1 z MIN", "*2|$1|z|*1|*2|$1|a|,1")]);
+        fixture.check(&[("ZMPOP 1 z MIN", "_")]);
     }
 
     #[test]
     fn errors() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
         let positive = "-ERR value is out of range, must be positive";
         let (keys, count) =
             ("-ERR numkeys should be greater than 0", "-ERR count should be greater than 0");
         let syntax = "-ERR syntax error";
-        bench.check(&[
+        fixture.check(&[
             ("SET s v", "+OK"),
             ("ZPOPMIN s", wrong),
             ("ZPOPMIN s 0", wrong),

@@ -82,11 +82,11 @@ mod tests {
     use crate::commands::test::TestEngine;
 
     fn filled(members: usize) -> TestEngine {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for n in 0..members {
-            bench.run(&[b"ZADD", b"z", n.to_string().as_bytes(), format!("m{n}").as_bytes()]);
+            fixture.run(&[b"ZADD", b"z", n.to_string().as_bytes(), format!("m{n}").as_bytes()]);
         }
-        bench
+        fixture
     }
 
     fn members(reply: &[u8]) -> Vec<String> {
@@ -97,13 +97,13 @@ mod tests {
     #[test]
     fn every_member_is_drawn_and_a_seed_repeats_its_draws() {
         for size in [7, 200] {
-            let mut bench = filled(size);
+            let mut fixture = filled(size);
             let mut seen = BTreeSet::new();
             for seed in 0..size as u64 * 20 {
-                bench.seed = seed;
-                let once = bench.run(&[b"ZRANDMEMBER", b"z"]);
-                bench.seed = seed;
-                assert_eq!(bench.run(&[b"ZRANDMEMBER", b"z"]), once);
+                fixture.seed = seed;
+                let once = fixture.run(&[b"ZRANDMEMBER", b"z"]);
+                fixture.seed = seed;
+                assert_eq!(fixture.run(&[b"ZRANDMEMBER", b"z"]), once);
                 seen.insert(once);
             }
             assert_eq!(seen.len(), size);
@@ -112,30 +112,30 @@ mod tests {
 
     #[test]
     fn count_sign_selects_distinct_or_repeated_members() {
-        let mut bench = filled(50);
+        let mut fixture = filled(50);
         for count in 1..50usize {
-            let reply = bench.run(&[b"ZRANDMEMBER", b"z", count.to_string().as_bytes()]);
+            let reply = fixture.run(&[b"ZRANDMEMBER", b"z", count.to_string().as_bytes()]);
             let drawn = members(&reply);
             assert_eq!(drawn.len(), count);
             assert_eq!(drawn.iter().collect::<BTreeSet<_>>().len(), count);
         }
-        assert_eq!(members(&bench.run(&[b"ZRANDMEMBER", b"z", b"-120"])).len(), 120);
-        let all = members(&bench.run(&[b"ZRANDMEMBER", b"z", b"60"]));
+        assert_eq!(members(&fixture.run(&[b"ZRANDMEMBER", b"z", b"-120"])).len(), 120);
+        let all = members(&fixture.run(&[b"ZRANDMEMBER", b"z", b"60"]));
         assert_eq!((all.len(), all[0].as_str(), all[49].as_str()), (50, "m49", "m0"));
     }
 
     #[test]
     fn shapes_follow_protocol_and_options() {
-        let mut bench = filled(1);
-        bench.check(&[
+        let mut fixture = filled(1);
+        fixture.check(&[
             ("ZRANDMEMBER z", "$2|m0"),
             ("ZRANDMEMBER none", "$-1"),
             ("ZRANDMEMBER none 3", "*0"),
             ("ZRANDMEMBER z 0", "*0"),
             ("ZRANDMEMBER z -2 WITHSCORES", "*4|$2|m0|$1|0|$2|m0|$1|0"),
         ]);
-        bench.set_proto(Proto::Resp3);
-        bench.check(&[
+        fixture.set_proto(Proto::Resp3);
+        fixture.check(&[
             ("ZRANDMEMBER z 2 WITHSCORES", "*1|*2|$2|m0|,0"),
             ("ZRANDMEMBER z -1 WITHSCORES", "*1|*2|$2|m0|,0"),
         ]);
@@ -143,9 +143,9 @@ mod tests {
 
     #[test]
     fn errors() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
-        bench.check(&[
+        fixture.check(&[
             ("SET s v", "+OK"),
             ("ZRANDMEMBER s", wrong),
             ("ZRANDMEMBER s 1", wrong),

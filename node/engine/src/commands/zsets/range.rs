@@ -265,8 +265,8 @@ mod tests {
 
     #[test]
     fn by_rank() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("ZADD z 1 a 2 b 3 c", ":3"),
             ("ZRANGE z 0 -1", "*3|$1|a|$1|b|$1|c"),
             ("ZRANGE z 1 1 WITHSCORES", "*2|$1|b|$1|2"),
@@ -277,14 +277,14 @@ mod tests {
             ("ZRANGE none 0 -1", "*0"),
             ("ZRANGE z 0 -1 LIMIT 5 -1", "*3|$1|a|$1|b|$1|c"),
         ]);
-        bench.set_proto(Proto::Resp3);
-        bench.check(&[("ZRANGE z 0 1 WITHSCORES", "*2|*2|$1|a|,1|*2|$1|b|,2")]);
+        fixture.set_proto(Proto::Resp3);
+        fixture.check(&[("ZRANGE z 0 1 WITHSCORES", "*2|*2|$1|a|,1|*2|$1|b|,2")]);
     }
 
     #[test]
     fn by_score() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("ZADD z 1 a 2 b 2 c 3 d", ":4"),
             ("ZRANGEBYSCORE z 2 3", "*3|$1|b|$1|c|$1|d"),
             ("ZRANGEBYSCORE z (2 +inf WITHSCORES", "*2|$1|d|$1|3"),
@@ -301,8 +301,8 @@ mod tests {
 
     #[test]
     fn by_member() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("ZADD z 0 a 0 b 0 c 0 d", ":4"),
             ("ZRANGEBYLEX z - (c", "*2|$1|a|$1|b"),
             ("ZRANGEBYLEX z [b + LIMIT 1 1", "*1|$1|c"),
@@ -316,8 +316,8 @@ mod tests {
 
     #[test]
     fn a_set_with_several_scores_answers_as_a_listpack_does() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("ZADD m 1 a -1 c 5 b 5 d", ":4"),
             ("ZRANGEBYLEX m [b [c", "*3|$1|c|$1|a|$1|b"),
             ("ZREVRANGEBYLEX m [c [b", "*1|$1|b"),
@@ -329,10 +329,10 @@ mod tests {
 
     #[test]
     fn errors() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
         let integer = "-ERR value is not an integer or out of range";
-        bench.check(&[
+        fixture.check(&[
             ("SET s v", "+OK"),
             ("ZRANGE s 0 -1", wrong),
             ("ZRANGEBYSCORE s 0 1", wrong),
@@ -363,9 +363,9 @@ mod tests {
     /// Expected replies are from redis-server 7.0.
     #[test]
     fn zrangestore_normalizes_zeros_like_redis() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let long = "x".repeat(65);
-        bench.check(&[
+        fixture.check(&[
             (&format!("ZADD s 1 {long}"), ":1"),
             ("ZADD s -0 c", ":1"),
             ("ZSCORE s c", "$2|-0"),
@@ -378,7 +378,7 @@ mod tests {
         ]);
         // Too many members for a listpack.
         let many: String = (0..128).map(|number| format!(" 2 m{number}")).collect();
-        bench.check(&[
+        fixture.check(&[
             (&format!("ZADD s{many}"), ":128"),
             ("ZRANGESTORE d s 0 -1", ":130"),
             ("ZSCORE d c", "$2|-0"),
@@ -389,8 +389,8 @@ mod tests {
 
     #[test]
     fn ranges_are_stored() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("ZADD z 1 a 2 b 3 c", ":3"),
             ("SET d x PX 1000", "+OK"),
             ("ZRANGESTORE d z 1 -1", ":2"),
@@ -404,6 +404,6 @@ mod tests {
             ("EXISTS d", ":0"),
             ("ZRANGESTORE d none 0 -1", ":0"),
         ]);
-        assert_eq!(bench.effects.changed, 0);
+        assert_eq!(fixture.effects.changed, 0);
     }
 }

@@ -116,8 +116,8 @@ mod tests {
 
     #[test]
     fn scores() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("ZADD z 1.5 a inf b", ":2"),
             ("ZSCORE z a", "$3|1.5"),
             ("ZSCORE z x", "$-1"),
@@ -127,14 +127,14 @@ mod tests {
             ("ZCARD z", ":2"),
             ("ZCARD none", ":0"),
         ]);
-        bench.set_proto(Proto::Resp3);
-        bench.check(&[("ZSCORE z b", ",inf"), ("ZMSCORE z x a", "*2|_|,1.5")]);
+        fixture.set_proto(Proto::Resp3);
+        fixture.check(&[("ZSCORE z b", ",inf"), ("ZMSCORE z x a", "*2|_|,1.5")]);
     }
 
     #[test]
     fn counts() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("ZADD z 1 a 2 b 2 c 3 d", ":4"),
             ("ZCOUNT z 2 3", ":3"),
             ("ZCOUNT z (1 (3", ":2"),
@@ -156,8 +156,8 @@ mod tests {
 
     #[test]
     fn ranks() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("ZADD z 1 a 2 c 2 b", ":3"),
             ("ZRANK z b", ":1"),
             ("ZREVRANK z b", ":1"),
@@ -172,15 +172,15 @@ mod tests {
             ("ZRANK z a WHAT", "-ERR syntax error"),
             ("ZREVRANK z a WITHSCORE x", "-ERR wrong number of arguments for 'zrevrank' command"),
         ]);
-        bench.set_proto(Proto::Resp3);
-        bench.check(&[("ZRANK z c WITHSCORE", "*2|:2|,2"), ("ZRANK z x WITHSCORE", "_")]);
+        fixture.set_proto(Proto::Resp3);
+        fixture.check(&[("ZRANK z c WITHSCORE", "*2|:2|,2"), ("ZRANK z x WITHSCORE", "_")]);
     }
 
     #[test]
     fn other_types_are_refused() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
-        bench.check(&[
+        fixture.check(&[
             ("SET s v", "+OK"),
             ("ZSCORE s a", wrong),
             ("ZMSCORE s a", wrong),

@@ -86,29 +86,29 @@ mod tests {
 
     #[test]
     fn removing_the_last_member_deletes_the_key() {
-        let mut bench = TestEngine::new();
-        bench.check(&[("ZADD z 1 a 2 b 3 c", ":3"), ("ZREM z a x a", ":1"), ("ZREM z x", ":0")]);
-        assert_eq!(bench.effects.changed, 0);
-        bench.check(&[("ZREM z b c d", ":2"), ("EXISTS z", ":0"), ("ZREM z a", ":0")]);
-        bench.check(&[("ZADD z 1 a", ":1"), ("ZREM z a", ":1")]);
-        assert_eq!(bench.effects.changed, 1);
+        let mut fixture = TestEngine::new();
+        fixture.check(&[("ZADD z 1 a 2 b 3 c", ":3"), ("ZREM z a x a", ":1"), ("ZREM z x", ":0")]);
+        assert_eq!(fixture.effects.changed, 0);
+        fixture.check(&[("ZREM z b c d", ":2"), ("EXISTS z", ":0"), ("ZREM z a", ":0")]);
+        fixture.check(&[("ZADD z 1 a", ":1"), ("ZREM z a", ":1")]);
+        assert_eq!(fixture.effects.changed, 1);
     }
 
     #[test]
     fn full_store_rejects_zadd_but_allows_removal() {
         for filled in [5, 500] {
-            let mut bench = TestEngine::new();
+            let mut fixture = TestEngine::new();
             for n in 0..filled {
-                bench.run(&[b"ZADD", b"z", b"1", format!("member:{n}").as_bytes()]);
+                fixture.run(&[b"ZADD", b"z", b"1", format!("member:{n}").as_bytes()]);
             }
-            bench.limit_free_space(1 << 20);
+            fixture.limit_free_space(1 << 20);
             let long = "x".repeat(10_000);
             let mut reply = Vec::new();
             for n in 0..300 {
-                reply = bench.run(&[b"ZADD", b"z", b"1", format!("{long}{n}").as_bytes()]);
+                reply = fixture.run(&[b"ZADD", b"z", b"1", format!("{long}{n}").as_bytes()]);
             }
             assert!(reply.starts_with(b"-OOM"), "{}", reply.escape_ascii());
-            bench.check(&[
+            fixture.check(&[
                 ("ZREM z member:1", ":1"),
                 ("ZPOPMIN z", "*2|$8|member:0|$1|1"),
                 ("ZREMRANGEBYRANK z 0 1", ":2"),
@@ -118,8 +118,8 @@ mod tests {
 
     #[test]
     fn ranges_are_removed() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("ZADD z 1 a 2 b 3 c 4 d 5 e 6 f", ":6"),
             ("ZREMRANGEBYRANK z -1 -1", ":1"),
             ("ZREMRANGEBYSCORE z (1 2", ":1"),
@@ -134,9 +134,9 @@ mod tests {
 
     #[test]
     fn errors() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
-        bench.check(&[
+        fixture.check(&[
             ("SET s v", "+OK"),
             ("ZREM s a", wrong),
             ("ZREMRANGEBYRANK s 0 1", wrong),

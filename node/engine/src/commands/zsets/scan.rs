@@ -25,7 +25,7 @@ pub(crate) fn zscan(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     let next = set.scan(cursor, options.count, &mut |name, score| {
         if options.matches(name) {
             found.push(name);
-            if !options.names_alone {
+            if !options.names_only {
                 text.clear();
                 push_scanned_score(&mut text, score, encoding);
                 found.push(&text);
@@ -44,8 +44,8 @@ mod tests {
 
     #[test]
     fn a_small_set_is_shown_whole() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("ZADD z 0.1 a 2 b 1e18 c", ":3"),
             ("ZSCAN z 0", "*2|$1|0|*6|$1|a|$3|0.1|$1|b|$1|2|$1|c|$19|1000000000000000000"),
             ("ZSCAN z 7 COUNT 1 MATCH b", "*2|$1|0|*2|$1|b|$1|2"),
@@ -58,9 +58,9 @@ mod tests {
 
     #[test]
     fn a_skiplist_shows_its_doubles_with_all_digits() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let long = "x".repeat(65);
-        bench.check(&[
+        fixture.check(&[
             (&format!("ZADD z 0.1 a 1e18 {long}"), ":2"),
             ("ZSCAN z 0 MATCH a", "*2|$1|0|*2|$1|a|$19|0.10000000000000001"),
             ("ZSCAN z 0 MATCH x*", &format!("*2|$1|0|*2|$65|{long}|$5|1e+18")),
@@ -69,14 +69,14 @@ mod tests {
 
     #[test]
     fn large_set_is_scanned_completely_in_pages() {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         let names: BTreeSet<String> = (0..500).map(|n| format!("member:{n}")).collect();
         for name in &names {
-            bench.run(&[b"ZADD", b"z", b"1", name.as_bytes()]);
+            fixture.run(&[b"ZADD", b"z", b"1", name.as_bytes()]);
         }
         let (mut cursor, mut seen, mut steps) = ("0".to_owned(), BTreeSet::new(), 0);
         loop {
-            let reply = bench.run(&[b"ZSCAN", b"z", cursor.as_bytes(), b"COUNT", b"20"]);
+            let reply = fixture.run(&[b"ZSCAN", b"z", cursor.as_bytes(), b"COUNT", b"20"]);
             let reply = String::from_utf8(reply).unwrap();
             let lines: Vec<&str> = reply.split("\r\n").collect();
             cursor = lines[2].to_owned();
@@ -92,8 +92,8 @@ mod tests {
 
     #[test]
     fn errors() {
-        let mut bench = TestEngine::new();
-        bench.check(&[
+        let mut fixture = TestEngine::new();
+        fixture.check(&[
             ("SET s v", "+OK"),
             ("ZADD z 1 a", ":1"),
             ("ZSCAN s 0", "-WRONGTYPE Operation against a key holding the wrong kind of value"),

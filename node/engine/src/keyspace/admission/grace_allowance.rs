@@ -35,7 +35,7 @@ impl MemoryGauge {
     ) -> Result<Option<WireError>, StoreError> {
         let (spec, db) = (op.command.spec(), Db(op.db));
         let bytes = match spec.space {
-            Space::Moved | Space::FieldDeadlines if spec.id != CommandId::HPersist => {
+            Space::Moved | Space::FieldTtls if spec.id != CommandId::HPersist => {
                 op.argv().total_bytes() as u64
             }
             Space::Deleted | Space::Database | Space::Family | Space::Merged => return Ok(None),
@@ -60,7 +60,7 @@ impl WriteContext<'_> {
     /// Like [`MemoryGauge::with_grace`], but returns `None` for keys migrating in from another
     /// shard.
     pub(crate) fn grace(&self, db: Db) -> Outcome<Option<MemoryGauge>> {
-        Ok(MemoryGauge::with_grace(&self.store, db)?.filter(|_| !self.is_arriving))
+        Ok(MemoryGauge::with_grace(&self.store, db)?.filter(|_| !self.is_importing))
     }
 
     /// Checks that `bytes` of growth fit within the grace allowance of `db`'s family.
@@ -76,14 +76,17 @@ impl WriteContext<'_> {
         let view = self.store.view();
         for (db, _) in pairs {
             let Some(gauge) = self.grace(*db)? else { continue };
-            let (mut coming_bytes, mut going_bytes) = (0, 0);
+            let (mut pending_added_bytes, mut pending_freed_bytes) = (0, 0);
             for (to, from) in pairs.iter().filter(|(to, _)| to.family() == db.family()) {
                 let inherited_bytes = self.db_meta(*to)?.inherited_bytes;
-                coming_bytes += view.bytes_with_derived(*from).saturating_sub(inherited_bytes);
-                going_bytes += view.bytes_with_derived(*to).saturating_sub(inherited_bytes);
+                pending_added_bytes +=
+                    view.bytes_with_derived(*from).saturating_sub(inherited_bytes);
+                pending_freed_bytes += view.bytes_with_derived(*to).saturating_sub(inherited_bytes);
             }
             let gauge = MemoryGauge { held_bytes: view.family_bytes(*db)?, ..gauge };
-            if coming_bytes > going_bytes && !gauge.fits(coming_bytes, going_bytes) {
+            if pending_added_bytes > pending_freed_bytes
+                && !gauge.fits(pending_added_bytes, pending_freed_bytes)
+            {
                 return Err(gauge.oom_error().into());
             }
         }

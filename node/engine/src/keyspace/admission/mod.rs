@@ -169,7 +169,7 @@ impl ChargedLimits {
             },
             Space::Copy => ChargedLimits::under(target()),
             // A fork shares all its data. Redis also allows setting field TTLs when full.
-            Space::Family | Space::FieldDeadlines => ChargedLimits::default(),
+            Space::Family | Space::FieldTtls => ChargedLimits::default(),
             // A merge checks admission once it knows whether it adds anything.
             Space::Merged => ChargedLimits::default(),
             // Users and scripts, in the hidden database, are accepted even when memory is full.
@@ -189,7 +189,7 @@ impl ChargedLimits {
 pub(crate) enum AdmissionDecision {
     /// Undecided: each operation is checked individually.
     #[default]
-    Open,
+    Undecided,
     Admitted,
     Refused(WireError),
 }
@@ -202,7 +202,7 @@ pub(crate) struct AdmissionState {
     pub(crate) ahead_bytes: u64,
     pub(crate) verdict: AdmissionDecision,
     /// Whether the leader will evict keys after the current entry or speculative execution.
-    pub(crate) evicts_behind: bool,
+    pub(crate) evicts_afterwards: bool,
     /// The current speculative execution may grow the pool beyond its limit.
     pub(crate) speculation_may_exceed: bool,
     /// The bytes that a tenant's command has reserved so far.
@@ -225,14 +225,14 @@ impl AdmissionState {
 
     /// Returns the shard's memory gauge, or `None` if there is no limit.
     pub(crate) fn gauge(&self, store: &Store) -> Option<MemoryGauge> {
-        MemoryGauge::of_shard(store).map(|shard| shard.evicting(self.evicts_behind))
+        MemoryGauge::of_shard(store).map(|shard| shard.evicting(self.evicts_afterwards))
     }
 
     /// Returns the shard's gauge if writes must be checked against it. Returns `None` if usage is
     /// far below the limit or the leader will evict keys afterwards.
     #[inline]
     pub(crate) fn gauge_if_near(&mut self, store: &Store) -> Option<MemoryGauge> {
-        if self.ahead_bytes > 0 || self.evicts_behind {
+        if self.ahead_bytes > 0 || self.evicts_afterwards {
             return None;
         }
         let is_near = |gauge: &MemoryGauge| {

@@ -81,7 +81,7 @@ impl WriteContext<'_> {
     /// Checks that a database's family admits `bytes` more. Any eviction happens afterwards.
     #[inline(never)]
     pub(crate) fn admit_to_family(&self, db: Db, bytes: u64) -> Outcome {
-        if self.is_arriving || self.must_complete() {
+        if self.is_importing || self.must_complete() {
             return Ok(());
         }
         match MemoryGauge::of_family(&self.store, db)? {
@@ -90,12 +90,12 @@ impl WriteContext<'_> {
         }
     }
 
-    /// Checks that a branch merge may add `bytes`. `going_bytes` is the space freed if the branch
+    /// Checks that a branch merge may add `bytes`. `pending_freed_bytes` is the space freed if the branch
     /// is dropped afterwards. Such a merge only moves data, so it is allowed even at the limit.
-    pub(crate) fn admit_merge(&self, bytes: u64, going_bytes: Option<u64>) -> Outcome {
-        let bytes = bytes.saturating_sub(going_bytes.unwrap_or(0));
+    pub(crate) fn admit_merge(&self, bytes: u64, pending_freed_bytes: Option<u64>) -> Outcome {
+        let bytes = bytes.saturating_sub(pending_freed_bytes.unwrap_or(0));
         let refuses = |it: &MemoryGauge| {
-            bytes > 0 && (!it.fits(bytes, 0) || it.is_full() && going_bytes.is_none())
+            bytes > 0 && (!it.fits(bytes, 0) || it.is_full() && pending_freed_bytes.is_none())
         };
         let gauges =
             [MemoryGauge::of_family(&self.store, self.db)?, self.admission.gauge(&self.store)];
@@ -103,7 +103,7 @@ impl WriteContext<'_> {
     }
 
     fn admit_to_shard(&self, db: Db, bytes: u64) -> Outcome {
-        if self.admission.evicts_behind && bytes <= MARGIN_BYTES_MIN || self.must_complete() {
+        if self.admission.evicts_afterwards && bytes <= MARGIN_BYTES_MIN || self.must_complete() {
             return Ok(());
         }
         self.admission

@@ -168,7 +168,7 @@ pub struct Events {
     /// `count` at the start of the current operation, plus one; 0 between operations.
     open_from: AtomicU64,
     /// Whether any events are pending.
-    has_some: AtomicBool,
+    has_pending: AtomicBool,
     /// Number of times the queue has been drained.
     taken: AtomicU64,
     /// The number of the drain that will include all events completed so far.
@@ -251,7 +251,7 @@ impl Events {
         // Publish the drain count first, so that if `wake` sees an empty queue it also sees the
         // drain that emptied it.
         self.taken.store(pending.taken, Ordering::Release);
-        self.has_some.store(!open.is_empty(), Ordering::Release);
+        self.has_pending.store(!open.is_empty(), Ordering::Release);
         EventBatch {
             key_events: std::mem::replace(&mut pending.key_events, open),
             lost: std::mem::take(&mut pending.lost),
@@ -267,17 +267,17 @@ impl Events {
 
     /// Wakes the consumer if events are pending. Called after an entry or read completes.
     pub(crate) fn wake(&self) {
-        let has_some = self.has_some.load(Ordering::Acquire);
-        if !has_some && self.wanted() == EventClasses::NONE {
+        let has_pending = self.has_pending.load(Ordering::Acquire);
+        if !has_pending && self.wanted() == EventClasses::NONE {
             return;
         }
         // Update `due` even if the queue is empty, since drained events may not have been delivered
         // yet.
-        let due = self.taken.load(Ordering::Acquire) + u64::from(has_some);
+        let due = self.taken.load(Ordering::Acquire) + u64::from(has_pending);
         self.due.fetch_max(due, Ordering::AcqRel);
         // Wake the consumer last, so that drain number `due` happens even if the queue was emptied
         // in the meantime.
-        if has_some && let Some(bell) = self.bell.get() {
+        if has_pending && let Some(bell) = self.bell.get() {
             bell();
         }
     }
@@ -327,7 +327,7 @@ impl Events {
             pending.key_events.push(happening);
             self.count.fetch_add(1, Ordering::Relaxed);
         }
-        self.has_some.store(true, Ordering::Release);
+        self.has_pending.store(true, Ordering::Release);
     }
 
     fn push_if_wanted(&self, pending: &mut Pending, named: &EventName, db: Db, key: &[u8]) {
@@ -477,13 +477,13 @@ mod tests {
     const ALL: EventClasses = EventClasses(0x7fff_ffff);
 
     /// Runs a command and returns its events, each formatted as `name key`.
-    fn events(bench: &mut TestEngine, command: &str) -> String {
-        bench.run(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
-        drain_events(bench)
+    fn events(fixture: &mut TestEngine, command: &str) -> String {
+        fixture.run(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+        drain_events(fixture)
     }
 
-    fn drain_events(bench: &TestEngine) -> String {
-        let happened = bench.engine.watches().events.take();
+    fn drain_events(fixture: &TestEngine) -> String {
+        let happened = fixture.engine.watches().events.take();
         let text = |happening: &EventRecord| match &happening.what {
             EventPayload::Event { name, db, key } => {
                 let key = String::from_utf8_lossy(key);
@@ -506,9 +506,9 @@ mod tests {
 
     #[test]
     fn event_names_match_redis() {
-        let mut bench = TestEngine::new();
-        assert_eq!(events(&mut bench, "SET a 1"), "", "nobody wants to know");
-        bench.engine.watches().listen(ALL.without(EventClasses::MISSED));
+        let mut fixture = TestEngine::new();
+        assert_eq!(events(&mut fixture, "SET a 1"), "", "nobody wants to know");
+        fixture.engine.watches().listen(ALL.without(EventClasses::MISSED));
         for (command, wanted) in [
             ("SET a 2", "set a"),
             ("SET b 1 EX 10", "new b, set b, expire b"),
@@ -546,54 +546,54 @@ mod tests {
             ("MOVE y 3", "new y@3, move_from y, move_to y@3"),
             ("GET a", ""),
         ] {
-            assert_eq!(events(&mut bench, command), wanted, "{command}");
+            assert_eq!(events(&mut fixture, command), wanted, "{command}");
         }
     }
 
     #[test]
     fn expiry_and_eviction_emit_events() {
-        let mut bench = TestEngine::new();
-        bench.engine.watches().listen(ALL);
-        assert_eq!(events(&mut bench, "SET a 1 PX 5"), "new a, set a, expire a");
-        assert_eq!(events(&mut bench, "MGET a b"), "keymiss b");
-        events(&mut bench, "MSET b 1 c 1");
-        events(&mut bench, "PEXPIRE b 5");
-        bench.advance_ms(5);
-        assert_eq!(events(&mut bench, "APPEND a 1"), "expired a, new a, append a");
-        bench.internal(|out| encode_expire(out, Db(0), [&b"b"[..], b"c"]));
-        assert_eq!(drain_events(&bench), "expired b");
-        bench.internal(|out| encode_evict(out, Db(0), false, [&b"c"[..]]));
-        assert_eq!(drain_events(&bench), "evicted c");
+        let mut fixture = TestEngine::new();
+        fixture.engine.watches().listen(ALL);
+        assert_eq!(events(&mut fixture, "SET a 1 PX 5"), "new a, set a, expire a");
+        assert_eq!(events(&mut fixture, "MGET a b"), "keymiss b");
+        events(&mut fixture, "MSET b 1 c 1");
+        events(&mut fixture, "PEXPIRE b 5");
+        fixture.advance_ms(5);
+        assert_eq!(events(&mut fixture, "APPEND a 1"), "expired a, new a, append a");
+        fixture.internal(|out| encode_expire(out, Db(0), [&b"b"[..], b"c"]));
+        assert_eq!(drain_events(&fixture), "expired b");
+        fixture.internal(|out| encode_evict(out, Db(0), false, [&b"c"[..]]));
+        assert_eq!(drain_events(&fixture), "evicted c");
     }
 
     #[test]
     fn invalidations_carry_their_origin() {
-        let mut bench = TestEngine::new();
-        let watches = std::sync::Arc::clone(bench.engine.watches());
+        let mut fixture = TestEngine::new();
+        let watches = std::sync::Arc::clone(fixture.engine.watches());
         watches.listen(EventClasses::CHANGES);
         assert_eq!(watches.len(), 0, "nobody watches");
         watches.events.set_origin(7);
-        assert_eq!(events(&mut bench, "SET a 1"), "changed a by 7");
+        assert_eq!(events(&mut fixture, "SET a 1"), "changed a by 7");
         watches.events.set_origin(0);
-        assert_eq!(events(&mut bench, "RENAME a b"), "changed a by 0, changed b by 0");
-        assert_eq!(events(&mut bench, "FLUSHDB"), "all changed");
+        assert_eq!(events(&mut fixture, "RENAME a b"), "changed a by 0, changed b by 0");
+        assert_eq!(events(&mut fixture, "FLUSHDB"), "all changed");
         watches.listen(EventClasses::NONE);
-        assert_eq!(events(&mut bench, "SET a 1"), "");
+        assert_eq!(events(&mut fixture, "SET a 1"), "");
     }
 
     #[test]
     #[ignore = "slow"]
     fn undrained_queue_is_bounded() {
-        let mut bench = TestEngine::new();
-        bench.engine.watches().listen(EventClasses::STRING);
+        let mut fixture = TestEngine::new();
+        fixture.engine.watches().listen(EventClasses::STRING);
         let name = "k".repeat(10_000);
         for _ in 0..PENDING_BYTES_MAX / 10_000 + 10 {
-            bench.run(&[b"SET", name.as_bytes(), b"v"]);
+            fixture.run(&[b"SET", name.as_bytes(), b"v"]);
         }
-        let happened = bench.engine.watches().events.take();
+        let happened = fixture.engine.watches().events.take();
         assert!(happened.lost >= 10 && happened.key_events.len() > 6000, "{}", happened.lost);
-        bench.run(&[b"SET", name.as_bytes(), b"v"]);
-        let happened = bench.engine.watches().events.take();
+        fixture.run(&[b"SET", name.as_bytes(), b"v"]);
+        let happened = fixture.engine.watches().events.take();
         assert_eq!((happened.lost, happened.key_events.len()), (0, 1));
     }
 }

@@ -168,7 +168,7 @@ impl Recency {
         match self.lasting.policy.load(Relaxed) {
             0 => RecencyPolicy::LastUse,
             1 => RecencyPolicy::Frequency,
-            2 => RecencyPolicy::Blend,
+            2 => RecencyPolicy::Lrfu,
             _ => RecencyPolicy::LastWrite,
         }
     }
@@ -185,7 +185,9 @@ impl Recency {
         self.table.update((fingerprint_of(hash), policy, now_ms), |found| match found {
             // Skip redundant stores, so that a hot key's cache line stays clean and shared for a
             // millisecond.
-            StampLookup::Own(own) => Some(own.used(policy, hash, now_ms)).filter(|new| *new != own),
+            StampLookup::Tracked(own) => {
+                Some(own.used(policy, hash, now_ms)).filter(|new| *new != own)
+            }
             _ => Some(AccessStamp::first(policy, now_ms)),
         });
     }
@@ -225,8 +227,8 @@ impl Recency {
     fn mark(&self, hash: u64, now_ms: u64) -> AccessStamp {
         let policy = self.policy();
         match self.table.find(fingerprint_of(hash), policy, now_ms) {
-            StampLookup::Own(mark) | StampLookup::Below(mark) => mark,
-            StampLookup::Nothing => {
+            StampLookup::Tracked(mark) | StampLookup::ColderThan(mark) => mark,
+            StampLookup::NeverAccessed => {
                 let idle_ms = (now_ms - self.table.first_ms(now_ms)).min(IDLE_MS_MAX);
                 AccessStamp::first(policy, now_ms - idle_ms)
             }
@@ -246,9 +248,9 @@ impl Recency {
     /// Returns the logarithmic access counter, which decays by one per minute.
     pub fn frequency(&self, hash: u64, now_ms: u64) -> u8 {
         match self.table.find(fingerprint_of(hash), self.policy(), now_ms) {
-            StampLookup::Own(mark) => mark.frequency(now_ms),
-            StampLookup::Below(mark) => mark.frequency(now_ms).min(USES_INITIAL),
-            StampLookup::Nothing => USES_INITIAL,
+            StampLookup::Tracked(mark) => mark.frequency(now_ms),
+            StampLookup::ColderThan(mark) => mark.frequency(now_ms).min(USES_INITIAL),
+            StampLookup::NeverAccessed => USES_INITIAL,
         }
     }
 

@@ -36,7 +36,7 @@ pub enum RecencyPolicy {
     /// LFU: a decaying logarithmic counter of uses.
     Frequency = 1,
     /// LRFU: the last access time, weighted by the access count.
-    Blend = 2,
+    Lrfu = 2,
     /// LRM: the time of the last write. Reads do not count.
     LastWrite = 3,
 }
@@ -54,7 +54,7 @@ impl AccessStamp {
     /// Returns the stamp of a first access.
     #[inline]
     pub(super) fn first(policy: RecencyPolicy, now_ms: u64) -> AccessStamp {
-        AccessStamp::new(now_ms, if policy == RecencyPolicy::Blend { 1 } else { USES_INITIAL })
+        AccessStamp::new(now_ms, if policy == RecencyPolicy::Lrfu { 1 } else { USES_INITIAL })
     }
 
     /// Returns the stamp after another access to the key with `hash`.
@@ -64,8 +64,8 @@ impl AccessStamp {
             RecencyPolicy::LastUse | RecencyPolicy::LastWrite => self.frequency(now_ms),
             RecencyPolicy::Frequency => raised(self.frequency(now_ms), hash ^ now_ms ^ self.0),
             // A read-modify-write counts as one access.
-            RecencyPolicy::Blend if self.idle_ms(now_ms) == 0 => self.uses(),
-            RecencyPolicy::Blend => self.uses().saturating_add(1).min(BLENDED_USES_MAX),
+            RecencyPolicy::Lrfu if self.idle_ms(now_ms) == 0 => self.uses(),
+            RecencyPolicy::Lrfu => self.uses().saturating_add(1).min(BLENDED_USES_MAX),
         };
         AccessStamp::new(now_ms, uses)
     }
@@ -100,7 +100,7 @@ impl AccessStamp {
         match policy {
             RecencyPolicy::LastUse | RecencyPolicy::LastWrite => idle_ms,
             RecencyPolicy::Frequency => u64::from(!self.frequency(now_ms)) << TIME_BITS | idle_ms,
-            RecencyPolicy::Blend => {
+            RecencyPolicy::Lrfu => {
                 (idle_ms + 1) * AGEING[self.uses().min(BLENDED_USES_MAX) as usize]
             }
         }

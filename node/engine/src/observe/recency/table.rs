@@ -40,11 +40,11 @@ const LAST_MS: usize = 2;
 
 /// The result of looking up a key.
 pub(super) enum StampLookup {
-    Own(AccessStamp),
+    Tracked(AccessStamp),
     /// Untracked, and colder than this stamp.
-    Below(AccessStamp),
+    ColderThan(AccessStamp),
     /// Not accessed since the table was created.
-    Nothing,
+    NeverAccessed,
 }
 
 #[derive(Debug)]
@@ -104,14 +104,14 @@ impl Table {
         // Cells are filled in order and never freed.
         let is_first = |word: &u64| word >> STAMP_BITS == place & TAG_MASK || *word == 0;
         match words.iter().position(is_first) {
-            Some(at) if words[at] == 0 => (&cells[at], StampLookup::Nothing),
-            Some(at) => (&cells[at], StampLookup::Own(stamp_of(words[at]))),
+            Some(at) if words[at] == 0 => (&cells[at], StampLookup::NeverAccessed),
+            Some(at) => (&cells[at], StampLookup::Tracked(stamp_of(words[at]))),
             None => {
                 // Pack the cell index into the low bits for a branchless search.
                 let rank =
                     |at: usize| stamp_of(words[at]).coldness(policy, now_ms) << 3 | at as u64;
                 let at = (0..words.len()).map(rank).fold(0, u64::max) as usize & 7;
-                (&cells[at], StampLookup::Below(stamp_of(words[at])))
+                (&cells[at], StampLookup::ColderThan(stamp_of(words[at])))
             }
         }
     }
@@ -174,9 +174,9 @@ impl Table {
         let is_warmer =
             |other: AccessStamp| mark.coldness(policy, now_ms) < other.coldness(policy, now_ms);
         self.update((place, policy, now_ms), |found| match found {
-            StampLookup::Own(own) => Some(own.joined(mark, now_ms)),
-            StampLookup::Below(coldest) => is_warmer(coldest).then_some(mark),
-            StampLookup::Nothing => Some(mark),
+            StampLookup::Tracked(own) => Some(own.joined(mark, now_ms)),
+            StampLookup::ColderThan(coldest) => is_warmer(coldest).then_some(mark),
+            StampLookup::NeverAccessed => Some(mark),
         });
     }
 
@@ -226,7 +226,7 @@ impl Table {
                 let ago_ms = now_ms.wrapping_sub(used) & USE_MS_MASK;
                 let ago_ms = if ago_ms > USE_MS_MASK / 2 { 0 } else { ago_ms.min(now_ms) };
                 self.update((fingerprint_of(used), policy, now_ms), |found| match found {
-                    StampLookup::Own(own) => {
+                    StampLookup::Tracked(own) => {
                         let uses = own.used(policy, used & !USE_MS_MASK, now_ms - ago_ms).uses();
                         Some(AccessStamp::new(now_ms - ago_ms.min(own.idle_ms(now_ms)), uses))
                     }

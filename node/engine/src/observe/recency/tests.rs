@@ -63,7 +63,7 @@ fn frequency_rises_with_use_and_falls_with_time() {
 #[test]
 #[ignore = "slow"]
 fn a_flood_of_new_keys_does_not_wipe_out_what_was_used_often() {
-    for policy in [RecencyPolicy::Frequency, RecencyPolicy::Blend] {
+    for policy in [RecencyPolicy::Frequency, RecencyPolicy::Lrfu] {
         let recency = Recency::default();
         recency.set_policy(policy);
         (0..100).for_each(|n| recency.touch(u64::MAX, START_MS + n));
@@ -118,13 +118,13 @@ fn accesses_sync_incrementally() {
 #[test]
 #[ignore = "slow"]
 fn table_grows_with_keys_within_its_budget() {
-    let mut bench = TestEngine::new();
-    bench.engine.store_mut().set_limit_bytes(64 << 20);
-    assert_eq!(bench.engine.recency_len(), 1 + BUCKETS_MIN);
+    let mut fixture = TestEngine::new();
+    fixture.engine.store_mut().set_limit_bytes(64 << 20);
+    assert_eq!(fixture.engine.recency_len(), 1 + BUCKETS_MIN);
     for n in 0..160_000 {
-        bench.run(&[b"SET", n.to_string().as_bytes(), b""]);
+        fixture.run(&[b"SET", n.to_string().as_bytes(), b""]);
     }
-    assert_eq!(bench.engine.recency_len(), 1 + 30_000);
-    bench.engine.store_mut().set_limit_bytes(20 << 20);
-    assert_eq!(bench.engine.recency_len(), 1 + 20_480);
+    assert_eq!(fixture.engine.recency_len(), 1 + 30_000);
+    fixture.engine.store_mut().set_limit_bytes(20 << 20);
+    assert_eq!(fixture.engine.recency_len(), 1 + 20_480);
 }

@@ -101,7 +101,7 @@ fn call(
 fn binary(operator: Operator, left: &Value, right: &Value) -> Value {
     let compare = |holds: fn(Ordering) -> bool| match compare(left, right) {
         Comparison::Order(order) => Value::from_bool(order.is_some_and(holds)),
-        Comparison::Foreign => Value::Null,
+        Comparison::Incomparable => Value::Null,
     };
     match operator {
         Operator::Equal => equal(left, right).map_or(Value::Null, Value::from_bool),
@@ -139,7 +139,7 @@ enum Comparison {
     /// Their order; `None` if either is NaN.
     Order(Option<Ordering>),
     /// The operands are not comparable.
-    Foreign,
+    Incomparable,
 }
 
 /// Compares two strings bytewise, and any other values numerically.
@@ -149,7 +149,7 @@ fn compare(left: &Value, right: &Value) -> Comparison {
     }
     match (left.number(), right.number()) {
         (Some(left), Some(right)) => Comparison::Order(left.partial_cmp(&right)),
-        _ => Comparison::Foreign,
+        _ => Comparison::Incomparable,
     }
 }
 
@@ -161,6 +161,6 @@ fn equal(left: &Value, right: &Value) -> Option<bool> {
     Some(match compare(left, right) {
         Comparison::Order(order) => order == Some(Ordering::Equal),
         // A number never equals a non-numeric string.
-        Comparison::Foreign => left == right,
+        Comparison::Incomparable => left == right,
     })
 }

@@ -20,7 +20,7 @@ pub(super) fn decode(call: &Call<'_>, mark: &Table, settings: Settings) -> mlua:
     }
     call.context.check_if_large(text.len())?;
     let mut decoder =
-        Decoder { call, lua: call.lua, settings, mark, text: &text, at: 0, unasked: 0 };
+        Decoder { call, lua: call.lua, settings, mark, text: &text, at: 0, values_since_poll: 0 };
     // An empty array takes two bytes in JSON, but about 80 in Lua.
     call.context.without_memory_limit(call.lua, 40 * text.len() + 1024, || {
         let token = decoder.next();
@@ -40,7 +40,7 @@ struct Decoder<'a> {
     text: &'a [u8],
     at: usize,
     /// Values read since the host was last polled.
-    unasked: usize,
+    values_since_poll: usize,
 }
 
 enum Token<'a> {
@@ -187,9 +187,9 @@ impl<'a> Decoder<'a> {
     }
 
     fn value(&mut self, token: LocatedToken<'a>, depth: usize) -> mlua::Result<Value> {
-        self.unasked += 1;
-        if self.unasked == 16384 {
-            self.unasked = 0;
+        self.values_since_poll += 1;
+        if self.values_since_poll == 16384 {
+            self.values_since_poll = 0;
             self.call.context.check()?;
         }
         Ok(match token.1 {

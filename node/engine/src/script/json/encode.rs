@@ -11,7 +11,7 @@ pub(super) fn encode(call: &Call<'_>, mark: &Table, settings: Settings) -> mlua:
     if call.args.len() != 1 {
         return Err(call.arg_error(1, "expected 1 argument"));
     }
-    let mut encoder = Encoder { call, settings, mark, out: Vec::new(), unasked: 0 };
+    let mut encoder = Encoder { call, settings, mark, out: Vec::new(), values_since_poll: 0 };
     encoder.value(call.get(1), 0)?;
     let out = encoder.out;
     call.context.without_memory_limit(call.lua, out.len(), || call.lua.create_string(&out))
@@ -23,7 +23,7 @@ struct Encoder<'a> {
     mark: &'a Table,
     out: Vec<u8>,
     /// Values written since the host was last polled.
-    unasked: usize,
+    values_since_poll: usize,
 }
 
 /// The JSON type of a table.
@@ -38,9 +38,9 @@ impl Encoder<'_> {
     }
 
     fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
-        self.unasked += 1;
-        if self.unasked == 4096 {
-            self.unasked = 0;
+        self.values_since_poll += 1;
+        if self.values_since_poll == 4096 {
+            self.values_since_poll = 0;
             self.call.context.check()?;
         }
         match value {

@@ -12,9 +12,9 @@ impl IndexInfo {
         self.state.documents += other.state.documents;
         self.state.failures += other.state.failures;
         self.state.last = self.state.last.max(other.state.last);
-        let looked_at = self.keys_scanned() + other.keys_scanned();
-        if self.state.looked_at > 0 || other.state.looked_at > 0 {
-            self.state.looked_at = looked_at + 1;
+        let scanned_count = self.keys_scanned() + other.keys_scanned();
+        if self.state.scanned_count > 0 || other.state.scanned_count > 0 {
+            self.state.scanned_count = scanned_count + 1;
         }
         self.keys += other.keys;
         self.elements += other.elements;
@@ -25,14 +25,14 @@ impl IndexInfo {
     }
 
     fn keys_scanned(&self) -> u64 {
-        self.state.looked_at.checked_sub(1).unwrap_or(self.keys)
+        self.state.scanned_count.checked_sub(1).unwrap_or(self.keys)
     }
 }
 
 pub(super) fn write(definition: &Definition, info: &IndexInfo, w: &mut Writer<'_>) {
     let IndexInfo { state, aliases, .. } = info;
     let stop_words = definition.analysis.stop_words.named();
-    let is_indexing = state.looked_at > 0;
+    let is_indexing = state.scanned_count > 0;
     let advice = advice(definition, info);
     w.map(14 + usize::from(stop_words.is_some()) + usize::from(advice.is_some()));
     w.simple("index_name");
@@ -73,7 +73,7 @@ pub(super) fn write(definition: &Definition, info: &IndexInfo, w: &mut Writer<'_
     w.int(is_indexing.into());
     w.simple("percent_indexed");
     w.double(match is_indexing {
-        true => info.keys_scanned() as f64 / info.keys.max(state.looked_at) as f64,
+        true => info.keys_scanned() as f64 / info.keys.max(state.scanned_count) as f64,
         false => 1.0,
     });
     w.simple("aliases");

@@ -39,14 +39,14 @@ pub(crate) fn answer(
     let (mut info, mut tags, mut found) = (Vec::new(), BTreeSet::new(), Vec::new());
     for body in bodies {
         match body {
-            ResultBody::Facts(part) => info.push(part),
+            ResultBody::Info(part) => info.push(part),
             ResultBody::Tags(part) => tags.extend(part),
             ResultBody::Found(part) => found.push(part),
-            ResultBody::Nothing | ResultBody::Denied | ResultBody::Counts(_) => {}
+            ResultBody::NoKeys | ResultBody::Denied | ResultBody::Counts(_) => {}
         }
     }
     match &request.asks {
-        RequestKind::Facts => {
+        RequestKind::Info => {
             let info = info.into_iter().reduce(IndexInfo::add).unwrap_or_default();
             info::write(&Definition::decode(definition)?, &info, w);
         }

@@ -22,10 +22,10 @@ const WORDS_PER_STEP: u64 = 4;
 /// A predicate on the words that have a pattern's literal prefix.
 enum TermMatcher<'a> {
     All,
-    Ending(&'a [u8]),
-    Holding(Box<Finder<'a>>),
-    Fitting(Pattern),
-    Near(Fuzzy),
+    Suffix(&'a [u8]),
+    Infix(Box<Finder<'a>>),
+    Wildcard(Pattern),
+    Fuzzy(Fuzzy),
 }
 
 impl TermMatcher<'_> {
@@ -33,16 +33,16 @@ impl TermMatcher<'_> {
     fn accepts(&mut self, word: &[u8], budget: &mut Budget) -> Outcome<bool> {
         let len = word.len() as u64;
         budget.step(match self {
-            TermMatcher::Fitting(pattern) => len * pattern.width(word).div_ceil(WORDS_PER_STEP),
-            TermMatcher::Near(_) => len,
+            TermMatcher::Wildcard(pattern) => len * pattern.width(word).div_ceil(WORDS_PER_STEP),
+            TermMatcher::Fuzzy(_) => len,
             _ => len / 4,
         })?;
         let is_selected = match self {
             TermMatcher::All => true,
-            TermMatcher::Ending(end) => word.ends_with(end),
-            TermMatcher::Holding(part) => part.find(word).is_some(),
-            TermMatcher::Fitting(pattern) => pattern.matches(word),
-            TermMatcher::Near(fuzzy) => fuzzy.matches(word),
+            TermMatcher::Suffix(end) => word.ends_with(end),
+            TermMatcher::Infix(part) => part.find(word).is_some(),
+            TermMatcher::Wildcard(pattern) => pattern.matches(word),
+            TermMatcher::Fuzzy(fuzzy) => fuzzy.matches(word),
         };
         budget.reserve(if is_selected { len } else { 0 })?;
         Ok(is_selected)
@@ -75,16 +75,14 @@ impl<'a> Evaluation<'a> {
     pub(super) fn expand(&mut self, kind: &NodeKind) -> Outcome<Vec<Vec<u8>>> {
         let (mut beginning, mut matcher) = match kind {
             NodeKind::Prefix(prefix) => (prefix.clone(), TermMatcher::All),
-            NodeKind::Suffix(end) => (Vec::new(), TermMatcher::Ending(end)),
-            NodeKind::Infix(part) => {
-                (Vec::new(), TermMatcher::Holding(Box::new(Finder::new(part))))
-            }
+            NodeKind::Suffix(end) => (Vec::new(), TermMatcher::Suffix(end)),
+            NodeKind::Infix(part) => (Vec::new(), TermMatcher::Infix(Box::new(Finder::new(part)))),
             NodeKind::Wildcard(text) => {
                 let pattern = Pattern::new(text);
-                (pattern.literal_prefix(), TermMatcher::Fitting(pattern))
+                (pattern.literal_prefix(), TermMatcher::Wildcard(pattern))
             }
             NodeKind::Fuzzy { word, distance } => {
-                (Vec::new(), TermMatcher::Near(Fuzzy::new(word, *distance)))
+                (Vec::new(), TermMatcher::Fuzzy(Fuzzy::new(word, *distance)))
             }
             _ => return Ok(Vec::new()),
         };
@@ -106,13 +104,11 @@ impl<'a> Evaluation<'a> {
     /// Returns a field's tags that match a pattern.
     pub(crate) fn expand_tags(&mut self, field: usize, value: &TagValue) -> Outcome<Vec<Vec<u8>>> {
         let (prefix, mut matcher) = match value {
-            TagValue::Suffix(end) => (Vec::new(), TermMatcher::Ending(end)),
-            TagValue::Infix(part) => {
-                (Vec::new(), TermMatcher::Holding(Box::new(Finder::new(part))))
-            }
+            TagValue::Suffix(end) => (Vec::new(), TermMatcher::Suffix(end)),
+            TagValue::Infix(part) => (Vec::new(), TermMatcher::Infix(Box::new(Finder::new(part)))),
             TagValue::Wildcard(text) => {
                 let pattern = Pattern::new(text);
-                (pattern.literal_prefix(), TermMatcher::Fitting(pattern))
+                (pattern.literal_prefix(), TermMatcher::Wildcard(pattern))
             }
             TagValue::Exact(tag) | TagValue::Prefix(tag) => return Ok(vec![tag.clone()]),
         };

@@ -39,7 +39,7 @@ pub(crate) fn gather(
     }
     let mut evaluation = Evaluation::new(cx, &index.definition, tree)?;
     let body = match &request.asks {
-        RequestKind::Facts => {
+        RequestKind::Info => {
             let mut facts = facts(cx, &index, &tree)?;
             // Subtract expired documents only in snapshots. Elsewhere the leader deletes them
             // promptly.
@@ -47,7 +47,7 @@ pub(crate) fn gather(
                 let gone = evaluation.invisible(cx, None)?.len();
                 facts.state.documents = facts.state.documents.saturating_sub(gone);
             }
-            ResultBody::Facts(facts)
+            ResultBody::Info(facts)
         }
         RequestKind::Tags(field) => ResultBody::Tags(tags(cx, &mut evaluation, field)?),
         RequestKind::Documents(search) => documents(cx, evaluation, search, question)?,

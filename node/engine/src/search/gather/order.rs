@@ -126,7 +126,8 @@ impl<'a> ShardSearch<'a> {
         else {
             return Ok(None);
         };
-        if found.len() <= FEW_DOCUMENTS.max(2 * max as u64) || IndexState::of(&tree)?.looked_at > 0
+        if found.len() <= FEW_DOCUMENTS.max(2 * max as u64)
+            || IndexState::of(&tree)?.scanned_count > 0
         {
             return Ok(None);
         }

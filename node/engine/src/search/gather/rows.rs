@@ -167,7 +167,7 @@ impl ShardSearch<'_> {
         // as `LOAD *`.
         let is_older = definition.analysis.version == TextVersion::Ascii;
         let (loads_all, mut folded) =
-            (aggregation.loads_all || aggregation.names_star && is_older, Vec::new());
+            (aggregation.loads_all || aggregation.has_literal_star && is_older, Vec::new());
         for name in required_properties(&aggregation.steps)? {
             if !known.insert(name.clone()) {
                 continue;

@@ -89,7 +89,7 @@ fields! {
     ShardRequest { readable, is_shared, counts }
     ShardResult { units, definition, body }
     CorpusStats { documents, words, with_term }
-    IndexState { last, documents, words, failures, cursor, looked_at, identity }
+    IndexState { last, documents, words, failures, cursor, scanned_count, identity }
     IndexInfo { name, aliases, state, keys, elements, vectors, bytes, left_out }
     SearchHits { total, nearest, highest_score, hits, neighbours, numeric, marks_numbers, plan, work }
     Hit { key, number, score, distance, sort_key, properties }
@@ -186,10 +186,10 @@ impl Wire for Value {
 impl Wire for ResultBody {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
-            ResultBody::Nothing => out.push(0),
+            ResultBody::NoKeys => out.push(0),
             ResultBody::Denied => out.push(1),
             ResultBody::Counts(counts) => put_kind(2, counts, out),
-            ResultBody::Facts(info) => put_kind(3, info, out),
+            ResultBody::Info(info) => put_kind(3, info, out),
             ResultBody::Tags(tags) => put_kind(4, tags, out),
             ResultBody::Found(found) => put_kind(5, found, out),
         }
@@ -197,10 +197,10 @@ impl Wire for ResultBody {
 
     fn take(rest: &mut &[u8]) -> Option<ResultBody> {
         match u8::take(rest)? {
-            0 => Some(ResultBody::Nothing),
+            0 => Some(ResultBody::NoKeys),
             1 => Some(ResultBody::Denied),
             2 => Wire::take(rest).map(ResultBody::Counts),
-            3 => Wire::take(rest).map(ResultBody::Facts),
+            3 => Wire::take(rest).map(ResultBody::Info),
             4 => Wire::take(rest).map(ResultBody::Tags),
             5 => Wire::take(rest).map(ResultBody::Found),
             _ => None,

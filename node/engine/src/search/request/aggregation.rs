@@ -25,7 +25,7 @@ pub(crate) struct Aggregation {
     /// `LOAD *`: whether to load all of each document's fields.
     pub(crate) loads_all: bool,
     /// Whether `LOAD 1 *` was given, which loads nothing in RediSearch's FT.AGGREGATE.
-    pub(crate) names_star: bool,
+    pub(crate) has_literal_star: bool,
     pub(crate) steps: Vec<PipelineStep>,
     pub(crate) adds_scores: bool,
     pub(crate) paging: Option<Paging>,
@@ -70,7 +70,7 @@ impl Aggregation {
                 return Err(unknown("FT.HYBRID", word, &UNSUPPORTED_IN_HYBRID));
             }
         }
-        read.loads_all |= read.names_star;
+        read.loads_all |= read.has_literal_star;
         if read.loads.is_empty() && !read.loads_all {
             read.loads.push(Load::of(KEY));
             read.adds_scores = fusion.score_as.is_none();
@@ -100,7 +100,7 @@ impl Aggregation {
         }
         for Load { path, name } in loads(args, "LOAD")? {
             match &path[..] {
-                b"*" => self.names_star = true,
+                b"*" => self.has_literal_star = true,
                 _ => {
                     self.loads.push(Load { path: property_name(&path), name: property_name(&name) })
                 }

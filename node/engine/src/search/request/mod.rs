@@ -26,7 +26,7 @@ pub(crate) struct Request<'a> {
 #[derive(Debug)]
 pub(crate) enum RequestKind<'a> {
     /// FT.INFO
-    Facts,
+    Info,
     /// FT.TAGVALS for the given field.
     Tags(&'a [u8]),
     Documents(Box<Search<'a>>),
@@ -60,7 +60,7 @@ impl<'a> Request<'a> {
         let index = args.take()?;
         let documents = |search| RequestKind::Documents(Box::new(search));
         let asks = match command {
-            CommandId::FtInfo => RequestKind::Facts,
+            CommandId::FtInfo => RequestKind::Info,
             CommandId::FtTagVals => RequestKind::Tags(args.take()?),
             CommandId::FtProfile => {
                 let command = profiled(&mut args)?;

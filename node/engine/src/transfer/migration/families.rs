@@ -70,9 +70,9 @@ impl<'a> Sender<'a, '_> {
         for &db in known.iter().rev() {
             match self.is_the_same(db)? {
                 true => drop(arrived.insert(db)),
-                false if db.is_in_table() => self.change(db, &DatabaseChange::Forget)?,
+                false if db.is_in_table() => self.change(db, &DatabaseChange::Delete)?,
                 // For databases 0 to 15, reset only the metadata. Their keys migrate separately.
-                false => self.change(db, &DatabaseChange::Put(Default::default()))?,
+                false => self.change(db, &DatabaseChange::SetMetadata(Default::default()))?,
             }
         }
         for family in now.chunk_by(|a, b| a.family() == b.family()) {
@@ -86,7 +86,7 @@ impl<'a> Sender<'a, '_> {
         let known = self.before.map_or(Ok(Vec::new()), |it| MemberNumbers::within(&it, run))?;
         for (at, rows) in MemberNumbers::within(&self.view, run)?.iter().enumerate() {
             if rows.name().is_some() && known.get(at) != Some(rows) {
-                self.change(Db(0), &DatabaseChange::Numbers(rows.encode()))?;
+                self.change(Db(0), &DatabaseChange::ImportCounters(rows.encode()))?;
             }
         }
         Ok(())
@@ -99,7 +99,7 @@ impl<'a> Sender<'a, '_> {
             let known = self.before.map(|before| Directory::of(&before, slot)).transpose()?;
             if !now.bytes.is_empty() && known.as_ref() != Some(&now) {
                 self.push(&mut |out| {
-                    NamesChange::Put(&now.bytes).encode(out, database::placeholder(slot));
+                    NamesChange::Import(&now.bytes).encode(out, database::placeholder(slot));
                     Ok(())
                 })?;
             }
@@ -135,7 +135,7 @@ impl<'a> Sender<'a, '_> {
                 None => near.filter(|_| info.role != Role::Plain).map(|near| (self.view, near)),
             };
             if db.is_in_table() {
-                self.keys(db, old, &DatabaseChange::Put(info))?;
+                self.keys(db, old, &DatabaseChange::SetMetadata(info))?;
             }
             // Never fork from database 0, since the target has only some of its slots.
             sent.extend((db != Db(0)).then_some(db));
@@ -150,12 +150,12 @@ impl<'a> Sender<'a, '_> {
                 && !self.view.is_empty(db)
                 && self.before.map(|before| before.db_info(db)).transpose()?.flatten() == info;
             if !is_known {
-                self.change(db, &DatabaseChange::Put(info.unwrap_or_default()))?;
+                self.change(db, &DatabaseChange::SetMetadata(info.unwrap_or_default()))?;
             }
         }
-        match self.view.history(first[0])?.weighed_bytes {
+        match self.view.history(first[0])?.measured_bytes {
             0 => Ok(()),
-            bytes => self.change(first[0], &DatabaseChange::Weighed { bytes, at: 0 }),
+            bytes => self.change(first[0], &DatabaseChange::HistoryMeasured { bytes, at: 0 }),
         }
     }
 

@@ -84,7 +84,7 @@ fn encode_unit(
         view.changes_in_slot(before, db, slot, &mut |change| {
             let pushed = bodies.push(&mut |out| match &change {
                 Change::Put(record) => encode_key(out, view, db, record),
-                Change::Gone(name) => {
+                Change::Deleted(name) => {
                     encode_op(out, CommandId::Del, db.0, Argv::from(&[&b"DEL"[..], name]));
                     Ok(())
                 }
@@ -111,7 +111,7 @@ pub fn encode_key(
     let key = record.key().map_err(|error| error.to_string())?;
     let deadline_ms = record.deadline_ms();
     if let Some(artifact) = record.artifact() {
-        ArtifactStep::Arrive(deadline_ms).encode(out, db, &key, &artifact);
+        ArtifactStep::Import(deadline_ms).encode(out, db, &key, &artifact);
         return Ok(());
     }
     if record.ty() == Type::String {
@@ -191,16 +191,16 @@ mod tests {
             assert_eq!(there.internal(|out| out.extend_from_slice(op)), b"+OK\r\n");
         }
         for name in ["s", "n", "l", "set", "h", "z", "x"] {
-            let hash = |bench: &TestEngine| {
-                let store = bench.engine.store();
+            let hash = |fixture: &TestEngine| {
+                let store = fixture.engine.store();
                 let record = store.get(Db(0), &store.key(name.as_bytes())).unwrap().expect(name);
                 (record.deadline_ms(), record.ty())
             };
             assert_eq!(hash(&here), hash(&there), "{name}");
         }
         there.check(&[("HPTTL h FIELDS 1 f", "*1|:9000"), ("LRANGE l 0 -1", "*3|$1|a|$1|b|$1|3")]);
-        let of = |bench: &TestEngine, name: &[u8]| {
-            let store = bench.engine.store();
+        let of = |fixture: &TestEngine, name: &[u8]| {
+            let store = fixture.engine.store();
             let record = store.get(Db(0), &store.key(name)).unwrap().unwrap();
             value_hash(&store.view(), &record).unwrap()
         };

@@ -165,13 +165,13 @@ impl<'a> Sketch<'a> {
     pub(crate) fn raise(&mut self, index: usize, value: u8) -> bool {
         if !self.is_dense() {
             match sparse::raise(&self.0, index, value) {
-                sparse::RaiseResult::Not => return false,
+                sparse::RaiseResult::Unchanged => return false,
                 sparse::RaiseResult::To(edit) => {
                     edit.apply(self.0.to_mut());
                     self.invalidate_count();
                     return true;
                 }
-                sparse::RaiseResult::OnlyDense => self.make_dense(),
+                sparse::RaiseResult::NeedsDense => self.make_dense(),
             }
         }
         if dense(&self.0, index) >= value {

@@ -69,10 +69,10 @@ pub(super) fn is_valid(mut bytes: &[u8]) -> bool {
 /// The result of raising a register.
 pub(super) enum RaiseResult {
     /// The register is already at least as high.
-    Not,
+    Unchanged,
     To(Edit),
     /// The value or the resulting size is too large for the sparse encoding.
-    OnlyDense,
+    NeedsDense,
 }
 
 /// A replacement for one run.
@@ -87,26 +87,26 @@ pub(super) struct Edit {
 /// Plans raising a register of a sparse sketch to `value`.
 pub(super) fn raise(sketch: &[u8], index: usize, value: u8) -> RaiseResult {
     if value > VALUE_MAX {
-        return RaiseResult::OnlyDense;
+        return RaiseResult::NeedsDense;
     }
     let (mut before, mut at, mut first) = (HEADER_BYTES, HEADER_BYTES, 0);
     let (run, replaced) = loop {
         // A valid sketch covers every register.
-        let Some((run, len)) = Run::first_of(&sketch[at..]) else { return RaiseResult::Not };
+        let Some((run, len)) = Run::first_of(&sketch[at..]) else { return RaiseResult::Unchanged };
         if index < first + run.len {
             break (run, len);
         }
         (before, at, first) = (at, at + len, first + run.len);
     };
     if run.value >= value {
-        return RaiseResult::Not;
+        return RaiseResult::Unchanged;
     }
     let mut new = Vec::with_capacity(5);
     Run { len: index - first, ..run }.push_to(&mut new);
     Run { value, len: 1 }.push_to(&mut new);
     Run { len: first + run.len - index - 1, ..run }.push_to(&mut new);
     if new.len() > replaced && sketch.len() + new.len() - replaced > SPARSE_BYTES_MAX {
-        return RaiseResult::OnlyDense;
+        return RaiseResult::NeedsDense;
     }
     RaiseResult::To(Edit { at, replaced, new, before })
 }

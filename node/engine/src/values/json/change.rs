@@ -57,7 +57,7 @@ impl DocumentChange {
     ) -> Result<DocumentChange> {
         match document {
             // Hysteresis, so that a document near the limit does not keep switching representation.
-            Document::Cut(parts) if len > WHOLE_BYTES_MAX / 2 => {
+            Document::Chunked(parts) if len > WHOLE_BYTES_MAX / 2 => {
                 let runs = runs_of(document, parts, splices)?;
                 Ok(DocumentChange::Parts { lengths: lengths_with(parts, &runs), runs })
             }
@@ -69,7 +69,7 @@ impl DocumentChange {
     pub(crate) fn noop(document: &Document<'_>) -> DocumentChange {
         match document {
             Document::Whole(bytes) => DocumentChange::Whole(bytes.to_vec()),
-            Document::Cut(_) => DocumentChange::Parts { runs: Vec::new(), lengths: None },
+            Document::Chunked(_) => DocumentChange::Parts { runs: Vec::new(), lengths: None },
         }
     }
 
@@ -77,7 +77,7 @@ impl DocumentChange {
     pub(crate) fn into_whole(self, document: &Document<'_>) -> Result<Vec<u8>> {
         match (self, document) {
             (DocumentChange::Whole(bytes), _) => Ok(bytes),
-            (DocumentChange::Parts { runs, .. }, Document::Cut(parts)) => {
+            (DocumentChange::Parts { runs, .. }, Document::Chunked(parts)) => {
                 let splice = |run: ChunkRun| {
                     let range =
                         parts.range(run.parts.start).start..parts.range(run.parts.end - 1).end;

@@ -16,7 +16,7 @@ use super::node::Node;
 /// A read-only document.
 pub(crate) enum Document<'a> {
     Whole(Cow<'a, [u8]>),
-    Cut(DocumentChunks<'a>),
+    Chunked(DocumentChunks<'a>),
 }
 
 /// The chunks of a large document.
@@ -49,7 +49,7 @@ impl<'a> Document<'a> {
         if ends.len() as u64 + 1 != tree.len() {
             return Err(corrupt_document());
         }
-        Ok(Some(Document::Cut(DocumentChunks { tree, ends })))
+        Ok(Some(Document::Chunked(DocumentChunks { tree, ends })))
     }
 
     /// Wraps an encoded value that is not stored under a key.
@@ -67,7 +67,7 @@ impl<'a> Document<'a> {
     pub(crate) fn len_bytes(&self) -> usize {
         match self {
             Document::Whole(bytes) => bytes.len(),
-            Document::Cut(parts) => parts.ends.last().map_or(0, |end| *end as usize),
+            Document::Chunked(parts) => parts.ends.last().map_or(0, |end| *end as usize),
         }
     }
 
@@ -82,7 +82,7 @@ impl<'a> Document<'a> {
     pub(super) fn start(&self) -> Cursor<'_> {
         match self {
             Document::Whole(bytes) => Cursor { parts: None, at: 0, window: bytes },
-            Document::Cut(parts) => Cursor { parts: Some(parts), at: 0, window: &[] },
+            Document::Chunked(parts) => Cursor { parts: Some(parts), at: 0, window: &[] },
         }
     }
 }

@@ -291,8 +291,8 @@ mod tests {
         ),
     ];
 
-    fn restore(bench: &mut TestEngine, payload: &[u8]) -> Vec<u8> {
-        bench.run(&[b"RESTORE", b"k", b"0", payload])
+    fn restore(fixture: &mut TestEngine, payload: &[u8]) -> Vec<u8> {
+        fixture.run(&[b"RESTORE", b"k", b"0", payload])
     }
 
     #[test]
@@ -301,10 +301,10 @@ mod tests {
             let payload = bytes(payload);
             let known = downgrade_payload(&payload).expect("a newer payload");
             assert!(is_newer(&payload) && !is_newer(&known));
-            let mut bench = TestEngine::new();
-            bench.advance_ms(1_797_984_877_000);
-            assert_eq!(restore(&mut bench, &known), b"+OK\r\n", "{}", payload.escape_ascii());
-            bench.check(wanted);
+            let mut fixture = TestEngine::new();
+            fixture.advance_ms(1_797_984_877_000);
+            assert_eq!(restore(&mut fixture, &known), b"+OK\r\n", "{}", payload.escape_ascii());
+            fixture.check(wanted);
         }
     }
 
@@ -326,11 +326,11 @@ mod tests {
             let sealed = payload::seal(bytes(content), 15);
             let unsummed = [&sealed[..sealed.len() - 8], &[0; 8]].concat();
             for given in [sealed, unsummed] {
-                let mut bench = TestEngine::before_upgrade();
-                bench.engine.begin_entry(3);
+                let mut fixture = TestEngine::before_upgrade();
+                fixture.engine.begin_entry(3);
                 let known = downgrade_payload(&given).expect("a newer payload");
-                assert_eq!(restore(&mut bench, &known), b"+OK\r\n", "{content}");
-                bench.check(&[wanted]);
+                assert_eq!(restore(&mut fixture, &known), b"+OK\r\n", "{content}");
+                fixture.check(&[wanted]);
             }
         }
         assert_eq!(downgrade_payload(b"\x00\x01v\x0e\0\0\0\0\0\0\0\0\0"), None);
@@ -344,12 +344,14 @@ mod tests {
     #[test]
     fn cbor_document_is_restored_from_engine_version_4() {
         let given = payload::seal(bytes(DOCUMENT), payload::VERSION);
-        let mut bench = TestEngine::new();
-        assert_eq!(restore(&mut bench, &given), b"+OK\r\n");
-        bench.check(&[SHOWN]);
-        let mut bench = TestEngine::before_upgrade();
-        bench.engine.begin_entry(3);
-        assert!(restore(&mut bench, &given).starts_with(b"-ERR the payload holds a module's type"));
+        let mut fixture = TestEngine::new();
+        assert_eq!(restore(&mut fixture, &given), b"+OK\r\n");
+        fixture.check(&[SHOWN]);
+        let mut fixture = TestEngine::before_upgrade();
+        fixture.engine.begin_entry(3);
+        assert!(
+            restore(&mut fixture, &given).starts_with(b"-ERR the payload holds a module's type")
+        );
     }
 
     #[test]

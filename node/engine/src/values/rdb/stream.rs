@@ -93,7 +93,7 @@ pub enum EntriesRead {
     /// The stored count, or `None` if it can no longer be determined.
     Known(Option<u64>),
     /// Not stored before Redis 7. Derived from the last delivered ID where possible.
-    Untold,
+    NotStored,
 }
 
 /// Decodes a stream of RDB type 15, 19 or 21.
@@ -139,7 +139,7 @@ fn read_group<E: From<RdbError>>(
     name.extend_from_slice(read_string(source, &mut scratch)?);
     let last = read_id(source)?;
     let read = match kind {
-        STREAM_V1 => EntriesRead::Untold,
+        STREAM_V1 => EntriesRead::NotStored,
         _ => EntriesRead::Known(Some(read_length(source)?).filter(|read| *read != u64::MAX)),
     };
     each(Part::Stream(StreamPart::Group { name: &name, last, read }))?;

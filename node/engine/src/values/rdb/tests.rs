@@ -196,7 +196,7 @@ fn render_stream_part(part: StreamPart<'_>) -> String {
             let read = match read {
                 EntriesRead::Known(Some(read)) => read.to_string(),
                 EntriesRead::Known(None) => "?".to_owned(),
-                EntriesRead::Untold => "untold".to_owned(),
+                EntriesRead::NotStored => "untold".to_owned(),
             };
             format!("@{}({} {read})", text(name), id(last))
         }

@@ -175,7 +175,7 @@ impl StreamBuilder {
                 let last = last.into();
                 let entries_read = match read {
                     EntriesRead::Known(read) => read,
-                    EntriesRead::Untold => Progress::of(&edit.stream()?)?.entries_up_to(last),
+                    EntriesRead::NotStored => Progress::of(&edit.stream()?)?.entries_up_to(last),
                 };
                 let number = self.totals.next_group;
                 self.totals.groups += 1;

@@ -47,7 +47,7 @@ pub(crate) struct CandidateSet {
     pub(crate) scanned: u64,
     /// The index cannot distinguish the vectors near the query: they differ by less than `blur`, or
     /// their norms are too large.
-    pub(crate) is_blurred: bool,
+    pub(crate) is_indistinguishable: bool,
 }
 
 impl Query<'_> {
@@ -173,7 +173,7 @@ impl Partitions {
         Ok(CandidateSet {
             candidates,
             scanned,
-            is_blurred: !is_clear || probe.length >= NUMBER_MAX / 2.0,
+            is_indistinguishable: !is_clear || probe.length >= NUMBER_MAX / 2.0,
         })
     }
 

@@ -332,14 +332,14 @@ fn tree_span_by_name(tree: &Tree<'_>, range: &LexRange<'_>) -> Outcome<Range<u64
     let Some(score) = lowest else { return Ok(0..0) };
     let from = match range.min {
         LexBound::Lowest => 0,
-        LexBound::At(name) => tree.count_below(Bound::BeforeMember(score, name))?,
-        LexBound::Beside(name) => tree.count_below(Bound::AfterMember(score, name))?,
+        LexBound::Inclusive(name) => tree.count_below(Bound::BeforeMember(score, name))?,
+        LexBound::Exclusive(name) => tree.count_below(Bound::AfterMember(score, name))?,
         LexBound::Highest => tree.len(),
     };
     let to = match range.max {
         LexBound::Lowest => 0,
-        LexBound::At(name) => tree.count_below(Bound::AfterMember(score, name))?,
-        LexBound::Beside(name) => tree.count_below(Bound::BeforeMember(score, name))?,
+        LexBound::Inclusive(name) => tree.count_below(Bound::AfterMember(score, name))?,
+        LexBound::Exclusive(name) => tree.count_below(Bound::BeforeMember(score, name))?,
         LexBound::Highest => tree.len(),
     };
     Ok(from..to.max(from))

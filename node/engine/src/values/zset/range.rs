@@ -61,9 +61,9 @@ pub(crate) enum LexBound<'a> {
     /// Before every member.
     Lowest,
     /// Inclusive bound.
-    At(&'a [u8]),
+    Inclusive(&'a [u8]),
     /// Exclusive bound.
-    Beside(&'a [u8]),
+    Exclusive(&'a [u8]),
     /// After every member.
     Highest,
 }
@@ -81,8 +81,8 @@ impl<'a> LexRange<'a> {
     pub(crate) fn is_above(&self, member: &[u8]) -> bool {
         match self.min {
             LexBound::Lowest => false,
-            LexBound::At(min) => member < min,
-            LexBound::Beside(min) => member <= min,
+            LexBound::Inclusive(min) => member < min,
+            LexBound::Exclusive(min) => member <= min,
             LexBound::Highest => true,
         }
     }
@@ -91,20 +91,20 @@ impl<'a> LexRange<'a> {
     pub(crate) fn is_below(&self, member: &[u8]) -> bool {
         match self.max {
             LexBound::Lowest => true,
-            LexBound::At(max) => member > max,
-            LexBound::Beside(max) => member >= max,
+            LexBound::Inclusive(max) => member > max,
+            LexBound::Exclusive(max) => member >= max,
             LexBound::Highest => false,
         }
     }
 
     /// Whether the range can match no member.
     pub(crate) fn is_empty(&self) -> bool {
-        use LexBound::{At, Beside, Highest, Lowest};
+        use LexBound::{Exclusive, Highest, Inclusive, Lowest};
         match (self.min, self.max) {
             (Highest, _) | (_, Lowest) => true,
             (Lowest, _) | (_, Highest) => false,
-            (At(min), At(max)) => min > max,
-            (At(min) | Beside(min), At(max) | Beside(max)) => min >= max,
+            (Inclusive(min), Inclusive(max)) => min > max,
+            (Inclusive(min) | Exclusive(min), Inclusive(max) | Exclusive(max)) => min >= max,
         }
     }
 }
@@ -115,8 +115,8 @@ impl<'a> LexBound<'a> {
             // Redis treats the text as NUL-terminated here.
             [b'-'] | [b'-', 0, ..] => Some(LexBound::Lowest),
             [b'+'] | [b'+', 0, ..] => Some(LexBound::Highest),
-            [b'[', member @ ..] => Some(LexBound::At(member)),
-            [b'(', member @ ..] => Some(LexBound::Beside(member)),
+            [b'[', member @ ..] => Some(LexBound::Inclusive(member)),
+            [b'(', member @ ..] => Some(LexBound::Exclusive(member)),
             _ => None,
         }
     }
@@ -154,9 +154,9 @@ mod tests {
             (b"-", Some(LexBound::Lowest)),
             (b"+", Some(LexBound::Highest)),
             (b"+\0x", Some(LexBound::Highest)),
-            (b"[a", Some(LexBound::At(b"a"))),
-            (b"[", Some(LexBound::At(b""))),
-            (b"(a", Some(LexBound::Beside(b"a"))),
+            (b"[a", Some(LexBound::Inclusive(b"a"))),
+            (b"[", Some(LexBound::Inclusive(b""))),
+            (b"(a", Some(LexBound::Exclusive(b"a"))),
             (b"a", None),
             (b"-a", None),
             (b"", None),

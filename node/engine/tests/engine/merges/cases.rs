@@ -189,7 +189,7 @@ fn a_schedule_takes_a_snapshot_in_each_period_with_changes() {
         shard.0.now_ms += 10_000;
         play(&mut shard, line);
         for db in shard.0.engine.due_databases(shard.0.now_ms, 9) {
-            shard.0.propose(|out| DatabaseChange::Tend.encode(out, db), 0);
+            shard.0.propose(|out| DatabaseChange::Maintain.encode(out, db), 0);
         }
         assert_eq!(shard.0.engine.due_databases(shard.0.now_ms + 9999, 9), []);
         shard.0.crash_and_recover();

@@ -104,7 +104,7 @@ impl Migration {
         let mut moving =
             Migration { to: Shard::new(), run: UnitRange { first: unit, last: unit }, sent: None };
         moving.to.0.engine.start_without_units();
-        moving.change(UnitsChange::Await(ATTEMPT));
+        moving.change(UnitsChange::BeginImport(ATTEMPT));
         // `start_without_units` is not logged, so it needs a checkpoint to survive a restart.
         moving.to.0.checkpoint();
         moving.copy(from);
@@ -113,7 +113,7 @@ impl Migration {
 
     pub fn finish(mut self, from: &mut Shard) -> Shard {
         self.copy(from);
-        self.change(UnitsChange::Take(ATTEMPT));
+        self.change(UnitsChange::FinishImport(ATTEMPT));
         self.to
     }
 

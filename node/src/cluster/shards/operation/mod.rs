@@ -347,7 +347,7 @@ impl<'k> Coordination<'k> {
             self.manager
                 .statuses
                 .shard_status(*shard)
-                .is_some_and(|(_, led)| led.is_held && !led.is_missed)
+                .is_some_and(|(_, led)| led.is_held && !led.is_quorum_lost)
         };
         self.release(self.shards().into_iter().filter(is_held).collect()).await;
     }

@@ -40,7 +40,7 @@ impl ShardManager {
 
     /// Blocks a shard's clients.
     pub(super) async fn hold(&self, shard: ShardId, fence: Option<Fence>) -> Result<(), String> {
-        self.change_units(shard, UnitsChange::Hold, fence).await.map(drop)
+        self.change_units(shard, UnitsChange::Pause, fence).await.map(drop)
     }
 
     /// Unblocks a shard's clients. Without a token, returns whether they were blocked.
@@ -49,7 +49,7 @@ impl ShardManager {
         shard: ShardId,
         fence: Option<Fence>,
     ) -> Result<bool, String> {
-        Ok(self.change_units(shard, UnitsChange::Release, fence).await? != Value::Int(0))
+        Ok(self.change_units(shard, UnitsChange::Resume, fence).await? != Value::Int(0))
     }
 
     async fn change_units(

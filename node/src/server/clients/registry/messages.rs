@@ -20,9 +20,9 @@ impl Client {
 
     /// Records the tracking mode. `redirect` is the invalidation target, 0 for the client itself,
     /// or `None` if tracking is off.
-    pub fn note_tracking(&self, redirect: Option<u64>, is_broadcast_to: bool) {
+    pub fn note_tracking(&self, redirect: Option<u64>, is_bcast: bool) {
         self.redirect.store(redirect.map_or(-1, |id| id as i64), Ordering::Relaxed);
-        self.is_broadcast_to.store(is_broadcast_to, Ordering::Relaxed);
+        self.is_bcast.store(is_bcast, Ordering::Relaxed);
         self.is_redirect_broken.store(false, Ordering::Relaxed);
     }
 
@@ -96,7 +96,7 @@ impl Client {
     ) -> bool {
         match self.outbox.put(message, self.output_limit(limits).hard_bytes) {
             PutOutcome::First => have_woken(),
-            PutOutcome::Behind => {}
+            PutOutcome::Appended => {}
             PutOutcome::HighWater => self.wake(),
             PutOutcome::OverLimit => self.kill(),
             PutOutcome::Closed => return false,

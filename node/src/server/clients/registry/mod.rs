@@ -71,7 +71,7 @@ pub struct Client {
     /// The redirect target has disconnected.
     is_redirect_broken: AtomicBool,
     /// Tracking is in BCAST mode.
-    is_broadcast_to: AtomicBool,
+    is_bcast: AtomicBool,
     monitors: AtomicBool,
     /// `None` unless maintenance notifications are enabled.
     moving_endpoint: Mutex<Option<EndpointType>>,
@@ -123,7 +123,7 @@ pub struct Client {
     pub(super) counted_bytes: AtomicU64,
     pub(super) counted_kept_bytes: AtomicU64,
     /// Authentication is required and still pending.
-    pub lacks_login: AtomicBool,
+    pub needs_auth: AtomicBool,
 }
 
 /// The kind of address to which a client asks to be redirected when its node stops.
@@ -185,7 +185,7 @@ impl Client {
             shard_wait_since_ms: AtomicU64::new(0),
             redirect: AtomicI64::new(-1),
             is_redirect_broken: AtomicBool::new(false),
-            is_broadcast_to: AtomicBool::new(false),
+            is_bcast: AtomicBool::new(false),
             monitors: AtomicBool::new(false),
             moving_endpoint: Mutex::default(),
             names: Mutex::new(ClientNames { user: DEFAULT.to_vec(), ..ClientNames::default() }),
@@ -217,7 +217,7 @@ impl Client {
             names_bytes: AtomicU64::new(0),
             counted_bytes: AtomicU64::new(0),
             counted_kept_bytes: AtomicU64::new(0),
-            lacks_login: AtomicBool::new(false),
+            needs_auth: AtomicBool::new(false),
         }
     }
 
@@ -595,7 +595,7 @@ impl Client {
             (self.is_blocked(), 'b'),
             (self.redirect.load(Ordering::Relaxed) >= 0, 't'),
             (is(&self.is_redirect_broken), 'R'),
-            (is(&self.is_broadcast_to), 'B'),
+            (is(&self.is_bcast), 'B'),
             (self.unixsocket.is_some(), 'U'),
             (is(&self.no_evict), 'e'),
             (is(&self.no_touch), 'T'),
@@ -741,7 +741,7 @@ impl Registry {
     pub fn close_one_without_login(&self) -> bool {
         let clients = self.clients.lock();
         let oldest =
-            clients.values().find(|it| it.lacks_login.load(Ordering::Relaxed) && !it.is_killed());
+            clients.values().find(|it| it.needs_auth.load(Ordering::Relaxed) && !it.is_killed());
         oldest.inspect(|client| client.kill()).is_some()
     }
 

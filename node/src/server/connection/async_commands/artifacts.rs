@@ -91,13 +91,13 @@ impl<'a> ArtifactCommands<'a> {
         let (key, len_bytes) = (checked_key(&argv[1])?, number(&argv[2])?);
         self.caller.session.draft = None;
         let held = self.reserve_draft(len_bytes).await?;
-        let shelf = Arc::clone(&self.caller.thread.shared.artifacts.shelf);
+        let artifact_store = Arc::clone(&self.caller.thread.shared.artifacts.artifact_store);
         // A descriptor would let a tenant grow the file, and keep it after the draft is dropped.
         let passes = self.caller.client.unixsocket.is_some()
             && self.caller.session.user.tenant().is_none()
             && !self.caller.session.is_silent();
         let made = run_blocking(move || {
-            let draft = Draft::create(&shelf, len_bytes)?;
+            let draft = Draft::create(&artifact_store, len_bytes)?;
             Ok((passes.then(|| draft.writer()).transpose()?, Arc::new(draft)))
         });
         let (file, draft) = made.await?;
@@ -165,8 +165,9 @@ impl<'a> ArtifactCommands<'a> {
         if !self.caller.client.is_own_user || self.caller.session.user.tenant().is_some() {
             return Err(NOT_OWN_USER.to_owned().into());
         }
-        let shelf = Arc::clone(&self.caller.thread.shared.artifacts.shelf);
-        let (path, taking) = (PathBuf::from(OsStr::from_bytes(&argv[2])), Arc::clone(&shelf));
+        let artifact_store = Arc::clone(&self.caller.thread.shared.artifacts.artifact_store);
+        let (path, taking) =
+            (PathBuf::from(OsStr::from_bytes(&argv[2])), Arc::clone(&artifact_store));
         let (artifact, source) = run_blocking(move || Draft::adopt(&taking, &path)).await?;
         let set = self.set_artifact(key, artifact, step).await;
         // If the outcome is unknown, leave the file read-only and linked both at its original path
@@ -177,8 +178,8 @@ impl<'a> ArtifactCommands<'a> {
         };
         run_blocking(move || {
             match is_set {
-                true => source.unlink_original(&shelf, artifact.id),
-                false => source.restore(&shelf, artifact.id),
+                true => source.unlink_original(&artifact_store, artifact.id),
+                false => source.restore(&artifact_store, artifact.id),
             }
             Ok(())
         })
@@ -205,8 +206,8 @@ impl<'a> ArtifactCommands<'a> {
         let (artifacts, db) =
             (Arc::clone(&self.caller.thread.shared.artifacts), Db(self.caller.session.db));
         // Protect the file from garbage collection while waiting for a leader.
-        let shelf = Arc::clone(&artifacts.shelf);
-        let _pin = run_blocking(move || Ok(shelf.pin_file(artifact.id))).await?;
+        let artifact_store = Arc::clone(&artifacts.artifact_store);
+        let _pin = run_blocking(move || Ok(artifact_store.pin_file(artifact.id))).await?;
         let spec = CommandId::InternalArtifact.spec();
         let push = |step: ArtifactStep| {
             move |batch: &mut Batch| {
@@ -280,7 +281,7 @@ impl<'a> ArtifactCommands<'a> {
         w.bulk(b"crc32");
         w.int(crc32.into());
         w.bulk(b"tier");
-        w.bulk(match self.caller.thread.shared.artifacts.shelf.tier_of(id) {
+        w.bulk(match self.caller.thread.shared.artifacts.artifact_store.tier_of(id) {
             Some(0) => b"hot",
             Some(_) => b"cold",
             None => b"none",

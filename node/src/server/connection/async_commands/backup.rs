@@ -59,14 +59,14 @@ impl<'a> BackupCommand<'a> {
         }
         let backup = match backup {
             Some(backup) => backup,
-            None => BackupPools::Spread(Box::new(shard_manager.begin_backup().await?)),
+            None => BackupPools::Sharded(Box::new(shard_manager.begin_backup().await?)),
         };
         let (header, chunks, holders) = match &backup {
             // The header and the trailer count as two more chunks.
             BackupPools::One(backup) => {
                 (backup.metadata(), backup.metadata().chunks + 2, Vec::new())
             }
-            BackupPools::Spread(backup) => {
+            BackupPools::Sharded(backup) => {
                 (backup.metadata(), backup.chunk_count(), backup.holders())
             }
         };
@@ -139,7 +139,7 @@ async fn next_pool_chunk(
             let chunk = tokio::task::spawn_blocking(move || backup.next(&replica)).await;
             chunk.map_err(|_| "internal error; see the server's log")?
         }
-        BackupPools::Spread(backup) => {
+        BackupPools::Sharded(backup) => {
             tokio::time::sleep(backup.last_chunk_duration() * sleep_factor).await;
             backup.next().await
         }

@@ -224,7 +224,7 @@ impl<'a> MigrateCommand<'a> {
         match executed {
             ExecOutcome::Done(_) => Ok(true),
             // Keys that moved to another shard may have changed there.
-            ExecOutcome::WatchConflict | ExecOutcome::Elsewhere => Ok(false),
+            ExecOutcome::WatchConflict | ExecOutcome::WrongShard => Ok(false),
             ExecOutcome::Refused(reply) => {
                 let text = String::from_utf8_lossy(&reply).trim_end().to_owned();
                 Err(text.trim_start_matches('-').to_owned().into())

@@ -66,7 +66,7 @@ impl Connection {
         if asks_for_slots(&self.caller, spec) {
             await_leaders(&self.caller, &self.routes).await;
         }
-        if spec.id == CommandId::Info && self.caller.session.seat.is_some() {
+        if spec.id == CommandId::Info && self.caller.session.connection_permit.is_some() {
             Box::pin(TenantCommands::new(&self.caller).fetch_remote_family_size()).await;
         }
         if self.caller.thread.shared.peers.is_some()
@@ -78,7 +78,7 @@ impl Connection {
             CommandId::Exec => self.exec(scratch).await,
             CommandId::Watch => self.watch.add(&mut self.caller, &self.routes, scratch, argv).await,
             _ => {
-                let begun = self.caller.session.seat.is_some().then(clock::now);
+                let begun = self.caller.session.connection_permit.is_some().then(clock::now);
                 let after = commands::execute(
                     &mut self.caller.context(self.routes.current()),
                     spec,
@@ -123,7 +123,7 @@ impl Connection {
                 };
                 answer_status(caller, scratch, removed.map(|()| "OK"))
             }
-            FollowUp::Order(order) => {
+            FollowUp::Admin(order) => {
                 answer_status(caller, scratch, shared.shard_manager.submit_admin(order).await)
             }
             FollowUp::Layout => {
@@ -131,7 +131,7 @@ impl Connection {
                 caller.writer(&mut scratch.out).bulk(layout.as_bytes());
                 Ok(())
             }
-            FollowUp::HandOver(to) => {
+            FollowUp::TransferLeadership(to) => {
                 let handed =
                     planned_failover::transfer_leadership(shared, to, Some(caller.client.id)).await;
                 answer_status(caller, scratch, handed.then_some("OK").ok_or(FAILOVER_FAILED))

@@ -122,7 +122,7 @@ impl<'a> PopulateCommand<'a> {
                 };
                 let answered = self.caller.execute_on_shard(route, fill).await?;
                 match first_error(&answered.reply) {
-                    Some(_) if answered.is_elsewhere && start.elapsed() < MIGRATION_TIMEOUT => {
+                    Some(_) if answered.is_wrong_shard && start.elapsed() < MIGRATION_TIMEOUT => {
                         unit.into_iter().for_each(|unit| table.record_misroute(unit, shard));
                         due.extend(pairs);
                     }

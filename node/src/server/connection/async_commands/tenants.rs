@@ -180,7 +180,9 @@ impl<'a> TenantCommands<'a> {
 
     async fn describe_tenant(self, name: &[u8], args: Args<'_>) -> Reply {
         args.expect_end()?;
-        if self.caller.session.seat.is_some() && name != self.caller.session.user.name() {
+        if self.caller.session.connection_permit.is_some()
+            && name != self.caller.session.user.name()
+        {
             return Err(NO_SUCH_TENANT);
         }
         let (user, _) = self.store().read_tenant(name).await?;

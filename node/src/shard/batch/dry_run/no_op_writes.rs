@@ -41,7 +41,7 @@ impl Batch {
             effort_bytes = engine.effort(&op).saturating_add(effort_bytes);
             // A retry must leave a dedup record, or a delayed earlier attempt could still execute.
             let needs_receipt = op.dedup_id().is_some_and(|once| {
-                once.is_binding || !engine.is_first_attempt(&once, &at).unwrap_or(false)
+                once.always_records_reply || !engine.is_first_attempt(&once, &at).unwrap_or(false)
             });
             effort_bytes <= EFFORT_BYTES_MAX
                 && !needs_receipt
@@ -53,7 +53,7 @@ impl Batch {
             return false;
         }
         let answered = |step: &Step| match step.source {
-            Source::Write => Step { source: Source::Rehearsed, len: 0, ..*step },
+            Source::Write => Step { source: Source::DryRun, len: 0, ..*step },
             _ => *step,
         };
         let steps = self.steps.iter().map(answered).collect();

@@ -34,9 +34,9 @@ pub(crate) struct EntryRun<'p> {
 /// Source of an entry's operations.
 pub(crate) enum EntrySource<'p> {
     /// Locally proposed batches that await replies.
-    Own(LocalBatches),
+    Local(LocalBatches),
     /// The payload of an entry from another node or an earlier run.
-    Foreign(ChecksummedBytes, Option<DeliveryHeader>),
+    Remote(ChecksummedBytes, Option<DeliveryHeader>),
     /// A chunk in a connection's buffer, with its checksums and reply buffer.
     Chunk(StageChunk<'p>, Arc<Checksums>, Vec<u8>),
 }
@@ -52,14 +52,14 @@ pub(crate) struct LocalBatches {
 
 impl EntrySource<'_> {
     pub(crate) fn own(entry: InFlight) -> EntrySource<'static> {
-        EntrySource::Own(LocalBatches { entry, done: Default::default(), has_staged: None })
+        EntrySource::Local(LocalBatches { entry, done: Default::default(), has_staged: None })
     }
 
     /// Returns the checksums of the large values that this source keeps alive.
     pub(super) fn checksums(&self) -> Option<&Arc<Checksums>> {
         match self {
-            EntrySource::Own(own) => own.entry.long_values.as_ref()?.payload.chunks(),
-            EntrySource::Foreign(payload, _) => payload.chunks(),
+            EntrySource::Local(own) => own.entry.large_values.as_ref()?.payload.chunks(),
+            EntrySource::Remote(payload, _) => payload.chunks(),
             EntrySource::Chunk(_, checksums, _) => Some(checksums),
         }
     }
@@ -78,9 +78,11 @@ impl<'p> EntryRun<'p> {
     ) -> Result<(), ApplyError> {
         let applying = &mut self.applying;
         match &mut self.source {
-            EntrySource::Own(own) => return own.execute(replica, guard, applying, &mut self.size),
-            EntrySource::Foreign(payload, next_for) => {
-                let operations = Operations::decode(payload).map_err(ApplyError::Damaged)?;
+            EntrySource::Local(own) => {
+                return own.execute(replica, guard, applying, &mut self.size);
+            }
+            EntrySource::Remote(payload, next_for) => {
+                let operations = Operations::decode(payload).map_err(ApplyError::Corrupt)?;
                 let count = operations.header().count;
                 let (waiters, each_bytes) =
                     (&*replica.waiters, payload.len() / count.max(1) as usize);
@@ -100,20 +102,20 @@ impl<'p> EntryRun<'p> {
 
     /// Returns whether any of the entry's transactions may hold script writes.
     pub(super) fn may_have_scripts(&self) -> bool {
-        let EntrySource::Own(own) = &self.source else { return true };
+        let EntrySource::Local(own) = &self.source else { return true };
         own.entry.submissions.iter().any(|submission| submission.batch().has_dry_run())
     }
 
     /// Completes the submissions once the entry is fully applied.
     pub(super) fn complete_submissions(&self) {
-        if let EntrySource::Own(own) = &self.source {
+        if let EntrySource::Local(own) = &self.source {
             own.entry.submissions.iter().for_each(|submission| submission.finish());
         }
     }
 
     /// Completes the submissions of an entry whose remainder will not be applied here.
     pub(super) fn abandon(&mut self, replica: &Replica) {
-        let EntrySource::Own(own) = &mut self.source else { return };
+        let EntrySource::Local(own) = &mut self.source else { return };
         for (at, submission) in std::mem::take(&mut own.entry.submissions).iter().enumerate() {
             // The first batches were logged and applied.
             if at < own.done.0 {
@@ -144,7 +146,7 @@ impl LocalBatches {
                 prefetch(guard.engine(), &submissions[at..]);
             }
             let (mut batch, is_last) = (submission.batch(), at + 1 == submissions.len());
-            let writes = self.entry.long_values.as_ref().and_then(|long| long.writes_of(at));
+            let writes = self.entry.large_values.as_ref().and_then(|long| long.writes_of(at));
             match self.has_staged {
                 // The other replicas lack these operations too.
                 Some(false) if is_last => batch.fail(LOST_STAGE),

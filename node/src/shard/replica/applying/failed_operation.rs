@@ -68,7 +68,7 @@ pub(crate) struct Failure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Resumption {
     /// Retry the failed operation, which is now aborted or has more space.
-    Again,
+    Retry,
     /// Continue after the entries covered by a peer's pool.
     Replaced,
 }
@@ -274,8 +274,11 @@ impl Failures {
             tracing::error!("{}", self.stuck().unwrap_or_default());
         }
         match replica.location().stuck().filter(|note| note.at == failure.at) {
-            Some(note) if note.is_given_up => {
-                self.stalled.lock().iter_mut().for_each(|(_, status)| *status = OpStatus::GivenUp);
+            Some(note) if note.is_loss_accepted => {
+                self.stalled
+                    .lock()
+                    .iter_mut()
+                    .for_each(|(_, status)| *status = OpStatus::LossAccepted);
             }
             None if is_first => {
                 replica.location().set_stuck(Some(&StuckNote::new(failure.at, &failure.reason)))
@@ -302,7 +305,7 @@ impl Failures {
         let own = transport.node();
         let report = |member: &GroupMember| {
             let status =
-                if member.node == own { self.status_at(replica, at) } else { OpStatus::Nothing };
+                if member.node == own { self.status_at(replica, at) } else { OpStatus::NoReport };
             MemberReport { node: member.node, is_voter: member.is_voter, status }
         };
         let mut members: Vec<MemberReport> = replica.members().iter().map(report).collect();
@@ -335,16 +338,16 @@ impl Failures {
         let is_past = applied >= at.entry && !self.is_held() && replica.stop_reason().is_none();
         match &*self.stalled.lock() {
             Some((failure, status)) if failure.at == at => *status,
-            _ if is_past => OpStatus::Past(applied),
-            _ => OpStatus::Nothing,
+            _ if is_past => OpStatus::Applied(applied),
+            _ => OpStatus::NoReport,
         }
     }
 
     /// Replies to a member that is stuck at the encoded position `at`.
     pub(crate) fn answer_stuck_query(&self, replica: &Replica, at: &[u8]) -> Forwarded {
         let status =
-            OpPosition::decode(at).map_or(OpStatus::Nothing, |at| self.status_at(replica, at));
-        let applied = if let OpStatus::Past(applied) = status { applied } else { LogIndex(0) };
+            OpPosition::decode(at).map_or(OpStatus::NoReport, |at| self.status_at(replica, at));
+        let applied = if let OpStatus::Applied(applied) = status { applied } else { LogIndex(0) };
         let payload = applied.0.to_le_bytes().to_vec().into();
         Forwarded::Done { count: status.code(), flags: STUCK, payload }
     }
@@ -414,7 +417,7 @@ pub(super) fn roll_back(replica: &Replica, failure: &Failure) {
 
 impl Failure {
     fn abort_record(&self, cause: AbortCause) -> AbortedOp {
-        AbortedOp { at: self.at, cause, takes_transactions: self.may_have_scripts }
+        AbortedOp { at: self.at, cause, aborts_later_transactions: self.may_have_scripts }
     }
 }
 
@@ -468,12 +471,12 @@ impl<'f> Stall<'f> {
     ) -> Option<Resumption> {
         let (failure, now) = (self.failure, replica.executor.now());
         if failure.executed.is_some_and(|void| replica.read().is_aborted(void.at)) {
-            return Some(Resumption::Again);
+            return Some(Resumption::Retry);
         }
         let (term, ahead) = (replica.view().term(), self.scan_log(replica, consensus));
         if self.has_abort_record(&self.committed_ahead) {
             replica.failures.register_aborts(replica, failure, &self.committed_ahead.voids);
-            return Some(Resumption::Again);
+            return Some(Resumption::Retry);
         }
         let is_due = replica.leads() || now - self.since >= REPLY_TIMEOUT;
         if self.has_abort_record(&ahead)
@@ -483,7 +486,7 @@ impl<'f> Stall<'f> {
             return None;
         }
         if replica.failures.retry_with_more_space(replica, failure) {
-            return Some(Resumption::Again);
+            return Some(Resumption::Retry);
         }
         let leaders = replica.failures.leaders(failure.term, &ahead);
         let verdict = replica.failures.poll_members(replica, failure.at, &leaders).await;
@@ -496,8 +499,8 @@ impl<'f> Stall<'f> {
         let last_term = ahead.terms.last().copied().unwrap_or(failure.term);
         let may_declare = replica.leads() && last_term == term;
         let cause = match verdict {
-            Verdict::Void if may_declare => failure.cause?,
-            Verdict::GiveUp if may_declare => AbortCause::Operator,
+            Verdict::Abort if may_declare => failure.cause?,
+            Verdict::AcceptLoss if may_declare => AbortCause::Operator,
             // The peer may have skipped the operation because of an abort record that has not
             // arrived here yet.
             Verdict::PullPool(_, upto)

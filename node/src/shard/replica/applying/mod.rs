@@ -55,11 +55,11 @@ fn apply_committed(
     }
     match entry {
         CommittedEntry::Operations(payload) => return apply_operations(replica, id, payload),
-        CommittedEntry::Members(members) => {
+        CommittedEntry::Membership(members) => {
             let set = replica.pool.engine.write().store_mut().set_membership(&members);
             set.map_err(|error| halt_at(replica, id.index.0, &error))?;
         }
-        CommittedEntry::Nothing => {}
+        CommittedEntry::Blank => {}
     }
     replica.pool.engine.write().finish_entry(id.term, id.index, 0);
     replica.publish_applied(id.term, id.index);
@@ -77,7 +77,7 @@ fn apply_operations(
     let own = replica.in_flight.begin_applying(operations.header().seed);
     let (is_offloaded, is_long) =
         choose_apply_mode(replica, own.as_ref(), &operations, payload.len() as u64);
-    let source = own.map_or_else(|| EntrySource::Foreign(payload.clone(), None), EntrySource::own);
+    let source = own.map_or_else(|| EntrySource::Remote(payload.clone(), None), EntrySource::own);
     let mut run = EntryRun { is_long, ..EntryRun::new(applying, source) };
     if is_offloaded {
         return Ok(Some(run.apply_offloaded(replica, OffloadedWork::Begin(payload))));
@@ -248,7 +248,7 @@ impl EntryRun<'static> {
 impl EntryRun<'_> {
     /// Inlines the staged operations of a remote entry. Local entries already have theirs.
     fn expand_staged(&mut self, replica: &Replica, id: LogId) -> Result<(), GroupError> {
-        if let EntrySource::Foreign(payload, _) = &mut self.source {
+        if let EntrySource::Remote(payload, _) = &mut self.source {
             *payload = expand_payload(replica, id, std::mem::take(payload))?;
         }
         Ok(())
@@ -269,7 +269,7 @@ impl EntryRun<'_> {
             OffloadedWork::Begin(payload) => {
                 self.expand_staged(replica, id)?;
                 match &self.source {
-                    EntrySource::Foreign(whole, _) => {
+                    EntrySource::Remote(whole, _) => {
                         await_space(replica, &read_entry(replica, id, whole)?)
                     }
                     _ if replica.pool.is_disk_full() => {

@@ -48,7 +48,7 @@ impl Replica {
         let (term, index) = store.applied();
         self.in_flight.abandon(|submission| self.abandon_submission(submission));
         let engine = self.pool.engine.write();
-        assert!(!self.progress.is_halfway(), "a pool replaced inside an entry");
+        assert!(!self.progress.is_partly_applied(), "a pool replaced inside an entry");
         self.pool.replace(engine, store, committer, || {
             self.waiters.skip_to(index);
             self.publish_applied(term, index);
@@ -122,7 +122,7 @@ mod tests {
         let metrics = Metrics::new(0);
         let stats = [metrics.register_thread(), metrics.register_thread()];
         let (executor, on_stop) = (Executor::new(), Box::new(|_: &_| ()));
-        let started = start(recovery, executor, ReplicaConfig::Alone, MEMORY, stats, on_stop);
+        let started = start(recovery, executor, ReplicaConfig::Standalone, MEMORY, stats, on_stop);
         let started = started.expect("starts");
         (started.0, started.1)
     }

@@ -87,7 +87,7 @@ fn fetch_pool(replica: &Replica, from: NodeId, upto: LogIndex) -> Result<Importe
     let mut id = entropy::random_16();
     id[..8].copy_from_slice(&upto.0.to_le_bytes());
     let mut stream = PeerPoolReader { replica, from, id, chunk: Bytes::new() };
-    stream.request(BackupStep::BeginBehind)?;
+    stream.request(BackupStep::BeginRepair)?;
     let imported = receive(&replica.receiver, &replica.pool, &mut stream);
     // If this fails, the peer releases the backup after a minute.
     let _ = stream.request(BackupStep::End);

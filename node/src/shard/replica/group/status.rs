@@ -36,7 +36,7 @@ pub struct GroupMember {
     /// Milliseconds since its last reply, or else since the leader's election. `None` on followers.
     pub missing_ms: Option<u64>,
     /// Milliseconds of silence after which it counts as unreachable.
-    pub missed_ms: u64,
+    pub unreachable_after_ms: u64,
 }
 
 impl GroupMember {
@@ -50,7 +50,7 @@ impl GroupMember {
             matched: None,
             seen_ms: Some(0),
             missing_ms: Some(0),
-            missed_ms: UNREACHABLE_AFTER.as_millis() as u64,
+            unreachable_after_ms: UNREACHABLE_AFTER.as_millis() as u64,
         }
     }
 
@@ -66,7 +66,7 @@ impl GroupMember {
 
     /// Whether it is the leader or has replied recently. Valid only on the leader.
     pub fn is_reachable(&self) -> bool {
-        self.seen_ms.is_some_and(|ms| ms < self.missed_ms)
+        self.seen_ms.is_some_and(|ms| ms < self.unreachable_after_ms)
     }
 
     /// Whether it has been silent so long that it may not return. Valid only on the leader.
@@ -93,7 +93,7 @@ pub struct GroupStatus {
     /// The election timeout, in milliseconds.
     pub election_ms: u64,
     /// Time since the leader's last message; 0 on the leader, and `None` if none has arrived.
-    pub heard_ms: Option<u64>,
+    pub last_contact_ms: Option<u64>,
     /// Maximum staleness of local reads, in milliseconds. 0 on a leader with a quorum; `None` if it
     /// never caught up.
     pub stale_ms: Option<u64>,
@@ -102,7 +102,7 @@ pub struct GroupStatus {
 impl GroupStatus {
     /// Whether a leader was heard within the election timeout.
     pub fn hears_leader(&self) -> bool {
-        self.heard_ms.is_some_and(|ms| ms <= self.election_ms)
+        self.last_contact_ms.is_some_and(|ms| ms <= self.election_ms)
     }
 }
 
@@ -117,7 +117,7 @@ impl RaftGroup {
         let (voters, leads) = (status.voters(), status.leads());
         let seen_ms = |node| status.acked_by(node).map(|acked| (now - acked).as_millis() as u64);
         let clients = |node| self.transport()?.client_address(node);
-        let missed_ms = self.timeouts.scale(UNREACHABLE_AFTER, 3).as_millis() as u64;
+        let unreachable_after_ms = self.timeouts.scale(UNREACHABLE_AFTER, 3).as_millis() as u64;
         let led_ms = self.view.led_for(now).map(|led| led.as_millis() as u64);
         let member = |(node, address): (NodeId, &str)| {
             let seen_ms = if leads && node == status.node() { Some(0) } else { seen_ms(node) };
@@ -129,7 +129,7 @@ impl RaftGroup {
                 matched: status.matched(node),
                 seen_ms,
                 missing_ms: seen_ms.or(led_ms),
-                missed_ms,
+                unreachable_after_ms,
             }
         };
         status.members().map(member).collect()
@@ -146,7 +146,7 @@ impl RaftGroup {
                 purged: standalone.purged(),
                 lease_ms: self.view.lease_left(self.executor.now()).as_millis() as u64,
                 election_ms: self.timeouts.election_ms().1,
-                heard_ms: Some(0),
+                last_contact_ms: Some(0),
                 stale_ms: Some(0),
             };
         }
@@ -169,7 +169,7 @@ impl RaftGroup {
             purged: status.purged(),
             lease_ms: self.view.lease_left(now).as_millis() as u64,
             election_ms: self.timeouts.election_ms().1,
-            heard_ms: heard.map(ms),
+            last_contact_ms: heard.map(ms),
             stale_ms: fresh.map(ms),
         }
     }

@@ -216,21 +216,28 @@ pub(super) fn check_limit_risk(
     engine: &Engine,
     batch: &Batch,
     ahead: &ProjectedUsage,
-    (ahead_bytes, evicts_behind): (u64, bool),
+    (ahead_bytes, evicts_afterwards): (u64, bool),
 ) -> Option<LimitRisk> {
     if !batch.has_transaction() && !engine.forecasts_commands() {
         return None;
     }
     // A large transaction's stage is dropped before it executes.
-    let going_bytes = ahead.freed + batch.staged().map_or(0, |staged| staged.len_bytes);
-    let (known, coming_bytes, demand_bytes) = (batch.estimate(), ahead_bytes, ahead.demand.bytes);
-    let mut outlook =
-        ForecastContext { known, coming_bytes, demand_bytes, going_bytes, evicts_behind };
+    let pending_freed_bytes = ahead.freed + batch.staged().map_or(0, |staged| staged.len_bytes);
+    let (known, pending_added_bytes, demand_bytes) =
+        (batch.estimate(), ahead_bytes, ahead.demand.bytes);
+    let mut outlook = ForecastContext {
+        known,
+        pending_added_bytes,
+        demand_bytes,
+        pending_freed_bytes,
+        evicts_afterwards,
+    };
     for InFlight { projected, may_take_long, .. } in replica.in_flight.lock().iter() {
         let wide_bytes = if *may_take_long { projected.demand.bytes } else { 0 };
-        outlook.coming_bytes = outlook.coming_bytes.saturating_add(projected.need.max(wide_bytes));
+        outlook.pending_added_bytes =
+            outlook.pending_added_bytes.saturating_add(projected.need.max(wide_bytes));
         outlook.demand_bytes = outlook.demand_bytes.saturating_add(projected.demand.bytes);
-        outlook.going_bytes += projected.freed;
+        outlook.pending_freed_bytes += projected.freed;
     }
     let ops = operations(batch.writes());
     match engine.forecast(ops.clone(), &outlook) {

@@ -22,7 +22,7 @@ struct EntryEvictions {
     evicting: Option<Arc<Submission>>,
     projected: ProjectedUsage,
     /// More evictions are needed before the writes fit.
-    goes_alone: bool,
+    is_eviction_only: bool,
 }
 
 impl Proposer {
@@ -39,7 +39,7 @@ impl Proposer {
         let (mut bytes, mut count, mut work, mut wide) = (0, 0u32, 0u32, false);
         let (mut engine_version, mut reads_long) = (ENGINE_VERSION_BASE, false);
         let evicts = replica.eviction().is_on();
-        let EntryEvictions { evicting, mut projected, goes_alone: mut is_closed } =
+        let EntryEvictions { evicting, mut projected, is_eviction_only: mut is_closed } =
             self.plan_evictions(replica)?;
         if let Some(evicting) = evicting {
             count += evicting.batch().write_count();
@@ -94,7 +94,7 @@ impl Proposer {
                 engine,
                 &batch,
                 &projected,
-                (ahead_bytes, self.evicts_behind),
+                (ahead_bytes, self.evicts_afterwards),
             );
             if risk == Some(LimitRisk::NeedsSpeculation) {
                 batch.require_speculation();
@@ -182,13 +182,14 @@ impl Proposer {
             // is enabled and the entry has writes.
             projected.need = content_bytes(bytes, work);
         }
-        let (evicts_behind, empty) = (self.evicts_behind, InFlight::new(now_ms, seed, Vec::new()));
+        let (evicts_afterwards, empty) =
+            (self.evicts_afterwards, InFlight::new(now_ms, seed, Vec::new()));
         let entry = InFlight {
             engine_version,
             submissions,
             projected,
             may_take_long,
-            evicts_behind,
+            evicts_afterwards,
             ..empty
         };
         Some((entry, count))
@@ -199,7 +200,7 @@ impl Proposer {
     fn plan_evictions(&mut self, replica: &Replica) -> Option<EntryEvictions> {
         let rules = replica.eviction();
         let engine = replica.pool.engine.read();
-        self.evicts_behind =
+        self.evicts_afterwards =
             engine.store().supports(Rule::WriteAdmission) && engine.has_victims(rules.policy);
         if !rules.is_on() && !engine.has_family_over_quota() {
             return Some(EntryEvictions::default());
@@ -211,13 +212,13 @@ impl Proposer {
         if victims.is_empty() {
             // Nothing can be evicted: the remaining keys are unreadable or already being evicted.
             // If memory is short, the entry cannot rely on later eviction either.
-            self.evicts_behind &= short == 0;
+            self.evicts_afterwards &= short == 0;
             return Some(nothing);
         }
         let in_flight = replica.in_flight.demand();
         // Leave the last free space for compaction. Without it much space would stay dead, and
         // writers would wait for a few evictions at a time.
-        let evicted = match eviction::evict(&engine, victims, in_flight, SpaceReserve::AChange) {
+        let evicted = match eviction::evict(&engine, victims, in_flight, SpaceReserve::OneChange) {
             Err(wanted) if self.is_worth_waiting(replica, &engine, wanted) => return None,
             Err(_) => {
                 let victims = self.choose_victims(replica, &engine, rules).victims;
@@ -233,9 +234,9 @@ impl Proposer {
         self.space_wait.reset();
         self.reserve.record_evicted(for_reserve_bytes.min(projected.freed));
         // The writes wait for the remaining evictions.
-        let goes_alone = projected.freed < short;
-        projected.need = if goes_alone { 0 } else { need };
-        Some(EntryEvictions { evicting: Some(evicting), projected, goes_alone })
+        let is_eviction_only = projected.freed < short;
+        projected.need = if is_eviction_only { 0 } else { need };
+        Some(EntryEvictions { evicting: Some(evicting), projected, is_eviction_only })
     }
 
     /// Chooses the keys to evict for the entry that `build_entry` will build.
@@ -251,7 +252,7 @@ impl Proposer {
             let batch = submission.batch();
             let is_full = bytes >= MAX_ENTRY_BYTES || work >= MAX_ENTRY_OPS;
             (bytes, work) = (bytes + batch.write_bytes(), work + batch.work());
-            (!is_full).then(|| eviction::need(engine, &batch, self.evicts_behind))
+            (!is_full).then(|| eviction::need(engine, &batch, self.evicts_afterwards))
         });
         let in_flight = replica.in_flight.lock();
         let in_flight = in_flight.iter().map(|entry| &entry.projected);

@@ -44,7 +44,7 @@ pub(super) fn drop_stage_submission(staged: StagedOps) -> Arc<Submission> {
 impl Proposer {
     /// Proposes an entry, in chunks if it is too large for one record.
     pub(super) fn send(&mut self, replica: &Arc<Replica>, entry: InFlight, count: u32) {
-        let entry = InFlight { evicts_behind: self.evicts_behind, ..entry };
+        let entry = InFlight { evicts_afterwards: self.evicts_afterwards, ..entry };
         let is_long = entry.submissions.last().is_some_and(|last| {
             let batch = last.batch();
             batch.has_dry_run() && batch.staged().is_none() && batch.write_bytes() > RECORD_BYTES

@@ -62,7 +62,7 @@ pub(super) struct Proposer {
     reserve: Reserve,
     /// Whether the entry being built may exceed the memory limit, because keys will be evicted
     /// afterwards. Also applies to its speculative execution.
-    evicts_behind: bool,
+    evicts_afterwards: bool,
     /// Eviction rounds so far for the next script.
     script_evictions: u32,
     /// An entry too large for one log record. It is proposed before any other.
@@ -83,7 +83,7 @@ impl Proposer {
             taken: VecDeque::new(),
             space_wait: SpaceWait::default(),
             reserve: Reserve::default(),
-            evicts_behind: false,
+            evicts_afterwards: false,
             script_evictions: 0,
             long: None,
             polls_from: executor.now(),
@@ -186,7 +186,7 @@ fn encode_payload(replica: &Replica, entry: &mut InFlight, count: u32) -> Checks
     let mut payload = Vec::with_capacity(ENTRY_HEADER_BYTES + bytes);
     let mut header = entry.header(count);
     if replica.common_version.load(Ordering::Relaxed) >= ENGINE_V4 {
-        header.room_kib =
+        header.space_kib =
             entry.projected.demand.bytes.div_ceil(1 << 10).try_into().unwrap_or(u32::MAX);
     }
     encode_entry_header(&mut payload, &header);
@@ -200,7 +200,7 @@ fn encode_payload(replica: &Replica, entry: &mut InFlight, count: u32) -> Checks
         }
     }
     let payload = ChecksummedBytes::new(payload);
-    entry.long_values =
+    entry.large_values =
         payload.chunks().map(|_| Box::new(LongValues { payload: payload.clone(), writes }));
     payload
 }

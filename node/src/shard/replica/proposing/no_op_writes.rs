@@ -40,7 +40,7 @@ impl Proposer {
         let mut engine = replica.pool.engine.write();
         let mut batch = submission.batch();
         let is_attempt = batch.first_attempt().is_some();
-        engine.set_evicts_after(self.evicts_behind);
+        engine.set_evicts_after(self.evicts_afterwards);
         engine.begin_speculation(false);
         let dry_run_result = catch_panic(|| match is_attempt {
             true => batch.dry_run_attempt(&mut engine, at, version),

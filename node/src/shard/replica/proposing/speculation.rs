@@ -59,13 +59,14 @@ impl Proposer {
         let entry = |submissions| InFlight::new(at.now_ms, at.seed, submissions);
         let mut engine = replica.pool.engine.write();
         let dead_bytes = engine.store().epoch_dead_bytes();
-        engine.set_evicts_after(self.evicts_behind);
+        engine.set_evicts_after(self.evicts_afterwards);
         engine.begin_speculation(false);
         let (before, is_in_place) =
             (SpeculationUsage::of(&engine), engine.store().is_speculating_in_place());
         let SpeculationOutcome { submissions, stopped, fatal } =
             self.run_scripts(replica, &mut engine, at);
-        let mut tried = InFlight { evicts_behind: self.evicts_behind, ..entry(submissions) };
+        let mut tried =
+            InFlight { evicts_afterwards: self.evicts_afterwards, ..entry(submissions) };
         // An interrupted script has left partial writes in the speculation.
         let is_whole = stopped.is_none() && fatal.is_none();
         if is_whole && let Some(applying) = log_speculation(replica, &engine, &mut tried) {
@@ -83,11 +84,12 @@ impl Proposer {
             let is_short = stopped.is_none() && fatal.as_ref().is_some_and(is_out_of_space);
             // If the script ran out of space, retry it on a worker thread. There it writes to a
             // branch, which reuses freed space, so it may fit.
-            let stopped = if is_short && is_in_place { Some(Interruption::Late) } else { stopped };
+            let stopped =
+                if is_short && is_in_place { Some(Interruption::TooSlow) } else { stopped };
             return match (stopped, fatal) {
-                (Some(Interruption::Late), _) => {
+                (Some(Interruption::TooSlow), _) => {
                     drop(engine);
-                    let evicts = (self.may_evict_for_script(replica), self.evicts_behind);
+                    let evicts = (self.may_evict_for_script(replica), self.evicts_afterwards);
                     if let Some(first) = self.take_slow_batch() {
                         replica.scripting.run_offloaded(replica, first, at, evicts);
                     }
@@ -103,7 +105,7 @@ impl Proposer {
                     }
                     Some((entry(submissions), 0))
                 }
-                (Some(Interruption::Again), _) | (None, None) => Some((entry(submissions), 0)),
+                (Some(Interruption::Retry), _) | (None, None) => Some((entry(submissions), 0)),
             };
         }
         self.script_evictions = 0;
@@ -187,7 +189,7 @@ impl Proposer {
                 continue;
             }
             if batch.needs_long_speculation() {
-                held.stopped = Some(Interruption::Late);
+                held.stopped = Some(Interruption::TooSlow);
                 drop(batch);
                 self.taken.push_front(submission);
                 break;
@@ -208,8 +210,8 @@ impl Proposer {
             };
             let dry_run_result = batch.dry_run(&mut with, &at);
             held.stopped = held.stopped.or(match dry_run_result {
-                Ok(DryRunEnd::Again) => Some(Interruption::Again),
-                Ok(DryRunEnd::Late) => Some(Interruption::Late),
+                Ok(DryRunEnd::Retry) => Some(Interruption::Retry),
+                Ok(DryRunEnd::TooSlow) => Some(Interruption::TooSlow),
                 _ => None,
             });
             if dry_run_result.is_err() || held.stopped.is_some() {
@@ -277,7 +279,7 @@ impl Proposer {
         let leads = replica.is_standalone() || term == replica.view().term() && replica.leads();
         let taken = match how {
             ScriptOutcome::Refused(text) => return refuse(&submission, &text),
-            ScriptOutcome::Full(_) | ScriptOutcome::NoSpace(_) | ScriptOutcome::Again => {
+            ScriptOutcome::Full(_) | ScriptOutcome::NoSpace(_) | ScriptOutcome::Retry => {
                 return self.retry_script(replica, submission, &how);
             }
             ScriptOutcome::Completed(taken) if leads => taken,
@@ -382,7 +384,7 @@ impl Proposer {
         taken: SpeculationUsage,
     ) -> Option<(InFlight, u32)> {
         let (first, store) = (Arc::clone(self.taken.front()?), engine.store());
-        let is_admitted = self.evicts_behind
+        let is_admitted = self.evicts_afterwards
             || store.fits_limit(taken.content_bytes) && store.usage().kept_bytes == 0;
         let may_exceed = first.batch().may_exceed();
         let is_large = taken.pool_bytes > LARGE_BYTES && store.free_bytes() > 4 * LARGE_BYTES;

@@ -18,11 +18,11 @@ use crate::shard::replica::Replica;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Interruption {
     /// It exceeded the time budget.
-    Late,
+    TooSlow,
     /// Memory is full, and keys may be evicted.
     Full,
     /// A script exceeded a limit and will be rejected on the next run.
-    Again,
+    Retry,
 }
 
 /// Engine access that holds the lock from the first script to the last.
@@ -52,23 +52,23 @@ impl ScriptEnv for LockedEngine<'_> {
         w: &mut Writer<'_>,
     ) -> Result<(), Fatal> {
         if self.replica.executor.now() >= self.until {
-            return Err(self.stop(Interruption::Late));
+            return Err(self.stop(Interruption::TooSlow));
         }
         if spec.answered_by == AnsweredBy::Read {
             return match dry_run.read_or_defer(self.engine, spec, db, argv, w)? {
                 true => Ok(()),
-                false => Err(self.stop(Interruption::Late)),
+                false => Err(self.stop(Interruption::TooSlow)),
             };
         }
         if self.engine.effort(&OpRef::new(spec.id, db.0, argv)) >= SLOW_BYTES {
-            return Err(self.stop(Interruption::Late));
+            return Err(self.stop(Interruption::TooSlow));
         }
         dry_run.execute(self.engine, spec, db, argv, w)
     }
 
     fn speculate(&mut self, op: &OpRef<'_>, at: &OpEnv) -> Result<Option<Shortage>, Fatal> {
         if self.engine.effort(op) >= SLOW_BYTES {
-            return Err(self.stop(Interruption::Late));
+            return Err(self.stop(Interruption::TooSlow));
         }
         self.engine.speculate(op, at)
     }
@@ -96,7 +96,7 @@ impl ScriptEnv for LockedEngine<'_> {
     fn check(&mut self) -> Result<(), String> {
         match self.replica.executor.now() < self.until {
             true => Ok(()),
-            false => Err(self.stop(Interruption::Late).to_string()),
+            false => Err(self.stop(Interruption::TooSlow).to_string()),
         }
     }
 
@@ -112,7 +112,7 @@ impl ScriptEnv for LockedEngine<'_> {
     ) -> Result<bool, Fatal> {
         // Rerun the script on a worker thread: a server-level command would take the engine lock,
         // which is held here.
-        Err(self.stop(Interruption::Late))
+        Err(self.stop(Interruption::TooSlow))
     }
 
     fn receivers(&mut self, db: Db, is_sharded: bool, channel: &[u8]) -> usize {

@@ -79,11 +79,11 @@ pub(crate) enum ScriptOutcome {
     /// It ran out of pool space.
     NoSpace(SpeculationUsage),
     /// It exceeded a limit and will be rejected on the next run.
-    Again,
+    Retry,
     /// It failed with an error that is not the script's own reply.
     Refused(String),
     /// Other entries have changed the data.
-    Overtaken,
+    Invalidated,
 }
 
 /// Engine access that takes the lock for commands and releases it periodically.
@@ -100,7 +100,7 @@ struct TimeSlicedEngine<'r> {
     is_logged: bool,
     busy_after: Option<Duration>,
     /// The data has changed, so the run's results are invalid.
-    is_overtaken: bool,
+    is_invalidated: bool,
     /// Keys may be evicted for the script.
     evicts: bool,
     /// Keys must be evicted for the script.
@@ -113,8 +113,8 @@ impl<'r> TimeSlicedEngine<'r> {
         if self.engine.is_none() {
             let mut engine = self.replica.pool.engine.write();
             self.since = clock::now();
-            self.is_overtaken |= !engine.is_speculating();
-            if self.is_overtaken {
+            self.is_invalidated |= !engine.is_speculating();
+            if self.is_invalidated {
                 let source = StoreError::Stopped("the script was overtaken".to_owned());
                 return Err(Fatal { command: "script", source });
             }
@@ -202,7 +202,7 @@ impl ScriptEnv for TimeSlicedEngine<'_> {
         if self.running.is_killed() {
             return Err(KILLED.to_owned());
         }
-        if self.is_overtaken || self.replica.stop_reason().is_some() {
+        if self.is_invalidated || self.replica.stop_reason().is_some() {
             return Err("ERR the script was overtaken".to_owned());
         }
         let elapsed = self.began.elapsed();
@@ -320,12 +320,12 @@ impl Scripting {
         replica: &Replica,
         submission: &Submission,
         at: OpEnv,
-        (evicts, evicts_behind): (bool, bool),
+        (evicts, evicts_afterwards): (bool, bool),
     ) -> ScriptOutcome {
         let may_exceed = submission.batch().may_exceed();
         let (running, mut scripts, before) = {
             let mut engine = replica.pool.engine.write();
-            engine.set_evicts_after(evicts_behind);
+            engine.set_evicts_after(evicts_afterwards);
             replica.pool.engine.publish_read_snapshot(&mut engine);
             engine.begin_speculation(true);
             engine.set_speculation_may_exceed(may_exceed);
@@ -352,7 +352,7 @@ impl Scripting {
             write_nanos: 0,
             is_logged: false,
             busy_after: (busy_after_ms > 0).then(|| Duration::from_millis(busy_after_ms)),
-            is_overtaken: false,
+            is_invalidated: false,
             evicts,
             is_full: false,
             trace: self.begin_trace(),
@@ -372,18 +372,18 @@ impl Scripting {
         let is_killed = running.is_killed();
         running.end();
         let undoing = clock::now();
-        let (is_overtaken, is_full) =
-            (!end_speculation(replica) || stage.is_overtaken, stage.is_full);
+        let (is_invalidated, is_full) =
+            (!end_speculation(replica) || stage.is_invalidated, stage.is_full);
         batch.record_long_speculation(stage.write_nanos, clock::nanos_since(undoing));
         let how = match dry_run_result {
-            _ if is_overtaken => ScriptOutcome::Overtaken,
+            _ if is_invalidated => ScriptOutcome::Invalidated,
             Err(_) if is_full => ScriptOutcome::Full(taken),
             // All its writes are rolled back.
             Ok(_) if is_killed => {
                 ScriptOutcome::Refused(batch.last_error().unwrap_or(KILLED.to_owned()))
             }
-            Ok(DryRunEnd::Whole) => ScriptOutcome::Completed(taken),
-            Ok(DryRunEnd::Again | DryRunEnd::Late) => ScriptOutcome::Again,
+            Ok(DryRunEnd::Complete) => ScriptOutcome::Completed(taken),
+            Ok(DryRunEnd::Retry | DryRunEnd::TooSlow) => ScriptOutcome::Retry,
             Err(fatal) if is_out_of_space(&fatal) => ScriptOutcome::NoSpace(taken),
             Err(fatal) => ScriptOutcome::Refused(script_error_reply(&fatal)),
         };
@@ -392,11 +392,11 @@ impl Scripting {
         }
         match how {
             ScriptOutcome::Completed(_) => scripts.confirm_pending(),
-            ScriptOutcome::Overtaken => scripts.invalidate(),
+            ScriptOutcome::Invalidated => scripts.invalidate(),
             ScriptOutcome::Refused(_)
             | ScriptOutcome::Full(_)
             | ScriptOutcome::NoSpace(_)
-            | ScriptOutcome::Again => scripts.discard_pending(),
+            | ScriptOutcome::Retry => scripts.discard_pending(),
         }
         how
     }

@@ -94,7 +94,7 @@ pub struct Scripting {
     count_receivers: OnceLock<CountReceivers>,
     permit: OnceLock<PermissionCheck>,
     /// Handler for server-level commands.
-    ask_server: OnceLock<ServerCommandHandler>,
+    server_handler: OnceLock<ServerCommandHandler>,
     monitor: OnceLock<Monitor>,
 }
 
@@ -111,7 +111,7 @@ impl Scripting {
 
     /// Sets the handler for server-level commands in scripts. Only the first call has an effect.
     pub fn set_server_handler(&self, ask: ServerCommandHandler) {
-        let _ = self.ask_server.set(ask);
+        let _ = self.server_handler.set(ask);
     }
 
     /// Sets the MONITOR hook for script commands. Only the first call has an effect.
@@ -132,7 +132,7 @@ impl Scripting {
         w: &mut Writer<'_>,
     ) -> bool {
         let answer =
-            without_fuel_limit(|| self.ask_server.get()?(replica, command, user, w.proto()));
+            without_fuel_limit(|| self.server_handler.get()?(replica, command, user, w.proto()));
         answer.map(|answer| w.raw(&answer)).is_some()
     }
 

@@ -258,9 +258,9 @@ fn retry_only_relay(to: SocketAddr) -> SocketAddr {
 fn stalled_handshakes_do_not_lock_out_a_peer() {
     let mut options = options(2);
     options.limits.trusts_loopback = false;
-    options.limits.handshakes_trusted = 4;
+    options.limits.address_validation_threshold = 4;
     options.limits.handshakes_max = 16;
-    options.limits.handshakes_each = 3;
+    options.limits.handshakes_per_address = 3;
     let timeout = options.limits.handshake_timeout;
     let b = QuicTransport::start(options).expect("a transport");
     b.serve(echo_handler());

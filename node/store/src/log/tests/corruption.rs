@@ -97,7 +97,7 @@ fn any_bit_before_the_last_batch_is_an_error_that_says_where() {
         for at in 0..end {
             let error = reopen(flipped(&sample, name, at, at % 8)).expect_err("a flipped bit");
             match &error {
-                LogError::Damaged { file, offset, .. } => {
+                LogError::Corrupt { file, offset, .. } => {
                     assert_eq!(file, &format!("disk/{name}"), "byte {at}: {error}");
                     // Errors give a record's start, or a header's checksum offset.
                     let header = layout::HEADER_BYTES;
@@ -159,7 +159,7 @@ fn truncated_and_missing_files_are_errors_that_name_them() {
             let disk = sample.stash.after_kill();
             disk.tamper(&name, |bytes| bytes.truncate(keep));
             match reopen(disk).expect_err("a truncated file") {
-                LogError::Damaged { file, offset, .. } => {
+                LogError::Corrupt { file, offset, .. } => {
                     assert_eq!((file, offset), (format!("disk/{name}"), keep as u64));
                 }
                 e => panic!("{e}"),
@@ -167,7 +167,7 @@ fn truncated_and_missing_files_are_errors_that_name_them() {
         }
         let disk = sample.stash.after_kill();
         disk.tamper(&name, |bytes| bytes.push(0));
-        assert!(matches!(reopen(disk), Err(LogError::Damaged { .. })), "longer");
+        assert!(matches!(reopen(disk), Err(LogError::Corrupt { .. })), "longer");
     }
     for (name, _) in &sample.live[..sample.live.len() - 1] {
         let disk = sample.stash.after_kill();
@@ -184,12 +184,12 @@ fn zeroed_swapped_and_foreign_files_are_errors() {
     let oldest = sample.live[0].0.clone();
     let disk = sample.stash.after_kill();
     disk.tamper(&newest, |bytes| bytes.fill(0));
-    assert!(matches!(reopen(disk), Err(LogError::Damaged { .. })), "zeroed");
+    assert!(matches!(reopen(disk), Err(LogError::Corrupt { .. })), "zeroed");
     let disk = sample.stash.after_kill();
     let mut copy = Vec::new();
     disk.tamper(&newest, |bytes| copy.clone_from(bytes));
     disk.tamper(&oldest, |bytes| bytes.clone_from(&copy));
-    assert!(matches!(reopen(disk), Err(LogError::Damaged { .. })), "copied over another");
+    assert!(matches!(reopen(disk), Err(LogError::Corrupt { .. })), "copied over another");
     let disk = sample.stash.after_kill();
     disk.tamper(&newest, |bytes| {
         let header: &[u8; layout::HEADER_BYTES] = bytes.first_chunk().expect("long enough");
@@ -220,7 +220,7 @@ fn a_broken_chain_is_seen() {
     };
     let (model, _) = unchain(sample.last_batch).expect("opens");
     assert_eq!(model, sample.before_last);
-    assert!(matches!(unchain(sample.last_batch - 360), Err(LogError::Damaged { .. })));
+    assert!(matches!(unchain(sample.last_batch - 360), Err(LogError::Corrupt { .. })));
 }
 
 /// A crash loses only the first of two batches in the page cache. If the same entry is appended

@@ -384,7 +384,7 @@ fn eviction_before_rewrite_is_reported() {
     log.save_vote(A, b"x", Box::new(move |r| tx.send(r).expect("the test waits")));
     while log.inner.step() {}
     let told = rx.recv().expect("called");
-    assert!(matches!(told, Err(LogError::Damaged { .. })), "{told:?}");
+    assert!(matches!(told, Err(LogError::Corrupt { .. })), "{told:?}");
 }
 
 /// Other Raft members rely on the entries that a node acknowledges.

@@ -200,7 +200,7 @@ fn rolled_back() -> Scenario {
     life.store.take_snapshot(b"second", 6).unwrap();
     life.checkpoint();
     life.put("kept", &[3; 60]);
-    assert_eq!(life.store.roll_back(b"first", false).unwrap(), SnapshotOutcome::Later(1));
+    assert_eq!(life.store.roll_back(b"first", false).unwrap(), SnapshotOutcome::NewerSnapshots(1));
     assert_eq!(life.store.roll_back(b"first", true).unwrap(), SnapshotOutcome::Done);
     life.checkpoint();
     life.put("kept", &[4; 60]);

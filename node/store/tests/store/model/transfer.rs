@@ -128,7 +128,7 @@ fn send_bad_chunks(import: &mut Import, bytes: &[u8], rng: &mut Rng) {
     let cut = &bytes[..rng.below(bytes.len() as u64) as usize];
     for bad in [&flipped, cut, &[][..]] {
         let refused = import.put(wanted, bad).expect_err("it is not what was sent");
-        assert!(matches!(refused, TransferError::Damaged { .. }), "{refused}");
+        assert!(matches!(refused, TransferError::Corrupt { .. }), "{refused}");
     }
     for number in [wanted + 1, u64::MAX] {
         let refused = import.put(number, bytes).expect_err("it is not its turn");
@@ -136,7 +136,7 @@ fn send_bad_chunks(import: &mut Import, bytes: &[u8], rng: &mut Rng) {
     }
     if wanted > 0 {
         let refused = import.put(wanted - 1, bytes).expect_err("it is another");
-        assert!(matches!(refused, TransferError::Damaged { .. }), "{refused}");
+        assert!(matches!(refused, TransferError::Corrupt { .. }), "{refused}");
     }
     assert_eq!(import.next_chunk(), wanted);
 }
@@ -274,10 +274,10 @@ fn import_is_atomic_under_crashes() {
         let media = Arc::new(CrashMedia::new(CAPACITY, granularity, seed));
         let mem = Arc::new(Mem::new(Box::new(media.clone())));
         let found = Arc::new(Mutex::new(Images::default()));
-        let watch = |into: &Arc<Mutex<Images>>, images_a_point| {
+        let watch = |into: &Arc<Mutex<Images>>, images_per_point| {
             let into = into.clone();
             media.on_persist(
-                images_a_point,
+                images_per_point,
                 Box::new(move |image| into.lock().unwrap().push(image.bytes)),
             );
         };

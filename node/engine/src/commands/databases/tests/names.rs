@@ -12,7 +12,7 @@ fn change(bench: &mut TestEngine, change: NamesChange<'_>) -> String {
 }
 
 fn select(bench: &mut TestEngine) -> Db {
-    let reply = change(bench, NamesChange::Give(b"ada"));
+    let reply = change(bench, NamesChange::Assign(b"ada"));
     bench.db = Db(reply.strip_prefix(':').expect(&reply).parse().unwrap());
     bench.db
 }
@@ -35,7 +35,7 @@ fn unused_name_is_swept_and_its_number_is_not_reused() {
     bench.check(&[("CAIRN.SNAPSHOT DROP all", "+OK")]);
     // A node keeps the name alive for a connection that knows only the number.
     for _ in 0..3 {
-        bench.internal(|out| NamesChange::Give(b"").encode(out, first.0));
+        bench.internal(|out| NamesChange::Assign(b"").encode(out, first.0));
         assert!(outlives_sweep(bench, VACANT_MS));
     }
     assert!(outlives_sweep(bench, VACANT_MS - 1));
@@ -71,9 +71,9 @@ fn full_slot_rejects_only_new_names() {
     let crowded = [head(9000), b"\x01\0\0\x04name".repeat(8189)].concat();
     for directory in [head(SERIALS.end - 2), crowded] {
         let bench = &mut bench();
-        change(bench, NamesChange::Put(&directory));
+        change(bench, NamesChange::Import(&directory));
         let last = select(bench);
-        assert!(change(bench, NamesChange::Give(other.as_bytes())).starts_with("-NAMELIMIT"));
+        assert!(change(bench, NamesChange::Assign(other.as_bytes())).starts_with("-NAMELIMIT"));
         assert_eq!(select(bench), last);
         bench.check(&[("SET k v", "+OK")]);
     }

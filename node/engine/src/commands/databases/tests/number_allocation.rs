@@ -66,7 +66,7 @@ fn counter_of_deleted_family_migrates_with_its_slot() {
 fn number_exhaustion_affects_only_one_family() {
     let mut bench = bench();
     let nearly = DbInfo { next_member: MEMBERS - 2, ..DbInfo::default() };
-    bench.internal(|out| DatabaseChange::Put(nearly).encode(out, DB));
+    bench.internal(|out| DatabaseChange::SetMetadata(nearly).encode(out, DB));
     assert_eq!(create_db(&mut bench, "CAIRN.DB SNAPSHOT last"), DB.relative(MEMBERS - 2));
     assert_error(
         &mut bench,

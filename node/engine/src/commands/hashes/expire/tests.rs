@@ -10,10 +10,10 @@ use crate::{ExpiryCursor, encode_fill_limit, encode_memory};
 const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
 /// Reclaims expired keys and fields as the leader does. Returns the number of fields removed.
-fn reclaim(bench: &mut TestEngine, most: usize) -> u32 {
-    let (now_ms, mut removed) = (bench.now_ms(), 0);
+fn reclaim(fixture: &mut TestEngine, most: usize) -> u32 {
+    let (now_ms, mut removed) = (fixture.now_ms(), 0);
     loop {
-        let expired = bench.engine.expired(now_ms, &mut ExpiryCursor::default(), most);
+        let expired = fixture.engine.expired(now_ms, &mut ExpiryCursor::default(), most);
         assert!(expired.damage.is_none());
         let mut ops = Vec::new();
         let mut keep = |encode: &dyn Fn(&mut Vec<u8>)| {
@@ -27,16 +27,16 @@ fn reclaim(bench: &mut TestEngine, most: usize) -> u32 {
             return removed;
         }
         for op in ops {
-            bench.internal(|out| out.extend_from_slice(&op));
-            removed += bench.effects.expired_fields;
+            fixture.internal(|out| out.extend_from_slice(&op));
+            removed += fixture.effects.expired_fields;
         }
     }
 }
 
 #[test]
 fn ttls_are_set_reported_and_cleared() {
-    let mut bench = TestEngine::new();
-    bench.check(&[
+    let mut fixture = TestEngine::new();
+    fixture.check(&[
         ("HSET h a 1 b 2 c 3", ":3"),
         ("HEXPIRE h 10 FIELDS 2 a x", "*2|:1|:-2"),
         ("HPEXPIRE h 1500 FIELDS 1 b", "*1|:1"),
@@ -62,17 +62,17 @@ fn ttls_are_set_reported_and_cleared() {
 
 #[test]
 fn expired_field_is_invisible_to_every_command() {
-    let mut bench = TestEngine::new();
-    bench.check(&[
+    let mut fixture = TestEngine::new();
+    fixture.check(&[
         ("HSET h a 1 b 2 n 5", ":3"),
         ("HPEXPIRE h 10 FIELDS 2 a n", "*2|:1|:1"),
         ("HSET all a 1", ":1"),
         ("HPEXPIRE all 10 FIELDS 1 a", "*1|:1"),
     ]);
-    bench.advance_ms(9);
-    bench.check(&[("HGET h a", "$1|1"), ("HLEN h", ":3"), ("EXISTS all", ":1")]);
-    bench.advance_ms(1);
-    bench.check(&[
+    fixture.advance_ms(9);
+    fixture.check(&[("HGET h a", "$1|1"), ("HLEN h", ":3"), ("EXISTS all", ":1")]);
+    fixture.advance_ms(1);
+    fixture.check(&[
         ("HGET h a", "$-1"),
         ("HMGET h a b", "*2|$-1|$1|2"),
         ("HLEN h", ":1"),
@@ -118,14 +118,14 @@ fn fully_expired_hash_counts_as_missing() {
         ("HDEL h a", ":0"),
         ("RESTORE h 0 x", "-ERR DUMP payload version or checksum are wrong"),
     ] {
-        let mut bench = TestEngine::new();
-        bench.check(&[("HSET h a 1", ":1"), ("HPEXPIRE h 5 FIELDS 1 a", "*1|:1")]);
-        bench.check(&[("EXPIRE h 100", ":1")]);
-        bench.advance_ms(5);
-        bench.check(&[(command, wanted)]);
-        assert_eq!(bench.effects.expired_fields, 1, "{command}");
+        let mut fixture = TestEngine::new();
+        fixture.check(&[("HSET h a 1", ":1"), ("HPEXPIRE h 5 FIELDS 1 a", "*1|:1")]);
+        fixture.check(&[("EXPIRE h 100", ":1")]);
+        fixture.advance_ms(5);
+        fixture.check(&[(command, wanted)]);
+        assert_eq!(fixture.effects.expired_fields, 1, "{command}");
         let left = if wanted == ":1" { ":-1" } else { ":-2" };
-        bench.check(&[("TTL h", left), ("DBSIZE", if wanted == ":1" { ":1" } else { ":0" })]);
+        fixture.check(&[("TTL h", left), ("DBSIZE", if wanted == ":1" { ":1" } else { ":0" })]);
     }
 }
 
@@ -139,20 +139,21 @@ fn conditions_compare_with_the_current_ttl() {
         ("GT ", [":0", ":0", ":0", ":1"]),
         ("LT ", [":1", ":1", ":1", ":0"]),
     ];
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     for (condition, wanted) in rows {
         for (case, wanted) in wanted.iter().enumerate() {
-            bench.check(&[("DEL h", if case == 0 && condition.is_empty() { ":0" } else { ":1" })]);
-            bench.check(&[("HSET h a 1", ":1")]);
+            fixture
+                .check(&[("DEL h", if case == 0 && condition.is_empty() { ":0" } else { ":1" })]);
+            fixture.check(&[("HSET h a 1", ":1")]);
             if case > 1 {
-                bench.check(&[("HEXPIRE h 100 FIELDS 1 a", "*1|:1")]);
+                fixture.check(&[("HEXPIRE h 100 FIELDS 1 a", "*1|:1")]);
             }
             let seconds = [50, 200][case % 2];
             let before = format!("HEXPIRE h {seconds} {condition}FIELDS 1 a");
-            bench.check(&[(&before, &format!("*1|{wanted}"))]);
+            fixture.check(&[(&before, &format!("*1|{wanted}"))]);
         }
     }
-    bench.check(&[
+    fixture.check(&[
         ("HEXPIRE h 300 FIELDS 1 a", "*1|:1"),
         ("HEXPIRE h 300 GT FIELDS 1 a", "*1|:0"),
         ("HEXPIRE h 300 FIELDS 1 a LT", "*1|:0"),
@@ -164,8 +165,8 @@ fn conditions_compare_with_the_current_ttl() {
 
 #[test]
 fn writes_clear_or_keep_ttls() {
-    let mut bench = TestEngine::new();
-    bench.check(&[
+    let mut fixture = TestEngine::new();
+    fixture.check(&[
         ("HSETEX h EX 10 FIELDS 4 a 1 b 2 c 3 d 4", ":1"),
         ("HSET h a 5", ":0"),
         ("HINCRBY h b 1", ":3"),
@@ -180,16 +181,16 @@ fn writes_clear_or_keep_ttls() {
         ("HSET moved d 1", ":1"),
         ("HTTL moved FIELDS 1 d", "*1|:-1"),
     ]);
-    bench.db = Db(3);
-    bench.check(&[("HTTL copy FIELDS 4 a b c d", "*4|:-1|:10|:10|:10")]);
-    bench.advance_ms(10_000);
-    bench.check(&[("HGETALL copy", "*2|$1|a|$1|5")]);
+    fixture.db = Db(3);
+    fixture.check(&[("HTTL copy FIELDS 4 a b c d", "*4|:-1|:10|:10|:10")]);
+    fixture.advance_ms(10_000);
+    fixture.check(&[("HGETALL copy", "*2|$1|a|$1|5")]);
 }
 
 #[test]
 fn hsetex_sets_all_or_nothing() {
-    let mut bench = TestEngine::new();
-    bench.check(&[
+    let mut fixture = TestEngine::new();
+    fixture.check(&[
         ("HSETEX h FXX FIELDS 1 a 1", ":0"),
         ("EXISTS h", ":0"),
         ("HSETEX h FNX EX 10 FIELDS 2 a 1 b 2", ":1"),
@@ -215,8 +216,8 @@ fn hsetex_sets_all_or_nothing() {
 
 #[test]
 fn hgetex_and_hgetdel_answer_values() {
-    let mut bench = TestEngine::new();
-    bench.check(&[
+    let mut fixture = TestEngine::new();
+    fixture.check(&[
         ("HSET h a 1 b 2 c 3", ":3"),
         ("HGETEX h FIELDS 2 a x", "*2|$1|1|$-1"),
         ("HTTL h FIELDS 1 a", "*1|:-1"),
@@ -243,8 +244,8 @@ fn errors_match_redis() {
     let twice = "-ERR FIELDS keyword specified multiple times";
     let set_one = "-ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified";
     let get_one = "-ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified";
-    let mut bench = TestEngine::new();
-    bench.check(&[
+    let mut fixture = TestEngine::new();
+    fixture.check(&[
         ("SET s v", "+OK"),
         ("HTTL s FOO 1 a", WRONG_TYPE),
         ("HEXPIRE s x FOO 1 a", WRONG_TYPE),
@@ -294,35 +295,35 @@ fn errors_match_redis() {
 #[test]
 fn expired_fields_are_reclaimed_a_few_at_a_time() {
     for most in [1, 7, 1000] {
-        let mut bench = TestEngine::new();
+        let mut fixture = TestEngine::new();
         for n in 0..300 {
             let (key, field) = (format!("h{}", n % 3), format!("f{n}"));
-            bench.run(&[b"HSET", key.as_bytes(), field.as_bytes(), b"v"]);
+            fixture.run(&[b"HSET", key.as_bytes(), field.as_bytes(), b"v"]);
             if n % 3 > 0 {
                 let span = (n / 3 + 1).to_string();
                 let words = [&b"HPEXPIRE"[..], key.as_bytes(), span.as_bytes(), b"FIELDS", b"1"];
-                let reply = bench.run(&[&words[..], &[field.as_bytes()]].concat());
+                let reply = fixture.run(&[&words[..], &[field.as_bytes()]].concat());
                 assert_eq!(reply, b"*1\r\n:1\r\n");
             }
         }
-        bench.check(&[("HSET h2 stays 1", ":1"), ("SET k v PX 10", "+OK"), ("DBSIZE", ":4")]);
-        assert_eq!(reclaim(&mut bench, most), 0);
-        bench.advance_ms(60);
-        assert_eq!(reclaim(&mut bench, most), 120);
-        bench.check(&[("HLEN h0", ":100"), ("HLEN h1", ":40"), ("HLEN h2", ":41")]);
-        bench.advance_ms(40);
-        assert_eq!(reclaim(&mut bench, most), 80);
-        assert_eq!(bench.engine.store().len(Db(0)), 2);
-        bench.check(&[("KEYS h[12]", "*1|$2|h2"), ("HLEN h2", ":1")]);
+        fixture.check(&[("HSET h2 stays 1", ":1"), ("SET k v PX 10", "+OK"), ("DBSIZE", ":4")]);
+        assert_eq!(reclaim(&mut fixture, most), 0);
+        fixture.advance_ms(60);
+        assert_eq!(reclaim(&mut fixture, most), 120);
+        fixture.check(&[("HLEN h0", ":100"), ("HLEN h1", ":40"), ("HLEN h2", ":41")]);
+        fixture.advance_ms(40);
+        assert_eq!(reclaim(&mut fixture, most), 80);
+        assert_eq!(fixture.engine.store().len(Db(0)), 2);
+        fixture.check(&[("KEYS h[12]", "*1|$2|h2"), ("HLEN h2", ":1")]);
     }
 }
 
 #[test]
 fn events_are_those_of_redis() {
-    let mut bench = TestEngine::new();
-    bench.engine.watches().listen(EventClasses::HASH.or(EventClasses::GENERIC));
-    let told = |bench: &TestEngine| {
-        let happened = bench.engine.watches().events.take().key_events;
+    let mut fixture = TestEngine::new();
+    fixture.engine.watches().listen(EventClasses::HASH.or(EventClasses::GENERIC));
+    let told = |fixture: &TestEngine| {
+        let happened = fixture.engine.watches().events.take().key_events;
         let names = happened.iter().map(|happening| match &happening.what {
             EventPayload::Event { name, .. } => &**name,
             other => panic!("{other:?}"),
@@ -350,34 +351,34 @@ fn events_are_those_of_redis() {
         ("HSETEX h PX 5 FIELDS 2 a 1 b 1", "hset hexpire"),
         ("HPEXPIRE h 3 FIELDS 1 a", "hexpire"),
     ] {
-        bench.run(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
-        assert_eq!(told(&bench), wanted, "{command}");
+        fixture.run(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+        assert_eq!(told(&fixture), wanted, "{command}");
     }
-    bench.advance_ms(3);
-    reclaim(&mut bench, 100);
-    assert_eq!(told(&bench), "hexpired");
-    bench.advance_ms(2);
-    bench.check(&[("HSET h a 1", ":1")]);
-    assert_eq!(told(&bench), "hexpired del hset");
-    bench.check(&[("HPEXPIRE h 3 FIELDS 1 a", "*1|:1")]);
-    bench.advance_ms(3);
-    reclaim(&mut bench, 100);
-    assert_eq!(told(&bench), "hexpire hexpired del");
+    fixture.advance_ms(3);
+    reclaim(&mut fixture, 100);
+    assert_eq!(told(&fixture), "hexpired");
+    fixture.advance_ms(2);
+    fixture.check(&[("HSET h a 1", ":1")]);
+    assert_eq!(told(&fixture), "hexpired del hset");
+    fixture.check(&[("HPEXPIRE h 3 FIELDS 1 a", "*1|:1")]);
+    fixture.advance_ms(3);
+    reclaim(&mut fixture, 100);
+    assert_eq!(told(&fixture), "hexpire hexpired del");
 }
 
 /// A command rejected with OOM changes nothing. Commands that only free memory are never rejected.
 #[test]
 fn full_store_rejects_new_ttls_but_clears_them() {
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     let value = vec![b'v'; 900];
     for n in 0..100 {
-        bench.run(&[b"HSET", b"h", format!("{n}").as_bytes(), &value]);
+        fixture.run(&[b"HSET", b"h", format!("{n}").as_bytes(), &value]);
     }
-    bench.run(&[b"HSET", b"small", b"a", b"1"]);
-    bench.check(&[("HEXPIRE h 10 FIELDS 1 0", "*1|:1")]);
-    bench.internal(|out| encode_memory(out, 1));
+    fixture.run(&[b"HSET", b"small", b"a", b"1"]);
+    fixture.check(&[("HEXPIRE h 10 FIELDS 1 0", "*1|:1")]);
+    fixture.internal(|out| encode_memory(out, 1));
     let refused = "-OOM command not allowed when used memory > 'maxmemory'.";
-    bench.check(&[
+    fixture.check(&[
         ("HEXPIRE small 10 FIELDS 1 a", refused),
         ("HEXPIRE h 10 FIELDS 1 1", refused),
         ("HSETEX h EX 10 FIELDS 1 x 1", refused),
@@ -398,7 +399,7 @@ const FROM_REDIS: [&str; 2] = [
 
 #[test]
 fn ttls_round_trip_in_redis_dump_formats() {
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     let long = format!("$70|{}", "v".repeat(70));
     for (payload, (value, encoding)) in
         FROM_REDIS.iter().zip([(&long[..], "$9|hashtable"), ("$1|1", "$10|listpackex")])
@@ -406,25 +407,25 @@ fn ttls_round_trip_in_redis_dump_formats() {
         let digits = payload.as_bytes().chunks(2).map(|pair| std::str::from_utf8(pair).unwrap());
         let payload: Vec<u8> = digits.map(|pair| u8::from_str_radix(pair, 16).unwrap()).collect();
         let restore = [&b"RESTORE"[..], b"h", b"0", &payload, b"REPLACE"];
-        if !bench.engine.store().supports(Rule::RestoreFieldTtls) {
+        if !fixture.engine.store().supports(Rule::RestoreFieldTtls) {
             let refused = b"-ERR DUMP payload version or checksum are wrong\r\n";
-            assert_eq!(bench.run(&restore), refused, "replicas of older builds would refuse it");
-            bench.internal(encode_fill_limit);
+            assert_eq!(fixture.run(&restore), refused, "replicas of older builds would refuse it");
+            fixture.internal(encode_fill_limit);
         }
-        assert_eq!(bench.run(&restore), b"+OK\r\n");
-        bench.check(&[
+        assert_eq!(fixture.run(&restore), b"+OK\r\n");
+        fixture.check(&[
             ("HMGET h a b", &format!("*2|{value}|$1|x")),
             ("HPEXPIRETIME h FIELDS 2 a b", "*2|:1893456000000|:-1"),
             ("OBJECT ENCODING h", encoding),
         ]);
-        let dumped = bench.run(&[b"DUMP", b"h"]);
+        let dumped = fixture.run(&[b"DUMP", b"h"]);
         let start = dumped.iter().position(|byte| *byte == b'\n').unwrap() + 1;
         let dumped = dumped[start..dumped.len() - 2].to_vec();
         assert_eq!(dumped[..10], payload_head(2));
-        assert_eq!(bench.run(&[b"RESTORE", b"again", b"0", &dumped, b"REPLACE"]), b"+OK\r\n");
-        let [first, again] = [&b"h"[..], b"again"].map(|key| bench.run(&[b"DUMP", key]));
+        assert_eq!(fixture.run(&[b"RESTORE", b"again", b"0", &dumped, b"REPLACE"]), b"+OK\r\n");
+        let [first, again] = [&b"h"[..], b"again"].map(|key| fixture.run(&[b"DUMP", key]));
         assert_eq!(first, again);
-        bench.check(&[("HPEXPIRETIME again FIELDS 2 a b", "*2|:1893456000000|:-1")]);
+        fixture.check(&[("HPEXPIRETIME again FIELDS 2 a b", "*2|:1893456000000|:-1")]);
     }
 }
 

@@ -264,12 +264,12 @@ fn change_many(model: &mut Model, draws: &mut SeededRng) -> Vec<String> {
 fn documents_match_the_model() {
     let (mut whole, mut cut) = (0, 0);
     for seed in seeds(24) {
-        let (mut draws, mut bench) = (SeededRng::new(seed), TestEngine::new());
+        let (mut draws, mut fixture) = (SeededRng::new(seed), TestEngine::new());
         let bytes = [200, 3000, 30_000, 120_000][seed as usize % 4];
         let mut model = Model::Object(
             (0..6).map(|n| (format!("n{n}"), Model::any(&mut draws, bytes))).collect(),
         );
-        assert_eq!(run(&mut bench, &["JSON.SET", "k", "$", &model.text()]), "+OK\r\n");
+        assert_eq!(run(&mut fixture, &["JSON.SET", "k", "$", &model.text()]), "+OK\r\n");
         for step in 0..200 {
             let words = match draws.below(12) {
                 0 => change_many(&mut model, &mut draws),
@@ -281,24 +281,27 @@ fn documents_match_the_model() {
             );
             let words: Vec<&str> =
                 [&*name, "k"].into_iter().chain(words[1..].iter().map(|word| &**word)).collect();
-            let reply = run(&mut bench, &words);
+            let reply = run(&mut fixture, &words);
             assert!(!reply.starts_with('-'), "{what}: {reply}");
-            assert!(text_of(&mut bench, "k", ".") == model.text(), "{what}");
+            assert!(text_of(&mut fixture, "k", ".") == model.text(), "{what}");
             let mut path = "$".to_owned();
             let inner = model.random_descendant(&mut draws, &mut path).text();
-            assert!(text_of(&mut bench, "k", &path) == format!("[{inner}]"), "{what}, then {path}");
-            let store = bench.engine.store();
+            assert!(
+                text_of(&mut fixture, "k", &path) == format!("[{inner}]"),
+                "{what}, then {path}"
+            );
+            let store = fixture.engine.store();
             let is_cut = store.get(Db(0), &store.key(b"k")).unwrap().unwrap().value().is_tree();
             *if is_cut { &mut cut } else { &mut whole } += 1;
         }
-        let dump = bench.run(&[b"DUMP", b"k"]);
+        let dump = fixture.run(&[b"DUMP", b"k"]);
         let payload =
             &dump[dump.iter().position(|byte| *byte == b'\n').unwrap() + 1..dump.len() - 2];
-        bench.engine.begin_entry(ENGINE_VERSION);
-        assert_eq!(bench.run(&[b"RESTORE", b"restored", b"0", payload]), b"+OK\r\n");
-        bench.check(&[("COPY k copy", ":1")]);
+        fixture.engine.begin_entry(ENGINE_VERSION);
+        assert_eq!(fixture.run(&[b"RESTORE", b"restored", b"0", payload]), b"+OK\r\n");
+        fixture.check(&[("COPY k copy", ":1")]);
         for key in ["restored", "copy"] {
-            assert!(text_of(&mut bench, key, ".") == model.text(), "seed {seed}: {key}");
+            assert!(text_of(&mut fixture, key, ".") == model.text(), "seed {seed}: {key}");
         }
     }
     let is_covered = whole > 1000 && cut > 1000;

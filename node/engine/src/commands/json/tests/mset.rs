@@ -29,9 +29,9 @@ fn batched_sets_match_sequential_sets() {
                 (format!("${path}"), values[pick(values.len())].to_owned())
             })
             .collect();
-        let [together, one_by_one] = benches.each_mut().map(|bench| {
-            run(bench, &["JSON.SET", "k", "$", first]);
-            (run(bench, &mset(&sets)), text_of(bench, "k", "."))
+        let [together, one_by_one] = benches.each_mut().map(|fixture| {
+            run(fixture, &["JSON.SET", "k", "$", first]);
+            (run(fixture, &mset(&sets)), text_of(fixture, "k", "."))
         });
         assert_eq!(together, one_by_one, "seed {seed}: {sets:?}");
         done += usize::from(together.0 == "+OK\r\n");
@@ -44,33 +44,33 @@ fn batched_sets_match_sequential_sets() {
 #[test]
 #[ignore = "slow"]
 fn many_values_for_one_document_take_one_pass() {
-    let (mut bench, count) = (TestEngine::new(), 50_000);
+    let (mut fixture, count) = (TestEngine::new(), 50_000);
     let zeros = vec!["0"; count].join(",");
-    run(&mut bench, &["JSON.SET", "k", "$", &format!(r#"{{"list":[{zeros}]}}"#)]);
+    run(&mut fixture, &["JSON.SET", "k", "$", &format!(r#"{{"list":[{zeros}]}}"#)]);
     let sets = (0..count).flat_map(|at| {
         [format!("$.m{at}"), format!("$.list[{at}]")].map(|path| (path, at.to_string()))
     });
-    assert_eq!(run(&mut bench, &mset(&sets.collect::<Vec<_>>())), "+OK\r\n");
-    assert_eq!(text_of(&mut bench, "k", "$['m0','m49999']"), "[0,49999]");
-    assert_eq!(text_of(&mut bench, "k", "$.list[1,-1]"), "[1,49999]");
+    assert_eq!(run(&mut fixture, &mset(&sets.collect::<Vec<_>>())), "+OK\r\n");
+    assert_eq!(text_of(&mut fixture, "k", "$['m0','m49999']"), "[0,49999]");
+    assert_eq!(text_of(&mut fixture, "k", "$.list[1,-1]"), "[1,49999]");
 }
 
 // Promise: reference/json.md#limits
 #[test]
 fn batched_sets_respect_limits() {
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     run(
-        &mut bench,
+        &mut fixture,
         &["JSON.SET", "k", "$", &format!(r#"{{"a":[1],"b":"{}"}}"#, "x".repeat(4 << 20))],
     );
     let wildcards = vec![("$.a[*]".to_owned(), "2".to_owned()); 70];
-    assert_error(&mut bench, &mset(&wildcards), "more than 256 MiB of one document");
-    assert_eq!(run(&mut bench, &mset(&wildcards[..20])), "+OK\r\n");
+    assert_error(&mut fixture, &mset(&wildcards), "more than 256 MiB of one document");
+    assert_eq!(run(&mut fixture, &mset(&wildcards[..20])), "+OK\r\n");
     let deep = "[".repeat(126) + &"]".repeat(126);
     assert_error(
-        &mut bench,
+        &mut fixture,
         &["JSON.MSET", "k", "$.c", "{}", "k", "$.c.d", &deep],
         "nested 127 levels",
     );
-    assert_eq!(run(&mut bench, &["JSON.MSET", "k", "$.c", "{}", "k", "$.c", &deep]), "+OK\r\n");
+    assert_eq!(run(&mut fixture, &["JSON.MSET", "k", "$.c", "{}", "k", "$.c", &deep]), "+OK\r\n");
 }

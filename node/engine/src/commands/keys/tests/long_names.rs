@@ -15,7 +15,7 @@ fn bulk(text: &str) -> String {
 /// Runs commands and checks their replies. `A`, `B` and `C` expand to the long names, which are
 /// bulk strings in replies.
 #[track_caller]
-fn check(bench: &mut TestEngine, rows: &[(&str, &str)]) {
+fn check(fixture: &mut TestEngine, rows: &[(&str, &str)]) {
     let names = names();
     let of = |word: &str| match word {
         "A" | "B" | "C" => Some(&names[usize::from(word.as_bytes()[0] - b'A')]),
@@ -35,7 +35,7 @@ fn check(bench: &mut TestEngine, rows: &[(&str, &str)]) {
         let lines =
             wanted.split('|').map(|line| of(line).map_or(line.to_owned(), |name| bulk(name)));
         let wanted = lines.collect::<Vec<_>>().join("|").replace('|', "\r\n") + "\r\n";
-        let reply = String::from_utf8(bench.run(&words)).expect("text");
+        let reply = String::from_utf8(fixture.run(&words)).expect("text");
         assert!(
             reply == wanted,
             "{command}: {} bytes, {}",
@@ -47,9 +47,9 @@ fn check(bench: &mut TestEngine, rows: &[(&str, &str)]) {
 
 #[test]
 fn keys_are_found_moved_and_listed() {
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     check(
-        &mut bench,
+        &mut fixture,
         &[
             ("SET A 1", "+OK"),
             ("INCR A", ":2"),
@@ -76,9 +76,9 @@ fn keys_are_found_moved_and_listed() {
 
 #[test]
 fn members_are_found_and_ordered() {
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     check(
-        &mut bench,
+        &mut fixture,
         &[
             ("ZADD z 1 B 1 A 1 C 1 n", ":4"),
             ("ZRANGE z 0 -1", "*4|$1|n|A|B|C"),
@@ -114,25 +114,25 @@ fn members_are_found_and_ordered() {
 
 #[test]
 fn long_members_are_dumped_and_restored() {
-    let mut bench = TestEngine::new();
-    check(&mut bench, &[("SADD s A B x", ":3"), ("HSET h A 1", ":1"), ("ZADD z 1 B 1 A", ":2")]);
-    let before = state_hash(bench.engine.store().view()).unwrap();
+    let mut fixture = TestEngine::new();
+    check(&mut fixture, &[("SADD s A B x", ":3"), ("HSET h A 1", ":1"), ("ZADD z 1 B 1 A", ":2")]);
+    let before = state_hash(fixture.engine.store().view()).unwrap();
     for key in [&b"s"[..], b"h", b"z"] {
-        let reply = bench.run(&[b"DUMP", key]);
+        let reply = fixture.run(&[b"DUMP", key]);
         let from = reply.iter().position(|&byte| byte == b'\n').unwrap() + 1;
         let payload = &reply[from..reply.len() - 2];
-        assert_eq!(bench.run(&[b"RESTORE", key, b"0", payload, b"REPLACE"]), b"+OK\r\n");
+        assert_eq!(fixture.run(&[b"RESTORE", key, b"0", payload, b"REPLACE"]), b"+OK\r\n");
     }
-    assert_eq!(state_hash(bench.engine.store().view()).unwrap(), before);
+    assert_eq!(state_hash(fixture.engine.store().view()).unwrap(), before);
 }
 
 #[test]
 fn expired_keys_are_listed_for_reclamation() {
-    let mut bench = TestEngine::new();
-    check(&mut bench, &[("SET A 1 PX 5", "+OK"), ("SET B 1 PX 5", "+OK"), ("SET C 1", "+OK")]);
-    bench.advance_ms(5);
-    check(&mut bench, &[("EXISTS A B C", ":1")]);
-    let expired = bench.engine.expired(bench.now_ms(), &mut ExpiryCursor::default(), 64);
+    let mut fixture = TestEngine::new();
+    check(&mut fixture, &[("SET A 1 PX 5", "+OK"), ("SET B 1 PX 5", "+OK"), ("SET C 1", "+OK")]);
+    fixture.advance_ms(5);
+    check(&mut fixture, &[("EXISTS A B C", ":1")]);
+    let expired = fixture.engine.expired(fixture.now_ms(), &mut ExpiryCursor::default(), 64);
     let mut lengths = Vec::new();
     expired.encode(|encode| {
         let mut op = Vec::new();
@@ -145,11 +145,11 @@ fn expired_keys_are_listed_for_reclamation() {
 /// Older builds reject these commands entirely, so replicas that apply the same entries must too.
 #[test]
 fn legacy_engine_rejects_long_names() {
-    let mut bench = TestEngine::legacy();
+    let mut fixture = TestEngine::legacy();
     let what = |what| format!("-ERR {what} of 40001 bytes is longer than the 15000 allowed");
     let (key, field, member) = (what("a key"), what("a field"), what("a member"));
     check(
-        &mut bench,
+        &mut fixture,
         &[
             ("SET A 1", &key),
             ("MSET x 1 A 1", &key),

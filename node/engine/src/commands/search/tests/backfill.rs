@@ -15,39 +15,39 @@ use crate::{
     BackfillBatch, EvictingKeys, Eviction, EvictionPolicy, check_indexes, encode_exec, state_hash,
 };
 
-pub(super) fn reply_text(bench: &mut TestEngine, line: &str) -> String {
-    String::from_utf8_lossy(&bench.run_line(line)).trim_end().replace("\r\n", "|")
+pub(super) fn reply_text(fixture: &mut TestEngine, line: &str) -> String {
+    String::from_utf8_lossy(&fixture.run_line(line)).trim_end().replace("\r\n", "|")
 }
 
 /// Returns the backfill batch that a leader would propose next.
-fn next_slice(bench: &TestEngine) -> Option<BackfillBatch> {
-    let engine = &bench.engine;
-    let due = engine.due_databases(bench.now_ms(), usize::MAX);
+fn next_slice(fixture: &TestEngine) -> Option<BackfillBatch> {
+    let engine = &fixture.engine;
+    let due = engine.due_databases(fixture.now_ms(), usize::MAX);
     engine.next_to_index().or_else(|| due.into_iter().find_map(|db| engine.next_to_index_in(db)))
 }
 
 /// Backfills all indexes of all databases, as a leader would.
-pub(super) fn backfill_all(bench: &mut TestEngine) {
-    while let Some(slice) = next_slice(bench) {
-        assert_eq!(bench.internal(|out| slice.encode(out)), b"+OK\r\n");
+pub(super) fn backfill_all(fixture: &mut TestEngine) {
+    while let Some(slice) = next_slice(fixture) {
+        assert_eq!(fixture.internal(|out| slice.encode(out)), b"+OK\r\n");
     }
 }
 
-pub(super) fn index_errors(bench: &TestEngine) -> Vec<String> {
-    check_indexes(bench.engine.store()).expect("sound").wrong
+pub(super) fn index_errors(fixture: &TestEngine) -> Vec<String> {
+    check_indexes(fixture.engine.store()).expect("sound").wrong
 }
 
 /// Creates an engine from before or after the upgrade to version 4, with `keys` hashes in `db`.
 pub(super) fn with_keys(is_switched: bool, db: Db, keys: u32) -> TestEngine {
-    let mut bench = if is_switched { TestEngine::new() } else { TestEngine::before_upgrade() };
-    bench.engine.begin_entry(3);
-    bench.db = db;
-    (0..keys).for_each(|n| drop(reply_text(&mut bench, &format!("HSET k{n} t red u blue"))));
-    bench
+    let mut fixture = if is_switched { TestEngine::new() } else { TestEngine::before_upgrade() };
+    fixture.engine.begin_entry(3);
+    fixture.db = db;
+    (0..keys).for_each(|n| drop(reply_text(&mut fixture, &format!("HSET k{n} t red u blue"))));
+    fixture
 }
 
-pub(super) fn count(bench: &mut TestEngine, query: &str) -> String {
-    reply_text(bench, &format!("FT.SEARCH i {query} LIMIT 0 0"))
+pub(super) fn count(fixture: &mut TestEngine, query: &str) -> String {
+    reply_text(fixture, &format!("FT.SEARCH i {query} LIMIT 0 0"))
 }
 
 // Promise: reference/search.md#missing-results
@@ -63,69 +63,73 @@ fn a_slice_that_was_chosen_before_a_change_leaves_no_key_out() {
     for ((before, meanwhile), db) in cases.iter().flat_map(|it| [(it, Db(0)), (it, Db(42))]) {
         // Entries from before the upgrade replay unchanged, and still skip keys.
         for is_switched in [false, true] {
-            let mut bench = with_keys(is_switched, db, 300);
-            reply_text(&mut bench, "FT.CREATE i SCHEMA t TAG");
-            before.iter().for_each(|line| drop(reply_text(&mut bench, line)));
-            let first = next_slice(&bench).expect("keys wait");
-            bench.internal(|out| first.encode(out));
-            let second = next_slice(&bench).expect("keys wait");
+            let mut fixture = with_keys(is_switched, db, 300);
+            reply_text(&mut fixture, "FT.CREATE i SCHEMA t TAG");
+            before.iter().for_each(|line| drop(reply_text(&mut fixture, line)));
+            let first = next_slice(&fixture).expect("keys wait");
+            fixture.internal(|out| first.encode(out));
+            let second = next_slice(&fixture).expect("keys wait");
             for line in *meanwhile {
                 let line = line.replace("BRANCH", &db.relative(16).0.to_string());
-                assert_eq!(reply_text(&mut bench, &line), "+OK");
+                assert_eq!(reply_text(&mut fixture, &line), "+OK");
             }
-            bench.internal(|out| second.encode(out));
-            backfill_all(&mut bench);
+            fixture.internal(|out| second.encode(out));
+            backfill_all(&mut fixture);
             let query = if before.is_empty() { "@u:{blue}" } else { "@t:{red}" };
-            assert_eq!(count(&mut bench, query) == "*1|:300", is_switched, "{meanwhile:?} in {db}");
-            assert_eq!(index_errors(&bench).is_empty(), is_switched, "{meanwhile:?} in {db}");
+            assert_eq!(
+                count(&mut fixture, query) == "*1|:300",
+                is_switched,
+                "{meanwhile:?} in {db}"
+            );
+            assert_eq!(index_errors(&fixture).is_empty(), is_switched, "{meanwhile:?} in {db}");
         }
     }
 }
 
 #[test]
 fn backfill_covers_keys_restored_by_rollback() {
-    let mut bench = with_keys(true, Db(0), 20);
-    bench.check(&[("FT.CREATE i SCHEMA t TAG", "+OK"), ("CAIRN.SNAPSHOT CREATE s", "+OK")]);
-    bench.check(&[("DEL k1 k2", ":2")]);
-    let slice = next_slice(&bench).expect("keys wait");
-    bench.check(&[("CAIRN.SNAPSHOT ROLLBACK s", "+OK")]);
-    bench.internal(|out| slice.encode(out));
-    backfill_all(&mut bench);
-    assert_eq!(count(&mut bench, "*"), "*1|:20");
+    let mut fixture = with_keys(true, Db(0), 20);
+    fixture.check(&[("FT.CREATE i SCHEMA t TAG", "+OK"), ("CAIRN.SNAPSHOT CREATE s", "+OK")]);
+    fixture.check(&[("DEL k1 k2", ":2")]);
+    let slice = next_slice(&fixture).expect("keys wait");
+    fixture.check(&[("CAIRN.SNAPSHOT ROLLBACK s", "+OK")]);
+    fixture.internal(|out| slice.encode(out));
+    backfill_all(&mut fixture);
+    assert_eq!(count(&mut fixture, "*"), "*1|:20");
 }
 
 // Promise: reference/search.md#missing-results
 #[test]
 fn backfill_continues_in_a_snapshot() {
-    let mut bench = with_keys(true, Db(42), 10);
+    let mut fixture = with_keys(true, Db(42), 10);
     for line in ["FT.CREATE i SCHEMA t TAG", "CAIRN.DB SNAPSHOT s", "FLUSHDB"] {
-        reply_text(&mut bench, line);
+        reply_text(&mut fixture, line);
     }
-    backfill_all(&mut bench);
-    bench.db = Db(42).relative(16);
-    assert_eq!(count(&mut bench, "*"), "*1|:10");
-    bench.internal(|out| DatabaseChange::Tend.encode(out, Db(42).relative(16)));
-    assert!(!bench.engine.due_databases(bench.now_ms(), 10).contains(&bench.db));
+    backfill_all(&mut fixture);
+    fixture.db = Db(42).relative(16);
+    assert_eq!(count(&mut fixture, "*"), "*1|:10");
+    fixture.internal(|out| DatabaseChange::Maintain.encode(out, Db(42).relative(16)));
+    assert!(!fixture.engine.due_databases(fixture.now_ms(), 10).contains(&fixture.db));
 }
 
 #[test]
 fn a_new_field_may_have_the_name_of_an_option() {
     for field in ["weight NUMERIC", "sortable TAG", "noindex AS n TAG", "SEPARATOR TEXT"] {
-        let mut bench = with_keys(true, Db(0), 3);
+        let mut fixture = with_keys(true, Db(0), 3);
         let alter = format!("FT.ALTER i SCHEMA ADD {field}");
-        bench.check(&[("FT.CREATE i SCHEMA t TEXT", "+OK"), (&alter, "+OK")]);
-        backfill_all(&mut bench);
-        assert_eq!(count(&mut bench, "red"), "*1|:3", "{field}");
+        fixture.check(&[("FT.CREATE i SCHEMA t TEXT", "+OK"), (&alter, "+OK")]);
+        backfill_all(&mut fixture);
+        assert_eq!(count(&mut fixture, "red"), "*1|:3", "{field}");
     }
     // The same definition written by an earlier build is unreadable. The check reports it, and it
     // can still be dropped.
-    let mut bench = with_keys(false, Db(0), 3);
+    let mut fixture = with_keys(false, Db(0), 3);
     let alter = ("FT.ALTER i SCHEMA ADD weight NUMERIC", "+OK");
-    bench.check(&[("FT.CREATE i SCHEMA t TEXT", "+OK"), alter]);
-    assert!(index_errors(&bench)[0].contains("cannot be read"));
-    assert!(reply_text(&mut bench, "FT.DROPINDEX i").starts_with("-ERR"));
-    bench.engine.store_mut().enable_engine_v4();
-    bench.check(&[("FT.DROPINDEX i", "+OK"), ("FT._LIST", "*0")]);
+    fixture.check(&[("FT.CREATE i SCHEMA t TEXT", "+OK"), alter]);
+    assert!(index_errors(&fixture)[0].contains("cannot be read"));
+    assert!(reply_text(&mut fixture, "FT.DROPINDEX i").starts_with("-ERR"));
+    fixture.engine.store_mut().enable_engine_v4();
+    fixture.check(&[("FT.DROPINDEX i", "+OK"), ("FT._LIST", "*0")]);
 }
 
 // Promise: reference/search.md#verifying-indexes
@@ -153,25 +157,25 @@ fn the_check_finds_each_way_in_which_an_index_differs_from_its_keys() {
     ];
     let create = "FT.CREATE i SCHEMA t TAG v VECTOR FLAT 6 TYPE UINT8 DIM 2 DISTANCE_METRIC L2";
     for (fault, told) in faults {
-        let mut bench = with_keys(true, Db(42), 2);
-        bench.check(&[(create, "+OK"), ("HSET k1 v ab", ":1"), ("HSET refused v abc", ":1")]);
-        backfill_all(&mut bench);
-        reply_text(&mut bench, "CAIRN.DB SNAPSHOT right");
-        assert_eq!(index_errors(&bench), [""; 0]);
-        let (index, _) = catalogue::find(&bench.engine.store().view(), Db(42), b"i").unwrap();
-        index.edit(bench.engine.store_mut(), fault).expect("sound");
+        let mut fixture = with_keys(true, Db(42), 2);
+        fixture.check(&[(create, "+OK"), ("HSET k1 v ab", ":1"), ("HSET refused v abc", ":1")]);
+        backfill_all(&mut fixture);
+        reply_text(&mut fixture, "CAIRN.DB SNAPSHOT right");
+        assert_eq!(index_errors(&fixture), [""; 0]);
+        let (index, _) = catalogue::find(&fixture.engine.store().view(), Db(42), b"i").unwrap();
+        index.edit(fixture.engine.store_mut(), fault).expect("sound");
         for line in ["CAIRN.DB SNAPSHOT s", "CAIRN.DB BRANCH", "CAIRN.SNAPSHOT CREATE all"] {
-            reply_text(&mut bench, line);
+            reply_text(&mut fixture, line);
         }
-        let found = index_errors(&bench);
+        let found = index_errors(&fixture);
         assert_eq!(found.len(), 6, "{found:#?}");
         assert!(found.iter().all(|it| it.contains(told) && it.contains(create)), "{found:#?}");
         assert!(found[1].contains("of the snapshot 's' of database 42"), "{found:#?}");
         assert!(found[5].contains("of the branch") && found[5].contains("'all'"), "{found:#?}");
         // The suggested repair works.
-        bench.check(&[("FT.DROPINDEX i", "+OK"), (create, "+OK")]);
-        backfill_all(&mut bench);
-        assert_eq!(index_errors(&bench).len(), 5);
+        fixture.check(&[("FT.DROPINDEX i", "+OK"), (create, "+OK")]);
+        backfill_all(&mut fixture);
+        assert_eq!(index_errors(&fixture).len(), 5);
     }
 }
 
@@ -180,15 +184,15 @@ fn the_check_finds_each_way_in_which_an_index_differs_from_its_keys() {
 fn a_definition_is_parsed_when_it_changes_and_not_for_other_commands() {
     const INDEXES: usize = 200;
     for db in [Db(0), Db(42)] {
-        let mut bench = with_keys(true, db, 1);
+        let mut fixture = with_keys(true, db, 1);
         let before = catalogue::PARSED.get();
         for n in 0..INDEXES {
-            bench.check(&[(&format!("FT.CREATE i{n} PREFIX 1 p{n}: SCHEMA t TAG"), "+OK")]);
-            bench.check(&[(&format!("HSET p{n}:1 t red"), ":1")]);
-            backfill_all(&mut bench);
-            reply_text(&mut bench, "CAIRN.DB SNAPSHOT s REPLACE");
+            fixture.check(&[(&format!("FT.CREATE i{n} PREFIX 1 p{n}: SCHEMA t TAG"), "+OK")]);
+            fixture.check(&[(&format!("HSET p{n}:1 t red"), ":1")]);
+            backfill_all(&mut fixture);
+            reply_text(&mut fixture, "CAIRN.DB SNAPSHOT s REPLACE");
         }
-        (0..INDEXES).for_each(|n| bench.check(&[(&format!("FT.DROPINDEX i{n}"), "+OK")]));
+        (0..INDEXES).for_each(|n| fixture.check(&[(&format!("FT.DROPINDEX i{n}"), "+OK")]));
         let parsed = catalogue::PARSED.get() - before;
         assert!(parsed <= 4 * INDEXES, "{parsed} in {db}");
     }
@@ -245,18 +249,18 @@ fn random_command(draws: &mut SeededRng, db: Db) -> String {
 
 /// Executes commands speculatively, pausing for the leader to pick backfill work, and rolls them
 /// back.
-fn run_speculatively(bench: &mut TestEngine, db: Db, lines: &[String]) {
-    bench.engine.begin_speculation(true);
+fn run_speculatively(fixture: &mut TestEngine, db: Db, lines: &[String]) {
+    fixture.engine.begin_speculation(true);
     for line in lines.iter().filter(|line| !line.starts_with("CAIRN.")) {
-        let (mut op, at) = (Vec::new(), OpEnv { now_ms: bench.now_ms(), seed: 0 });
+        let (mut op, at) = (Vec::new(), OpEnv { now_ms: fixture.now_ms(), seed: 0 });
         encode(&mut op, db, line);
         let op = cairn_protocol::op::OpRef::decode(&op).expect("an operation");
-        bench.engine.apply(&op, &at, &mut Writer::suppressed()).expect("sound");
-        bench.engine.pause_speculation();
-        next_slice(bench);
-        bench.engine.resume_speculation();
+        fixture.engine.apply(&op, &at, &mut Writer::suppressed()).expect("sound");
+        fixture.engine.pause_speculation();
+        next_slice(fixture);
+        fixture.engine.resume_speculation();
     }
-    bench.engine.end_speculation().expect("sound");
+    fixture.engine.end_speculation().expect("sound");
 }
 
 /// Uses a leader whose backfill batches are applied late, and a replica that reloads all
@@ -284,16 +288,16 @@ fn indexes_stay_consistent_during_backfill() {
                     lines.iter().for_each(|line| encode(&mut body, db, line));
                     encode_exec(&mut op, &body);
                 }
-                8 if step % 2 == 0 => DatabaseChange::Tend.encode(&mut op, db),
+                8 if step % 2 == 0 => DatabaseChange::Maintain.encode(&mut op, db),
                 _ => encode(&mut op, db, &lines[0]),
             }
             if op.is_empty() {
                 continue;
             }
             replica.engine.reload_indexes();
-            let replies = [&mut leader, &mut replica].map(|bench| {
-                bench.advance_ms(1);
-                bench.internal(|out| out.extend_from_slice(&op))
+            let replies = [&mut leader, &mut replica].map(|fixture| {
+                fixture.advance_ms(1);
+                fixture.internal(|out| out.extend_from_slice(&op))
             });
             assert_eq!(replies[0], replies[1], "step {step} in {db}: {lines:?}");
             if step % 10 == 0 {
@@ -315,24 +319,24 @@ fn indexes_stay_consistent_during_backfill() {
 
 /// Creates hashes with the given tag counts, then an index that has each tag in fifty fields.
 fn with_wide_index(db: Db, limit_bytes: u64, tags: &[u32]) -> TestEngine {
-    let mut bench = with_keys(true, db, 0);
-    set_limit(&mut bench, limit_bytes);
+    let mut fixture = with_keys(true, db, 0);
+    set_limit(&mut fixture, limit_bytes);
     for (n, tags) in tags.iter().enumerate() {
         // Tags with little in common are not shortened by prefix compression.
         let tags: String = (0..*tags).map(|tag| format!(",{n:02}{tag:x<38}")).collect();
-        assert_eq!(reply_text(&mut bench, &format!("HSET k{n} t red{tags} n 1")), ":2");
+        assert_eq!(reply_text(&mut fixture, &format!("HSET k{n} t red{tags} n 1")), ":2");
     }
     let fields: String = (0..50).map(|n| format!(" t AS t{n} TAG")).collect();
-    assert_eq!(reply_text(&mut bench, &format!("FT.CREATE i SCHEMA n NUMERIC{fields}")), "+OK");
-    backfill_all(&mut bench);
-    bench
+    assert_eq!(reply_text(&mut fixture, &format!("FT.CREATE i SCHEMA n NUMERIC{fields}")), "+OK");
+    backfill_all(&mut fixture);
+    fixture
 }
 
 /// Sets the selected database's memory limit, or the shard's if that is database 0.
-fn set_limit(bench: &mut TestEngine, bytes: u64) {
-    match bench.db {
-        Db(0) => bench.engine.store_mut().set_limit_bytes(bytes),
-        _ => assert_eq!(reply_text(bench, &format!("CAIRN.DB SET MAXMEMORY {bytes}")), "+OK"),
+fn set_limit(fixture: &mut TestEngine, bytes: u64) {
+    match fixture.db {
+        Db(0) => fixture.engine.store_mut().set_limit_bytes(bytes),
+        _ => assert_eq!(reply_text(fixture, &format!("CAIRN.DB SET MAXMEMORY {bytes}")), "+OK"),
     }
 }
 
@@ -341,12 +345,12 @@ fn set_limit(bench: &mut TestEngine, bytes: u64) {
 #[ignore = "slow"]
 fn an_existing_key_that_outgrows_a_limit_is_left_out_and_named() {
     for db in [Db(0), Db(42)] {
-        let mut bench = with_wide_index(db, 2 << 20, &[1, 1000, 40]);
-        assert_eq!(count(&mut bench, "@t49:{red}"), "*1|:2");
-        assert!(reply_text(&mut bench, "FT.INFO i").contains("raise the memory limit"));
-        assert_eq!(reply_text(&mut bench, "HDEL k1 n"), ":1");
-        assert_eq!(count(&mut bench, "@t49:{red}"), "*1|:2");
-        assert_eq!(index_errors(&bench), [""; 0]);
+        let mut fixture = with_wide_index(db, 2 << 20, &[1, 1000, 40]);
+        assert_eq!(count(&mut fixture, "@t49:{red}"), "*1|:2");
+        assert!(reply_text(&mut fixture, "FT.INFO i").contains("raise the memory limit"));
+        assert_eq!(reply_text(&mut fixture, "HDEL k1 n"), ":1");
+        assert_eq!(count(&mut fixture, "@t49:{red}"), "*1|:2");
+        assert_eq!(index_errors(&fixture), [""; 0]);
     }
 }
 
@@ -354,33 +358,33 @@ fn an_existing_key_that_outgrows_a_limit_is_left_out_and_named() {
 #[test]
 #[ignore = "slow"]
 fn a_large_document_stays_in_its_index_when_its_first_word_goes() {
-    let mut bench = with_keys(true, Db(0), 0);
-    set_limit(&mut bench, 16 << 20);
+    let mut fixture = with_keys(true, Db(0), 0);
+    set_limit(&mut fixture, 16 << 20);
     let fields: String = (0..50).map(|n| format!(" $.t[*] AS t{n} TEXT")).collect();
-    assert_eq!(reply_text(&mut bench, &format!("FT.CREATE i ON JSON SCHEMA{fields}")), "+OK");
+    assert_eq!(reply_text(&mut fixture, &format!("FT.CREATE i ON JSON SCHEMA{fields}")), "+OK");
     let words: String = (0..1800).map(|word| format!(",\"w{word:039}\"")).collect();
-    assert_eq!(reply_text(&mut bench, &format!(r#"JSON.SET k $ {{"t":["red"{words}]}}"#)), "+OK");
-    assert_eq!(reply_text(&mut bench, "JSON.DEL k $.t[0]"), ":1");
-    assert_eq!(count(&mut bench, "*"), "*1|:1");
+    assert_eq!(reply_text(&mut fixture, &format!(r#"JSON.SET k $ {{"t":["red"{words}]}}"#)), "+OK");
+    assert_eq!(reply_text(&mut fixture, "JSON.DEL k $.t[0]"), ":1");
+    assert_eq!(count(&mut fixture, "*"), "*1|:1");
 }
 
 #[test]
 fn a_document_that_was_left_out_stays_out_when_a_part_of_it_goes() {
-    let mut bench = with_keys(true, Db(0), 0);
-    set_limit(&mut bench, 8 << 20);
+    let mut fixture = with_keys(true, Db(0), 0);
+    set_limit(&mut fixture, 8 << 20);
     let tags: String = (0..1000).map(|tag| format!(",\"{tag:040}\"")).collect();
     assert_eq!(
-        reply_text(&mut bench, &format!(r#"JSON.SET k $ {{"n":1,"t":["red"{tags}]}}"#)),
+        reply_text(&mut fixture, &format!(r#"JSON.SET k $ {{"n":1,"t":["red"{tags}]}}"#)),
         "+OK"
     );
     let fields: String = (0..50).map(|n| format!(" $.t[*] AS t{n} TAG")).collect();
     assert_eq!(
-        reply_text(&mut bench, &format!("FT.CREATE i ON JSON SCHEMA $.n NUMERIC{fields}")),
+        reply_text(&mut fixture, &format!("FT.CREATE i ON JSON SCHEMA $.n NUMERIC{fields}")),
         "+OK"
     );
-    backfill_all(&mut bench);
-    assert_eq!(reply_text(&mut bench, "JSON.DEL k $.n"), ":1");
-    assert_eq!(count(&mut bench, "@t49:{red}"), "*1|:0");
+    backfill_all(&mut fixture);
+    assert_eq!(reply_text(&mut fixture, "JSON.DEL k $.n"), ":1");
+    assert_eq!(count(&mut fixture, "@t49:{red}"), "*1|:0");
 }
 
 // Promise: reference/search.md#missing-results
@@ -388,31 +392,31 @@ fn a_document_that_was_left_out_stays_out_when_a_part_of_it_goes() {
 #[ignore = "slow"]
 fn backfill_pauses_at_the_memory_limit_and_resumes() {
     for db in [Db(0), Db(42)] {
-        let mut bench = with_wide_index(db, 1 << 20, &[100; 20]);
-        assert!(bench.engine.needs_backfill(db));
-        assert!(bench.engine.store().content_bytes() < 3 << 20);
+        let mut fixture = with_wide_index(db, 1 << 20, &[100; 20]);
+        assert!(fixture.engine.needs_backfill(db));
+        assert!(fixture.engine.store().content_bytes() < 3 << 20);
         // Entries set the pool's clock, and the leader runs due database maintenance.
-        let now_ms = bench.now_ms();
-        bench.engine.store_mut().set_clock_ms(now_ms);
-        bench.internal(|out| DatabaseChange::Tend.encode(out, db));
-        assert_eq!(bench.engine.due_databases(bench.now_ms(), 1), []);
-        set_limit(&mut bench, 32 << 20);
-        bench.advance_ms(2000);
-        backfill_all(&mut bench);
-        assert_eq!(count(&mut bench, "@t49:{red}"), "*1|:20");
-        assert_eq!(index_errors(&bench), [""; 0]);
+        let now_ms = fixture.now_ms();
+        fixture.engine.store_mut().set_clock_ms(now_ms);
+        fixture.internal(|out| DatabaseChange::Maintain.encode(out, db));
+        assert_eq!(fixture.engine.due_databases(fixture.now_ms(), 1), []);
+        set_limit(&mut fixture, 32 << 20);
+        fixture.advance_ms(2000);
+        backfill_all(&mut fixture);
+        assert_eq!(count(&mut fixture, "@t49:{red}"), "*1|:20");
+        assert_eq!(index_errors(&fixture), [""; 0]);
     }
 }
 
 #[test]
 #[ignore = "slow"]
 fn the_index_of_a_snapshot_stays_near_the_limit_of_its_family() {
-    let mut bench = with_wide_index(Db(42), 1 << 20, &[100; 40]);
-    reply_text(&mut bench, "CAIRN.DB SNAPSHOT s");
-    assert_eq!(reply_text(&mut bench, "FLUSHDB"), "+OK");
-    bench.advance_ms(2000);
-    assert!(bench.engine.needs_backfill(Db(42).relative(16)));
-    assert_eq!(next_slice(&bench), None);
+    let mut fixture = with_wide_index(Db(42), 1 << 20, &[100; 40]);
+    reply_text(&mut fixture, "CAIRN.DB SNAPSHOT s");
+    assert_eq!(reply_text(&mut fixture, "FLUSHDB"), "+OK");
+    fixture.advance_ms(2000);
+    assert!(fixture.engine.needs_backfill(Db(42).relative(16)));
+    assert_eq!(next_slice(&fixture), None);
 }
 
 #[test]
@@ -420,9 +424,9 @@ fn the_index_of_a_snapshot_stays_near_the_limit_of_its_family() {
 fn an_evicted_document_counts_with_its_share_of_the_index() {
     let rules = Eviction { policy: EvictionPolicy::AllKeysLru, samples: 5 };
     for db in [Db(0), Db(42)] {
-        let bench = with_wide_index(db, 32 << 20, &[10; 20]);
-        let (tenth, draw) = (bench.engine.store().content_bytes() / 10, (bench.now_ms(), 1));
-        let victims = bench.engine.choose_victims(rules, tenth, draw, &EvictingKeys::default());
+        let fixture = with_wide_index(db, 32 << 20, &[10; 20]);
+        let (tenth, draw) = (fixture.engine.store().content_bytes() / 10, (fixture.now_ms(), 1));
+        let victims = fixture.engine.choose_victims(rules, tenth, draw, &EvictingKeys::default());
         assert!((2..=3).contains(&victims.expect("sound").len()), "in {db}");
     }
 }

@@ -6,8 +6,8 @@ use crate::commands::test::TestEngine;
 /// redisvl's MessageHistory.
 #[test]
 fn a_history_of_messages_is_kept_and_found() {
-    let mut bench = TestEngine::new();
-    let unknown = run(&mut bench, "FT.INFO~mh").to_lowercase();
+    let mut fixture = TestEngine::new();
+    let unknown = run(&mut fixture, "FT.INFO~mh").to_lowercase();
     assert!(unknown.contains("unknown index name") && unknown.contains("no such index"));
     let search = "FT.SEARCH~mh~@session_tag:{01M7Y0Y209CA2WXSGN8ETR58TQ}~RETURN~7~entry_id~session_tag~role~content\
                   ~tool_call_id~timestamp~metadata~SORTBY~timestamp";
@@ -15,7 +15,7 @@ fn a_history_of_messages_is_kept_and_found() {
         format!("*10|$8|entry_id|$1|e|$11|session_tag|$26|01M7Y0Y209CA2WXSGN8ETR58TQ|$4|role|${}|{role}|", role.len())
     });
     check(
-        &mut bench,
+        &mut fixture,
         &[
             (
                 "FT.CREATE~mh~ON~HASH~PREFIX~1~mh~SCORE~1.0~SCHEMA~role~TAG~SEPARATOR~,~content~TEXT~WEIGHT~1\
@@ -53,10 +53,10 @@ fn a_history_of_messages_is_kept_and_found() {
 /// The filters of redisvl's SearchIndex.
 #[test]
 fn filters_of_an_index_are_combined() {
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     let filter = "((@user:{b\\ c|a} @age:[5 +inf]) | (@job:(eng*) @loc:[1.0 2.0 5 km]))";
     check(
-        &mut bench,
+        &mut fixture,
         &[
             (
                 "FT.CREATE~ui~ON~HASH~PREFIX~1~u~SCORE~1.0~SCHEMA~user~TAG~SEPARATOR~,~age~NUMERIC~job~TEXT~WEIGHT~1\

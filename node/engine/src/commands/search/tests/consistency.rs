@@ -69,21 +69,21 @@ fn random_query(draws: &mut SeededRng) -> QueryCase {
 }
 
 /// Checks a random query in each database that has the index.
-fn check(bench: &mut TestEngine, draws: &mut SeededRng, what: &str) {
-    let db = bench.db;
+fn check(fixture: &mut TestEngine, draws: &mut SeededRng, what: &str) {
+    let db = fixture.db;
     for number in 0..2 {
-        bench.db = Db(number);
-        if !run(bench, "FT._LIST").contains("words") {
+        fixture.db = Db(number);
+        if !run(fixture, "FT._LIST").contains("words") {
             continue;
         }
         let (query, fits) = random_query(draws);
         let reply =
-            run(bench, &format!("FT.SEARCH~words~{query}~NOCONTENT~LIMIT~0~1000~DIALECT~2"));
+            run(fixture, &format!("FT.SEARCH~words~{query}~NOCONTENT~LIMIT~0~1000~DIALECT~2"));
         let found: BTreeSet<String> =
             reply.split('|').filter(|part| part.starts_with("k")).map(str::to_owned).collect();
         let (view, now_ms, mut wanted) =
-            (bench.engine.store().view(), bench.now_ms(), BTreeSet::new());
-        view.scan(bench.db, 0, &mut |record| {
+            (fixture.engine.store().view(), fixture.now_ms(), BTreeSet::new());
+        view.scan(fixture.db, 0, &mut |record| {
             let key = String::from_utf8(record.key()?.into_owned()).expect("text");
             if !key.starts_with('k')
                 || record.ty() != Type::Hash
@@ -105,7 +105,7 @@ fn check(bench: &mut TestEngine, draws: &mut SeededRng, what: &str) {
         .expect("sound");
         assert_eq!(found, wanted, "{query} in database {number} after {what}: {reply}");
     }
-    bench.db = db;
+    fixture.db = db;
 }
 
 fn random_command(draws: &mut SeededRng) -> String {
@@ -149,23 +149,23 @@ fn words(command: &str) -> Vec<String> {
 fn search_matches_a_full_scan() {
     for seed in seeds(10) {
         println!("seed {seed}");
-        let (mut draws, mut bench) = (SeededRng::new(seed), TestEngine::new());
+        let (mut draws, mut fixture) = (SeededRng::new(seed), TestEngine::new());
         for step in 0..1000 {
-            bench.advance_ms(draws.below(4));
+            fixture.advance_ms(draws.below(4));
             let command = random_command(&mut draws);
             let words: Vec<String> = words(&command);
             let argv: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-            let at = OpEnv { now_ms: bench.now_ms(), seed };
+            let at = OpEnv { now_ms: fixture.now_ms(), seed };
             match draws.below(24) {
                 0 => {
                     // A script's dry run, which is rolled back.
-                    bench.engine.begin_speculation(false);
+                    fixture.engine.begin_speculation(false);
                     let mut rehearsal = DryRun::new(at, ENGINE_VERSION);
                     let (argv, mut w) = (Argv::from(&argv[..]), Writer::suppressed());
                     let spec = resolve(argv).expect("a command");
-                    let done = rehearsal.execute(&mut bench.engine, spec, Db(0), argv, &mut w);
+                    let done = rehearsal.execute(&mut fixture.engine, spec, Db(0), argv, &mut w);
                     done.expect("sound");
-                    bench.engine.end_speculation().expect("sound");
+                    fixture.engine.end_speculation().expect("sound");
                 }
                 1 => {
                     let mut body = Vec::new();
@@ -177,15 +177,15 @@ fn search_matches_a_full_scan() {
                         let argv = Argv::from(&argv[..]);
                         encode_op(&mut body, resolve(argv).expect("a command").id, 0, argv);
                     }
-                    bench.internal(|out| encode_exec(out, &body));
+                    fixture.internal(|out| encode_exec(out, &body));
                 }
-                2 if step % 3 == 0 => drop(bench.run(&[b"CAIRN.SNAPSHOT", b"CREATE", b"s"])),
-                2 => drop(bench.run(&[b"CAIRN.SNAPSHOT", b"ROLLBACK", b"s", b"DROPLATER"])),
-                3 => drop(bench.internal(|out| crate::encode_reclaim(out, 3))),
-                _ => drop(bench.run(&argv)),
+                2 if step % 3 == 0 => drop(fixture.run(&[b"CAIRN.SNAPSHOT", b"CREATE", b"s"])),
+                2 => drop(fixture.run(&[b"CAIRN.SNAPSHOT", b"ROLLBACK", b"s", b"DROPLATER"])),
+                3 => drop(fixture.internal(|out| crate::encode_reclaim(out, 3))),
+                _ => drop(fixture.run(&argv)),
             }
-            index_all(&mut bench);
-            check(&mut bench, &mut draws, &format!("step {step}: {command}"));
+            index_all(&mut fixture);
+            check(&mut fixture, &mut draws, &format!("step {step}: {command}"));
         }
     }
 }

@@ -4,9 +4,9 @@ use super::{check, run};
 use crate::commands::test::TestEngine;
 
 fn with_documents() -> TestEngine {
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     check(
-        &mut bench,
+        &mut fixture,
         &[
             (
                 "FT.CREATE~i~ON~JSON~SCHEMA~$.tags~AS~tags~TAG~$.done~AS~done~TAG~$.n~AS~n~NUMERIC\
@@ -25,16 +25,16 @@ fn with_documents() -> TestEngine {
             ("HSET~c~$.tags~z", ":1"),
         ],
     );
-    bench
+    fixture
 }
 
 #[test]
 fn paths_lead_to_all_values_of_a_field() {
-    let mut bench = with_documents();
+    let mut fixture = with_documents();
     let mut finds = |change: Option<&str>, query: &str, wanted: &str| {
-        change.inspect(|change| assert!(!run(&mut bench, change).starts_with('-'), "{change}"));
+        change.inspect(|change| assert!(!run(&mut fixture, change).starts_with('-'), "{change}"));
         let reply =
-            run(&mut bench, &format!("FT.SEARCH~i~{query}~NOCONTENT~DIALECT~2~PARAMS~2~v~;"));
+            run(&mut fixture, &format!("FT.SEARCH~i~{query}~NOCONTENT~DIALECT~2~PARAMS~2~v~;"));
         let keys: String = reply.split('|').skip(3).step_by(2).collect();
         assert!(reply.starts_with('*') && keys == wanted, "{query}: {reply}");
     };
@@ -70,13 +70,13 @@ fn replies_have_the_first_match_or_from_dialect_three_on_all() {
 
 #[test]
 fn many_documents_are_sorted_by_their_first_number() {
-    let mut bench = TestEngine::new();
-    run(&mut bench, "FT.CREATE~i~ON~JSON~SCHEMA~$.n~AS~n~NUMERIC");
+    let mut fixture = TestEngine::new();
+    run(&mut fixture, "FT.CREATE~i~ON~JSON~SCHEMA~$.n~AS~n~NUMERIC");
     for n in 0..300 {
-        run(&mut bench, &format!("JSON.SET~k{n}~$~{{\"n\":[{},{}]}}", n / 2, 1000 - 7 * n));
+        run(&mut fixture, &format!("JSON.SET~k{n}~$~{{\"n\":[{},{}]}}", n / 2, 1000 - 7 * n));
     }
     check(
-        &mut bench,
+        &mut fixture,
         &[
             ("FT.SEARCH~i~*~SORTBY~n~NOCONTENT~LIMIT~0~2", "*3|:300|$2|k0|$2|k1"),
             ("FT.SEARCH~i~*~SORTBY~n~DESC~NOCONTENT~LIMIT~0~2", "*3|:300|$4|k299|$4|k298"),

@@ -84,9 +84,9 @@ fn an_index_that_only_a_snapshot_has_arrives_with_its_documents() {
         {
             reply_text(&mut here, line);
         }
-        change(&mut there, UnitsChange::Await(ATTEMPT), run_of(db));
+        change(&mut there, UnitsChange::BeginImport(ATTEMPT), run_of(db));
         copy(&mut here, &mut there, run_of(db), None);
-        change(&mut there, UnitsChange::Take(ATTEMPT), run_of(db));
+        change(&mut there, UnitsChange::FinishImport(ATTEMPT), run_of(db));
         there.check(&[("FT._LIST", "*0"), ("CAIRN.DB ROLLBACK s", "+OK")]);
         assert_eq!(count(&mut there, "*") == "*1|:1", is_switched, "{db}");
         assert_eq!(index_errors(&there).is_empty(), is_switched, "{db}");
@@ -97,7 +97,7 @@ fn an_index_that_only_a_snapshot_has_arrives_with_its_documents() {
 fn a_database_that_has_yet_to_arrive_has_no_definitions_for_clients() {
     for db in [Db(3), Db(42)] {
         let mut there = without_keys(true, db);
-        change(&mut there, UnitsChange::Await(ATTEMPT), run_of(db));
+        change(&mut there, UnitsChange::BeginImport(ATTEMPT), run_of(db));
         for line in ["FT.DROPINDEX i", "FT.ALTER i SCHEMA ADD u TAG", "FT._LIST"] {
             assert!(reply_text(&mut there, line).starts_with("-ELSEWHERE"), "{line} in {db}");
         }
@@ -136,7 +136,7 @@ impl Cluster {
         let definitions = Definitions::of(&from.engine.store().view(), Db(0));
         let is_stale = it.step == 4 && it.told.as_ref().is_some_and(|told| *told != definitions);
         if it.step == 0 || is_stale || is_new && it.step < 5 {
-            change(to, UnitsChange::Await(ATTEMPT), it.run);
+            change(to, UnitsChange::BeginImport(ATTEMPT), it.run);
             let has_keys = IndexSurvey::read(&survey(to, Db(0), &IndexSurvey::request_args(b"")))
                 .unwrap()
                 .has_keys();
@@ -150,8 +150,8 @@ impl Cluster {
         match it.step {
             0 => {}
             1 | 2 | 4 => it.copied = Some(copy(from, to, it.run, it.copied.take())),
-            3 => change(from, UnitsChange::Give(ShardId(it.to as u32)), it.run),
-            5 => change(to, UnitsChange::Take(ATTEMPT), it.run),
+            3 => change(from, UnitsChange::Transfer(ShardId(it.to as u32)), it.run),
+            5 => change(to, UnitsChange::FinishImport(ATTEMPT), it.run),
             _ => change(from, UnitsChange::Clear, it.run),
         }
         it.step += 1;
@@ -234,7 +234,7 @@ impl Client {
         self.replies.sort();
         match self.change.plan(&std::mem::take(&mut self.replies), &BTreeSet::from([ShardId(0)])) {
             RedefinitionStep::Wait => {}
-            RedefinitionStep::Tell(orders) => self.orders = orders,
+            RedefinitionStep::Execute(orders) => self.orders = orders,
             RedefinitionStep::Done(reply) => return Some(text(reply)),
         }
         None

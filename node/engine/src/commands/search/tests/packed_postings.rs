@@ -15,11 +15,11 @@ const SCHEMA: &str = "SCHEMA~title~TEXT~WEIGHT~3~text~TEXT~tags~TAG~INDEXMISSING
 
 /// Creates the index `old` before the upgrade to engine version 4, and `new` after it.
 fn with_both() -> TestEngine {
-    let mut bench = TestEngine::before_upgrade();
-    assert_eq!(run(&mut bench, &format!("FT.CREATE~old~{SCHEMA}")), "+OK|");
-    bench.engine.store_mut().enable_engine_v4();
-    assert_eq!(run(&mut bench, &format!("FT.CREATE~new~{SCHEMA}")), "+OK|");
-    bench
+    let mut fixture = TestEngine::before_upgrade();
+    assert_eq!(run(&mut fixture, &format!("FT.CREATE~old~{SCHEMA}")), "+OK|");
+    fixture.engine.store_mut().enable_engine_v4();
+    assert_eq!(run(&mut fixture, &format!("FT.CREATE~new~{SCHEMA}")), "+OK|");
+    fixture
 }
 
 /// Returns a random word from a skewed distribution: a few are frequent, most are rare.
@@ -85,8 +85,8 @@ fn query(draws: &mut SeededRng) -> String {
 }
 
 /// Returns an index's size in bytes, and the number of runs that a term lookup searches.
-fn size(bench: &TestEngine, index: &[u8]) -> (u64, usize) {
-    let view = bench.engine.store().view();
+fn size(fixture: &TestEngine, index: &[u8]) -> (u64, usize) {
+    let view = fixture.engine.store().view();
     let record = catalogue::elements(&view, Db(0), index).unwrap().unwrap();
     let lists = PostingLists::of(&view.tree(&record).unwrap()).unwrap();
     (Store::accounted_bytes(&record), lists.sources(&[TERM]).len())
@@ -97,8 +97,8 @@ fn size(bench: &TestEngine, index: &[u8]) -> (u64, usize) {
 fn both_forms_answer_alike_while_segments_are_merged_and_changed() {
     for seed in seeds(6).step_by(10) {
         println!("seed {seed}");
-        let (mut draws, mut bench, mut keys) = (SeededRng::new(seed), with_both(), 1);
-        let empty = size(&bench, b"new");
+        let (mut draws, mut fixture, mut keys) = (SeededRng::new(seed), with_both(), 1);
+        let empty = size(&fixture, b"new");
         for step in 1..=3000 {
             let back = 1 << draws.below(12);
             let (key, which) = (keys - draws.below(back.min(keys)), draws.below(5));
@@ -114,32 +114,35 @@ fn both_forms_answer_alike_while_segments_are_merged_and_changed() {
                     )
                 }
             };
-            assert!(run(&mut bench, &command).starts_with(':'), "{command}");
+            assert!(run(&mut fixture, &command).starts_with(':'), "{command}");
             if step % 7 == 0 {
                 let query = query(&mut draws);
                 let [old, new] =
-                    ["old", "new"].map(|it| run(&mut bench, &format!("FT.SEARCH~{it}~{query}")));
+                    ["old", "new"].map(|it| run(&mut fixture, &format!("FT.SEARCH~{it}~{query}")));
                 assert!(old.starts_with('*') && old == new, "{step}: {query}\n{old}\n{new}");
             }
         }
-        assert_eq!(index_errors(&bench), [""; 0]);
-        assert_eq!(run(&mut bench, "FT.TAGVALS~old~tags"), run(&mut bench, "FT.TAGVALS~new~tags"));
-        let [(old_bytes, _), (bytes, runs)] = [b"old", b"new"].map(|it| size(&bench, it));
+        assert_eq!(index_errors(&fixture), [""; 0]);
+        assert_eq!(
+            run(&mut fixture, "FT.TAGVALS~old~tags"),
+            run(&mut fixture, "FT.TAGVALS~new~tags")
+        );
+        let [(old_bytes, _), (bytes, runs)] = [b"old", b"new"].map(|it| size(&fixture, it));
         assert!(bytes < old_bytes / 2 && runs < 30, "{bytes} and {old_bytes} bytes, {runs} runs");
-        (1..=keys).for_each(|key| drop(run(&mut bench, &format!("DEL~k{key}"))));
-        assert_eq!(index_errors(&bench), [""; 0]);
+        (1..=keys).for_each(|key| drop(run(&mut fixture, &format!("DEL~k{key}"))));
+        assert_eq!(index_errors(&fixture), [""; 0]);
         // Only the segments of unfinished merges are still listed.
-        assert!(size(&bench, b"new").0 < empty.0 + 500);
+        assert!(size(&fixture, b"new").0 < empty.0 + 500);
     }
 }
 
 #[test]
 fn a_document_that_is_too_long_for_the_row_of_lengths_scores_alike() {
-    let mut bench = with_both();
+    let mut fixture = with_both();
     for (key, words) in [("a", 21_844), ("b", 21_845), ("c", 1)] {
-        run(&mut bench, &format!("HSET~{key}~text~x y~title~{}", "z ".repeat(words)));
+        run(&mut fixture, &format!("HSET~{key}~text~x y~title~{}", "z ".repeat(words)));
     }
     let [old, new] = ["old", "new"]
-        .map(|it| run(&mut bench, &format!("FT.SEARCH~{it}~x z~NOCONTENT~WITHSCORES")));
+        .map(|it| run(&mut fixture, &format!("FT.SEARCH~{it}~x z~NOCONTENT~WITHSCORES")));
     assert!(old.starts_with("*7|:3") && old == new, "{old}\n{new}");
 }

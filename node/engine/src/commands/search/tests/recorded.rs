@@ -15,9 +15,9 @@ fn words(command: &Value) -> Vec<Vec<u8>> {
     command.as_array().expect("words").iter().map(bytes).collect()
 }
 
-fn run(bench: &mut TestEngine, words: &[Vec<u8>]) -> Value {
+fn run(fixture: &mut TestEngine, words: &[Vec<u8>]) -> Value {
     let argv: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-    let reply = bench.run(&argv);
+    let reply = fixture.run(&argv);
     read(&mut &reply[..])
 }
 
@@ -135,16 +135,16 @@ fn replay(command: &str, agree: impl Fn(&[Vec<u8>], &Value, &Value) -> bool) -> 
         if !words[0].eq_ignore_ascii_case(command.as_bytes()) {
             continue;
         }
-        let bench = benches.entry(on.to_string()).or_insert_with(|| {
-            let mut bench = TestEngine::new();
+        let fixture = benches.entry(on.to_string()).or_insert_with(|| {
+            let mut fixture = TestEngine::new();
             for command in loads[&on.to_string()].as_array().expect("commands") {
-                let reply = run(&mut bench, &self::words(command));
+                let reply = run(&mut fixture, &self::words(command));
                 assert!(reply.get("error").is_none(), "{command}: {reply}");
             }
-            index_all(&mut bench);
-            bench
+            index_all(&mut fixture);
+            fixture
         });
-        let ours = run(bench, &words);
+        let ours = run(fixture, &words);
         let is_refused = ours.get("error").is_some();
         if line.get("error").is_some() {
             *counts

@@ -8,11 +8,11 @@ use super::{check, run, words};
 use crate::commands::test::TestEngine;
 
 fn with_long_string(schema: &str) -> TestEngine {
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     let create = format!("FT.CREATE~i~ON~JSON~SCHEMA~{schema}~AS~b~TAG");
     let set = format!(r#"JSON.SET~k~$~{{"b":["{}"]}}"#, "x".repeat(100_000));
-    check(&mut bench, &[(&create, "+OK"), (&set, "+OK")]);
-    bench
+    check(&mut fixture, &[(&create, "+OK"), (&set, "+OK")]);
+    fixture
 }
 
 fn repeating(times: usize) -> String {
@@ -28,44 +28,44 @@ fn a_document_whose_path_repeats_a_long_value_is_left_out() {
 
 #[test]
 fn oversized_results_are_rejected_early() {
-    let mut bench = with_long_string("$.b");
+    let mut fixture = with_long_string("$.b");
     let many = format!("FT.AGGREGATE~i~*~LOAD~3~{}~AS~x~DIALECT~3", repeating(12_000));
-    assert!(run(&mut bench, &many).starts_with("-ERR the rows of this query take more than"));
+    assert!(run(&mut fixture, &many).starts_with("-ERR the rows of this query take more than"));
     let names = format!("FT.SEARCH~i~*~RETURN~3000{}", "~b".repeat(3000));
-    assert!(run(&mut bench, &names).starts_with("-ERR a query may name 2048 properties"));
+    assert!(run(&mut fixture, &names).starts_with("-ERR a query may name 2048 properties"));
 }
 
 #[test]
 fn estimate_covers_all_fields_of_a_newly_indexed_hash() {
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     let text: String = (0..5000).map(|number| format!("w{number} ")).collect();
     let create = "FT.CREATE~i~SCHEMA~t~TEXT~NOSTEM~n~NUMERIC";
-    check(&mut bench, &[(create, "+OK"), (&format!("HSET~h~t~{text}~n~bad"), ":2")]);
+    check(&mut fixture, &[(create, "+OK"), (&format!("HSET~h~t~{text}~n~bad"), ":2")]);
     let mut op = Vec::new();
     encode_op(&mut op, CommandId::HSet, 0, Argv::from(&words("HSET~h~n~1")[..]));
-    let growth = |bench: &TestEngine| bench.engine.estimate(operations(&op)).added_bytes();
-    let (foreseen, before) = (growth(&bench), bench.engine.store().content_bytes());
-    check(&mut bench, &[("HSET~h~n~1", ":0")]);
-    let grown = bench.engine.store().content_bytes() - before;
+    let growth = |fixture: &TestEngine| fixture.engine.estimate(operations(&op)).added_bytes();
+    let (foreseen, before) = (growth(&fixture), fixture.engine.store().content_bytes());
+    check(&mut fixture, &[("HSET~h~n~1", ":0")]);
+    let grown = fixture.engine.store().content_bytes() - before;
     assert!(50_000 < grown && grown <= foreseen, "{grown} of {foreseen}");
-    assert!(growth(&bench) < 10_000, "a document that stays one is weighed by what changes");
+    assert!(growth(&fixture) < 10_000, "a document that stays one is weighed by what changes");
 }
 
 /// Returns an engine with one indexed hash, whose unindexed field `t` contains `text`.
 fn with_text(text: &str) -> TestEngine {
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     let set = format!("HSET~h~n~1~t~{text}");
-    check(&mut bench, &[("FT.CREATE~i~SCHEMA~n~NUMERIC", "+OK"), (&set, ":2")]);
-    bench
+    check(&mut fixture, &[("FT.CREATE~i~SCHEMA~n~NUMERIC", "+OK"), (&set, ":2")]);
+    fixture
 }
 
 #[test]
 fn freed_memory_returns_to_the_query_budget() {
-    let mut bench = with_text(&"x".repeat(4 << 20));
+    let mut fixture = with_text(&"x".repeat(4 << 20));
     let copies = "~APPLY~@t~AS~t".repeat(300);
     let lengths = vec!["strlen(substr(@t,0,-1))"; 300].join("+");
     let query = format!("FT.AGGREGATE~i~*~LOAD~1~t{copies}~APPLY~{lengths}~AS~t");
-    check(&mut bench, &[(&query, &format!("*2|:1|*2|$1|t|$10|{}", 300 * ((4u64 << 20) - 1)))]);
+    check(&mut fixture, &[(&query, &format!("*2|:1|*2|$1|t|$10|{}", 300 * ((4u64 << 20) - 1)))]);
 }
 
 /// A quadratic algorithm would take billions of steps on each of these queries.
@@ -73,26 +73,26 @@ fn freed_memory_returns_to_the_query_budget() {
 #[test]
 #[ignore = "slow"]
 fn steps_take_time_in_proportion_to_their_number_and_their_texts() {
-    let mut bench = with_text(&"x".repeat(1 << 18));
+    let mut fixture = with_text(&"x".repeat(1 << 18));
     let steps: String =
         (1..=50_000).map(|at| format!("~APPLY~@p{}+1~AS~p{at}~SORTBY~1~@n", at - 1)).collect();
     let names: String = (1..=50_000).map(|at| format!("~@p{at}")).collect();
     let query =
         format!("FT.AGGREGATE~i~*~APPLY~0~AS~p0{steps}~GROUPBY~50000{names}~GROUPBY~1~@p50000");
-    check(&mut bench, &[(&query, "*2|:1|*2|$6|p50000|$5|50000")]);
+    check(&mut fixture, &[(&query, "*2|:1|*2|$6|p50000|$5|50000")]);
     let others = format!("'{}'", "y".repeat(30_000));
     let query = format!(
         "FT.AGGREGATE~i~*~LOAD~1~t~APPLY~split(upper(@t),@t,{others})~AS~t~GROUPBY~0~REDUCE~COUNT~0~AS~c"
     );
-    check(&mut bench, &[(&query, "*2|:1|*2|$1|c|$1|1")]);
+    check(&mut fixture, &[(&query, "*2|:1|*2|$1|c|$1|1")]);
 }
 
 // Promise: reference/search.md#limits
 #[test]
 fn a_word_that_query_and_text_repeat_is_read_once() {
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     let set = format!("HSET~h~t~{}y", "x ".repeat(50_000));
-    check(&mut bench, &[("FT.CREATE~i~SCHEMA~t~TEXT~NOSTEM", "+OK"), (&set, ":1")]);
+    check(&mut fixture, &[("FT.CREATE~i~SCHEMA~t~TEXT~NOSTEM", "+OK"), (&set, ":1")]);
     let words = "x ".repeat(5000);
     for (query, wanted) in [
         (format!("{words}~SLOP~0"), 1),
@@ -102,7 +102,7 @@ fn a_word_that_query_and_text_repeat_is_read_once() {
         (format!("\"{words} y\""), 1),
         (format!("{words} y y~SLOP~9"), 0),
     ] {
-        let reply = run(&mut bench, &format!("FT.SEARCH~i~{query}~LIMIT~0~0~DIALECT~2"));
+        let reply = run(&mut fixture, &format!("FT.SEARCH~i~{query}~LIMIT~0~0~DIALECT~2"));
         assert_eq!(reply, format!("*1|:{wanted}|"), "{}", &query[query.len() - 30..]);
     }
 }
@@ -111,15 +111,16 @@ fn a_word_that_query_and_text_repeat_is_read_once() {
 // Promise: reference/search.md#limits
 #[test]
 fn a_pattern_reads_each_tag_once() {
-    let mut bench = TestEngine::new();
-    check(&mut bench, &[("FT.CREATE~i~SCHEMA~t~TAG", "+OK")]);
+    let mut fixture = TestEngine::new();
+    check(&mut fixture, &[("FT.CREATE~i~SCHEMA~t~TAG", "+OK")]);
     for number in 0..100 {
-        check(&mut bench, &[(&format!("HSET~h{number}~t~{}{number}", "a".repeat(4000)), ":1")]);
+        check(&mut fixture, &[(&format!("HSET~h{number}~t~{}{number}", "a".repeat(4000)), ":1")]);
     }
     let query = format!("FT.SEARCH~i~@t:{{w'*{}7*'}}~LIMIT~0~0~DIALECT~2", "a?".repeat(1000));
-    check(&mut bench, &[(&query, "*1|:19")]);
+    check(&mut fixture, &[(&query, "*1|:19")]);
     // One long tag exceeds the work budget under the shard's lock.
     assert!(
-        bench.defers(&format!("FT.SEARCH i @t:{{w'{}99*'}} LIMIT 0 0 DIALECT 2", "a".repeat(4000)))
+        fixture
+            .defers(&format!("FT.SEARCH i @t:{{w'{}99*'}} LIMIT 0 0 DIALECT 2", "a".repeat(4000)))
     );
 }

@@ -4,9 +4,9 @@ use super::{check, run};
 use crate::commands::test::TestEngine;
 
 fn with_texts() -> TestEngine {
-    let mut bench = TestEngine::new();
+    let mut fixture = TestEngine::new();
     check(
-        &mut bench,
+        &mut fixture,
         &[
             ("FT.CREATE~i~SCHEMA~title~TEXT~WEIGHT~3~NOSTEM~body~TEXT~NOSTEM~tag~TAG", "+OK"),
             ("HSET~a~title~fox~body~the fox runs home~tag~fox", ":3"),
@@ -14,7 +14,7 @@ fn with_texts() -> TestEngine {
             ("HSET~c~body~dog home", ":1"),
         ],
     );
-    bench
+    fixture
 }
 
 /// Computes the expected BM25STD score in a corpus of three documents of 6, 4 and 2 words.
@@ -46,11 +46,12 @@ fn each_scorer_follows_its_formula() {
         ("fox dog", "DISMAX", &[("b", 4.0)]),
         ("dog", "DOCSCORE", &[("b", 1.0), ("c", 1.0)]),
     ];
-    let mut bench = with_texts();
+    let mut fixture = with_texts();
     for (query, scorer, wanted) in rows {
         let rest: [&[u8]; 6] =
             [b"SCORER", scorer.as_bytes(), b"WITHSCORES", b"NOCONTENT", b"DIALECT", b"2"];
-        let reply = bench.run(&[&[&b"FT.SEARCH"[..], b"i", query.as_bytes()], &rest[..]].concat());
+        let reply =
+            fixture.run(&[&[&b"FT.SEARCH"[..], b"i", query.as_bytes()], &rest[..]].concat());
         let reply = String::from_utf8_lossy(&reply);
         let words: Vec<&str> = reply.lines().skip(3).step_by(2).collect();
         assert_eq!(words.len(), 2 * wanted.len(), "{query} by {scorer}: {reply}");
@@ -85,32 +86,32 @@ fn only_text_fields_are_highlighted_and_summarised() {
 
 #[test]
 fn an_aggregation_that_outgrows_its_memory_is_an_error() {
-    let mut bench = with_texts();
+    let mut fixture = with_texts();
     let lists: String =
         (0..9).map(|n| format!("~APPLY~split('{}')~AS~l{n}", ["x"; 1000].join(","))).collect();
     let by: String = (0..9).map(|n| format!("~@l{n}")).collect();
-    let reply = run(&mut bench, &format!("FT.AGGREGATE~i~*{lists}~GROUPBY~9{by}"));
+    let reply = run(&mut fixture, &format!("FT.AGGREGATE~i~*{lists}~GROUPBY~9{by}"));
     assert!(reply.starts_with("-ERR") && reply.contains("was aborted"), "{reply}");
 }
 
 #[test]
 fn word_and_stem_share_a_position() {
-    let mut bench = TestEngine::new();
-    run(&mut bench, "FT.CREATE~m~SCHEMA~t~TEXT");
-    run(&mut bench, "HSET~k~t~x x x running x x x tea");
+    let mut fixture = TestEngine::new();
+    run(&mut fixture, "FT.CREATE~m~SCHEMA~t~TEXT");
+    run(&mut fixture, "HSET~k~t~x x x running x x x tea");
     // Three terms with an IDF of 1, a maximum term frequency of 6, and a distance of 4.
-    let reply = run(&mut bench, "FT.SEARCH~m~running tea~SCORER~TFIDF~WITHSCORES~NOCONTENT");
+    let reply = run(&mut fixture, "FT.SEARCH~m~running tea~SCORER~TFIDF~WITHSCORES~NOCONTENT");
     assert_eq!(reply, "*3|:1|$1|k|$5|0.125|");
 }
 
 #[test]
 fn a_score_that_overflows_is_the_best() {
-    let mut bench = TestEngine::new();
-    run(&mut bench, "FT.CREATE~m~SCHEMA~t~TEXT");
-    run(&mut bench, "HSET~k~t~rare");
-    (0..9).for_each(|n| drop(run(&mut bench, &format!("HSET~{n}~t~common"))));
+    let mut fixture = TestEngine::new();
+    run(&mut fixture, "FT.CREATE~m~SCHEMA~t~TEXT");
+    run(&mut fixture, "HSET~k~t~rare");
+    (0..9).for_each(|n| drop(run(&mut fixture, &format!("HSET~{n}~t~common"))));
     let query =
         "((rare)=>{$weight:1e308})|common~SCORER~BM25STD.NORM~WITHSCORES~NOCONTENT~DIALECT~2";
-    let reply = run(&mut bench, &format!("FT.SEARCH~m~{query}"));
+    let reply = run(&mut fixture, &format!("FT.SEARCH~m~{query}"));
     assert!(reply.starts_with("*21|:10|$1|k|$1|1|"), "{reply}");
 }

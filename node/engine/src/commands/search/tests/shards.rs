@@ -16,7 +16,7 @@ const CREATE: &str = "FT.CREATE~i~PREFIX~1~k~SCHEMA~t~TAG~n~NUMERIC~SORTABLE~w~T
 
 fn give_away(shard: &mut TestEngine, (first, last): (u16, u16)) {
     let (run, to) = (UnitRange::new(first, last).expect("units"), cairn_protocol::ids::ShardId(9));
-    let reply = shard.internal(|out| encode_units(out, UnitsChange::Give(to), run, 0));
+    let reply = shard.internal(|out| encode_units(out, UnitsChange::Transfer(to), run, 0));
     assert!(reply.starts_with(b":"), "{}", reply.escape_ascii());
 }
 

@@ -18,21 +18,21 @@ const TEXTS: [&str; 7] = [
     "plain",
 ];
 
-fn create(mut bench: TestEngine) -> TestEngine {
-    check(&mut bench, &[("FT.CREATE~i~LANGUAGE~russian~SCHEMA~t~TEXT", "+OK")]);
-    bench
+fn create(mut fixture: TestEngine) -> TestEngine {
+    check(&mut fixture, &[("FT.CREATE~i~LANGUAGE~russian~SCHEMA~t~TEXT", "+OK")]);
+    fixture
 }
 
-fn fill(bench: &mut TestEngine) {
+fn fill(fixture: &mut TestEngine) {
     for (key, text) in TEXTS.iter().enumerate() {
-        check(bench, &[(&format!("HSET~{key}~t~{text}"), ":1")]);
+        check(fixture, &[(&format!("HSET~{key}~t~{text}"), ":1")]);
     }
 }
 
 #[test]
 fn queries_phrases_and_highlights_split_text_as_the_index_does() {
-    let mut bench = create(TestEngine::new());
-    fill(&mut bench);
+    let mut fixture = create(TestEngine::new());
+    fill(&mut fixture);
     for (query, wanted) in [
         ("tea", "0"),
         ("@t:“tea”", "0"),
@@ -52,17 +52,21 @@ fn queries_phrases_and_highlights_split_text_as_the_index_does() {
         ("еда", "5"),
     ] {
         for dialect in 1..=2 {
-            assert_eq!(found(&mut bench, &format!("{query}~DIALECT~{dialect}")), wanted, "{query}");
+            assert_eq!(
+                found(&mut fixture, &format!("{query}~DIALECT~{dialect}")),
+                wanted,
+                "{query}"
+            );
         }
     }
     for (key, text) in TEXTS.iter().enumerate() {
-        assert_eq!(found(&mut bench, text), key.to_string());
-        assert_eq!(found(&mut bench, &format!("\"{text}\"")), key.to_string());
+        assert_eq!(found(&mut fixture, text), key.to_string());
+        assert_eq!(found(&mut fixture, &format!("\"{text}\"")), key.to_string());
     }
     for (query, wanted) in
         [("tea", "<b>tea</b>”"), ("東京", "在<b>東京</b>都"), ("еда", "<b>еды</b>")]
     {
-        let reply = bench.run_line(&format!("FT.SEARCH i {query} HIGHLIGHT"));
+        let reply = fixture.run_line(&format!("FT.SEARCH i {query} HIGHLIGHT"));
         assert!(String::from_utf8_lossy(&reply).contains(wanted), "{query}");
     }
 }
@@ -75,12 +79,12 @@ fn an_older_index_keeps_its_words_here_and_in_another_shard() {
     let kept = catalogue::definition(&here.engine.store().view(), here.db, b"i").unwrap();
     let words = catalogue::recreate_args(b"i", &kept);
     there.internal(|out| encode_op(out, CommandId::FtCreate, 0, Argv::from(&words[..])));
-    for bench in [&mut here, &mut there] {
-        fill(bench);
+    for fixture in [&mut here, &mut there] {
+        fill(fixture);
         for (query, wanted) in
             [("tea", ""), ("cook’s", "1"), ("東京", ""), ("京東のお茶", "3"), ("еда", "")]
         {
-            assert_eq!(found(bench, query), wanted, "{query}");
+            assert_eq!(found(fixture, query), wanted, "{query}");
         }
     }
 }

@@ -60,7 +60,7 @@ impl Evaluation<'_> {
             let found =
                 partitions.candidates(&self.tree, &query, &mut |number| Ok(among.has(number)))?;
             self.charge(found.scanned.saturating_sub(codes) / CODES_PER_ELEMENT)?;
-            if found.is_blurred {
+            if found.is_indistinguishable {
                 break;
             }
             let mut search =

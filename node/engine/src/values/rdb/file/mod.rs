@@ -260,7 +260,7 @@ impl<S: Source> FileReader<S> {
             let has_ended = self.source.has_ended;
             let what = match wrong {
                 _ if has_ended => "it ends before its end mark: it was cut short".to_owned(),
-                ItemError::Said(what) => what,
+                ItemError::Message(what) => what,
                 ItemError::Malformed => "the data there is invalid: it is damaged".to_owned(),
             };
             FileError {
@@ -304,7 +304,7 @@ impl<S: Source> FileReader<S> {
                 TEMPLATE if !self.is_valkey => self.templates.add(source)?,
                 modules::KEY_DATA if !self.is_valkey => modules::skip_key_data(source)?,
                 opcode @ FIRST_OPCODE..SLOT => {
-                    return Err(ItemError::Said(format!(
+                    return Err(ItemError::Message(format!(
                         "something that only newer servers write, of kind {opcode}"
                     )));
                 }
@@ -315,7 +315,7 @@ impl<S: Source> FileReader<S> {
                 }
                 LIBRARY_PRE_GA => {
                     let what = "a function library in the format of a Redis 7.0 release candidate";
-                    return Err(ItemError::Said(what.to_owned()));
+                    return Err(ItemError::Message(what.to_owned()));
                 }
                 MODULE_DATA => {
                     let module = ModuleId::read(source)?;
@@ -358,7 +358,7 @@ impl<S: Source> FileReader<S> {
             let stored_checksum = u64::from_le_bytes(array(&mut bytes(&mut self.source, 8)?)?);
             if stored_checksum != 0 && stored_checksum != sum {
                 let what = "its checksum does not match: something before it is damaged";
-                return Err(ItemError::Said(what.to_owned()));
+                return Err(ItemError::Message(what.to_owned()));
             }
         }
         self.is_over = true;
@@ -370,7 +370,7 @@ impl<S: Source> FileReader<S> {
 enum ItemError {
     /// The data is invalid.
     Malformed,
-    Said(String),
+    Message(String),
 }
 
 impl From<RdbError> for ItemError {
@@ -396,7 +396,7 @@ fn read_file_value<S: Source>(
     match kind {
         write::STRING => Ok(FileValue::String(read_string(source, scratch)?.to_vec())),
         // This format has no end marker, so only the module could skip it.
-        6 => Err(ItemError::Said(format!(
+        6 => Err(ItemError::Message(format!(
             "the key '{}' has a module type in the format of a Redis 4.0 release candidate",
             name.escape_ascii()
         ))),
@@ -440,7 +440,7 @@ fn read_file_value<S: Source>(
                     )))
                 }
                 Err(refused) if source.has_ended => Err(refused.into()),
-                Err(_) => Err(ItemError::Said(format!(
+                Err(_) => Err(ItemError::Message(format!(
                     "the value of the key '{}' is of kind {kind}, and is damaged or not known to this \
                      build",
                     name.escape_ascii()

@@ -17,33 +17,33 @@ fn any(draws: &mut SeededRng, offset: f32) -> Vec<f32> {
     (0..12).map(|_| offset + draws.below(1024) as f32 / 1024.0).collect()
 }
 
-fn put(bench: &mut TestEngine, n: u64, vectors: &[Vec<f32>]) {
-    assert_eq!(run(bench, &format!("JSON.SET~k{n}~$~{{\"n\":{n},\"v\":{vectors:?}}}")), "+OK|");
+fn put(fixture: &mut TestEngine, n: u64, vectors: &[Vec<f32>]) {
+    assert_eq!(run(fixture, &format!("JSON.SET~k{n}~$~{{\"n\":{n},\"v\":{vectors:?}}}")), "+OK|");
 }
 
-fn keys(bench: &mut TestEngine, query: &str, vector: &[f32]) -> Vec<String> {
+fn keys(fixture: &mut TestEngine, query: &str, vector: &[f32]) -> Vec<String> {
     keys_by(
-        bench,
+        fixture,
         &format!("FT.SEARCH~i~{query}~NOCONTENT~LIMIT~0~999~DIALECT~2~PARAMS~2~v"),
         vector,
     )
 }
 
-fn keys_by(bench: &mut TestEngine, command: &str, vector: &[f32]) -> Vec<String> {
+fn keys_by(fixture: &mut TestEngine, command: &str, vector: &[f32]) -> Vec<String> {
     let blob: Vec<u8> = vector.iter().flat_map(|number| number.to_le_bytes()).collect();
     let reply =
-        String::from_utf8(bench.run(&[&words(command)[..], &[&blob[..]]].concat())).unwrap();
+        String::from_utf8(fixture.run(&[&words(command)[..], &[&blob[..]]].concat())).unwrap();
     assert!(reply.starts_with('*'), "{reply}");
     reply.lines().filter(|line| line.starts_with('k')).map(str::to_owned).collect()
 }
 
 /// Measures recall against exact search. `query` omits its closing bracket.
-fn recall(bench: &mut TestEngine, query: &str, offset: f32) -> f64 {
+fn recall(fixture: &mut TestEngine, query: &str, offset: f32) -> f64 {
     let (mut hits, mut all) = (0, 0);
     for seed in 0..12 {
         let vector = any(&mut SeededRng::new(100 + seed), offset);
-        let exact = keys(bench, &format!("{query} HYBRID_POLICY ADHOC_BF]"), &vector);
-        let found = keys(bench, &format!("{query}]"), &vector);
+        let exact = keys(fixture, &format!("{query} HYBRID_POLICY ADHOC_BF]"), &vector);
+        let found = keys(fixture, &format!("{query}]"), &vector);
         assert!(found.len() == exact.len() || query.contains("RANGE") && found.len() < exact.len());
         hits += exact.iter().filter(|key| found.contains(key)).count();
         all += exact.len();
@@ -54,25 +54,25 @@ fn recall(bench: &mut TestEngine, query: &str, offset: f32) -> f64 {
 #[test]
 #[ignore = "slow"]
 fn most_neighbours_are_found_whatever_happens_to_the_keys() {
-    let (bench, draws) = (&mut TestEngine::new(), &mut SeededRng::new(1));
+    let (fixture, draws) = (&mut TestEngine::new(), &mut SeededRng::new(1));
     for step in 0..3600 {
         if step == 300 {
-            reply_text(bench, CREATE);
+            reply_text(fixture, CREATE);
         }
         let vectors: Vec<_> = (0..1 + draws.below(5) / 3).map(|_| any(draws, 0.0)).collect();
-        put(bench, 50 + step % 3000, &vectors);
+        put(fixture, 50 + step % 3000, &vectors);
     }
-    index_all(bench);
+    index_all(fixture);
     let (probe, knn) = (any(draws, 0.0), "*=>[KNN 10 @v $v EF_RUNTIME 1]");
-    let before = keys(bench, knn, &probe);
-    reply_text(bench, "CAIRN.DB SNAPSHOT s");
+    let before = keys(fixture, knn, &probe);
+    reply_text(fixture, "CAIRN.DB SNAPSHOT s");
     // A document with many nearby vectors must not crowd out other documents.
-    put(bench, 0, &vec![probe.clone(); 50]);
-    run(bench, &format!("JSON.ARRAPPEND~k0~$.v~{probe:?}"));
-    (100..400).for_each(|n| drop(reply_text(bench, &format!("DEL k{n}"))));
-    before.iter().for_each(|key| drop(reply_text(bench, &format!("PEXPIRE {key} 1"))));
-    bench.advance_ms(1);
-    let after = keys(bench, knn, &probe);
+    put(fixture, 0, &vec![probe.clone(); 50]);
+    run(fixture, &format!("JSON.ARRAPPEND~k0~$.v~{probe:?}"));
+    (100..400).for_each(|n| drop(reply_text(fixture, &format!("DEL k{n}"))));
+    before.iter().for_each(|key| drop(reply_text(fixture, &format!("PEXPIRE {key} 1"))));
+    fixture.advance_ms(1);
+    let after = keys(fixture, knn, &probe);
     assert!(after.len() == 10 && after[0] == "k0" && !after.iter().any(|key| before.contains(key)));
     for (query, wanted) in [
         ("*=>[KNN 10 @v $v", 0.95..=1.0),
@@ -82,7 +82,7 @@ fn most_neighbours_are_found_whatever_happens_to_the_keys() {
         ("@n:[0 900]=>[KNN 10 @v $v EF_RUNTIME 1", 1.0..=1.0),
         ("@v:[VECTOR_RANGE 0.45 $v", 0.95..=1.0),
     ] {
-        let recall = recall(bench, query, 0.0);
+        let recall = recall(fixture, query, 0.0);
         assert!(wanted.contains(&recall), "{query}: {recall}");
     }
     for (options, attributes) in
@@ -94,48 +94,50 @@ fn most_neighbours_are_found_whatever_happens_to_the_keys() {
                 "FT.HYBRID~i~SEARCH~none~VSIM~@v~$v~KNN~4~K~40~EF_RUNTIME~{options}~COMBINE~RRF~2~WINDOW~40~\
                  LIMIT~0~40~PARAMS~4~e~1~v"
             );
-            let wanted = keys(bench, &format!("*=>[KNN 40 @v $v {attributes}]"), &vector);
-            assert_eq!(keys_by(bench, &hybrid, &vector), wanted, "{options}");
+            let wanted = keys(fixture, &format!("*=>[KNN 40 @v $v {attributes}]"), &vector);
+            assert_eq!(keys_by(fixture, &hybrid, &vector), wanted, "{options}");
         }
     }
-    assert_eq!(index_errors(bench), [""; 0]);
-    reply_text(bench, "CAIRN.DB ROLLBACK s");
-    assert_eq!(keys(bench, knn, &probe), before);
+    assert_eq!(index_errors(fixture), [""; 0]);
+    reply_text(fixture, "CAIRN.DB ROLLBACK s");
+    assert_eq!(keys(fixture, knn, &probe), before);
 }
 
 #[test]
 #[ignore = "slow"]
 fn vectors_that_their_codes_cannot_tell_apart_are_searched_exactly() {
-    let (bench, draws) = (&mut TestEngine::new(), &mut SeededRng::new(2));
-    reply_text(bench, CREATE);
-    (0..420).for_each(|n| put(bench, n, &[(); 5].map(|()| any(draws, 1000.0))));
-    assert_eq!(recall(bench, "*=>[KNN 10 @v $v EF_RUNTIME 1", 1000.0), 1.0);
+    let (fixture, draws) = (&mut TestEngine::new(), &mut SeededRng::new(2));
+    reply_text(fixture, CREATE);
+    (0..420).for_each(|n| put(fixture, n, &[(); 5].map(|()| any(draws, 1000.0))));
+    assert_eq!(recall(fixture, "*=>[KNN 10 @v $v EF_RUNTIME 1", 1000.0), 1.0);
 }
 
 #[test]
 fn the_check_finds_partitions_that_differ_from_the_codes() {
     for (from, wanted) in [(b"v\x01a", "0 of its 1 vectors"), (b"v\x01c", "a wrong partition")] {
-        let bench = &mut TestEngine::new();
-        reply_text(bench, CREATE);
-        put(bench, 0, &[vec![1.0; 12]]);
-        let (index, _) = catalogue::find(&bench.engine.store().view(), Db(0), b"i").unwrap();
-        index.edit(bench.engine.store_mut(), |edit| edit.remove_named_between(from, b"w")).unwrap();
-        assert!(index_errors(bench).concat().contains(wanted), "{:?}", index_errors(bench));
+        let fixture = &mut TestEngine::new();
+        reply_text(fixture, CREATE);
+        put(fixture, 0, &[vec![1.0; 12]]);
+        let (index, _) = catalogue::find(&fixture.engine.store().view(), Db(0), b"i").unwrap();
+        index
+            .edit(fixture.engine.store_mut(), |edit| edit.remove_named_between(from, b"w"))
+            .unwrap();
+        assert!(index_errors(fixture).concat().contains(wanted), "{:?}", index_errors(fixture));
     }
 }
 
 #[test]
 #[ignore = "slow"]
 fn info_suggests_approximation_despite_an_empty_field() {
-    let (bench, field) =
+    let (fixture, field) =
         (&mut TestEngine::new(), "VECTOR HNSW 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2");
     reply_text(
-        bench,
+        fixture,
         &format!("FT.CREATE i ON JSON SCHEMA $.v[*] AS größe {field} $.w AS w {field}"),
     );
     for n in 1..=20 {
-        (0..1000).for_each(|at| put(bench, 1000 * n + at, &[vec![1.0]]));
-        let facts = String::from_utf8(bench.run(&words("FT.INFO~i"))).unwrap();
+        (0..1000).for_each(|at| put(fixture, 1000 * n + at, &[vec![1.0]]));
+        let facts = String::from_utf8(fixture.run(&words("FT.INFO~i"))).unwrap();
         assert_eq!(facts.contains("A search in 'größe' or 'w'"), n == 20, "{facts}");
     }
 }
@@ -143,12 +145,12 @@ fn info_suggests_approximation_despite_an_empty_field() {
 #[test]
 fn approximate_option_is_validated_and_reported() {
     assert!(reply_text(&mut TestEngine::before_upgrade(), CREATE).contains("finish the upgrade"));
-    let bench = &mut TestEngine::new();
-    assert!(reply_text(bench, &CREATE.replace("HNSW", "FLAT")).contains("FLAT has no attribute"));
-    assert!(reply_text(bench, &CREATE.replace("YES", "1")).contains("YES or NO"));
-    reply_text(bench, CREATE);
-    put(bench, 0, &vec![vec![1.0; 12]; 4097]);
-    let info = run(bench, "FT.INFO~i");
+    let fixture = &mut TestEngine::new();
+    assert!(reply_text(fixture, &CREATE.replace("HNSW", "FLAT")).contains("FLAT has no attribute"));
+    assert!(reply_text(fixture, &CREATE.replace("YES", "1")).contains("YES or NO"));
+    reply_text(fixture, CREATE);
+    put(fixture, 0, &vec![vec![1.0; 12]; 4097]);
+    let info = run(fixture, "FT.INFO~i");
     assert!(
         info.contains("+approximate|$3|YES|") && info.contains("at most 4096 vectors"),
         "{info}"
