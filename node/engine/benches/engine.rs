@@ -29,7 +29,7 @@ const PUSH: &[&[u8]] = &[b"RPUSH", LIST, b"ten bytes!"];
 
 struct Bench {
     engine: Engine,
-    committer: Checkpointer,
+    checkpointer: Checkpointer,
     /// PRNG state, kept across runs so that each visits the keys in a different order.
     state: u64,
     reply: Vec<u8>,
@@ -50,8 +50,8 @@ impl Bench {
         let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY_BYTES))));
         let options =
             PoolOptions { capacity_bytes: CAPACITY_BYTES, new_hash_key: [1, 2], new_uuid: [1; 16] };
-        let (store, committer, _) = Store::open(mem, &options).expect("an empty pool opens");
-        Bench { engine: Engine::new(store), committer, state: 1, reply: Vec::new() }
+        let (store, checkpointer, _) = Store::open(mem, &options).expect("an empty pool opens");
+        Bench { engine: Engine::new(store), checkpointer, state: 1, reply: Vec::new() }
     }
 
     fn new() -> Bench {
@@ -85,7 +85,7 @@ impl Bench {
     }
 
     fn checkpoint(&mut self) {
-        self.committer.checkpoint_now(self.engine.store_mut()).expect("a heap does not fail");
+        self.checkpointer.checkpoint_now(self.engine.store_mut()).expect("a heap does not fail");
     }
 
     fn get(&mut self, name: &[u8], key: Option<Key<'_>>) {

@@ -717,7 +717,7 @@ fn pool_of_a_peer() -> (SnapshotBegin, Vec<SnapshotChunk>) {
     let counts = Counts::new(0);
     let stats = [counts.register_thread(), counts.register_thread()];
     let (executor, on_stop) = (Executor::new(), Box::new(|_: &_| ()));
-    let (peer, mut committer, _) =
+    let (peer, mut checkpointer, _) =
         start::start(recovery, executor, ReplicaConfig::Standalone, 64 << 20, stats, on_stop)
             .expect("starts");
     for _ in 0..5 {
@@ -727,7 +727,7 @@ fn pool_of_a_peer() -> (SnapshotBegin, Vec<SnapshotChunk>) {
         peer.submit(&submission);
         start::block_on(submission.wait(&peer));
     }
-    let published = committer.checkpoint(peer.seal().expect("new")).expect("commits");
+    let published = checkpointer.checkpoint(peer.seal().expect("new")).expect("commits");
     assert!(peer.pool.release(published));
     let engine = peer.read();
     let export = engine.store().export();

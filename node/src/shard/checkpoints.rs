@@ -103,14 +103,14 @@ impl NodeCheckpointStats {
 /// Checkpoints a replica's pool, and switches to the new pool if a full sync replaces it.
 pub struct Checkpoints {
     replica: Arc<Replica>,
-    pub(crate) committer: Checkpointer,
+    pub(crate) checkpointer: Checkpointer,
     pub(crate) stats: Arc<CheckpointStats>,
 }
 
 impl Checkpoints {
     /// Pairs a replica with its pool's checkpointer.
-    pub fn new(replica: Arc<Replica>, committer: Checkpointer) -> Checkpoints {
-        Checkpoints { replica, committer, stats: Arc::default() }
+    pub fn new(replica: Arc<Replica>, checkpointer: Checkpointer) -> Checkpoints {
+        Checkpoints { replica, checkpointer, stats: Arc::default() }
     }
 
     /// Makes the pool writable and allows applying entries. Idempotent.
@@ -118,8 +118,8 @@ impl Checkpoints {
     /// # Errors
     /// The storage failed.
     pub(crate) fn begin(&mut self) -> Result<(), StoreError> {
-        if !self.committer.is_writable() {
-            self.committer.begin()?;
+        if !self.checkpointer.is_writable() {
+            self.checkpointer.begin()?;
             self.replica.progress.set_offloaded(false);
         }
         Ok(())
@@ -139,11 +139,11 @@ impl Checkpoints {
     pub fn seal(&mut self) -> Option<SealedEpoch> {
         self.switch_pool();
         let sealed = self.replica.seal()?;
-        if !self.committer.is_same_pool(&sealed) {
+        if !self.checkpointer.is_same_pool(&sealed) {
             // The pool was replaced in between.
             self.switch_pool();
         }
-        self.committer.is_same_pool(&sealed).then_some(sealed)
+        self.checkpointer.is_same_pool(&sealed).then_some(sealed)
     }
 
     /// Makes an epoch durable, frees its dead blocks and purges the log.
@@ -157,7 +157,7 @@ impl Checkpoints {
         let start = clock::now();
         let durable = self.replica.log().wait_durable(self.replica.shard(), sealed.applied().1);
         durable.map_err(|error| StoreError::Stopped(error.to_string()))?;
-        let published = self.committer.checkpoint(sealed)?;
+        let published = self.checkpointer.checkpoint(sealed)?;
         let (term, index) = published.purge_upto;
         let applied = published.applied.1;
         if !self.replica.pool.release(published) {
@@ -182,8 +182,8 @@ impl Checkpoints {
 
     /// Switches to the replica's new pool, if it was replaced.
     fn switch_pool(&mut self) {
-        if let Some(committer) = self.replica.pool.take_checkpointer() {
-            self.committer = committer;
+        if let Some(checkpointer) = self.replica.pool.take_checkpointer() {
+            self.checkpointer = checkpointer;
         }
     }
 }

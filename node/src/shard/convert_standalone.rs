@@ -90,8 +90,8 @@ impl ShardConversion {
         let (executor, on_stop) = (Executor::with_alarm(Arc::clone(alarm)), Box::new(|_: &_| ()));
         let started =
             start(recovery, executor, ReplicaConfig::Standalone, limit_bytes, stats, on_stop)?;
-        let (replica, committer, _) = started;
-        let commits = Checkpoints::new(Arc::clone(&replica), committer);
+        let (replica, checkpointer, _) = started;
+        let commits = Checkpoints::new(Arc::clone(&replica), checkpointer);
         Ok(ShardConversion { replica, commits, limit_bytes })
     }
 

@@ -64,7 +64,7 @@ pub struct Recovery {
     /// The pool's location.
     pub location: Arc<dyn PoolLocation>,
     /// The pool's checkpointer.
-    pub committer: Checkpointer,
+    pub checkpointer: Checkpointer,
     /// The log.
     pub log: Arc<Log>,
     /// The log's storage type.
@@ -246,7 +246,7 @@ fn open_pool(
 pub fn resume(options: &Options<'_>, pair: PoolAndLog) -> Result<Recovery, String> {
     let mut watch = Stopwatch(clock::now());
     let PoolAndLog { location, pool, log: (log, recovered), log_medium } = pair;
-    let (mut store, committer, mut opened) = pool;
+    let (mut store, checkpointer, mut opened) = pool;
     if opened.read_only.is_none() && resume_savepoint(&mut store, &recovered, options.shard)? {
         opened.applied = store.applied();
         watch.lap("resumed from the previous process's state");
@@ -305,7 +305,7 @@ pub fn resume(options: &Options<'_>, pair: PoolAndLog) -> Result<Recovery, Strin
         shard: options.shard,
         engine,
         location,
-        committer,
+        checkpointer,
         log,
         log_medium,
         found,

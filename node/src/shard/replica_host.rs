@@ -48,7 +48,7 @@ pub struct HostConfig {
 
 /// The background threads shared by all replicas.
 struct Threads {
-    committer: CheckpointerThread,
+    checkpointer: CheckpointerThread,
     driver: DriverThread,
     scrubber: Scrubber,
 }
@@ -75,10 +75,10 @@ impl Host {
     pub fn start(
         shared: HostConfig,
         first: &Arc<Replica>,
-        committer: Checkpointer,
+        checkpointer: Checkpointer,
     ) -> Result<Host, String> {
         let (replica, pace) = (|| Arc::clone(first), shared.pace);
-        let committer = CheckpointerThread::start(replica(), committer, pace)
+        let checkpointer = CheckpointerThread::start(replica(), checkpointer, pace)
             .map_err(|error| format!("cannot start the checkpointer thread: {error}"))?;
         let driver = DriverThread::start([replica()])
             .map_err(|error| format!("cannot start the shard driver thread: {error}"))?;
@@ -86,8 +86,8 @@ impl Host {
             .map_err(|error| format!("cannot start the scrubber thread: {error}"))?;
         let log = Arc::clone(first.log());
         let (commits, scrubbing) = (Arc::<NodeCheckpointStats>::default(), scrubber.stats());
-        commits.add(first.shard(), committer.stats());
-        let threads = Mutex::new(Some(Threads { committer, driver, scrubber }));
+        commits.add(first.shard(), checkpointer.stats());
+        let threads = Mutex::new(Some(Threads { checkpointer, driver, scrubber }));
         Ok(Host { shared, log, commits, replayed_entries: AtomicU64::new(0), scrubbing, threads })
     }
 
@@ -122,7 +122,7 @@ impl Host {
         let told = Arc::clone(&self.shared.on_stop);
         let on_stop = Box::new(move |error: &GroupError| told(error));
         let executor = Executor::with_alarm(Arc::clone(&self.shared.alarm));
-        let (replica, committer, found) =
+        let (replica, checkpointer, found) =
             start(recovery, executor, config, limit_bytes, stats, on_stop)?;
         tracing::info!(
             "this node has a replica of shard {shard}: {} keys, {} log records replayed",
@@ -131,7 +131,8 @@ impl Host {
         );
         self.replayed_entries.fetch_add(found.replayed_entries, Ordering::Relaxed);
         if let Some(threads) = &*self.threads.lock() {
-            let stats = threads.committer.add(Arc::clone(&replica), committer, self.shared.pace);
+            let stats =
+                threads.checkpointer.add(Arc::clone(&replica), checkpointer, self.shared.pace);
             self.commits.add(shard, stats);
             threads.driver.add(Arc::clone(&replica));
             threads.scrubber.add(Arc::clone(&replica));
@@ -146,7 +147,7 @@ impl Host {
         if let Some(threads) = &*self.threads.lock() {
             threads.driver.remove(shard);
             threads.scrubber.remove(shard);
-            threads.committer.remove(shard);
+            threads.checkpointer.remove(shard);
         }
         self.commits.remove(shard);
         replica.pool.close();
@@ -199,7 +200,7 @@ impl Host {
     pub fn stop(&self) -> Result<(), StoreError> {
         let Some(threads) = self.threads.lock().take() else { return Ok(()) };
         threads.scrubber.stop();
-        let committed = threads.committer.stop();
+        let committed = threads.checkpointer.stop();
         // Stopped last, because it purges the log after the final checkpoint.
         threads.driver.stop();
         committed

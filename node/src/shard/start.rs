@@ -35,7 +35,7 @@ pub fn start(
     stats: [Arc<Stats>; 2],
     on_stop: Box<dyn Fn(&GroupError) + Send + Sync>,
 ) -> Result<Started, String> {
-    let Recovery { shard, engine, location, mut committer, log, found, has_all, .. } = recovery;
+    let Recovery { shard, engine, location, mut checkpointer, log, found, has_all, .. } = recovery;
     let node = match &config {
         ReplicaConfig::Standalone => STANDALONE_NODE,
         ReplicaConfig::Member { .. } if found.halted.is_some() => {
@@ -46,10 +46,10 @@ pub fn start(
     let boot_id = boot_id();
     let parts = ReplicaParts { shard, node, boot_id, has_all, engine, location, log, executor };
     if let Some(reason) = found.halted.clone() {
-        return Ok((Replica::halted(parts, stats, on_stop, reason), committer, found));
+        return Ok((Replica::halted(parts, stats, on_stop, reason), checkpointer, found));
     }
     let replica = Replica::start(parts, config, stats, on_stop)?;
-    if !committer.is_writable() {
+    if !checkpointer.is_writable() {
         // Suspend applying until the pool is writable. Nothing has been applied so far, since no
         // peer knows of this node yet.
         replica.progress.set_offloaded(true);
@@ -62,12 +62,12 @@ pub fn start(
             // The pool must never be ahead of the log.
             let durable = replica.log().wait_durable(shard, sealed.applied().1);
             durable.map_err(|error| error.to_string())?;
-            let published = committer.checkpoint(sealed).map_err(|error| error.to_string())?;
+            let published = checkpointer.checkpoint(sealed).map_err(|error| error.to_string())?;
             replica.pool.release(published);
             replica.resume();
         }
     }
-    Ok((replica, committer, found))
+    Ok((replica, checkpointer, found))
 }
 
 /// Returns the error for a member with read-only data. It could neither follow nor vote, and would

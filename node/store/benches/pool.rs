@@ -40,7 +40,7 @@ impl Table for Map {
 
 struct Pool {
     store: Store,
-    committer: Checkpointer,
+    checkpointer: Checkpointer,
     writes: u64,
 }
 
@@ -50,9 +50,9 @@ impl Pool {
         let file = tempfile::NamedTempFile::new_in("/dev/shm").expect("a file in /dev/shm");
         let (media, _) = FileMedia::open(file.path(), 4 * capacity_bytes).expect("a pool");
         let options = PoolOptions { capacity_bytes, new_hash_key: [1, 2], new_uuid: [0; 16] };
-        let (store, committer, _) =
+        let (store, checkpointer, _) =
             Store::open(Arc::new(Mem::new(Box::new(media))), &options).expect("an empty pool");
-        Pool { store, committer, writes: 0 }
+        Pool { store, checkpointer, writes: 0 }
     }
 
     /// Hashes and prefetches a batch of keys.
@@ -81,7 +81,7 @@ impl Pool {
         if self.writes.is_multiple_of(20_000)
             && let Some(sealed) = self.store.seal()
         {
-            let published = self.committer.checkpoint(sealed).expect("a commit");
+            let published = self.checkpointer.checkpoint(sealed).expect("a commit");
             self.store.release(published);
         }
     }

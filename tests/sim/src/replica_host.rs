@@ -114,7 +114,7 @@ impl ReplicaHost for Host {
 
         let executor = self.new_executor(shard);
         let stats = [self.metrics.register_thread(), self.metrics.register_thread()];
-        let (group, committer, _) = start(
+        let (group, checkpointer, _) = start(
             recovery,
             Arc::clone(&executor),
             config,
@@ -122,7 +122,7 @@ impl ReplicaHost for Host {
             stats,
             Box::new(|_| ()),
         )?;
-        let commits = Checkpoints::new(Arc::clone(&group), committer);
+        let commits = Checkpoints::new(Arc::clone(&group), checkpointer);
         let (start, (committed, has_left)) = (machine.starts(), Default::default());
         let replica =
             Arc::new(HostedReplica { machine, start, group, executor, committed, has_left });

@@ -107,7 +107,7 @@ struct MemberNode {
     group: Arc<Replica>,
     router: Arc<Router>,
     driver_thread: DriverThread,
-    committer_thread: CheckpointerThread,
+    checkpointer_thread: CheckpointerThread,
     metrics: Metrics,
     /// The reasons that the replica gave when it asked the process to stop.
     stops: Arc<Mutex<Vec<String>>>,
@@ -153,10 +153,10 @@ impl MemberNode {
         });
         let executor = Executor::new();
         let started = start::start(recovery, executor, config, capacity_bytes, stats, on_stop);
-        let (group, committer, _) = started.expect("starts");
+        let (group, checkpointer, _) = started.expect("starts");
         let pace = CheckpointPolicy::new(true, Some(20), None);
-        let committer_thread =
-            CheckpointerThread::start(Arc::clone(&group), committer, pace).expect("a thread");
+        let checkpointer_thread =
+            CheckpointerThread::start(Arc::clone(&group), checkpointer, pace).expect("a thread");
         let going = Arc::<AtomicU64>::default();
         let router = Router::new(Arc::clone(&group));
         transport.serve(Arc::new(PeerHandler {
@@ -165,12 +165,12 @@ impl MemberNode {
             going: Arc::clone(&going),
         }));
         let driver_thread = DriverThread::start([Arc::clone(&group)]).expect("a thread");
-        MemberNode { id, group, router, driver_thread, committer_thread, metrics, stops, going }
+        MemberNode { id, group, router, driver_thread, checkpointer_thread, metrics, stops, going }
     }
 
     fn stop(self) {
         // Fails if the test closed the log on purpose.
-        let _ = self.committer_thread.stop();
+        let _ = self.checkpointer_thread.stop();
         self.driver_thread.stop();
     }
 

@@ -139,12 +139,12 @@ fn a_deep_check_verifies_indexes_against_their_keys() {
 /// Removes a key from index `i` of database 0, leaving all blocks valid.
 fn remove_from_index(pool: &Path, key: &[u8]) {
     let kept = PoolOptions { capacity_bytes: 1 << 30, new_hash_key: [0; 2], new_uuid: [0; 16] };
-    let (mut store, mut committer, _) = Store::open_file(pool, &kept).expect("it opens");
+    let (mut store, mut checkpointer, _) = Store::open_file(pool, &kept).expect("it opens");
     let (elements, name) = (store.key(b"ei"), [b"k", key].concat());
     let removed = store.edit(Db(0).derived(), &elements, |edit| edit.remove_named(&name));
     assert_eq!(removed.expect("intact"), Some(true));
     let sealed = store.seal().expect("something has changed");
-    store.release(committer.checkpoint(sealed).expect("it is committed"));
+    store.release(checkpointer.checkpoint(sealed).expect("it is committed"));
 }
 
 #[test]

@@ -28,7 +28,7 @@ const STEPS: usize = 600;
 /// A pool with an engine over it, and the log that a crash would replay.
 struct Replica {
     engine: Engine,
-    committer: Checkpointer,
+    checkpointer: Checkpointer,
     mem: Arc<Mem>,
     index: u64,
     log: Vec<Vec<u8>>,
@@ -37,8 +37,8 @@ struct Replica {
 impl Replica {
     fn new() -> Replica {
         let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY_BYTES))));
-        let (store, committer, _) = Store::open(Arc::clone(&mem), &OPTIONS).unwrap();
-        Replica { engine: Engine::new(store), committer, mem, index: 0, log: Vec::new() }
+        let (store, checkpointer, _) = Store::open(Arc::clone(&mem), &OPTIONS).unwrap();
+        Replica { engine: Engine::new(store), checkpointer, mem, index: 0, log: Vec::new() }
     }
 
     fn apply(&mut self, entry: Vec<u8>) -> Vec<u8> {
@@ -49,14 +49,14 @@ impl Replica {
     }
 
     fn checkpoint(&mut self) {
-        self.committer.checkpoint_now(self.engine.store_mut()).unwrap();
+        self.checkpointer.checkpoint_now(self.engine.store_mut()).unwrap();
         self.log.clear();
     }
 
     fn crash_and_recover(&mut self) {
-        let (store, committer, _) = Store::open(Arc::clone(&self.mem), &OPTIONS).unwrap();
+        let (store, checkpointer, _) = Store::open(Arc::clone(&self.mem), &OPTIONS).unwrap();
         self.engine = Engine::new(store);
-        self.committer = committer;
+        self.checkpointer = checkpointer;
         let first = self.index - self.log.len() as u64 + 1;
         for (index, entry) in (first..).zip(&self.log) {
             apply(&mut self.engine, entry, index);

@@ -374,10 +374,10 @@ fn an_orphaned_backup_snapshot_is_dropped() {
     for shard in 1..3 {
         let pool = scratch.path().join(format!("shard-{shard}.pool"));
         let kept = PoolOptions { capacity_bytes: 1 << 30, new_hash_key: [0; 2], new_uuid: [0; 16] };
-        let (mut store, mut committer, _) = Store::open_file(&pool, &kept).expect("it opens");
+        let (mut store, mut checkpointer, _) = Store::open_file(&pool, &kept).expect("it opens");
         store.take_snapshot(name.as_bytes(), 1).expect("there is room");
         let sealed = store.seal().expect("something has changed");
-        store.release(committer.checkpoint(sealed).expect("it is committed"));
+        store.release(checkpointer.checkpoint(sealed).expect("it is committed"));
     }
     let node = options.start();
     let held = || layout(node.address())["shards"].clone();

@@ -118,7 +118,7 @@ impl WriteContext<'_> {
         let base =
             self.store.view().base_of(branch)?.filter(|(_, it)| it.origin == origin.member());
         let Some((base, info)) = base else { return Ok(()) };
-        self.put_db_meta(base, &DbInfo { made_ms: self.now_ms, ..info })?;
+        self.put_db_meta(base, &DbInfo { created_ms: self.now_ms, ..info })?;
         self.fork_silently(branch, base)
     }
 

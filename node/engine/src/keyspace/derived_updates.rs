@@ -45,7 +45,7 @@ impl WriteContext<'_> {
         if all.is_empty() {
             return Ok(());
         }
-        if let Entry::Vacant(entry) = self.store.followed.entry((db, key.bytes.to_vec())) {
+        if let Entry::Vacant(entry) = self.store.pending.entry((db, key.bytes.to_vec())) {
             let record = view.get(db, key)?;
             let look = |one: Arc<dyn Derived>| one.of(&view, record.as_ref()).map(|was| (one, was));
             entry.insert(all.into_iter().map(look).collect::<cairn_store::Result<_>>()?);
@@ -56,7 +56,7 @@ impl WriteContext<'_> {
     /// Updates the derived data of all changed keys. Call after every operation, even a failed one.
     #[inline]
     pub(crate) fn update_derived(&mut self) -> cairn_store::Result<()> {
-        match self.store.followed.is_empty() {
+        match self.store.pending.is_empty() {
             true => Ok(()),
             false => self.apply_derived_changes(),
         }
@@ -69,7 +69,7 @@ impl WriteContext<'_> {
         let only_shrinks =
             self.store.supports(Rule::BoundedIndexing) && self.command.spec().shrinks_in_place();
         let mut added_bytes = 0;
-        for ((db, name), all) in std::mem::take(&mut self.store.followed) {
+        for ((db, name), all) in std::mem::take(&mut self.store.pending) {
             for (derived, before) in all {
                 let view = self.store.inner.view();
                 let now = derived.of(&view, view.get(db, &view.key(&name))?.as_ref())?;

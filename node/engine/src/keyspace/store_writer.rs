@@ -21,7 +21,7 @@ use crate::observe::recency::db_scoped_hash;
 pub(crate) struct StoreWriter<'a> {
     pub(super) inner: &'a mut Store,
     pub(super) derived: &'a mut AllDerived,
-    pub(super) followed: PendingDerived,
+    pub(super) pending: PendingDerived,
 }
 
 #[inline]
@@ -34,7 +34,7 @@ fn ordered<'e, 's>(edit: &'e mut Edit<'s>, engine_version: u16) -> &'e mut Edit<
 
 impl<'a> StoreWriter<'a> {
     pub(crate) fn new(store: &'a mut Store, derived: &'a mut AllDerived) -> StoreWriter<'a> {
-        StoreWriter { inner: store, derived, followed: PendingDerived::default() }
+        StoreWriter { inner: store, derived, pending: PendingDerived::default() }
     }
 }
 

@@ -27,7 +27,7 @@ pub struct Replica {
     pub now_ms: u64,
     pub proto: Proto,
     pub effects: Effects,
-    committer: Checkpointer,
+    checkpointer: Checkpointer,
     mem: Arc<Mem>,
     index: u64,
     /// Entries since the last checkpoint.
@@ -37,14 +37,14 @@ pub struct Replica {
 impl Replica {
     pub fn new(now_ms: u64) -> Replica {
         let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY_BYTES))));
-        let (store, committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
+        let (store, checkpointer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
         let mut replica = Replica {
             engine: Engine::new(store),
             db: Db(0),
             now_ms,
             proto: Proto::Resp2,
             effects: Effects::default(),
-            committer,
+            checkpointer,
             mem,
             index: 0,
             log: Vec::new(),
@@ -121,7 +121,7 @@ impl Replica {
 
     /// Checkpoints the pool and truncates the log.
     pub fn checkpoint(&mut self) {
-        self.committer.checkpoint_now(self.engine.store_mut()).unwrap();
+        self.checkpointer.checkpoint_now(self.engine.store_mut()).unwrap();
         self.log.clear();
     }
 
@@ -138,9 +138,9 @@ impl Replica {
 
     /// Restarts from the last checkpoint and replays the log.
     pub fn crash_and_recover(&mut self) {
-        let (store, committer, opened) = Store::open(self.mem.clone(), &OPTIONS).unwrap();
+        let (store, checkpointer, opened) = Store::open(self.mem.clone(), &OPTIONS).unwrap();
         self.engine = Engine::new(store);
-        self.committer = committer;
+        self.checkpointer = checkpointer;
         let first = self.index - self.log.len() as u64 + 1;
         assert_eq!(opened.applied.1.0 + 1, first, "the root holds what the log was purged to");
         for (index, entry) in (first..).zip(&self.log) {

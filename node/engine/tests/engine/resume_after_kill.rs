@@ -30,7 +30,7 @@ const ENTRIES: u64 = 700;
 /// A simulated process and its pool.
 struct Process {
     engine: Engine,
-    committer: Checkpointer,
+    checkpointer: Checkpointer,
     pass: Compaction,
 }
 
@@ -43,9 +43,9 @@ struct AppliedEntry {
 
 impl Process {
     fn start(pool: &Path) -> Process {
-        let (mut store, committer, _) = Store::open_file(pool, &OPTIONS).unwrap();
+        let (mut store, checkpointer, _) = Store::open_file(pool, &OPTIONS).unwrap();
         assert!(store.enable_resume(BOOT), "tests run where a process can leave something");
-        Process { engine: Engine::new(store), committer, pass: Compaction::default() }
+        Process { engine: Engine::new(store), checkpointer, pass: Compaction::default() }
     }
 
     fn apply(&mut self, index: u64, ops: &[Vec<u8>], now_ms: u64) {
@@ -66,7 +66,7 @@ impl Process {
     }
 
     fn checkpoint(&mut self) {
-        self.committer.checkpoint_now(self.engine.store_mut()).unwrap();
+        self.checkpointer.checkpoint_now(self.engine.store_mut()).unwrap();
     }
 
     /// Randomly checkpoints or frees space, as a shard does in the background.
@@ -148,7 +148,7 @@ fn image(pool: &Path, to: &Path) {
 
 /// Restarts from an image taken after `upto` entries. Returns whether it resumed without replay.
 fn resume_from_image(image: &Path, upto: u64, done: &[AppliedEntry]) -> bool {
-    let (mut store, committer, opened) = Store::open_file(image, &OPTIONS).unwrap();
+    let (mut store, checkpointer, opened) = Store::open_file(image, &OPTIONS).unwrap();
     let resumed = store.resume(BOOT, (Term(1), LogIndex(u64::MAX))).unwrap();
     let (_, applied) = store.applied();
     if resumed {
@@ -159,7 +159,7 @@ fn resume_from_image(image: &Path, upto: u64, done: &[AppliedEntry]) -> bool {
     }
     store.enable_resume(BOOT);
     let mut process =
-        Process { engine: Engine::new(store), committer, pass: Compaction::default() };
+        Process { engine: Engine::new(store), checkpointer, pass: Compaction::default() };
     if applied.0 > 0 {
         assert_eq!(
             process.hash(),

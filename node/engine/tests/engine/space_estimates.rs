@@ -27,7 +27,7 @@ const SHARED_BYTES: u64 = 512 << 10;
 /// An engine with its pool and checkpointer.
 struct Node {
     engine: Engine,
-    committer: Checkpointer,
+    checkpointer: Checkpointer,
     pass: Compaction,
     now_ms: u64,
     index: u64,
@@ -39,10 +39,10 @@ impl Node {
     fn new(capacity_bytes: u64) -> Node {
         let media = HeapMedia::new(capacity_bytes + (4 << 20));
         let options = PoolOptions { capacity_bytes, new_hash_key: [3, 5], new_uuid: [1; 16] };
-        let (store, committer, _) = Store::open(Arc::new(Mem::new(Box::new(media))), &options)
+        let (store, checkpointer, _) = Store::open(Arc::new(Mem::new(Box::new(media))), &options)
             .expect("a pool that is created");
         let (pass, engine) = (Compaction::default(), Engine::new(store));
-        Node { engine, committer, pass, now_ms: START_MS, index: 0, reclaims: false }
+        Node { engine, checkpointer, pass, now_ms: START_MS, index: 0, reclaims: false }
     }
 
     /// Applies one operation as an entry of its own.
@@ -74,7 +74,7 @@ impl Node {
     }
 
     fn checkpoint(&mut self) {
-        self.committer.checkpoint_now(self.engine.store_mut()).expect("a sound medium");
+        self.checkpointer.checkpoint_now(self.engine.store_mut()).expect("a sound medium");
         while self.engine.store_mut().recycle_dead(1000) {}
         while self.reclaims && self.engine.store_mut().reclaim(8).expect("a sound pool") {}
     }

@@ -244,7 +244,7 @@ impl Pool {
     /// small.
     #[inline]
     pub fn is_space_low(&self) -> bool {
-        self.space.is_scarce()
+        self.space.is_low()
     }
 
     /// Returns the space that writers are waiting for, if any. While they wait, checkpoints free

@@ -13,7 +13,7 @@ const SCARCE_SPACE_BYTES: u64 = 8 << 20;
 /// Free-space flags, updated on each change so that readers need no engine lock.
 #[derive(Default)]
 pub(super) struct PoolSpace {
-    is_scarce: AtomicBool,
+    is_low: AtomicBool,
     /// The device is too full for the pool to grow.
     is_disk_full: AtomicBool,
     /// The space that writers wait for.
@@ -26,14 +26,14 @@ impl PoolSpace {
     /// Refreshes the flags.
     pub(super) fn refresh(&self, engine: &Engine) {
         let little = Demand::of_any_size(SCARCE_SPACE_BYTES);
-        let is_scarce = !engine.store().fits_free_slabs(&little, SpaceReserve::Deletes);
-        self.is_scarce.store(is_scarce, Ordering::Relaxed);
+        let is_low = !engine.store().fits_free_slabs(&little, SpaceReserve::Deletes);
+        self.is_low.store(is_low, Ordering::Relaxed);
         self.is_disk_full.store(engine.store().is_storage_full(), Ordering::Relaxed);
     }
 
     /// Whether space was scarce after the last entry or checkpoint.
-    pub(super) fn is_scarce(&self) -> bool {
-        self.is_scarce.load(Ordering::Relaxed)
+    pub(super) fn is_low(&self) -> bool {
+        self.is_low.load(Ordering::Relaxed)
     }
 
     /// Whether the device is too full for the pool to grow.

@@ -72,8 +72,8 @@ fn group_and_checkpointer(dir: &std::path::Path) -> (Arc<Replica>, Checkpointer)
     let (executor, on_stop) = (Executor::new(), Box::new(|_: &_| ()));
     let alone = ReplicaConfig::Standalone;
     let started = start::start(recovery, executor, alone, capacity_bytes, stats, on_stop);
-    let (group, committer, _) = started.expect("starts");
-    (group, committer)
+    let (group, checkpointer, _) = started.expect("starts");
+    (group, checkpointer)
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn no_epoch_ends_inside_an_entry() {
     let sealed = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         let mut guard = group.progress.begin_write(group.pool.engine.write(), &group.stats);
-        let committer_thread = scope.spawn(|| {
+        let checkpointer_thread = scope.spawn(|| {
             group.seal();
             sealed.fetch_add(1, Ordering::SeqCst);
         });
@@ -94,7 +94,7 @@ fn no_epoch_ends_inside_an_entry() {
             assert_eq!(sealed.load(Ordering::SeqCst), 0);
         }
         guard.end();
-        committer_thread.join().expect("seals in the end");
+        checkpointer_thread.join().expect("seals in the end");
     });
     assert_eq!(sealed.into_inner(), 1);
 }
@@ -135,7 +135,7 @@ fn a_partially_applied_entry_completes_all_submissions() {
 #[ignore = "slow"]
 fn eviction_batches_are_limited_by_free_pool_space() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (group, committer) = group_and_checkpointer(dir.path());
+    let (group, checkpointer) = group_and_checkpointer(dir.path());
     let driver_thread = DriverThread::start([Arc::clone(&group)]).expect("a thread");
     let run = |command: CommandId, names: std::ops::Range<u32>, value: &[&[u8]]| {
         let submission = Submission::new();
@@ -159,7 +159,7 @@ fn eviction_batches_are_limited_by_free_pool_space() {
     const MORE: u32 = 1 << 20;
     let value = vec![b'x'; 500_000];
     assert!((LARGE..).map(|name| set(name..name + 1, &value)).any(|is_set| !is_set));
-    let mut commits = Checkpoints::new(Arc::clone(&group), committer);
+    let mut commits = Checkpoints::new(Arc::clone(&group), checkpointer);
     for _ in 0..2 {
         commits.checkpoint().expect("commits");
         group.resume();
@@ -220,7 +220,7 @@ fn a_submission_racing_with_stop_is_rejected_immediately() {
 #[ignore = "slow"]
 fn low_space_is_detected_after_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (group, committer) = group_and_checkpointer(dir.path());
+    let (group, checkpointer) = group_and_checkpointer(dir.path());
     let value = vec![b'x'; 500_000];
     let mut names = (0..).map(|name: u32| name.to_string());
     let mut fill = || {
@@ -233,8 +233,8 @@ fn low_space_is_detected_after_a_restart() {
     assert!(fill() && !group.pool.is_space_low());
     while fill() {}
     assert!(group.pool.is_space_low());
-    drop((group, committer));
-    let (group, _committer) = group_and_checkpointer(dir.path());
+    drop((group, checkpointer));
+    let (group, _checkpointer) = group_and_checkpointer(dir.path());
     let size = EpochSize { ops: 1000, bytes: 1 << 20, dead_bytes: u64::MAX, work_nanos: u64::MAX };
     group.pool.set_pace(size, Box::new(|| ()));
     assert!(group.pool.is_space_low());
@@ -256,7 +256,7 @@ fn a_partially_applied_entry_is_never_sealed() {
 fn a_clock_that_was_ahead_is_set_back_by_the_next_write() {
     const HOUR_MS: u64 = 3_600_000;
     let dir = tempfile::tempdir().expect("a directory");
-    let (before, mut committer) = group_and_checkpointer(dir.path());
+    let (before, mut checkpointer) = group_and_checkpointer(dir.path());
     let ahead_ms = before.wall_ms() + HOUR_MS;
     // Without a new entry there would be nothing to checkpoint.
     let first = set(b"first", b"v");
@@ -264,7 +264,8 @@ fn a_clock_that_was_ahead_is_set_back_by_the_next_write() {
     start::block_on(first.wait(&before));
     let (term, index) = before.read().store().applied();
     before.pool.engine.write().finish_entry(term, index, ahead_ms);
-    let published = committer.checkpoint(before.seal().expect("it has changed")).expect("commits");
+    let published =
+        checkpointer.checkpoint(before.seal().expect("it has changed")).expect("commits");
     before.pool.release(published);
     before.resume();
     let submission = Submission::new();
@@ -277,7 +278,7 @@ fn a_clock_that_was_ahead_is_set_back_by_the_next_write() {
     assert!(is_right(&before));
     start::block_on(before.shut_down());
     before.log.close().expect("closed");
-    drop((before, committer));
+    drop((before, checkpointer));
     assert!(is_right(&group(dir.path())));
 }
 

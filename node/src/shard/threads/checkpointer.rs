@@ -223,11 +223,11 @@ impl CheckpointerThread {
     /// The thread cannot be spawned.
     pub fn start(
         replica: Arc<Replica>,
-        committer: Checkpointer,
+        checkpointer: Checkpointer,
         pace: CheckpointPolicy,
     ) -> std::io::Result<CheckpointerThread> {
         let mailbox = Arc::<Mailbox>::default();
-        let first = Worker::new(replica, committer, pace, &mailbox);
+        let first = Worker::new(replica, checkpointer, pace, &mailbox);
         let stats = Arc::clone(&first.commits.stats);
         let asked = Arc::clone(&mailbox);
         let thread = crate::ops::threads::named("cairn-epochs");
@@ -239,10 +239,10 @@ impl CheckpointerThread {
     pub fn add(
         &self,
         replica: Arc<Replica>,
-        committer: Checkpointer,
+        checkpointer: Checkpointer,
         pace: CheckpointPolicy,
     ) -> Arc<CheckpointStats> {
-        let worker = Worker::new(replica, committer, pace, &self.mailbox);
+        let worker = Worker::new(replica, checkpointer, pace, &self.mailbox);
         let stats = Arc::clone(&worker.commits.stats);
         self.mailbox.post(|asked| asked.joining.push(worker));
         stats
@@ -405,7 +405,7 @@ fn epoch_size(replica: &Replica, pace: CheckpointPolicy) -> EpochSize {
 impl Worker {
     fn new(
         replica: Arc<Replica>,
-        committer: Checkpointer,
+        checkpointer: Checkpointer,
         pace: CheckpointPolicy,
         mailbox: &Arc<Mailbox>,
     ) -> Worker {
@@ -417,7 +417,7 @@ impl Worker {
         };
         let size = epoch_size(&replica, pace);
         replica.pool.set_pace(size, Box::new(hurry));
-        let commits = Checkpoints::new(Arc::clone(&replica), committer);
+        let commits = Checkpoints::new(Arc::clone(&replica), checkpointer);
         // Reserve disk space before the first write.
         replica.pool.retry_disk_reservation();
         Worker {
@@ -543,7 +543,7 @@ impl Worker {
     /// unmarked and the next start replays the log, as after a crash.
     fn close(&mut self) -> Result<(), StoreError> {
         let (events, _) = self.replica.read().store().epoch_load();
-        if events == 0 { self.commits.committer.close() } else { Ok(()) }
+        if events == 0 { self.commits.checkpointer.close() } else { Ok(()) }
     }
 
     /// Runs a compaction slice if worthwhile. Returns whether more can be done immediately.
@@ -665,7 +665,7 @@ impl Worker {
             self.disk_checked_at = clock::now();
             self.replica.pool.retry_disk_reservation();
         }
-        if let Err(error) = self.commits.committer.sweep(SWEEP_EXTENTS) {
+        if let Err(error) = self.commits.checkpointer.sweep(SWEEP_EXTENTS) {
             log_once(&mut self.logged.sweep, "old slab records were not relocated", &error);
         }
         Ok(())

@@ -330,17 +330,17 @@ impl Store {
         let mut left = budget;
         while left > 0 {
             let alloc = &mut self.heap.alloc;
-            let is_scarce = alloc.is_low_on_slabs();
+            let is_low = alloc.is_low_on_slabs();
             let mut may_begin =
                 || last_resort && (alloc.has_slabs_for_deletes() || alloc.add_emergency_extent());
-            if is_scarce && last_resort && !pass.is_last_resort {
+            if is_low && last_resort && !pass.is_last_resort {
                 // Stop the pass: writers have taken the free slabs that it counted on. Continuing
                 // would use up the rest, and leave none for a cheaper pass.
                 pass.yielded = true;
                 self.end_walk(pass);
                 return Ok(CompactionProgress::More);
             }
-            if is_scarce && !may_begin() {
+            if is_low && !may_begin() {
                 pass.yielded |= !last_resort;
                 return Ok(self.wait_for_space(pass, cursor));
             }

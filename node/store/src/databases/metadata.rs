@@ -85,7 +85,7 @@ pub struct DbInfo {
     /// The member of the family that a snapshot or a branch was made from.
     pub origin: u64,
     /// Creation time of a snapshot or branch.
-    pub made_ms: u64,
+    pub created_ms: u64,
     /// The time of the last use that was replicated through the log.
     pub used_ms: u64,
     /// A branch's initial content size. Only growth beyond it counts against limits.
@@ -160,7 +160,7 @@ impl DbInfo {
         let counts = u64::from(keep) | u64::from(branches_below) << 16;
         [
             (state::USED_MS, self.used_ms),
-            (state::MADE_MS, self.made_ms),
+            (state::CREATED_MS, self.created_ms),
             (state::TTL_MS, ttl_ms),
             (state::LIMIT_BYTES, limit_bytes),
             (state::INHERITED_BYTES, self.inherited_bytes),
@@ -277,7 +277,7 @@ impl<'a> View<'a> {
             role: role_at(self.mem, at)?,
             name: self.mem.bytes(at + fixed_len(db) as u64, name_len)?.to_vec(),
             origin: members % MEMBERS,
-            made_ms: word(state::MADE_MS)?,
+            created_ms: word(state::CREATED_MS)?,
             used_ms: word(state::USED_MS)?,
             inherited_bytes: word(state::INHERITED_BYTES)?,
             next_member: (members >> 24) % MEMBERS,

@@ -424,7 +424,7 @@ pub mod table {
 ///
 /// fork      128 children   136 the XOR of their table keys
 /// database  header: aux = role, count = length of the name
-///           128 number     136 due_ms, 0 = never      144 used_ms      152 made_ms      160 ttl_ms
+///           128 number     136 due_ms, 0 = never      144 used_ms      152 created_ms   160 ttl_ms
 ///           168 limit bytes                           176 inherited bytes
 ///           184 content bytes of relatives u48, relatives u16
 ///           192 origin u24, next member u24, policy u8
@@ -454,7 +454,7 @@ pub mod state {
     pub const NUMBER: usize = 16;
     pub const DUE_MS: usize = 17;
     pub const USED_MS: usize = 18;
-    pub const MADE_MS: usize = 19;
+    pub const CREATED_MS: usize = 19;
     pub const TTL_MS: usize = 20;
     pub const LIMIT_BYTES: usize = 21;
     pub const INHERITED_BYTES: usize = 22;

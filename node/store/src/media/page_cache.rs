@@ -19,7 +19,7 @@ const RUN_PAGES_MAX: usize = 32;
 #[derive(Default)]
 pub(super) struct ResidencyCache {
     words: OnceLock<Box<[AtomicU64]>>,
-    is_scarce: AtomicBool,
+    exceeds_memory: AtomicBool,
 }
 
 /// A handle to the page cache of a shared file mapping. Pages are identified by number.
@@ -97,12 +97,12 @@ impl PageCache<'_> {
     }
 
     /// Sets whether the pool exceeds memory. Only then do readers check for missing pages.
-    pub fn set_exceeds_memory(&self, is_scarce: bool) {
-        self.seen.is_scarce.store(is_scarce, Ordering::Relaxed);
+    pub fn set_exceeds_memory(&self, exceeds_memory: bool) {
+        self.seen.exceeds_memory.store(exceeds_memory, Ordering::Relaxed);
     }
 
     pub(crate) fn exceeds_memory(&self) -> bool {
-        self.seen.is_scarce.load(Ordering::Relaxed)
+        self.seen.exceeds_memory.load(Ordering::Relaxed)
     }
 
     /// Clears the residency bitmap, since the kernel evicts pages without notice.

@@ -13,47 +13,47 @@ const OPTIONS: PoolOptions =
 
 fn pool() -> (Arc<Mem>, Store, Checkpointer) {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(112 << 20))));
-    let (store, committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
-    (mem, store, committer)
+    let (store, checkpointer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
+    (mem, store, checkpointer)
 }
 
-fn write(store: &mut Store, committer: &mut Checkpointer, name: &[u8]) {
+fn write(store: &mut Store, checkpointer: &mut Checkpointer, name: &[u8]) {
     let key = store.key(name);
     store.put(Db(0), &key, META, b"value").unwrap();
     let sealed = store.seal().expect("there is something to commit");
-    store.release(committer.checkpoint(sealed).unwrap());
+    store.release(checkpointer.checkpoint(sealed).unwrap());
 }
 
 /// Asserts that the pool reopens after a kill, has the checkpointed keys, and passes a check.
 fn assert_reopens(mem: Arc<Mem>, names: &[&[u8]]) {
-    let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
+    let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
     for name in names {
         assert!(store.get(Db(0), &store.key(name)).unwrap().is_some());
     }
-    write(&mut store, &mut committer, b"more");
-    drop((store, committer));
+    write(&mut store, &mut checkpointer, b"more");
+    drop((store, checkpointer));
     let report = check(mem, true, &mut |_, _| {}).unwrap();
     assert!(report.is_clean(), "{report:?}");
 }
 
 #[test]
 fn an_idle_pool_uses_no_epochs() {
-    let (mem, mut store, mut committer) = pool();
-    write(&mut store, &mut committer, b"a");
+    let (mem, mut store, mut checkpointer) = pool();
+    write(&mut store, &mut checkpointer, b"a");
     let before = store.epoch();
     for _ in 0..1000 {
         assert!(store.seal().is_none());
     }
     assert_eq!(store.epoch(), before);
-    drop((store, committer));
+    drop((store, checkpointer));
     assert_reopens(mem, &[b"a"]);
 }
 
 /// Checkpoints until none is due. Returns the count.
-fn settle(store: &mut Store, committer: &mut Checkpointer) -> usize {
+fn settle(store: &mut Store, checkpointer: &mut Checkpointer) -> usize {
     let commits = std::iter::from_fn(|| {
         let sealed = store.seal()?;
-        store.release(committer.checkpoint(sealed).unwrap());
+        store.release(checkpointer.checkpoint(sealed).unwrap());
         while store.recycle_dead(1000) {}
         Some(())
     });
@@ -62,29 +62,29 @@ fn settle(store: &mut Store, committer: &mut Checkpointer) -> usize {
 
 #[test]
 fn idle_pool_frees_dead_blocks_once_unpinned() {
-    let (_, mut store, mut committer) = pool();
+    let (_, mut store, mut checkpointer) = pool();
     fill(&mut store, b'v');
-    settle(&mut store, &mut committer);
+    settle(&mut store, &mut checkpointer);
     let pin = store.pin_checkpoint().0;
     (0..4000).for_each(|n| assert!(store.remove(Db(0), &store.key(&name(n))).unwrap()));
-    assert!(settle(&mut store, &mut committer) < 5);
+    assert!(settle(&mut store, &mut checkpointer) < 5);
     assert!(store.usage().used_bytes > 4000 * 16_000, "it is seen");
     drop(pin);
-    assert!(settle(&mut store, &mut committer) < 5);
+    assert!(settle(&mut store, &mut checkpointer) < 5);
     assert!(store.usage().used_bytes < 1 << 20, "{:?}", store.usage());
 }
 
 #[test]
 fn checkpoint_raises_the_ceiling_early() {
     for ahead in [0, 1, EPOCHS_AHEAD / 2 - 1, EPOCHS_AHEAD / 2] {
-        let (mem, mut store, mut committer) = pool();
-        write(&mut store, &mut committer, b"a");
+        let (mem, mut store, mut checkpointer) = pool();
+        write(&mut store, &mut checkpointer, b"a");
         // Force the epoch close to the ceiling.
         store.heap.epoch = store.committed.ceiling - ahead;
         store.heap.mem.set_current_epoch(store.heap.epoch);
-        write(&mut store, &mut committer, b"b");
+        write(&mut store, &mut checkpointer, b"b");
         assert!(store.committed.ceiling >= store.committed.epoch + EPOCHS_AHEAD / 2);
-        drop((store, committer));
+        drop((store, checkpointer));
         assert_reopens(mem, &[b"a", b"b"]);
     }
 }
@@ -92,14 +92,14 @@ fn checkpoint_raises_the_ceiling_early() {
 #[test]
 fn no_epoch_above_the_ceiling_is_checkpointed() {
     for beyond in [1, 5, EPOCHS_AHEAD] {
-        let (mem, mut store, mut committer) = pool();
-        write(&mut store, &mut committer, b"a");
+        let (mem, mut store, mut checkpointer) = pool();
+        write(&mut store, &mut checkpointer, b"a");
         store.heap.epoch = store.committed.ceiling + beyond;
         store.heap.mem.set_current_epoch(store.heap.epoch);
         store.put(Db(0), &store.key(b"b"), META, b"value").unwrap();
-        let refused = committer.checkpoint(store.seal().unwrap()).err().expect("a refusal");
+        let refused = checkpointer.checkpoint(store.seal().unwrap()).err().expect("a refusal");
         assert!(refused.to_string().contains("restart the node"), "{refused}");
-        drop((store, committer));
+        drop((store, checkpointer));
         assert_reopens(mem, &[b"a"]);
     }
 }
@@ -127,9 +127,9 @@ fn fill(store: &mut Store, byte: u8) {
 
 /// Fills and empties a pool, then drops its tail extents before any superblock records that.
 /// Returns the superblocks' extent count.
-fn fill_and_drop_tail(store: &mut Store, committer: &mut Checkpointer) -> u64 {
+fn fill_and_drop_tail(store: &mut Store, checkpointer: &mut Checkpointer) -> u64 {
     fill(store, b'v');
-    write(store, committer, b"a");
+    write(store, checkpointer, b"a");
     for n in 0..4000 {
         assert!(store.remove(Db(0), &store.key(&name(n))).unwrap());
     }
@@ -141,7 +141,7 @@ fn fill_and_drop_tail(store: &mut Store, committer: &mut Checkpointer) -> u64 {
         // data.
         let is_cut = store.heap.alloc.extents() < extents / 2;
         if !is_cut {
-            write(store, committer, b"a");
+            write(store, checkpointer, b"a");
             while store.reclaim(1000).unwrap() {}
             while store.recycle_dead(1000) {}
         }
@@ -155,8 +155,8 @@ fn fill_and_drop_tail(store: &mut Store, committer: &mut Checkpointer) -> u64 {
 /// newer record copies but not to the older ones.
 #[test]
 fn regrowth_within_an_epoch_does_not_revive_old_bitmaps() {
-    let (mem, mut store, mut committer) = pool();
-    let extents = fill_and_drop_tail(&mut store, &mut committer);
+    let (mem, mut store, mut checkpointer) = pool();
+    let extents = fill_and_drop_tail(&mut store, &mut checkpointer);
     let before = records(&mem, extents);
     fill(&mut store, b'w');
     assert!(store.heap.alloc.extents() >= extents);
@@ -168,7 +168,7 @@ fn regrowth_within_an_epoch_does_not_revive_old_bitmaps() {
     let found = (0..extents * SLABS_PER_EXTENT).map(|slab| read(&mem, slab, &committed).unwrap());
     let full = found.flatten().filter(|record| record.bits.iter().any(|word| *word != 0)).count();
     assert!(full < 32, "{full} slabs are full again");
-    drop((store, committer));
+    drop((store, checkpointer));
     assert_reopens(mem, &[b"a"]);
 }
 
@@ -176,20 +176,20 @@ fn regrowth_within_an_epoch_does_not_revive_old_bitmaps() {
 /// The counter must still return to zero when the last snapshot is dropped.
 #[test]
 fn retained_bytes_reset_when_no_snapshot_is_left() {
-    let (mem, mut store, mut committer) = pool();
-    write(&mut store, &mut committer, b"a");
+    let (mem, mut store, mut checkpointer) = pool();
+    write(&mut store, &mut checkpointer, b"a");
     store.take_snapshot(b"s", 0).unwrap();
     store.heap.alloc.set_retained_bytes(640_000);
-    write(&mut store, &mut committer, b"b");
-    drop((store, committer));
-    let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
-    write(&mut store, &mut committer, b"c");
+    write(&mut store, &mut checkpointer, b"b");
+    drop((store, checkpointer));
+    let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
+    write(&mut store, &mut checkpointer, b"c");
     assert!(store.usage().kept_bytes >= 640_000, "a snapshot may see it");
     store.drop_snapshot(b"s").unwrap();
     while store.reclaim(100).unwrap() {}
-    write(&mut store, &mut committer, b"d");
+    write(&mut store, &mut checkpointer, b"d");
     assert_eq!(store.usage().kept_bytes, 0);
-    drop((store, committer));
+    drop((store, checkpointer));
     let (store, ..) = Store::open(mem.clone(), &OPTIONS).unwrap();
     assert_eq!(store.usage().kept_bytes, 0);
     drop(store);
@@ -205,15 +205,15 @@ fn restored_extents_keep_their_records() {
     let path = dir.path().join("a.pool");
     let media = FileMedia::open_as_dax(&path, 4 * OPTIONS.capacity_bytes).unwrap().unwrap();
     let mem = Arc::new(Mem::new(Box::new(media)));
-    let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
-    let extents = fill_and_drop_tail(&mut store, &mut committer);
+    let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
+    let extents = fill_and_drop_tail(&mut store, &mut checkpointer);
     let before = records(&mem, extents);
     let at_the_end = &before[before.len() / 2..];
     assert!(at_the_end.iter().flatten().filter(|copy| epoch_of(copy) > 0).count() > 100);
     fill(&mut store, b'w');
     assert!(store.heap.alloc.extents() >= extents);
     assert!(records(&mem, extents) == before, "no commit has come since");
-    write(&mut store, &mut committer, b"b");
-    drop((store, committer));
+    write(&mut store, &mut checkpointer, b"b");
+    drop((store, checkpointer));
     assert_reopens(mem, &[b"a", b"b"]);
 }

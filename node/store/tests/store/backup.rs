@@ -24,7 +24,7 @@ fn text(deadline_ms: Option<u64>) -> Meta {
 
 /// Creates a pool with a variety of sample data.
 fn filled(path: &Path) -> (Store, Checkpointer) {
-    let (mut store, mut committer, _) = Store::open_file(path, &SOURCE).unwrap();
+    let (mut store, mut checkpointer, _) = Store::open_file(path, &SOURCE).unwrap();
     let put = |store: &mut Store, name: &[u8], meta, value: &[u8]| {
         store.put(Db(0), &store.key(name), meta, value).unwrap();
     };
@@ -40,8 +40,8 @@ fn filled(path: &Path) -> (Store, Checkpointer) {
     store.build(Db(3), &hash, HASH, fields).unwrap();
     store.set_limit_bytes(48 << 20);
     store.set_applied(cairn_protocol::ids::Term(2), cairn_protocol::ids::LogIndex(17), 900);
-    checkpoint(&mut store, &mut committer);
-    (store, committer)
+    checkpoint(&mut store, &mut checkpointer);
+    (store, checkpointer)
 }
 
 /// A filled pool and an export of its last checkpoint.
@@ -71,14 +71,14 @@ fn write(store: &Store, export: &Export) -> Vec<u8> {
 /// Writes a two-shard backup: the first shard has no keys, and the other was modified after the
 /// backup's snapshot.
 fn write_sharded(dir: &Path) -> Vec<u8> {
-    let (mut first, mut committer, _) = Store::open_file(&dir.join("first"), &SOURCE).unwrap();
+    let (mut first, mut checkpointer, _) = Store::open_file(&dir.join("first"), &SOURCE).unwrap();
     first.put(Db::STAGE, &first.key(b"map"), text(None), b"of the shards").unwrap();
     first.set_limit_bytes(1 << 20);
-    checkpoint(&mut first, &mut committer);
-    let (mut store, mut committer) = filled(&dir.join("other"));
+    checkpoint(&mut first, &mut checkpointer);
+    let (mut store, mut checkpointer) = filled(&dir.join("other"));
     store.take_snapshot(&backup_snapshot_name(&ID), 7).unwrap();
     store.put(Db(0), &store.key(b"late"), text(None), b"behind the moment").unwrap();
-    checkpoint(&mut store, &mut committer);
+    checkpoint(&mut store, &mut checkpointer);
     let pools = [(ShardId::FIRST, &first), (ShardId(7), &store)];
     let exports = pools.map(|(_, store)| store.export());
     let whole = BackupHeader { shards: 2, ..about(&exports[1]) };

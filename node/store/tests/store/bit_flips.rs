@@ -45,7 +45,7 @@ fn seeds() -> Option<u64> {
 /// Builds a pool with keys, collections and a snapshot, over three epochs.
 fn fill() -> (Arc<Mem>, Store, Checkpointer) {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY))));
-    let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
+    let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
     store.enable_full_limit();
     for round in 0..3u8 {
         store.put(Db(1), &store.key(&long_name()), meta(Type::String), &[round; 9]).unwrap();
@@ -77,21 +77,21 @@ fn fill() -> (Arc<Mem>, Store, Checkpointer) {
         if round == 1 {
             store.take_snapshot(b"kept", 1).unwrap();
         }
-        committer.checkpoint_now(&mut store).unwrap();
+        checkpointer.checkpoint_now(&mut store).unwrap();
     }
-    (mem, store, committer)
+    (mem, store, checkpointer)
 }
 
 /// Returns the bytes and content of a filled, fully reclaimed and cleanly closed pool.
 fn pool() -> (Vec<u8>, Content) {
-    let (mem, mut store, mut committer) = fill();
+    let (mem, mut store, mut checkpointer) = fill();
     while store.reclaim(1000).unwrap() {}
-    committer.checkpoint_now(&mut store).unwrap();
-    closed(&mem, &store, &mut committer)
+    checkpointer.checkpoint_now(&mut store).unwrap();
+    closed(&mem, &store, &mut checkpointer)
 }
 
-fn closed(mem: &Mem, store: &Store, committer: &mut Checkpointer) -> (Vec<u8>, Content) {
-    committer.close().unwrap();
+fn closed(mem: &Mem, store: &Store, checkpointer: &mut Checkpointer) -> (Vec<u8>, Content) {
+    checkpointer.close().unwrap();
     let bytes = mem.bytes(0, mem.media().len() as usize).unwrap().to_vec();
     (bytes, read_all(store).unwrap())
 }
@@ -198,19 +198,19 @@ fn nothing_wrong_is_ever_read_from_a_pool_with_a_flipped_bit() {
 
 /// A pool with every kind of block, including dropped trees and snapshot garbage.
 fn pool_of_everything() -> (Vec<u8>, Content) {
-    let (mem, mut store, mut committer) = fill();
+    let (mem, mut store, mut checkpointer) = fill();
     for n in 0..30 {
         let name = format!("brief:{n}").into_bytes();
         store.put(Db(2), &store.key(&name), meta(Type::String), &[9; 60]).unwrap();
     }
     store.take_snapshot(b"brief", 2).unwrap();
-    committer.checkpoint_now(&mut store).unwrap();
+    checkpointer.checkpoint_now(&mut store).unwrap();
     store.put(Db(1), &store.key(b"long"), meta(Type::String), &[8; 40_000]).unwrap();
     store.drop_db(Db(2)).unwrap();
     assert_eq!(store.drop_snapshot(b"brief").unwrap(), SnapshotOutcome::Done);
-    committer.checkpoint_now(&mut store).unwrap();
-    committer.checkpoint_now(&mut store).unwrap();
-    closed(&mem, &store, &mut committer)
+    checkpointer.checkpoint_now(&mut store).unwrap();
+    checkpointer.checkpoint_now(&mut store).unwrap();
+    closed(&mem, &store, &mut checkpointer)
 }
 
 fn word(bytes: &[u8], at: u64) -> u64 {
@@ -269,7 +269,7 @@ fn structures(bytes: &[u8], is_needed: impl Fn(&(u64, usize)) -> bool) -> Vec<St
 
 /// Exercises every kind of change: copy-on-write under the snapshot, in-place updates, moves, drops
 /// and reclamation.
-fn change_all(store: &mut Store, committer: &mut Checkpointer) -> Result<(), StoreError> {
+fn change_all(store: &mut Store, checkpointer: &mut Checkpointer) -> Result<(), StoreError> {
     for n in 0..300u64 {
         let name = format!("{{tag}}key:{n}").into_bytes();
         let key = store.key(&name);
@@ -296,18 +296,18 @@ fn change_all(store: &mut Store, committer: &mut Checkpointer) -> Result<(), Sto
     }
     store.write_at(Db(1), &store.key(b"long"), Encoding::Raw, 20_000, &[5; 20])?;
     store.set_expiry(Db(1), &store.key(&long_name()), Some(1))?;
-    committer.checkpoint_now(store)?;
+    checkpointer.checkpoint_now(store)?;
     let mut pass = Compaction::exhaustive();
     for _ in 0..20 {
         store.compact(&mut pass, 300, true)?;
     }
     while store.reclaim(200)? {}
-    committer.checkpoint_now(store)
+    checkpointer.checkpoint_now(store)
 }
 
 fn opened(pages: &Pages) -> Result<(Store, Checkpointer), StoreError> {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::with_pages(pages, CAPACITY))));
-    Store::open(mem, &OPTIONS).map(|(store, committer, _)| (store, committer))
+    Store::open(mem, &OPTIONS).map(|(store, checkpointer, _)| (store, checkpointer))
 }
 
 /// How a flip was detected.
@@ -337,15 +337,15 @@ fn check_flipped(pages: &Pages, wanted: &Content, changed: &Content) -> Result<D
 /// Reads and modifies all data, and returns whether any step reported an error. Fails on wrong
 /// data.
 fn use_all(pages: &Pages, wanted: &Content, changed: &Content) -> Result<bool, String> {
-    let Ok((mut store, mut committer)) = opened(pages) else { return Ok(true) };
+    let Ok((mut store, mut checkpointer)) = opened(pages) else { return Ok(true) };
     match read_all(&store) {
         Ok(found) if found != *wanted => return Err("is read wrong".into()),
         Ok(_) => {}
         // After a read error, writes may fail but must not panic.
-        Err(_) => drop(change_all(&mut store, &mut committer)),
+        Err(_) => drop(change_all(&mut store, &mut checkpointer)),
     }
-    let Ok((mut store, mut committer)) = opened(pages) else { return Ok(true) };
-    match change_all(&mut store, &mut committer).and_then(|()| read_all(&store)) {
+    let Ok((mut store, mut checkpointer)) = opened(pages) else { return Ok(true) };
+    match change_all(&mut store, &mut checkpointer).and_then(|()| read_all(&store)) {
         Ok(found) if found != *changed => Err("is read wrong after it was written to".into()),
         written => Ok(written.is_err()),
     }
@@ -357,8 +357,8 @@ fn use_all(pages: &Pages, wanted: &Content, changed: &Content) -> Result<bool, S
 fn a_flip_in_any_byte_of_any_structure_is_found_and_never_answered_wrong() {
     let (bytes, wanted) = pool_of_everything();
     let whole = Pages::of(&bytes);
-    let (mut store, mut committer) = opened(&whole).unwrap();
-    change_all(&mut store, &mut committer).unwrap();
+    let (mut store, mut checkpointer) = opened(&whole).unwrap();
+    change_all(&mut store, &mut checkpointer).unwrap();
     let changed = read_all(&store).unwrap();
     let (mut flips, mut not_met, mut wrong) = (0, 0, Vec::new());
     let times = seeds().unwrap_or(1).max(1) as usize;
@@ -401,13 +401,13 @@ fn a_flip_in_any_byte_of_any_structure_is_found_and_never_answered_wrong() {
 /// verification. It must be verified once the epoch that it claims is checkpointed.
 #[test]
 fn corrupt_birth_epoch_does_not_bypass_verification() {
-    let (mem, mut store, mut committer) = fill();
+    let (mem, mut store, mut checkpointer) = fill();
     let put = |store: &mut Store, name: &[u8]| {
         store.put(Db(0), &store.key(name), meta(Type::String), b"value").unwrap();
     };
     put(&mut store, b"lifted");
-    committer.checkpoint_now(&mut store).unwrap();
-    let (bytes, _) = closed(&mem, &store, &mut committer);
+    checkpointer.checkpoint_now(&mut store).unwrap();
+    let (bytes, _) = closed(&mem, &store, &mut checkpointer);
     // Open a copy to learn the next epoch number, which is the same on every open of these bytes.
     let (store, _) = opened(&Pages::of(&bytes)).unwrap();
     let claimed = store.epoch().0;
@@ -417,9 +417,9 @@ fn corrupt_birth_epoch_does_not_bypass_verification() {
     let lifted = head & !layout::BIRTH_MASK | claimed & layout::BIRTH_MASK;
     assert_ne!(head, lifted);
     pages.write(at, &lifted.to_le_bytes());
-    let (mut store, mut committer) = opened(&pages).unwrap();
+    let (mut store, mut checkpointer) = opened(&pages).unwrap();
     put(&mut store, b"another");
-    committer.checkpoint_now(&mut store).unwrap();
+    checkpointer.checkpoint_now(&mut store).unwrap();
     let read = store.get(Db(0), &store.key(b"lifted")).map(|_| "is read");
     assert!(matches!(read, Err(StoreError::Corrupt(_))), "{read:?}");
 }
@@ -435,14 +435,14 @@ fn blocks_of(bytes: &[u8], kind: u8) -> Vec<(u64, usize)> {
 ///
 /// # Errors
 /// Corruption that a writer would detect before logging its operation.
-fn clear_and_refill(store: &mut Store, committer: &mut Checkpointer) -> Result<(), StoreError> {
+fn clear_and_refill(store: &mut Store, checkpointer: &mut Checkpointer) -> Result<(), StoreError> {
     for db in Db::fixed() {
         store.drop_db(db)?;
     }
     for snapshot in store.snapshots()? {
         store.drop_snapshot(&snapshot.name)?;
     }
-    committer.checkpoint_now(store)?;
+    checkpointer.checkpoint_now(store)?;
     let mut slices = 0;
     while store.reclaim(50).expect("reclaiming goes on behind what is damaged") {
         slices += 1;
@@ -454,7 +454,7 @@ fn clear_and_refill(store: &mut Store, committer: &mut Checkpointer) -> Result<(
             let key = format!("new:{n}").into_bytes();
             store.put(Db(0), &store.key(&key), meta(Type::String), &[round; 1000])?;
         }
-        committer.checkpoint_now(store)?;
+        checkpointer.checkpoint_now(store)?;
         while store.recycle_dead(1000) {}
     }
     for n in 0..200 {
@@ -472,8 +472,8 @@ fn clear_and_refill(store: &mut Store, committer: &mut Checkpointer) -> Result<(
 #[ignore = "slow"]
 fn corruption_in_dropped_trees_leaks_and_the_rest_is_freed() {
     let (bytes, _) = pool_of_everything();
-    let (mut store, mut committer) = opened(&Pages::of(&bytes)).unwrap();
-    clear_and_refill(&mut store, &mut committer).unwrap();
+    let (mut store, mut checkpointer) = opened(&Pages::of(&bytes)).unwrap();
+    clear_and_refill(&mut store, &mut checkpointer).unwrap();
     assert_eq!(store.leaked().pieces, 0);
     let whole = store.usage().live_bytes;
     let (mut leaks, mut told) = (0, 0);
@@ -483,11 +483,11 @@ fn corruption_in_dropped_trees_leaks_and_the_rest_is_freed() {
                 let mut pages = Pages::of(&bytes);
                 pages.write(at + byte as u64, &[bytes[at as usize + byte] ^ 0x10]);
                 let mem = Arc::new(Mem::new(Box::new(HeapMedia::with_pages(&pages, CAPACITY))));
-                let Ok((mut store, mut committer, found)) = Store::open(mem.clone(), &OPTIONS)
+                let Ok((mut store, mut checkpointer, found)) = Store::open(mem.clone(), &OPTIONS)
                 else {
                     continue;
                 };
-                let cleared = clear_and_refill(&mut store, &mut committer);
+                let cleared = clear_and_refill(&mut store, &mut checkpointer);
                 if found.read_only.is_some() || cleared.is_err() {
                     told += 1;
                     continue;
@@ -499,7 +499,7 @@ fn corruption_in_dropped_trees_leaks_and_the_rest_is_freed() {
                 // data than any other block.
                 let more = if kind == layout::kind::DROPPED { 1 << 20 } else { 200 << 10 };
                 assert!(usage.live_bytes < whole + more, "{why}: {usage:?}");
-                committer.close().unwrap();
+                checkpointer.close().unwrap();
                 let report = check(mem, false, &mut |_, _| {}).unwrap();
                 let is_list = kind >= layout::kind::CATALOG;
                 assert!(is_list || usage.kept_bytes == 0, "{why}: {usage:?}");
@@ -526,19 +526,19 @@ fn corrupt_dead_list_page_leaks_and_later_blocks_are_recorded() {
             let mut pages = Pages::of(&bytes);
             pages.write(at + byte, &[bytes[(at + byte) as usize] ^ bit]);
             for step in 0..3 {
-                let (mut store, mut committer) = opened(&pages).unwrap();
+                let (mut store, mut checkpointer) = opened(&pages).unwrap();
                 none_leaked(&store);
                 store.drop_db(Db(1)).unwrap();
                 // Corrupt garbage leaks, and is reported separately.
                 while store.reclaim(1000).unwrap() {}
-                committer.checkpoint_now(&mut store).unwrap();
+                checkpointer.checkpoint_now(&mut store).unwrap();
                 met += u32::from(store.leaked().first_at == Some(at));
                 match step {
                     0 => drop(store.take_snapshot(b"another", 3).unwrap()),
                     1 => drop(store.drop_snapshot(b"kept").unwrap()),
                     _ => drop(store.roll_back(b"kept", true).unwrap()),
                 }
-                committer.checkpoint_now(&mut store).unwrap();
+                checkpointer.checkpoint_now(&mut store).unwrap();
                 let name = if step == 1 { &b"nobody"[..] } else { b"kept" };
                 if let Some(pin) = store.pin_snapshot(name).unwrap() {
                     let found = pin.view().get(Db(1), &store.key(b"long")).unwrap().unwrap();
@@ -565,23 +565,23 @@ fn corrupt_slab_record_loses_only_its_slab() {
         let place = at + layout::record::BITMAP as u64;
         pages.write(place, &[bytes[place as usize] ^ 1]);
         let mem = Arc::new(Mem::new(Box::new(HeapMedia::with_pages(&pages, CAPACITY))));
-        let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
+        let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
         assert_eq!(read_all(&store).unwrap(), wanted);
-        change_all(&mut store, &mut committer).expect("writes go on");
+        change_all(&mut store, &mut checkpointer).expect("writes go on");
         for n in 0..3000u32 {
             let key = format!("more:{n}").into_bytes();
             store.put(Db(3), &store.key(&key), meta(Type::String), &[7; 3000]).unwrap();
         }
-        committer.checkpoint_now(&mut store).unwrap();
-        committer.close().unwrap();
+        checkpointer.checkpoint_now(&mut store).unwrap();
+        checkpointer.close().unwrap();
         let changed = read_all(&store).unwrap();
         met += u32::from(store.leaked().pieces > 0);
-        drop((store, committer));
+        drop((store, checkpointer));
         let report = check(mem.clone(), true, &mut |_, _| {}).unwrap();
         assert!(report.problems.iter().any(|p| p.contains("slab record")), "{:?}", report.problems);
-        let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
+        let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
         assert_eq!(read_all(&store).unwrap(), changed);
-        clear_and_refill(&mut store, &mut committer).expect("it lives on after a restart");
+        clear_and_refill(&mut store, &mut checkpointer).expect("it lives on after a restart");
     }
     assert!(met > 5, "of most slabs something dies: {met}");
 }
@@ -595,7 +595,7 @@ fn corrupt_snapshots_leave_the_data_readable() {
         let mut pages = Pages::of(&bytes);
         pages.write(at + 16, &[bytes[at as usize + 16] ^ 1]);
         let mem = Arc::new(Mem::new(Box::new(HeapMedia::with_pages(&pages, CAPACITY))));
-        let (mut store, _committer, found) = Store::open(mem.clone(), &OPTIONS).unwrap();
+        let (mut store, _checkpointer, found) = Store::open(mem.clone(), &OPTIONS).unwrap();
         let reason = found.read_only.expect("may only be read");
         assert!(reason.contains("snapshots") && reason.contains("restore"), "{reason}");
         let same = |found: Result<Content, StoreError>| match found {
@@ -666,10 +666,10 @@ fn sweep_does_not_zero_a_corrupt_record() {
 #[test]
 #[ignore = "slow"]
 fn swept_corrupt_record_stays_corrupt_in_the_same_run() {
-    let (mem, store, committer) = fill();
+    let (mem, store, checkpointer) = fill();
     let wanted = read_all(&store).unwrap();
     // Crash, so that the run's reserved epochs are aborted.
-    drop((store, committer));
+    drop((store, checkpointer));
     let bytes = mem.bytes(0, mem.media().len() as usize).unwrap().to_vec();
     let records = records_in_use(&bytes);
     assert!(records.len() > 5);
@@ -677,18 +677,18 @@ fn swept_corrupt_record_stays_corrupt_in_the_same_run() {
         let mut pages = Pages::of(&bytes);
         let byte = at + layout::record::EPOCH as u64 + 2;
         pages.write(byte, &[bytes[byte as usize] ^ 1]);
-        let (mut store, mut committer) = opened(&pages).unwrap();
+        let (mut store, mut checkpointer) = opened(&pages).unwrap();
         // An empty checkpoint, so that no record is read before the sweep.
         store.set_applied(Term(1), LogIndex(1), 0);
-        committer.checkpoint_now(&mut store).unwrap();
-        assert!(!committer.sweep(u64::MAX).unwrap());
+        checkpointer.checkpoint_now(&mut store).unwrap();
+        assert!(!checkpointer.sweep(u64::MAX).unwrap());
         for n in 0..2000u32 {
             let key = format!("more:{n}").into_bytes();
             store.put(Db(3), &store.key(&key), meta(Type::String), &[7; 3000]).unwrap();
             let key = format!("small:{n}").into_bytes();
             store.put(Db(3), &store.key(&key), meta(Type::String), &[7; 60]).unwrap();
         }
-        committer.checkpoint_now(&mut store).unwrap();
+        checkpointer.checkpoint_now(&mut store).unwrap();
         let found = read_all(&store);
         assert!(found.is_ok_and(|found| found == wanted), "slab {slab} is written over");
     }

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 /// Checkpoints an epoch, which must have changes.
 #[track_caller]
-pub fn checkpoint(store: &mut Store, committer: &mut Checkpointer) {
+pub fn checkpoint(store: &mut Store, checkpointer: &mut Checkpointer) {
     let sealed = store.seal().expect("something has changed");
-    store.release(committer.checkpoint(sealed).unwrap());
+    store.release(checkpointer.checkpoint(sealed).unwrap());
 }
 
 /// Checks every block of a pool, and returns their number.

@@ -24,7 +24,7 @@ const LIST: Meta = Meta { ty: Type::List, encoding: Encoding::Quicklist, deadlin
 struct Pool {
     mem: Arc<Mem>,
     store: Store,
-    committer: Checkpointer,
+    checkpointer: Checkpointer,
     index: u64,
 }
 
@@ -40,15 +40,15 @@ impl Pool {
     fn on(media: HeapMedia, new_uuid: [u8; 16], capacity_bytes: u64) -> Pool {
         let mem = Arc::new(Mem::new(Box::new(media)));
         let options = PoolOptions { capacity_bytes, new_hash_key: [7, 11], new_uuid };
-        let (store, committer, _) = Store::open(mem.clone(), &options).unwrap();
-        Pool { mem, store, committer, index: 0 }
+        let (store, checkpointer, _) = Store::open(mem.clone(), &options).unwrap();
+        Pool { mem, store, checkpointer, index: 0 }
     }
 
     fn checkpoint(&mut self) {
         self.index += 1;
         self.store.set_applied(Term(1), LogIndex(self.index), 0);
         let sealed = self.store.seal().unwrap();
-        self.store.release(self.committer.checkpoint(sealed).unwrap());
+        self.store.release(self.checkpointer.checkpoint(sealed).unwrap());
         while self.store.recycle_dead(10_000) {}
     }
 
@@ -454,8 +454,8 @@ fn free_tail_is_returned_to_the_file_system() {
         let path = folder.path().join("pool");
         let options =
             PoolOptions { capacity_bytes: 128 << 20, new_hash_key: [7, 11], new_uuid: [3; 16] };
-        let (store, committer, _) = Store::open_file(&path, &options).unwrap();
-        let mut pool = Pool { mem: store.mem_arc(), store, committer, index: 0 };
+        let (store, checkpointer, _) = Store::open_file(&path, &options).unwrap();
+        let mut pool = Pool { mem: store.mem_arc(), store, checkpointer, index: 0 };
         let file_mib = || std::fs::metadata(&path).unwrap().len() >> 20;
         thin_out(&mut pool);
         let long = file_mib();
@@ -492,8 +492,8 @@ fn free_tail_is_returned_to_the_file_system() {
         assert_thinned(&pool);
         pool.assert_consistent();
         drop(pool);
-        let (store, committer, _) = Store::open_file(&path, &options).unwrap();
-        let mut pool = Pool { mem: store.mem_arc(), store, committer, index: 1000 };
+        let (store, checkpointer, _) = Store::open_file(&path, &options).unwrap();
+        let mut pool = Pool { mem: store.mem_arc(), store, checkpointer, index: 1000 };
         assert_thinned(&pool);
         pool.assert_consistent();
     }
@@ -507,8 +507,8 @@ fn pending_truncation_completes_after_a_crash() {
     let options =
         PoolOptions { capacity_bytes: 128 << 20, new_hash_key: [7, 11], new_uuid: [3; 16] };
     let open = |index| {
-        let (store, committer, _) = Store::open_file(&path, &options).unwrap();
-        Pool { mem: store.mem_arc(), store, committer, index }
+        let (store, checkpointer, _) = Store::open_file(&path, &options).unwrap();
+        Pool { mem: store.mem_arc(), store, checkpointer, index }
     };
     let mut pool = open(0);
     thin_out(&mut pool);
@@ -521,7 +521,7 @@ fn pending_truncation_completes_after_a_crash() {
     // Two empty checkpoints are enough.
     for _ in 0..2 {
         let sealed = pool.store.seal().expect("it is waited for");
-        pool.store.release(pool.committer.checkpoint(sealed).unwrap());
+        pool.store.release(pool.checkpointer.checkpoint(sealed).unwrap());
     }
     assert!(pool.store.seal().is_none(), "nothing is waited for any more");
     while pool.store.shrink_step().unwrap() {}

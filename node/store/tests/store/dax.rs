@@ -79,7 +79,8 @@ fn pool_survives_reopens_on_dax() {
     for life in 0..4u32 {
         let media = dax(&path);
         let mem = Arc::new(Mem::new(Box::new(media)));
-        let (mut store, mut committer, opened) = Store::open(mem.clone(), &OPTIONS).expect("opens");
+        let (mut store, mut checkpointer, opened) =
+            Store::open(mem.clone(), &OPTIONS).expect("opens");
         assert_eq!(opened.created, life == 0);
         for (name, value) in &model {
             let found = store.get(Db(0), &store.key(name)).expect("reads").expect("is there");
@@ -101,7 +102,7 @@ fn pool_survives_reopens_on_dax() {
             }
             if i % 1500 == 1499 {
                 let sealed = store.seal().expect("something new");
-                store.release(committer.checkpoint(sealed).expect("commits"));
+                store.release(checkpointer.checkpoint(sealed).expect("commits"));
             }
         }
         let set = store.key(b"ranked");
@@ -112,7 +113,7 @@ fn pool_survives_reopens_on_dax() {
         assert!(built.is_ok());
         if life == 2 {
             // Never checkpointed, so it is lost on reopen.
-            drop((store, committer));
+            drop((store, checkpointer));
             let media = dax(&path);
             let mem = Arc::new(Mem::new(Box::new(media)));
             let (store, ..) = Store::open(mem, &OPTIONS).expect("opens");
@@ -121,8 +122,8 @@ fn pool_survives_reopens_on_dax() {
             continue;
         }
         let sealed = store.seal().expect("something new");
-        store.release(committer.checkpoint(sealed).expect("commits"));
-        committer.close().expect("closes");
+        store.release(checkpointer.checkpoint(sealed).expect("commits"));
+        checkpointer.close().expect("closes");
         let report = check(mem, true, &mut |_, _| {}).expect("is walked");
         assert!(report.is_clean(), "{report:?}");
     }

@@ -32,11 +32,11 @@ fn value(n: u64) -> Vec<u8> {
 
 /// Builds a pool file with `keys` keys, a collection and a snapshot.
 fn pool(path: &Path, options: &PoolOptions, keys: u64) -> (Store, Checkpointer) {
-    let (mut store, mut committer, _) = Store::open_file(path, options).unwrap();
+    let (mut store, mut checkpointer, _) = Store::open_file(path, options).unwrap();
     for n in 0..keys {
         store.put(Db(0), &store.key(&name(n)), TEXT, &value(n)).unwrap();
         if n % 50_000 == 49_999 {
-            checkpoint(&mut store, &mut committer);
+            checkpoint(&mut store, &mut checkpointer);
         }
     }
     let key = store.key(b"hash");
@@ -46,8 +46,8 @@ fn pool(path: &Path, options: &PoolOptions, keys: u64) -> (Store, Checkpointer) 
     done.unwrap();
     store.take_snapshot(b"before", 5).unwrap();
     store.remove(Db(1), &key).unwrap();
-    checkpoint(&mut store, &mut committer);
-    (store, committer)
+    checkpoint(&mut store, &mut checkpointer);
+    (store, checkpointer)
 }
 
 fn assert_content(path: &Path, options: &PoolOptions, keys: u64) {
@@ -94,15 +94,15 @@ impl Dir {
 #[test]
 fn transfer_resumes_after_a_restart_and_replaces_the_old_pool() {
     let dir = Dir::new();
-    let (store, _committer) = pool(&dir.file("here"), &SOURCE, 20_000);
+    let (store, _checkpointer) = pool(&dir.file("here"), &SOURCE, 20_000);
     let export = store.export();
     let (head, chunks) = (export.head().clone(), chunks(&export, &store));
     assert!(chunks.len() > 4);
 
     let (there, incoming) = (dir.file("there"), dir.file("there.incoming"));
-    let (mut old, mut old_committer, _) = Store::open_file(&there, &TARGET).unwrap();
+    let (mut old, mut old_checkpointer, _) = Store::open_file(&there, &TARGET).unwrap();
     old.put(Db(0), &old.key(b"old"), TEXT, b"value").unwrap();
-    checkpoint(&mut old, &mut old_committer);
+    checkpoint(&mut old, &mut old_checkpointer);
 
     let mut import = Import::resume(&incoming, head.clone(), &TARGET).unwrap();
     assert_eq!(import.next_chunk(), 0, "nothing was there");
@@ -133,7 +133,7 @@ fn transfer_resumes_after_a_restart_and_replaces_the_old_pool() {
 #[test]
 fn different_pool_or_checkpoint_restarts_the_transfer() {
     let dir = Dir::new();
-    let (mut store, mut committer) = pool(&dir.file("here"), &SOURCE, 3000);
+    let (mut store, mut checkpointer) = pool(&dir.file("here"), &SOURCE, 3000);
     let export = store.export();
     let chunk = export.chunk(&store, 0).unwrap().unwrap();
     let begun = |incoming: &Path| {
@@ -148,7 +148,7 @@ fn different_pool_or_checkpoint_restarts_the_transfer() {
     assert_eq!(wanted(&incoming, store.export().head()), 1, "the same commit");
 
     store.put(Db(0), &store.key(b"more"), TEXT, b"").unwrap();
-    checkpoint(&mut store, &mut committer);
+    checkpoint(&mut store, &mut checkpointer);
     let later = store.export();
     assert_eq!(wanted(&incoming, later.head()), 0, "a later one");
     let mut import = Import::begin(&incoming, later.head().clone(), &TARGET).unwrap();
@@ -156,7 +156,7 @@ fn different_pool_or_checkpoint_restarts_the_transfer() {
     assert!(mixed.contains("wrong pool"), "{mixed}");
 
     let other = PoolOptions { new_uuid: [4; 16], ..SOURCE };
-    let (other, _committer) = pool(&dir.file("other"), &other, 3000);
+    let (other, _checkpointer) = pool(&dir.file("other"), &other, 3000);
     begun(&incoming);
     assert_eq!(wanted(&incoming, other.export().head()), 0, "another pool");
 
@@ -176,7 +176,7 @@ fn different_pool_or_checkpoint_restarts_the_transfer() {
 #[test]
 fn oversized_or_invalid_head_is_rejected_up_front() {
     let dir = Dir::new();
-    let (store, _committer) = pool(&dir.file("here"), &SOURCE, 20_000);
+    let (store, _checkpointer) = pool(&dir.file("here"), &SOURCE, 20_000);
     let export = store.export();
     let incoming = dir.file("incoming");
     let small = PoolOptions { capacity_bytes: 4 << 20, ..TARGET };
@@ -222,7 +222,7 @@ fn oversized_or_invalid_head_is_rejected_up_front() {
 #[test]
 fn unknown_compat_feature_does_not_block_a_transfer() {
     let dir = Dir::new();
-    let (store, _committer) = pool(&dir.file("here"), &SOURCE, 3000);
+    let (store, _checkpointer) = pool(&dir.file("here"), &SOURCE, 3000);
     let export = store.export();
     let mut sent = export.head().encode();
     let superblock = &mut sent[head::SUPERBLOCK..];
@@ -268,7 +268,7 @@ fn forge(bytes: &[u8], rng: &mut Rng) -> Vec<u8> {
 #[ignore = "slow"]
 fn forged_chunks_are_refused_or_make_no_pool() {
     let dir = Dir::new();
-    let (store, _committer) = pool(&dir.file("here"), &SOURCE, 3000);
+    let (store, _checkpointer) = pool(&dir.file("here"), &SOURCE, 3000);
     let export = store.export();
     let (head, good) = (export.head().clone(), chunks(&export, &store));
     let (mut refused, mut unsound, mut harmless) = (0, 0, 0);
@@ -309,14 +309,14 @@ fn forged_chunks_are_refused_or_make_no_pool() {
 #[ignore = "slow"]
 fn corrupt_block_is_not_sent() {
     let dir = Dir::new();
-    let (store, committer) = pool(&dir.file("here"), &SOURCE, 3000);
-    drop((store, committer));
+    let (store, checkpointer) = pool(&dir.file("here"), &SOURCE, 3000);
+    drop((store, checkpointer));
     let file = std::fs::OpenOptions::new().read(true).write(true).open(dir.file("here")).unwrap();
     let mut bytes = vec![0; file.metadata().unwrap().len() as usize];
     file.read_exact_at(&mut bytes, 0).unwrap();
     let at = bytes.windows(20).position(|at| at == name(77)).expect("the key's blob") as u64;
     file.write_all_at(b"K", at).unwrap();
-    let (store, _committer, _) = Store::open_file(&dir.file("here"), &SOURCE).unwrap();
+    let (store, _checkpointer, _) = Store::open_file(&dir.file("here"), &SOURCE).unwrap();
     let export = store.export();
     let damaged: Vec<_> = (0..export.head().chunks())
         .filter_map(|number| export.chunk(&store, number).err())
@@ -329,9 +329,9 @@ fn corrupt_block_is_not_sent() {
 #[test]
 fn export_fails_after_the_pool_is_replaced() {
     let dir = Dir::new();
-    let (store, _committer) = pool(&dir.file("here"), &SOURCE, 10);
+    let (store, _checkpointer) = pool(&dir.file("here"), &SOURCE, 10);
     let export = store.export();
-    let (other, _committer) = pool(&dir.file("other"), &SOURCE, 10);
+    let (other, _checkpointer) = pool(&dir.file("other"), &SOURCE, 10);
     let error = export.chunk(&other, 0).expect_err("it is another pool");
     assert!(matches!(error, TransferError::Replaced), "{error}");
 }
@@ -346,7 +346,7 @@ fn sending_many_keys_is_measured() {
         None => Dir::new(),
     };
     let memory = PoolOptions { capacity_bytes: (64 << 20) + keys * 300, ..SOURCE };
-    let (store, _committer) = pool(&dir.file("here"), &memory, keys);
+    let (store, _checkpointer) = pool(&dir.file("here"), &memory, keys);
     let export = store.export();
     let incoming = dir.file("incoming");
     let begun = Instant::now();

@@ -22,7 +22,7 @@ type Content = BTreeMap<(u64, Vec<u8>), Fields>;
 struct Pool {
     mem: Arc<Mem>,
     store: Store,
-    committer: Checkpointer,
+    checkpointer: Checkpointer,
     index: u64,
     now_ms: u64,
 }
@@ -39,15 +39,15 @@ impl Pool {
             new_hash_key: [7, 11],
             new_uuid: [3; 16],
         };
-        let (store, committer, _) = Store::open(mem.clone(), &options).unwrap();
-        Pool { mem, store, committer, index, now_ms }
+        let (store, checkpointer, _) = Store::open(mem.clone(), &options).unwrap();
+        Pool { mem, store, checkpointer, index, now_ms }
     }
 
     fn checkpoint(&mut self) {
         self.index += 1;
         self.store.set_applied(Term(1), LogIndex(self.index), self.now_ms);
         let sealed = self.store.seal().unwrap();
-        self.store.release(self.committer.checkpoint(sealed).unwrap());
+        self.store.release(self.checkpointer.checkpoint(sealed).unwrap());
         while self.store.reclaim(100).unwrap() {}
         while self.store.recycle_dead(10_000) {}
     }
@@ -55,8 +55,8 @@ impl Pool {
     /// Checkpoints, simulates a kill, and reopens.
     fn reopen(mut self) -> Pool {
         self.checkpoint();
-        let Pool { mem, store, committer, index, now_ms } = self;
-        drop((store, committer));
+        let Pool { mem, store, checkpointer, index, now_ms } = self;
+        drop((store, checkpointer));
         assert_consistent(&mem);
         Pool::open(mem, index, now_ms)
     }

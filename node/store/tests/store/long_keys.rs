@@ -21,14 +21,14 @@ const LENGTHS: [usize; 8] =
 
 fn open() -> (Arc<Mem>, Store, Checkpointer) {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(64 << 20))));
-    let (store, committer) = open_again(&mem);
-    (mem, store, committer)
+    let (store, checkpointer) = open_again(&mem);
+    (mem, store, checkpointer)
 }
 
 fn open_again(mem: &Arc<Mem>) -> (Store, Checkpointer) {
     let options = PoolOptions { capacity_bytes: 60 << 20, new_hash_key: [3, 4], new_uuid: [5; 16] };
-    let (store, committer, _) = Store::open(mem.clone(), &options).unwrap();
-    (store, committer)
+    let (store, checkpointer, _) = Store::open(mem.clone(), &options).unwrap();
+    (store, checkpointer)
 }
 
 /// Returns a name that differs from others of the same length only in its last byte.
@@ -41,7 +41,7 @@ fn name(len: usize, last: u8) -> Vec<u8> {
 #[test]
 #[ignore = "slow"]
 fn keys_of_any_length_are_found_changed_and_freed() {
-    let (mem, mut store, mut committer) = open();
+    let (mem, mut store, mut checkpointer) = open();
     store.enable_full_limit();
     for len in LENGTHS {
         let live = store.usage().live_bytes;
@@ -61,17 +61,17 @@ fn keys_of_any_length_are_found_changed_and_freed() {
         assert!(store.set_expiry(DB, &store.key(&a), Some(7)).unwrap());
         assert_eq!(store.next_expired(7).unwrap(), Some((DB, a.clone())));
         store.append(DB, &store.key(&b), Encoding::Raw, &[1; 20_000]).unwrap();
-        committer.checkpoint_now(&mut store).unwrap();
+        checkpointer.checkpoint_now(&mut store).unwrap();
         assert!(store.rename(DB, &store.key(&b), DB, &store.key(b"short")).unwrap());
         assert!(store.copy(DB, &store.key(b"short"), DB, &store.key(&b)).unwrap());
-        committer.checkpoint_now(&mut store).unwrap();
+        checkpointer.checkpoint_now(&mut store).unwrap();
         assert_consistent(&mem);
         for name in [&a[..], &b, b"short"] {
             assert!(store.remove(DB, &store.key(name)).unwrap(), "{len}");
         }
         while store.reclaim(1000).unwrap() {}
         assert_eq!(store.content_bytes(), 0);
-        (0..3).for_each(|_| committer.checkpoint_now(&mut store).unwrap());
+        (0..3).for_each(|_| checkpointer.checkpoint_now(&mut store).unwrap());
         while store.recycle_dead(1000) {}
         // Only the root and the slot tables remain.
         assert!(assert_consistent(&mem) < 20, "{len}");
@@ -80,7 +80,7 @@ fn keys_of_any_length_are_found_changed_and_freed() {
 
 #[test]
 fn long_members_sort_bytewise() {
-    let (mem, mut store, mut committer) = open();
+    let (mem, mut store, mut checkpointer) = open();
     store.enable_full_limit();
     let mut names: Vec<Vec<u8>> =
         LENGTHS[..7].iter().flat_map(|&len| [name(len, b'a'), name(len, b'z')]).collect();
@@ -93,7 +93,7 @@ fn long_members_sort_bytewise() {
             names.iter().try_for_each(|name| edit.zset_put(name, 1.0).map(drop))
         })
         .unwrap();
-    committer.checkpoint_now(&mut store).unwrap();
+    checkpointer.checkpoint_now(&mut store).unwrap();
     names.sort();
     let record = store.get(DB, &key).unwrap().unwrap();
     let (tree, mut seen) = (store.tree(&record).unwrap(), Vec::new());
@@ -117,7 +117,7 @@ fn long_members_sort_bytewise() {
             })
         })
         .unwrap();
-    committer.checkpoint_now(&mut store).unwrap();
+    checkpointer.checkpoint_now(&mut store).unwrap();
     assert_consistent(&mem);
 }
 
@@ -125,32 +125,32 @@ fn long_members_sort_bytewise() {
 /// block sizes.
 #[test]
 fn compaction_moves_key_chunks() {
-    let (mem, mut store, mut committer) = open();
+    let (mem, mut store, mut checkpointer) = open();
     store.enable_full_limit();
     let names = [name(40_000, b'a'), name(70_000, b'b')];
     store.put(DB, &store.key(&names[0]), TEXT, b"value").unwrap();
     let set = |edit: &mut Edit<'_>| edit.put(&names[1], b"").map(drop);
     store.build(DB, &store.key(b"set"), SET, set).unwrap();
-    committer.checkpoint_now(&mut store).unwrap();
+    checkpointer.checkpoint_now(&mut store).unwrap();
     let (mut pass, mut steps) = (Compaction::exhaustive(), 0..1000);
     while store.compact(&mut pass, 300, true).unwrap() != CompactionProgress::Done {
         assert!(steps.next().is_some(), "it comes to no end");
         // An empty epoch would not be checkpointed.
         store.put(DB, &store.key(b"tick"), TEXT, b"").unwrap();
-        committer.checkpoint_now(&mut store).unwrap();
+        checkpointer.checkpoint_now(&mut store).unwrap();
     }
     let done = pass.stats();
     assert!(done.bytes >= 110_000 && done.missed_slabs == 0, "{done:?}");
     assert!(store.get(DB, &store.key(&names[0])).unwrap().is_some());
     let record = store.get(DB, &store.key(b"set")).unwrap().unwrap();
     assert!(store.tree(&record).unwrap().member(&names[1]).unwrap().is_some());
-    committer.checkpoint_now(&mut store).unwrap();
+    checkpointer.checkpoint_now(&mut store).unwrap();
     assert_consistent(&mem);
 }
 
 #[test]
 fn overflow_keys_need_the_full_limit_and_set_a_feature_bit() {
-    let (mem, mut store, mut committer) = open();
+    let (mem, mut store, mut checkpointer) = open();
     let is_marked = |mem: &Mem| {
         SUPERBLOCK_AT
             .iter()
@@ -165,17 +165,17 @@ fn overflow_keys_need_the_full_limit_and_set_a_feature_bit() {
     assert_eq!(refused.unwrap_err().to_string(), wanted);
     assert_eq!(store.len(DB), 1);
     store.enable_full_limit();
-    committer.checkpoint_now(&mut store).unwrap();
+    checkpointer.checkpoint_now(&mut store).unwrap();
     assert!(!is_marked(&mem));
     store.build(DB, &store.key(b"set"), SET, |edit| edit.put(&long, b"").map(drop)).unwrap();
-    committer.checkpoint_now(&mut store).unwrap();
+    checkpointer.checkpoint_now(&mut store).unwrap();
     assert!(is_marked(&mem));
-    drop((store, committer));
-    let (mut store, mut committer) = open_again(&mem);
+    drop((store, checkpointer));
+    let (mut store, mut checkpointer) = open_again(&mem);
     // Rewrite both superblock copies.
     for last in [b'a', b'b'] {
         store.put(DB, &store.key(&[last]), TEXT, b"").unwrap();
-        committer.checkpoint_now(&mut store).unwrap();
+        checkpointer.checkpoint_now(&mut store).unwrap();
     }
     assert!(is_marked(&mem), "a restart forgets it");
     let refused = store.put(DB, &store.key(&name(KEY_MAX + 1, b'a')), TEXT, b"").unwrap_err();

@@ -493,9 +493,9 @@ fn shrink(store: &mut Store, rng: &mut Rng) {
 /// Total bytes truncated by all tests here.
 static TRUNCATED_BYTES: AtomicU64 = AtomicU64::new(0);
 
-fn checkpoint(store: &mut Store, committer: &mut Checkpointer) {
+fn checkpoint(store: &mut Store, checkpointer: &mut Checkpointer) {
     if let Some(sealed) = store.seal() {
-        let published = committer.checkpoint(sealed).unwrap();
+        let published = checkpointer.checkpoint(sealed).unwrap();
         release(store, published);
     }
 }
@@ -534,7 +534,7 @@ fn histories_agree_with_a_map_and_survive_crashes() {
         let media = Arc::new(CrashMedia::new(CAPACITY, granularity, seed));
         let mut mem = Arc::new(Mem::new(Box::new(media.clone())));
         let mut current = media;
-        let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
+        let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
         let (mut model, mut committed) = (Content::new(), Content::new());
         let mut pass = Compaction::exhaustive();
         let mut held = None;
@@ -542,7 +542,7 @@ fn histories_agree_with_a_map_and_survive_crashes() {
         for _ in 0..rng.below(1500) {
             match rng.below(200) {
                 0..=5 => {
-                    checkpoint(&mut store, &mut committer);
+                    checkpoint(&mut store, &mut checkpointer);
                     committed = model.clone();
                     if std::env::var_os("CAIRN_SEED").is_some() {
                         assert_consistent(&mem);
@@ -577,10 +577,10 @@ fn histories_agree_with_a_map_and_survive_crashes() {
                     current =
                         Arc::new(CrashMedia::from_image(&image, CAPACITY, granularity, rng.next()));
                     mem = Arc::new(Mem::new(Box::new(current.clone())));
-                    (store, committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
+                    (store, checkpointer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
                     pass = Compaction::exhaustive();
                     if rng.below(2) == 0 {
-                        committer.sweep(2).unwrap();
+                        checkpointer.sweep(2).unwrap();
                     }
                     model = committed.clone();
                     assert!(content(store.view()) == model, "a crash leaves the committed state");
@@ -591,7 +591,7 @@ fn histories_agree_with_a_map_and_survive_crashes() {
         assert_pin_unchanged(held);
         assert_next_expired(&store, &model);
         assert!(content(store.view()) == model);
-        checkpoint(&mut store, &mut committer);
+        checkpoint(&mut store, &mut checkpointer);
         let report = check(mem, true, &mut |_, _| {}).unwrap();
         assert!(report.is_clean(), "{report:?}");
         assert_eq!(report.keys, model.len() as u64 - hidden(&model));
@@ -676,12 +676,12 @@ fn crash_at_every_persist_point(
         if seed.is_multiple_of(2) { Granularity::Page } else { Granularity::CacheLine };
     let media = Arc::new(CrashMedia::new(CAPACITY, granularity, seed));
     let mem = Arc::new(Mem::new(Box::new(media.clone())));
-    let (mut store, mut committer, _) = Store::open(mem, &OPTIONS).unwrap();
+    let (mut store, mut checkpointer, _) = Store::open(mem, &OPTIONS).unwrap();
     let mut model = Content::new();
     for _ in 0..60 {
         step(&mut store, &mut model, &mut rng, 40);
     }
-    checkpoint(&mut store, &mut committer);
+    checkpoint(&mut store, &mut checkpointer);
     break_it(&media);
     let (mut images, mut wrong) = (0, 0);
     let mut before = model.clone();
@@ -702,7 +702,7 @@ fn crash_at_every_persist_point(
         let found = Arc::new(Mutex::new(Images::default()));
         let kept = found.clone();
         media.on_persist(1, Box::new(move |image| kept.lock().unwrap().push(image.bytes)));
-        let published = committer.checkpoint(sealed).unwrap();
+        let published = checkpointer.checkpoint(sealed).unwrap();
         media.stop();
         release(&mut store, published);
         let mut found = std::mem::take(&mut *found.lock().unwrap()).all();
@@ -802,14 +802,14 @@ fn snapshots_come_and_go_with_rollbacks_and_crashes() {
         let media = Arc::new(CrashMedia::new(CAPACITY, Granularity::Page, seed));
         let mut mem = Arc::new(Mem::new(Box::new(media.clone())));
         let mut current = media;
-        let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
+        let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
         let (mut model, mut committed) = (History::default(), History::default());
         let mut pass = Compaction::exhaustive();
         let universe = [10, 100, 1000][rng.below(3) as usize];
         for _ in 0..rng.below(1000) {
             match rng.below(100) {
                 0..=3 => {
-                    checkpoint(&mut store, &mut committer);
+                    checkpoint(&mut store, &mut checkpointer);
                     committed = model.clone();
                     if std::env::var_os("CAIRN_SEED").is_some() {
                         assert_consistent(&mem);
@@ -821,7 +821,7 @@ fn snapshots_come_and_go_with_rollbacks_and_crashes() {
                         CrashMedia::from_image(&image, CAPACITY, Granularity::Page, rng.next());
                     current = Arc::new(crashed);
                     mem = Arc::new(Mem::new(Box::new(current.clone())));
-                    (store, committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
+                    (store, checkpointer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
                     pass = Compaction::exhaustive();
                     model = committed.clone();
                     assert!(history(&store) == model, "a crash leaves the committed state");
@@ -842,7 +842,7 @@ fn snapshots_come_and_go_with_rollbacks_and_crashes() {
             }
         }
         assert!(history(&store) == model);
-        checkpoint(&mut store, &mut committer);
+        checkpoint(&mut store, &mut checkpointer);
         assert_consistent(&mem);
         // After dropping everything, only the empty root, catalog, derived rows and table remain.
         for (name, _) in model.snapshots {
@@ -853,7 +853,7 @@ fn snapshots_come_and_go_with_rollbacks_and_crashes() {
             _ => databases::DATABASES.into_iter().rev().for_each(|db| store.delete_db(db).unwrap()),
         }
         while store.reclaim(1000).unwrap() {}
-        checkpoint(&mut store, &mut committer);
+        checkpoint(&mut store, &mut checkpointer);
         let report = check(mem.clone(), true, &mut |_, _| {}).unwrap();
         assert!(report.is_clean(), "{report:?}");
         assert!(report.blocks <= 4, "{report:?}");
@@ -896,19 +896,19 @@ fn a_pool_that_is_opened_early_is_read_and_not_written() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("pool");
     let text = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
-    let (mut store, mut committer, _) = Store::open_file(&path, &OPTIONS).unwrap();
+    let (mut store, mut checkpointer, _) = Store::open_file(&path, &OPTIONS).unwrap();
     let key = store.key(b"key");
     store.put(Db(0), &key, text, b"value").unwrap();
-    checkpoint(&mut store, &mut committer);
-    drop((store, committer));
+    checkpoint(&mut store, &mut checkpointer);
+    drop((store, checkpointer));
     let before = std::fs::read(&path).unwrap();
 
-    let (store, mut committer, _) = Store::open_file_early(&path, &OPTIONS).unwrap();
+    let (store, mut checkpointer, _) = Store::open_file_early(&path, &OPTIONS).unwrap();
     let found = store.get(Db(0), &key).unwrap().expect("it was committed");
     assert_eq!(found.value().to_vec().unwrap(), b"value");
-    assert!(!committer.is_writable() && std::fs::read(&path).unwrap() == before);
-    committer.begin().unwrap();
-    assert!(committer.is_writable() && std::fs::read(&path).unwrap() != before);
+    assert!(!checkpointer.is_writable() && std::fs::read(&path).unwrap() == before);
+    checkpointer.begin().unwrap();
+    assert!(checkpointer.is_writable() && std::fs::read(&path).unwrap() != before);
 }
 
 // Promise: reference/failure-modes.md#at-startup
@@ -916,14 +916,14 @@ fn a_pool_that_is_opened_early_is_read_and_not_written() {
 fn one_corrupt_superblock_falls_back_and_two_are_an_error() {
     let media = Arc::new(CrashMedia::new(CAPACITY, Granularity::Page, 1));
     let mem = Arc::new(Mem::new(Box::new(media.clone())));
-    let (mut store, mut committer, _) = Store::open(mem, &OPTIONS).unwrap();
+    let (mut store, mut checkpointer, _) = Store::open(mem, &OPTIONS).unwrap();
     let (mut model, mut rng) = (Content::new(), Rng(5));
     let mut states = vec![];
     for _ in 0..6 {
         for _ in 0..80 {
             step(&mut store, &mut model, &mut rng, 60);
         }
-        checkpoint(&mut store, &mut committer);
+        checkpoint(&mut store, &mut checkpointer);
         states.push(model.clone());
     }
     let image = media.crash();
@@ -948,20 +948,20 @@ fn one_corrupt_superblock_falls_back_and_two_are_an_error() {
 #[ignore = "slow"]
 fn overwriting_for_ever_takes_bounded_space() {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY * 8))));
-    let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
+    let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
     let mut rng = Rng(9);
     let names: Vec<_> = (0..5000).map(|i| format!("key:{i:016}").into_bytes()).collect();
     for name in &names {
         store.put(Db(0), &store.key(name), TEXT, &[1; 100]).unwrap();
     }
-    checkpoint(&mut store, &mut committer);
+    checkpoint(&mut store, &mut checkpointer);
     let first = store.usage();
     for round in 0..60 {
         for _ in 0..1000 {
             let name = &names[rng.below(5000) as usize];
             store.put(Db(0), &store.key(name), TEXT, &[round; 100]).unwrap();
         }
-        checkpoint(&mut store, &mut committer);
+        checkpoint(&mut store, &mut checkpointer);
     }
     let last = store.usage();
     assert_eq!(first.live_bytes, last.live_bytes);
@@ -972,7 +972,7 @@ fn overwriting_for_ever_takes_bounded_space() {
 #[test]
 fn a_pin_keeps_what_it_saw() {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY * 8))));
-    let (mut store, mut committer, _) = Store::open(mem, &OPTIONS).unwrap();
+    let (mut store, mut checkpointer, _) = Store::open(mem, &OPTIONS).unwrap();
     let names: Vec<_> = (0..500).map(|i| format!("key:{i}").into_bytes()).collect();
     for name in &names {
         store.put(Db(0), &store.key(name), TEXT, name).unwrap();
@@ -982,7 +982,7 @@ fn a_pin_keeps_what_it_saw() {
         for name in &names {
             store.put(Db(0), &store.key(name), TEXT, &[round; 50]).unwrap();
         }
-        checkpoint(&mut store, &mut committer);
+        checkpoint(&mut store, &mut checkpointer);
     }
     let seen = pin.view();
     for name in &names {
@@ -995,25 +995,25 @@ fn a_pin_keeps_what_it_saw() {
 fn a_full_pool_says_so_and_deletes_work() {
     let options = PoolOptions { capacity_bytes: 16 << 20, ..OPTIONS };
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY))));
-    let (mut store, mut committer, _) = Store::open(mem.clone(), &options).unwrap();
+    let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &options).unwrap();
     store.set_limit_bytes(options.capacity_bytes);
     let mut count = 0u64;
     while store.fits_limit(Store::cost(16, 1000)) {
         store.put(Db(0), &store.key(format!("{count:016}").as_bytes()), TEXT, &[7; 1000]).unwrap();
         count += 1;
         if count.is_multiple_of(500) {
-            checkpoint(&mut store, &mut committer);
+            checkpoint(&mut store, &mut checkpointer);
         }
     }
     assert!(count * 1000 > 7 << 20, "{count} values of 1000 bytes fit in 16 MiB");
     for i in 0..count {
         assert!(store.remove(Db(0), &store.key(format!("{i:016}").as_bytes())).unwrap());
         if i % 500 == 0 {
-            checkpoint(&mut store, &mut committer);
+            checkpoint(&mut store, &mut checkpointer);
         }
     }
     assert!(store.fits_limit(7 << 20));
-    checkpoint(&mut store, &mut committer);
+    checkpoint(&mut store, &mut checkpointer);
     assert_consistent(&mem);
     assert_eq!(store.len(Db(0)), 0);
 }

@@ -124,7 +124,7 @@ fn write_that_does_not_fit_changes_nothing() {
         let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY * 2))));
         let options =
             PoolOptions { capacity_bytes: CAPACITY, new_hash_key: [7, 11], new_uuid: [3; 16] };
-        let (mut store, mut committer, _) = Store::open(mem.clone(), &options).unwrap();
+        let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &options).unwrap();
         let mut model = Model::default();
         let build = |edit: &mut cairn_store::Edit<'_>, kind| match kind {
             0 => edit.zset_put(b"first", 0.0).map(drop),
@@ -142,7 +142,7 @@ fn write_that_does_not_fit_changes_nothing() {
         for _ in 0..100 + rng.below(800) {
             step(&mut store, &mut model, &mut rng);
         }
-        committer.checkpoint_now(&mut store).unwrap();
+        checkpointer.checkpoint_now(&mut store).unwrap();
         let mut fulls = 0;
         for n in 0..100_000u64 {
             // Fill with blocks of all sizes, and free some again.
@@ -168,15 +168,15 @@ fn write_that_does_not_fit_changes_nothing() {
                 }
             }
             if n % 50 == 0 {
-                committer.checkpoint_now(&mut store).unwrap();
+                checkpointer.checkpoint_now(&mut store).unwrap();
             }
             if fulls == 200 {
                 break;
             }
         }
         assert_eq!(fulls, 200);
-        committer.checkpoint_now(&mut store).unwrap();
-        committer.checkpoint_now(&mut store).unwrap();
+        checkpointer.checkpoint_now(&mut store).unwrap();
+        checkpointer.checkpoint_now(&mut store).unwrap();
         assert_consistent(&mem);
     }
 }
@@ -187,23 +187,23 @@ fn free_space_in_unloaded_extents_is_found_after_reopen() {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY * 2))));
     let options =
         PoolOptions { capacity_bytes: CAPACITY, new_hash_key: [7, 11], new_uuid: [3; 16] };
-    let (mut store, mut committer, _) = Store::open(mem.clone(), &options).unwrap();
+    let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &options).unwrap();
     let name = |n: u64| format!("key:{n}").into_bytes();
     let value = vec![b'v'; 16_000];
     let mut keys = 0;
     while done(store.put(DB, &store.key(&name(keys)), TEXT, &value)) {
         keys += 1;
     }
-    committer.checkpoint_now(&mut store).unwrap();
+    checkpointer.checkpoint_now(&mut store).unwrap();
     // The last keys are in the last extents.
     for n in keys - 200..keys {
         assert!(store.remove(DB, &store.key(&name(n))).unwrap());
     }
     for _ in 0..3 {
-        committer.checkpoint_now(&mut store).unwrap();
+        checkpointer.checkpoint_now(&mut store).unwrap();
         store.set_applied(Term(1), LogIndex(store.applied().1.0 + 1), 0);
     }
-    drop((store, committer));
+    drop((store, checkpointer));
     let (mut store, _, _) = Store::open(mem, &options).unwrap();
     store.put(DB, &store.key(b"another"), TEXT, &value).unwrap();
 }
@@ -270,7 +270,7 @@ fn writes_use_unloaded_extents_on_a_full_disk() {
     let mem = Arc::new(Mem::new(Box::new(disk.clone())));
     let options =
         PoolOptions { capacity_bytes: CAPACITY, new_hash_key: [7, 11], new_uuid: [3; 16] };
-    let (mut store, mut committer, _) = Store::open(mem.clone(), &options).unwrap();
+    let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &options).unwrap();
     let name = |n: u64| format!("key:{n}").into_bytes();
     let value = vec![b'v'; 16_000];
     // About 40 extents, with free space in the middle.
@@ -278,15 +278,15 @@ fn writes_use_unloaded_extents_on_a_full_disk() {
     for n in 0..keys {
         store.put(DB, &store.key(&name(n)), TEXT, &value).unwrap();
     }
-    committer.checkpoint_now(&mut store).unwrap();
+    checkpointer.checkpoint_now(&mut store).unwrap();
     for n in keys / 2..keys / 2 + 500 {
         assert!(store.remove(DB, &store.key(&name(n))).unwrap());
     }
     for _ in 0..3 {
-        committer.checkpoint_now(&mut store).unwrap();
+        checkpointer.checkpoint_now(&mut store).unwrap();
         store.set_applied(Term(1), LogIndex(store.applied().1.0 + 1), 0);
     }
-    drop((store, committer));
+    drop((store, checkpointer));
     let (mut store, _, _) = Store::open(mem, &options).unwrap();
     disk.is_full.store(true, Ordering::Relaxed);
     let mut put = |n: u64| store.put(DB, &store.key(&name(keys + n)), TEXT, &value);
@@ -370,7 +370,7 @@ fn overwriting_large_values_reuses_space() {
         let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(512 * MIB))));
         let options =
             PoolOptions { capacity_bytes: 256 * MIB, new_hash_key: [7, 11], new_uuid: [3; 16] };
-        let (mut store, mut committer, _) = Store::open(mem.clone(), &options).unwrap();
+        let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &options).unwrap();
         let key = store.key(b"long");
         for _ in 0..100 {
             store.put(DB, &key, TEXT, &piece).unwrap();
@@ -380,7 +380,7 @@ fn overwriting_large_values_reuses_space() {
             while store.has_dropped() {
                 store.reclaim(1).unwrap();
             }
-            checkpoint(&mut store, &mut committer);
+            checkpoint(&mut store, &mut checkpointer);
         }
         assert!(store.usage().extents_bytes < 24 * MIB, "{pieces}: {:?}", store.usage());
         assert_consistent(&mem);

@@ -19,14 +19,14 @@ const ALL: u64 = 900;
 
 struct Process {
     store: Store,
-    committer: Checkpointer,
+    checkpointer: Checkpointer,
 }
 
 impl Process {
     fn start(pool: &Path) -> Process {
-        let (mut store, committer, _) = Store::open_file(pool, &OPTIONS).unwrap();
+        let (mut store, checkpointer, _) = Store::open_file(pool, &OPTIONS).unwrap();
         assert!(store.enable_resume(BOOT), "tests run where a process can leave something");
-        Process { store, committer }
+        Process { store, checkpointer }
     }
 
     /// Applies entries that each add one key and overwrite another.
@@ -41,7 +41,7 @@ impl Process {
             self.store.end_entry();
             if index % 300 == 0 {
                 let sealed = self.store.seal().unwrap();
-                self.store.release(self.committer.checkpoint(sealed).unwrap());
+                self.store.release(self.checkpointer.checkpoint(sealed).unwrap());
             }
         }
     }

@@ -15,7 +15,7 @@ const TEXT: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms
 struct Pool {
     mem: Arc<Mem>,
     store: Store,
-    committer: Checkpointer,
+    checkpointer: Checkpointer,
     capacity_bytes: u64,
 }
 
@@ -27,20 +27,20 @@ impl Pool {
 
     fn open(mem: Arc<Mem>, capacity_bytes: u64) -> Pool {
         let options = PoolOptions { capacity_bytes, new_hash_key: [7, 11], new_uuid: [3; 16] };
-        let (store, committer, _) = Store::open(mem.clone(), &options).unwrap();
-        Pool { mem, store, committer, capacity_bytes }
+        let (store, checkpointer, _) = Store::open(mem.clone(), &options).unwrap();
+        Pool { mem, store, checkpointer, capacity_bytes }
     }
 
     /// Simulates a kill and reopens.
     fn reopen(self) -> Pool {
-        let Pool { mem, store, committer, capacity_bytes } = self;
-        drop((store, committer));
+        let Pool { mem, store, checkpointer, capacity_bytes } = self;
+        drop((store, checkpointer));
         assert_consistent(&mem);
         Pool::open(mem, capacity_bytes)
     }
 
     fn checkpoint(&mut self) {
-        self.committer.checkpoint_now(&mut self.store).unwrap();
+        self.checkpointer.checkpoint_now(&mut self.store).unwrap();
     }
 
     /// Runs one tick of background work on an idle pool.

@@ -62,7 +62,7 @@ pub(crate) fn snapshots(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Write
         describe(&cx.view.with_cached_db(*db), *db, cx.now_ms, 2, w);
         w.bulk(b"name");
         w.bulk(&info.name);
-        field(w, "made-ms", info.made_ms);
+        field(w, "made-ms", info.created_ms);
     }
     Ok(())
 }
@@ -96,13 +96,13 @@ pub(crate) fn info(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>
     of_role(Role::Branch).for_each(|(_, branch)| w.bulk(&branch.name));
     field(w, "schedule-seconds", info.rules.schedule.seconds.into());
     field(w, "schedule-keep", info.rules.schedule.keep.into());
-    field(w, "made-ms", info.made_ms);
+    field(w, "made-ms", info.created_ms);
     let base = view.base_of(db)?.map(|(_, base)| base);
     w.bulk(b"merges-into");
     w.int(match base.as_ref().map(|base| db.relative(base.origin)) {
         Some(origin) if check_exists(view, origin)?.is_none() => origin.0 as i64,
         _ => -1,
     });
-    field(w, "base-ms", base.map_or(0, |base| base.made_ms));
+    field(w, "base-ms", base.map_or(0, |base| base.created_ms));
     Ok(())
 }

@@ -53,11 +53,13 @@ impl DatabaseChange {
             DatabaseChange::MaintainHome => (vec![7], b""),
             DatabaseChange::HistoryMeasured { bytes, at } => (vec![8, *bytes, *at], b""),
             DatabaseChange::SetMetadata(info) => {
-                let DbInfo { role, origin, made_ms, used_ms, inherited_bytes, next_member, .. } =
-                    *info;
+                let DbInfo {
+                    role, origin, created_ms, used_ms, inherited_bytes, next_member, ..
+                } = *info;
                 let Rules { ttl_ms, limit_bytes, policy, keep, branches_below, schedule } =
                     info.rules;
-                let own = [5, role as u64, origin, made_ms, used_ms, inherited_bytes, next_member];
+                let own =
+                    [5, role as u64, origin, created_ms, used_ms, inherited_bytes, next_member];
                 let rules =
                     [ttl_ms, limit_bytes, policy.into(), keep.into(), branches_below.into()];
                 // Omit an empty schedule, because builds before engine version 4 reject the extra
@@ -79,7 +81,16 @@ impl DatabaseChange {
             [2] => DatabaseChange::Maintain,
             [3, member @ ..MEMBERS] => DatabaseChange::Fork(member),
             [4] => DatabaseChange::Delete,
-            [5, role, origin, made_ms, used_ms, inherited_bytes, next_member, ref rules @ ..] => {
+            [
+                5,
+                role,
+                origin,
+                created_ms,
+                used_ms,
+                inherited_bytes,
+                next_member,
+                ref rules @ ..,
+            ] => {
                 let &[ttl_ms, limit_bytes, policy, keep, branches_below, ref more @ ..] = rules
                 else {
                     return None;
@@ -92,7 +103,7 @@ impl DatabaseChange {
                     role: roles.into_iter().find(|known| *known as u64 == role)?,
                     name: argv.get(2)?.to_vec(),
                     origin: origin % MEMBERS,
-                    made_ms,
+                    created_ms,
                     used_ms,
                     inherited_bytes,
                     next_member: next_member % MEMBERS,

@@ -153,9 +153,9 @@ fn expired_since_fork<'a>(
     name: &[u8],
 ) -> Outcome<Option<Record<'a>>> {
     let Some(record) = cx.view.get(base, &cx.view.key(name))? else { return Ok(None) };
-    let made_ms = cx.view.db_info(base)?.map_or(0, |info| info.made_ms);
+    let created_ms = cx.view.db_info(base)?.map_or(0, |info| info.created_ms);
     let is_lapsed =
-        !has_passed(record.deadline_ms(), made_ms) && !cx.view.all_fields_expired(&record)?;
+        !has_passed(record.deadline_ms(), created_ms) && !cx.view.all_fields_expired(&record)?;
     Ok(is_lapsed.then_some(record))
 }
 

@@ -41,7 +41,7 @@ const COUNT_MAX: u64 = 10_000;
 fn snapshots_of(view: &View<'_>, db: Db) -> Outcome<Vec<(Db, DbInfo)>> {
     let mut all = view.family(db)?;
     all.retain(|(_, info)| info.role == Role::Snapshot && info.origin == db.member());
-    all.sort_unstable_by_key(|(db, info)| std::cmp::Reverse((info.made_ms, *db)));
+    all.sort_unstable_by_key(|(db, info)| std::cmp::Reverse((info.created_ms, *db)));
     Ok(all)
 }
 

@@ -17,7 +17,7 @@ pub(super) fn take_if_due(cx: &mut WriteContext<'_>) -> Outcome {
     let mut own = snapshots_of(&cx.store.view(), cx.db)?;
     own.retain(|(_, info)| info.name.starts_with(PREFIX));
     let is_due = match own.first() {
-        Some((_, last)) if schedule.next_after(last.made_ms) >= Some(next_ms) => false,
+        Some((_, last)) if schedule.next_after(last.created_ms) >= Some(next_ms) => false,
         Some((last, _)) => has_changed_since(&cx.as_reader(), *last)?,
         None => !cx.store.is_empty(cx.db),
     };

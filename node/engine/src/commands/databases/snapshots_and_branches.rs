@@ -127,16 +127,22 @@ fn create_member(cx: &mut WriteContext<'_>, from: Db, info: DbInfo, going: u64) 
     let has_base = info.role == Role::Branch && cx.supports(Rule::BranchBases);
     let member = find_free_member(cx, from, first.next_member, has_base.into())?;
     first.next_member = (member + 1 + u64::from(has_base)) % MEMBERS;
-    let (made, made_ms) = (from.relative(member), cx.now_ms);
+    let (made, created_ms) = (from.relative(member), cx.now_ms);
     cx.record_member_numbers(from, first.next_member)?;
     cx.put_db_meta(from.family(), &first)?;
-    cx.put_db_meta(made, &DbInfo { origin: from.member(), made_ms, used_ms: made_ms, ..info })?;
+    cx.put_db_meta(
+        made,
+        &DbInfo { origin: from.member(), created_ms, used_ms: created_ms, ..info },
+    )?;
     cx.fork_silently(from, made)?;
     if has_base {
         let source = cx.db_meta(from)?;
         let origin = if source.role == Role::Snapshot { source.origin } else { from.member() };
         let base = from.relative(member + 1);
-        cx.put_db_meta(base, &DbInfo { role: Role::Base, origin, made_ms, ..DbInfo::default() })?;
+        cx.put_db_meta(
+            base,
+            &DbInfo { role: Role::Base, origin, created_ms, ..DbInfo::default() },
+        )?;
         cx.fork_silently(made, base)?;
     }
     Ok(made)

@@ -110,7 +110,7 @@ impl<'a> Sender<'a, '_> {
     /// Whether `db` is still the database that was sent earlier, rather than deleted or recreated.
     fn is_the_same(&self, db: Db) -> Result<bool, StoreError> {
         let identity = |view: &View<'_>| {
-            Ok::<_, StoreError>(view.db_info(db)?.map(|it| (it.role, it.name, it.made_ms)))
+            Ok::<_, StoreError>(view.db_info(db)?.map(|it| (it.role, it.name, it.created_ms)))
         };
         Ok(self.before.as_ref().map(identity).transpose()?.flatten() == identity(&self.view)?)
     }

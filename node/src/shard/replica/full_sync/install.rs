@@ -43,13 +43,13 @@ impl Replica {
             ));
         })?;
         let opened = self.location().open(&options);
-        let (mut store, committer, _) = opened.inspect_err(|error| self.stop_halfway(error))?;
+        let (mut store, checkpointer, _) = opened.inspect_err(|error| self.stop_halfway(error))?;
         store.enable_resume(boot_id());
         let (term, index) = store.applied();
         self.in_flight.abandon(|submission| self.abandon_submission(submission));
         let engine = self.pool.engine.write();
         assert!(!self.progress.is_partly_applied(), "a pool replaced inside an entry");
-        self.pool.replace(engine, store, committer, || {
+        self.pool.replace(engine, store, checkpointer, || {
             self.waiters.skip_to(index);
             self.publish_applied(term, index);
         });
@@ -145,8 +145,8 @@ mod tests {
         Some(String::from_utf8(found.value().to_vec().expect("no damage")).expect("text"))
     }
 
-    fn checkpoint(replica: &Replica, committer: &mut Checkpointer) {
-        let published = committer.checkpoint(replica.seal().expect("new")).expect("commits");
+    fn checkpoint(replica: &Replica, checkpointer: &mut Checkpointer) {
+        let published = checkpointer.checkpoint(replica.seal().expect("new")).expect("commits");
         assert!(replica.pool.release(published));
         replica.resume();
     }
@@ -154,11 +154,11 @@ mod tests {
     /// Returns a received snapshot that contains `key` and has as many entries as `replica`.
     fn received_snapshot(replica: &Arc<Replica>, pool: &Path, key: &str) -> Imported {
         let there = tempfile::tempdir().expect("a directory");
-        let (peer, mut committer) = open(there.path());
+        let (peer, mut checkpointer) = open(there.path());
         while peer.read().store().applied().1 < replica.read().store().applied().1 {
             set(&peer, key, "theirs");
         }
-        checkpoint(&peer, &mut committer);
+        checkpoint(&peer, &mut checkpointer);
         let engine = peer.read();
         let export = engine.store().export();
         let options =
@@ -177,10 +177,10 @@ mod tests {
     fn a_snapshot_replaces_the_pool() {
         let dir = tempfile::tempdir().expect("a directory");
         let pool = pool_path(dir.path(), ShardId::FIRST);
-        let (replica, committer) = open(dir.path());
+        let (replica, checkpointer) = open(dir.path());
         let pace = CheckpointPolicy::new(true, Some(1), None);
-        let committer_thread =
-            CheckpointerThread::start(Arc::clone(&replica), committer, pace).expect("a thread");
+        let checkpointer_thread =
+            CheckpointerThread::start(Arc::clone(&replica), checkpointer, pace).expect("a thread");
         let scrubber = Scrubber::start(Arc::clone(&replica), 1 << 30).expect("a thread");
         (0..50).for_each(|n| set(&replica, &format!("mine {n}"), "mine"));
         let metrics = Metrics::new(0);
@@ -212,11 +212,11 @@ mod tests {
         }
         assert_eq!(replica.stop_reason(), None);
         scrubber.stop();
-        committer_thread.stop().expect("the last commit is well");
+        checkpointer_thread.stop().expect("the last commit is well");
         drop(replica);
         let report = check_file(&pool, true, &mut |_, _| {}).expect("it opens");
         assert!(report.is_clean(), "{report:?}");
-        let (replica, _committer) = open(dir.path());
+        let (replica, _checkpointer) = open(dir.path());
         assert_eq!(get(&replica, "ours 199").as_deref(), Some("ours"));
         assert_eq!(get(&replica, "their").as_deref(), Some("theirs"));
         assert_eq!(get(&replica, "mine 1"), None);
@@ -227,22 +227,22 @@ mod tests {
     fn a_running_checkpoint_of_the_old_pool_is_dropped() {
         let dir = tempfile::tempdir().expect("a directory");
         let pool = pool_path(dir.path(), ShardId::FIRST);
-        let (replica, mut committer) = open(dir.path());
+        let (replica, mut checkpointer) = open(dir.path());
         set(&replica, "mine", "mine");
         let imported = received_snapshot(&replica, &pool, "their");
         let sealed = replica.seal().expect("something has changed");
         replica.install(imported).expect("it takes the place");
-        let published = committer.checkpoint(sealed).expect("the old pool is there still");
+        let published = checkpointer.checkpoint(sealed).expect("the old pool is there still");
         assert!(!replica.pool.release(published), "it is not the new one's");
         replica.resume();
         set(&replica, "ours", "ours");
         let sealed = replica.seal().expect("something has changed");
-        assert!(!committer.is_same_pool(&sealed));
-        let mut committer =
+        assert!(!checkpointer.is_same_pool(&sealed));
+        let mut checkpointer =
             replica.pool.take_checkpointer().expect("the new pool has one of its own");
-        assert!(replica.pool.release(committer.checkpoint(sealed).expect("commits")));
+        assert!(replica.pool.release(checkpointer.checkpoint(sealed).expect("commits")));
         replica.resume();
-        drop((replica, committer));
+        drop((replica, checkpointer));
         let report = check_file(&pool, true, &mut |_, _| {}).expect("it opens");
         assert!(report.is_clean() && report.keys == 2, "{report:?}");
     }
@@ -251,7 +251,7 @@ mod tests {
     fn a_crash_before_the_log_purge_is_not_taken_for_truncation() {
         let dir = tempfile::tempdir().expect("a directory");
         let pool = pool_path(dir.path(), ShardId::FIRST);
-        let (replica, _committer) = open(dir.path());
+        let (replica, _checkpointer) = open(dir.path());
         (0..5).for_each(|_| set(&replica, "mine", "mine"));
         let imported = received_snapshot(&replica, &pool, "their");
         drop(replica);
@@ -259,11 +259,11 @@ mod tests {
         std::fs::remove_dir_all(dir.path().join(LOG_DIR)).expect("the log goes");
         PoolFile::new(&pool).install(imported).expect("renamed");
 
-        let (replica, _committer) = open(dir.path());
+        let (replica, _checkpointer) = open(dir.path());
         assert_eq!(get(&replica, "their").as_deref(), Some("theirs"));
         set(&replica, "ours", "ours");
         drop(replica);
-        let (replica, _committer) = open(dir.path());
+        let (replica, _checkpointer) = open(dir.path());
         assert_eq!(get(&replica, "ours").as_deref(), Some("ours"));
         drop(replica);
 
@@ -280,7 +280,7 @@ mod tests {
     fn a_pool_that_is_older_is_not_installed() {
         let dir = tempfile::tempdir().expect("a directory");
         let pool = pool_path(dir.path(), ShardId::FIRST);
-        let (replica, _committer) = open(dir.path());
+        let (replica, _checkpointer) = open(dir.path());
         set(&replica, "mine", "mine");
         let imported = received_snapshot(&replica, &pool, "their");
         set(&replica, "mine", "mine");
@@ -295,7 +295,7 @@ mod tests {
     fn a_pool_that_cannot_be_put_in_place_stops_the_group() {
         let dir = tempfile::tempdir().expect("a directory");
         let pool = pool_path(dir.path(), ShardId::FIRST);
-        let (replica, _committer) = open(dir.path());
+        let (replica, _checkpointer) = open(dir.path());
         set(&replica, "mine", "mine");
         let imported = received_snapshot(&replica, &pool, "their");
         // Block the path of the install marker, which is written first.

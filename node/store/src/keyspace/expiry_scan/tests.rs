@@ -43,7 +43,7 @@ fn expiry_search_works_across_the_engine_v4_switch() {
         let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(64 << 20))));
         let options =
             PoolOptions { capacity_bytes: 56 << 20, new_hash_key: [seed, 1], new_uuid: [1; 16] };
-        let (mut store, mut committer, _) = Store::open(mem.clone(), &options).unwrap();
+        let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &options).unwrap();
         let mut pinned = None;
         for round in 0..24 {
             if round == 3 {
@@ -78,7 +78,7 @@ fn expiry_search_works_across_the_engine_v4_switch() {
             if let Some((pin, model)) = pinned.replace((store.pin(), model.clone())) {
                 assert_found(pin.view(), db, &model, u64::MAX);
             }
-            let published = committer.checkpoint(store.seal().unwrap()).unwrap();
+            let published = checkpointer.checkpoint(store.seal().unwrap()).unwrap();
             store.release(published);
             let report = crate::check::check(mem.clone(), true, &mut |_, _| {}).unwrap();
             assert!(report.is_clean(), "round {round}: {report:?}");

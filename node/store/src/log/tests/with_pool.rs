@@ -60,7 +60,7 @@ struct Pair {
     log: Log,
     media: Arc<CrashMedia>,
     store: Store,
-    committer: Checkpointer,
+    checkpointer: Checkpointer,
     states: Vec<History>,
 }
 
@@ -74,13 +74,13 @@ impl Pair {
     fn new() -> Pair {
         let media = Arc::new(CrashMedia::new(CAPACITY, Granularity::Page, 1));
         let mem = Arc::new(Mem::new(Box::new(Arc::clone(&media))));
-        let (store, committer, _) = Store::open(mem, &OPTIONS).expect("opens");
+        let (store, checkpointer, _) = Store::open(mem, &OPTIONS).expect("opens");
         let disk = CrashDisk::new(None, Unit::Sector);
         let (log, _) = open(&disk, LogKind::File).expect("opens");
         media.record(1);
         disk.start_journal(Arc::clone(&media));
         let states = vec![history(&store).expect("reads")];
-        Pair { disk, log, media, store, committer, states }
+        Pair { disk, log, media, store, checkpointer, states }
     }
 
     /// Logs an entry, and applies it once it is durable.
@@ -113,7 +113,7 @@ impl Pair {
     fn checkpoint(&mut self, meanwhile: &[u64], purge: fn(&DurableEpoch) -> (Term, LogIndex)) {
         let Some(sealed) = self.store.seal() else { return };
         meanwhile.iter().for_each(|seed| self.propose(*seed));
-        let published = self.committer.checkpoint(sealed).expect("commits");
+        let published = self.checkpointer.checkpoint(sealed).expect("commits");
         let (term, index) = purge(&published);
         if index > LogIndex(0) {
             self.log.purge(SHARD, LogId::new(term, index)).expect("purges");
@@ -216,7 +216,7 @@ fn recover(
 ) -> Result<()> {
     let said = |e: StoreError| e.to_string();
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::with_pages(pool, CAPACITY))));
-    let (mut store, mut committer, opened) = Store::open(mem.clone(), &OPTIONS).map_err(said)?;
+    let (mut store, mut checkpointer, opened) = Store::open(mem.clone(), &OPTIONS).map_err(said)?;
     let applied = opened.applied.1.0;
     let (log, _) = open(log, LogKind::File).map_err(|e| e.to_string())?;
     let state = log.shard(SHARD);
@@ -239,7 +239,7 @@ fn recover(
     }
     store.set_applied(Term(2), LogIndex(last + 1), 1);
     let sealed = store.seal().ok_or("wrong: nothing to commit")?;
-    store.release(committer.checkpoint(sealed).map_err(said)?);
+    store.release(checkpointer.checkpoint(sealed).map_err(said)?);
     check_pool(&mem).map_err(|why| format!("wrong: after a replay: {why}"))
 }
 

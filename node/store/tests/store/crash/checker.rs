@@ -229,7 +229,7 @@ fn recover_and_write(image: &Pages, allowed: &[State], salt: u64) -> Result<(), 
     let superblock = choose_superblock(&mem).map_err(said)?.superblock;
     let orderly = superblock.ceiling == superblock.epoch && superblock.voids.is_empty();
     check_pool(&mem, "as it was left")?;
-    let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).map_err(said)?;
+    let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &OPTIONS).map_err(said)?;
     let found = history(&store).map_err(said)?;
     let fits = |state: &State| match state {
         State::Nothing => false,
@@ -241,7 +241,7 @@ fn recover_and_write(image: &Pages, allowed: &[State], salt: u64) -> Result<(), 
     }
     // Keep writing, then crash again.
     if salt & 1 == 1 {
-        while committer.sweep(3).map_err(said)? {}
+        while checkpointer.sweep(3).map_err(said)? {}
     }
     let mut wanted = found;
     for round in 0..2u8 {
@@ -251,7 +251,7 @@ fn recover_and_write(image: &Pages, allowed: &[State], salt: u64) -> Result<(), 
         wanted.applied += 1;
         store.set_applied(Term(2), LogIndex(wanted.applied), 1);
         let sealed = store.seal().ok_or("nothing to commit")?;
-        store.release(committer.checkpoint(sealed).map_err(said)?);
+        store.release(checkpointer.checkpoint(sealed).map_err(said)?);
     }
     store.put(Db(3), &store.key(b"lost"), meta(Type::String), b"never committed").map_err(said)?;
     check_pool(&mem, "after going on")?;

@@ -41,7 +41,7 @@ pub struct Scenario {
 pub struct RecordedPool {
     media: Arc<CrashMedia>,
     pub store: Store,
-    committer: Checkpointer,
+    checkpointer: Checkpointer,
     pub states: Vec<State>,
     index: u64,
 }
@@ -73,13 +73,13 @@ impl RecordedPool {
 
     fn open(media: Arc<CrashMedia>, before: State) -> RecordedPool {
         let mem = Arc::new(Mem::new(Box::new(media.clone())));
-        let (store, committer, opened) = Store::open(mem, &OPTIONS).unwrap();
+        let (store, checkpointer, opened) = Store::open(mem, &OPTIONS).unwrap();
         let now = State::Committed(Arc::new(history(&store).unwrap()));
         let mut states = vec![before];
         if states[0] != now {
             states.push(now);
         }
-        RecordedPool { media, store, committer, states, index: opened.applied.1.0 }
+        RecordedPool { media, store, checkpointer, states, index: opened.applied.1.0 }
     }
 
     /// Marks the current state as durable.
@@ -129,13 +129,13 @@ impl RecordedPool {
         self.states.push(State::Committed(Arc::new(history(&self.store).unwrap())));
         self.media.mark(last, last + 1);
         next(self);
-        let published = self.committer.checkpoint(sealed).unwrap();
+        let published = self.checkpointer.checkpoint(sealed).unwrap();
         self.media.mark(last + 1, last + 1);
         self.store.release(published);
     }
 
     pub fn sweep(&mut self) {
-        while self.committer.sweep(1).unwrap() {}
+        while self.checkpointer.sweep(1).unwrap() {}
     }
 
     pub fn close(&mut self) {
@@ -143,26 +143,26 @@ impl RecordedPool {
         let history = self.states[last].history().expect("a pool is there").clone();
         self.states.push(State::Closed(history));
         self.media.mark(last, last + 1);
-        self.committer.close().unwrap();
+        self.checkpointer.close().unwrap();
         self.media.mark(last + 1, last + 1);
     }
 
     /// Checkpoints, dies between storing the superblock and its fence, and reopens with all stores
     /// visible.
     pub fn checkpoint_and_die(self) -> RecordedPool {
-        let RecordedPool { media, mut store, mut committer, mut states, index } = self;
+        let RecordedPool { media, mut store, mut checkpointer, mut states, index } = self;
         store.set_applied(Term(1), LogIndex(index + 1), 1001 + index);
         let sealed = store.seal().expect("something was done");
         states.push(State::Committed(Arc::new(history(&store).unwrap())));
         let last = states.len() - 1;
         media.mark(last - 1, last);
         media.die_after(1);
-        committer.checkpoint(sealed).unwrap();
+        checkpointer.checkpoint(sealed).unwrap();
         media.revive();
         let mem = Arc::new(Mem::new(Box::new(media.clone())));
-        let (store, committer, opened) = Store::open(mem, &OPTIONS).unwrap();
+        let (store, checkpointer, opened) = Store::open(mem, &OPTIONS).unwrap();
         let index = opened.applied.1.0;
-        RecordedPool { media, store, committer, states, index }.marked()
+        RecordedPool { media, store, checkpointer, states, index }.marked()
     }
 
     pub fn end(self, name: &'static str) -> Scenario {

@@ -96,9 +96,9 @@ fn fill(store: &mut Store, db: Db, keys: impl Iterator<Item = u32>, byte: u8) {
     }
 }
 
-fn settled_bytes(store: &mut Store, committer: &mut Checkpointer) -> u64 {
+fn settled_bytes(store: &mut Store, checkpointer: &mut Checkpointer) -> u64 {
     while store.reclaim(1000).unwrap() {}
-    checkpoint(store, committer);
+    checkpoint(store, checkpointer);
     store.usage().live_bytes
 }
 
@@ -107,14 +107,14 @@ fn settled_bytes(store: &mut Store, committer: &mut Checkpointer) -> u64 {
 #[ignore = "slow"]
 fn forks_use_space_only_for_differences_and_release_it() {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY))));
-    let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
+    let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
     let (db, branch) = (Db(42), Db(42).relative(1));
     fill(&mut store, db, 0..50_000, 1);
-    let alone = settled_bytes(&mut store, &mut committer);
+    let alone = settled_bytes(&mut store, &mut checkpointer);
     store.fork_db(db, branch).unwrap();
-    assert!(settled_bytes(&mut store, &mut committer) < alone + 2000);
+    assert!(settled_bytes(&mut store, &mut checkpointer) < alone + 2000);
     fill(&mut store, branch, 0..500, 2);
-    let more = settled_bytes(&mut store, &mut committer) - alone;
+    let more = settled_bytes(&mut store, &mut checkpointer) - alone;
     assert!(more < alone / 25, "{more} beside {alone}");
     let (view, mut shown) = (store.view(), 0);
     let count: &mut cairn_store::EachDifference<'_, '_> = &mut |_, _| {
@@ -126,7 +126,7 @@ fn forks_use_space_only_for_differences_and_release_it() {
     // Dropping the origin frees the blocks that only it referenced.
     store.drop_db(db).unwrap();
     store.fork_db(Db(42).relative(2), db).unwrap();
-    assert!(settled_bytes(&mut store, &mut committer).abs_diff(alone) < 2000);
+    assert!(settled_bytes(&mut store, &mut checkpointer).abs_diff(alone) < 2000);
     assert_eq!(store.view().shared_upto(branch).unwrap(), 0);
     assert_consistent(&mem);
 }
@@ -134,18 +134,18 @@ fn forks_use_space_only_for_differences_and_release_it() {
 #[test]
 fn compaction_copies_nothing_that_forks_share() {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY))));
-    let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
+    let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
     for db in [Db(1), Db(42)] {
         fill(&mut store, db, 0..5000, 1);
         store.fork_db(db, db.relative(1)).unwrap();
     }
-    let before = settled_bytes(&mut store, &mut committer);
+    let before = settled_bytes(&mut store, &mut checkpointer);
     let mut pass = Compaction::exhaustive();
     while store.compact(&mut pass, 1000, false).unwrap() != cairn_store::CompactionProgress::Done {
-        checkpoint(&mut store, &mut committer);
+        checkpoint(&mut store, &mut checkpointer);
         store.recycle_dead(10_000);
     }
-    assert_eq!(settled_bytes(&mut store, &mut committer), before);
+    assert_eq!(settled_bytes(&mut store, &mut checkpointer), before);
     assert_consistent(&mem);
 }
 
@@ -154,14 +154,14 @@ fn compaction_copies_nothing_that_forks_share() {
 #[ignore = "slow"]
 fn a_database_of_ten_keys_takes_less_than_a_kilobyte() {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY))));
-    let (mut store, mut committer, _) = Store::open(mem, &OPTIONS).unwrap();
+    let (mut store, mut checkpointer, _) = Store::open(mem, &OPTIONS).unwrap();
     let each = |store: &mut Store, change: &dyn Fn(&mut Store, Db, &[u8])| {
         let all = (16..2016).flat_map(|db| (0..10).map(move |n| (db, n)));
         all.for_each(|(db, n)| change(store, Db(db), format!("session:{n}").as_bytes()));
     };
     each(&mut store, &|store, db, name| store.put(db, &store.key(name), TEXT, &[1; 20]).unwrap());
-    let bytes = settled_bytes(&mut store, &mut committer) / 2000;
+    let bytes = settled_bytes(&mut store, &mut checkpointer) / 2000;
     assert!(bytes < 1000, "{bytes}");
     each(&mut store, &|store, db, name| assert!(store.remove(db, &store.key(name)).unwrap()));
-    assert!(settled_bytes(&mut store, &mut committer) < 1000, "an empty database is gone");
+    assert!(settled_bytes(&mut store, &mut checkpointer) < 1000, "an empty database is gone");
 }

@@ -56,13 +56,13 @@ fn branch_speculation_leaves_no_trace() {
 fn leaves_no_trace(capacity_bytes: u64, is_in_place: bool) {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY))));
     let options = PoolOptions { capacity_bytes, ..OPTIONS };
-    let (mut store, mut committer, _) = Store::open(mem.clone(), &options).unwrap();
+    let (mut store, mut checkpointer, _) = Store::open(mem.clone(), &options).unwrap();
     let put = |store: &mut Store, name: &[u8], value: &[u8]| {
         store.put(Db(0), &store.key(name), TEXT, value).unwrap();
         store.epoch_load().0
     };
     put(&mut store, b"old", b"1");
-    checkpoint(&mut store, &mut committer);
+    checkpoint(&mut store, &mut checkpointer);
     put(&mut store, b"new", b"1");
     let events = put(&mut store, b"old", b"2");
     assert_eq!(put(&mut store, b"old", b"3"), events, "it is changed in place");
@@ -87,19 +87,19 @@ fn leaves_no_trace(capacity_bytes: u64, is_in_place: bool) {
     }
     // Undo without a speculation is a no-op.
     store.undo_speculation().unwrap();
-    checkpoint(&mut store, &mut committer);
+    checkpoint(&mut store, &mut checkpointer);
     // The checkpointer must see the slabs' correct classes.
     for len in [10, 300, 3000] {
         put(&mut store, format!("{len}").as_bytes(), &vec![7; len]);
     }
-    checkpoint(&mut store, &mut committer);
+    checkpoint(&mut store, &mut checkpointer);
     assert_consistent(&mem);
 }
 
 #[test]
 fn speculation_cost_is_proportional_to_its_writes() {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY))));
-    let (mut store, _committer, _) = Store::open(mem, &OPTIONS).unwrap();
+    let (mut store, _checkpointer, _) = Store::open(mem, &OPTIONS).unwrap();
     let events = |store: &mut Store| {
         store.begin_speculation(true);
         store.put(Db(0), &store.key(b"key:1"), TEXT, b"changed").unwrap();

@@ -42,7 +42,7 @@ fn state(store: &Store) -> State {
 struct Sender {
     media: Arc<CrashMedia>,
     store: Store,
-    committer: Checkpointer,
+    checkpointer: Checkpointer,
     model: History,
     committed: History,
     state: State,
@@ -55,11 +55,11 @@ impl Sender {
     fn new(seed: u64, rng: &mut Rng) -> Sender {
         let media = Arc::new(CrashMedia::new(CAPACITY, Granularity::Page, seed));
         let mem = Arc::new(Mem::new(Box::new(media.clone())));
-        let (store, committer, _) = Store::open(mem, &OPTIONS).unwrap();
+        let (store, checkpointer, _) = Store::open(mem, &OPTIONS).unwrap();
         let mut sender = Sender {
             media,
             store,
-            committer,
+            checkpointer,
             model: History::default(),
             committed: History::default(),
             state: State::default(),
@@ -81,7 +81,7 @@ impl Sender {
             self.committed = self.model.clone();
             // The writer continues during the checkpoint.
             step(&mut self.store, &mut self.model.live, rng, self.universe);
-            release(&mut self.store, self.committer.checkpoint(sealed).unwrap());
+            release(&mut self.store, self.checkpointer.checkpoint(sealed).unwrap());
         }
     }
 
@@ -91,7 +91,7 @@ impl Sender {
         let crashed = CrashMedia::from_image(&image, CAPACITY, Granularity::Page, rng.next());
         self.media = Arc::new(crashed);
         let mem = Arc::new(Mem::new(Box::new(self.media.clone())));
-        (self.store, self.committer, _) = Store::open(mem, &OPTIONS).unwrap();
+        (self.store, self.checkpointer, _) = Store::open(mem, &OPTIONS).unwrap();
         self.pass = Compaction::exhaustive();
         self.model = self.committed.clone();
     }
@@ -144,12 +144,12 @@ fn send_bad_chunks(import: &mut Import, bytes: &[u8], rng: &mut Rng) {
 /// Opens the received pool and compares it with the sender's.
 fn assert_arrived(mem: Arc<Mem>, expected: &History, sent: &State) -> (Store, Checkpointer) {
     assert_consistent(&mem);
-    let (store, committer, opened) = Store::open(mem, &TARGET).unwrap();
+    let (store, checkpointer, opened) = Store::open(mem, &TARGET).unwrap();
     assert_eq!(opened.note, None);
     assert_eq!(store.uuid(), TARGET.new_uuid);
     assert_eq!(state(&store), *sent);
     assert!(history(&store) == *expected, "what arrives is what was committed");
-    (store, committer)
+    (store, checkpointer)
 }
 
 #[test]
@@ -197,8 +197,8 @@ fn transfer_delivers_the_last_checkpoint() {
         assert!(export.begin(head.chunks()).is_none());
         drop(export);
         drop(import.finish(&mut |_, _| {}).unwrap());
-        let (store, committer) = assert_arrived(mem.clone(), &expected, &sent);
-        exercise_pool(mem, store, committer, expected, &mut rng);
+        let (store, checkpointer) = assert_arrived(mem.clone(), &expected, &sent);
+        exercise_pool(mem, store, checkpointer, expected, &mut rng);
         // The transfer must not have affected the sender.
         sender.checkpoint(&mut rng);
         assert!(history(&sender.store) == sender.model);
@@ -211,19 +211,19 @@ fn transfer_delivers_the_last_checkpoint() {
 fn exercise_pool(
     mem: Arc<Mem>,
     mut store: Store,
-    mut committer: Checkpointer,
+    mut checkpointer: Checkpointer,
     mut model: History,
     rng: &mut Rng,
 ) {
     for _ in 0..rng.below(200) {
         match rng.below(20) {
-            0 => checkpoint(&mut store, &mut committer),
+            0 => checkpoint(&mut store, &mut checkpointer),
             1 => step_snapshots(&mut store, &mut model, rng),
             2 => drop(store.reclaim(50).unwrap()),
             _ => step(&mut store, &mut model.live, rng, 100),
         }
     }
-    checkpoint(&mut store, &mut committer);
+    checkpoint(&mut store, &mut checkpointer);
     assert!(history(&store) == model);
     assert_consistent(&mem);
 }
