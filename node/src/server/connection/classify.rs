@@ -184,9 +184,9 @@ impl Connection {
             return Ok((spec, None));
         }
         match self.routes.locate(&self.caller.session, &scratch.batches, spec, argv) {
-            Ok(Located::CurrentShard) => Ok((spec, None)),
-            Ok(Located::OtherShard(route)) => Ok((spec, Some(route))),
-            Ok(Located::MultiShard(target)) => {
+            Ok(Located::Current) => Ok((spec, None)),
+            Ok(Located::Other(route)) => Ok((spec, Some(route))),
+            Ok(Located::Multiple(target)) => {
                 if has_hooks {
                     self.hooks().track_read_keys(&self.routes, spec, argv);
                 }

@@ -48,11 +48,11 @@ pub(super) fn for_client(mut reply: Vec<u8>) -> Vec<u8> {
 /// Where a request must execute, relative to the connection's current shard.
 pub(super) enum Located {
     /// On the current shard, or the request has no keys.
-    CurrentShard,
+    Current,
     /// On another shard.
-    OtherShard(ShardRoute),
+    Other(ShardRoute),
     /// On several shards.
-    MultiShard(Target),
+    Multiple(Target),
 }
 
 /// The timeout and backoff of one command whose keys are migrating.
@@ -245,14 +245,14 @@ impl Routes {
             _ => target_shards::of(spec, session.db, argv)?,
         };
         Ok(match target {
-            Target::Node => Located::CurrentShard,
+            Target::Node => Located::Current,
             Target::Unit(unit) => {
                 let current = self.current.as_ref().map(ShardRoute::shard);
                 let other = self.sticky_shard_of(batches, unit).filter(|it| Some(*it) != current);
                 let route = other.and_then(|other| self.table()?.route(other).cloned());
-                route.map_or(Located::CurrentShard, Located::OtherShard)
+                route.map_or(Located::Current, Located::Other)
             }
-            several => Located::MultiShard(several),
+            several => Located::Multiple(several),
         })
     }
 
