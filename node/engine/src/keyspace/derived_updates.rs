@@ -45,7 +45,8 @@ impl WriteContext<'_> {
         if all.is_empty() {
             return Ok(());
         }
-        if let Entry::Vacant(entry) = self.store.pending.entry((db, key.bytes.to_vec())) {
+        let pending = self.store.pending.get_or_insert_default();
+        if let Entry::Vacant(entry) = pending.entry((db, key.bytes.to_vec())) {
             let record = view.get(db, key)?;
             let look = |one: Arc<dyn Derived>| one.of(&view, record.as_ref()).map(|was| (one, was));
             entry.insert(all.into_iter().map(look).collect::<cairn_store::Result<_>>()?);
@@ -56,20 +57,20 @@ impl WriteContext<'_> {
     /// Updates the derived data of all changed keys. Call after every operation, even a failed one.
     #[inline]
     pub(crate) fn update_derived(&mut self) -> cairn_store::Result<()> {
-        match self.store.pending.is_empty() {
-            true => Ok(()),
-            false => self.apply_derived_changes(),
+        match self.store.pending.take_if(|pending| !pending.is_empty()) {
+            None => Ok(()),
+            Some(pending) => self.apply_derived_changes(pending),
         }
     }
 
     #[cold]
-    fn apply_derived_changes(&mut self) -> cairn_store::Result<()> {
+    fn apply_derived_changes(&mut self, pending: PendingDerived) -> cairn_store::Result<()> {
         // Derived data grows without reserving space.
         self.admission.reset_headroom();
         let only_shrinks =
             self.store.supports(Rule::BoundedIndexing) && self.command.spec().shrinks_in_place();
         let mut added_bytes = 0;
-        for ((db, name), all) in std::mem::take(&mut self.store.pending) {
+        for ((db, name), all) in pending {
             for (derived, before) in all {
                 let view = self.store.inner.view();
                 let now = derived.of(&view, view.get(db, &view.key(&name))?.as_ref())?;

@@ -21,7 +21,8 @@ use crate::observe::recency::db_scoped_hash;
 pub(crate) struct StoreWriter<'a> {
     pub(super) inner: &'a mut Store,
     pub(super) derived: &'a mut AllDerived,
-    pub(super) pending: PendingDerived,
+    /// `None` for most writes, since dropping even an empty map is a function call.
+    pub(super) pending: Option<PendingDerived>,
 }
 
 #[inline]
@@ -34,7 +35,7 @@ fn ordered<'e, 's>(edit: &'e mut Edit<'s>, engine_version: u16) -> &'e mut Edit<
 
 impl<'a> StoreWriter<'a> {
     pub(crate) fn new(store: &'a mut Store, derived: &'a mut AllDerived) -> StoreWriter<'a> {
-        StoreWriter { inner: store, derived, pending: PendingDerived::default() }
+        StoreWriter { inner: store, derived, pending: None }
     }
 }
 
