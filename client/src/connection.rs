@@ -259,7 +259,7 @@ fn deliver(incoming: &mut Incoming, shared: &ConnectionShared) -> Result<(), Err
             }
             Received::Partial | Received::Pushed => {}
             Received::Unsolicited => {
-                let why = "the server sent a reply that nobody asked for";
+                let why = "the server sent an unsolicited reply";
                 return Err(connection_lost(io::Error::new(io::ErrorKind::InvalidData, why)));
             }
         }

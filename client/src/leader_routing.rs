@@ -112,7 +112,7 @@ async fn ranges(link: &Link) -> Result<Vec<LeaderRange>, Error> {
 async fn fetch_node_id(connection: &Connection) -> Result<NodeId, Error> {
     let info: String = read(connection.call(&Cmd::new("INFO replication")).await?)?;
     let number = info.lines().find_map(|line| line.strip_prefix("raft_node:")?.parse().ok());
-    number.map(NodeId).ok_or_else(|| unsupported("the server is no member of one"))
+    number.map(NodeId).ok_or_else(|| unsupported("the server is not a cluster member"))
 }
 
 fn unsupported(why: &str) -> Error {

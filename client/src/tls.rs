@@ -38,7 +38,7 @@ impl Tls {
     pub fn system() -> Result<Self, Error> {
         let bundle = || SYSTEM_BUNDLES.iter().map(PathBuf::from).find(|path| path.exists());
         let file = env::var_os("SSL_CERT_FILE").map(PathBuf::from).or_else(bundle);
-        let missing = "this system has no known bundle of authorities: set SSL_CERT_FILE";
+        let missing = "this system has no known CA bundle: set SSL_CERT_FILE";
         Self::trusting(file.ok_or_else(|| Error::Usage(missing.into()))?)
     }
 

@@ -136,7 +136,9 @@ fn with_option(mut options: Options, (name, value): (&str, String)) -> Result<Op
         "reply_timeout" => options.reply_timeout = seconds(name, &value)?,
         "retry_for" => options.retry_for = seconds(name, &value)?,
         "silence_timeout" => options.silence_timeout = seconds(name, &value)?,
-        _ => return Err(url_error(&format!("an option is not supported; there are {SUPPORTED}"))),
+        _ => {
+            return Err(url_error(&format!("an option is not supported; choose from {SUPPORTED}")));
+        }
     }
     Ok(options)
 }
@@ -149,7 +151,7 @@ fn seconds(name: &str, text: &str) -> Result<Option<Duration>, Error> {
 }
 
 fn number<T: FromStr>(name: &str, text: &str) -> Result<T, Error> {
-    text.parse().map_err(|_| url_error(&format!("{name} is no valid number")))
+    text.parse().map_err(|_| url_error(&format!("{name} is not a valid number")))
 }
 
 fn unescape(text: &str) -> Result<String, Error> {

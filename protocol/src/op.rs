@@ -13,7 +13,7 @@
 //!  4            4      count of operations
 //!  8            8      now_ms: milliseconds since the Unix epoch
 //! 16            8      seed
-//! 24            4      room_kib (engine version 4)
+//! 24            4      space_kib (engine version 4)
 //! 28            4      reserved
 //! 32            ..     operations
 //!

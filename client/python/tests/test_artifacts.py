@@ -143,7 +143,7 @@ def test_a_fork_does_not_keep_a_draft_open(
 def test_what_cannot_be_stored_is_refused(client: Client, prefix: str, tmp_path: Path) -> None:
     with pytest.raises(redis.ResponseError, match="OOM"), client.write_artifact(prefix, 1 << 46):
         pass
-    with pytest.raises(ValueError, match="no plain file"):
+    with pytest.raises(ValueError, match="not a regular file"):
         client.put_file(prefix, tmp_path)
     # This file reports size 0 but has content.
     with pytest.raises(OSError, match="changed its size"):
@@ -231,7 +231,7 @@ def test_a_broken_safetensors_file_stays_outside(
 ) -> None:
     (path := tmp_path / "a.safetensors").write_bytes(content)
     for put in (near.put_file, near.adopt_file):
-        with pytest.raises(ValueError, match=f"no valid safetensors file: .*{reason}"):
+        with pytest.raises(ValueError, match=f"not a valid safetensors file: .*{reason}"):
             put(prefix, path)
     assert path.exists()
     assert not near.exists(prefix)

@@ -77,7 +77,7 @@ def test_runs_side_by_side_merge_and_a_failed_one_leaves_nothing(ada: User) -> N
     assert ada.branches() == []
     with pytest.raises(RuntimeError, match="only within"):
         first.diff()
-    with pytest.raises(ValueError, match="no branch"):
+    with pytest.raises(ValueError, match="not a branch"):
         ada.saver.merge(ada.name)
 
 

@@ -100,7 +100,7 @@ def test_a_database_is_the_one_that_was_named(url: str) -> None:
     ends = {"": 0, "/": 0, "/7": 7, "/7/": 7, "?db=7": 7, "/7?db=7": 7, "/68719481447": 68719481447}
     assert {end: connect(url + end).number for end in ends} == ends
     for number in (None, "", "/run", True, -1, 1.5):
-        with pytest.raises(ValueError, match="has a number"):
+        with pytest.raises(ValueError, match="has a non-negative number"):
             connect(url).database(number)  # type: ignore[arg-type]
 
 

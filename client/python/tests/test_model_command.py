@@ -74,7 +74,7 @@ def test_a_refusal_changes_nothing(tool: Tool, near: Client, prefix: str, source
     assert "new directory" in tool.refusal("pull", prefix, "v1", source)
     for broken in (b"", b"\xff" * 9, WEIGHTS[:-1], WEIGHTS.replace(b"F64", b"F32")):
         (source / "model.safetensors").write_bytes(broken)
-        assert "no valid safetensors" in tool.refusal("push", prefix, "v2", source)
+        assert "not a valid safetensors" in tool.refusal("push", prefix, "v2", source)
     assert near.model(prefix).versions() == [("v1", [*FILES], True, True)]
 
 

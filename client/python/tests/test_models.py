@@ -95,7 +95,7 @@ def test_a_version_is_hidden_while_it_loads(
     def look_and_fail() -> None:
         assert [one.is_whole for one in model.versions()] == [False]
         for use in (model.switch, model.open):
-            with pytest.raises(ValueError, match="not whole"):
+            with pytest.raises(ValueError, match="is incomplete"):
                 use("v1")
         with pytest.raises(KeyError, match="no current version"):
             model.open()
@@ -189,7 +189,7 @@ def test_a_directory_goes_in_and_comes_out(client: Client, prefix: str, tmp_path
         (tmp_path / name).write_bytes(content)
     model = client.model(prefix)
     (tmp_path / "z.safetensors").write_bytes(b"torn")
-    with pytest.raises(ValueError, match="no valid safetensors"):
+    with pytest.raises(ValueError, match="not a valid safetensors"):
         model.load("v1", tmp_path, adopt=True)
     (tmp_path / "z.safetensors").unlink()
     adopted = model.load("v1", tmp_path, adopt=True)
@@ -211,7 +211,7 @@ def test_a_load_that_fails_keeps_adopted_files(near: Client, prefix: str, tmp_pa
 def test_unclear_versions_are_refused(near: Client, prefix: str, tmp_path: Path) -> None:
     model = near.model(prefix)
     for sources in (tmp_path, {"/etc/x": b""}, {"a/../../x": b""}, {"a.safetensors": b"torn"}):
-        with pytest.raises(ValueError, match=r"at least one|relative path|no valid"):
+        with pytest.raises(ValueError, match=r"at least one|relative path|not a valid"):
             model.load("v1", sources)
     model.load("v1", {name: {"w": np.ones(1)} for name in ("a.safetensors", "b.safetensors")})
     with pytest.raises(ValueError, match="Two files have an array 'w'"):

@@ -291,7 +291,8 @@ impl Handler for Service {
                         Some(taken) => taken.await,
                         None => None,
                     };
-                    let nobody = || refused(RefusedCode::Unavailable, "nobody takes messages here");
+                    let nobody =
+                        || refused(RefusedCode::Unavailable, "this node has no message handler");
                     taken.map(Reply::Messages).ok_or_else(nobody)
                 })
             }

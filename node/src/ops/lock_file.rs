@@ -45,6 +45,7 @@ pub enum LockError {
 impl std::fmt::Display for LockError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
+            // Do not change "is in use by the process": released Python packages match it.
             LockError::Held { path, pid } => write!(
                 f,
                 "{} is in use by the process with pid {pid}: stop it first, or choose another --dir",

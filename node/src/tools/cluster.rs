@@ -186,20 +186,21 @@ fn text(status: &Value) -> String {
     // Writing to a string does not fail.
     let _ = writeln!(
         out,
-        "{:<22} {:>10} {:>10} {:>8} {:>6}  is",
-        "node", "holds", "of", "replicas", "leads"
+        "{:<22} {:>10} {:>10} {:>8} {:>7}  state",
+        "node", "used", "capacity", "replicas", "leaders"
     );
     for node in list("nodes") {
         let address = node["address"].as_str().unwrap_or_default();
         names.push((node["node"].as_str().unwrap_or_default(), address));
-        let is = match () {
+        let state = match () {
+            // Do not change "silent": released `docker/cluster` scripts match it.
             () if node["answers"] == false => "silent",
-            () if node["is_draining"] == true => "being emptied",
-            () => "there",
+            () if node["is_draining"] == true => "draining",
+            () => "online",
         };
         let _ = writeln!(
             out,
-            "{address:<22} {:>10} {:>10} {:>8} {:>6}  {is}",
+            "{address:<22} {:>10} {:>10} {:>8} {:>7}  {state}",
             human_bytes(number(node, "used_bytes")),
             human_bytes(number(node, "capacity_bytes")),
             number(node, "replicas"),
@@ -212,8 +213,8 @@ fn text(status: &Value) -> String {
     };
     let _ = writeln!(
         out,
-        "\n{:>5} {:>10} {:>10} {:>6} {:>7}  leader, replicas",
-        "shard", "keys", "holds", "slots", "to come"
+        "\n{:>5} {:>10} {:>10} {:>6} {:>8}  leader, replicas",
+        "shard", "keys", "used", "slots", "incoming"
     );
     for shard in list("shards") {
         let slots = shard["slots"].as_array().into_iter().flatten();
@@ -227,7 +228,7 @@ fn text(status: &Value) -> String {
         let on: Vec<String> = shard["nodes"].as_array().into_iter().flatten().map(name).collect();
         let _ = writeln!(
             out,
-            "{:>5} {:>10} {:>10} {count:>6} {:>7}  {}, {}",
+            "{:>5} {:>10} {:>10} {count:>6} {:>8}  {}, {}",
             number(shard, "shard"),
             shard["keys"].as_u64().map_or_else(unknown, |keys| keys.to_string()),
             shard["bytes"].as_u64().map_or_else(unknown, human_bytes),
@@ -273,7 +274,7 @@ mod tests {
         let lines: Vec<Vec<&str>> =
             text.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(lines[1][0], "a:1");
-        assert!(lines[1].ends_with(&["being", "emptied"]));
+        assert!(lines[1].ends_with(&["draining"]));
         assert!(!text.contains("Shard 0"));
         let last = lines.last().expect("a shard");
         assert_eq!((last[0], last[1]), ("3", "12"));

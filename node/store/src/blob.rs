@@ -286,7 +286,7 @@ impl<'a> Record<'a> {
         }
         let (ty, encoding) = (Type::from_u8(aux & blob::TYPE_MASK), Encoding::from_u8(count as u8));
         let (Some(ty), Some(encoding)) = (ty, encoding) else {
-            return Err(StoreError::corrupt("a key of a type nobody knows", at));
+            return Err(StoreError::corrupt("a key of an unknown type", at));
         };
         let mut next = at + HEADER as u64;
         let deadline_ms = optional_word(mem, &mut next, aux & blob::DEADLINE != 0)?;
@@ -305,14 +305,17 @@ impl<'a> Record<'a> {
                 return Record::read_overflowing(mem, at);
             }
             if key_len > blob::KEY_MAX as u64 {
-                return Err(StoreError::corrupt("a key longer than any can be", at));
+                return Err(StoreError::corrupt("a key that exceeds the maximum length", at));
             }
             key_len = blob::OVERFLOW_FIELDS as u64;
         }
         let inline_len = if nested { 0 } else { (count >> 16) as usize };
         let len = (next - at) as usize + key_len as usize + inline_len;
         if len > BLOCK_MAX {
-            return Err(StoreError::corrupt("a key and value longer than any block", at));
+            return Err(StoreError::corrupt(
+                "a key and value that exceed the maximum block size",
+                at,
+            ));
         }
         cairn_protocol::fuel::burn_bytes(len);
         mem.verify(at, len)?;

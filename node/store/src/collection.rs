@@ -256,7 +256,10 @@ impl<'a> Tree<'a> {
                 }
             }
         }
-        Err(StoreError::corrupt("a collection with fewer members than it counts", self.roots.tree))
+        Err(StoreError::corrupt(
+            "a collection with fewer members than its recorded count",
+            self.roots.tree,
+        ))
     }
 
     /// Upper bound on the number of members whose hashes start with the `bits` bits of `window`.

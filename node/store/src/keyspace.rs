@@ -278,7 +278,7 @@ impl Store {
     #[inline]
     pub(crate) fn row(&self, db: Db) -> Result<Cell> {
         let row = self.view().row(db)?;
-        row.ok_or_else(|| StoreError::corrupt("a database that is known nowhere", self.root))
+        row.ok_or_else(|| StoreError::corrupt("an unknown database", self.root))
     }
 
     #[inline(always)]

@@ -335,7 +335,7 @@ impl Mem {
     fn verify_block(&self, block: u64, len: usize) -> Result<()> {
         let birth = self.word(block)? & BIRTH_MASK;
         if birth > self.now.load(Ordering::Relaxed) {
-            return Err(StoreError::corrupt("a block from an epoch that has not come yet", block));
+            return Err(StoreError::corrupt("a block from a future epoch", block));
         }
         if birth > self.checksummed_epoch() {
             // The block is still being written and may not have a CRC yet.

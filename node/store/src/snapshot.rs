@@ -105,7 +105,7 @@ fn link(mem: &Mem, at: Offset) -> Result<Link> {
 fn name_of(mem: &Mem, at: Offset) -> Result<&[u8]> {
     let len = expect(mem, at, kind::SNAPSHOT, "a snapshot")?.count as usize;
     if len > NAME_MAX {
-        return Err(StoreError::corrupt("a snapshot with a name longer than any can be", at));
+        return Err(StoreError::corrupt("a snapshot whose name exceeds the maximum length", at));
     }
     mem.verify(at, LEN + len)?;
     mem.bytes(at + LEN as u64, len)
@@ -345,7 +345,7 @@ impl Store {
             expect(mem, at, kind::GARBAGE, "garbage of a snapshot")?;
             self.chains.garbage += 1;
             if self.chains.garbage > most {
-                return Err(StoreError::corrupt("garbage of snapshots that leads to itself", at));
+                return Err(StoreError::corrupt("a cycle in the snapshot garbage list", at));
             }
             self.chains.has_rollback_garbage |=
                 read_word(mem, at, GARBAGE_ALIVE)? | read_word(mem, at, GARBAGE_TREES)? != 0;

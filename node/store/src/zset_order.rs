@@ -100,7 +100,7 @@ pub(crate) fn repoint(heap: &mut Heap, root: Cell, from: Offset, to: Offset) -> 
         Some((key, _)) if key == [word, from] => {
             Order::insert_by(heap, root, &member, &[word, to], &[]).map(|_| ())
         }
-        _ => Err(StoreError::corrupt("a member that its order does not know", from)),
+        _ => Err(StoreError::corrupt("a member that is missing from the score index", from)),
     }
 }
 
@@ -113,7 +113,7 @@ pub fn remove(heap: &mut Heap, root: Cell, score: f64, name: &[u8]) -> Result<()
     let member = Member { word: score_word(score), name };
     match Order::remove_by(heap, root, &member)? {
         Some(_) => Ok(()),
-        None => Err(StoreError::corrupt("a member that its order does not know", root.at)),
+        None => Err(StoreError::corrupt("a member that is missing from the score index", root.at)),
     }
 }
 

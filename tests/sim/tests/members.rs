@@ -79,7 +79,7 @@ impl Scheduler for OnRuntime {
 struct PeerHandler {
     router: Arc<Router>,
     metrics: Metrics,
-    /// How many more `NextPiece` requests, which fetch the next chunk of a large reply, are refused
+    /// How many more `NextChunk` requests, which fetch the next chunk of a large reply, are refused
     /// as unavailable.
     going: Arc<AtomicU64>,
 }

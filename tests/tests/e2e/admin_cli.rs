@@ -80,7 +80,7 @@ fn a_probe_finds_its_node_and_outlives_a_changed_password() {
     let env = [("CAIRN_DIR", dir.as_str()), ("CAIRN_REQUIREPASS", "first")];
     let probes = [&["health"][..], &["health", "--ready"]];
     probes.iter().for_each(|probe| drop(run_ok(probe, &env)));
-    assert!(run_ok(&["cluster", "status"], &env).contains("there"));
+    assert!(run_ok(&["cluster", "status"], &env).contains("online"));
     let mut conn = node.connect();
     ok(&mut conn, "AUTH first");
     ok(&mut conn, "CONFIG SET requirepass second");

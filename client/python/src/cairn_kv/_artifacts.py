@@ -152,7 +152,7 @@ def check_file(path: FilePath, name: str = "") -> None:
     """Reject non-regular files and invalid safetensors files."""
     about = os.stat(path)
     if not stat.S_ISREG(about.st_mode):
-        raise ValueError(f"{os.fspath(path)!r} is no plain file. Give the path of one.")
+        raise ValueError(f"{os.fspath(path)!r} is not a regular file.")
     if any(one.endswith(".safetensors") for one in (os.fspath(path), name)):
         with open(path, "rb") as file:
             parse(map_file(file.fileno(), about.st_size, mmap.ACCESS_READ), os.fspath(path))
@@ -166,7 +166,7 @@ def _put(node: Node, key: Key, size: int, pieces: Iterable[memoryview], nx: bool
             if (offset := offset + len(piece)) > size:
                 break
         if offset != size:
-            raise OSError(f"The source of {key!r} changed its size. Put it when it is whole.")
+            raise OSError(f"The source of {key!r} changed its size. Put it once it is complete.")
         return draft._seal(nx)
 
 

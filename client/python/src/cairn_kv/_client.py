@@ -89,7 +89,7 @@ def _place(value: memoryview, key: Key, name: str | None, dtype: str | None) -> 
     found = places(value)
     if found is None:
         if name is not None:
-            raise ValueError(f"{key!r} is no safetensors file, so it has no array {name!r}.")
+            raise ValueError(f"{key!r} is not a safetensors file, so it has no array {name!r}.")
         return Place(dtype or "uint8", (-1,), 0, len(value))
     if name is None and len(found) == 1:
         [name] = found

@@ -91,6 +91,6 @@ def _refusal(reason: str = "The server's URL cannot be read.") -> ValueError:
     # Omit the URL: it may contain a password.
     return ValueError(
         f"{reason} A URL has the form {_FORM}, or begins with rediss:// for TLS or unix:// for a "
-        "socket. Percent-encode what else than letters and digits is in the password: / is %2F, "
+        "socket. Percent-encode everything except letters and digits in the password: / is %2F, "
         "# is %23, @ is %40."
     )

@@ -19,8 +19,8 @@ Policy = Literal[
 
 
 NAMING = (
-    "A database has a number from 0 on, or a name of letters, digits and _-.:@+= with a letter. "
-    "A branch is written database/branch."
+    "A database has a non-negative number, or a name of letters, digits and _-.:@+= with a "
+    "letter. A branch is written database/branch."
 )
 _PART = "[A-Za-z0-9_.:@+=-]{1,128}"
 _NAME = re.compile(f"([0-9]{{1,20}}|(?=[^/]*[A-Za-z]){_PART})(/{_PART})?")
@@ -120,7 +120,7 @@ class _Operations:
         `dry_run` lists the conflicts without changing anything. `forget` deletes the merged branch.
         """
         if prefer not in (None, "ours", "theirs"):
-            raise ValueError(f"prefer is 'ours', 'theirs' or None, got {prefer!r}.")
+            raise ValueError(f"prefer must be 'ours', 'theirs' or None, got {prefer!r}.")
         flags = _flags(OURS=prefer == "ours", THEIRS=prefer == "theirs", ALLOWEQUAL=allow_equal)
         flags += _flags(DRYRUN=dry_run, FORGET=forget)
         result = fields((yield from _unless_conflict("MERGE", branch._selected, *flags)))

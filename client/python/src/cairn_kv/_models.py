@@ -215,7 +215,7 @@ class Model:
                 _, catalog = self._read()
                 if _has(catalog, name, entry):
                     raise KeyError(
-                        f"The key {missing} was deleted or evicted. Load the version anew."
+                        f"The key {missing} was deleted or evicted. Load the version again."
                     ) from None
 
     def drop(self, version: str) -> None:
@@ -269,7 +269,7 @@ class Model:
     def _whole(self, catalog: _Catalog, version: str) -> _Entry:
         if not (entry := self._entry(catalog, version))["is_whole"]:
             raise ValueError(
-                f"Version {version!r} is not whole. Wait for its loader, or drop it if that died."
+                f"Version {version!r} is incomplete. Wait for its loader, or drop it if that died."
             )
         return entry
 

@@ -59,7 +59,7 @@ def _lock(address: int, size: int) -> None:
 
     if ctypes.CDLL(None, use_errno=True).mlock(ctypes.c_void_p(address), ctypes.c_size_t(size)):
         code, (limit, _) = ctypes.get_errno(), resource.getrlimit(resource.RLIMIT_MEMLOCK)
-        advice = f"{os.strerror(code)}. See that the machine has so much memory free."
+        advice = f"{os.strerror(code)}. See that the machine has enough free memory."
         if code in (errno.ENOMEM, errno.EPERM) and limit != resource.RLIM_INFINITY:
             advice = (
                 f"this process may lock {limit} bytes in all (RLIMIT_MEMLOCK). Raise the limit "

@@ -101,7 +101,7 @@ def parse(value: memoryview, source: object) -> Header:
     try:
         return _parse(value)
     except (ValueError, RecursionError) as error:
-        raise ValueError(f"{source!r} is no valid safetensors file: {error}.") from None
+        raise ValueError(f"{source!r} is not a valid safetensors file: {error}.") from None
 
 
 def places(value: memoryview) -> dict[str, Place] | None:
@@ -243,7 +243,7 @@ def _count(shape: list[int]) -> int:
 
 def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     if len(entries := dict(pairs)) < len(pairs):
-        raise ValueError("a name stands twice in its header")
+        raise ValueError("a name appears twice in its header")
     return entries
 
 

@@ -75,7 +75,7 @@ class CairnBackend(Routed, protocol.BackendProtocol):
     def write(self, file_path: str, content: str) -> protocol.WriteResult:
         """Create a file, or replace it."""
         if not _is_file_path(file_path):
-            return protocol.WriteResult(error=f"Error: '{file_path}' is no absolute path of a file")
+            return protocol.WriteResult(error=f"Error: '{file_path}' is not an absolute file path")
         self._run(self._volume.write(_normal(file_path), content.encode(errors="replace")))
         return protocol.WriteResult(path=file_path)
 

@@ -105,7 +105,7 @@ fn collect_sources(root: &Path, path: &Path, sources: &mut Sources) -> Outcome {
     completeness::check(path).map_err(|why| path_error(path, why))?;
     if name.ends_with(".safetensors") {
         safetensors::check(path)
-            .map_err(|why| path_error(path, format!("no valid safetensors file: {why}")))?;
+            .map_err(|why| path_error(path, format!("not a valid safetensors file: {why}")))?;
     }
     sources.push((name.to_owned(), path.to_owned()));
     Ok(())

@@ -125,7 +125,7 @@ impl WriteContext<'_> {
         let change = |edit: &mut Edit<'_>| change(ordered(edit, version).at(now_ms));
         let done = self.store.inner.edit(self.db, key, change)?;
         let Some((done, has_changed)) = done else {
-            return Err(StoreError::corrupt("a collection that is in trees no more", 0).into());
+            return Err(StoreError::corrupt("a collection whose trees are missing", 0).into());
         };
         if has_changed {
             self.record_change(self.db, key);

@@ -27,7 +27,7 @@ pub(crate) struct PackedCorruption(u64);
 
 impl From<PackedCorruption> for StoreError {
     fn from(PackedCorruption(at): PackedCorruption) -> StoreError {
-        StoreError::corrupt("a packed collection whose entries do not add up", at)
+        StoreError::corrupt("a packed collection with malformed entries", at)
     }
 }
 

@@ -333,7 +333,7 @@ fn endpoint_type(word: &[u8]) -> Result<EndpointType, WireError> {
         b"external-ip" | b"external-fqdn" => Ok(EndpointType::External),
         b"none" => Ok(EndpointType::None),
         _ => Err(WireError::Static(
-            "ERR the endpoint type is internal-ip, internal-fqdn, external-ip, external-fqdn or none",
+            "ERR the endpoint type must be internal-ip, internal-fqdn, external-ip, external-fqdn or none",
         )),
     }
 }

@@ -27,7 +27,7 @@ use crate::shard::pinned_read::{MAX_PIN_TIME, PinnedRead, PinnedReply};
 
 /// The reply when a command panics on a blocking thread.
 pub(super) const INTERNAL_ERROR_REPLY: &[u8] =
-    b"-ERR the command failed inside; see the server's log\r\n";
+    b"-ERR the command failed with an internal error; see the server's log\r\n";
 
 /// A read deferred until the client has received the earlier replies.
 enum Deferred<'a> {

@@ -134,7 +134,7 @@ fn fields(out: &mut Page, copy: &SuperblockInfo, s: &Superblock, is_used: bool) 
     out.line("live", &human_bytes(s.live_bytes));
     out.line("limit", &human_bytes(s.limit_bytes));
     out.line("membership", &format!("{} bytes", s.membership.len()));
-    out.line("void epochs", &format_aborted_epochs(&s.voids));
+    out.line("aborted epochs", &format_aborted_epochs(&s.voids));
 }
 
 fn format_aborted_epochs(voids: &[(u64, u64)]) -> String {
@@ -184,7 +184,7 @@ fn walk(out: &mut Page, report: &Report) {
     space(out, report);
     tables(out, shape);
     out.title("key tries");
-    out.line("entries a leaf", &format!("{:.1} of 14 on average", shape.mean_leaf_fill()));
+    out.line("entries per leaf", &format!("{:.1} of 14 on average", shape.mean_leaf_fill()));
     let deepest = shape.depths.iter().rposition(|keys| *keys > 0).unwrap_or(0);
     let depths = shape.depths[..=deepest].iter().enumerate();
     let rows: Vec<Vec<String>> =
@@ -235,7 +235,7 @@ fn tables(out: &mut Page, shape: &Shape) {
     out.title(&match databases + snapshots {
         0 => "databases".to_owned(),
         _ => format!(
-            "the largest databases; from 16 on there are {databases} with {keys} keys, and {snapshots} snapshots"
+            "the largest databases; above 15 there are {databases} with {keys} keys, and {snapshots} snapshots"
         ),
     });
     let rows: Vec<Vec<String>> = shape
@@ -243,7 +243,7 @@ fn tables(out: &mut Page, shape: &Shape) {
         .iter()
         .map(|db| named(db.db.to_string(), &[db.slots, db.keys, db.deadlines, db.bytes]))
         .collect();
-    out.table(&["database", "hash slots", "keys", "with a deadline", "bytes"], &rows);
+    out.table(&["database", "hash slots", "keys", "with a TTL", "bytes"], &rows);
     out.title("keys by type (a tree: not packed into the key's block)");
     let rows: Vec<Vec<String>> = shape
         .types

@@ -129,14 +129,14 @@ impl<'a> Record<'a> {
         Chunks::visit(mem, self.key_tree(), &[0], &mut |&[number], &[chunk]| {
             let piece = mem.bytes(chunk + HEADER as u64, chunk_len(mem, chunk)?)?;
             if number * CHUNK_BYTES as u64 != seen {
-                return Err(StoreError::corrupt("a long key with a hole in it", self.at));
+                return Err(StoreError::corrupt("a large key with a missing chunk", self.at));
             }
             seen += piece.len() as u64;
             go_on = each(piece);
             Ok(go_on)
         })?;
         if go_on && seen != self.key_len() as u64 {
-            return Err(StoreError::corrupt("a long key that is not as long as it says", self.at));
+            return Err(StoreError::corrupt("a large key with an incorrect length", self.at));
         }
         Ok(())
     }

@@ -57,7 +57,7 @@ struct Node {
 
 /// The error for a pointer cycle.
 fn too_deep(at: Offset) -> StoreError {
-    StoreError::corrupt("a tree deeper than any can be", at & OFFSET_MASK)
+    StoreError::corrupt("a tree that exceeds the maximum depth", at & OFFSET_MASK)
 }
 
 impl<const K: usize, const V: usize> Btree<K, V> {
@@ -339,7 +339,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
 pub fn chunk_len(mem: &Mem, at: Offset) -> Result<usize> {
     let len = expect(mem, at, kind::CHUNK, "a chunk")?.count as usize;
     if len > CHUNK_BYTES {
-        return Err(StoreError::corrupt("a chunk longer than any can be", at));
+        return Err(StoreError::corrupt("a chunk that exceeds the maximum length", at));
     }
     cairn_protocol::fuel::burn_bytes(len);
     mem.verify(at, HEADER + len)?;

@@ -303,10 +303,10 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         let node = Self::node(mem, at)?;
         block(at)?;
         if level > LEVELS_MAX || node.count == 0 {
-            return Err(StoreError::corrupt("a tree node that should not be", at));
+            return Err(StoreError::corrupt("an invalid tree node", at));
         }
         if first.is_some_and(|first| Self::key(mem, &node, 0).ok() != Some(first)) {
-            return Err(StoreError::corrupt("a tree node that begins with another key", at));
+            return Err(StoreError::corrupt("a tree node with an incorrect first key", at));
         }
         let mut total = 0u64;
         for index in 0..node.count {

@@ -359,7 +359,7 @@ impl<'a> Checker<'a> {
         if at == 0 {
             return Ok(());
         }
-        expect(&self.mem(), at, kind::DERIVED, "what follows from databases")?;
+        expect(&self.mem(), at, kind::DERIVED, "derived databases")?;
         self.reach(at, derived::LEN)?;
         // These records are not user keys.
         let keys = self.report.keys;

@@ -63,7 +63,7 @@ fn remove_expiry_entry(heap: &mut Heap, cell: Cell, deadline_ms: u64, hash: u64)
     }
     match ExpiryTree::remove(heap, cell, &entry)? {
         Some(_) => Ok(()),
-        None => Err(StoreError::corrupt("a field's deadline that its hash does not know", cell.at)),
+        None => Err(StoreError::corrupt("a field TTL that is missing from its hash", cell.at)),
     }
 }
 
@@ -124,7 +124,7 @@ impl<'a> Tree<'a> {
         let by_deadline = ByExpiry { hash, deadline_ms, hash_key: self.view.hash_key };
         match trie::find(self.mem(), self.roots.tree, hash, &by_deadline)? {
             Some(at) => Record::read(self.mem(), at),
-            None => Err(StoreError::corrupt("a deadline without its field", self.roots.order)),
+            None => Err(StoreError::corrupt("an expiry entry without its field", self.roots.order)),
         }
     }
 
@@ -135,7 +135,10 @@ impl<'a> Tree<'a> {
             let found = ExpiryTree::select(self.mem(), self.roots.order, rank);
             let read = found.and_then(|found| match found {
                 Some((entry, ..)) => self.field_by_expiry(entry).map(|_| ()),
-                None => Err(StoreError::corrupt("fewer deadlines than counted", self.roots.order)),
+                None => Err(StoreError::corrupt(
+                    "fewer field TTLs than the recorded count",
+                    self.roots.order,
+                )),
             });
             if let Err(corruption) = read {
                 return (rank, Some(corruption));

@@ -149,7 +149,7 @@ pub(super) fn role_at(mem: &Mem, at: Offset) -> Result<Role> {
         1 => Ok(Role::Branch),
         2 => Ok(Role::Snapshot),
         3 => Ok(Role::Base),
-        _ => Err(StoreError::corrupt("a database with a role that none has", at)),
+        _ => Err(StoreError::corrupt("a database with an invalid role", at)),
     }
 }
 
@@ -388,7 +388,7 @@ impl<'a> View<'a> {
         let number = self.mem.word(Cell::new(at, state::NUMBER).at)?;
         match cairn_protocol::database::exists(number) {
             true => Ok(Db(number)),
-            false => Err(StoreError::corrupt("a database with a number that none has", at)),
+            false => Err(StoreError::corrupt("a database with an invalid number", at)),
         }
     }
 

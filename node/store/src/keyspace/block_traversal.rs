@@ -40,7 +40,7 @@ impl View<'_> {
             dropped::BLOCK => {
                 let len = (pointer >> OFFSET_BITS) as usize;
                 if !(HEADER..=layout::BLOCK_MAX).contains(&len) {
-                    return Err(StoreError::corrupt("a block of a length that none has", at));
+                    return Err(StoreError::corrupt("a block with an invalid length", at));
                 }
                 len
             }
@@ -117,7 +117,7 @@ impl View<'_> {
                 })?;
                 layout::list::LEN
             }
-            _ => return Err(StoreError::corrupt("a dropped tree of a kind nobody knows", at)),
+            _ => return Err(StoreError::corrupt("a dropped tree of an unknown kind", at)),
         };
         below.retain(|&(pointer, _)| pointer & OFFSET_MASK != 0);
         if since > 0 {

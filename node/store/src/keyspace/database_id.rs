@@ -14,7 +14,7 @@ impl std::fmt::Display for Db {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match *self {
             Db::STAGE => f.write_str("the hidden database"),
-            db if db.is_derived() => write!(f, "what follows from {}", db.of_keys()),
+            db if db.is_derived() => write!(f, "the derived data of {}", db.of_keys()),
             Db(number) => write!(f, "database {number}"),
         }
     }

@@ -192,7 +192,7 @@ impl Store {
                 ExpiryTree::insert(&mut self.heap, cell, &entry, &[count - 1]).map(|_| ())
             }
             Some(_) => ExpiryTree::remove(&mut self.heap, cell, &entry).map(|_| ()),
-            None => Err(StoreError::corrupt("a deadline that no expiry tree knows", cell.at)),
+            None => Err(StoreError::corrupt("a TTL that is missing from the expiry tree", cell.at)),
         }
     }
 }
@@ -235,12 +235,13 @@ impl<'a> View<'a> {
     /// [`StoreError::Corrupt`] when the expiry tree and the keys disagree.
     pub fn key_of(&self, deadline: &ExpiryEntry) -> Result<Record<'a>> {
         let ExpiryEntry { db, entry: [deadline_ms, slot, hash] } = *deadline;
-        let slot = SlotId::new(slot as u16)
-            .ok_or_else(|| StoreError::corrupt("a deadline in a slot that cannot be", self.root))?;
+        let slot = SlotId::new(slot as u16).ok_or_else(|| {
+            StoreError::corrupt("an expiry entry with an invalid slot", self.root)
+        })?;
         let by_deadline = ByExpiry { hash, deadline_ms, hash_key: self.hash_key };
         match trie::find(self.mem, self.trie_of(db, slot)?, hash, &by_deadline)? {
             Some(at) => Record::read(self.mem, at),
-            None => Err(StoreError::corrupt("a deadline without its key", self.root)),
+            None => Err(StoreError::corrupt("an expiry entry without its key", self.root)),
         }
     }
 }

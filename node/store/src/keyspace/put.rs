@@ -169,7 +169,10 @@ impl Store {
         let entries = self.by_key(key);
         let place = trie::upsert(&mut self.heap, entry.trie, key.hash, &entries)?;
         let Some(old) = place.old else {
-            return Err(StoreError::corrupt("a key that went while it was changed", entry.trie.at));
+            return Err(StoreError::corrupt(
+                "a key that disappeared during an update",
+                entry.trie.at,
+            ));
         };
         let len = Record::read(&self.heap.mem, old)?.len();
         let at = self.heap.own(old, len)?;

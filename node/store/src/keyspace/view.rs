@@ -97,7 +97,7 @@ impl<'a> View<'a> {
             return Ok(None);
         }
         self.mem.verify(derived, derived::LEN)?;
-        expect(self.mem, derived, kind::DERIVED, "what follows from databases")?;
+        expect(self.mem, derived, kind::DERIVED, "derived databases")?;
         Ok(Some(Cell::new(derived, derived::row(origin as usize))))
     }
 

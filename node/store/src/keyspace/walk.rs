@@ -240,7 +240,7 @@ impl<'a> View<'a> {
             rank -= here;
             slot = found + 1;
         }
-        Err(StoreError::corrupt("a database with fewer keys than it counts", self.root))
+        Err(StoreError::corrupt("a database with fewer keys than its recorded count", self.root))
     }
 
     /// Returns the first key at or after a cursor, wrapping around at the end.
@@ -270,12 +270,15 @@ impl<'a> View<'a> {
         })?;
         match chosen {
             Some(entry) => Record::read(self.mem, entry).map(Some),
-            None => Err(StoreError::corrupt("a slot with fewer keys than it counts", self.root)),
+            None => Err(StoreError::corrupt(
+                "a slot with fewer keys than its recorded count",
+                self.root,
+            )),
         }
     }
 }
 
 pub(crate) fn slot_id(slot: u64) -> Result<cairn_protocol::slot::SlotId> {
     cairn_protocol::slot::SlotId::new(slot as u16)
-        .ok_or_else(|| StoreError::corrupt("a slot that cannot be", slot))
+        .ok_or_else(|| StoreError::corrupt("an invalid slot", slot))
 }

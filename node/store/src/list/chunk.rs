@@ -143,7 +143,7 @@ impl Chunk {
         let (start, end) = (word & 0xffff, word >> 16 & 0xffff);
         let fits = layout::BODY as u64 <= start && start < end && end <= layout::LEN as u64;
         if !fits || u64::from(head.count) != count || count == 0 {
-            return Err(StoreError::corrupt("a chunk of a list that does not add up", at));
+            return Err(StoreError::corrupt("a malformed list chunk", at));
         }
         let sum = Sum {
             count,
@@ -222,7 +222,7 @@ impl Chunk {
 
     #[cold]
     fn corrupt_error(&self) -> StoreError {
-        StoreError::corrupt("elements of a list that do not add up", self.at)
+        StoreError::corrupt("malformed list elements", self.at)
     }
 
     /// Returns the offset `count` elements after `from`, reading only lengths.

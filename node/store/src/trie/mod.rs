@@ -62,7 +62,7 @@ impl Pointer {
             _ if word == 0 => Ok(Pointer::Nothing),
             TO_LEAF if bits <= K_MAX => Ok(Pointer::Leaf(offset, bits)),
             TO_DIRECTORY if (1..=K_MAX).contains(&bits) => Ok(Pointer::Directory(offset, bits)),
-            _ => Err(StoreError::corrupt("a trie pointer that points to nothing known", offset)),
+            _ => Err(StoreError::corrupt("a trie pointer of an unknown kind", offset)),
         }
     }
 }

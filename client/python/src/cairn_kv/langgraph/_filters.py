@@ -63,7 +63,7 @@ def in_namespace(condition: MatchCondition, namespace: tuple[str, ...]) -> bool:
     """Match a namespace against a prefix or suffix. `*` matches any label."""
     path = condition.path
     if condition.match_type not in ("prefix", "suffix"):
-        raise ValueError(f'match_type is "prefix" or "suffix", got {condition.match_type!r}')
+        raise ValueError(f'match_type must be "prefix" or "suffix", got {condition.match_type!r}')
     part = namespace[: len(path)] if condition.match_type == "prefix" else namespace[-len(path) :]
     return len(part) == len(path) and all(
         wanted in ("*", label) for wanted, label in zip(path, part, strict=True)

@@ -46,7 +46,7 @@ class Rules:
 
     def __post_init__(self) -> None:
         if self.prefer not in (None, "ours", "theirs"):
-            raise ValueError(f"prefer is 'ours', 'theirs' or None, got {self.prefer!r}.")
+            raise ValueError(f"prefer must be 'ours', 'theirs' or None, got {self.prefer!r}.")
 
     def options(self) -> list[str]:
         side = [self.prefer.upper()] if self.prefer else []
@@ -59,8 +59,8 @@ def merge(branch: Database, rules: Rules) -> Steps[Diff]:
     number, origin = about["db"], about.get("merges_into", -1)
     if origin < 0:
         raise ValueError(
-            f"{branch!r} cannot be merged: it is no branch, its origin is gone, or it was made by "
-            "a server without merges."
+            f"{branch!r} cannot be merged: it is not a branch, its origin is gone, or it was made "
+            "by a server without merges."
         )
     changed = yield from within(number, changes(None))
     # This key is written in the branch, so it exists in the origin if and only if the merge ran.

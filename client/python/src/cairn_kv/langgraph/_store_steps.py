@@ -116,7 +116,7 @@ def _get(prefix: str, op: GetOp) -> Steps[Item | None]:
 
 def _search(prefix: str, vectors: Vectors | None, op: SearchOp) -> Steps[list[SearchItem]]:
     if op.limit < 0 or op.offset < 0:
-        raise ValueError(f"limit and offset are 0 or more, got {op.limit} and {op.offset}")
+        raise ValueError(f"limit and offset must be 0 or more, got {op.limit} and {op.offset}")
     op = op._replace(filter=as_stored(op.filter))
     if not op.query:
         return (yield from _list(prefix, op))

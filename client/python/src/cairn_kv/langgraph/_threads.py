@@ -77,7 +77,7 @@ def prune(
 ) -> Steps[None]:
     """Keep each namespace's latest checkpoint and the ancestors that delta channels need."""
     if strategy not in ("keep_latest", "delete"):
-        raise ValueError(f'strategy is "keep_latest" or "delete", got {strategy!r}')
+        raise ValueError(f'strategy must be "keep_latest" or "delete", got {strategy!r}')
 
     def choose(records: dict[Id, Record]) -> set[Id]:
         return _replayable(serde, records, keep_latest(records))

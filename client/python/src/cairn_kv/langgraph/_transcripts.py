@@ -146,7 +146,7 @@ def _next_head(
     elif write.base != parent_heads[write.transcript_id]:
         expected = parent_heads[write.transcript_id]
         raise _broken(
-            write, f"goes on behind {write.base}, the parent checkpoint ends at {expected}"
+            write, f"continues after {write.base}, the parent checkpoint ends at {expected}"
         )
     seqs = [entry.seq for entry in write.entries]
     if write.head < write.base or seqs != list(range(write.base + 1, write.head + 1)):
@@ -154,7 +154,7 @@ def _next_head(
     if seqs and seqs[0] <= head.last_seq:
         raise TranscriptConflictError(
             f"Transcript {write.transcript_id} has an entry {seqs[0]} already: somebody else "
-            "appended to it. Read the thread again, then append behind its last entry or fork."
+            "appended to it. Read the thread again, then append after its last entry or fork."
         )
     return head._replace(last_seq=max(head.last_seq, write.head))
 
@@ -175,7 +175,7 @@ def _new_head(
                 write, f"forks off at {fork}, beyond what the parent checkpoint points at"
             )
     if write.base != fork:
-        raise _broken(write, f"is new and must begin behind {fork}, not behind {write.base}")
+        raise _broken(write, f"is new and must begin after {fork}, not after {write.base}")
     return Head(write.parent_transcript_id, fork, fork)
 
 

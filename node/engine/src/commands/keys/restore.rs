@@ -130,6 +130,7 @@ impl From<RdbError> for Failure {
         match refused {
             RdbError::Malformed => Failure::reply(BAD_FORMAT),
             RdbError::Unknown(what) => {
+                // Do not change the ending "cannot be restored yet": `cairn import` matches it.
                 let text = format!("ERR the payload holds {what}, which cannot be restored yet");
                 WireError::Custom(text).into()
             }

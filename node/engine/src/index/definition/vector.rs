@@ -85,7 +85,7 @@ pub(super) fn vector(
     };
     let Some((algorithm, tunings)) = ALGORITHMS.into_iter().find(|(name, _)| args.keyword(name))
     else {
-        return Err(wrong("FLAT, HNSW or SVS-VAMANA stands behind VECTOR".to_owned()));
+        return Err(wrong("VECTOR must be followed by FLAT, HNSW or SVS-VAMANA".to_owned()));
     };
     let words = counted(args, algorithm)?;
     let (pairs, []) = words.as_chunks::<2>() else {
@@ -108,7 +108,8 @@ pub(super) fn vector(
         wrong(format!("TYPE must be one of {}", ElementType::ALL.map(ElementType::name).join(", ")))
     })?;
     let metric = Metric::ALL.into_iter().find(|metric| names("DISTANCE_METRIC", metric.name()));
-    let metric = metric.ok_or_else(|| wrong("DISTANCE_METRIC is L2, IP or COSINE".to_owned()))?;
+    let metric =
+        metric.ok_or_else(|| wrong("DISTANCE_METRIC must be L2, IP or COSINE".to_owned()))?;
     let dimensions = given("DIM").and_then(parse_u64).and_then(|dim| usize::try_from(dim).ok());
     let dimensions = dimensions
         .filter(|dimensions| (1..=DIMENSIONS_MAX).contains(dimensions))

@@ -134,7 +134,7 @@ impl AnnOptions {
                 self.policy = Some(match value.to_ascii_uppercase().as_slice() {
                     b"ADHOC_BF" => HybridPolicy::AdHoc,
                     b"BATCHES" => HybridPolicy::Batches,
-                    _ => return Err("HYBRID_POLICY is ADHOC_BF or BATCHES".to_owned()),
+                    _ => return Err("HYBRID_POLICY must be ADHOC_BF or BATCHES".to_owned()),
                 });
             }
             // These tune RediSearch's internals and never affect results.

@@ -94,7 +94,7 @@ pub(super) enum Header {
 
 #[cold]
 pub(super) fn corrupt_document() -> StoreError {
-    StoreError::corrupt("a JSON document that makes no sense", 0)
+    StoreError::corrupt("a malformed JSON document", 0)
 }
 
 impl Header {

@@ -29,7 +29,7 @@ pub(crate) fn max_encoded_len(lengths: impl Iterator<Item = u64>) -> u64 {
 }
 
 fn corrupt_entry() -> StoreError {
-    StoreError::corrupt("an entry of a stream that does not add up", 0)
+    StoreError::corrupt("a malformed stream entry", 0)
 }
 
 /// Decodes the ID from the first bytes of an entry.

@@ -72,7 +72,7 @@ pub(crate) struct Pending {
 pub(crate) type Visit<'v, T> = dyn FnMut(T) -> cairn_store::Result<bool> + 'v;
 
 fn corrupt_group() -> StoreError {
-    StoreError::corrupt("a group of a stream that does not add up", 0)
+    StoreError::corrupt("a malformed consumer group", 0)
 }
 
 /// Returns the name prefix of one section of a group's elements.

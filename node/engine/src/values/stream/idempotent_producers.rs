@@ -141,8 +141,7 @@ fn age_name(producer: u64, place: u64) -> Vec<u8> {
 }
 
 fn read<const N: usize>(bytes: &mut &[u8]) -> cairn_store::Result<[u64; N]> {
-    take_varints(bytes)
-        .ok_or_else(|| StoreError::corrupt("a producer of a stream that does not add up", 0))
+    take_varints(bytes).ok_or_else(|| StoreError::corrupt("a malformed stream producer", 0))
 }
 
 /// Calls `visit` for each producer.

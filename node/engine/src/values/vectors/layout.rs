@@ -112,7 +112,7 @@ impl Partitions {
         name: &[u8],
     ) -> Result<[[u8; 4]; ASSIGNMENTS_PER_ELEMENT]> {
         let Some(bytes) = tree.named(name)? else { return Ok(Default::default()) };
-        bytes.as_chunks().0.try_into().map_err(|_| corrupt_vector_index("a run of another size"))
+        bytes.as_chunks().0.try_into().map_err(|_| corrupt_vector_index("a run of the wrong size"))
     }
 
     /// Returns the partition that contains `member` on `level`.
@@ -218,7 +218,7 @@ impl<'a> PartitionView<'a> {
         let (step, steps) = self.head()?;
         match steps.len() == 2 * self.index.width() {
             true => Ok((f32::from_le_bytes(*step), steps.as_chunks().0)),
-            false => Err(corrupt_vector_index("a centre of another size")),
+            false => Err(corrupt_vector_index("a centre of the wrong size")),
         }
     }
 

@@ -90,7 +90,7 @@ impl<'a> Block<'a> {
             let members = members.as_chunks().0.get(..count.into())?;
             is_whole.then_some(Block { bytes, rows: rows.as_chunks().0, measures, members })
         };
-        read().ok_or_else(|| corrupt_vector_index("a block of another size"))
+        read().ok_or_else(|| corrupt_vector_index("a block of the wrong size"))
     }
 
     pub(super) fn len(&self) -> usize {

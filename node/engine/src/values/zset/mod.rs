@@ -378,5 +378,5 @@ fn score_of(member: &Record<'_>) -> Result<f64, StoreError> {
 
 #[cold]
 fn corrupt_score_index() -> Failure {
-    StoreError::corrupt("a sorted set whose order has other members than it has", 0).into()
+    StoreError::corrupt("a sorted set whose score index and members disagree", 0).into()
 }
