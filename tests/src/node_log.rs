@@ -20,10 +20,11 @@ pub enum Fault {
     Corruption,
 }
 
-const MARKERS: [(Fault, &str); 3] = [
+const MARKERS: [(Fault, &str); 4] = [
     (Fault::Panic, " panicked"),
     (Fault::AbortedOperation, " is void"),
     (Fault::Corruption, " is damaged"),
+    (Fault::Corruption, ": run `cairn check --deep`"),
 ];
 
 /// A node's standard error. Dropping it checks the log, so end the process first.
@@ -78,5 +79,21 @@ impl Drop for NodeLog {
                 "unexpected {fault:?} in a node:\n{text}"
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Cursor;
+
+    use cairn_store::StoreError;
+
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "unexpected Corruption")]
+    fn a_logged_corruption_error_fails_the_test() {
+        let line = StoreError::corrupt("a block", 4096).to_string();
+        drop(NodeLog::collect(Cursor::new(line), &[]));
     }
 }
