@@ -8,7 +8,8 @@ use bytes::Bytes;
 use cairn_engine::{EventClasses, Fatal, LOST_STAGE, OpEnv, StagedOps};
 use cairn_protocol::cluster::envelope::FEATURE_DELIVERIES;
 use cairn_protocol::cluster::forward::{
-    BACKUP, ForwardedCommands, PeerRequest, REMOVE, SEVERAL, TIMED, WATCH_ABORTED, encode_in_step,
+    BACKUP, ForwardedCommands, PeerRequest, REMOVE, SEVERAL, TIMED, WATCH_ABORTED,
+    encode_replicated_count,
 };
 use cairn_protocol::cluster::message::{Forwarded, Refused, RefusedCode};
 use cairn_protocol::cluster::multi_batch;
@@ -397,7 +398,7 @@ impl Router {
         Forwarded::Done {
             count: u32::try_from(self.replica.raft.replicas_with(upto)).unwrap_or(u32::MAX),
             flags: 0,
-            payload: encode_in_step(upto, &voters),
+            payload: encode_replicated_count(upto, &voters),
         }
     }
 }

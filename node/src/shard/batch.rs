@@ -154,7 +154,7 @@ pub struct Batch {
     rest: Option<Ticket>,
     effects: Effects,
     /// Steps that were not executed because another shard owns their keys.
-    elsewhere: Misrouted,
+    misrouted: Misrouted,
     apply_nanos: u64,
     /// Delivery attempts for blocked clients, interleaved with its steps.
     delivery_attempts: Vec<DeliveryAttempt>,
@@ -518,7 +518,7 @@ impl Batch {
         self.undo_dry_run();
         self.replies.clear();
         self.deferred.clear();
-        self.elsewhere = Misrouted::default();
+        self.misrouted = Misrouted::default();
         if let Some(ends) = &mut self.split {
             // One error replaces the whole transaction.
             ends.clear();
@@ -628,7 +628,7 @@ impl Batch {
         }
         self.apply_nanos = 0;
         self.delivery_attempts.clear();
-        self.elsewhere = Misrouted::default();
+        self.misrouted = Misrouted::default();
         std::mem::take(&mut self.effects)
     }
 }

@@ -101,7 +101,7 @@ impl PinnedRoot {
     pub fn read(&self, op: &OpRef<'_>, at: &OpEnv, w: &mut Writer<'_>) -> Effects {
         if self.lacks(op.command.spec(), Db(op.db), op.argv()) {
             w.error(&WireError::WrongShard);
-            return Effects { elsewhere: 1, ..Effects::default() };
+            return Effects { misrouted: 1, ..Effects::default() };
         }
         self.bounded(op, w, |w| {
             self.answer(op, at, w, |view, command, at, w| {

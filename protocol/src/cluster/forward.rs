@@ -180,7 +180,7 @@ pub enum PeerRequest {
         ticket: u64,
     },
     /// Return how many other members have replicated an entry. The reply's payload comes from
-    /// [`encode_in_step`].
+    /// [`encode_replicated_count`].
     ReplicatedCount {
         /// The entry; `None` for the last applied one.
         upto: Option<LogIndex>,
@@ -287,12 +287,12 @@ pub fn index_of(payload: &Bytes) -> Option<LogIndex> {
 /// Encodes the reply to [`PeerRequest::ReplicatedCount`]: the entry's index, then the shard's voters, eight
 /// bytes each.
 #[must_use]
-pub fn encode_in_step(upto: LogIndex, voters: &[NodeId]) -> Bytes {
+pub fn encode_replicated_count(upto: LogIndex, voters: &[NodeId]) -> Bytes {
     let numbers = std::iter::once(upto.0).chain(voters.iter().map(|node| node.0));
     numbers.flat_map(u64::to_le_bytes).collect()
 }
 
-/// Decodes the voters from the output of [`encode_in_step`]. They are present only if the sender
+/// Decodes the voters from the output of [`encode_replicated_count`]. They are present only if the sender
 /// confirmed its leadership, and released builds never send them.
 #[must_use]
 pub fn decode_voters(payload: &[u8]) -> Option<Vec<NodeId>> {
@@ -491,7 +491,7 @@ mod tests {
     #[test]
     fn voters_follow_the_index_that_released_builds_read() {
         let (upto, voters) = (LogIndex(5), vec![NodeId(7), NodeId(u64::MAX)]);
-        let payload = encode_in_step(upto, &voters);
+        let payload = encode_replicated_count(upto, &voters);
         assert_eq!((index_of(&payload), decode_voters(&payload)), (Some(upto), Some(voters)));
         assert_eq!(decode_voters(&index_bytes(Some(upto))), None);
     }

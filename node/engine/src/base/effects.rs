@@ -16,7 +16,7 @@ pub struct Effects {
     /// Failed key lookups (`keyspace_misses`).
     pub misses: u32,
     /// Commands not executed because another shard owns their keys.
-    pub elsewhere: u32,
+    pub misrouted: u32,
     /// The read is too slow to run under the shard's lock and was not answered. Retry it with
     /// [`read_view`](crate::read_view) on a pinned root.
     pub deferred: bool,
@@ -31,7 +31,7 @@ impl std::ops::AddAssign for Effects {
         self.evicted = self.evicted.saturating_add(other.evicted);
         self.hits = self.hits.saturating_add(other.hits);
         self.misses = self.misses.saturating_add(other.misses);
-        self.elsewhere = self.elsewhere.saturating_add(other.elsewhere);
+        self.misrouted = self.misrouted.saturating_add(other.misrouted);
         self.deferred = self.deferred || other.deferred;
     }
 }

@@ -141,7 +141,7 @@ impl DryRun {
 
     /// Counts a script that was not run because another shard owns its keys.
     pub fn count_misrouted(&mut self) {
-        self.effects.elsewhere += 1;
+        self.effects.misrouted += 1;
     }
 
     /// Returns the time set by [`DryRun::with_clock`], or else the dry run's timestamp.
@@ -164,9 +164,9 @@ impl DryRun {
     ) -> Result<(), Fatal> {
         if spec.answered_by == AnsweredBy::Read {
             let at = self.next_read_env();
-            // Reading another shard's key gives the script an error. Clear `elsewhere`, so that the
+            // Reading another shard's key gives the script an error. Clear `misrouted`, so that the
             // whole script is not rerouted.
-            self.effects += Effects { elsewhere: 0, ..engine.read(spec, db, argv, &at, w)? };
+            self.effects += Effects { misrouted: 0, ..engine.read(spec, db, argv, &at, w)? };
             return Ok(());
         }
         let start = self.encode(spec, db, argv)?;

@@ -429,7 +429,7 @@ impl Engine {
             Err(failure) => {
                 w.truncate_to(start);
                 let error = write_error(failure).map_err(fatal)?;
-                effects.elsewhere = u32::from(error.is_wrong_shard());
+                effects.misrouted = u32::from(error.is_wrong_shard());
                 w.error(&error);
                 Ok(effects)
             }

@@ -132,9 +132,9 @@ impl Engine {
                 DedupRejection::TooEarly => w.error_text(TOO_EARLY),
                 DedupRejection::BudgetExhausted => w.error_text(CLOSED),
             }
-            let elsewhere =
+            let misrouted =
                 (rejection == DedupRejection::Duplicate(SavedOutcome::WrongShard)).into();
-            return Ok(Effects { elsewhere, ..self.skip(op, at)? });
+            return Ok(Effects { misrouted, ..self.skip(op, at)? });
         }
         let is_read = op.command.spec().answered_by == AnsweredBy::Read;
         // Never deny a node's recall for lack of space: it must stop the recalled batch from
@@ -155,7 +155,7 @@ impl Engine {
         };
         let is_refused = reply.starts_with(b"-");
         let (outcome, may_be_transient) = match embedded_outcome(op) {
-            _ if effects.elsewhere > 0 && is_refused => (SavedOutcome::WrongShard, true),
+            _ if effects.misrouted > 0 && is_refused => (SavedOutcome::WrongShard, true),
             Some(embedded) if !is_refused => (embedded, embedded == SavedOutcome::WrongShard),
             _ if effects.deferred => (SavedOutcome::NoReply, false),
             // A read may fail on this replica alone, so its error must not decide whether the
@@ -262,7 +262,7 @@ impl Engine {
             SavedOutcome::WrongShard => w.error(&WireError::WrongShard),
             SavedOutcome::Reply(_, reply) => w.raw(reply),
         }
-        Effects { elsewhere: (outcome == SavedOutcome::WrongShard).into(), ..Effects::default() }
+        Effects { misrouted: (outcome == SavedOutcome::WrongShard).into(), ..Effects::default() }
     }
 
     /// Imports a dedup record from another shard (`_RECEIPTS merge name value`), or purges old

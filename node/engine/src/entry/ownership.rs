@@ -103,7 +103,7 @@ impl Units {
             !db.is_in_table() && matches!(spec.id, CommandId::FtCreate | CommandId::FtAliasAdd);
         match self.of(Unit::of_family(db.0)) {
             UnitState::Importing(_) => is_sent_ahead || !checks_indexes,
-            holding => holding == UnitState::Owned,
+            state => state == UnitState::Owned,
         }
     }
 }
@@ -213,14 +213,14 @@ impl Engine {
             return Ok(Effects::default());
         };
         if matches!(change, UnitsChange::Pause | UnitsChange::Resume) {
-            match self.hold(change == UnitsChange::Pause, op.fence().is_some())? {
+            match self.set_paused(change == UnitsChange::Pause, op.fence().is_some())? {
                 Ok(has_changed) => w.int(has_changed.into()),
                 Err(rejection) => w.error(&rejection),
             }
             return Ok(Effects::default());
         }
-        let all = |holding| run.units().all(|unit| self.units.of(unit) == holding);
-        let (holding, reply) = match change {
+        let all = |state| run.units().all(|unit| self.units.of(unit) == state);
+        let (state, reply) = match change {
             UnitsChange::Import(_) => {
                 w.ok();
                 return Ok(Effects::default());
@@ -266,7 +266,7 @@ impl Engine {
                 return Ok(Effects::default());
             }
         };
-        self.persist_units(self.units.with(run, holding))?;
+        self.persist_units(self.units.with(run, state))?;
         if let UnitsChange::Transfer(_) = change {
             // Watched keys may now change on another shard.
             self.watches.touch_run(run);
@@ -281,18 +281,18 @@ impl Engine {
     /// With a fencing token, blocking also stops migration, because keys already copied to another
     /// shard would survive a flush. It fails with TRYAGAIN until outgoing keys have arrived, and
     /// aborts imports into this shard.
-    fn hold(
+    fn set_paused(
         &mut self,
-        is_held: bool,
+        is_paused: bool,
         is_fenced: bool,
     ) -> Result<Result<bool, WireError>, StoreError> {
         if !is_fenced && self.store.supports(Rule::Fencing) {
             return Ok(Err(WireError::WrongShard));
         }
         let before = Arc::clone(&self.units);
-        let mut units = before.with_paused(is_held);
-        if is_held && is_fenced {
-            if before.runs().any(|(_, holding)| matches!(holding, UnitState::Transferred(_))) {
+        let mut units = before.with_paused(is_paused);
+        if is_paused && is_fenced {
+            if before.runs().any(|(_, state)| matches!(state, UnitState::Transferred(_))) {
                 return Ok(Err(Cause::TryAgain.error("keys are migrating to another shard")));
             }
             for (run, _) in before.runs().filter(|(_, it)| matches!(it, UnitState::Importing(_))) {
@@ -301,7 +301,7 @@ impl Engine {
             }
         }
         self.persist_units(units)?;
-        Ok(Ok(is_held || before.is_paused()))
+        Ok(Ok(is_paused || before.is_paused()))
     }
 
     fn persist_units(&mut self, units: Units) -> Result<(), StoreError> {
@@ -422,7 +422,7 @@ mod tests {
         let run = run_of("a");
         here.check(&[("MSET a 1 {a}b 2 other 3", "+OK")]);
         there.check(&[("SET a x", ELSEWHERE), ("GET a", ELSEWHERE), ("DBSIZE", ":0")]);
-        assert_eq!(there.effects.elsewhere, 0);
+        assert_eq!(there.effects.misrouted, 0);
         assert_eq!(change(&mut there, UnitsChange::BeginImport(7), run), ":0");
         assert_eq!(put(&mut there, 7, run, &[b"SET", b"a", b"1"]), "*2|+OK|+OK");
         assert_eq!(put(&mut there, 6, run, &[b"SET", b"a", b"late"]), ELSEWHERE);
@@ -510,7 +510,7 @@ mod tests {
         }
         let reply = fixture.internal(|out| encode_exec(out, &body));
         assert_eq!(String::from_utf8(reply).unwrap().trim_end(), ELSEWHERE);
-        assert_eq!(fixture.effects.elsewhere, 1);
+        assert_eq!(fixture.effects.misrouted, 1);
         fixture.check(&[("DBSIZE", ":0")]);
     }
 

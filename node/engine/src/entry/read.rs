@@ -91,7 +91,7 @@ impl Engine {
     ) -> Result<Effects, Fatal> {
         if self.is_misrouted(spec, db, argv) {
             w.error(&WireError::WrongShard);
-            return Ok(Effects { elsewhere: 1, ..Effects::default() });
+            return Ok(Effects { misrouted: 1, ..Effects::default() });
         }
         if let Some(rejection) = self.check_cross_shard(spec, db, argv) {
             w.error(&rejection);
@@ -209,7 +209,7 @@ fn execute(
             return Ok((Effects { deferred: true, ..Effects::default() }, None));
         }
         let error = read_error(failure).map_err(|source| Fatal { command: spec.name, source })?;
-        cx.effects.elsewhere = u32::from(error.is_wrong_shard());
+        cx.effects.misrouted = u32::from(error.is_wrong_shard());
         w.error(&error);
     }
     Ok((cx.effects, cx.zero_copy))

@@ -109,7 +109,7 @@ impl Engine {
         let mut parts = Transaction::new(op, at)?;
         if !self.begin_exec(op) {
             w.error(&WireError::WrongShard);
-            return Ok(Effects { elsewhere: 1, ..Effects::default() });
+            return Ok(Effects { misrouted: 1, ..Effects::default() });
         }
         if wanted.as_ref().is_none_or(|wanted| wanted.is_array) {
             w.array(parts.len());

@@ -77,10 +77,10 @@ pub struct Units {
 pub(crate) static ALL: Units = Units { runs: Vec::new() };
 
 impl Units {
-    fn of_all(holding: UnitState) -> Units {
-        match holding {
+    fn of_all(state: UnitState) -> Units {
+        match state {
             UnitState::Owned => Units::default(),
-            holding => Units { runs: vec![(UnitRange::ALL, holding)] },
+            state => Units { runs: vec![(UnitRange::ALL, state)] },
         }
     }
 
@@ -107,8 +107,8 @@ impl Units {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        for (run, holding) in self.runs() {
-            let (kind, number) = holding.to_parts();
+        for (run, state) in self.runs() {
+            let (kind, number) = state.to_parts();
             bytes.extend_from_slice(&run.first.get().to_le_bytes());
             bytes.extend_from_slice(&run.last.get().to_le_bytes());
             bytes.push(kind);
@@ -125,16 +125,16 @@ impl Units {
 
     /// Whether clients are blocked for an atomic cluster-wide operation.
     pub fn is_paused(&self) -> bool {
-        self.runs.iter().any(|(_, holding)| *holding == UnitState::Paused)
+        self.runs.iter().any(|(_, state)| *state == UnitState::Paused)
     }
 
     /// Returns a copy with all owned units paused or resumed.
-    pub(crate) fn with_paused(&self, is_held: bool) -> Units {
-        let (from, to) = match is_held {
+    pub(crate) fn with_paused(&self, is_paused: bool) -> Units {
+        let (from, to) = match is_paused {
             true => (UnitState::Owned, UnitState::Paused),
             false => (UnitState::Paused, UnitState::Owned),
         };
-        let change = |(run, holding)| (run, if holding == from { to } else { holding });
+        let change = |(run, state)| (run, if state == from { to } else { state });
         Units { runs: self.runs().map(change).collect() }.coalesce()
     }
 
@@ -147,7 +147,7 @@ impl Units {
     /// Returns a unit's state.
     pub fn of(&self, unit: Unit) -> UnitState {
         let at = self.runs.partition_point(|(run, _)| run.last < unit);
-        self.runs.get(at).map_or(UnitState::Owned, |(_, holding)| *holding)
+        self.runs.get(at).map_or(UnitState::Owned, |(_, state)| *state)
     }
 
     /// Returns the first unowned slot of database 0 at or after `slot`, if any.
@@ -174,19 +174,19 @@ impl Units {
 
     /// Whether the shard may store keys that clients must not see.
     pub(crate) fn hides_keys(&self) -> bool {
-        self.runs.iter().any(|(_, holding)| holding.is_hidden())
+        self.runs.iter().any(|(_, state)| state.is_hidden())
     }
 
     /// Counts a database's locally stored keys that clients must not see.
     pub(crate) fn hidden_keys(&self, view: &View<'_>, db: Db) -> u64 {
-        let hidden = self.runs.iter().filter(|(_, holding)| holding.is_hidden());
+        let hidden = self.runs.iter().filter(|(_, state)| state.is_hidden());
         let units = hidden.flat_map(|(run, _)| run.units()).filter(|unit| unit.db() == db.0);
         let slots = units.flat_map(Unit::slots);
         slots.map(|slot| view.slot_len(db, slot).unwrap_or(0)).sum()
     }
 
-    /// Returns a copy with `run` set to `holding`.
-    pub(crate) fn with(&self, run: UnitRange, holding: UnitState) -> Units {
+    /// Returns a copy with `run` set to `state`.
+    pub(crate) fn with(&self, run: UnitRange, state: UnitState) -> Units {
         let before = self.runs().filter(|(old, _)| old.first < run.first).map(|(old, had)| {
             let last = old.last.get().min(run.first.get() - 1);
             (UnitRange { last: Unit::new(last).unwrap_or(old.last), ..old }, had)
@@ -195,17 +195,17 @@ impl Units {
             let first = old.first.get().max(run.last.get() + 1);
             (UnitRange { first: Unit::new(first).unwrap_or(old.first), ..old }, had)
         });
-        let runs = before.chain([(run, holding)]).chain(behind).collect();
+        let runs = before.chain([(run, state)]).chain(behind).collect();
         Units { runs }.coalesce()
     }
 
     /// Merges adjacent ranges with the same state.
     fn coalesce(self) -> Units {
         let mut runs: Vec<(UnitRange, UnitState)> = Vec::with_capacity(self.runs.len());
-        for (run, holding) in self.runs {
+        for (run, state) in self.runs {
             match runs.last_mut() {
-                Some((last, before)) if *before == holding => last.last = run.last,
-                _ => runs.push((run, holding)),
+                Some((last, before)) if *before == state => last.last = run.last,
+                _ => runs.push((run, state)),
             }
         }
         match &runs[..] {
@@ -362,7 +362,7 @@ pub fn covers_database(db: u64, mut runs: Vec<(u16, u16)>) -> bool {
 /// Returns the ranges of a database's units that this shard serves.
 pub(crate) fn own_units(units: &Units, db: Db) -> Vec<(u16, u16)> {
     let (first, last) = units_of(db.0);
-    let own = units.runs().filter(|(_, holding)| *holding == UnitState::Owned);
+    let own = units.runs().filter(|(_, state)| *state == UnitState::Owned);
     let cut = own.map(|(run, _)| (run.first.get().max(first), run.last.get().min(last)));
     cut.filter(|(first, last)| first <= last).collect()
 }

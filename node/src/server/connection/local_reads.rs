@@ -260,7 +260,7 @@ impl<'g> ReadRun<'g> {
         let Reading { engine, at, authority, .. } = reading;
         match engine.read_or_defer(spec, db, argv, key, authority.touch(session), at, &mut writer) {
             Ok(effects) if effects.deferred => return false,
-            Ok(effects) if effects.elsewhere > 0 => {
+            Ok(effects) if effects.misrouted > 0 => {
                 // Another shard owns the key. Leave the read to the slow path, which reroutes it.
                 out.truncate(from);
                 return false;

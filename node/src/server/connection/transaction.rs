@@ -220,7 +220,7 @@ impl<'a> TransactionRunner<'a> {
             let read = EngineReplies::read(queue.ops(), how, |op, at, w| {
                 read_under_lock(&engine, op, touch, at, w)
             });
-            if read.effects.elsewhere > 0 {
+            if read.effects.misrouted > 0 {
                 return None;
             }
             parts = Some(read).filter(|parts| !parts.deferred);
@@ -244,7 +244,7 @@ impl<'a> TransactionRunner<'a> {
                 TenantPermit::for_read(cairn_protocol::database::tenant(self.caller.session.db))
                     .await;
             parts = tokio::task::spawn_blocking(read).await.ok();
-            if parts.as_ref().is_some_and(|parts| parts.effects.elsewhere > 0) {
+            if parts.as_ref().is_some_and(|parts| parts.effects.misrouted > 0) {
                 return None;
             }
         }

@@ -258,8 +258,8 @@ impl Batch {
                             .push((start, DeferredRead { op: bytes.to_vec(), at, silent }));
                     } else {
                         self.effects += effects;
-                        if effects.elsewhere > 0 {
-                            self.elsewhere.add(upto.steps - 1);
+                        if effects.misrouted > 0 {
+                            self.misrouted.add(upto.steps - 1);
                         }
                         held +=
                             if is_brief(op.command.spec(), op.argv()) { 1 } else { READS_PER_LOCK };
@@ -298,7 +298,7 @@ impl Batch {
     pub(crate) fn discard_replies(&mut self) {
         self.replies.clear();
         self.deferred.clear();
-        self.elsewhere = Misrouted::default();
+        self.misrouted = Misrouted::default();
         self.effects = Effects::default();
     }
 
@@ -318,7 +318,7 @@ impl Batch {
         if self.tenant.is_some() {
             (flags, count) = (flags | TIMED, self.apply_nanos().div_ceil(1000) as usize);
         }
-        if let Misrouted::Steps(steps) = &self.elsewhere
+        if let Misrouted::Steps(steps) = &self.misrouted
             && !steps.is_empty()
         {
             flags |= ELSEWHERE;
@@ -354,7 +354,7 @@ impl Batch {
         let mut rest = payload;
         self.is_unlogged = flags & UNLOGGED != 0;
         if flags & ELSEWHERE != 0 {
-            self.elsewhere = match flags & NUMBERED {
+            self.misrouted = match flags & NUMBERED {
                 0 => Misrouted::ByReply,
                 _ => Misrouted::Steps(take_list(&mut rest)?),
             };
@@ -469,15 +469,15 @@ mod tests {
         let replies = [&text[..], text, b":1\r\n"].concat();
         let ends = [text.len(), 2 * text.len(), replies.len()];
         for (may_number, wanted) in [(true, [false, true, false]), (false, [true, true, false])] {
-            let elsewhere = Misrouted::Steps(vec![1]);
-            let mut there = Batch { replies: replies.clone(), elsewhere, ..Batch::default() };
+            let misrouted = Misrouted::Steps(vec![1]);
+            let mut there = Batch { replies: replies.clone(), misrouted, ..Batch::default() };
             let Answer { flags, mut parts, .. } =
                 there.answer(false, || may_number, Instant::from_nanos(1));
             let mut asked = Batch::default();
             let payload = split_ready(&mut parts, usize::MAX);
             asked.take_answer(flags, &payload).expect("it reads back");
-            let elsewhere = asked.take_misrouted().expect("one is");
-            assert_eq!(elsewhere.marks(&replies, &ends), wanted);
+            let misrouted = asked.take_misrouted().expect("one is");
+            assert_eq!(misrouted.marks(&replies, &ends), wanted);
             let mut told = Vec::new();
             asked.take_replies(&mut told);
             assert_eq!(told, replies);

@@ -184,7 +184,7 @@ impl Batch {
     pub(crate) fn take_recalled(&mut self, recall: Batch) {
         self.reset_for_retry();
         (self.replies, self.split, self.deferred) = (recall.replies, recall.split, recall.deferred);
-        (self.rest, self.elsewhere) = (recall.rest, recall.elsewhere);
+        (self.rest, self.misrouted) = (recall.rest, recall.misrouted);
     }
 }
 

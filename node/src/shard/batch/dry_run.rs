@@ -387,7 +387,7 @@ impl Batch {
             if !body.is_empty() || once.is_some() {
                 let reply = once.map(|_| told.last_reply(is_transaction, self.proto));
                 let kept = reply.as_deref().map(|reply| match reply.len() {
-                    _ if body.is_empty() && dry_run.effects().elsewhere > 0 => {
+                    _ if body.is_empty() && dry_run.effects().misrouted > 0 => {
                         SavedOutcome::WrongShard
                     }
                     len if len > SMALL_REPLY_BYTES && from + len > LOGGED_REPLY_BYTES_MAX => {

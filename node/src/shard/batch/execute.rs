@@ -175,8 +175,8 @@ impl Batch {
         } else {
             self.effects += effects;
         }
-        if effects.elsewhere > 0 {
-            self.elsewhere.add(done.steps);
+        if effects.misrouted > 0 {
+            self.misrouted.add(done.steps);
         }
         if let (Some(spec), Some(code)) =
             (self.commands.get(done.commands), error_code(&self.replies[start..]))
@@ -215,7 +215,7 @@ impl Batch {
         if count == 0 {
             // A single error may replace the whole transaction.
             count = operations(op.argv().get(1).unwrap_or_default()).count();
-            (effects.elsewhere > 0).then(|| self.elsewhere.add(done.steps));
+            (effects.misrouted > 0).then(|| self.misrouted.add(done.steps));
         }
         self.effects += effects;
         // EXEC itself counts as a command if the reply is an array.
@@ -238,7 +238,7 @@ impl Batch {
                 let effects = applying.next(turn.engine(), op, None, &mut Writer::suppressed())?;
                 turn.after_operation(op.command.spec(), step.len as usize);
                 // Its keys may have migrated since the dry run.
-                refusal = refusal.or((effects.elsewhere > 0).then_some(WireError::WrongShard));
+                refusal = refusal.or((effects.misrouted > 0).then_some(WireError::WrongShard));
             }
             Located::Raw([]) => {}
             Located::Raw(_) => applying.skip_kept(),
@@ -249,8 +249,8 @@ impl Batch {
             answer.emit(&mut self.replies, self.split.as_mut(), &mut commands, &mut self.failed);
         (done.commands, done.answers) = (self.commands.len() - commands.len(), done.answers + 1);
         self.effects += told;
-        if told.elsewhere > 0 || refusal.as_ref().is_some_and(WireError::is_wrong_shard) {
-            self.elsewhere.add(done.steps);
+        if told.misrouted > 0 || refusal.as_ref().is_some_and(WireError::is_wrong_shard) {
+            self.misrouted.add(done.steps);
         }
         if let Some(refusal) = refusal {
             self.replies.truncate(start);

@@ -149,12 +149,12 @@ impl Batch {
 
     /// Whether some commands were not executed because another shard owns their keys.
     pub fn is_misrouted(&self) -> bool {
-        self.elsewhere != Misrouted::default()
+        self.misrouted != Misrouted::default()
     }
 
     /// Takes the misrouted steps, if any.
     pub fn take_misrouted(&mut self) -> Option<Misrouted> {
-        self.is_misrouted().then(|| std::mem::take(&mut self.elsewhere))
+        self.is_misrouted().then(|| std::mem::take(&mut self.misrouted))
     }
 
     /// Returns, for each step, whether its reply is suppressed.

@@ -222,7 +222,7 @@ pub fn execute(
     let is_there = is_first || finds();
     let mut reply = Vec::new();
     let effects = applying.next(engine, op, None, &mut Writer::new(&mut reply, proto))?;
-    let found = match effects.elsewhere {
+    let found = match effects.misrouted {
         0 => {
             (is_there && !is_null_reply(&reply)).then(|| DeliveryResult::Reply(Bytes::from(reply)))
         }

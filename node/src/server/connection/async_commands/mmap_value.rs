@@ -129,7 +129,7 @@ impl<'a> MapCommand<'a> {
             let (spec, touch) = (CommandId::StrLen.spec(), self.caller.session.touch);
             let w = &mut Writer::suppressed();
             match engine.read_or_defer(spec, db, Argv::from(&words), None, touch, &at, w) {
-                Ok(effects) if effects.elsewhere == 0 => {
+                Ok(effects) if effects.misrouted == 0 => {
                     self.caller.thread.stats.count_effects(&effects)
                 }
                 _ => return Ok(LocalLookup::Unknown),
