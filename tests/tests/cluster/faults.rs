@@ -58,10 +58,10 @@ fn every_slot_has_one_owner_while_keys_move_and_nodes_are_killed() {
     scene.load(5000);
     scene.cluster_command(&["SHARDS", "6"]);
     scene.pause_for(0..600);
-    let steering = scene.leader();
-    scene.cluster.kill9(steering);
+    let coordinator = scene.leader();
+    scene.cluster.kill9(coordinator);
     scene.pause_for(300..900);
-    scene.cluster.up(steering);
+    scene.cluster.up(coordinator);
     scene.pause_for(0..600);
     let all = scene.up();
     all.iter().for_each(|at| scene.cluster.kill9(*at));

@@ -11,31 +11,23 @@ use crate::scratch::Medium;
 
 pub(super) static FAULTS: &[Fault] = &[
     Fault {
-        name: "spread, steering node killed",
+        name: "reshard, coordinator killed",
         round: |s, _| reshard(s, kill_coordinator),
         ..SHARDS
     },
-    Fault { name: "spread, steering node cut off", round: |s, _| reshard(s, cut_off), ..SHARDS },
-    Fault { name: "spread, steering node paused", round: |s, _| reshard(s, pause), ..SHARDS },
-    Fault { name: "spread, any node killed", round: |s, _| reshard(s, kill_any), ..SHARDS },
-    Fault { name: "spread, bad network", round: |s, _| reshard(s, bad_network), ..SHARDS },
-    Fault { name: "spread, all killed", round: |s, _| reshard(s, kill_all), ..SHARDS },
-    Fault { name: "fourth joins, source killed", round: |s, _| joins(s, kill_source), ..JOINS },
-    Fault { name: "fourth joins, target killed", round: |s, _| joins(s, kill_target), ..JOINS },
-    Fault {
-        name: "fourth joins, steering killed",
-        round: |s, _| joins(s, kill_coordinator),
-        ..JOINS
-    },
+    Fault { name: "reshard, coordinator cut off", round: |s, _| reshard(s, cut_off), ..SHARDS },
+    Fault { name: "reshard, coordinator paused", round: |s, _| reshard(s, pause), ..SHARDS },
+    Fault { name: "reshard, any node killed", round: |s, _| reshard(s, kill_any), ..SHARDS },
+    Fault { name: "reshard, bad network", round: |s, _| reshard(s, bad_network), ..SHARDS },
+    Fault { name: "reshard, all killed", round: |s, _| reshard(s, kill_all), ..SHARDS },
+    Fault { name: "join, source killed", round: |s, _| joins(s, kill_source), ..JOINS },
+    Fault { name: "join, target killed", round: |s, _| joins(s, kill_target), ..JOINS },
+    Fault { name: "join, coordinator killed", round: |s, _| joins(s, kill_coordinator), ..JOINS },
     Fault { name: "drain, source killed", round: |s, _| drain(s, kill_source), ..DRAINS },
     Fault { name: "drain, target killed", round: |s, _| drain(s, kill_target), ..DRAINS },
-    Fault {
-        name: "drain, steering node killed",
-        round: |s, _| drain(s, kill_coordinator),
-        ..DRAINS
-    },
+    Fault { name: "drain, coordinator killed", round: |s, _| drain(s, kill_coordinator), ..DRAINS },
     Fault { name: "drain, all killed", round: |s, _| drain(s, kill_all), ..DRAINS },
-    Fault { name: "evened out, any node killed", round: |s, _| rebalance(s, kill_any), ..DRAINS },
+    Fault { name: "rebalance, any node killed", round: |s, _| rebalance(s, kill_any), ..DRAINS },
     Fault {
         name: "only replica moves, unheard",
         rounds: 3,
@@ -53,14 +45,14 @@ pub(super) static FAULTS: &[Fault] = &[
     },
     Fault { name: "two join at once", spare: 2, round: |s, _| two_join(s), ..SHARDS },
     Fault {
-        name: "spread, a node's disk full",
+        name: "reshard, disk full",
         medium: Medium::File,
         disk_mib: Some(700),
         round: |s, _| disk_full(s),
         ..SHARDS
     },
     Fault {
-        name: "spread, a node's memory full",
+        name: "reshard, memory full",
         adapt: |at, options| options.set("memory", if at == 2 { "48mb" } else { "256mb" }),
         round: |s, _| memory_full(s),
         ..SHARDS
@@ -157,8 +149,8 @@ fn kill(scene: &mut Scenario, fallen: &[usize]) {
 }
 
 fn kill_coordinator(scene: &mut Scenario) {
-    let steering = scene.leader();
-    kill(scene, &[steering]);
+    let coordinator = scene.leader();
+    kill(scene, &[coordinator]);
 }
 
 fn kill_any(scene: &mut Scenario) {
@@ -196,17 +188,17 @@ fn kill_moving(scene: &mut Scenario, source: bool) {
 }
 
 fn cut_off(scene: &mut Scenario) {
-    let steering = scene.leader();
-    scene.switch.isolate(steering);
-    scene.in_minority(&[steering], |scene| scene.pause_for(1000..4000));
+    let coordinator = scene.leader();
+    scene.switch.isolate(coordinator);
+    scene.in_minority(&[coordinator], |scene| scene.pause_for(1000..4000));
     scene.switch.heal();
 }
 
 fn pause(scene: &mut Scenario) {
-    let steering = scene.leader();
-    scene.freeze(steering);
+    let coordinator = scene.leader();
+    scene.freeze(coordinator);
     scene.pause_for(100..3000);
-    scene.signal(steering, "CONT");
+    scene.signal(coordinator, "CONT");
 }
 
 fn bad_network(scene: &mut Scenario) {
