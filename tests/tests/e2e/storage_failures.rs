@@ -11,6 +11,7 @@ use cairn_store::media::MEDIUM_FAILED_EXIT_CODE;
 use cairn_tests::external_programs;
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::{Node, NodeOptions, is_healthy, standalone_node};
+use cairn_tests::node_log::Fault;
 use cairn_tests::process;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -61,7 +62,7 @@ fn ended_saying(node: Node, parts: &[&str]) -> NodeOptions {
 fn a_pool_cut_under_a_running_node_stops_it_with_file_and_offset() {
     for medium in Medium::ALL {
         let scratch = Scratch::new(medium);
-        let node = NodeOptions::new(scratch.path()).start();
+        let node = NodeOptions::new(scratch.path()).expecting(Fault::Corruption).start();
         load(&node);
         let pool = scratch.path().join("shard-0.pool");
         let whole = fs::metadata(&pool).expect("a pool").len();
@@ -84,7 +85,8 @@ fn a_pool_cut_under_a_running_node_stops_it_with_file_and_offset() {
 #[test]
 #[ignore = "slow"]
 fn a_pool_truncated_inside_a_page_stops_checkpoints() {
-    let (scratch, node) = standalone_node();
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).expecting(Fault::Corruption).start();
     load(&node);
     let pool = scratch.path().join("shard-0.pool");
     let whole = fs::metadata(&pool).expect("a pool").len();
