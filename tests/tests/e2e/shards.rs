@@ -202,6 +202,20 @@ fn a_standalone_node_reshards_under_load_and_restarts_intact() {
     check(&mut conn, &[("SELECT 3", "OK"), ("DBSIZE", "3"), ("GET b", "2")]);
 }
 
+#[test]
+#[ignore = "slow"]
+fn a_migration_between_two_watches_of_one_slot_aborts_the_transaction() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).set("memory", "512mb").start();
+    let mut conn = node.connect();
+    check(&mut conn, &[("WATCH {a}1", "OK")]);
+    check(&mut node.connect(), &[("CAIRN.CLUSTER SHARDS 4", "*")]);
+    await_sharded(node.address(), 4, TIMEOUT);
+    check(&mut conn, &[("WATCH {a}2", "OK"), ("MULTI", "OK"), ("SET {a}1 mine", "QUEUED")]);
+    assert!(conn.call(&["EXEC"]).expect("answered").is_null());
+    check(&mut conn, &[("EXISTS {a}1", "0")]);
+}
+
 fn sharded_node(scratch: &Scratch) -> Node {
     let node = NodeOptions::new(scratch.path()).set("memory", "512mb").set("shards", "4").start();
     await_sharded(node.address(), 4, TIMEOUT);

@@ -81,10 +81,7 @@ impl Connection {
                 self.routes.current().is_none_or(|current| current.shard() == watched.shard());
             if !is_same_shard && queue.engine_commands().next().is_some() {
                 let mut w = Writer::new(&mut scratch.out, proto);
-                // The watched keys may have migrated and changed unnoticed.
-                let is_known =
-                    self.caller.thread.shared.shards.version() == self.watch.shards_version();
-                match !is_known || self.routes.table().is_some_and(|table| table.is_moving) {
+                match self.watch.may_have_migrated(&self.routes) {
                     true => return self.answer_watch_conflict(scratch, &queue).await,
                     false => w.error(&WireError::CrossSlot),
                 }

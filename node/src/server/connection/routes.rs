@@ -105,11 +105,17 @@ impl Routes {
         self.table.as_ref().map(|(_, table)| &**table)
     }
 
+    /// Returns the version of the cached routing table.
+    #[inline]
+    pub(super) fn table_version(&self) -> u64 {
+        self.table.as_ref().map_or(0, |(version, _)| *version)
+    }
+
     /// Refreshes the cached routing table.
     #[inline]
     pub(super) fn refresh_table(&mut self) {
         let shards = &self.shared.shards;
-        if self.table.as_ref().map_or(0, |(version, _)| *version) == shards.version() {
+        if self.table_version() == shards.version() {
             return;
         }
         let version = shards.version();

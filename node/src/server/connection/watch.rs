@@ -16,8 +16,8 @@ use crate::server::commands::{self, FollowUp};
 pub(super) struct LeaderWatch {
     /// The shard of the watched keys.
     route: Option<ShardRoute>,
-    /// The [`Shards::version`](crate::routing::Shards::version) at the time of the WATCH.
-    shards_version: u64,
+    /// The version of the table that routed the first WATCH.
+    table_version: u64,
     /// Another node may hold WATCH state for this client.
     is_remote: bool,
     /// The task that clears the WATCH state on that node.
@@ -29,8 +29,10 @@ impl LeaderWatch {
         self.route.as_ref()
     }
 
-    pub(super) fn shards_version(&self) -> u64 {
-        self.shards_version
+    /// Whether the watched keys may have moved to another shard, and changed there unnoticed.
+    pub(super) fn may_have_migrated(&self, routes: &Routes) -> bool {
+        routes.table_version() != self.table_version
+            || routes.table().is_some_and(|table| table.is_moving)
     }
 
     pub(super) fn has_unwatch_task(&self) -> bool {
@@ -51,10 +53,15 @@ impl LeaderWatch {
         argv: Argv<'_>,
     ) -> FollowUp {
         let (shard, spec) = (routes.current_route(), CommandId::Watch.spec());
-        if let Some(watched) = self.route.as_ref().filter(|_| caller.session.watching.is_some())
+        if let (Some(watched), Some(watching)) = (&self.route, &mut caller.session.watching)
             && watched.shard() != shard.shard()
         {
-            caller.writer(&mut scratch.out).error(&WireError::CrossSlot);
+            if self.may_have_migrated(routes) {
+                watching.is_broken = true;
+                caller.writer(&mut scratch.out).ok();
+            } else {
+                caller.writer(&mut scratch.out).error(&WireError::CrossSlot);
+            }
             return FollowUp::Continue;
         }
         let first = caller.session.watching.is_none();
@@ -72,7 +79,9 @@ impl LeaderWatch {
             watching.is_broken |= !shard.watch(session_id, db, argv, first).await;
         }
         self.route = Some(shard);
-        self.shards_version = caller.thread.shared.shards.version();
+        if first {
+            self.table_version = routes.table_version();
+        }
         after
     }
 
