@@ -304,7 +304,8 @@ fn a_newer_wire_is_refused_with_both_versions_named() {
     });
     roll.cluster.kill9(2);
     roll.cluster.wipe(2);
-    let newcomer = roll.cluster.options(2).within(&["timeout", "5"]);
+    // A joining node logs why its peers refuse it after ten seconds.
+    let newcomer = roll.cluster.options(2).within(&["timeout", "15"]);
     roll.under_load(2, "a newcomer of a newer wire", |_| {
         let told = newcomer.try_start().expect_err("it is not let in").text;
         assert!(both_named(&told), "{told}");
