@@ -37,7 +37,7 @@ pub use base::failure::{Fatal, PANICKED, catch_panic};
 pub use base::seeded_rng::OpEnv;
 pub use capacity::effort::risk::{Risk, is_slow_read};
 pub use capacity::effort::{is_amplifying, is_amplifying_command};
-pub use capacity::eviction::{EvictingKeys, Eviction, Victims};
+pub use capacity::eviction::{Evictable, EvictingKeys, Eviction, Victims};
 pub use capacity::limit_forecast::{Forecast, ForecastContext, can_speculate, forks, redefines};
 pub use capacity::space_estimate::{Estimate, demand_at_most, required_reserve};
 pub use capacity::speculation::Shortage;
@@ -47,7 +47,7 @@ pub use commands::databases::names::{NamesChange, UNKNOWN_NAME, VACANT_NAME};
 pub use commands::internal::{
     StageChunk, denied_by, encode_clock, encode_deny, encode_drop_stages, encode_evict,
     encode_expire, encode_expire_fields, encode_fill_limit, encode_limits, encode_memory,
-    encode_reclaim, encode_stage, encode_upgrade, encode_upgrade_5,
+    encode_reclaim, encode_shared_limit, encode_stage, encode_upgrade, encode_upgrade_5,
 };
 pub use commands::keys::parse_slots_reply;
 pub use commands::snapshots::{check_create, check_rollback};
@@ -68,6 +68,7 @@ pub use keyspace::database_names;
 pub use keyspace::database_rules::may_access_without_write;
 pub use keyspace::dedup::{SMALL_REPLY_BYTES, SavedOutcome, tenant_dedup_bytes};
 pub use keyspace::eviction_policy::EvictionPolicy;
+pub use keyspace::imported_accesses::append_accesses;
 pub use keyspace::key_counts::KeyCounts;
 pub use keyspace::ownership::{
     UnitState, Units, UnitsChange, covers_database, cross_shard_error, databases_in, encode_put,

@@ -1,14 +1,19 @@
 //! Background eviction, and changes of the memory limit.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_engine::{EvictingKeys, Victims, encode_memory};
 use cairn_protocol::command::CommandId;
 
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::ops::{clock, entropy};
+use crate::routing::router::Router;
 use crate::routing::shard_client::ShardClient;
+use crate::shard::batch::Submission;
 use crate::shard::eviction::push_evictions;
 use crate::shard::replica::Replica;
+use crate::shard::replica::node_memory::report::EvictionRequest;
 
 /// Time budget per tick, as for active expiry.
 const TIME_BUDGET: Duration = Duration::from_millis(25);
@@ -19,17 +24,49 @@ async fn shrink(client: &mut ShardClient<'_>, limit_bytes: u64, at_most: Option<
     let start = clock::now();
     while at_most.is_none_or(|most| start.elapsed() < most) {
         let victims = next_victims(client.replica(), limit_bytes);
-        if victims.is_empty() || client.is_lost() {
-            return;
-        }
-        push_evictions(&mut client.batch(), &victims);
-        client.run().await;
-        let effects = client.batch().take_replies(&mut Vec::new());
-        if effects.evicted == 0 {
-            // The replica has stopped, or the keys were already deleted.
+        if !evict(client, &victims).await {
             return;
         }
     }
+}
+
+/// Returns false if nothing was evicted: the replica has stopped, or the keys are gone already.
+async fn evict(client: &mut ShardClient<'_>, victims: &Victims) -> bool {
+    if victims.is_empty() || client.is_lost() {
+        return false;
+    }
+    push_evictions(&mut client.batch(), victims);
+    client.run().await;
+    client.batch().take_replies(&mut Vec::new()).evicted > 0
+}
+
+/// Evicts what the shard's nodes ask for, whenever this node leads it. Never returns.
+pub async fn serve_requests(router: Arc<Router>, stats: Arc<Stats>) {
+    let (replica, mut submission) = (router.replica(), Submission::new());
+    loop {
+        replica.eviction_requested().notified().await;
+        let Some(memory) = replica.memory() else { continue };
+        let pending = || memory.node.ledger().pending_eviction(replica.shard());
+        let mut client = ShardClient::new(&router, 0, &stats, &mut submission);
+        while let Some(request) = pending().filter(|_| replica.leads()) {
+            replica.wait_for_engine().await;
+            let victims = requested_victims(replica, request);
+            if !evict(&mut client, &victims).await {
+                break;
+            }
+            memory.node.ledger().record_eviction(replica.shard(), victims.bytes());
+        }
+    }
+}
+
+fn requested_victims(replica: &Replica, request: EvictionRequest) -> Victims {
+    let (rules, engine) = (replica.eviction(), replica.read());
+    let draw = (replica.wall_ms(), replica.executor().seed());
+    let victims = match request.is_for_tenant {
+        true => engine.choose_victims(rules, request.bytes, draw, &EvictingKeys::default()),
+        false => engine.choose_shared_victims(rules, request.bytes, draw),
+    };
+    victims.unwrap_or_default()
 }
 
 /// Returns the next batch of keys to evict to meet `limit_bytes`.
@@ -46,7 +83,12 @@ fn next_victims(replica: &Replica, limit_bytes: u64) -> Victims {
 
 /// Evicts data above the limit, for example after a restart with a lower limit.
 pub async fn evict_excess(client: &mut ShardClient<'_>) {
-    let limit_bytes = client.replica().read().store().limit_bytes();
+    let replica = client.replica();
+    if replica.memory().is_some() || !replica.read().units().owns_all() {
+        // The shard's nodes request its evictions.
+        return;
+    }
+    let limit_bytes = replica.read().store().limit_bytes();
     shrink(client, limit_bytes, Some(TIME_BUDGET)).await;
 }
 

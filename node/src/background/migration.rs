@@ -10,13 +10,14 @@
 //! slot that the map assigns to it, and accepts no other slot before that. Client commands then
 //! keep them current ([`cairn_engine::Redefinition`]).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_engine::system_records::{SystemRecord, scan_skipping_large_slots};
 use cairn_engine::{
-    Definitions, IndexSurvey, MigrationSink, Touch, UnitState, Units, UnitsChange, databases_in,
-    encode_changes, encode_dedup_records, encode_put, encode_units,
+    Definitions, IndexSurvey, MigrationSink, Touch, UnitState, Units, UnitsChange, append_accesses,
+    databases_in, encode_changes, encode_dedup_records, encode_put, encode_units,
 };
 use cairn_protocol::command::CommandId;
 use cairn_protocol::compat::Rule;
@@ -31,6 +32,7 @@ use futures_util::future::join;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{Receiver, channel};
 
+use super::migration_space::{self, Obstacle};
 use crate::ops::backoff::Backoff;
 use crate::ops::metrics::{Metrics, ThreadMetrics as Stats};
 use crate::raft::runtime::Executor;
@@ -41,9 +43,14 @@ use crate::routing::{ShardRoute, Shards, large_write_staging};
 use crate::shard::batch::{Submission, error_code};
 use crate::shard::pinned_read::PinnedRoot;
 use crate::shard::replica::Replica;
+use crate::shard::replica::node_memory::reserve_bytes;
 
 /// Interval between checks for pending migrations.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The same while the map has none.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// A migration is reported as blocked once it has failed for this long.
+const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 /// Maximum size of a chunk: the units that migrate in one step. Databases other than 0 always
 /// migrate whole.
 const CHUNK_BYTES: u64 = 8 << 20;
@@ -119,31 +126,39 @@ impl Migrator {
     /// Runs migrations for as long as the node has a replica of the shard.
     pub async fn run(mut self) {
         let (mut last_error, mut backoff) = (String::new(), Backoff::slow());
+        let (mut tables, mut progressed_at) = (self.shards.changes(), self.executor().now());
         loop {
             // Exit only when the replica stops, not when it leaves the routing table: it may be put
             // back, and no new migrator would be started.
             if self.replica().stop_reason().is_some() {
                 return;
             }
-            let pause = match self.migrate_chunk().await {
-                Ok(true) => {
-                    backoff.reset();
-                    continue;
-                }
-                Ok(false) => {
-                    backoff.reset();
-                    POLL_INTERVAL
-                }
-                Err(why) => {
-                    if why != last_error {
-                        let shard = self.replica().shard();
-                        tracing::warn!("key migration from shard {shard} is delayed: {why}");
-                        last_error = why;
-                    }
-                    backoff.next_delay()
-                }
+            let migrated = self.migrate_chunk().await;
+            let now = self.executor().now();
+            if migrated.is_ok() {
+                progressed_at = now;
+                backoff.reset();
+            }
+            let obstacle = migrated.clone().err().filter(|_| now - progressed_at >= BLOCKED_AFTER);
+            if let Some(why) = obstacle.as_ref().filter(|why| **why != last_error) {
+                let shard = self.replica().shard();
+                tracing::warn!("key migration from shard {shard} is delayed: {why}");
+                last_error.clone_from(why);
+            }
+            if let Some(memory) = self.replica().memory() {
+                *memory.migration_obstacle.lock() = obstacle;
+            }
+            let pause = match migrated {
+                Ok(true) => continue,
+                Ok(false) if self.shards.table().is_moving => POLL_INTERVAL,
+                Ok(false) => IDLE_INTERVAL,
+                Err(_) => backoff.next_delay(),
             };
-            self.executor().sleep(pause).await;
+            tokio::select! {
+                biased;
+                _ = tables.changed() => {}
+                () = self.executor().sleep(pause) => {}
+            }
         }
     }
 
@@ -178,55 +193,103 @@ impl Migrator {
         if self.settled.as_ref().is_some_and(is_same) {
             return Ok(false);
         }
-        let is_own = |unit| units.of(unit) == UnitState::Owned;
-        let Some((run, to)) = self.next_chunk(&table.map, is_own) else {
+        // Units only go to newer shards, which have higher numbers. A map that names an older one is
+        // out of date: this node's replica of the first shard may lag.
+        let own = self.replica().shard();
+        let ranges = table.map.owned().iter().filter(|owned| owned.shard > own);
+        let mut leaving = Vec::new();
+        for owned in ranges {
+            let held = units.runs().filter(|(_, state)| *state == UnitState::Owned);
+            leaving.extend(held.filter_map(|(run, _)| {
+                let (first, last) = (run.first.max(owned.run.first), run.last.min(owned.run.last));
+                Some((UnitRange::new(first.get(), last.get())?, owned.shard))
+            }));
+        }
+        if leaving.is_empty() {
             self.settled = Some((revision, units));
             return Ok(false);
-        };
+        }
         if !self.replica().read().store().snapshots().is_ok_and(|all| all.is_empty()) {
             return Err("snapshots block the migration: drop them".to_owned());
         }
-        let arrival = self.run_order(&self.route(to)?, run).await?;
-        if arrival == RunOrder::Deferred {
+        let Some((run, to, arrival)) = self.next_chunk(&table.map, leaving).await? else {
             return Ok(false);
-        }
+        };
         let moved = self.migrate_live(run, to, arrival).await;
         self.chunk_bytes = next_chunk_bytes(self.chunk_bytes, moved.as_ref().err());
         moved.map(|()| true)
     }
 
-    /// Returns the next run (range of units) to migrate, and its target shard.
-    fn next_chunk(
+    /// Returns the first chunk of the `leaving` ranges that can start now, and its target shard.
+    /// Fails if there is none, and some lack space.
+    async fn next_chunk(
         &self,
         map: &ShardMap,
-        is_own: impl Fn(Unit) -> bool,
-    ) -> Option<(UnitRange, ShardId)> {
-        let own = self.replica().shard();
-        // Units only go to newer shards, which have higher numbers. A map that names an older one is out of date: this
-        // node's replica of the first shard may lag.
-        let owned = map.owned().iter().filter(|owned| owned.shard > own);
-        let mut units = owned.flat_map(|owned| owned.run.units().map(|unit| (unit, owned.shard)));
-        let (first, to) = units.find(|(unit, _)| is_own(*unit))?;
-        let weight = self.weight();
-        let engine = self.replica().read();
-        let (view, mut bytes, mut last) = (engine.store().view(), 0, first);
-        let behind = units.take(usize::from(CHUNK_UNITS));
-        for (unit, shard) in behind {
-            let load = unit.slots().map(|slot| view.slot_load(Db(unit.db()), slot));
-            bytes += load.map(|load| load.map_or(0, |(_, bytes)| bytes * weight)).sum::<u64>();
+        leaving: Vec<(UnitRange, ShardId)>,
+    ) -> Result<Option<(UnitRange, ShardId, RunOrder)>, String> {
+        let Some(budget) = self.replica().memory().and_then(|memory| memory.budget()) else {
+            return Ok(None);
+        };
+        // All sources may have a chunk in transit on the same node.
+        let migrating = map.owned().iter().filter(|owned| owned.shard != owned.before);
+        let sources: BTreeSet<ShardId> = migrating.map(|owned| owned.before).collect();
+        let share_bytes = reserve_bytes(budget.node_bytes) / sources.len().max(2) as u64;
+        let max_bytes = share_bytes.clamp(MIN_CHUNK_BYTES, self.chunk_bytes);
+        let mut blocked = None;
+        for (range, to) in leaving {
+            let mut rest = Some(range);
+            while let Some(range) = rest.take() {
+                let run = self.first_chunk(range, max_bytes);
+                match self.check_space(map, run, to) {
+                    Ok(()) => match self.run_order(&self.route(to)?, run).await? {
+                        RunOrder::Deferred => {}
+                        order => return Ok(Some((run, to, order))),
+                    },
+                    Err(Obstacle { reason, is_oversized }) => {
+                        blocked.get_or_insert(format!(
+                            "{run} cannot migrate to shard {to}, because {reason}"
+                        ));
+                        rest = UnitRange::new(run.last.get() + 1, range.last.get())
+                            .filter(|_| is_oversized);
+                    }
+                }
+            }
+        }
+        blocked.map_or(Ok(None), Err)
+    }
+
+    /// Returns the first unit of `range`, and as many more as fit in `max_bytes`.
+    fn first_chunk(&self, range: UnitRange, max_bytes: u64) -> UnitRange {
+        let (weight, engine) = (self.weight(), self.replica().read());
+        let (view, mut bytes) = (engine.store().view(), 0);
+        let slots = range.units().take(usize::from(CHUNK_UNITS)).filter(|unit| unit.db() == 0);
+        let fitting = slots.take_while(|&unit| {
+            bytes += unit.slots().map(|slot| view.slot_bytes(Db(0), slot) * weight).sum::<u64>();
             let families =
                 databases_in(&view, UnitRange { first: unit, last: unit }).unwrap_or_default();
             bytes += families
                 .iter()
                 .map(|db| view.bytes_with_derived(*db) + DATABASE_BYTES)
                 .sum::<u64>();
-            let follows = unit.get() == last.get() + 1 && unit.db() == 0 && first.db() == 0;
-            if !follows || shard != to || !is_own(unit) || bytes > self.chunk_bytes {
-                break;
-            }
-            last = unit;
-        }
-        Some((UnitRange { first, last }, to))
+            bytes <= max_bytes
+        });
+        UnitRange { last: fitting.last().unwrap_or(range.first), ..range }
+    }
+
+    /// Checks that the running nodes of shard `to` have space for `run`.
+    fn check_space(&self, map: &ShardMap, run: UnitRange, to: ShardId) -> Result<(), Obstacle> {
+        let (Some(memory), Some(target)) = (self.replica().memory(), map.shards.get(&to)) else {
+            return Ok(());
+        };
+        let bytes = self.replica().read().bytes_in_units(run);
+        target.nodes.iter().try_for_each(|&node| {
+            let holds_source = self.replica().raft.has_member(node);
+            let load = match node == self.shards.node() {
+                true => Some(memory.node.ledger().load()),
+                false => memory.node.ledger().load_of(node),
+            };
+            load.map_or(Ok(()), |load| migration_space::check(node, &load, holds_source, bytes))
+        })
     }
 
     /// Returns the factor by which search indexes increase the cost of migrating this shard's keys.
@@ -474,7 +537,8 @@ impl Migrator {
         may_throttle: bool,
     ) -> Result<usize, String> {
         let mut copied = 0;
-        while let Some(MigrationBatch { ops, count }) = bodies.recv().await {
+        while let Some(MigrationBatch { mut ops, count }) = bodies.recv().await {
+            self.append_accesses(&mut ops);
             let start = self.executor().now();
             let mut left = vec![ops];
             while let Some(ops) = left.pop() {
@@ -495,6 +559,14 @@ impl Migrator {
             }
         }
         Ok(copied)
+    }
+
+    /// Adds the access metadata of a batch's keys, if eviction may need it.
+    fn append_accesses(&self, ops: &mut Vec<u8>) {
+        let (engine, now_ms) = (self.replica().read_data(), self.replica().wall_ms());
+        if engine.needs_recency() && engine.store().supports(Rule::SharedLimit) {
+            append_accesses(ops, &engine.store().view(), engine.recency(), now_ms);
+        }
     }
 
     /// Executes one batch on the target.

@@ -107,10 +107,14 @@ impl Service {
     /// Passes a status request or admin command to the shard manager.
     async fn ask_shard_manager(
         manager: Option<Arc<ShardManager>>,
+        from: NodeId,
         ask: PeerRequest,
     ) -> Result<Reply, Refused> {
         let answer = match (manager, ask) {
             (Some(manager), PeerRequest::Admin(command)) => manager.serve_admin(&command).await,
+            (Some(manager), PeerRequest::MemoryReport(report)) => {
+                Some(manager.serve_memory_report(from, &report))
+            }
             (Some(manager), _) => Some(manager.status_reply()),
             _ => None,
         };
@@ -243,8 +247,15 @@ impl Handler for Service {
                 if ask == PeerRequest::Report {
                     return ready(self.report(from));
                 }
-                if matches!(ask, PeerRequest::NodeStatus | PeerRequest::Admin(_)) {
-                    return Box::pin(Service::ask_shard_manager(self.manager.get().cloned(), ask));
+                if matches!(
+                    ask,
+                    PeerRequest::NodeStatus | PeerRequest::MemoryReport(_) | PeerRequest::Admin(_)
+                ) {
+                    return Box::pin(Service::ask_shard_manager(
+                        self.manager.get().cloned(),
+                        from,
+                        ask,
+                    ));
                 }
                 if let PeerRequest::ReadIndex(read_index) = ask {
                     let shards = self.shards.get().cloned();

@@ -194,8 +194,10 @@ fn check_fits(
     // Without a local replica, the leader checks the size.
     let Some(replica) = replica else { return Ok(()) };
     let engine = replica.read_data();
-    let (store, limit_bytes) = (engine.store(), engine.store().limit_bytes());
-    let fits = limit_bytes == 0 || len_bytes as u64 <= store.admitted_bytes(limit_bytes);
+    // The logged limit of an idle shard may be out of date.
+    let budget = replica.memory().and_then(|memory| memory.budget());
+    let max_bytes = budget.map(|it| it.node_bytes).or(engine.store().content_bytes_max());
+    let fits = max_bytes.is_none_or(|max_bytes| len_bytes as u64 <= max_bytes);
     if fits { Ok(()) } else { Err(WireError::OutOfMemory) }
 }
 

@@ -162,6 +162,7 @@ impl Router {
             // here, answer it like an empty batch.
             PeerRequest::Report
             | PeerRequest::NodeStatus
+            | PeerRequest::MemoryReport(_)
             | PeerRequest::Admin(_)
             | PeerRequest::Artifacts(_)
             | PeerRequest::Feed { .. } => Ok(done()),

@@ -187,6 +187,17 @@ pub(super) fn may_add(op: &OpRef<'_>) -> bool {
     }
 }
 
+/// Whether a batch imports keys from another shard.
+pub(crate) fn is_import(batch: &Batch) -> bool {
+    batch.commands().first().is_some_and(|spec| spec.id == CommandId::InternalUnits)
+}
+
+/// Whether a batch may add data that counts against the node's memory.
+pub(crate) fn needs_memory(batch: &Batch) -> bool {
+    let adds = |op: OpRef<'_>| op.command == CommandId::InternalStage || may_add(&op);
+    !is_import(batch) && (batch.has_scripts() || operations(batch.writes()).flatten().any(adds))
+}
+
 /// Whether a cheap check shows that an entry applies quickly.
 pub(crate) fn is_quick(engine: &Engine, entry: &Entry<'_>, bytes: u64) -> bool {
     let count = leaf_operations(entry.ops()).try_fold(0, |count, op| {

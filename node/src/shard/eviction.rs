@@ -8,10 +8,11 @@ use cairn_protocol::command::{AnsweredBy, CommandId};
 use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::Epoch;
 use cairn_protocol::op::{OpRef, operations};
-use cairn_store::{Demand, SpaceReserve, Store};
+use cairn_store::{Demand, SpaceReserve, Store, pool_bytes};
 
 use super::batch::{Batch, Submission};
 use crate::shard::capacity;
+use crate::shard::replica::node_memory::Budget;
 
 /// Extra bytes evicted, so that not every entry evicts and underestimated writes still fit. Kept
 /// small because writers wait: choosing a few hundred keys takes a millisecond.
@@ -31,18 +32,31 @@ const CACHE_DIVISOR: u64 = 2;
 /// While a cache has snapshots, its pool may grow by an extra 1/N of the memory limit.
 const BORROW_DIVISOR: u64 = 2;
 
-/// Returns a cache's extra pool capacity. A snapshot of a full cache pins all keys, so eviction
-/// frees no space for new ones.
-pub(crate) fn borrowed_bytes(engine: &Engine) -> u64 {
+/// Whether the pool of a cache gets extra capacity. A snapshot of a full cache pins all keys, so
+/// eviction frees no space for new ones.
+fn borrows_for_snapshots(engine: &Engine) -> bool {
     let store = engine.store();
     let has_snapshots = store.newest_snapshot() != Epoch(0) || store.usage().kept_bytes > 0;
     // The pool of a member on an older build would not grow.
     let may_grow = store.supports(Rule::WriteAdmission) && !store.is_storage_full();
-    if has_snapshots && engine.evicts() && may_grow {
-        store.limit_bytes() / BORROW_DIVISOR
-    } else {
-        0
+    has_snapshots && engine.evicts() && may_grow
+}
+
+/// Returns the pool's capacity beyond what its limit provides: for a cache's snapshots, or for
+/// imports, which bypass the limit.
+pub(crate) fn borrowed_bytes(engine: &Engine) -> u64 {
+    match () {
+        () if engine.units().is_importing() => engine.store().shared_limit_bytes(),
+        () if borrows_for_snapshots(engine) => engine.store().limit_bytes() / BORROW_DIVISOR,
+        () => 0,
     }
+}
+
+/// Returns the part of a limit that provides `capacity_bytes` of pool.
+pub(crate) fn limit_for(engine: &Engine, capacity_bytes: u64) -> u64 {
+    const UNIT_BYTES: u64 = 64;
+    let borrowed = if borrows_for_snapshots(engine) { UNIT_BYTES / BORROW_DIVISOR } else { 0 };
+    capacity_bytes / (pool_bytes(UNIT_BYTES) - pool_bytes(0) + borrowed) * UNIT_BYTES
 }
 
 /// The projected effect of an entry in flight on memory use.
@@ -112,17 +126,19 @@ pub(crate) struct EvictionPlan {
     pub for_reserve_bytes: u64,
 }
 
-/// Chooses the evictions for `writes`, allowing for the entries `in_flight`.
+/// Chooses the evictions for `writes`, allowing for the entries `in_flight`. With a `budget`, the
+/// shard's nodes request evictions separately.
 pub(crate) fn choose<'a>(
     engine: &Engine,
     rules: Eviction,
+    budget: Option<Budget>,
     reserve: &mut Reserve,
     (now_ms, seed): (u64, u64),
     writes: impl Iterator<Item = u64>,
     in_flight: impl Iterator<Item = &'a ProjectedUsage> + Clone,
 ) -> EvictionPlan {
     let store = engine.store();
-    let whole = store.admitted_bytes(store.limit_bytes());
+    let whole = store.content_bytes_max().unwrap_or(0);
     let mut wanted =
         EvictionPlan { need: writes.sum::<u64>().min(whole), ..EvictionPlan::default() };
     if wanted.need == 0 && store.fits_limit(0) {
@@ -131,7 +147,11 @@ pub(crate) fn choose<'a>(
     let coming: u64 = in_flight.clone().map(|entry| entry.need).sum();
     let going: u64 = in_flight.clone().map(|entry| entry.freed).sum();
     let more = (wanted.need + AHEAD_BYTES).min(whole).saturating_add(coming);
-    wanted.short = store.overflow_bytes(store.limit_bytes(), more).saturating_sub(going);
+    let budget = budget.filter(|_| store.supports(Rule::WriteAdmission));
+    wanted.short = match budget {
+        None => store.overflow_bytes(store.limit_bytes(), more).saturating_sub(going),
+        Some(budget) => budget.over_cap_bytes.saturating_sub(going),
+    };
     let space_bytes = match reserve.shortfall_bytes(store, coming, going) {
         0 => 0,
         short_bytes => short_bytes + AHEAD_BYTES,
@@ -224,6 +244,9 @@ pub(crate) fn evict(
 
 /// Returns the memory that a batch may need, including its delivery attempts.
 pub(crate) fn need(engine: &Engine, batch: &Batch, evicts_afterwards: bool) -> u64 {
+    if capacity::is_import(batch) {
+        return 0;
+    }
     if evicts_afterwards {
         // Count only the batch's own size. If it adds more, keys are evicted after it is applied.
         let adds = |op: OpRef<'_>| {

@@ -28,6 +28,7 @@ mod key_event_feed;
 mod leadership;
 mod log_retention;
 mod membership_change;
+pub mod node_memory;
 mod peer_requests;
 mod pool;
 mod pool_space;
@@ -391,6 +392,9 @@ impl Replica {
         let engine = self.read();
         engine.recency().set_policy(rules.policy.recency());
         engine.set_evicts(rules.is_on());
+        if let Some(memory) = self.memory() {
+            memory.node.changed.notify_one();
+        }
     }
 
     /// Stops the replica permanently and notifies the node. Pending and later requests fail with

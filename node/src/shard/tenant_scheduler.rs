@@ -127,7 +127,8 @@ impl TenantPermit {
         replica.wait_for_data().await;
         let engine = replica.read_data();
         submission.batch().assess_index_cost(&engine);
-        if engine.is_above_share(Db(tenant)) {
+        let budget = replica.memory().and_then(|memory| memory.budget());
+        if engine.is_above_share(Db(tenant), budget.map(|it| it.tenant_share_bytes)) {
             submission.batch().bar_growth();
         }
         if submission.batch().is_risky() {

@@ -21,6 +21,22 @@ pub const fn limit_within(pool_bytes: u64) -> u64 {
 }
 
 impl Store {
+    /// The number of the setting that holds [`Self::shared_limit_bytes`].
+    pub const SHARED_LIMIT_SETTING: usize = 12;
+
+    /// Returns the limit that this shard shares with others, which is the memory of its smallest
+    /// node, or 0 if there is none.
+    pub fn shared_limit_bytes(&self) -> u64 {
+        self.view().setting(Self::SHARED_LIMIT_SETTING).unwrap_or(0)
+    }
+
+    /// Returns how much content the shard could hold if it had its nodes to itself, or `None`
+    /// without a limit.
+    pub fn content_bytes_max(&self) -> Option<u64> {
+        (self.limit_bytes > 0)
+            .then(|| self.admitted_bytes(self.limit_bytes).max(self.shared_limit_bytes()))
+    }
+
     /// Returns the shard's replicated memory limit, or 0 if it has not been set.
     pub fn limit_bytes(&self) -> u64 {
         self.limit_bytes

@@ -197,6 +197,9 @@ pub enum PeerRequest {
     Report,
     /// Return the node's capacity and usage, and the shards that it leads.
     NodeStatus,
+    /// Record the sender's memory usage and grants. Served by any node. Older builds read this as
+    /// [`PeerRequest::NodeStatus`].
+    MemoryReport(Bytes),
     /// Run an operator's resharding or placement command, given as text. The reply has `count` 1
     /// and the reason if it was rejected, and otherwise the result.
     Admin(Bytes),
@@ -374,6 +377,9 @@ impl From<PeerRequest> for Forward {
             PeerRequest::NodeStatus => {
                 Forward { kind: ForwardKind::Read, count: 0, ..note(0, STANDING, Bytes::new()) }
             }
+            PeerRequest::MemoryReport(report) => {
+                Forward { kind: ForwardKind::Read, count: 0, ..note(0, STANDING, report) }
+            }
             PeerRequest::Admin(order) => Forward { count: 0, ..note(0, ORDER, order) },
             PeerRequest::Artifacts(request) => Forward { count: 0, ..note(0, ARTIFACTS, request) },
             PeerRequest::Stuck(at) => {
@@ -428,7 +434,8 @@ impl From<Forward> for PeerRequest {
             () if has(USES) => PeerRequest::KeyAccesses(payload),
             () if has(USERS) => PeerRequest::Users { changes: session },
             () if has(REPORT) => PeerRequest::Report,
-            () if has(STANDING) => PeerRequest::NodeStatus,
+            () if has(STANDING) && payload.is_empty() => PeerRequest::NodeStatus,
+            () if has(STANDING) => PeerRequest::MemoryReport(payload),
             () if has(ARTIFACTS) => PeerRequest::Artifacts(payload),
             () if has(STUCK) => PeerRequest::Stuck(payload),
             () if has(RECENCY) => PeerRequest::Recency {
@@ -536,6 +543,7 @@ mod tests {
             (PeerRequest::KeyAccesses(Bytes::from_static(b"one use.")), 1 << 18, 0),
             (PeerRequest::Users { changes: 9 }, 1 << 19, 9),
             (PeerRequest::NodeStatus, 1 << 22, 0),
+            (PeerRequest::MemoryReport(Bytes::from_static(b"report")), 1 << 22, 0),
             (PeerRequest::Artifacts(Bytes::from_static(b"question")), 1 << 29, 0),
             (PeerRequest::Admin(Bytes::from_static(b"shards 16")), 1 << 23, 0),
             (PeerRequest::Backup { id: [7; 16], step: BackupStep::Begin }, 1 << 24, 1),

@@ -100,6 +100,9 @@ pub enum Rule {
     // Version 5.
     /// The steps of a cluster operation require a fencing token.
     Fencing,
+    /// The margin and the size bounds of writes follow the node's memory instead of the shard's
+    /// limit. Imports bypass the limit, and can carry access metadata.
+    SharedLimit,
     /// Deleting a tenant requires its family number to match.
     TenantDeleteByNumber,
     /// Users have IDs, which scope their dedup records.
@@ -151,7 +154,7 @@ impl Rule {
             | Rule::UnicodeText
             | Rule::UniqueMemberNumbers
             | Rule::WriteAdmission => 4,
-            Rule::Fencing | Rule::TenantDeleteByNumber | Rule::UserIds => 5,
+            Rule::Fencing | Rule::SharedLimit | Rule::TenantDeleteByNumber | Rule::UserIds => 5,
         }
     }
 

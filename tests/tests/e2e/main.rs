@@ -60,6 +60,7 @@ mod sentinel;
 mod sharded_backup;
 mod sharded_blocking;
 mod shards;
+mod shared_memory;
 mod slow_disk;
 mod slowlog;
 mod snapshots;

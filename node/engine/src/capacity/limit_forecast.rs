@@ -85,6 +85,10 @@ impl Engine {
         shard: Option<MemoryGauge>,
         outlook: &ForecastContext,
     ) -> Forecast {
+        let is_import = writes_of(op).next().is_some_and(|first| begins_put(op, &first));
+        if is_import && self.store.supports(Rule::SharedLimit) {
+            return Forecast::Fits;
+        }
         let under = |gauge: MemoryGauge, staged_bytes: u64, pending_freed_bytes| {
             // A write that starts below the limit may always add up to `margin_bytes`.
             let fits = |bytes: u64| {

@@ -7,3 +7,4 @@ pub(crate) mod space_estimate;
 pub(crate) mod speculation;
 #[cfg(test)]
 mod tests;
+mod unit_sizes;

@@ -67,7 +67,7 @@ impl Baseline {
     ) -> Result<(), StoreError> {
         let store = &engine.store;
         self.has_added |= adds != ChargedLimits::default();
-        if self.shard.is_none() {
+        if self.shard.is_none() && !engine.bypasses_limit() {
             self.shard = engine.admission.gauge(store);
         }
         // Migrated keys already passed their family's quota on the source shard.

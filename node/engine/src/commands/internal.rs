@@ -132,6 +132,12 @@ pub fn encode_memory(out: &mut Vec<u8>, limit_bytes: u64) {
     encode_op(out, CommandId::InternalMemory, 0, Argv::from(&argv));
 }
 
+/// Appends the operation that sets [`Store::shared_limit_bytes`]. Requires [`Rule::SharedLimit`].
+pub fn encode_shared_limit(out: &mut Vec<u8>, limit_bytes: u64) {
+    const _: () = assert!(encoding_limits::LIMITS.len() <= Store::SHARED_LIMIT_SETTING);
+    encode_limits(out, &[(Store::SHARED_LIMIT_SETTING, limit_bytes as i64)]);
+}
+
 /// Appends an operation that lets content use the whole memory limit. Until then, part of the limit
 /// is reserved. The reply is OK.
 ///

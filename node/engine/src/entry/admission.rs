@@ -52,13 +52,19 @@ impl Engine {
         }
     }
 
+    /// Whether the current transaction is an import. Its source has checked that the nodes have
+    /// space for it.
+    pub(crate) fn bypasses_limit(&self) -> bool {
+        self.puts.is_some() && self.store.supports(Rule::SharedLimit)
+    }
+
     /// Makes one admission decision for all operations of a transaction.
     pub(crate) fn admit_transaction(&mut self, op: &OpRef<'_>) {
         if !self.store.supports(Rule::WriteAdmission) {
             return;
         }
         self.admission.verdict = AdmissionDecision::Admitted;
-        if is_admitted(op) {
+        if is_admitted(op) || self.bypasses_limit() {
             return;
         }
         let mut last = ChargedLimits::default();

@@ -17,6 +17,7 @@ use crate::entry::engine::Engine;
 use crate::keyspace::SYSTEM_RECORD_META;
 use crate::keyspace::admission::AdmissionDecision;
 use crate::keyspace::database_names;
+use crate::keyspace::imported_accesses::adopt_accesses;
 use crate::keyspace::ownership::{
     UnitState, Units, UnitsChange, cross_shard_error, databases_in, owns_database,
 };
@@ -196,6 +197,7 @@ impl Engine {
     /// Ends a transaction.
     pub fn end_exec(&mut self) {
         self.admission.verdict = AdmissionDecision::Undecided;
+        self.admission.imports_applied += u64::from(self.puts.is_some());
         if self.puts.take().is_some() && !self.is_muted {
             std::mem::swap(&mut self.watches, &mut self.no_watches);
         }
@@ -222,6 +224,7 @@ impl Engine {
         let all = |state| run.units().all(|unit| self.units.of(unit) == state);
         let (state, reply) = match change {
             UnitsChange::Import(_) => {
+                adopt_accesses(op.argv(), &self.store.view(), &self.recency, self.store.clock_ms());
                 w.ok();
                 return Ok(Effects::default());
             }

@@ -17,6 +17,7 @@ pub(crate) mod dedup;
 pub(crate) mod derived_updates;
 pub(crate) mod eviction_policy;
 mod hashes_and_sets;
+pub(crate) mod imported_accesses;
 mod indexes;
 mod json;
 pub(crate) mod key_counts;

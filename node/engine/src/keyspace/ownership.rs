@@ -61,7 +61,7 @@ impl UnitState {
     }
 
     /// Whether the shard may store keys of the unit that clients must not see.
-    fn is_hidden(self) -> bool {
+    pub(crate) fn is_hidden(self) -> bool {
         matches!(self, UnitState::Transferred(_) | UnitState::Importing(_))
     }
 }
@@ -126,6 +126,11 @@ impl Units {
     /// Whether clients are blocked for an atomic cluster-wide operation.
     pub fn is_paused(&self) -> bool {
         self.runs.iter().any(|(_, state)| *state == UnitState::Paused)
+    }
+
+    /// Whether any units are being imported.
+    pub fn is_importing(&self) -> bool {
+        self.runs.iter().any(|(_, state)| matches!(state, UnitState::Importing(_)))
     }
 
     /// Returns a copy with all owned units paused or resumed.

@@ -45,6 +45,7 @@ use crate::raft::runtime::Instant;
 use crate::routing::Shards;
 use crate::routing::router::Router;
 use crate::shard::recovery::Member;
+use crate::shard::replica::node_memory::SharedLedger;
 use crate::shard::replica::{Replica, ReplicaConfig};
 use crate::transport::SharedTransport;
 pub use backup::ShardedBackup;
@@ -104,6 +105,7 @@ pub struct ShardManager {
     spawn_replica_tasks: SpawnReplicaTasks,
     on_replica_drop: OnReplicaDrop,
     statuses: NodeStatuses,
+    memory: Arc<SharedLedger>,
     health: health::Health,
     /// Transfers leadership of the first shard, and handles this node's clients meanwhile.
     switchover: OnceLock<Switchover>,
@@ -145,6 +147,7 @@ impl ShardManager {
         let (statuses, map_read_index, tasks, map_lock, operation_lock, due, stop) =
             Default::default();
         Arc::new(ShardManager {
+            memory: SharedLedger::new(settings.capacity_bytes),
             host,
             shards,
             settings,

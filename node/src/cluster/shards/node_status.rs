@@ -41,13 +41,17 @@ pub struct ShardStatus {
     pub is_quorum_lost: bool,
     /// Data size counted against the limit.
     pub bytes: u64,
-    /// The memory limit.
+    /// The size that the shard can reach without eviction.
     pub limit_bytes: u64,
     /// Key count and count of keys with a TTL: for each of databases 0 to 15, then for all others
     /// together.
     pub keys: Vec<(u64, u64)>,
     /// Units still to migrate out, according to the map at `revision`.
     pub leaving: u64,
+    /// The size of those units.
+    pub leaving_bytes: u64,
+    /// Why they cannot migrate, and what would help.
+    pub blocked: Option<String>,
     /// Number of hash slots currently served; `None` from an older build.
     pub slots: Option<u64>,
     /// The revision of the map.
@@ -63,7 +67,7 @@ pub struct ShardStatus {
 pub struct NodeStatus {
     /// Its capacity (`--memory`).
     pub capacity_bytes: u64,
-    /// Total size of its replicas.
+    /// Total size of its replicas, without data in transit.
     pub used_bytes: u64,
     /// Number of replicas.
     pub replicas: u64,
@@ -88,7 +92,10 @@ impl NodeStatus {
     pub fn of(shards: &Shards, settings: &Settings, healthy: Vec<ShardId>) -> NodeStatus {
         let (routers, map) = (shards.local(), shards.is_sharded().then(|| shards.table()));
         let map = map.as_ref().map(|table| &table.map);
-        let bytes = |replica: &Arc<Replica>| replica.read().store().content_bytes();
+        let bytes = |replica: &Arc<Replica>| {
+            let engine = replica.read();
+            engine.store().content_bytes().saturating_sub(engine.bytes_in_transit())
+        };
         let leads = routers.iter().map(|router| router.replica()).filter(|replica| replica.leads());
         NodeStatus {
             capacity_bytes: settings.capacity_bytes,
@@ -116,6 +123,8 @@ impl NodeStatus {
                 "limit_bytes": led.limit_bytes,
                 "keys": led.keys,
                 "leaving": led.leaving,
+                "leaving_bytes": led.leaving_bytes,
+                "blocked": led.blocked,
                 "slots": led.slots,
                 "revision": led.revision,
                 "snapshots": led.snapshots,
@@ -159,6 +168,8 @@ impl NodeStatus {
                 limit_bytes: number(of, "limit_bytes"),
                 keys: keys.filter_map(pair).collect(),
                 leaving: number(of, "leaving"),
+                leaving_bytes: number(of, "leaving_bytes"),
+                blocked: of["blocked"].as_str().map(str::to_owned),
                 slots: of["slots"].as_u64(),
                 revision: number(of, "revision"),
                 snapshots: number(of, "snapshots"),
@@ -218,6 +229,8 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
         });
         local.sum::<u64>()
     };
+    let outgoing = map.into_iter().flat_map(ShardMap::owned);
+    let outgoing = outgoing.filter(|it| it.before == replica.shard() && it.shard != it.before);
     let served =
         units.runs().filter(|(_, state)| matches!(state, UnitState::Owned | UnitState::Paused));
     let slots = served.map(|(run, _)| slots_in(run)).sum();
@@ -228,9 +241,11 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
         is_changing,
         is_quorum_lost: replica.raft.has_lost_quorum(),
         bytes: store.content_bytes(),
-        limit_bytes: store.limit_bytes(),
+        limit_bytes: replica.attainable_bytes().unwrap_or(store.limit_bytes()),
         keys: (0..Db::CLASSIC).map(key_counts).chain([(others.keys, others.expires)]).collect(),
         leaving: map.map_or(0, leaving),
+        leaving_bytes: outgoing.map(|owned| engine.bytes_in_units(owned.run)).sum(),
+        blocked: replica.memory().and_then(|memory| memory.migration_obstacle.lock().clone()),
         slots: Some(slots),
         revision: map.map_or(0, |map| map.revision),
         snapshots: store.snapshots().map_or(0, |snapshots| snapshots.len() as u64),
@@ -413,6 +428,8 @@ mod tests {
             is_quorum_lost: true,
             bytes: 5,
             limit_bytes: 10,
+            leaving_bytes: 11,
+            blocked: Some("full".to_owned()),
             keys: vec![(3, 1), (0, 0)],
             leaving: 7,
             slots: Some(9),

@@ -430,7 +430,7 @@ fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
             lag_entries,
             keys: store.view().all_keys(),
             bytes: store.content_bytes(),
-            limit_bytes: store.limit_bytes(),
+            limit_bytes: replica.attainable_bytes().unwrap_or(store.limit_bytes()),
         });
     }
     snapshot.is_moving = shared.shards.table().is_moving;

@@ -1,11 +1,15 @@
 //! The pool's cached free-space state, and waiting for more space.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cairn_engine::Engine;
 use cairn_store::{Demand, SpaceReserve};
 use parking_lot::{Condvar, Mutex};
+use tokio::sync::Notify;
+
+use crate::shard::replica::node_memory::ShardMemory;
 
 /// Free space below this is scarce: a whole batch must fit before any of it frees space.
 const SCARCE_SPACE_BYTES: u64 = 8 << 20;
@@ -20,6 +24,9 @@ pub(super) struct PoolSpace {
     wanted: Mutex<Option<Demand>>,
     /// Counts completed checkpoints, for threads that wait for space.
     commits: (Mutex<u64>, Condvar),
+    /// Set once the data is sharded.
+    pub(super) memory: OnceLock<ShardMemory>,
+    pub(super) eviction_requested: Notify,
 }
 
 impl PoolSpace {
@@ -29,6 +36,9 @@ impl PoolSpace {
         let is_low = !engine.store().fits_free_slabs(&little, SpaceReserve::Deletes);
         self.is_low.store(is_low, Ordering::Relaxed);
         self.is_disk_full.store(engine.store().is_storage_full(), Ordering::Relaxed);
+        if let Some(memory) = self.memory.get() {
+            memory.record(engine);
+        }
     }
 
     /// Whether space was scarce after the last entry or checkpoint.

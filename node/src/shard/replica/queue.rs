@@ -11,42 +11,62 @@ type Submissions = VecDeque<Arc<Submission>>;
 
 /// Filled by any thread, and drained by the holder of the driver lock.
 #[derive(Default)]
-pub(super) struct SubmissionQueue(Mutex<Submissions>);
+pub(super) struct SubmissionQueue {
+    ready: Mutex<Submissions>,
+    /// Writes that wait for memory. Locked before `ready`.
+    delayed: Mutex<Submissions>,
+}
 
 impl SubmissionQueue {
     #[inline]
     pub(super) fn len(&self) -> usize {
-        self.0.lock().len()
+        self.ready.lock().len()
     }
 
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
-        self.0.lock().is_empty()
+        self.ready.lock().is_empty()
     }
 
     pub(super) fn first(&self) -> Option<Arc<Submission>> {
-        self.0.lock().front().cloned()
+        self.ready.lock().front().cloned()
     }
 
     #[inline]
     pub(super) fn extend(&self, submissions: impl Iterator<Item = Arc<Submission>>) {
-        self.0.lock().extend(submissions);
+        self.ready.lock().extend(submissions);
+    }
+
+    /// Sets a submission aside. Returns true for the first one, whose caller must see to it that all
+    /// are [released](Self::release_delayed).
+    pub(super) fn delay(&self, submission: Arc<Submission>) -> bool {
+        let mut delayed = self.delayed.lock();
+        delayed.push_back(submission);
+        delayed.len() == 1
+    }
+
+    pub(super) fn release_delayed(&self) {
+        self.extend(self.delayed.lock().drain(..));
+    }
+
+    pub(super) fn has_delayed(&self) -> bool {
+        !self.delayed.lock().is_empty()
     }
 
     /// Exchanges the contents with `taken`, so that both buffers are reused.
     #[inline]
     pub(super) fn swap(&self, taken: &mut Submissions) {
-        std::mem::swap(taken, &mut *self.0.lock());
+        std::mem::swap(taken, &mut *self.ready.lock());
     }
 
     /// Moves all submissions to the end of `taken`.
     pub(super) fn drain_into(&self, taken: &mut Submissions) {
-        taken.append(&mut self.0.lock());
+        taken.append(&mut self.ready.lock());
     }
 
     /// Moves `taken` back to the front.
     pub(super) fn put_back(&self, taken: &mut Submissions) {
-        let mut queue = self.0.lock();
+        let mut queue = self.ready.lock();
         while let Some(submission) = taken.pop_back() {
             queue.push_front(submission);
         }
@@ -56,12 +76,13 @@ impl SubmissionQueue {
     /// busy or its client gone. Returns false if no task is waiting.
     #[inline]
     pub(super) fn wake_owners(&self) -> bool {
-        self.0.lock().iter().filter(|queued| queued.wake()).count() > 0
+        self.ready.lock().iter().filter(|queued| queued.wake()).count() > 0
     }
 
     /// Removes all submissions, and calls `end` on them outside the lock.
     pub(super) fn reject(&self, end: impl FnMut(&Arc<Submission>)) {
-        let queued = std::mem::take(&mut *self.0.lock());
+        self.release_delayed();
+        let queued = std::mem::take(&mut *self.ready.lock());
         queued.iter().for_each(end);
     }
 

@@ -241,11 +241,16 @@ impl<'a> View<'a> {
 
     /// Accounted size of the dedup records for one kind of sender.
     pub fn dedup_bytes(&self, kind: SenderKind) -> u64 {
+        self.slot_bytes(Db::STAGE, kind.slot())
+    }
+
+    /// Accounted size of a slot's keys, or 0 if the slot is unreadable.
+    pub fn slot_bytes(&self, db: Db, slot: SlotId) -> u64 {
         let bytes = |entry: Cell| -> Result<u64> {
             let count = self.mem.word(entry.at + 8)? & u64::from(u32::MAX);
             Ok(self.mem.word(entry.at + 16)?.saturating_add(count * KEY_OVERHEAD_BYTES))
         };
-        let entry = self.slot_entry(Db::STAGE, kind.slot()).ok().flatten();
+        let entry = self.slot_entry(db, slot).ok().flatten();
         entry.and_then(|entry| bytes(entry).ok()).unwrap_or(0)
     }
 

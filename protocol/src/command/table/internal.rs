@@ -54,7 +54,7 @@ pub(super) const ROWS: &[Spec] = &[
     )
     .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
     .engine_version(2),
-    Spec::write(Id::InternalUnits, "_units", 4, Space::Units, Effort::Expired, Shards::One)
+    Spec::write(Id::InternalUnits, "_units", -4, Space::Units, Effort::Expired, Shards::One)
         .changes(ChangedKeys::Any)
         .engine_version(2),
     Spec::write(Id::InternalShardMap, "_shardmap", 2, Space::Units, Effort::Short, Shards::One)

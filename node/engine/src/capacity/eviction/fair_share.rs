@@ -30,18 +30,19 @@ impl Engine {
     }
 
     /// Whether letting the tenant grow would evict keys of a party that uses less memory.
-    /// Corruption is left for the next victim selection to report.
-    pub fn is_above_share(&self, tenant: Db) -> bool {
+    /// `share_bytes` is that party's size, if the shard's nodes have determined it. Corruption is
+    /// left for the next victim selection to report.
+    pub fn is_above_share(&self, tenant: Db, share_bytes: Option<u64>) -> bool {
         // Sizes are tracked only after the first eviction, and never in a read snapshot.
         if !self.evicts()
             || self.admission.tenants.lock().resized.is_none()
-            || self.store.fits_limit(FULL_WITHIN_BYTES)
+            || share_bytes.is_none() && self.store.fits_limit(FULL_WITHIN_BYTES)
         {
             return false;
         }
         let Ok(notes) = self.tenant_sizes() else { return false };
-        let paying_bytes =
-            notes.evictable.last().map_or(0, |it| it.0).max(self.shared_bytes(&notes));
+        let others_bytes = share_bytes.unwrap_or_else(|| self.shared_bytes(&notes));
+        let paying_bytes = notes.evictable.last().map_or(0, |it| it.0).max(others_bytes);
         paying_bytes > 0 && notes.sizes.get(&tenant).is_some_and(|size| size.bytes > paying_bytes)
     }
 
@@ -83,14 +84,14 @@ impl Engine {
     }
 
     /// Returns the size of non-tenant keys, excluding user records and staged data.
-    fn shared_bytes(&self, notes: &TenantTracker) -> u64 {
+    pub(super) fn shared_bytes(&self, notes: &TenantTracker) -> u64 {
         let view = self.store.view();
         let classic_bytes: u64 = Db::classic().map(|db| view.bytes_with_derived(db)).sum();
         (classic_bytes + view.totals().bytes).saturating_sub(notes.sum.bytes)
     }
 
     /// Counts the evictable non-tenant keys in the database table.
-    fn shared_keys(&self, notes: &TenantTracker, policy: EvictionPolicy) -> u64 {
+    pub(super) fn shared_keys(&self, notes: &TenantTracker, policy: EvictionPolicy) -> u64 {
         let totals = self.store.view().totals();
         match policy.is_volatile() {
             true => totals.expires.saturating_sub(notes.sum.expires),
@@ -105,7 +106,7 @@ impl Engine {
     }
 
     /// Refreshes and returns the tenants' sizes. Only the first call scans all tenants.
-    fn tenant_sizes(&self) -> Result<MutexGuard<'_, TenantTracker>, StoreError> {
+    pub(super) fn tenant_sizes(&self) -> Result<MutexGuard<'_, TenantTracker>, StoreError> {
         let mut notes = self.admission.tenants.lock();
         let resized = match notes.resized.take() {
             Some(resized) => resized,

@@ -6,6 +6,7 @@
 mod fair_share;
 pub(crate) mod family_quotas;
 mod selection;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod victims;
@@ -16,6 +17,7 @@ use self::selection::EvictionScope;
 use crate::entry::engine::Engine;
 use crate::keyspace::eviction_policy::EvictionPolicy;
 
+pub use self::survey::Evictable;
 pub use self::victims::{EvictingKeys, Victims};
 
 /// Eviction settings.

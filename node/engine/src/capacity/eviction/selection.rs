@@ -72,14 +72,14 @@ struct Candidate<'a> {
 }
 
 impl Engine {
-    pub(super) fn choose(
+    fn selector<'b>(
         &self,
         rules: Eviction,
         bytes: u64,
         (now_ms, seed): (u64, u64),
-        but: &EvictingKeys,
+        but: &'b EvictingKeys,
         (among, must_free): (EvictionScope, bool),
-    ) -> Result<Victims, StoreError> {
+    ) -> Result<VictimSelector<'_, 'b>, StoreError> {
         let mut choice = VictimSelector {
             engine: self,
             rules,
@@ -91,11 +91,37 @@ impl Engine {
             must_free,
             databases: Vec::new(),
             is_sampled: false,
+            is_migrating: self.units.hides_keys(),
             keys_left: if must_free { FREEING_KEYS_MAX } else { u64::MAX },
             weights: BTreeMap::new(),
             victims: Victims::default(),
         };
         choice.find_databases()?;
+        Ok(choice)
+    }
+
+    /// Returns the scores of about `count` random evictable keys.
+    pub(super) fn scores(
+        &self,
+        rules: Eviction,
+        count: u64,
+        draw: (u64, u64),
+        among: EvictionScope,
+    ) -> Result<Vec<(u64, u64)>, StoreError> {
+        let but = EvictingKeys::default();
+        let (sample, _) = self.selector(rules, 0, draw, &but, (among, false))?.candidates(count)?;
+        Ok(sample.iter().map(|candidate| candidate.score).collect())
+    }
+
+    pub(super) fn choose(
+        &self,
+        rules: Eviction,
+        bytes: u64,
+        draw: (u64, u64),
+        but: &EvictingKeys,
+        (among, must_free): (EvictionScope, bool),
+    ) -> Result<Victims, StoreError> {
+        let mut choice = self.selector(rules, bytes, draw, but, (among, must_free))?;
         match rules.policy {
             EvictionPolicy::NoEviction => {}
             // Do not go in expiry order if pool space must be freed: the only keys that free any
@@ -157,6 +183,8 @@ struct VictimSelector<'e, 'b> {
     databases: Vec<CandidateDb>,
     /// The databases are a random sample, because there are too many.
     is_sampled: bool,
+    /// Some keys are in transit, and must not be evicted.
+    is_migrating: bool,
     /// Remaining budget of keys to examine.
     keys_left: u64,
     weights: BTreeMap<Db, SlotWeights<'e>>,
@@ -232,8 +260,10 @@ impl<'e> VictimSelector<'e, '_> {
         // Skip families that are migrating in. Their snapshots are rebuilt from the imported keys,
         // so those must not be evicted yet.
         found.retain(|db| self.engine.units.is_family_visible(*db));
-        let is_selected =
-            |db: &Db| !matches!(self.among, EvictionScope::Family(of) if of.family() != *db);
+        let is_selected = |db: &Db| {
+            !matches!(self.among, EvictionScope::Family(of) if of.family() != *db)
+                && (*db == Db(0) || self.engine.units.is_family_visible(*db))
+        };
         let classic = Db::classic().filter(is_selected).map(|db| (db, 1));
         let weighed = |db| (db, if largest.contains(&db) { 1 } else { weight });
         let source = |(db, weight)| {
@@ -460,6 +490,12 @@ impl<'e> VictimSelector<'e, '_> {
     fn is_evictable(&self, candidate: &Candidate<'_>) -> bool {
         (candidate.record.deadline_ms().is_some() || !self.rules.policy.is_volatile())
             && !self.is_selected(candidate.db, candidate.hash)
+            && (!self.is_migrating
+                || self
+                    .engine
+                    .units
+                    .is_key_visible(candidate.db, &candidate.record)
+                    .unwrap_or(false))
             && (!self.must_free || self.engine.store.frees_space(candidate.db)(&candidate.record))
     }
 

@@ -154,10 +154,7 @@ impl PayloadSummary {
     /// Scans a payload's content. It may decompress to many times its length, so the scan fails as
     /// soon as it exceeds the memory limit.
     pub(crate) fn of(content: &[u8], limits: &Limits, store: &Store) -> Outcome<PayloadSummary> {
-        let max = match store.limit_bytes() {
-            0 => u64::MAX,
-            limit => store.admitted_bytes(limit),
-        };
+        let max = store.content_bytes_max().unwrap_or(u64::MAX);
         let mut survey = PayloadSummary {
             ty: Type::String,
             len: 0,

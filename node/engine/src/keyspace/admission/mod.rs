@@ -53,15 +53,12 @@ pub(crate) struct MemoryGauge {
 }
 
 impl MemoryGauge {
-    /// Returns the shard's gauge, or None without a limit.
+    /// Returns the shard's gauge, or None without a limit. The part of a shared limit that other
+    /// shards use counts as held, so margins and bounds are those of a single shard.
     pub(crate) fn of_shard(store: &Store) -> Option<MemoryGauge> {
-        (store.limit_bytes() > 0).then(|| {
-            MemoryGauge::new(
-                store,
-                store.admitted_bytes(store.limit_bytes()),
-                store.content_bytes(),
-            )
-        })
+        let max_bytes = store.content_bytes_max()?;
+        let others_bytes = max_bytes - store.admitted_bytes(store.limit_bytes());
+        Some(MemoryGauge::new(store, max_bytes, store.content_bytes() + others_bytes))
     }
 
     /// Sets whether keys are evicted after writes.
@@ -207,6 +204,8 @@ pub(crate) struct AdmissionState {
     pub(crate) speculation_may_exceed: bool,
     /// The bytes that a tenant's command has reserved so far.
     pub(crate) reserved_bytes: u64,
+    /// Number of import transactions since the engine was created.
+    pub(crate) imports_applied: u64,
     pub(crate) tenants: parking_lot::Mutex<TenantTracker>,
 }
 

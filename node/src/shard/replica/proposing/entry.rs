@@ -257,9 +257,15 @@ impl Proposer {
         let in_flight = replica.in_flight.lock();
         let in_flight = in_flight.iter().map(|entry| &entry.projected);
         let mut wanted = match rules.is_on() {
-            true => {
-                eviction::choose(engine, rules, &mut self.reserve, draw, entry, in_flight.clone())
-            }
+            true => eviction::choose(
+                engine,
+                rules,
+                self.budget,
+                &mut self.reserve,
+                draw,
+                entry,
+                in_flight.clone(),
+            ),
             false => EvictionPlan::default(),
         };
         if engine.has_family_over_quota() {

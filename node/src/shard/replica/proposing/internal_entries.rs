@@ -111,7 +111,7 @@ impl Proposer {
     }
 
     /// Proposes an operation unknown to engine version 1, in its own entry.
-    fn propose_internal(
+    pub(super) fn propose_internal(
         &mut self,
         replica: &Arc<Replica>,
         command: CommandId,

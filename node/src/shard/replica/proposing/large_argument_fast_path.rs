@@ -19,6 +19,7 @@ use super::{Proposer, content_bytes};
 use crate::shard::capacity;
 use crate::shard::replica::Replica;
 use crate::shard::replica::applying::{EntryRun, EntrySource, begin_entry};
+use crate::shard::replica::node_memory::ShardMemory;
 
 impl Replica {
     /// Logs and applies a chunk, and writes the reply. Returns false if it did nothing.
@@ -89,5 +90,9 @@ fn has_space_for(replica: &Replica, chunk: StageChunk<'_>) -> bool {
     !keeps_reserve
         && !replica.pool.is_disk_full()
         && engine.store().fits_limit(need)
+        && replica
+            .memory()
+            .and_then(ShardMemory::budget)
+            .is_none_or(|budget| need <= budget.free_bytes)
         && capacity::demand_if_ample(&engine, most, Demand::default()).is_some()
 }

@@ -2,6 +2,7 @@
 
 mod admission;
 mod entry;
+mod grants;
 pub(crate) mod internal_entries;
 mod keep_speculation;
 mod large_argument_fast_path;
@@ -20,6 +21,7 @@ use cairn_protocol::checksum::{CHUNK_BYTES, ChecksummedBytes};
 use cairn_protocol::compat::Rule;
 use cairn_protocol::op::{ENTRY_HEADER_BYTES, encode_entry_header};
 
+use self::grants::ProposedLimits;
 use self::large_entry::LargeEntry;
 use crate::ops::entropy::Seeds;
 use crate::raft::runtime::Executor;
@@ -30,6 +32,7 @@ use crate::shard::capacity::SpaceWait;
 use crate::shard::eviction::Reserve;
 use crate::shard::replica::Replica;
 use crate::shard::replica::in_flight::{InFlight, LongValues};
+use crate::shard::replica::node_memory::Budget;
 
 /// An entry accepts no more submissions once its operations reach this size.
 const MAX_ENTRY_BYTES: usize = 1 << 20;
@@ -63,6 +66,11 @@ pub(super) struct Proposer {
     /// Whether the entry being built may exceed the memory limit, because keys will be evicted
     /// afterwards. Also applies to its speculative execution.
     evicts_afterwards: bool,
+    /// The memory granted for the entry being built, if the data is sharded.
+    budget: Option<Budget>,
+    proposed_limits: Option<ProposedLimits>,
+    /// No entry has been built since a limit was proposed.
+    has_fresh_limit: bool,
     /// Eviction rounds so far for the next script.
     script_evictions: u32,
     /// An entry too large for one log record. It is proposed before any other.
@@ -84,6 +92,9 @@ impl Proposer {
             space_wait: SpaceWait::default(),
             reserve: Reserve::default(),
             evicts_afterwards: false,
+            budget: None,
+            proposed_limits: None,
+            has_fresh_limit: false,
             script_evictions: 0,
             long: None,
             polls_from: executor.now(),
@@ -127,9 +138,11 @@ impl Proposer {
             }
             self.now_ms = self.next_timestamp_ms(replica);
             self.upgrade(replica);
+            self.follow_budget(replica);
             let Some((entry, count)) = self.build_entry(replica) else {
                 return self.wait_for_space(replica);
             };
+            self.has_fresh_limit = false;
             if !entry.submissions.is_empty() {
                 self.send(replica, entry, count);
             }

@@ -24,6 +24,9 @@ impl Replica {
     pub(crate) fn submit_all(&self, submissions: impl Iterator<Item = Arc<Submission>>) {
         match self.raft.is_stopped() {
             true => submissions.for_each(|submission| self.refuse(&submission)),
+            false if self.memory_timeout().is_some() => {
+                submissions.for_each(|submission| self.submit_when_memory_allows(submission));
+            }
             false => self.queue.extend(submissions),
         }
     }

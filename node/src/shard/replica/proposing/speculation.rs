@@ -336,8 +336,15 @@ impl Proposer {
             let need = grown_bytes + (INITIAL_EVICTION_BYTES << self.script_evictions);
             self.script_evictions += 1;
             let reserve = &mut self.reserve;
-            let wanted =
-                eviction::choose(engine, rules, reserve, draw, iter::once(need), iter::empty());
+            let wanted = eviction::choose(
+                engine,
+                rules,
+                self.budget,
+                reserve,
+                draw,
+                iter::once(need),
+                iter::empty(),
+            );
             // No victims may mean that `need` is already free but the script needs more, so try a
             // larger amount.
             if !wanted.victims.is_empty() || self.script_evictions >= MAX_EVICTION_ROUNDS {
