@@ -244,7 +244,7 @@ pub(crate) fn evict(
 
 /// Returns the memory that a batch may need, including its delivery attempts.
 pub(crate) fn need(engine: &Engine, batch: &Batch, evicts_afterwards: bool) -> u64 {
-    if capacity::is_import(batch) {
+    if capacity::is_import(batch) && engine.store().supports(Rule::SharedLimit) {
         return 0;
     }
     if evicts_afterwards {

@@ -28,13 +28,20 @@ const TENANT_BYTES_MIN: u64 = 256 << 10;
 /// `BUDGET_BYTES_MIN`. That space is in addition to the limit.
 const BUDGET_DIVISOR: u64 = 32;
 const BUDGET_BYTES_MIN: u64 = 2 << 20;
+/// A small shard's budget is that of its node divided by this.
+const SMALL_SHARD_DIVISOR: u64 = 8;
 /// Larger buffers are freed after use.
 const BUFFER_BYTES: usize = 256 << 10;
 const TIME_BYTES: usize = 8;
 
 /// Returns the dedup record budget of one sender kind.
 pub(crate) fn budget_bytes(store: &Store) -> u64 {
-    (store.limit_bytes() / BUDGET_DIVISOR).max(BUDGET_BYTES_MIN)
+    let limit_bytes = match store.shared_limit_bytes() {
+        0 => store.limit_bytes(),
+        // The limits of a node's shards are overcommitted, so their budgets follow their size.
+        shared_bytes => store.content_bytes().max(shared_bytes / SMALL_SHARD_DIVISOR),
+    };
+    (limit_bytes / BUDGET_DIVISOR).max(BUDGET_BYTES_MIN)
 }
 
 /// Returns a tenant's dedup quota in bytes. It applies separately to the tenant's sender IDs on

@@ -46,6 +46,7 @@ impl ShardManager {
         // Starts above the numbers of this node's previous process.
         for sequence in first.wall_ms().. {
             let routers = self.shards.local();
+            let is_catching_up = routers.iter().any(|it| !it.replica().raft.has_caught_up());
             self.open_accounts(&routers).await;
             self.survey_evictable(&routers, &mut shares);
             let (now, load) = (self.now(), self.memory.ledger().load());
@@ -78,7 +79,7 @@ impl ShardManager {
             self.send_report(&report, &routers, is_broadcast);
             drop(routers);
             self.sleep(MIN_INTERVAL).await;
-            let is_settled = is_broadcast && !has_older_builds;
+            let is_settled = is_broadcast && !has_older_builds && !is_catching_up;
             tokio::select! {
                 biased;
                 () = self.memory.changed.notified() => {}
@@ -93,14 +94,16 @@ impl ShardManager {
         let local: BTreeSet<ShardId> = routers.iter().map(|it| it.replica().shard()).collect();
         self.memory.ledger().retain_shards(|shard| local.contains(&shard));
         for replica in routers.iter().map(|router| router.replica()) {
-            let (shard, is_syncing) = (replica.shard(), replica.raft.is_in_initial_sync());
+            // A replica that catches up may grow before another one applies the matching deletes.
+            let is_syncing = replica.raft.is_in_initial_sync() || !replica.raft.has_caught_up();
+            let shard = replica.shard();
             if !self.memory.ledger().open(shard, is_syncing) {
                 continue;
             }
             replica.wait_for_engine().await;
             // Keys that are about to migrate may exceed this node's memory.
             let is_resharding = self.shards.table().is_moving || replica.read().units().owns_all();
-            self.memory.ledger().open(shard, is_syncing || is_resharding);
+            self.memory.ledger().open(shard, is_resharding);
             replica.share_memory(&self.memory);
             self.memory.ledger().open(shard, is_syncing);
         }

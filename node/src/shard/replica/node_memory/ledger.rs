@@ -24,6 +24,8 @@ pub struct Budget {
     pub node_bytes: u64,
     /// The shard's content, including data in transit.
     content_bytes: u64,
+    /// Its content after the last step of a migration, or now if that is less.
+    migrated_bytes: u64,
     /// How much the shard may grow without any eviction.
     pub free_bytes: u64,
     /// How much it may grow if other shards evict.
@@ -46,8 +48,9 @@ impl Budget {
         let headroom_bytes = limit_bytes.saturating_sub(self.content_bytes);
         let is_off = limit_bytes == 0
             || headroom_bytes.abs_diff(self.headroom_bytes) > self.headroom_bytes / TOLERANCE_DIVISOR
-            // The pool's capacity follows the limit, and must keep up with the content.
-            || limit_bytes < self.content_bytes - self.content_bytes / (2 * TOLERANCE_DIVISOR);
+            // The pool's capacity follows the limit, and must keep up with imports. Following
+            // clients' writes too would renew their margin again and again.
+            || limit_bytes < self.migrated_bytes;
         // 0 would mean unlimited.
         Some((self.content_bytes + self.headroom_bytes).max(1))
             .filter(|new_bytes| is_off && *new_bytes != limit_bytes)
@@ -63,6 +66,7 @@ impl Budget {
 #[derive(Debug, Default)]
 struct Account {
     usage: Usage,
+    migrated_bytes: u64,
     evictable_bytes: u64,
     /// The replica is being copied to this node.
     is_arriving: bool,
@@ -128,6 +132,11 @@ impl Ledger {
         self.retained_bytes = self.retained_bytes + new.retained_bytes - old.retained_bytes;
         if let Some(cap_bytes) = account.cap_bytes.as_mut().filter(|_| has_migrated) {
             *cap_bytes = (*cap_bytes + new.data_bytes).saturating_sub(old.data_bytes);
+        }
+        let content_bytes = new.data_bytes + new.transit_bytes;
+        let is_migration = has_migrated || new.transit_bytes != old.transit_bytes;
+        if is_migration || content_bytes < account.migrated_bytes {
+            account.migrated_bytes = content_bytes;
         }
         let over_bytes = load.data_bytes.saturating_sub(load.memory_bytes);
         self.migrated_excess_bytes = match has_migrated || account.is_arriving {
@@ -236,6 +245,7 @@ impl Ledger {
         let mut budget = Budget {
             node_bytes: u64::MAX,
             content_bytes: usage.data_bytes + usage.transit_bytes,
+            migrated_bytes: account.migrated_bytes,
             free_bytes: u64::MAX,
             headroom_bytes: u64::MAX,
             is_cache: true,
@@ -343,7 +353,10 @@ mod tests {
         let budget = node_of_1600(100, 200).budget(A).unwrap();
         assert_eq!([1450, 1600].map(|bytes| budget.new_limit(bytes)), [None, Some(1400)]);
         let full = node_of_1600(100, 1500).budget(A).unwrap();
-        assert_eq!([99, 101, 50].map(|bytes| full.new_limit(bytes)), [None, Some(100), Some(100)]);
+        assert_eq!([99, 101, 50].map(|bytes| full.new_limit(bytes)), [None, Some(100), None]);
+        let mut importing = node_of_1600(100, 1500);
+        importing.record_usage(A, Usage { transit_bytes: 20, ..usage(100) }, false);
+        assert_eq!(importing.budget(A).unwrap().new_limit(100), Some(120));
         assert_eq!(node_of_1600(0, 1600).budget(A).unwrap().new_limit(1), None);
     }
 

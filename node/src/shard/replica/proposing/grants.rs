@@ -106,7 +106,11 @@ impl Replica {
     /// go ahead.
     #[cold]
     pub(super) fn submit_when_memory_allows(&self, submission: Arc<Submission>) {
-        if !capacity::needs_memory(&submission.batch()) {
+        // A node without eviction can stay full, and scripts may be what frees its memory.
+        let (delays_scripts, batch) = (self.eviction().is_on(), submission.batch());
+        let waits = capacity::needs_memory(&batch) || delays_scripts && batch.has_scripts();
+        drop(batch);
+        if !waits {
             return self.queue.extend(std::iter::once(submission));
         }
         if !self.queue.delay(submission) {
