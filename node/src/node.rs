@@ -305,7 +305,6 @@ fn close_transport(peers: &Peers) {
 pub fn serve(settings: Settings, started: Instant, load: Loader) -> Result<(), String> {
     let log = logging::start(settings.log_level);
     signals::ignore_sighup_and_sigxfsz()?;
-    cairn_store::reuse_long_buffers();
     for name in unknown_variables(std::env::vars_os()) {
         tracing::warn!(
             "{name} in the environment is not an option and is ignored: see cairn --help"

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_engine::Recency;
-use cairn_store::Cells;
+use cairn_protocol::ids::ShardId;
 use cairn_store::layout::log::SEGMENT_BYTES;
+use cairn_store::{Cells, SPARSE_MARGIN_BYTES};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -106,7 +107,12 @@ impl RecencyManager {
         let (old, is_in_memory) = (Arc::clone(engine.recency()), engine.store().is_in_memory());
         drop(engine);
         // The pool and the log have priority for space.
-        let spare_bytes = usage.capacity_bytes.saturating_sub(usage.extents_bytes) + SEGMENT_BYTES;
+        let spare_bytes = SEGMENT_BYTES
+            + match self.replica.shard() {
+                ShardId::FIRST => usage.capacity_bytes.saturating_sub(usage.extents_bytes),
+                // The capacity of a data shard is overcommitted.
+                _ => SPARSE_MARGIN_BYTES,
+            };
         let file = self.file.as_ref();
         if !std::mem::replace(&mut self.has_started, true) {
             let left = file.and_then(|file| file.open(is_in_memory, usage.capacity_bytes));

@@ -4,14 +4,14 @@ use std::path::Path;
 
 use cairn_protocol::ids::ShardId;
 use cairn_store::layout::pool::capacity_within;
-use cairn_store::media::{Medium, device_bytes, is_device};
+use cairn_store::media::{Medium, device_bytes, is_device, medium_in};
 use cairn_store::{Store, limit_within, pool_bytes};
 
 use crate::artifacts::file_store::HotTierLimits;
 use crate::ops::config::{MIN_MEMORY_BYTES, Settings};
 use crate::ops::host as machine;
 use crate::shard::disk_budget::DiskBudget;
-use crate::shard::recovery;
+use crate::shard::{memory_budget, recovery};
 
 /// Returns `--memory`, or by default half of the available memory or storage, capped so that the
 /// pool fits beside the log.
@@ -24,6 +24,9 @@ pub(super) fn capacity_bytes(settings: &mut Settings, dir: &Path) -> Result<u64,
         format!("cannot determine the free space of {}: {error}", dir.display())
     })?;
     let available = shares.usable_bytes;
+    let is_tmpfs = medium_in(dir).is_ok_and(|medium| medium == Medium::Tmpfs);
+    let shared_ram = machine::memory_bytes().filter(|_| is_tmpfs);
+    let fits_ram = shared_ram.map_or(u64::MAX, memory_budget::limit_in_ram);
     let chosen = match settings.memory {
         Some(given) if given < MIN_MEMORY_BYTES => {
             return Err(format!("--memory {given} bytes is too small: the minimum is 16mb"));
@@ -42,7 +45,7 @@ pub(super) fn capacity_bytes(settings: &mut Settings, dir: &Path) -> Result<u64,
             }
             ram => {
                 let half = available.min(ram.unwrap_or(u64::MAX)) / 2;
-                shares.limit_bytes().min(half).max(MIN_MEMORY_BYTES)
+                shares.limit_bytes().min(half).min(fits_ram).max(MIN_MEMORY_BYTES)
             }
         },
     };
@@ -51,6 +54,13 @@ pub(super) fn capacity_bytes(settings: &mut Settings, dir: &Path) -> Result<u64,
             "with --memory {chosen} the pool may take {} bytes, and {} has only {available} for it \
              and the log",
             pool_bytes(chosen),
+            dir.display()
+        );
+    }
+    if let Some(ram) = shared_ram.filter(|_| chosen > fits_ram) {
+        tracing::warn!(
+            "{} is in memory, and with --memory {chosen} a full node needs more than the {ram} \
+             bytes of RAM that it has: lower --memory, or add RAM",
             dir.display()
         );
     }

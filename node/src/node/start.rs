@@ -50,7 +50,7 @@ use crate::shard::recovery::{self, RecoverySummary};
 use crate::shard::replica::ReplicaConfig;
 use crate::shard::replica_host::{self, Host};
 use crate::shard::threads::checkpointer::CheckpointPolicy;
-use crate::shard::{pool_device, start as replicas};
+use crate::shard::{memory_budget, pool_device, start as replicas};
 
 /// File descriptors reserved for uses other than client connections.
 const RESERVED_FILES: u64 = 128;
@@ -209,6 +209,7 @@ impl Resources {
             pool_device::link_device(&dir, device)?;
         }
         let capacity_bytes = capacity_bytes(settings, &dir)?;
+        cairn_store::reuse_long_buffers(memory_budget::malloc_retained_bytes(capacity_bytes));
         let memory_given = settings.memory.replace(capacity_bytes).is_some();
         let own_files = if settings.tls.port > 0 {
             RESERVED_FILES + HANDSHAKES_MAX as u64
@@ -295,7 +296,8 @@ impl Storage {
             dir,
             durability,
             capacity_bytes,
-            pace: CheckpointPolicy::new(medium.is_memory(), settings.epoch_ms, settings.epoch_ops),
+            pace: CheckpointPolicy::new(medium.is_memory(), settings.epoch_ms, settings.epoch_ops)
+                .within(capacity_bytes, settings.is_log_keep_auto),
             scrub_rate: settings.scrub_mib << 20,
             log_medium,
             alarm,

@@ -5,10 +5,24 @@ use std::path::{Path, PathBuf};
 
 /// Returns the lowest limit in bytes, if any. `read` returns a file's contents, if it exists.
 pub fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    lowest(&read, &|mount, group| mount.limit_of(group, &read))
+}
+
+/// Returns the bytes left under the tightest limit, if any. The page cache counts as free.
+pub fn free_memory(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    lowest(&read, &|mount, group| {
+        Some(mount.limit_of(group, &read)?.saturating_sub(mount.usage_of(group, &read)?))
+    })
+}
+
+/// Reads a figure of one cgroup.
+type Figure<'a> = &'a dyn Fn(&Mount, &Path) -> Option<u64>;
+
+fn lowest(read: &impl Fn(&Path) -> Option<String>, figure: Figure<'_>) -> Option<u64> {
     let groups = read(Path::new("/proc/self/cgroup"))?;
     let mounts = read(Path::new("/proc/self/mountinfo"))?;
     let mounts = mounts.lines().filter_map(Mount::parse);
-    mounts.filter_map(|mount| mount.limit(&groups, &read)).min()
+    mounts.filter_map(|mount| mount.lowest(&groups, figure)).min()
 }
 
 /// A mounted cgroup hierarchy that accounts for memory.
@@ -41,8 +55,8 @@ impl Mount {
         Some(Mount { root, at: at.into(), version })
     }
 
-    /// Returns the lowest limit on the path from this process's cgroup up to the mount's root.
-    fn limit(&self, groups: &str, read: &impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    /// Returns the lowest figure on the path from this process's cgroup up to the mount's root.
+    fn lowest(&self, groups: &str, figure: Figure<'_>) -> Option<u64> {
         let own = self.own_group(groups)?;
         // If our cgroup's path is not under the mount's root, the two come from different
         // namespaces. The mount point is then our own cgroup.
@@ -50,7 +64,7 @@ impl Mount {
         let below = if own.contains("/..") { Path::new("") } else { below };
         let group = self.at.join(below);
         let groups = group.ancestors().take_while(|group| group.starts_with(&self.at));
-        groups.filter_map(|group| self.limit_of(group, read)).min()
+        groups.filter_map(|group| figure(self, group)).min()
     }
 
     /// Returns the path of this process's cgroup. Each line is `number:controllers:path`, or
@@ -66,6 +80,23 @@ impl Mount {
             }
             _ => None,
         })
+    }
+
+    /// Returns the memory that a cgroup cannot reclaim, which includes files on tmpfs.
+    fn usage_of(&self, group: &Path, read: &impl Fn(&Path) -> Option<String>) -> Option<u64> {
+        let (usage, cache) = match self.version {
+            Version::V1 => ("memory.usage_in_bytes", ["total_active_file", "total_inactive_file"]),
+            Version::V2 => ("memory.current", ["active_file", "inactive_file"]),
+        };
+        let usage_bytes: u64 = read(&group.join(usage))?.trim().parse().ok()?;
+        let stat = read(&group.join("memory.stat"))?;
+        let fields = stat.lines().filter_map(|line| line.split_once(' '));
+        let cached = fields.filter(|(name, _)| cache.contains(name));
+        Some(
+            cached
+                .filter_map(|(_, bytes)| bytes.parse().ok())
+                .fold(usage_bytes, u64::saturating_sub),
+        )
     }
 
     fn limit_of(&self, group: &Path, read: &impl Fn(&Path) -> Option<String>) -> Option<u64> {
@@ -114,6 +145,21 @@ mod tests {
 2050 2043 0:36 /docker/abc /sys/fs/cgroup/memory ro,nosuid,nodev,noexec,relatime master:17 - cgroup cgroup rw,memory
 ";
     const V2_HOST: &str = "35 24 0:29 / /sys/fs/cgroup rw,nosuid,nodev,noexec,relatime shared:9 - cgroup2 cgroup2 rw,nsdelegate\n";
+
+    #[test]
+    fn the_page_cache_is_free_memory_but_tmpfs_is_not() {
+        let files = BTreeMap::from([
+            ("/proc/self/cgroup", "0::/\n"),
+            ("/proc/self/mountinfo", "1 0 0:1 / /cg rw - cgroup2 cgroup2 rw\n"),
+            ("/cg/memory.max", "1000\n"),
+            ("/cg/memory.current", "900\n"),
+            ("/cg/memory.stat", "file 750\nshmem 700\nactive_file 20\ninactive_file 30\n"),
+        ]);
+        assert_eq!(
+            free_memory(|path| files.get(path.to_str()?).map(ToString::to_string)),
+            Some(150)
+        );
+    }
 
     #[test]
     fn a_container_under_version_1_has_its_limit() {

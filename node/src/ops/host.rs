@@ -21,6 +21,14 @@ pub fn memory_bytes() -> Option<u64> {
     machine.into_iter().chain(cgroup::memory_limit(read)).min()
 }
 
+/// Returns the memory that this process can still get from the machine and its cgroups.
+pub fn free_memory_bytes() -> Option<u64> {
+    let read = |path: &Path| fs::read_to_string(path).ok();
+    let machine = read(Path::new("/proc/meminfo"));
+    let machine = machine.and_then(|text| meminfo_bytes(&text, "MemAvailable:"));
+    machine.into_iter().chain(cgroup::free_memory(read)).min()
+}
+
 /// The capacity and free space of a file system.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskSpace {

@@ -15,7 +15,9 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::Precondition;
 use openraft::storage::Snapshot;
 use openraft::{BasicNode, ChangeMembers, Config, RaftMetrics, ReadPolicy, SnapshotPolicy};
+use parking_lot::Mutex;
 
+use super::entry_cache::EntryCache;
 use super::fast_append::{self, FastAppend};
 use super::log_store::LogStore;
 use super::messages;
@@ -77,6 +79,7 @@ pub struct Consensus {
     raft: Raft,
     metrics: Metrics,
     steady: Arc<FastAppend>,
+    entry_cache: Arc<Mutex<EntryCache>>,
 }
 
 /// openraft's latest metrics: leadership, membership and replication progress.
@@ -208,7 +211,7 @@ impl Consensus {
         log: LogStore,
         machine: StateMachine,
     ) -> Result<Consensus, String> {
-        let steady = log.steady();
+        let (steady, entry_cache) = (log.steady(), log.entry_cache());
         let raft = Raft::new(id, config(timeouts)?, network, log, machine).await;
         let raft = raft.map_err(|error| format!("the Raft group cannot start: {error}"))?;
         let metrics = raft.metrics();
@@ -217,7 +220,7 @@ impl Consensus {
         // is current. An error means that openraft has stopped, which is detected elsewhere.
         let _ =
             raft.with_raft_state(move |it| known.on_vote(messages::to_vote(it.vote_ref()))).await;
-        Ok(Consensus { raft, metrics, steady })
+        Ok(Consensus { raft, metrics, steady, entry_cache })
     }
 
     /// Returns the latest metrics. Holding the result blocks their updates.
@@ -376,6 +379,16 @@ impl Consensus {
     /// Enables or disables elections on timeout.
     pub fn enable_elections(&self, may: bool) {
         self.raft.runtime_config().elect(may);
+    }
+
+    /// Starts or stops openraft's timer, which checks the election timeout 30 times a second.
+    pub fn enable_timer(&self, is_on: bool) {
+        self.raft.runtime_config().tick(is_on);
+    }
+
+    /// Limits the size of the applied entries that stay cached.
+    pub fn limit_entry_cache(&self, bytes: u64) {
+        self.entry_cache.lock().limit_applied(bytes);
     }
 
     /// Starts an election immediately.

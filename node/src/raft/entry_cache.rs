@@ -22,6 +22,10 @@ const ENTRIES_MAX: usize = 512;
 pub(super) struct EntryCache {
     entries: VecDeque<Entry>,
     bytes: usize,
+    /// Overrides `APPLIED_BYTES`.
+    applied_bytes_max: Option<usize>,
+    /// The index of the first unapplied entry.
+    unapplied_from: u64,
 }
 
 impl EntryCache {
@@ -47,12 +51,25 @@ impl EntryCache {
     /// Returns the entries in `range` if all are cached, and marks them as applied.
     pub(super) fn take_to_apply(&mut self, range: &Range<LogIndex>) -> Option<Vec<Entry>> {
         let taken = self.get(range, usize::MAX);
-        let later = self.entries.iter().rev().take_while(|it| it.log_id.index >= range.end.0);
-        let kept_bytes = APPLIED_BYTES + later.map(payload_bytes).sum::<usize>();
+        self.unapplied_from = range.end.0;
+        self.evict_applied();
+        taken
+    }
+
+    /// Limits the size of the applied entries.
+    pub(super) fn limit_applied(&mut self, bytes: u64) {
+        self.applied_bytes_max = Some(bytes.min(APPLIED_BYTES as u64) as usize);
+        self.evict_applied();
+    }
+
+    fn evict_applied(&mut self) {
+        let later =
+            self.entries.iter().rev().take_while(|it| it.log_id.index >= self.unapplied_from);
+        let kept_bytes = self.applied_bytes_max.unwrap_or(APPLIED_BYTES)
+            + later.map(payload_bytes).sum::<usize>();
         while self.entries.front().is_some_and(|it| self.bytes - payload_bytes(it) >= kept_bytes) {
             self.pop_oldest();
         }
-        taken
     }
 
     pub(super) fn truncate_after(&mut self, last: Option<u64>) {

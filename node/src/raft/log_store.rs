@@ -73,6 +73,10 @@ impl LogStore {
         Arc::clone(&self.steady)
     }
 
+    pub(super) fn entry_cache(&self) -> Arc<Mutex<EntryCache>> {
+        Arc::clone(&self.recent)
+    }
+
     /// Clamps `range` to the entries in the log. openraft allows it to exceed them at either end.
     fn clamp_range(&self, range: &impl RangeBounds<u64>) -> Range<LogIndex> {
         let state = self.log.shard(self.shard);

@@ -13,6 +13,8 @@ use crate::ops::host::{self, DiskSpace};
 
 /// Devices smaller than this use small log segments.
 const SMALL_BYTES: u64 = 256 << 20;
+/// On tmpfs, so do nodes with a lower memory limit than this.
+const SMALL_MEMORY_BYTES: u64 = 512 << 20;
 /// Minimum log segments: one is written while checkpoints free the other.
 const SEGMENTS: u64 = 2;
 /// Allowance for savepoints, marker files and the pool's growth ahead of its limit.
@@ -35,7 +37,7 @@ impl DiskBudget {
         let free_space = host::disk_space(dir)?;
         Ok(DiskBudget {
             usable_bytes: free_space.free_bytes.saturating_add(own_files_bytes(dir)),
-            segment_bytes: segment_bytes(free_space),
+            segment_bytes: segment_bytes(free_space, None),
         })
     }
 
@@ -54,9 +56,12 @@ impl DiskBudget {
     }
 }
 
-/// Returns the segment size of a new log on this device.
-pub fn segment_bytes(free_space: DiskSpace) -> u64 {
-    if free_space.total_bytes < SMALL_BYTES { SMALL_SEGMENT_BYTES } else { SEGMENT_BYTES }
+/// Returns the segment size of a new log on this device. `ram_bytes` is the node's memory limit, if
+/// the device is RAM.
+pub fn segment_bytes(free_space: DiskSpace, ram_bytes: Option<u64>) -> u64 {
+    let is_small = free_space.total_bytes < SMALL_BYTES
+        || ram_bytes.is_some_and(|bytes| bytes < SMALL_MEMORY_BYTES);
+    if is_small { SMALL_SEGMENT_BYTES } else { SEGMENT_BYTES }
 }
 
 /// Returns the allocated size of the node's files in `dir`, many of which are sparse.
@@ -82,7 +87,8 @@ mod tests {
 
     fn of_mib(mib: u64) -> DiskBudget {
         let bytes = mib << 20;
-        let segment_bytes = segment_bytes(DiskSpace { free_bytes: bytes, total_bytes: bytes });
+        let segment_bytes =
+            segment_bytes(DiskSpace { free_bytes: bytes, total_bytes: bytes }, None);
         DiskBudget { usable_bytes: bytes, segment_bytes }
     }
 

@@ -19,6 +19,7 @@ pub mod eviction;
 pub mod failed_operation_marker;
 pub(crate) mod group_commit;
 pub(crate) mod logging_throttle;
+pub mod memory_budget;
 pub mod page_prefetch;
 pub mod pinned_read;
 pub mod pool_device;

@@ -8,11 +8,13 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use cairn_protocol::ids::{LogIndex, NodeId, Term};
+use cairn_store::media::{Medium, medium_in};
 use cairn_store::pool::{SuperblockCopy, inspect_superblocks};
 use cairn_store::{Checkpointer, Head, Import, Imported, Opened, PoolOptions, Store, resume_path};
 
 use super::access_metadata_file::RecencyFile;
 use super::failed_operation_marker::StuckNote;
+use crate::ops::host;
 use crate::raft::types::addresses;
 
 /// Extension of a pool whose replica has left its group.
@@ -62,6 +64,12 @@ pub trait PoolLocation: Send + Sync {
 
     /// Removes the install marker, once the log continues after the snapshot.
     fn clear_install_marker(&self);
+
+    /// Returns the RAM that this process can still get, if the pool is on tmpfs. A container's limit
+    /// may be lower than the size of the file system.
+    fn free_ram_bytes(&self) -> Option<u64> {
+        None
+    }
 
     /// Whether the replica's initial sync is incomplete.
     fn is_in_initial_sync(&self) -> bool {
@@ -190,8 +198,12 @@ impl PoolFile {
         std::fs::remove_file(&left).map_err(|error| format!("{}: {error}", left.display()))
     }
 
+    fn folder(&self) -> &Path {
+        self.0.parent().unwrap_or(Path::new("."))
+    }
+
     fn sync_folder(&self) -> std::io::Result<()> {
-        File::open(self.0.parent().unwrap_or(Path::new(".")))?.sync_all()
+        File::open(self.folder())?.sync_all()
     }
 
     fn sibling_path(&self, extension: &str) -> PathBuf {
@@ -265,6 +277,10 @@ impl PoolLocation for PoolFile {
     fn clear_install_marker(&self) {
         // A leftover marker is harmless: it only matches an unchanged pool.
         let _ = std::fs::remove_file(self.install_marker());
+    }
+
+    fn free_ram_bytes(&self) -> Option<u64> {
+        (medium_in(self.folder()).ok()? == Medium::Tmpfs).then(host::free_memory_bytes)?
     }
 
     fn recency(&self) -> Option<RecencyFile> {

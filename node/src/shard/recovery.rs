@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
-use cairn_engine::{Engine, read_shard_map};
+use cairn_engine::{Engine, Recency, read_shard_map};
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId, Term};
 use cairn_store::log::{Log, LogId, LogKind, LogOptions, Recovered};
 use cairn_store::media::{Medium, medium_in};
-use cairn_store::{Checkpointer, Db, Opened, PoolOptions, Store, pool_bytes};
+use cairn_store::{Checkpointer, Db, NodeMemory, Opened, PoolOptions, Store, pool_bytes};
 
 use super::disk_budget::segment_bytes;
 use super::pool_file::{LEFT, PoolFile, PoolLocation};
@@ -267,6 +267,8 @@ pub fn resume(options: &Options<'_>, pair: PoolAndLog) -> Result<Recovery, Strin
     let mut engine = Engine::new(store);
     if options.shard != ShardId::FIRST {
         engine.start_without_units();
+        engine.store_mut().set_node_memory(NodeMemory::Shared);
+        engine.set_recency(Arc::new(Recency::for_data_shard()));
     }
     let alone = options.member.is_none();
     if alone {
@@ -386,7 +388,8 @@ fn open_log(options: &Options<'_>, medium: Medium) -> Result<(Log, Recovered), S
     log_options.uuid = entropy::random_16();
     log_options.boot_id = boot_id();
     if let Ok(room) = host::disk_space(options.dir) {
-        log_options.segment_bytes = segment_bytes(room);
+        log_options.segment_bytes =
+            segment_bytes(room, (medium == Medium::Tmpfs).then_some(options.capacity_bytes));
     }
     Log::open(&log_options).map_err(|error| error.to_string())
 }

@@ -56,6 +56,7 @@ mod value_types;
 pub mod zset_order;
 
 pub use alloc::space_check::{Demand, FreeSpace, SpaceReserve};
+pub use alloc::sparse::SPARSE_MARGIN_BYTES;
 pub use alloc::{Leaked, Usage};
 pub use blob::{Encoding, LargeValue, Meta, Record, Type, Value, ValueId};
 pub use collection::{Edit, PACKED_MAX_BYTES, STREAM_WORDS, Tree};
@@ -70,7 +71,9 @@ pub use keyspace::{
 pub use list::SeekResult;
 pub use malloc::reuse_long_buffers;
 pub use memory_limit::{limit_within, pool_bytes};
-pub use pool::{Checkpointer, DurableEpoch, Opened, Pin, PoolOptions, SealedEpoch, Store};
+pub use pool::{
+    Checkpointer, DurableEpoch, NodeMemory, Opened, Pin, PoolOptions, SealedEpoch, Store,
+};
 pub use positional_access::LocatedElements;
 #[cfg(debug_assertions)]
 #[doc(hidden)]

@@ -39,8 +39,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering, compiler_fence};
 
-/// File space is allocated in steps of this size.
+/// File space doubles up to this size, and then grows in steps of it.
 const GROWTH_STEP_BYTES: u64 = 256 << 10;
+
+/// Returns the space to allocate for a region of `len_bytes`.
+fn allocation_bytes(len_bytes: u64) -> u64 {
+    len_bytes.next_power_of_two().clamp(PAGE, len_bytes.max(1).next_multiple_of(GROWTH_STEP_BYTES))
+}
 
 /// Returns the path of the resume file for the pool at `path`.
 pub fn resume_path(path: &Path) -> PathBuf {
@@ -223,7 +228,7 @@ impl Resume {
     #[cold]
     fn grow_undo(&mut self, needs: u64) -> bool {
         let is_lost = self.file().get(header::LOST) == self.sequence;
-        let wanted = (self.undo_bytes + needs).next_multiple_of(GROWTH_STEP_BYTES);
+        let wanted = allocation_bytes(self.undo_bytes + needs);
         let backed = self.undo_backed;
         if !is_lost && self.grow_region(layout::UNDO_AT, backed, wanted, layout::UNDO_BYTES_MAX) {
             self.undo_backed = wanted;
@@ -272,7 +277,7 @@ impl Resume {
             return;
         }
         if end > backed_bytes {
-            let wanted = end.next_multiple_of(GROWTH_STEP_BYTES);
+            let wanted = allocation_bytes(end);
             let at = layout::EVENTS_AT[area];
             if !self.grow_region(at, backed_bytes, wanted, layout::EVENTS_BYTES_MAX) {
                 self.lost_upto = epoch;

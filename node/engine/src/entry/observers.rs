@@ -67,6 +67,6 @@ impl Engine {
     pub fn recency_len(&self) -> usize {
         let view = self.store.view();
         let keys = Db::classic().map(|db| view.len(db)).sum::<u64>() + view.totals().keys;
-        self.recency.len_for(keys, self.store.limit_bytes())
+        self.recency.len_for(keys, self.store.limit_bytes(), self.store.content_bytes())
     }
 }

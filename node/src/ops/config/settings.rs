@@ -301,6 +301,8 @@ pub struct Settings {
     /// Maximum round-trip time between two nodes.
     pub peer_rtt_ms: u64,
     pub log_keep_bytes: u64,
+    /// Each shard retains at most its share of the node's memory.
+    pub is_log_keep_auto: bool,
     pub requirepass: String,
     pub requirepass_file: Option<PathBuf>,
     /// A sign that a password was meant to be set.
@@ -435,6 +437,7 @@ impl Settings {
             announce_role: AnnounceRole::default(),
             peer_rtt_ms: 100,
             log_keep_bytes: 0,
+            is_log_keep_auto: false,
             requirepass: String::new(),
             requirepass_file: None,
             password_hint: None,

@@ -133,6 +133,20 @@ impl Offers {
 }
 
 impl Offers {
+    /// Ends all retention for transfers, because the log is about to exhaust the node's RAM.
+    pub fn withdraw_for_ram(&self) {
+        let mut state = self.state.lock();
+        state.places.clear();
+        if let Some(offer) = state.offer.take() {
+            offer.withdraw();
+            tracing::warn!(
+                "this node lacks the RAM to retain the writes since the snapshot at entry {}: the \
+                 transfer will restart; give the node more RAM, or reduce the write load",
+                offer.kept.behind
+            );
+        }
+    }
+
     /// Returns when a member last made new progress with the current offer.
     pub fn last_progress(&self, node: NodeId) -> Option<Instant> {
         let state = self.state.lock();

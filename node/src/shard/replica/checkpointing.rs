@@ -1,10 +1,12 @@
 //! The steps of a checkpoint that involve more than the pool: sealing between entries, resuming
 //! writers, and purging the log.
 
+use cairn_protocol::ids::LogIndex;
 use cairn_store::SealedEpoch;
 use cairn_store::log::LogId;
 use parking_lot::RwLockWriteGuard;
 
+use crate::shard::memory_budget::MemoryBudget;
 use crate::shard::replica::Replica;
 
 /// Bytes of entries relocated to the log tail after a checkpoint, when a few entries pin much of
@@ -40,6 +42,17 @@ impl Replica {
         }
     }
 
+    /// Fits the pool, the entry cache and optionally the retained log to the node's budget.
+    pub(crate) fn apply_budget(&self, budget: &MemoryBudget, is_busy: bool, limits_log: bool) {
+        self.pool.engine.write().store_mut().set_node_memory(budget.node_memory());
+        if limits_log {
+            self.retention.set_share(budget.log_keep_bytes());
+        }
+        if let Some(consensus) = self.raft.consensus() {
+            consensus.limit_entry_cache(if is_busy { budget.entry_cache_bytes() } else { 0 });
+        }
+    }
+
     /// Allows purging the log up to `upto`, which the last two checkpoints no longer need.
     pub(crate) fn purge(&self, upto: LogId) {
         if self.log.is_sparse() && !self.log.lacks_spare() {
@@ -54,15 +67,28 @@ impl Replica {
     pub(crate) fn purge_unneeded(&self) {
         let is_full = self.pool.is_disk_full() || self.log.disk_full_error().is_some();
         let pool_bytes = self.read().store().usage().extents_bytes;
-        let Some(upto) =
-            self.retention.advance(self.pool.pace.applied_bytes(), pool_bytes, is_full)
-        else {
-            return;
-        };
+        let applied_bytes = self.pool.pace.applied_bytes();
+        let slowest = if is_full { None } else { self.slowest_reachable() };
+        let mut upto = self.retention.advance(applied_bytes, pool_bytes, is_full, slowest);
+        if self.retention.is_extended(applied_bytes) && self.pool.is_ram_short() {
+            // A full disk only stalls writers, but running out of RAM would kill the leader.
+            self.retention.offers.withdraw_for_ram();
+            upto = self.retention.advance(applied_bytes, pool_bytes, true, None).or(upto);
+        }
+        let Some(upto) = upto else { return };
         if let Some(standalone) = self.raft.standalone() {
             standalone.purge(upto);
         } else if let Some(consensus) = self.raft.consensus() {
             consensus.on_checkpoint();
         }
+    }
+
+    /// On the leader: returns the last entry of the slowest member that answers heartbeats and can
+    /// catch up from the log.
+    fn slowest_reachable(&self) -> Option<LogIndex> {
+        let members = self.leads().then(|| self.members())?;
+        let purged = self.retention.purge_upto().map(|upto| upto.index);
+        let matched = members.iter().filter(|it| it.is_reachable()).map(|it| it.matched);
+        matched.filter(|matched| *matched >= purged).flatten().min()
     }
 }

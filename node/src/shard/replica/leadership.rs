@@ -32,9 +32,18 @@ impl Replica {
             return;
         };
         self.executor.spawn(async move {
-            let mut was_lost = false;
+            let (mut was_lost, mut has_timer) = (false, true);
             while let Some(replica) = weak.upgrade() {
                 let (leads, is_lost) = (replica.leads(), replica.raft.check_quorum());
+                // An election is due only after five missed heartbeats, so the timer can stay off
+                // until one is missed.
+                let heard_ago = replica.view().heard_ago(runtime::now());
+                let is_led =
+                    leads || heard_ago.is_some_and(|ago| ago < consensus::HEARTBEAT * 3 / 2);
+                let needs_timer = !is_led || is_lost;
+                if needs_timer != std::mem::replace(&mut has_timer, needs_timer) {
+                    consensus.enable_timer(needs_timer);
+                }
                 drop(replica);
                 if is_lost != std::mem::replace(&mut was_lost, is_lost) {
                     log_quorum_change(is_lost);

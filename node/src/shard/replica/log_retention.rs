@@ -29,6 +29,10 @@ pub(super) struct LogRetention {
     /// The log's size at startup.
     held_bytes: AtomicU64,
     keep_bytes: AtomicU64,
+    /// This shard's share of the node's memory, which overrides a larger `keep_bytes`.
+    share_bytes: AtomicU64,
+    /// The cumulative log bytes of the last two marks that were purged, oldest first.
+    purged_bytes: Mutex<[u64; 2]>,
     /// The snapshot offered to lagging members, and the log retention that it requires.
     pub(super) offers: Offers,
     pub(super) positions: Arc<FollowerPositions>,
@@ -41,6 +45,8 @@ impl LogRetention {
             marks: Mutex::default(),
             held_bytes: AtomicU64::new(0),
             keep_bytes: AtomicU64::new(0),
+            share_bytes: AtomicU64::new(u64::MAX),
+            purged_bytes: Mutex::default(),
             offers: Offers::new(executor),
             positions: Arc::default(),
             committed: Mutex::default(),
@@ -66,6 +72,23 @@ impl LogRetention {
         Ok(())
     }
 
+    /// Limits the entries retained for absent members.
+    pub(super) fn set_share(&self, bytes: u64) {
+        self.share_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns the retention for absent members.
+    fn keep_bytes(&self) -> u64 {
+        self.keep_bytes.load(Ordering::Relaxed).min(self.share_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Whether a slow member or a full sync retains much more than an absent member would.
+    pub(super) fn is_extended(&self, applied_bytes: u64) -> bool {
+        let come_bytes = self.held_bytes.load(Ordering::Relaxed) + applied_bytes;
+        let oldest = self.marks.lock().front().map_or(come_bytes, |(_, at)| *at);
+        come_bytes.saturating_sub(oldest) / 2 > self.keep_bytes().max(PURGE_STEP_BYTES)
+    }
+
     /// Returns the purge point.
     pub(super) fn purge_upto(&self) -> Option<LogId> {
         *self.purge_upto.lock()
@@ -78,7 +101,7 @@ impl LogRetention {
 
     /// Returns the offered snapshot, creating it with `export` if needed.
     pub(super) fn offer(&self, applied_bytes: u64, export: impl FnOnce() -> Export) -> Arc<Offer> {
-        self.offers.offer(applied_bytes, self.keep_bytes.load(Ordering::Relaxed), export)
+        self.offers.offer(applied_bytes, self.keep_bytes(), export)
     }
 
     /// Records that the pool no longer needs the entries up to `upto`.
@@ -90,27 +113,42 @@ impl LogRetention {
     }
 
     /// Advances the purge point, and returns it if it moved. On a full disk nothing is retained for
-    /// absent members, which then get a snapshot.
+    /// absent members, which then get a snapshot. `reachable` is the last entry of the slowest
+    /// member that answers heartbeats.
     pub(super) fn advance(
         &self,
         applied_bytes: u64,
         pool_bytes: u64,
         is_full: bool,
+        reachable: Option<LogIndex>,
     ) -> Option<LogId> {
         let committed = (*self.committed.lock())?;
-        let keep_bytes = self.keep_bytes.load(Ordering::Relaxed);
+        let keep_bytes = self.keep_bytes();
+        let is_share = keep_bytes < self.keep_bytes.load(Ordering::Relaxed);
         let (for_absent_bytes, for_slow_bytes) = match is_full {
             true => (0, keep_bytes),
             false => (keep_bytes, max_retained_bytes(pool_bytes, keep_bytes)),
         };
         let come_bytes = self.held_bytes.load(Ordering::Relaxed) + applied_bytes;
         let (needed, slowest) = (self.offers.retain_after(applied_bytes), self.positions.slowest());
-        let may_go = |(mark, at): &(LogId, u64)| {
-            let is_lacked = slowest.is_some_and(|slowest| slowest < mark.index);
-            at.saturating_add(if is_lacked { for_slow_bytes } else { for_absent_bytes })
-                <= come_bytes
+        // A share may last only milliseconds, and one late append should not cause a full sync.
+        let slowest = slowest.into_iter().chain(reachable.filter(|_| is_share)).min();
+        let mut purged_bytes = self.purged_bytes.lock();
+        let mut may_go = |(mark, at): &(LogId, u64)| {
+            let kept_upto_bytes = match slowest.is_some_and(|slowest| slowest < mark.index) {
+                true => at.saturating_add(for_slow_bytes),
+                // A share is a maximum, so it counts from the mark's first entry. A mark is recorded
+                // one checkpoint after its last entry.
+                false if is_share => purged_bytes[0] + for_absent_bytes,
+                false => at.saturating_add(for_absent_bytes),
+            };
+            let may_go = kept_upto_bytes <= come_bytes
                 && mark.index <= committed
-                && needed.is_none_or(|needed| mark.index <= needed)
+                && needed.is_none_or(|needed| mark.index <= needed);
+            if may_go {
+                *purged_bytes = [purged_bytes[1], *at];
+            }
+            may_go
         };
         let mut marks = self.marks.lock();
         let (upto, _) = std::iter::from_fn(|| marks.pop_front_if(|mark| may_go(mark))).last()?;
@@ -154,11 +192,26 @@ mod tests {
             log.append_now(&[entry]).expect("there is room");
             let applied_bytes = number * payload.len() as u64;
             retention.on_checkpoint(id, applied_bytes);
-            if let Some(upto) = retention.advance(applied_bytes, 0, false) {
+            if let Some(upto) = retention.advance(applied_bytes, 0, false, None) {
                 log.purge(SHARD, upto).expect("purges");
             }
         }
         (last + count, log.usage().held_bytes)
+    }
+
+    #[test]
+    fn a_share_limits_retention_except_for_a_reachable_member() {
+        let retention = LogRetention::new(&Executor::new());
+        retention.keep_bytes.store(KEEP_BYTES, Ordering::Relaxed);
+        // Ten epochs with one entry of 100 bytes each.
+        for epoch in 1..=10 {
+            retention.on_checkpoint(LogId::new(Term(1), LogIndex(epoch - 1)), 100 * epoch);
+        }
+        let purge = |reachable| retention.advance(1000, 0, false, reachable).map(|id| id.index.0);
+        assert_eq!(purge(None), None);
+        retention.set_share(350);
+        assert_eq!(purge(Some(LogIndex(2))), Some(2));
+        assert_eq!(purge(None), Some(7));
     }
 
     #[test]

@@ -37,6 +37,9 @@ const RECLAIM_NANOS: u64 = 100_000;
 /// Blocks that compaction visits between clock checks.
 const COMPACT_BLOCKS: usize = 56;
 
+/// RAM that must stay free: the log can grow by two segments before it is purged.
+const RAM_MARGIN_BYTES: u64 = 32 << 20;
+
 /// A replica's data. It knows nothing of Raft.
 pub(crate) struct Pool {
     pub(super) engine: EngineLock,
@@ -228,6 +231,11 @@ impl Pool {
         self.timed(self.engine.write(), |engine| engine.store_mut().shrink_step())
     }
 
+    /// Returns some free pages to the system, except for `keep_bytes`. Returns whether more remain.
+    pub(crate) fn release_free_pages(&self, keep_bytes: u64) -> bool {
+        self.timed(self.engine.write(), |engine| engine.store_mut().release_free_pages(keep_bytes))
+    }
+
     /// Recycles some dead blocks released by checkpoints. Returns whether more remain.
     pub(crate) fn recycle(&self) -> bool {
         self.timed(self.engine.write(), |engine| engine.store_mut().recycle_dead(RECYCLE_BLOCKS))
@@ -272,6 +280,11 @@ impl Pool {
     #[inline]
     pub(crate) fn is_disk_full(&self) -> bool {
         self.space.is_disk_full()
+    }
+
+    /// Whether the files are in RAM and little of it is left. Reads several system files.
+    pub(super) fn is_ram_short(&self) -> bool {
+        self.location.free_ram_bytes().is_some_and(|bytes| bytes < RAM_MARGIN_BYTES)
     }
 
     /// Tries to reserve the pool's missing space on the device. Call periodically, since freed

@@ -9,12 +9,16 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use cairn_protocol::ids::ShardId;
-use cairn_store::{Checkpointer, Compaction, CompactionProgress, Demand, Leaked, StoreError};
+use cairn_store::media::Medium;
+use cairn_store::{
+    Checkpointer, Compaction, CompactionProgress, Demand, Leaked, NodeMemory, StoreError, Usage,
+};
 use parking_lot::{Condvar, Mutex};
 
 use crate::ops::clock;
 pub use crate::shard::checkpoints::CheckpointStats;
 use crate::shard::checkpoints::Checkpoints;
+use crate::shard::memory_budget::MemoryBudget;
 use crate::shard::replica::{EpochSize, Replica};
 
 /// When to checkpoint.
@@ -24,6 +28,10 @@ pub struct CheckpointPolicy {
     every: EpochInterval,
     /// Operation count that triggers an earlier checkpoint. A restart replays at most two epochs.
     ops: EpochOpsLimit,
+    /// The node's `--memory`.
+    memory_bytes: u64,
+    /// Whether log retention is limited to a share of the memory.
+    is_log_keep_auto: bool,
 }
 
 /// Duration of an epoch that no size limit ends early.
@@ -79,10 +87,6 @@ const RESUMABLE_BYTES: u64 = 16 << 20;
 const DEAD_DIVISOR: u64 = 16;
 /// Lower and upper bound of the limit derived from `DEAD_DIVISOR`.
 const DEAD_BYTES: (u64, u64) = (4 << 20, 48 << 20);
-/// An epoch's dead bytes are also limited to 1/N of the space not used by data and snapshots.
-const FREE_DIVISOR: u64 = 6;
-/// Lower bound of the limit derived from `FREE_DIVISOR`.
-const MIN_DEAD_BYTES: u64 = 1 << 20;
 /// Budget for replaying two epochs, which keeps a restart under 50 ms.
 const REPLAY_US: u64 = 35_000;
 /// Cost of an operation on mapped pages, including the pages it allocates.
@@ -101,7 +105,14 @@ impl CheckpointPolicy {
             false => (EpochInterval::ByCost, EpochOpsLimit::OnFiles),
         };
         let every = every_ms.map_or(usual, |ms| EpochInterval::Fixed(Duration::from_millis(ms)));
-        CheckpointPolicy { every, ops: ops.map_or(usual_ops, EpochOpsLimit::Fixed) }
+        let ops = ops.map_or(usual_ops, EpochOpsLimit::Fixed);
+        CheckpointPolicy { every, ops, memory_bytes: u64::MAX, is_log_keep_auto: false }
+    }
+
+    /// Fits epochs, caches and optionally log retention to a node with this much memory.
+    #[must_use]
+    pub fn within(self, memory_bytes: u64, is_log_keep_auto: bool) -> CheckpointPolicy {
+        CheckpointPolicy { memory_bytes, is_log_keep_auto, ..self }
     }
 
     /// Returns the epoch duration, given that the previous checkpoint took `commit`.
@@ -210,6 +221,9 @@ const MIN_RECLAIM_TIME: Duration = Duration::from_millis(5);
 /// checkpointer recycles them instead.
 const QUIET_EVENTS: usize = 1000;
 
+/// Maximum time per checkpoint for returning free pages, during which other pools wait.
+const RELEASE_TIME_SLICE: Duration = Duration::from_millis(20);
+
 /// Interval between attempts to reserve disk space.
 const DISK_RESERVE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -316,7 +330,8 @@ fn run_all(mut workers: Vec<Worker>, mailbox: &Mailbox) -> Result<(), StoreError
             return failed;
         }
         let mut pause = MAX_SLEEP;
-        workers.retain_mut(|worker| match worker.step() {
+        let budget = budget_of(&workers);
+        workers.retain_mut(|worker| match worker.step_if_due(budget) {
             Ok(rest) => {
                 pause = pause.min(rest);
                 true
@@ -333,6 +348,17 @@ fn run_all(mut workers: Vec<Worker>, mailbox: &Mailbox) -> Result<(), StoreError
             mailbox.wakeup.wait_for(&mut asked, pause);
         }
     }
+}
+
+/// Returns the node's memory budget, as of each worker's last step.
+fn budget_of(workers: &[Worker]) -> MemoryBudget {
+    let memory_bytes = match workers {
+        // `CONFIG SET maxmemory` overrides `--memory`.
+        [only] if only.limit_bytes > 0 => only.limit_bytes,
+        _ => workers.first().map_or(0, |first| first.pace.memory_bytes),
+    };
+    let pools = workers.iter().map(|worker| (worker.usage, worker.is_busy()));
+    MemoryBudget::new(memory_bytes, workers.iter().any(|worker| worker.is_tmpfs), pools)
 }
 
 /// Checkpoints one replica's pool.
@@ -357,6 +383,15 @@ struct Worker {
     checkpoints_needed: u32,
     logged: LoggedErrors,
     disk_checked_at: Instant,
+    /// When the next step is due, unless a checkpoint is requested.
+    next_step_at: Instant,
+    budget: MemoryBudget,
+    is_tmpfs: bool,
+    /// The pool's usage and limit at the last step.
+    usage: Usage,
+    limit_bytes: u64,
+    /// The most that a recent epoch has allocated; 0 if the last one was idle.
+    working_bytes: u64,
 }
 
 /// Errors already logged, so that recurring corruption is logged only once.
@@ -389,15 +424,18 @@ fn log_once(logged: &mut bool, what: &str, error: &StoreError) {
 }
 
 /// Returns the limits of the replica's next epoch.
-fn epoch_size(replica: &Replica, pace: CheckpointPolicy) -> EpochSize {
+fn epoch_size(replica: &Replica, pace: CheckpointPolicy, budget: &MemoryBudget) -> EpochSize {
     let engine = replica.read();
     let store = engine.store();
     let mut size = pace.epoch_size(store.usage().extents_bytes, store.is_resumable());
+    size.bytes = size.bytes.min(budget.epoch_log_bytes());
     // End the epoch early if dead blocks take too much of the free space. On disk, checkpoints are
-    // expensive, so do this only if snapshots hold space.
-    if store.is_in_memory() || store.usage().kept_bytes > 0 {
-        size.dead_bytes =
-            size.dead_bytes.min((store.free_bytes() / FREE_DIVISOR).max(MIN_DEAD_BYTES));
+    // expensive, so do this only if snapshots hold space or the capacity is overcommitted.
+    if store.is_in_memory()
+        || store.usage().kept_bytes > 0
+        || budget.node_memory() == NodeMemory::Low
+    {
+        size.dead_bytes = size.dead_bytes.min(budget.epoch_dead_bytes());
     }
     size
 }
@@ -415,7 +453,10 @@ impl Worker {
             asks.store(true, Ordering::Release);
             mailbox.post(|asked| asked.commit = true);
         };
-        let size = epoch_size(&replica, pace);
+        let usage = replica.read().store().usage();
+        let is_tmpfs = replica.read().store().mem_arc().medium() == Medium::Tmpfs;
+        let budget = MemoryBudget::new(pace.memory_bytes, is_tmpfs, [(usage, true)].into_iter());
+        let size = epoch_size(&replica, pace, &budget);
         replica.pool.set_pace(size, Box::new(hurry));
         let commits = Checkpoints::new(Arc::clone(&replica), checkpointer);
         // Reserve disk space before the first write.
@@ -434,6 +475,12 @@ impl Worker {
             checkpoints_needed: 0,
             logged: LoggedErrors::default(),
             disk_checked_at: clock::now(),
+            next_step_at: clock::now(),
+            budget,
+            is_tmpfs,
+            usage,
+            limit_bytes: 0,
+            working_bytes: 0,
         }
     }
 
@@ -474,6 +521,25 @@ impl Worker {
             }
         }
         self.until.saturating_duration_since(now)
+    }
+
+    /// Whether the pool was written in this epoch or the last.
+    fn is_busy(&self) -> bool {
+        self.working_bytes > 0 || self.replica.pool.pace.applied_ops() != self.since.1
+    }
+
+    /// Runs a step, unless the thread has woken only for other pools. Returns how long to sleep.
+    fn step_if_due(&mut self, budget: MemoryBudget) -> Result<Duration, StoreError> {
+        let rest = self.next_step_at.saturating_duration_since(clock::now());
+        if !rest.is_zero() && !self.is_requested.load(Ordering::Acquire) {
+            return Ok(rest);
+        }
+        self.budget = budget;
+        let rest = self.step()?;
+        self.next_step_at = clock::now() + rest;
+        let engine = self.replica.read();
+        (self.usage, self.limit_bytes) = (engine.store().usage(), engine.store().limit_bytes());
+        Ok(rest)
     }
 
     /// Runs a compaction slice, and checkpoints if due or requested. Returns how long to sleep.
@@ -523,7 +589,7 @@ impl Worker {
         // Dead blocks left by compaction do not trigger a checkpoint on their own.
         let dead_bytes = self.replica.read().store().epoch_dead_bytes();
         self.checkpoints_needed = if has_more { 0 } else { 2 };
-        if dead_bytes >= epoch_size(&self.replica, self.pace).dead_bytes {
+        if dead_bytes >= epoch_size(&self.replica, self.pace, &self.budget).dead_bytes {
             self.is_requested.store(true, Ordering::Release);
         }
         true
@@ -565,7 +631,8 @@ impl Worker {
     fn should_compact(&mut self) -> bool {
         let (engine, now) = (self.replica.read(), clock::now());
         let usage = engine.store().usage();
-        let is_roomy = usage.extents_bytes < usage.capacity_bytes / 2;
+        let is_roomy = usage.extents_bytes < usage.capacity_bytes / 2
+            && self.budget.node_memory() != NodeMemory::Low;
         if is_roomy && usage.dead_bytes > usage.extents_bytes / CHURN_DIVISOR {
             self.next_pass_at = now + CHURN_COOLDOWN;
         }
@@ -638,7 +705,10 @@ impl Worker {
     }
 
     fn checkpoint_and_maintain(&mut self) -> Result<(), StoreError> {
-        let (events, _) = self.replica.read().store().epoch_load();
+        let (events, allocated_bytes) = self.replica.read().store().epoch_load();
+        self.working_bytes =
+            if events == 0 { 0 } else { allocated_bytes.max(self.working_bytes / 8 * 7) };
+        self.replica.apply_budget(&self.budget, self.is_busy(), self.pace.is_log_keep_auto);
         self.commits.checkpoint()?;
         if events < QUIET_EVENTS {
             self.recycle();
@@ -651,7 +721,7 @@ impl Worker {
             let _ = log.flush();
             self.replica.pool.retry_disk_reservation();
         }
-        self.replica.pool.pace.set_epoch_size(epoch_size(&self.replica, self.pace));
+        self.replica.pool.pace.set_epoch_size(epoch_size(&self.replica, self.pace, &self.budget));
         self.replica.resume();
         while self.reclaim_some() {
             std::thread::yield_now();
@@ -661,6 +731,7 @@ impl Worker {
         }
         self.logged.log_leak(self.replica.read().store().leaked());
         self.shrink_file();
+        self.release_free_pages();
         if self.disk_checked_at.elapsed() >= DISK_RESERVE_INTERVAL {
             self.disk_checked_at = clock::now();
             self.replica.pool.retry_disk_reservation();
@@ -669,6 +740,17 @@ impl Worker {
             log_once(&mut self.logged.sweep, "old slab records were not relocated", &error);
         }
         Ok(())
+    }
+
+    /// Returns the free pages that the next epoch is unlikely to need.
+    fn release_free_pages(&self) {
+        let until = clock::now() + RELEASE_TIME_SLICE;
+        while self.replica.pool.release_free_pages(self.working_bytes)
+            && clock::now() < until
+            && !self.is_requested.load(Ordering::Acquire)
+        {
+            std::thread::yield_now();
+        }
     }
 
     /// Truncates the file's free tail in steps.

@@ -225,7 +225,7 @@ impl Worker {
         for extent in 0..extents {
             let borrowed = self.borrow_pages(&mem, extent);
             Store::warm_extent(&mem, extent);
-            if slower > 1 {
+            if slower > 1 && self.engine(&mem).is_some_and(|it| !it.store().has_holes(extent)) {
                 // Request huge pages only after the first pass, during which clients are still
                 // waiting for cold pages.
                 Store::request_huge_pages(&mem, extent);

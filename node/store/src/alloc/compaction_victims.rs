@@ -409,6 +409,7 @@ impl Alloc {
                 self.vacate(slab);
             }
             self.free_slabs.remove(&slab);
+            self.sparse.iter_mut().for_each(|pages| pages.forget(slab));
         }
         self.extents.pop();
         self.extents_loaded -= 1;

@@ -9,6 +9,7 @@ pub(crate) mod compaction_victims;
 mod preallocation;
 pub mod slab_record;
 pub(crate) mod space_check;
+pub(crate) mod sparse;
 
 use crate::error::{Result, StoreError};
 use crate::layout::pool::{
@@ -20,6 +21,7 @@ use crate::resume::{Savepoints, Slabs};
 use crate::speculation::{AllocCounts, AllocMark, GenerationLog};
 use preallocation::Preallocation;
 use slab_record::{Bits, CheckpointedEpochs};
+use sparse::FreePages;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -223,6 +225,8 @@ pub struct Alloc {
     extents_mapped_at_most: u64,
     /// Free-space state of the underlying storage.
     preallocation: Preallocation,
+    /// Set if free slabs are holes in the file.
+    sparse: Option<FreePages>,
     /// The highest extent count that either superblock may record.
     pub(crate) counted_extents: u64,
     /// Extent limit while the pool is over capacity, including working space for compaction.
@@ -298,6 +302,7 @@ impl Alloc {
             capacity_bytes,
             extents_mapped_at_most: most_bytes / (EXTENT + RECORDS_PER_EXTENT_BYTES),
             preallocation: Preallocation::default(),
+            sparse: None,
             counted_extents: extents,
             temporary_extent_limit: extents + SHRINK_HEADROOM_EXTENTS,
             live_bytes,
@@ -608,11 +613,13 @@ impl Alloc {
     /// Restores the state saved by a previous process.
     pub(crate) fn resume(&mut self, extents: u64, [live, dead]: [u64; 2], slabs: Slabs) {
         let (mem, committed) = (Arc::clone(&self.mem), self.committed.clone());
-        let counted = self.counted_extents;
+        let (counted, was_sparse) = (self.counted_extents, self.sparse.is_some());
         *self = Alloc::new(mem, committed, extents, live, self.usage().capacity_bytes);
         self.counted_extents = counted;
         self.dead_bytes = dead;
         self.resumed = slabs;
+        self.sparse = was_sparse.then(FreePages::default);
+        self.detect_holes();
     }
 
     /// The epochs whose slab records are valid.
@@ -777,6 +784,7 @@ impl Alloc {
         self.slabs_compacting -= u64::from(left.leaving);
         self.slabs_in_use -= 1;
         self.free_slabs.insert(slab);
+        self.sparse.iter_mut().for_each(|pages| pages.on_vacated(slab));
     }
 
     fn slab(&mut self, slab: u64) -> &mut Slab {
@@ -805,7 +813,7 @@ impl Alloc {
                     }
                 }
             }
-            if let Some(slab) = self.free_slabs.pop_first() {
+            if let Some(slab) = self.take_free_slab()? {
                 return Ok(self.format(slab, class));
             }
             self.load_or_grow(&mut loads)?;
@@ -887,6 +895,7 @@ impl Alloc {
             RecordLookup::Record(found) if found.bits.iter().any(|&word| word != 0) => found,
             _ => {
                 self.free_slabs.insert(slab);
+                self.sparse.iter_mut().for_each(|pages| pages.on_loaded(slab));
                 return Slab::empty();
             }
         };
@@ -976,7 +985,7 @@ impl Alloc {
         }
         // Allocating storage may write zeros, so skip the extents that a superblock still includes.
         // They already have storage and must keep their contents.
-        let backed = ranges(have.max(self.counted_extents)..have + want);
+        let backed = self.ranges(have.max(self.counted_extents)..have + want);
         self.mem
             .grow(file_bytes(have + want), &backed)
             .inspect_err(|error| self.preallocation.record_error(error))?;
@@ -1000,8 +1009,8 @@ impl Alloc {
     /// outdated copy.
     fn restore_extent(&mut self, extent: u64) {
         let slabs = extent * SLABS_PER_EXTENT..(extent + 1) * SLABS_PER_EXTENT;
-        self.free_slabs.extend(slabs);
-        self.extents.push(Some((0..SLABS_PER_EXTENT).map(|_| Slab::empty()).collect()));
+        let slabs = slabs.map(|slab| self.load_slab(slab, RecordLookup::Nothing)).collect();
+        self.extents.push(Some(slabs));
         self.extents_loaded += 1;
     }
 
@@ -1032,12 +1041,15 @@ impl Alloc {
         let used = self.live_bytes + self.dead_bytes + self.kept_bytes;
         (self.extents_allowed() * EXTENT).saturating_sub(used)
     }
-}
 
-/// Returns the file ranges of extents and their records.
-fn ranges(extents: std::ops::Range<u64>) -> Vec<(u64, u64)> {
-    let of = |extent| [(records_at(extent), RECORDS_PER_EXTENT_BYTES), (extent_at(extent), EXTENT)];
-    extents.flat_map(of).collect()
+    /// Returns the file ranges to allocate for new extents. A sparse pool needs only their records.
+    fn ranges(&self, extents: std::ops::Range<u64>) -> Vec<(u64, u64)> {
+        let of = |extent| {
+            let slabs = self.sparse.is_none().then(|| (extent_at(extent), EXTENT));
+            [(records_at(extent), RECORDS_PER_EXTENT_BYTES)].into_iter().chain(slabs)
+        };
+        extents.flat_map(of).collect()
+    }
 }
 
 /// Extents to add to a pool of `have` extents. Small, because the writer waits while the kernel

@@ -6,7 +6,7 @@
 //! that limit, and the preallocated space is reserved for those already committed. This ends when a
 //! retry restores the full preallocation.
 
-use super::{Alloc, ranges};
+use super::Alloc;
 use crate::error::StoreError;
 
 /// Number of extents to preallocate. This is enough for any log entry that is applied without a
@@ -64,11 +64,15 @@ impl Alloc {
     pub(crate) fn preallocate(&mut self) {
         let upto = self.preallocation_target();
         let from = self.preallocation.preallocated_extents.max(self.extents());
-        if from >= upto {
-            self.preallocation.refusal = None;
-            return;
-        }
-        match self.mem.preallocate(&ranges(from..upto)) {
+        let reserved = match self.sparse {
+            Some(_) => self.check_margin(),
+            None if from >= upto => {
+                self.preallocation.refusal = None;
+                return;
+            }
+            None => self.mem.preallocate(&self.ranges(from..upto)),
+        };
+        match reserved {
             Ok(()) => {
                 self.preallocation = Preallocation { preallocated_extents: upto, refusal: None }
             }
@@ -76,9 +80,10 @@ impl Alloc {
         }
     }
 
-    /// Whether the preallocation is incomplete.
+    /// Whether the preallocation is incomplete. A sparse pool must recheck its margin.
     pub(crate) fn needs_preallocation(&self) -> bool {
-        self.preallocation.is_full()
+        self.sparse.is_some()
+            || self.preallocation.is_full()
             || self.preallocation.preallocated_extents < self.preallocation_target()
     }
 

@@ -174,7 +174,7 @@ impl Alloc {
     /// Slabs known to be available to any size class: free slabs in loaded extents, plus allowed
     /// growth.
     pub(crate) fn available_slabs(&self) -> u64 {
-        self.slabs_to_grow_by() + self.free_slabs.len() as u64
+        self.slabs_to_grow_by() + self.usable_free_slabs()
     }
 
     /// Whether `demand` fits in free slabs alone and leaves the `spare` reserve.

@@ -579,8 +579,13 @@ impl Log {
     /// segment and all later ones. See [`relocate`](Self::relocate).
     #[must_use]
     pub fn is_sparse(&self) -> bool {
-        let (segments, held_bytes) = self.inner.state.lock().in_use();
-        let segment_bytes = self.inner.spares.segment_bytes;
+        let state = self.inner.state.lock();
+        let ((segments, held_bytes), segment_bytes) =
+            (state.in_use(), self.inner.spares.segment_bytes);
+        if self.inner.kind == LogKind::Memory && state.shards.len() > 1 {
+            // Here segments are RAM, and copies are cheap.
+            return state.span_bytes() > held_bytes + held_bytes / 2 + segment_bytes;
+        }
         segments as u64 * segment_bytes > 2 * held_bytes + SLACK_SEGMENTS * segment_bytes
     }
 

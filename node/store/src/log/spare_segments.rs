@@ -30,6 +30,8 @@ pub(crate) const TEMP_SUFFIX: &str = "new.tmp";
 
 /// Maximum number of spare files. Extra files are deleted, to release space after a burst.
 const SPARES_MAX: usize = 3;
+/// The maximum for small segments, which are chosen where space is short.
+const SMALL_SPARES_MAX: usize = 2;
 /// Spares kept once the storage has been full.
 const SPARES_MAX_WHEN_FULL: usize = 1;
 
@@ -79,7 +81,8 @@ impl Spares {
     ) -> Self {
         let (surplus, making, wanted, stop) = (Vec::new(), false, false, false);
         let has_no_spare = AtomicBool::new(files.is_empty());
-        let (keep, refusal) = (SPARES_MAX, None);
+        let is_small = segment_bytes == crate::layout::log::SMALL_SEGMENT_BYTES;
+        let (keep, refusal) = (if is_small { SMALL_SPARES_MAX } else { SPARES_MAX }, None);
         let state = SpareState { files, surplus, keep, next_number, making, wanted, refusal, stop };
         let (state, changed) = (Mutex::new(state), Condvar::new());
         Self { medium, uuid, segment_bytes, ahead, state, has_no_spare, changed }

@@ -263,6 +263,12 @@ impl State {
         Some(&self.segments.get(seq.checked_sub(front)? as usize)?.segment)
     }
 
+    /// Returns the distance from the start of the oldest segment to the end of the log.
+    pub(crate) fn span_bytes(&self) -> u64 {
+        let full_segments = self.segments.len().saturating_sub(1) as u64;
+        full_segments * u64::from(self.fixed.segment_bytes) + u64::from(self.head.1)
+    }
+
     /// Returns the number of segments in the chain.
     pub(crate) fn chain_len(&self) -> usize {
         self.segments.len()

@@ -5,14 +5,14 @@ use super::huge_pages::{self, HUGE_PAGE_BYTES};
 use super::mmap::{Map, Sharing, grants_map_sync};
 use super::page_cache::{PageCache, ResidencyCache};
 use super::syscalls::{allocate, exists, uninterrupted};
-use super::{Dax, Media, Medium};
+use super::{Dax, Holes, Media, Medium};
 use crate::error::{Corrupt, Result, StoreError};
 use crate::layout::pool::PAGE;
 use std::fs::{File, OpenOptions};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// A file mapped into a reserved address range, so that it grows in place.
 pub struct FileMedia {
@@ -28,6 +28,8 @@ pub struct FileMedia {
     cuts: AtomicU64,
     kind: FileKind,
     seen: ResidencyCache,
+    /// Free slabs are holes, which even a read would fill.
+    is_sparse: AtomicBool,
 }
 
 /// The backing of a file's pages.
@@ -116,8 +118,19 @@ impl FileMedia {
             .map_err(|e| reservation_error(path, reserved, e))?;
         let path = path.to_path_buf();
         let (len_now, mapped, cuts) = <(AtomicU64, AtomicU64, AtomicU64)>::default();
-        let seen = ResidencyCache::default();
-        let media = FileMedia { file, path, map, sharing, len: len_now, mapped, cuts, kind, seen };
+        let (seen, is_sparse) = Default::default();
+        let media = FileMedia {
+            file,
+            path,
+            map,
+            sharing,
+            len: len_now,
+            mapped,
+            cuts,
+            kind,
+            seen,
+            is_sparse,
+        };
         // Map only whole pages. The pool itself rejects a truncated file.
         media.map_upto(len / PAGE * PAGE)?;
         Ok(media)
@@ -293,7 +306,12 @@ pub(crate) fn kind_in(dir: &Path) -> std::io::Result<FileKind> {
 /// # Errors
 /// Any I/O error.
 pub(crate) fn free_bytes_in(dir: &Path) -> std::io::Result<u64> {
-    let stat = statfs(&File::open(dir)?)?;
+    free_bytes_beside(&File::open(dir)?)
+}
+
+/// Like [`free_bytes_in`], for the file system of an open file.
+pub(super) fn free_bytes_beside(file: &File) -> std::io::Result<u64> {
+    let stat = statfs(file)?;
     // Some memory file systems are unbounded, and report zeros.
     let is_bounded = stat.f_blocks > 0;
     Ok(if is_bounded { stat.f_bavail.saturating_mul(stat.f_bsize as u64) } else { u64::MAX })
@@ -343,7 +361,14 @@ unsafe impl Media for FileMedia {
     }
 
     fn warm(&self, offset: u64, len: u64) {
-        self.populate(offset, len);
+        if !self.is_sparse.load(Ordering::Relaxed) {
+            self.populate(offset, len);
+        }
+    }
+
+    fn holes(&self) -> Option<Holes<'_>> {
+        let FileMedia { file, is_sparse, .. } = self;
+        (self.kind == FileKind::Tmpfs).then_some(Holes { file, is_sparse })
     }
 
     fn page_cache(&self) -> Option<PageCache<'_>> {

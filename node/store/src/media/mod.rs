@@ -22,6 +22,7 @@ mod crash_trace;
 mod devdax;
 mod file;
 mod heap;
+mod holes;
 pub(crate) mod huge_pages;
 pub(crate) mod mmap;
 pub(crate) mod non_temporal_copy;
@@ -40,6 +41,7 @@ pub use file::FileMedia;
 pub(crate) use file::free_bytes_in;
 use file::kind_in;
 pub use heap::HeapMedia;
+pub use holes::Holes;
 pub use page_cache::PageCache;
 pub use residency::{hold_in_cache, is_cached};
 pub use sigbus::EXIT_CODE as MEDIUM_FAILED_EXIT_CODE;
@@ -206,6 +208,10 @@ pub unsafe trait Media: Send + Sync {
     fn page_cache(&self) -> Option<PageCache<'_>> {
         None
     }
+    /// The holes, if the medium is a file on tmpfs.
+    fn holes(&self) -> Option<Holes<'_>> {
+        None
+    }
     /// Access details, if the medium is DAX.
     fn dax(&self) -> Option<Dax> {
         None
@@ -252,6 +258,10 @@ unsafe impl<M: Media + ?Sized> Media for std::sync::Arc<M> {
 
     fn flush(&self, offset: u64, len: u64) {
         (**self).flush(offset, len);
+    }
+
+    fn holes(&self) -> Option<Holes<'_>> {
+        (**self).holes()
     }
 
     fn drain(&self) {

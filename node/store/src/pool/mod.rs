@@ -6,6 +6,7 @@
 
 mod checkpoint;
 mod dead_blocks;
+mod shared_memory;
 mod shrink;
 mod space;
 mod superblock;
@@ -13,6 +14,7 @@ mod superblock;
 mod tests;
 
 pub use checkpoint::{Checkpointer, DurableEpoch, SealedEpoch};
+pub use shared_memory::NodeMemory;
 pub use superblock::{
     ChosenSuperblock, Superblock, SuperblockCopy, SuperblockInfo, choose_superblock,
     inspect_superblocks,
@@ -130,6 +132,7 @@ pub struct Store {
     pub(crate) are_forks_stuck: bool,
     /// A writer is waiting for space.
     space_wanted: bool,
+    pub(crate) node_memory: NodeMemory,
     /// Reclamation is waiting for dead blocks to be freed.
     pub(crate) reclaim_waits: bool,
     /// Space usage after the last compaction pass that freed nothing. No new pass starts until the
@@ -267,6 +270,7 @@ impl Store {
         mem.set_current_epoch(superblock.ceiling + 1);
         check_root(&mem, superblock.root & OFFSET_MASK)?;
         let mut store = Store::new(mem.clone(), &superblock, &committed, options);
+        store.heap.alloc.detect_holes();
         let read_only = match store.load_snapshot_state() {
             Err(StoreError::Corrupt(corruption)) => Some(unknown_snapshots(corruption)),
             found => found.map(|()| None)?,
@@ -352,6 +356,7 @@ impl Store {
             is_garbage_stuck: false,
             are_forks_stuck: false,
             space_wanted: false,
+            node_memory: NodeMemory::Exclusive,
             reclaim_waits: false,
             futile_pass: None,
             speculation: None,
@@ -513,8 +518,9 @@ impl Store {
         let is_dead_awaited =
             self.needs_dead_blocks() || self.draining || self.space_wanted || self.reclaim_waits;
         // The log cannot be purged past the fallback checkpoint. If space is needed, write a
-        // checkpoint even without changes, to advance the fallback.
-        let is_log_awaited = self.space_wanted && self.fallback_applied != self.committed.applied;
+        // checkpoint even without changes, to advance the fallback. Other pools can always use the space.
+        let is_wanted = self.space_wanted || self.node_memory != NodeMemory::Exclusive;
+        let is_log_awaited = is_wanted && self.fallback_applied != self.committed.applied;
         let is_due = is_new
             || self.awaits_truncation()
             || is_log_awaited
@@ -634,7 +640,8 @@ impl Store {
         self.heap.alloc.counted_extents = fallback_extents.max(self.committed.extents);
         self.heap.mem.note_sealed(self.committed.epoch);
         let pinned = self.pins.epochs();
-        let is_needed = self.needs_dead_blocks() || self.space_wanted;
+        let is_needed =
+            self.needs_dead_blocks() || self.space_wanted || self.node_memory == NodeMemory::Low;
         self.dead.release(published.dead, self.fallback_epoch, pinned, is_needed);
         true
     }

@@ -64,6 +64,8 @@ pub struct Recency {
 #[derive(Debug, Default)]
 struct SharedState {
     policy: AtomicU8,
+    /// The table is one of many on its node.
+    is_data_shard: bool,
     /// Some database has had to evict under its own limit.
     serves_databases: AtomicBool,
     hand: Mutex<ClockHand>,
@@ -100,6 +102,16 @@ impl Default for Recency {
 }
 
 impl Recency {
+    /// Creates the metadata of a data shard. It starts at 256 KiB, and its size follows the shard's
+    /// content, since the limit is overcommitted.
+    pub fn for_data_shard() -> Recency {
+        let table = Table::of(Cells::new(1 + BUCKETS.start)).expect("zeros of a valid size");
+        Recency {
+            table,
+            lasting: Arc::new(SharedState { is_data_shard: true, ..SharedState::default() }),
+        }
+    }
+
     /// Records a database read for the leader to log. If too many are pending, it is dropped unless
     /// the database has a TTL.
     pub(crate) fn record_db_read(&self, db: Db, has_deadline: bool) {
@@ -140,11 +152,20 @@ impl Recency {
 
     /// Returns the table's target length in buckets, including the header. It aims for 1 to 1.5
     /// cells per key, and shrinks only after many keys are gone.
-    pub(crate) fn len_for(&self, keys: u64, limit_bytes: u64) -> usize {
-        let max = limit_bytes / LIMIT_DIVISOR / size_of::<Bucket>() as u64;
+    pub(crate) fn len_for(&self, keys: u64, limit_bytes: u64, content_bytes: u64) -> usize {
+        let is_data_shard = self.lasting.is_data_shard;
+        let (min, budget_bytes) = match is_data_shard {
+            true => (BUCKETS.start, content_bytes + content_bytes / 8),
+            false => (BUCKETS_MIN, limit_bytes),
+        };
+        let max = budget_bytes / LIMIT_DIVISOR / size_of::<Bucket>() as u64;
         let (has, needs) = (self.table.buckets() as u64, keys / CELLS_PER_BUCKET);
-        let wanted = (needs + needs / 2).min(max).clamp(BUCKETS_MIN as u64, BUCKETS.end as u64 - 1);
-        let is_apt = has >= needs.min(wanted) && has <= (4 * wanted).min(max).max(wanted);
+        let wanted = (needs + needs / 2).min(max).clamp(min as u64, BUCKETS.end as u64 - 1);
+        let is_apt = match is_data_shard {
+            // The content changes with every write.
+            true => has >= needs.min(wanted - wanted / 8) && has <= 2 * wanted,
+            false => has >= needs.min(wanted) && has <= (4 * wanted).min(max).max(wanted),
+        };
         1 + if is_apt { has } else { wanted } as usize
     }
 

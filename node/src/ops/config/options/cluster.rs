@@ -5,7 +5,7 @@ use cairn_protocol::slot_map::SHARDS_MAX;
 use super::{Group, Mutability, OptionRow};
 use crate::ops::config::settings::{AnnounceRole, Reads};
 use crate::ops::config::values::{
-    integer, memory_value, one_of, path_or_none, path_text, peer_addresses, text_value,
+    integer, memory_value, one_of, or_auto, path_or_none, path_text, peer_addresses, text_value,
 };
 
 pub(super) const ROWS: &[OptionRow] = &[
@@ -233,14 +233,17 @@ pub(super) const ROWS: &[OptionRow] = &[
         config_name: "repl-backlog-size",
         group: Group::Cluster,
         value_name: "BYTES",
-        default: "128mb",
-        help: "Amount of log retained for lagging nodes; a node that is further behind needs a \
-               full sync. For a node that is slow or in a full sync, up to eight times this, or \
+        default: "auto",
+        help: "Amount of log that each shard retains for lagging nodes; a node that is further \
+               behind needs a full sync. `auto` divides a quarter of --memory (1/32 on tmpfs) \
+               among the node's shards, up to 128mb each. \
+               For a node that is slow or in a full sync, up to eight times this, or \
                the pool's size, is retained; less when storage is full",
         change: Mutability::AtStart,
         several: false,
         set: |s, text| {
-            s.log_keep_bytes = memory_value(text)?;
+            let given = or_auto(text, memory_value)?;
+            (s.log_keep_bytes, s.is_log_keep_auto) = (given.unwrap_or(128 << 20), given.is_none());
             Ok(())
         },
         get: |s| s.log_keep_bytes.to_string(),

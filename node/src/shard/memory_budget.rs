@@ -1,0 +1,147 @@
+//! Divides what a node needs beyond its data among its replicas: the log, dead blocks and caches.
+//!
+//! The shards' limits are overcommitted, so every share derives from the node's memory.
+
+use cairn_store::layout::log::SMALL_SEGMENT_BYTES;
+use cairn_store::{NodeMemory, Usage, limit_within, pool_bytes};
+
+/// Minimum RAM beside the pool on tmpfs: three log segments, access metadata and the process.
+const OVERHEAD_BYTES: u64 = 3 * SMALL_SEGMENT_BYTES + (21 << 20);
+/// Minimum log bytes and dead bytes of an epoch, which amortize its checkpoint.
+const MIN_EPOCH_BYTES: u64 = 128 << 10;
+/// The current epochs' dead blocks may take 1/N of the space not used by data and snapshots.
+const FREE_DIVISOR: u64 = 6;
+/// Lower bound of the limit derived from `FREE_DIVISOR`.
+const MIN_DEAD_BYTES: u64 = 1 << 20;
+
+/// Returns the largest memory limit of an unsharded node on tmpfs that fits in `ram_bytes`.
+pub fn limit_in_ram(ram_bytes: u64) -> u64 {
+    limit_within(ram_bytes.saturating_sub(OVERHEAD_BYTES))
+}
+
+/// Returns the freed memory that each malloc arena may retain.
+pub fn malloc_retained_bytes(memory_bytes: u64) -> u64 {
+    (memory_bytes / 16).clamp(1 << 20, 48 << 20)
+}
+
+/// A node's memory, and the pools that use it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MemoryBudget {
+    memory_bytes: u64,
+    /// The log is RAM too.
+    is_tmpfs: bool,
+    pools: u64,
+    /// Pools with recent writes.
+    busy_pools: u64,
+    /// Size of all data and snapshots, and of the slabs in use.
+    data_bytes: u64,
+    slab_bytes: u64,
+    /// Total capacity of the pools, counting the node's memory only once.
+    capacity_bytes: u64,
+}
+
+impl MemoryBudget {
+    /// Creates the budget from each pool's usage, and whether it has recent writes.
+    pub(crate) fn new(
+        memory_bytes: u64,
+        is_tmpfs: bool,
+        pools: impl Iterator<Item = (Usage, bool)> + Clone,
+    ) -> MemoryBudget {
+        let sum = |of: fn(Usage) -> u64| pools.clone().map(|(usage, _)| of(usage)).sum::<u64>();
+        let (count, data_bytes) = (sum(|_| 1).max(1), sum(|it| it.live_bytes + it.kept_bytes));
+        let capacity_bytes = match count {
+            1 => sum(|usage| usage.capacity_bytes),
+            // Snapshots and migrations can exceed the memory, and tiny epochs would not help.
+            _ => pool_bytes(memory_bytes).max(data_bytes + memory_bytes / 16),
+        };
+        MemoryBudget {
+            memory_bytes,
+            is_tmpfs,
+            pools: count,
+            busy_pools: pools.clone().filter(|(_, is_busy)| *is_busy).count().max(1) as u64,
+            data_bytes,
+            slab_bytes: sum(|usage| usage.used_bytes),
+            capacity_bytes,
+        }
+    }
+
+    /// Returns how tightly the pools must be compacted.
+    pub(crate) fn node_memory(&self) -> NodeMemory {
+        match self.pools {
+            1 => NodeMemory::Exclusive,
+            _ if self.slab_bytes > pool_bytes(self.memory_bytes) / 8 * 7 => NodeMemory::Low,
+            _ => NodeMemory::Shared,
+        }
+    }
+
+    /// Returns the log bytes that end a pool's epoch. The log holds two epochs of each pool.
+    pub(crate) fn epoch_log_bytes(&self) -> u64 {
+        match self.is_tmpfs {
+            true => self.epoch_share((self.memory_bytes / 64).max(1 << 20)),
+            // A checkpoint on disk needs syncs.
+            false => self.epoch_share((self.memory_bytes / 8).max(16 << 20)),
+        }
+    }
+
+    /// Returns the dead bytes that end a pool's epoch.
+    pub(crate) fn epoch_dead_bytes(&self) -> u64 {
+        let free_bytes = self.capacity_bytes.saturating_sub(self.data_bytes);
+        self.epoch_share((free_bytes / FREE_DIVISOR).max(MIN_DEAD_BYTES))
+    }
+
+    fn epoch_share(&self, node_bytes: u64) -> u64 {
+        (node_bytes / self.busy_pools).max(MIN_EPOCH_BYTES)
+    }
+
+    /// Returns the log that a shard retains for absent members under `--log-keep auto`.
+    pub(crate) fn log_keep_bytes(&self) -> u64 {
+        self.memory_bytes / if self.is_tmpfs { 32 } else { 4 } / self.pools
+    }
+
+    /// Returns the size of the applied entries that a busy replica may cache.
+    pub(crate) fn entry_cache_bytes(&self) -> u64 {
+        self.memory_bytes / 128 / self.busy_pools
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the budget of a full node on tmpfs, each of whose pools could take all its memory.
+    fn full_node(memory_bytes: u64, pools: u64, busy_pools: u64) -> MemoryBudget {
+        let (live_bytes, capacity_bytes) = (memory_bytes / pools, pool_bytes(memory_bytes));
+        let used_bytes = live_bytes / 10 * 11;
+        let usage = Usage { live_bytes, used_bytes, capacity_bytes, ..Usage::default() };
+        MemoryBudget::new(memory_bytes, true, (0..pools).map(|pool| (usage, pool < busy_pools)))
+    }
+
+    #[test]
+    fn sixteen_shards_get_together_what_one_gets() {
+        let shares = |it: MemoryBudget| {
+            [
+                it.epoch_log_bytes(),
+                it.epoch_dead_bytes(),
+                it.log_keep_bytes(),
+                it.entry_cache_bytes(),
+            ]
+        };
+        let (one, sixteen) = (full_node(128 << 20, 1, 1), full_node(128 << 20, 16, 16));
+        assert_eq!(shares(sixteen).map(|bytes| 16 * bytes), shares(one));
+        assert_eq!(
+            [one, sixteen].map(|it| it.node_memory()),
+            [NodeMemory::Exclusive, NodeMemory::Low]
+        );
+    }
+
+    #[test]
+    fn idle_shards_do_not_shorten_the_epochs_of_a_busy_one() {
+        let epoch = |it: MemoryBudget| (it.epoch_log_bytes(), it.epoch_dead_bytes());
+        assert_eq!(epoch(full_node(128 << 20, 16, 1)), epoch(full_node(128 << 20, 1, 1)));
+    }
+
+    #[test]
+    fn a_limit_of_64_mib_fits_in_128() {
+        assert_eq!([128 << 20, 40 << 20].map(limit_in_ram), [64 << 20, 0]);
+    }
+}

@@ -1,0 +1,38 @@
+//! Pools that share a node's memory. Their limits are overcommitted, so a pool's own capacity does
+//! not tell when memory is low.
+
+use super::Store;
+
+/// The state of the memory that a pool uses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum NodeMemory {
+    /// The pool is the node's only one.
+    #[default]
+    Exclusive,
+    /// The node has several pools.
+    Shared,
+    /// The node has several pools, which nearly fill its memory.
+    Low,
+}
+
+impl Store {
+    /// Sets the state of the node's memory. A pool on tmpfs that shares it becomes sparse, and stays
+    /// so.
+    pub fn set_node_memory(&mut self, memory: NodeMemory) {
+        self.node_memory = memory;
+        if memory != NodeMemory::Exclusive {
+            self.heap.alloc.make_sparse();
+        }
+    }
+
+    /// Returns a few free pages of a sparse pool to the system, except for `keep_bytes`. Returns
+    /// whether more may remain.
+    pub fn release_free_pages(&mut self, keep_bytes: u64) -> bool {
+        !self.is_speculating() && self.heap.alloc.release_free_pages(keep_bytes)
+    }
+
+    /// Whether an extent may have holes, which a huge page would fill.
+    pub fn has_holes(&self, extent: u64) -> bool {
+        self.heap.alloc.has_holes(extent)
+    }
+}
