@@ -51,6 +51,7 @@ persistence:
   enabled: true
   # Empty: the default class. For persistent memory, use a class that mounts with -o dax, such as pmem-csi-sc-ext4.
   storageClass: ""
+  # At least 1.25 times `memory`, plus 256Mi, plus 12Mi per shard.
   size: 10Gi
 
 backup:

@@ -58,10 +58,14 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{- end }}
 
 {{/* Units are those of Redis and Kubernetes: gb and Gi are powers of 1024, and G is one of 1000. */}}
-{{- define "cairn.memoryMi" -}}
-{{- $unit := regexFind "[a-z]+" (lower .Values.memory) }}
+{{- define "cairn.toMi" -}}
+{{- $unit := regexFind "[a-z]+" (lower .) }}
 {{- $sizes := eq (len $unit) 2 | ternary (dict "m" 1048576 "g" 1073741824 "t" 1099511627776) (dict "m" 1000000 "g" 1000000000 "t" 1000000000000) -}}
-{{ divf (mulf (regexFind "[0-9.]+" .Values.memory) (get $sizes (trunc 1 $unit))) 1048576 | floor | int64 }}
+{{ divf (mulf (regexFind "[0-9.]+" .) (get $sizes (trunc 1 $unit))) 1048576 | floor | int64 }}
+{{- end }}
+
+{{- define "cairn.memoryMi" -}}
+{{ include "cairn.toMi" .Values.memory }}
 {{- end }}
 
 {{/* `memory` in the node's syntax, which does not allow fractions. */}}
@@ -72,6 +76,14 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{/* Space for the pool and the log: docs/operations/sizing.md. */}}
 {{- define "cairn.roomMi" -}}
 {{ add (div (mul (include "cairn.memoryMi" .) 3) 2) 512 }}
+{{- end }}
+
+{{/* Says so if the volume is smaller than docs/operations/sizing.md requires. */}}
+{{- define "cairn.smallVolume" -}}
+{{- $needed := add (div (mul (include "cairn.memoryMi" .) 5) 4) 256 (mul 12 (max 1 (int .Values.shards))) }}
+{{- if and .Values.persistence.enabled (lt (int64 (include "cairn.toMi" .Values.persistence.size)) $needed) -}}
+persistence.size {{ .Values.persistence.size }} is too small: with memory {{ .Values.memory }}, a node needs {{ include "cairn.quantity" $needed }}
+{{- end }}
 {{- end }}
 
 {{- define "cairn.quantity" -}}

@@ -45,6 +45,11 @@
 {{- end }}
 {{- end }}
 
+{{- /* An upgrade only warns, in NOTES.txt: the size cannot change, and the claims may have been expanded. */}}
+{{- if and .Release.IsInstall (include "cairn.smallVolume" .) }}
+{{- fail (printf "%s. Raise persistence.size, or lower memory" (include "cairn.smallVolume" .)) }}
+{{- end }}
+
 {{- $installed := include "cairn.installed" . | fromJson }}
 {{- with get $installed "cairn/replicas" }}
 {{- if ne (get $installed "cairn/persistence") (toJson $.Values.persistence) }}
