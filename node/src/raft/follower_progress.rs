@@ -10,6 +10,9 @@ use std::collections::BTreeMap;
 use cairn_protocol::ids::{LogIndex, NodeId};
 use parking_lot::Mutex;
 
+/// The refusal of a member that has discarded its pool. Leaders match this exact text.
+pub const NEEDS_FULL_SYNC: &str = "this member has discarded its pool, and needs a full sync";
+
 /// The replication progress of one group's followers.
 #[derive(Debug, Default)]
 pub struct FollowerPositions(Mutex<State>);
@@ -19,6 +22,7 @@ struct State {
     /// The last entry of each follower whose last append succeeded.
     reached: BTreeMap<NodeId, LogIndex>,
     purged: LogIndex,
+    is_full_sync_requested: bool,
 }
 
 impl FollowerPositions {
@@ -32,6 +36,16 @@ impl FollowerPositions {
             state.reached.remove(&node);
         }
         !is_left_behind
+    }
+
+    /// Records a [`NEEDS_FULL_SYNC`] refusal.
+    pub(super) fn request_full_sync(&self) {
+        self.0.lock().is_full_sync_requested = true;
+    }
+
+    /// Returns whether a follower has requested a full sync since the last call.
+    pub fn take_full_sync_request(&self) -> bool {
+        std::mem::take(&mut self.0.lock().is_full_sync_requested)
     }
 
     /// Stops tracking a follower that is not accepting appends.

@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 use super::append_pacing::{self, FollowerPace, Pacing};
 use super::consensus::Raft;
 use super::fast_append::FastAppend;
-use super::follower_progress::FollowerPositions;
+use super::follower_progress::{FollowerPositions, NEEDS_FULL_SYNC};
 use super::messages::Unreadable;
 use super::quorum_check::QuorumCheck;
 use super::snapshot::send;
@@ -208,6 +208,9 @@ impl Peer {
             Ok(_) => self.timeout = (took * 4).clamp(self.limits.0, self.limits.1),
             Err(CallError::Timeout { .. }) => {
                 self.timeout = (self.timeout * 2).min(self.limits.1);
+            }
+            Err(CallError::Refused { refused, .. }) if refused.text == NEEDS_FULL_SYNC => {
+                self.positions.request_full_sync();
             }
             Err(_) => {}
         }

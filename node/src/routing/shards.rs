@@ -92,6 +92,11 @@ impl ShardRoute {
         let may = router.replica().raft.is_populated() && submission.batch().is_read_only();
         if may {
             router.answer_reads(submission, stats).await;
+            if router.replica().raft.lacks_pool() {
+                // The pool was discarded during the reads.
+                submission.batch().discard_replies();
+                return false;
+            }
         }
         may
     }

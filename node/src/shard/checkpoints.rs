@@ -181,7 +181,7 @@ impl Checkpoints {
     }
 
     /// Switches to the replica's new pool, if it was replaced.
-    fn switch_pool(&mut self) {
+    pub(crate) fn switch_pool(&mut self) {
         if let Some(checkpointer) = self.replica.pool.take_checkpointer() {
             self.checkpointer = checkpointer;
         }

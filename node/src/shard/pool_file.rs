@@ -5,8 +5,10 @@
 
 use std::fs::File;
 use std::io::Write;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use cairn_engine::system_records::{SHARD_MAP, USERS};
 use cairn_protocol::ids::{LogIndex, NodeId, Term};
 use cairn_store::media::{Medium, medium_in};
 use cairn_store::pool::{SuperblockCopy, inspect_superblocks};
@@ -14,7 +16,7 @@ use cairn_store::{Checkpointer, Head, Import, Imported, Opened, PoolOptions, Sto
 
 use super::access_metadata_file::RecencyFile;
 use super::failed_operation_marker::StuckNote;
-use crate::ops::host;
+use crate::ops::{entropy, host};
 use crate::raft::types::addresses;
 
 /// Extension of a pool whose replica has left its group.
@@ -64,6 +66,19 @@ pub trait PoolLocation: Send + Sync {
 
     /// Removes the install marker, once the log continues after the snapshot.
     fn clear_install_marker(&self);
+
+    /// Returns the space for a snapshot beside the pool, including what a partly received one takes.
+    fn import_space_bytes(&self) -> u64 {
+        u64::MAX
+    }
+
+    /// Atomically and durably replaces the pool, which `store` has open, with a placeholder.
+    ///
+    /// # Errors
+    /// The storage failed.
+    fn discard(&self, _store: &Store) -> Result<(), String> {
+        Err(format!("{} is not a file", self.describe()))
+    }
 
     /// Returns the RAM that this process can still get, if the pool is on tmpfs. A container's limit
     /// may be lower than the size of the file system.
@@ -281,6 +296,24 @@ impl PoolLocation for PoolFile {
 
     fn free_ram_bytes(&self) -> Option<u64> {
         (medium_in(self.folder()).ok()? == Medium::Tmpfs).then(host::free_memory_bytes)?
+    }
+
+    fn import_space_bytes(&self) -> u64 {
+        let free_bytes = host::free_bytes(self.folder()).into_iter().chain(self.free_ram_bytes());
+        let received_bytes = self.incoming().metadata().map_or(0, |meta| meta.blocks() * 512);
+        free_bytes.min().unwrap_or(u64::MAX).saturating_add(received_bytes)
+    }
+
+    fn discard(&self, store: &Store) -> Result<(), String> {
+        self.discard_incoming();
+        // The node must still authenticate clients and start its other replicas.
+        let keeps = |name: &[u8]| name.starts_with(USERS) || name == SHARD_MAP;
+        let replaced = store.replace_with_placeholder(
+            [&self.incoming(), &self.0],
+            entropy::random_16(),
+            &keeps,
+        );
+        replaced.map_err(|error| error.to_string())
     }
 
     fn recency(&self) -> Option<RecencyFile> {

@@ -247,6 +247,13 @@ pub fn resume(options: &Options<'_>, pair: PoolAndLog) -> Result<Recovery, Strin
     let mut watch = Stopwatch(clock::now());
     let PoolAndLog { location, pool, log: (log, recovered), log_medium } = pair;
     let (mut store, checkpointer, mut opened) = pool;
+    if store.is_placeholder() && options.member.is_none() {
+        return Err(format!(
+            "{} was discarded for a full sync that has not finished, and has no keys: start this \
+             node in its cluster, or use another member's directory",
+            location.describe()
+        ));
+    }
     if opened.read_only.is_none() && resume_savepoint(&mut store, &recovered, options.shard)? {
         opened.applied = store.applied();
         watch.lap("resumed from the previous process's state");

@@ -92,7 +92,7 @@ impl ReadAuthority {
         match self {
             ReadAuthority::Lease(lease) => replica.raft.still_holds(lease),
             ReadAuthority::Index { .. } => is_confirmed(replica),
-            ReadAuthority::Readonly => true,
+            ReadAuthority::Readonly => !replica.raft.lacks_pool(),
         }
     }
 }

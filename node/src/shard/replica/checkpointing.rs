@@ -2,8 +2,8 @@
 //! writers, and purging the log.
 
 use cairn_protocol::ids::LogIndex;
-use cairn_store::SealedEpoch;
 use cairn_store::log::LogId;
+use cairn_store::{Demand, SealedEpoch};
 use parking_lot::RwLockWriteGuard;
 
 use crate::shard::memory_budget::MemoryBudget;
@@ -65,9 +65,17 @@ impl Replica {
 
     /// Purges the entries that neither the pool nor any member needs.
     pub(crate) fn purge_unneeded(&self) {
-        let is_full = self.pool.is_disk_full() || self.log.disk_full_error().is_some();
+        let mut is_full = self.pool.is_disk_full() || self.log.disk_full_error().is_some();
         let pool_bytes = self.read().store().usage().extents_bytes;
         let applied_bytes = self.pool.pace.applied_bytes();
+        if self.retention.positions.take_full_sync_request() {
+            // openraft sends a snapshot only to a member whose next entry is purged, so purge as
+            // on a full disk.
+            is_full = true;
+            self.pool.space.want(Demand::default());
+            let (term, index) = self.read().store().purgeable_upto();
+            self.retention.on_checkpoint(LogId::new(term, index), applied_bytes);
+        }
         let slowest = if is_full { None } else { self.slowest_reachable() };
         let mut upto = self.retention.advance(applied_bytes, pool_bytes, is_full, slowest);
         if self.retention.is_extended(applied_bytes) && self.pool.is_ram_short() {

@@ -62,7 +62,9 @@ impl Replica {
         }
         let is_refused = match request {
             Request::TransferLeader(_) => {
-                self.progress.is_offloaded() || self.failures.stuck().is_some()
+                self.progress.is_offloaded()
+                    || self.raft.lacks_pool()
+                    || self.failures.stuck().is_some()
             }
             // Reject snapshots while stuck: openraft would queue the installation behind the stuck
             // entry.
@@ -74,6 +76,12 @@ impl Replica {
         if is_refused {
             return unavailable("committed entries cannot be applied for now");
         }
+        let request = match request {
+            Request::Append(append) if self.raft.lacks_pool() && !append.entries.is_empty() => {
+                return Box::pin(Arc::clone(self).decline_entries(append));
+            }
+            other => other,
+        };
         if let Request::Append(append) = &request
             && !append.entries.is_empty()
             && let Some(refusal) = self.log.disk_full_error()

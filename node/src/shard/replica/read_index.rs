@@ -207,7 +207,7 @@ impl Replica {
     }
 
     fn is_sound(&self) -> bool {
-        !self.raft.is_stopped() && !self.failures.is_held()
+        !self.raft.is_stopped() && !self.raft.lacks_pool() && !self.failures.is_held()
     }
 
     /// Whether a leader has applied all that a local read may have seen. Call after the read.

@@ -114,6 +114,7 @@ impl Replica {
         let timeouts = config.timeouts();
         let replica = Replica::new(parts, timeouts, stats, on_stop);
         replica.install_wake_hook();
+        replica.raft.set_lacks_pool(replica.read().store().is_placeholder());
         let weak = Arc::downgrade(&replica);
         let on_error = Arc::new(move |what: &str, error: &LogError| {
             if let Some(replica) = weak.upgrade() {
@@ -165,7 +166,9 @@ impl Replica {
             }
             replica.raft.set_consensus(consensus);
             if has_voted {
-                replica.abstain(votes_alone && !replica.raft.is_in_initial_sync());
+                replica.abstain(
+                    votes_alone && !replica.raft.is_in_initial_sync() && !replica.raft.lacks_pool(),
+                );
             } else if replica.raft.is_in_initial_sync() {
                 replica.raft.resume_elections();
             }

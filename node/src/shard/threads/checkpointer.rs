@@ -460,7 +460,9 @@ impl Worker {
         replica.pool.set_pace(size, Box::new(hurry));
         let commits = Checkpoints::new(Arc::clone(&replica), checkpointer);
         // Reserve disk space before the first write.
-        replica.pool.retry_disk_reservation();
+        if !replica.raft.lacks_pool() {
+            replica.pool.retry_disk_reservation();
+        }
         Worker {
             replica,
             commits,
@@ -544,6 +546,13 @@ impl Worker {
 
     /// Runs a compaction slice, and checkpoints if due or requested. Returns how long to sleep.
     fn step(&mut self) -> Result<Duration, StoreError> {
+        if self.replica.raft.lacks_pool() {
+            self.is_requested.store(false, Ordering::Release);
+            // Release the discarded pool. A placeholder needs no maintenance.
+            self.commits.switch_pool();
+            self.replica.purge_unneeded();
+            return Ok(EPOCH_ON_MEMORY);
+        }
         // Compact first: under constant writes a checkpoint is always pending and would starve
         // compaction.
         let has_more = self.compact_some();

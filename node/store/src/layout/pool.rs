@@ -49,7 +49,8 @@ pub const INCOMPAT: u32 = FULL_LIMIT
     | DATABASES
     | ARTIFACTS
     | ENGINE_V4
-    | ENGINE_V5;
+    | ENGINE_V5
+    | PLACEHOLDER;
 /// Content may use the full memory limit. An older build would refuse writes that other replicas
 /// accept.
 pub const FULL_LIMIT: u32 = 1;
@@ -79,6 +80,9 @@ pub const ARTIFACTS: u32 = 2048;
 pub const ENGINE_V4: u32 = 4096;
 /// Entries follow the rules of engine version 5.
 pub const ENGINE_V5: u32 = 8192;
+/// The data was discarded to make space for a full sync. An older build would serve the pool as
+/// empty.
+pub const PLACEHOLDER: u32 = 16384;
 /// Features that a build must support to write to the pool.
 pub const RO_COMPAT: u32 = 0;
 

@@ -6,6 +6,7 @@
 
 mod checkpoint;
 mod dead_blocks;
+mod placeholder;
 mod shared_memory;
 mod shrink;
 mod space;
@@ -367,6 +368,11 @@ impl Store {
     /// Returns the term and index of the last applied log entry.
     pub fn applied(&self) -> (Term, LogIndex) {
         self.applied
+    }
+
+    /// Returns the last log entry that neither the last checkpoint nor its fallback needs.
+    pub fn purgeable_upto(&self) -> (Term, LogIndex) {
+        self.fallback_applied
     }
 
     /// The shard's clock: the latest entry timestamp since it was last set.

@@ -2,7 +2,7 @@
 
 use super::{Result, TransferError, half};
 use crate::layout::pool::{
-    EXTENT, OFFSET_MASK, RECORDS_PER_EXTENT_BYTES, SLABS_PER_EXTENT, SUPERBLOCK, sb,
+    ENGINE_V5, EXTENT, OFFSET_MASK, RECORDS_PER_EXTENT_BYTES, SLABS_PER_EXTENT, SUPERBLOCK, sb,
 };
 use crate::layout::transfer::{SLABS_PER_CHUNK, VERSION, head};
 use crate::pool::{Superblock, SuperblockCopy};
@@ -83,6 +83,12 @@ impl Head {
     /// The replicated memory limit; 0 for none.
     pub fn limit_bytes(&self) -> u64 {
         self.state.limit_bytes
+    }
+
+    /// Whether the group has switched to engine version 5, whose leaders send a full sync to a
+    /// member that has only a placeholder.
+    pub fn allows_placeholders(&self) -> bool {
+        self.state.features & ENGINE_V5 != 0
     }
 
     /// Returns the number of chunks in the transfer.

@@ -310,10 +310,7 @@ impl Failures {
         };
         let mut members: Vec<MemberReport> = replica.members().iter().map(report).collect();
         let ask = |(number, member): (usize, &MemberReport)| {
-            let request = Request::Forward(PeerRequest::Stuck(at.encode().into()).into());
-            let (to, deadline) = (member.node, replica.timeouts().scale(REPLY_TIMEOUT, 2));
-            let call = Call { to, class: Class::Snapshot, shard: replica.shard, request, deadline };
-            let reply = transport.call(call);
+            let reply = ask_status(replica, member.node, at);
             async move { (number, reply.await) }
         };
         let others = members.iter().enumerate().filter(|(_, member)| member.node != own);
@@ -321,12 +318,7 @@ impl Failures {
         while decide_verdict(&members, leaders) == Verdict::Wait
             && let Some((number, reply)) = replies.next().await
         {
-            if let Ok(Reply::Forward(Forwarded::Done { count, flags, payload })) = reply
-                && let (true, Some(applied)) = (flags & STUCK != 0, payload.first_chunk())
-            {
-                members[number].status =
-                    OpStatus::from_code(count, LogIndex(u64::from_le_bytes(*applied)));
-            }
+            members[number].status = reply;
         }
         decide_verdict(&members, leaders)
     }
@@ -335,7 +327,10 @@ impl Failures {
         // Read the applied index before `is_held`. That flag is set before an operation is skipped,
         // so this order never reports a skipped operation as applied.
         let applied = replica.applied();
-        let is_past = applied >= at.entry && !self.is_held() && replica.stop_reason().is_none();
+        let is_past = applied >= at.entry
+            && !self.is_held()
+            && replica.stop_reason().is_none()
+            && !replica.raft.lacks_pool();
         match &*self.stalled.lock() {
             Some((failure, status)) if failure.at == at => *status,
             _ if is_past => OpStatus::Applied(applied),
@@ -373,6 +368,21 @@ impl Failures {
             replica.executor().wake_timer_thread()
         }
     }
+}
+
+/// Asks a member whether it has applied the operation `at`.
+pub(crate) async fn ask_status(replica: &Replica, to: NodeId, at: OpPosition) -> OpStatus {
+    let request = Request::Forward(PeerRequest::Stuck(at.encode().into()).into());
+    let deadline = replica.timeouts().scale(REPLY_TIMEOUT, 2);
+    let call = Call { to, class: Class::Snapshot, shard: replica.shard, request, deadline };
+    if let Some(transport) = replica.transport()
+        && let Ok(Reply::Forward(Forwarded::Done { count, flags, payload })) =
+            transport.call(call).await
+        && let (true, Some(applied)) = (flags & STUCK != 0, payload.first_chunk())
+    {
+        return OpStatus::from_code(count, LogIndex(u64::from_le_bytes(*applied)));
+    }
+    OpStatus::NoReport
 }
 
 fn entries(replica: &Replica) -> Entries<'_> {

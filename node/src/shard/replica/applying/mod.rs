@@ -15,9 +15,10 @@ use cairn_store::log::LogId;
 use cairn_store::{Imported, StoreError};
 use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 
+pub(super) use self::abort_decision::OpStatus;
 pub(super) use self::entry_state::{EntryRun, EntrySource};
-pub(super) use self::failed_operation::Failures;
 use self::failed_operation::{Failure, Resumption, roll_back};
+pub(super) use self::failed_operation::{Failures, ask_status};
 use crate::raft::proposal_responder::ProposalFailure;
 use crate::raft::snapshot::offer::Offer;
 use crate::raft::state_machine::{Applier, CommittedEntry, GroupError, OffloadedApply};
@@ -48,6 +49,10 @@ fn apply_committed(
     id: LogId,
     entry: CommittedEntry,
 ) -> Result<Option<OffloadedApply>, GroupError> {
+    if replica.raft.lacks_pool() {
+        // The awaited snapshot covers every committed entry in this log.
+        return Ok(None);
+    }
     if replica.failures.is_held() && id.index <= replica.failures.pulled_upto() {
         // The pool pulled from a peer already includes this entry.
         replica.failures.end_hold(replica, id.index);

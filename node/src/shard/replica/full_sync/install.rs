@@ -53,6 +53,11 @@ impl Replica {
             self.waiters.skip_to(index);
             self.publish_applied(term, index);
         });
+        if self.raft.lacks_pool() {
+            self.raft.set_lacks_pool(false);
+        }
+        // The checkpointer keeps the old pool's space until its next step.
+        self.pool.pace.request_checkpoint();
         Ok(())
     }
 

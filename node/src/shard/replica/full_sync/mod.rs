@@ -3,8 +3,10 @@
 //! The peer reads chunks from [one source](crate::raft::snapshot::chunk_reader). Here the [`receiver`]
 //! stores and verifies them, and [`install`] swaps the pool. Two wire protocols feed the receiver:
 //! a leader [pushes](push) to a member that is behind its log, and a member that cannot apply an
-//! entry [pulls](pull) from any member that could.
+//! entry [pulls](pull) from any member that could. A pushed snapshot may first [`discard`] the
+//! local pool.
 
+mod discard;
 mod install;
 mod pull;
 mod push;

@@ -36,9 +36,7 @@ impl Replica {
             |vote, next_chunk, installed| SnapshotProgress { vote, next_chunk, installed };
         match request {
             Request::SnapshotBegin(SnapshotBegin { id, vote, head, .. }) => {
-                let next_chunk = Head::decode(&head)
-                    .map_err(|error| ReceiveError::Failed(error.to_string()))
-                    .and_then(|head| self.receiver.begin(TransferId::Pushed(id), head, &self.pool));
+                let next_chunk = self.begin_snapshot(TransferId::Pushed(id), &head).await;
                 match &next_chunk {
                     // Stop before a futile transfer: this member could never catch up.
                     Err(ReceiveError::Irreplaceable(why)) => {
@@ -60,6 +58,23 @@ impl Replica {
                 Ok(Reply::SnapshotEnd(progress(result.unwrap_or(vote), chunks, result.is_some())))
             }
             other => Err(refused(RefusedCode::Malformed, format!("{:?}", other.kind()))),
+        }
+    }
+
+    /// Starts or resumes a transfer. Returns the number of the next chunk.
+    async fn begin_snapshot(
+        self: &Arc<Self>,
+        id: TransferId,
+        head: &[u8],
+    ) -> Result<u64, ReceiveError> {
+        let head = Head::decode(head).map_err(|error| ReceiveError::Failed(error.to_string()))?;
+        let made_space =
+            if self.receiver.has_begun(id) { Ok(()) } else { self.make_space_for(&head).await };
+        match (self.receiver.begin(id, head, &self.pool), made_space) {
+            (Err(ReceiveError::Failed(why)), Err(kept)) => {
+                Err(ReceiveError::Failed(format!("{why}; the old pool is kept: {kept}")))
+            }
+            (begun, _) => begun,
         }
     }
 

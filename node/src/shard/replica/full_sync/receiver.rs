@@ -15,6 +15,8 @@ use crate::shard::replica::pool::Pool;
 pub(super) enum TransferId {
     Pushed(SnapshotId),
     Pulled,
+    /// The incoming file is used to build a placeholder.
+    Discard,
 }
 
 /// The state of a transfer.
@@ -74,6 +76,15 @@ impl Receiver {
         // Free the space of an earlier transfer first.
         *transfer = None;
         let (options, pool_bytes) = (pool.import_options(&head), head.pool_bytes());
+        let space_bytes = pool.location().import_space_bytes();
+        if pool_bytes > space_bytes {
+            return Err(ReceiveError::Failed(format!(
+                "a full sync needs {} MiB beside {}, more than is free: add space there, or RAM \
+                 if it is on tmpfs",
+                pool_bytes.div_ceil(1 << 20),
+                pool.location().describe()
+            )));
+        }
         let import = pool.location().begin_import(head, &options).map_err(ReceiveError::Failed)?;
         tracing::info!("receiving a snapshot of {pool_bytes} bytes from a peer");
         let next_chunk = import.next_chunk();
@@ -111,6 +122,21 @@ impl Receiver {
 
     pub(super) fn guard(&self, id: TransferId) -> TransferGuard<'_> {
         TransferGuard { receiver: self, id, vote: None }
+    }
+
+    /// Ends an incomplete transfer, and blocks others while the guard lives.
+    pub(super) fn lock_for_discard(&self) -> Result<TransferGuard<'_>, ReceiveError> {
+        let mut transfer = self.transfer.lock();
+        if let Some((_, Phase::Finishing)) = &*transfer {
+            return Err(ReceiveError::Busy);
+        }
+        *transfer = Some((TransferId::Discard, Phase::Finishing));
+        Ok(self.guard(TransferId::Discard))
+    }
+
+    /// Whether this transfer has begun, and so has its space.
+    pub(super) fn has_begun(&self, id: TransferId) -> bool {
+        self.transfer.lock().as_ref().is_some_and(|(own, _)| *own == id)
     }
 
     /// Forgets the current transfer, whatever its phase.

@@ -1,6 +1,7 @@
 //! When this node may vote and campaign.
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cairn_protocol::cluster::Request;
@@ -16,6 +17,7 @@ pub(super) struct Elections {
     /// granted before its restart.
     votes_from: OnceLock<Instant>,
     initial_sync: InitialSync,
+    lacks_pool: AtomicBool,
 }
 
 impl Elections {
@@ -23,6 +25,7 @@ impl Elections {
         Elections {
             votes_from: OnceLock::new(),
             initial_sync: InitialSync::new(is_in_initial_sync),
+            lacks_pool: AtomicBool::new(false),
         }
     }
 }
@@ -30,6 +33,17 @@ impl Elections {
 impl RaftGroup {
     pub(crate) fn is_in_initial_sync(&self) -> bool {
         self.elections.initial_sync.is_on()
+    }
+
+    /// Whether this member has given up its pool, and awaits a full sync.
+    #[inline]
+    pub(crate) fn lacks_pool(&self) -> bool {
+        self.elections.lacks_pool.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_lacks_pool(&self, lacks_pool: bool) {
+        self.elections.lacks_pool.store(lacks_pool, Ordering::Release);
+        self.resume_elections();
     }
 
     /// Suspends voting for `delay`, and campaigning until [`Self::resume_elections`]. Call once.
@@ -40,10 +54,11 @@ impl RaftGroup {
         }
     }
 
-    /// Enables elections, unless the startup delay or the initial sync still forbids them.
+    /// Enables elections, unless the startup delay or a sync still forbids them.
     pub(crate) fn resume_elections(&self) {
         if let Some(consensus) = self.consensus.get() {
-            consensus.enable_elections(!self.is_voting_suspended() && !self.is_in_initial_sync());
+            let is_syncing = self.is_in_initial_sync() || self.lacks_pool();
+            consensus.enable_elections(!self.is_voting_suspended() && !is_syncing);
         }
     }
 

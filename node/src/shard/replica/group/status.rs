@@ -191,7 +191,7 @@ impl RaftGroup {
     pub(crate) fn is_behind(&self) -> bool {
         let follows = !self.view.is_standalone() && !self.view.leads();
         let is_in_step = || self.view.is_in_sync(self.executor.now(), self.known_applied());
-        !self.has_caught_up() || follows && !is_in_step()
+        !self.has_caught_up() || self.lacks_pool() || follows && !is_in_step()
     }
 
     /// Whether this replica may serve stale reads. It may not if it has never been a voter, since
@@ -199,7 +199,9 @@ impl RaftGroup {
     /// leader, because it may have served newer data before.
     pub fn is_populated(&self) -> bool {
         self.view.is_standalone()
-            || self.membership.has_voted() && (self.view.has_caught_up() || self.cannot_catch_up())
+            || self.membership.has_voted()
+                && !self.lacks_pool()
+                && (self.view.has_caught_up() || self.cannot_catch_up())
     }
 
     /// Whether this node is a member and has caught up at some point since its start.
