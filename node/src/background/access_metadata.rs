@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_engine::Recency;
+use cairn_engine::{Engine, Recency};
 use cairn_protocol::ids::ShardId;
 use cairn_store::layout::log::SEGMENT_BYTES;
 use cairn_store::{Cells, SPARSE_MARGIN_BYTES};
@@ -33,7 +33,7 @@ const LATE_MS: u64 = 50;
 pub async fn run(router: Arc<Router>) {
     let report = async {
         while !router.replica().is_standalone() && router.replica().stop_reason().is_none() {
-            sleep(REPORT_INTERVAL).await;
+            sleep(clock::until_tick(REPORT_INTERVAL)).await;
             router.report_accesses().await;
         }
     };
@@ -54,12 +54,14 @@ async fn maintain_metadata(router: &Router) {
             manager = back;
         }
         let start = clock::now();
-        if start >= next_sync && replica.read().needs_recency() {
+        let may_evict =
+            |engine: &Engine| engine.needs_recency() && engine.store().view().all_keys() > 0;
+        if start >= next_sync && may_evict(&replica.read()) {
             synced_ms =
                 router.sync_recency(synced_ms).await.map_or(synced_ms, |ms| ms - LATE_MS.min(ms));
             next_sync = clock::now() + SYNC_INTERVAL.max(start.elapsed() * SYNC_BACKOFF_FACTOR);
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(clock::until_tick(POLL_INTERVAL)).await;
         replica.wait_for_engine().await;
     }
 }

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_store::Db;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval_at};
 
 use super::abandoned_snapshots::drop_backup_snapshots;
 use super::abandoned_staged_arguments::{self, AbandonedStages, drop_abandoned};
 use super::home_databases::Homes;
 use super::{databases, eviction, expiry, indexing, stale_database_names};
+use crate::ops::clock;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::routing::router::Router;
 use crate::routing::shard_client::ShardClient;
@@ -89,7 +90,9 @@ pub async fn run(
     mut homes: Homes,
     expires: Arc<AtomicBool>,
 ) {
-    let (mut maintenance, mut ticks) = (Maintenance::default(), interval(expiry::INTERVAL));
+    let start = clock::now() + clock::until_tick(expiry::INTERVAL);
+    let (mut maintenance, mut ticks) =
+        (Maintenance::default(), interval_at(start.into(), expiry::INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for tick in 1u64.. {
         ticks.tick().await;

@@ -31,7 +31,7 @@ pub async fn run(router: Arc<Router>, stats: Arc<Stats>) {
     let (replica, mut submission) = (router.replica(), Arc::default());
     let (mut waiting, mut cooldowns, mut last) = (BTreeSet::new(), BTreeMap::new(), Db(0));
     loop {
-        tokio::time::sleep(ROUND_INTERVAL).await;
+        tokio::time::sleep(clock::until_tick(ROUND_INTERVAL)).await;
         replica.wait_for_engine().await;
         waiting.append(&mut replica.read().take_unmeasured());
         if waiting.is_empty() || !replica.leads() {

@@ -50,6 +50,13 @@ fn machine_nanos() -> u64 {
     part(time.tv_sec).saturating_mul(1_000_000_000).saturating_add(part(time.tv_nsec))
 }
 
+/// Returns the time until the next multiple of `interval` since boot. Periodic tasks that sleep this
+/// long wake their thread once for all shards.
+pub fn until_tick(interval: Duration) -> Duration {
+    let interval_nanos = (interval.as_nanos() as u64).max(1);
+    Duration::from_nanos(interval_nanos - machine_nanos() % interval_nanos)
+}
+
 /// Nanoseconds since `start`, saturating.
 pub fn nanos_since(start: Instant) -> u64 {
     u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX)
