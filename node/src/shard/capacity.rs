@@ -246,7 +246,7 @@ pub(crate) fn fit(engine: &Engine, entry: &Entry<'_>) -> Result<(), Demand> {
         spare = if store.is_storage_full() { needed.min(spare) } else { spare };
     }
     let sum = sum.and(store.demand_of_snapshots());
-    if has_space(store, &sum, spare) { Ok(()) } else { Err(sum) }
+    if has_space(store, &sum, spare) || store.fits_margin(sum.bytes) { Ok(()) } else { Err(sum) }
 }
 
 /// Builds an operation that makes the next batch's operations at the indexes `numbers` fail with

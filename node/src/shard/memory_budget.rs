@@ -3,7 +3,7 @@
 //! The shards' limits are overcommitted, so every share derives from the node's memory.
 
 use cairn_store::layout::log::SMALL_SEGMENT_BYTES;
-use cairn_store::{NodeMemory, Usage, limit_within, pool_bytes};
+use cairn_store::{MemorySharing, Usage, limit_within, pool_bytes};
 
 /// Minimum RAM beside the pool on tmpfs: three log segments, access metadata and the process.
 const OVERHEAD_BYTES: u64 = 3 * SMALL_SEGMENT_BYTES + (21 << 20);
@@ -66,11 +66,11 @@ impl MemoryBudget {
     }
 
     /// Returns how tightly the pools must be compacted.
-    pub(crate) fn node_memory(&self) -> NodeMemory {
+    pub(crate) fn memory_sharing(&self) -> MemorySharing {
         match self.pools {
-            1 => NodeMemory::Exclusive,
-            _ if self.slab_bytes > pool_bytes(self.memory_bytes) / 8 * 7 => NodeMemory::Low,
-            _ => NodeMemory::Shared,
+            1 => MemorySharing::Exclusive,
+            _ if self.slab_bytes > pool_bytes(self.memory_bytes) / 8 * 7 => MemorySharing::Low,
+            _ => MemorySharing::Shared,
         }
     }
 
@@ -129,8 +129,8 @@ mod tests {
         let (one, sixteen) = (full_node(128 << 20, 1, 1), full_node(128 << 20, 16, 16));
         assert_eq!(shares(sixteen).map(|bytes| 16 * bytes), shares(one));
         assert_eq!(
-            [one, sixteen].map(|it| it.node_memory()),
-            [NodeMemory::Exclusive, NodeMemory::Low]
+            [one, sixteen].map(|it| it.memory_sharing()),
+            [MemorySharing::Exclusive, MemorySharing::Low]
         );
     }
 

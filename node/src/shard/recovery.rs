@@ -11,7 +11,7 @@ use cairn_engine::{Engine, Recency, read_shard_map};
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId, Term};
 use cairn_store::log::{Log, LogId, LogKind, LogOptions, Recovered};
 use cairn_store::media::{Medium, medium_in};
-use cairn_store::{Checkpointer, Db, NodeMemory, Opened, PoolOptions, Store, pool_bytes};
+use cairn_store::{Checkpointer, Db, MemorySharing, Opened, PoolOptions, Store, pool_bytes};
 
 use super::disk_budget::segment_bytes;
 use super::pool_file::{LEFT, PoolFile, PoolLocation};
@@ -274,7 +274,7 @@ pub fn resume(options: &Options<'_>, pair: PoolAndLog) -> Result<Recovery, Strin
     let mut engine = Engine::new(store);
     if options.shard != ShardId::FIRST {
         engine.start_without_units();
-        engine.store_mut().set_node_memory(NodeMemory::Shared);
+        engine.store_mut().set_memory_sharing(MemorySharing::Shared);
         engine.set_recency(Arc::new(Recency::for_data_shard()));
     }
     let alone = options.member.is_none();

@@ -72,7 +72,7 @@ pub use list::SeekResult;
 pub use malloc::reuse_long_buffers;
 pub use memory_limit::{limit_within, pool_bytes};
 pub use pool::{
-    Checkpointer, DurableEpoch, NodeMemory, Opened, Pin, PoolOptions, SealedEpoch, Store,
+    Checkpointer, DurableEpoch, MemorySharing, Opened, Pin, PoolOptions, SealedEpoch, Store,
 };
 pub use positional_access::LocatedElements;
 #[cfg(debug_assertions)]

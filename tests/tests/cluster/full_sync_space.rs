@@ -9,7 +9,6 @@ use cairn_tests::cluster::{Cluster, call_ok, open};
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::is_healthy;
 use cairn_tests::process::eventually;
-use cairn_tests::resp::ask;
 use cairn_tests::scratch::{Medium, Scratch};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -61,10 +60,12 @@ impl Scene {
         let leads = || {
             let leader = self.cluster.leader();
             if leader != at {
-                ask(
-                    &mut self.cluster.node(leader).connect(),
-                    &["FAILOVER", "TO", "127.0.0.1", &port],
-                );
+                // It is refused until the target has caught up.
+                self.cluster
+                    .node(leader)
+                    .connect()
+                    .call(&["FAILOVER", "TO", "127.0.0.1", &port])
+                    .expect("a reply");
             }
             leader == at
         };

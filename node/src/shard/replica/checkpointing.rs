@@ -44,7 +44,7 @@ impl Replica {
 
     /// Fits the pool, the entry cache and optionally the retained log to the node's budget.
     pub(crate) fn apply_budget(&self, budget: &MemoryBudget, is_busy: bool, limits_log: bool) {
-        self.pool.engine.write().store_mut().set_node_memory(budget.node_memory());
+        self.pool.engine.write().store_mut().set_memory_sharing(budget.memory_sharing());
         if limits_log {
             self.retention.set_share(budget.log_keep_bytes());
         }

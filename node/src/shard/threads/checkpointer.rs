@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use cairn_protocol::ids::ShardId;
 use cairn_store::media::Medium;
 use cairn_store::{
-    Checkpointer, Compaction, CompactionProgress, Demand, Leaked, NodeMemory, StoreError, Usage,
+    Checkpointer, Compaction, CompactionProgress, Demand, Leaked, MemorySharing, StoreError, Usage,
 };
 use parking_lot::{Condvar, Mutex};
 
@@ -433,7 +433,7 @@ fn epoch_size(replica: &Replica, pace: CheckpointPolicy, budget: &MemoryBudget) 
     // expensive, so do this only if snapshots hold space or the capacity is overcommitted.
     if store.is_in_memory()
         || store.usage().kept_bytes > 0
-        || budget.node_memory() == NodeMemory::Low
+        || budget.memory_sharing() == MemorySharing::Low
     {
         size.dead_bytes = size.dead_bytes.min(budget.epoch_dead_bytes());
     }
@@ -641,7 +641,7 @@ impl Worker {
         let (engine, now) = (self.replica.read(), clock::now());
         let usage = engine.store().usage();
         let is_roomy = usage.extents_bytes < usage.capacity_bytes / 2
-            && self.budget.node_memory() != NodeMemory::Low;
+            && self.budget.memory_sharing() != MemorySharing::Low;
         if is_roomy && usage.dead_bytes > usage.extents_bytes / CHURN_DIVISOR {
             self.next_pass_at = now + CHURN_COOLDOWN;
         }

@@ -99,6 +99,15 @@ impl Alloc {
         Err(StoreError::io(operation, std::io::Error::from_raw_os_error(libc::ENOSPC)))
     }
 
+    /// Whether a committed entry can take `bytes` from the margin.
+    pub(crate) fn fits_margin(&self, bytes: u64) -> bool {
+        let free_bytes = || self.mem.media().holes()?.free_bytes();
+        self.sparse.is_some()
+            && self.preallocation.is_full()
+            && self.preallocation.is_preallocated(self.extents() + bytes / EXTENT)
+            && free_bytes().is_some_and(|free| free.saturating_sub(bytes) > SPARSE_MARGIN_BYTES / 3)
+    }
+
     /// Returns the number of free slabs that have pages or can get them.
     #[inline]
     pub(super) fn usable_free_slabs(&self) -> u64 {

@@ -20,7 +20,7 @@ use crate::alloc::compaction_victims::{Survey, Unmovable, VictimSelection};
 use crate::error::{Result, StoreError};
 use crate::heap::{Heap, Offset};
 use crate::layout::pool::SLAB;
-use crate::pool::{NodeMemory, Store};
+use crate::pool::{MemorySharing, Store};
 use walk::Cursor;
 
 /// A pass starts when slab usage exceeds this percentage of the live data.
@@ -182,7 +182,7 @@ impl Store {
     fn is_low_on_space(&self) -> bool {
         let free_bytes = self.heap.alloc.free_slab_bytes().saturating_sub(self.excess_bytes());
         free_bytes < self.usage().capacity_bytes / LOW_SPACE_DIVISOR
-            || self.node_memory == NodeMemory::Low
+            || self.memory_sharing == MemorySharing::Low
     }
 
     /// Percentage of the writers' free-slab headroom that is used up.

@@ -15,7 +15,7 @@ mod superblock;
 mod tests;
 
 pub use checkpoint::{Checkpointer, DurableEpoch, SealedEpoch};
-pub use shared_memory::NodeMemory;
+pub use shared_memory::MemorySharing;
 pub use superblock::{
     ChosenSuperblock, Superblock, SuperblockCopy, SuperblockInfo, choose_superblock,
     inspect_superblocks,
@@ -133,7 +133,7 @@ pub struct Store {
     pub(crate) are_forks_stuck: bool,
     /// A writer is waiting for space.
     space_wanted: bool,
-    pub(crate) node_memory: NodeMemory,
+    pub(crate) memory_sharing: MemorySharing,
     /// Reclamation is waiting for dead blocks to be freed.
     pub(crate) reclaim_waits: bool,
     /// Space usage after the last compaction pass that freed nothing. No new pass starts until the
@@ -357,7 +357,7 @@ impl Store {
             is_garbage_stuck: false,
             are_forks_stuck: false,
             space_wanted: false,
-            node_memory: NodeMemory::Exclusive,
+            memory_sharing: MemorySharing::Exclusive,
             reclaim_waits: false,
             futile_pass: None,
             speculation: None,
@@ -525,7 +525,7 @@ impl Store {
             self.needs_dead_blocks() || self.draining || self.space_wanted || self.reclaim_waits;
         // The log cannot be purged past the fallback checkpoint. If space is needed, write a
         // checkpoint even without changes, to advance the fallback. Other pools can always use the space.
-        let is_wanted = self.space_wanted || self.node_memory != NodeMemory::Exclusive;
+        let is_wanted = self.space_wanted || self.memory_sharing != MemorySharing::Exclusive;
         let is_log_awaited = is_wanted && self.fallback_applied != self.committed.applied;
         let is_due = is_new
             || self.awaits_truncation()
@@ -646,8 +646,9 @@ impl Store {
         self.heap.alloc.counted_extents = fallback_extents.max(self.committed.extents);
         self.heap.mem.note_sealed(self.committed.epoch);
         let pinned = self.pins.epochs();
-        let is_needed =
-            self.needs_dead_blocks() || self.space_wanted || self.node_memory == NodeMemory::Low;
+        let is_needed = self.needs_dead_blocks()
+            || self.space_wanted
+            || self.memory_sharing == MemorySharing::Low;
         self.dead.release(published.dead, self.fallback_epoch, pinned, is_needed);
         true
     }

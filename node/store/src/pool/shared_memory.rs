@@ -5,7 +5,7 @@ use super::Store;
 
 /// The state of the memory that a pool uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum NodeMemory {
+pub enum MemorySharing {
     /// The pool is the node's only one.
     #[default]
     Exclusive,
@@ -18,9 +18,9 @@ pub enum NodeMemory {
 impl Store {
     /// Sets the state of the node's memory. A pool on tmpfs that shares it becomes sparse, and stays
     /// so.
-    pub fn set_node_memory(&mut self, memory: NodeMemory) {
-        self.node_memory = memory;
-        if memory != NodeMemory::Exclusive {
+    pub fn set_memory_sharing(&mut self, memory: MemorySharing) {
+        self.memory_sharing = memory;
+        if memory != MemorySharing::Exclusive {
             self.heap.alloc.make_sparse();
         }
     }
@@ -29,6 +29,12 @@ impl Store {
     /// whether more may remain.
     pub fn release_free_pages(&mut self, keep_bytes: u64) -> bool {
         !self.is_speculating() && self.heap.alloc.release_free_pages(keep_bytes)
+    }
+
+    /// Whether a committed entry can take `bytes` from the free space that sparse pools leave in a
+    /// full file system.
+    pub fn fits_margin(&self, bytes: u64) -> bool {
+        self.heap.alloc.fits_margin(bytes)
     }
 
     /// Whether an extent may have holes, which a huge page would fill.
