@@ -192,10 +192,10 @@ pub(crate) fn is_import(batch: &Batch) -> bool {
     batch.commands().first().is_some_and(|spec| spec.id == CommandId::InternalUnits)
 }
 
-/// Whether a batch may add data that counts against the node's memory.
+/// Whether a batch has commands that add data to the node's memory. Scripts are not counted.
 pub(crate) fn needs_memory(batch: &Batch) -> bool {
     let adds = |op: OpRef<'_>| op.command == CommandId::InternalStage || may_add(&op);
-    !is_import(batch) && (batch.has_scripts() || operations(batch.writes()).flatten().any(adds))
+    !is_import(batch) && operations(batch.writes()).flatten().any(adds)
 }
 
 /// Whether a cheap check shows that an entry applies quickly.

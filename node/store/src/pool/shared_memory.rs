@@ -1,6 +1,8 @@
 //! Pools that share a node's memory. Their limits are overcommitted, so a pool's own capacity does
 //! not tell when memory is low.
 
+use cairn_protocol::compat::Rule;
+
 use super::Store;
 
 /// The state of the memory that a pool uses.
@@ -20,7 +22,9 @@ impl Store {
     /// so.
     pub fn set_memory_sharing(&mut self, memory: MemorySharing) {
         self.memory_sharing = memory;
-        if memory != MemorySharing::Exclusive {
+        // An older build expects no holes, and an upgrade can be rolled back until the switch.
+        let may_punch = self.supports(Rule::SharedLimit) || self.applied().1.0 == 0;
+        if memory != MemorySharing::Exclusive && may_punch {
             self.heap.alloc.make_sparse();
         }
     }

@@ -301,6 +301,17 @@ impl Recency {
         self.table.update((fingerprint_of(hash), policy, now_ms), |_| Some(mark));
     }
 
+    /// Returns a key's access stamp, for [another shard](Self::set_stamp).
+    pub(crate) fn stamp(&self, hash: u64, now_ms: u64) -> u64 {
+        self.mark(hash, now_ms).0
+    }
+
+    /// Replaces a key's access stamp.
+    pub(crate) fn set_stamp(&self, hash: u64, stamp: u64, now_ms: u64) {
+        let stamp = AccessStamp::new(stamp >> u8::BITS, stamp as u8);
+        self.table.update((fingerprint_of(hash), self.policy(), now_ms), |_| Some(stamp));
+    }
+
     /// Clears all access metadata.
     pub fn clear(&self) {
         self.table.clear();

@@ -64,19 +64,6 @@ fn stamp_of(cell: u64) -> AccessStamp {
     AccessStamp(cell & ((1 << STAMP_BITS) - 1))
 }
 
-impl super::Recency {
-    /// Returns a key's access stamp, for [another shard](Self::set_stamp).
-    pub(crate) fn stamp(&self, hash: u64, now_ms: u64) -> u64 {
-        self.mark(hash, now_ms).0
-    }
-
-    /// Replaces a key's access stamp.
-    pub(crate) fn set_stamp(&self, hash: u64, stamp: u64, now_ms: u64) {
-        let stamp = AccessStamp::new(stamp >> u8::BITS, stamp as u8);
-        self.table.update((fingerprint_of(hash), self.policy(), now_ms), |_| Some(stamp));
-    }
-}
-
 impl Table {
     /// Opens a table in cells that are zeroed or already hold one; otherwise returns None.
     pub(super) fn of(cells: Cells) -> Option<Table> {

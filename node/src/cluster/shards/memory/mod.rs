@@ -61,7 +61,8 @@ impl ShardManager {
             if is_broadcast {
                 next_broadcast = now + BROADCAST_INTERVAL;
                 if now >= next_measurement {
-                    (next_measurement, spare_bytes) = (now + IDLE_INTERVAL, 0);
+                    (next_measurement, spare_bytes) =
+                        (now + IDLE_INTERVAL, first.location().import_space_bytes());
                 }
                 self.memory.ledger().retain_reports(|at| now < at + REPORT_TTL);
                 if has_older_builds {

@@ -39,6 +39,10 @@ impl Replica {
             return Ok(());
         }
         self.location().check_replaceable()?;
+        let freed_bytes = self.read().store().usage().extents_bytes + SPARSE_MARGIN_BYTES;
+        if self.location().import_space_bytes() + freed_bytes < head.pool_bytes() {
+            return Err("discarding it would not free enough".to_owned());
+        }
         if !head.allows_placeholders() {
             return Err("a member runs an older build".to_owned());
         }
@@ -56,7 +60,10 @@ impl Replica {
         suspended.await.flatten().ok_or("it is still applying entries")?;
         let (replica, options) = (Arc::clone(self), self.pool.import_options(head));
         let discarded = self.executor.offload(move || replica.discard_pool(&options)).await;
-        discarded.ok_or("internal error; see the node's log")??;
+        if let Err(why) = discarded.ok_or("internal error; see the node's log")? {
+            // Entries may have been skipped already, so the replica cannot simply resume.
+            return Err(format!("{why}; it is out of service until the full sync or a restart"));
+        }
         self.executor.sleep(UNMAP_TIME).await;
         Ok(())
     }

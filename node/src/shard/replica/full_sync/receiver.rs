@@ -77,11 +77,15 @@ impl Receiver {
         *transfer = None;
         let (options, pool_bytes) = (pool.import_options(&head), head.pool_bytes());
         let space_bytes = pool.location().import_space_bytes();
-        if pool_bytes > space_bytes {
+        // Sparse pools reserve nothing, so their committed entries need free space.
+        let is_sharing =
+            pool.space.memory.get().is_some() && pool.location().free_ram_bytes().is_some();
+        let margin_bytes = if is_sharing { cairn_store::SPARSE_MARGIN_BYTES / 2 } else { 0 };
+        if pool_bytes + margin_bytes > space_bytes {
             return Err(ReceiveError::Failed(format!(
                 "a full sync needs {} MiB beside {}, more than is free: add space there, or RAM \
                  if it is on tmpfs",
-                pool_bytes.div_ceil(1 << 20),
+                (pool_bytes + margin_bytes).div_ceil(1 << 20),
                 pool.location().describe()
             )));
         }
