@@ -173,7 +173,7 @@ impl Replica {
 
     /// Whether any submission is queued or in flight.
     pub(crate) fn has_pending_submissions(&self) -> bool {
-        !self.queue.is_empty() || !self.in_flight.is_empty()
+        self.queue.has_delayed() || !self.queue.is_empty() || !self.in_flight.is_empty()
     }
 
     /// Shuts the replica down gracefully, releasing its log handles. Does not report a failure to
