@@ -4,6 +4,8 @@
 //! families that map to that slot, or one of the databases 1 to 15 with its family. A cluster that
 //! was never sharded has no map: its first shard owns all units.
 
+mod assignment;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 
@@ -178,6 +180,15 @@ pub struct ShardMap {
     pub operation: Option<Operation>,
     /// The last committed cluster-wide operation.
     pub committed: Committed,
+    /// Whether the number of shards follows the data; `None` if it never has.
+    pub is_auto: Option<bool>,
+    /// The new shards that will take all their slots from one shard, each with that shard.
+    pub splits: BTreeMap<ShardId, ShardId>,
+    /// The migration targets that are assigned units of a discarded shard. Their sources create
+    /// the units that they do not hold, empty.
+    pub recovering: BTreeSet<ShardId>,
+    /// How many times shards have been discarded.
+    pub discards: u32,
     /// Sorted ranges that cover every unit exactly once.
     owned: Vec<RangeOwner>,
 }
@@ -225,65 +236,6 @@ impl ShardMap {
             _ => owned.run.contains(Unit::of_family(db)),
         };
         self.owned.iter().filter(of_db).flat_map(|owned| [owned.shard, owned.before]).collect()
-    }
-
-    /// Reassigns the units evenly among the shards, moving as few as possible. Any earlier
-    /// migration must be complete.
-    pub fn rebalance(&mut self) {
-        let Some(count) = u16::try_from(self.shards.len()).ok().filter(|count| *count > 0) else {
-            return;
-        };
-        let before: Vec<ShardId> =
-            self.owned.iter().flat_map(|owned| owned.run.units().map(|_| owned.shard)).collect();
-        let mut owners = before.clone();
-        for (from, to) in [(0, SLOTS), (SLOTS, Unit::COUNT)] {
-            self.rebalance_owners(&mut owners[usize::from(from)..usize::from(to)], count);
-        }
-        self.owned.clear();
-        for (unit, (shard, before)) in (0..).zip(owners.into_iter().zip(before)) {
-            let unit = Unit(unit);
-            match self.owned.last_mut() {
-                // Each of the databases 1 to 15 gets its own range.
-                Some(last)
-                    if (last.shard, last.before) == (shard, before)
-                        && unit.db() == 0
-                        && last.run.last.db() == 0 =>
-                {
-                    last.run.last = unit;
-                }
-                _ => self.owned.push(RangeOwner {
-                    run: UnitRange { first: unit, last: unit },
-                    shard,
-                    before,
-                }),
-            }
-        }
-    }
-
-    /// Gives each shard an equal share of `owners`. A shard with a surplus gives up its last units.
-    fn rebalance_owners(&self, owners: &mut [ShardId], count: u16) {
-        let (share, more) = (owners.len() / usize::from(count), owners.len() % usize::from(count));
-        let mut wanted: BTreeMap<ShardId, usize> = BTreeMap::new();
-        for (number, shard) in self.shards.keys().enumerate() {
-            wanted.insert(*shard, share + usize::from(number < more));
-        }
-        for owner in owners.iter_mut() {
-            match wanted.get_mut(owner) {
-                Some(left) if *left > 0 => *left -= 1,
-                // Mark for reassignment.
-                _ => *owner = ShardId::NONE,
-            }
-        }
-        let mut recipients = wanted.into_iter().filter(|(_, left)| *left > 0);
-        let mut recipient = recipients.next();
-        for owner in owners.iter_mut().filter(|owner| **owner == ShardId::NONE) {
-            let Some((shard, left)) = &mut recipient else { return };
-            *owner = *shard;
-            *left -= 1;
-            if *left == 0 {
-                recipient = recipients.next();
-            }
-        }
     }
 
     /// Records that these units have migrated to `shard`.
@@ -349,6 +301,18 @@ impl ShardMap {
             }
             text.push('\n');
         }
+        if let Some(is_auto) = self.is_auto {
+            let _ = writeln!(text, "auto {is_auto}");
+        }
+        for (shard, parent) in &self.splits {
+            let _ = writeln!(text, "split {shard} {parent}");
+        }
+        for shard in &self.recovering {
+            let _ = writeln!(text, "recovering {shard}");
+        }
+        if self.discards > 0 {
+            let _ = writeln!(text, "discards {}", self.discards);
+        }
         for RangeOwner { run, shard, before } in &self.owned {
             let (first, last) = (run.first.0, run.last.0);
             let _ = writeln!(text, "units {first} {last} {shard} {before}");
@@ -391,6 +355,15 @@ impl ShardMap {
             "draining" => {
                 self.draining.insert(NodeId(words.next()?.parse().ok()?));
             }
+            "auto" => self.is_auto = Some(words.next()?.parse().ok()?),
+            "split" => {
+                let mut shard = || words.next()?.parse().ok().map(ShardId);
+                self.splits.insert(shard()?, shard()?);
+            }
+            "recovering" => {
+                self.recovering.insert(ShardId(words.next()?.parse().ok()?));
+            }
+            "discards" => self.discards = words.next()?.parse().ok()?,
             "rollback" => {
                 let action = Some(Action::decode(&format!("r{}", words.next()?))?);
                 self.operation = Some(Operation { id: 0, action });
@@ -481,6 +454,32 @@ mod tests {
     }
 
     #[test]
+    fn splits_and_merges_of_uneven_shards_move_units_only_to_newer_shards() {
+        let mut map = ShardMap::unsharded(3);
+        let check = |map: &mut ShardMap, wanted: &[(u32, usize)]| {
+            assert!(map.owned().iter().all(|owned| owned.shard >= owned.before));
+            mark_all_migrated(map);
+            let slots = map.slot_counts();
+            map.shards.retain(|shard, _| slots.contains_key(shard));
+            assert_eq!(slots.iter().map(|(id, n)| (id.0, *n)).collect::<Vec<_>>(), wanted);
+        };
+        with_shards(&mut map, 1..=2);
+        map.rebalance();
+        check(&mut map, &[(1, 8192), (2, 8192)]);
+        with_shards(&mut map, 3..=5);
+        map.splits.extend((3..=5).map(|shard| (ShardId(shard), ShardId(1))));
+        map.rebalance();
+        check(&mut map, &[(1, 2048), (2, 8192), (3, 2048), (4, 2048), (5, 2048)]);
+        with_shards(&mut map, 6..=6);
+        map.rebalance();
+        check(&mut map, &[(1, 2048), (2, 4096), (3, 2048), (4, 2048), (5, 2048), (6, 4096)]);
+        map.merge(ShardId(2), ShardId(6));
+        check(&mut map, &[(1, 2048), (3, 2048), (4, 2048), (5, 2048), (6, 8192)]);
+        map.shrink_evenly(3);
+        check(&mut map, &[(4, 4096), (5, 4096), (6, 8192)]);
+    }
+
+    #[test]
     fn units_are_divided_evenly_and_few_of_them_move() {
         let mut map = ShardMap::unsharded(3);
         with_shards(&mut map, 1..=16);
@@ -537,6 +536,9 @@ mod tests {
         map.committed = Committed { revision: 5, request: u64::MAX };
         (map.revision, map.shards.get_mut(&ShardId(2)).unwrap().seed) = (7, None);
         map.rebalance();
+        (map.is_auto, map.discards) = (Some(false), 2);
+        map.splits.insert(ShardId(3), ShardId(1));
+        map.recovering.insert(ShardId(2));
         let rollback = Some(Action::Rollback { name: b"a \n".to_vec(), drops_later: true });
         for (id, action) in [(6, None), (7, rollback.clone()), (0, rollback)] {
             map.operation = Some(Operation { id, action });

@@ -11,6 +11,8 @@
 //! keep them current ([`cairn_engine::Redefinition`]).
 
 use std::collections::BTreeSet;
+mod lost_units;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -174,6 +176,9 @@ impl Migrator {
     async fn migrate_chunk(&mut self) -> Result<bool, String> {
         if !self.shards.is_sharded() || !self.replica().leads() || !self.replica().is_in_term() {
             self.prepared_targets.clear();
+            return Ok(false);
+        }
+        if !self.recover_lost_units().await? {
             return Ok(false);
         }
         let units = Arc::clone(self.replica().read().units());

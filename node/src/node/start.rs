@@ -519,7 +519,9 @@ fn build_shard_manager(
         direct,
         sentinel,
         replicas: settings.replicas,
-        shards: settings.shards,
+        shards: settings.shards.unwrap_or(1),
+        auto_shards: settings.shards.is_none(),
+        discards_lost_shards: settings.discards_lost_shards,
         is_new,
         has_password: (!settings.requirepass.is_empty()).into(),
     };

@@ -205,6 +205,11 @@ impl RemoteWaits {
         }
     }
 
+    /// Ends all waits, because no node can report their deliveries any more.
+    pub fn abandon_all(&self) {
+        self.state.lock().requested.values().for_each(|wait| wait.end(RemoteWaitResult::Lost));
+    }
+
     /// Applies a page of deliveries from another node.
     pub fn apply_page(&self, page: DeliveryPage) {
         let mut state = self.state.lock();

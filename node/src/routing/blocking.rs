@@ -98,6 +98,9 @@ impl RemoteShard {
         let (forwarder, mut backoff) = (self.forwarder(), Backoff::doubling());
         let mut deadline = forwarder.search_deadline();
         while !caller.leaves.load(Ordering::Relaxed) {
+            if self.is_retired() {
+                return Ok(WaitOutcome::WrongShard(op));
+            }
             let router = self.local();
             let locator = router.as_deref().map_or(Locator::Hints(self), Locator::Raft);
             if let Some(text) = locator.permanent_error() {

@@ -102,6 +102,10 @@ impl Locator<'_> {
                 Leader::Local(_) | Leader::Unknown => Err(AttemptError::NoLeader),
             };
             let Err(error) = attempt else { return Ok(()) };
+            if error == AttemptError::NoLeader && locator.is_retired() {
+                submission.batch().fail_as_misrouted();
+                return Ok(());
+            }
             if locator.is_long_leaderless() || !search.wait_to_retry(&error).await {
                 break error;
             }
@@ -195,7 +199,7 @@ impl Locator<'_> {
                 Leader::Unknown => Err(AttemptError::NoLeader),
             };
             let Err(error) = attempt else { return true };
-            if !search.wait_to_retry(&error).await {
+            if self.is_retired() || !search.wait_to_retry(&error).await {
                 break;
             }
         }

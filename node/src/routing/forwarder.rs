@@ -47,7 +47,7 @@ pub(super) const NO_LEADER: &str =
 
 /// Returns the error for the clients of a removed node.
 #[cold]
-pub(super) fn removed_error() -> String {
+pub(crate) fn removed_error() -> String {
     format!("CLUSTERDOWN {NODE_REMOVED}")
 }
 

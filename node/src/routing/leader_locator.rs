@@ -74,6 +74,14 @@ impl<'a> Locator<'a> {
         }
     }
 
+    /// See [`RemoteShard::is_retired`].
+    pub fn is_retired(self) -> bool {
+        match self {
+            Locator::Raft(router) => router.is_retired(),
+            Locator::Hints(remote) => remote.is_retired(),
+        }
+    }
+
     /// Returns the error for clients if no leader will ever be found.
     #[inline]
     pub fn permanent_error(self) -> Option<String> {

@@ -40,5 +40,6 @@ pub mod target_shards;
 mod tests;
 mod voters;
 
+pub(crate) use forwarder::removed_error;
 pub use remote_watch::session_of;
 pub use shards::{RoutingTable, ShardRoute, Shards};

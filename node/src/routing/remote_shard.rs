@@ -28,6 +28,7 @@ pub struct RemoteShard {
     leader: AtomicU64,
     /// Whether a call has failed since a leader last answered.
     needs_probe: AtomicBool,
+    is_retired: AtomicBool,
     pub(super) limit: ForwardLimit,
     /// Local clients blocked on its keys.
     pub(super) waits: RemoteWaits,
@@ -54,6 +55,7 @@ impl RemoteShard {
             locations,
             leader,
             needs_probe,
+            is_retired: AtomicBool::new(false),
             limit,
             waits,
             delivery_node,
@@ -74,6 +76,17 @@ impl RemoteShard {
     pub(super) fn local(&self) -> Option<Arc<Router>> {
         let router = self.locations.read().router.upgrade()?;
         router.fallback().is_none().then_some(router)
+    }
+
+    /// Records that the shard has left the map, and ends the waits of its blocked clients.
+    pub fn retire(&self) {
+        self.is_retired.store(true, Ordering::Release);
+        self.waits.abandon_all();
+    }
+
+    /// Whether the shard has left the map, so that other shards own all its keys.
+    pub(super) fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::Acquire)
     }
 
     /// Returns the shard's id.

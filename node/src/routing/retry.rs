@@ -42,6 +42,10 @@ impl Locator<'_> {
                 stats.count(Counter::repeated_batches, 1);
                 return Ok(());
             }
+            if self.is_retired() {
+                // Its dedup records are gone, and the keys' new owner could execute the batch again.
+                break;
+            }
             let lacks_leader =
                 batch.failed().iter().any(|(_, code)| retry_of(code) == Retry::Refresh);
             if recall.is_none() && !lacks_leader {

@@ -86,6 +86,11 @@ impl Router {
         if is_unusable { self.fallback.read().clone() } else { None }
     }
 
+    /// See [`RemoteShard::is_retired`].
+    pub(super) fn is_retired(&self) -> bool {
+        self.fallback.read().as_ref().is_some_and(|remote| remote.is_retired())
+    }
+
     /// Returns this shard's forwarder.
     pub(super) fn forwarder(&self) -> Forwarder<'_> {
         Forwarder { any_replica: &self.replica, shard: self.replica.shard() }

@@ -1,27 +1,24 @@
 //! `cairn cluster`: shows and changes the placement of shards and replicas.
 
+mod progress;
+
 use std::fmt::Write;
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
 use cairn_protocol::resp::Value as Reply;
-use cairn_protocol::slot_map::Unit;
-use indicatif::ProgressBar;
 use serde_json::Value;
 
+use self::progress::{Progress, advice, remaining};
 use super::resp_client::Client;
-use super::{compat, eprint_line, print_line, progress_bar};
+use super::{compat, eprint_line, print_line};
 use crate::ops::config::ClusterArgs;
 use crate::ops::units::human_bytes;
 
 /// Reply timeout. The node may first have to find the coordinator.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
-/// Interval between progress polls.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// The layout counts as stable after this long without a change; the coordinator runs more often.
 const STABLE_AFTER: Duration = Duration::from_secs(3);
-/// Interval between progress lines when there is no terminal.
-const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Shows the layout, or requests a change and waits for it to finish.
 ///
@@ -40,6 +37,9 @@ pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
     if args.order[0] == "rebalance" {
         return await_rebalance(&mut node);
     }
+    if args.order[0] == "shards" {
+        confirm_sharding(&status(&mut node)?, args.is_confirmed)?;
+    }
     let words = std::iter::once("CAIRN.CLUSTER").chain(args.order.iter().map(String::as_str));
     let words: Vec<&[u8]> = words.map(str::as_bytes).collect();
     let mut done = String::new();
@@ -48,7 +48,15 @@ pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
         done = text;
     }
     match &args.order[..] {
-        [order, count] if order == "shards" => await_resharding(&mut node, count),
+        [order, count] if order == "shards" => {
+            // The reply to `auto` has the count if it changes.
+            let chosen = done.split_once("resharding to ").and_then(|(_, it)| it.split(' ').next());
+            chosen
+                .unwrap_or(count)
+                .parse()
+                .map_or(Ok(()), |count| await_resharding(&mut node, count))
+        }
+        [order, lost @ ..] if order == "discard" => await_replacement(&mut node, lost),
         [order, drained] if order == "drain" => {
             // The reply has the node's id, however the node was specified.
             let number = done.split(' ').find(|word| word.parse::<u64>().is_ok());
@@ -58,18 +66,37 @@ pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
     }
 }
 
-/// Reports progress as a bar on a terminal, and otherwise as periodic lines. `what` is the unit.
-fn progress(what: &'static str) -> (ProgressBar, impl FnMut(u64, u64)) {
-    let (bar, mut move_bar) = progress_bar(false, what);
-    let (prints_lines, mut printed_at) = (!io::stderr().is_terminal(), Instant::now());
-    let follow = move |done, total| {
-        move_bar(done, total);
-        if prints_lines && printed_at.elapsed() >= PROGRESS_LINE_INTERVAL {
-            printed_at = Instant::now();
-            eprint_line(&format!("{done} of {total} {what} are in place"));
-        }
-    };
-    (bar, follow)
+/// Names the recent commands that sharding would reject, and asks at a terminal whether to proceed.
+fn confirm_sharding(status: &Value, is_confirmed: bool) -> Result<(), String> {
+    let Some(warning) = cross_slot_warning(status) else { return Ok(()) };
+    eprint_line(&warning);
+    if is_confirmed || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(());
+    }
+    eprint_line("Sharding cannot be undone. Shard the data anyway? [y/N]");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).map_err(|error| format!("standard input: {error}"))?;
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err("nothing was changed".to_owned()),
+    }
+}
+
+fn cross_slot_warning(status: &Value) -> Option<String> {
+    let names: Vec<&str> =
+        items(&status["cross_slot_commands"]).iter().filter_map(Value::as_str).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "Clients recently sent commands that span slots or databases, which fail once the \
+             data is sharded: {}. Give their keys a common {{tag}}, or keep them in one database \
+             other than 0.",
+            names.join(", ")
+        )
+    })
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 fn status(node: &mut Client) -> Result<Value, String> {
@@ -80,64 +107,68 @@ fn status(node: &mut Client) -> Result<Value, String> {
 }
 
 /// Shows progress until resharding is complete.
-fn await_resharding(node: &mut Client, count: &str) -> Result<(), String> {
-    let (bar, mut progress) = progress("slots");
-    let mut done = 0;
+fn await_resharding(node: &mut Client, count: usize) -> Result<(), String> {
+    let (mut progress, mut has_started) = (Progress::new(), false);
     loop {
         let status = status(node)?;
-        let shards = status["shards"].as_array().map_or(&[][..], Vec::as_slice);
-        let with_slots = shards.iter().filter(|shard| shard["slots"][0].is_array()).count();
-        if status["is_moving"] == false && with_slots.to_string() == count {
-            break;
+        let shards = items(&status["shards"]).iter();
+        let with_slots = shards.filter(|shard| shard["slots"][0].is_array()).count();
+        match status["is_moving"] == true {
+            true => has_started = true,
+            false if with_slots == count || has_started && status["is_auto"] == true => break,
+            false if has_started => {
+                return Err(format!(
+                    "another change has intervened: there are {with_slots} shards"
+                ));
+            }
+            // This node does not have the new map yet.
+            false => {}
         }
-        done = done.max(units_in_place(shards));
-        progress(done, u64::from(Unit::COUNT));
-        std::thread::sleep(PROGRESS_INTERVAL);
+        progress.show_and_wait(&status)?;
     }
-    bar.finish_and_clear();
-    print_line("resharding is complete");
+    progress.finish("resharding is complete");
     Ok(())
 }
 
-/// Counts the migration units that have reached their target shard. Returns 0 until every new shard
-/// has been assigned its units.
-fn units_in_place(shards: &[Value]) -> u64 {
-    let is_assigned = |shard: &Value| shard["slots"][0].is_array();
-    if shards.len() < 2 || !shards[1..].iter().all(is_assigned) {
-        return 0;
+/// Waits until the slots of the discarded shards are served again.
+fn await_replacement(node: &mut Client, lost: &[String]) -> Result<(), String> {
+    let mut progress = Progress::new();
+    let is_lost = |shard: &Value| lost.contains(&shard["shard"].to_string());
+    loop {
+        let status = status(node)?;
+        if status["is_moving"] == false && !items(&status["shards"]).iter().any(is_lost) {
+            break;
+        }
+        progress.show_and_wait(&status)?;
     }
-    let leaving = shards.iter().filter_map(|shard| shard["leaving"].as_u64()).sum();
-    u64::from(Unit::COUNT).saturating_sub(leaving)
+    progress.finish("the slots are available again");
+    Ok(())
 }
 
 /// Shows progress until a node has no replicas except that of the first shard, which every node
 /// has.
 fn await_empty(node: &mut Client, number: &str, name: &str) -> Result<(), String> {
-    let (bar, mut progress) = progress("replicas");
-    let mut total = 0;
+    let mut progress = Progress::new();
     loop {
         let status = status(node)?;
-        let shards = status["shards"].as_array().into_iter().flatten().skip(1);
-        let is_on = |shard: &&Value| {
+        let mut shards = items(&status["shards"]).iter().skip(1);
+        let is_on = |shard: &Value| {
             let on = ["nodes", "voters"].map(|list| shard[list].as_array().into_iter().flatten());
             on.into_iter().flatten().any(|node| node == number)
         };
-        let left = shards.filter(is_on).count() as u64;
-        if left == 0 {
+        if !shards.any(is_on) {
             break;
         }
-        total = total.max(left);
-        progress(total - left, total);
-        std::thread::sleep(PROGRESS_INTERVAL);
+        progress.show_and_wait(&status)?;
     }
-    bar.finish_and_clear();
-    print_line(&format!("{name} is empty: CAIRN.RAFT REMOVE {name} removes it from the cluster"));
+    progress
+        .finish(&format!("{name} is empty: CAIRN.RAFT REMOVE {name} removes it from the cluster"));
     Ok(())
 }
 
 /// Waits until the layout is stable. Rebalancing is automatic and moves a few replicas at a time.
 fn await_rebalance(node: &mut Client) -> Result<(), String> {
-    let (bar, mut progress) = progress("shards");
+    let mut progress = Progress::new();
     let (mut placement, mut since) = (Vec::new(), Instant::now());
     loop {
         let status = status(node)?;
@@ -161,13 +192,14 @@ fn await_rebalance(node: &mut Client) -> Result<(), String> {
                     unreachable.join(", ")
                 ));
             }
+            if let Some(blocked) = advice(&status, true).next() {
+                return Err(blocked);
+            }
             break;
         }
-        progress(placed as u64, all as u64);
-        std::thread::sleep(PROGRESS_INTERVAL);
+        progress.show_and_wait(&status)?;
     }
-    bar.finish_and_clear();
-    print_line("all replicas are in place");
+    progress.finish("all replicas are in place");
     Ok(())
 }
 
@@ -243,6 +275,14 @@ fn text(status: &Value) -> String {
     if let Some(operation) = status["operation"].as_str() {
         let _ = writeln!(out, "An operation on all shards is under way: {operation}.");
     }
+    if status["is_auto"] == true {
+        out.push_str("The number of shards follows the data.\n");
+    }
+    let remaining = remaining(status).map(|text| format!("Rebalancing: {text}."));
+    let advice = advice(status, true).chain(advice(status, false));
+    for line in remaining.into_iter().chain(advice).chain(cross_slot_warning(status)) {
+        let _ = writeln!(out, "{line}");
+    }
     out
 }
 
@@ -253,11 +293,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_slot_is_in_place_before_the_new_shards_have_been_assigned_theirs() {
-        let shard = |slots: Value, leaving: u64| json!({"slots": slots, "leaving": leaving});
-        assert_eq!(units_in_place(&[shard(json!([[0, 16383]]), 0)]), 0);
-        assert_eq!(units_in_place(&[shard(json!([[0, 16383]]), 0), shard(json!([]), 0)]), 0);
-        assert_eq!(units_in_place(&[shard(json!([]), 16390), shard(json!([[0, 16383]]), 0)]), 9);
+    fn a_status_ends_with_progress_and_advice() {
+        let advice = json!([{"what": "Stuck.", "remedy": "Add a node.", "is_blocking": true}]);
+        let text = text(&json!({"remaining_bytes": 100, "seconds_left": 150, "advice": advice}));
+        assert!(text.ends_with(" left to copy, about 3 min.\nStuck. Add a node.\n"), "{text}");
     }
 
     #[test]

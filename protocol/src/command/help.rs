@@ -309,14 +309,16 @@ pub(super) const RAFT: &[&str] = &[
 ];
 
 pub(super) const LAYOUT: &[&str] = &[
+    "DISCARD <shard> [<shard> ...]",
+    "    Give up the keys of lost shards, and serve their slots again.",
     "DRAIN <node>",
     "    Move all shard replicas off a node.",
     "MOVE <shard> <from> <to>",
     "    Move a shard's replica to another node.",
     "REPLICAS <count>",
     "    Set the replication factor, capped at the number of nodes.",
-    "SHARDS <count>",
-    "    Reshard the data online to this many shards.",
+    "SHARDS <count>|AUTO",
+    "    Reshard the data online to this many shards, or let the number follow the data.",
     "STATUS",
     "    Return the placement of shards on nodes, as JSON.",
     "UNDRAIN <node>",

@@ -892,6 +892,8 @@ command_ids! {
     LayoutMove = 736,
     /// `CAIRN.CLUSTER HELP`
     LayoutHelp = 737,
+    /// `CAIRN.CLUSTER DISCARD`
+    LayoutDiscard = 738,
     /// `CAIRN.BACKUP`
     Backup = 720,
     /// `CAIRN.BACKUP BEGIN`

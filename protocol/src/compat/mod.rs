@@ -98,6 +98,8 @@ pub enum Rule {
     WriteAdmission,
 
     // Version 5.
+    /// Shards can merge, split unevenly and be discarded, and their number can follow the data.
+    ElasticShards,
     /// The steps of a cluster operation require a fencing token.
     Fencing,
     /// The margin and the size bounds of writes follow the node's memory instead of the shard's
@@ -154,7 +156,11 @@ impl Rule {
             | Rule::UnicodeText
             | Rule::UniqueMemberNumbers
             | Rule::WriteAdmission => 4,
-            Rule::Fencing | Rule::SharedLimit | Rule::TenantDeleteByNumber | Rule::UserIds => 5,
+            Rule::ElasticShards
+            | Rule::Fencing
+            | Rule::SharedLimit
+            | Rule::TenantDeleteByNumber
+            | Rule::UserIds => 5,
         }
     }
 

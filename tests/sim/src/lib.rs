@@ -50,6 +50,9 @@ use self::world::World;
 /// Time allowed for recovery after faults stop.
 const RECOVERY: Duration = Duration::from_secs(30);
 
+/// Extra time for creating the shards that a run merges.
+const MERGE_LEAD_TIME: Duration = Duration::from_secs(4);
+
 /// The result of a run.
 pub struct Outcome {
     /// Hash of the trace; equal for identical runs.
@@ -135,7 +138,8 @@ fn run_phases(world: &Arc<World>, history: &History) {
     if let Some(interruption) = plan.interruption {
         interrupted_operations::run(world, history, interruption);
     }
-    let until = world.now() + plan.chaos.as_nanos() as u64;
+    let lead_time = if plan.merges { MERGE_LEAD_TIME } else { Duration::ZERO };
+    let until = world.now() + (lead_time + plan.chaos).as_nanos() as u64;
     for client in 0..plan.clients {
         world.spawn(clients::run(Arc::clone(world), history.clone(), client, until));
     }
@@ -144,7 +148,14 @@ fn run_phases(world: &Arc<World>, history: &History) {
         world.spawn(resharding_operator::operate(Arc::clone(world), until));
         // Creating shards is slow under faults, so most runs delay the faults until migration
         // starts.
-        if world.draw(4) > 0 {
+        if plan.merges {
+            let is_merging =
+                |it: Arc<member::Member>| resharding_operator::is_merging(&it.shards.table().map);
+            world.run_until(until, |world| world.leader().is_some_and(is_merging));
+            if world.now() < until {
+                world.count("merges under faults");
+            }
+        } else if world.draw(4) > 0 {
             world.run_until(until, |world| {
                 world.leader().is_some_and(|it| it.shards.table().is_moving)
             });

@@ -21,6 +21,8 @@ pub struct RunPlan {
     pub members: u64,
     /// Shard count to reshard to during the run. With 1, keys stay in the first shard.
     pub shards: usize,
+    /// Whether the operator also merges shards, and splits them again.
+    pub merges: bool,
     /// The storage type of the logs.
     pub kind: LogKind,
     /// Duration of the fault phase.
@@ -114,6 +116,7 @@ impl RunPlan {
             seed,
             members: *rng.pick(&[3, 3, 3, 5]),
             shards: 1,
+            merges: false,
             kind: *rng.pick(&[LogKind::File, LogKind::File, LogKind::File, LogKind::Memory]),
             chaos: Duration::from_secs(2 + rng.below(7)),
             reads: *rng.pick(&[Reads::Lease, Reads::Lease, Reads::Index]),
@@ -150,6 +153,11 @@ impl RunPlan {
             workload: Some(if rng.once_in(4) { Workload::Scripts } else { Workload::Counters }),
             ..self
         }
+    }
+
+    /// Adds resharding in both directions to the plan.
+    pub fn merging(self) -> RunPlan {
+        RunPlan { shards: 3, merges: true, ..self.sharded() }
     }
 
     /// Converts the plan to a standalone in-memory node, which has fast paths.

@@ -1,4 +1,4 @@
-//! A simulated operator that adds shards and moves replicas. Product code carries out the changes.
+//! A simulated operator that adds and merges shards, and moves replicas. Product code carries out the changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,14 +39,23 @@ pub async fn operate(world: Arc<World>, until: u64) {
 }
 
 fn next_order(world: &World) -> Option<AdminCommand> {
-    let Some(map) = map(world) else { return Some(AdminCommand::Shards(2)) };
+    let initial = if world.plan().merges { world.plan().shards } else { 2 };
+    let Some(map) = map(world) else { return Some(AdminCommand::Shards(initial)) };
     if map.shards.len() < world.plan().shards {
         return Some(AdminCommand::Shards(map.shards.len() + 1));
+    }
+    if world.plan().merges && !is_merging(&map) {
+        return Some(AdminCommand::Shards(map.shards.len() - 1));
     }
     let (shard, placed) = world.pick(&map.shards)?;
     let to = world
         .pick(world.machines().iter().map(|it| it.id).filter(|id| !placed.nodes.contains(id)))?;
     Some(AdminCommand::Move(*shard, *world.pick(&placed.nodes)?, to))
+}
+
+/// Whether the oldest shard is being emptied or retired.
+pub fn is_merging(map: &ShardMap) -> bool {
+    map.shards.keys().next().is_some_and(|oldest| map.owned().iter().all(|it| it.shard > *oldest))
 }
 
 /// Whether all replicas are placed as the map says. Only then may a disk be lost permanently.

@@ -135,6 +135,14 @@ fn acknowledged_writes_survive_migration() {
     run_all(seeds, 2, |seed| RunPlan::draw(seed).sharded());
 }
 
+// Promise: operations/scaling.md#choose-the-number-of-shards
+#[test]
+#[ignore = "slow"]
+fn acknowledged_writes_survive_merges() {
+    let counts = run_all(seeds, 1, |seed| RunPlan::draw(seed).merging());
+    assert!(counts.contains_key("merges under faults"), "{counts:?}");
+}
+
 // Promise: reference/guarantees.md#replication
 #[test]
 #[ignore = "slow"]

@@ -16,6 +16,7 @@ mod full_disk;
 mod full_sync_space;
 mod healing;
 mod identity;
+mod layout_changes;
 mod ram;
 mod replica_crashes;
 mod tenants;

@@ -251,7 +251,7 @@ fn several_shards_reply_like_one() {
             ("CAIRN.SNAPSHOT CREATE now", "OK"),
             ("CAIRN.SNAPSHOT DROP now", "OK"),
             ("CONFIG SET maxmemory 100mb", "ERR*"),
-            ("CAIRN.CLUSTER SHARDS 2", "ERR*"),
+            ("CAIRN.CLUSTER SHARDS 1", "ERR sharding cannot be undone*"),
             ("FLUSHALL", "OK"),
             ("DBSIZE", "0"),
             ("DEBUG POPULATE 3000", "OK"),

@@ -64,6 +64,15 @@ impl<'a> Directory<'a> {
         Ok(Directory { slot, bytes })
     }
 
+    /// Encodes the empty directory that replaces a lost one, after shards were discarded `discards`
+    /// times. Connections and tenants may still hold its numbers, which must not come to mean other
+    /// databases. Its counter is unknown, so numbering continues far beyond the likely value.
+    pub fn replacement(discards: u32) -> Vec<u8> {
+        const STRIDE: u32 = 1024;
+        let last_serial = (1 + discards % (SERIALS.end / 2 / STRIDE)) * STRIDE;
+        [&0u64.to_le_bytes()[..], &last_serial.to_le_bytes()].concat()
+    }
+
     /// Returns the entry for `name`.
     pub fn named(&self, name: &[u8]) -> Option<Entry<'_>> {
         // Names often share a prefix, so compare the last byte first.

@@ -9,6 +9,7 @@
 
 mod balance;
 mod fair_share;
+mod forecast;
 mod leaders;
 mod planning_state;
 mod repair;
@@ -22,6 +23,7 @@ use std::collections::BTreeMap;
 
 use cairn_protocol::ids::{NodeId, ShardId};
 
+pub use forecast::{Forecast, forecast};
 use leaders::Leaders;
 use planning_state::Ledger;
 use throttle::Throttle;
@@ -75,6 +77,11 @@ pub struct ClusterState {
     pub shards: BTreeMap<ShardId, Replicas>,
     /// The replication factor; capped by the number of nodes.
     pub replicas: usize,
+    /// Shards below this size count as equally large, because their differences are not worth a
+    /// move.
+    pub small_shard_bytes: u64,
+    /// Shard sizes are about to change, so replicas move only for repair.
+    pub is_resharding: bool,
 }
 
 /// A placement action.
@@ -109,7 +116,10 @@ pub fn step(situation: &ClusterState) -> Vec<Action> {
     let mut leaders = Leaders::new(&ledger);
     let mut actions = leaders.leave_draining_nodes(&ledger, &mut throttle);
     let mut repairs = repair::plan(&mut ledger);
-    let moves = balance::plan(&mut ledger, &mut repairs);
+    let moves = match situation.is_resharding {
+        true => Vec::new(),
+        false => balance::plan(&mut ledger, &mut repairs),
+    };
     for planned in &repairs {
         throttle.begin(&ledger, *planned, &mut actions);
     }

@@ -8,6 +8,12 @@ use super::{ClusterState, NodeState, fair_share};
 
 /// Moves fill a node to at most this fraction, leaving headroom for growth.
 const MAX_FILL: f64 = 0.9;
+/// A replica that has no other node may fill its target as far as the fullest node is filled,
+/// within these bounds. Full nodes are slightly above their limits, and an empty node of the same
+/// size must be able to replace one.
+const REQUIRED_FILL: (f64, f64) = (1.02, 1.1);
+/// The part of the cluster's capacity that small shards can count for in total.
+const SMALL_SHARDS_FILL: f64 = 0.25;
 /// Weight of an empty replica, as a fraction of the average capacity per replica. Without it, a new
 /// cluster's first keys would look like a large imbalance, and empty shards would gather on one
 /// node.
@@ -44,7 +50,7 @@ pub(super) struct ShardEntry {
     /// The current leader, ignoring plans. During a change it may be a departing node.
     pub leader: Option<NodeIndex>,
     pub bytes: f64,
-    /// Its size plus the weight of an empty replica.
+    /// Its size, at least that of a small shard, plus the weight of an empty replica.
     pub weight: f64,
     /// Whether a membership change is in progress or planned.
     pub is_changing: bool,
@@ -71,6 +77,8 @@ pub(super) struct Ledger {
     pub copies: usize,
     /// The configured replication factor.
     pub replication_factor: usize,
+    /// See [`REQUIRED_FILL`].
+    required_fill: f64,
 }
 
 impl Ledger {
@@ -90,6 +98,8 @@ impl Ledger {
         let capacity_bytes: f64 = eligible.iter().map(|index| nodes[*index].capacity_bytes).sum();
         let replica_count = (situation.shards.len() * copies).max(1);
         let empty_weight = (EMPTY_REPLICA * capacity_bytes / replica_count as f64).max(1.0);
+        let small_bytes = (SMALL_SHARDS_FILL * capacity_bytes / replica_count as f64)
+            .min(situation.small_shard_bytes as f64);
         let index_of = |id: &NodeId| ids.binary_search(id).ok();
         let shards = situation.shards.iter().map(|(id, replicas)| {
             let mut members: Vec<_> = replicas.nodes.iter().filter_map(index_of).collect();
@@ -102,15 +112,27 @@ impl Ledger {
                 leader: leader.filter(|l| replicas.is_changing || members.contains(l)),
                 members,
                 bytes,
-                weight: bytes + empty_weight,
+                weight: bytes.max(small_bytes) + empty_weight,
                 is_changing: replicas.is_changing || replicas.is_down,
                 is_down: replicas.is_down,
             }
         });
         let shards = shards.collect();
         let zone_count = zones.len();
-        let mut ledger = Ledger { nodes, shards, eligible, zone_count, copies, replication_factor };
+        let mut ledger = Ledger {
+            nodes,
+            shards,
+            eligible,
+            zone_count,
+            copies,
+            replication_factor,
+            required_fill: 0.0,
+        };
         ledger.add_replicas();
+        let sized = ledger.nodes.iter().filter(|node| node.capacity_bytes > 0.0);
+        // The extra byte absorbs rounding errors.
+        let fills = sized.map(|node| (node.held_bytes + 1.0) / node.capacity_bytes);
+        ledger.required_fill = fills.fold(REQUIRED_FILL.0, f64::max).min(REQUIRED_FILL.1);
         fair_share::assign(&mut ledger, 0.0);
         ledger
     }
@@ -123,6 +145,26 @@ impl Ledger {
                 node.weight += shard.weight;
                 node.shards.push(index);
             }
+        }
+    }
+
+    /// Treats all changes as complete, so that planning can continue from their result.
+    pub fn complete_moves(&mut self) {
+        self.shards.iter_mut().for_each(|shard| shard.is_changing = false);
+        for node in &mut self.nodes {
+            (node.held_bytes, node.weight) = (0.0, 0.0);
+            node.shards.clear();
+        }
+        self.add_replicas();
+    }
+
+    /// Returns how far a replica from `from` may fill `to`. Only a replica that is missing, or
+    /// whose node is draining or removed, may use the headroom: a lost member can still return.
+    pub fn limit_for(&self, from: Option<NodeIndex>, to: NodeIndex) -> f64 {
+        let from = from.map(|from| &self.nodes[from]);
+        match from.is_none_or(|from| from.state == NodeState::Draining || !from.is_known) {
+            true => self.nodes[to].capacity_bytes * self.required_fill,
+            false => self.nodes[to].limit_bytes,
         }
     }
 
@@ -174,7 +216,11 @@ impl Ledger {
         };
         let remaining: Vec<_> = entry.members.iter().copied().filter(remains).collect();
         let fits = |node: NodeIndex| self.has_capacity(node, entry.bytes);
+        let fits_tightly = |node: NodeIndex| {
+            self.nodes[node].held_bytes + entry.bytes <= self.limit_for(from, node)
+        };
         self.best_node(&entry.members, &remaining, entry.weight, fits)
+            .or_else(|| self.best_node(&entry.members, &remaining, entry.weight, fits_tightly))
     }
 
     fn best_node(

@@ -264,8 +264,9 @@ impl World {
         };
         assert!(!replicas.nodes.contains(&to), "{why}: two replicas on a node");
         assert_eq!(nodes[&to].state, NodeState::Up, "{why}");
+        let fill_max = if matches!(state, None | Some(NodeState::Draining)) { 1.1 } else { 0.9 };
         assert!(
-            (held[&to] + replicas.bytes) as f64 <= nodes[&to].capacity_bytes as f64 * 0.9,
+            (held[&to] + replicas.bytes) as f64 <= nodes[&to].capacity_bytes as f64 * fill_max,
             "{why}: full"
         );
         if state == Some(NodeState::Up) {
@@ -536,6 +537,19 @@ fn clusters_converge_to_balance_with_few_moves() {
         if is_long() && seed % 10 == 1 {
             large.iter().for_each(|kind| World::new(seed, *kind).run_events(2));
         }
+    }
+}
+
+// Promise: operations/scaling.md#large-clusters
+#[test]
+#[ignore = "slow"]
+fn a_hundred_unequal_nodes_converge() {
+    for seed in seeds(1) {
+        println!("CAIRN_SEED={seed}");
+        let kind = ClusterShape { nodes: 100, zones: &[3, 3, 2, 2], is_equal: false, ..SMALL };
+        let mut world = World::new(seed, kind);
+        world.run_events(1);
+        world.storm(10);
     }
 }
 

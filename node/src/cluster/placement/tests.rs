@@ -12,7 +12,7 @@ fn situation(replicas: usize, nodes: &[(&str, NodeState)]) -> ClusterState {
         state: *state,
     };
     let nodes = (1..).map(NodeId).zip(nodes.iter().map(node)).collect();
-    ClusterState { nodes, shards: BTreeMap::new(), replicas }
+    ClusterState { nodes, replicas, ..ClusterState::default() }
 }
 
 /// Adds a shard that the first of `nodes` leads.
@@ -138,6 +138,24 @@ fn new_shards_are_placed_evenly_beside_existing_ones() {
     assert_eq!(place(&ClusterState::default(), 2), [vec![], vec![]]);
 }
 
+#[test]
+fn an_empty_node_replaces_one_that_was_above_its_limit() {
+    let mut situation = situation(3, &[("", Up); 3]);
+    (0..8).for_each(|_| add(&mut situation, &[1, 2, 9], 13));
+    assert_eq!(forecast(&situation), Forecast { copy_bytes: 104 * GIB, unplaced_bytes: 0 });
+    for _ in 0..20 {
+        step(&situation).into_iter().for_each(|action| apply(&mut situation, action));
+    }
+    assert!(situation.shards.values().all(|shard| shard.nodes.contains(&NodeId(3))));
+}
+
+#[test]
+fn the_forecast_of_a_drain_has_what_does_not_fit() {
+    let mut situation = situation(1, &[("", Up), ("", Draining)]);
+    (0..6).for_each(|shard| add(&mut situation, &[1 + shard % 2], 20));
+    assert_eq!(forecast(&situation), Forecast { copy_bytes: 40 * GIB, unplaced_bytes: 20 * GIB });
+}
+
 fn apply(situation: &mut ClusterState, action: Action) {
     match action {
         Action::Lead { shard, to } => {
@@ -178,6 +196,7 @@ fn arbitrary_states_converge() {
             situation.shards.insert(ShardId(id as u32), replicas);
         }
         place(&situation, 3);
+        forecast(&situation);
         let is_at_rest = (0..200).any(|_| {
             let actions = step(&situation);
             actions.iter().for_each(|action| apply(&mut situation, *action));

@@ -48,7 +48,7 @@ impl Throttle {
         let senders = senders(ledger, planned);
         let bytes = ledger.shards[planned.shard].bytes;
         let can_receive = |to: NodeIndex| {
-            !self.receives[to] && self.held_bytes[to] + bytes <= ledger.nodes[to].limit_bytes
+            !self.receives[to] && self.held_bytes[to] + bytes <= ledger.limit_for(planned.from, to)
         };
         let is_free =
             senders.iter().all(|node| !self.sends[*node]) && planned.to.is_none_or(can_receive);

@@ -3,6 +3,7 @@
 //! Each change is a compare-and-swap on the map's revision (`_SHARDMAP`). The map records all
 //! started and completed work, so a new coordinator resumes where the last one stopped.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_engine::{encode_shard_map, read_shard_map};
@@ -12,14 +13,16 @@ use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::{NodeId, ShardId};
-use cairn_protocol::slot_map::{SHARDS_MAX, ShardMap};
+use cairn_protocol::slot_map::ShardMap;
 
-use super::ShardManager;
 use super::node_status::NodeStatus;
 use super::operation::{Failure, OperationRequest};
 use super::plan::{self, ClusterView};
-use crate::cluster::placement::{Action, Node, NodeState, place, step};
+use super::{ShardManager, advice, auto_sharding, lost_shards, reshard};
+use crate::cluster::placement::{Action, Node, NodeState, step};
 use crate::ops::backoff::Backoff;
+use crate::ops::units::human_bytes;
+use crate::raft::runtime::Instant;
 use crate::routing::shard_client::ShardClient;
 use crate::shard::batch::Submission;
 use crate::shard::replica::{GroupMember, Role};
@@ -30,13 +33,21 @@ const PLAN_INTERVAL: Duration = Duration::from_millis(100);
 /// A status report of this age is ignored.
 const STATUS_MAX_AGE: Duration = Duration::from_secs(3);
 /// Changes stop waiting for a node after this much silence, which covers most restarts.
-const LOST_AFTER: Duration = Duration::from_secs(10);
+pub(super) const LOST_AFTER: Duration = Duration::from_secs(10);
 /// How long placement waits for status reports from all nodes.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long placement must keep proposing an action before it is started.
 const DEBOUNCE: Duration = Duration::from_secs(1);
-/// Shard sizes are rounded to multiples of `smallest node's memory / GRANULARITY_DIVISOR` before
-/// they are compared.
+/// How long the data must stay small before shards merge automatically. A flushed cache soon refills.
+const MERGE_DELAY: Duration = Duration::from_secs(30);
+/// How long an emptied shard keeps running, to redirect clients, deliver its last events and answer
+/// the retries of writes that it has executed.
+const RETIRE_DELAY: Duration = Duration::from_secs(3);
+/// Interval between checks whether unsharded data should be sharded.
+const ADVICE_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval between log messages with the same advice.
+const ADVICE_REPEAT: Duration = Duration::from_secs(3600);
+/// Placement treats all shards below `smallest node's memory / GRANULARITY_DIVISOR` as equal.
 pub(super) const GRANULARITY_DIVISOR: u64 = 64;
 /// Timeout of an admin command, which only waits for a commit.
 pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,6 +57,10 @@ pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum AdminCommand {
     /// Reshard to this number of shards.
     Shards(usize),
+    /// Let the number of shards follow the data.
+    AutoShards,
+    /// Replace these lost shards with empty ones.
+    Discard(BTreeSet<ShardId>),
     /// Set the replication factor.
     Replicas(u16),
     /// Start (true) or cancel (false) draining a node.
@@ -63,6 +78,8 @@ impl AdminCommand {
     pub fn encode(&self) -> String {
         match self {
             AdminCommand::Shards(count) => format!("shards {count}"),
+            AdminCommand::AutoShards => "shards auto".to_owned(),
+            AdminCommand::Discard(shards) => format!("discard {}", lost_shards::listed(shards)),
             AdminCommand::Replicas(count) => format!("replicas {count}"),
             AdminCommand::Drain(node, true) => format!("drain {node}"),
             AdminCommand::Drain(node, false) => format!("undrain {node}"),
@@ -76,6 +93,11 @@ impl AdminCommand {
         let words: Vec<&str> = text.split(' ').collect();
         let node = |word: &str| word.parse().ok().map(NodeId);
         Some(match words[..] {
+            ["shards", "auto"] => AdminCommand::AutoShards,
+            ["discard", _, ..] => {
+                let shards = words[1..].iter().map(|shard| shard.parse().ok().map(ShardId));
+                AdminCommand::Discard(shards.collect::<Option<_>>()?)
+            }
             ["shards", count] => AdminCommand::Shards(count.parse().ok()?),
             ["replicas", count] => AdminCommand::Replicas(count.parse().ok()?),
             ["drain", id] => AdminCommand::Drain(node(id)?, true),
@@ -90,15 +112,39 @@ impl AdminCommand {
     }
 }
 
+/// A pending change, and since when it has been due.
+#[derive(Default)]
+struct Pending<T>(Option<(T, Instant)>);
+
+impl<T: PartialEq> Pending<T> {
+    /// Returns the change once each call for `delay` has asked for it, and starts over.
+    fn after(&mut self, delay: Duration, now: Instant, change: Option<T>) -> Option<T> {
+        if self.0.as_ref().map(|(known, _)| known) != change.as_ref() {
+            self.0 = change.map(|change| (change, now));
+        }
+        self.0.take_if(|(_, since)| now - *since >= delay).map(|(change, _)| change)
+    }
+}
+
+/// The changes that the coordinator delays.
+#[derive(Default)]
+struct Delayed {
+    retire: Pending<Vec<ShardId>>,
+    discard: Pending<BTreeSet<ShardId>>,
+    count: Pending<usize>,
+}
+
 impl ShardManager {
     /// Runs the planning loop whenever this node is the coordinator.
     pub(super) async fn run_coordinator(&self) {
+        let mut delayed = Delayed::default();
         loop {
-            if self.settings.shards < 2 {
+            if self.settings.shards < 2 && !self.settings.auto_shards {
                 self.shards.wait_until_sharded().await;
             }
             self.sleep(PLAN_INTERVAL).await;
             if !self.is_coordinator() {
+                delayed = Delayed::default();
                 continue;
             }
             if !self.shards.is_sharded() {
@@ -108,7 +154,7 @@ impl ShardManager {
             let _guard = self.map_lock.lock().await;
             let Some(known) = self.stored_map() else { continue };
             let mut map = known.clone();
-            let lines = self.advance_map(&mut map);
+            let lines = self.advance_map(&mut map, &mut delayed);
             if map == known {
                 continue;
             }
@@ -119,6 +165,29 @@ impl ShardManager {
         }
     }
 
+    /// Logs the advice to shard, whenever it applies and this node is the coordinator.
+    pub(super) async fn advise_sharding(&self) {
+        let map = ShardMap::unsharded(self.settings.replicas);
+        while self.peers.is_some() && !self.shards.is_sharded() {
+            if self.is_coordinator()
+                && let Some(advice) = advice::to_shard(&map, &self.local_view())
+            {
+                tracing::warn!("{} {}", advice.what, advice.remedy);
+                self.sleep(ADVICE_REPEAT).await;
+            }
+            self.sleep(ADVICE_INTERVAL).await;
+        }
+    }
+
+    /// Whether the number of shards follows the data. A command overrides `--shards auto`.
+    pub(super) fn is_auto(&self, map: &ShardMap) -> bool {
+        map.is_auto.unwrap_or(self.settings.auto_shards)
+    }
+
+    fn is_elastic(&self) -> bool {
+        self.shards.first().replica().supports(Rule::ElasticShards)
+    }
+
     async fn create_initial_shards(&self) {
         let first = self.shards.first().replica();
         let is_empty = || {
@@ -126,13 +195,17 @@ impl ShardManager {
             let view = engine.store().view();
             view.all_keys() == 0 && view.database_from(0).is_ok_and(|first| first.is_none())
         };
-        if self.settings.shards > 1
-            && first.supports(Rule::Sharding)
-            // `--shards` applies to a new cluster even if a client has already written to it.
-            && (self.settings.is_new || is_empty())
-            && let Err(why) = self.execute_admin(AdminCommand::Shards(self.settings.shards)).await
-        {
-            tracing::warn!("--shards {}: {why}", self.settings.shards);
+        let has_no_snapshots = || first.read().store().snapshots().is_ok_and(|all| all.is_empty());
+        let command = match self.settings.auto_shards {
+            true if self.is_elastic() && has_no_snapshots() => AdminCommand::AutoShards,
+            // A number applies to a new cluster even if a client has already written to it.
+            false if first.supports(Rule::Sharding) && (self.settings.is_new || is_empty()) => {
+                AdminCommand::Shards(self.settings.shards)
+            }
+            _ => return,
+        };
+        if let Err(why) = self.execute_admin(command.clone()).await {
+            tracing::warn!("--{}: {why}", command.encode());
             self.sleep(STATUS_MAX_AGE).await;
         }
     }
@@ -169,18 +242,62 @@ impl ShardManager {
         }
     }
 
-    /// Records completed changes and starts new ones. Returns a log message for each rollback.
-    fn advance_map(&self, map: &mut ShardMap) -> Vec<String> {
-        let seen = self.cluster_view(map);
+    /// Records completed changes and starts new ones. Returns the messages to log.
+    fn advance_map(&self, map: &mut ShardMap, delayed: &mut Delayed) -> Vec<String> {
+        let (seen, now) = (self.cluster_view(map), self.now());
         plan::record_progress(map, &seen);
-        if self.peers.is_none() || !self.has_all_statuses() {
+        // A node that is briefly cut off may still have a write to retry at an emptied shard.
+        let is_away = |(id, node): (&NodeId, &Node)| {
+            node.state == NodeState::Unreachable && !seen.is_lost(*id)
+        };
+        let emptied = Some(plan::emptied_shards(map)).filter(|_| !seen.nodes.iter().any(is_away));
+        if delayed.retire.after(RETIRE_DELAY, now, emptied).is_some() {
+            plan::retire_emptied(map);
+        }
+        if self.peers.is_some() && !self.has_all_statuses() {
             return Vec::new();
         }
-        let lines = plan::roll_back_blocked(map, &seen);
+        let mut lines = Vec::from_iter(self.follow_data(map, &seen, &mut delayed.count));
+        if self.peers.is_none() {
+            return lines;
+        }
+        let may_discard = self.settings.discards_lost_shards && self.is_elastic();
+        let lost =
+            may_discard.then(|| self.orphaned_shards(map, &seen)).filter(|it| !it.is_empty());
+        if let Some(lost) = delayed.discard.after(STATUS_MAX_AGE, now, lost) {
+            lines.extend(lost_shards::replace(map, &seen, &lost));
+        }
+        lines.extend(plan::roll_back_blocked(map, &seen));
         for action in self.debounce(step(&seen.placement_state(map))) {
             plan::apply_action(map, &seen, action);
         }
         lines
+    }
+
+    /// Starts an automatic split or merge if one is due. Returns the message to log.
+    fn follow_data(
+        &self,
+        map: &mut ShardMap,
+        seen: &ClusterView,
+        pending: &mut Pending<usize>,
+    ) -> Option<String> {
+        if !self.is_auto(map) || !self.is_elastic() {
+            return None;
+        }
+        map.is_auto = Some(true);
+        let (count, wanted) = (plan::shard_count(map), auto_sharding::wanted_count(map, seen));
+        // Each shard must have reported its size, and its snapshots since the last operation.
+        let is_known = |shard: &ShardId| {
+            seen.working(*shard).is_some_and(|led| led.revision >= map.committed.revision)
+        };
+        let is_due = wanted != count && !plan::is_resharding(map);
+        if is_due && (map.operation.is_some() || !map.shards.keys().all(is_known)) {
+            return None;
+        }
+        let delay = if wanted < count { MERGE_DELAY } else { DEBOUNCE };
+        pending.after(delay, self.now(), is_due.then_some(wanted))?;
+        reshard::reshard(map, seen, wanted, true).ok()?;
+        Some(format!("resharding automatically from {count} to {wanted} shards"))
     }
 
     /// Returns the actions that placement has kept proposing for [`DEBOUNCE`]. Under writes,
@@ -240,6 +357,7 @@ impl ShardManager {
             let is_new = report.is_some_and(|(at, _)| now - *at < STATUS_MAX_AGE);
             let status = report.map_or_else(NodeStatus::default, |(_, status)| status.clone());
             let state = match () {
+                () if self.peers.is_none() => NodeState::Up,
                 () if member.is_gone() => NodeState::Lost,
                 () if map.draining.contains(&member.node) => NodeState::Draining,
                 () if member.is_reachable() && is_new => NodeState::Up,
@@ -337,36 +455,51 @@ impl ShardManager {
     async fn execute_admin(&self, command: AdminCommand) -> Result<String, String> {
         // Take the operation lock, so that no shards are added during a cluster-wide snapshot.
         let _idle = match command {
-            AdminCommand::Shards(_) => {
+            AdminCommand::Shards(_) | AdminCommand::AutoShards => {
                 Some(self.lock_operations().await.map_err(Failure::into_text)?)
             }
             _ => None,
         };
         let _guard = self.map_lock.lock().await;
         self.refresh_statuses().await;
-        if matches!(command, AdminCommand::Shards(_)) {
+        if matches!(
+            command,
+            AdminCommand::Shards(_) | AdminCommand::AutoShards | AdminCommand::Discard(_)
+        ) {
             self.await_all_statuses().await?;
         }
         let known = self.stored_map();
         let mut map = known.unwrap_or_else(|| ShardMap::unsharded(self.settings.replicas));
+        let seen = self.cluster_view(&map);
         let done = match command {
             AdminCommand::TransferLeadership => return self.transfer_leadership().await,
             AdminCommand::Remove(node) => return self.remove_checked(node).await,
-            AdminCommand::Shards(count) => self.reshard(&mut map, count),
+            AdminCommand::Shards(count) => self.set_count(&mut map, &seen, count),
+            AdminCommand::AutoShards | AdminCommand::Discard(_) if !self.is_elastic() => {
+                Err("other nodes have not been upgraded yet".to_owned())
+            }
+            AdminCommand::AutoShards => enable_auto(&mut map, &seen),
             _ if map.shards.is_empty() => {
                 Err("the data is in one shard, replicated on every node: reshard it first with \
                      CAIRN.CLUSTER SHARDS"
                     .to_owned())
             }
             AdminCommand::Replicas(0) => Err("a shard needs at least one replica".to_owned()),
+            AdminCommand::Discard(ref shards) => self.discard(&mut map, &seen, shards),
             AdminCommand::Replicas(count) => {
-                map.replicas = count;
+                if std::mem::replace(&mut map.replicas, count) < count {
+                    self.check_space(&map, "add nodes or delete data first")?;
+                }
                 Ok(format!("replication factor set to {count}, capped at the number of nodes"))
             }
             AdminCommand::Drain(node, is_draining) => self.drain(&mut map, node, is_draining),
             AdminCommand::Move(shard, from, to) => self.move_replica(&mut map, shard, from, to),
         }?;
-        self.commit_map(map).await.map(|()| done)
+        self.commit_map(map).await?;
+        if let AdminCommand::Discard(_) = command {
+            tracing::warn!("{done}");
+        }
+        Ok(done)
     }
 
     async fn transfer_leadership(&self) -> Result<String, String> {
@@ -376,39 +509,35 @@ impl ShardManager {
         }
     }
 
-    fn reshard(&self, map: &mut ShardMap, count: usize) -> Result<String, String> {
-        let existing = map.shards.len();
-        let first = self.shards.first().replica();
-        if count <= existing || count < 2 {
-            return Err(match existing {
-                0 => "the data is already in one shard: give 2 or more".to_owned(),
-                _ => format!("there are {existing} shards, and the count can only be increased"),
-            });
-        }
-        if count > SHARDS_MAX {
-            return Err(format!("there can be {SHARDS_MAX} shards at most"));
-        }
-        if !first.supports(Rule::Sharding) {
+    /// Sets a fixed number of shards.
+    fn set_count(
+        &self,
+        map: &mut ShardMap,
+        seen: &ClusterView,
+        count: usize,
+    ) -> Result<String, String> {
+        if !self.shards.first().replica().supports(Rule::Sharding) {
             return Err("other nodes have not been upgraded yet".to_owned());
         }
-        let has_some = |shard: &ShardId| {
-            self.statuses.shard_status(*shard).is_some_and(|(_, led)| led.snapshots > 0)
-        };
-        let first_has_none = first.read().store().snapshots().is_ok_and(|all| all.is_empty());
-        if !first_has_none || map.shards.keys().any(has_some) {
-            return Err(
-                "there are snapshots, which block key migration: drop them first".to_owned()
-            );
+        if self.is_auto(map) {
+            map.is_auto = Some(false);
+            if count > 0 && count == plan::shard_count(map) {
+                return Ok(format!("the number of shards stays at {count}"));
+            }
         }
-        let placements = match self.peers {
-            None => vec![vec![self.shards.node()]; count - existing],
-            Some(_) => place(&self.cluster_view(map).placement_state(map), count - existing),
-        };
-        if placements.iter().any(Vec::is_empty) {
-            return Err("no node is available to host a shard".to_owned());
-        }
-        plan::add_shards(map, placements);
+        reshard::reshard(map, seen, count, self.is_elastic())?;
         Ok(format!("resharding to {count} shards"))
+    }
+
+    /// Checks that the nodes can hold all replicas that `map` asks for.
+    fn check_space(&self, map: &ShardMap, remedy: &str) -> Result<(), String> {
+        match advice::unplaced_bytes(map, &self.cluster_view(map)) {
+            0 => Ok(()),
+            bytes => Err(format!(
+                "{} of replicas would not fit on any node: {remedy}",
+                human_bytes(bytes)
+            )),
+        }
     }
 
     fn drain(&self, map: &mut ShardMap, node: NodeId, is_draining: bool) -> Result<String, String> {
@@ -432,7 +561,11 @@ impl ShardManager {
                  fewer replicas with CAIRN.CLUSTER REPLICAS"
             ));
         }
-        map.draining.insert(node);
+        if map.draining.insert(node) {
+            let remedy =
+                "add a node, delete data, or have fewer replicas with CAIRN.CLUSTER REPLICAS";
+            self.check_space(map, remedy)?;
+        }
         Ok(format!("node {node} is being drained"))
     }
 
@@ -463,6 +596,19 @@ impl ShardManager {
     }
 }
 
+/// Lets the number of shards follow the data, and starts the resharding that is due now.
+fn enable_auto(map: &mut ShardMap, seen: &ClusterView) -> Result<String, String> {
+    const ENABLED: &str = "the number of shards now follows the data";
+    map.is_auto = Some(true);
+    let wanted = auto_sharding::wanted_count(map, seen);
+    match reshard::reshard(map, seen, wanted, true) {
+        Ok(()) => Ok(format!("{ENABLED}: resharding to {wanted} shards")),
+        // Unsharded data has no map that could store the setting.
+        Err(why) if map.shards.is_empty() => Err(why),
+        Err(why) => Ok(format!("{ENABLED}; {why}")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -472,6 +618,8 @@ mod tests {
         for command in [
             AdminCommand::Shards(16),
             AdminCommand::Replicas(2),
+            AdminCommand::AutoShards,
+            AdminCommand::Discard([ShardId(2), ShardId(7)].into()),
             AdminCommand::Drain(NodeId(u64::MAX), true),
             AdminCommand::Drain(NodeId(5), false),
             AdminCommand::Move(ShardId(3), NodeId(1), NodeId(2)),

@@ -111,6 +111,11 @@ impl ShardManager {
         start
     }
 
+    /// Returns when this node first polled its peers.
+    pub(super) fn first_survey(&self) -> Option<Instant> {
+        self.health.first_survey.get().copied()
+    }
+
     /// Records a completed survey.
     pub(super) fn record_survey(&self) {
         self.health.first_survey.get_or_init(|| self.now());
@@ -172,7 +177,7 @@ impl ShardManager {
 
     fn is_unavailable(&self, shard: ShardId) -> bool {
         let led = self.statuses.last_quorum_status(shard).map(|(at, _)| at);
-        let since = led.or_else(|| self.health.first_survey.get().copied());
+        let since = led.or_else(|| self.first_survey());
         let timeout = self.shards.first().replica().timeouts().scale(UNAVAILABLE_AFTER, 12);
         since.is_some_and(|since| self.now() - since >= timeout)
     }
@@ -210,7 +215,7 @@ impl ShardManager {
 
     /// Returns a cluster view for placement queries. Unlike the coordinator's view, it does not
     /// require leadership.
-    fn local_view(&self) -> ClusterView {
+    pub(super) fn local_view(&self) -> ClusterView {
         let table = self.shards.table();
         let node = |node: NodeId| {
             let state = match self.is_responsive(node) {

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use super::ShardManager;
 use super::node_status::slots_in;
-use super::plan::empty_shards;
+use super::plan::is_resharding;
+use super::progress::remaining_bytes;
 use super::topology::LIVENESS_TIMEOUT;
 use crate::shard::replica::GroupMember;
 
@@ -56,6 +57,11 @@ impl ShardManager {
         layout["safe_to_stop"] = why_unsafe.is_none().into();
         layout["why_unsafe_to_stop"] = why_unsafe.into();
         layout["is_rebuilding"] = groups.iter().any(|group| group.is_rebuilding).into();
+        layout["cross_slot_commands"] = json!(self.cross_slot_commands());
+        let advice = self.advice().into_iter();
+        layout["advice"] = advice
+            .map(|it| json!({"what": it.what, "remedy": it.remedy, "is_blocking": it.is_blocking}))
+            .collect();
         for node in layout["nodes"].as_array_mut().into_iter().flatten() {
             let id = NodeId(node["node"].as_str().and_then(|id| id.parse().ok()).unwrap_or(0));
             let mut own = groups.iter().filter(|group| group.voters.contains(&id));
@@ -73,12 +79,16 @@ impl ShardManager {
             ShardPlacement { nodes: members.iter().map(|m| m.node).collect(), seed: None };
         let first = (&ShardId::FIRST, &everywhere);
         let shards = [first].into_iter().chain(&map.shards);
+        let remaining_bytes = remaining_bytes(&map, &self.local_view());
+        let seconds_left = self.progress.lock().seconds_left(self.now(), remaining_bytes);
         json!({
             "revision": map.revision,
             "replicas": map.replicas,
             "operation": map.operation.as_ref().map(|it| it.action.as_ref().map_or("preparing", |it| it.command_name())),
-            // New shards get their slots only once all of them have a leader.
-            "is_moving": map.is_migrating() || !empty_shards(&map).is_empty(),
+            "is_moving": is_resharding(&map),
+            "is_auto": self.is_auto(&map),
+            "remaining_bytes": remaining_bytes,
+            "seconds_left": seconds_left,
             "nodes": members.iter().map(|member| self.node_layout(&map, member)).collect::<Vec<_>>(),
             "shards": shards
                 .map(|(shard, placed)| self.shard_layout(map.revision, *shard, placed, units.get(shard)))

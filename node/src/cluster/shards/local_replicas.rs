@@ -8,7 +8,7 @@ use cairn_engine::system_records::SHARD_MAP;
 use cairn_engine::{decode_shard_map, read_shard_map};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::ShardId;
-use cairn_protocol::slot_map::ShardPlacement;
+use cairn_protocol::slot_map::{ShardMap, ShardPlacement};
 use futures_util::future::BoxFuture;
 use tokio::task::JoinSet;
 
@@ -103,9 +103,17 @@ impl ShardManager {
         let is_newer =
             !self.shards.is_sharded() || self.shards.table().map.revision != map.revision;
         if is_newer {
-            self.shards.set_map(map);
+            self.adopt_map(map);
         }
         is_newer
+    }
+
+    /// Routes by `map`, and redirects the requests that wait for shards that have left it.
+    fn adopt_map(&self, map: ShardMap) {
+        let before = self.shards.table();
+        self.shards.set_map(map);
+        let gone = before.remotes().filter(|it| self.shards.remote(it.shard()).is_none());
+        gone.for_each(|remote| remote.retire());
     }
 
     /// Fetches and adopts the leader's map. Returns false if no leader answers. `stats` is the
@@ -118,9 +126,18 @@ impl ShardManager {
         };
         let map = replies[0].as_bytes().and_then(decode_shard_map);
         if let Some(map) = map.filter(|map| map.revision > self.shards.table().map.revision) {
-            self.shards.set_map(map);
+            self.adopt_map(map);
         }
+        self.was_map_confirmed.store(true, Ordering::Release);
         true
+    }
+
+    /// Whether this node is a member, and has had the current map since it started. Otherwise its
+    /// replicas may belong to shards that were discarded in its absence.
+    #[inline]
+    pub fn is_map_confirmed(&self) -> bool {
+        self.was_map_confirmed.load(Ordering::Acquire)
+            && !self.shards.first().replica().raft.is_removed()
     }
 
     /// Starts the replicas whose pools exist locally. Call before accepting clients.
@@ -173,7 +190,9 @@ impl ShardManager {
     pub(super) async fn reconcile_replicas(self: &ShardManager) {
         let mut swept_at = None;
         loop {
+            let is_current = self.shards.first().replica().raft.has_caught_up();
             self.follow_map();
+            self.was_map_confirmed.fetch_or(is_current, Ordering::Release);
             if self.shards.is_sharded() {
                 let table = self.shards.table();
                 if swept_at.replace(table.map.revision) != Some(table.map.revision) {
@@ -185,7 +204,6 @@ impl ShardManager {
                 // Start replicas only once the first shard has caught up. A stale map from before a
                 // restart could recreate a replica that has since moved away, and reinitialize an
                 // existing group.
-                let is_current = self.shards.first().replica().raft.has_caught_up();
                 for (shard, placed) in &table.map.shards {
                     let local = self.shards.by_id(*shard);
                     if is_current && local.is_none() && placed.nodes.contains(&self.shards.node()) {
@@ -223,7 +241,7 @@ impl ShardManager {
     fn is_removable(&self, replica: &Arc<Replica>, since: Option<Instant>) -> bool {
         let (shard, own, table) = (replica.shard(), self.shards.node(), self.shards.table());
         if is_abandoned(&table.map, shard) {
-            return true;
+            return !replica.backups.is_running();
         }
         if shard == ShardId::FIRST
             || replica.backups.is_running()

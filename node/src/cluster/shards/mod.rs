@@ -8,11 +8,17 @@
 //! ([`crate::background::migration`]). The next leader therefore repeats any interrupted step.
 //! Cluster-wide snapshots and flushes are also recorded in the map ([`operation`]).
 
+mod advice;
+mod auto_sharding;
 mod backup;
+#[cfg(test)]
+mod capacity_tests;
 mod coordinator;
+mod cross_slot;
 mod health;
 mod layout_report;
 mod local_replicas;
+mod lost_shards;
 mod membership;
 mod memory;
 #[cfg(test)]
@@ -21,6 +27,8 @@ mod node_removal;
 pub mod node_status;
 mod operation;
 mod plan;
+mod progress;
+mod reshard;
 mod safe_to_stop;
 mod topology;
 
@@ -48,6 +56,7 @@ use crate::shard::recovery::Member;
 use crate::shard::replica::node_memory::SharedLedger;
 use crate::shard::replica::{Replica, ReplicaConfig};
 use crate::transport::SharedTransport;
+pub use advice::Advice;
 pub use backup::ShardedBackup;
 pub use coordinator::{ADMIN_TIMEOUT, AdminCommand};
 pub use layout_report::UnhealthyShards;
@@ -87,6 +96,10 @@ pub struct Settings {
     pub replicas: u16,
     /// The initial number of shards; 1 leaves the data unsharded.
     pub shards: usize,
+    /// The number of shards follows the data (`--shards auto`).
+    pub auto_shards: bool,
+    /// Shards whose members have left the cluster are replaced with empty ones.
+    pub discards_lost_shards: bool,
     /// The node started without data.
     pub is_new: bool,
     /// Whether `requirepass` is currently set.
@@ -111,6 +124,11 @@ pub struct ShardManager {
     switchover: OnceLock<Switchover>,
     /// The first shard's log index at which the map was last read.
     map_read_index: AtomicU64,
+    /// See [`ShardManager::is_map_confirmed`].
+    was_map_confirmed: AtomicBool,
+    progress: Mutex<progress::Progress>,
+    /// When each command was last seen in a form that sharding rejects.
+    cross_slot: Mutex<BTreeMap<&'static str, Instant>>,
     /// The background tasks of each replica.
     tasks: Mutex<BTreeMap<ShardId, JoinSet<()>>>,
     /// Serializes changes of the map.
@@ -159,6 +177,9 @@ impl ShardManager {
             statuses,
             health: health::Health::default(),
             switchover: OnceLock::new(),
+            was_map_confirmed: AtomicBool::new(false),
+            progress: Mutex::default(),
+            cross_slot: Mutex::default(),
             map_read_index,
             tasks,
             map_lock,
@@ -192,7 +213,8 @@ impl ShardManager {
 
     /// Returns this node's status.
     pub fn node_status(&self) -> NodeStatus {
-        NodeStatus::of(&self.shards, &self.settings, self.healthy_shards())
+        let status = NodeStatus::of(&self.shards, &self.settings, self.healthy_shards());
+        NodeStatus { cross_slot: self.local_cross_slot_commands(), ..status }
     }
 
     /// Records whether this node has a `requirepass`, for its status reports.
@@ -253,6 +275,7 @@ impl ShardManager {
         loop {
             self.refresh_statuses().await;
             self.record_survey();
+            self.sample_progress();
             tokio::select! {
                 biased;
                 () = self.shards.wait_until_sharded() => self.sleep(STATUS_INTERVAL).await,
@@ -274,7 +297,8 @@ impl ShardManager {
     /// Runs all shard management tasks. Never returns.
     pub async fn run(&self) {
         let groups = join(self.reconcile_groups(), self.share_memory());
-        let coordinating = join(self.run_coordinator(), self.resume_operations());
+        let coordinating =
+            join(join(self.run_coordinator(), self.resume_operations()), self.advise_sharding());
         join(join(self.reconcile_replicas(), self.poll_statuses()), join(groups, coordinating))
             .await;
     }

@@ -15,6 +15,7 @@ use cairn_store::log::crash_disk::Rng;
 use super::membership::{MembershipStep, next_step};
 use super::node_status::ShardStatus;
 use super::plan::{self, ClusterView};
+use super::reshard::reshard;
 use crate::cluster::placement::{self, Node, NodeState};
 use crate::shard::replica::GroupMember;
 
@@ -118,6 +119,7 @@ impl World {
         let mut map = self.map.clone();
         change(&mut map, &self.cluster_view());
         if map != self.map {
+            assert!(map.owned().iter().all(|owned| owned.shard >= owned.before), "{map:?}");
             map.revision += 1;
             self.map = map;
         }
@@ -127,6 +129,7 @@ impl World {
         self.now += 1;
         self.change_map(|map, seen| {
             plan::record_progress(map, seen);
+            plan::retire_emptied(map);
             plan::roll_back_blocked(map, seen);
             for action in placement::step(&seen.placement_state(map)) {
                 plan::apply_action(map, seen, action);
@@ -241,7 +244,7 @@ impl World {
 
     /// Issues a random admin command.
     fn issue_command(&mut self) {
-        let (kind, count) = (self.rng.below(4), 1 + self.rng.below(3));
+        let (kind, count) = (self.rng.below(6), 1 + self.rng.below(3));
         let node = self.pick(self.members.keys().copied().collect()).expect("there are members");
         match kind {
             _ if self.map.shards.is_empty() => self.add_shards(count + 1),
@@ -250,16 +253,25 @@ impl World {
             2 if self.map.draining.is_empty() && self.staying().len() > 3 => {
                 self.change_map(|map, _| map.draining.extend([node]));
             }
+            4 | 5 => self.reshard(plan::shard_count(&self.map).saturating_sub(count as usize)),
             3 if self.members.len() < 7 => self.join(),
             _ => {}
         }
     }
 
     fn add_shards(&mut self, count: u64) {
+        self.reshard(plan::shard_count(&self.map) + count as usize);
+    }
+
+    /// Asks for `count` shards. A refusal, as during another change, must leave the map as it is.
+    fn reshard(&mut self, count: usize) {
+        let is_full = self.rng.one_in(2);
         self.change_map(|map, seen| {
-            let placements = placement::place(&seen.placement_state(map), count as usize);
-            if !placements.iter().any(Vec::is_empty) {
-                plan::add_shards(map, placements);
+            let (before, mut seen) = (map.clone(), seen.clone());
+            seen.led.values_mut().for_each(|led| led.bytes = u64::from(is_full) << 30);
+            match reshard(map, &seen, count, true) {
+                Ok(()) => assert_eq!(plan::shard_count(map), count),
+                Err(_) => assert_eq!(*map, before),
             }
         });
     }

@@ -52,8 +52,8 @@ impl ShardManager {
                     ),
                     _ => format!(
                         "start the nodes that are down. If this one is permanently lost, \
-                         CAIRN.RAFT REMOVE {node} FORCE removes it, and the shard may never be \
-                         served again"
+                         CAIRN.RAFT REMOVE {node} FORCE removes it, and CAIRN.CLUSTER DISCARD \
+                         gives up the shard's keys"
                     ),
                 };
                 return Err(format!("{why}: {remedy}"));

@@ -52,6 +52,8 @@ pub struct ShardStatus {
     pub leaving_bytes: u64,
     /// Why they cannot migrate, and what would help.
     pub blocked: Option<String>,
+    /// Units that the same map assigns to the shard, and that it does not own yet.
+    pub missing: u64,
     /// Number of hash slots currently served; `None` from an older build.
     pub slots: Option<u64>,
     /// The revision of the map.
@@ -85,6 +87,8 @@ pub struct NodeStatus {
     pub healthy: Option<Vec<ShardId>>,
     /// Whether `requirepass` is set.
     pub has_password: bool,
+    /// The commands that it has lately received in a form that sharding rejects.
+    pub cross_slot: Vec<String>,
 }
 
 impl NodeStatus {
@@ -106,6 +110,7 @@ impl NodeStatus {
             sentinel: settings.sentinel.clone(),
             leads: leads.map(|replica| (replica.shard(), led(replica, map))).collect(),
             healthy: Some(healthy),
+            cross_slot: Vec::new(),
             has_password: settings.has_password.load(Ordering::Relaxed),
         }
     }
@@ -125,6 +130,7 @@ impl NodeStatus {
                 "leaving": led.leaving,
                 "leaving_bytes": led.leaving_bytes,
                 "blocked": led.blocked,
+                "missing": led.missing,
                 "slots": led.slots,
                 "revision": led.revision,
                 "snapshots": led.snapshots,
@@ -141,6 +147,7 @@ impl NodeStatus {
             "sentinel": self.sentinel,
             "leads": leads.collect::<Vec<_>>(),
             "healthy": self.healthy.as_ref().map(numbers),
+            "cross_slot": self.cross_slot,
             "has_password": self.has_password,
         });
         document.to_string().into()
@@ -170,6 +177,7 @@ impl NodeStatus {
                 leaving: number(of, "leaving"),
                 leaving_bytes: number(of, "leaving_bytes"),
                 blocked: of["blocked"].as_str().map(str::to_owned),
+                missing: number(of, "missing"),
                 slots: of["slots"].as_u64(),
                 revision: number(of, "revision"),
                 snapshots: number(of, "snapshots"),
@@ -188,6 +196,7 @@ impl NodeStatus {
             healthy: document["healthy"]
                 .as_array()
                 .map(|all| all.iter().filter_map(shard).collect()),
+            cross_slot: serde_json::from_value(document["cross_slot"].clone()).unwrap_or_default(),
             has_password: document["has_password"] == true,
         })
     }
@@ -231,6 +240,16 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
     };
     let outgoing = map.into_iter().flat_map(ShardMap::owned);
     let outgoing = outgoing.filter(|it| it.before == replica.shard() && it.shard != it.before);
+    let missing = |map: &ShardMap| {
+        let assigned = map.owned().iter().filter(|owned| owned.shard == replica.shard());
+        let absent = assigned.flat_map(|owned| {
+            let runs = units
+                .runs()
+                .filter(|(_, state)| matches!(state, UnitState::Unowned | UnitState::Importing(_)));
+            runs.map(|(run, _)| u64::from(run.overlap(owned.run)))
+        });
+        absent.sum::<u64>()
+    };
     let served =
         units.runs().filter(|(_, state)| matches!(state, UnitState::Owned | UnitState::Paused));
     let slots = served.map(|(run, _)| slots_in(run)).sum();
@@ -246,6 +265,7 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
         leaving: map.map_or(0, leaving),
         leaving_bytes: outgoing.map(|owned| engine.bytes_in_units(owned.run)).sum(),
         blocked: replica.memory().and_then(|memory| memory.migration_obstacle.lock().clone()),
+        missing: map.map_or(0, missing),
         slots: Some(slots),
         revision: map.map_or(0, |map| map.revision),
         snapshots: store.snapshots().map_or(0, |snapshots| snapshots.len() as u64),
@@ -432,6 +452,7 @@ mod tests {
             blocked: Some("full".to_owned()),
             keys: vec![(3, 1), (0, 0)],
             leaving: 7,
+            missing: 6,
             slots: Some(9),
             revision: 4,
             snapshots: 2,
@@ -447,6 +468,7 @@ mod tests {
             leads: [(ShardId(2), led)].into(),
             healthy: Some(vec![ShardId(0), ShardId(2)]),
             has_password: true,
+            cross_slot: vec!["RENAME".to_owned()],
         };
         assert_eq!(NodeStatus::decode(&status.encode()), Some(status));
         assert_eq!(NodeStatus::decode(b"{}"), Some(NodeStatus::default()));

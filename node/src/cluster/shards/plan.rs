@@ -9,7 +9,7 @@ use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::slot_map::{ShardMap, ShardPlacement};
 
 use super::node_status::ShardStatus;
-use crate::cluster::placement::{self, Action, ClusterState, Node, Replicas};
+use crate::cluster::placement::{self, Action, ClusterState, Node, NodeState, Replicas};
 
 /// The coordinator's view of the cluster.
 #[derive(Clone, Debug, Default)]
@@ -20,23 +20,41 @@ pub(super) struct ClusterView {
     pub silent: BTreeSet<NodeId>,
     /// The last report of each shard's leader. A silent leader counts as having no quorum.
     pub led: BTreeMap<ShardId, ShardStatus>,
-    /// Granularity to which shard sizes are rounded up. A smaller difference is not worth a move.
+    /// See [`ClusterState::small_shard_bytes`].
     pub granularity_bytes: u64,
 }
 
 impl ClusterView {
     /// Returns a shard's status if its leader has a quorum.
-    fn working(&self, shard: ShardId) -> Option<&ShardStatus> {
+    pub fn working(&self, shard: ShardId) -> Option<&ShardStatus> {
         self.led.get(&shard).filter(|led| !led.is_quorum_lost)
     }
 
-    fn is_lost(&self, node: NodeId) -> bool {
+    /// Returns a shard's last reported size.
+    pub fn bytes(&self, shard: ShardId) -> u64 {
+        self.led.get(&shard).map_or(0, |led| led.bytes)
+    }
+
+    /// Whether a shard has cluster snapshots, which tie its keys to it.
+    pub fn has_snapshots(&self, map: &ShardMap) -> bool {
+        let mut shards = map.shards.keys().chain([&ShardId::FIRST]);
+        shards.any(|shard| self.led.get(shard).is_some_and(|led| led.snapshots > 0))
+    }
+
+    /// Returns the capacity of each node that is neither draining nor lost, if it has reported one.
+    pub fn capacities(&self) -> Vec<u64> {
+        let stays = |node: &&Node| matches!(node.state, NodeState::Up | NodeState::Unreachable);
+        let capacities = self.nodes.values().filter(stays).map(|node| node.capacity_bytes);
+        capacities.filter(|bytes| *bytes > 0).collect()
+    }
+
+    /// Whether a node was removed, or has been silent for long.
+    pub fn is_lost(&self, node: NodeId) -> bool {
         self.silent.contains(&node) || !self.nodes.contains_key(&node)
     }
 
     /// Builds the input for placement.
     pub fn placement_state(&self, map: &ShardMap) -> ClusterState {
-        let granularity = self.granularity_bytes.max(1);
         let replicas = |(shard, placed): (&ShardId, &ShardPlacement)| {
             let is_as_wanted = |led: &ShardStatus| {
                 all_vote(placed, led) && led.members.len() == placed.nodes.len()
@@ -45,8 +63,7 @@ impl ClusterView {
             let replicas = Replicas {
                 nodes: placed.nodes.clone(),
                 leader: placed.nodes.first().copied(),
-                bytes: (self.led.get(shard).map_or(0, |led| led.bytes) / granularity + 1)
-                    * granularity,
+                bytes: self.bytes(*shard),
                 is_changing: placed.seed.is_some() || !working.is_some_and(is_as_wanted),
                 is_down: working.is_none(),
             };
@@ -56,6 +73,9 @@ impl ClusterView {
             nodes: self.nodes.clone(),
             shards: map.shards.iter().map(replicas).collect(),
             replicas: usize::from(map.replicas),
+            small_shard_bytes: self.granularity_bytes,
+            // Moving replicas to emptier nodes can free the space that a migration waits for.
+            is_resharding: is_resharding(map) && self.led.values().all(|led| led.blocked.is_none()),
         }
     }
 }
@@ -65,14 +85,38 @@ fn all_vote(placed: &ShardPlacement, led: &ShardStatus) -> bool {
     !led.is_changing && placed.nodes.iter().all(|node| led.voters.contains(node))
 }
 
-/// The shards that have no units yet, and so no keys.
+/// Whether shards are being added, filled or retired.
+pub(super) fn is_resharding(map: &ShardMap) -> bool {
+    map.is_migrating() || !empty_shards(map).is_empty()
+}
+
+/// The number of data shards once resharding is complete.
+pub(super) fn shard_count(map: &ShardMap) -> usize {
+    let owners = map.slot_counts().into_keys().filter(|shard| *shard != ShardId::FIRST);
+    owners.count() + map.new_shards().len()
+}
+
+/// The shards that have no units and will get none.
+pub(super) fn emptied_shards(map: &ShardMap) -> Vec<ShardId> {
+    let new = map.new_shards();
+    empty_shards(map).into_iter().filter(|shard| !new.contains(shard)).collect()
+}
+
+/// Removes the emptied shards, after which nodes delete their replicas.
+pub(super) fn retire_emptied(map: &mut ShardMap) {
+    for shard in emptied_shards(map) {
+        map.shards.remove(&shard);
+    }
+}
+
+/// The shards that have no units, and so no keys: new and emptied ones.
 pub(super) fn empty_shards(map: &ShardMap) -> Vec<ShardId> {
     let owners: BTreeSet<ShardId> =
         map.owned().iter().flat_map(|owned| [owned.shard, owned.before]).collect();
     map.shards.keys().copied().filter(|shard| !owners.contains(shard)).collect()
 }
 
-/// Whether a shard was abandoned before it had keys. Ids only increase, so all later maps agree.
+/// Whether a shard was retired, discarded or never formed. Ids only increase, so all later maps agree.
 pub(super) fn is_abandoned(map: &ShardMap, shard: ShardId) -> bool {
     let has_later = map.shards.keys().next_back().is_some_and(|last| *last > shard);
     shard != ShardId::FIRST && has_later && !map.shards.contains_key(&shard)
@@ -85,8 +129,14 @@ pub(super) fn record_progress(map: &mut ShardMap, seen: &ClusterView) {
             placed.seed = None;
         }
     }
+    // Recovery also ends the operation and the snapshots that the lost shard had a part in.
+    if map.operation.is_none() && !seen.has_snapshots(map) {
+        let is_whole = |led: &ShardStatus| led.revision == map.revision && led.missing == 0;
+        map.recovering.retain(|shard| !seen.working(*shard).is_some_and(is_whole));
+    }
     for owned in map.owned().to_vec() {
         if owned.shard != owned.before
+            && !map.recovering.contains(&owned.shard)
             && let Some(led) = seen.led.get(&owned.before)
             && led.revision == map.revision
             && led.leaving == 0
@@ -95,34 +145,38 @@ pub(super) fn record_progress(map: &mut ShardMap, seen: &ClusterView) {
         }
     }
     map.draining.retain(|node| seen.nodes.contains_key(node));
-    let empty = empty_shards(map);
+    let new = map.new_shards();
     let works =
         |shard: &ShardId| map.shards[shard].seed.is_none() && seen.working(*shard).is_some();
     // The set of shards must not change during a cluster-wide operation.
-    if !empty.is_empty()
-        && empty.iter().all(works)
-        && !map.is_migrating()
-        && map.operation.is_none()
-    {
+    if !new.is_empty() && new.iter().all(works) && !map.is_migrating() && map.operation.is_none() {
         map.rebalance();
     }
 }
 
-/// Adds one shard per list of nodes. The first node of a list initializes the group.
-pub(super) fn add_shards(map: &mut ShardMap, placements: Vec<Vec<NodeId>>) {
-    let next = map.shards.keys().next_back().map_or(1, |shard| shard.0 + 1);
-    for (shard, nodes) in (next..).map(ShardId).zip(placements) {
-        let seed = nodes.first().copied();
-        map.shards.insert(shard, ShardPlacement { nodes, seed });
+/// Adds a shard and returns its id. The first of `nodes` initializes the group.
+pub(super) fn add_shard(map: &mut ShardMap, nodes: Vec<NodeId>) -> ShardId {
+    let shard = ShardId(map.shards.keys().next_back().map_or(1, |shard| shard.0 + 1));
+    map.shards.insert(shard, ShardPlacement { seed: nodes.first().copied(), nodes });
+    shard
+}
+
+/// Returns the nodes for `count` new shards.
+pub(super) fn place(situation: &ClusterState, count: usize) -> Result<Vec<Vec<NodeId>>, String> {
+    let placements = placement::place(situation, count);
+    match placements.iter().any(Vec::is_empty) {
+        true => Err("no node is available to host a shard".to_owned()),
+        false => Ok(placements),
     }
 }
 
 /// Rolls back every change that waits for a lost node. Returns a log message for each.
 pub(super) fn roll_back_blocked(map: &mut ShardMap, seen: &ClusterView) -> Vec<String> {
     let mut lines = replace_unformed(map, seen);
+    let new = map.new_shards();
     for (shard, placed) in &mut map.shards {
         let Some(led) = seen.working(*shard).filter(|led| !led.is_changing) else { continue };
-        while placed.seed.is_none()
+        while (placed.seed.is_none() || !new.contains(shard))
             && let Some((lost, remains)) = obstacle(placed, led, seen)
         {
             exchange(placed, Some(lost), remains);
@@ -156,10 +210,10 @@ fn obstacle(
     Some((lost().next()?, Some(remains)))
 }
 
-/// Replaces empty shards that wait for a lost node. The replacements get new ids: the lost node may
+/// Replaces new shards that wait for a lost node. The replacements get new ids: the lost node may
 /// have initialized the old group, and must not find a second group with that id when it returns.
 fn replace_unformed(map: &mut ShardMap, seen: &ClusterView) -> Vec<String> {
-    let mut empty = empty_shards(map);
+    let mut empty = map.new_shards();
     empty.retain(|shard| {
         let placed = &map.shards[shard];
         let waits = placed.seed.is_some() || seen.working(*shard).is_none();
@@ -170,11 +224,14 @@ fn replace_unformed(map: &mut ShardMap, seen: &ClusterView) -> Vec<String> {
     }
     let mut situation = seen.placement_state(map);
     situation.shards.retain(|shard, _| !empty.contains(shard));
-    let placements = placement::place(&situation, empty.len());
-    if placements.iter().any(Vec::is_empty) {
-        return Vec::new();
+    let Ok(placements) = place(&situation, empty.len()) else { return Vec::new() };
+    for (old, elsewhere) in empty.iter().zip(placements) {
+        // A part of a split stays with its parent, since other nodes may have no space for it.
+        let (parent, mut nodes) = (map.splits.remove(old), map.shards[old].nodes.clone());
+        nodes.retain(|node| parent.is_some() && !seen.is_lost(*node));
+        let new = add_shard(map, if nodes.is_empty() { elsewhere } else { nodes });
+        map.splits.extend(parent.map(|parent| (new, parent)));
     }
-    add_shards(map, placements);
     map.shards.retain(|shard, _| !empty.contains(shard));
     let line = |shard| {
         format!("a node of the new shard {shard} does not answer: another shard takes its place")

@@ -3,7 +3,7 @@
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::connect_args::ConnectArgs;
-use super::values::integer;
+use super::values::{integer, or_auto};
 
 /// Arguments of `cairn cluster`.
 #[derive(Debug)]
@@ -14,12 +14,15 @@ pub struct ClusterArgs {
     pub order: Vec<String>,
     /// Print JSON.
     pub json: bool,
+    /// Shard the data without asking.
+    pub is_confirmed: bool,
 }
 
 const EXAMPLES: &str = "\
 Examples:
   cairn cluster status                      show nodes, shards and running migrations
   cairn cluster shards 16                   reshard online to 16 shards
+  cairn cluster shards auto                 let the number of shards follow the data
   cairn cluster drain 10.0.0.4:6379         drain a node before removing it
 
 The operation continues if this command is interrupted.";
@@ -29,6 +32,10 @@ pub(super) fn cluster_command(node: impl IntoIterator<Item = Arg>) -> Command {
     let sub = |name: &'static str, about: &'static str| Command::new(name).about(about);
     let number = |text: &str| integer::<u16>(text, 1, 16384).map(|number| number.to_string());
     let count = |help| value("count", help).value_parser(number);
+    let number_or_auto =
+        move |text: &str| or_auto(text, number).map(|it| it.unwrap_or_else(|| "auto".to_owned()));
+    let id = |text: &str| integer::<u32>(text, 1, u32::MAX.into()).map(|id| id.to_string());
+    let yes = Arg::new("yes").long("yes").action(ArgAction::SetTrue);
     let member = |name| value(name, "A node's ID, or its address as `status` shows it");
     let json = Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print JSON");
     Command::new("cluster")
@@ -40,7 +47,11 @@ pub(super) fn cluster_command(node: impl IntoIterator<Item = Arg>) -> Command {
         .subcommand(sub("status", "Show nodes and shards").arg(json))
         .subcommand(
             sub("shards", "Reshard the data online")
-                .arg(count("Number of shards; cannot be reduced")),
+                .arg(
+                    count("Number of shards, at least 2, or `auto` to follow the data")
+                        .value_parser(number_or_auto),
+                )
+                .arg(yes.help("Do not ask, even if clients use commands that sharding rejects")),
         )
         .subcommand(
             sub("replicas", "Set the replication factor")
@@ -51,10 +62,14 @@ pub(super) fn cluster_command(node: impl IntoIterator<Item = Arg>) -> Command {
                 .arg(member("node")),
         )
         .subcommand(sub("undrain", "Allow replicas on a drained node again").arg(member("node")))
+        .subcommand(
+            sub("discard", "Give up the keys of lost shards, and serve their slots again")
+                .arg(value("shard", "The shards' numbers").num_args(1..).value_parser(id)),
+        )
         .subcommand(sub("rebalance", "Wait for automatic rebalancing to finish"))
         .subcommand(
             sub("move", "Move a shard's replica to another node")
-                .arg(value("shard", "The shard's number").value_parser(number))
+                .arg(value("shard", "The shard's number").value_parser(id))
                 .arg(member("from"))
                 .arg(member("to")),
         )
@@ -66,10 +81,12 @@ pub(super) fn cluster_args(node: ConnectArgs, matches: &ArgMatches) -> ClusterAr
     let words = match name {
         "shards" | "replicas" => &["count"][..],
         "drain" | "undrain" => &["node"],
+        "discard" => &["shard"],
         "move" => &["shard", "from", "to"],
         _ => &[],
     };
-    let words = words.iter().filter_map(|word| given.get_one::<String>(word).cloned());
+    let words = words.iter().filter_map(|word| given.get_many::<String>(word)).flatten().cloned();
     let order = std::iter::once(name.to_owned()).chain(words).collect();
-    ClusterArgs { node, order, json: name == "status" && given.get_flag("json") }
+    let is_confirmed = name == "shards" && given.get_flag("yes");
+    ClusterArgs { node, order, is_confirmed, json: name == "status" && given.get_flag("json") }
 }

@@ -246,7 +246,9 @@ pub struct Settings {
     pub memory: Option<u64>,
     /// Memory for caching on-disk pools; `None` means all of the machine's or container's memory.
     pub page_cache_bytes: Option<u64>,
-    pub shards: usize,
+    /// `None` is `auto`.
+    pub shards: Option<usize>,
+    pub discards_lost_shards: bool,
     pub replicas: u16,
     pub zone: String,
     pub maxmemory_policy: EvictionPolicy,
@@ -392,7 +394,8 @@ impl Settings {
             artifacts_cold: Vec::new(),
             memory: None,
             page_cache_bytes: None,
-            shards: 1,
+            shards: Some(1),
+            discards_lost_shards: false,
             replicas: 3,
             zone: String::new(),
             maxmemory_policy: EvictionPolicy::NoEviction,

@@ -64,9 +64,11 @@ impl Fanout<'_> {
         while start.elapsed() < MIGRATION_TIMEOUT {
             let needs_retry =
                 |(answered, _): &(ShardReply, CommandPart)| answered.is_wrong_shard || is_due;
-            let (again, over): (Vec<_>, Vec<_>) =
+            let (mut again, over): (Vec<_>, Vec<_>) =
                 replies.into_iter().zip(parts).partition(needs_retry);
             (replies, parts) = over.into_iter().unzip();
+            // A retired shard has nothing to add to the replies of the others.
+            again.retain(|(_, part)| replies.is_empty() || !part.route.locator().is_retired());
             if again.is_empty() {
                 break;
             }

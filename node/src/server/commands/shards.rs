@@ -17,20 +17,24 @@ pub(super) fn parse_layout_change(
     argv: Argv<'_>,
 ) -> Result<AdminCommand, WireError> {
     let count = |at: usize| parse_u64(&argv[at]).ok_or(WireError::NotInteger);
+    let shard = |at: usize| count(at).map(|id| ShardId(id.try_into().unwrap_or(u32::MAX)));
     let members = cx.shared.first_replica().members();
     let node = |at: usize| -> Result<NodeId, WireError> {
         find_member(&lossy(&argv[at]), &members).map_err(WireError::Custom)
     };
     Ok(match spec.id {
+        CommandId::LayoutShards if argv[2].eq_ignore_ascii_case(b"auto") => {
+            AdminCommand::AutoShards
+        }
         CommandId::LayoutShards => AdminCommand::Shards(count(2)?.try_into().unwrap_or(usize::MAX)),
         CommandId::LayoutReplicas => {
             AdminCommand::Replicas(count(2)?.try_into().unwrap_or(u16::MAX))
         }
         CommandId::LayoutDrain => AdminCommand::Drain(node(2)?, true),
         CommandId::LayoutUndrain => AdminCommand::Drain(node(2)?, false),
-        CommandId::LayoutMove => {
-            let shard = count(2)?.try_into().unwrap_or(u32::MAX);
-            AdminCommand::Move(ShardId(shard), node(3)?, node(4)?)
+        CommandId::LayoutMove => AdminCommand::Move(shard(2)?, node(3)?, node(4)?),
+        CommandId::LayoutDiscard => {
+            AdminCommand::Discard((2..argv.len()).map(shard).collect::<Result<_, _>>()?)
         }
         _ => return Err(WireError::Syntax),
     })

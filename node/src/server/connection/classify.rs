@@ -181,7 +181,13 @@ impl Connection {
             return Err(NextStep::RefreshMap(spec).into());
         }
         if self.routes.table().is_none() {
+            self.routes.note_cross_slot(&self.caller.session, spec, argv);
             return Ok((spec, None));
+        }
+        if !self.caller.thread.shared.shard_manager.is_map_confirmed()
+            && needs_confirmed_map(&self.caller.session, spec)
+        {
+            return Err(NextStep::RefreshMap(spec).into());
         }
         match self.routes.locate(&self.caller.session, &scratch.batches, spec, argv) {
             Ok(Located::Current) => Ok((spec, None)),
@@ -211,6 +217,16 @@ fn may_have_old_map(caller: &Caller, routes: &Routes, spec: &Spec) -> bool {
     !is_checked
         && !caller.session.has_current_map
         && !caller.thread.shared.first_replica().is_standalone()
+}
+
+/// Whether the request must not run on a shard that may have been discarded.
+#[cold]
+pub(super) fn needs_confirmed_map(session: &Session, spec: &Spec) -> bool {
+    let is_stale_read = spec.answered_by == AnsweredBy::Read && session.allows_stale_reads();
+    let uses_data = spec.answered_by != AnsweredBy::Server
+        || !spec.keys.is_empty()
+        || spec.id == CommandId::Exec;
+    uses_data && !is_stale_read && !session.has_current_map
 }
 
 /// Rejects a request because of its keys' location. A rejected EXEC still ends its transaction.

@@ -8,6 +8,7 @@ use cairn_protocol::resp::Argv;
 use super::Disconnected;
 use super::async_commands::cluster_wide::run_operation;
 use super::caller::Caller;
+use super::classify::needs_confirmed_map;
 use super::command_stats::{CommandStats, note_call, note_failure};
 use super::routes::for_client;
 use super::scratch_buffers::Scratch;
@@ -15,6 +16,7 @@ use super::search::search;
 use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::routing::multi_shard::MIGRATION_TIMEOUT;
+use crate::routing::removed_error;
 use crate::routing::target_shards::Target;
 use crate::server::Shared;
 use crate::shard::batch::ExecutedCommand;
@@ -68,6 +70,11 @@ pub(super) async fn fan_out(
     Ok(())
 }
 
+const NO_MAP: &str = "CLUSTERDOWN this node has not reached the leader of shard 0 since it started, \
+                      so it cannot tell which shards still exist";
+const NO_FUNCTION_CHANGED: &str =
+    "CLUSTERDOWN the leader of shard 0 does not answer, so no function was changed";
+
 /// Refreshes the shard map. Returns false if the request was rejected instead.
 pub(super) async fn refresh_map(
     caller: &mut Caller,
@@ -75,20 +82,32 @@ pub(super) async fn refresh_map(
     spec: &'static Spec,
 ) -> bool {
     let (start, mut backoff) = (clock::now(), Backoff::request());
+    let shared = &caller.thread.shared;
     // Commands that change functions must reach every shard, so they need a current map. Other
-    // commands use the old map if the first shard is unavailable.
-    while !caller.thread.shared.shard_manager.refresh_map(&caller.thread.stats).await
-        && spec.answered_by == AnsweredBy::Script
-    {
-        if start.elapsed() > MIGRATION_TIMEOUT {
-            let reply = b"-CLUSTERDOWN the leader of shard 0 does not answer, so no function was changed\r\n";
-            note_failure(&caller.thread, spec, reply);
-            if !caller.session.is_silent() {
-                scratch.out.extend_from_slice(reply);
+    // commands use the old map if the first shard is unavailable, provided that it was confirmed.
+    while !shared.shard_manager.refresh_map(&caller.thread.stats).await {
+        let is_unconfirmed = shared.shards.is_sharded()
+            && !shared.shard_manager.is_map_confirmed()
+            && needs_confirmed_map(&caller.session, spec);
+        let why = match is_unconfirmed {
+            true if shared.first_replica().raft.is_removed() => removed_error(),
+            true => NO_MAP.to_owned(),
+            false if spec.answered_by != AnsweredBy::Script => break,
+            false if start.elapsed() > MIGRATION_TIMEOUT => NO_FUNCTION_CHANGED.to_owned(),
+            false => {
+                backoff.wait().await;
+                continue;
             }
-            return false;
+        };
+        let reply = caller.encode_reply(|w| w.error_text(&why));
+        note_failure(&caller.thread, spec, &reply);
+        if !caller.session.is_silent() {
+            scratch.out.extend_from_slice(&reply);
         }
-        backoff.wait().await;
+        if spec.id == CommandId::Exec {
+            (caller.session.queue, caller.session.watching) = (None, None);
+        }
+        return false;
     }
     caller.session.has_current_map = true;
     true

@@ -29,6 +29,10 @@ use crate::shard::batch::replies::SentCommand;
 use crate::shard::batch::{Batch, Submission};
 use crate::shard::replica::Replica;
 
+/// A connection checks this many multi-key commands for crossing slots, and then one in as many. A
+/// prime, so that the sample does not stay in step with a client's loop.
+const CROSS_SLOT_SAMPLE: u32 = 61;
+
 /// The error for keys that have been unavailable for too long during a migration.
 pub(super) fn migrating_error() -> WireError {
     WireError::Static(
@@ -43,6 +47,17 @@ pub(super) fn for_client(mut reply: Vec<u8>) -> Vec<u8> {
         Writer::new(&mut reply, Proto::Resp2).error(&migrating_error());
     }
     reply
+}
+
+/// Returns where a request executes in a sharded cluster.
+#[inline(always)]
+fn target_of(session: &Session, spec: &'static Spec, argv: Argv<'_>) -> Result<Target, WireError> {
+    match (&session.queue, spec.id) {
+        (Some(queue), CommandId::Exec) => {
+            Ok(target_shards::of_transaction(queue.ops())?.map_or(Target::Node, Target::Unit))
+        }
+        _ => target_shards::of(spec, session.db, argv),
+    }
 }
 
 /// Where a request must execute, relative to the connection's current shard.
@@ -78,11 +93,19 @@ pub(super) struct Routes {
     current: Option<ShardRoute>,
     /// During a migration, the shard to which each unit's pending requests were routed.
     sticky: BTreeMap<Unit, ShardId>,
+    /// Counts the commands that could have crossed slots while the data is unsharded.
+    multi_key_commands: u32,
 }
 
 impl Routes {
     pub(super) fn new(shared: Arc<Shared>) -> Routes {
-        Routes { shared, table: None, current: None, sticky: BTreeMap::new() }
+        Routes {
+            shared,
+            table: None,
+            current: None,
+            sticky: BTreeMap::new(),
+            multi_key_commands: 0,
+        }
     }
 
     #[inline(always)]
@@ -244,13 +267,7 @@ impl Routes {
         spec: &'static Spec,
         argv: Argv<'_>,
     ) -> Result<Located, WireError> {
-        let target = match (&session.queue, spec.id) {
-            (Some(queue), CommandId::Exec) => {
-                target_shards::of_transaction(queue.ops())?.map_or(Target::Node, Target::Unit)
-            }
-            _ => target_shards::of(spec, session.db, argv)?,
-        };
-        Ok(match target {
+        Ok(match target_of(session, spec, argv)? {
             Target::Node => Located::Current,
             Target::Unit(unit) => {
                 let current = self.current.as_ref().map(ShardRoute::shard);
@@ -260,6 +277,37 @@ impl Routes {
             }
             several => Located::Multiple(several),
         })
+    }
+
+    /// Records a sample of the commands that sharding would reject.
+    #[inline]
+    pub(super) fn note_cross_slot(
+        &mut self,
+        session: &Session,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+    ) {
+        let may_cross = match spec.keys {
+            [] => {
+                matches!(spec.id, CommandId::Exec | CommandId::SwapDb)
+                    || spec.parent == Some(CommandId::Db)
+            }
+            _ => spec.id == CommandId::Move || keys::only_key(spec, argv).is_none(),
+        };
+        if may_cross {
+            self.sample_cross_slot(session, spec, argv);
+        }
+    }
+
+    #[inline(never)]
+    fn sample_cross_slot(&mut self, session: &Session, spec: &'static Spec, argv: Argv<'_>) {
+        let count = self.multi_key_commands;
+        self.multi_key_commands = count.wrapping_add(1);
+        if (count < CROSS_SLOT_SAMPLE || count.is_multiple_of(CROSS_SLOT_SAMPLE))
+            && target_of(session, spec, argv).is_err()
+        {
+            self.shared.shard_manager.record_cross_slot(spec);
+        }
     }
 
     /// Switches the current shard, parking the pending batch.

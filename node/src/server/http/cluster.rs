@@ -70,6 +70,10 @@ pub async fn status(shared: &Shared) -> Value {
         Role::Follower(leader) => leader,
     };
     let mut status = assemble(own, leader, &reports);
+    if let Some(found) = status["problems"].as_array_mut() {
+        let advice = shared.shard_manager.advice().into_iter();
+        found.extend(advice.map(|it| Problem::new(Level::Warning, it.what, it.remedy).json()));
+    }
     if shared.shards.is_sharded() {
         status["layout"] = shared.shard_manager.known_layout();
         if let Some(found) = status["problems"].as_array_mut() {

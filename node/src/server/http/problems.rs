@@ -280,7 +280,8 @@ pub fn of_shards(unhealthy_shards: &UnhealthyShards) -> Vec<Problem> {
                 "These shards have no leader, so their keys are unavailable: {}.",
                 named(&unhealthy_shards.down)
             ),
-            "Start the nodes that have their replicas: `cairn cluster status` names them.",
+            "Start the nodes that have their replicas: `cairn cluster status` names them. If they \
+             are lost for good, `cairn cluster discard` gives up these keys.",
         ));
     }
     if !unhealthy_shards.short.is_empty() {

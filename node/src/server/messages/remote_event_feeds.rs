@@ -203,10 +203,13 @@ pub async fn follow_all(shared: &Arc<Shared>) {
                 new.insert(tokio::spawn(follow(Arc::clone(shared), Arc::clone(remote))));
             }
         }
-        // A new shard may be removed before it gets any keys.
         let exists = |shard: &ShardId| shared.shards.remote(*shard).is_some();
         waits.extract_if(.., |shard, _| !exists(shard)).for_each(|(_, task)| task.abort());
-        followed.extract_if(.., |shard, _| !exists(shard)).for_each(|(_, task)| task.abort());
+        for (_, task) in followed.extract_if(.., |shard, _| !exists(shard)) {
+            task.abort();
+            // The shard's last events may be missing, or its keys were discarded.
+            shared.tracking.invalidate_if_cached(shared, &shared.config.get());
+        }
         if changes.changed().await.is_err() {
             return;
         }

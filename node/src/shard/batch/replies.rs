@@ -1,6 +1,7 @@
 //! Splits a batch's replies by command, to interleave those of several shards and to resend
 //! misrouted commands.
 
+use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::resp::Argv;
@@ -150,6 +151,13 @@ impl Batch {
     /// Whether some commands were not executed because another shard owns their keys.
     pub fn is_misrouted(&self) -> bool {
         self.misrouted != Misrouted::default()
+    }
+
+    /// Answers all commands as a shard would that owns none of their keys.
+    pub(crate) fn fail_as_misrouted(&mut self) {
+        self.fail(&WireError::WrongShard.text());
+        let commands = (0..).zip(&self.steps).filter(|(_, step)| step.source != Source::Raw);
+        self.misrouted = Misrouted::Steps(commands.map(|(at, _)| at).collect());
     }
 
     /// Takes the misrouted steps, if any.

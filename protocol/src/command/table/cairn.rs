@@ -132,9 +132,9 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
         .about(Group::Cairn, SINCE)
-        .summary("Reshards the data to the given number of shards.")
+        .summary("Reshards the data to the given number of shards, or automatically for `auto`.")
         .complexity("O(1) before the answer; then all keys that move are copied")
-        .args(&[Arg::value("count", ArgType::Integer)]),
+        .args(&[Arg::value("count", ArgType::String)]),
     Spec::server(Id::LayoutReplicas, "cairn.cluster|replicas", 3, Timing::InOrder, Shards::Node)
         .within(Id::Layout)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
@@ -171,6 +171,14 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("from", ArgType::String),
             Arg::value("to", ArgType::String),
         ]),
+    Spec::server(Id::LayoutDiscard, "cairn.cluster|discard", -3, Timing::InOrder, Shards::Node)
+        .within(Id::Layout)
+        .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
+        .reply(Reply::Simple)
+        .about(Group::Cairn, SINCE)
+        .summary("Gives up the keys of lost shards, and replaces them with empty shards.")
+        .complexity("O(N) where N is the number of shards")
+        .args(&[Arg::value("shard", ArgType::Integer).multiple()]),
     Spec::server(Id::LayoutHelp, "cairn.cluster|help", 2, Timing::InOrder, Shards::Node)
         .within(Id::Layout)
         .flags(Flags::LOADING.or(Flags::STALE))

@@ -39,7 +39,7 @@ use tokio::sync::MutexGuard;
 
 pub(super) use self::request::OperationRequest;
 use super::ShardManager;
-use super::plan::empty_shards;
+use super::plan::is_resharding;
 use crate::raft::runtime::PausePoint;
 
 /// Interval between checks for an interrupted operation.
@@ -96,6 +96,7 @@ impl ShardManager {
             let Some(mut run) = Coordination::new(self) else { continue };
             if run.map.operation.is_none() {
                 run.release_held().await;
+                run.drop_incomplete_snapshots().await;
             } else if let Err(Failure::Error(why)) = run.resume().await
                 && why != last_error
             {
@@ -194,7 +195,7 @@ impl<'k> Coordination<'k> {
     /// A snapshot would pin keys to their shards, which conflicts with a running or imminent
     /// migration.
     fn check_migration(&self, action: &Action) -> Result<(), Failure> {
-        let is_moving = self.map.is_migrating() || !empty_shards(&self.map).is_empty();
+        let is_moving = is_resharding(&self.map);
         match action {
             Action::Create(_) | Action::Rollback { .. } if is_moving => {
                 Err("TRYAGAIN keys are being migrated between shards".to_owned().into())
@@ -270,13 +271,35 @@ impl<'k> Coordination<'k> {
             Err(failure) => failure,
         };
         // Any parts that the abort misses are dropped in the background.
-        match self.abort_create(name).await {
+        match self.drop_snapshot(name).await {
             Err(Failure::Deposed) => Err(Failure::Deposed),
             _ => Err(failure),
         }
     }
 
-    async fn abort_create(&mut self, name: &[u8]) -> Result<(), Failure> {
+    /// Drops the snapshots that have lost a part with a discarded shard. They could neither be
+    /// listed nor restored. After a failure, the next call continues.
+    async fn drop_incomplete_snapshots(&mut self) {
+        if self.map.recovering.is_empty() {
+            return;
+        }
+        let statuses = &self.manager.statuses;
+        let has_some = |shard: &ShardId| {
+            statuses.shard_status(*shard).is_some_and(|(_, led)| led.snapshots > 0)
+        };
+        let Some(shard) = self.shards().into_iter().find(has_some) else { return };
+        for name in self.manager.snapshots_of(shard).await.unwrap_or_default() {
+            tracing::warn!(
+                "dropping snapshot {}, which lacks a discarded shard",
+                name.escape_ascii()
+            );
+            if self.drop_snapshot(&name).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn drop_snapshot(&mut self, name: &[u8]) -> Result<(), Failure> {
         let action = Action::Drop(name.to_vec());
         self.record(State::Running(action.clone()), None).await?;
         self.complete(&action).await
@@ -287,7 +310,7 @@ impl<'k> Coordination<'k> {
         let Some(Operation { id, action }) = self.map.operation.clone() else { return Ok(()) };
         let action = match action {
             None => return self.end().await,
-            Some(Action::Create(name)) => return self.abort_create(&name).await,
+            Some(Action::Create(name)) => return self.drop_snapshot(&name).await,
             Some(action) => action,
         };
         if id == 0 {
@@ -318,8 +341,13 @@ impl<'k> Coordination<'k> {
     async fn complete(&mut self, action: &Action) -> Result<(), Failure> {
         let (manager, release) = (self.manager, self.fence(FenceStep::Release));
         let execute = self.fence(FenceStep::Execute);
+        let is_recovering = !self.map.recovering.is_empty();
         let parts = self.shards().into_iter().map(|shard| async move {
-            manager.execute(shard, action, execute).await?;
+            match manager.execute(shard, action, execute).await {
+                // The replacement of a discarded shard has nothing to roll back.
+                Err(why) if is_recovering && Cause::of(&why) == Some(Cause::NoSnapshot) => {}
+                executed => executed?,
+            }
             // Without tokens a successor would repeat the action, so clients wait until the record is cleared.
             if release.is_some() {
                 manager.release(shard, release).await?;

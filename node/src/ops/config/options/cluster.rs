@@ -5,7 +5,8 @@ use cairn_protocol::slot_map::SHARDS_MAX;
 use super::{Group, Mutability, OptionRow};
 use crate::ops::config::settings::{AnnounceRole, Reads};
 use crate::ops::config::values::{
-    integer, memory_value, one_of, or_auto, path_or_none, path_text, peer_addresses, text_value,
+    integer, memory_value, one_of, or_auto, path_or_none, path_text, peer_addresses, show_yes_no,
+    text_value, yes_no,
 };
 
 pub(super) const ROWS: &[OptionRow] = &[
@@ -47,17 +48,34 @@ pub(super) const ROWS: &[OptionRow] = &[
         name: "shards",
         config_name: "shards",
         group: Group::Cluster,
-        value_name: "N",
+        value_name: "N|auto",
         default: "1",
         help: "Initial number of shards of a cluster or standalone node that has no data yet. Use \
-               CAIRN.CLUSTER SHARDS to reshard later",
+               CAIRN.CLUSTER SHARDS to reshard later. auto: shard the data, also existing data, and \
+               split and merge shards as it grows and shrinks",
         change: Mutability::AtStart,
         several: false,
         set: |s, text| {
-            s.shards = integer(text, 1, SHARDS_MAX as u64)?;
+            s.shards = or_auto(text, |text| integer(text, 1, SHARDS_MAX as u64))?;
             Ok(())
         },
-        get: |s| s.shards.to_string(),
+        get: |s| s.shards.map_or_else(|| "auto".to_owned(), |count| count.to_string()),
+    },
+    OptionRow {
+        name: "discard-lost-shards",
+        config_name: "discard-lost-shards",
+        group: Group::Cluster,
+        value_name: "yes|no",
+        default: "no",
+        help: "For caches: replace a shard with an empty one once the members that it needs for a \
+               majority have been replaced or removed. Set it on all nodes",
+        change: Mutability::AtStart,
+        several: false,
+        set: |s, text| {
+            s.discards_lost_shards = yes_no(text)?;
+            Ok(())
+        },
+        get: |s| show_yes_no(s.discards_lost_shards),
     },
     OptionRow {
         name: "replicas",

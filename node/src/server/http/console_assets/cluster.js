@@ -102,9 +102,12 @@ function shardTable({ layout, nodes }) {
   const shards = list(layout.shards).filter((shard) => shard.shard !== 0 || shard.keys > 0);
   const slots = (shard) => number(shard.slots_held) ?? list(shard.slots).reduce((sum, run) => sum + run[1] - run[0] + 1, 0);
   const coming = shards.reduce((sum, shard) => sum + (number(shard.coming) || 0), 0);
+  const end = number(layout.seconds_left) == null ? '' : `, about ${span(layout.seconds_left)}`;
   const columns = [['Shard'], ['Keys', 'number'], ['Memory', 'number'], ['Slots', 'number'], ['Leader'], ['Followers', 'quiet']];
   return el('div', { class: 'card' },
     layout.is_moving && coming ? el('p', {}, `Migrating keys: ${plural(coming, 'slot or database', 'slots and databases')} remaining.`) : null,
+    layout.remaining_bytes > 0 ? el('p', {}, `Rebalancing: ${bytes(layout.remaining_bytes)} left to copy${end}.`) : null,
+    layout.is_auto ? el('p', { class: 'quiet' }, 'The number of shards follows the data.') : null,
     table(columns, shards.map((shard) => [
       text(shard.shard),
       count(shard.keys),

@@ -1,0 +1,99 @@
+//! Explains what keeps a cluster from using its nodes, and what would help.
+
+use cairn_protocol::ids::ShardId;
+use cairn_protocol::slot_map::ShardMap;
+
+use super::lost_shards::{listed, named};
+use super::plan::{self, ClusterView};
+use super::{ShardManager, auto_sharding};
+use crate::cluster::placement::{NodeState, forecast};
+use crate::ops::units::human_bytes;
+
+/// A shard counts as full from this percentage of its limit.
+const FULL_PERCENT: u64 = 90;
+
+/// A problem with the layout.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Advice {
+    /// The problem, as a sentence.
+    pub what: String,
+    /// What to do, as a sentence.
+    pub remedy: String,
+    /// Whether a change that was requested cannot complete.
+    pub is_blocking: bool,
+}
+
+/// Advises sharding if the only shard is full and there are more nodes than replicas.
+pub(super) fn to_shard(map: &ShardMap, seen: &ClusterView) -> Option<Advice> {
+    let (first, nodes) = (seen.led.get(&ShardId::FIRST)?, seen.capacities().len());
+    let is_full = first.limit_bytes > 0 && first.bytes >= first.limit_bytes / 100 * FULL_PERCENT;
+    (map.shards.is_empty() && is_full && nodes > map.replicas.into()).then(|| Advice {
+        what: format!("The cluster is nearly full, and each of its {nodes} nodes holds all data."),
+        remedy: "Run `cairn cluster shards auto` to use the memory of all nodes. Sharding restricts multi-key commands.".to_owned(),
+        is_blocking: false,
+    })
+}
+
+/// Returns the size of the replicas that would find no space, even once all members respond.
+pub(super) fn unplaced_bytes(map: &ShardMap, seen: &ClusterView) -> u64 {
+    let mut situation = seen.placement_state(map);
+    situation.is_resharding = false;
+    // Until the first split is complete, the shards lack their part of the first shard's keys.
+    let pending_bytes =
+        if map.shards_of(0).contains(&ShardId::FIRST) { seen.bytes(ShardId::FIRST) } else { 0 };
+    for shard in situation.shards.values_mut() {
+        shard.bytes += pending_bytes / map.shards.len() as u64;
+    }
+    let largest = seen.capacities().into_iter().max().unwrap_or_default();
+    for node in situation.nodes.values_mut().filter(|node| node.state == NodeState::Unreachable) {
+        node.state = NodeState::Up;
+        if node.capacity_bytes == 0 {
+            node.capacity_bytes = largest;
+        }
+    }
+    forecast(&situation).unplaced_bytes
+}
+
+impl ShardManager {
+    /// Returns the layout's problems, according to the last reports.
+    pub fn advice(&self) -> Vec<Advice> {
+        let map = self.map().unwrap_or_else(|| ShardMap::unsharded(self.settings.replicas));
+        let seen = self.local_view();
+        let mut all: Vec<Advice> = to_shard(&map, &seen).into_iter().collect();
+        let mut add = |is_blocking, what, remedy: &str| {
+            all.push(Advice { what, remedy: remedy.to_owned(), is_blocking });
+        };
+        let wanted = auto_sharding::wanted_count(&map, &seen);
+        if self.is_auto(&map) && seen.has_snapshots(&map) && wanted != plan::shard_count(&map) {
+            let what = format!(
+                "The data should be in {wanted} shards, but no shard splits or merges while cluster snapshots exist."
+            );
+            add(false, what, "Drop them with CAIRN.SNAPSHOT DROP.");
+        }
+        for shard in [&ShardId::FIRST].into_iter().chain(map.shards.keys()) {
+            if let Some(why) = seen.working(*shard).and_then(|led| led.blocked.as_ref()) {
+                let what = format!("Migration from shard {shard} is blocked: {why}.");
+                add(true, what, "It resumes automatically once that is resolved.");
+            }
+        }
+        if self.peers.is_none() {
+            return all;
+        }
+        if let bytes @ 1.. = unplaced_bytes(&map, &seen) {
+            let what = format!("No node has space for {} of replicas.", human_bytes(bytes));
+            let remedy =
+                "Add a node, delete data, cancel a drain, or lower the replication factor.";
+            add(!plan::is_resharding(&map), what, remedy);
+        }
+        let lost = self.orphaned_shards(&map, &seen);
+        if !lost.is_empty() {
+            let what = format!("The nodes that held {} have left the cluster.", named(&lost));
+            let remedy = format!(
+                "Restore a backup into a new cluster, or give up these keys with `cairn cluster discard {}`.",
+                listed(&lost)
+            );
+            add(true, what, &remedy);
+        }
+        all
+    }
+}
