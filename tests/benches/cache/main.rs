@@ -6,7 +6,8 @@
 //! - `soak`: an hour of mixed types, an index, snapshots and kills.
 //!
 //! `cargo bench -p cairn-tests --bench cache`; `CAIRN_BENCH_ONLY` for one of these names, or for a
-//! row of `writes`.
+//! row of `writes`. For `traces`, `-- --shards N` compares N shards with one instead of comparing
+//! servers, and `--requests N` sets how much of each trace is replayed.
 
 mod hot_keys;
 mod soak;
@@ -24,13 +25,23 @@ use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
 fn main() {
+    let (mut shards, mut requests) = (1, traces::REQUESTS);
+    // Cargo passes `--bench`.
+    let mut args = std::env::args().skip(1).filter(|arg| arg != "--bench");
+    while let Some(arg) = args.next() {
+        match (arg.as_str(), args.next().and_then(|value| value.parse().ok())) {
+            ("--shards", Some(count @ 1..)) => shards = count,
+            ("--requests", Some(count @ 1..)) => requests = count,
+            _ => panic!("{arg}: the options are --shards N and --requests N"),
+        }
+    }
     println!("{}", conditions(Medium::Memory));
     writes::measure();
     if is_wanted("hot") {
         hot_keys::measure();
     }
     if is_wanted("traces") {
-        traces::measure();
+        traces::measure(shards, requests);
     }
     if is_wanted("soak") {
         soak::measure();

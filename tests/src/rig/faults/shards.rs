@@ -5,8 +5,10 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::{DEFAULTS, Fault, disks, network, partitions};
+use crate::cluster::{DISCONNECTED, call_retrying};
 use crate::process;
 use crate::rig::scenario::Scenario;
+use crate::rig::sharding_checks::placement;
 use crate::scratch::Medium;
 
 pub(super) static FAULTS: &[Fault] = &[
@@ -55,6 +57,12 @@ pub(super) static FAULTS: &[Fault] = &[
         name: "reshard, memory full",
         adapt: |at, options| options.set("memory", if at == 2 { "48mb" } else { "256mb" }),
         round: |s, _| memory_full(s),
+        ..SHARDS
+    },
+    Fault {
+        name: "split and merge when full",
+        adapt: |_, options| options.set("memory", "24mb").set("maxmemory-policy", "noeviction"),
+        round: |s, _| split_and_merge_when_full(s),
         ..SHARDS
     },
 ];
@@ -123,6 +131,12 @@ fn reshard_to_six(scene: &mut Scenario) {
 
 /// Injects faults at random times while keys or replicas move, then waits for recovery.
 fn while_moving(scene: &mut Scenario, hit: fn(&mut Scenario)) {
+    hit_until_stable(scene, hit);
+    scene.steady();
+}
+
+/// Like [`while_moving`], but does not require the cluster to accept writes afterwards.
+fn hit_until_stable(scene: &mut Scenario, hit: fn(&mut Scenario)) {
     let mut hits = 0;
     scene.measured(|scene| {
         // The coordinator observes an imbalance for a second before it acts.
@@ -135,7 +149,6 @@ fn while_moving(scene: &mut Scenario, hit: fn(&mut Scenario)) {
     assert!(hits > 0, "nothing moved");
     scene.switch.heal();
     scene.await_stable();
-    scene.steady();
     scene.note(format!("hit {hits} times while something moved"));
 }
 
@@ -288,6 +301,38 @@ fn disk_full(scene: &mut Scenario) {
     scene.note(format!("node {at} says: {}", told.unwrap_or("nothing of it")));
     std::fs::remove_file(&ballast).expect("it was written");
     disks::restart(scene, at);
+}
+
+/// Splits a cluster that refuses writes into six shards and merges them into three, under kills and
+/// partitions.
+fn split_and_merge_when_full(scene: &mut Scenario) {
+    const FILLERS_MAX: usize = 2000;
+    scene.load(KEYS / 2);
+    let (value, mut fillers) = ("f".repeat(40_000), Vec::new());
+    for shards in [6, 3] {
+        let at = scene.leader();
+        loop {
+            let key = format!("filler:{}", fillers.len());
+            if !scene.call(at, &["SET", &key, &value]).expect("the node answers").is_past("OOM") {
+                break;
+            }
+            fillers.push(key);
+            assert!(fillers.len() < FILLERS_MAX, "the cluster accepts far more than its limit");
+        }
+        scene.cluster_command(&["SHARDS", &shards.to_string()]);
+        hit_until_stable(scene, |scene| {
+            let hits: [fn(&mut Scenario); 4] = [kill_any, kill_coordinator, cut_off, cut_off_any];
+            scene.rng.pick(&hits)(scene);
+        });
+        let layout = scene.layout(scene.leader()).expect("the leader answers");
+        assert_eq!(placement(&layout).len(), shards, "{layout:#}");
+    }
+    // The final checks need free memory.
+    let call = |words: [&str; 2]| call_retrying(scene.address(0), &[DISCONNECTED], &words);
+    for key in &fillers {
+        assert!(call(["GET", key]).text() == value, "{key} was lost or changed");
+        call(["DEL", key]);
+    }
 }
 
 /// Reshards while one node has little memory headroom.
