@@ -115,6 +115,8 @@ pub struct Migrator {
     settled: Option<(u64, Arc<Units>)>,
     /// Current chunk size.
     chunk_bytes: u64,
+    /// Whether the current chunk's large values are sent as patches.
+    sends_patches: bool,
 }
 
 impl Migrator {
@@ -122,7 +124,16 @@ impl Migrator {
     pub fn new(shard: Arc<Router>, shards: Shards, metrics: Arc<Metrics>) -> Migrator {
         let (stats, prepared_targets, chunk_bytes) =
             (metrics.register_thread(), Vec::new(), CHUNK_BYTES);
-        Migrator { shard, shards, stats, metrics, prepared_targets, settled: None, chunk_bytes }
+        Migrator {
+            shard,
+            shards,
+            stats,
+            metrics,
+            prepared_targets,
+            settled: None,
+            sends_patches: false,
+            chunk_bytes,
+        }
     }
 
     /// Runs migrations for as long as the node has a replica of the shard.
@@ -181,6 +192,7 @@ impl Migrator {
         if !self.recover_lost_units().await? {
             return Ok(false);
         }
+        self.sends_patches = self.replica().supports(Rule::ValuePatches);
         let units = Arc::clone(self.replica().read().units());
         let given = units.runs().find_map(|(run, state)| match state {
             UnitState::Transferred(shard) => Some((run, shard)),
@@ -509,11 +521,13 @@ impl Migrator {
     ) -> Result<usize, String> {
         let (send, bodies) = channel(4);
         let body_bytes = BATCH_BYTES / self.weight() as usize;
+        let sends_patches = self.sends_patches;
         let cut = move || {
             let put = &mut |body| send.blocking_send(body).map_err(|_| "it was aborted".to_owned());
             let mut batcher = Batcher {
                 body: MigrationBatch::begin(attempt, run),
                 body_bytes,
+                sends_patches,
                 attempt,
                 run,
                 put,
@@ -734,12 +748,17 @@ fn halves(body: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
 struct Batcher<'p> {
     body: MigrationBatch,
     body_bytes: usize,
+    sends_patches: bool,
     attempt: u64,
     run: UnitRange,
     put: &'p mut dyn FnMut(MigrationBatch) -> Result<(), String>,
 }
 
 impl MigrationSink for Batcher<'_> {
+    fn accepts_patches(&self) -> bool {
+        self.sends_patches
+    }
+
     fn push(
         &mut self,
         encode: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), String>,

@@ -12,7 +12,7 @@ mod stream;
 mod zset;
 
 pub(crate) use field_ttl::field_ttl_bytes;
-pub(crate) use list::LIST_BYTES;
+pub(crate) use list::{LIST_BYTES, ListPart};
 pub use stream::STREAM_WORDS;
 pub(crate) use stream::{names_are_sorted, stream_accounted_bytes};
 pub(crate) use zset::RANK_BYTES;

@@ -5,7 +5,7 @@
 //!
 //! Layers, bottom up: `layout` (on-disk formats) < `media` < `persist` < `alloc` < `heap` <
 //! `btree`, `trie`, `value_types` < `blob` < `zset_order`, `list` < `keyspace`, `databases`, `pool`,
-//! `speculation` < `artifacts`, `memory_limit`, `snapshot`, `compaction`, `check` < `transfer`. `log` and
+//! `speculation` < `artifacts`, `memory_limit`, `patch`, `snapshot`, `compaction`, `check` < `transfer`. `log` and
 //! `shared_atomics` build on `layout` and `media`; `binary_dot_product` and `dot_product` are independent;
 //! `fuzzing` is on top.
 
@@ -41,6 +41,7 @@ pub mod log;
 mod malloc;
 pub mod media;
 mod memory_limit;
+mod patch;
 pub mod persist;
 pub mod pool;
 mod positional_access;
@@ -71,6 +72,7 @@ pub use keyspace::{
 pub use list::SeekResult;
 pub use malloc::reuse_long_buffers;
 pub use memory_limit::{limit_within, pool_bytes};
+pub use patch::{Patch, PatchHeader};
 pub use pool::{
     Checkpointer, DurableEpoch, MemorySharing, Opened, Pin, PoolOptions, SealedEpoch, Store,
 };

@@ -75,6 +75,8 @@ pub enum Space {
     Computed,
     /// Stores the value of the DUMP payload in the third argument.
     Restored,
+    /// Adds and removes the elements or chunks that a patch lists.
+    Patched,
 
     /// Stores an index definition or alias.
     Definition,
@@ -154,6 +156,8 @@ pub enum Effort {
     Deliveries,
     /// The contents of a payload, which may be compressed.
     Payload,
+    /// The number of steps in a patch.
+    Steps,
     /// How far it extends a string.
     Offset,
     /// The string chunks that hold the addressed bits. It may extend the string.

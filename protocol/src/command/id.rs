@@ -1176,6 +1176,8 @@ command_ids! {
     InternalTenant = 65308,
     /// Switches all later entries to engine version 5
     InternalUpgrade5 = 65309,
+    /// Imports one piece of a large value, or of its changes, from another shard.
+    InternalPatch = 65310,
 }
 
 impl CommandId {

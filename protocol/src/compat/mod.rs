@@ -109,6 +109,8 @@ pub enum Rule {
     TenantDeleteByNumber,
     /// Users have IDs, which scope their dedup records.
     UserIds,
+    /// Large values migrate as patches, and do not expire on the target until it owns them.
+    ValuePatches,
 }
 
 impl Rule {
@@ -160,7 +162,8 @@ impl Rule {
             | Rule::Fencing
             | Rule::SharedLimit
             | Rule::TenantDeleteByNumber
-            | Rule::UserIds => 5,
+            | Rule::UserIds
+            | Rule::ValuePatches => 5,
         }
     }
 

@@ -35,6 +35,7 @@ mod io_threads;
 mod json;
 mod kill9;
 mod large_commands;
+mod large_value_migration;
 mod large_values;
 mod larger_than_memory;
 mod long_names;

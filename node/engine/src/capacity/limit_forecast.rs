@@ -144,7 +144,9 @@ pub fn can_speculate(ops: Ops<'_>) -> bool {
         writes_of(&op).all(|part| {
             let is_seen = !matches!(part.command, SnapshotCreate | SnapshotDrop | DbSnapshot);
             !std::mem::replace(&mut is_astray, forks(part.command) && is_seen)
-                && (!part.command.spec().is_internal() || begins_put(&op, &part))
+                && (!part.command.spec().is_internal()
+                    || part.command == CommandId::InternalPatch
+                    || begins_put(&op, &part))
         })
     })
 }

@@ -14,11 +14,11 @@ use cairn_protocol::command::{AnsweredBy, CommandId, Flags, databases};
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::op::{OpRef, Ops, operations};
 use cairn_store::databases::{PATH_BYTES, RELATIVE_BYTES};
-use cairn_store::{Db, Demand, SpaceReserve, Store};
+use cairn_store::{Db, Demand, SpaceReserve, Store, Trees};
 
 use crate::base::failure::inspect_or_default;
 use crate::capacity::effort::{is_amplifying_command, json_paths, renames};
-use crate::commands::bits;
+use crate::commands::{bits, patch};
 use crate::entry::engine::Engine;
 use crate::index::catalogue;
 use crate::index::derived::Derived;
@@ -173,6 +173,7 @@ impl Estimate {
             }
             All | Database => self.own = self.own.and(Store::demand_of_drop()),
             Family => self.family(engine, op),
+            Patched => self.patch(engine, op),
             Merged => self.merge(engine, op),
             Names => {
                 let record = database_names::record_name(cairn_protocol::database::slot(op.db));
@@ -243,6 +244,30 @@ impl Estimate {
             add(&mut self.uncertain_bytes, words.saturating_mul(SCATTERED_FACTOR));
             add(&mut self.index_copied_bytes, copied.saturating_mul(keys));
             add(&mut self.index_copied_bytes, words.max(bytes).saturating_mul(TEXT_COPY_FACTOR));
+        }
+    }
+
+    /// Accounts for one piece of a migrating value.
+    fn patch(&mut self, engine: &Engine, op: &OpRef<'_>) {
+        let Some(header) = patch::header_of(op) else { return };
+        let steps = u64::from(header.steps);
+        let (count, uncertain_bytes) = match header.meta.ty.trees() {
+            Trees::List | Trees::TwoLists => (1 + steps / 4, 2 * Store::list_cost()),
+            // Chunks of zeros are accounted, but not sent.
+            Trees::None => (
+                steps.max(1),
+                Store::cost(0, header.string_bytes.saturating_sub(header.base_len.unwrap_or(0))),
+            ),
+            // A member may also have a TTL or a rank.
+            Trees::Members | Trees::Fields | Trees::Scored => {
+                (1 + steps, steps * OVERHEAD_BYTES / 2)
+            }
+        };
+        self.keys += 1;
+        self.write(engine, op, count);
+        add(&mut self.uncertain_bytes, uncertain_bytes);
+        if header.base_len.is_some() {
+            add(&mut self.copied_bytes, EDIT_COPY_BYTES + 2 * steps * KEY_PATH_BYTES);
         }
     }
 
@@ -396,6 +421,7 @@ impl Estimate {
                 let old_bytes = engine.content_bytes(db, name);
                 let new_bytes = match spec.space {
                     Indexed => old_bytes,
+                    Patched => engine.indexed_by_patch(op),
                     Restored => engine.restored_bytes(op),
                     _ if renames(op) || spec.space == Copy => engine
                         .content_bytes(Db(op.db), &argv[1])

@@ -12,7 +12,7 @@ use cairn_protocol::compat::Rule;
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::op::{OpRef, encode_op, encode_op_head};
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{Db, Key, Store, Type};
+use cairn_store::{Db, Key, Record, Store, Type};
 
 use crate::base::expiry::has_passed;
 use crate::base::failure::Outcome;
@@ -356,12 +356,17 @@ pub(crate) fn drop_stages(
     Ok(())
 }
 
+/// Looks up a key that active expiry may change.
+fn expirable<'c>(cx: &'c WriteContext<'_>, key: &Key<'_>) -> Outcome<Option<Record<'c>>> {
+    Ok(cx.store.get(cx.db, key)?.filter(|record| !cx.units.defers_expiry(&cx.store, cx.db, record)))
+}
+
 /// Deletes those of the given keys that have expired. Syntax: `_EXPIRE [key ...]`.
 pub(super) fn expire(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let before = cx.effects.expired;
     each_key(cx, argv, 1, |cx, key| {
         // The key may have been overwritten since the operation was proposed.
-        let deadline_ms = cx.store.get(cx.db, key)?.and_then(|record| record.deadline_ms());
+        let deadline_ms = expirable(cx, key)?.and_then(|record| record.deadline_ms());
         match has_passed(deadline_ms, cx.now_ms) {
             true => cx.expire(cx.db, key, None),
             false => Ok(cx.store.unlist(cx.db, key).map(drop)?),
@@ -380,7 +385,7 @@ pub(super) fn expire_fields(
     let max = parse_u64(&argv[2]).ok_or(WireError::Syntax)?;
     let key = cx.key(&argv[1]);
     // The key may have been overwritten since the operation was proposed.
-    let is_hash = cx.store.get(cx.db, &key)?.is_some_and(|record| record.ty() == Type::Hash);
+    let is_hash = expirable(cx, &key)?.is_some_and(|record| record.ty() == Type::Hash);
     let removed = if is_hash { cx.expire_fields(&key, max)? } else { 0 };
     w.int(removed as i64);
     Ok(())

@@ -16,6 +16,7 @@ pub(crate) mod json;
 pub(crate) mod keys;
 pub(crate) mod lists;
 pub(crate) mod object;
+pub(crate) mod patch;
 mod scan_options;
 pub(crate) mod script_control;
 pub(crate) mod search;
@@ -412,6 +413,7 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
 
         Id::InternalArtifact => Write(artifacts::change),
         Id::InternalArtifactOf => Read(artifacts::describe),
+        Id::InternalPatch => Write(patch::patch),
         Id::InternalStage => Write(internal::stage),
         Id::InternalDropStages => Write(internal::drop_stages),
         Id::InternalReclaim => Write(internal::reclaim),

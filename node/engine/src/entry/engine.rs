@@ -442,6 +442,7 @@ impl Engine {
         let version = self.effective_version();
         WriteContext {
             now_ms: at.now_ms,
+            units: &self.units,
             owns_unit: true,
             is_importing: self.puts.is_some(),
             store: StoreWriter::new(&mut self.store, &mut self.derived),

@@ -2,10 +2,12 @@
 
 use cairn_store::{Db, View};
 
+use super::ownership::{ALL, Units};
+
 /// Sample size for the average TTL.
 const SAMPLES: u64 = 256;
 /// Maximum expired keys visited by a quick count, about a millisecond.
-const DUE_MAX: u64 = 2000;
+pub(crate) const DUE_MAX: u64 = 2000;
 
 /// A database's key counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -22,15 +24,23 @@ impl KeyCounts {
     /// Counts the keys of `db` at `now_ms` in bounded time. Expired keys hidden by corruption count
     /// as live.
     pub fn of(view: &View<'_>, db: Db, now_ms: u64) -> KeyCounts {
-        KeyCounts::within(view, db, now_ms, DUE_MAX)
+        KeyCounts::within(view, &ALL, db, now_ms, DUE_MAX)
     }
 
-    /// Counts keys, visiting at most the given number of expired ones.
-    pub(crate) fn within(view: &View<'_>, db: Db, now_ms: u64, due_max: u64) -> KeyCounts {
-        let mut due = 0;
+    /// Counts keys, visiting at most the given number of expired ones. Keys that `units` hides
+    /// count as live, so that the caller can subtract them all.
+    pub(crate) fn within(
+        view: &View<'_>,
+        units: &Units,
+        db: Db,
+        now_ms: u64,
+        due_max: u64,
+    ) -> KeyCounts {
+        let (mut due, mut visited) = (0, 0);
         let search = view.unlisted((db, 0), now_ms, &mut |found| {
-            due += u64::from(found.is_ok());
-            due < due_max
+            visited += u64::from(found.is_ok());
+            due += u64::from(found.and_then(|it| units.is_key_visible(db, &it)).unwrap_or(false));
+            visited < due_max
         });
         due += view.listed(db, now_ms).unwrap_or_default();
         let [keys, expires] = [view.len(db), view.expires(db)].map(|all| all.saturating_sub(due));

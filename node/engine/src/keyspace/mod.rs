@@ -292,6 +292,8 @@ pub(crate) struct WriteContext<'a> {
     /// The engine version in the entry's header.
     pub(crate) entry_version: u16,
     pub(crate) db: Db,
+    /// The shard's unit ownership.
+    pub(crate) units: &'a Units,
     /// Whether the shard owns the database. If not, only the leader's internal operations run.
     pub(crate) owns_unit: bool,
     /// The keys are migrating from another shard, where they passed their family's quota.

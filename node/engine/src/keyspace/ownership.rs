@@ -11,12 +11,13 @@
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, Spec, databases};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot::{SLOTS, hash_tag, slot_of};
 use cairn_protocol::slot_map::{Unit, UnitRange};
-use cairn_store::{Db, Record, StoreError, View, cursor_at};
+use cairn_store::{Db, Record, Store, StoreError, View, cursor_at};
 
 use crate::keyspace::system_records::UNITS;
 
@@ -170,6 +171,19 @@ impl Units {
             return Ok(true);
         }
         Ok(matches!(self.of(Unit::of(db.0, &record.key()?)), UnitState::Owned | UnitState::Paused))
+    }
+
+    /// Whether a stored key and its fields must not expire yet, because an import may still patch
+    /// it. The source shard may also have extended their TTLs.
+    #[inline]
+    pub(crate) fn defers_expiry(&self, store: &Store, db: Db, record: &Record<'_>) -> bool {
+        let is_imported =
+            |key: &[u8]| matches!(self.of(Unit::of(db.0, key)), UnitState::Importing(_));
+        !self.owns_all()
+            && db != Db::STAGE
+            && record.is_patchable()
+            && store.supports(Rule::ValuePatches)
+            && record.key().is_ok_and(|key| is_imported(&key))
     }
 
     /// Whether clients may see a database that is stored whole on one shard.

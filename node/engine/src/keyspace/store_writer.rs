@@ -7,7 +7,7 @@ use std::ops::Deref;
 
 use cairn_protocol::compat::Rule;
 use cairn_protocol::slot::SlotId;
-use cairn_store::{Db, Edit, Encoding, Key, Meta, Record, Store, StoreError};
+use cairn_store::{Db, Edit, Encoding, Key, Meta, Patch, Record, Store, StoreError};
 
 use super::WriteContext;
 use super::derived_updates::PendingDerived;
@@ -157,6 +157,17 @@ impl WriteContext<'_> {
             self.watches.touch(self.db, key.hash);
         }
         Ok(())
+    }
+
+    /// Applies a patch from another shard. Returns false if it does not match the stored value.
+    pub(crate) fn apply_patch(&mut self, key: &Key<'_>, patch: Patch<'_>) -> Outcome<bool> {
+        self.admission.reset_headroom();
+        self.track_derived(self.db, key)?;
+        let is_applied = self.store.inner.apply_patch(self.db, key, patch)?;
+        if is_applied {
+            self.record_change(self.db, key);
+        }
+        Ok(is_applied)
     }
 
     /// Moves a system record's value to the key.

@@ -15,7 +15,7 @@ pub struct ExpiryCursor {
     cursors: [u64; DATABASES],
     /// Number of leading expiry tree entries whose keys are unreadable.
     of: [u64; DATABASES],
-    /// Likewise for hashes whose expired fields are unreadable.
+    /// Likewise for hashes whose expired fields are unreadable or still being imported.
     of_fields: [u64; DATABASES],
     /// The database to scan first.
     turn: usize,
@@ -148,7 +148,9 @@ impl Engine {
         *cursor = search.break_value().unwrap_or(0);
         due.sort_by_key(Record::deadline_ms);
         for record in due {
-            if *left > 0 {
+            if self.units.defers_expiry(&self.store, db, &record) {
+                *left = left.saturating_sub(1);
+            } else if *left > 0 {
                 expired.add_key(db, Ok(record), left);
             }
         }
@@ -202,6 +204,7 @@ impl Engine {
                 Err(error) => Err(error),
             };
             let (count, corruption) = match found {
+                Ok(record) if self.units.defers_expiry(&self.store, db, &record) => (0, None),
                 Ok(record) => {
                     let tree = view.tree(&record);
                     let found = tree.map_or((0, None), |tree| tree.readable_expired(*left as u64));

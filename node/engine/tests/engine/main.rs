@@ -14,6 +14,7 @@ mod hashes_and_sets;
 mod key_specs;
 mod lists;
 mod merges;
+mod migration;
 mod model;
 mod redis_differential;
 mod request_generator;

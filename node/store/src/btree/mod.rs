@@ -11,6 +11,7 @@
 //! weight 1.
 
 mod descent;
+mod shared_runs;
 mod walk;
 mod write;
 

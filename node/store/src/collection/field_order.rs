@@ -39,10 +39,17 @@ pub(crate) fn inherit_next_number(heap: &mut Heap, at: Offset, next: u16) -> Res
     heap.seal(at, len)
 }
 
-fn number_of(mem: &Mem, field: Offset) -> Result<Option<u16>> {
+/// Returns a field's sequence number, if it has one.
+pub(crate) fn number_of(mem: &Mem, field: Offset) -> Result<Option<u16>> {
     let head = head(mem, field)?;
     let [low, _, _, high] = head.count.to_le_bytes();
     Ok((head.aux & blob::TYPE_MASK == blob::NUMBERED).then_some(u16::from_le_bytes([low, high])))
+}
+
+/// Whether a field's header has unused bytes for a sequence number.
+#[inline]
+fn can_be_numbered(field: &Record<'_>) -> bool {
+    !field.is_nested() && field.value().len() <= 0xff
 }
 
 impl<'a> Tree<'a> {
@@ -90,6 +97,30 @@ impl Edit<'_> {
         }
     }
 
+    /// Sets the sequence number of the next new field.
+    pub(crate) fn set_next_number(&mut self, next: u16) {
+        self.next_number = next;
+    }
+
+    /// Adds or replaces a member, with the sequence number that it has in another copy of the hash.
+    pub(crate) fn put_numbered(
+        &mut self,
+        name: &[u8],
+        value: &[u8],
+        deadline_ms: Option<u64>,
+        number: Option<u16>,
+    ) -> Result<()> {
+        let name = self.member_key(name);
+        let at = self.write_member_with_expiry(&name, value, deadline_ms)?;
+        let field = Record::read(&self.store.heap.mem, at)?;
+        self.write_number(at, field.len(), number.filter(|_| can_be_numbered(&field)))?;
+        // Keep linking from assigning another number.
+        let next = std::mem::replace(&mut self.next_number, UNNUMBERED);
+        let done = self.replace_member(&name, at);
+        self.next_number = next;
+        done.map(drop)
+    }
+
     /// Gives a field's new blob the sequence number of the blob it replaces, or else the next one.
     #[inline]
     pub(super) fn assign_number(&mut self, at: Offset, old: Option<Offset>) -> Result<()> {
@@ -98,7 +129,7 @@ impl Edit<'_> {
             return Ok(());
         }
         let field = Record::read(&self.store.heap.mem, at)?;
-        let (len, is_short) = (field.len(), !field.is_nested() && field.value().len() <= 0xff);
+        let (len, is_short) = (field.len(), can_be_numbered(&field));
         let number = match old {
             _ if !is_short => None,
             Some(old) if self.was_live(old)? => number_of(&self.store.heap.mem, old)?,
@@ -107,6 +138,12 @@ impl Edit<'_> {
                 Some(std::mem::replace(&mut self.next_number, next))
             }
         };
+        self.write_number(at, len, number)
+    }
+
+    /// Stores a sequence number in a field's new blob of `len` bytes.
+    #[inline]
+    fn write_number(&mut self, at: Offset, len: usize, number: Option<u16>) -> Result<()> {
         let Some([low, high]) = number.map(u16::to_le_bytes) else { return Ok(()) };
         self.store.features |= NUMBERED_FIELDS;
         let heap = &mut self.store.heap;

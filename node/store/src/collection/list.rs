@@ -13,7 +13,7 @@ pub(crate) const LIST_BYTES: u64 = 2560;
 
 /// Selects one of a collection's two lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ListPart {
+pub(crate) enum ListPart {
     /// A list's elements or a stream's entries.
     Elements,
     /// A stream's second list, which holds named values.
@@ -128,7 +128,7 @@ impl Edit<'_> {
         Ok(())
     }
 
-    pub(super) fn with_element(
+    pub(crate) fn with_element(
         &mut self,
         part: ListPart,
         element: &[u8],
@@ -142,7 +142,7 @@ impl Edit<'_> {
         self.change_list(part, |list| change(list, Item::Long(blob)))
     }
 
-    pub(super) fn change_list(
+    pub(crate) fn change_list(
         &mut self,
         part: ListPart,
         change: impl FnOnce(&mut List<'_>) -> Result<()>,

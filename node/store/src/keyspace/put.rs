@@ -133,7 +133,7 @@ impl Store {
     }
 
     /// Links a blob under its key. Returns the one it replaces.
-    pub(super) fn link_blob(
+    pub(crate) fn link_blob(
         &mut self,
         db: Db,
         key: &Key<'_>,
@@ -261,7 +261,7 @@ impl Store {
     }
 
     /// Rewrites the blob at `at` with new metadata. The new blob takes over a large value's tree.
-    pub(super) fn rewrite(&mut self, db: Db, key: &Key<'_>, at: Offset, meta: Meta) -> Result<()> {
+    pub(crate) fn rewrite(&mut self, db: Db, key: &Key<'_>, at: Offset, meta: Meta) -> Result<()> {
         let new = self.shallow_copy_blob(at, key, meta)?;
         let moved = Record::read(self.mem(), at)?.is_nested();
         self.ensure_or_free_shared(new, moved)?;

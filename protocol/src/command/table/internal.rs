@@ -104,4 +104,8 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::InternalUpgrade5, "_upgrade5", 1, Space::Root, Effort::Short, Shards::One)
         .changes(ChangedKeys::Nothing)
         .engine_version(5),
+    Spec::write(Id::InternalPatch, "_patch", 4, Space::Patched, Effort::Steps, Shards::One)
+        .flags(Flags::DENYOOM)
+        .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
+        .engine_version(5),
 ];

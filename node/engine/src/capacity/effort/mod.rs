@@ -23,7 +23,7 @@ use crate::base::failure::{Failure, inspect_or_default};
 use crate::base::seeded_rng::OpEnv;
 use crate::commands::keys::PayloadSummary;
 use crate::commands::zsets::RankRange;
-use crate::commands::{geo, lists};
+use crate::commands::{geo, lists, patch};
 use crate::entry::engine::Engine;
 use crate::index::catalogue;
 use crate::index::incremental_update::IndexState;
@@ -31,8 +31,8 @@ use crate::keyspace::admission::MemoryGauge;
 use crate::keyspace::{ReadContext, RootHold, Touch};
 use crate::values::list::List;
 use crate::values::rdb::payload;
-use crate::values::string;
 use crate::values::zset::{LexRange, ScoreRange, ZSet};
+use crate::values::{json, string};
 
 /// Maximum expansion factor of a compressed string.
 const DECOMPRESSION_FACTOR: u64 = 88;
@@ -76,7 +76,7 @@ pub fn is_amplifying_command(spec: &Spec, argv: Argv<'_>) -> bool {
         Bits => argv.len() != 4 || parse_u64(&argv[2]).is_none_or(|bit| bit >= INLINE_BITS),
         Paths => !json_paths::name_whole_documents(spec.id, argv),
         Keys | Ranks | Scores | Names | Area | Deliveries | Payload | Offset | Expired
-        | Documents | Changes => true,
+        | Documents | Changes | Steps => true,
     };
     // A rollback rewrites all records that it preserves.
     is_wide && spec.is_write() || spec.id == CommandId::SnapshotRollback
@@ -145,6 +145,7 @@ impl Engine {
         let is_indexed = !spec.keys.is_empty() && spec.is_write() && self.has_derived();
         let indexed = match is_indexed {
             _ if spec.value_type == ValueType::VectorSet => own,
+            true if spec.space == Space::Patched => self.indexed_by_patch(op),
             true if renames(op) => self.bytes_of_keys(op),
             true if spec.categories.contains(Categories::HASH) || spec.space == Space::Document => {
                 own
@@ -213,6 +214,7 @@ impl Engine {
                 0 => (argv.total_bytes() as u64 + self.staged_bytes(op)) * DECOMPRESSION_FACTOR,
                 bytes => bytes,
             },
+            Effort::Steps => elements(patch::header_of(op).map_or(0, |it| it.steps.into())),
             Effort::Offset => {
                 number(2).unwrap_or(0).min(1 << 30).saturating_sub(self.bytes_of_keys(op))
             }
@@ -289,6 +291,19 @@ impl Engine {
         }
         let name = catalogue::resolve(&view, db, &argv[1]).ok()?;
         Some(IndexState::of(&catalogue::tree(&view, db, &name).ok()?).ok()?.documents)
+    }
+
+    /// Returns the bytes that a patch may add to each index. A JSON document is indexed whole with
+    /// its last patch.
+    pub(crate) fn indexed_by_patch(&self, op: &OpRef<'_>) -> u64 {
+        let given_bytes = op.argv().total_bytes() as u64 + self.staged_bytes(op);
+        match patch::header_of(op).map(|header| (header.meta.ty, header.base_len.unwrap_or(0))) {
+            Some((Type::Hash, _)) => given_bytes,
+            Some((Type::Json, chunks)) => {
+                chunks.saturating_mul(json::CHUNK_BYTES as u64).saturating_add(given_bytes)
+            }
+            _ => 0,
+        }
     }
 
     /// Returns the size of RESTORE's result; 0 if the payload is invalid.

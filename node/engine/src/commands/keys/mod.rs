@@ -21,7 +21,7 @@ use cairn_store::Record;
 
 use crate::base::failure::Outcome;
 use crate::base::seeded_rng::mix;
-use crate::keyspace::key_counts::KeyCounts;
+use crate::keyspace::key_counts::{DUE_MAX, KeyCounts};
 use crate::keyspace::{ReadContext, Touch, WriteContext};
 
 /// Number of samples that RANDOMKEY tries before it falls back to the first live key.
@@ -114,10 +114,10 @@ fn first_existing(cx: &ReadContext<'_>) -> Outcome<Option<Vec<u8>>> {
 /// DBSIZE: counts only live keys, whereas Redis counts expired keys until it reclaims them
 pub(super) fn dbsize(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let hidden = if cx.units.owns_all() { 0 } else { cx.units.hidden_keys(&cx.view, cx.db) };
-    let mut census = KeyCounts::of(&cx.view, cx.db, cx.now_ms);
+    let mut census = KeyCounts::within(&cx.view, cx.units, cx.db, cx.now_ms, DUE_MAX);
     if census.is_approximate {
         cx.check_element_budget(census.expires)?;
-        census = KeyCounts::within(&cx.view, cx.db, cx.now_ms, u64::MAX);
+        census = KeyCounts::within(&cx.view, cx.units, cx.db, cx.now_ms, u64::MAX);
     }
     let keys = census.keys.saturating_sub(hidden);
     w.int(i64::try_from(keys).unwrap_or(i64::MAX));

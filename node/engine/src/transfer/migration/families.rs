@@ -6,15 +6,12 @@
 
 use std::collections::BTreeSet;
 
-use cairn_protocol::command::CommandId;
 use cairn_protocol::database;
-use cairn_protocol::op::encode_op;
-use cairn_protocol::resp::Argv;
 use cairn_protocol::slot::SlotId;
 use cairn_protocol::slot_map::UnitRange;
 use cairn_store::{Db, Role, StoreError, View};
 
-use super::{Definitions, encode_key};
+use super::{Definitions, send_deletion, send_key};
 use crate::commands::databases::internal::DatabaseChange;
 use crate::commands::databases::names::NamesChange;
 use crate::keyspace::database_names::Directory;
@@ -23,7 +20,12 @@ use crate::keyspace::snapshot_and_branch_ids::MemberNumbers;
 
 /// A sink that forwards operations in order.
 pub trait MigrationSink {
-    /// Queues the output of `encode`: one key or another step.
+    /// Whether large values are sent as patches, which requires
+    /// [`Rule::ValuePatches`](cairn_protocol::compat::Rule::ValuePatches). The answer must be the
+    /// same in all passes of an attempt, because only a value that patches built can be patched.
+    fn accepts_patches(&self) -> bool;
+
+    /// Queues the output of `encode`: one key, one patch or another step.
     ///
     /// # Errors
     /// A message explaining why the migration must stop.
@@ -181,17 +183,18 @@ impl<'a> Sender<'a, '_> {
             None => self.send(|bodies| definitions.encode_after_flush(db, bodies))?,
         }
         let old = old.unwrap_or((view.emptied(), db));
-        let walked = view.differences(db, old, 0, u64::MAX, &mut |new, old| {
-            self.push(&mut |out| match (new, old) {
-                (Some(record), _) => encode_key(out, &view, db, record),
-                (None, gone) => {
-                    let name =
-                        gone.map(|gone| gone.key()).transpose().map_err(|e| e.to_string())?;
-                    let words = [&b"DEL"[..], name.as_deref().unwrap_or_default()];
-                    encode_op(out, CommandId::Del, db.0, Argv::from(&words));
-                    Ok(())
+        let walked = view.differences(db, old, 0, u64::MAX, &mut |new, known| {
+            match (new, known) {
+                (Some(record), _) => {
+                    let base = known.map(|known| (old.0, *known));
+                    self.send(|bodies| send_key(&view, db, record, base, bodies))?;
                 }
-            })?;
+                (None, Some(gone)) => {
+                    let name = gone.key()?;
+                    self.send(|bodies| send_deletion(db, &name, bodies))?;
+                }
+                (None, None) => {}
+            }
             Ok(true)
         });
         walked.map(drop)

@@ -16,6 +16,7 @@ use cairn_store::{Change, Db, Record, StoreError, Type, View};
 
 use crate::base::failure::Failure;
 use crate::commands::artifacts::ArtifactStep;
+use crate::commands::patch;
 use crate::values::rdb::{Crc64, payload};
 use crate::values::rdb_value::RdbValue;
 use crate::values::typed::RdbChunk;
@@ -82,13 +83,16 @@ fn encode_unit(
     let (db, mut failed) = (Db(unit.db()), None);
     let read = unit.slots().try_for_each(|slot| {
         view.changes_in_slot(before, db, slot, &mut |change| {
-            let pushed = bodies.push(&mut |out| match &change {
-                Change::Put(record) => encode_key(out, view, db, record),
-                Change::Deleted(name) => {
-                    encode_op(out, CommandId::Del, db.0, Argv::from(&[&b"DEL"[..], name]));
-                    Ok(())
+            let pushed = match change {
+                Change::Put(record) => {
+                    let base = match before {
+                        Some(old) => old.get(db, &old.key(&record.key()?))?.map(|it| (*old, it)),
+                        None => None,
+                    };
+                    send_key(view, db, record, base, bodies)
                 }
-            });
+                Change::Deleted(name) => send_deletion(db, name, bodies),
+            };
             pushed.map_err(|reason| {
                 failed = Some(reason);
                 StoreError::Stopped("moving".into())
@@ -96,6 +100,39 @@ fn encode_unit(
         })
     });
     failed.map_or_else(|| read.map_err(|error| error.to_string()), Err)
+}
+
+/// Sends a new or changed key. A large value goes in patches against `base`, the record that the
+/// target has under its name.
+fn send_key<'a>(
+    view: &View<'a>,
+    db: Db,
+    record: &Record<'a>,
+    base: Option<(View<'a>, Record<'a>)>,
+    bodies: &mut dyn MigrationSink,
+) -> Result<(), String> {
+    if !record.is_patchable() || !bodies.accepts_patches() {
+        return bodies.push(&mut |out| encode_key(out, view, db, record));
+    }
+    let key = record.key().map_err(|error| error.to_string())?;
+    let sent = view.patches(record, base, &mut |piece| {
+        let pushed = bodies.push(&mut |out| {
+            patch::encode(out, db, &key, piece);
+            Ok(())
+        });
+        pushed.map_err(StoreError::Stopped)
+    });
+    sent.map_err(|error| match error {
+        StoreError::Stopped(reason) => reason,
+        error => error.to_string(),
+    })
+}
+
+fn send_deletion(db: Db, name: &[u8], bodies: &mut dyn MigrationSink) -> Result<(), String> {
+    bodies.push(&mut |out| {
+        encode_op(out, CommandId::Del, db.0, Argv::from(&[&b"DEL"[..], name]));
+        Ok(())
+    })
 }
 
 /// Appends an operation that recreates a key with its expiry time, overwriting any existing value.

@@ -56,7 +56,7 @@ mod tests;
 
 pub(crate) use assignments::set_all;
 pub(crate) use binary_encoding::{JsonType, Number};
-pub(crate) use change::{DocumentChange, WHOLE_BYTES_MAX};
+pub(crate) use change::{CHUNK_BYTES, DocumentChange, WHOLE_BYTES_MAX};
 pub(crate) use document::Document;
 pub(crate) use edit::Edits;
 pub(crate) use escape::{escape, push_step};
