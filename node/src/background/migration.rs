@@ -332,7 +332,9 @@ impl Migrator {
         arrival: RunOrder,
     ) -> Result<(), String> {
         let (route, term) = (self.route(to)?, self.replica().term());
-        if !self.prepared_targets.contains(&to) {
+        // A target that has had keys all along gets clients' changes, which a copy could undo.
+        let is_live = self.shards.table().map.owned().iter().any(|owned| owned.before == to);
+        if !is_live && !self.prepared_targets.contains(&to) {
             self.send_settings(&route).await?;
             self.prepared_targets.push(to);
         }

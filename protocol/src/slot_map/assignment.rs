@@ -28,7 +28,7 @@ impl ShardMap {
         self.shards.keys().copied().filter(|shard| Some(*shard) > newest_owner).collect()
     }
 
-    /// Assigns units to the new shards. Those in [`ShardMap::splits`] share their parent's slots
+    /// Assigns units to the new shards. Those in [`ShardMap::splits`] share their parent's units
     /// equally, and the others take from the largest shards. No migration may be in progress.
     pub fn rebalance(&mut self) {
         let (mut new, mut owners) = (self.new_shards(), self.owners());
@@ -41,6 +41,8 @@ impl ShardMap {
             for (at, owner) in slots.iter_mut().filter(|owner| *owner == parent).enumerate() {
                 *owner = heirs[at * heirs.len() / count];
             }
+            let databases = databases.iter_mut().filter(|owner| *owner == parent);
+            databases.zip(heirs.iter().cycle()).for_each(|(owner, heir)| *owner = *heir);
         }
         if !new.is_empty() {
             let shards: Vec<ShardId> = self.shards.keys().copied().collect();

@@ -247,10 +247,9 @@ impl ShardManager {
         let (seen, now) = (self.cluster_view(map), self.now());
         plan::record_progress(map, &seen);
         // A node that is briefly cut off may still have a write to retry at an emptied shard.
-        let is_away = |(id, node): (&NodeId, &Node)| {
-            node.state == NodeState::Unreachable && !seen.is_lost(*id)
-        };
-        let emptied = Some(plan::emptied_shards(map)).filter(|_| !seen.nodes.iter().any(is_away));
+        let is_away = |member: &GroupMember| !member.is_reachable() && !seen.is_lost(member.node);
+        let members = self.shards.first().replica().members();
+        let emptied = Some(plan::emptied_shards(map)).filter(|_| !members.iter().any(is_away));
         if delayed.retire.after(RETIRE_DELAY, now, emptied).is_some() {
             plan::retire_emptied(map);
         }

@@ -75,7 +75,12 @@ impl ShardManager {
 
     /// Returns the shards whose majority was removed from the cluster or replaced.
     pub(super) fn orphaned_shards(&self, map: &ShardMap, seen: &ClusterView) -> BTreeSet<ShardId> {
-        self.without_majority(map, seen, |node| !seen.nodes.contains_key(&node))
+        let mut orphaned = self.without_majority(map, seen, |node| !seen.nodes.contains_key(&node));
+        if !self.shards.first().replica().members().iter().all(|member| member.is_reachable()) {
+            // Without a report, an absent member may be the source of an unfinished move.
+            orphaned.retain(|shard| self.statuses.last_quorum_status(*shard).is_some());
+        }
+        orphaned
     }
 
     /// Discards shards on an operator's command, unless one may be merely electing a leader.
