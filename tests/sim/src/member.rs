@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_engine::{Eviction, EvictionPolicy};
+use cairn_node::background::eviction;
 use cairn_node::background::migration::Migrator;
 use cairn_node::cluster::shards::{
     OnReplicaDrop, OnReplicaStart, ReplicaHost, Settings, ShardManager, SpawnReplicaTasks,
@@ -172,6 +173,10 @@ fn new_keeper(
     let world = Arc::clone(world);
     let attend: SpawnReplicaTasks = Box::new(move |router, _| {
         let Some(member) = world.member(id) else { return };
+        member.spawn(
+            &world,
+            eviction::serve_requests(Arc::clone(&router), Arc::clone(&member.stats)),
+        );
         let mover = Migrator::new(router, member.shards.clone(), Arc::clone(&member.host.metrics));
         member.spawn(&world, mover.run());
     });
@@ -212,6 +217,9 @@ impl Handler for PeerHandler {
                     };
                     match PeerRequest::from(forward) {
                         PeerRequest::NodeStatus => Ok(member.shard_manager.status_reply()),
+                        PeerRequest::MemoryReport(report) => {
+                            Ok(member.shard_manager.serve_memory_report(from, &report))
+                        }
                         PeerRequest::Admin(text) => {
                             let obeyed = member.shard_manager.serve_admin(&text);
                             let longest = Duration::from_secs(3600);
