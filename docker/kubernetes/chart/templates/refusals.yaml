@@ -57,7 +57,7 @@
 {{- fail (printf "persistence cannot change: keep %s, or restore a backup into a new release" (get $installed "cairn/persistence")) }}
 {{- end }}
 {{- if lt (int $.Values.shards) (int (get $installed "cairn/shards")) }}
-{{- fail (printf "there can never be fewer shards: set shards to %s or more" (get $installed "cairn/shards")) }}
+{{- fail (printf "the chart does not merge shards: set shards to %s or more" (get $installed "cairn/shards")) }}
 {{- end }}
 {{- if and $.Values.restore.file (ne $.Values.restore.file (get $installed "cairn/restored")) }}
 {{- fail "this release has data already: restore into a new one" }}
