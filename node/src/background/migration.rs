@@ -139,13 +139,14 @@ impl Migrator {
     /// Runs migrations for as long as the node has a replica of the shard.
     pub async fn run(mut self) {
         let (mut last_error, mut backoff) = (String::new(), Backoff::slow());
-        let (mut tables, mut progressed_at) = (self.shards.changes(), self.executor().now());
+        let mut progressed_at = self.executor().now();
         loop {
             // Exit only when the replica stops, not when it leaves the routing table: it may be put
             // back, and no new migrator would be started.
             if self.replica().stop_reason().is_some() {
                 return;
             }
+            let version = self.shards.version();
             let migrated = self.migrate_chunk().await;
             let now = self.executor().now();
             if migrated.is_ok() {
@@ -169,7 +170,7 @@ impl Migrator {
             };
             tokio::select! {
                 biased;
-                _ = tables.changed() => {}
+                () = self.shards.wait_for_table_after(version) => {}
                 () = self.executor().sleep(pause) => {}
             }
         }

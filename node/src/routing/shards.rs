@@ -12,7 +12,7 @@ use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::{ShardMap, Unit};
 use parking_lot::RwLock;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::leader_locator::Locator;
 use super::remote_shard::RemoteShard;
@@ -234,6 +234,8 @@ struct ShardsInner {
     version: AtomicU64,
     /// Notifies blocked clients of a new table.
     changes: watch::Sender<u64>,
+    /// Notifies background tasks. Unlike `watch`, it wakes them in a deterministic order.
+    replaced: Notify,
 }
 
 impl Shards {
@@ -256,6 +258,7 @@ impl Shards {
             table: RwLock::new(Arc::new(table)),
             version: AtomicU64::new(0),
             changes: watch::Sender::new(0),
+            replaced: Notify::new(),
         }))
     }
 
@@ -284,6 +287,14 @@ impl Shards {
         while !self.is_sharded() {
             // The sender lives as long as `self`.
             let _ = changes.changed().await;
+        }
+    }
+
+    /// Returns once the table's [version](Self::version) differs from `version`.
+    pub async fn wait_for_table_after(&self, version: u64) {
+        let replaced = self.0.replaced.notified();
+        if self.version() == version {
+            replaced.await;
         }
     }
 
@@ -394,5 +405,6 @@ impl Shards {
         let version = self.0.version.fetch_add(1, Ordering::AcqRel) + 1;
         self.0.is_sharded.store(is_sharded, Ordering::Release);
         self.0.changes.send_replace(version);
+        self.0.replaced.notify_waiters();
     }
 }

@@ -40,12 +40,12 @@ impl ShardManager {
     /// Issues this node's grants and eviction requests, forever.
     pub(super) async fn share_memory(&self) {
         self.shards.wait_until_sharded().await;
-        let (first, mut tables) = (self.shards.first().replica(), self.shards.changes());
+        let first = self.shards.first().replica();
         let (mut shares, mut requested_bytes, mut spare_bytes) = (EvictionShares::default(), 0, 0);
         let [mut next_sample, mut next_broadcast, mut next_measurement] = [self.now(); 3];
         // Starts above the numbers of this node's previous process.
         for sequence in first.wall_ms().. {
-            let routers = self.shards.local();
+            let (version, routers) = (self.shards.version(), self.shards.local());
             let is_catching_up = routers.iter().any(|it| !it.replica().raft.has_caught_up());
             self.open_accounts(&routers).await;
             self.survey_evictable(&routers, &mut shares);
@@ -84,7 +84,7 @@ impl ShardManager {
             tokio::select! {
                 biased;
                 () = self.memory.changed.notified() => {}
-                _ = tables.changed() => {}
+                () = self.shards.wait_for_table_after(version) => {}
                 () = self.sleep(if is_settled { IDLE_INTERVAL } else { BROADCAST_INTERVAL }) => {}
             }
         }
