@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
-use cairn_engine::{Engine, Recency, read_shard_map};
+use cairn_engine::{Engine, read_shard_map};
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId, Term};
 use cairn_store::log::{Log, LogId, LogKind, LogOptions, Recovered};
 use cairn_store::media::{Medium, medium_in};
@@ -271,11 +271,12 @@ pub fn resume(options: &Options<'_>, pair: PoolAndLog) -> Result<Recovery, Strin
         notes: notes(&opened, &recovered),
         ..RecoverySummary::default()
     };
-    let mut engine = Engine::new(store);
+    let mut engine = match options.shard {
+        ShardId::FIRST => Engine::new(store),
+        _ => Engine::for_data_shard(store),
+    };
     if options.shard != ShardId::FIRST {
-        engine.start_without_units();
         engine.store_mut().set_memory_sharing(MemorySharing::Shared);
-        engine.set_recency(Arc::new(Recency::for_data_shard()));
     }
     let alone = options.member.is_none();
     if alone {

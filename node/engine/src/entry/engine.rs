@@ -78,6 +78,15 @@ impl Engine {
         engine
     }
 
+    /// Creates the engine of any shard but the first. It owns no units by default, and starts with
+    /// less access metadata.
+    pub fn for_data_shard(store: Store) -> Engine {
+        let mut engine =
+            Engine::from_parts(store, Arc::new(Recency::for_data_shard()), Arc::default());
+        engine.start_without_units();
+        engine
+    }
+
     /// Returns a read snapshot of this engine, valid while the pin lives. It must not apply
     /// operations.
     pub fn read_snapshot(&mut self) -> (Engine, Pin) {

@@ -163,9 +163,7 @@ impl Pool {
             new_uuid: [0; 16],
         };
         if let Ok((store, ..)) = Store::open(mem, &options) {
-            let mut engine = Engine::new(store);
-            engine.start_without_units();
-            *self.engine.write() = engine;
+            *self.engine.write() = Engine::for_data_shard(store);
         }
     }
 
