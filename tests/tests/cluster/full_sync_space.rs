@@ -115,8 +115,8 @@ fn a_pool_is_discarded_only_once_the_other_replicas_are_up() {
 #[needs(mount)]
 #[test]
 fn a_member_without_a_pool_restarts_votes_and_serves_no_empty_reads() {
-    // The snapshot does not fit even in place of the old pool.
-    let mut scene = Scene::new(10, 450);
+    // The snapshot just fails to fit in place of the old pool, which the member cannot foresee.
+    let mut scene = Scene::new(10, 310);
     scene.cluster.up(0);
     scene.await_log(DISCARDED);
     scene.await_log("more than is free");
