@@ -44,8 +44,6 @@ fn a_live_import_survives_idle_disconnects() {
 #[ignore = "slow"]
 fn transactions_scripts_and_commands_of_any_length_are_followed() {
     let scene = Fixture::new(&[]);
-    let mut moving = LiveImport::start(&scene, &["--until-caught-up"]);
-    moving.wait_for("Now following writes");
     let mut conn = scene.redis.connect();
     let value = "v".repeat(40);
     conn.queue(&["MULTI"]);
@@ -53,16 +51,19 @@ fn transactions_scripts_and_commands_of_any_length_are_followed() {
         conn.queue(&["SET", &format!("key:{n}"), &value]);
     }
     conn.queue(&["EXEC"]);
-    conn.settle(100_002);
     let script = "for n = 1, 100000 do redis.call('RPUSH', 'list', ARGV[1] .. n) end";
-    ask(&mut conn, &["EVAL", script, "0", &value]);
+    conn.queue(&["EVAL", script, "0", &value]);
     let numbers: Vec<String> = (0..300_000).map(|n| format!("{n:020}")).collect();
     let words = |head: &[&'static str]| {
         let head = head.iter().copied().chain(numbers.iter().map(String::as_str));
         head.collect::<Vec<_>>()
     };
-    ask(&mut conn, &words(&["SADD", "set"]));
-    ask(&mut conn, &words(&["HSET", "hash"]));
+    conn.queue(&words(&["SADD", "set"]));
+    conn.queue(&words(&["HSET", "hash"]));
+    // The requests are encoded first, because a pause of one second ends the import.
+    let mut moving = LiveImport::start(&scene, &["--until-caught-up"]);
+    moving.wait_for("Now following writes");
+    conn.settle(100_005);
     let (is_well, said) = moving.end();
     assert!(is_well && said.contains("0 bytes behind after"), "{said}");
     assert_eq!(assert_same(scene.redis.address(), scene.node.address()), 100_003);
