@@ -16,7 +16,7 @@ use crate::options::{Options, REPLICAS};
 /// one. Otherwise a slow shrink would stop fitting.
 const BUDGET_DIVISOR: u64 = 30;
 
-/// What clients did and saw.
+/// The clients' writes, errors and latencies.
 #[derive(Default)]
 pub(crate) struct Written {
     /// The acknowledged keys that they did not delete.

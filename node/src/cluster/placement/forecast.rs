@@ -7,7 +7,7 @@ use super::{ClusterState, balance, repair};
 /// Planning rounds. A shard moves for balance once per round, which can free space for a repair.
 const ROUNDS_MAX: usize = 16;
 
-/// What placement has yet to do.
+/// The remaining work of placement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Forecast {
     /// Total size of the replicas whose move has not started.

@@ -17,7 +17,7 @@ const FULL_PERCENT: u64 = 90;
 pub struct Advice {
     /// The problem, as a sentence.
     pub what: String,
-    /// What to do, as a sentence.
+    /// The recommended action, as a sentence.
     pub remedy: String,
     /// Whether a change that was requested cannot complete.
     pub is_blocking: bool,

@@ -22,7 +22,7 @@ pub struct Patch<'a> {
     pub steps: &'a [u8],
 }
 
-/// What a patch expects of its key, and the metadata that it sets.
+/// A patch's preconditions on its key, and the metadata that it sets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PatchHeader {
     /// The resulting value's metadata.

@@ -1,4 +1,4 @@
-//! What a shard could evict. A node compares these figures to evict as a single shard would.
+//! A shard's evictable data. A node compares these figures to evict as a single shard would.
 
 use cairn_store::{Db, StoreError};
 

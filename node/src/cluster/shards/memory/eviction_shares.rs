@@ -72,7 +72,7 @@ impl EvictionShares {
             return BTreeMap::new();
         }
         let extra_bytes = match data_bytes - excess_bytes > memory_bytes {
-            // What migrations have added is worked off in proportion to clients' writes.
+            // The excess from migrations is evicted in proportion to clients' writes.
             true => excess_bytes / 8,
             false => ahead_bytes(memory_bytes),
         };

@@ -17,7 +17,7 @@ const TOLERANCE_DIVISOR: u64 = 16;
 /// Evictions remembered per shard. A request from before the oldest one is ignored.
 const EVICTIONS_KEPT: usize = 64;
 
-/// What a shard may use on the fullest of its nodes.
+/// The memory that a shard may use on the fullest of its nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budget {
     /// The memory of the shard's smallest node.

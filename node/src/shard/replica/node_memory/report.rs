@@ -1,4 +1,4 @@
-//! What a node tells its peers about its memory.
+//! The memory report that a node sends to its peers.
 
 use std::collections::BTreeMap;
 
@@ -33,14 +33,14 @@ pub struct EvictionRequest {
     pub applied: LogIndex,
 }
 
-/// What one node offers to one of its shards.
+/// The memory that a node offers to one of its shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Grant {
     /// The memory that the node's other shards use.
     pub others_bytes: u64,
     /// How much of that can be evicted.
     pub evictable_bytes: u64,
-    /// What the shard must give back.
+    /// The eviction that the node requests.
     pub eviction: EvictionRequest,
 }
 

@@ -14,7 +14,7 @@ pub(super) struct Usage {
     pub data_bytes: u64,
     /// Content that is migrating, and counts against no limit.
     pub transit_bytes: u64,
-    /// What snapshots retain beyond the pool's headroom for its content. Other shards cannot use it.
+    /// Snapshot data beyond the pool's headroom. Other shards cannot use this memory.
     pub retained_bytes: u64,
     pub has_snapshots: bool,
     /// Whether clients can store keys in the shard.
