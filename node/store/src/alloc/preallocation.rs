@@ -65,7 +65,13 @@ impl Alloc {
         let upto = self.preallocation_target();
         let from = self.preallocation.preallocated_extents.max(self.extents());
         let reserved = match self.sparse {
-            Some(_) => self.check_margin(),
+            Some(_) => {
+                // The margin outlasts a restart or a truncation, even if it is partly used.
+                if self.preallocation.preallocated_extents == 0 {
+                    self.preallocation.preallocated_extents = upto;
+                }
+                self.check_margin()
+            }
             None if from >= upto => {
                 self.preallocation.refusal = None;
                 return;

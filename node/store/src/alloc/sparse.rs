@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 
 use super::{Alloc, SLABS_PER_CHANGE, slab_at};
 use crate::error::{Result, StoreError};
-use crate::layout::pool::{EXTENT, GROUP, RECORDS_PER_EXTENT_BYTES, SLAB, SLABS_PER_EXTENT};
+use crate::layout::pool::{
+    EXTENT, GROUP, RECORDS_PER_EXTENT_BYTES, SLAB, SLABS_PER_EXTENT, file_bytes,
+};
 
 /// With less free space, the file system counts as full. It covers a new log segment and the
 /// entries that are already committed.
@@ -61,9 +63,16 @@ impl Alloc {
     /// Keeps a pool sparse that an earlier process has left with holes: a store into one would kill
     /// the process if the file system is full.
     pub(crate) fn detect_holes(&mut self) {
-        let dense_bytes = self.extents() * (EXTENT + RECORDS_PER_EXTENT_BYTES);
-        let allocated_bytes = self.mem.media().holes().and_then(|holes| holes.allocated_bytes());
-        if allocated_bytes.is_some_and(|bytes| bytes < dense_bytes) {
+        let media = self.mem.media();
+        let Some(allocated_bytes) = media.holes().and_then(|holes| holes.allocated_bytes()) else {
+            return;
+        };
+        // Count the extents added since the last checkpoint too, or their pages would mask holes.
+        let mut extents = self.extents();
+        while file_bytes(extents + 1) <= media.len() {
+            extents += 1;
+        }
+        if allocated_bytes < extents * (EXTENT + RECORDS_PER_EXTENT_BYTES) {
             self.make_sparse();
         }
     }
@@ -145,5 +154,38 @@ impl Alloc {
         let slabs = extent * SLABS_PER_EXTENT..(extent + 1) * SLABS_PER_EXTENT;
         self.extents.get(extent as usize).is_none_or(Option::is_none)
             || self.free_slabs.range(slabs).any(|slab| !pages.allocated.contains(slab))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_protocol::ids::{LogIndex, Term};
+
+    use super::*;
+    use crate::layout::pool::extent_at;
+    use crate::pool::{PoolOptions, Store};
+
+    #[test]
+    fn growth_after_the_last_checkpoint_does_not_mask_holes() {
+        let options =
+            PoolOptions { capacity_bytes: 64 << 20, new_hash_key: [1, 2], new_uuid: [3; 16] };
+        for is_sparse in [false, true] {
+            let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+            let path = dir.path().join("pool");
+            {
+                let (mut store, mut checkpointer, _) = Store::open_file(&path, &options).unwrap();
+                (0..4).for_each(|_| store.heap.alloc.grow().unwrap());
+                store.set_applied(Term(1), LogIndex(1), 0);
+                checkpointer.checkpoint_now(&mut store).unwrap();
+                let alloc = &mut store.heap.alloc;
+                (0..4).for_each(|_| alloc.grow().unwrap());
+                if is_sparse {
+                    alloc.make_sparse();
+                    alloc.mem.media().holes().unwrap().punch(extent_at(1), 3 * EXTENT);
+                }
+            }
+            let (store, ..) = Store::open_file(&path, &options).unwrap();
+            assert_eq!(store.heap.alloc.sparse.is_some(), is_sparse);
+        }
     }
 }
