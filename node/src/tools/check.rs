@@ -120,6 +120,9 @@ fn check_pool(
         Err(error) => return Err(error.to_string()),
     };
     print_line(&format!("pool {}: {}", pool.display(), summary(&report)));
+    if with_read_only_file(pool, |store| Ok(store.is_placeholder())).unwrap_or(false) {
+        print_line(&placeholder_text(pool));
+    }
     if deep && report.problem_count == 0 {
         check_indexes_of(pool, findings)?;
     }
@@ -136,6 +139,15 @@ fn check_pool(
         ));
     }
     Ok(Some(report.applied))
+}
+
+/// Explains why an intact pool has no keys.
+pub(super) fn placeholder_text(pool: &Path) -> String {
+    format!(
+        "{} is a placeholder without keys: the pool was discarded for a full sync that has not \
+         finished; start this node in its cluster, or use another member's directory",
+        pool.display()
+    )
 }
 
 /// Verifies the indexes of an intact pool against its keys.

@@ -12,9 +12,11 @@ use std::path::{Path, PathBuf};
 use cairn_protocol::ids::{NodeId, ShardId, Term};
 use cairn_protocol::op::EntryRef as Operations;
 use cairn_store::check::check_file;
+use cairn_store::layout::pool::PLACEHOLDER;
 use cairn_store::log::{EntryRef, Log, LogError, LogId, LogKind, LogOptions, Salvage};
 use cairn_store::pool::{Superblock, SuperblockCopy, inspect_superblocks};
 
+use super::check::placeholder_text;
 use super::files::Files;
 use super::{Verdict, print_line, progress_bar};
 use crate::cluster::identity::IdentityFile;
@@ -161,6 +163,9 @@ impl Pool {
         });
         let newest = good.max_by_key(|superblock| superblock.sequence);
         let state = newest.ok_or_else(|| format!("{} has no superblock", path.display()))?;
+        if state.features & PLACEHOLDER != 0 {
+            print_line(&placeholder_text(&path));
+        }
         Ok(Pool { shard, state })
     }
 }

@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use cairn_needs::needs;
 use cairn_tests::cluster::{Cluster, call_ok, open};
 use cairn_tests::mount::Mounted;
-use cairn_tests::node::is_healthy;
+use cairn_tests::node::{binary, is_healthy};
 use cairn_tests::process::eventually;
 use cairn_tests::scratch::{Medium, Scratch};
 
@@ -122,6 +123,15 @@ fn a_member_without_a_pool_restarts_votes_and_serves_no_empty_reads() {
     scene.await_log("more than is free");
     assert_eq!(scene.stale_length(TIMEOUT), Some(VALUE_BYTES as i64));
     scene.cluster.kill9(0);
+    let dir = scene._dirs.1.at().join("data");
+    for tool in ["check", "repair"] {
+        let output =
+            Command::new(binary()).args([tool, "--dir"]).arg(&dir).output().expect("it runs");
+        assert!(
+            String::from_utf8_lossy(&output.stdout).contains("is a placeholder"),
+            "{tool}: {output:?}"
+        );
+    }
     scene.cluster.up(0);
     assert_eq!(scene.stale_length(TIMEOUT), Some(VALUE_BYTES as i64));
     call_ok(scene.cluster.node(0).address(), &["AUTH", "app", "secret"]);
