@@ -138,6 +138,8 @@ struct Discovery {
     advertised: BTreeMap<NodeId, (String, Instant)>,
     /// Why discovery failed in the last round, by address.
     failures: BTreeMap<String, String>,
+    /// Whether a cluster refused to add this node in the last round.
+    is_refused: bool,
 }
 
 /// A node's bootstrap state.
@@ -271,6 +273,7 @@ impl Bootstrap {
     pub async fn discover(&self, transport: &SharedTransport) -> Result<Identity, String> {
         let (mut logged, mut logged_at) = (self.progress(), Instant::now());
         tracing::info!("{logged}");
+        let mut has_logged_refusal = false;
         loop {
             self.run_round(transport).await?;
             let identity = self.identity();
@@ -279,10 +282,13 @@ impl Bootstrap {
                 return Ok(identity);
             }
             let progress = self.progress();
+            // Unlike a peer that is still starting, a refusal usually needs the operator.
+            let is_first_refusal = !has_logged_refusal && self.discovery.lock().is_refused;
             if progress != logged {
                 tracing::info!("{progress}");
                 (logged, logged_at) = (progress, Instant::now());
-            } else if logged_at.elapsed() > LOG_INTERVAL {
+            } else if is_first_refusal || logged_at.elapsed() > LOG_INTERVAL {
+                has_logged_refusal |= is_first_refusal;
                 tracing::warn!("{logged}{}", self.failure_details());
                 logged_at = Instant::now();
             }
@@ -527,6 +533,7 @@ impl Bootstrap {
             Ok((_, Reply::Join(joined))) => Some(joined),
             Ok(_) => None,
             Err(error) => {
+                self.discovery.lock().is_refused |= matches!(error, CallError::Refused { .. });
                 self.record_failure(
                     address,
                     format!("it refused to add this node: {}", describe_error(error)),
@@ -627,6 +634,7 @@ impl Discovery {
         self.met.retain(|_, peer| peer.at.elapsed() < silent);
         self.advertised.retain(|_, (_, at)| at.elapsed() < silent);
         self.failures.clear();
+        self.is_refused = false;
     }
 }
 
