@@ -46,6 +46,10 @@ fn parameters(cx: &Context<'_>, patterns: &[&[u8]]) -> Vec<(Vec<u8>, String)> {
         // With several shards, each pool has only a varying share of the limit.
         if name.eq_ignore_ascii_case(MAXMEMORY.as_bytes()) && !cx.shared.shards.is_sharded() {
             *value = memory.to_string();
+        } else if name.eq_ignore_ascii_case(b"repl-backlog-size") {
+            // With `--log-keep auto`, the setting is only an upper bound.
+            let share_bytes = cx.shared.first_replica().log_share_bytes();
+            *value = cx.shared.config.get().log_keep_bytes.min(share_bytes).to_string();
         }
     }
     if let Some(tenant) = cx.session.user.tenant() {

@@ -53,6 +53,11 @@ impl Replica {
         }
     }
 
+    /// Returns the log that `--log-keep auto` allows this shard, or `u64::MAX` for a numeric value.
+    pub(crate) fn log_share_bytes(&self) -> u64 {
+        self.retention.share_bytes()
+    }
+
     /// Allows purging the log up to `upto`, which the last two checkpoints no longer need.
     pub(crate) fn purge(&self, upto: LogId) {
         if self.log.is_sparse() && !self.log.lacks_spare() {

@@ -77,6 +77,11 @@ impl LogRetention {
         self.share_bytes.store(bytes, Ordering::Relaxed);
     }
 
+    /// Returns the last share that was set, or `u64::MAX`.
+    pub(super) fn share_bytes(&self) -> u64 {
+        self.share_bytes.load(Ordering::Relaxed)
+    }
+
     /// Returns the retention for absent members.
     fn keep_bytes(&self) -> u64 {
         self.keep_bytes.load(Ordering::Relaxed).min(self.share_bytes.load(Ordering::Relaxed))
