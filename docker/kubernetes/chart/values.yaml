@@ -14,8 +14,11 @@ fullnameOverride: ""
 replicas: 3
 # Data memory limit per node, such as 512mb, 4gb or 1.5Gi.
 memory: 1gb
+# Number of shards, or `auto` to follow the data and the nodes.
 # With one shard, every node holds all data. Sharding is irreversible and restricts multi-key commands.
 shards: 1
+# Databases to shard by slot besides database 0, for example [1, 2]. Also irreversible.
+shardDatabases: []
 # Replication factor when there are several shards.
 replicasPerShard: 3
 # Extra options from `cairn --help`, for example { maxmemory-policy: allkeys-lru }.
@@ -51,7 +54,7 @@ persistence:
   enabled: true
   # Empty: the default class. For persistent memory, use a class that mounts with -o dax, such as pmem-csi-sc-ext4.
   storageClass: ""
-  # At least 1.25 times `memory`, plus 256Mi, plus 12Mi per shard.
+  # At least 1.25 times `memory`, plus 256Mi, plus 12Mi per shard. `auto` counts as 32 shards.
   size: 10Gi
 
 backup:

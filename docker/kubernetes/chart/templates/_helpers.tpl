@@ -80,7 +80,9 @@ terminationMessagePolicy: FallbackToLogsOnError
 
 {{/* Says so if the volume is smaller than docs/operations/sizing.md requires. */}}
 {{- define "cairn.smallVolume" -}}
-{{- $needed := add (div (mul (include "cairn.memoryMi" .) 5) 4) 256 (mul 12 (max 1 (int .Values.shards))) }}
+{{- /* `auto` puts 10 to 20 replicas on a full node, and more during a split or after a scale-down. */}}
+{{- $shards := eq (toString .Values.shards) "auto" | ternary 32 (int .Values.shards) }}
+{{- $needed := add (div (mul (include "cairn.memoryMi" .) 5) 4) 256 (mul 12 $shards) }}
 {{- if and .Values.persistence.enabled (lt (int64 (include "cairn.toMi" .Values.persistence.size)) $needed) -}}
 persistence.size {{ .Values.persistence.size }} is too small: with memory {{ .Values.memory }}, a node needs {{ include "cairn.quantity" $needed }}
 {{- end }}

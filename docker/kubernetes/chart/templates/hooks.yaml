@@ -31,6 +31,7 @@ spec:
             - { name: NAME, value: {{ include "cairn.name" . }} }
             - { name: NODES, value: {{ quote .Values.replicas }} }
             - { name: SHARDS, value: {{ quote .Values.shards }} }
+            - { name: SHARD_DATABASES, value: {{ join " " .Values.shardDatabases | quote }} }
             - { name: REPLICAS_PER_SHARD, value: {{ min .Values.replicas .Values.replicasPerShard | quote }} }
             - { name: FORCE, value: {{ (.Values.rollout).force | default false | quote }} }
             - { name: MEMORY, value: {{ include "cairn.memory" . }} }

@@ -9,4 +9,7 @@ data:
   CAIRN_JOIN: {{ range until (int .Values.replicas) }}{{ if . }},{{ end }}{{ $name }}-{{ . }}.{{ $name }}-peers:16379{{ end }}
   CAIRN_EXPECT: {{ quote .Values.replicas }}
   CAIRN_SHARDS: {{ quote .Values.shards }}
+  {{- with .Values.shardDatabases }}
+  CAIRN_SHARD_DATABASES: {{ join "," . | quote }}
+  {{- end }}
   CAIRN_REPLICAS: {{ quote .Values.replicasPerShard }}

@@ -4,6 +4,7 @@
 {{- fail (printf "%s cannot name services and jobs: set fullnameOverride to at most 45 small letters, digits and dashes, a letter first" $name) }}
 {{- end }}
 
+{{- $isSharded := ne (toString .Values.shards) "1" }}
 {{- with .Values }}
 {{- if eq (int .replicas) 2 }}
 {{- fail "two nodes stop when either does: set replicas to 1, or to 3 or more" }}
@@ -35,11 +36,14 @@
 {{- if and .restore.file (gt (int .replicas) 1) }}
 {{- fail "each pod would restore a cluster of its own: install with replicas=1, then upgrade to more without restore" }}
 {{- end }}
-{{- if and (not .persistence.enabled) (gt (int .replicas) 1) (gt (int .shards) 1) (lt (int .replicasPerShard) 3) }}
+{{- if and (not .persistence.enabled) (gt (int .replicas) 1) $isSharded (lt (int .replicasPerShard) 3) }}
 {{- fail "without persistence each restart of a pod would lose shards: set replicasPerShard to 3 or more" }}
 {{- end }}
+{{- if and .shardDatabases (not $isSharded) }}
+{{- fail "shardDatabases needs a sharded cluster: set shards to auto, or to 2 or more" }}
+{{- end }}
 {{- range $option, $_ := .options }}
-{{- if regexMatch "^(dir|join|expect|(max)?memory|shards|replicas|(.*-)?port|(client-)?advertise|(requirepass|cluster-secret|sentinel-password)(-file)?|sentinel-master-name|tls-(cert-file|key-file|auth-clients))$" $option }}
+{{- if regexMatch "^(dir|join|expect|(max)?memory|shards|shard-databases|replicas|(.*-)?port|(client-)?advertise|(requirepass|cluster-secret|sentinel-password)(-file)?|sentinel-master-name|tls-(cert-file|key-file|auth-clients))$" $option }}
 {{- fail (printf "the chart sets options.%s itself: leave it out, and see values.yaml" $option) }}
 {{- end }}
 {{- end }}
@@ -56,8 +60,8 @@
 {{- /* Kubernetes would reject this too, but only after the hook has removed nodes. */}}
 {{- fail (printf "persistence cannot change: keep %s, or restore a backup into a new release" (get $installed "cairn/persistence")) }}
 {{- end }}
-{{- if lt (int $.Values.shards) (int (get $installed "cairn/shards")) }}
-{{- fail (printf "the chart does not merge shards: set shards to %s or more" (get $installed "cairn/shards")) }}
+{{- if and (not $isSharded) (ne (get $installed "cairn/shards" | default "1") "1") }}
+{{- fail "sharding cannot be undone: set shards to auto, or to 2 or more" }}
 {{- end }}
 {{- if and $.Values.restore.file (ne $.Values.restore.file (get $installed "cairn/restored")) }}
 {{- fail "this release has data already: restore into a new one" }}
