@@ -16,24 +16,20 @@ acknowledged=0
 killed=(node-1 node-2 node-3)
 [ "${1:-}" != --short ] || killed=(node-1)
 
-say() { printf '%4ds  %s\n' "$SECONDS" "$*"; }
-cluster() { "$repo/docker/cluster" "$@"; }
-container() { cluster ps --quiet "$1"; }
+# shellcheck source=docker/lib/compose.sh
+. "$repo/docker/lib/compose.sh"
 
 end() {
     status=$?
-    [ $status = 0 ] || { cluster logs --tail 30 || true; }
     docker rm --force "$CAIRN_PROJECT-client" "$CAIRN_PROJECT-other" >/dev/null 2>&1 || true
-    cluster down --volumes >/dev/null 2>&1 || true
+    remove_cluster $status
     docker volume rm "$CAIRN_PROJECT-restored" >/dev/null 2>&1 || true
-    rm -rf "${backups:-}" "$repo/docker/.settings-$CAIRN_PROJECT"
+    rm -rf "${backups:-}"
     docker image rm --force cairn-smoke cairn-smoke-next cairn-smoke-client >/dev/null 2>&1 || true
     exit $status
 }
 trap end EXIT
 
-# ask PORT COMMAND...: sends a command from the host.
-ask() { timeout 10 redis-cli -h "$CAIRN_HOST" -p "$1" "${@:2}"; }
 # Sends a command from a container, using the DNS name that all nodes share.
 ask_inside() { timeout 10 docker exec "$CAIRN_PROJECT-client" /redis-cli -h cairn "$@"; }
 
