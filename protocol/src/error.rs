@@ -238,7 +238,7 @@ impl WireError {
             Self::NoProto => "NOPROTO unsupported protocol version",
             Self::CrossSlot => {
                 "CROSSSLOT Keys in request don't hash to the same slot: give them a common \
-                 {tag}, or SELECT a database other than 0, each of which is on a single shard, \
+                 {tag}, or SELECT a database that is not sharded, by default any other than 0, \
                  or give the user a home there (ACL SETUSER name home=100), which its clients \
                  see as database 0"
             }

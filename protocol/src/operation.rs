@@ -17,10 +17,12 @@ pub enum Action {
         /// Whether newer snapshots may be dropped.
         drops_later: bool,
     },
-    /// Flush database 0.
-    FlushDb,
+    /// Flush a sharded database.
+    FlushDb(u8),
     /// Flush all databases.
     FlushAll,
+    /// Divide one of the databases 1 to 15 by slot.
+    ShardDatabase(u8),
 }
 
 impl Action {
@@ -33,7 +35,9 @@ impl Action {
             Action::Drop(name) => ("dk", name),
             Action::Rollback { name, drops_later: false } => ("rk", name),
             Action::Rollback { name, drops_later: true } => ("rd", name),
-            Action::FlushDb => ("fd", &[]),
+            Action::FlushDb(0) => ("fd", &[]),
+            Action::FlushDb(db) => ("fn", &[*db]),
+            Action::ShardDatabase(db) => ("sd", &[*db]),
             Action::FlushAll => ("fa", &[]),
         };
         name.iter().fold(kind.to_owned(), |mut text, byte| {
@@ -49,11 +53,14 @@ impl Action {
         let (kind, name) = text.split_at_checked(2)?;
         let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
         let name = name.as_bytes().chunks(2).map(byte).collect::<Option<Vec<u8>>>()?;
+        let db = name.first().copied().filter(|db| u64::from(*db) < crate::database::CLASSIC);
         Some(match kind {
             "ck" => Action::Create(name),
             "dk" => Action::Drop(name),
             "rk" | "rd" => Action::Rollback { name, drops_later: kind == "rd" },
-            "fd" => Action::FlushDb,
+            "fd" => Action::FlushDb(0),
+            "fn" => Action::FlushDb(db?),
+            "sd" => Action::ShardDatabase(db?),
             "fa" => Action::FlushAll,
             _ => return None,
         })
@@ -66,7 +73,8 @@ impl Action {
             Action::Create(_) => "CAIRN.SNAPSHOT CREATE",
             Action::Drop(_) => "CAIRN.SNAPSHOT DROP",
             Action::Rollback { .. } => "CAIRN.SNAPSHOT ROLLBACK",
-            Action::FlushDb => "FLUSHDB",
+            Action::FlushDb(_) => "FLUSHDB",
+            Action::ShardDatabase(_) => "CAIRN.CLUSTER SHARD-DB",
             Action::FlushAll => "FLUSHALL",
         }
     }
@@ -104,7 +112,9 @@ mod tests {
             Action::Drop(Vec::new()),
             Action::Rollback { name: name.clone(), drops_later: true },
             Action::Rollback { name, drops_later: false },
-            Action::FlushDb,
+            Action::FlushDb(0),
+            Action::FlushDb(15),
+            Action::ShardDatabase(1),
             Action::FlushAll,
         ] {
             let text = action.encode();

@@ -1,148 +1,21 @@
 //! The shard map: key ownership and replica placement.
 //!
-//! A *unit* is the granularity of migration: either a hash slot of database 0 with the database
-//! families that map to that slot, or one of the databases 1 to 15 with its family. A cluster that
-//! was never sharded has no map: its first shard owns all units.
+//! A cluster that was never sharded has no map: its first shard owns all [units](Unit).
 
 mod assignment;
+mod unit;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::{self, Write};
+use std::fmt::Write;
 
-use crate::database;
+pub use self::unit::{ShardedDatabases, Unit, UnitRange};
 use crate::ids::{NodeId, ShardId};
 use crate::operation::{Action, Committed, Operation};
-use crate::slot::{SLOTS, SlotId, slot_of};
 
-/// Number of databases (1 to 15) that each migrate as a single unit.
-const WHOLE_DATABASES: u16 = 15;
 /// The first line of an encoded map, with the format version.
 const FORMAT_HEADER: &str = "cairn-shards 1";
 /// Maximum number of shards. Each costs memory on every node that hosts one of its replicas.
 pub const SHARDS_MAX: usize = 1024;
-
-/// A migration unit: keys that always move between shards together.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Unit(u16);
-
-impl Unit {
-    /// Number of units.
-    pub const COUNT: u16 = SLOTS + WHOLE_DATABASES;
-    /// The last unit.
-    pub const LAST: Unit = Unit(Unit::COUNT - 1);
-
-    /// Returns the unit with this number, if it is in range.
-    #[must_use]
-    pub const fn new(number: u16) -> Option<Unit> {
-        if number < Unit::COUNT { Some(Unit(number)) } else { None }
-    }
-
-    /// Returns the unit of a key.
-    #[must_use]
-    pub fn of(db: u64, key: &[u8]) -> Unit {
-        Unit::of_slot(db, slot_of(key))
-    }
-
-    /// Returns the unit of a slot of a database.
-    #[must_use]
-    pub fn of_slot(db: u64, slot: SlotId) -> Unit {
-        match db {
-            0 => Unit(slot.get()),
-            db => Unit::of_family(db),
-        }
-    }
-
-    /// Returns the unit of a database's family. Database 0 itself spans all slots.
-    #[must_use]
-    pub fn of_family(db: u64) -> Unit {
-        match database::family(db) {
-            whole @ 1..database::CLASSIC => Unit(SLOTS + whole as u16 - 1),
-            _ => Unit(database::slot(db).get()),
-        }
-    }
-
-    /// Returns the unit's number.
-    #[must_use]
-    pub const fn get(self) -> u16 {
-        self.0
-    }
-
-    /// Returns the unit's database, from 0 to 15.
-    #[must_use]
-    pub const fn db(self) -> u64 {
-        if self.0 < SLOTS { 0 } else { (self.0 - SLOTS + 1) as u64 }
-    }
-
-    /// Returns the unit's slots: one for database 0, all for any other.
-    pub fn slots(self) -> impl Iterator<Item = SlotId> {
-        let (from, to) = if self.0 < SLOTS { (self.0, self.0 + 1) } else { (0, SLOTS) };
-        (from..to).filter_map(SlotId::new)
-    }
-}
-
-/// Formats as the slot number, or as `dbN`.
-impl fmt::Display for Unit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.db() {
-            0 => write!(f, "{}", self.0),
-            db => write!(f, "db{db}"),
-        }
-    }
-}
-
-/// An inclusive range of units.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct UnitRange {
-    /// The first unit.
-    pub first: Unit,
-    /// The last unit.
-    pub last: Unit,
-}
-
-impl UnitRange {
-    /// All units.
-    pub const ALL: UnitRange = UnitRange { first: Unit(0), last: Unit::LAST };
-
-    /// Returns the range `first..=last`, or `None` if it is empty or out of bounds.
-    #[must_use]
-    pub fn new(first: u16, last: u16) -> Option<UnitRange> {
-        let run = UnitRange { first: Unit::new(first)?, last: Unit::new(last)? };
-        (first <= last).then_some(run)
-    }
-
-    /// Whether the range contains `unit`.
-    #[must_use]
-    pub fn contains(self, unit: Unit) -> bool {
-        (self.first..=self.last).contains(&unit)
-    }
-
-    /// Iterates over the units.
-    pub fn units(self) -> impl Iterator<Item = Unit> {
-        (self.first.0..=self.last.0).map(Unit)
-    }
-
-    /// Returns the number of units in both ranges.
-    #[must_use]
-    pub fn overlap(self, other: UnitRange) -> u16 {
-        let (first, last) = (self.first.max(other.first), self.last.min(other.last));
-        (last.0 + 1).saturating_sub(first.0)
-    }
-
-    /// Returns the number of units.
-    #[must_use]
-    pub fn count(self) -> u16 {
-        self.last.0 - self.first.0 + 1
-    }
-}
-
-impl fmt::Display for UnitRange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.first == self.last {
-            true => write!(f, "{}", self.first),
-            false => write!(f, "{}-{}", self.first, self.last),
-        }
-    }
-}
 
 /// The target placement of a shard's replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -189,6 +62,7 @@ pub struct ShardMap {
     pub recovering: BTreeSet<ShardId>,
     /// How many times shards have been discarded.
     pub discards: u32,
+    sharded: ShardedDatabases,
     /// Sorted ranges that cover every unit exactly once.
     owned: Vec<RangeOwner>,
 }
@@ -212,6 +86,13 @@ impl ShardMap {
         &self.owned
     }
 
+    /// Returns the databases that are divided by slot.
+    #[must_use]
+    #[inline]
+    pub fn sharded(&self) -> ShardedDatabases {
+        self.sharded
+    }
+
     /// Returns the ownership of a unit. An unmapped unit belongs to the first shard.
     #[must_use]
     pub fn owner(&self, unit: Unit) -> RangeOwner {
@@ -219,7 +100,7 @@ impl ShardMap {
         let first = ShardId::FIRST;
         let nobody =
             RangeOwner { run: UnitRange { first: unit, last: unit }, shard: first, before: first };
-        self.owned.get(at).copied().unwrap_or(nobody)
+        self.owned.get(at).copied().filter(|owned| owned.run.contains(unit)).unwrap_or(nobody)
     }
 
     /// Whether any units have yet to migrate.
@@ -231,43 +112,39 @@ impl ShardMap {
     /// Returns the shards that own units of a database, including migration sources and targets.
     #[must_use]
     pub fn shards_of(&self, db: u64) -> BTreeSet<ShardId> {
-        let of_db = |owned: &&RangeOwner| match db {
-            0 => owned.run.first.db() == 0,
-            _ => owned.run.contains(Unit::of_family(db)),
-        };
+        let of_db = |owned: &&RangeOwner| owned.run.overlap(self.sharded.units_of(db)) > 0;
         self.owned.iter().filter(of_db).flat_map(|owned| [owned.shard, owned.before]).collect()
     }
 
     /// Records that these units have migrated to `shard`.
     pub fn mark_migrated(&mut self, run: UnitRange, shard: ShardId) {
-        let mut settled = Vec::with_capacity(self.owned.len() + 2);
         for owned in std::mem::take(&mut self.owned) {
-            let (first, last) = (owned.run.first.max(run.first), owned.run.last.min(run.last));
-            if owned.shard != shard || owned.before == shard || first > last {
-                settled.push(owned);
+            let is_target = owned.shard == shard && owned.before != shard;
+            let Some(done) = owned.run.intersection(run).filter(|_| is_target) else {
+                self.push(owned);
                 continue;
-            }
-            if owned.run.first < first {
-                let run = UnitRange { first: owned.run.first, last: Unit(first.0 - 1) };
-                settled.push(RangeOwner { run, ..owned });
-            }
-            settled.push(RangeOwner { run: UnitRange { first, last }, shard, before: shard });
-            if last < owned.run.last {
-                let run = UnitRange { first: Unit(last.0 + 1), last: owned.run.last };
-                settled.push(RangeOwner { run, ..owned });
-            }
+            };
+            let rest = |run| RangeOwner { run, ..owned };
+            let parts = [
+                owned.run.before(done.first).map(rest),
+                Some(RangeOwner { run: done, shard, before: shard }),
+                owned.run.after(done.last).map(rest),
+            ];
+            parts.into_iter().flatten().for_each(|part| self.push(part));
         }
-        for owned in settled {
-            match self.owned.last_mut() {
-                Some(before)
-                    if (before.shard, before.before) == (owned.shard, owned.before)
-                        && before.run.last.db() == 0
-                        && owned.run.first.db() == 0 =>
-                {
-                    before.run.last = owned.run.last;
-                }
-                _ => self.owned.push(owned),
+    }
+
+    /// Appends the next range. Slots join the previous one if possible; whole databases never do.
+    fn push(&mut self, next: RangeOwner) {
+        match self.owned.last_mut() {
+            Some(last)
+                if (last.shard, last.before) == (next.shard, next.before)
+                    && last.run.last.series() == next.run.first.series()
+                    && next.run.first.is_slot() =>
+            {
+                last.run.last = next.run.last;
             }
+            _ => self.owned.push(next),
         }
     }
 
@@ -314,8 +191,11 @@ impl ShardMap {
             let _ = writeln!(text, "discards {}", self.discards);
         }
         for RangeOwner { run, shard, before } in &self.owned {
-            let (first, last) = (run.first.0, run.last.0);
-            let _ = writeln!(text, "units {first} {last} {shard} {before}");
+            let (first, last) = (run.first.get(), run.last.get());
+            let _ = match run.first.series() {
+                0 => writeln!(text, "units {first} {last} {shard} {before}"),
+                db => writeln!(text, "slots {db} {first} {last} {shard} {before}"),
+            };
         }
         text
     }
@@ -334,15 +214,18 @@ impl ShardMap {
         for line in lines {
             map.read_line(line).ok_or_else(|| ParseMapError(line.to_owned()))?;
         }
-        let mut next = 0;
-        for owned in &map.owned {
-            if owned.run.first.0 != next {
-                return Err(ParseMapError(format!("units from {next} onward have no owner")));
+        map.sharded = map.owned.iter().map(|owned| owned.run.first.series().into()).collect();
+        let mut ranges = map.owned.iter().map(|owned| owned.run);
+        for mut rest in map.sharded.all_units().map(Some) {
+            while let Some(open @ UnitRange { first, .. }) = rest {
+                let Some(run) = ranges.next().filter(|run| run.first == first) else {
+                    return Err(ParseMapError(format!("units from {first} onward have no owner")));
+                };
+                rest = open.after(run.last);
             }
-            next = owned.run.last.0 + 1;
         }
-        if next != Unit::COUNT {
-            return Err(ParseMapError(format!("units from {next} onward have no owner")));
+        if let Some(run) = ranges.next() {
+            return Err(ParseMapError(format!("units {run} have two owners")));
         }
         Ok(map)
     }
@@ -391,10 +274,12 @@ impl ShardMap {
                 }
                 self.shards.insert(shard, placed);
             }
-            "units" => {
+            kind @ ("units" | "slots") => {
+                let series = if kind == "slots" { words.next()?.parse().ok()? } else { 0 };
                 let mut number = || words.next()?.parse::<u32>().ok();
                 let (first, last) = (number()?, number()?);
-                let run = UnitRange::new(first.try_into().ok()?, last.try_into().ok()?)?;
+                let run =
+                    UnitRange::in_series(series, first.try_into().ok()?, last.try_into().ok()?)?;
                 let (shard, before) = (ShardId(number()?), ShardId(number()?));
                 self.owned.push(RangeOwner { run, shard, before });
             }
@@ -407,6 +292,38 @@ impl ShardMap {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::slot::SLOTS;
+
+    fn unit(number: u16) -> Unit {
+        Unit::new(number).unwrap()
+    }
+
+    #[test]
+    fn a_sharded_database_follows_the_slots_of_database_0() {
+        let mut map = ShardMap::unsharded(3);
+        let settle = |map: &mut ShardMap| {
+            assert_eq!(ShardMap::decode(&map.encode()).as_ref(), Ok(&*map));
+            for owned in map.owned().to_vec() {
+                map.mark_migrated(owned.run, owned.shard);
+            }
+            for slot in UnitRange::ALL.slots() {
+                let owner = |db| map.owner(map.sharded().unit_of_slot(db, slot)).shard;
+                assert!(map.sharded().others().all(|db| owner(db) == owner(0)));
+            }
+        };
+        map.shard_database(15);
+        map.shards.extend((1..=5).map(|id| (ShardId(id), ShardPlacement::default())));
+        map.rebalance();
+        settle(&mut map);
+        let source = map.owner(Unit::of_family(7)).shard;
+        map.shard_database(7);
+        assert!(map.sharded().units_of(7).units().all(|unit| map.owner(unit).before == source));
+        settle(&mut map);
+        map.shrink_evenly(3);
+        settle(&mut map);
+        assert_eq!([0, 1, 7, 15].map(|db| map.shards_of(db).len()), [3, 1, 3, 3]);
+        assert!(ShardMap::decode(&map.encode().replacen("slots 7 0 ", "slots 7 1 ", 1)).is_err());
+    }
 
     fn with_shards(map: &mut ShardMap, ids: std::ops::RangeInclusive<u32>) {
         for id in ids {
@@ -434,9 +351,9 @@ mod tests {
     fn keys_belong_to_their_slot_or_to_their_database() {
         assert_eq!(Unit::of(0, b"foo").get(), 12182);
         assert_eq!(Unit::of(0, b"{foo}1"), Unit::of(0, b"foo"));
-        assert_eq!((Unit::of(1, b"a"), Unit::of(15, b"b")), (Unit(SLOTS), Unit::LAST));
-        assert_eq!((Unit(5).slots().count(), Unit::LAST.slots().count()), (1, 16384));
-        assert_eq!((Unit(5).to_string(), Unit::LAST.to_string()), ("5".into(), "db15".into()));
+        assert_eq!((Unit::of(1, b"a"), Unit::of(15, b"b")), (unit(SLOTS), Unit::LAST));
+        assert_eq!((unit(5).slots().count(), Unit::LAST.slots().count()), (1, 16384));
+        assert_eq!((unit(5).to_string(), Unit::LAST.to_string()), ("5".into(), "db15".into()));
     }
 
     /// Rebalancing moves units only to shards with higher ids. The migrator relies on this to
@@ -486,7 +403,7 @@ mod tests {
         map.rebalance();
         assert!(map.is_migrating());
         assert_eq!(
-            map.owner(Unit(0)),
+            map.owner(unit(0)),
             RangeOwner {
                 run: UnitRange::new(0, 1023).unwrap(),
                 shard: ShardId(1),
@@ -520,12 +437,12 @@ mod tests {
         with_shards(&mut map, 1..=2);
         map.rebalance();
         map.mark_migrated(UnitRange::new(10, 20).unwrap(), ShardId(1));
-        let owner = |number| map.owner(Unit(number));
+        let owner = |number| map.owner(unit(number));
         assert_eq!((owner(9).before, owner(10).before), (ShardId(0), ShardId(1)));
         assert_eq!((owner(20).before, owner(21).before), (ShardId(1), ShardId(0)));
         // Only the target shard can complete a migration.
         map.mark_migrated(UnitRange::new(30, 40).unwrap(), ShardId(2));
-        assert_eq!(map.owner(Unit(35)).before, ShardId(0));
+        assert_eq!(map.owner(unit(35)).before, ShardId(0));
     }
 
     #[test]

@@ -72,7 +72,7 @@ pub use keyspace::imported_accesses::append_accesses;
 pub use keyspace::key_counts::KeyCounts;
 pub use keyspace::ownership::{
     UnitState, Units, UnitsChange, covers_database, cross_shard_error, databases_in, encode_put,
-    encode_units,
+    encode_units, is_shardable,
 };
 pub use keyspace::prefetch::{
     Member, PREFETCH_WINDOW, Prefetch, fetch_members, first_key, member_of, prefetch_across_shards,

@@ -6,13 +6,13 @@
 //! new leader finds released but unfinished units in the shard's state and resumes;
 //! [`cairn_engine::UnitsChange`] has the safety argument.
 //!
-//! The indexes of database 0 span shards. A shard receives their definitions once, with the first
-//! slot that the map assigns to it, and accepts no other slot before that. Client commands then
-//! keep them current ([`cairn_engine::Redefinition`]).
+//! The indexes of a sharded database span shards. A shard receives their definitions once, with the
+//! first slot that the map assigns to it, and accepts no other slot of that database before. Client
+//! commands then keep them current ([`cairn_engine::Redefinition`]).
 
-use std::collections::BTreeSet;
 mod lost_units;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,14 +27,13 @@ use cairn_protocol::ids::{ShardId, Term};
 use cairn_protocol::op::{encode_op, op_chunks, operations};
 use cairn_protocol::resp::frame::{elements, reply_end};
 use cairn_protocol::resp::{Argv, Proto};
-use cairn_protocol::slot_map::{ShardMap, Unit, UnitRange};
+use cairn_protocol::slot_map::{RangeOwner, ShardMap, ShardedDatabases, UnitRange};
 use cairn_protocol::{Cause, WireError};
 use cairn_store::{Db, View};
 use futures_util::future::join;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{Receiver, channel};
 
-use super::migration_space::{self, Obstacle};
 use crate::ops::backoff::Backoff;
 use crate::ops::metrics::{Metrics, ThreadMetrics as Stats};
 use crate::raft::runtime::Executor;
@@ -45,6 +44,7 @@ use crate::routing::{ShardRoute, Shards, large_write_staging};
 use crate::shard::batch::{Submission, error_code};
 use crate::shard::pinned_read::PinnedRoot;
 use crate::shard::replica::Replica;
+use crate::shard::replica::node_memory::migration_space::{self, Obstacle};
 use crate::shard::replica::node_memory::reserve_bytes;
 
 /// Interval between checks for pending migrations.
@@ -53,8 +53,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A migration is reported as blocked once it has failed for this long.
 const BLOCKED_AFTER: Duration = Duration::from_secs(2);
-/// Maximum size of a chunk: the units that migrate in one step. Databases other than 0 always
-/// migrate whole.
+/// Maximum size of a chunk: the units that migrate in one step. A single unit can exceed it.
 const CHUNK_BYTES: u64 = 8 << 20;
 /// Minimum chunk size. Chunks shrink when space is low, because a chunk occupies both shards until
 /// it has migrated.
@@ -92,7 +91,7 @@ impl MigrationBatch {
 }
 
 /// When a run (a range of units) may migrate, given that the target must receive its first slot of
-/// database 0 before any other slot.
+/// a database before the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RunOrder {
     /// The run contains the first slot, and carries the index definitions.
@@ -111,6 +110,8 @@ pub struct Migrator {
     metrics: Arc<Metrics>,
     /// Targets that already have the shared scripts and settings.
     prepared_targets: Vec<ShardId>,
+    /// The sharded databases that each target was told about.
+    announced: BTreeMap<ShardId, ShardedDatabases>,
     /// The map revision and unit states for which there was nothing to migrate.
     settled: Option<(u64, Arc<Units>)>,
     /// Current chunk size.
@@ -130,6 +131,7 @@ impl Migrator {
             stats,
             metrics,
             prepared_targets,
+            announced: BTreeMap::new(),
             settled: None,
             sends_patches: false,
             chunk_bytes,
@@ -211,17 +213,18 @@ impl Migrator {
         if self.settled.as_ref().is_some_and(is_same) {
             return Ok(false);
         }
-        // Units only go to newer shards, which have higher numbers. A map that names an older one is
-        // out of date: this node's replica of the first shard may lag.
+        // Units go to newer shards, which have higher numbers. A map that names an older one is out
+        // of date, unless a database has just been sharded. That case is confirmed below.
         let own = self.replica().shard();
-        let ranges = table.map.owned().iter().filter(|owned| owned.shard > own);
+        let is_outgoing = |it: &&RangeOwner| {
+            it.shard > own || it.shard < own && it.before == own && it.run.first.series() > 0
+        };
         let mut leaving = Vec::new();
-        for owned in ranges {
+        for owned in table.map.owned().iter().filter(is_outgoing) {
             let held = units.runs().filter(|(_, state)| *state == UnitState::Owned);
-            leaving.extend(held.filter_map(|(run, _)| {
-                let (first, last) = (run.first.max(owned.run.first), run.last.min(owned.run.last));
-                Some((UnitRange::new(first.get(), last.get())?, owned.shard))
-            }));
+            leaving.extend(
+                held.filter_map(|(run, _)| run.intersection(owned.run).zip(Some(owned.shard))),
+            );
         }
         if leaving.is_empty() {
             self.settled = Some((revision, units));
@@ -230,12 +233,48 @@ impl Migrator {
         if !self.replica().read().store().snapshots().is_ok_and(|all| all.is_empty()) {
             return Err("snapshots block the migration: drop them".to_owned());
         }
+        // Tell all targets now, since they already get the commands on whole databases.
+        for (_, to) in &leaving {
+            self.announce_databases(&table.map, *to).await?;
+        }
         let Some((run, to, arrival)) = self.next_chunk(&table.map, leaving).await? else {
             return Ok(false);
         };
+        if to < own && !self.is_current(&table.map).await {
+            return Ok(false);
+        }
         let moved = self.migrate_live(run, to, arrival).await;
         self.chunk_bytes = next_chunk_bytes(self.chunk_bytes, moved.as_ref().err());
         moved.map(|()| true)
+    }
+
+    /// Tells a target which databases are sharded.
+    async fn announce_databases(&mut self, map: &ShardMap, to: ShardId) -> Result<(), String> {
+        let sharded = map.sharded().union(self.replica().read().units().sharded());
+        if self.announced.get(&to).copied().unwrap_or_default() != sharded {
+            let change = UnitsChange::ShardDatabases(sharded);
+            self.change_ownership(&self.route(to)?, change, UnitRange::ALL, 0).await?;
+            self.announced.insert(to, sharded);
+        }
+        Ok(())
+    }
+
+    /// Sends a new target the shared scripts and settings, once.
+    async fn prepare_target(&mut self, route: &ShardRoute) -> Result<(), String> {
+        let to = route.shard();
+        // A target that has had keys all along gets clients' changes, which a copy could undo.
+        let is_live = self.shards.table().map.owned().iter().any(|owned| owned.before == to);
+        if !is_live && !self.prepared_targets.contains(&to) {
+            self.send_settings(route).await?;
+            self.prepared_targets.push(to);
+        }
+        Ok(())
+    }
+
+    /// Whether a linearizable read of the map finds the same ownership as in `map`.
+    async fn is_current(&self, map: &ShardMap) -> bool {
+        let current = self.shards.read_map(&self.stats).await.flatten();
+        current.is_some_and(|current| current.owned() == map.owned())
     }
 
     /// Returns the first chunk of the `leaving` ranges that can start now, and its target shard.
@@ -245,7 +284,7 @@ impl Migrator {
         map: &ShardMap,
         leaving: Vec<(UnitRange, ShardId)>,
     ) -> Result<Option<(UnitRange, ShardId, RunOrder)>, String> {
-        let Some(budget) = self.replica().memory().and_then(|memory| memory.budget()) else {
+        let Some(budget) = self.replica().budget() else {
             return Ok(None);
         };
         // All sources may have a chunk in transit on the same node.
@@ -267,8 +306,7 @@ impl Migrator {
                         blocked.get_or_insert(format!(
                             "{run} cannot migrate to shard {to}, because {reason}"
                         ));
-                        rest = UnitRange::new(run.last.get() + 1, range.last.get())
-                            .filter(|_| is_oversized);
+                        rest = range.after(run.last).filter(|_| is_oversized);
                     }
                 }
             }
@@ -280,9 +318,10 @@ impl Migrator {
     fn first_chunk(&self, range: UnitRange, max_bytes: u64) -> UnitRange {
         let (weight, engine) = (self.weight(), self.replica().read());
         let (view, mut bytes) = (engine.store().view(), 0);
-        let slots = range.units().take(usize::from(CHUNK_UNITS)).filter(|unit| unit.db() == 0);
+        let slots = range.units().take(usize::from(CHUNK_UNITS)).filter(|unit| unit.is_slot());
         let fitting = slots.take_while(|&unit| {
-            bytes += unit.slots().map(|slot| view.slot_bytes(Db(0), slot) * weight).sum::<u64>();
+            bytes +=
+                unit.slots().map(|slot| view.slot_bytes(Db(unit.db()), slot) * weight).sum::<u64>();
             let families =
                 databases_in(&view, UnitRange { first: unit, last: unit }).unwrap_or_default();
             bytes += families
@@ -333,12 +372,7 @@ impl Migrator {
         arrival: RunOrder,
     ) -> Result<(), String> {
         let (route, term) = (self.route(to)?, self.replica().term());
-        // A target that has had keys all along gets clients' changes, which a copy could undo.
-        let is_live = self.shards.table().map.owned().iter().any(|owned| owned.before == to);
-        if !is_live && !self.prepared_targets.contains(&to) {
-            self.send_settings(&route).await?;
-            self.prepared_targets.push(to);
-        }
+        self.prepare_target(&route).await?;
         let attempt = self.executor().seeds().next_seed();
         if self.change_ownership(&route, UnitsChange::BeginImport(attempt), run, 0).await? == 0 {
             let definitions = match arrival {
@@ -358,7 +392,7 @@ impl Migrator {
             self.release(run, to).await?;
             // If the definitions changed meanwhile, resend them and copy everything again.
             let before = before.filter(|_| {
-                definitions.is_none_or(|definitions| definitions == self.definitions())
+                definitions.is_none_or(|definitions| definitions == self.definitions(run))
             });
             self.transfer_released(run, to, before.map(|before| (attempt, before, term))).await?;
             let gap = self.executor().now() - start;
@@ -438,8 +472,9 @@ impl Migrator {
         let deadlines = {
             let engine = self.replica().read();
             let view = engine.store().view();
-            let slots = run.units().filter(|unit| unit.db() == 0).flat_map(Unit::slots);
-            slots.map(|slot| view.slot_load(Db(0), slot).map_or(0, |(count, _)| count)).sum()
+            run.slots()
+                .map(|slot| view.slot_load(Db(run.first.db()), slot).map_or(0, |(count, _)| count))
+                .sum()
         };
         self.change_ownership(&own, UnitsChange::Clear, run, deadlines).await.map(drop)
     }
@@ -617,17 +652,22 @@ impl Migrator {
         first_error(&reply).map_or(Ok(()), Err)
     }
 
-    /// Determines whether `run` contains the target shard's first slot of database 0.
+    /// Determines whether `run` contains the target shard's first slot of its database.
     async fn run_order(&self, route: &ShardRoute, run: UnitRange) -> Result<RunOrder, String> {
-        let to = route.shard();
-        let first = self.shards.table().map.owned().iter().copied().find(|it| it.shard == to);
-        let first = first.filter(|first| first.before != to && run.first.db() == 0);
+        let (to, table) = (route.shard(), self.shards.table());
+        let is_assigned =
+            |it: &&RangeOwner| it.shard == to && it.run.first.series() == run.first.series();
+        if !table.map.sharded().contains(run.first.series().into()) {
+            return Err("this node's shard map is out of date".to_owned());
+        }
+        let first = table.map.owned().iter().find(is_assigned);
+        let first = first.filter(|first| first.before != to && run.first.is_slot());
         // Builds without search have no index definitions and do not support the request.
         let has_search = self.replica().supports(Rule::Search);
         let Some(first) = first.filter(|_| has_search) else { return Ok(RunOrder::Later) };
         let request = IndexSurvey::request_args(b"");
         let words: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
-        let reply = self.read(route, CommandId::InternalSearch, &words).await?;
+        let reply = self.read(route, run.first.db(), CommandId::InternalSearch, &words).await?;
         let survey =
             IndexSurvey::read(&reply).ok_or_else(|| first_error(&reply).unwrap_or_default())?;
         Ok(match survey.has_keys() {
@@ -637,10 +677,11 @@ impl Migrator {
         })
     }
 
-    /// Runs a read command on a shard's database 0 and returns the reply.
+    /// Runs a read command on a shard and returns the reply.
     async fn read(
         &self,
         route: &ShardRoute,
+        db: u64,
         command: CommandId,
         words: &[&[u8]],
     ) -> Result<Vec<u8>, String> {
@@ -648,37 +689,37 @@ impl Migrator {
             shards: &self.shards,
             stats: &self.stats,
             session: 0,
-            db: 0,
+            db,
             proto: Proto::Resp2,
             touch: Touch::Peek,
             allows_stale: false,
             only_locally_led: false,
             once: None,
         };
-        let response =
-            fanout.ask(route, |batch| batch.push_read(command.spec(), 0, Argv::from(words), false));
+        let response = fanout
+            .ask(route, |batch| batch.push_read(command.spec(), db, Argv::from(words), false));
         Ok(response.await.map_err(|_| format!("shard {} does not answer", route.shard()))?.reply)
     }
 
-    fn definitions(&self) -> Definitions {
-        Definitions::of(&self.replica().read().store().view(), Db(0))
+    fn definitions(&self, run: UnitRange) -> Definitions {
+        Definitions::of(&self.replica().read().store().view(), Db(run.first.db()))
     }
 
-    /// Sends the index definitions of database 0 to a shard without slots, replacing any leftovers.
-    /// Returns them.
+    /// Sends the index definitions of the run's database to a shard without slots of it, replacing
+    /// any leftovers. Returns them.
     async fn send_definitions(
         &self,
         route: &ShardRoute,
         attempt: u64,
         run: UnitRange,
     ) -> Result<Definitions, String> {
-        let listed = self.read(route, CommandId::FtList, &[b"FT._LIST"]).await?;
+        let listed = self.read(route, run.first.db(), CommandId::FtList, &[b"FT._LIST"]).await?;
         let leftovers =
             bulks_in(&listed).ok_or_else(|| first_error(&listed).unwrap_or_default())?;
-        let definitions = self.definitions();
+        let definitions = self.definitions(run);
         let sent = definitions.clone();
         self.stream_operations(route, attempt, run, false, move |bodies| {
-            sent.encode(Db(0), &leftovers, bodies)
+            sent.encode(Db(run.first.db()), &leftovers, bodies)
         })
         .await?;
         Ok(definitions)

@@ -11,6 +11,5 @@ pub mod home_databases;
 pub mod indexing;
 pub mod maintenance;
 pub mod migration;
-mod migration_space;
 pub mod snapshot_space_usage;
 mod stale_database_names;

@@ -521,6 +521,7 @@ fn build_shard_manager(
         replicas: settings.replicas,
         shards: settings.shards.unwrap_or(1),
         auto_shards: settings.shards.is_none(),
+        sharded_databases: settings.sharded_databases,
         discards_lost_shards: settings.discards_lost_shards,
         is_new,
         has_password: (!settings.requirepass.is_empty()).into(),

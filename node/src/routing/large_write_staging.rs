@@ -195,7 +195,7 @@ fn check_fits(
     let Some(replica) = replica else { return Ok(()) };
     let engine = replica.read_data();
     // The logged limit of an idle shard may be out of date.
-    let budget = replica.memory().and_then(|memory| memory.budget());
+    let budget = replica.budget();
     let max_bytes = budget.map(|it| it.node_bytes).or(engine.store().content_bytes_max());
     let fits = max_bytes.is_none_or(|max_bytes| len_bytes as u64 <= max_bytes);
     if fits { Ok(()) } else { Err(WireError::OutOfMemory) }

@@ -8,6 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use bytes::Bytes;
+use cairn_engine::decode_shard_map;
+use cairn_engine::system_records::SHARD_MAP;
+use cairn_protocol::command::CommandId;
+use cairn_protocol::database::CLASSIC;
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::{ShardMap, Unit};
@@ -17,6 +21,7 @@ use tokio::sync::{Notify, watch};
 use super::leader_locator::Locator;
 use super::remote_shard::RemoteShard;
 use super::router::{Router, UnknownOutcome};
+use super::shard_client::ShardClient;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::shard::batch::{Submission, Ticket};
 use crate::shard::recovery::STANDALONE_NODE;
@@ -154,8 +159,8 @@ pub struct RoutingTable {
     routes: BTreeMap<ShardId, ShardRoute>,
     /// Each shard's remote route, shared by all versions of the table.
     remotes: BTreeMap<ShardId, Arc<RemoteShard>>,
-    /// The last known owner of each unit.
-    holders: Box<[AtomicU32]>,
+    /// The last known owner of each unit, by series and number.
+    holders: [Vec<AtomicU32>; CLASSIC as usize],
 }
 
 /// The preferred and the remote routes of all shards.
@@ -167,21 +172,32 @@ impl RoutingTable {
         (routes, remotes): Routes,
         before: Option<&RoutingTable>,
     ) -> RoutingTable {
-        let holder = |unit: Unit| {
-            let owned = map.owner(unit);
-            let known = before.map(|before| before.holder(unit));
-            // Assume that a migrating unit is still at its source.
-            let holder = known.filter(|known| [owned.shard, owned.before].contains(known));
-            AtomicU32::new(holder.unwrap_or(owned.before).0)
-        };
-        let holders = (0..Unit::COUNT).filter_map(Unit::new).map(holder).collect();
+        let mut holders: [Vec<_>; CLASSIC as usize] = Default::default();
+        for owned in map.owned() {
+            holders[usize::from(owned.run.first.series())].extend(owned.run.units().map(|unit| {
+                // Assume that a migrating unit is still at its source.
+                let has_arrived = before.is_some_and(|before| before.holder(unit) == owned.shard);
+                AtomicU32::new(if has_arrived { owned.shard.0 } else { owned.before.0 })
+            }));
+        }
         RoutingTable { is_moving: map.is_migrating(), map, routes, remotes, holders }
+    }
+
+    #[inline]
+    fn holder_cell(&self, unit: Unit) -> Option<&AtomicU32> {
+        self.holders.get(usize::from(unit.series()))?.get(usize::from(unit.get()))
+    }
+
+    /// Returns the unit of a key.
+    #[inline]
+    pub fn unit_of(&self, db: u64, key: &[u8]) -> Unit {
+        self.map.sharded().unit_of(db, key)
     }
 
     /// Returns the shard that owns a unit. The result may be slightly stale.
     #[inline]
     pub fn holder(&self, unit: Unit) -> ShardId {
-        let holder = self.holders.get(usize::from(unit.get()));
+        let holder = self.holder_cell(unit);
         ShardId(holder.map_or(0, |holder| holder.load(Ordering::Relaxed)))
     }
 
@@ -210,7 +226,7 @@ impl RoutingTable {
     pub fn record_misroute(&self, unit: Unit, shard: ShardId) {
         let owned = self.map.owner(unit);
         let other = if owned.shard == shard { owned.before } else { owned.shard };
-        if let Some(holder) = self.holders.get(usize::from(unit.get())) {
+        if let Some(holder) = self.holder_cell(unit) {
             holder.store(other.0, Ordering::Relaxed);
         }
     }
@@ -368,6 +384,15 @@ impl Shards {
     /// Whether this node has a replica of every shard.
     pub fn are_all_local(&self) -> bool {
         !self.is_sharded() || self.table().routes().all(|route| route.replica().is_some())
+    }
+
+    /// Reads the shard map, if there is one, linearizably. Returns `None` if the first shard does
+    /// not answer.
+    pub async fn read_map(&self, stats: &Stats) -> Option<Option<ShardMap>> {
+        let mut submission = Submission::new();
+        let mut client = ShardClient::new(self.first(), 0, stats, &mut submission);
+        let replies = client.read_hidden(CommandId::Get, &[&[SHARD_MAP]]).await?;
+        Some(replies[0].as_bytes().and_then(decode_shard_map))
     }
 
     /// Adopts a committed shard map.

@@ -7,7 +7,7 @@ use cairn_protocol::command::spec::{AnsweredBy, Merge, Shards, Space};
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::resp::Argv;
-use cairn_protocol::slot_map::Unit;
+use cairn_protocol::slot_map::{ShardedDatabases, Unit};
 
 /// Where a command is to be executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,13 +30,18 @@ pub enum Target {
 ///
 /// # Errors
 /// The error reply, if the request spans shards and cannot be split.
-pub fn of(spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<Target, WireError> {
+pub fn of(
+    sharded: ShardedDatabases,
+    spec: &'static Spec,
+    db: u64,
+    argv: Argv<'_>,
+) -> Result<Target, WireError> {
     let (first, is_one) = match only_key(spec, argv) {
-        Some(key) => (Unit::of(db, key), true),
+        Some(key) => (sharded.unit_of(db, key), true),
         None => {
-            let mut units = keys_of(spec, argv).map(|at| Unit::of(db, &argv[at]));
-            // A keyless command in database 0 can run on any shard.
-            let first = units.next().unwrap_or_else(|| Unit::of(db, b""));
+            let mut units = keys_of(spec, argv).map(|at| sharded.unit_of(db, &argv[at]));
+            // A keyless command in a sharded database can run on any shard.
+            let first = units.next().unwrap_or_else(|| sharded.unit_of(db, b""));
             (first, units.all(|unit| unit == first))
         }
     };
@@ -50,7 +55,7 @@ pub fn of(spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<Target, WireEr
             Ok(Target::All(Merge::First))
         }
         Shards::One => {
-            if let Some(refusal) = cross_shard_error(spec, db, argv) {
+            if let Some(refusal) = cross_shard_error(sharded, spec, db, argv) {
                 return Err(refusal);
             }
             if is_one { Ok(Target::Unit(first)) } else { Err(WireError::CrossSlot) }
@@ -61,7 +66,7 @@ pub fn of(spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<Target, WireEr
         Shards::All(_) if spec.answered_by == AnsweredBy::Server => Ok(Target::Node),
         Shards::All(merge) if spec.space == Space::All => Ok(Target::All(merge)),
         Shards::All(merge) if spec.id == CommandId::DbList => Ok(Target::Database(merge)),
-        Shards::All(_) if db > 0 => Ok(Target::Unit(first)),
+        Shards::All(_) if !sharded.contains(db) => Ok(Target::Unit(first)),
         Shards::All(merge) => Ok(Target::Database(merge)),
         Shards::AllAtomically => Ok(Target::AllAtomically),
         Shards::Refused => Err(spans_shards_error(spec)),
@@ -80,10 +85,10 @@ fn spans_shards_error(spec: &Spec) -> WireError {
 ///
 /// # Errors
 /// The error reply, if its keys span units or it contains a multi-shard command.
-pub fn of_transaction(ops: &[u8]) -> Result<Option<Unit>, WireError> {
+pub fn of_transaction(sharded: ShardedDatabases, ops: &[u8]) -> Result<Option<Unit>, WireError> {
     let mut found = None;
     for op in operations(ops).flatten() {
-        match of_operation(&op)? {
+        match of_operation(sharded, &op)? {
             Target::Unit(unit) if found.is_none_or(|found| found == unit) => found = Some(unit),
             Target::Node => {}
             Target::Unit(_) => return Err(WireError::CrossSlot),
@@ -100,17 +105,17 @@ pub fn of_transaction(ops: &[u8]) -> Result<Option<Unit>, WireError> {
 ///
 /// # Errors
 /// See [`of`].
-pub fn of_operation(op: &OpRef<'_>) -> Result<Target, WireError> {
+pub fn of_operation(sharded: ShardedDatabases, op: &OpRef<'_>) -> Result<Target, WireError> {
     match op.command {
         CommandId::InternalAs => {
             let script = operations(op.argv().get(2).unwrap_or_default()).flatten().next();
-            script.map_or(Ok(Target::Node), |script| of_operation(&script))
+            script.map_or(Ok(Target::Node), |script| of_operation(sharded, &script))
         }
         CommandId::InternalExec => {
-            let unit = of_transaction(op.argv().get(1).unwrap_or_default())?;
+            let unit = of_transaction(sharded, op.argv().get(1).unwrap_or_default())?;
             Ok(unit.map_or(Target::Node, Target::Unit))
         }
-        _ => of(op.command.spec(), op.db, op.argv()),
+        _ => of(sharded, op.command.spec(), op.db, op.argv()),
     }
 }
 
@@ -123,7 +128,7 @@ mod tests {
     fn target(db: u64, command: &str) -> Result<Target, String> {
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let argv = Argv::from(&words[..]);
-        let found = of(resolve(argv).expect("a command"), db, argv);
+        let found = of([5].into_iter().collect(), resolve(argv).expect("a command"), db, argv);
         found.map_err(|error| error.text().split(' ').next().unwrap_or_default().to_owned())
     }
 
@@ -147,6 +152,10 @@ mod tests {
             (0, "MIGRATE h 7  0 5 KEYS a b", crosses.clone()),
             (3, "RENAME a b", whole.clone()),
             (3, "MGET a b", whole.clone()),
+            (5, "RENAME a b", crosses.clone()),
+            (5, "MGET a b", Ok(Target::Keys(Merge::ByKey))),
+            (5, "FLUSHDB", Ok(Target::Database(Merge::Ok))),
+            (5, "CAIRN.DB SNAPSHOT s", refused.clone()),
             (3, "MOVE a 3", whole.clone()),
             (3, "MOVE a 4", refused.clone()),
             (3, "COPY a b DB 4", refused.clone()),

@@ -127,7 +127,7 @@ impl TenantPermit {
         replica.wait_for_data().await;
         let engine = replica.read_data();
         submission.batch().assess_index_cost(&engine);
-        let budget = replica.memory().and_then(|memory| memory.budget());
+        let budget = replica.budget();
         if engine.is_above_share(Db(tenant), budget.map(|it| it.tenant_share_bytes)) {
             submission.batch().bar_growth();
         }

@@ -37,8 +37,8 @@ pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
     if args.order[0] == "rebalance" {
         return await_rebalance(&mut node);
     }
-    if args.order[0] == "shards" {
-        confirm_sharding(&status(&mut node)?, args.is_confirmed)?;
+    if matches!(&*args.order[0], "shards" | "shard-db") {
+        confirm_sharding(&status(&mut node)?, args)?;
     }
     let words = std::iter::once("CAIRN.CLUSTER").chain(args.order.iter().map(String::as_str));
     let words: Vec<&[u8]> = words.map(str::as_bytes).collect();
@@ -48,7 +48,8 @@ pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
         done = text;
     }
     match &args.order[..] {
-        [order, count] if order == "shards" => {
+        [order, db] if order == "shard-db" => await_database(&mut node, db),
+        [order, count, ..] if order == "shards" => {
             // The reply to `auto` has the count if it changes.
             let chosen = done.split_once("resharding to ").and_then(|(_, it)| it.split(' ').next());
             chosen
@@ -66,11 +67,22 @@ pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
     }
 }
 
-/// Names the recent commands that sharding would reject, and asks at a terminal whether to proceed.
-fn confirm_sharding(status: &Value, is_confirmed: bool) -> Result<(), String> {
-    let Some(warning) = cross_slot_warning(status) else { return Ok(()) };
-    eprint_line(&warning);
-    if is_confirmed || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+/// Names the commands that sharding would reject, and asks at a terminal whether to proceed.
+fn confirm_sharding(status: &Value, args: &ClusterArgs) -> Result<(), String> {
+    let databases = args.order.iter().skip(if args.order[0] == "shards" { 3 } else { 1 });
+    let warnings = databases.map(|db| {
+        format!(
+            "In database {db}, transactions, scripts and most multi-key commands will need keys \
+             with a common {{tag}}, and CAIRN.DB will be unavailable."
+        )
+    });
+    let warnings: Vec<String> = cross_slot_warning(status).into_iter().chain(warnings).collect();
+    warnings.iter().for_each(|warning| eprint_line(warning));
+    if warnings.is_empty()
+        || args.is_confirmed
+        || !io::stdin().is_terminal()
+        || !io::stderr().is_terminal()
+    {
         return Ok(());
     }
     eprint_line("Sharding cannot be undone. Shard the data anyway? [y/N]");
@@ -89,7 +101,7 @@ fn cross_slot_warning(status: &Value) -> Option<String> {
         format!(
             "Clients recently sent commands that span slots or databases, which fail once the \
              data is sharded: {}. Give their keys a common {{tag}}, or keep them in one database \
-             other than 0.",
+             that is not sharded.",
             names.join(", ")
         )
     })
@@ -130,19 +142,39 @@ fn await_resharding(node: &mut Client, count: usize) -> Result<(), String> {
     Ok(())
 }
 
-/// Waits until the slots of the discarded shards are served again.
-fn await_replacement(node: &mut Client, lost: &[String]) -> Result<(), String> {
+/// Shows progress until the status `has_change` and no keys are migrating.
+fn await_migration(
+    node: &mut Client,
+    has_change: impl Fn(&Value) -> bool,
+    done: &str,
+) -> Result<(), String> {
     let mut progress = Progress::new();
-    let is_lost = |shard: &Value| lost.contains(&shard["shard"].to_string());
     loop {
         let status = status(node)?;
-        if status["is_moving"] == false && !items(&status["shards"]).iter().any(is_lost) {
+        if status["is_moving"] == false && has_change(&status) {
             break;
         }
         progress.show_and_wait(&status)?;
     }
-    progress.finish("the slots are available again");
+    progress.finish(done);
     Ok(())
+}
+
+/// Waits until the slots of the discarded shards are served again.
+fn await_replacement(node: &mut Client, lost: &[String]) -> Result<(), String> {
+    let is_lost = |shard: &Value| lost.contains(&shard["shard"].to_string());
+    let are_replaced = |status: &Value| !items(&status["shards"]).iter().any(is_lost);
+    await_migration(node, are_replaced, "the slots are available again")
+}
+
+/// Waits until the keys of a newly sharded database are in place.
+fn await_database(node: &mut Client, db: &str) -> Result<(), String> {
+    let is_sharded = |status: &Value| sharded_databases(status).iter().any(|it| it == db);
+    await_migration(node, is_sharded, &format!("database {db} is sharded"))
+}
+
+fn sharded_databases(status: &Value) -> Vec<String> {
+    items(&status["sharded_databases"]).iter().map(Value::to_string).collect()
 }
 
 /// Shows progress until a node has no replicas except that of the first shard, which every node
@@ -274,6 +306,9 @@ fn text(status: &Value) -> String {
     }
     if let Some(operation) = status["operation"].as_str() {
         let _ = writeln!(out, "An operation on all shards is under way: {operation}.");
+    }
+    if let databases @ [_, ..] = &sharded_databases(status)[..] {
+        let _ = writeln!(out, "Sharded databases: 0, {}.", databases.join(", "));
     }
     if status["is_auto"] == true {
         out.push_str("The number of shards follows the data.\n");

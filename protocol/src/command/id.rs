@@ -894,6 +894,8 @@ command_ids! {
     LayoutHelp = 737,
     /// `CAIRN.CLUSTER DISCARD`
     LayoutDiscard = 738,
+    /// `CAIRN.CLUSTER SHARD-DB`
+    LayoutShardDb = 739,
     /// `CAIRN.BACKUP`
     Backup = 720,
     /// `CAIRN.BACKUP BEGIN`

@@ -1,7 +1,8 @@
 //! Assigns units to shards.
 //!
 //! Units only ever go to shards with higher ids, by which a migration source recognizes a stale
-//! map. The shard with the highest id is therefore never emptied, and no id is reused.
+//! map. The shard with the highest id is therefore never emptied, and no id is reused. The
+//! exception is the first migration of a newly sharded database, whose source confirms the map.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ impl ShardMap {
     /// Returns the number of slots assigned to each shard that has any.
     #[must_use]
     pub fn slot_counts(&self) -> BTreeMap<ShardId, usize> {
-        let slots = UnitRange { first: Unit(0), last: Unit(SLOTS - 1) };
+        let slots = self.sharded.units_of(0);
         let mut counts = BTreeMap::new();
         for owned in self.owned.iter().filter(|owned| owned.run.first.db() == 0) {
             *counts.entry(owned.shard).or_default() += usize::from(owned.run.overlap(slots));
@@ -102,24 +103,43 @@ impl ShardMap {
         self.discards = self.discards.saturating_add(1);
     }
 
-    /// Returns the assigned shard of each unit.
-    fn owners(&self) -> Vec<ShardId> {
-        self.owned.iter().flat_map(|owned| owned.run.units().map(|_| owned.shard)).collect()
+    /// Divides one of the databases 1 to 15 by slot. No migration may be in progress.
+    pub fn shard_database(&mut self, db: u64) {
+        if self.sharded.contains(db) {
+            return;
+        }
+        let before = self.owner(Unit::of_family(db)).shard;
+        self.sharded = self.sharded.others().chain([db]).collect();
+        let slots = self.slots_like_database_0(db).into_iter();
+        self.owned.extend(slots.map(|owned| RangeOwner { before, ..owned }));
+        self.owned.sort_by_key(|owned| owned.run);
     }
 
-    /// Starts the migration of each unit to its shard in `owners`.
+    /// Returns ranges that give each slot of `db` the owners that it has in database 0.
+    fn slots_like_database_0(&self, db: u64) -> Vec<RangeOwner> {
+        let copy = |owned: &RangeOwner| {
+            let UnitRange { first, last } = owned.run.intersection(self.sharded.units_of(0))?;
+            let run = UnitRange::in_series(db.try_into().ok()?, first.get(), last.get())?;
+            Some(RangeOwner { run, ..*owned })
+        };
+        self.owned.iter().filter_map(copy).collect()
+    }
+
+    /// Returns the assigned shard of each base unit.
+    fn owners(&self) -> Vec<ShardId> {
+        let all = self.owned.iter().flat_map(|owned| owned.run.units().map(|_| owned.shard));
+        all.take(Unit::COUNT.into()).collect()
+    }
+
+    /// Starts the migration of each base unit to its shard in `owners`. The other units follow.
     fn migrate_to(&mut self, owners: Vec<ShardId>) {
         let before = self.owners();
         self.owned.clear();
-        for (unit, (shard, before)) in (0..).map(Unit).zip(owners.into_iter().zip(before)) {
-            let run = UnitRange { first: unit, last: unit };
-            match self.owned.last_mut() {
-                // Each of the databases 1 to 15 gets its own range.
-                Some(last) if (last.shard, last.before) == (shard, before) && unit.db() == 0 => {
-                    last.run.last = unit;
-                }
-                _ => self.owned.push(RangeOwner { run, shard, before }),
-            }
+        for (unit, (shard, before)) in UnitRange::ALL.units().zip(owners.into_iter().zip(before)) {
+            self.push(RangeOwner { run: UnitRange { first: unit, last: unit }, shard, before });
+        }
+        for db in self.sharded.others() {
+            self.owned.extend(self.slots_like_database_0(db));
         }
     }
 }

@@ -9,6 +9,7 @@ use cairn_tests::ports::{self, PEER_PORT_OFFSET};
 use cairn_tests::rig::sharding_checks::{is_settled, placement};
 use cairn_tests::scratch::{Medium, Scratch};
 
+use crate::dataset::Dataset;
 use crate::options::{Options, REPLICAS};
 use crate::ram::RamWatch;
 
@@ -39,6 +40,9 @@ impl<'o> Nodes<'o> {
         let mut cluster = Cluster::plan_of(scratch.path(), count as u16);
         cluster.set("maxmemory-policy", &options.policy);
         cluster.set("shards", &options.shards_at(0).map_or("auto".to_owned(), |it| it.to_string()));
+        if let Dataset::Numbered(db @ 1..) = options.dataset {
+            cluster.set("shard-databases", &db.to_string());
+        }
         for at in 0..count {
             cluster.set_for(at, "memory", &format!("{}mb", options.memory_mib_of(at)));
         }

@@ -15,7 +15,7 @@ use cairn_node::shard::batch::{Batch, Submission};
 use cairn_protocol::command::{AnsweredBy, resolve};
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::resp::{Argv, Proto, Writer};
-use cairn_protocol::slot_map::Unit;
+use cairn_protocol::slot_map::{ShardedDatabases, Unit};
 use cairn_tests::history::{Operation, State, Value};
 use parking_lot::Mutex;
 
@@ -252,10 +252,10 @@ pub(crate) async fn call(
 ) -> Answer {
     let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
     let argv = Argv::from(&words[..]);
-    let spec = resolve(argv).expect("a command");
+    let (spec, db) = (resolve(argv).expect("a command"), world.plan().db);
     let fill = |batch: &mut Batch| match spec.answered_by {
-        AnsweredBy::Read => batch.push_read(spec, 0, argv, false),
-        _ => batch.push_write(spec, 0, argv, false),
+        AnsweredBy::Read => batch.push_read(spec, db, argv, false),
+        _ => batch.push_write(spec, db, argv, false),
     };
     let is_staged = spec.is_write() && world.plan().workload == Some(Workload::Staged);
     // A new cluster refuses staging until it knows every member's version.
@@ -263,7 +263,7 @@ pub(crate) async fn call(
         world.count("writes staged");
         return stage(world, member, session, fill).await;
     }
-    let unit = match target_shards::of(spec, 0, argv) {
+    let unit = |sharded| match target_shards::of(sharded, spec, db, argv) {
         Ok(Target::Unit(unit)) => unit,
         // Commands that do not target a single unit occur only in single-shard runs.
         _ => Unit::default(),
@@ -287,12 +287,12 @@ async fn stage(world: &World, member: &Member, session: u64, fill: impl Fn(&mut 
     Answer::of(reply, ShardId::FIRST)
 }
 
-/// Executes a batch for `unit`, following migrated keys as a connection does.
+/// Executes a batch for a unit, following migrated keys as a connection does.
 pub(crate) async fn submit(
     world: &Arc<World>,
     member: &Arc<Member>,
     session: u64,
-    unit: Unit,
+    unit_of: impl Fn(ShardedDatabases) -> Unit + Sync,
     fill: impl Fn(&mut Batch) + Sync,
 ) -> Answer {
     let (shards, stats) = (&member.shards, &*member.stats);
@@ -311,6 +311,7 @@ pub(crate) async fn submit(
     let ask = async {
         loop {
             let (table, first) = (shards.table(), ShardRoute::Local(Arc::clone(shards.first())));
+            let unit = unit_of(table.map.sharded());
             let way = table.route(table.holder(unit)).unwrap_or(&first);
             world.invariants(way.shard(), |all| {
                 all.fresh_reads.record_request(session, all.acknowledged.count())

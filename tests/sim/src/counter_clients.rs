@@ -46,7 +46,7 @@ pub(crate) async fn count(world: Arc<World>, history: History, until: u64, names
             DedupId { kind, sender, time_us, always_records_reply: true, ..DedupId::default() };
         let fill = |batch: &mut Batch| fill(batch, &tag, names.then_some(once));
         let unit = Unit::of(0, tag.as_bytes());
-        let reply = match submit(&world, &member, history.next_value(), unit, fill).await {
+        let reply = match submit(&world, &member, history.next_value(), |_| unit, fill).await {
             Answer::Reply(reply, _) => Some(reply),
             Answer::Unknown => None,
         };

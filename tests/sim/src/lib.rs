@@ -13,6 +13,7 @@
 #![cfg(feature = "testing")]
 #![forbid(unsafe_code)]
 
+pub mod ballast;
 pub mod clients;
 mod counter_clients;
 pub mod injected_bugs;
@@ -144,11 +145,22 @@ fn run_phases(world: &Arc<World>, history: &History) {
         world.spawn(clients::run(Arc::clone(world), history.clone(), client, until));
     }
     let jobs = workloads::start(world, history, until);
+    let ballast = ballast::Ballast::default();
+    if plan.workload == Some(workloads::Workload::FullNodes) {
+        world.spawn(ballast.clone().fill(Arc::clone(world), history.clone(), until));
+    }
     if plan.shards > 1 {
         world.spawn(resharding_operator::operate(Arc::clone(world), until));
         // Creating shards is slow under faults, so most runs delay the faults until migration
         // starts.
-        if plan.merges {
+        if plan.db > 0 {
+            let is_sharded =
+                |it: Arc<member::Member>| it.shards.table().map.sharded().contains(plan.db);
+            world.run_until(until, |world| world.leader().is_some_and(is_sharded));
+            if world.now() < until {
+                world.count("databases sharded under faults");
+            }
+        } else if plan.merges {
             let is_merging =
                 |it: Arc<member::Member>| resharding_operator::is_merging(&it.shards.table().map);
             world.run_until(until, |world| world.leader().is_some_and(is_merging));
@@ -180,7 +192,7 @@ fn run_phases(world: &Arc<World>, history: &History) {
             world.start_node(&machine);
         }
     }
-    recover(world, history);
+    recover(world, history, ballast);
     run_final_checks(world, history);
     if let Some(Err(violation)) = world.leader().map(|leader| jobs.lock().check(&leader)) {
         world.report_violation(violation);
@@ -188,7 +200,7 @@ fn run_phases(world: &Arc<World>, history: &History) {
 }
 
 /// Waits until the cluster has recovered.
-fn recover(world: &Arc<World>, history: &History) {
+fn recover(world: &Arc<World>, history: &History, ballast: ballast::Ballast) {
     let end = world.now() + RECOVERY.as_nanos() as u64;
     let settled = Arc::<AtomicBool>::default();
     let (task, history, done) = (Arc::clone(world), history.clone(), Arc::clone(&settled));
@@ -199,6 +211,7 @@ fn recover(world: &Arc<World>, history: &History) {
         while !task.is_over() {
             if !task.is_changing()
                 && resharding_operator::are_settled(&task)
+                && ballast.release(&task, &history).await
                 && clients::settle(Arc::clone(&task), history.clone(), client).await
             {
                 return done.store(true, Ordering::Relaxed);

@@ -170,6 +170,7 @@ fn new_keeper(
     let configure = Box::new(move |is_seed: bool| {
         config(&own, &transport, is_seed.then(|| vec![(id, address.clone())]))
     });
+    let is_full = world.plan().workload == Some(Workload::FullNodes);
     let world = Arc::clone(world);
     let attend: SpawnReplicaTasks = Box::new(move |router, _| {
         let Some(member) = world.member(id) else { return };
@@ -182,8 +183,8 @@ fn new_keeper(
     });
     let hooks: (OnReplicaStart, SpawnReplicaTasks, OnReplicaDrop) =
         (Box::new(|_| ()), attend, Box::new(|| ()));
-    let settings =
-        Settings { capacity_bytes: CAPACITY_BYTES, replicas: REPLICAS, ..Settings::default() };
+    let capacity_bytes = if is_full { crate::ballast::MEMORY_BYTES } else { CAPACITY_BYTES };
+    let settings = Settings { capacity_bytes, replicas: REPLICAS, ..Settings::default() };
     let stats = host.metrics.register_thread();
     ShardManager::new(Arc::clone(host), shards.clone(), settings, peers, configure, hooks, stats)
 }

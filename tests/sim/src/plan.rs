@@ -23,6 +23,8 @@ pub struct RunPlan {
     pub shards: usize,
     /// Whether the operator also merges shards, and splits them again.
     pub merges: bool,
+    /// The clients' database. The operator divides it by slot once the data is sharded.
+    pub db: u64,
     /// The storage type of the logs.
     pub kind: LogKind,
     /// Duration of the fault phase.
@@ -117,6 +119,7 @@ impl RunPlan {
             members: *rng.pick(&[3, 3, 3, 5]),
             shards: 1,
             merges: false,
+            db: 0,
             kind: *rng.pick(&[LogKind::File, LogKind::File, LogKind::File, LogKind::Memory]),
             chaos: Duration::from_secs(2 + rng.below(7)),
             reads: *rng.pick(&[Reads::Lease, Reads::Lease, Reads::Index]),
@@ -158,6 +161,12 @@ impl RunPlan {
     /// Adds resharding in both directions to the plan.
     pub fn merging(self) -> RunPlan {
         RunPlan { shards: 3, merges: true, ..self.sharded() }
+    }
+
+    /// Like [`Self::merging`], on nodes whose memory is full.
+    pub fn full(self) -> RunPlan {
+        // With more nodes than replicas, a merge may rightly be refused for lack of space.
+        RunPlan { members: 3, workload: Some(Workload::FullNodes), ..self.merging() }
     }
 
     /// Converts the plan to a standalone in-memory node, which has fast paths.

@@ -44,6 +44,9 @@ fn next_order(world: &World) -> Option<AdminCommand> {
     if map.shards.len() < world.plan().shards {
         return Some(AdminCommand::Shards(map.shards.len() + 1));
     }
+    if !map.sharded().contains(world.plan().db) {
+        return Some(AdminCommand::ShardDatabase(world.plan().db));
+    }
     if world.plan().merges && !is_merging(&map) {
         return Some(AdminCommand::Shards(map.shards.len() - 1));
     }

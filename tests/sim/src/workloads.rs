@@ -37,6 +37,8 @@ pub enum Workload {
     Staged,
     /// Keys with a TTL overflow the memory limit. The clients' keys have none, and must survive.
     FullCache,
+    /// [Ballast](crate::ballast) keeps the nodes of a sharded cluster full.
+    FullNodes,
     /// Workers block on a list of jobs.
     Jobs,
     /// Clients increment counters in pipelines, half of them with their own dedup ids.
@@ -56,7 +58,7 @@ pub struct Jobs {
 pub fn start(world: &Arc<World>, history: &History, until: u64) -> Arc<Mutex<Jobs>> {
     let (own, jobs) = (|| Arc::clone(world), Arc::default());
     match world.plan().workload {
-        None | Some(Workload::Scripts | Workload::Staged) => {}
+        None | Some(Workload::Scripts | Workload::Staged | Workload::FullNodes) => {}
         Some(Workload::Documents) => world.spawn(change_documents(own(), history.clone(), until)),
         Some(Workload::FullCache) => world.spawn(overflow(own(), history.clone(), until)),
         Some(Workload::Counters) => {
@@ -124,7 +126,7 @@ async fn overflow(world: Arc<World>, history: History, until: u64) {
             let spec = CommandId::InternalMemory.spec();
             let fill =
                 |batch: &mut Batch| batch.push_encoded(spec, |out| encode_memory(out, CACHE_BYTES));
-            has_limit = is_ok(submit(&world, &member, number, Unit::default(), fill).await);
+            has_limit = is_ok(submit(&world, &member, number, |_| Unit::default(), fill).await);
             continue;
         }
         // An entry must fit in one of the simulated log's small segments.

@@ -143,6 +143,25 @@ fn acknowledged_writes_survive_merges() {
     assert!(counts.contains_key("merges under faults"), "{counts:?}");
 }
 
+// Promise: reference/sharding.md#memory
+#[test]
+#[ignore = "slow"]
+fn full_nodes_split_and_merge_under_faults() {
+    let counts = run_all(seeds, 1, |seed| RunPlan::draw(seed).full());
+    for event in ["writes refused by full nodes during a migration", "ballast keys verified"] {
+        assert!(counts.contains_key(event), "{counts:?}");
+    }
+}
+
+// Promise: operations/scaling.md#shard-another-database
+#[test]
+#[ignore = "slow"]
+fn acknowledged_writes_survive_sharding_their_database() {
+    let plan = |seed| RunPlan { db: 1 + seed % 15, ..RunPlan::draw(seed).merging() };
+    let counts = run_all(seeds, 1, plan);
+    assert!(counts.contains_key("databases sharded under faults"), "{counts:?}");
+}
+
 // Promise: reference/guarantees.md#replication
 #[test]
 #[ignore = "slow"]

@@ -19,7 +19,7 @@ const BALLAST: Ballast = Ballast { keys: 200 };
 
 /// Runs `cairn`, which must succeed, and returns all that it prints.
 #[track_caller]
-fn run(args: &str) -> String {
+pub(crate) fn run(args: &str) -> String {
     let output = Command::new(binary()).args(args.split(' ')).output().expect("cairn runs");
     let text = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
     assert!(output.status.success(), "{args}: {text}");
@@ -28,21 +28,21 @@ fn run(args: &str) -> String {
 }
 
 #[track_caller]
-fn tool(address: SocketAddr, args: &str) -> String {
+pub(crate) fn tool(address: SocketAddr, args: &str) -> String {
     run(&format!("cluster --port {} {args}", address.port()))
 }
 
-fn ask(address: SocketAddr, command: &str) -> String {
+pub(crate) fn ask(address: SocketAddr, command: &str) -> String {
     let words: Vec<&str> = command.split(' ').collect();
     open(address, TIMEOUT).and_then(|mut conn| conn.call(&words)).expect("answered").text()
 }
 
 #[track_caller]
-fn assert_has(text: &str, wanted: &str) {
+pub(crate) fn assert_has(text: &str, wanted: &str) {
     assert!(text.contains(wanted), "{text}");
 }
 
-fn data_shards(address: SocketAddr) -> Vec<Value> {
+pub(crate) fn data_shards(address: SocketAddr) -> Vec<Value> {
     layout(address)["shards"].as_array().expect("shards")[1..].to_vec()
 }
 
@@ -57,7 +57,7 @@ fn fill(address: SocketAddr, prefix: &str, count: usize) -> usize {
     (0..count).take_while(is_accepted).count()
 }
 
-fn one_shard_per_node(scratch: &Scratch) -> Cluster {
+pub(crate) fn one_shard_per_node(scratch: &Scratch) -> Cluster {
     let cluster = Cluster::start_sharded(scratch.path(), 3, 3, "1");
     // A node that starts late gets its shard afterwards.
     tool(cluster.node(0).address(), "rebalance");
@@ -65,7 +65,7 @@ fn one_shard_per_node(scratch: &Scratch) -> Cluster {
 }
 
 /// Returns the index of the node that has the only replica of a shard.
-fn host_of(cluster: &Cluster, shard: &Value) -> usize {
+pub(crate) fn host_of(cluster: &Cluster, shard: &Value) -> usize {
     (0..3).find(|at| shard["nodes"][0] == *cluster.node(*at).info("raft_node")).expect("a host")
 }
 

@@ -19,6 +19,7 @@ mod identity;
 mod layout_changes;
 mod ram;
 mod replica_crashes;
+mod sharded_databases;
 mod tenants;
 mod versions;
 

@@ -1,21 +1,21 @@
 //! The accounted size of migration units.
 
-use cairn_protocol::slot_map::{Unit, UnitRange};
+use cairn_protocol::slot_map::UnitRange;
 use cairn_store::Db;
 
 use crate::entry::engine::Engine;
 use crate::keyspace::ownership::databases_in;
 
 impl Engine {
-    /// Returns how much of the shard's content these units are. The indexes of database 0 are
-    /// apportioned by size, and unreadable parts count as empty.
+    /// Returns how much of the shard's content these units are. A sharded database's indexes
+    /// are apportioned by size, and unreadable parts count as empty.
     pub fn bytes_in_units(&self, run: UnitRange) -> u64 {
-        let view = self.store.view();
-        let slots = run.units().filter(|unit| unit.db() == 0).flat_map(Unit::slots);
-        let key_bytes: u64 = slots.map(|slot| view.slot_bytes(Db(0), slot)).sum();
-        let share = key_bytes as f64 / view.content_bytes(Db(0)).max(1) as f64;
-        let index_bytes = (share * view.content_bytes(Db(0).derived()) as f64) as u64;
-        let whole = run.units().filter(|unit| unit.db() != 0);
+        let (view, db) = (self.store.view(), Db(run.first.db()));
+        let key_bytes: u64 = run.slots().map(|slot| view.slot_bytes(db, slot)).sum();
+        let share = key_bytes as f64 / view.content_bytes(db).max(1) as f64;
+        let index_bytes = (share * view.content_bytes(db.derived()) as f64) as u64;
+        let whole = run.units().filter(|unit| !self.units.sharded().contains(unit.db()));
+        let whole = whole.filter(|unit| !unit.is_slot());
         let whole = whole.map(|unit| view.bytes_with_derived(Db(unit.db())));
         let in_table = databases_in(&view, run).unwrap_or_default().into_iter();
         let in_table = in_table.map(|db| view.db_totals(db).map_or(0, |totals| totals.bytes));

@@ -39,9 +39,6 @@ pub trait ScriptEnv {
     /// Whether a command names a key that another shard owns.
     fn is_misrouted(&mut self, command: (&'static Spec, Db, Argv<'_>)) -> bool;
 
-    /// Whether this shard owns all keys.
-    fn owns_all(&mut self) -> bool;
-
     /// Calls `visit` with the current view.
     fn with_view(&mut self, visit: &mut dyn FnMut(View<'_>));
 
@@ -119,10 +116,6 @@ impl ScriptEnv for &mut Engine {
 
     fn is_misrouted(&mut self, (spec, db, argv): (&'static Spec, Db, Argv<'_>)) -> bool {
         Engine::is_misrouted(self, spec, db, argv)
-    }
-
-    fn owns_all(&mut self) -> bool {
-        self.units().owns_all()
     }
 
     fn with_view(&mut self, visit: &mut dyn FnMut(View<'_>)) {

@@ -5,7 +5,7 @@
 
 use cairn_protocol::command::blocking::{self, BlockingRequest, ReplyShape, may_block};
 use cairn_protocol::command::databases;
-use cairn_protocol::command::spec::{Shards, Space};
+use cairn_protocol::command::spec::Shards;
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags, Spec, resolve};
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -159,7 +159,9 @@ impl CallDispatcher<'_> {
     ) -> Result<(), Fatal> {
         if stage.is_misrouted((spec, self.db, argv)) {
             w.error_text(NOT_LOCAL);
-        } else if self.spans_shards(spec) && !stage.owns_all() {
+        } else if matches!(spec.shards, Shards::All(_))
+            && stage.engine()?.units().spans_shards(spec, self.db)
+        {
             w.error_text(NOT_ALL);
         } else if !self.rights.is_admitted
             && let Some(rejection) = dry_run.admit(stage, (spec, self.db, argv))?
@@ -199,11 +201,6 @@ impl CallDispatcher<'_> {
         let mut w = Writer::new(&mut type_reply, Proto::Resp2);
         stage.execute(dry_run, (spec, self.db, Argv::from(&words)), &mut w)?;
         Ok(type_reply == b"+set\r\n")
-    }
-
-    /// Whether a command spans shards. Databases other than 0 are never split.
-    fn spans_shards(&self, spec: &Spec) -> bool {
-        matches!(spec.shards, Shards::All(_)) && (self.db == Db(0) || spec.space == Space::All)
     }
 
     /// Resolves a command and checks that this script may call it.
@@ -259,7 +256,7 @@ impl CallDispatcher<'_> {
 }
 
 const NOT_LOCAL: &str = "ERR Script attempted to access a key that is not on the shard of its \
-     declared keys: give them a common {tag}, or use a database other than 0";
+     declared keys: give them a common {tag}, or use a database that is not sharded";
 const NOT_ALL: &str =
     "ERR a script sees one shard, but this command needs all shards: send it outside the script";
 const NOT_ALLOWED: WireError =

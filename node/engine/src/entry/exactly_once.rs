@@ -21,7 +21,7 @@ use crate::entry::transaction::ReplyParts;
 use crate::keyspace::StoreWriter;
 use crate::keyspace::Touch;
 use crate::keyspace::dedup::{Closed, DedupRecords, DedupRejection, SavedOutcome, time_of};
-use crate::keyspace::ownership::UnitState;
+use crate::keyspace::ownership::{UnitState, decode_unit, encode_unit};
 
 /// The reply to a `_recall` that found no earlier attempt of its request and recorded
 /// [`SavedOutcome::NoReply`]. The request can no longer execute.
@@ -57,7 +57,7 @@ pub fn encode_recall(
     unit: Option<Unit>,
 ) {
     let ((form, reply), start) = (instead.encode(), out.len());
-    let unit = unit.map_or(u16::MAX, Unit::get).to_le_bytes();
+    let unit = unit.map_or_else(|| u16::MAX.to_le_bytes().into(), encode_unit);
     let words = [&b"_recall"[..], &unit, &[form], reply];
     encode_op(out, CommandId::InternalRecall, 0, Argv::from(&words));
     set_dedup_id(out, start, Some(once));
@@ -250,8 +250,10 @@ impl Engine {
 
     /// Handles `_RECALL unit form reply` when its request ID is new.
     pub(crate) fn recall(&self, op: &OpRef<'_>, w: &mut Writer<'_>) -> Effects {
-        let unit = op.argv()[1].try_into().ok().map(u16::from_le_bytes).and_then(Unit::new);
-        let is_here = unit.is_none_or(|unit| self.units.of(unit) == UnitState::Owned);
+        let unit = decode_unit(&op.argv()[1]);
+        let is_here = unit.is_none_or(|unit| {
+            self.units.of(unit) == UnitState::Owned && self.units.sharded().has_keys(unit)
+        });
         let outcome = if is_here {
             embedded_outcome(op).unwrap_or(SavedOutcome::NoReply)
         } else {

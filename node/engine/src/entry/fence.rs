@@ -36,7 +36,7 @@ impl Engine {
     /// map, or was coordinator before the upgrade to engine version 5.
     pub(crate) fn lacks_fence(&self, op: &OpRef<'_>) -> bool {
         let is_step = match op.command {
-            CommandId::FlushDb => op.db == 0,
+            CommandId::FlushDb => self.units.sharded().contains(op.db),
             CommandId::FlushAll | CommandId::SnapshotCreate | CommandId::SnapshotRollback => true,
             _ => false,
         };

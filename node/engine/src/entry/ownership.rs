@@ -19,7 +19,7 @@ use crate::keyspace::admission::AdmissionDecision;
 use crate::keyspace::database_names;
 use crate::keyspace::imported_accesses::adopt_accesses;
 use crate::keyspace::ownership::{
-    UnitState, Units, UnitsChange, cross_shard_error, databases_in, owns_database,
+    UnitState, Units, UnitsChange, cross_shard_error, databases_in, is_shardable, owns_database,
 };
 use crate::keyspace::shard_map::read_shard_map;
 use crate::keyspace::system_records::{SHARD_MAP, UNITS};
@@ -34,7 +34,14 @@ pub fn is_tenant_scripting(spec: &Spec, db: u64) -> bool {
 impl Units {
     /// Whether the shard owns `key`'s unit.
     pub fn owns(&self, db: Db, key: &[u8]) -> bool {
-        self.owns_all() || self.of(Unit::of(db.0, key)) == UnitState::Owned
+        self.owns_all() || self.of_key(db, key) == UnitState::Owned
+    }
+
+    /// Whether a command involves other shards as well.
+    pub fn spans_shards(&self, spec: &Spec, db: Db) -> bool {
+        matches!(spec.shards, Shards::All(_))
+            && !self.owns_all()
+            && (self.sharded().contains(db.0) || spec.space == Space::All)
     }
 
     /// Whether a command names a key that another shard owns. `checks_indexes` tells whether
@@ -52,6 +59,7 @@ impl Units {
             return false;
         }
         let is_here = |at: usize| self.owns(db, &argv[at]);
+        let is_whole = !self.sharded().contains(db.0);
         let is_leaving = || self.runs().any(|(_, held)| matches!(held, UnitState::Transferred(_)));
         match spec.id {
             CommandId::DbSize
@@ -74,18 +82,17 @@ impl Units {
             // from each shard.
             _ if spec.shards == Shards::All(Merge::Documents) => !owns_database(self, db),
             _ if spec.shards.spans_indexes() => {
-                self.is_paused() || db != Db(0) && !self.has_definitions(spec, db, checks_indexes)
+                self.is_paused() || is_whole && !self.has_definitions(spec, db, checks_indexes)
             }
             // Reject a flush during migration: keys already copied to the target shard would
             // survive it.
             CommandId::FlushAll | CommandId::FlushDb if is_leaving() => true,
-            // Databases other than 0 are never split across shards.
             CommandId::DbSize
             | CommandId::FlushDb
             | CommandId::Keys
             | CommandId::RandomKey
             | CommandId::Scan
-                if db != Db(0) =>
+                if is_whole =>
             {
                 !self.owns(db, b"")
             }
@@ -96,7 +103,7 @@ impl Units {
         }
     }
 
-    /// Whether this shard handles an index definition command for a database other than 0.
+    /// Whether this shard handles an index definition command for a database that is not sharded.
     fn has_definitions(&self, spec: &Spec, db: Db, checks_indexes: bool) -> bool {
         // When migrating a database, builds before engine version 4 send index definitions ahead of
         // the keys, outside the import transactions.
@@ -120,7 +127,7 @@ impl Engine {
     ) -> Option<WireError> {
         match self.units.owns_all() || self.puts.is_some() || db == Db::STAGE {
             true => None,
-            false => cross_shard_error(spec, db.0, argv),
+            false => cross_shard_error(self.units.sharded(), spec, db.0, argv),
         }
     }
 
@@ -153,12 +160,10 @@ impl Engine {
         let defines = spec.shards.spans_indexes() && self.store.supports(Rule::IndexOwnership);
         // A command for all shards appears in a transaction only if the sending node still believes
         // that the data is unsharded.
-        let spans_shards = matches!(spec.shards, Shards::All(_))
-            && (db == Db(0) || spec.space == Space::All)
-            && self.store.supports(Rule::Fencing);
+        let spans_shards = self.units.spans_shards(spec, db) && self.store.supports(Rule::Fencing);
         spans_shards
             || self.is_misrouted(spec, db, part.argv())
-            || defines && db != Db(0) && !self.owns(db, b"")
+            || defines && !self.units.sharded().contains(db.0) && !self.owns(db, b"")
     }
 
     /// Whether this shard owns `key`'s unit.
@@ -228,6 +233,19 @@ impl Engine {
                 w.ok();
                 return Ok(Effects::default());
             }
+            UnitsChange::ShardDatabases(databases) => {
+                self.persist_units(self.units.with_sharded(databases))?;
+                w.int(1);
+                return Ok(Effects::default());
+            }
+            UnitsChange::CheckShardable(db) => {
+                w.int(is_shardable(&self.store.view(), Db(db))?.into());
+                return Ok(Effects::default());
+            }
+            _ if !self.units.sharded().contains(run.first.series().into()) => {
+                w.error(&Cause::TryAgain.error("the database is not sharded here yet"));
+                return Ok(Effects::default());
+            }
             UnitsChange::BeginImport(_) | UnitsChange::FinishImport(_) if all(UnitState::Owned) => {
                 w.int(1);
                 return Ok(Effects::default());
@@ -272,7 +290,7 @@ impl Engine {
         self.persist_units(self.units.with(run, state))?;
         if let UnitsChange::Transfer(_) = change {
             // Watched keys may now change on another shard.
-            self.watches.touch_run(run);
+            self.watches.touch_run(self.units.sharded(), run);
         }
         w.int(reply);
         Ok(Effects::default())
@@ -318,18 +336,22 @@ impl Engine {
     }
 
     fn drop_units(&mut self, run: UnitRange) -> Result<(), StoreError> {
+        let sharded = self.units.sharded();
         // Go in reverse order, so that a family's main database is dropped last.
         for db in databases_in(&self.store.view(), run)?.into_iter().rev() {
-            self.store_writer().forget_db(db)?;
+            self.store_writer().forget_db(db, sharded.contains(db.0))?;
         }
-        for unit in run.units() {
+        for unit in run.units().filter(|unit| sharded.has_keys(*unit)) {
             let db = Db(unit.db());
-            if db != Db(0) {
+            if !unit.is_slot() {
                 self.store_writer().drop_db(db)?;
                 continue;
             }
             for slot in unit.slots() {
                 self.store_writer().drop_slot(db, slot)?;
+                if db != Db(0) {
+                    continue;
+                }
                 let name = database_names::record_name(slot);
                 let directory = self.store.key(&name);
                 self.store_writer().remove_record(&directory)?;
@@ -341,7 +363,8 @@ impl Engine {
     /// _SHARDMAP text
     ///
     /// Compare-and-swap: accepts a map only if its revision is the stored one plus one, which
-    /// prevents lost updates. Replies 1 if accepted, else 0.
+    /// prevents lost updates. Replies 1 if accepted, else 0. The initial map also shards the
+    /// databases that it names, since this shard still has all their keys.
     #[inline(never)]
     pub(crate) fn change_shard_map(
         &mut self,
@@ -351,10 +374,18 @@ impl Engine {
         let text = &argv[1];
         let known = read_shard_map(&self.store.view()).map_or(0, |map| map.revision);
         let map = std::str::from_utf8(text).ok().and_then(|text| ShardMap::decode(text).ok());
+        let sharded =
+            map.as_ref().filter(|_| known == 0).map(ShardMap::sharded).unwrap_or_default();
         // Reject the initial shard map if a snapshot was taken just before it, since the keys must
         // then stay on the first shard.
-        let keeps = known == 0 && !self.store.snapshots()?.is_empty();
+        let mut keeps = known == 0 && !self.store.snapshots()?.is_empty();
+        for db in sharded.others() {
+            keeps |= !is_shardable(&self.store.view(), Db(db))?;
+        }
         let follows = !keeps && map.is_some_and(|map| map.revision == known + 1);
+        if follows && sharded.others().next().is_some() {
+            self.persist_units(self.units.with_sharded(sharded))?;
+        }
         if follows {
             let key = self.store.key(SHARD_MAP);
             let mut store = self.store_writer();
@@ -536,7 +567,7 @@ mod tests {
         assert!(reply.contains(&at), "the next shard goes on there: {reply}");
         change(&mut fixture, UnitsChange::Clear, run_of("a"));
         fixture.check(&[("FLUSHALL", "+OK"), ("DBSIZE", ":0")]);
-        // Other databases are never split across shards.
+        // A database that is not sharded migrates whole.
         let whole = Unit::of(3, b"");
         change(
             &mut fixture,
@@ -545,6 +576,40 @@ mod tests {
         );
         fixture.db = Db(3);
         fixture.check(&[("DBSIZE", ELSEWHERE), ("KEYS *", ELSEWHERE), ("FLUSHDB", ELSEWHERE)]);
+    }
+
+    #[test]
+    fn a_sharded_database_migrates_by_slot_and_not_with_its_base_unit() {
+        let (mut here, mut there) = (TestEngine::new(), TestEngine::new());
+        there.engine.start_without_units();
+        let sharded = [3].into_iter().collect();
+        let check =
+            |it: &mut TestEngine| change(it, UnitsChange::CheckShardable(3), UnitRange::ALL);
+        here.check(&[("SET a 0", "+OK")]);
+        here.db = Db(3);
+        here.check(&[("MSET a 1 b 2", "+OK"), ("CAIRN.DB SET TTL 100000", "+OK")]);
+        assert_eq!(check(&mut here), ":0");
+        here.check(&[("CAIRN.DB SET RESET", "+OK")]);
+        assert_eq!(check(&mut here), ":1");
+        change(&mut here, UnitsChange::ShardDatabases(sharded), UnitRange::ALL);
+        for (unit, left) in [(Unit::of_family(3), ":2"), (sharded.unit_of(3, b"a"), ":1")] {
+            let run = UnitRange { first: unit, last: unit };
+            for step in [UnitsChange::Transfer(ShardId(1)), UnitsChange::Clear] {
+                change(&mut here, step, run);
+                here.check(&[("DBSIZE", left)]);
+            }
+        }
+        // A repeated announcement must not reset the slots.
+        change(&mut here, UnitsChange::ShardDatabases(sharded), UnitRange::ALL);
+        here.engine.reload_units();
+        here.check(&[("GET a", ELSEWHERE), ("GET b", "$1|2"), ("FLUSHDB", ELSEWHERE)]);
+        here.db = Db(0);
+        here.check(&[("GET a", "$1|0")]);
+        let import =
+            |it: &mut TestEngine| change(it, UnitsChange::BeginImport(1), sharded.units_of(3));
+        assert!(import(&mut there).starts_with("-TRYAGAIN"));
+        change(&mut there, UnitsChange::ShardDatabases(sharded), UnitRange::ALL);
+        assert_eq!(import(&mut there), ":0");
     }
 
     #[test]

@@ -173,7 +173,7 @@ impl WriteContext<'_> {
         self.effects.changed += 1;
         self.watches.touch_all(self.store.view(), self.now_ms, db, None)?;
         if let Some((base, _)) = self.store.view().base_of(db)? {
-            self.store.forget_db(base)?;
+            self.store.forget_db(base, false)?;
         }
         self.store.invalidate_indexes(db);
         Ok(self.store.inner.delete_db(db)?)

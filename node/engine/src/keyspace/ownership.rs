@@ -1,5 +1,4 @@
-//! Unit ownership. A unit, either a slot of database 0 or whole databases, migrates between shards
-//! as one.
+//! Unit ownership. A unit, either a hash slot or whole databases, migrates between shards as one.
 //!
 //! Ownership is replicated state and is checked when each operation is applied. So at most one
 //! shard executes operations on a key at any time, even if callers have stale routes.
@@ -16,12 +15,13 @@ use cairn_protocol::ids::ShardId;
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot::{SLOTS, hash_tag, slot_of};
-use cairn_protocol::slot_map::{Unit, UnitRange};
+use cairn_protocol::slot_map::{ShardedDatabases, Unit, UnitRange};
 use cairn_store::{Db, Record, Store, StoreError, View, cursor_at};
 
 use crate::keyspace::system_records::UNITS;
 
-/// Encoded size of a range: first unit, last unit, state, and the state's argument.
+/// Encoded size of a range: first unit, last unit, series and state in one byte, and the state's
+/// argument.
 const RUN_BYTES: usize = 13;
 
 /// A unit's ownership state on this shard.
@@ -72,17 +72,16 @@ impl UnitState {
 pub struct Units {
     /// Sorted ranges covering every unit; empty if all are owned.
     runs: Vec<(UnitRange, UnitState)>,
+    /// The databases whose slots `runs` covers.
+    sharded: ShardedDatabases,
 }
 
 /// Ownership of all units.
-pub(crate) static ALL: Units = Units { runs: Vec::new() };
+pub(crate) static ALL: Units = Units { runs: Vec::new(), sharded: ShardedDatabases::from_bits(0) };
 
 impl Units {
     fn of_all(state: UnitState) -> Units {
-        match state {
-            UnitState::Owned => Units::default(),
-            state => Units { runs: vec![(UnitRange::ALL, state)] },
-        }
+        Units::from_runs([(UnitRange::ALL, state)])
     }
 
     /// Loads the stored ownership, defaulting all units to `unknown`.
@@ -97,13 +96,17 @@ impl Units {
         let runs = bytes.chunks(RUN_BYTES).map(|bytes| {
             let (first, rest) = bytes.split_first_chunk()?;
             let (last, rest) = rest.split_first_chunk()?;
-            let run = UnitRange::new(u16::from_le_bytes(*first), u16::from_le_bytes(*last))?;
             let (kind, number) = rest.split_first()?;
+            let run = UnitRange::in_series(
+                kind >> 4,
+                u16::from_le_bytes(*first),
+                u16::from_le_bytes(*last),
+            )?;
             let number = u64::from_le_bytes(number.try_into().ok()?);
-            Some((run, UnitState::from_parts(*kind, number)?))
+            Some((run, UnitState::from_parts(kind & 0xf, number)?))
         });
         let runs: Option<Vec<_>> = runs.collect();
-        runs.map_or_else(|| Units::of_all(UnitState::Unowned), |runs| Units { runs }.coalesce())
+        runs.map_or_else(|| Units::of_all(UnitState::Unowned), Units::from_runs)
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -112,7 +115,7 @@ impl Units {
             let (kind, number) = state.to_parts();
             bytes.extend_from_slice(&run.first.get().to_le_bytes());
             bytes.extend_from_slice(&run.last.get().to_le_bytes());
-            bytes.push(kind);
+            bytes.push(run.first.series() << 4 | kind);
             bytes.extend_from_slice(&number.to_le_bytes());
         }
         bytes
@@ -141,7 +144,24 @@ impl Units {
             false => (UnitState::Paused, UnitState::Owned),
         };
         let change = |(run, state)| (run, if state == from { to } else { state });
-        Units { runs: self.runs().map(change).collect() }.coalesce()
+        Units::from_runs(self.runs().map(change))
+    }
+
+    /// Returns the databases that this shard knows to be divided by slot.
+    #[inline]
+    pub fn sharded(&self) -> ShardedDatabases {
+        self.sharded
+    }
+
+    /// Returns a copy in which `databases` are sharded too. The owner of a whole database gets all
+    /// its slots.
+    #[must_use]
+    pub fn with_sharded(&self, databases: ShardedDatabases) -> Units {
+        let new = databases.others().filter(|db| !self.sharded.contains(*db));
+        new.fold(self.clone(), |units, db| {
+            let state = Some(self.of(Unit::of_family(db))).filter(|state| !state.is_hidden());
+            units.with(databases.units_of(db), state.unwrap_or(UnitState::Unowned))
+        })
     }
 
     /// Returns sorted ranges covering every unit.
@@ -153,15 +173,24 @@ impl Units {
     /// Returns a unit's state.
     pub fn of(&self, unit: Unit) -> UnitState {
         let at = self.runs.partition_point(|(run, _)| run.last < unit);
-        self.runs.get(at).map_or(UnitState::Owned, |(_, state)| *state)
+        match self.runs.get(at) {
+            Some((run, state)) if run.first <= unit => *state,
+            None if self.owns_all() => UnitState::Owned,
+            _ => UnitState::Unowned,
+        }
     }
 
-    /// Returns the first unowned slot of database 0 at or after `slot`, if any.
-    pub(crate) fn next_gap(&self, slot: u16) -> Option<u16> {
-        let behind = self.runs.iter().filter(|(run, held)| {
-            run.first.db() == 0 && run.last.get() >= slot && *held != UnitState::Owned
-        });
-        behind.map(|(run, _)| run.first.get().max(slot)).next()
+    /// Returns the state of a key's unit.
+    pub(crate) fn of_key(&self, db: Db, key: &[u8]) -> UnitState {
+        self.of(self.sharded.unit_of(db.0, key))
+    }
+
+    /// Returns the first unowned slot at or after `slot`, if `db` is sharded and has one.
+    pub(crate) fn next_gap(&self, db: Db, slot: u16) -> Option<u16> {
+        let slots = self.sharded.contains(db.0).then(|| self.sharded.units_of(db.0))?;
+        let gaps = self.runs.iter().filter(|(_, state)| *state != UnitState::Owned);
+        let mut gaps = gaps.filter_map(|(run, _)| run.intersection(slots));
+        gaps.find(|gap| gap.last.get() >= slot).map(|gap| gap.first.get().max(slot))
     }
 
     /// Whether clients may see a locally stored key.
@@ -170,15 +199,14 @@ impl Units {
         if self.owns_all() || db == Db::STAGE {
             return Ok(true);
         }
-        Ok(matches!(self.of(Unit::of(db.0, &record.key()?)), UnitState::Owned | UnitState::Paused))
+        Ok(matches!(self.of_key(db, &record.key()?), UnitState::Owned | UnitState::Paused))
     }
 
     /// Whether a stored key and its fields must not expire yet, because an import may still patch
     /// it. The source shard may also have extended their TTLs.
     #[inline]
     pub(crate) fn defers_expiry(&self, store: &Store, db: Db, record: &Record<'_>) -> bool {
-        let is_imported =
-            |key: &[u8]| matches!(self.of(Unit::of(db.0, key)), UnitState::Importing(_));
+        let is_imported = |key: &[u8]| matches!(self.of_key(db, key), UnitState::Importing(_));
         !self.owns_all()
             && db != Db::STAGE
             && record.is_patchable()
@@ -200,36 +228,34 @@ impl Units {
     pub(crate) fn hidden_keys(&self, view: &View<'_>, db: Db) -> u64 {
         let hidden = self.runs.iter().filter(|(_, state)| state.is_hidden());
         let units = hidden.flat_map(|(run, _)| run.units()).filter(|unit| unit.db() == db.0);
-        let slots = units.flat_map(Unit::slots);
+        let slots = units.filter(|unit| self.sharded.has_keys(*unit)).flat_map(Unit::slots);
         slots.map(|slot| view.slot_len(db, slot).unwrap_or(0)).sum()
     }
 
     /// Returns a copy with `run` set to `state`.
     pub(crate) fn with(&self, run: UnitRange, state: UnitState) -> Units {
-        let before = self.runs().filter(|(old, _)| old.first < run.first).map(|(old, had)| {
-            let last = old.last.get().min(run.first.get() - 1);
-            (UnitRange { last: Unit::new(last).unwrap_or(old.last), ..old }, had)
-        });
-        let behind = self.runs().filter(|(old, _)| old.last > run.last).map(|(old, had)| {
-            let first = old.first.get().max(run.last.get() + 1);
-            (UnitRange { first: Unit::new(first).unwrap_or(old.first), ..old }, had)
-        });
-        let runs = before.chain([(run, state)]).chain(behind).collect();
-        Units { runs }.coalesce()
+        let before = self.runs().filter_map(|(old, had)| Some((old.before(run.first)?, had)));
+        let after = self.runs().filter_map(|(old, had)| Some((old.after(run.last)?, had)));
+        Units::from_runs(before.chain([(run, state)]).chain(after))
     }
 
-    /// Merges adjacent ranges with the same state.
-    fn coalesce(self) -> Units {
-        let mut runs: Vec<(UnitRange, UnitState)> = Vec::with_capacity(self.runs.len());
-        for (run, state) in self.runs {
+    /// Collects sorted ranges, merging adjacent ones with the same state.
+    fn from_runs(sorted: impl IntoIterator<Item = (UnitRange, UnitState)>) -> Units {
+        let mut runs: Vec<(UnitRange, UnitState)> = Vec::new();
+        for (run, state) in sorted {
             match runs.last_mut() {
-                Some((last, before)) if *before == state => last.last = run.last,
+                Some((last, before))
+                    if *before == state && last.last.series() == run.first.series() =>
+                {
+                    last.last = run.last;
+                }
                 _ => runs.push((run, state)),
             }
         }
+        let sharded = runs.iter().map(|(run, _)| run.first.series().into()).collect();
         match &runs[..] {
             [(UnitRange::ALL, UnitState::Owned)] => Units::default(),
-            _ => Units { runs },
+            _ => Units { runs, sharded },
         }
     }
 }
@@ -252,6 +278,11 @@ pub enum UnitsChange {
     Pause,
     /// Resumes the units. Replies 1, or 0 if they were not paused.
     Resume,
+    /// Adds the slot units of these databases, unless they exist. Replies 1. A shard must learn of
+    /// a sharded database before it imports any unit of it.
+    ShardDatabases(ShardedDatabases),
+    /// Changes nothing. Replies 1 if the database [can be sharded](is_shardable), else 0.
+    CheckShardable(u64),
 }
 
 impl UnitsChange {
@@ -264,6 +295,8 @@ impl UnitsChange {
             UnitsChange::Clear => (5, 0),
             UnitsChange::Pause => (6, 0),
             UnitsChange::Resume => (7, 0),
+            UnitsChange::ShardDatabases(databases) => (8, databases.bits().into()),
+            UnitsChange::CheckShardable(db) => (9, db),
         }
     }
 
@@ -279,12 +312,38 @@ impl UnitsChange {
             5 => UnitsChange::Clear,
             6 => UnitsChange::Pause,
             7 => UnitsChange::Resume,
+            8 => UnitsChange::ShardDatabases(ShardedDatabases::from_bits(number.try_into().ok()?)),
+            9 if number < Db::CLASSIC => UnitsChange::CheckShardable(number),
             _ => return None,
         };
         let (first, last) = argv.get(3)?.split_first_chunk()?;
-        let last = u16::from_le_bytes(last.try_into().ok()?);
-        Some((change, UnitRange::new(u16::from_le_bytes(*first), last)?))
+        let last = decode_unit(last)?;
+        Some((change, UnitRange::in_series(last.series(), u16::from_le_bytes(*first), last.get())?))
     }
+}
+
+/// Encodes a unit as its number, followed by its series unless that is 0.
+pub(crate) fn encode_unit(unit: Unit) -> Vec<u8> {
+    let series = Some(unit.series()).filter(|series| *series > 0);
+    unit.get().to_le_bytes().into_iter().chain(series).collect()
+}
+
+pub(crate) fn decode_unit(bytes: &[u8]) -> Option<Unit> {
+    match *bytes {
+        [low, high] => Unit::new(u16::from_le_bytes([low, high])),
+        [low, high, series] => Unit::in_series(series, u16::from_le_bytes([low, high])),
+        _ => None,
+    }
+}
+
+/// Whether a database is free of snapshots, branches and rules, which need all its keys on one
+/// shard.
+///
+/// # Errors
+/// [`StoreError::Corrupt`] if the database table is corrupt.
+pub fn is_shardable(view: &View<'_>, db: Db) -> Result<bool, StoreError> {
+    let family = view.family(db)?;
+    Ok(family.iter().all(|(member, info)| *member == db && info.rules == Default::default()))
 }
 
 /// Appends the operation for an ownership transition. `deadlines` is the number of keys with a TTL
@@ -292,7 +351,7 @@ impl UnitsChange {
 pub fn encode_units(out: &mut Vec<u8>, change: UnitsChange, run: UnitRange, deadlines: u64) {
     let (kind, number) = change.to_parts();
     let change = [&[kind][..], &number.to_le_bytes()].concat();
-    let run = [run.first.get().to_le_bytes(), run.last.get().to_le_bytes()].concat();
+    let run = [&run.first.get().to_le_bytes()[..], &encode_unit(run.last)].concat();
     let argv = [&b"_units"[..], &deadlines.to_le_bytes(), &change, &run];
     encode_op(out, CommandId::InternalUnits, 0, Argv::from(&argv));
 }
@@ -304,20 +363,26 @@ pub fn encode_put(out: &mut Vec<u8>, attempt: u64, run: UnitRange) {
 
 /// Returns an error if a command cannot run on sharded data, because it would change another
 /// database or access keys by pattern.
-pub fn cross_shard_error(spec: &Spec, db: u64, argv: Argv<'_>) -> Option<WireError> {
-    let unit = |db| (db != 0).then(|| Unit::of_family(db));
+pub fn cross_shard_error(
+    sharded: ShardedDatabases,
+    spec: &Spec,
+    db: u64,
+    argv: Argv<'_>,
+) -> Option<WireError> {
+    let unit = |db| (!sharded.contains(db)).then(|| Unit::of_family(db));
+    let is_sharded = sharded.contains(db);
     let is_apart = |(_, other)| other != db && (unit(db).is_none() || unit(other) != unit(db));
-    let reason = match spec.id {
-        CommandId::Sort | CommandId::SortRo if db == 0 => return check_sort_patterns(argv),
+    let reason: &str = match spec.id {
+        CommandId::Sort | CommandId::SortRo if is_sharded => return check_sort_patterns(argv),
         CommandId::Select | CommandId::In => return None,
         // Snapshots that predate sharding can still be read and dropped.
         CommandId::DbSnapshots | CommandId::DbNumber | CommandId::DbDrop | CommandId::DbList => {
             return None;
         }
-        _ if db == 0 && spec.parent == Some(CommandId::Db) => {
-            "database 0 spans all shards; use another database or a home"
+        _ if is_sharded && spec.parent == Some(CommandId::Db) => {
+            &format!("database {db} spans all shards; use another database or a home")
         }
-        CommandId::SwapDb if db == 0 => CROSS_DB_REASON,
+        CommandId::SwapDb if is_sharded => CROSS_DB_REASON,
         _ if databases::numeric_args(spec.id, argv).any(is_apart) => CROSS_DB_REASON,
         _ => return None,
     };
@@ -327,8 +392,7 @@ pub fn cross_shard_error(spec: &Spec, db: u64, argv: Argv<'_>) -> Option<WireErr
     )))
 }
 
-const CROSS_DB_REASON: &str =
-    "each database other than 0 is on a single shard, and two databases may be on different shards";
+const CROSS_DB_REASON: &str = "two databases may be on different shards";
 
 /// Returns the databases with a root block in these units, grouped by family.
 ///
@@ -359,31 +423,29 @@ fn check_sort_patterns(argv: Argv<'_>) -> Option<WireError> {
     };
     (2..argv.len()).any(is_other).then_some(WireError::Static(
         "ERR BY and GET of SORT need patterns with the {tag} of its key in a sharded cluster, or \
-         a database other than 0",
+         a database that is not sharded",
     ))
 }
 
-/// Returns a database's first and last unit.
-pub(crate) fn units_of(db: u64) -> (u16, u16) {
-    let whole = Unit::of(db, b"").get();
-    if db == 0 { (0, SLOTS - 1) } else { (whole, whole) }
-}
-
-/// Whether the ranges cover each unit of a database exactly once.
+/// Whether the ranges cover a database exactly once: each of its slots, or its single unit.
 pub fn covers_database(db: u64, mut runs: Vec<(u16, u16)>) -> bool {
     runs.sort_unstable();
-    let (first, last) = units_of(db);
     let follows =
         |next: u32, run: &(u16, u16)| (u32::from(run.0) == next).then(|| u32::from(run.1) + 1);
-    runs.iter().try_fold(first.into(), follows) == Some(u32::from(last) + 1)
+    is_whole_database(db, &runs) || runs.iter().try_fold(0, follows) == Some(SLOTS.into())
+}
+
+/// Whether the ranges are the single unit of a database that is not sharded.
+pub(crate) fn is_whole_database(db: u64, runs: &[(u16, u16)]) -> bool {
+    let whole = Unit::of_family(db).get();
+    db != 0 && runs == [(whole, whole)]
 }
 
 /// Returns the ranges of a database's units that this shard serves.
 pub(crate) fn own_units(units: &Units, db: Db) -> Vec<(u16, u16)> {
-    let (first, last) = units_of(db.0);
     let own = units.runs().filter(|(_, state)| *state == UnitState::Owned);
-    let cut = own.map(|(run, _)| (run.first.get().max(first), run.last.get().min(last)));
-    cut.filter(|(first, last)| first <= last).collect()
+    let own = own.filter_map(|(run, _)| run.intersection(units.sharded.units_of(db.0)));
+    own.map(|run| (run.first.get(), run.last.get())).collect()
 }
 
 /// Whether a shard has all keys of a database, so that it can answer alone.

@@ -67,12 +67,12 @@ impl StoreWriter<'_> {
         self.inner.drop_db(db)
     }
 
-    /// Deletes a database with a root block without notifying clients. Database 0 keeps its keys,
-    /// which are dropped by slot.
-    pub(crate) fn forget_db(&mut self, db: Db) -> cairn_store::Result<()> {
-        match db {
-            Db(0) => self.inner.put_db_info(db, &cairn_store::DbInfo::default()),
-            _ => {
+    /// Deletes a database with a root block without notifying clients. A sharded one keeps its
+    /// keys, which are dropped by slot.
+    pub(crate) fn forget_db(&mut self, db: Db, is_sharded: bool) -> cairn_store::Result<()> {
+        match is_sharded {
+            true => self.inner.put_db_info(db, &cairn_store::DbInfo::default()),
+            false => {
                 self.invalidate_indexes(db);
                 self.inner.delete_db(db)
             }

@@ -187,7 +187,6 @@ pub(crate) fn answer_part(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keyspace::ownership::units_of;
 
     #[test]
     fn units_must_be_covered_exactly_once() {
@@ -201,6 +200,8 @@ mod tests {
         ] {
             assert_eq!(covers_database(0, runs.clone()), wanted, "{runs:?}");
         }
-        assert!(covers_database(3, vec![units_of(3)]) && !covers_database(3, vec![units_of(4)]));
+        assert!(
+            covers_database(3, vec![(16386, 16386)]) && !covers_database(3, vec![(16387, 16387)])
+        );
     }
 }

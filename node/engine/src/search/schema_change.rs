@@ -20,7 +20,7 @@ use cairn_protocol::resp::Argv;
 use super::index_lookup::{IndexSurvey, ResolvedIndex};
 use crate::index::catalogue;
 use crate::index::definition::{self, Definition, FIELD_SEPARATOR};
-use crate::keyspace::ownership::covers_database;
+use crate::keyspace::ownership::{covers_database, is_whole_database};
 
 /// Repair rounds before giving up under contention.
 const ROUNDS_MAX: u32 = 100;
@@ -66,6 +66,8 @@ pub struct Redefinition {
     reply: Option<Vec<u8>>,
     /// Whether the reply is final, regardless of the shards' state.
     is_over: bool,
+    /// The database is not divided by slot, according to the last survey.
+    is_on_one_shard: bool,
     /// The previous survey's results.
     seen: BTreeMap<ShardId, Option<ResolvedIndex>>,
     /// Repairs that have failed once, which is harmless if they lost a race with another client.
@@ -84,6 +86,7 @@ impl Redefinition {
             executed_on: BTreeSet::new(),
             reply: None,
             is_over: false,
+            is_on_one_shard: db != 0,
             seen: BTreeMap::new(),
             failed: Vec::new(),
             rounds: 0,
@@ -121,6 +124,8 @@ impl Redefinition {
                 units = units.zip(survey.units).map(|(all, own)| [all, own].concat());
             }
         }
+        self.is_on_one_shard =
+            units.as_ref().map_or(self.db != 0, |units| is_whole_database(self.db, units));
         if holders.is_empty() || units.is_some_and(|units| !covers_database(self.db, units)) {
             return RedefinitionStep::Wait;
         }
@@ -254,8 +259,7 @@ impl Redefinition {
         self.executed_on.insert(order.shard);
         let is_drop = self.command == CommandId::FtDropIndex;
         let has_failed = is_drop && reply != OK && cause != Some(Cause::NoIndex);
-        // Databases other than 0 live on a single shard.
-        self.is_over = has_failed || self.db != 0;
+        self.is_over = has_failed || self.is_on_one_shard;
         let was_unknown = self.reply.as_deref().and_then(Cause::of_reply) == Some(Cause::NoIndex);
         if self.reply.is_none() || has_failed || is_drop && was_unknown {
             self.reply = Some(reply);

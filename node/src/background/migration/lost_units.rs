@@ -4,18 +4,13 @@
 //! target, which then ignores the import, or is lost.
 
 use cairn_engine::database_names::Directory;
-use cairn_engine::system_records::SHARD_MAP;
-use cairn_engine::{NamesChange, UnitState, UnitsChange, decode_shard_map};
-use cairn_protocol::command::CommandId;
+use cairn_engine::{NamesChange, UnitState, UnitsChange};
 use cairn_protocol::database;
 use cairn_protocol::operation::Action;
-use cairn_protocol::slot::SlotId;
 use cairn_protocol::slot_map::{RangeOwner, ShardMap, UnitRange};
 
 use super::{Migrator, RunOrder};
 use crate::routing::ShardRoute;
-use crate::routing::shard_client::ShardClient;
-use crate::shard::batch::Submission;
 
 impl Migrator {
     /// Recreates the lost units whose source is this shard. Returns whether its other migrations
@@ -35,7 +30,8 @@ impl Migrator {
         let action = map.operation.as_ref().and_then(|operation| operation.action.as_ref());
         let is_forming =
             |it: &&RangeOwner| map.shards.get(&it.shard).is_none_or(|it| it.seed.is_some());
-        if matches!(action, Some(Action::FlushDb | Action::FlushAll)) || due.iter().any(is_forming)
+        if matches!(action, Some(Action::FlushDb(_) | Action::FlushAll))
+            || due.iter().any(is_forming)
         {
             return Ok(false);
         }
@@ -45,7 +41,11 @@ impl Migrator {
         {
             return Ok(false);
         }
-        let runs: Vec<_> = self.replica().read().units().runs().collect();
+        for owned in &due {
+            self.announce_databases(map, owned.shard).await?;
+        }
+        let runs: Vec<_> =
+            self.replica().read().units().with_sharded(map.sharded()).runs().collect();
         for (run, state) in runs {
             match state {
                 UnitState::Unowned => {}
@@ -55,10 +55,10 @@ impl Migrator {
                 }
                 _ => continue,
             }
-            for owned in due.iter().filter(|owned| owned.run.overlap(run) > 0) {
-                let (first, last) = (run.first.max(owned.run.first), run.last.min(owned.run.last));
-                self.create_empty(map, &self.route(owned.shard)?, UnitRange { first, last })
-                    .await?;
+            for (lost, to) in
+                due.iter().filter_map(|it| it.run.intersection(run).zip(Some(it.shard)))
+            {
+                self.create_empty(map, &self.route(to)?, lost).await?;
             }
         }
         Ok(true)
@@ -83,9 +83,9 @@ impl Migrator {
                 Ok(_) => continue,
                 // The target rejects a run of which it owns a part.
                 Err(why) if why.starts_with("ERR") && run.count() > 1 => {
-                    let middle = run.first.get().midpoint(run.last.get());
-                    left.extend(UnitRange::new(middle + 1, run.last.get()));
-                    left.extend(UnitRange::new(run.first.get(), middle));
+                    let middle = run.units().nth(usize::from(run.count() / 2)).unwrap_or(run.last);
+                    left.push(UnitRange { first: middle, ..run });
+                    left.extend(run.before(middle));
                     continue;
                 }
                 Err(why) => return Err(why),
@@ -94,16 +94,13 @@ impl Migrator {
             if !self.is_current(map).await {
                 break;
             }
-            if !self.prepared_targets.contains(&route.shard()) {
-                self.send_settings(route).await?;
-                self.prepared_targets.push(route.shard());
-            }
+            self.prepare_target(route).await?;
             if order == RunOrder::First {
                 self.send_definitions(route, attempt, run).await?;
             }
             let directory = Directory::replacement(map.discards);
             self.stream_operations(route, attempt, run, false, move |bodies| {
-                run.units().filter_map(|unit| SlotId::new(unit.get())).try_for_each(|slot| {
+                run.slots().filter(|_| run.first.db() == 0).try_for_each(|slot| {
                     bodies.push(&mut |out| {
                         NamesChange::Import(&directory).encode(out, database::placeholder(slot));
                         Ok(())
@@ -114,14 +111,5 @@ impl Migrator {
             self.change_ownership(route, UnitsChange::FinishImport(attempt), run, 0).await?;
         }
         Ok(())
-    }
-
-    /// Whether a linearizable read of the map finds the same ownership as in `map`.
-    async fn is_current(&self, map: &ShardMap) -> bool {
-        let mut submission = Submission::new();
-        let mut client = ShardClient::new(self.shards.first(), 0, &self.stats, &mut submission);
-        let replies = client.read_hidden(CommandId::Get, &[&[SHARD_MAP]]).await;
-        let current = replies.and_then(|replies| decode_shard_map(replies[0].as_bytes()?));
-        current.is_some_and(|current| current.owned() == map.owned())
     }
 }

@@ -1,9 +1,11 @@
 //! Explains what keeps a cluster from using its nodes, and what would help.
 
+use cairn_protocol::database::CLASSIC;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::slot_map::ShardMap;
 
 use super::lost_shards::{listed, named};
+use super::node_status::ShardStatus;
 use super::plan::{self, ClusterView};
 use super::{ShardManager, auto_sharding};
 use crate::cluster::placement::{NodeState, forecast};
@@ -11,6 +13,7 @@ use crate::ops::units::human_bytes;
 
 /// A shard counts as full from this percentage of its limit.
 const FULL_PERCENT: u64 = 90;
+const RESTRICTS: &str = "Sharding restricts multi-key commands.";
 
 /// A problem with the layout.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,13 +26,37 @@ pub struct Advice {
     pub is_blocking: bool,
 }
 
+fn is_full(shard: &ShardStatus) -> bool {
+    shard.limit_bytes > 0 && shard.bytes >= shard.limit_bytes / 100 * FULL_PERCENT
+}
+
+/// Returns the one of databases 1 to 15 that has most of a shard's keys, if any.
+fn main_database(shard: &ShardStatus) -> Option<u64> {
+    let keys = || shard.keys.iter().map(|(keys, _)| *keys);
+    let half = keys().sum::<u64>() / 2;
+    (0..CLASSIC).zip(keys()).skip(1).find(|(_, keys)| *keys > half).map(|(db, _)| db)
+}
+
+/// Returns the whole databases that take half of a full node, while other nodes lack their shard.
+fn confined_databases(map: &ShardMap, seen: &ClusterView) -> Vec<u64> {
+    let capacities = seen.capacities();
+    let large_bytes = capacities.iter().min().map_or(u64::MAX, |bytes| bytes / 2);
+    let is_confined = |led: &&ShardStatus| {
+        is_full(led) && led.bytes >= large_bytes && led.voters.len() < capacities.len()
+    };
+    let shards = map.shards.keys().filter_map(|shard| seen.working(*shard)).filter(is_confined);
+    shards.filter_map(main_database).filter(|db| !map.sharded().contains(*db)).collect()
+}
+
 /// Advises sharding if the only shard is full and there are more nodes than replicas.
 pub(super) fn to_shard(map: &ShardMap, seen: &ClusterView) -> Option<Advice> {
     let (first, nodes) = (seen.led.get(&ShardId::FIRST)?, seen.capacities().len());
-    let is_full = first.limit_bytes > 0 && first.bytes >= first.limit_bytes / 100 * FULL_PERCENT;
-    (map.shards.is_empty() && is_full && nodes > map.replicas.into()).then(|| Advice {
+    let databases = main_database(first).map(|db| format!(" --databases {db}")).unwrap_or_default();
+    (map.shards.is_empty() && is_full(first) && nodes > map.replicas.into()).then(|| Advice {
         what: format!("The cluster is nearly full, and each of its {nodes} nodes holds all data."),
-        remedy: "Run `cairn cluster shards auto` to use the memory of all nodes. Sharding restricts multi-key commands.".to_owned(),
+        remedy: format!(
+            "Run `cairn cluster shards auto{databases}` to use the memory of all nodes. {RESTRICTS}"
+        ),
         is_blocking: false,
     })
 }
@@ -78,6 +105,10 @@ impl ShardManager {
         }
         if self.peers.is_none() {
             return all;
+        }
+        for db in confined_databases(&map, &seen) {
+            let what = format!("Database {db} fills its nodes, and cannot use the others.");
+            add(false, what, &format!("Run `cairn cluster shard-db {db}`. {RESTRICTS}"));
         }
         if let bytes @ 1.. = unplaced_bytes(&map, &seen) {
             let what = format!("No node has space for {} of replicas.", human_bytes(bytes));

@@ -13,12 +13,12 @@ use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::{NodeId, ShardId};
-use cairn_protocol::slot_map::ShardMap;
+use cairn_protocol::slot_map::{ShardMap, ShardedDatabases};
 
 use super::node_status::NodeStatus;
 use super::operation::{Failure, OperationRequest};
 use super::plan::{self, ClusterView};
-use super::{ShardManager, advice, auto_sharding, lost_shards, reshard};
+use super::{ShardManager, advice, auto_sharding, database_sharding, lost_shards, reshard};
 use crate::cluster::placement::{Action, Node, NodeState, step};
 use crate::ops::backoff::Backoff;
 use crate::ops::units::human_bytes;
@@ -59,6 +59,10 @@ pub enum AdminCommand {
     Shards(usize),
     /// Let the number of shards follow the data.
     AutoShards,
+    /// Shard the data together with these databases, to a number of shards or automatically.
+    ShardsWith(Option<usize>, ShardedDatabases),
+    /// Divide one of the databases 1 to 15 by slot.
+    ShardDatabase(u64),
     /// Replace these lost shards with empty ones.
     Discard(BTreeSet<ShardId>),
     /// Set the replication factor.
@@ -74,11 +78,20 @@ pub enum AdminCommand {
 }
 
 impl AdminCommand {
+    /// Returns the command for this number of shards, or for `auto`.
+    pub fn resharding(count: Option<usize>) -> AdminCommand {
+        count.map_or(AdminCommand::AutoShards, AdminCommand::Shards)
+    }
+
     /// Returns the wire form sent to the coordinator.
     pub fn encode(&self) -> String {
         match self {
             AdminCommand::Shards(count) => format!("shards {count}"),
             AdminCommand::AutoShards => "shards auto".to_owned(),
+            AdminCommand::ShardsWith(count, databases) => {
+                format!("{} {}", AdminCommand::resharding(*count).encode(), databases.bits())
+            }
+            AdminCommand::ShardDatabase(db) => format!("shard-db {db}"),
             AdminCommand::Discard(shards) => format!("discard {}", lost_shards::listed(shards)),
             AdminCommand::Replicas(count) => format!("replicas {count}"),
             AdminCommand::Drain(node, true) => format!("drain {node}"),
@@ -94,6 +107,11 @@ impl AdminCommand {
         let node = |word: &str| word.parse().ok().map(NodeId);
         Some(match words[..] {
             ["shards", "auto"] => AdminCommand::AutoShards,
+            ["shards", count, bits] => {
+                let count = if count == "auto" { None } else { Some(count.parse().ok()?) };
+                AdminCommand::ShardsWith(count, ShardedDatabases::from_bits(bits.parse().ok()?))
+            }
+            ["shard-db", db] => AdminCommand::ShardDatabase(db.parse().ok()?),
             ["discard", _, ..] => {
                 let shards = words[1..].iter().map(|shard| shard.parse().ok().map(ShardId));
                 AdminCommand::Discard(shards.collect::<Option<_>>()?)
@@ -184,7 +202,7 @@ impl ShardManager {
         map.is_auto.unwrap_or(self.settings.auto_shards)
     }
 
-    fn is_elastic(&self) -> bool {
+    pub(super) fn is_elastic(&self) -> bool {
         self.shards.first().replica().supports(Rule::ElasticShards)
     }
 
@@ -452,53 +470,108 @@ impl ShardManager {
     }
 
     async fn execute_admin(&self, command: AdminCommand) -> Result<String, String> {
-        // Take the operation lock, so that no shards are added during a cluster-wide snapshot.
-        let _idle = match command {
-            AdminCommand::Shards(_) | AdminCommand::AutoShards => {
-                Some(self.lock_operations().await.map_err(Failure::into_text)?)
-            }
-            _ => None,
-        };
-        let _guard = self.map_lock.lock().await;
-        self.refresh_statuses().await;
-        if matches!(
-            command,
-            AdminCommand::Shards(_) | AdminCommand::AutoShards | AdminCommand::Discard(_)
-        ) {
-            self.await_all_statuses().await?;
-        }
-        let known = self.stored_map();
-        let mut map = known.unwrap_or_else(|| ShardMap::unsharded(self.settings.replicas));
-        let seen = self.cluster_view(&map);
-        let done = match command {
-            AdminCommand::TransferLeadership => return self.transfer_leadership().await,
-            AdminCommand::Remove(node) => return self.remove_checked(node).await,
-            AdminCommand::Shards(count) => self.set_count(&mut map, &seen, count),
-            AdminCommand::AutoShards | AdminCommand::Discard(_) if !self.is_elastic() => {
+        match command {
+            AdminCommand::Shards(count) => self.reshard(Some(count), Default::default()).await,
+            AdminCommand::AutoShards
+            | AdminCommand::Discard(_)
+            | AdminCommand::ShardsWith(..)
+            | AdminCommand::ShardDatabase(_)
+                if !self.is_elastic() =>
+            {
                 Err("other nodes have not been upgraded yet".to_owned())
             }
-            AdminCommand::AutoShards => enable_auto(&mut map, &seen),
-            _ if map.shards.is_empty() => {
-                Err("the data is in one shard, replicated on every node: reshard it first with \
-                     CAIRN.CLUSTER SHARDS"
-                    .to_owned())
+            AdminCommand::AutoShards => self.reshard(None, Default::default()).await,
+            AdminCommand::ShardsWith(count, databases) => self.reshard(count, databases).await,
+            AdminCommand::ShardDatabase(db) => {
+                let running = self.lock_operations().await.map_err(Failure::into_text)?;
+                let (map, seen) = self.survey_for_change(true).await?;
+                database_sharding::check(&map, &seen, db)?;
+                self.shard_database(&running, db).await?;
+                Ok(format!("sharding database {db}"))
             }
-            AdminCommand::Replicas(0) => Err("a shard needs at least one replica".to_owned()),
-            AdminCommand::Discard(ref shards) => self.discard(&mut map, &seen, shards),
+            AdminCommand::TransferLeadership => {
+                let _guard = self.map_lock.lock().await;
+                self.survey_for_change(false).await?;
+                self.transfer_leadership().await
+            }
+            AdminCommand::Remove(node) => {
+                let _guard = self.map_lock.lock().await;
+                self.survey_for_change(false).await?;
+                self.remove_checked(node).await
+            }
+            AdminCommand::Discard(shards) => {
+                let done =
+                    self.change_map(true, |map, seen| self.discard(map, seen, &shards)).await;
+                done.inspect(|done| tracing::warn!("{done}"))
+            }
             AdminCommand::Replicas(count) => {
-                if std::mem::replace(&mut map.replicas, count) < count {
-                    self.check_space(&map, "add nodes or delete data first")?;
-                }
-                Ok(format!("replication factor set to {count}, capped at the number of nodes"))
+                self.change_map(false, |map, _| self.set_replicas(map, count)).await
             }
-            AdminCommand::Drain(node, is_draining) => self.drain(&mut map, node, is_draining),
-            AdminCommand::Move(shard, from, to) => self.move_replica(&mut map, shard, from, to),
-        }?;
-        self.commit_map(map).await?;
-        if let AdminCommand::Discard(_) = command {
-            tracing::warn!("{done}");
+            AdminCommand::Drain(node, is_draining) => {
+                self.change_map(false, |map, _| self.drain(map, node, is_draining)).await
+            }
+            AdminCommand::Move(shard, from, to) => {
+                self.change_map(false, |map, _| self.move_replica(map, shard, from, to)).await
+            }
         }
-        Ok(done)
+    }
+
+    /// Polls the nodes, and returns the map and the view of the cluster.
+    async fn survey_for_change(&self, needs_all: bool) -> Result<(ShardMap, ClusterView), String> {
+        self.refresh_statuses().await;
+        if needs_all {
+            self.await_all_statuses().await?;
+        }
+        let map = self.stored_map().unwrap_or_else(|| ShardMap::unsharded(self.settings.replicas));
+        let seen = self.cluster_view(&map);
+        Ok((map, seen))
+    }
+
+    /// Commits a change to the map of sharded data.
+    async fn change_map(
+        &self,
+        needs_all_statuses: bool,
+        change: impl FnOnce(&mut ShardMap, &ClusterView) -> Result<String, String>,
+    ) -> Result<String, String> {
+        let _guard = self.map_lock.lock().await;
+        let (mut map, seen) = self.survey_for_change(needs_all_statuses).await?;
+        if map.shards.is_empty() {
+            return Err(
+                "the data is in one shard, replicated on every node: reshard it first with \
+                        CAIRN.CLUSTER SHARDS"
+                    .to_owned(),
+            );
+        }
+        let done = change(&mut map, &seen)?;
+        self.commit_map(map).await.map(|()| done)
+    }
+
+    /// Starts resharding to `count` shards, or automatically.
+    async fn reshard(
+        &self,
+        count: Option<usize>,
+        databases: ShardedDatabases,
+    ) -> Result<String, String> {
+        // No shards may be added during a cluster-wide snapshot.
+        let _idle = self.lock_operations().await.map_err(Failure::into_text)?;
+        let _guard = self.map_lock.lock().await;
+        let (mut map, seen) = self.survey_for_change(true).await?;
+        self.shard_initial_databases(&mut map, databases)?;
+        let done = match count {
+            Some(count) => self.set_count(&mut map, &seen, count)?,
+            None => enable_auto(&mut map, &seen)?,
+        };
+        self.commit_map(map).await.map(|()| done)
+    }
+
+    fn set_replicas(&self, map: &mut ShardMap, count: u16) -> Result<String, String> {
+        if count == 0 {
+            return Err("a shard needs at least one replica".to_owned());
+        }
+        if std::mem::replace(&mut map.replicas, count) < count {
+            self.check_space(map, "add nodes or delete data first")?;
+        }
+        Ok(format!("replication factor set to {count}, capped at the number of nodes"))
     }
 
     async fn transfer_leadership(&self) -> Result<String, String> {
@@ -618,6 +691,8 @@ mod tests {
             AdminCommand::Shards(16),
             AdminCommand::Replicas(2),
             AdminCommand::AutoShards,
+            AdminCommand::ShardsWith(None, [1, 15].into_iter().collect()),
+            AdminCommand::ShardDatabase(2),
             AdminCommand::Discard([ShardId(2), ShardId(7)].into()),
             AdminCommand::Drain(NodeId(u64::MAX), true),
             AdminCommand::Drain(NodeId(5), false),

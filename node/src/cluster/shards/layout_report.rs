@@ -87,6 +87,7 @@ impl ShardManager {
             "operation": map.operation.as_ref().map(|it| it.action.as_ref().map_or("preparing", |it| it.command_name())),
             "is_moving": is_resharding(&map),
             "is_auto": self.is_auto(&map),
+            "sharded_databases": map.sharded().others().collect::<Vec<_>>(),
             "remaining_bytes": remaining_bytes,
             "seconds_left": seconds_left,
             "nodes": members.iter().map(|member| self.node_layout(&map, member)).collect::<Vec<_>>(),
@@ -188,7 +189,8 @@ fn units_of(map: &ShardMap) -> BTreeMap<ShardId, AssignedUnits> {
             (Some(first), Some(last), _) => units.slots.push([*first, *last]),
             _ => {}
         }
-        let databases = owned.run.units().map(|unit| unit.db()).filter(|db| *db > 0);
+        let databases =
+            owned.run.units().map(|unit| unit.db()).filter(|db| !map.sharded().contains(*db));
         units.databases.extend(databases);
     }
     shards

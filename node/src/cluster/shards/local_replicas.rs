@@ -4,9 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_engine::system_records::SHARD_MAP;
-use cairn_engine::{decode_shard_map, read_shard_map};
-use cairn_protocol::command::CommandId;
+use cairn_engine::read_shard_map;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::slot_map::{ShardMap, ShardPlacement};
 use futures_util::future::BoxFuture;
@@ -18,8 +16,6 @@ use crate::ops::backoff::Backoff;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::raft::runtime::Instant;
 use crate::routing::router::Router;
-use crate::routing::shard_client::ShardClient;
-use crate::shard::batch::Submission;
 use crate::shard::recovery::Member;
 use crate::shard::replica::{Replica, ReplicaConfig};
 use crate::shard::replica_host::Host;
@@ -119,12 +115,7 @@ impl ShardManager {
     /// Fetches and adopts the leader's map. Returns false if no leader answers. `stats` is the
     /// calling thread's.
     pub async fn refresh_map(&self, stats: &Stats) -> bool {
-        let mut submission = Submission::new();
-        let mut client = ShardClient::new(self.shards.first(), 0, stats, &mut submission);
-        let Some(replies) = client.read_hidden(CommandId::Get, &[&[SHARD_MAP]]).await else {
-            return false;
-        };
-        let map = replies[0].as_bytes().and_then(decode_shard_map);
+        let Some(map) = self.shards.read_map(stats).await else { return false };
         if let Some(map) = map.filter(|map| map.revision > self.shards.table().map.revision) {
             self.adopt_map(map);
         }

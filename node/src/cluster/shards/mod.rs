@@ -15,6 +15,7 @@ mod backup;
 mod capacity_tests;
 mod coordinator;
 mod cross_slot;
+mod database_sharding;
 mod health;
 mod layout_report;
 mod local_replicas;
@@ -42,7 +43,7 @@ use std::time::Duration;
 
 use cairn_protocol::cluster::Reply;
 use cairn_protocol::ids::{NodeId, ShardId};
-use cairn_protocol::slot_map::ShardMap;
+use cairn_protocol::slot_map::{ShardMap, ShardedDatabases};
 use futures_util::future::{BoxFuture, join, select};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -98,6 +99,8 @@ pub struct Settings {
     pub shards: usize,
     /// The number of shards follows the data (`--shards auto`).
     pub auto_shards: bool,
+    /// The databases to divide by slot when the data is first sharded.
+    pub sharded_databases: ShardedDatabases,
     /// Shards whose members have left the cluster are replaced with empty ones.
     pub discards_lost_shards: bool,
     /// The node started without data.

@@ -12,8 +12,7 @@ use cairn_protocol::cluster::forward::{PeerRequest, STANDING};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{NodeId, ShardId};
-use cairn_protocol::slot::SLOTS;
-use cairn_protocol::slot_map::{ShardMap, UnitRange};
+use cairn_protocol::slot_map::{ShardMap, ShardedDatabases, UnitRange};
 use cairn_store::Db;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -224,7 +223,9 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
         !replica.raft.is_membership_committed() || is_joint_consensus(replica, &members);
     let voters = members.iter().filter(|member| member.is_voter).map(|member| member.node);
     let engine = replica.read();
-    let (store, units) = (engine.store(), engine.units());
+    // The map names a sharded database before the shard has divided it.
+    let units = engine.units().with_sharded(map.map(ShardMap::sharded).unwrap_or_default());
+    let store = engine.store();
     let (view, now_ms) = (store.view(), replica.wall_ms().max(store.clock_ms()));
     let key_counts = |db| {
         let KeyCounts { keys, expires, .. } = KeyCounts::of(&view, Db(db), now_ms);
@@ -273,9 +274,9 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
     }
 }
 
-/// Counts the hash slots in a unit range. Slot units precede database units.
+/// Counts the hash slots of database 0 in a unit range.
 pub(super) fn slots_in(run: UnitRange) -> u64 {
-    u64::from(SLOTS.saturating_sub(run.first.get())).min(run.count().into())
+    run.overlap(ShardedDatabases::default().units_of(0)).into()
 }
 
 /// The latest status of each node, including this one, with the time of the request.

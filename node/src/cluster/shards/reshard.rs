@@ -128,7 +128,7 @@ fn merged_in_place(map: &ShardMap, seen: &ClusterView, count: usize) -> Result<S
 }
 
 /// Checks that the shards' sizes are known, and that their units can be reassigned now.
-fn check_idle(map: &ShardMap, seen: &ClusterView) -> Result<(), String> {
+pub(super) fn check_idle(map: &ShardMap, seen: &ClusterView) -> Result<(), String> {
     if plan::is_resharding(map) {
         return Err("resharding is still in progress: try again when it is complete".to_owned());
     }
@@ -142,7 +142,11 @@ fn check_idle(map: &ShardMap, seen: &ClusterView) -> Result<(), String> {
 }
 
 /// Returns each replica-holding node's free space below `percent` of its capacity.
-fn free_bytes(map: &ShardMap, seen: &ClusterView, percent: u64) -> BTreeMap<NodeId, u64> {
+pub(super) fn free_bytes(
+    map: &ShardMap,
+    seen: &ClusterView,
+    percent: u64,
+) -> BTreeMap<NodeId, u64> {
     let mut free = BTreeMap::new();
     for (shard, placed) in &map.shards {
         for node in &placed.nodes {
@@ -167,6 +171,8 @@ fn fits(map: &ShardMap, seen: &ClusterView) -> bool {
         };
         let bytes = match owned.run.first.db() as usize {
             0 => led.bytes.saturating_mul(owned.run.count().into()) / led.slots.unwrap_or(1).max(1),
+            // These follow the slots of database 0, whose estimate includes them.
+            db if map.sharded().contains(db as u64) => 0,
             // A database's size is not reported, and can be its shard's.
             db if led.keys.get(db).is_some_and(|(keys, _)| *keys > 0) => led.bytes,
             _ => 0,

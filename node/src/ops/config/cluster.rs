@@ -23,6 +23,7 @@ Examples:
   cairn cluster status                      show nodes, shards and running migrations
   cairn cluster shards 16                   reshard online to 16 shards
   cairn cluster shards auto                 let the number of shards follow the data
+  cairn cluster shard-db 1                  divide database 1 among the shards too
   cairn cluster drain 10.0.0.4:6379         drain a node before removing it
 
 The operation continues if this command is interrupted.";
@@ -35,6 +36,9 @@ pub(super) fn cluster_command(node: impl IntoIterator<Item = Arg>) -> Command {
     let number_or_auto =
         move |text: &str| or_auto(text, number).map(|it| it.unwrap_or_else(|| "auto".to_owned()));
     let id = |text: &str| integer::<u32>(text, 1, u32::MAX.into()).map(|id| id.to_string());
+    let db = |text: &str| integer::<u8>(text, 1, 15).map(|db| db.to_string());
+    let databases = Arg::new("databases").long("databases").value_name("DB,...");
+    let databases = databases.value_delimiter(',').value_parser(db);
     let yes = Arg::new("yes").long("yes").action(ArgAction::SetTrue);
     let member = |name| value(name, "A node's ID, or its address as `status` shows it");
     let json = Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print JSON");
@@ -51,7 +55,18 @@ pub(super) fn cluster_command(node: impl IntoIterator<Item = Arg>) -> Command {
                     count("Number of shards, at least 2, or `auto` to follow the data")
                         .value_parser(number_or_auto),
                 )
-                .arg(yes.help("Do not ask, even if clients use commands that sharding rejects")),
+                .arg(
+                    databases.help("When first sharding, also divide these databases by hash slot"),
+                )
+                .arg(
+                    yes.clone()
+                        .help("Do not ask, even if clients use commands that sharding rejects"),
+                ),
+        )
+        .subcommand(
+            sub("shard-db", "Divide a database among all shards by hash slot, like database 0")
+                .arg(value("db", "The database's number, from 1 to 15").value_parser(db))
+                .arg(yes.help("Do not ask for confirmation")),
         )
         .subcommand(
             sub("replicas", "Set the replication factor")
@@ -81,12 +96,18 @@ pub(super) fn cluster_args(node: ConnectArgs, matches: &ArgMatches) -> ClusterAr
     let words = match name {
         "shards" | "replicas" => &["count"][..],
         "drain" | "undrain" => &["node"],
+        "shard-db" => &["db"],
         "discard" => &["shard"],
         "move" => &["shard", "from", "to"],
         _ => &[],
     };
     let words = words.iter().filter_map(|word| given.get_many::<String>(word)).flatten().cloned();
-    let order = std::iter::once(name.to_owned()).chain(words).collect();
-    let is_confirmed = name == "shards" && given.get_flag("yes");
+    let mut order: Vec<String> = std::iter::once(name.to_owned()).chain(words).collect();
+    if name == "shards"
+        && let Some(databases) = given.get_many::<String>("databases")
+    {
+        order.extend(["databases".to_owned()].into_iter().chain(databases.cloned()));
+    }
+    let is_confirmed = matches!(name, "shards" | "shard-db") && given.get_flag("yes");
     ClusterArgs { node, order, is_confirmed, json: name == "status" && given.get_flag("json") }
 }

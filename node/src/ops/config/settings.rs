@@ -248,6 +248,7 @@ pub struct Settings {
     pub page_cache_bytes: Option<u64>,
     /// `None` is `auto`.
     pub shards: Option<usize>,
+    pub sharded_databases: cairn_protocol::slot_map::ShardedDatabases,
     pub discards_lost_shards: bool,
     pub replicas: u16,
     pub zone: String,
@@ -395,6 +396,7 @@ impl Settings {
             memory: None,
             page_cache_bytes: None,
             shards: Some(1),
+            sharded_databases: Default::default(),
             discards_lost_shards: false,
             replicas: 3,
             zone: String::new(),

@@ -18,12 +18,13 @@ use crate::ops::backoff::Backoff;
 use crate::ops::{clock, entropy};
 use crate::shard::batch::error_code;
 
-/// Returns the slot of a cursor in database 0.
-fn slot_at(cursor: u64) -> Option<Unit> {
-    unit_at(cursor).filter(|unit| unit.db() == 0)
-}
-
 impl Fanout<'_> {
+    /// Returns the slot of a cursor in the selected database, which must be sharded.
+    fn slot_at(&self, cursor: u64) -> Option<Unit> {
+        let slot = unit_at(cursor).filter(|unit| unit.is_slot())?;
+        Unit::in_series(self.db.try_into().ok()?, slot.get())
+    }
+
     /// Runs a command on every shard with keys of the selected database, and merges the replies.
     pub(super) async fn ask_database(
         &self,
@@ -85,8 +86,8 @@ impl Fanout<'_> {
         })
     }
 
-    /// SCAN on database 0: visits the shards in slot order. The cursor encodes the slot, and thus
-    /// the shard. Also scans the list of databases.
+    /// SCAN on a sharded database: visits the shards in slot order. The cursor encodes the slot,
+    /// and thus the shard. Also scans the list of databases.
     async fn scan(
         &self,
         spec: &'static Spec,
@@ -97,13 +98,14 @@ impl Fanout<'_> {
         let cursor = parse_u64(&argv[1 + usize::from(is_list)]);
         let only_locally_led = self.only_locally_led && !is_list;
         let Some((mut unit, cursor)) =
-            cursor.and_then(if is_list { unit_at } else { slot_at }).zip(cursor)
+            cursor.and_then(|at| if is_list { unit_at(at) } else { self.slot_at(at) }).zip(cursor)
         else {
             return Ok(MergedReply::Refused(WireError::InvalidCursor));
         };
         if only_locally_led {
             let from = self.next_selected_cursor(&self.shards.table(), cursor);
-            let Some((next, from)) = from.and_then(|from| slot_at(from).zip(Some(from))) else {
+            let Some((next, from)) = from.and_then(|from| self.slot_at(from).zip(Some(from)))
+            else {
                 return Ok(MergedReply::Page(0, b"*0\r\n".to_vec()));
             };
             (unit, words[1]) = (next, from.to_string().into_bytes());
@@ -133,12 +135,14 @@ impl Fanout<'_> {
 
     /// Advances `cursor` to the next slot of a selected shard. Returns `None` at the end.
     fn next_selected_cursor(&self, table: &RoutingTable, cursor: u64) -> Option<u64> {
-        let at = slot_at(cursor)?;
+        let at = self.slot_at(cursor)?;
         let routes =
-            self.select_shards(CommandId::Scan.spec(), table.routes_of(0).cloned().collect());
+            self.select_shards(CommandId::Scan.spec(), table.routes_of(self.db).cloned().collect());
         let is_selected =
             |unit: &Unit| routes.iter().any(|route| route.shard() == table.holder(*unit));
-        let unit = (at.get()..SLOTS).filter_map(Unit::new).find(is_selected)?;
+        let unit = (at.get()..SLOTS)
+            .filter_map(|slot| Unit::in_series(at.series(), slot))
+            .find(is_selected)?;
         Some(if unit == at { cursor } else { cursor_at(u64::from(unit.get()), 0) })
     }
 
@@ -154,13 +158,14 @@ impl Fanout<'_> {
         MergedReply::Page(next, page[end..].to_vec())
     }
 
-    /// RANDOMKEY on database 0: picks a shard weighted by its key count.
+    /// RANDOMKEY on a sharded database: picks a shard weighted by its key count.
     async fn random_key(
         &self,
         spec: &'static Spec,
         argv: Argv<'_>,
     ) -> Result<MergedReply, UnknownOutcome> {
-        let routes = self.select_shards(spec, self.shards.table().routes_of(0).cloned().collect());
+        let routes =
+            self.select_shards(spec, self.shards.table().routes_of(self.db).cloned().collect());
         let sized =
             routes.iter().map(|route| CommandPart::of(route, &[b"DBSIZE".to_vec()])).collect();
         let sizes = match self.ask_until_unblocked(CommandId::DbSize.spec(), sized).await? {

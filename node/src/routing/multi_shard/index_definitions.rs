@@ -113,11 +113,14 @@ impl Fanout<'_> {
         Ok(has_stepped)
     }
 
-    /// Returns the source shards of migrations in database 0.
+    /// Returns the source shards of the database's migrating slots.
     fn migration_sources(&self) -> BTreeSet<ShardId> {
         let table = self.shards.table();
         let moving = table.map.owned().iter().filter(|owned| owned.shard != owned.before);
-        moving.filter(|owned| owned.run.first.db() == 0).map(|owned| owned.before).collect()
+        moving
+            .filter(|owned| owned.run.first.is_slot() && owned.run.first.db() == self.db)
+            .map(|owned| owned.before)
+            .collect()
     }
 
     async fn survey(

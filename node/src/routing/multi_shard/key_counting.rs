@@ -1,4 +1,4 @@
-//! KEYS and DBSIZE on database 0, which must count each key exactly once during a migration.
+//! KEYS and DBSIZE on a sharded database, which must count each key once during a migration.
 //!
 //! Shards answer at different times, so both or neither may cover a migrating slot. Each shard
 //! therefore also reports its slots, and the replies are used only if they cover each slot exactly
@@ -36,7 +36,7 @@ impl Fanout<'_> {
             && self.shards.first().replica().read_data().store().supports(Rule::Census)
     }
 
-    /// Queries all shards of database 0 until the replies cover each slot exactly once.
+    /// Queries all shards of the database until the replies cover each slot exactly once.
     pub(super) async fn take_census(
         &self,
         spec: &'static Spec,
@@ -52,7 +52,10 @@ impl Fanout<'_> {
             let shares: Vec<Share> = shares.into_iter().flatten().collect();
             let has_failed = shares.iter().any(|share| share.reply.starts_with(b"-"));
             if has_failed
-                || covers_database(0, shares.iter().flat_map(|share| share.slots.clone()).collect())
+                || covers_database(
+                    self.db,
+                    shares.iter().flat_map(|share| share.slots.clone()).collect(),
+                )
             {
                 return Ok(merged(merge, shares.into_iter().map(|share| share.reply).collect()));
             }

@@ -146,7 +146,7 @@ impl Fanout<'_> {
     ) -> Vec<CommandPart> {
         let (mut parts, mut open) = (Vec::<CommandPart>::new(), BTreeMap::<_, usize>::new());
         for &key in keys {
-            let unit = Unit::of(self.db, &argv[key]);
+            let unit = table.unit_of(self.db, &argv[key]);
             let shard = table.holder(unit);
             let Some(route) = table.route(shard) else { continue };
             // Ownership may change concurrently, and a unit's keys must stay in one part.
@@ -168,7 +168,7 @@ impl Fanout<'_> {
     }
 
     fn record_misroute(&self, table: &RoutingTable, argv: Argv<'_>, part: &CommandPart) {
-        let mut units = part.keys.iter().map(|key| Unit::of(self.db, &argv[*key]));
+        let mut units = part.keys.iter().map(|key| table.unit_of(self.db, &argv[*key]));
         let Some(unit) = units.next() else { return };
         // Update the table only if the part has a single unit. The reply does not say which of
         // several units migrated.

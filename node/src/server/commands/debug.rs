@@ -9,7 +9,6 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, help};
 use cairn_protocol::number::{parse_f64, parse_i64};
 use cairn_protocol::resp::{Argv, Proto, Writer};
-use cairn_protocol::slot_map::Unit;
 use cairn_store::{Db, StoreError};
 
 use super::{Context, FollowUp, lossy};
@@ -132,7 +131,7 @@ fn replica_of(cx: &Context<'_>, key: &[u8]) -> Result<Arc<Replica>, WireError> {
         return Ok(Arc::clone(shards.first().replica()));
     }
     let table = shards.table();
-    let route = table.route(table.holder(Unit::of(cx.session.db, key)));
+    let route = table.route(table.holder(table.unit_of(cx.session.db, key)));
     route.and_then(|route| route.replica().cloned()).ok_or(NO_LOCAL_REPLICA)
 }
 

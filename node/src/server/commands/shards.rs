@@ -2,6 +2,7 @@
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::database::CLASSIC;
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::resp::Argv;
@@ -22,11 +23,27 @@ pub(super) fn parse_layout_change(
     let node = |at: usize| -> Result<NodeId, WireError> {
         find_member(&lossy(&argv[at]), &members).map_err(WireError::Custom)
     };
+    let database = |at: usize| {
+        count(at).ok().filter(|db| *db < CLASSIC).ok_or(WireError::Static(
+            "ERR only databases 0 to 15 can be sharded: each of the others is on one shard",
+        ))
+    };
     Ok(match spec.id {
-        CommandId::LayoutShards if argv[2].eq_ignore_ascii_case(b"auto") => {
-            AdminCommand::AutoShards
+        CommandId::LayoutShards => {
+            let shards = match argv[2].eq_ignore_ascii_case(b"auto") {
+                true => None,
+                false => Some(count(2)?.try_into().unwrap_or(usize::MAX)),
+            };
+            match argv.len() {
+                3 => AdminCommand::resharding(shards),
+                5.. if argv[3].eq_ignore_ascii_case(b"databases") => {
+                    let databases = (4..argv.len()).map(database).collect::<Result<_, _>>()?;
+                    AdminCommand::ShardsWith(shards, databases)
+                }
+                _ => return Err(WireError::Syntax),
+            }
         }
-        CommandId::LayoutShards => AdminCommand::Shards(count(2)?.try_into().unwrap_or(usize::MAX)),
+        CommandId::LayoutShardDb => AdminCommand::ShardDatabase(database(2)?),
         CommandId::LayoutReplicas => {
             AdminCommand::Replicas(count(2)?.try_into().unwrap_or(u16::MAX))
         }

@@ -208,11 +208,13 @@ impl Connection {
 #[cold]
 fn may_have_old_map(caller: &Caller, routes: &Routes, spec: &Spec) -> bool {
     let is_read = spec.answered_by == AnsweredBy::Read;
-    // Multi-shard reads detect a missing shard by checking slot coverage. Databases other than
-    // 0 are on a single shard.
+    let db = caller.session.db;
+    // Multi-shard reads detect a missing shard by checking slot coverage. Databases above 15 are
+    // never sharded.
+    let is_sharded = routes.table().is_some() && routes.sharded().contains(db);
     let is_checked = is_read
-        && (routes.table().is_some() && spec.shards != Shards::All(Merge::Any)
-            || caller.session.db != 0
+        && (is_sharded && spec.shards != Shards::All(Merge::Any)
+            || db >= cairn_protocol::database::CLASSIC
             || caller.session.allows_stale_reads());
     !is_checked
         && !caller.session.has_current_map

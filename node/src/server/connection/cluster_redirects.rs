@@ -10,7 +10,6 @@ use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags, Spec};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot::slot_of;
-use cairn_protocol::slot_map::Unit;
 
 use super::caller::Caller;
 use super::routes::Routes;
@@ -40,7 +39,7 @@ pub(super) fn redirect(
         return Some(refusal);
     }
     if let (Some(queue), CommandId::Exec) = (&caller.session.queue, spec.id) {
-        let of_one = target_shards::of_transaction(queue.ops());
+        let of_one = target_shards::of_transaction(routes.sharded(), queue.ops());
         return of_one.err().filter(|error| *error == WireError::CrossSlot).map(|_| CROSS_SLOT);
     }
     let shared = &caller.thread.shared;
@@ -50,14 +49,13 @@ pub(super) fn redirect(
     }
     let mut slots = keys_of(spec, argv).map(|at| slot_of(&argv[at]));
     let slot = slots.next()?;
-    // Only database 0 is split by slot. A home database is on one shard, so its commands may span
-    // slots.
-    if db == 0 && slots.any(|other| other != slot) {
+    // A home database is on one shard, so its commands may span slots.
+    if routes.sharded().contains(db) && slots.any(|other| other != slot) {
         return Some(CROSS_SLOT);
     }
     let route = match routes.table() {
         None => &ShardRoute::Local(shared.shards.first().clone()),
-        Some(table) => table.route(table.holder(Unit::of_slot(db, slot)))?,
+        Some(table) => table.route(table.holder(routes.sharded().unit_of_slot(db, slot)))?,
     };
     if let Some(replica) = route.replica() {
         let may_stay = match spec.answered_by {

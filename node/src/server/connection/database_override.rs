@@ -6,7 +6,6 @@ use cairn_protocol::command::{AnsweredBy, CommandId, Spec, resolve};
 use cairn_protocol::compat::Rule;
 use cairn_protocol::database_name::DatabaseName;
 use cairn_protocol::resp::Argv;
-use cairn_protocol::slot_map::Unit;
 use cairn_protocol::{WireError, database};
 
 use super::admission::Admission;
@@ -126,13 +125,17 @@ impl<'a> DatabasePrefix<'a> {
         }
         let (spec, db) = (CommandId::DbNumber.spec(), self.caller.session.db);
         let question = [&b"cairn.db"[..], b"number", &words[3]];
-        let (argv, unit) = (Argv::from(&question), Unit::of_family(db));
+        let argv = Argv::from(&question);
         if let Err(refusal) = Admission::new(self.caller).check_version(spec, db, argv) {
             return Ok(Err(refusal));
         }
         let reply = self
             .routes
-            .execute_on_owner(self.caller, unit, |batch| batch.push_read(spec, db, argv, false))
+            .execute_on_owner(
+                self.caller,
+                |sharded| sharded.unit_of(db, b""),
+                |batch| batch.push_read(spec, db, argv, false),
+            )
             .await?;
         Ok(integer_in(&reply).map(|snapshot| self.caller.session.db = snapshot.cast_unsigned()))
     }

@@ -9,7 +9,7 @@ use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::{CommandId, Spec, resolve};
 use cairn_protocol::once::{DedupId, SenderKind, parse_time};
 use cairn_protocol::resp::Argv;
-use cairn_protocol::slot_map::Unit;
+use cairn_protocol::slot_map::{ShardedDatabases, Unit};
 use cairn_store::hash::siphash13;
 
 use super::Disconnected;
@@ -134,8 +134,8 @@ pub(super) async fn claim(
 ) -> Result<bool, Disconnected> {
     let key = keys_of(spec, argv).next().map_or(&[][..], |at| &argv[at]);
     let unit = match &caller.session.queue {
-        Some(queue) => unit_of(queue.ops()),
-        None => Unit::of(caller.session.db, key),
+        Some(queue) => unit_of(routes.sharded(), queue.ops()),
+        None => routes.sharded().unit_of(caller.session.db, key),
     };
     let reply = match spec.id {
         CommandId::Discard => abandon_transaction(caller, routes, unit).await?,
@@ -171,10 +171,10 @@ async fn recall(
     instead: SavedOutcome<'_>,
 ) -> Result<Vec<u8>, Disconnected> {
     let once = caller.session.once.take().ok_or(Disconnected)?;
-    routes.execute_on_owner(caller, unit, |batch| batch.push_recall(once, instead, unit)).await
+    routes.execute_on_owner(caller, |_| unit, |batch| batch.push_recall(once, instead, unit)).await
 }
 
 /// Returns the unit whose shard stores a transaction's dedup record.
-pub(super) fn unit_of(ops: &[u8]) -> Unit {
-    target_shards::of_transaction(ops).ok().flatten().unwrap_or_default()
+pub(super) fn unit_of(sharded: ShardedDatabases, ops: &[u8]) -> Unit {
+    target_shards::of_transaction(sharded, ops).ok().flatten().unwrap_or_default()
 }

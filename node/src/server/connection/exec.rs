@@ -100,7 +100,9 @@ impl Connection {
                         // The watched keys migrated to a shard that does not have the watch.
                         break ExecOutcome::WatchConflict;
                     }
-                    let unit = target_shards::of_transaction(queue.ops()).ok().flatten();
+                    let unit = target_shards::of_transaction(self.routes.sharded(), queue.ops())
+                        .ok()
+                        .flatten();
                     match unit {
                         Some(unit) if self.routes.reroute(unit, &mut rerouting).await => {}
                         _ => break ExecOutcome::WrongShard,
@@ -127,9 +129,11 @@ impl Connection {
     async fn answer_watch_conflict(&mut self, scratch: &mut Scratch, queue: &Queue) -> FollowUp {
         if self.caller.session.once.is_none() {
             self.caller.writer(&mut scratch.out).null_array();
-        } else if let Ok(reply) =
-            Box::pin(abandon_transaction(&mut self.caller, &mut self.routes, unit_of(queue.ops())))
-                .await
+            return FollowUp::Continue;
+        }
+        let unit = unit_of(self.routes.sharded(), queue.ops());
+        if let Ok(reply) =
+            Box::pin(abandon_transaction(&mut self.caller, &mut self.routes, unit)).await
         {
             scratch.out.extend_from_slice(&reply);
         } else {

@@ -92,7 +92,8 @@ impl<'a> FollowerReads<'a> {
         let is_due = |replica: &Arc<Replica>| {
             now_ms(replica).is_none_or(|now_ms| is_use_due(replica, &[Db(db)], now_ms))
         };
-        db != 0 && self.routes.replica_of(Unit::of(db, b"")).is_none_or(is_due)
+        !self.routes.sharded().contains(db)
+            && self.routes.replica_of(Unit::of(db, b"")).is_none_or(is_due)
     }
 
     /// Fetches the queued read indexes.

@@ -7,10 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use cairn_protocol::command::spec::Merge;
 use cairn_protocol::command::{CommandId, Spec, keys};
 use cairn_protocol::ids::ShardId;
+use cairn_protocol::once::SenderKind;
 use cairn_protocol::resp::{Argv, Proto, Writer};
-use cairn_protocol::slot_map::Unit;
+use cairn_protocol::slot_map::{ShardedDatabases, Unit};
 use cairn_protocol::{Cause, WireError};
 use cairn_store::Db;
 
@@ -19,7 +21,7 @@ use super::caller::Caller;
 use super::pending_batches::ShardBatches;
 use crate::ops::backoff::Backoff;
 use crate::ops::clock;
-use crate::routing::multi_shard::MIGRATION_TIMEOUT;
+use crate::routing::multi_shard::{Fanout, MIGRATION_TIMEOUT};
 use crate::routing::shard_client::ShardClient;
 use crate::routing::target_shards::{self, Target};
 use crate::routing::{RoutingTable, ShardRoute};
@@ -51,12 +53,18 @@ pub(super) fn for_client(mut reply: Vec<u8>) -> Vec<u8> {
 
 /// Returns where a request executes in a sharded cluster.
 #[inline(always)]
-fn target_of(session: &Session, spec: &'static Spec, argv: Argv<'_>) -> Result<Target, WireError> {
+fn target_of(
+    sharded: ShardedDatabases,
+    session: &Session,
+    spec: &'static Spec,
+    argv: Argv<'_>,
+) -> Result<Target, WireError> {
     match (&session.queue, spec.id) {
         (Some(queue), CommandId::Exec) => {
-            Ok(target_shards::of_transaction(queue.ops())?.map_or(Target::Node, Target::Unit))
+            Ok(target_shards::of_transaction(sharded, queue.ops())?
+                .map_or(Target::Node, Target::Unit))
         }
-        _ => target_shards::of(spec, session.db, argv),
+        _ => target_shards::of(sharded, spec, session.db, argv),
     }
 }
 
@@ -128,6 +136,12 @@ impl Routes {
         self.table.as_ref().map(|(_, table)| &**table)
     }
 
+    /// Returns the sharded databases, according to the cached routing table.
+    #[inline]
+    pub(super) fn sharded(&self) -> ShardedDatabases {
+        self.table().map_or_else(Default::default, |table| table.map.sharded())
+    }
+
     /// Returns the version of the cached routing table.
     #[inline]
     pub(super) fn table_version(&self) -> u64 {
@@ -189,7 +203,9 @@ impl Routes {
         if self.table().is_none() {
             return Some(self.shared.first_replica());
         }
-        let Ok(Target::Unit(unit)) = target_shards::of(spec, db, argv) else { return None };
+        let Ok(Target::Unit(unit)) = target_shards::of(self.sharded(), spec, db, argv) else {
+            return None;
+        };
         self.replica_of(unit)
     }
 
@@ -267,7 +283,7 @@ impl Routes {
         spec: &'static Spec,
         argv: Argv<'_>,
     ) -> Result<Located, WireError> {
-        Ok(match target_of(session, spec, argv)? {
+        Ok(match target_of(self.sharded(), session, spec, argv)? {
             Target::Node => Located::Current,
             Target::Unit(unit) => {
                 let current = self.current.as_ref().map(ShardRoute::shard);
@@ -304,7 +320,7 @@ impl Routes {
         let count = self.multi_key_commands;
         self.multi_key_commands = count.wrapping_add(1);
         if (count < CROSS_SLOT_SAMPLE || count.is_multiple_of(CROSS_SLOT_SAMPLE))
-            && target_of(session, spec, argv).is_err()
+            && target_of(self.sharded(), session, spec, argv).is_err()
         {
             self.shared.shard_manager.record_cross_slot(spec);
         }
@@ -341,54 +357,73 @@ impl Routes {
         argv: Argv<'_>,
         rerouting: &mut Rerouting,
     ) -> bool {
-        match target_shards::of(spec, session.db, argv) {
+        match target_shards::of(self.sharded(), spec, session.db, argv) {
             Ok(Target::Unit(unit)) => self.reroute(unit, rerouting).await,
             _ => false,
         }
     }
 
-    /// Executes the single command built by `fill` on the shard that owns `unit`, and returns its
-    /// reply.
+    /// Executes the single command built by `fill` on the shard that owns a unit, and returns its
+    /// reply. The unit can change between attempts, if its database is sharded meanwhile.
     pub(super) async fn execute_on_owner(
         &mut self,
         caller: &Caller,
-        unit: Unit,
+        unit_of: impl Fn(ShardedDatabases) -> Unit,
         fill: impl Fn(&mut Batch),
     ) -> Result<Vec<u8>, Disconnected> {
         let mut rerouting = Rerouting::begin();
         self.refresh_table();
-        self.current = self.route_of(unit);
+        self.current = self.route_of(unit_of(self.sharded()));
         loop {
-            let asked = caller.execute_on_shard(&self.current_route(), &fill).await?;
+            let (route, unit) = (self.current_route(), unit_of(self.sharded()));
+            let asked = caller.execute_on_shard(&route, &fill).await?;
             if !asked.is_wrong_shard {
                 return Ok(asked.reply);
             }
-            if !self.reroute(unit, &mut rerouting).await {
+            if !self.reroute(unit, &mut rerouting).await
+                || !self.sharded().has_keys(unit_of(self.sharded()))
+            {
                 return Ok(caller.encode_reply(|w| w.error(&migrating_error())));
             }
         }
     }
 
-    /// Retries a command on the shard that now owns its keys, and returns the reply.
+    /// Retries a command on the shards that now own its keys, and returns the reply.
     pub(super) async fn retry_on_owner(
         &mut self,
         caller: &Caller,
         sent: &SentCommand,
     ) -> Result<Vec<u8>, Disconnected> {
         let refuse = |error: &WireError| Ok(caller.encode_reply(|w| w.error(error)));
-        let unit = match target_shards::of_operation(&sent.operation()) {
-            Ok(Target::Unit(unit)) => unit,
-            Ok(_) => return refuse(&migrating_error()),
-            Err(error) => return refuse(&error),
-        };
-        let mut rerouting = Rerouting::begin();
-        while self.reroute(unit, &mut rerouting).await {
-            let Some(route) = self.current.clone() else { break };
+        let (op, mut rerouting) = (sent.operation(), Rerouting::begin());
+        let may_split =
+            !op.has_staged() && op.dedup_id().is_none_or(|id| id.kind != SenderKind::Client);
+        loop {
+            match target_shards::of_operation(self.sharded(), &op) {
+                Ok(Target::Unit(unit)) if self.reroute(unit, &mut rerouting).await => {}
+                // The database was sharded after the command was routed.
+                Ok(
+                    target @ (Target::Keys(_)
+                    | Target::Database(
+                        Merge::Sum | Merge::Concat | Merge::Any | Merge::Cursor,
+                    )),
+                ) if may_split && self.shared.shards.is_sharded() => {
+                    let fanout = Fanout { db: op.db, once: None, ..caller.multi_shard_executor() };
+                    let merged = Box::pin(fanout.execute(op.command.spec(), op.argv(), target));
+                    let merged = merged.await.map_err(|_| Disconnected)?;
+                    return Ok(for_client(caller.encode_reply(|w| merged.write(w))));
+                }
+                Ok(_) => return refuse(&migrating_error()),
+                Err(error) => return refuse(&error),
+            }
+            if !matches!(target_shards::of_operation(self.sharded(), &op), Ok(Target::Unit(_))) {
+                continue;
+            }
+            let route = self.current_route();
             let asked = caller.execute_on_shard(&route, |batch| batch.push_again(sent)).await?;
             if !asked.is_wrong_shard {
                 return Ok(asked.reply);
             }
         }
-        refuse(&migrating_error())
     }
 }

@@ -524,13 +524,15 @@ impl Batch {
         reply: &mut Vec<u8>,
     ) -> Result<(), Fatal> {
         let (spec, db, argv, proto) = (op.command.spec(), Db(op.db), op.argv(), self.proto);
-        // Outside database 0, all keys of a database are in one shard and a script need not declare
+        // Unless a database is sharded, all its keys are in one shard and a script need not declare
         // them. Use a dummy key to check that this shard owns the database.
         let words = [&b"get"[..], b""];
         let any_key = (CommandId::Get.spec(), db, Argv::from(&words));
         let runs_in_family = db != Db(0) && !spec.keys.is_empty();
         if with.stage.is_misrouted((spec, db, argv))
-            || runs_in_family && with.stage.is_misrouted(any_key)
+            || runs_in_family
+                && with.stage.is_misrouted(any_key)
+                && !with.stage.engine()?.units().sharded().contains(db.0)
         {
             Writer::new(reply, proto).error(&WireError::WrongShard);
             dry_run.count_misrouted();

@@ -127,14 +127,25 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Cairn, SINCE)
         .summary("Returns the placement of shards on nodes, as JSON.")
         .complexity("O(N) where N is the number of nodes and shards"),
-    Spec::server(Id::LayoutShards, "cairn.cluster|shards", 3, Timing::InOrder, Shards::Node)
+    Spec::server(Id::LayoutShards, "cairn.cluster|shards", -3, Timing::InOrder, Shards::Node)
         .within(Id::Layout)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
         .about(Group::Cairn, SINCE)
         .summary("Reshards the data to the given number of shards, or automatically for `auto`.")
         .complexity("O(1) before the answer; then all keys that move are copied")
-        .args(&[Arg::value("count", ArgType::String)]),
+        .args(&[
+            Arg::value("count", ArgType::String),
+            Arg::value("db", ArgType::Integer).token("DATABASES").optional().multiple(),
+        ]),
+    Spec::server(Id::LayoutShardDb, "cairn.cluster|shard-db", 3, Timing::InOrder, Shards::Node)
+        .within(Id::Layout)
+        .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
+        .reply(Reply::Simple)
+        .about(Group::Cairn, SINCE)
+        .summary("Divides one of the databases 1 to 15 among all shards by hash slot.")
+        .complexity("O(N) in the number of shards before the answer; then its keys are copied")
+        .args(&[Arg::value("db", ArgType::Integer)]),
     Spec::server(Id::LayoutReplicas, "cairn.cluster|replicas", 3, Timing::InOrder, Shards::Node)
         .within(Id::Layout)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))

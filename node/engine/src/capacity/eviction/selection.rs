@@ -262,7 +262,8 @@ impl<'e> VictimSelector<'e, '_> {
         found.retain(|db| self.engine.units.is_family_visible(*db));
         let is_selected = |db: &Db| {
             !matches!(self.among, EvictionScope::Family(of) if of.family() != *db)
-                && (*db == Db(0) || self.engine.units.is_family_visible(*db))
+                && (self.engine.units.sharded().contains(db.0)
+                    || self.engine.units.is_family_visible(*db))
         };
         let classic = Db::classic().filter(is_selected).map(|db| (db, 1));
         let weighed = |db| (db, if largest.contains(&db) { 1 } else { weight });

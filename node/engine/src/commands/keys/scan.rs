@@ -9,7 +9,7 @@ use cairn_protocol::number::{parse_i64, parse_u64};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot::{SlotId, slot_of, tag_of};
 
-use cairn_store::{CURSOR_HASH_BITS, Db, cursor_at};
+use cairn_store::{CURSOR_HASH_BITS, cursor_at};
 
 use crate::base::failure::{Failure, Outcome};
 use crate::commands::scan_options::{ScanOptions, parse_cursor, reply_with_cursor};
@@ -54,7 +54,7 @@ fn scan_page(
     let of_type = |name: &str| options.ty.is_none_or(|ty| ty.eq_ignore_ascii_case(name.as_bytes()));
     // The cursor must stop at the next slot that another shard owns.
     let slot = u16::try_from(cursor >> CURSOR_HASH_BITS).unwrap_or(u16::MAX);
-    let gap = if cx.db == Db(0) { cx.units.next_gap(slot) } else { None };
+    let gap = cx.units.next_gap(cx.db, slot);
     if gap == Some(slot) {
         return Err(WireError::WrongShard.into());
     }

@@ -1,17 +1,14 @@
-//! Reports the slots of database 0 that a shard owns.
+//! Reports the slots of a sharded database that a shard owns.
 
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_protocol::slot::SLOTS;
 
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
-use crate::keyspace::ownership::UnitState;
+use crate::keyspace::ownership::own_units;
 
 /// `_slots`: replies with a string of slot ranges, each a first and a last slot of two bytes.
 pub(crate) fn slots(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let own =
-        cx.units.runs().filter(|(run, held)| *held == UnitState::Owned && run.first.db() == 0);
-    let ends = own.flat_map(|(run, _)| [run.first.get(), run.last.get().min(SLOTS - 1)]);
+    let ends = own_units(cx.units, cx.db).into_iter().flat_map(|(first, last)| [first, last]);
     w.bulk(&ends.flat_map(u16::to_le_bytes).collect::<Vec<u8>>());
     Ok(())
 }

@@ -7,15 +7,14 @@
 use std::collections::BTreeSet;
 
 use cairn_protocol::database;
-use cairn_protocol::slot::SlotId;
-use cairn_protocol::slot_map::UnitRange;
+use cairn_protocol::slot_map::{ShardedDatabases, UnitRange};
 use cairn_store::{Db, Role, StoreError, View};
 
 use super::{Definitions, send_deletion, send_key};
 use crate::commands::databases::internal::DatabaseChange;
 use crate::commands::databases::names::NamesChange;
 use crate::keyspace::database_names::Directory;
-use crate::keyspace::ownership::databases_in;
+use crate::keyspace::ownership::{UnitState, Units, databases_in};
 use crate::keyspace::snapshot_and_branch_ids::MemberNumbers;
 
 /// A sink that forwards operations in order.
@@ -46,13 +45,15 @@ pub fn encode_families(
     run: UnitRange,
     bodies: &mut dyn MigrationSink,
 ) -> Result<(), String> {
+    let sharded = Units::read(view, UnitState::Owned).sharded();
     let mut sender =
-        Sender { view: *view, before: before.copied(), bodies, pushed: 0, failed: None };
+        Sender { sharded, view: *view, before: before.copied(), bodies, pushed: 0, failed: None };
     let sent = sender.all(run);
     sender.failed.map_or_else(|| sent.map_err(|error| error.to_string()), Err)
 }
 
 struct Sender<'a, 'b> {
+    sharded: ShardedDatabases,
     view: View<'a>,
     before: Option<View<'a>>,
     bodies: &'b mut dyn MigrationSink,
@@ -96,7 +97,7 @@ impl<'a> Sender<'a, '_> {
 
     /// Sends the name directories that have changed.
     fn names(&mut self, run: UnitRange) -> Result<(), StoreError> {
-        for slot in run.units().filter_map(|unit| SlotId::new(unit.get())) {
+        for slot in run.slots() {
             let now = Directory::of(&self.view, slot)?;
             let known = self.before.map(|before| Directory::of(&before, slot)).transpose()?;
             if !now.bytes.is_empty() && known.as_ref() != Some(&now) {
@@ -139,8 +140,8 @@ impl<'a> Sender<'a, '_> {
             if db.is_in_table() {
                 self.keys(db, old, &DatabaseChange::SetMetadata(info))?;
             }
-            // Never fork from database 0, since the target has only some of its slots.
-            sent.extend((db != Db(0)).then_some(db));
+            // Never fork from a sharded database, since the target has only some of its slots.
+            sent.extend((!self.sharded.contains(db.0)).then_some(db));
         }
         // Send metadata last, because the target deletes a database's metadata when its last key or
         // family member is removed.

@@ -17,12 +17,13 @@ use cairn_store::{Change, Db, Record, StoreError, Type, View};
 use crate::base::failure::Failure;
 use crate::commands::artifacts::ArtifactStep;
 use crate::commands::patch;
+use crate::keyspace::ownership::{UnitState, Units};
 use crate::values::rdb::{Crc64, payload};
 use crate::values::rdb_value::RdbValue;
 use crate::values::typed::RdbChunk;
 
 /// Sends the changes in these units since `before`, or everything. Databases that migrate whole
-/// include their indexes; the caller handles those of database 0.
+/// include their indexes; the caller handles those of sharded ones.
 ///
 /// # Errors
 /// A message naming unreadable data, or an error from `bodies`.
@@ -32,9 +33,10 @@ pub fn encode_changes(
     run: UnitRange,
     bodies: &mut dyn MigrationSink,
 ) -> Result<(), String> {
-    for unit in run.units() {
+    let sharded = Units::read(view, UnitState::Owned).sharded();
+    for unit in run.units().filter(|unit| sharded.has_keys(*unit)) {
         let (db, mut before) = (Db(unit.db()), before);
-        if db != Db(0) {
+        if !unit.is_slot() {
             let definitions = Definitions::of(view, db);
             if definitions != before.map(|before| Definitions::of(before, db)).unwrap_or_default() {
                 definitions.encode_after_flush(db, bodies)?;
@@ -43,7 +45,9 @@ pub fn encode_changes(
         }
         encode_unit(view, before, unit, bodies)?;
     }
-    encode_families(view, before, run, bodies)
+    // Only base units have families.
+    run.intersection(UnitRange::ALL)
+        .map_or(Ok(()), |run| encode_families(view, before, run, bodies))
 }
 
 /// Sends the client dedup records changed since `before`. Every migration includes all of them,

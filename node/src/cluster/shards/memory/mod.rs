@@ -103,7 +103,8 @@ impl ShardManager {
             }
             replica.wait_for_engine().await;
             // Keys that are about to migrate may exceed this node's memory.
-            let is_resharding = self.shards.table().is_moving || replica.read().units().owns_all();
+            let table = self.shards.table();
+            let is_resharding = table.is_moving || table.map.shards_of(0).contains(&ShardId::FIRST);
             self.memory.ledger().open(shard, is_resharding);
             replica.share_memory(&self.memory);
             self.memory.ledger().open(shard, is_syncing);

@@ -1,4 +1,4 @@
-//! Atomic cluster-wide operations: snapshots, rollbacks and flushes.
+//! Atomic cluster-wide operations: snapshots, rollbacks, flushes and sharding a database.
 //!
 //! The coordinator, which is the leader of the first shard, runs a two-phase commit and keeps its
 //! state in the shard map:
@@ -33,12 +33,13 @@ use cairn_protocol::compat::Rule;
 use cairn_protocol::fence::{Fence, FenceStep};
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::operation::{Action, Committed, Operation};
-use cairn_protocol::slot_map::ShardMap;
+use cairn_protocol::slot_map::{ShardMap, Unit};
 use futures_util::future::join_all;
 use tokio::sync::MutexGuard;
 
 pub(super) use self::request::OperationRequest;
 use super::ShardManager;
+use super::database_sharding::not_shardable;
 use super::plan::is_resharding;
 use crate::raft::runtime::PausePoint;
 
@@ -117,6 +118,21 @@ impl ShardManager {
         }
     }
 
+    /// Divides a database by slot, as the coordinator. Errors have no code.
+    pub(super) async fn shard_database(
+        &self,
+        _running: &MutexGuard<'_, ()>,
+        db: u64,
+    ) -> Result<(), String> {
+        let id = self.shards.first().replica().executor().seeds().next_seed().max(1);
+        let done = async {
+            let mut run = Coordination::new(self).ok_or(Failure::Deposed)?;
+            run.resume().await?;
+            run.run(&OperationRequest::new(Action::ShardDatabase(db as u8), id)).await
+        };
+        done.await.map_err(|failure| without_code(&failure.into_text()).to_owned())
+    }
+
     /// Runs a request as the coordinator.
     pub(super) async fn coordinate(&self, request: &OperationRequest) -> Result<(), Failure> {
         let _running = self.lock_operations().await?;
@@ -179,7 +195,7 @@ impl<'k> Coordination<'k> {
 
     async fn run(&mut self, request: &OperationRequest) -> Result<(), Failure> {
         let action = &request.action;
-        self.check_migration(action)?;
+        check_migration(&self.map, action)?;
         self.record(State::Preparing, None).await?;
         if let Err(failure) = self.prepare(action).await {
             self.end().await?;
@@ -192,21 +208,9 @@ impl<'k> Coordination<'k> {
         self.complete(action).await
     }
 
-    /// A snapshot would pin keys to their shards, which conflicts with a running or imminent
-    /// migration.
-    fn check_migration(&self, action: &Action) -> Result<(), Failure> {
-        let is_moving = is_resharding(&self.map);
-        match action {
-            Action::Create(_) | Action::Rollback { .. } if is_moving => {
-                Err("TRYAGAIN keys are being migrated between shards".to_owned().into())
-            }
-            _ => Ok(()),
-        }
-    }
-
     /// Verifies that no shard will reject its part, and blocks the clients.
     async fn prepare(&self, action: &Action) -> Result<(), Failure> {
-        self.check_migration(action)?;
+        check_migration(&self.map, action)?;
         let shards = self.shards();
         // Before blocking any clients, check that every shard accepts writes. One that is busy, say
         // with a long script, would keep the others blocked. The probe is a `Release` step with an
@@ -231,13 +235,23 @@ impl<'k> Coordination<'k> {
         }
         match action {
             Action::Create(_) => Ok(()),
+            Action::ShardDatabase(db) => {
+                // No client can add a snapshot or a rule after this.
+                self.hold().await?;
+                let db = u64::from(*db);
+                let owner = self.map.owner(Unit::of_family(db)).shard;
+                match self.manager.is_shardable_at(owner, db).await? {
+                    true => Ok(()),
+                    false => Err(format!("ERR {}", not_shardable(db)).into()),
+                }
+            }
             _ => self.hold().await,
         }
     }
 
-    /// Blocks the clients of all shards. Keys migrate only to higher shard ids, so migration
-    /// sources go first, in order: each waits for its keys in transit, which a blocked target could
-    /// not accept.
+    /// Blocks the clients of all shards. Keys migrate to higher shard ids or from a single source,
+    /// so sources go first, in order: each waits for its keys in transit, which a blocked target
+    /// could not accept.
     async fn hold(&self) -> Result<(), Failure> {
         let is_migration_source = |shard: &ShardId| {
             self.map.owned().iter().any(|owned| owned.before == *shard && owned.shard != *shard)
@@ -398,6 +412,11 @@ impl<'k> Coordination<'k> {
         if (&map.operation, map.committed) != (&self.map.operation, self.map.committed) {
             return Err(Failure::Deposed);
         }
+        if let State::Running(action @ Action::ShardDatabase(db)) = &state {
+            // Discarding a shard starts migrations even during an operation.
+            check_migration(&map, action)?;
+            map.shard_database((*db).into());
+        }
         let revision = map.revision + 1;
         map.operation = match state {
             State::Preparing if self.has_fences => Some(Operation { id: revision, action: None }),
@@ -424,13 +443,29 @@ impl<'k> Coordination<'k> {
     }
 }
 
+/// Rejects an action that conflicts with a running or imminent migration. A snapshot would pin keys
+/// to their shards, and a database's slots are assigned like those of database 0.
+fn check_migration(map: &ShardMap, action: &Action) -> Result<(), Failure> {
+    let conflicts =
+        matches!(action, Action::Create(_) | Action::Rollback { .. } | Action::ShardDatabase(_));
+    match conflicts && is_resharding(map) {
+        true => Err("TRYAGAIN keys are being migrated between shards".to_owned().into()),
+        false => Ok(()),
+    }
+}
+
 /// Checks that a shard with the snapshots `names` can execute `action`.
 fn check(action: &Action, names: &[Vec<u8>]) -> Result<(), String> {
     let checked = match action {
         Action::Create(name) => check_create(name, names),
         Action::Drop(name) => check_rollback(name, true, names),
         Action::Rollback { name, drops_later } => check_rollback(name, *drops_later, names),
-        Action::FlushDb | Action::FlushAll => Ok(()),
+        Action::ShardDatabase(_) if !names.is_empty() => {
+            return Err(
+                "ERR there are snapshots, which block key migration: drop them first".into()
+            );
+        }
+        Action::FlushDb(_) | Action::FlushAll | Action::ShardDatabase(_) => Ok(()),
     };
     checked.map_err(|error| error.text().into_owned())
 }

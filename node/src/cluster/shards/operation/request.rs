@@ -29,6 +29,10 @@ pub(in super::super) struct OperationRequest {
 }
 
 impl OperationRequest {
+    pub(super) fn new(action: Action, id: u64) -> OperationRequest {
+        OperationRequest { action, id, retried_since: None }
+    }
+
     fn encode(&self) -> String {
         let (action, id) = (self.action.encode(), self.id);
         match (id, self.retried_since) {
@@ -79,7 +83,7 @@ impl ShardManager {
         let first = self.shards.first().replica();
         let id =
             if self.has_fences() { first.executor().seeds().next_seed().max(1) } else { UNFENCED };
-        let mut request = OperationRequest { action, id, retried_since: None };
+        let mut request = OperationRequest::new(action, id);
         let since = self.stored_map().map_or(0, |map| map.revision);
         let mut start = self.now();
         let mut backoff = Backoff::request();

@@ -52,6 +52,11 @@ impl ShardManager {
         Ok(self.change_units(shard, UnitsChange::Resume, fence).await? != Value::Int(0))
     }
 
+    /// Asks the owner of a whole database whether it can be sharded.
+    pub(super) async fn is_shardable_at(&self, shard: ShardId, db: u64) -> Result<bool, String> {
+        Ok(self.change_units(shard, UnitsChange::CheckShardable(db), None).await? == Value::Int(1))
+    }
+
     async fn change_units(
         &self,
         shard: ShardId,
@@ -82,11 +87,16 @@ impl ShardManager {
             Action::Rollback { name, .. } => {
                 (CommandId::SnapshotRollback, &[b"CAIRN.SNAPSHOT", b"ROLLBACK", name, b"DROPLATER"])
             }
-            Action::FlushDb => (CommandId::FlushDb, &[b"FLUSHDB"]),
+            Action::ShardDatabase(db) => {
+                let change = UnitsChange::ShardDatabases([u64::from(*db)].into_iter().collect());
+                return self.change_units(shard, change, fence).await.map(drop);
+            }
+            Action::FlushDb(_) => (CommandId::FlushDb, &[b"FLUSHDB"]),
             Action::FlushAll => (CommandId::FlushAll, &[b"FLUSHALL"]),
         };
+        let db = if let Action::FlushDb(db) = action { u64::from(*db) } else { 0 };
         let fill =
-            |batch: &mut Batch| batch.push_write(command.spec(), 0, Argv::from(words), false);
+            |batch: &mut Batch| batch.push_write(command.spec(), db, Argv::from(words), false);
         match self.ask_shard(shard, fence, fill).await {
             Err(why)
                 if command == CommandId::SnapshotDrop

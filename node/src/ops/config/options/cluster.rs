@@ -62,6 +62,26 @@ pub(super) const ROWS: &[OptionRow] = &[
         get: |s| s.shards.map_or_else(|| "auto".to_owned(), |count| count.to_string()),
     },
     OptionRow {
+        name: "shard-databases",
+        config_name: "shard-databases",
+        group: Group::Cluster,
+        value_name: "DB,...",
+        default: "",
+        help: "The databases from 1 to 15 to divide by hash slot, like database 0, when the data is \
+               first sharded. Set it on all nodes. Later, use CAIRN.CLUSTER SHARD-DB",
+        change: Mutability::AtStart,
+        several: false,
+        set: |s, text| {
+            let numbers = text.split([',', ' ']).filter(|db| !db.is_empty());
+            s.sharded_databases =
+                numbers.map(|db| integer::<u64>(db, 0, 15)).collect::<Result<_, _>>()?;
+            Ok(())
+        },
+        get: |s| {
+            s.sharded_databases.others().map(|db| db.to_string()).collect::<Vec<_>>().join(",")
+        },
+    },
+    OptionRow {
         name: "discard-lost-shards",
         config_name: "discard-lost-shards",
         group: Group::Cluster,

@@ -14,12 +14,15 @@ use crate::server::Shared;
 pub(in crate::server::connection) async fn run_operation(
     shared: &Shared,
     spec: &'static Spec,
+    db: u64,
     argv: Argv<'_>,
 ) -> Option<MergedReply> {
     let shard_manager = &shared.shard_manager;
     let action = match spec.id {
         // With an older build in the cluster, each shard is flushed separately.
-        CommandId::FlushAll | CommandId::FlushDb if shard_manager.has_fences() => flush(spec, argv),
+        CommandId::FlushAll | CommandId::FlushDb if shard_manager.has_fences() => {
+            flush(spec, db, argv)
+        }
         CommandId::SnapshotCreate => name(argv).map(Action::Create),
         CommandId::SnapshotDrop => name(argv).map(Action::Drop),
         CommandId::SnapshotRollback => rollback(argv),
@@ -35,13 +38,13 @@ pub(in crate::server::connection) async fn run_operation(
     Some(done.map_or_else(MergedReply::Refused, |()| MergedReply::Done))
 }
 
-fn flush(spec: &Spec, argv: Argv<'_>) -> Result<Action, WireError> {
+fn flush(spec: &Spec, db: u64, argv: Argv<'_>) -> Result<Action, WireError> {
     let is_mode =
         |word: &[u8]| word.eq_ignore_ascii_case(b"async") || word.eq_ignore_ascii_case(b"sync");
     match spec.id {
         _ if argv.len() > 2 || !argv.get(1).is_none_or(is_mode) => Err(WireError::Syntax),
         CommandId::FlushAll => Ok(Action::FlushAll),
-        _ => Ok(Action::FlushDb),
+        _ => db.try_into().map(Action::FlushDb).map_err(|_| WireError::DbOutOfRange),
     }
 }
 

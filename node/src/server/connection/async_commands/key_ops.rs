@@ -4,7 +4,6 @@
 use cairn_protocol::artifact::Artifact;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
-use cairn_protocol::slot_map::Unit;
 
 use crate::server::connection::Disconnected;
 use crate::server::connection::caller::Caller;
@@ -72,9 +71,10 @@ impl<'a> KeyOps<'a> {
         key: &[u8],
         fill: impl Fn(&mut Batch),
     ) -> Result<Value, KeyOpError> {
+        let db = self.caller.session.db;
         let reply = self
             .routes
-            .execute_on_owner(self.caller, Unit::of(self.caller.session.db, key), fill)
+            .execute_on_owner(self.caller, |sharded| sharded.unit_of(db, key), fill)
             .await?;
         match ValueDecoder::new(Limits::AUTHENTICATED).decode(&reply) {
             Ok((_, Some(Value::Error(text)))) => Err(text.into()),

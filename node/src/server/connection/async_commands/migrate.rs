@@ -11,7 +11,6 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::number::IntText;
 use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
-use cairn_protocol::slot_map::Unit;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -155,8 +154,9 @@ impl<'a> MigrateCommand<'a> {
     /// Returns the leading keys that one shard can delete together. The data may have been sharded
     /// since the command began.
     fn next_group<'k>(&self, keys: &'k [Vec<u8>]) -> &'k [Vec<u8>] {
-        let is_sharded = self.caller.thread.shared.shards.is_sharded();
-        let unit = |key: &[u8]| is_sharded.then(|| Unit::of(self.caller.session.db, key));
+        let shards = &self.caller.thread.shared.shards;
+        let sharded = shards.is_sharded().then(|| shards.table().map.sharded());
+        let unit = |key: &[u8]| sharded.map(|it| it.unit_of(self.caller.session.db, key));
         let first = &keys[..keys.len().min(BATCH_KEYS)];
         first.chunk_by(|one, other| unit(one) == unit(other)).next().unwrap_or_default()
     }

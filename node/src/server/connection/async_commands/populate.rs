@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::Argv;
-use cairn_protocol::slot_map::Unit;
 
 use super::first_error;
 use crate::ops::backoff::Backoff;
@@ -107,7 +106,7 @@ impl<'a> PopulateCommand<'a> {
             let table = self.caller.thread.shared.shards.table();
             let mut parts = BTreeMap::<_, Vec<_>>::new();
             for pair in std::mem::take(&mut due) {
-                let unit = Unit::of(self.caller.session.db, &pair.0);
+                let unit = table.unit_of(self.caller.session.db, &pair.0);
                 // During a migration, batch per unit: a wrong-shard reply does not say which unit
                 // moved.
                 let part = (table.holder(unit), table.is_moving.then_some(unit));

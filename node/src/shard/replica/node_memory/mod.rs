@@ -6,6 +6,7 @@
 //! ahead of the writes, so that all replicas still admit the same ones.
 
 mod ledger;
+pub(crate) mod migration_space;
 pub mod report;
 mod usage;
 

@@ -36,7 +36,7 @@ pub(super) struct ProposedLimits {
 impl Proposer {
     /// Logs the limit for the next entry, unless the current one is close enough.
     pub(super) fn follow_budget(&mut self, replica: &Arc<Replica>) {
-        self.budget = replica.memory().and_then(ShardMemory::budget);
+        self.budget = replica.budget();
         // A script waits until nothing is in flight, so a stream of limits would starve it.
         let Some(budget) = self.budget.filter(|_| !self.has_fresh_limit && replica.leads()) else {
             return;
@@ -75,6 +75,12 @@ impl Replica {
         self.pool.space.memory.get()
     }
 
+    /// Returns the memory that the shard may use, or `None` while the data is unsharded.
+    #[inline]
+    pub(crate) fn budget(&self) -> Option<Budget> {
+        self.memory()?.budget()
+    }
+
     /// Signals that one of the shard's nodes has asked it to evict.
     pub(crate) fn eviction_requested(&self) -> &Notify {
         &self.pool.space.eviction_requested
@@ -89,13 +95,12 @@ impl Replica {
     /// Returns the size that the shard can reach without eviction. Unlike the logged limit, this is
     /// current on an idle shard too.
     pub(crate) fn attainable_bytes(&self) -> Option<u64> {
-        Some(self.memory()?.budget()?.attainable_bytes())
+        Some(self.budget()?.attainable_bytes())
     }
 
     /// Returns how long writes that add data should wait for memory, if at all.
     pub(super) fn memory_timeout(&self) -> Option<Duration> {
-        let Budget { is_cache, is_congested, is_capped, free_bytes, .. } =
-            self.memory()?.budget()?;
+        let Budget { is_cache, is_congested, is_capped, free_bytes, .. } = self.budget()?;
         match is_cache {
             true => (is_congested && !is_capped).then_some(EVICTION_TIMEOUT),
             false => (free_bytes < SCARCE_BYTES && !self.is_standalone()).then_some(GRANT_TIMEOUT),

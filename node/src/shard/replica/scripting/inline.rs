@@ -77,10 +77,6 @@ impl ScriptEnv for LockedEngine<'_> {
         Engine::is_misrouted(self.engine, spec, db, argv)
     }
 
-    fn owns_all(&mut self) -> bool {
-        self.engine.units().owns_all()
-    }
-
     fn with_view(&mut self, look: &mut dyn FnMut(View<'_>)) {
         look(self.engine.store().view());
     }

@@ -172,11 +172,6 @@ impl ScriptEnv for TimeSlicedEngine<'_> {
         self.lock_engine().is_ok_and(|engine| Engine::is_misrouted(engine, spec, db, argv))
     }
 
-    fn owns_all(&mut self) -> bool {
-        // An aborted script makes no further calls.
-        self.lock_engine().is_ok_and(|engine| engine.units().owns_all())
-    }
-
     fn with_view(&mut self, look: &mut dyn FnMut(View<'_>)) {
         // On error the script sees nothing, and is aborted at its next command.
         if let Ok(engine) = self.lock_engine() {

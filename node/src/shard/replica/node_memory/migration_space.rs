@@ -6,19 +6,19 @@
 
 use cairn_protocol::ids::NodeId;
 
-use crate::shard::replica::node_memory::report::NodeLoad;
-use crate::shard::replica::node_memory::reserve_bytes;
+use super::report::NodeLoad;
+use super::reserve_bytes;
 
 /// Why a chunk cannot start, and what would help.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Obstacle {
+pub(crate) struct Obstacle {
     pub reason: String,
     /// Whether the target could take the chunks after this one.
     pub is_oversized: bool,
 }
 
 /// Checks that one node of the target can take a chunk of `bytes`.
-pub(super) fn check(
+pub(crate) fn check(
     node: NodeId,
     load: &NodeLoad,
     holds_source: bool,
