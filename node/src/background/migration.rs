@@ -53,6 +53,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A migration is reported as blocked once it has failed for this long.
 const BLOCKED_AFTER: Duration = Duration::from_secs(2);
+/// How long a chunk waits for the source to free the RAM of earlier ones.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum size of a chunk: the units that migrate in one step. A single unit can exceed it.
 const CHUNK_BYTES: u64 = 8 << 20;
 /// Minimum chunk size. Chunks shrink when space is low, because a chunk occupies both shards until
@@ -165,7 +167,10 @@ impl Migrator {
                 *memory.migration_obstacle.lock() = obstacle;
             }
             let pause = match migrated {
-                Ok(true) => continue,
+                Ok(true) => {
+                    self.await_released_ram().await;
+                    continue;
+                }
                 Ok(false) if self.shards.table().is_moving => POLL_INTERVAL,
                 Ok(false) => IDLE_INTERVAL,
                 Err(_) => backoff.next_delay(),
@@ -175,6 +180,15 @@ impl Migrator {
                 () = self.shards.wait_for_table_after(version) => {}
                 () = self.executor().sleep(pause) => {}
             }
+        }
+    }
+
+    /// Waits until the source has freed what has migrated. Copying is faster than that, and would
+    /// need RAM for most keys twice.
+    async fn await_released_ram(&self) {
+        let until = self.executor().now() + RELEASE_TIMEOUT;
+        while self.executor().now() < until && self.replica().read().store().holds_excess_ram() {
+            self.executor().sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -397,10 +397,15 @@ impl Metrics {
         }
     }
 
-    /// Registers and returns a new set of metrics for the calling thread.
+    /// Returns a set of metrics for the calling thread. It continues an abandoned set if there is
+    /// one, since replicas come and go for as long as a node runs.
     pub fn register_thread(&self) -> Arc<ThreadMetrics> {
+        let mut shards = self.shards.lock();
+        if let Some(at) = shards.iter_mut().position(|it| Arc::get_mut(it).is_some()) {
+            return Arc::clone(&shards[at]);
+        }
         let shard = Arc::new(ThreadMetrics::new(self.commands));
-        self.shards.lock().push(Arc::clone(&shard));
+        shards.push(Arc::clone(&shard));
         shard
     }
 
@@ -556,6 +561,16 @@ fn subtract(values: &mut [u64], base: &[u64]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_abandoned_sets_are_reused() {
+        let metrics = Metrics::new(1);
+        let held = metrics.register_thread();
+        for _ in 0..10 {
+            assert!(!Arc::ptr_eq(&held, &metrics.register_thread()));
+        }
+        assert_eq!(metrics.shards.lock().len(), 2);
+    }
 
     #[test]
     fn threads_are_summed_and_reset_clears_the_totals() {

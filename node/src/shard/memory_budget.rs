@@ -13,6 +13,8 @@ const MIN_EPOCH_BYTES: u64 = 128 << 10;
 const FREE_DIVISOR: u64 = 6;
 /// Lower bound of the limit derived from `FREE_DIVISOR`.
 const MIN_DEAD_BYTES: u64 = 1 << 20;
+/// Beside more memory than this, free heap pages do not matter.
+const TRIMMED_MEMORY_BYTES: u64 = 512 << 20;
 
 /// Returns the largest memory limit of an unsharded node on tmpfs that fits in `ram_bytes`.
 pub fn limit_in_ram(ram_bytes: u64) -> u64 {
@@ -72,6 +74,11 @@ impl MemoryBudget {
             _ if self.slab_bytes > pool_bytes(self.memory_bytes) / 8 * 7 => MemorySharing::Low,
             _ => MemorySharing::Shared,
         }
+    }
+
+    /// Whether the node is small and full, so that it cannot afford free heap pages.
+    pub(crate) fn trims_heap(&self) -> bool {
+        self.memory_bytes <= TRIMMED_MEMORY_BYTES && self.memory_sharing() == MemorySharing::Low
     }
 
     /// Returns the log bytes that end a pool's epoch. The log holds two epochs of each pool.

@@ -70,7 +70,7 @@ pub use keyspace::{
     SlotWeights, View, cursor_at,
 };
 pub use list::SeekResult;
-pub use malloc::reuse_long_buffers;
+pub use malloc::{release_free_heap, reuse_long_buffers};
 pub use memory_limit::{limit_within, pool_bytes};
 pub use patch::{Patch, PatchHeader};
 pub use pool::{

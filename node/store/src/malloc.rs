@@ -18,3 +18,12 @@ pub fn reuse_long_buffers(retained_bytes: u64) {
 /// No-op for other allocators.
 #[cfg(not(all(target_env = "gnu", not(miri))))]
 pub fn reuse_long_buffers(_retained_bytes: u64) {}
+
+/// Returns the free pages inside malloc's arenas to the OS. By itself it returns only their ends.
+pub fn release_free_heap() {
+    #[cfg(all(target_env = "gnu", not(miri)))]
+    // SAFETY: malloc_trim locks each arena, and leaves allocated memory untouched.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}

@@ -9,7 +9,8 @@ const SHARDS_MIN: u64 = 4;
 /// A full node holds at least this many replicas. Placement can leave up to one replica's size
 /// unused on a node, whereas each replica costs RAM and CPU.
 const REPLICAS_PER_FULL_NODE: u64 = 10;
-/// Shards merge only if the data could then grow by this factor without a split.
+/// Shards merge only if the data could then grow by this factor, or fill the cluster, without a
+/// split.
 const MERGE_HEADROOM: u64 = 3;
 
 /// Returns the number of shards that the cluster should have.
@@ -31,7 +32,10 @@ fn count_for(current: usize, bytes: u64, capacities: &[u64], replicas: u16) -> u
         let count = bytes.div_ceil(shard_bytes).max(one_per_node);
         count.clamp(SHARDS_MIN, SHARDS_MAX as u64).next_power_of_two() as usize
     };
-    current.clamp(needed(bytes), needed(bytes.saturating_mul(MERGE_HEADROOM)))
+    // After a shrink, the data cannot grow by that much.
+    let full_bytes = mean.saturating_mul(nodes) / nodes.min(replicas.max(1).into());
+    let grown_bytes = bytes.saturating_mul(MERGE_HEADROOM).min(full_bytes);
+    current.clamp(needed(bytes), needed(grown_bytes.max(bytes.saturating_add(bytes / 4))))
 }
 
 #[cfg(test)]
@@ -63,6 +67,7 @@ mod tests {
         assert_eq!(count_for(8, 800, &[1000, 1000, 500], 3), 16);
         assert_eq!(count_for(8, 600, &[1000, 1000, 1000, 10], 3), 32);
         assert_eq!(count_for(8, u64::MAX, &[1], 0), SHARDS_MAX);
+        assert_eq!(count_for(64, 600, &[1000; 3], 3), 16);
         assert_eq!(count_for(8, 800, &[], 3), 8);
     }
 }

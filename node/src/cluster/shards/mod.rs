@@ -281,10 +281,21 @@ impl ShardManager {
             self.sample_progress();
             tokio::select! {
                 biased;
-                () = self.shards.wait_until_sharded() => self.sleep(STATUS_INTERVAL).await,
+                () = self.shards.wait_until_sharded() => self.sleep(self.status_interval()).await,
                 () = self.sleep(UNSHARDED_STATUS_INTERVAL) => {}
             }
         }
+    }
+
+    /// Only the coordinator waits for reports, so the other nodes of a large cluster poll less often.
+    fn status_interval(&self) -> Duration {
+        if self.is_coordinator() { STATUS_INTERVAL } else { self.scaled_interval(STATUS_INTERVAL) }
+    }
+
+    /// Extends the interval of a message to all nodes, which keeps its cost per node constant.
+    fn scaled_interval(&self, interval: Duration) -> Duration {
+        let nodes = self.shards.first().replica().members().len() as u32;
+        (interval * nodes / SMALL_CLUSTER_NODES).clamp(interval, SCALED_INTERVAL_MAX)
     }
 
     /// Requests the status of all nodes.
@@ -309,6 +320,10 @@ impl ShardManager {
 
 /// Interval between status polls.
 const STATUS_INTERVAL: Duration = Duration::from_millis(200);
+/// Messages to all nodes become less frequent in clusters larger than this.
+const SMALL_CLUSTER_NODES: u32 = 6;
+/// Well below the age at which a report is ignored.
+const SCALED_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The poll interval with a single shard, when reports only convey client addresses.
 const UNSHARDED_STATUS_INTERVAL: Duration = Duration::from_secs(1);
 

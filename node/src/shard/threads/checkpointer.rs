@@ -77,6 +77,8 @@ const BUSY_EPOCH_ON_FILES: Duration = Duration::from_secs(5);
 const BUSY_OPS: u64 = 100;
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const EPOCH_ON_MEMORY: Duration = Duration::from_millis(100);
+/// Epoch duration of a pool that must return RAM, which takes several checkpoints.
+const RELEASING_EPOCH: Duration = Duration::from_millis(40);
 /// Epoch duration when a restart resumes without replay.
 const RESUMABLE_EPOCH: Duration = Duration::from_millis(500);
 /// Bytes of operations that end an epoch early, when restarts need no replay. The log is then in
@@ -224,6 +226,9 @@ const QUIET_EVENTS: usize = 1000;
 /// Maximum time per checkpoint for returning free pages, during which other pools wait.
 const RELEASE_TIME_SLICE: Duration = Duration::from_millis(20);
 
+/// Interval between releases of free heap pages.
+const HEAP_TRIM_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Interval between attempts to reserve disk space.
 const DISK_RESERVE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -301,7 +306,7 @@ fn keep_first_error(first: &mut Result<(), StoreError>, outcome: Result<(), Stor
 
 /// Checkpoints each pool when it is due, until asked to stop.
 fn run_all(mut workers: Vec<Worker>, mailbox: &Mailbox) -> Result<(), StoreError> {
-    let mut failed = Ok(());
+    let (mut failed, mut trimmed_at) = (Ok(()), clock::now());
     workers.retain_mut(|worker| keep_first_error(&mut failed, worker.begin()));
     loop {
         let (joining, leaving, is_last) = {
@@ -331,6 +336,10 @@ fn run_all(mut workers: Vec<Worker>, mailbox: &Mailbox) -> Result<(), StoreError
         }
         let mut pause = MAX_SLEEP;
         let budget = budget_of(&workers);
+        if budget.trims_heap() && trimmed_at.elapsed() >= HEAP_TRIM_INTERVAL {
+            cairn_store::release_free_heap();
+            trimmed_at = clock::now();
+        }
         workers.retain_mut(|worker| match worker.step_if_due(budget) {
             Ok(rest) => {
                 pause = pause.min(rest);
@@ -505,8 +514,11 @@ impl Worker {
 
     /// Returns the duration of an epoch that is not ended early.
     fn interval(&self) -> Duration {
-        let is_resumable = self.replica.read().store().is_resumable();
-        self.pace.interval(self.last_checkpoint_duration(), is_resumable)
+        let engine = self.replica.read();
+        if self.pace.every == EpochInterval::OnMemory && engine.store().holds_excess_ram() {
+            return RELEASING_EPOCH;
+        }
+        self.pace.interval(self.last_checkpoint_duration(), engine.store().is_resumable())
     }
 
     fn last_checkpoint_duration(&self) -> Duration {

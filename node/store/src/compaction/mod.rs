@@ -37,6 +37,10 @@ const LOW_SPACE_TARGET_PERCENT: u64 = 102;
 /// `capacity / HEADROOM_DIVISOR` bytes are kept in free slabs, for writes during a pass.
 const HEADROOM_DIVISOR: u64 = 20;
 const PRESSURE_TRIGGER_PERCENT: u64 = 104;
+/// Slab usage, as a percentage of the content, above which a full node's pool must return RAM.
+const EXCESS_PERCENT: u64 = 110;
+/// Dead blocks are worth waiting for once they take 1/N of the slabs in use.
+const EXCESS_DEAD_DIVISOR: u64 = 32;
 /// Epochs to wait before compacting an over-capacity pool again. Retries are periodic because one
 /// block at the end of the file can prevent truncation, and no counter shows when that block is
 /// freed.
@@ -136,6 +140,20 @@ impl Store {
         };
         let is_futile = |was: FutilePass| are_alike(was.fingerprint, state) && !is_due(was);
         !self.futile_pass.is_some_and(is_futile) && self.is_fragmented()
+    }
+
+    /// Whether the pool holds RAM that the node's other pools need, and that checkpoints and
+    /// compaction will free.
+    pub fn holds_excess_ram(&self) -> bool {
+        let usage = self.usage();
+        let needed_bytes = (self.content_bytes() + usage.kept_bytes) / 100 * EXCESS_PERCENT
+            + self.heap.alloc.slabs_being_filled() * SLAB;
+        self.memory_sharing == MemorySharing::Low
+            && self.is_in_memory()
+            && usage.used_bytes > needed_bytes
+            && (usage.dead_bytes > usage.used_bytes / EXCESS_DEAD_DIVISOR
+                || self.has_dropped()
+                || self.should_compact(false))
     }
 
     /// Returns the usage figures that determine whether a pass can gain anything.

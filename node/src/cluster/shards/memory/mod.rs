@@ -59,7 +59,7 @@ impl ShardManager {
             let is_broadcast = now >= next_broadcast;
             let has_older_builds = !first.supports(Rule::SharedLimit);
             if is_broadcast {
-                next_broadcast = now + BROADCAST_INTERVAL;
+                next_broadcast = now + self.scaled_interval(BROADCAST_INTERVAL);
                 if now >= next_measurement {
                     (next_measurement, spare_bytes) =
                         (now + IDLE_INTERVAL, first.location().import_space_bytes());
