@@ -2,8 +2,8 @@
 # Fills a small noeviction cluster and verifies its keys. CLIENT is a command that runs redis-cli with a timeout.
 # Files are written to the working directory. The caller defines `say`.
 
-# Prints an 8,000-byte value for each key on standard input.
-values() { awk '{ value = $0; while (length(value) < 8000) value = value value; print substr(value, 1, 8000) }'; }
+# Prints a 32,000-byte value for each key on standard input.
+values() { awk '{ value = $0; while (length(value) < 32000) value = value value; print substr(value, 1, 32000) }'; }
 
 # fill NAME CLIENT...: writes keys until three batches were mostly refused with OOM. Lists the acknowledged keys in the
 # file NAME. Any other error fails.
@@ -12,11 +12,11 @@ fill() {
     : >"$1"
     for batch in $(seq 200); do
         [ $SECONDS -lt $deadline ] || break
-        seq --format "$1:$batch:%g" 200 >keys
+        seq --format "$1:$batch:%g" 50 >keys
         values <keys | paste -d ' ' keys - | sed 's/^/set /' | "${@:2}" | grep . | paste keys - >replies
         if grep -vE --max-count 5 $'\t(OK$|OOM )' replies >&2; then return 1; fi
         sed -n 's/\tOK$//p' replies >>"$1"
-        [ "$(grep --count OOM replies)" -gt 100 ] || continue
+        [ "$(grep --count OOM replies)" -gt 25 ] || continue
         [ $((++full)) -lt 3 ] || return 0
         # Nodes periodically redistribute free space among their shards.
         sleep 1

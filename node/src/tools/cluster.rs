@@ -71,12 +71,15 @@ pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
 fn confirm_sharding(status: &Value, args: &ClusterArgs) -> Result<(), String> {
     let databases = args.order.iter().skip(if args.order[0] == "shards" { 3 } else { 1 });
     let warnings = databases.map(|db| {
-        format!(
-            "In database {db}, transactions, scripts and most multi-key commands will need keys \
-             with a common {{tag}}, and CAIRN.DB will be unavailable."
-        )
+        cross_slot_warning(status, db).unwrap_or_else(|| {
+            format!(
+                "In database {db}, transactions, scripts and most multi-key commands will need \
+                 keys with a common {{tag}}, and CAIRN.DB will be unavailable."
+            )
+        })
     });
-    let warnings: Vec<String> = cross_slot_warning(status).into_iter().chain(warnings).collect();
+    let warnings: Vec<String> =
+        cross_slot_warning(status, "0").into_iter().chain(warnings).collect();
     warnings.iter().for_each(|warning| eprint_line(warning));
     if warnings.is_empty()
         || args.is_confirmed
@@ -94,14 +97,14 @@ fn confirm_sharding(status: &Value, args: &ClusterArgs) -> Result<(), String> {
     }
 }
 
-fn cross_slot_warning(status: &Value) -> Option<String> {
+fn cross_slot_warning(status: &Value, db: &str) -> Option<String> {
     let names: Vec<&str> =
-        items(&status["cross_slot_commands"]).iter().filter_map(Value::as_str).collect();
+        items(&status["cross_slot_commands"][db]).iter().filter_map(Value::as_str).collect();
     (!names.is_empty()).then(|| {
         format!(
-            "Clients recently sent commands that span slots or databases, which fail once the \
-             data is sharded: {}. Give their keys a common {{tag}}, or keep them in one database \
-             that is not sharded.",
+            "Clients recently sent commands that span slots or databases, which fail once \
+             database {db} is sharded: {}. Give their keys a common {{tag}}, or keep them in one \
+             database that is not sharded.",
             names.join(", ")
         )
     })
@@ -118,11 +121,18 @@ fn status(node: &mut Client) -> Result<Value, String> {
     serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", node.address()))
 }
 
+/// Reads the status while a change is in progress.
+fn poll_status(node: &mut Client) -> Result<Value, String> {
+    status(node).map_err(|why| {
+        format!("{why}; the change continues: follow it with `cairn cluster rebalance` on any node")
+    })
+}
+
 /// Shows progress until resharding is complete.
 fn await_resharding(node: &mut Client, count: usize) -> Result<(), String> {
     let (mut progress, mut has_started) = (Progress::new(), false);
     loop {
-        let status = status(node)?;
+        let status = poll_status(node)?;
         let shards = items(&status["shards"]).iter();
         let with_slots = shards.filter(|shard| shard["slots"][0].is_array()).count();
         match status["is_moving"] == true {
@@ -150,7 +160,7 @@ fn await_migration(
 ) -> Result<(), String> {
     let mut progress = Progress::new();
     loop {
-        let status = status(node)?;
+        let status = poll_status(node)?;
         if status["is_moving"] == false && has_change(&status) {
             break;
         }
@@ -182,7 +192,7 @@ fn sharded_databases(status: &Value) -> Vec<String> {
 fn await_empty(node: &mut Client, number: &str, name: &str) -> Result<(), String> {
     let mut progress = Progress::new();
     loop {
-        let status = status(node)?;
+        let status = poll_status(node)?;
         let mut shards = items(&status["shards"]).iter().skip(1);
         let is_on = |shard: &Value| {
             let on = ["nodes", "voters"].map(|list| shard[list].as_array().into_iter().flatten());
@@ -203,7 +213,7 @@ fn await_rebalance(node: &mut Client) -> Result<(), String> {
     let mut progress = Progress::new();
     let (mut placement, mut since) = (Vec::new(), Instant::now());
     loop {
-        let status = status(node)?;
+        let status = poll_status(node)?;
         let shards = status["shards"].as_array().map_or(&[][..], Vec::as_slice);
         let is_placed = |shard: &&Value| is_same_set(&shard["nodes"], &shard["voters"]);
         let (placed, all) = (shards.iter().filter(is_placed).count(), shards.len());
@@ -315,7 +325,7 @@ fn text(status: &Value) -> String {
     }
     let remaining = remaining(status).map(|text| format!("Rebalancing: {text}."));
     let advice = advice(status, true).chain(advice(status, false));
-    for line in remaining.into_iter().chain(advice).chain(cross_slot_warning(status)) {
+    for line in remaining.into_iter().chain(advice).chain(cross_slot_warning(status, "0")) {
         let _ = writeln!(out, "{line}");
     }
     out

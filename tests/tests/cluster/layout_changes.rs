@@ -155,6 +155,8 @@ fn the_tool_names_the_commands_that_sharding_would_reject() {
     let printed = tool(node.address(), "shards 2");
     assert_has(&printed, "sharded: EXEC, MOVE, RENAME.");
     assert_has(&printed, "resharding is complete");
+    node.connect().call_all(&[vec!["SELECT", "1"], vec!["SDIFF", "x", "y"]]).expect("answered");
+    assert_has(&tool(node.address(), "shard-db 1"), "database 1 is sharded: SDIFF, SUNION.");
 }
 
 // Promise: operations/scaling.md#shrink-a-cluster

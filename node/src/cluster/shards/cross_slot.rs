@@ -1,6 +1,6 @@
-//! Remembers which commands sharding would have rejected, to warn before the data is sharded.
+//! Remembers which commands sharding would have rejected, to warn before a database is sharded.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_protocol::command::Spec;
@@ -11,23 +11,32 @@ use super::ShardManager;
 const RETENTION: Duration = Duration::from_secs(25 * 3600);
 
 impl ShardManager {
-    /// Records that a client sent a command in a form that sharding rejects.
-    pub fn record_cross_slot(&self, spec: &'static Spec) {
+    /// Records that a client sent a command in a form that fails once `db` is sharded.
+    pub fn record_cross_slot(&self, db: u64, spec: &'static Spec) {
         // Clients never wait for each other here: a frequent command is recorded the next time.
         if let Some(mut commands) = self.cross_slot.try_lock() {
-            commands.insert(spec.name, self.now());
+            commands.insert((db, spec.name), self.now());
         }
     }
 
-    /// Returns the names of such commands that this node has received lately.
-    pub(super) fn local_cross_slot_commands(&self) -> Vec<String> {
+    /// Returns the database and name of such commands that this node has received lately.
+    pub(super) fn local_cross_slot_commands(&self) -> Vec<(u64, String)> {
+        let is_sharded =
+            |db| self.shards.is_sharded() && self.shards.table().map.sharded().contains(db);
         let mut commands = self.cross_slot.lock();
-        commands.retain(|_, at| self.now() - *at < RETENTION && !self.shards.is_sharded());
-        commands.keys().map(|name| name.to_ascii_uppercase().replace('|', " ")).collect()
+        commands.retain(|(db, _), at| self.now() - *at < RETENTION && !is_sharded(*db));
+        commands
+            .keys()
+            .map(|(db, name)| (*db, name.to_ascii_uppercase().replace('|', " ")))
+            .collect()
     }
 
-    /// Returns those of all nodes, according to the last reports.
-    pub(super) fn cross_slot_commands(&self) -> BTreeSet<String> {
-        self.statuses.all().into_values().flat_map(|(_, status)| status.cross_slot).collect()
+    /// Returns those of all nodes by database, according to the last reports.
+    pub(super) fn cross_slot_commands(&self) -> BTreeMap<u64, BTreeSet<String>> {
+        let mut all = BTreeMap::<_, BTreeSet<_>>::new();
+        for (db, name) in self.statuses.all().into_values().flat_map(|(_, it)| it.cross_slot) {
+            all.entry(db).or_default().insert(name);
+        }
+        all
     }
 }

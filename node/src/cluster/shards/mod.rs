@@ -130,8 +130,8 @@ pub struct ShardManager {
     /// See [`ShardManager::is_map_confirmed`].
     was_map_confirmed: AtomicBool,
     progress: Mutex<progress::Progress>,
-    /// When each command was last seen in a form that sharding rejects.
-    cross_slot: Mutex<BTreeMap<&'static str, Instant>>,
+    /// When each command was last seen in a form that sharding a database rejects.
+    cross_slot: Mutex<BTreeMap<(u64, &'static str), Instant>>,
     /// The background tasks of each replica.
     tasks: Mutex<BTreeMap<ShardId, JoinSet<()>>>,
     /// Serializes changes of the map.

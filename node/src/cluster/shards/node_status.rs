@@ -86,8 +86,8 @@ pub struct NodeStatus {
     pub healthy: Option<Vec<ShardId>>,
     /// Whether `requirepass` is set.
     pub has_password: bool,
-    /// The commands that it has lately received in a form that sharding rejects.
-    pub cross_slot: Vec<String>,
+    /// The commands that it has lately received in a form that sharding a database rejects.
+    pub cross_slot: Vec<(u64, String)>,
 }
 
 impl NodeStatus {
@@ -469,7 +469,7 @@ mod tests {
             leads: [(ShardId(2), led)].into(),
             healthy: Some(vec![ShardId(0), ShardId(2)]),
             has_password: true,
-            cross_slot: vec!["RENAME".to_owned()],
+            cross_slot: vec![(1, "RENAME".to_owned())],
         };
         assert_eq!(NodeStatus::decode(&status.encode()), Some(status));
         assert_eq!(NodeStatus::decode(b"{}"), Some(NodeStatus::default()));

@@ -8,6 +8,7 @@ use cairn_protocol::command::{
     AnsweredBy, CommandId, Flags, Spec, databases, is_http, lookup_full, resolve,
 };
 use cairn_protocol::compat::Rule;
+use cairn_protocol::database::CLASSIC;
 use cairn_protocol::resp::Argv;
 
 use super::admission::Admission;
@@ -180,8 +181,11 @@ impl Connection {
         if needs_all_shards(spec) && may_have_old_map(&self.caller, &self.routes, spec) {
             return Err(NextStep::RefreshMap(spec).into());
         }
-        if self.routes.table().is_none() {
+        let db = self.caller.session.db;
+        if self.routes.table().is_none() || db < CLASSIC && !self.routes.sharded().contains(db) {
             self.routes.note_cross_slot(&self.caller.session, spec, argv);
+        }
+        if self.routes.table().is_none() {
             return Ok((spec, None));
         }
         if !self.caller.thread.shared.shard_manager.is_map_confirmed()
@@ -214,7 +218,7 @@ fn may_have_old_map(caller: &Caller, routes: &Routes, spec: &Spec) -> bool {
     let is_sharded = routes.table().is_some() && routes.sharded().contains(db);
     let is_checked = is_read
         && (is_sharded && spec.shards != Shards::All(Merge::Any)
-            || db >= cairn_protocol::database::CLASSIC
+            || db >= CLASSIC
             || caller.session.allows_stale_reads());
     !is_checked
         && !caller.session.has_current_map

@@ -101,7 +101,7 @@ pub(super) struct Routes {
     current: Option<ShardRoute>,
     /// During a migration, the shard to which each unit's pending requests were routed.
     sticky: BTreeMap<Unit, ShardId>,
-    /// Counts the commands that could have crossed slots while the data is unsharded.
+    /// Counts the commands that could have crossed slots while their database is unsharded.
     multi_key_commands: u32,
 }
 
@@ -319,10 +319,12 @@ impl Routes {
     fn sample_cross_slot(&mut self, session: &Session, spec: &'static Spec, argv: Argv<'_>) {
         let count = self.multi_key_commands;
         self.multi_key_commands = count.wrapping_add(1);
-        if (count < CROSS_SLOT_SAMPLE || count.is_multiple_of(CROSS_SLOT_SAMPLE))
-            && target_of(self.sharded(), session, spec, argv).is_err()
-        {
-            self.shared.shard_manager.record_cross_slot(spec);
+        if count >= CROSS_SLOT_SAMPLE && !count.is_multiple_of(CROSS_SLOT_SAMPLE) {
+            return;
+        }
+        let fails = |db: &u64| target_of([*db].into_iter().collect(), session, spec, argv).is_err();
+        if let Some(db) = [0, session.db].into_iter().find(fails) {
+            self.shared.shard_manager.record_cross_slot(db, spec);
         }
     }
 
