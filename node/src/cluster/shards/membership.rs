@@ -113,6 +113,9 @@ impl ShardManager {
                 Ok(()) => tracing::info!("node {node} has no replica of shard {shard} any more"),
                 Err(why) => tracing::debug!("node {node} stays a member of shard {shard}: {why}"),
             },
+            // Balancing leaders can wait: a successor would start that member's full sync again.
+            Some(MembershipStep::TransferLeadership(Some(_)))
+                if placed.nodes.contains(&self.shards.node()) && replica.has_lagging_member() => {}
             Some(MembershipStep::TransferLeadership(to))
                 if self.now() - *handed_over >= TRANSFER_INTERVAL =>
             {

@@ -96,6 +96,15 @@ impl Replica {
         }
     }
 
+    /// On the leader: whether a member that answers heartbeats needs entries that the other members
+    /// may have purged.
+    pub(crate) fn has_lagging_member(&self) -> bool {
+        let (_, purgeable) = self.read().store().purgeable_upto();
+        self.members()
+            .iter()
+            .any(|it| it.is_reachable() && it.matched.unwrap_or_default() < purgeable)
+    }
+
     /// On the leader: returns the last entry of the slowest member that answers heartbeats and can
     /// catch up from the log.
     fn slowest_reachable(&self) -> Option<LogIndex> {
