@@ -1,6 +1,6 @@
 //! The accounted size of migration units.
 
-use cairn_protocol::slot_map::UnitRange;
+use cairn_protocol::slot_map::{Unit, UnitRange};
 use cairn_store::Db;
 
 use crate::entry::engine::Engine;
@@ -11,12 +11,15 @@ impl Engine {
     /// are apportioned by size, and unreadable parts count as empty.
     pub fn bytes_in_units(&self, run: UnitRange) -> u64 {
         let (view, db) = (self.store.view(), Db(run.first.db()));
-        let key_bytes: u64 = run.slots().map(|slot| view.slot_bytes(db, slot)).sum();
+        let key_bytes: u64 = match view.is_empty(db) {
+            true => 0,
+            false => run.slots().map(|slot| view.slot_bytes(db, slot)).sum(),
+        };
         let share = key_bytes as f64 / view.content_bytes(db).max(1) as f64;
         let index_bytes = (share * view.content_bytes(db.derived()) as f64) as u64;
-        let whole = run.units().filter(|unit| !self.units.sharded().contains(unit.db()));
-        let whole = whole.filter(|unit| !unit.is_slot());
-        let whole = whole.map(|unit| view.bytes_with_derived(Db(unit.db())));
+        let is_whole =
+            |db: &Db| !self.units.sharded().contains(db.0) && run.contains(Unit::of_family(db.0));
+        let whole = Db::classic().filter(is_whole).map(|db| view.bytes_with_derived(db));
         let in_table = databases_in(&view, run).unwrap_or_default().into_iter();
         let in_table = in_table.map(|db| view.db_totals(db).map_or(0, |totals| totals.bytes));
         key_bytes + index_bytes + whole.chain(in_table).sum::<u64>()

@@ -231,16 +231,12 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
         let KeyCounts { keys, expires, .. } = KeyCounts::of(&view, Db(db), now_ms);
         (keys, expires)
     };
-    let leaving = |map: &ShardMap| {
-        let others = map.owned().iter().filter(|owned| owned.shard != replica.shard());
-        let local = others.flat_map(|owned| {
-            let held = units.runs().filter(|(_, state)| *state != UnitState::Unowned);
-            held.map(|(run, _)| u64::from(run.overlap(owned.run)))
-        });
-        local.sum::<u64>()
-    };
-    let outgoing = map.into_iter().flat_map(ShardMap::owned);
-    let outgoing = outgoing.filter(|it| it.before == replica.shard() && it.shard != it.before);
+    let others = map.into_iter().flat_map(ShardMap::owned).filter(|it| it.shard != replica.shard());
+    let leaving = others.flat_map(|owned| {
+        let held = units.runs().filter(|(_, state)| *state != UnitState::Unowned);
+        held.filter_map(|(run, _)| run.intersection(owned.run))
+    });
+    let leaving: Vec<UnitRange> = leaving.collect();
     let missing = |map: &ShardMap| {
         let assigned = map.owned().iter().filter(|owned| owned.shard == replica.shard());
         let absent = assigned.flat_map(|owned| {
@@ -263,8 +259,8 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
         bytes: store.content_bytes(),
         limit_bytes: replica.attainable_bytes().unwrap_or(store.limit_bytes()),
         keys: (0..Db::CLASSIC).map(key_counts).chain([(others.keys, others.expires)]).collect(),
-        leaving: map.map_or(0, leaving),
-        leaving_bytes: outgoing.map(|owned| engine.bytes_in_units(owned.run)).sum(),
+        leaving: leaving.iter().map(|run| u64::from(run.count())).sum(),
+        leaving_bytes: leaving.iter().map(|run| engine.bytes_in_units(*run)).sum(),
         blocked: replica.memory().and_then(|memory| memory.migration_obstacle.lock().clone()),
         missing: map.map_or(0, missing),
         slots: Some(slots),

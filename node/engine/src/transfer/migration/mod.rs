@@ -85,6 +85,9 @@ fn encode_unit(
     bodies: &mut dyn MigrationSink,
 ) -> Result<(), String> {
     let (db, mut failed) = (Db(unit.db()), None);
+    if view.is_empty(db) && before.is_none_or(|before| before.is_empty(db)) {
+        return Ok(());
+    }
     let read = unit.slots().try_for_each(|slot| {
         view.changes_in_slot(before, db, slot, &mut |change| {
             let pushed = match change {
