@@ -274,6 +274,8 @@ fn snapshots_that_cannot_be_read_leave_the_data_readable() {
     assert_eq!(text(&mut node.connect(), &["SET", "key:5", "new"]), "OK");
     let options = node.kill9();
     corrupt(scratch.path(), "name-of-the-snapshot");
+    // After a checkpoint, the first match can be a dead copy of the snapshot's record.
+    while corrupt_pool(&pool_inspection::path_of(scratch.path(), 0), "name-of-the-snapshot") {}
     for _ in 0..2 {
         let node = options.start();
         let mut conn = node.connect();
