@@ -302,7 +302,7 @@ impl Rounds {
                 &self.world,
                 &leader,
                 TIMEOUT,
-                leader.shard_manager.submit_admin(AdminCommand::Shards(count)),
+                leader.shard_manager.submit_admin(AdminCommand::resharding(Some(count))),
             )
             .await;
             self.world.sleep_us(10_000).await;

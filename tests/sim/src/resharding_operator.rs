@@ -40,15 +40,15 @@ pub async fn operate(world: Arc<World>, until: u64) {
 
 fn next_order(world: &World) -> Option<AdminCommand> {
     let initial = if world.plan().merges { world.plan().shards } else { 2 };
-    let Some(map) = map(world) else { return Some(AdminCommand::Shards(initial)) };
+    let Some(map) = map(world) else { return Some(AdminCommand::resharding(Some(initial))) };
     if map.shards.len() < world.plan().shards {
-        return Some(AdminCommand::Shards(map.shards.len() + 1));
+        return Some(AdminCommand::resharding(Some(map.shards.len() + 1)));
     }
     if !map.sharded().contains(world.plan().db) {
         return Some(AdminCommand::ShardDatabase(world.plan().db));
     }
     if world.plan().merges && !is_merging(&map) {
-        return Some(AdminCommand::Shards(map.shards.len() - 1));
+        return Some(AdminCommand::resharding(Some(map.shards.len() - 1)));
     }
     let (shard, placed) = world.pick(&map.shards)?;
     let to = world

@@ -55,12 +55,9 @@ pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// An operator's command to the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminCommand {
-    /// Reshard to this number of shards.
-    Shards(usize),
-    /// Let the number of shards follow the data.
-    AutoShards,
-    /// Shard the data together with these databases, to a number of shards or automatically.
-    ShardsWith(Option<usize>, ShardedDatabases),
+    /// Reshard to this number of shards, or let the number follow the data. Unsharded data is
+    /// sharded together with these databases.
+    Shards(Option<usize>, ShardedDatabases),
     /// Divide one of the databases 1 to 15 by slot.
     ShardDatabase(u64),
     /// Replace these lost shards with empty ones.
@@ -80,16 +77,19 @@ pub enum AdminCommand {
 impl AdminCommand {
     /// Returns the command for this number of shards, or for `auto`.
     pub fn resharding(count: Option<usize>) -> AdminCommand {
-        count.map_or(AdminCommand::AutoShards, AdminCommand::Shards)
+        AdminCommand::Shards(count, ShardedDatabases::default())
     }
 
     /// Returns the wire form sent to the coordinator.
     pub fn encode(&self) -> String {
         match self {
-            AdminCommand::Shards(count) => format!("shards {count}"),
-            AdminCommand::AutoShards => "shards auto".to_owned(),
-            AdminCommand::ShardsWith(count, databases) => {
-                format!("{} {}", AdminCommand::resharding(*count).encode(), databases.bits())
+            AdminCommand::Shards(count, databases) => {
+                let count = count.map_or_else(|| "auto".to_owned(), |count| count.to_string());
+                match databases.bits() {
+                    // Older builds accept no third word.
+                    0 => format!("shards {count}"),
+                    bits => format!("shards {count} {bits}"),
+                }
             }
             AdminCommand::ShardDatabase(db) => format!("shard-db {db}"),
             AdminCommand::Discard(shards) => format!("discard {}", lost_shards::listed(shards)),
@@ -106,17 +106,16 @@ impl AdminCommand {
         let words: Vec<&str> = text.split(' ').collect();
         let node = |word: &str| word.parse().ok().map(NodeId);
         Some(match words[..] {
-            ["shards", "auto"] => AdminCommand::AutoShards,
-            ["shards", count, bits] => {
+            ["shards", count] | ["shards", count, _] => {
                 let count = if count == "auto" { None } else { Some(count.parse().ok()?) };
-                AdminCommand::ShardsWith(count, ShardedDatabases::from_bits(bits.parse().ok()?))
+                let bits = words.get(2).map_or(Some(0), |bits| bits.parse::<u16>().ok())?;
+                AdminCommand::Shards(count, ShardedDatabases::from_bits(bits))
             }
             ["shard-db", db] => AdminCommand::ShardDatabase(db.parse().ok()?),
             ["discard", _, ..] => {
                 let shards = words[1..].iter().map(|shard| shard.parse().ok().map(ShardId));
                 AdminCommand::Discard(shards.collect::<Option<_>>()?)
             }
-            ["shards", count] => AdminCommand::Shards(count.parse().ok()?),
             ["replicas", count] => AdminCommand::Replicas(count.parse().ok()?),
             ["drain", id] => AdminCommand::Drain(node(id)?, true),
             ["undrain", id] => AdminCommand::Drain(node(id)?, false),
@@ -215,10 +214,10 @@ impl ShardManager {
         };
         let has_no_snapshots = || first.read().store().snapshots().is_ok_and(|all| all.is_empty());
         let command = match self.settings.auto_shards {
-            true if self.is_elastic() && has_no_snapshots() => AdminCommand::AutoShards,
+            true if self.is_elastic() && has_no_snapshots() => AdminCommand::resharding(None),
             // A number applies to a new cluster even if a client has already written to it.
             false if first.supports(Rule::Sharding) && (self.settings.is_new || is_empty()) => {
-                AdminCommand::Shards(self.settings.shards)
+                AdminCommand::resharding(Some(self.settings.shards))
             }
             _ => return,
         };
@@ -471,17 +470,17 @@ impl ShardManager {
 
     async fn execute_admin(&self, command: AdminCommand) -> Result<String, String> {
         match command {
-            AdminCommand::Shards(count) => self.reshard(Some(count), Default::default()).await,
-            AdminCommand::AutoShards
+            AdminCommand::Shards(count @ Some(_), databases) if databases.bits() == 0 => {
+                self.reshard(count, databases).await
+            }
+            AdminCommand::Shards(..)
             | AdminCommand::Discard(_)
-            | AdminCommand::ShardsWith(..)
             | AdminCommand::ShardDatabase(_)
                 if !self.is_elastic() =>
             {
                 Err("other nodes have not been upgraded yet".to_owned())
             }
-            AdminCommand::AutoShards => self.reshard(None, Default::default()).await,
-            AdminCommand::ShardsWith(count, databases) => self.reshard(count, databases).await,
+            AdminCommand::Shards(count, databases) => self.reshard(count, databases).await,
             AdminCommand::ShardDatabase(db) => {
                 let running = self.lock_operations().await.map_err(Failure::into_text)?;
                 let (map, seen) = self.survey_for_change(true).await?;
@@ -491,12 +490,12 @@ impl ShardManager {
             }
             AdminCommand::TransferLeadership => {
                 let _guard = self.map_lock.lock().await;
-                self.survey_for_change(false).await?;
+                self.refresh_statuses().await;
                 self.transfer_leadership().await
             }
             AdminCommand::Remove(node) => {
                 let _guard = self.map_lock.lock().await;
-                self.survey_for_change(false).await?;
+                self.refresh_statuses().await;
                 self.remove_checked(node).await
             }
             AdminCommand::Discard(shards) => {
@@ -688,10 +687,10 @@ mod tests {
     #[test]
     fn admin_commands_round_trip() {
         for command in [
-            AdminCommand::Shards(16),
+            AdminCommand::resharding(Some(16)),
             AdminCommand::Replicas(2),
-            AdminCommand::AutoShards,
-            AdminCommand::ShardsWith(None, [1, 15].into_iter().collect()),
+            AdminCommand::resharding(None),
+            AdminCommand::Shards(None, [1, 15].into_iter().collect()),
             AdminCommand::ShardDatabase(2),
             AdminCommand::Discard([ShardId(2), ShardId(7)].into()),
             AdminCommand::Drain(NodeId(u64::MAX), true),
@@ -700,6 +699,7 @@ mod tests {
         ] {
             assert_eq!(AdminCommand::decode(&command.encode()), Some(command));
         }
+        assert_eq!(AdminCommand::resharding(Some(16)).encode(), "shards 16");
         assert_eq!(AdminCommand::decode("dance"), None);
         assert_eq!(AdminCommand::decode("shards -1"), None);
     }

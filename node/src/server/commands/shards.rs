@@ -38,7 +38,7 @@ pub(super) fn parse_layout_change(
                 3 => AdminCommand::resharding(shards),
                 5.. if argv[3].eq_ignore_ascii_case(b"databases") => {
                     let databases = (4..argv.len()).map(database).collect::<Result<_, _>>()?;
-                    AdminCommand::ShardsWith(shards, databases)
+                    AdminCommand::Shards(shards, databases)
                 }
                 _ => return Err(WireError::Syntax),
             }
