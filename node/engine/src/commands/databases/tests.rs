@@ -250,8 +250,15 @@ impl MigrationSink for Sent {
 /// Migrates the changes since `before`, and returns the pinned state that was sent.
 fn migrate(from: &mut TestEngine, to: &mut TestEngine, before: Option<&Pin>) -> Pin {
     let (now, mut sent) = (from.engine.store_mut().pin(), Sent(Vec::new()));
-    encode_families(&now.view(), before.map(Pin::view).as_ref(), UnitRange::ALL, &mut sent)
-        .unwrap();
+    let sharded = from.engine.units().sharded();
+    encode_families(
+        &now.view(),
+        before.map(Pin::view).as_ref(),
+        UnitRange::ALL,
+        sharded,
+        &mut sent,
+    )
+    .unwrap();
     to.engine.puts = Some(UnitRange::ALL);
     apply(to, &sent.0);
     let hashes = [now.view(), to.engine.store().view()].map(|view| state_hash(view).unwrap());

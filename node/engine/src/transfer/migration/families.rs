@@ -14,7 +14,7 @@ use super::{Definitions, send_deletion, send_key};
 use crate::commands::databases::internal::DatabaseChange;
 use crate::commands::databases::names::NamesChange;
 use crate::keyspace::database_names::Directory;
-use crate::keyspace::ownership::{UnitState, Units, databases_in};
+use crate::keyspace::ownership::databases_in;
 use crate::keyspace::snapshot_and_branch_ids::MemberNumbers;
 
 /// A sink that forwards operations in order.
@@ -43,9 +43,9 @@ pub fn encode_families(
     view: &View<'_>,
     before: Option<&View<'_>>,
     run: UnitRange,
+    sharded: ShardedDatabases,
     bodies: &mut dyn MigrationSink,
 ) -> Result<(), String> {
-    let sharded = Units::read(view, UnitState::Owned).sharded();
     let mut sender =
         Sender { sharded, view: *view, before: before.copied(), bodies, pushed: 0, failed: None };
     let sent = sender.all(run);

@@ -47,7 +47,7 @@ pub fn encode_changes(
     }
     // Only base units have families.
     run.intersection(UnitRange::ALL)
-        .map_or(Ok(()), |run| encode_families(view, before, run, bodies))
+        .map_or(Ok(()), |run| encode_families(view, before, run, sharded, bodies))
 }
 
 /// Sends the client dedup records changed since `before`. Every migration includes all of them,
