@@ -58,13 +58,41 @@ pub(super) fn next_step(
     (!leads_on).then_some(MembershipStep::TransferLeadership(first))
 }
 
+/// Paces the leadership transfers of one shard.
+struct TransferTimer {
+    /// The last attempt, or when this node first led the shard.
+    since: Instant,
+    has_tried: bool,
+}
+
+impl TransferTimer {
+    fn new(now: Instant) -> TransferTimer {
+        TransferTimer { since: now, has_tried: false }
+    }
+
+    /// Whether to attempt a transfer now. With `is_balancing`, the leader keeps its replica.
+    fn try_start(&mut self, now: Instant, is_balancing: bool, has_lagging_member: bool) -> bool {
+        let has_waited = now - self.since >= TRANSFER_INTERVAL;
+        let is_due = match is_balancing {
+            // A successor would start that member's full sync again.
+            true => has_waited && !has_lagging_member,
+            // A departing leader holds up its move, and those that follow.
+            false => has_waited || !self.has_tried,
+        };
+        if is_due {
+            *self = TransferTimer { since: now, has_tried: true };
+        }
+        is_due
+    }
+}
+
 impl ShardManager {
     /// Reconciles all groups that this node leads, forever.
     pub(super) async fn reconcile_groups(&self) {
         if self.peers.is_none() {
             return;
         }
-        let mut handed_over = BTreeMap::new();
+        let mut timers = BTreeMap::new();
         loop {
             self.shards.wait_until_sharded().await;
             self.sleep(POLL_INTERVAL).await;
@@ -74,8 +102,10 @@ impl ShardManager {
                 if let Some(placed) = table.map.shards.get(&replica.shard())
                     && replica.leads()
                 {
-                    let last = handed_over.entry(replica.shard()).or_insert_with(|| self.now());
-                    self.reconcile_group(replica, placed, last).await;
+                    let timer = timers
+                        .entry(replica.shard())
+                        .or_insert_with(|| TransferTimer::new(self.now()));
+                    self.reconcile_group(replica, placed, timer).await;
                 }
             }
         }
@@ -85,7 +115,7 @@ impl ShardManager {
         &self,
         replica: &Arc<Replica>,
         placed: &ShardPlacement,
-        handed_over: &mut Instant,
+        timer: &mut TransferTimer,
     ) {
         let first = self.shards.first().replica();
         let (members, known) = (replica.members(), first.members());
@@ -113,16 +143,13 @@ impl ShardManager {
                 Ok(()) => tracing::info!("node {node} has no replica of shard {shard} any more"),
                 Err(why) => tracing::debug!("node {node} stays a member of shard {shard}: {why}"),
             },
-            // Balancing leaders can wait: a successor would start that member's full sync again.
-            Some(MembershipStep::TransferLeadership(Some(_)))
-                if placed.nodes.contains(&self.shards.node()) && replica.has_lagging_member() => {}
-            Some(MembershipStep::TransferLeadership(to))
-                if self.now() - *handed_over >= TRANSFER_INTERVAL =>
-            {
-                *handed_over = self.now();
-                replica.transfer_leadership(to).await;
+            Some(MembershipStep::TransferLeadership(to)) => {
+                let is_balancing = to.is_some() && placed.nodes.contains(&self.shards.node());
+                if timer.try_start(self.now(), is_balancing, replica.has_lagging_member()) {
+                    replica.transfer_leadership(to).await;
+                }
             }
-            Some(MembershipStep::TransferLeadership(_)) | None => {}
+            None => {}
         }
     }
 
@@ -142,6 +169,33 @@ impl ShardManager {
             && let Err(why) = replica.readdress(moved).await
         {
             tracing::debug!("shard {}: {why}", replica.shard());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Instant {
+        Instant::from_nanos(0) + Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn leader_balancing_waits_while_a_member_lags() {
+        let mut timer = TransferTimer::new(at(0));
+        for (seconds, lags, starts) in
+            [(1, false, false), (2, true, false), (60, true, false), (61, false, true)]
+        {
+            assert_eq!(timer.try_start(at(seconds), true, lags), starts, "at {seconds} s");
+        }
+    }
+
+    #[test]
+    fn a_departing_leader_waits_only_between_attempts() {
+        let mut timer = TransferTimer::new(at(0));
+        for (seconds, starts) in [(0, true), (1, false), (2, true)] {
+            assert_eq!(timer.try_start(at(seconds), false, true), starts, "at {seconds} s");
         }
     }
 }
