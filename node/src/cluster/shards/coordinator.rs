@@ -15,11 +15,12 @@ use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::slot_map::{ShardMap, ShardedDatabases};
 
+use super::debounce::{DEBOUNCE, Debouncer, Reports};
 use super::node_status::NodeStatus;
 use super::operation::{Failure, OperationRequest};
 use super::plan::{self, ClusterView};
 use super::{ShardManager, advice, auto_sharding, database_sharding, lost_shards, reshard};
-use crate::cluster::placement::{Action, Node, NodeState, step};
+use crate::cluster::placement::{Action, ClusterState, Node, NodeState, step};
 use crate::ops::backoff::Backoff;
 use crate::ops::units::human_bytes;
 use crate::raft::runtime::Instant;
@@ -36,8 +37,6 @@ const STATUS_MAX_AGE: Duration = Duration::from_secs(3);
 pub(super) const LOST_AFTER: Duration = Duration::from_secs(10);
 /// How long placement waits for status reports from all nodes.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long placement must keep proposing an action before it is started.
-const DEBOUNCE: Duration = Duration::from_secs(1);
 /// How long the data must stay small before shards merge automatically. A flushed cache soon refills.
 const MERGE_DELAY: Duration = Duration::from_secs(30);
 /// How long an emptied shard keeps running, to redirect clients, deliver its last events and answer
@@ -159,9 +158,10 @@ impl ShardManager {
             if self.settings.shards < 2 && !self.settings.auto_shards {
                 self.shards.wait_until_sharded().await;
             }
-            self.sleep(PLAN_INTERVAL).await;
+            self.sleep(self.move_interval(PLAN_INTERVAL)).await;
             if !self.is_coordinator() {
                 delayed = Delayed::default();
+                *self.debouncer.lock() = Debouncer::default();
                 continue;
             }
             if !self.shards.is_sharded() {
@@ -284,7 +284,7 @@ impl ShardManager {
             lines.extend(lost_shards::replace(map, &seen, &lost));
         }
         lines.extend(plan::roll_back_blocked(map, &seen));
-        for action in self.debounce(step(&seen.placement_state(map))) {
+        for action in self.due_actions(&seen.placement_state(map)) {
             plan::apply_action(map, &seen, action);
         }
         lines
@@ -316,20 +316,23 @@ impl ShardManager {
         Some(format!("resharding automatically from {count} to {wanted} shards"))
     }
 
-    /// Returns the actions that placement has kept proposing for [`DEBOUNCE`]. Under writes,
-    /// reports taken at different times can briefly show a false imbalance.
-    fn debounce(&self, actions: Vec<Action>) -> Vec<Action> {
-        let goal = |action: &Action| match action {
-            Action::Move { to, .. } => *to,
-            Action::Lead { to, .. } => Some(*to),
-        };
-        let (now, mut due) = (self.now(), self.due.lock());
-        due.retain(|to, _| actions.iter().any(|action| goal(action) == *to));
-        let is_steady = |action: &Action| {
-            let since = due.entry(goal(action)).or_insert(now);
-            now - *since >= DEBOUNCE
-        };
-        actions.into_iter().filter(is_steady).collect()
+    /// Returns the placement actions to start now.
+    fn due_actions(&self, situation: &ClusterState) -> Vec<Action> {
+        let (now, actions) = (self.now(), step(situation));
+        let is_changing = situation.shards.values().any(|it| it.is_changing && !it.is_down);
+        let mut reports = Reports { oldest_at: now, is_changing, with_surplus: BTreeSet::new() };
+        let members = self.shards.first().replica().members();
+        for node in members.iter().filter(|it| it.is_reachable()).map(|it| it.node) {
+            let report = self.statuses.with_report(node, |at, status| (at, status.replicas));
+            let Some((at, replicas)) = report else { continue };
+            reports.oldest_at = reports.oldest_at.min(at);
+            let assigned = situation.shards.values().filter(|it| it.nodes.contains(&node));
+            // The map does not list the first shard.
+            if !actions.is_empty() && replicas > assigned.count() as u64 + 1 {
+                reports.with_surplus.insert(node);
+            }
+        }
+        self.debouncer.lock().filter(actions, now, &reports)
     }
 
     /// Whether every node has a fresh report or has been down for a while. Otherwise a new
@@ -663,6 +666,8 @@ impl ShardManager {
             return Err(format!("the replicas of shard {shard} are changing already: try again"));
         }
         plan::exchange(placed, Some(from), Some(to));
+        // Placement would otherwise undo the operator's move as soon as it completes.
+        self.debouncer.lock().end_rebalance();
         Ok(format!("moving a replica of shard {shard} from node {from} to node {to}"))
     }
 }

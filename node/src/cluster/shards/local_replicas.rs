@@ -107,6 +107,13 @@ impl ShardManager {
     /// Routes by `map`, and redirects the requests that wait for shards that have left it.
     fn adopt_map(&self, map: ShardMap) {
         let before = self.shards.table();
+        let starts_move = map.shards.iter().any(|(shard, placed)| {
+            let old = before.map.shards.get(shard);
+            old.is_some_and(|old| placed.nodes.iter().any(|node| !old.nodes.contains(node)))
+        });
+        if starts_move {
+            *self.move_started_at.lock() = Some(self.now());
+        }
         self.shards.set_map(map);
         let gone = before.remotes().filter(|it| self.shards.remote(it.shard()).is_none());
         gone.for_each(|remote| remote.retire());
@@ -265,7 +272,12 @@ impl ShardManager {
         (self.on_replica_drop)();
         // Drain in-flight commands, however busy the machine is. Their outcome would otherwise be
         // unknown, and their clients disconnected.
-        self.sleep(DRAIN_TIME.0).await;
+        let drained_at = self.now() + DRAIN_TIME.0;
+        while self.now() < drained_at {
+            self.sleep(POLL_INTERVAL).await;
+            // The next move may be of a shard that this node leads.
+            self.follow_map();
+        }
         let mut backoff = Backoff::fast();
         while (router.is_serving() || replica.has_pending_submissions())
             && self.now() - start < DRAIN_TIME.1

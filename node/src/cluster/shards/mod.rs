@@ -16,6 +16,7 @@ mod capacity_tests;
 mod coordinator;
 mod cross_slot;
 mod database_sharding;
+mod debounce;
 mod health;
 mod layout_report;
 mod local_replicas;
@@ -138,8 +139,9 @@ pub struct ShardManager {
     map_lock: tokio::sync::Mutex<()>,
     /// Held during a cluster-wide operation. Acquired before `map_lock`.
     operation_lock: tokio::sync::Mutex<()>,
-    /// The target node of each pending action, and when it first became due. Used for debouncing.
-    due: Mutex<BTreeMap<Option<NodeId>, Instant>>,
+    debouncer: Mutex<debounce::Debouncer>,
+    /// When this node last saw the map start a replica move.
+    move_started_at: Mutex<Option<Instant>>,
     stats: Arc<Stats>,
     stop: Notify,
 }
@@ -165,7 +167,7 @@ impl ShardManager {
         ),
         stats: Arc<Stats>,
     ) -> Arc<ShardManager> {
-        let (statuses, map_read_index, tasks, map_lock, operation_lock, due, stop) =
+        let (statuses, map_read_index, tasks, map_lock, operation_lock, debouncer, stop) =
             Default::default();
         Arc::new(ShardManager {
             memory: SharedLedger::new(settings.capacity_bytes),
@@ -187,7 +189,8 @@ impl ShardManager {
             tasks,
             map_lock,
             operation_lock,
-            due,
+            debouncer,
+            move_started_at: Mutex::default(),
             stats,
             stop,
         })
@@ -289,7 +292,20 @@ impl ShardManager {
 
     /// Only the coordinator waits for reports, so the other nodes of a large cluster poll less often.
     fn status_interval(&self) -> Duration {
-        if self.is_coordinator() { STATUS_INTERVAL } else { self.scaled_interval(STATUS_INTERVAL) }
+        if self.is_coordinator() {
+            self.move_interval(STATUS_INTERVAL)
+        } else {
+            self.scaled_interval(STATUS_INTERVAL)
+        }
+    }
+
+    /// Shortens the interval of a poll that the phases of a replica move wait for.
+    fn move_interval(&self, idle: Duration) -> Duration {
+        let started_at = *self.move_started_at.lock();
+        match started_at.is_some_and(|at| self.now() - at < MOVE_POLL_WINDOW) {
+            true => self.scaled_interval(MOVE_POLL_INTERVAL).min(idle),
+            false => idle,
+        }
     }
 
     /// Extends the interval of a message to all nodes, which keeps its cost per node constant.
@@ -320,6 +336,10 @@ impl ShardManager {
 
 /// Interval between status polls.
 const STATUS_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval between polls just after a replica move has started.
+const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(30);
+/// How long that interval applies. A slower move gains little from it, and may be stuck.
+const MOVE_POLL_WINDOW: Duration = Duration::from_secs(2);
 /// Messages to all nodes become less frequent in clusters larger than this.
 const SMALL_CLUSTER_NODES: u32 = 6;
 /// Well below the age at which a report is ignored.
