@@ -166,3 +166,19 @@ fn older_builds_see_no_merge_and_no_uneven_split() {
     assert_eq!(reshard(&mut model.map, &seen, 5, false), Ok(()));
     assert!(model.map.splits.is_empty());
 }
+
+#[test]
+fn a_split_during_a_migration_counts_the_keys_that_have_yet_to_arrive() {
+    for (data_gib, fits) in [(2, true), (7, false)] {
+        let mut model = Model::new(1, &[2; 4]);
+        model.slot_bytes = data_gib * GIB / u64::from(SLOTS);
+        for node in 0..4 {
+            plan::add_shard(&mut model.map, vec![NodeId(node)]);
+        }
+        // All four shards are still empty.
+        let seen = model.view();
+        model.map.rebalance();
+        let outcome = reshard(&mut model.map, &seen, 5, true);
+        assert_eq!(outcome.is_ok(), fits, "{data_gib} GiB: {outcome:?}");
+    }
+}

@@ -5,7 +5,7 @@
 //! migrated chunk frees as much as it takes. Placement then moves whole replicas.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::slot_map::{SHARDS_MAX, ShardMap};
@@ -55,7 +55,7 @@ fn split(
     }
     let mut assigned = even.clone();
     assigned.rebalance();
-    if !is_elastic || fits(&assigned, seen) {
+    if !is_elastic || fits(&assigned, &after_migrations(map, seen)) {
         *map = even;
         return Ok(());
     }
@@ -70,6 +70,48 @@ fn split(
         map.splits.insert(child, *parent);
     }
     Ok(())
+}
+
+/// Estimates the shards' sizes once the running migrations have ended, which is when a split starts.
+fn after_migrations(map: &ShardMap, seen: &ClusterView) -> ClusterView {
+    let mut after = seen.clone();
+    if !map.is_migrating() {
+        return after;
+    }
+    let (assigned, mut moving_bytes) = (map.slot_counts(), 0);
+    let mut missing_slots: BTreeMap<ShardId, u64> = BTreeMap::new();
+    for shard in map.shards.keys().chain([&ShardId::FIRST]) {
+        let led = after.led.entry(*shard).or_default();
+        let wanted = assigned.get(shard).map_or(0, |slots| *slots as u64);
+        let held = led.slots.replace(wanted).unwrap_or(0);
+        let leaving_bytes = led.bytes.saturating_mul(held.saturating_sub(wanted)) / held.max(1);
+        led.bytes -= leaving_bytes;
+        moving_bytes += leaving_bytes;
+        missing_slots.insert(*shard, wanted.saturating_sub(held));
+    }
+    let moving_slots: u64 = missing_slots.values().sum();
+    for (shard, slots) in missing_slots {
+        after.led.entry(shard).or_default().bytes +=
+            slots.saturating_mul(moving_bytes) / moving_slots.max(1);
+    }
+    // A database that does not follow the slots of database 0 can be as large as its source.
+    let mut counted = BTreeSet::new();
+    for owned in map.owned().iter().filter(|owned| owned.shard != owned.before) {
+        let db = owned.run.first.db() as usize;
+        if db == 0 || moving_slots > 0 && map.sharded().contains(db as u64) {
+            continue;
+        }
+        let keys = seen.led.get(&owned.before).and_then(|led| led.keys.get(db).copied());
+        let Some(keys @ (1.., _)) = keys else { continue };
+        let target = after.led.entry(owned.shard).or_default();
+        if let Some(known) = target.keys.get_mut(db) {
+            *known = keys;
+        }
+        if counted.insert((owned.before, owned.shard)) {
+            target.bytes += seen.bytes(owned.before);
+        }
+    }
+    after
 }
 
 fn merge(map: &mut ShardMap, seen: &ClusterView, count: usize) -> Result<(), String> {
