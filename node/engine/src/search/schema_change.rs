@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_protocol::Cause;
 use cairn_protocol::command::CommandId;
+use cairn_protocol::database::CLASSIC;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::resp::Argv;
 
@@ -126,6 +127,9 @@ impl Redefinition {
         }
         self.is_on_one_shard =
             units.as_ref().map_or(self.db != 0, |units| is_whole_database(self.db, units));
+        if let Some(reply) = self.reply.take_if(|_| self.is_on_one_shard) {
+            return RedefinitionStep::Done(reply);
+        }
         if holders.is_empty() || units.is_some_and(|units| !covers_database(self.db, units)) {
             return RedefinitionStep::Wait;
         }
@@ -259,7 +263,8 @@ impl Redefinition {
         self.executed_on.insert(order.shard);
         let is_drop = self.command == CommandId::FtDropIndex;
         let has_failed = is_drop && reply != OK && cause != Some(Cause::NoIndex);
-        self.is_over = has_failed || self.is_on_one_shard;
+        // Databases 1 to 15 may have been sharded since the survey, so they need another.
+        self.is_over = has_failed || self.is_on_one_shard && self.db >= CLASSIC;
         let was_unknown = self.reply.as_deref().and_then(Cause::of_reply) == Some(Cause::NoIndex);
         if self.reply.is_none() || has_failed || is_drop && was_unknown {
             self.reply = Some(reply);

@@ -78,6 +78,26 @@ fn synonyms_reach_all_shards_without_reindexing() {
     );
 }
 
+#[test]
+fn an_index_reaches_all_shards_of_a_database_that_is_sharded_meanwhile() {
+    let (mut cluster, mut draws) = (Cluster::new(), SeededRng::new(0));
+    let mut client = Client::new(Db(3), "FT.CREATE i SCHEMA t TEXT".into());
+    while client.orders.is_empty() {
+        assert_eq!(client.step(&mut cluster, &mut draws), None);
+    }
+    for shard in &mut cluster.shards {
+        change(shard, UnitsChange::ShardDatabases([3].into_iter().collect()), UnitRange::ALL);
+    }
+    let run = UnitRange::in_series(3, 0, 99).expect("units");
+    cluster.moves = [Migration { run, to: 1, step: 0, copied: None, told: None }].into();
+    while !cluster.moves.is_empty() {
+        cluster.step_migration(false);
+    }
+    assert_eq!(client.finish(&mut cluster), "+OK");
+    let found = cluster.resolve_on_shards(Db(3), "i");
+    assert!(matches!(found[..], [Some(_), Some(_)]), "{found:?}");
+}
+
 // Promise: reference/databases.md#in-a-cluster
 #[test]
 fn an_index_that_only_a_snapshot_has_arrives_with_its_documents() {
