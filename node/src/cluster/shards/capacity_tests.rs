@@ -8,7 +8,7 @@ use super::coordinator::GRANULARITY_DIVISOR;
 use super::node_status::ShardStatus;
 use super::plan::{self, ClusterView};
 use super::reshard::reshard;
-use super::{advice, auto_sharding};
+use super::{advice, auto_sharding, lost_shards};
 use crate::cluster::placement::{self, Node, NodeState};
 
 const GIB: u64 = 1 << 30;
@@ -180,5 +180,21 @@ fn a_split_during_a_migration_counts_the_keys_that_have_yet_to_arrive() {
         model.map.rebalance();
         let outcome = reshard(&mut model.map, &seen, 5, true);
         assert_eq!(outcome.is_ok(), fits, "{data_gib} GiB: {outcome:?}");
+    }
+}
+
+#[test]
+fn a_discard_takes_index_definitions_from_a_shard_that_the_database_has_reached() {
+    let mut model = Model::new(1, &[2; 4]);
+    assert_eq!(model.reshard(4), Ok(()));
+    let source = *model.map.shards_of(1).first().expect("an owner");
+    let reached = *model.map.shards.keys().rfind(|it| **it != source).expect("another shard");
+    model.map.shard_database(1);
+    let mut seen = model.view();
+    seen.led.remove(&source);
+    seen.led.get_mut(&reached).expect("a report").served_databases = model.map.sharded();
+    lost_shards::replace(&mut model.map, &seen, &[source].into()).expect("nodes are available");
+    for owned in model.map.owned().iter().filter(|it| it.run.first.series() == 1) {
+        assert!(owned.shard == reached || owned.before == reached, "{owned:?}");
     }
 }

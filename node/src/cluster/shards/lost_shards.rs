@@ -4,6 +4,7 @@
 //! deleted. It gets its units through [migration](crate::background::migration) from a surviving
 //! shard, which supplies the scripts, settings and index definitions.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use cairn_protocol::ids::{NodeId, ShardId};
@@ -26,7 +27,10 @@ pub(super) fn replace(
     let empty = plan::empty_shards(map);
     let survivors = situation.shards.keys().copied().filter(|shard| !empty.contains(shard));
     let mut donors: Vec<ShardId> = survivors.filter(has_slots).collect();
-    donors.sort_by_key(|shard| seen.working(*shard).is_none());
+    // Prefer working shards, and among them those that a newly sharded database has reached.
+    donors.sort_by_key(|shard| {
+        Reverse(seen.working(*shard).map(|led| led.served_databases.others().count()))
+    });
     // A shard that was being merged away needs no replacement.
     let owners: Vec<ShardId> =
         map.slot_counts().into_keys().filter(|it| lost.contains(it)).collect();

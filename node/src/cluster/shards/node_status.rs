@@ -55,6 +55,8 @@ pub struct ShardStatus {
     pub missing: u64,
     /// Number of hash slots currently served; `None` from an older build.
     pub slots: Option<u64>,
+    /// The sharded databases, besides 0, of which it serves slots and so has the index definitions.
+    pub served_databases: ShardedDatabases,
     /// The revision of the map.
     pub revision: u64,
     /// Number of snapshots.
@@ -131,6 +133,7 @@ impl NodeStatus {
                 "blocked": led.blocked,
                 "missing": led.missing,
                 "slots": led.slots,
+                "served_databases": led.served_databases.bits(),
                 "revision": led.revision,
                 "snapshots": led.snapshots,
                 "is_held": led.is_held,
@@ -178,6 +181,7 @@ impl NodeStatus {
                 blocked: of["blocked"].as_str().map(str::to_owned),
                 missing: number(of, "missing"),
                 slots: of["slots"].as_u64(),
+                served_databases: ShardedDatabases::from_bits(number(of, "served_databases") as u16),
                 revision: number(of, "revision"),
                 snapshots: number(of, "snapshots"),
                 is_held: of["is_held"] == true,
@@ -249,7 +253,8 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
     };
     let served =
         units.runs().filter(|(_, state)| matches!(state, UnitState::Owned | UnitState::Paused));
-    let slots = served.map(|(run, _)| slots_in(run)).sum();
+    let served: Vec<UnitRange> = served.map(|(run, _)| run).collect();
+    let slots = served.iter().copied().map(slots_in).sum();
     let others = view.totals();
     ShardStatus {
         voters: voters.collect(),
@@ -264,6 +269,7 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
         blocked: replica.memory().and_then(|memory| memory.migration_obstacle.lock().clone()),
         missing: map.map_or(0, missing),
         slots: Some(slots),
+        served_databases: served.iter().map(|run| u64::from(run.first.series())).collect(),
         revision: map.map_or(0, |map| map.revision),
         snapshots: store.snapshots().map_or(0, |snapshots| snapshots.len() as u64),
         is_held: engine.is_held(),
@@ -451,6 +457,7 @@ mod tests {
             leaving: 7,
             missing: 6,
             slots: Some(9),
+            served_databases: ShardedDatabases::from_bits(6),
             revision: 4,
             snapshots: 2,
             is_held: true,
