@@ -18,6 +18,7 @@ mod cross_slot;
 mod database_sharding;
 mod debounce;
 mod health;
+mod keyspace;
 mod layout_report;
 mod local_replicas;
 mod lost_shards;
@@ -131,6 +132,7 @@ pub struct ShardManager {
     /// See [`ShardManager::is_map_confirmed`].
     was_map_confirmed: AtomicBool,
     progress: Mutex<progress::Progress>,
+    ttl_samples: Mutex<keyspace::TtlSamples>,
     /// When each command was last seen in a form that sharding a database rejects.
     cross_slot: Mutex<BTreeMap<(u64, &'static str), Instant>>,
     /// The background tasks of each replica.
@@ -184,6 +186,7 @@ impl ShardManager {
             switchover: OnceLock::new(),
             was_map_confirmed: AtomicBool::new(false),
             progress: Mutex::default(),
+            ttl_samples: Mutex::default(),
             cross_slot: Mutex::default(),
             map_read_index,
             tasks,
@@ -219,7 +222,11 @@ impl ShardManager {
 
     /// Returns this node's status.
     pub fn node_status(&self) -> NodeStatus {
-        let status = NodeStatus::of(&self.shards, &self.settings, self.healthy_shards());
+        let mut status = NodeStatus::of(&self.shards, &self.settings, self.healthy_shards());
+        for (shard, led) in &mut status.leads {
+            led.mean_ttls_ms =
+                self.ttl_samples.lock().means_ms.get(shard).cloned().unwrap_or_default();
+        }
         NodeStatus { cross_slot: self.local_cross_slot_commands(), ..status }
     }
 
@@ -241,20 +248,6 @@ impl ShardManager {
     /// Returns this node's status as a reply to a peer.
     pub fn status_reply(&self) -> Reply {
         node_status::answer(&self.node_status())
-    }
-
-    /// Returns each database's key count and count of keys with a TTL, summed over the leaders'
-    /// last reports.
-    pub fn keys(&self) -> Vec<(u64, u64)> {
-        let mut all = vec![(0, 0); cairn_store::Db::CLASSIC as usize];
-        let shards = self.shards.table();
-        for shard in shards.routes().map(crate::routing::ShardRoute::shard) {
-            let Some((_, led)) = self.statuses.last_quorum_status(shard) else { continue };
-            for (sum, (keys, expires)) in all.iter_mut().zip(led.keys) {
-                *sum = (sum.0 + keys, sum.1 + expires);
-            }
-        }
-        all
     }
 
     /// Returns the number of log entries replayed for all shards but the first.
@@ -282,6 +275,7 @@ impl ShardManager {
             self.refresh_statuses().await;
             self.record_survey();
             self.sample_progress();
+            self.sample_ttls();
             tokio::select! {
                 biased;
                 () = self.shards.wait_until_sharded() => self.sleep(self.status_interval()).await,

@@ -45,6 +45,8 @@ pub struct ShardStatus {
     /// Key count and count of keys with a TTL: for each of databases 0 to 15, then for all others
     /// together.
     pub keys: Vec<(u64, u64)>,
+    /// The sampled mean TTL of databases 0 to 15; 0 or absent without a sample.
+    pub mean_ttls_ms: Vec<u64>,
     /// Units still to migrate out, according to the map at `revision`.
     pub leaving: u64,
     /// The size of those units.
@@ -128,6 +130,7 @@ impl NodeStatus {
                 "bytes": led.bytes,
                 "limit_bytes": led.limit_bytes,
                 "keys": led.keys,
+                "mean_ttls_ms": led.mean_ttls_ms,
                 "leaving": led.leaving,
                 "leaving_bytes": led.leaving_bytes,
                 "blocked": led.blocked,
@@ -176,6 +179,8 @@ impl NodeStatus {
                 bytes: number(of, "bytes"),
                 limit_bytes: number(of, "limit_bytes"),
                 keys: keys.filter_map(pair).collect(),
+                mean_ttls_ms: serde_json::from_value(of["mean_ttls_ms"].clone())
+                    .unwrap_or_default(),
                 leaving: number(of, "leaving"),
                 leaving_bytes: number(of, "leaving_bytes"),
                 blocked: of["blocked"].as_str().map(str::to_owned),
@@ -264,6 +269,7 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
         bytes: store.content_bytes(),
         limit_bytes: replica.attainable_bytes().unwrap_or(store.limit_bytes()),
         keys: (0..Db::CLASSIC).map(key_counts).chain([(others.keys, others.expires)]).collect(),
+        mean_ttls_ms: Vec::new(),
         leaving: leaving.iter().map(|run| u64::from(run.count())).sum(),
         leaving_bytes: leaving.iter().map(|run| engine.bytes_in_units(*run)).sum(),
         blocked: replica.memory().and_then(|memory| memory.migration_obstacle.lock().clone()),
@@ -454,6 +460,7 @@ mod tests {
             leaving_bytes: 11,
             blocked: Some("full".to_owned()),
             keys: vec![(3, 1), (0, 0)],
+            mean_ttls_ms: vec![70],
             leaving: 7,
             missing: 6,
             slots: Some(9),

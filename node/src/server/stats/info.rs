@@ -437,8 +437,8 @@ fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     snapshot.used_memory_peak = shared.note_memory(snapshot.used_memory + snapshot.mapped_bytes);
     snapshot.maxmemory = shared.config.get().memory.unwrap_or_default();
     snapshot.keyspace = vec![Keys::default(); databases as usize];
-    for (all, (keys, expires)) in snapshot.keyspace.iter_mut().zip(shared.shard_manager.keys()) {
-        (all.keys, all.expires) = (keys, expires);
+    for (all, totals) in snapshot.keyspace.iter_mut().zip(shared.shard_manager.keys()) {
+        (all.keys, all.expires, all.mean_ttl_ms) = totals;
     }
 }
 
