@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_protocol::database::CLASSIC;
 use cairn_protocol::database_name::{DatabaseName, placeholder};
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::slot_map::Unit;
@@ -24,9 +25,12 @@ impl DatabaseId {
         }
     }
 
-    /// Returns the migration unit that holds `key` of this database.
+    /// Returns the migration unit whose leader should get the commands on `key` of this database.
     pub(crate) fn unit(&self, key: &[u8]) -> Option<Unit> {
         match self {
+            // A sharded database's slots are with those of database 0. CLUSTER SLOTS does not locate
+            // an unsharded one, for which any node is as good a guess as another.
+            Self::Number(0..CLASSIC) => Some(Unit::of(0, key)),
             Self::Number(number) => Some(Unit::of(*number, key)),
             Self::Name(name) => {
                 let family = DatabaseName::parse(name.as_bytes())?.family_number(None, 0);
@@ -64,5 +68,18 @@ impl From<&str> for DatabaseId {
 impl From<String> for DatabaseId {
     fn from(text: String) -> Self {
         text.as_str().into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn databases_that_can_be_sharded_are_routed_by_slot() {
+        for db in [0, 1, 15] {
+            assert_eq!(DatabaseId::Number(db).unit(b"foo"), Unit::new(12_182));
+        }
+        assert_eq!(DatabaseId::Number(42).unit(b"foo"), Some(Unit::of_family(42)));
     }
 }

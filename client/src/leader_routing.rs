@@ -78,7 +78,7 @@ impl Leaders {
 impl RoutingTable {
     fn leader(&self, unit: u16) -> Option<NodeId> {
         let range = match &self.ranges[..] {
-            // A shard that owns all slots also owns databases 1 to 15, which have no slot.
+            // A shard that owns all slots also owns the families 1 to 15, which have no slot.
             [all] if all.slots == (0..=SLOTS - 1) => return Some(all.leader),
             ranges => ranges.get(ranges.partition_point(|range| *range.slots.end() < unit))?,
         };
