@@ -84,7 +84,7 @@ impl LogRetention {
 
     /// Returns the retention for absent members.
     fn keep_bytes(&self) -> u64 {
-        self.keep_bytes.load(Ordering::Relaxed).min(self.share_bytes.load(Ordering::Relaxed))
+        self.keep_bytes.load(Ordering::Relaxed).min(self.share_bytes())
     }
 
     /// Whether a slow member or a full sync retains much more than an absent member would.

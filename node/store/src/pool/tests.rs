@@ -217,3 +217,28 @@ fn restored_extents_keep_their_records() {
     drop((store, checkpointer));
     assert_reopens(mem, &[b"a", b"b"]);
 }
+
+#[test]
+fn deleted_data_is_excess_ram_on_a_full_node_until_it_is_freed() {
+    let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+    let (mut store, mut checkpointer, _) =
+        Store::open_file(&dir.path().join("pool"), &OPTIONS).unwrap();
+    store.set_memory_sharing(MemorySharing::Low);
+    let names: Vec<_> = (0..2000).map(u32::to_be_bytes).collect();
+    for name in &names {
+        let key = store.key(name);
+        store.put(Db(0), &key, META, &[7; 1000]).unwrap();
+    }
+    settle(&mut store, &mut checkpointer);
+    assert!(!store.holds_excess_ram(), "all data is live");
+    for name in &names {
+        let key = store.key(name);
+        assert!(store.remove(Db(0), &key).unwrap());
+    }
+    for sharing in [MemorySharing::Exclusive, MemorySharing::Shared, MemorySharing::Low] {
+        store.set_memory_sharing(sharing);
+        assert_eq!(store.holds_excess_ram(), sharing == MemorySharing::Low, "{sharing:?}");
+    }
+    settle(&mut store, &mut checkpointer);
+    assert!(!store.holds_excess_ram(), "{:?}", store.usage());
+}
