@@ -19,6 +19,9 @@ use crate::raft::runtime::{Executor, Instant};
 /// How long a member may be silent during a transfer, or take to request entries after it. Then
 /// normal log retention applies again.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Writers do not wait for a transfer that has not advanced for this long. Exceeds the timeout of a
+/// chunk, for which a member that is installing the snapshot may be silent.
+const STALLED_AFTER: Duration = Duration::from_secs(15);
 /// A transfer may retain this multiple of the normal log retention, however small the pool.
 const RETENTION_FACTOR: u64 = 8;
 
@@ -134,17 +137,34 @@ impl Offers {
 
 impl Offers {
     /// Ends all retention for transfers, because the log is about to exhaust the node's RAM.
-    pub fn withdraw_for_ram(&self) {
+    /// Returns whether there was any.
+    pub fn withdraw_for_ram(&self) -> bool {
         let mut state = self.state.lock();
+        let was_retaining = state.offer.is_some() || !state.places.is_empty();
         state.places.clear();
         if let Some(offer) = state.offer.take() {
             offer.withdraw();
             tracing::warn!(
                 "this node lacks the RAM to retain the writes since the snapshot at entry {}: the \
-                 transfer will restart; give the node more RAM, or reduce the write load",
+                 transfer will restart, and writes will be throttled; give the node more RAM",
                 offer.kept.behind
             );
         }
+        was_retaining
+    }
+
+    /// Spreads `budget_bytes` of writes over the transfer, and returns the total size of applied
+    /// entries that its progress allows. Returns `None` unless a transfer advances or has just ended.
+    pub fn paced_bytes(&self, budget_bytes: u64) -> Option<u64> {
+        let (now, state) = (now(&self.executor), self.state.lock());
+        let sending = state.offer.as_ref().and_then(|offer| {
+            let (tries, chunks) = (offer.tries.lock(), offer.head().chunks().max(1));
+            let advancing = tries.furthest.values().filter(|(_, at)| now < *at + STALLED_AFTER);
+            let sent = advancing.map(|(steps, _)| *steps).min()?.min(chunks);
+            Some(offer.kept.from_bytes.saturating_add(budget_bytes.saturating_mul(sent) / chunks))
+        });
+        let arrived = state.places.iter().filter(|place| now < place.until);
+        arrived.map(|place| place.kept.from_bytes.saturating_add(budget_bytes)).chain(sending).min()
     }
 
     /// Returns when a member last made new progress with the current offer.
@@ -375,5 +395,24 @@ mod tests {
         let offer = bench.offer(0);
         offer.begin(NodeId(1)).arrived();
         assert!(bench.keeping.retain_after(limit * 2).is_none());
+    }
+
+    #[test]
+    fn only_a_transfer_that_advances_paces_writes() {
+        let bench = Fixture::new();
+        let (offer, paced) = (bench.offer(5), || bench.keeping.paced_bytes(100));
+        assert_eq!(paced(), None, "the member may refuse it");
+        offer.begin(NodeId(1)).record_progress(0);
+        assert_eq!(paced(), Some(5));
+        bench.sleep(STALLED_AFTER);
+        assert_eq!(paced(), None);
+        offer.begin(NodeId(1)).record_progress(offer.head().chunks() + 3);
+        assert_eq!(paced(), Some(105));
+        offer.begin(NodeId(1)).arrived();
+        assert!(bench.keeps());
+        assert_eq!(paced(), Some(105), "the member still needs the entries");
+        assert!(bench.keeping.withdraw_for_ram());
+        assert_eq!(paced(), None);
+        assert!(!bench.keeping.withdraw_for_ram());
     }
 }

@@ -85,7 +85,9 @@ impl Replica {
         let mut upto = self.retention.advance(applied_bytes, pool_bytes, is_full, slowest);
         if self.retention.is_extended(applied_bytes) && self.pool.is_ram_short() {
             // A full disk only stalls writers, but running out of RAM would kill the leader.
-            self.retention.offers.withdraw_for_ram();
+            if self.retention.offers.withdraw_for_ram() {
+                self.throttle_next_sync();
+            }
             upto = self.retention.advance(applied_bytes, pool_bytes, true, None).or(upto);
         }
         let Some(upto) = upto else { return };
@@ -100,9 +102,12 @@ impl Replica {
     /// may have purged.
     pub(crate) fn has_lagging_member(&self) -> bool {
         let (_, purgeable) = self.read().store().purgeable_upto();
-        self.members()
-            .iter()
-            .any(|it| it.is_reachable() && it.matched.unwrap_or_default() < purgeable)
+        self.has_member_before(purgeable)
+    }
+
+    /// On the leader: whether a member that answers heartbeats lacks the entry at `index`.
+    pub(super) fn has_member_before(&self, index: LogIndex) -> bool {
+        self.members().iter().any(|it| it.is_reachable() && it.matched.unwrap_or_default() < index)
     }
 
     /// On the leader: returns the last entry of the slowest member that answers heartbeats and can

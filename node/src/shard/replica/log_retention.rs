@@ -9,6 +9,7 @@ use cairn_store::Export;
 use cairn_store::log::{Log, LogError, LogId};
 use parking_lot::Mutex;
 
+use super::full_sync::WriteThrottle;
 use crate::raft::follower_progress::FollowerPositions;
 use crate::raft::runtime::Executor;
 use crate::raft::snapshot::offer::{Offer, Offers, max_retained_bytes};
@@ -35,6 +36,7 @@ pub(super) struct LogRetention {
     purged_bytes: Mutex<[u64; 2]>,
     /// The snapshot offered to lagging members, and the log retention that it requires.
     pub(super) offers: Offers,
+    pub(super) throttle: WriteThrottle,
     pub(super) positions: Arc<FollowerPositions>,
 }
 
@@ -48,6 +50,7 @@ impl LogRetention {
             share_bytes: AtomicU64::new(u64::MAX),
             purged_bytes: Mutex::default(),
             offers: Offers::new(executor),
+            throttle: WriteThrottle::new(),
             positions: Arc::default(),
             committed: Mutex::default(),
         }
@@ -91,7 +94,17 @@ impl LogRetention {
     pub(super) fn is_extended(&self, applied_bytes: u64) -> bool {
         let come_bytes = self.held_bytes.load(Ordering::Relaxed) + applied_bytes;
         let oldest = self.marks.lock().front().map_or(come_bytes, |(_, at)| *at);
-        come_bytes.saturating_sub(oldest) / 2 > self.keep_bytes().max(PURGE_STEP_BYTES)
+        come_bytes.saturating_sub(oldest) / 2 > self.sync_budget_bytes()
+    }
+
+    /// Returns the writes that a throttled full sync plans for: half of what counts as extended.
+    pub(super) fn sync_budget_bytes(&self) -> u64 {
+        self.keep_bytes().max(PURGE_STEP_BYTES)
+    }
+
+    /// Returns the index up to which the pool no longer needs the log.
+    pub(super) fn checkpointed(&self) -> Option<LogIndex> {
+        *self.committed.lock()
     }
 
     /// Returns the purge point.

@@ -102,6 +102,7 @@ impl Replica {
     /// applied: those in flight, on a worker thread, or from earlier terms.
     pub(super) fn is_proposing_paused(&self) -> bool {
         let waits = self.pool.pace.is_paused()
+            || self.is_throttled_for_sync()
             || self.in_flight.is_saturated() && (self.is_standalone() || self.leads())
             || self.progress.is_offloaded()
             || self.failures.is_held()
