@@ -18,6 +18,7 @@ use self::eviction_shares::EvictionShares;
 use super::ShardManager;
 use crate::raft::runtime::Instant;
 use crate::routing::router::Router;
+use crate::shard::replica::Unready;
 use crate::shard::replica::node_memory::report::{Grant, MemoryReport, NodeLoad};
 use crate::transport::{Call, Class};
 
@@ -43,6 +44,7 @@ impl ShardManager {
         let first = self.shards.first().replica();
         let (mut shares, mut requested_bytes, mut spare_bytes) = (EvictionShares::default(), 0, 0);
         let [mut next_sample, mut next_broadcast, mut next_measurement] = [self.now(); 3];
+        let peers_heard_by = self.now() + REPORT_TTL;
         // Starts above the numbers of this node's previous process.
         for sequence in first.wall_ms().. {
             let (version, routers) = (self.shards.version(), self.shards.local());
@@ -69,18 +71,27 @@ impl ShardManager {
                     self.infer_reports(&routers, now);
                 }
             }
+            let lagging = lagging_shards(&routers);
             let report = {
                 let mut ledger = self.memory.ledger();
                 let load = ledger.load();
                 let requests = shares.requests(&load);
                 requested_bytes += requests.values().map(|request| request.bytes).sum::<u64>();
-                ledger.report(sequence, &requests, spare_bytes, shares.largest_party_bytes(&load))
+                let party_bytes = shares.largest_party_bytes(&load);
+                let mut report = ledger.report(sequence, &requests, spare_bytes, party_bytes);
+                ledger.discount_lagging(&mut report, &lagging);
+                if now < peers_heard_by && lagging.iter().any(|it| ledger.lacks_peer_size(*it)) {
+                    // The sizes predate the restart, so set no limit yet, as while it was down.
+                    report.grants.clear();
+                }
+                report
             };
             self.start_evictions(&report);
             self.send_report(&report, &routers, is_broadcast);
             drop(routers);
             self.sleep(MIN_INTERVAL).await;
-            let is_settled = is_broadcast && !has_older_builds && !is_catching_up;
+            let is_settled =
+                is_broadcast && !has_older_builds && !is_catching_up && lagging.is_empty();
             tokio::select! {
                 biased;
                 () = self.memory.changed.notified() => {}
@@ -185,6 +196,12 @@ impl ShardManager {
             }
         }
     }
+}
+
+/// Returns the shards whose local replica is catching up. One that is stuck will free no memory.
+fn lagging_shards(routers: &[Arc<Router>]) -> Vec<ShardId> {
+    let behind = routers.iter().map(|it| it.replica()).filter(|it| it.raft.is_behind());
+    behind.filter(|it| it.unready() == Some(Unready::Behind)).map(|it| it.shard()).collect()
 }
 
 /// Samples the keys of the shards that can evict now, in proportion to their size.

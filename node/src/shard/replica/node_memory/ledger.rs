@@ -182,6 +182,7 @@ impl Ledger {
             others_bytes: self.load.data_bytes + self.retained_bytes - own_bytes,
             evictable_bytes: self.evictable_bytes - account.evictable_bytes,
             eviction: account.eviction,
+            shard_bytes: account.usage.data_bytes,
         }
     }
 
@@ -210,6 +211,34 @@ impl Ledger {
         };
         let grants = self.accounts.iter().map(|(shard, it)| (*shard, self.own_grant(it)));
         MemoryReport { sequence, load: self.load, grants: grants.collect() }
+    }
+
+    /// Adds to a report's grants the memory that the `lagging` replicas will free by catching up.
+    /// Otherwise keys that were deleted long ago would cause OOM replies in other shards.
+    pub fn discount_lagging(&self, report: &mut MemoryReport, lagging: &[ShardId]) {
+        // A lagging replica's size here, and on the most advanced node.
+        let sizes = |shard: &ShardId| {
+            let Account { usage, grants, .. } = self.accounts.get(shard)?;
+            let (_, newest) = grants.values().max_by_key(|(_, grant)| grant.eviction.applied)?;
+            let is_ahead = newest.eviction.applied > usage.applied;
+            is_ahead.then_some((*shard, usage.data_bytes, newest.shard_bytes))
+        };
+        let sizes: Vec<_> = lagging.iter().filter_map(sizes).collect();
+        for (shard, grant) in &mut report.grants {
+            let others = sizes.iter().filter(|(other, ..)| other != shard);
+            let stale_bytes: u64 = others.clone().map(|(_, bytes, _)| *bytes).sum();
+            let freed_bytes =
+                others.map(|(.., bytes)| *bytes).fold(stale_bytes, u64::saturating_sub);
+            if freed_bytes > 0 {
+                grant.others_bytes = grant.others_bytes.saturating_sub(freed_bytes);
+                grant.evictable_bytes = grant.evictable_bytes.min(grant.others_bytes);
+            }
+        }
+    }
+
+    /// Whether a replica has data, but no peer has reported the shard's current size.
+    pub fn lacks_peer_size(&self, shard: ShardId) -> bool {
+        self.accounts.get(&shard).is_some_and(|it| it.usage.data_bytes > 0 && it.grants.is_empty())
     }
 
     /// Adopts a peer's report, unless a later one has arrived.
@@ -394,5 +423,29 @@ mod tests {
         assert_eq!(ledger.pending_eviction(A), None);
         ledger.record_report(NodeId(2), lagging, Instant::from_nanos(0));
         assert_eq!(ledger.pending_eviction(A).unwrap().bytes, 10);
+    }
+
+    #[test]
+    fn a_lagging_follower_grants_what_it_will_have_free() {
+        let now = Instant::from_nanos(0);
+        let limit_with = |lagging: &[ShardId], leader_applied: u64| {
+            let (mut leader, mut follower) = (node_of_1600(100, 1500), node_of_1600(100, 1500));
+            leader.record_usage(
+                B,
+                Usage { applied: LogIndex(leader_applied), ..usage(200) },
+                false,
+            );
+            assert!(follower.lacks_peer_size(B));
+            follower.record_report(NodeId(1), leader.report(1, &[].into(), 0, 0), now);
+            assert!(!follower.lacks_peer_size(B));
+            let mut report = follower.report(1, &[].into(), 0, 0);
+            follower.discount_lagging(&mut report, lagging);
+            assert_eq!(report.grants[&B].others_bytes, 100);
+            leader.record_report(NodeId(2), report, now);
+            limit(&mut leader)
+        };
+        assert_eq!(limit_with(&[A, B], 9), 1400);
+        assert_eq!(limit_with(&[A], 9), 100, "only a replica that is catching up is discounted");
+        assert_eq!(limit_with(&[A, B], 0), 100, "the peer is not ahead");
     }
 }

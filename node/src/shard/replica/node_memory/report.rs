@@ -42,6 +42,8 @@ pub struct Grant {
     pub evictable_bytes: u64,
     /// The eviction that the node requests.
     pub eviction: EvictionRequest,
+    /// The size of the shard itself, as of `eviction.applied`.
+    pub shard_bytes: u64,
 }
 
 /// A node's load and grants.
@@ -65,7 +67,8 @@ impl MemoryReport {
         let grants = self.grants.iter().flat_map(|(shard, grant)| {
             let EvictionRequest { bytes, is_for_tenant, applied } = grant.eviction;
             let (shard, flags) = (shard.0.into(), is_for_tenant.into());
-            [shard, grant.others_bytes, grant.evictable_bytes, bytes, flags, applied.0, 0, 0]
+            let Grant { others_bytes, evictable_bytes, shard_bytes, .. } = *grant;
+            [shard, others_bytes, evictable_bytes, bytes, flags, applied.0, shard_bytes, 0]
         });
         head.into_iter().chain(grants).flat_map(u64::to_le_bytes).collect()
     }
@@ -86,7 +89,7 @@ impl MemoryReport {
             ..,
         ] = head.map(read);
         let grants = grants.iter().map(|record| {
-            let [shard, others_bytes, evictable_bytes, bytes, flags, applied, ..] =
+            let [shard, others_bytes, evictable_bytes, bytes, flags, applied, shard_bytes, _] =
                 record.map(read);
             let eviction = EvictionRequest {
                 bytes,
@@ -95,7 +98,7 @@ impl MemoryReport {
             };
             Some((
                 ShardId(shard.try_into().ok()?),
-                Grant { others_bytes, evictable_bytes, eviction },
+                Grant { others_bytes, evictable_bytes, eviction, shard_bytes },
             ))
         });
         let load =
@@ -110,7 +113,7 @@ mod tests {
 
     #[test]
     fn encoding_is_stable_and_partial_records_are_rejected() {
-        let words = [1, 2, 3, 4, 5, 6, 0, 0, 7, 8, 9, 10, 1, 11, 0, 0];
+        let words = [1, 2, 3, 4, 5, 6, 0, 0, 7, 8, 9, 10, 1, 11, 12, 0];
         let bytes = words.map(u64::to_le_bytes).concat();
         let load = NodeLoad {
             memory_bytes: 2,
@@ -120,7 +123,8 @@ mod tests {
             largest_party_bytes: 6,
         };
         let eviction = EvictionRequest { bytes: 10, is_for_tenant: true, applied: LogIndex(11) };
-        let grants = [(ShardId(7), Grant { others_bytes: 8, evictable_bytes: 9, eviction })].into();
+        let grant = Grant { others_bytes: 8, evictable_bytes: 9, eviction, shard_bytes: 12 };
+        let grants = [(ShardId(7), grant)].into();
         let report = MemoryReport { sequence: 1, load, grants };
         assert_eq!(report.encode(), bytes);
         assert_eq!(MemoryReport::decode(&bytes), Some(report));
