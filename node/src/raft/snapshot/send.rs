@@ -48,7 +48,7 @@ pub async fn send(
         vote,
         last: None,
         membership_at: None,
-        reserve_bytes: head.pool_bytes(),
+        reserve_bytes: offer.export().space_bytes(),
         head: Bytes::from(encoded),
     };
     let mut progress = ask(peer, Request::SnapshotBegin(begin)).await?;

@@ -148,6 +148,13 @@ impl Alloc {
         true
     }
 
+    /// Returns an upper bound on the slabs in use, if the pool is sparse.
+    pub(crate) fn sparse_slabs(&self) -> Option<u64> {
+        let slabs =
+            (self.extents() * SLABS_PER_EXTENT).saturating_sub(self.free_slabs.len() as u64);
+        self.sparse.is_some().then_some(slabs)
+    }
+
     /// Whether an extent may have holes.
     pub(crate) fn has_holes(&self, extent: u64) -> bool {
         let Some(pages) = &self.sparse else { return false };

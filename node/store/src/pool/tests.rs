@@ -6,6 +6,7 @@ use crate::compaction::{Compaction, CompactionProgress};
 use crate::keyspace::Db;
 use crate::layout::pool::{RECORD, SLABS_PER_EXTENT, record, record_at};
 use crate::media::HeapMedia;
+use crate::transfer::Import;
 
 const META: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
 const OPTIONS: PoolOptions =
@@ -240,5 +241,55 @@ fn deleted_data_is_excess_ram_on_a_full_node_until_it_is_freed() {
         assert_eq!(store.holds_excess_ram(), sharing == MemorySharing::Low, "{sharing:?}");
     }
     settle(&mut store, &mut checkpointer);
+    let mut pass = Compaction::default();
+    for _ in 0..1000 {
+        if pass.is_running() || store.should_compact(false) {
+            store.compact(&mut pass, 1000, false).unwrap();
+            settle(&mut store, &mut checkpointer);
+        }
+    }
     assert!(!store.holds_excess_ram(), "{:?}", store.usage());
+}
+
+#[test]
+fn a_sparse_pool_is_received_sparse() {
+    use std::os::unix::fs::MetadataExt;
+
+    let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+    let (mut store, mut checkpointer, _) =
+        Store::open_file(&dir.path().join("pool"), &OPTIONS).unwrap();
+    store.features |= pool::FULL_LIMIT | pool::ENGINE_V4 | pool::ENGINE_V5;
+    store.set_memory_sharing(MemorySharing::Shared);
+    for n in 0..400 {
+        store.put(Db(0), &store.key(&name(n)), META, &[7; 16_000]).unwrap();
+    }
+    settle(&mut store, &mut checkpointer);
+    (0..380).for_each(|n| assert!(store.remove(Db(0), &store.key(&name(n))).unwrap()));
+    settle(&mut store, &mut checkpointer);
+    let (export, path) = (store.export(), dir.path().join("incoming"));
+    assert!(export.space_bytes() < export.head().pool_bytes() / 2);
+    // The superblocks take less than a slab.
+    let max_bytes = export.space_bytes() + pool::SLAB;
+    let allocated_bytes = || path.metadata().unwrap().blocks() * 512;
+    // Neither a resume nor too small a reservation may lose data.
+    for (space_bytes, resumes) in
+        [(export.space_bytes(), false), (export.space_bytes(), true), (0, false)]
+    {
+        let head = export.head().clone().sparse(space_bytes);
+        let mut import = Import::begin(&path, head.clone(), &OPTIONS).unwrap();
+        assert!(allocated_bytes() >= space_bytes, "the space is reserved");
+        for number in 0..head.chunks() {
+            import.put(number, &export.chunk(&store, number).unwrap().unwrap()).unwrap();
+            assert!(allocated_bytes() <= max_bytes, "after chunk {number}");
+            if resumes {
+                drop(import);
+                import = Import::resume(&path, head.clone(), &OPTIONS).unwrap();
+            }
+        }
+        import.finish(&mut |_, _| {}).unwrap();
+        assert!(allocated_bytes() <= max_bytes);
+        let (received, ..) = Store::open_file(&path, &OPTIONS).unwrap();
+        assert!(received.has_holes(1));
+        assert_eq!(received.len(Db(0)), 20);
+    }
 }

@@ -18,6 +18,7 @@ pub struct Export {
     pin: Pin,
     head: Head,
     head_crc: u32,
+    space_bytes: u64,
 }
 
 /// A chunk that is being gathered, slab by slab.
@@ -32,7 +33,9 @@ impl Store {
     pub fn export(&self) -> Export {
         let (pin, state) = self.pin_checkpoint();
         let head = Head::of(state);
-        Export { pin, head_crc: head.crc(), head }
+        let slabs = self.heap.alloc.sparse_slabs();
+        let space_bytes = slabs.map_or(head.pool_bytes(), |slabs| head.bytes_with(slabs));
+        Export { pin, head_crc: head.crc(), head, space_bytes }
     }
 }
 
@@ -40,6 +43,11 @@ impl Export {
     /// The head, which is sent first.
     pub fn head(&self) -> &Head {
         &self.head
+    }
+
+    /// Returns the pool's size, without the free slabs if it is sparse.
+    pub fn space_bytes(&self) -> u64 {
+        self.space_bytes
     }
 
     /// Returns a view of the exported data.

@@ -2,7 +2,8 @@
 
 use super::{Result, TransferError, half};
 use crate::layout::pool::{
-    ENGINE_V5, EXTENT, OFFSET_MASK, RECORDS_PER_EXTENT_BYTES, SLABS_PER_EXTENT, SUPERBLOCK, sb,
+    ENGINE_V5, EXTENT, OFFSET_MASK, RECORDS_PER_EXTENT_BYTES, SLAB, SLABS_PER_EXTENT, SUPERBLOCK,
+    sb,
 };
 use crate::layout::transfer::{SLABS_PER_CHUNK, VERSION, head};
 use crate::pool::{Superblock, SuperblockCopy};
@@ -16,6 +17,8 @@ pub struct Head {
     /// CRC of the superblock as the sender encoded it. Re-encoding could give a different CRC,
     /// because the sender may set feature bits that this build lacks.
     crc: u32,
+    /// The slabs to reserve, if the pool is received sparse. Not encoded.
+    sparse_slabs: Option<u64>,
 }
 
 impl Head {
@@ -24,7 +27,7 @@ impl Head {
         let state =
             Superblock { sequence: 0, ceiling: state.epoch, voids: Vec::new(), ..state.clone() };
         let crc = half(&state.encode(), sb::CRC);
-        Head { state, crc }
+        Head { state, crc, sparse_slabs: None }
     }
 
     /// Encodes the head. The result is identical for the same pool and epoch.
@@ -62,7 +65,7 @@ impl Head {
         if Head::of(&state).state != state || state.extents > OFFSET_MASK / EXTENT / 2 {
             return Err(corrupt("its fields are invalid"));
         }
-        Ok(Head { state, crc: half(superblock, sb::CRC) })
+        Ok(Head { state, crc: half(superblock, sb::CRC), sparse_slabs: None })
     }
 
     /// The checkpoint's epoch.
@@ -99,6 +102,30 @@ impl Head {
     /// Pool capacity that the receiver needs.
     pub fn pool_bytes(&self) -> u64 {
         self.state.extents * (EXTENT + RECORDS_PER_EXTENT_BYTES)
+    }
+
+    /// Makes an import on tmpfs leave free slabs as holes, if the sender's pool takes only
+    /// [`space_bytes`](super::Export::space_bytes). Builds before engine version 5 expect no holes.
+    #[must_use]
+    pub fn sparse(self, space_bytes: u64) -> Head {
+        let is_sparse = space_bytes < self.pool_bytes() && self.state.features & ENGINE_V5 != 0;
+        let slabs = space_bytes.saturating_sub(self.bytes_with(0)) / SLAB;
+        Head { sparse_slabs: is_sparse.then_some(slabs), ..self }
+    }
+
+    /// Storage space that the receiver needs.
+    pub fn space_bytes(&self) -> u64 {
+        self.sparse_slabs.map_or(self.pool_bytes(), |slabs| self.bytes_with(slabs))
+    }
+
+    /// Returns the pool's size if only `slabs` have pages.
+    pub(super) fn bytes_with(&self, slabs: u64) -> u64 {
+        (self.state.extents * RECORDS_PER_EXTENT_BYTES + slabs * SLAB).min(self.pool_bytes())
+    }
+
+    /// Returns the slabs to reserve, if the pool is received sparse.
+    pub(super) fn sparse_slabs(&self) -> Option<u64> {
+        self.sparse_slabs
     }
 
     /// The superblock.

@@ -15,8 +15,8 @@ use crate::alloc::{slab_at, slab_record};
 use crate::check::{self, ImportedSlab, Report};
 use crate::error::{Corrupt, StoreError};
 use crate::layout::pool::{
-    EXTENT, PAGE, RECORD, RECORDS_PER_EXTENT_BYTES, SLAB, SUPERBLOCK_AT, extent_at, file_bytes,
-    record_at, records_at,
+    EXTENT, PAGE, RECORD, RECORDS_PER_EXTENT_BYTES, SLAB, SLABS_PER_EXTENT, SUPERBLOCK_AT,
+    extent_at, file_bytes, record_at, records_at,
 };
 use crate::layout::transfer::{VERSION, progress};
 use crate::media::{FileMedia, free_bytes_in};
@@ -35,6 +35,8 @@ pub struct Import {
     head_crc: u32,
     next: u64,
     uuid: [u8; 16],
+    /// In a sparse import, the slab at which the reserved space ends; 0 after a resume.
+    reserved_upto: u64,
 }
 
 /// A fully received pool, still under its temporary name.
@@ -89,12 +91,18 @@ impl Import {
     pub fn begin_on(mem: Arc<Mem>, head: Head, options: &PoolOptions) -> Result<Import> {
         check_capacity(&head, options)?;
         let mut backed: Vec<_> = SUPERBLOCK_AT.into_iter().map(|at| (at, PAGE)).collect();
+        let sparse_slabs = mem.media().holes().and(head.sparse_slabs());
+        let reserved_upto = sparse_slabs.unwrap_or(head.state().extents * SLABS_PER_EXTENT);
         for extent in 0..head.state().extents {
             backed.push((records_at(extent), RECORDS_PER_EXTENT_BYTES));
-            backed.push((extent_at(extent), EXTENT));
+            let bytes = (reserved_upto * SLAB).saturating_sub(extent * EXTENT).min(EXTENT);
+            if bytes > 0 {
+                backed.push((extent_at(extent), bytes));
+            }
         }
         mem.grow(file_bytes(head.state().extents), &backed)?;
-        let import = Import { mem, head_crc: head.crc(), head, next: 0, uuid: options.new_uuid };
+        let uuid = options.new_uuid;
+        let import = Import { mem, head_crc: head.crc(), head, next: 0, uuid, reserved_upto };
         import.record_progress()?;
         Ok(import)
     }
@@ -110,7 +118,7 @@ impl Import {
         }
         let Some(next) = read_progress(&mem, &head)? else { return Ok(None) };
         let uuid = options.new_uuid;
-        Ok(Some(Import { mem, head_crc: head.crc(), head, next, uuid }))
+        Ok(Some(Import { mem, head_crc: head.crc(), head, next, uuid, reserved_upto: 0 }))
     }
 
     /// The next expected chunk; equals the chunk count when complete.
@@ -139,8 +147,11 @@ impl Import {
         for number in chunk::slabs_of(number) {
             match slabs.iter().find(|slab| slab.slab == number) {
                 Some(slab) => self.put_slab(slab)?,
-                // An earlier run may have written this slab and torn its record.
-                None => self.wipe_record(number)?,
+                None => {
+                    // An earlier run may have written this slab and torn its record.
+                    self.wipe_record(number)?;
+                    self.leave_hole(number)?;
+                }
             }
         }
         self.next += 1;
@@ -163,11 +174,29 @@ impl Import {
     /// Stores a slab and marks all its received blocks as in use. [`Import::finish`] later frees
     /// the unreachable ones.
     fn put_slab(&self, slab: &Slab<'_>) -> Result<()> {
+        if self.mem.media().holes().is_some() {
+            // A store into a hole would kill the process if the file system is full.
+            self.mem.preallocate(&[(slab_at(slab.slab), SLAB)])?;
+        }
         for (at, block) in slab.blocks() {
             self.mem.store(at, block)?;
         }
         self.mem.flush(slab_at(slab.slab), SLAB);
         slab_record::write(&self.mem, slab.slab, 0, self.head.epoch().0, slab.class, &slab.bits)?;
+        Ok(())
+    }
+
+    /// In a sparse import, moves a free slab's pages to the end of the reserved space. The slabs
+    /// still to come thus keep their space, which concurrent imports could otherwise take.
+    fn leave_hole(&mut self, slab: u64) -> Result<()> {
+        let Some(holes) = self.head.sparse_slabs().and(self.mem.media().holes()) else {
+            return Ok(());
+        };
+        holes.punch(slab_at(slab), SLAB);
+        if (slab + 1..self.head.state().extents * SLABS_PER_EXTENT).contains(&self.reserved_upto) {
+            self.mem.preallocate(&[(slab_at(self.reserved_upto), SLAB)])?;
+            self.reserved_upto += 1;
+        }
         Ok(())
     }
 
@@ -287,7 +316,7 @@ fn check_disk(path: &Path, head: &Head) -> Result<()> {
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let have_bytes = free_bytes_in(dir)
         .map_err(|e| StoreError::io(format!("querying the free space in {}", dir.display()), e))?;
-    let need_bytes = head.pool_bytes();
+    let need_bytes = head.space_bytes();
     if need_bytes > have_bytes {
         return Err(TransferError::DiskFull { need_bytes, have_bytes, path: path.to_path_buf() });
     }

@@ -30,7 +30,7 @@ impl Replica {
     /// Why the pool was kept, although space is short.
     pub(super) async fn make_space_for(self: &Arc<Self>, head: &Head) -> Result<(), String> {
         // The log and the other pools keep growing during the transfer.
-        if self.location().import_space_bytes() >= head.pool_bytes() + SPARSE_MARGIN_BYTES {
+        if self.location().import_space_bytes() >= head.space_bytes() + SPARSE_MARGIN_BYTES {
             return Ok(());
         }
         self.wait_for_engine().await;
@@ -40,7 +40,7 @@ impl Replica {
         }
         self.location().check_replaceable()?;
         let freed_bytes = self.read().store().usage().extents_bytes + SPARSE_MARGIN_BYTES;
-        if self.location().import_space_bytes() + freed_bytes < head.pool_bytes() {
+        if self.location().import_space_bytes() + freed_bytes < head.space_bytes() {
             return Err("discarding it would not free enough".to_owned());
         }
         if !head.allows_placeholders() {

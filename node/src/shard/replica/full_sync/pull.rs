@@ -112,5 +112,5 @@ fn receive(
         }
     }
     let Phase::Receiving(import) = receiver.end(id)? else { unreachable!("a pull ends once") };
-    Ok(verify(import)?)
+    Ok(verify(*import)?)
 }

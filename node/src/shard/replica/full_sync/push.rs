@@ -8,7 +8,7 @@ use cairn_protocol::cluster::message::{
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_store::Head;
 
-use super::receiver::{Phase, ReceiveError, TransferId, verify};
+use super::receiver::{Phase, ReceiveError, TransferId, shares_ram, verify};
 use crate::shard::replica::Replica;
 use crate::transport::refused;
 
@@ -35,8 +35,9 @@ impl Replica {
         let progress =
             |vote, next_chunk, installed| SnapshotProgress { vote, next_chunk, installed };
         match request {
-            Request::SnapshotBegin(SnapshotBegin { id, vote, head, .. }) => {
-                let next_chunk = self.begin_snapshot(TransferId::Pushed(id), &head).await;
+            Request::SnapshotBegin(SnapshotBegin { id, vote, head, reserve_bytes, .. }) => {
+                let next_chunk =
+                    self.begin_snapshot(TransferId::Pushed(id), &head, reserve_bytes).await;
                 match &next_chunk {
                     // Stop before a futile transfer: this member could never catch up.
                     Err(ReceiveError::Irreplaceable(why)) => {
@@ -66,8 +67,10 @@ impl Replica {
         self: &Arc<Self>,
         id: TransferId,
         head: &[u8],
+        reserve_bytes: u64,
     ) -> Result<u64, ReceiveError> {
         let head = Head::decode(head).map_err(|error| ReceiveError::Failed(error.to_string()))?;
+        let head = if shares_ram(&self.pool) { head.sparse(reserve_bytes) } else { head };
         let made_space =
             if self.receiver.has_begun(id) { Ok(()) } else { self.make_space_for(&head).await };
         match (self.receiver.begin(id, head, &self.pool), made_space) {
@@ -86,7 +89,7 @@ impl Replica {
         vote: Vote,
     ) -> Result<Option<Vote>, ReceiveError> {
         let import = match self.receiver.end(id)? {
-            Phase::Receiving(import) => import,
+            Phase::Receiving(import) => *import,
             Phase::Finishing => return Ok(None),
             Phase::Installed(vote) => return Ok(Some(vote)),
         };

@@ -21,7 +21,7 @@ pub(super) enum TransferId {
 
 /// The state of a transfer.
 pub(super) enum Phase {
-    Receiving(Import),
+    Receiving(Box<Import>),
     /// Being verified and installed.
     Finishing,
     /// Installed by openraft, with the resulting vote.
@@ -75,12 +75,10 @@ impl Receiver {
         pool.location().check_replaceable().map_err(ReceiveError::Irreplaceable)?;
         // Free the space of an earlier transfer first.
         *transfer = None;
-        let (options, pool_bytes) = (pool.import_options(&head), head.pool_bytes());
+        let (options, pool_bytes) = (pool.import_options(&head), head.space_bytes());
         let space_bytes = pool.location().import_space_bytes();
         // Sparse pools reserve nothing, so their committed entries need free space.
-        let is_sharing =
-            pool.space.memory.get().is_some() && pool.location().free_ram_bytes().is_some();
-        let margin_bytes = if is_sharing { cairn_store::SPARSE_MARGIN_BYTES / 2 } else { 0 };
+        let margin_bytes = if shares_ram(pool) { cairn_store::SPARSE_MARGIN_BYTES / 2 } else { 0 };
         if pool_bytes + margin_bytes > space_bytes {
             return Err(ReceiveError::Failed(format!(
                 "a full sync needs {} MiB beside {}, more than is free: add space there, or RAM \
@@ -92,7 +90,7 @@ impl Receiver {
         let import = pool.location().begin_import(head, &options).map_err(ReceiveError::Failed)?;
         tracing::info!("receiving a snapshot of {pool_bytes} bytes from a peer");
         let next_chunk = import.next_chunk();
-        *transfer = Some((id, Phase::Receiving(import)));
+        *transfer = Some((id, Phase::Receiving(Box::new(import))));
         Ok(next_chunk)
     }
 
@@ -168,6 +166,11 @@ impl Receiver {
             tracing::warn!("rejected a peer's snapshot: {why}");
         }
     }
+}
+
+/// Whether the pool is one of several on tmpfs, and so is sparse.
+pub(super) fn shares_ram(pool: &Pool) -> bool {
+    pool.space.memory.get().is_some() && pool.location().free_ram_bytes().is_some()
 }
 
 /// Verifies a complete pool. Slow: call it on a blocking thread.
