@@ -96,6 +96,18 @@ impl MemoryBudget {
         self.epoch_share((free_bytes / FREE_DIVISOR).max(MIN_DEAD_BYTES))
     }
 
+    /// Returns the free pages that a pool keeps for its next epoch, if recent ones have allocated
+    /// `working_bytes`. Compaction and imports allocate in bursts, which a full node cannot afford to
+    /// keep in every pool.
+    pub(crate) fn free_page_bytes(&self, working_bytes: u64) -> u64 {
+        match self.memory_sharing() {
+            MemorySharing::Low => {
+                working_bytes.min(self.epoch_dead_bytes() + self.epoch_log_bytes())
+            }
+            MemorySharing::Exclusive | MemorySharing::Shared => working_bytes,
+        }
+    }
+
     fn epoch_share(&self, node_bytes: u64) -> u64 {
         (node_bytes / self.busy_pools).max(MIN_EPOCH_BYTES)
     }
@@ -150,5 +162,13 @@ mod tests {
     #[test]
     fn a_limit_of_64_mib_fits_in_128() {
         assert_eq!([128 << 20, 40 << 20].map(limit_in_ram), [64 << 20, 0]);
+    }
+
+    #[test]
+    fn the_pools_of_a_full_node_share_their_free_pages() {
+        let (one, sixteen) = (full_node(128 << 20, 1, 1), full_node(128 << 20, 16, 16));
+        assert!(16 * sixteen.free_page_bytes(4 << 20) <= 8 << 20);
+        assert_eq!(sixteen.free_page_bytes(1000), 1000);
+        assert_eq!(one.free_page_bytes(32 << 20), 32 << 20);
     }
 }

@@ -766,7 +766,8 @@ impl Worker {
     /// Returns the free pages that the next epoch is unlikely to need.
     fn release_free_pages(&self) {
         let until = clock::now() + RELEASE_TIME_SLICE;
-        while self.replica.pool.release_free_pages(self.working_bytes)
+        let keep_bytes = self.budget.free_page_bytes(self.working_bytes);
+        while self.replica.pool.release_free_pages(keep_bytes)
             && clock::now() < until
             && !self.is_requested.load(Ordering::Acquire)
         {
