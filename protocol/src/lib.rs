@@ -28,6 +28,7 @@ pub mod seeds;
 mod shard_errors;
 pub mod slot;
 pub mod slot_map;
+pub mod transaction;
 
 pub use error::WireError;
 pub use shard_errors::Cause;

@@ -164,6 +164,13 @@ pub fn set_fence(out: &mut Vec<u8>, start: usize, fence: Fence) {
     set_len(&mut out[start..], len);
 }
 
+/// Returns the command number of the first of `ops`, without validating it.
+#[must_use]
+#[inline]
+pub fn first_command(ops: &[u8]) -> Option<u16> {
+    ops.get(4..)?.first_chunk().copied().map(u16::from_le_bytes)
+}
+
 /// Returns the dedup id of the valid operation that fills `bytes`, without parsing its arguments.
 #[must_use]
 #[inline]

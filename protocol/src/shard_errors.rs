@@ -17,6 +17,8 @@ pub enum Cause {
     KeysLeft,
     /// An artifact's staged descriptor was dropped before a key referenced it.
     ArtifactLost,
+    /// A key is locked by a transaction whose deciding shard is unavailable.
+    BlockedLock,
     /// There is no index or alias of this name.
     NoIndex,
     /// There is no snapshot of this name.
@@ -45,10 +47,11 @@ pub enum Cause {
 }
 
 /// Each cause's error code, and a suffix if the code is shared. The first matching row wins.
-const ERROR_PATTERNS: [(Cause, &str, &str); 15] = [
+const ERROR_PATTERNS: [(Cause, &str, &str); 16] = [
     (Cause::NameTaken, "ERR", " already exists"),
     (Cause::KeysLeft, "ERR", ": send the same command again until it answers OK"),
     (Cause::ArtifactLost, "TRYAGAIN", ": seal it again"),
+    (Cause::BlockedLock, "TRYAGAIN", ": see `cairn cluster status`"),
     (Cause::NoIndex, "SEARCH_INDEX_NOT_FOUND", ""),
     (Cause::NoSnapshot, "NOSNAPSHOT", ""),
     (Cause::LaterSnapshots, "LATERSNAPSHOTS", ""),

@@ -42,6 +42,7 @@ pub use capacity::limit_forecast::{Forecast, ForecastContext, can_speculate, for
 pub use capacity::space_estimate::{Estimate, demand_at_most, required_reserve};
 pub use capacity::speculation::Shortage;
 pub use commands::artifacts::ArtifactStep;
+pub use commands::cross_shard::{Exported, check_export_size};
 pub use commands::databases::internal::DatabaseChange;
 pub use commands::databases::names::{NamesChange, UNKNOWN_NAME, VACANT_NAME};
 pub use commands::internal::{
@@ -57,6 +58,7 @@ pub use dry_run::{
 pub use entry::abort::{AbortCause, AbortedOp, OpPosition};
 pub use entry::applying::{ApplyError, EntryApplier, OpExecutor, apply_entry};
 pub use entry::command_limits::{CommandLimits, TimeLimits, TimeRules};
+pub use entry::cross_shard::{PART_BYTES_MAX, stored_part};
 pub use entry::engine::Engine;
 pub use entry::exactly_once::{CLAIMED, REPLY_BYTES, encode_recall};
 pub use entry::large_ops::{StagedOps, encode_staged_ref, staged_by, staged_for};
@@ -70,6 +72,7 @@ pub use keyspace::dedup::{SMALL_REPLY_BYTES, SavedOutcome, tenant_dedup_bytes};
 pub use keyspace::eviction_policy::EvictionPolicy;
 pub use keyspace::imported_accesses::append_accesses;
 pub use keyspace::key_counts::KeyCounts;
+pub use keyspace::locks::{LockName, Locks, PreparedPart};
 pub use keyspace::ownership::{
     UnitState, Units, UnitsChange, covers_database, cross_shard_error, databases_in, encode_put,
     encode_units, is_shardable,
@@ -81,6 +84,7 @@ pub use keyspace::shard_map::{decode_shard_map, encode_shard_map, read_shard_map
 pub use keyspace::staged_arguments::LOST_STAGE;
 pub use keyspace::system_records;
 pub use keyspace::tenants::tenant_bytes;
+pub use keyspace::transaction_records::stored_decisions;
 pub use keyspace::{Touch, ZeroCopyReply};
 pub use maintenance::active_expiry::{Expired, ExpiryCursor};
 pub use maintenance::backfill::BackfillBatch;
@@ -94,6 +98,7 @@ pub use search::distributed::{DistributedSearch, SearchProgress};
 pub use search::index_lookup::IndexSurvey;
 pub use search::schema_change::{Redefinition, RedefinitionStep, ShardCommand};
 pub use search::verify_indexes::{IndexReport, check_indexes};
+pub use transfer::evaluate::evaluate;
 pub use transfer::migration::{
     Definitions, MigrationSink, encode_changes, encode_dedup_records, encode_families, encode_key,
 };

@@ -18,15 +18,15 @@ use std::time::Duration;
 
 use cairn_engine::system_records::{SystemRecord, scan_skipping_large_slots};
 use cairn_engine::{
-    Definitions, IndexSurvey, MigrationSink, Touch, UnitState, Units, UnitsChange, append_accesses,
+    Definitions, IndexSurvey, MigrationSink, UnitState, Units, UnitsChange, append_accesses,
     databases_in, encode_changes, encode_dedup_records, encode_put, encode_units,
 };
 use cairn_protocol::command::CommandId;
 use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::{ShardId, Term};
 use cairn_protocol::op::{encode_op, op_chunks, operations};
+use cairn_protocol::resp::Argv;
 use cairn_protocol::resp::frame::{elements, reply_end};
-use cairn_protocol::resp::{Argv, Proto};
 use cairn_protocol::slot_map::{RangeOwner, ShardMap, ShardedDatabases, UnitRange};
 use cairn_protocol::{Cause, WireError};
 use cairn_store::{Db, View};
@@ -34,6 +34,7 @@ use futures_util::future::join;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{Receiver, channel};
 
+use super::transaction_recovery::pass_on_decisions;
 use crate::ops::backoff::Backoff;
 use crate::ops::metrics::{Metrics, ThreadMetrics as Stats};
 use crate::raft::runtime::Executor;
@@ -402,6 +403,11 @@ impl Migrator {
                     break;
                 }
             }
+            let (now, delay) =
+                (self.executor().now(), self.replica().transactions.migration_delay());
+            if let Some(until) = delay.filter(|until| *until > now) {
+                self.executor().sleep(until - now).await;
+            }
             let start = self.executor().now();
             self.release(run, to).await?;
             // If the definitions changed meanwhile, resend them and copy everything again.
@@ -475,6 +481,10 @@ impl Migrator {
         // The run can no longer change here.
         let last = Arc::new(self.replica().pin(&self.stats));
         self.copy(route, attempt, run, &last, before, false).await?;
+        if units.runs().all(|(_, state)| state != UnitState::Owned) {
+            pass_on_decisions(Fanout::of_node(&self.shards, &self.stats), self.replica(), route)
+                .await?;
+        }
         self.change_ownership(route, UnitsChange::FinishImport(attempt), run, 0).await?;
         drop(last);
         self.clear(run).await
@@ -699,17 +709,7 @@ impl Migrator {
         command: CommandId,
         words: &[&[u8]],
     ) -> Result<Vec<u8>, String> {
-        let fanout = Fanout {
-            shards: &self.shards,
-            stats: &self.stats,
-            session: 0,
-            db,
-            proto: Proto::Resp2,
-            touch: Touch::Peek,
-            allows_stale: false,
-            only_locally_led: false,
-            once: None,
-        };
+        let fanout = Fanout::of_node(&self.shards, &self.stats);
         let response = fanout
             .ask(route, |batch| batch.push_read(command.spec(), db, Argv::from(words), false));
         Ok(response.await.map_err(|_| format!("shard {} does not answer", route.shard()))?.reply)

@@ -13,3 +13,4 @@ pub mod maintenance;
 pub mod migration;
 pub mod snapshot_space_usage;
 mod stale_database_names;
+pub mod transaction_recovery;

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 
 use super::forwarder::Forwarder;
 use crate::raft::runtime::Instant;
+use crate::shard::batch::codec::is_transaction_step;
 use crate::shard::group_commit::yield_to_ready_tasks;
 use crate::transport::{BoxFuture, Call, CallError, Class};
 
@@ -27,8 +28,9 @@ const FALLBACK_DURATION: Duration = Duration::from_secs(10);
 
 type ForwardResult = Result<Forwarded, CallError>;
 
-/// Source node, target node and shard. (In a simulation, one thread runs many nodes.)
-type RouteKey = (NodeId, NodeId, ShardId);
+/// Source node (in a simulation, one thread runs many), target node, shard, and whether the batches
+/// are steps of transactions. A step's reply must not wait for a command that waits for its locks.
+type RouteKey = (NodeId, NodeId, ShardId, bool);
 
 /// The commands of several clients and, once sent, their replies.
 #[derive(Default)]
@@ -83,7 +85,8 @@ impl Forwarder<'_> {
         let Some(transport) = self.any_replica.transport() else {
             return Err(CallError::Unreachable { to, why: "a group of one".into() });
         };
-        let (route, now) = ((transport.node(), to, self.shard), self.now());
+        let (route, now) =
+            ((transport.node(), to, self.shard, is_transaction_step(&commands)), self.now());
         let (pending, at) = THREAD.with_borrow_mut(|thread| {
             thread.old.retain(|(_, since)| now - *since < FALLBACK_DURATION);
             thread.add(route, commands)

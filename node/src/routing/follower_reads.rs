@@ -217,7 +217,8 @@ impl Router {
         // Forward a batch with several large replies. The leader can stream them, whereas this node
         // would have to copy them for a slow client.
         let is_too_long = submission.batch().deferred_count() > 1;
-        if !is_read || is_too_long || !is_confirmed(replica) {
+        let is_locked = submission.batch().has_hit_lock();
+        if !is_read || is_too_long || is_locked || !is_confirmed(replica) {
             submission.batch().discard_replies();
             return false;
         }

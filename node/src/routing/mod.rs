@@ -10,7 +10,8 @@
 //! [`key_event_feed`] streams key events, [`remote_watch`] tracks WATCHed keys and [`chunked_replies`] holds
 //! replies too large for one message.
 //!
-//! [`multi_shard`] fans a command out to several shards and merges the replies. [`database_ttl_refresh`] logs a
+//! [`multi_shard`] fans a command out to several shards and merges the replies, and [`transaction`]
+//! does so atomically. [`database_ttl_refresh`] logs a
 //! database's access before it is read. [`voters`] asks a leader for its voters.
 
 mod blocked_clients;
@@ -38,6 +39,7 @@ mod shards;
 pub mod target_shards;
 #[cfg(test)]
 mod tests;
+pub mod transaction;
 mod voters;
 
 pub(crate) use forwarder::removed_error;

@@ -179,8 +179,14 @@ impl Router {
         if !read.is_empty() {
             Box::pin(self.log_accesses(&read)).await;
         }
-        if submission.batch().is_read_only() {
-            return self.read_local(submission, stats).await;
+        let is_read_only = submission.batch().is_read_only();
+        if is_read_only {
+            self.read_local(submission, stats).await?;
+            if !submission.batch().has_hit_lock() {
+                return Ok(());
+            }
+            // Queue up with the writes, since a hot key is unlocked only within an entry.
+            submission.batch().discard_replies();
         }
         loop {
             let permit = self.prepare(submission).await;
@@ -212,6 +218,7 @@ impl Router {
         match submission.outcome() {
             SubmissionOutcome::Answered => Ok(()),
             SubmissionOutcome::NotLeader => Err(AttemptError::NoLeader),
+            SubmissionOutcome::Unknown if is_read_only => Err(AttemptError::NoLeader),
             SubmissionOutcome::Unknown => {
                 let shard = self.replica.shard();
                 tracing::debug!("the outcome of a write to shard {shard} is unknown");

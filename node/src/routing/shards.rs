@@ -22,6 +22,7 @@ use super::leader_locator::Locator;
 use super::remote_shard::RemoteShard;
 use super::router::{Router, UnknownOutcome};
 use super::shard_client::ShardClient;
+use super::transaction::TransactionIds;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::shard::batch::{Submission, Ticket};
 use crate::shard::recovery::STANDALONE_NODE;
@@ -97,8 +98,8 @@ impl ShardRoute {
         let may = router.replica().raft.is_populated() && submission.batch().is_read_only();
         if may {
             router.answer_reads(submission, stats).await;
-            if router.replica().raft.lacks_pool() {
-                // The pool was discarded during the reads.
+            if router.replica().raft.lacks_pool() || submission.batch().has_hit_lock() {
+                // The pool was discarded during the reads, or they must wait at the leader.
                 submission.batch().discard_replies();
                 return false;
             }
@@ -252,6 +253,7 @@ struct ShardsInner {
     changes: watch::Sender<u64>,
     /// Notifies background tasks. Unlike `watch`, it wakes them in a deterministic order.
     replaced: Notify,
+    transaction_ids: TransactionIds,
 }
 
 impl Shards {
@@ -275,6 +277,7 @@ impl Shards {
             version: AtomicU64::new(0),
             changes: watch::Sender::new(0),
             replaced: Notify::new(),
+            transaction_ids: TransactionIds::default(),
         }))
     }
 
@@ -283,6 +286,10 @@ impl Shards {
     #[inline]
     pub fn first(&self) -> &Arc<Router> {
         &self.0.first
+    }
+
+    pub(super) fn transaction_ids(&self) -> &TransactionIds {
+        &self.0.transaction_ids
     }
 
     /// Whether the data is sharded.

@@ -8,6 +8,7 @@ use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::{ShardedDatabases, Unit};
+use cairn_protocol::transaction::for_each_command;
 
 /// Where a command is to be executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +19,8 @@ pub enum Target {
     Unit(Unit),
     /// Split by key, with each part sent to the owning shard.
     Keys(Merge),
+    /// By the shards that own its keys, as a [transaction](super::transaction).
+    Atomic,
     /// By all shards that have keys of the database.
     Database(Merge),
     /// By all shards.
@@ -73,7 +76,7 @@ pub fn of(
     }
 }
 
-fn spans_shards_error(spec: &Spec) -> WireError {
+pub(super) fn spans_shards_error(spec: &Spec) -> WireError {
     let name = spec.name.to_ascii_uppercase().replace('|', " ");
     WireError::Custom(format!(
         "ERR {name} is not supported in a sharded cluster: the shards share no single point in \
@@ -91,14 +94,31 @@ pub fn of_transaction(sharded: ShardedDatabases, ops: &[u8]) -> Result<Option<Un
         match of_operation(sharded, &op)? {
             Target::Unit(unit) if found.is_none_or(|found| found == unit) => found = Some(unit),
             Target::Node => {}
-            Target::Unit(_) => return Err(WireError::CrossSlot),
-            Target::Keys(_) => return Err(WireError::CrossSlot),
+            Target::Unit(_) | Target::Keys(_) | Target::Atomic => return Err(WireError::CrossSlot),
             Target::Database(_) | Target::All(_) | Target::AllAtomically => {
                 return Err(spans_shards_error(op.command.spec()));
             }
         }
     }
     Ok(found)
+}
+
+/// Returns the unit of a transaction's first key. Its shard stores the client's dedup record.
+pub fn first_unit(sharded: ShardedDatabases, ops: &[u8]) -> Unit {
+    let mut first = None;
+    if let Some(Ok(op)) = operations(ops).next() {
+        for_each_key(&op, &mut |db, key| first = first.or_else(|| Some(sharded.unit_of(db, key))));
+    }
+    first.unwrap_or_default()
+}
+
+/// Visits an operation's keys with their databases. A keyless command has the empty key.
+pub(super) fn for_each_key<'a>(op: &OpRef<'a>, visit: &mut dyn FnMut(u64, &'a [u8])) {
+    for_each_command(op, &mut |op| {
+        let mut keys = keys_of(op.command.spec(), op.argv()).filter_map(|at| op.argv().get(at));
+        visit(op.db, keys.next().unwrap_or_default());
+        keys.for_each(|key| visit(op.db, key));
+    });
 }
 
 /// Returns where an operation is executed.

@@ -7,6 +7,7 @@
 
 mod accessed_databases;
 pub mod codec;
+mod cross_shard;
 pub(crate) mod dedup_ids;
 pub(crate) mod dry_run;
 mod execute;
@@ -34,6 +35,7 @@ use cairn_protocol::ids::{NodeId, Term};
 use cairn_protocol::op::{OpRef, encode_op, encode_op_staged, operations, set_fence};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_protocol::slot::SlotId;
+use cairn_protocol::transaction;
 use cairn_store::{Db, Key};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -46,6 +48,7 @@ use super::group_commit::yield_to_ready_tasks;
 use super::pinned_read::PinnedRead;
 use super::replica::Replica;
 use super::waiters::delivery_attempt::DeliveryAttempt;
+use crate::raft::runtime::Instant;
 
 /// The buffer that holds a step's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,6 +141,9 @@ pub struct Batch {
     note_read: Option<ReadHook>,
     /// Its transaction's WATCH precondition.
     guard: Option<WatchGuard>,
+    transaction_step: Option<transaction::Step>,
+    /// Since when it waits for locks.
+    pub(crate) parked_at: Option<Instant>,
     /// The end offset of each reply of the transaction, if the caller wants the replies separately
     /// instead of as an array.
     split: Option<Vec<usize>>,
@@ -420,6 +426,7 @@ impl Batch {
         self.inner_count += commands.len() as u32;
         self.push_step(Source::Write, silent, self.writes.len() - start);
         self.track_transaction(body);
+        self.track_step(body);
         self.commands.extend_from_slice(commands);
         if self.split.is_none() {
             self.commands.push(CommandId::Exec.spec());
@@ -618,6 +625,7 @@ impl Batch {
         (self.guard, self.split, self.rest) = (None, None, None);
         (self.sender, self.logs_reads, self.is_unlogged) = (None, false, false);
         (self.touch, self.origin) = (Touch::Use, 0);
+        (self.transaction_step, self.parked_at) = (None, None);
         self.commands.clear();
         self.failed.clear();
         for buffer in [&mut self.writes, &mut self.reads, &mut self.raw, &mut self.replies] {

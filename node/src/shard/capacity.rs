@@ -195,7 +195,8 @@ pub(crate) fn is_import(batch: &Batch) -> bool {
 /// Whether a batch has commands that add data to the node's memory. Scripts are not counted.
 pub(crate) fn needs_memory(batch: &Batch) -> bool {
     let adds = |op: OpRef<'_>| op.command == CommandId::InternalStage || may_add(&op);
-    !is_import(batch) && operations(batch.writes()).flatten().any(adds)
+    let is_decided = batch.transaction_step().is_some_and(|step| !step.kind.is_vote());
+    !is_decided && !is_import(batch) && operations(batch.writes()).flatten().any(adds)
 }
 
 /// Whether a cheap check shows that an entry applies quickly.

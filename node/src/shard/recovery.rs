@@ -275,6 +275,7 @@ pub fn resume(options: &Options<'_>, pair: PoolAndLog) -> Result<Recovery, Strin
         ShardId::FIRST => Engine::new(store),
         _ => Engine::for_data_shard(store),
     };
+    engine.seed_key_versions(entropy::random_u64());
     if options.shard != ShardId::FIRST {
         engine.store_mut().set_memory_sharing(MemorySharing::Shared);
     }

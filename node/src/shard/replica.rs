@@ -42,6 +42,7 @@ mod slow_write_tracker;
 mod start;
 #[cfg(test)]
 pub(crate) mod tests;
+mod transaction_state;
 
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, Weak};
@@ -68,6 +69,8 @@ use self::membership_change::MembershipChange;
 use self::pool::Pool;
 use self::proposing::Proposer;
 use self::queue::SubmissionQueue;
+use self::transaction_state::TransactionState;
+
 use self::quorum_reads::Confirmations;
 use self::read_index::FollowerReads;
 pub(crate) use self::read_index::ReadIndexGuard;
@@ -122,6 +125,7 @@ pub struct Replica {
     pub(crate) failures: Failures,
     /// Blocked clients.
     pub(crate) waiters: Arc<Waiters>,
+    pub(crate) transactions: TransactionState,
     /// Key events for other nodes.
     feed: FeedBuffer,
     /// Counters of the applying thread.

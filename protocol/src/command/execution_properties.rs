@@ -213,6 +213,23 @@ impl Shards {
     }
 }
 
+/// How a command passes data between its keys when they are on different shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DataFlow {
+    /// The reply is computed from the values of all keys.
+    Compute,
+    /// The first key gets a value that is computed from the keys that the command reads.
+    Store,
+    /// The first key's value moves or is copied to the second.
+    Value,
+    /// A member moves from one set to another.
+    Member,
+    /// An element moves from one list to another.
+    Element,
+    /// All keys are set if none exists.
+    Absence,
+}
+
 /// How the replies of several shards are merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merge {

@@ -1,7 +1,7 @@
 //! The columns of the command table.
 
 pub use super::execution_properties::{
-    AnsweredBy, ChangedKeys, Effort, Merge, Shards, Space, Timing, ValueType,
+    AnsweredBy, ChangedKeys, DataFlow, Effort, Merge, Shards, Space, Timing, ValueType,
 };
 use super::id::CommandId;
 use super::secrets::Secret;
@@ -689,6 +689,8 @@ pub struct Spec {
     newer_forms: [Option<NewerForm>; 2],
     /// Whether this is an internal operation that a node sends on behalf of a client.
     is_for_client: bool,
+    /// How a command for [one shard](Shards::One) runs across several, if it can.
+    pub data_flow: Option<DataFlow>,
     /// Whether tenants may run the command; `None` derives this from the flags.
     for_tenants: Option<bool>,
     /// Whether the command is a container, followed in the table by its subcommands.
@@ -811,6 +813,7 @@ impl Spec {
             extended_in_version: 0,
             newer_forms: [None; 2],
             is_for_client: false,
+            data_flow: None,
             for_tenants: None,
             has_subcommands: false,
             docs,
@@ -867,6 +870,13 @@ impl Spec {
     #[must_use]
     pub const fn for_client(mut self) -> Self {
         self.is_for_client = true;
+        self
+    }
+
+    /// Lets the command's keys be on different shards.
+    #[must_use]
+    pub const fn across_shards(mut self, data_flow: DataFlow) -> Self {
+        self.data_flow = Some(data_flow);
         self
     }
 

@@ -98,6 +98,8 @@ pub enum Rule {
     WriteAdmission,
 
     // Version 5.
+    /// Transactions and multi-key commands are atomic across shards.
+    CrossShardTransactions,
     /// Shards can merge, split unevenly and be discarded, and their number can follow the data.
     ElasticShards,
     /// The steps of a cluster operation require a fencing token.
@@ -158,7 +160,8 @@ impl Rule {
             | Rule::UnicodeText
             | Rule::UniqueMemberNumbers
             | Rule::WriteAdmission => 4,
-            Rule::ElasticShards
+            Rule::CrossShardTransactions
+            | Rule::ElasticShards
             | Rule::Fencing
             | Rule::SharedLimit
             | Rule::TenantDeleteByNumber

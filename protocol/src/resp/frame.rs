@@ -46,6 +46,19 @@ pub fn elements(reply: &[u8]) -> Option<(u64, &[u8])> {
     Some((u64::try_from(count).ok()?, &reply[end + 1..]))
 }
 
+/// Returns the content of a bulk reply, or `None` for any other reply.
+#[must_use]
+pub fn bulk(reply: &[u8]) -> Option<&[u8]> {
+    let end = memchr::memchr(b'\n', reply)?;
+    let len = parse_i64(reply[..end].strip_prefix(b"$")?.strip_suffix(b"\r")?)?;
+    reply[end + 1..].get(..usize::try_from(len).ok()?)
+}
+
+/// Iterates over concatenated replies.
+pub fn replies(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || bytes.split_off(..reply_end(bytes)?))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use cairn_engine::{Eviction, EvictionPolicy};
 use cairn_node::background::eviction;
 use cairn_node::background::migration::Migrator;
+use cairn_node::background::transaction_recovery;
 use cairn_node::cluster::shards::{
     OnReplicaDrop, OnReplicaStart, ReplicaHost, Settings, ShardManager, SpawnReplicaTasks,
 };
@@ -177,6 +178,14 @@ fn new_keeper(
         member.spawn(
             &world,
             eviction::serve_requests(Arc::clone(&router), Arc::clone(&member.stats)),
+        );
+        member.spawn(
+            &world,
+            transaction_recovery::run(
+                Arc::clone(&router),
+                member.shards.clone(),
+                Arc::clone(&member.stats),
+            ),
         );
         let mover = Migrator::new(router, member.shards.clone(), Arc::clone(&member.host.metrics));
         member.spawn(&world, mover.run());

@@ -17,6 +17,8 @@ pub struct Effects {
     pub misses: u32,
     /// Commands not executed because another shard owns their keys.
     pub misrouted: u32,
+    /// A read counts as misrouted because a cross-shard transaction has locked its keys.
+    pub locked: bool,
     /// The read is too slow to run under the shard's lock and was not answered. Retry it with
     /// [`read_view`](crate::read_view) on a pinned root.
     pub deferred: bool,
@@ -32,6 +34,7 @@ impl std::ops::AddAssign for Effects {
         self.hits = self.hits.saturating_add(other.hits);
         self.misses = self.misses.saturating_add(other.misses);
         self.misrouted = self.misrouted.saturating_add(other.misrouted);
+        self.locked |= other.locked;
         self.deferred = self.deferred || other.deferred;
     }
 }

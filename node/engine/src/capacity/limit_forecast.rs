@@ -6,6 +6,7 @@ use cairn_protocol::command::spec::Space;
 use cairn_protocol::command::{AnsweredBy, CommandId};
 use cairn_protocol::compat::Rule;
 use cairn_protocol::op::{OpRef, Ops, operations};
+use cairn_protocol::transaction::Step;
 use cairn_store::Db;
 
 use crate::capacity::space_estimate::Estimate;
@@ -86,7 +87,8 @@ impl Engine {
         outlook: &ForecastContext,
     ) -> Forecast {
         let is_import = writes_of(op).next().is_some_and(|first| begins_put(op, &first));
-        if is_import && self.store.supports(Rule::SharedLimit) {
+        let is_decided = Step::of(op).is_some_and(|step| !step.kind.is_vote());
+        if is_decided || is_import && self.store.supports(Rule::SharedLimit) {
             return Forecast::Fits;
         }
         let under = |gauge: MemoryGauge, staged_bytes: u64, pending_freed_bytes| {
@@ -145,7 +147,8 @@ pub fn can_speculate(ops: Ops<'_>) -> bool {
             let is_seen = !matches!(part.command, SnapshotCreate | SnapshotDrop | DbSnapshot);
             !std::mem::replace(&mut is_astray, forks(part.command) && is_seen)
                 && (!part.command.spec().is_internal()
-                    || part.command == CommandId::InternalPatch
+                    || matches!(part.command, CommandId::InternalPatch | CommandId::InternalImport)
+                    || Step::decode(&part).is_some_and(|step| step.kind.is_vote())
                     || begins_put(&op, &part))
         })
     })

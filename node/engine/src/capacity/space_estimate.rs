@@ -13,6 +13,7 @@ use cairn_protocol::command::spec::{Categories, KeyFlags, Space, ValueType};
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags, databases};
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::op::{OpRef, Ops, operations};
+use cairn_protocol::transaction::Step;
 use cairn_store::databases::{PATH_BYTES, RELATIVE_BYTES};
 use cairn_store::{Db, Demand, SpaceReserve, Store, Trees};
 
@@ -142,6 +143,11 @@ impl Estimate {
             return inspect_or_default(op, || self.add_command(engine, op));
         }
         for part in operations(op.argv().get(1).unwrap_or_default()).flatten() {
+            if part.command == CommandId::InternalStoredPart {
+                let stored =
+                    Step::of(op).and_then(|step| engine.prepared_operations(step.id).ok()?);
+                self.add_all(engine, operations(&stored.unwrap_or_default()));
+            }
             // Track what each command adds, because later commands can copy that data, and memory
             // limits never stop a transaction partway.
             let before = self.requested_bytes;

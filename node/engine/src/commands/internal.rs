@@ -201,6 +201,7 @@ pub fn encode_clock(out: &mut Vec<u8>, now_ms: u64) {
 /// deleted.
 pub(super) fn clock(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     cx.store.set_clock_ms(number(&argv[1])?);
+    cx.versions.touch_all();
     cx.watches.touch_all_databases();
     // Access times that are now in the future would look like the oldest.
     cx.recency.clear();
@@ -268,7 +269,7 @@ pub(super) fn evict(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         // An expired key is removed too, and counts as evicted.
         let should_delete = !only_expiring
             || cx.store.get(cx.db, key)?.is_some_and(|it| it.deadline_ms().is_some());
-        if should_delete && cx.remove(key)? {
+        if should_delete && !cx.units.is_key_locked(cx.db, key.bytes) && cx.remove(key)? {
             cx.effects.evicted += 1;
         }
         Ok(())

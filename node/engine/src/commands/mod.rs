@@ -6,6 +6,7 @@
 
 pub(crate) mod artifacts;
 pub(crate) mod bits;
+pub(crate) mod cross_shard;
 pub(crate) mod databases;
 mod expiry;
 pub(crate) mod geo;
@@ -419,9 +420,16 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::InternalReclaim => Write(internal::reclaim),
         Id::InternalExpire => Write(internal::expire),
         Id::InternalExec => Transaction,
-        Id::InternalUnits | Id::InternalShardMap | Id::InternalRecall | Id::InternalReceipts => {
-            Records
-        }
+        Id::InternalStoredPart => Write(cross_shard::stored_part),
+        Id::InternalPrepared => Read(cross_shard::prepared),
+        Id::InternalVersion => Read(cross_shard::version),
+        Id::InternalExport => Read(cross_shard::export),
+        Id::InternalImport => Write(cross_shard::import),
+        Id::InternalStep
+        | Id::InternalUnits
+        | Id::InternalShardMap
+        | Id::InternalRecall
+        | Id::InternalReceipts => Records,
         Id::InternalLimits => Write(internal::limits),
         Id::InternalMemory => Write(internal::memory),
         Id::InternalEvict => Write(internal::evict),

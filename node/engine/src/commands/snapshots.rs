@@ -113,6 +113,7 @@ pub(super) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
     cx.restore_tenant_rules(tenants)?;
     *cx.limits = Limits::of(&cx.store.view());
     cx.admission.reset_headroom();
+    cx.versions.touch_all();
     cx.watches.touch_all_databases();
     cx.effects.changed += 1;
     reply_ok(w)

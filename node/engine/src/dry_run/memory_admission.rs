@@ -32,6 +32,8 @@ pub(super) struct Admission {
     writes_functions: bool,
     /// If set, every write that may add data fails with this error, regardless of the limits.
     barred: Option<WireError>,
+    /// Whether the run commits a prepared part, which no limit may reject.
+    is_prepared: bool,
     /// Whether the log entry can be marked as having passed the memory checks, so that replicas
     /// skip them.
     pub(super) is_logged: bool,
@@ -69,6 +71,11 @@ impl DryRun {
     /// Rejects growing writes with `refusal`, as if a limit were full.
     pub fn deny_growth(&mut self, refusal: WireError) {
         self.admission.barred = Some(refusal);
+    }
+
+    /// Exempts the commit of a prepared part from the memory limits.
+    pub fn admit_as_prepared(&mut self) {
+        self.admission.is_prepared = true;
     }
 
     /// Returns an error if a limit that applies to the command was full when the dry run began.
@@ -119,6 +126,9 @@ impl DryRun {
         stage: &mut dyn ScriptEnv,
         adds: ChargedLimits,
     ) -> Result<Option<WireError>, Fatal> {
+        if self.admission.is_prepared {
+            return Ok(None);
+        }
         let barred = self.admission.barred.clone().map(|refusal| Shortage {
             refusal,
             eviction_would_help: false,
@@ -142,6 +152,7 @@ impl DryRun {
     pub fn shortage(&self, store: &Store, is_transaction: bool) -> Result<Option<Shortage>, Fatal> {
         let Admission { baseline, refused, failed, .. } = &self.admission;
         match refused.as_ref().filter(|_| is_transaction).or(failed.as_ref()) {
+            _ if self.admission.is_prepared => Ok(None),
             Some(shortage) => {
                 Ok(Some(Shortage { invalidates_speculation: true, ..shortage.clone() }))
             }

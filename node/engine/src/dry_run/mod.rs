@@ -298,6 +298,7 @@ impl Engine {
     /// Hides the speculative writes from readers.
     pub fn pause_speculation(&mut self) {
         self.store.pause_speculation();
+        self.paused_part = self.current_part;
         self.derived.indexes.invalidate_speculative();
         self.leave_speculation();
     }
@@ -305,6 +306,7 @@ impl Engine {
     /// Resumes speculative execution.
     pub fn resume_speculation(&mut self) {
         self.store.resume_speculation();
+        self.current_part = std::mem::take(&mut self.paused_part);
         self.derived.indexes.invalidate_speculative();
         self.enter_speculation();
     }
@@ -355,6 +357,7 @@ impl Engine {
     }
 
     fn leave_speculation(&mut self) {
+        self.current_part = Default::default();
         self.set_muted(false);
         // The next entry numbers its operations from zero.
         self.number = 0;

@@ -86,7 +86,7 @@ impl Engine {
     /// Returns the error for the first exhausted limit, excluding `own_bytes` from the shard's
     /// usage.
     #[inline]
-    fn check_memory_limits(
+    pub(super) fn check_memory_limits(
         &mut self,
         adds: ChargedLimits,
         own_bytes: u64,

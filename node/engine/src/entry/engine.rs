@@ -20,6 +20,7 @@ use crate::base::seeded_rng::OpEnv;
 use crate::commands::{Handler, handler};
 use crate::entry::abort::AbortedOp;
 use crate::entry::command_limits::TimeLimits;
+use crate::entry::cross_shard::CurrentPart;
 use crate::entry::transaction::{ReplyParts, Transaction};
 use crate::index::derived::AllDerived;
 use crate::keyspace::admission::AdmissionState;
@@ -27,6 +28,7 @@ use crate::keyspace::dedup::DedupRecords;
 use crate::keyspace::ownership::{UnitState, Units};
 use crate::keyspace::staged_arguments::{apply_staged, drop_stages};
 use crate::keyspace::{StoreWriter, WriteContext, prefetch};
+use crate::observe::key_versions::KeyVersions;
 use crate::observe::recency::Recency;
 use crate::observe::running_script::RunningScript;
 use crate::observe::watch::Watches;
@@ -51,13 +53,18 @@ pub struct Engine {
     /// Index of the next operation within its entry.
     pub(crate) number: u32,
     /// Indexes of the entry's operations to reject with `OOM`.
-    denied: BTreeSet<u32>,
+    pub(super) denied: BTreeSet<u32>,
     /// The units this shard owns.
     pub(crate) units: Arc<Units>,
     /// The ownership state of all units until the store records one.
     pub(crate) initial_unit_state: UnitState,
     /// The units that the current transaction imports into.
     pub(crate) puts: Option<UnitRange>,
+    pub(crate) current_part: CurrentPart,
+    /// The current part of a paused speculation.
+    pub(crate) paused_part: CurrentPart,
+    pub(super) has_new_steps: bool,
+    pub(crate) versions: KeyVersions,
     /// Data derived from keys, such as indexes.
     pub(crate) derived: AllDerived,
     /// Families that a write has put over their quota. Only the leader acts on this.
@@ -82,9 +89,14 @@ impl Engine {
     /// less access metadata.
     pub fn for_data_shard(store: Store) -> Engine {
         let mut engine =
-            Engine::from_parts(store, Arc::new(Recency::for_data_shard()), Arc::default());
+            Engine { versions: KeyVersions::for_data_shard(), ..Engine::temporary(store) };
         engine.start_without_units();
         engine
+    }
+
+    /// Creates an engine with little access metadata that owns all units.
+    pub(crate) fn temporary(store: Store) -> Engine {
+        Engine::from_parts(store, Arc::new(Recency::for_data_shard()), Arc::default())
     }
 
     /// Returns a read snapshot of this engine, valid while the pin lives. It must not apply
@@ -96,6 +108,7 @@ impl Engine {
             watches: Arc::clone(&self.watches),
             running: Arc::clone(&self.running),
             time_limits: Arc::clone(&self.time_limits),
+            versions: self.versions.clone(),
             ..Engine::from_parts(store, Arc::clone(&self.recency), Arc::clone(&self.units))
         };
         (engine, pin)
@@ -126,6 +139,10 @@ impl Engine {
             units,
             initial_unit_state: UnitState::Owned,
             puts: None,
+            current_part: CurrentPart::default(),
+            paused_part: CurrentPart::default(),
+            has_new_steps: false,
+            versions: KeyVersions::default(),
             derived: AllDerived::default(),
             over_quota: BTreeSet::new(),
             aborted_ops: Vec::new(),
@@ -213,6 +230,12 @@ impl Engine {
     /// Sets the engine version for the next entry's operations. Defaults to the base version.
     pub fn begin_entry(&mut self, engine_version: u16) {
         self.version = engine_version;
+    }
+
+    /// Returns the time that an operation sees. It goes back only for a prepared part.
+    #[inline(always)]
+    pub(crate) fn now_ms(&self, at: &OpEnv) -> u64 {
+        at.now_ms.max(self.store.clock_ms()).min(self.current_part.latest_ms)
     }
 
     /// Returns the engine version that governs the next operation.
@@ -348,6 +371,7 @@ impl Engine {
                 let changed = match op.command {
                     CommandId::InternalShardMap => self.change_shard_map(argv, w),
                     CommandId::InternalRecall => Ok(self.recall(op, w)),
+                    CommandId::InternalStep => self.begin_step(op, w),
                     CommandId::InternalReceipts => self.change_dedup_records(argv, w),
                     _ => {
                         let before = (Arc::clone(&self.units), self.store.view().totals());
@@ -379,11 +403,11 @@ impl Engine {
         };
         // Skip the ownership check for a step of a cluster operation, which has a fencing token. It
         // applies to whichever units the shard owns, and must run even while clients are blocked.
-        let is_wrong_shard = !self.units.owns_all()
+        let is_wrong_shard = !self.units.serves_all()
             && op.fence().is_none()
             && (self.is_misrouted(spec, Db(op.db), argv) || self.lacks_fence(op));
         let fatal = |source| Fatal { command: spec.name, source };
-        let (db, now_ms) = (Db(op.db), at.now_ms.max(self.store.clock_ms()));
+        let (db, now_ms) = (Db(op.db), self.now_ms(at));
         let may_have_block = self.store.view().may_have_block(db);
         let mut rejection = self.check_cross_shard(spec, db, argv);
         if may_have_block && rejection.is_none() {
@@ -457,6 +481,7 @@ impl Engine {
             store: StoreWriter::new(&mut self.store, &mut self.derived),
             recency: &self.recency,
             watches: &self.watches,
+            versions: &mut self.versions,
             command,
             named: None,
             limits: &mut self.limits,

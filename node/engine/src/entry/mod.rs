@@ -4,6 +4,7 @@ pub(crate) mod abort;
 pub(crate) mod admission;
 pub(crate) mod applying;
 pub(crate) mod command_limits;
+pub(crate) mod cross_shard;
 pub(crate) mod database_rules;
 pub(crate) mod engine;
 pub(crate) mod exactly_once;

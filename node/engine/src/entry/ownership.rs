@@ -9,6 +9,7 @@ use cairn_protocol::compat::Rule;
 use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot_map::{ShardMap, Unit, UnitRange};
+use cairn_protocol::transaction::{Step, TransactionId};
 use cairn_protocol::{Cause, WireError};
 use cairn_store::{Db, StoreError};
 
@@ -44,11 +45,23 @@ impl Units {
             && (self.sharded().contains(db.0) || spec.space == Space::All)
     }
 
-    /// Whether a command names a key that another shard owns. `checks_indexes` tells whether
-    /// [`Rule::IndexOwnership`] applies.
+    /// Whether a command names a key that is locked or that another shard owns. `checks_indexes`
+    /// tells whether [`Rule::IndexOwnership`] applies.
     #[inline]
     pub fn is_misrouted(&self, spec: &Spec, db: Db, argv: Argv<'_>, checks_indexes: bool) -> bool {
+        self.is_misrouted_for(None, (spec, db, argv), checks_indexes)
+    }
+
+    /// Like [`Self::is_misrouted`], for a command of the cross-shard transaction `own`.
+    #[inline]
+    fn is_misrouted_for(
+        &self,
+        own: Option<TransactionId>,
+        (spec, db, argv): (&Spec, Db, Argv<'_>),
+        checks_indexes: bool,
+    ) -> bool {
         !self.owns_all() && self.is_misrouted_slow(spec, db, argv, checks_indexes)
+            || !self.locks.is_empty() && self.locks.blocks(self.sharded(), (spec, db, argv), own)
     }
 
     #[inline(never)]
@@ -144,25 +157,32 @@ impl Engine {
 
     /// Reloads unit ownership from the store.
     pub(crate) fn reload_units(&mut self) {
-        self.units = Arc::new(Units::read(&self.store.view(), self.initial_unit_state));
+        self.versions.touch_all();
+        self.units = Arc::new(Units::read_with_locks(&self.store.view(), self.initial_unit_state));
     }
 
-    /// Whether a command names a key that another shard owns.
+    /// Whether a command names a key that is locked or that another shard owns.
     #[inline]
     pub fn is_misrouted(&self, spec: &Spec, db: Db, argv: Argv<'_>) -> bool {
-        self.units.is_misrouted(spec, db, argv, self.store.supports(Rule::IndexOwnership))
+        !self.units.serves_all() && self.is_misrouted_for(self.current_part.id, (spec, db, argv))
+    }
+
+    #[inline]
+    fn is_misrouted_for(&self, own: Option<TransactionId>, command: (&Spec, Db, Argv<'_>)) -> bool {
+        self.units.is_misrouted_for(own, command, self.store.supports(Rule::IndexOwnership))
             && self.puts.is_none()
     }
 
-    /// Whether a command in a client's transaction belongs on another shard.
-    fn is_part_misrouted(&self, part: &OpRef<'_>) -> bool {
+    /// Whether a command in a client's transaction cannot run here now. The locks of `own` do not
+    /// count.
+    pub(crate) fn is_part_misrouted(&self, part: &OpRef<'_>, own: Option<TransactionId>) -> bool {
         let (spec, db) = (part.command.spec(), Db(part.db));
         let defines = spec.shards.spans_indexes() && self.store.supports(Rule::IndexOwnership);
         // A command for all shards appears in a transaction only if the sending node still believes
         // that the data is unsharded.
         let spans_shards = self.units.spans_shards(spec, db) && self.store.supports(Rule::Fencing);
         spans_shards
-            || self.is_misrouted(spec, db, part.argv())
+            || self.is_misrouted_for(own, (spec, db, part.argv()))
             || defines && !self.units.sharded().contains(db.0) && !self.owns(db, b"")
     }
 
@@ -177,8 +197,11 @@ impl Engine {
         let body = || operations(op.argv().get(1).unwrap_or_default()).flatten();
         let first = body().next().filter(|first| first.command == CommandId::InternalUnits);
         let is_here = match first.map(|first| UnitsChange::read(first.argv())) {
-            None if self.units.owns_all() => true,
-            None => !body().any(|part| self.is_part_misrouted(&part)),
+            None if self.units.serves_all() => true,
+            None => {
+                let own = Step::of(op).map(|step| step.id);
+                !body().any(|part| self.is_part_misrouted(&part, own))
+            }
             Some(Some((UnitsChange::Import(attempt), run))) => {
                 self.puts = Some(run);
                 run.units().all(|unit| self.units.of(unit) == UnitState::Importing(attempt))
@@ -201,6 +224,7 @@ impl Engine {
 
     /// Ends a transaction.
     pub fn end_exec(&mut self) {
+        self.current_part = Default::default();
         self.admission.verdict = AdmissionDecision::Undecided;
         self.admission.imports_applied += u64::from(self.puts.is_some());
         if self.puts.take().is_some() && !self.is_muted {
@@ -219,6 +243,10 @@ impl Engine {
             w.error(&WireError::Syntax);
             return Ok(Effects::default());
         };
+        if !self.units.locks.is_empty() && UnitsChange::needs_all_locks(op) {
+            w.error(&Cause::TryAgain.error("a cross-shard transaction is prepared"));
+            return Ok(Effects::default());
+        }
         if matches!(change, UnitsChange::Pause | UnitsChange::Resume) {
             match self.set_paused(change == UnitsChange::Pause, op.fence().is_some())? {
                 Ok(has_changed) => w.int(has_changed.into()),
@@ -325,7 +353,9 @@ impl Engine {
         Ok(Ok(is_paused || before.is_paused()))
     }
 
-    fn persist_units(&mut self, units: Units) -> Result<(), StoreError> {
+    fn persist_units(&mut self, mut units: Units) -> Result<(), StoreError> {
+        units.locks.clone_from(&self.units.locks);
+        self.versions.touch_all();
         let key = self.store.key(UNITS);
         let mut store = self.store_writer();
         store.put_record(&key, SYSTEM_RECORD_META, &units.encode())?;

@@ -91,23 +91,25 @@ impl Engine {
     ) -> Result<Effects, Fatal> {
         if self.is_misrouted(spec, db, argv) {
             w.error(&WireError::WrongShard);
-            return Ok(Effects { misrouted: 1, ..Effects::default() });
+            let locked = self.units.locks().blocks(self.units.sharded(), (spec, db, argv), None);
+            return Ok(Effects { misrouted: 1, locked, ..Effects::default() });
         }
         if let Some(rejection) = self.check_cross_shard(spec, db, argv) {
             w.error(&rejection);
             return Ok(Effects::default());
         }
         let cx = ReadContext {
-            view: self.store.view().at(at.now_ms.max(self.store.clock_ms())),
+            view: self.store.view().at(self.now_ms(at)),
             recency: &self.recency,
             units: &self.units,
             db,
-            now_ms: at.now_ms.max(self.store.clock_ms()),
+            now_ms: self.now_ms(at),
             seed: at.seed,
             hashed: key,
             hold,
             touch,
             running: Some(&self.running),
+            versions: Some(&self.versions),
             zero_copy: None,
             effects: Effects::default(),
         };

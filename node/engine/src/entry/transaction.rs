@@ -4,6 +4,7 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{OpRef, Ops, encode_op, operations};
 use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::transaction::Step;
 use cairn_store::{Db, StoreError};
 
 use crate::base::effects::Effects;
@@ -56,11 +57,12 @@ impl<'a> Transaction<'a> {
     /// [`Fatal`] if this build cannot decode all of it: partial execution would make replicas
     /// diverge.
     pub fn new(op: &OpRef<'a>, at: &OpEnv) -> Result<Transaction<'a>, Fatal> {
-        let refuse = |text: String| Fatal {
-            command: op.command.spec().name,
-            source: StoreError::Stopped(text),
-        };
-        let ops = operations(op.argv().get(1).unwrap_or_default());
+        Transaction::of_body(op.argv().get(1).unwrap_or_default(), at)
+    }
+
+    pub(super) fn of_body(body: &'a [u8], at: &OpEnv) -> Result<Transaction<'a>, Fatal> {
+        let refuse = |text: String| Fatal { command: "_exec", source: StoreError::Stopped(text) };
+        let ops = operations(body);
         let mut left = 0;
         for part in ops.clone() {
             if part.map_err(|error| refuse(error.to_string()))?.command == CommandId::InternalExec {
@@ -104,13 +106,26 @@ impl Engine {
         op: &OpRef<'_>,
         at: &OpEnv,
         w: &mut Writer<'_>,
-        mut wanted: Option<ReplyParts<'_>>,
+        wanted: Option<ReplyParts<'_>>,
     ) -> Result<Effects, Fatal> {
-        let mut parts = Transaction::new(op, at)?;
+        if let Some(step) = Step::of(op) {
+            return self.execute_step((op, step), at, w, wanted);
+        }
+        let parts = Transaction::new(op, at)?;
         if !self.begin_exec(op) {
             w.error(&WireError::WrongShard);
             return Ok(Effects { misrouted: 1, ..Effects::default() });
         }
+        self.execute_all(parts, w, wanted)
+    }
+
+    /// Executes the operations of an admitted transaction, and ends it.
+    pub(super) fn execute_all(
+        &mut self,
+        mut parts: Transaction<'_>,
+        w: &mut Writer<'_>,
+        mut wanted: Option<ReplyParts<'_>>,
+    ) -> Result<Effects, Fatal> {
         if wanted.as_ref().is_none_or(|wanted| wanted.is_array) {
             w.array(parts.len());
         }

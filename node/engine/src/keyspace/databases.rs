@@ -98,6 +98,7 @@ impl WriteContext<'_> {
     /// Replaces `to` with a copy-on-write fork of `from`.
     pub(crate) fn fork(&mut self, from: Db, to: Db) -> Outcome {
         self.may_fork()?;
+        self.versions.touch_all();
         self.watches.touch_all(self.store.view(), self.now_ms, to, Some(from))?;
         self.fork_silently(from, to)
     }
@@ -171,6 +172,7 @@ impl WriteContext<'_> {
         self.record_member_numbers(db, self.db_meta(db.family())?.next_member)?;
         self.admission.reset_headroom();
         self.effects.changed += 1;
+        self.versions.touch_all();
         self.watches.touch_all(self.store.view(), self.now_ms, db, None)?;
         if let Some((base, _)) = self.store.view().base_of(db)? {
             self.store.forget_db(base, false)?;
@@ -187,6 +189,7 @@ impl WriteContext<'_> {
         }
         let keys = u32::try_from(view.all_keys()).unwrap_or(u32::MAX);
         self.effects.changed = self.effects.changed.saturating_add(keys.max(1));
+        self.versions.touch_all();
         self.watches.touch_all_databases();
         self.store.invalidate_all_indexes();
         if has_tenants(&self.store.view())? {

@@ -22,6 +22,7 @@ mod indexes;
 mod json;
 pub(crate) mod key_counts;
 mod lists;
+pub(crate) mod locks;
 mod module_types;
 pub(crate) mod ownership;
 pub(crate) mod prefetch;
@@ -34,6 +35,7 @@ mod streams;
 mod strings;
 pub mod system_records;
 pub(crate) mod tenants;
+pub(crate) mod transaction_records;
 mod zsets;
 
 pub(crate) use hashes_and_sets::MembersPlan;
@@ -61,6 +63,7 @@ use crate::base::seeded_rng::OpEnv;
 use crate::keyspace::admission::AdmissionState;
 use crate::keyspace::ownership::Units;
 use crate::observe::events::{EventMark, EventName};
+use crate::observe::key_versions::KeyVersions;
 use crate::observe::recency::{Recency, db_scoped_hash};
 use crate::observe::running_script::RunningScript;
 use crate::observe::watch::Watches;
@@ -96,6 +99,8 @@ pub(crate) struct ReadContext<'a> {
     pub(crate) touch: Touch,
     /// The running script's state, if available.
     pub(crate) running: Option<&'a RunningScript>,
+    /// The change counters, unless the root is pinned.
+    pub(crate) versions: Option<&'a KeyVersions>,
     /// Reply bytes that the caller sends zero-copy from the pool.
     pub(crate) zero_copy: Option<ZeroCopyReply>,
     pub(crate) effects: Effects,
@@ -155,6 +160,7 @@ impl<'a> ReadContext<'a> {
             hold,
             touch,
             running: None,
+            versions: None,
             zero_copy: None,
             effects: Effects::default(),
         }
@@ -278,6 +284,7 @@ pub(crate) struct WriteContext<'a> {
     pub(crate) recency: &'a Recency,
     /// Observers to notify of changes.
     pub(crate) watches: &'a Watches,
+    pub(crate) versions: &'a mut KeyVersions,
     /// The command being executed. It determines the keyspace event's name, unless `named`
     /// overrides it.
     pub(crate) command: CommandId,
@@ -330,6 +337,7 @@ impl WriteContext<'_> {
             hold: RootHold::Call,
             touch: Touch::Use,
             running: None,
+            versions: None,
             zero_copy: None,
             effects: Effects::default(),
         }

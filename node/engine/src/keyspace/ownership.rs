@@ -12,13 +12,15 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, Spec, databases};
 use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::ShardId;
-use cairn_protocol::op::encode_op;
+use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot::{SLOTS, hash_tag, slot_of};
 use cairn_protocol::slot_map::{ShardedDatabases, Unit, UnitRange};
 use cairn_store::{Db, Record, Store, StoreError, View, cursor_at};
 
+use crate::keyspace::locks::{LockName, Locks};
 use crate::keyspace::system_records::UNITS;
+use crate::keyspace::transaction_records::read_locks;
 
 /// Encoded size of a range: first unit, last unit, series and state in one byte, and the state's
 /// argument.
@@ -67,21 +69,33 @@ impl UnitState {
     }
 }
 
-/// The ownership state of all units.
+/// The keys that a shard serves: those of the units that it owns, unless they are locked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Units {
     /// Sorted ranges covering every unit; empty if all are owned.
     runs: Vec<(UnitRange, UnitState)>,
     /// The databases whose slots `runs` covers.
     sharded: ShardedDatabases,
+    pub(crate) locks: Locks,
 }
 
 /// Ownership of all units.
-pub(crate) static ALL: Units = Units { runs: Vec::new(), sharded: ShardedDatabases::from_bits(0) };
+pub(crate) static ALL: Units =
+    Units { runs: Vec::new(), sharded: ShardedDatabases::from_bits(0), locks: Locks::NONE };
 
 impl Units {
     fn of_all(state: UnitState) -> Units {
         Units::from_runs([(UnitRange::ALL, state)])
+    }
+
+    /// Like [`Self::read`], with the locks. If those are corrupt, no key is served.
+    pub(crate) fn read_with_locks(view: &View<'_>, unknown: UnitState) -> Units {
+        let units = Units::read(view, unknown);
+        match read_locks(view, units.sharded) {
+            Ok(locks) => Units { locks, ..units },
+            Err(_) if units.owns_all() => units,
+            Err(_) => Units::of_all(UnitState::Unowned),
+        }
     }
 
     /// Loads the stored ownership, defaulting all units to `unknown`.
@@ -130,6 +144,29 @@ impl Units {
     /// Whether clients are blocked for an atomic cluster-wide operation.
     pub fn is_paused(&self) -> bool {
         self.runs.iter().any(|(_, state)| *state == UnitState::Paused)
+    }
+
+    /// Whether all units are owned, and no key is locked.
+    #[inline]
+    pub(crate) fn serves_all(&self) -> bool {
+        self.owns_all() && self.locks.is_empty()
+    }
+
+    /// Returns the locks of cross-shard transactions.
+    #[inline]
+    pub fn locks(&self) -> &Locks {
+        &self.locks
+    }
+
+    #[inline]
+    pub(crate) fn is_key_locked(&self, db: Db, key: &[u8]) -> bool {
+        !self.locks.is_empty()
+            && self.locks.holder(LockName::of_key(self.sharded, db, key)).is_some()
+    }
+
+    #[inline]
+    pub(crate) fn is_record_locked(&self, db: Db, record: &Record<'_>) -> bool {
+        !self.locks.is_empty() && record.key().is_ok_and(|key| self.is_key_locked(db, &key))
     }
 
     /// Whether any units are being imported.
@@ -202,16 +239,17 @@ impl Units {
         Ok(matches!(self.of_key(db, &record.key()?), UnitState::Owned | UnitState::Paused))
     }
 
-    /// Whether a stored key and its fields must not expire yet, because an import may still patch
-    /// it. The source shard may also have extended their TTLs.
+    /// Whether a stored key and its fields must not expire yet, because it is locked or an import
+    /// may still patch it. The source shard may also have extended their TTLs.
     #[inline]
     pub(crate) fn defers_expiry(&self, store: &Store, db: Db, record: &Record<'_>) -> bool {
         let is_imported = |key: &[u8]| matches!(self.of_key(db, key), UnitState::Importing(_));
-        !self.owns_all()
-            && db != Db::STAGE
-            && record.is_patchable()
-            && store.supports(Rule::ValuePatches)
-            && record.key().is_ok_and(|key| is_imported(&key))
+        self.is_record_locked(db, record)
+            || !self.owns_all()
+                && db != Db::STAGE
+                && record.is_patchable()
+                && store.supports(Rule::ValuePatches)
+                && record.key().is_ok_and(|key| is_imported(&key))
     }
 
     /// Whether clients may see a database that is stored whole on one shard.
@@ -255,7 +293,7 @@ impl Units {
         let sharded = runs.iter().map(|(run, _)| run.first.series().into()).collect();
         match &runs[..] {
             [(UnitRange::ALL, UnitState::Owned)] => Units::default(),
-            _ => Units { runs, sharded },
+            _ => Units { runs, sharded, locks: Locks::NONE },
         }
     }
 }
@@ -298,6 +336,15 @@ impl UnitsChange {
             UnitsChange::ShardDatabases(databases) => (8, databases.bits().into()),
             UnitsChange::CheckShardable(db) => (9, db),
         }
+    }
+
+    /// Whether an operation is a transition that must wait until no part is prepared.
+    pub fn needs_all_locks(op: &OpRef<'_>) -> bool {
+        op.command == CommandId::InternalUnits
+            && matches!(
+                UnitsChange::read(op.argv()),
+                Some((UnitsChange::Transfer(_) | UnitsChange::Pause, _))
+            )
     }
 
     /// Decodes a transition and its unit range.

@@ -197,6 +197,8 @@ impl WriteContext<'_> {
         self.track_derived(to_db, to)?;
         self.store.inner.rename(self.db, from, to_db, to)?;
         self.effects.changed += 1;
+        self.versions.touch(from.hash);
+        self.versions.touch(to.hash);
         self.recency.touch(db_scoped_hash(to_db, to.hash), self.now_ms);
         if self.watches.has_observers() {
             self.watches.touch(self.db, from.hash);
@@ -211,6 +213,7 @@ impl WriteContext<'_> {
         let removed = self.remove_silently(key)?;
         if removed {
             self.effects.changed += 1;
+            self.versions.touch(key.hash);
             if self.watches.has_observers() {
                 self.notify_change(self.db, key, true);
             }
@@ -275,6 +278,7 @@ impl WriteContext<'_> {
             return Ok(());
         }
         let keys = u32::try_from(self.store.len(db)).unwrap_or(u32::MAX);
+        self.versions.touch_all();
         self.watches.touch_all(self.store.view(), self.now_ms, db, None)?;
         self.update_derived()?;
         self.store.drop_db(db)?;
@@ -285,6 +289,7 @@ impl WriteContext<'_> {
     /// Swaps two databases.
     pub(crate) fn swap(&mut self, first: Db, second: Db) -> Outcome {
         for (one, other) in [(first, second), (second, first)] {
+            self.versions.touch_all();
             self.watches.touch_all(self.store.view(), self.now_ms, one, Some(other))?;
         }
         self.update_derived()?;
@@ -300,6 +305,7 @@ impl WriteContext<'_> {
     #[inline]
     fn record_change(&mut self, db: Db, key: &Key<'_>) {
         self.effects.changed += 1;
+        self.versions.touch(key.hash);
         self.recency.touch(db_scoped_hash(db, key.hash), self.now_ms);
         if self.watches.has_observers() {
             self.notify_change(db, key, false);

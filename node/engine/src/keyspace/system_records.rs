@@ -10,6 +10,8 @@
 //! | snapshot and branch numbers | `snapshot_and_branch_ids` | unchanged | per shard | no |
 //! | database names | `database_names` | unchanged | per shard | minutes after their databases |
 //! | dedup records | `dedup` | unchanged | per shard | after two minutes |
+//! | prepared parts | `transaction_records` | none exist | per shard | no |
+//! | transactions' decisions | `transaction_records` | unchanged | per shard | once no part is prepared |
 //! | the shard map | `shard_map` | the first shard has no snapshots once there is a map | the first | no |
 //! | unit ownership | `ownership` | restored; no keys migrate while a snapshot exists | per shard | no |
 //! | the highest fencing token | `entry::fence` | the rollback's token | per shard | no |
@@ -30,6 +32,10 @@ pub(crate) const NUMBERS: &[u8] = b"{numbers}";
 pub(crate) const NAMES: &[u8] = b"{names}";
 /// An empty marker record: the shard has had a tenant.
 pub(crate) const HAS_TENANTS: &[u8] = b"{names}tenants";
+/// Name prefix of the prepared parts of cross-shard transactions.
+pub(crate) const PREPARED: &[u8] = b"{txn}p";
+/// Name prefix of their decisions.
+pub(crate) const DECISIONS: &[u8] = b"{txn}d";
 /// Name of the shard map record.
 pub const SHARD_MAP: &[u8] = b"{cluster}shards";
 /// Name of the unit ownership record.
@@ -54,6 +60,8 @@ pub enum SystemRecord {
     Names,
     /// A sender's dedup record.
     Dedup,
+    /// A cross-shard transaction's decision.
+    Decision,
     /// Anything else.
     Other,
 }
@@ -68,6 +76,7 @@ impl SystemRecord {
             _ if name.starts_with(NUMBERS) => SystemRecord::Numbers,
             _ if name.starts_with(NAMES) => SystemRecord::Names,
             _ if SenderKind::ALL.iter().any(|it| name.starts_with(it.tag())) => SystemRecord::Dedup,
+            _ if name.starts_with(DECISIONS) => SystemRecord::Decision,
             SHARD_MAP | UNITS | FENCE | SCRATCH => SystemRecord::Other,
             _ => match name.try_into() {
                 Ok(number) => SystemRecord::Staged(u64::from_le_bytes(number)),
@@ -80,7 +89,11 @@ impl SystemRecord {
     pub(crate) fn outlives_rollback(self) -> bool {
         matches!(
             self,
-            SystemRecord::Users | SystemRecord::Numbers | SystemRecord::Names | SystemRecord::Dedup
+            SystemRecord::Users
+                | SystemRecord::Numbers
+                | SystemRecord::Names
+                | SystemRecord::Dedup
+                | SystemRecord::Decision
         )
     }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod blocking_keys;
 pub(crate) mod events;
+pub(crate) mod key_versions;
 pub(crate) mod recency;
 pub(crate) mod running_script;
 pub(crate) mod watch;

@@ -52,6 +52,13 @@ impl Watch {
         self.touched.load(Ordering::Acquire) || has_passed(self.keys.lock().deadline_ms, now_ms)
     }
 
+    /// Visits the watched keys.
+    pub fn for_each_key(&self, mut visit: impl FnMut(Db, &[u8])) {
+        for (name, places) in &self.keys.lock().places {
+            places.iter().for_each(|(db, _)| visit(*db, name));
+        }
+    }
+
     /// Whether an operation might change a watched key. False positives are possible.
     pub fn may_be_touched_by(&self, op: &OpRef<'_>) -> bool {
         let keys = self.keys.lock();

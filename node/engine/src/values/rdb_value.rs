@@ -105,4 +105,20 @@ impl<'a> RdbValue<'a> {
             }
         }
     }
+
+    /// Returns the value's DUMP payload, without the losses of converting it for Redis.
+    pub(crate) fn into_payload(self) -> Outcome<Vec<u8>> {
+        let value = self.materialize()?;
+        let mut bytes = vec![value.kind()];
+        value.for_each_chunk(&mut |chunk| match chunk {
+            RdbChunk::Short(short) => {
+                bytes.extend_from_slice(short);
+                Ok(())
+            }
+            RdbChunk::Long(value) => {
+                value.read(0..value.len(), |part| bytes.extend_from_slice(part))
+            }
+        })?;
+        Ok(payload::seal(bytes, value.version()))
+    }
 }

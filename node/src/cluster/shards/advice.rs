@@ -102,6 +102,16 @@ impl ShardManager {
                 let what = format!("Migration from shard {shard} is blocked: {why}.");
                 add(true, what, "It resumes automatically once that is resolved.");
             }
+            for awaited in seen.working(*shard).into_iter().flat_map(|led| &led.awaited_shards) {
+                let what = format!(
+                    "Shard {awaited} blocks shard {shard}: transactions keep keys locked until it decides them."
+                );
+                add(
+                    false,
+                    what,
+                    &format!("Start the nodes of shard {awaited}, or discard it if they are lost."),
+                );
+            }
         }
         if self.peers.is_none() {
             return all;

@@ -65,6 +65,8 @@ pub struct ShardStatus {
     pub snapshots: u64,
     /// Its clients are blocked for an atomic operation on all shards.
     pub is_held: bool,
+    /// The shards whose decisions its prepared transactions have long waited for.
+    pub awaited_shards: Vec<u32>,
 }
 
 /// A node's status report.
@@ -140,6 +142,7 @@ impl NodeStatus {
                 "revision": led.revision,
                 "snapshots": led.snapshots,
                 "is_held": led.is_held,
+                "awaited_shards": led.awaited_shards,
             })
         });
         let numbers = |shards: &Vec<ShardId>| shards.iter().map(|it| it.0).collect::<Vec<_>>();
@@ -190,6 +193,8 @@ impl NodeStatus {
                 revision: number(of, "revision"),
                 snapshots: number(of, "snapshots"),
                 is_held: of["is_held"] == true,
+                awaited_shards: serde_json::from_value(of["awaited_shards"].clone())
+                    .unwrap_or_default(),
             };
             Some((shard(&of["shard"])?, led))
         };
@@ -279,6 +284,7 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
         revision: map.map_or(0, |map| map.revision),
         snapshots: store.snapshots().map_or(0, |snapshots| snapshots.len() as u64),
         is_held: engine.is_held(),
+        awaited_shards: replica.transactions.blockers().iter().map(|shard| shard.0).collect(),
     }
 }
 
@@ -468,6 +474,7 @@ mod tests {
             revision: 4,
             snapshots: 2,
             is_held: true,
+            awaited_shards: vec![3],
         };
         let status = NodeStatus {
             capacity_bytes: 100,

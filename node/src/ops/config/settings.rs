@@ -261,6 +261,8 @@ pub struct Settings {
     pub scrub_mib: u64,
     pub databases: u64,
     pub approximate_vectors: bool,
+    /// Whether commands that can be split by key run as transactions across shards.
+    pub atomic_multi_key: bool,
     pub redis_files: RedisFiles,
     /// The listen addresses; empty if the node serves only its Unix socket.
     pub bind: Vec<IpAddr>,
@@ -408,6 +410,7 @@ impl Settings {
             scrub_mib: 200,
             databases: 16,
             approximate_vectors: false,
+            atomic_multi_key: true,
             redis_files: RedisFiles::default(),
             bind: Vec::new(),
             optional_bind: Vec::new(),

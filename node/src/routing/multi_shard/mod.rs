@@ -27,6 +27,7 @@ use futures_util::future::join_all;
 pub use database_names::{NameLookup, integer_in};
 pub use merged_reply::MergedReply;
 pub use multi_key::DEDUP_ARGS_MAX;
+pub(super) use multi_key::{args_per_key, shared_args};
 pub use search::SearchOutcome;
 pub use shard_reply::{LaneReplies, ShardReply, take_lane};
 
@@ -78,7 +79,22 @@ impl CommandPart {
     }
 }
 
-impl Fanout<'_> {
+impl<'a> Fanout<'a> {
+    /// Creates the context for the node's own requests.
+    pub fn of_node(shards: &'a Shards, stats: &'a Stats) -> Fanout<'a> {
+        Fanout {
+            shards,
+            stats,
+            session: 0,
+            db: 0,
+            proto: Proto::Resp2,
+            touch: Touch::Peek,
+            allows_stale: false,
+            only_locally_led: false,
+            once: None,
+        }
+    }
+
     /// Executes a command on all shards that it involves.
     ///
     /// # Errors
@@ -90,6 +106,7 @@ impl Fanout<'_> {
         target: Target,
     ) -> Result<MergedReply, UnknownOutcome> {
         match target {
+            Target::Atomic => self.execute_atomically(spec, argv).await,
             Target::Keys(merge) => self.divide(spec, argv, merge).await,
             Target::Database(merge) => self.ask_database(spec, argv, merge).await,
             Target::All(merge) => {
@@ -116,7 +133,7 @@ impl Fanout<'_> {
     }
 
     /// Like [`Self::ask`], but keeps the replies separate.
-    async fn ask_for_each(
+    pub(super) async fn ask_for_each(
         &self,
         route: &ShardRoute,
         fill: impl FnOnce(&mut Batch),

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use cairn_protocol::command::keys::keys_of;
-use cairn_protocol::command::spec::Merge;
+use cairn_protocol::command::spec::{Merge, Space};
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::once::DedupId;
+use cairn_protocol::op::{OP_BYTES_MAX, OP_HEADER_BYTES, encode_op};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::resp::frame::{elements, reply_end};
 use cairn_protocol::slot_map::Unit;
@@ -16,6 +17,7 @@ use futures_util::future::join_all;
 
 use super::super::RoutingTable;
 use super::super::router::UnknownOutcome;
+use super::super::transaction::{TransactionOutcome, too_large_error};
 use super::{CommandPart, Fanout, MIGRATION_TIMEOUT, MergedReply, ShardReply};
 use crate::ops::backoff::Backoff;
 use crate::ops::clock;
@@ -26,7 +28,7 @@ const KEYS_PER_PART: usize = 4096;
 pub const DEDUP_ARGS_MAX: usize = 2048;
 
 /// Returns the number of arguments per key, including the key.
-fn args_per_key(spec: &Spec) -> usize {
+pub fn args_per_key(spec: &Spec) -> usize {
     match spec.id {
         CommandId::MSet => 2,
         CommandId::JsonMSet => 3,
@@ -34,7 +36,37 @@ fn args_per_key(spec: &Spec) -> usize {
     }
 }
 
+/// Returns the arguments that apply to all keys, such as the path of JSON.MGET.
+pub fn shared_args<'a>(spec: &Spec, argv: Argv<'a>) -> Argv<'a> {
+    argv.slice_from(argv.len() - usize::from(spec.id == CommandId::JsonMGet))
+}
+
 impl Fanout<'_> {
+    /// Executes a multi-key command as a transaction.
+    pub(super) async fn execute_atomically(
+        &self,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+    ) -> Result<MergedReply, UnknownOutcome> {
+        if argv.total_bytes() + 4 * argv.len() >= OP_BYTES_MAX - OP_HEADER_BYTES {
+            return Ok(MergedReply::Refused(too_large_error()));
+        }
+        let mut op = Vec::new();
+        encode_op(&mut op, spec.id, self.db, argv);
+        let is_delete = spec.space == Space::Deleted && self.once.is_none();
+        match self.transact(&op, &[]).await? {
+            // Deletes must work even in a pool that has no space to prepare them.
+            TransactionOutcome::Reply(reply)
+                if is_delete && Cause::of_reply(&reply).is_some_and(Cause::is_out_of_space) =>
+            {
+                self.divide(spec, argv, Merge::Sum).await
+            }
+            TransactionOutcome::Done(reply) | TransactionOutcome::Reply(reply) => {
+                Ok(MergedReply::One(reply))
+            }
+        }
+    }
+
     /// Splits the command by shard and merges the replies.
     pub(super) async fn divide(
         &self,
@@ -160,9 +192,8 @@ impl Fanout<'_> {
             parts[at].words.extend((key..key + args_per_key(spec)).map(|at| argv[at].to_vec()));
             parts[at].keys.push(key);
         }
-        if spec.id == CommandId::JsonMGet {
-            // JSON.MGET's last argument is a path for all keys, so every part needs it.
-            parts.iter_mut().for_each(|part| part.words.push(argv[argv.len() - 1].to_vec()));
+        for part in &mut parts {
+            part.words.extend(shared_args(spec, argv).iter().map(<[u8]>::to_vec));
         }
         parts
     }

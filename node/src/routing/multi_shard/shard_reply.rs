@@ -28,7 +28,7 @@ pub struct LaneReplies {
 
 impl LaneReplies {
     /// Iterates over the replies, each with whether its command must be resent to another shard.
-    pub(super) fn each(&self) -> impl Iterator<Item = (&[u8], bool)> {
+    pub fn each(&self) -> impl Iterator<Item = (&[u8], bool)> {
         let starts = std::iter::once(&0).chain(&self.ends);
         starts.zip(&self.ends).enumerate().map(|(at, (&from, &end))| {
             (&self.replies[from..end], self.again.get(at).is_some_and(Option::is_some))

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use cairn_engine::{Watch, Watches};
 use cairn_protocol::WireError;
 use cairn_protocol::command::blocking::{self, ReplyShape};
-use cairn_protocol::command::{AnsweredBy, Flags, Spec};
-use cairn_protocol::ids::Term;
+use cairn_protocol::command::{AnsweredBy, CommandId, Flags, Spec};
+use cairn_protocol::ids::{ShardId, Term};
 use cairn_protocol::op::{OP_BYTES_MAX, OpRef, encode_op, operations};
 use cairn_protocol::resp::Argv;
 
+use crate::routing::transaction::WatchedKeys;
 use crate::shard::batch::{WatchGuard, encode_as};
 
 /// A read-only transaction up to this length runs under the shard's lock; a longer one uses a
@@ -182,34 +183,74 @@ fn check(spec: &Spec, argv: Argv<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// A client's watched keys, which are unwatched on drop.
-#[derive(Debug)]
+/// A client's watched keys.
+#[derive(Debug, Default)]
 pub struct Watching {
-    /// The registry of all clients' watches.
-    watches: Arc<Watches>,
-    /// This client's watch.
-    pub watch: Arc<Watch>,
-    /// The Raft term in which the watch began.
-    term: Term,
-    /// Registering with the shard's leader failed, so changes may be missed.
+    shards: Vec<WatchedShard>,
+    /// Registering with a shard's leader failed, so changes may be missed.
     pub is_broken: bool,
 }
 
+/// The keys that a client watches on one shard, which are unwatched on drop.
+#[derive(Debug)]
+struct WatchedShard {
+    shard: ShardId,
+    /// The registry of all clients' watches.
+    watches: Arc<Watches>,
+    guard: WatchGuard,
+    /// Operations that name the keys.
+    keys: Vec<u8>,
+}
+
 impl Watching {
-    /// Creates a watch with no keys.
-    pub fn new(watches: &Arc<Watches>, term: Term) -> Watching {
-        Watching { watches: Arc::clone(watches), watch: Arc::default(), term, is_broken: false }
+    /// Records the keys of a WATCH command, and returns the shard's watch. A new one belongs to the
+    /// registry `watches` and begins in `term`.
+    pub fn add(
+        &mut self,
+        (shard, watches, term): (ShardId, &Arc<Watches>, Term),
+        db: u64,
+        argv: Argv<'_>,
+    ) -> Arc<Watch> {
+        let at = self.shards.iter().position(|it| it.shard == shard).unwrap_or_else(|| {
+            let guard = WatchGuard { watch: Arc::default(), term };
+            self.shards.push(WatchedShard {
+                shard,
+                watches: Arc::clone(watches),
+                guard,
+                keys: Vec::new(),
+            });
+            self.shards.len() - 1
+        });
+        encode_op(&mut self.shards[at].keys, CommandId::InternalVersion, db, argv);
+        Arc::clone(&self.shards[at].guard.watch)
     }
 
-    /// Returns the precondition for proposing the transaction.
-    pub fn guard(&self) -> WatchGuard {
-        WatchGuard { watch: Arc::clone(&self.watch), term: self.term }
+    /// Returns the shards with watched keys.
+    pub fn shards(&self) -> impl ExactSizeIterator<Item = ShardId> {
+        self.shards.iter().map(|it| it.shard)
+    }
+
+    /// Returns the number of keys that local replicas watch.
+    pub fn key_count(&self) -> usize {
+        self.shards.iter().map(|it| it.guard.watch.len()).sum()
+    }
+
+    /// Returns the precondition for proposing a transaction, if all keys are on its shard.
+    pub fn guard(&self) -> Option<&WatchGuard> {
+        self.shards.first().map(|it| &it.guard)
+    }
+
+    /// Returns the preconditions for a transaction across shards.
+    pub fn by_shard(&self) -> Vec<WatchedKeys<'_>> {
+        let each = self.shards.iter();
+        each.map(|it| WatchedKeys { shard: it.shard, guard: it.guard.clone(), keys: &it.keys })
+            .collect()
     }
 }
 
-impl Drop for Watching {
+impl Drop for WatchedShard {
     fn drop(&mut self) {
-        self.watches.remove(&self.watch);
+        self.watches.remove(&self.guard.watch);
     }
 }
 

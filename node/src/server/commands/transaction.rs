@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use cairn_protocol::WireError;
-use cairn_protocol::ids::Term;
+use cairn_protocol::ids::{ShardId, Term};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Db;
 
 use super::Context;
 use crate::routing::ShardRoute;
 use crate::server::clients::tenant_account::NAME_OVERHEAD_BYTES;
-use crate::server::clients::transaction_queue::{Queue, Watching};
+use crate::server::clients::transaction_queue::Queue;
 
 /// Maximum number of watches registered per acquisition of the shard's lock.
 const KEYS_PER_LOCK: usize = 64;
@@ -47,25 +47,25 @@ pub(super) fn watch(
     let before = if cx.session.watching.is_some() { cx.session.watched_bytes } else { 0 };
     cx.session.watched_bytes = before + argv.total_bytes() + (argv.len() - 1) * NAME_OVERHEAD_BYTES;
     let replica = cx.current.map_or(Some(cx.shared.first_replica()), ShardRoute::replica);
+    let (shard, db) = (cx.current.map_or(ShardId::FIRST, ShardRoute::shard), Db(cx.session.db));
+    let watching = cx.session.watching.get_or_insert_default();
     let Some(replica) = replica else {
         // No local replica: the shard's leader tracks the watch.
-        let nobody = || Watching::new(&Arc::default(), Term::default());
-        cx.session.watching.get_or_insert_with(nobody);
+        watching.add((shard, &Arc::default(), Term::default()), db.0, argv);
         w.ok();
         return Ok(());
     };
-    let db = Db(cx.session.db);
+    let mut watch = None;
     let names: Vec<&[u8]> = argv.iter().skip(1).collect();
     for names in names.chunks(KEYS_PER_LOCK) {
         // The lock blocks applying, so each change either precedes the watch or is seen by it.
         let engine = replica.read_to_watch();
-        let watching = cx
-            .session
-            .watching
-            .get_or_insert_with(|| Watching::new(engine.watches(), replica.term()));
+        let watch = watch.get_or_insert_with(|| {
+            watching.add((shard, engine.watches(), replica.term()), db.0, argv)
+        });
         let now_ms = replica.wall_ms().max(engine.store().clock_ms());
         for name in names {
-            let watched = engine.watch(&watching.watch, db, name, now_ms);
+            let watched = engine.watch(watch, db, name, now_ms);
             watched.map_err(|error| WireError::Corrupt(error.to_string()))?;
         }
     }

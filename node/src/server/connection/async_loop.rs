@@ -127,11 +127,6 @@ impl Connection {
                     if spec.id == CommandId::Exec {
                         self.hooks().before_transaction(&self.routes);
                     }
-                    if let Some(replica) =
-                        self.routes.replica().filter(|_| spec.id == CommandId::Watch)
-                    {
-                        replica.await_entry().await;
-                    }
                     self.run_server_command(scratch, requests, spec, at).await?;
                     self.hooks().feed_monitors(spec, requests.argv(at));
                     self.caller.session.end_command();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use cairn_protocol::command::CommandId;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::Writer;
 
 use super::Disconnected;
@@ -76,7 +77,7 @@ impl Caller {
                 proto: *proto,
                 last,
                 queued: queue.as_ref().map(|queue| (queue.len(), queue.bytes())),
-                watched: watching.as_ref().map_or(0, |watching| watching.watch.len()),
+                watched: watching.as_ref().map_or(0, |watching| watching.key_count()),
             },
         );
     }
@@ -106,6 +107,14 @@ impl Caller {
     ) -> ShardClient<'a> {
         let first = self.thread.shared.shards.first();
         ShardClient::new(first, self.session_id(), &self.thread.stats, submission)
+    }
+
+    /// Whether the client's transactions may span shards.
+    pub(super) fn may_span_shards(&self) -> bool {
+        let shared = &self.thread.shared;
+        !self.session.is_direct
+            && shared.shards.is_sharded()
+            && shared.first_replica().supports(Rule::CrossShardTransactions)
     }
 
     /// Returns a multi-shard executor for this session.

@@ -17,7 +17,7 @@ use super::cluster_redirects::redirect;
 use super::database_override::{DatabasePrefix, confine_to_family};
 use super::exactly_once::enter_once;
 use super::restore_compat::has_newer_value;
-use super::routes::{Located, Routes};
+use super::routes::{Located, Routes, atomic_target};
 use super::scratch_buffers::Scratch;
 use super::{Connection, Requests};
 use crate::ops::clock;
@@ -196,13 +196,28 @@ impl Connection {
         match self.routes.locate(&self.caller.session, &scratch.batches, spec, argv) {
             Ok(Located::Current) => Ok((spec, None)),
             Ok(Located::Other(route)) => Ok((spec, Some(route))),
-            Ok(Located::Multiple(target)) => {
-                if has_hooks {
-                    self.hooks().track_read_keys(&self.routes, spec, argv);
-                }
-                Err(NextStep::FanOut(spec, target).into())
+            Ok(Located::Multiple(target)) => Err(self.span_shards(spec, argv, Ok(target))),
+            Err(refusal) => Err(self.span_shards(spec, argv, Err(refusal))),
+        }
+    }
+
+    /// Returns the next step for a request that no single shard can execute.
+    #[inline(never)]
+    fn span_shards(
+        &mut self,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+        target: Result<Target, WireError>,
+    ) -> Detour {
+        match atomic_target(&self.caller, spec, target) {
+            Ok(Target::Atomic) if spec.answered_by == AnsweredBy::Server => {
+                NextStep::Server(spec).into()
             }
-            Err(refusal) => Err(reject_misrouted(&mut self.caller.session, spec, refusal)),
+            Ok(target) => {
+                self.hooks().track_read_keys(&self.routes, spec, argv);
+                NextStep::FanOut(spec, target).into()
+            }
+            Err(refusal) => reject_misrouted(&mut self.caller.session, spec, refusal),
         }
     }
 }

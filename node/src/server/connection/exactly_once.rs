@@ -9,7 +9,6 @@ use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::{CommandId, Spec, resolve};
 use cairn_protocol::once::{DedupId, SenderKind, parse_time};
 use cairn_protocol::resp::Argv;
-use cairn_protocol::slot_map::{ShardedDatabases, Unit};
 use cairn_store::hash::siphash13;
 
 use super::Disconnected;
@@ -19,7 +18,8 @@ use super::classify::NextStep;
 use super::routes::Routes;
 use super::scratch_buffers::Scratch;
 use crate::routing::multi_shard::DEDUP_ARGS_MAX;
-use crate::routing::target_shards::{self, Target};
+use crate::routing::target_shards::{Target, first_unit};
+use crate::routing::transaction::TransactionOutcome;
 use crate::server::commands::check_once_supported;
 use crate::server::commands::session::Session;
 
@@ -113,6 +113,7 @@ pub(super) fn claim_before(session: &Session, next: NextStep, argv: Argv<'_>) ->
     let is_logged = session.queue.as_ref().is_some_and(|queue| queue.is_all_engine());
     match next {
         NextStep::Server(spec) if spec.id == CommandId::Exec && is_logged => next,
+        NextStep::FanOut(_, Target::Atomic) => next,
         NextStep::FanOut(_, Target::Keys(_)) if argv.len() <= DEDUP_ARGS_MAX => next,
         NextStep::Server(spec)
         | NextStep::FanOut(spec, _)
@@ -133,13 +134,24 @@ pub(super) async fn claim(
     argv: Argv<'_>,
 ) -> Result<bool, Disconnected> {
     let key = keys_of(spec, argv).next().map_or(&[][..], |at| &argv[at]);
-    let unit = match &caller.session.queue {
-        Some(queue) => unit_of(routes.sharded(), queue.ops()),
-        None => routes.sharded().unit_of(caller.session.db, key),
-    };
-    let reply = match spec.id {
-        CommandId::Discard => abandon_transaction(caller, routes, unit).await?,
-        _ => recall(caller, routes, unit, SavedOutcome::NoReply).await?,
+    let reply = match &caller.session.queue {
+        Some(queue) if spec.id == CommandId::Discard => {
+            abandon_transaction(caller, queue.ops()).await?
+        }
+        queue => {
+            let unit = match queue {
+                Some(queue) => first_unit(routes.sharded(), queue.ops()),
+                None => routes.sharded().unit_of(caller.session.db, key),
+            };
+            let once = caller.session.once.take().ok_or(Disconnected)?;
+            routes
+                .execute_on_owner(
+                    caller,
+                    |_| unit,
+                    |batch| batch.push_recall(once, SavedOutcome::NoReply, unit),
+                )
+                .await?
+        }
     };
     if reply == CLAIMED {
         return Ok(true);
@@ -154,27 +166,10 @@ pub(super) async fn claim(
 /// Abandons a transaction that has a request id. Returns an earlier attempt's reply, or records
 /// a null as the reply to all attempts.
 pub(super) async fn abandon_transaction(
-    caller: &mut Caller,
-    routes: &mut Routes,
-    unit: Unit,
+    caller: &Caller,
+    ops: &[u8],
 ) -> Result<Vec<u8>, Disconnected> {
     let null = caller.encode_reply(|w| w.null_array());
-    recall(caller, routes, unit, SavedOutcome::Reply(caller.session.proto, &null)).await
-}
-
-/// Returns the reply recorded for the current request id at the shard that owns `unit`. If there is
-/// none, records `instead`.
-async fn recall(
-    caller: &mut Caller,
-    routes: &mut Routes,
-    unit: Unit,
-    instead: SavedOutcome<'_>,
-) -> Result<Vec<u8>, Disconnected> {
-    let once = caller.session.once.take().ok_or(Disconnected)?;
-    routes.execute_on_owner(caller, |_| unit, |batch| batch.push_recall(once, instead, unit)).await
-}
-
-/// Returns the unit whose shard stores a transaction's dedup record.
-pub(super) fn unit_of(sharded: ShardedDatabases, ops: &[u8]) -> Unit {
-    target_shards::of_transaction(sharded, ops).ok().flatten().unwrap_or_default()
+    let outcome = caller.multi_shard_executor().abandon_transaction(ops, null).await;
+    outcome.map(TransactionOutcome::into_exec_reply).map_err(|_| Disconnected)
 }

@@ -15,14 +15,14 @@ use super::async_commands::wait_replicas::answer_wait_now;
 use super::batch_limits::{SUBMIT_BYTES, weight_bytes};
 use super::classify::fail_transaction;
 use super::command_stats::{note_call, note_failure};
-use super::exactly_once::{abandon_transaction, unit_of};
+use super::exactly_once::abandon_transaction;
 use super::routes::{Rerouting, migrating_error};
 use super::scratch_buffers::Scratch;
 use super::tenant_limits::RateLimiter;
 use super::transaction::{EngineReplies, ExecOutcome, TransactionRunner};
 use crate::ops::clock;
 use crate::routing::target_shards;
-use crate::server::clients::transaction_queue::Queue;
+use crate::server::clients::transaction_queue::{Queue, Watching};
 use crate::server::commands::session::Session;
 use crate::server::commands::{self, FollowUp};
 use crate::shard::batch::ExecutedCommand;
@@ -76,7 +76,10 @@ impl Connection {
             refuse("EXECABORT Transaction discarded because of previous errors.");
             return FollowUp::Continue;
         }
-        if let Some(watched) = self.watch.route().cloned().filter(|_| watching.is_some()) {
+        let mut spans_shards = self.spans_shards(&queue, watching.as_ref());
+        if let Some(watched) =
+            self.watch.route().cloned().filter(|_| watching.is_some() && !spans_shards)
+        {
             let is_same_shard =
                 self.routes.current().is_none_or(|current| current.shard() == watched.shard());
             if !is_same_shard && queue.engine_commands().next().is_some() {
@@ -92,6 +95,15 @@ impl Connection {
         let mut rerouting = Rerouting::begin();
         let executed = loop {
             let runner = TransactionRunner::new(&self.caller, &self.routes);
+            if spans_shards {
+                break Box::pin(runner.run_across_shards(
+                    &self.socket,
+                    &mut self.watch,
+                    &queue,
+                    watching.as_ref(),
+                ))
+                .await;
+            }
             let executed =
                 runner.run(&self.socket, &mut self.watch, scratch, &queue, watching.as_ref());
             match executed.await {
@@ -100,10 +112,14 @@ impl Connection {
                         // The watched keys migrated to a shard that does not have the watch.
                         break ExecOutcome::WatchConflict;
                     }
+                    // The database may have been sharded just now.
+                    self.routes.await_table().await;
+                    spans_shards = self.spans_shards(&queue, None);
                     let unit = target_shards::of_transaction(self.routes.sharded(), queue.ops())
                         .ok()
                         .flatten();
                     match unit {
+                        _ if spans_shards => {}
                         Some(unit) if self.routes.reroute(unit, &mut rerouting).await => {}
                         _ => break ExecOutcome::WrongShard,
                     }
@@ -124,6 +140,20 @@ impl Connection {
         FollowUp::Continue
     }
 
+    /// Whether a transaction needs more than the current shard, and may have it.
+    fn spans_shards(&self, queue: &Queue, watching: Option<&Watching>) -> bool {
+        if self.routes.table().is_none() {
+            return false;
+        }
+        let mut watched = watching.into_iter().flat_map(Watching::shards);
+        let spans = match target_shards::of_transaction(self.routes.sharded(), queue.ops()) {
+            Ok(None) => watched.count() > 1,
+            Ok(Some(_)) => watched.any(|shard| shard != self.routes.current_route().shard()),
+            Err(_) => true,
+        };
+        spans && self.caller.may_span_shards()
+    }
+
     /// Replies to an EXEC whose watched keys changed. With CAIRN.ONCE, an earlier attempt at the
     /// same transaction may have changed them.
     async fn answer_watch_conflict(&mut self, scratch: &mut Scratch, queue: &Queue) -> FollowUp {
@@ -131,10 +161,8 @@ impl Connection {
             self.caller.writer(&mut scratch.out).null_array();
             return FollowUp::Continue;
         }
-        let unit = unit_of(self.routes.sharded(), queue.ops());
-        if let Ok(reply) =
-            Box::pin(abandon_transaction(&mut self.caller, &mut self.routes, unit)).await
-        {
+
+        if let Ok(reply) = Box::pin(abandon_transaction(&self.caller, queue.ops())).await {
             scratch.out.extend_from_slice(&reply);
         } else {
             self.socket.abort_output();

@@ -10,7 +10,6 @@ use std::time::Instant;
 use cairn_protocol::command::spec::Merge;
 use cairn_protocol::command::{CommandId, Spec, keys};
 use cairn_protocol::ids::ShardId;
-use cairn_protocol::once::SenderKind;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_protocol::slot_map::{ShardedDatabases, Unit};
 use cairn_protocol::{Cause, WireError};
@@ -24,6 +23,7 @@ use crate::ops::clock;
 use crate::routing::multi_shard::{Fanout, MIGRATION_TIMEOUT};
 use crate::routing::shard_client::ShardClient;
 use crate::routing::target_shards::{self, Target};
+use crate::routing::transaction::{TransactionOutcome, check_commands};
 use crate::routing::{RoutingTable, ShardRoute};
 use crate::server::Shared;
 use crate::server::commands::session::Session;
@@ -66,6 +66,25 @@ fn target_of(
         }
         _ => target_shards::of(sharded, spec, session.db, argv),
     }
+}
+
+/// Turns a request across slots into a transaction, if the command and the client allow it.
+pub(super) fn atomic_target(
+    caller: &Caller,
+    spec: &Spec,
+    target: Result<Target, WireError>,
+) -> Result<Target, WireError> {
+    let is_atomic = match &target {
+        Ok(Target::Keys(_)) => caller.thread.settings().atomic_multi_key,
+        Err(WireError::CrossSlot) => can_span_slots(spec),
+        _ => false,
+    };
+    if is_atomic && caller.may_span_shards() { Ok(Target::Atomic) } else { target }
+}
+
+fn can_span_slots(spec: &Spec) -> bool {
+    spec.data_flow.is_some()
+        || matches!(spec.id, CommandId::Exec | CommandId::InternalExec | CommandId::Watch)
 }
 
 /// Where a request must execute, relative to the connection's current shard.
@@ -322,7 +341,16 @@ impl Routes {
         if count >= CROSS_SLOT_SAMPLE && !count.is_multiple_of(CROSS_SLOT_SAMPLE) {
             return;
         }
-        let fails = |db: &u64| target_of([*db].into_iter().collect(), session, spec, argv).is_err();
+        let fails = |db: &u64| {
+            let sharded = [*db].into_iter().collect();
+            match (target_of(sharded, session, spec, argv), &session.queue) {
+                (Err(WireError::CrossSlot), Some(queue)) => {
+                    check_commands(sharded, queue.ops()).is_err()
+                }
+                (Err(WireError::CrossSlot), None) => !can_span_slots(spec),
+                (target, _) => target.is_err(),
+            }
+        };
         if let Some(db) = [0, session.db].into_iter().find(fails) {
             self.shared.shard_manager.record_cross_slot(db, spec);
         }
@@ -398,19 +426,33 @@ impl Routes {
     ) -> Result<Vec<u8>, Disconnected> {
         let refuse = |error: &WireError| Ok(caller.encode_reply(|w| w.error(error)));
         let (op, mut rerouting) = (sent.operation(), Rerouting::begin());
-        let may_split =
-            !op.has_staged() && op.dedup_id().is_none_or(|id| id.kind != SenderKind::Client);
         loop {
-            match target_shards::of_operation(self.sharded(), &op) {
+            let (sharded, once) = (self.sharded(), op.dedup_id());
+            match atomic_target(
+                caller,
+                op.command.spec(),
+                target_shards::of_operation(sharded, &op),
+            ) {
                 Ok(Target::Unit(unit)) if self.reroute(unit, &mut rerouting).await => {}
                 // The database was sharded after the command was routed.
+                Ok(Target::Atomic) if op.command == CommandId::InternalExec => {
+                    let fanout = Fanout { once, ..caller.multi_shard_executor() };
+                    let outcome = Box::pin(fanout.transact(&op.argv()[1], &[])).await;
+                    return outcome
+                        .map(TransactionOutcome::into_exec_reply)
+                        .map_err(|_| Disconnected);
+                }
                 Ok(
                     target @ (Target::Keys(_)
+                    | Target::Atomic
                     | Target::Database(
                         Merge::Sum | Merge::Concat | Merge::Any | Merge::Cursor,
                     )),
-                ) if may_split && self.shared.shards.is_sharded() => {
-                    let fanout = Fanout { db: op.db, once: None, ..caller.multi_shard_executor() };
+                ) if !op.has_staged()
+                    && (once.is_none() || target == Target::Atomic)
+                    && self.shared.shards.is_sharded() =>
+                {
+                    let fanout = Fanout { db: op.db, once, ..caller.multi_shard_executor() };
                     let merged = Box::pin(fanout.execute(op.command.spec(), op.argv(), target));
                     let merged = merged.await.map_err(|_| Disconnected)?;
                     return Ok(for_client(caller.encode_reply(|w| merged.write(w))));
@@ -418,7 +460,7 @@ impl Routes {
                 Ok(_) => return refuse(&migrating_error()),
                 Err(error) => return refuse(&error),
             }
-            if !matches!(target_shards::of_operation(self.sharded(), &op), Ok(Target::Unit(_))) {
+            if self.sharded() != sharded {
                 continue;
             }
             let route = self.current_route();

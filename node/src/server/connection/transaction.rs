@@ -9,6 +9,7 @@ use cairn_engine::{Effects, Engine, OpEnv, Touch};
 use cairn_protocol::WireError;
 use cairn_protocol::command::Spec;
 use cairn_protocol::op::{OpRef, operations};
+use cairn_protocol::resp::frame::replies;
 use cairn_protocol::resp::{Proto, Writer};
 use cairn_store::Db;
 
@@ -26,6 +27,8 @@ use super::watch::LeaderWatch;
 use crate::ops::clock;
 use crate::ops::metrics::LockKind;
 use crate::routing::large_write_staging;
+use crate::routing::router::UnknownOutcome;
+use crate::routing::transaction::TransactionOutcome;
 use crate::server::clients::transaction_queue::{Queue, Watching};
 use crate::shard::batch::is_long;
 use crate::shard::tenant_scheduler::TenantPermit;
@@ -127,6 +130,38 @@ impl<'a> TransactionRunner<'a> {
         self.exec_writes(socket, watch, scratch, queue, watching).await
     }
 
+    /// Executes a transaction whose keys or watched keys are in several slots.
+    pub(super) async fn run_across_shards(
+        self,
+        socket: &Socket,
+        watch: &mut LeaderWatch,
+        queue: &Queue,
+        watching: Option<&Watching>,
+    ) -> ExecOutcome {
+        if watching.is_some_and(|watching| watching.is_broken) {
+            return ExecOutcome::WatchConflict;
+        }
+        let (watched, start) = (watching.map(Watching::by_shard).unwrap_or_default(), clock::now());
+        self.caller.client.note_shard_wait(Some(start));
+        let outcome = self.caller.multi_shard_executor().transact(queue.ops(), &watched).await;
+        self.caller.client.note_shard_wait(None);
+        let all = match outcome {
+            Ok(TransactionOutcome::Done(all)) => all,
+            Ok(TransactionOutcome::Reply(reply)) => return ExecOutcome::Refused(reply),
+            Err(UnknownOutcome) => {
+                socket.abort_output();
+                return ExecOutcome::Refused(Vec::new());
+            }
+        };
+        watched.iter().for_each(|keys| watch.mark_cleared(keys.shard));
+        let ends = replies(&all).scan(0, |end, reply| {
+            *end += reply.len();
+            Some(*end)
+        });
+        let (ends, nanos) = (ends.collect(), clock::nanos_since(start));
+        self.counted(queue, EngineReplies { replies: all, ends, nanos, ..EngineReplies::default() })
+    }
+
     /// Executes a transaction at the leader.
     pub(super) async fn exec_writes(
         self,
@@ -161,7 +196,7 @@ impl<'a> TransactionRunner<'a> {
             let mut batch = shard.batch();
             batch.set_proto(self.caller.session.proto);
             batch.set_origin(self.caller.session_id());
-            batch.push_exec_alone(&body, &commands, watching.map(Watching::guard));
+            batch.push_exec_alone(&body, &commands, watching.and_then(Watching::guard).cloned());
             batch.set_last_dedup_id(self.caller.session.once);
             if queue.holds_scripts() {
                 batch.set_read_hook(Hooks::new(self.caller).script_read_hook());
@@ -173,7 +208,7 @@ impl<'a> TransactionRunner<'a> {
             return refused(refusal);
         }
         // The leader clears the client's watches with the transaction.
-        watch.mark_cleared();
+        watch.mark_cleared(self.routes.current_route().shard());
         if shard.is_lost() {
             socket.abort_output();
             return ExecOutcome::Refused(Vec::new());
@@ -208,7 +243,12 @@ impl<'a> TransactionRunner<'a> {
         }?;
         let at = OpEnv { now_ms: replica.wall_ms(), seed: self.caller.thread.next_seed() };
         let touch = self.caller.session.touch;
-        let is_broken = |now_ms| watching.is_some_and(|w| w.watch.is_dirty(now_ms));
+        let is_broken =
+            |now_ms| watching.and_then(Watching::guard).is_some_and(|it| it.watch.is_dirty(now_ms));
+        if watching.is_some() && !replica.read_data().units().locks().is_empty() {
+            // A committed transaction may have yet to change a watched key here.
+            return None;
+        }
         let how = (self.caller.session.proto, at);
         let mut parts = None;
         if !queue.is_long(is_long) {
@@ -251,13 +291,18 @@ impl<'a> TransactionRunner<'a> {
         let Some(parts) = parts else {
             return Some(ExecOutcome::Refused(INTERNAL_ERROR_REPLY.to_vec()));
         };
+        Some(self.counted(queue, parts))
+    }
+
+    /// Records the statistics of commands that did not pass through the connection's batch.
+    fn counted(self, queue: &Queue, parts: EngineReplies) -> ExecOutcome {
         self.caller.thread.stats.count_effects(&parts.effects);
         let each = parts.nanos / queue.len().max(1) as u64;
         for (spec, reply) in queue.engine_commands().zip(parts.iter()) {
             note_call(&self.caller.thread, spec, each);
             note_failure(&self.caller.thread, spec, reply);
         }
-        Some(ExecOutcome::Done(parts))
+        ExecOutcome::Done(parts)
     }
 }
 

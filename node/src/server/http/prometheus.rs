@@ -176,6 +176,11 @@ static FAMILIES: &[Family] = &[
     gauge("cairn_watching_clients", "Clients of this node with watched keys.", |s| {
         one(s.watching_clients)
     }),
+    gauge(
+        "cairn_prepared_transactions",
+        "Parts of cross-shard transactions that hold locks in this node's replicas.",
+        |s| one(s.prepared_transactions),
+    ),
     gauge("cairn_watched_keys", "Watched keys.", |s| one(s.watched_keys)),
     histogram(
         "cairn_command_duration_seconds",

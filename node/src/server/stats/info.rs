@@ -99,6 +99,8 @@ pub struct Snapshot {
     /// The largest tenants. Gathered only for HTTP requests.
     pub tenants: Vec<Arc<Account>>,
     pub blocked_clients: u64,
+    /// Prepared parts of cross-shard transactions in the local replicas.
+    pub prepared_transactions: u64,
     /// Number of keys with blocked clients on this node's shards, and how many of those keys have
     /// blocked consumer group readers.
     pub blocking_keys: [usize; 2],
@@ -249,6 +251,12 @@ pub fn gather(shared: &Shared, names: &ClientNames) -> Snapshot {
         connected_clients: shared.clients.len() as u64,
         maxclients: settings.maxclients,
         blocked_clients: shared.clients.blocked(),
+        prepared_transactions: shared
+            .shards
+            .local()
+            .iter()
+            .map(|it| it.replica().transactions.prepared())
+            .sum(),
         blocking_keys: shared.shards.local().iter().fold([0; 2], |[all, grouped], shard| {
             let [more, more_grouped] = shard.replica().waiters.keys();
             [all + more, grouped + more_grouped]
@@ -700,6 +708,13 @@ fn stats(s: &Snapshot, lines: &mut Lines) {
     count(lines, C::follower_reads);
     count(lines, C::repeated_batches);
     count(lines, C::lost_batches);
+    count(lines, C::cross_shard_transactions);
+    count(lines, C::cross_shard_reads);
+    count(lines, C::cross_shard_retries);
+    count(lines, C::recovered_transactions);
+    count(lines, C::lock_waits);
+    count(lines, C::lock_wait_usec);
+    lines.field("prepared_transactions", s.prepared_transactions);
     count(lines, C::room_waits);
     count(lines, C::room_wait_usec);
     count(lines, C::voided_operations);

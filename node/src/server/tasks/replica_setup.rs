@@ -10,7 +10,9 @@ use tokio::task::JoinSet;
 
 use crate::background::home_databases::{Homes, UserRecords};
 use crate::background::migration::Migrator;
-use crate::background::{access_metadata, eviction, maintenance, snapshot_space_usage};
+use crate::background::{
+    access_metadata, eviction, maintenance, snapshot_space_usage, transaction_recovery,
+};
 use crate::ops::clock;
 use crate::routing::router::Router;
 use crate::server::acl::stored_users;
@@ -80,6 +82,11 @@ pub fn spawn_replica_tasks(shared: &Arc<Shared>, router: Arc<Router>, tasks: &mu
     let stats = shared.metrics.register_thread();
     let users = UserRecords { changes: stored_users::changes, homes: stored_users::homes };
     let homes = Homes::new(shared.shards.clone(), users);
+    tasks.spawn(transaction_recovery::run(
+        Arc::clone(&router),
+        shared.shards.clone(),
+        Arc::clone(&stats),
+    ));
     tasks.spawn(eviction::serve_requests(Arc::clone(&router), Arc::clone(&stats)));
     tasks.spawn(snapshot_space_usage::run(Arc::clone(&router), Arc::clone(&stats)));
     tasks.spawn(maintenance::run(

@@ -16,8 +16,9 @@ use cairn_protocol::cluster::forward::{
 use cairn_protocol::cluster::message::ForwardKind;
 use cairn_protocol::command::spec::Effort;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
-use cairn_protocol::op::OpRef;
+use cairn_protocol::op::{OpRef, first_command};
 use cairn_protocol::resp::{Proto, Writer};
+use cairn_protocol::transaction;
 
 use super::dry_run::holds_scripts;
 use super::execute::{Located, lacks, read};
@@ -58,6 +59,14 @@ fn unreadable(what: impl std::fmt::Display) -> Unreadable {
     Unreadable(format!("forwarded commands cannot be read: {what}"))
 }
 
+/// Whether forwarded commands are a step of a cross-shard transaction.
+#[inline]
+pub(crate) fn is_transaction_step(commands: &ForwardedCommands) -> bool {
+    let op = commands.steps.get(STEP_HEADER_BYTES..).unwrap_or_default();
+    first_command(op) == Some(CommandId::InternalExec.number())
+        && OpRef::decode(op).is_ok_and(|op| transaction::Step::of(&op).is_some())
+}
+
 /// Appends a step's header.
 pub(super) fn push_head(packed: &mut Vec<u8>, tag: u8, silent: bool, len: u32) {
     packed.push(tag | if silent { SILENT } else { 0 });
@@ -78,6 +87,7 @@ impl Batch {
         let is_get = |spec: &&'static Spec| spec.effort == Effort::ZeroCopy;
         self.split.is_none()
             && (self.tenant.is_none() || self.commands.iter().all(is_get))
+            && self.transaction_step().is_none_or(|step| !step.waits)
             && !self.wide
             && !self.scripts
             && self.held_bytes() <= SHORT_BYTES
@@ -195,7 +205,9 @@ impl Batch {
                 self.commands.push(spec);
                 self.inner_count += 1;
             }
-            self.track_transaction(op.argv().get(1).unwrap_or_default());
+            let body = op.argv().get(1).unwrap_or_default();
+            self.track_transaction(body);
+            self.track_step(body);
         }
         self.commands.push(spec);
         Ok(())

@@ -27,6 +27,7 @@ use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
 use cairn_protocol::fuel::{self, LimitExceeded};
 use cairn_protocol::op::{OpRef, operations, set_dedup_id};
 use cairn_protocol::resp::{Argv, Proto, Writer};
+use cairn_protocol::transaction::{self, StepKind};
 use cairn_store::{Db, StoreError};
 
 use super::dedup_ids::NOT_EXECUTED;
@@ -461,6 +462,17 @@ impl Batch {
         let RecordedReplies { replies, ends, steps, .. } = told;
         let (start, first) = (replies.len(), ends.len());
         let is_transaction = op.command == CommandId::InternalExec;
+        let (mut refusal, mut is_cut_off) = (refusal, is_cut_off);
+        if let Some(step) = self.transaction_step() {
+            if !with.stage.engine()?.accepts_step(op, step)? {
+                refusal = Some(&WireError::WrongShard);
+                dry_run.count_misrouted();
+            }
+            is_cut_off |= refusal.is_some();
+            if step.kind == StepKind::Commit {
+                dry_run.admit_as_prepared();
+            }
+        }
         let counts_exec = is_transaction && self.split.is_none();
         let body = op.argv().get(1).filter(|_| is_transaction).unwrap_or_default();
         let parts = || operations(body).flatten();
@@ -646,6 +658,8 @@ impl<'t> StepReply<'t> {
 pub(super) fn holds_scripts(op: &OpRef<'_>) -> bool {
     let is_script = |op: &OpRef<'_>| op.command.spec().answered_by == AnsweredBy::Script;
     match op.command {
+        // Its scripts run when it commits.
+        _ if transaction::Step::of(op).is_some_and(|step| step.kind.acquires_locks()) => false,
         CommandId::InternalExec => {
             operations(op.argv().get(1).unwrap_or_default()).flatten().any(|part| is_script(&part))
         }

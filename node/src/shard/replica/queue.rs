@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
@@ -15,6 +16,9 @@ pub(super) struct SubmissionQueue {
     ready: Mutex<Submissions>,
     /// Writes that wait for memory. Locked before `ready`.
     delayed: Mutex<Submissions>,
+    /// Batches that wait for the locks of cross-shard transactions. Locked before `ready`.
+    parked: Mutex<Submissions>,
+    is_unpark_due: AtomicBool,
 }
 
 impl SubmissionQueue {
@@ -53,6 +57,28 @@ impl SubmissionQueue {
         !self.delayed.lock().is_empty()
     }
 
+    pub(super) fn park(&self, submission: Arc<Submission>) {
+        self.parked.lock().push_back(submission);
+    }
+
+    /// Has the next driver check the parked batches again. Returns false if there are none.
+    pub(super) fn request_unpark(&self) -> bool {
+        let has_parked = !self.parked.lock().is_empty();
+        self.is_unpark_due.fetch_or(has_parked, Ordering::SeqCst);
+        has_parked
+    }
+
+    #[inline]
+    pub(super) fn is_unpark_due(&self) -> bool {
+        self.is_unpark_due.load(Ordering::SeqCst)
+    }
+
+    /// Moves the parked batches to the front of `taken`.
+    pub(super) fn unpark(&self, taken: &mut Submissions) {
+        self.is_unpark_due.store(false, Ordering::SeqCst);
+        self.parked.lock().drain(..).rev().for_each(|submission| taken.push_front(submission));
+    }
+
     /// Exchanges the contents with `taken`, so that both buffers are reused.
     #[inline]
     pub(super) fn swap(&self, taken: &mut Submissions) {
@@ -82,6 +108,9 @@ impl SubmissionQueue {
     /// Removes all submissions, and calls `end` on them outside the lock.
     pub(super) fn reject(&self, end: impl FnMut(&Arc<Submission>)) {
         self.release_delayed();
+        // The proposer must forget the locks that they wanted.
+        self.request_unpark();
+        self.extend(self.parked.lock().drain(..));
         let queued = std::mem::take(&mut *self.ready.lock());
         queued.iter().for_each(end);
     }

@@ -225,6 +225,7 @@ impl Replica {
             senders: Default::default(),
             tenant_scheduler: Default::default(),
             queue: Default::default(),
+            transactions: Default::default(),
             scripting: Default::default(),
             in_flight: Default::default(),
             feed: Default::default(),

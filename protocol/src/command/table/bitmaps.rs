@@ -5,8 +5,8 @@
 
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{
-    Arg, ArgCondition, ArgType, ByOption, Categories, Effort, Flags, Group, KeyFlags, KeySpec,
-    Reply, Shards, Space, Spec,
+    Arg, ArgCondition, ArgType, ByOption, Categories, DataFlow, Effort, Flags, Group, KeyFlags,
+    KeySpec, Reply, Shards, Space, Spec,
 };
 use crate::compat::newer_syntax;
 
@@ -80,6 +80,7 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .engine_version(2),
     Spec::write(Id::BitOp, "bitop", -4, Space::Computed, Effort::Keys, Shards::One)
+        .across_shards(DataFlow::Store)
         .flags(Flags::DENYOOM)
         .acl(Categories::BITMAP)
         .keys(&[

@@ -5,7 +5,8 @@
 
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{
-    Arg, ArgType, Categories, Effort, Flags, Group, KeyFlags, KeySpec, Reply, Shards, Space, Spec,
+    Arg, ArgType, Categories, DataFlow, Effort, Flags, Group, KeyFlags, KeySpec, Reply, Shards,
+    Space, Spec,
 };
 use crate::compat::newer_syntax;
 
@@ -249,6 +250,7 @@ pub(super) const ROWS: &[Spec] = &[
         Effort::Area,
         Shards::One,
     )
+    .across_shards(DataFlow::Store)
     .flags(Flags::DENYOOM)
     .acl(Categories::GEO)
     .keys(&[

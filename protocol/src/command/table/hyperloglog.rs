@@ -5,7 +5,8 @@
 
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{
-    Arg, ArgType, Categories, Effort, Flags, Group, KeyFlags, KeySpec, Reply, Shards, Space, Spec,
+    Arg, ArgType, Categories, DataFlow, Effort, Flags, Group, KeyFlags, KeySpec, Reply, Shards,
+    Space, Spec,
 };
 
 pub(super) const ROWS: &[Spec] = &[
@@ -22,6 +23,7 @@ pub(super) const ROWS: &[Spec] = &[
     // Redis caches the count in the key, so its PFCOUNT may write. Ours is a pure read: a log entry
     // would cost more than recounting.
     Spec::read(Id::PfCount, "pfcount", -2, Effort::Keys, Shards::One)
+        .across_shards(DataFlow::Compute)
         .flags(Flags::MAY_REPLICATE)
         .acl(Categories::HYPERLOGLOG)
         .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RW.or(KeyFlags::ACCESS))
@@ -33,6 +35,7 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[Arg::key("key", 0).multiple()])
         .engine_version(2),
     Spec::write(Id::PfMerge, "pfmerge", -2, Space::Part, Effort::Keys, Shards::One)
+        .across_shards(DataFlow::Store)
         .flags(Flags::DENYOOM)
         .acl(Categories::HYPERLOGLOG)
         .keys(&[

@@ -1,7 +1,9 @@
 //! Rows of the internal operations, which only nodes propose. Clients cannot call them.
 
 use crate::command::id::CommandId as Id;
-use crate::command::spec::{ChangedKeys, Effort, Flags, KeyFlags, KeySpec, Shards, Space, Spec};
+use crate::command::spec::{
+    ChangedKeys, Effort, Flags, KeyFlags, KeySpec, Merge, Shards, Space, Spec,
+};
 
 /// The command number of the first row. The other rows are numbered consecutively.
 pub(super) const FIRST: usize = 0xff00;
@@ -107,5 +109,32 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::InternalPatch, "_patch", 4, Space::Patched, Effort::Steps, Shards::One)
         .flags(Flags::DENYOOM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
+        .engine_version(5),
+    Spec::write(Id::InternalStep, "_step", 4, Space::Values, Effort::Short, Shards::One)
+        .changes(ChangedKeys::Nothing)
+        .engine_version(5),
+    Spec::write(
+        Id::InternalStoredPart,
+        "_storedpart",
+        2,
+        Space::Root,
+        Effort::Expired,
+        Shards::One,
+    )
+    .changes(ChangedKeys::Any)
+    .engine_version(5),
+    Spec::read(Id::InternalPrepared, "_prepared", 1, Effort::Short, Shards::One).engine_version(5),
+    Spec::read(Id::InternalVersion, "_version", -2, Effort::Short, Shards::One)
+        .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RO)])
+        .for_client()
+        .engine_version(5),
+    Spec::read(Id::InternalExport, "_export", -2, Effort::Keys, Shards::Split(Merge::ByKey))
+        .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
+        .for_client()
+        .engine_version(5),
+    Spec::write(Id::InternalImport, "_import", 5, Space::Restored, Effort::Payload, Shards::One)
+        .flags(Flags::DENYOOM)
+        .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])
+        .for_client()
         .engine_version(5),
 ];

@@ -5,8 +5,8 @@ use crate::command::help;
 use crate::command::id::CommandId as Id;
 use crate::command::secrets::Secret;
 use crate::command::spec::{
-    Arg, ArgType, Begin, ByOption, Categories, ChangedKeys, Effort, Flags, Group, KeyFlags,
-    KeySpec, Merge, Reply, Shards, Space, Spec, Timing,
+    Arg, ArgType, Begin, ByOption, Categories, ChangedKeys, DataFlow, Effort, Flags, Group,
+    KeyFlags, KeySpec, Merge, Reply, Shards, Space, Spec, Timing,
 };
 use crate::compat::newer_syntax;
 
@@ -199,6 +199,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::write(Id::Rename, "rename", 3, Space::Part, Effort::Short, Shards::One)
+        .across_shards(DataFlow::Value)
         .acl(Categories::KEYSPACE)
         .keys(&[
             KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE)),
@@ -210,6 +211,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)")
         .args(&[Arg::key("key", 0), Arg::key("newkey", 1)]),
     Spec::write(Id::RenameNx, "renamenx", 3, Space::Part, Effort::Short, Shards::One)
+        .across_shards(DataFlow::Value)
         .flags(Flags::FAST)
         .acl(Categories::KEYSPACE)
         .keys(&[
@@ -223,6 +225,7 @@ pub(super) const ROWS: &[Spec] = &[
         .history(&[("3.2.0", "Both names may be equal.")])
         .args(&[Arg::key("key", 0), Arg::key("newkey", 1)]),
     Spec::write(Id::Copy, "copy", -3, Space::Copy, Effort::Keys, Shards::One)
+        .across_shards(DataFlow::Value)
         .newer_form(3, |argv| databases::references_extended_db(Id::Copy, argv))
         .flags(Flags::DENYOOM)
         .acl(Categories::KEYSPACE)

@@ -2,7 +2,8 @@
 
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{
-    Arg, ArgType, Categories, Effort, Flags, Group, KeyFlags, KeySpec, Reply, Shards, Space, Spec,
+    Arg, ArgType, Categories, DataFlow, Effort, Flags, Group, KeyFlags, KeySpec, Reply, Shards,
+    Space, Spec,
 };
 
 const MOVE_KEYS: &[KeySpec] = &[
@@ -198,6 +199,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("len", ArgType::Integer).token("MAXLEN").optional(),
         ]),
     Spec::write(Id::LMove, "lmove", 5, Space::Moved, Effort::Short, Shards::One)
+        .across_shards(DataFlow::Element)
         .flags(Flags::DENYOOM)
         .acl(Categories::LIST)
         .keys(MOVE_KEYS)
@@ -228,6 +230,7 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .engine_version(4),
     Spec::write(Id::RPopLPush, "rpoplpush", 3, Space::Moved, Effort::Short, Shards::One)
+        .across_shards(DataFlow::Element)
         .flags(Flags::DENYOOM)
         .acl(Categories::LIST)
         .keys(MOVE_KEYS)

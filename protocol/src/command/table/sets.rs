@@ -2,7 +2,8 @@
 
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{
-    Arg, ArgType, Categories, Effort, Flags, Group, KeyFlags, KeySpec, Reply, Shards, Space, Spec,
+    Arg, ArgType, Categories, DataFlow, Effort, Flags, Group, KeyFlags, KeySpec, Reply, Shards,
+    Space, Spec,
 };
 
 pub(super) const ROWS: &[Spec] = &[
@@ -92,6 +93,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("count", ArgType::Integer).since("2.6.0").optional(),
         ]),
     Spec::write(Id::SMove, "smove", 4, Space::Moved, Effort::Short, Shards::One)
+        .across_shards(DataFlow::Member)
         .flags(Flags::FAST)
         .acl(Categories::SET)
         .keys(&[
@@ -108,6 +110,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("member", ArgType::String),
         ]),
     Spec::read(Id::SInter, "sinter", -2, Effort::Keys, Shards::One)
+        .across_shards(DataFlow::Compute)
         .acl(Categories::SET)
         .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output_order"])
@@ -117,6 +120,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("At most O(sets * members of the smallest)")
         .args(&[Arg::key("key", 0).multiple()]),
     Spec::read(Id::SInterCard, "sintercard", -3, Effort::Keys, Shards::One)
+        .across_shards(DataFlow::Compute)
         .flags(Flags::MOVABLEKEYS)
         .acl(Categories::SET)
         .keys(&[KeySpec::counted(1, KeyFlags::RO.or(KeyFlags::ACCESS))])
@@ -130,6 +134,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("limit", ArgType::Integer).token("LIMIT").optional(),
         ]),
     Spec::read(Id::SUnionCard, "sunioncard", -3, Effort::Keys, Shards::One)
+        .across_shards(DataFlow::Compute)
         .flags(Flags::MOVABLEKEYS)
         .acl(Categories::SET)
         .keys(&[KeySpec::counted(1, KeyFlags::RO.or(KeyFlags::ACCESS))])
@@ -145,6 +150,7 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .engine_version(4),
     Spec::read(Id::SDiffCard, "sdiffcard", -3, Effort::Keys, Shards::One)
+        .across_shards(DataFlow::Compute)
         .flags(Flags::MOVABLEKEYS)
         .acl(Categories::SET)
         .keys(&[KeySpec::counted(1, KeyFlags::RO.or(KeyFlags::ACCESS))])
@@ -159,6 +165,7 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .engine_version(4),
     Spec::write(Id::SInterStore, "sinterstore", -3, Space::Computed, Effort::Keys, Shards::One)
+        .across_shards(DataFlow::Store)
         .flags(Flags::DENYOOM)
         .acl(Categories::SET)
         .keys(&[
@@ -171,6 +178,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("At most O(sets * members of the smallest)")
         .args(&[Arg::key("destination", 0), Arg::key("key", 1).multiple()]),
     Spec::read(Id::SUnion, "sunion", -2, Effort::Keys, Shards::One)
+        .across_shards(DataFlow::Compute)
         .acl(Categories::SET)
         .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output_order"])
@@ -180,6 +188,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(members of all inputs)")
         .args(&[Arg::key("key", 0).multiple()]),
     Spec::write(Id::SUnionStore, "sunionstore", -3, Space::Computed, Effort::Keys, Shards::One)
+        .across_shards(DataFlow::Store)
         .flags(Flags::DENYOOM)
         .acl(Categories::SET)
         .keys(&[
@@ -192,6 +201,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(members of all inputs)")
         .args(&[Arg::key("destination", 0), Arg::key("key", 1).multiple()]),
     Spec::read(Id::SDiff, "sdiff", -2, Effort::Keys, Shards::One)
+        .across_shards(DataFlow::Compute)
         .acl(Categories::SET)
         .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output_order"])
@@ -201,6 +211,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(members of all inputs)")
         .args(&[Arg::key("key", 0).multiple()]),
     Spec::write(Id::SDiffStore, "sdiffstore", -3, Space::Computed, Effort::Keys, Shards::One)
+        .across_shards(DataFlow::Store)
         .flags(Flags::DENYOOM)
         .acl(Categories::SET)
         .keys(&[

@@ -2,8 +2,8 @@
 
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{
-    Arg, ArgCondition, ArgType, ByOption, Categories, Effort, Flags, Group, KeyFlags, KeySpec,
-    Merge, Reply, Shards, Space, Spec,
+    Arg, ArgCondition, ArgType, ByOption, Categories, DataFlow, Effort, Flags, Group, KeyFlags,
+    KeySpec, Merge, Reply, Shards, Space, Spec,
 };
 use crate::compat::newer_syntax;
 
@@ -237,6 +237,7 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .multiple()]),
     Spec::write(Id::MSetNx, "msetnx", -3, Space::Values, Effort::Short, Shards::One)
+        .across_shards(DataFlow::Absence)
         .flags(Flags::DENYOOM)
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, -1, 2, KeyFlags::OW.or(KeyFlags::INSERT))])
@@ -423,6 +424,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("end", ArgType::Integer),
         ]),
     Spec::read(Id::Lcs, "lcs", -3, Effort::Long, Shards::One)
+        .across_shards(DataFlow::Compute)
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 1, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .about(Group::String, "7.0.0")

@@ -2,7 +2,8 @@
 
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{
-    Arg, ArgType, Categories, Effort, Flags, Group, KeyFlags, KeySpec, Reply, Shards, Space, Spec,
+    Arg, ArgType, Categories, DataFlow, Effort, Flags, Group, KeyFlags, KeySpec, Reply, Shards,
+    Space, Spec,
 };
 use crate::compat::newer_syntax;
 
@@ -206,7 +207,7 @@ pub(super) const ROWS: &[Spec] = &[
             LIMIT.since("6.2.0").optional(),
             WITHSCORES,
         ]),
-    Spec::write(Id::ZRangeStore, "zrangestore", -5, Space::Computed, Effort::Keys, Shards::One)
+    Spec::write(Id::ZRangeStore, "zrangestore", -5, Space::Computed, Effort::Keys, Shards::One).across_shards(DataFlow::Store)
         .flags(Flags::DENYOOM)
         .acl(Categories::SORTEDSET)
         .keys(&[
@@ -394,7 +395,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::one_of("where", &[Arg::flag("min", "MIN"), Arg::flag("max", "MAX")]),
             Arg::value("count", ArgType::Integer).token("COUNT").optional(),
         ]),
-    Spec::read(Id::ZUnion, "zunion", -3, Effort::Keys, Shards::One)
+    Spec::read(Id::ZUnion, "zunion", -3, Effort::Keys, Shards::One).across_shards(DataFlow::Compute)
         .flags(Flags::MOVABLEKEYS)
         .acl(Categories::SORTEDSET)
         .keys(READS_COUNTED)
@@ -412,7 +413,7 @@ pub(super) const ROWS: &[Spec] = &[
             AGGREGATE,
             WITHSCORES,
         ]),
-    Spec::read(Id::ZInter, "zinter", -3, Effort::Keys, Shards::One)
+    Spec::read(Id::ZInter, "zinter", -3, Effort::Keys, Shards::One).across_shards(DataFlow::Compute)
         .flags(Flags::MOVABLEKEYS)
         .acl(Categories::SORTEDSET)
         .keys(READS_COUNTED)
@@ -428,7 +429,7 @@ pub(super) const ROWS: &[Spec] = &[
             AGGREGATE,
             WITHSCORES,
         ]),
-    Spec::read(Id::ZDiff, "zdiff", -3, Effort::Keys, Shards::One)
+    Spec::read(Id::ZDiff, "zdiff", -3, Effort::Keys, Shards::One).across_shards(DataFlow::Compute)
         .flags(Flags::MOVABLEKEYS)
         .acl(Categories::SORTEDSET)
         .keys(READS_COUNTED)
@@ -441,7 +442,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::key("key", 0).multiple(),
             WITHSCORES,
         ]),
-    Spec::write(Id::ZUnionStore, "zunionstore", -4, Space::Computed, Effort::Keys, Shards::One)
+    Spec::write(Id::ZUnionStore, "zunionstore", -4, Space::Computed, Effort::Keys, Shards::One).across_shards(DataFlow::Store)
         .flags(Flags::DENYOOM.or(Flags::MOVABLEKEYS))
         .acl(Categories::SORTEDSET)
         .keys(STORES_COUNTED)
@@ -460,7 +461,7 @@ pub(super) const ROWS: &[Spec] = &[
             WEIGHTS,
             AGGREGATE,
         ]),
-    Spec::write(Id::ZInterStore, "zinterstore", -4, Space::Computed, Effort::Keys, Shards::One)
+    Spec::write(Id::ZInterStore, "zinterstore", -4, Space::Computed, Effort::Keys, Shards::One).across_shards(DataFlow::Store)
         .flags(Flags::DENYOOM.or(Flags::MOVABLEKEYS))
         .acl(Categories::SORTEDSET)
         .keys(STORES_COUNTED)
@@ -477,7 +478,7 @@ pub(super) const ROWS: &[Spec] = &[
             WEIGHTS,
             AGGREGATE,
         ]),
-    Spec::write(Id::ZDiffStore, "zdiffstore", -4, Space::Computed, Effort::Keys, Shards::One)
+    Spec::write(Id::ZDiffStore, "zdiffstore", -4, Space::Computed, Effort::Keys, Shards::One).across_shards(DataFlow::Store)
         .flags(Flags::DENYOOM.or(Flags::MOVABLEKEYS))
         .acl(Categories::SORTEDSET)
         .keys(STORES_COUNTED)
@@ -490,7 +491,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("numkeys", ArgType::Integer),
             Arg::key("key", 1).multiple(),
         ]),
-    Spec::read(Id::ZInterCard, "zintercard", -3, Effort::Keys, Shards::One)
+    Spec::read(Id::ZInterCard, "zintercard", -3, Effort::Keys, Shards::One).across_shards(DataFlow::Compute)
         .flags(Flags::MOVABLEKEYS)
         .acl(Categories::SORTEDSET)
         .keys(READS_COUNTED)

@@ -490,6 +490,7 @@ impl<'e> VictimSelector<'e, '_> {
 
     fn is_evictable(&self, candidate: &Candidate<'_>) -> bool {
         (candidate.record.deadline_ms().is_some() || !self.rules.policy.is_volatile())
+            && !self.engine.units.is_record_locked(candidate.db, &candidate.record)
             && !self.is_selected(candidate.db, candidate.hash)
             && (!self.is_migrating
                 || self

@@ -439,10 +439,11 @@ impl Events {
         // Removing the last element has already deleted the key.
         let is_gone =
             is_removed || named.shrinks && store.get(db, key).is_ok_and(|record| record.is_none());
-        if !is_removed || named.shrinks || named == EventName::EVICTED {
+        let replaces_del = named == EventName::EVICTED || named == EventName::RENAME_FROM;
+        if !is_removed || named.shrinks || replaces_del {
             self.push_if_wanted(pending, &named, db, key.bytes);
         }
-        if is_gone && named != EventName::EVICTED {
+        if is_gone && !replaces_del {
             self.push_if_wanted(pending, &EventName::DEL, db, key.bytes);
         }
         self.push_invalidation(pending, db, key.bytes);

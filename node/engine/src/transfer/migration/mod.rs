@@ -18,9 +18,7 @@ use crate::base::failure::Failure;
 use crate::commands::artifacts::ArtifactStep;
 use crate::commands::patch;
 use crate::keyspace::ownership::{UnitState, Units};
-use crate::values::rdb::{Crc64, payload};
 use crate::values::rdb_value::RdbValue;
-use crate::values::typed::RdbChunk;
 
 /// Sends the changes in these units since `before`, or everything. Databases that migrate whole
 /// include their indexes; the caller handles those of sharded ones.
@@ -167,7 +165,8 @@ pub fn encode_key(
         encode_op(out, CommandId::Set, db.0, Argv::from(&words[..count]));
         return Ok(());
     }
-    let payload = serialised(view, record).map_err(|failure| match failure {
+    let payload = RdbValue::of(view, record).and_then(RdbValue::into_payload);
+    let payload = payload.map_err(|failure| match failure {
         Failure::Reply(error) => error.text().into_owned(),
         Failure::Store(error) => error.to_string(),
         Failure::Deferred => "it cannot be read at once".to_owned(),
@@ -176,24 +175,6 @@ pub fn encode_key(
     let words: [&[u8]; 6] = [b"RESTORE", &key, until.as_bytes(), &payload, b"REPLACE", b"ABSTTL"];
     encode_op(out, CommandId::Restore, db.0, Argv::from(&words));
     Ok(())
-}
-
-/// Returns the value's DUMP payload.
-fn serialised(view: &View<'_>, record: &Record<'_>) -> Result<Vec<u8>, Failure> {
-    let value = RdbValue::of(view, record)?.materialize()?;
-    let mut bytes = vec![value.kind()];
-    value.for_each_chunk(&mut |chunk| match chunk {
-        RdbChunk::Short(short) => {
-            bytes.extend_from_slice(short);
-            Ok(())
-        }
-        RdbChunk::Long(value) => value.read(0..value.len(), |part| bytes.extend_from_slice(part)),
-    })?;
-    let mut sum = Crc64::default();
-    sum.add(&bytes);
-    let footer = payload::footer(sum, value.version());
-    bytes.extend_from_slice(&footer);
-    Ok(bytes)
 }
 
 #[cfg(test)]

@@ -303,4 +303,20 @@ pub(super) const ROWS: &[OptionRow] = &[
         },
         get: |s| show_yes_no(s.approximate_vectors),
     },
+    OptionRow {
+        name: "atomic-multi-key",
+        config_name: "atomic-multi-key",
+        group: Group::Storage,
+        value_name: "yes|no",
+        default: "yes",
+        help: "Run MGET, MSET, DEL and the like atomically across shards. With no, each shard \
+               runs its part on its own, which is faster; MULTI stays atomic",
+        change: Mutability::Live,
+        several: false,
+        set: |s, text| {
+            s.atomic_multi_key = yes_no(text)?;
+            Ok(())
+        },
+        get: |s| show_yes_no(s.atomic_multi_key),
+    },
 ];

@@ -389,6 +389,9 @@ impl EntryRun<'_> {
         adjust_capacity_to_limit(guard.engine());
         let tight = guard.engine().store().needs_backpressure();
         replica.pool.space.refresh(guard.engine());
+        if guard.engine().take_has_new_steps() {
+            replica.queue.request_unpark();
+        }
         let has_waiters = !replica.waiters.is_idle();
         if has_waiters {
             replica.waiters.check_changed_keys(guard.engine(), now_ms);

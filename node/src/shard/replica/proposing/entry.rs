@@ -30,9 +30,9 @@ impl Proposer {
     /// without submissions means that all were answered here. Returns `None` if proposing must wait
     /// for pool space.
     pub(super) fn build_entry(&mut self, replica: &Replica) -> Option<(InFlight, u32)> {
-        // Wait for in-flight index changes, which estimates cannot see yet.
-        self.awaits_indexes = self.awaits_indexes && !replica.in_flight.is_empty();
-        if self.awaits_indexes {
+        // Wait for in-flight changes that estimates and lock checks cannot see yet.
+        self.awaits_in_flight = self.awaits_in_flight && !replica.in_flight.is_empty();
+        if self.awaits_in_flight {
             return None;
         }
         let mut submissions = Vec::new();
@@ -57,6 +57,11 @@ impl Proposer {
             if !replica.may_log(batch.engine_version()) {
                 drop((batch, held.take()));
                 refuse(&submission, "ERR another node has not been upgraded yet");
+                continue;
+            }
+            let engine = held.get_or_insert_with(|| replica.pool.engine.read());
+            if let Some(conflict) = self.lock_conflict(replica, engine, &mut batch) {
+                conflict.settle(replica, &submission, batch);
                 continue;
             }
             if batch.needs_speculation() {
@@ -106,7 +111,7 @@ impl Proposer {
                 let is_up_to_date = submissions.is_empty() && replica.in_flight.is_empty();
                 // Nothing may follow staged operations. Blocked clients are served after they are
                 // applied.
-                if batch.staged().is_none() {
+                if batch.staged().is_none() && !batch.acquires_locks() {
                     replica.waiters.add_deliveries(engine, &mut batch, is_up_to_date);
                 }
             }
@@ -165,12 +170,16 @@ impl Proposer {
             count += batch.write_count();
             work += batch.work();
             wide |= batch.is_wide();
-            self.awaits_indexes = batch.redefines();
+            self.awaits_in_flight = batch.redefines();
             // Followers look for a reference to staged operations only at the end of an entry.
-            is_closed = batch.staged().is_some() || self.awaits_indexes;
+            is_closed = batch.staged().is_some() || self.awaits_in_flight;
             reads_long |=
                 batch.has_transaction() && batch.commands().iter().any(|spec| is_slow_read(spec));
             engine_version = engine_version.max(batch.engine_version());
+            if let Some(step) = batch.transaction_step() {
+                let engine = held.get_or_insert_with(|| replica.pool.engine.read());
+                self.note_step(replica, engine, &submission, step);
+            }
             drop(batch);
             submissions.push(submission);
         }

@@ -7,6 +7,7 @@ pub(crate) mod internal_entries;
 mod keep_speculation;
 mod large_argument_fast_path;
 mod large_entry;
+mod lock_waits;
 mod no_op_writes;
 mod scheduling;
 mod speculation;
@@ -23,6 +24,7 @@ use cairn_protocol::op::{ENTRY_HEADER_BYTES, encode_entry_header};
 
 use self::grants::ProposedLimits;
 use self::large_entry::LargeEntry;
+use self::lock_waits::LockWaits;
 use crate::ops::entropy::Seeds;
 use crate::raft::runtime::Executor;
 use crate::raft::runtime::Instant;
@@ -77,8 +79,9 @@ pub(super) struct Proposer {
     long: Option<LargeEntry>,
     /// Until this time, no batch is executed speculatively to check whether it needs an entry.
     polls_from: Instant,
-    /// Whether an in-flight entry changes a database's indexes.
-    awaits_indexes: bool,
+    /// Whether an in-flight entry changes a database's indexes, or takes locks after a speculation.
+    awaits_in_flight: bool,
+    lock_waits: LockWaits,
 }
 
 impl Proposer {
@@ -98,7 +101,8 @@ impl Proposer {
             script_evictions: 0,
             long: None,
             polls_from: executor.now(),
-            awaits_indexes: false,
+            awaits_in_flight: false,
+            lock_waits: LockWaits::default(),
         }
     }
 
@@ -119,6 +123,7 @@ impl Proposer {
             }
         }
         replica.queue.swap(&mut self.taken);
+        self.refresh_locks(replica);
         if replica.waiters.has_ready_keys() {
             // Serve blocked clients before other writes can take their data.
             let now_ms = replica.executor.wall_ms();

@@ -95,7 +95,8 @@ impl Replica {
     pub(super) fn has_queued(&self) -> bool {
         let is_long = self.has_large_entry.load(Ordering::SeqCst);
         let has_more = self.waiters.has_ready_keys() || self.scripting.has_ended() || is_long;
-        !self.is_proposing_paused() && (has_more || !self.queue.is_empty())
+        !self.is_proposing_paused()
+            && (has_more || self.queue.is_unpark_due() || !self.queue.is_empty())
     }
 
     /// Returns whether proposing is paused, either for a checkpoint or until earlier entries are

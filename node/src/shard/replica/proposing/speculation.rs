@@ -181,6 +181,10 @@ impl Proposer {
                 plain.push(submission);
                 continue;
             }
+            if let Some(conflict) = self.lock_conflict(replica, held.engine, &mut batch) {
+                conflict.settle(replica, &submission, batch);
+                continue;
+            }
             if batch.guard().is_some_and(|guard| self.is_watch_broken(replica, guard, &submissions))
             {
                 batch.abort();
@@ -196,8 +200,10 @@ impl Proposer {
             }
             // End the speculation after snapshot or branch commands, which it skips and later
             // scripts would not see. Also end it after staged operations, which must be last in
-            // their entry.
-            let is_last = (!batch.has_scripts() && batch.has_forks()) | batch.staged().is_some();
+            // their entry, and after a step, whose locks it does not change.
+            let is_last = batch.transaction_step().is_some()
+                | (!batch.has_scripts() && batch.has_forks())
+                | batch.staged().is_some();
             batch.fetch_keys(held.engine);
             let at = OpEnv { seed: at.seed.wrapping_add(written), ..at };
             let (databases, engine_version) = (Db::CLASSIC, replica.engine_version());
@@ -222,7 +228,7 @@ impl Proposer {
                 fatal = dry_run_result.err();
                 break;
             }
-            self.awaits_indexes |= batch.redefines();
+            self.awaits_in_flight |= batch.redefines() || batch.acquires_locks();
             scripts.confirm_pending();
             held.trace.flush();
             bytes += batch.write_bytes();
@@ -285,6 +291,7 @@ impl Proposer {
             ScriptOutcome::Completed(taken) if leads => taken,
             _ => return submission.end(SubmissionOutcome::NotLeader),
         };
+        self.awaits_in_flight |= submission.batch().acquires_locks();
         self.script_evictions = 0;
         let engine = replica.pool.engine.write();
         let (entry, count) = self.finish_speculation(replica, engine, vec![submission], at, taken);

@@ -1,0 +1,49 @@
+//! Change counters, with which a read across shards detects concurrent writes. They are local to a
+//! replica, and keys share them, so they can report a change that did not happen.
+
+/// Counters of a data shard. The first shard has one, since it has keys only until they migrate.
+const COUNTERS: usize = 1 << 13;
+
+#[derive(Clone, Debug)]
+pub(crate) struct KeyVersions {
+    /// Counts the changes that may affect any key.
+    base: u64,
+    /// Indexed by the low bits of a key's hash.
+    counters: Box<[u32]>,
+}
+
+impl Default for KeyVersions {
+    fn default() -> KeyVersions {
+        KeyVersions { base: 0, counters: Box::new([0]) }
+    }
+}
+
+impl KeyVersions {
+    pub(crate) fn for_data_shard() -> KeyVersions {
+        KeyVersions { base: 0, counters: vec![0; COUNTERS].into() }
+    }
+
+    #[inline(always)]
+    fn index(&self, hash: u64) -> usize {
+        hash as usize & (self.counters.len() - 1)
+    }
+
+    #[inline(always)]
+    pub(crate) fn touch(&mut self, hash: u64) {
+        let counter = &mut self.counters[self.index(hash)];
+        *counter = counter.wrapping_add(1);
+    }
+
+    pub(crate) fn touch_all(&mut self) {
+        self.advance(1);
+    }
+
+    pub(crate) fn advance(&mut self, count: u64) {
+        self.base = self.base.wrapping_add(count);
+    }
+
+    /// Returns the combined version of some keys.
+    pub(crate) fn of(&self, hashes: impl Iterator<Item = u64>) -> u64 {
+        hashes.map(|hash| self.counters[self.index(hash)].into()).fold(self.base, u64::wrapping_add)
+    }
+}

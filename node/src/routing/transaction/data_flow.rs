@@ -1,0 +1,221 @@
+//! Rewrites a command that passes data between shards: first into reads, and then, given their
+//! replies, into writes that need no other shard.
+
+use cairn_engine::{Exported, check_export_size, evaluate};
+use cairn_protocol::WireError;
+use cairn_protocol::command::keys::keys_and_flags;
+use cairn_protocol::command::spec::{DataFlow, KeyFlags};
+use cairn_protocol::command::{Args, CommandId};
+use cairn_protocol::number::parse_i64;
+use cairn_protocol::op::{OpRef, encode_op};
+use cairn_protocol::resp::Argv;
+use cairn_protocol::resp::frame::{bulk, elements, replies};
+
+use super::error_reply;
+use crate::routing::multi_shard::Fanout;
+
+const ZERO: &[u8] = b":0\r\n";
+const ONE: &[u8] = b":1\r\n";
+
+/// A command's reply. `Err` ends the command early.
+type Reply = Result<Vec<u8>, Vec<u8>>;
+
+/// Returns the keys on which a command's result depends.
+pub(super) fn inputs<'a>(op: &OpRef<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    let (spec, argv) = (op.command.spec(), op.argv());
+    let overwrites = spec.data_flow == Some(DataFlow::Store) || spec.id == CommandId::Rename;
+    let read = keys_and_flags(spec, argv)
+        .filter(move |(_, it)| !(overwrites && it.contains(KeyFlags::OW)));
+    read.filter_map(move |(at, _)| argv.get(at))
+}
+
+fn push<'a>(
+    out: &mut Vec<u8>,
+    command: CommandId,
+    db: u64,
+    args: impl IntoIterator<Item = &'a [u8]>,
+) {
+    let words: Vec<&[u8]> = [command.spec().name.as_bytes()].into_iter().chain(args).collect();
+    encode_op(out, command, db, Argv::from(&words[..]));
+}
+
+/// Returns whether a list move pops on the left, and whether it pushes there.
+fn list_ends(argv: Argv<'_>) -> Option<(bool, bool)> {
+    let is_left = |word: &[u8]| {
+        let is_left = word.eq_ignore_ascii_case(b"left");
+        (is_left || word.eq_ignore_ascii_case(b"right")).then_some(is_left)
+    };
+    argv.get(3).map_or(Some((false, true)), |from| is_left(from).zip(is_left(argv.get(4)?)))
+}
+
+/// Returns the reads for a command.
+pub(super) fn reads(op: &OpRef<'_>, flow: DataFlow) -> Vec<u8> {
+    use CommandId::{Exists, InternalExport, LIndex, LLen, SCard, SIsMember};
+    let (mut out, argv, db) = (Vec::new(), op.argv(), op.db);
+    match flow {
+        DataFlow::Compute | DataFlow::Store => push(&mut out, InternalExport, db, inputs(op)),
+        DataFlow::Absence => push(&mut out, Exists, db, inputs(op)),
+        DataFlow::Value => {
+            push(&mut out, InternalExport, db, [&argv[1]]);
+            push(&mut out, Exists, db, [&argv[2]]);
+        }
+        DataFlow::Member => {
+            push(&mut out, SCard, db, [&argv[1]]);
+            push(&mut out, SCard, db, [&argv[2]]);
+            push(&mut out, SIsMember, db, [&argv[1], &argv[3]]);
+        }
+        DataFlow::Element => {
+            let index = if list_ends(argv).is_some_and(|ends| ends.0) { "0" } else { "-1" };
+            push(&mut out, LIndex, db, [&argv[1], index.as_bytes()]);
+            push(&mut out, LLen, db, [&argv[2]]);
+        }
+    }
+    out
+}
+
+/// Passes on a read's error, such as WRONGTYPE.
+fn checked(reply: &[u8]) -> Result<&[u8], Vec<u8>> {
+    if reply.starts_with(b"-") { Err(reply.to_vec()) } else { Ok(reply) }
+}
+
+fn exported(reply: &[u8]) -> Result<Vec<Option<Exported<'_>>>, Vec<u8>> {
+    let (_, each) = elements(reply).ok_or_else(|| reply.to_vec())?;
+    Ok(replies(each).map(|value| Exported::decode(bulk(value)?)).collect())
+}
+
+fn set_if_absent(op: &OpRef<'_>, existing: &[u8], writes: &mut Vec<u8>) -> Reply {
+    if op.argv().len().is_multiple_of(2) {
+        return Err(error_reply(&WireError::WrongArity(op.command.spec().name)));
+    }
+    if checked(existing)? != ZERO {
+        return Ok(ZERO.into());
+    }
+    push(writes, CommandId::MSet, op.db, op.argv().slice_from(1).iter());
+    Ok(ONE.into())
+}
+
+/// Parses the options of COPY. Routing has rejected any other database.
+fn has_replace(op: &OpRef<'_>) -> Result<bool, WireError> {
+    let (mut args, mut replaces) = (Args::new(op.argv(), 3), false);
+    while !args.is_empty() {
+        if args.keyword("REPLACE") {
+            replaces = true;
+            continue;
+        }
+        let db = args.keyword_with_value("DB").ok_or(WireError::Syntax)?;
+        if parse_i64(db).ok_or(WireError::NotInteger)? != op.db as i64 {
+            return Err(WireError::DbOutOfRange);
+        }
+    }
+    Ok(replaces)
+}
+
+fn move_value(op: &OpRef<'_>, [source, exists]: [&[u8]; 2], writes: &mut Vec<u8>) -> Reply {
+    let (is_copy, is_rename) = (op.command == CommandId::Copy, op.command == CommandId::Rename);
+    let replaces = has_replace(op).map_err(|error| error_reply(&error))? || is_rename;
+    let Some(value) = exported(source)?.pop().flatten() else {
+        return Ok(if is_copy { ZERO.into() } else { error_reply(&WireError::NoSuchKey) });
+    };
+    if checked(exists)? != ZERO && !replaces {
+        return Ok(ZERO.into());
+    }
+    if !is_copy {
+        Exported::default().encode_import(writes, op, &op.argv()[1]);
+    }
+    value.encode_import(writes, op, &op.argv()[2]);
+    Ok(if is_rename { b"+OK\r\n".into() } else { ONE.into() })
+}
+
+fn move_member(
+    op: &OpRef<'_>,
+    [source_len, target_len, is_member]: [&[u8]; 3],
+    writes: &mut Vec<u8>,
+) -> Reply {
+    if checked(source_len)? == ZERO || checked(target_len).and(checked(is_member))? == ZERO {
+        return Ok(ZERO.into());
+    }
+    let argv = op.argv();
+    push(writes, CommandId::SRem, op.db, [&argv[1], &argv[3]]);
+    push(writes, CommandId::SAdd, op.db, [&argv[2], &argv[3]]);
+    Ok(ONE.into())
+}
+
+fn move_element(op: &OpRef<'_>, [popped, target_len]: [&[u8]; 2], writes: &mut Vec<u8>) -> Reply {
+    use CommandId::{LPop, LPush, RPop, RPush};
+    let argv = op.argv();
+    let (pops_left, pushes_left) =
+        list_ends(argv).ok_or_else(|| error_reply(&WireError::Syntax))?;
+    if let Some(element) = bulk(popped) {
+        checked(target_len)?;
+        push(writes, if pops_left { LPop } else { RPop }, op.db, [&argv[1]]);
+        push(writes, if pushes_left { LPush } else { RPush }, op.db, [&argv[2], element]);
+    }
+    Ok(popped.into())
+}
+
+impl Fanout<'_> {
+    /// Takes the replies to a command's [`reads`]. Returns the command's writes and its reply.
+    pub(super) async fn rewrite<'r>(
+        &self,
+        op: &OpRef<'_>,
+        flow: DataFlow,
+        read: &mut impl Iterator<Item = &'r [u8]>,
+    ) -> (Vec<u8>, Vec<u8>) {
+        let (mut writes, mut next) = (Vec::new(), || read.next().unwrap_or_default());
+        let (Ok(reply) | Err(reply)) = match flow {
+            DataFlow::Compute | DataFlow::Store => {
+                self.compute(op, flow, next(), &mut writes).await
+            }
+            DataFlow::Absence => set_if_absent(op, next(), &mut writes),
+            DataFlow::Value => move_value(op, [next(), next()], &mut writes),
+            DataFlow::Member => move_member(op, [next(), next(), next()], &mut writes),
+            DataFlow::Element => move_element(op, [next(), next()], &mut writes),
+        };
+        (writes, reply)
+    }
+
+    async fn compute(
+        &self,
+        op: &OpRef<'_>,
+        flow: DataFlow,
+        values: &[u8],
+        writes: &mut Vec<u8>,
+    ) -> Reply {
+        let (values, argv, executor) =
+            (exported(values)?, op.argv(), self.any_replica().executor());
+        let size_bytes = values.iter().flatten().map(|value| value.size_bytes).sum();
+        check_export_size(size_bytes).map_err(|error| error_reply(&error))?;
+        let (mut imports, mut command) = (Vec::new(), Vec::new());
+        for (key, value) in inputs(op).zip(values) {
+            value.unwrap_or_default().encode_import(&mut imports, op, key);
+        }
+        encode_op(&mut command, op.command, op.db, argv);
+        let first = keys_and_flags(op.command.spec(), argv).next();
+        let (target, how) = (
+            first.map(|it| it.0).filter(|_| flow == DataFlow::Store),
+            (self.proto, executor.seed()),
+        );
+        let evaluated = executor.offload(move || {
+            let op = OpRef::decode(&command).expect("encode_op and OpRef::decode agree");
+            evaluate(&imports, &op, target.and_then(|at| op.argv().get(at)), how)
+                .map_err(|why| why.to_string())
+        });
+        let (reply, result) = evaluated
+            .await
+            .unwrap_or_else(|| Err("its thread has failed".to_owned()))
+            .map_err(|why| {
+                error_reply(&WireError::Custom(format!(
+                    "ERR the command could not run across shards, and had no effect: {why}"
+                )))
+            })?;
+        if let Some(at) = target {
+            checked(&reply)?;
+            exported(&result)?
+                .pop()
+                .flatten()
+                .unwrap_or_default()
+                .encode_import(writes, op, &argv[at]);
+        }
+        Ok(reply)
+    }
+}

@@ -1,0 +1,216 @@
+//! The logged steps of a cross-shard transaction.
+//!
+//! A step is a transaction on one shard whose first operation is `_step header guards data`. The
+//! rest is the shard's *part*. `guards` holds operations whose keys are locked like the part's, but
+//! that are not executed.
+//!
+//! ```text
+//! bytes       header field
+//!  0      1   kind
+//!  1      1   flags: bit 0 waits, bit 1 records the commit
+//!  2     16   id: sender, time_us
+//! 18      4   deciding shard
+//! 22      4   timeout_ms
+//! 26     19   reply id (`crate::once`)
+//! ```
+
+use crate::command::CommandId;
+use crate::ids::ShardId;
+use crate::once::DedupId;
+use crate::op::{OpRef, encode_op, first_command, operations};
+use crate::resp::Argv;
+
+const HEADER_BYTES: usize = 45;
+
+/// Identifies one attempt at a transaction. A sender starts a later one only after the previous has
+/// ended on all shards, so a shard keeps one decision per sender.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TransactionId {
+    /// A random number, which the coordinating node reuses.
+    pub sender: u64,
+    /// When the attempt began, in microseconds since the Unix epoch.
+    pub time_us: u64,
+}
+
+impl TransactionId {
+    /// Returns the encoded id.
+    #[must_use]
+    pub fn to_bytes(self) -> [u8; 16] {
+        (u128::from(self.time_us) << 64 | u128::from(self.sender)).to_le_bytes()
+    }
+
+    fn from_bytes(bytes: [u8; 16]) -> TransactionId {
+        let both = u128::from_le_bytes(bytes);
+        TransactionId { sender: both as u64, time_us: (both >> 64) as u64 }
+    }
+
+    /// Decodes concatenated ids.
+    pub fn decode_all(bytes: &[u8]) -> impl Iterator<Item = TransactionId> {
+        bytes.as_chunks().0.iter().copied().map(TransactionId::from_bytes)
+    }
+}
+
+/// What a step does. A shard that cannot take a step answers as for a key of another shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StepKind {
+    /// Locks the guards' keys and executes the part, which only reads.
+    Lock,
+    /// Checks the memory limits, stores the part and locks its keys.
+    Prepare,
+    /// Executes the part, unless the transaction was aborted. This is the commit point. Replies
+    /// with `data`.
+    Decide,
+    /// Executes a prepared part and releases its locks.
+    Commit,
+    /// Drops a prepared part and releases its locks.
+    Abort,
+    /// Replies with the [`Decision`], after aborting the transaction if there was none.
+    Resolve,
+    /// Records that the transactions in `data` were committed on another shard.
+    Adopt,
+    /// Deletes the decisions of the transactions in `data`.
+    Forget,
+    /// Asks the leader to delay its next cutover of a migration by `timeout_ms`.
+    DelayMigration,
+}
+
+impl StepKind {
+    /// Whether the step's keys stay locked after it.
+    #[must_use]
+    pub fn acquires_locks(self) -> bool {
+        matches!(self, StepKind::Lock | StepKind::Prepare)
+    }
+
+    /// Whether the step precedes the commit point, so that a lock, a migration or a memory limit
+    /// can reject it.
+    #[must_use]
+    pub fn is_vote(self) -> bool {
+        self.acquires_locks() || self == StepKind::Decide
+    }
+}
+
+/// The reply to [`StepKind::Resolve`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// Any decision has been deleted. A commit is kept while a part is prepared.
+    Forgotten = -1,
+    /// The transaction can no longer commit.
+    Aborted = 0,
+    /// The transaction has committed.
+    Committed = 1,
+}
+
+/// The header of a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Step {
+    /// What it does.
+    pub kind: StepKind,
+    /// Whether it waits for locks instead of failing.
+    pub waits: bool,
+    /// Whether another shard may later ask this one if the transaction has committed.
+    pub records_commit: bool,
+    /// Its transaction.
+    pub id: TransactionId,
+    /// The shard that decides.
+    pub decider: ShardId,
+    /// How long the shard leaves a prepared part to the coordinating node.
+    pub timeout_ms: u32,
+    /// The id under which the shard saves the replies if it commits the part itself.
+    pub reply_id: DedupId,
+}
+
+impl Step {
+    /// Creates a step without a part.
+    #[must_use]
+    pub fn new(kind: StepKind, id: TransactionId) -> Step {
+        let (decider, reply_id) = (ShardId::FIRST, DedupId::default());
+        Step { kind, waits: false, records_commit: false, id, decider, timeout_ms: 0, reply_id }
+    }
+
+    /// Returns the body of the step's transaction.
+    #[must_use]
+    pub fn encode(&self, guards: &[u8], data: &[u8], part: &[u8]) -> Vec<u8> {
+        let mut header = [self.kind as u8; HEADER_BYTES];
+        header[1] = u8::from(self.waits) | u8::from(self.records_commit) << 1;
+        header[2..18].copy_from_slice(&self.id.to_bytes());
+        header[18..22].copy_from_slice(&self.decider.0.to_le_bytes());
+        header[22..26].copy_from_slice(&self.timeout_ms.to_le_bytes());
+        header[26..].copy_from_slice(&self.reply_id.encode());
+        let mut body =
+            Vec::with_capacity(2 * HEADER_BYTES + guards.len() + data.len() + part.len());
+        let words = [&b"_step"[..], &header, guards, data];
+        encode_op(&mut body, CommandId::InternalStep, 0, Argv::from(&words));
+        body.extend_from_slice(part);
+        body
+    }
+
+    /// Decodes a `_step` operation.
+    #[must_use]
+    pub fn decode(op: &OpRef<'_>) -> Option<Step> {
+        use StepKind::*;
+        let header = op.argv().get(1).filter(|_| op.command == CommandId::InternalStep)?;
+        let (&[kind, flags], rest) = header.split_first_chunk()?;
+        let (id, rest) = rest.split_first_chunk()?;
+        let (decider, rest) = rest.split_first_chunk()?;
+        let (timeout_ms, rest) = rest.split_first_chunk()?;
+        Some(Step {
+            kind: *[Lock, Prepare, Decide, Commit, Abort, Resolve, Adopt, Forget, DelayMigration]
+                .get(usize::from(kind))?,
+            waits: flags & 1 != 0,
+            records_commit: flags & 2 != 0,
+            id: TransactionId::from_bytes(*id),
+            decider: ShardId(u32::from_le_bytes(*decider)),
+            timeout_ms: u32::from_le_bytes(*timeout_ms),
+            reply_id: DedupId::decode(rest.try_into().ok()?),
+        })
+    }
+
+    /// Returns the step that a transaction's body holds, if any.
+    #[must_use]
+    #[inline]
+    pub fn of_body(body: &[u8]) -> Option<Step> {
+        if first_command(body) != Some(CommandId::InternalStep.number()) {
+            return None;
+        }
+        Step::decode(&operations(body).next()?.ok()?)
+    }
+
+    /// Returns the step that an operation is, if any.
+    #[must_use]
+    #[inline]
+    pub fn of(op: &OpRef<'_>) -> Option<Step> {
+        if op.command == CommandId::InternalExec { Step::of_body(op.argv().get(1)?) } else { None }
+    }
+}
+
+/// Visits the commands whose keys `op` needs: itself, or those that it wraps.
+pub fn for_each_command<'a>(op: &OpRef<'a>, visit: &mut dyn FnMut(&OpRef<'a>)) {
+    let wrapped = match op.command {
+        CommandId::InternalExec => op.argv().get(1),
+        CommandId::InternalAs | CommandId::InternalStep => op.argv().get(2),
+        _ => return visit(op),
+    };
+    operations(wrapped.unwrap_or_default()).flatten().for_each(|op| for_each_command(&op, visit));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_header_has_its_documented_encoding() {
+        let id = TransactionId { sender: 1, time_us: 2 };
+        let step = Step {
+            waits: true,
+            decider: ShardId(3),
+            timeout_ms: 4,
+            ..Step::new(StepKind::Commit, id)
+        };
+        let body = step.encode(b"", b"", b"");
+        let mut header = [0; HEADER_BYTES];
+        [header[0], header[1], header[2], header[10], header[18], header[22]] = [3, 1, 1, 2, 3, 4];
+        assert!(body.ends_with(&header));
+        assert_eq!(Step::of_body(&body), Some(step));
+        assert!((0..body.len()).all(|len| Step::of_body(&body[..len]).is_none()));
+    }
+}
