@@ -140,23 +140,32 @@ fn the_tool_names_the_commands_that_sharding_would_reject() {
     let node = NodeOptions::new(scratch.path()).start();
     let commands = [
         "MSET a 1 b 2",
-        "SINTER {s}1 {s}2",
+        "BRPOP {s}1 {s}2 0.01",
+        "BLPOP x y 0.01",
         "RENAME a b",
         "MOVE b 1",
         "MULTI",
         "GET a",
-        "GET b",
+        "EVAL return 2 a b",
         "EXEC",
         "SELECT 1",
         "SUNION x y",
+        "EVAL return 2 x y",
+        "WATCH x y",
+        "MULTI",
+        "GET x",
+        "GET y",
+        "EXEC",
     ];
     let commands = commands.map(|command| command.split(' ').collect::<Vec<_>>());
     node.connect().call_all(&commands).expect("answered");
     let printed = tool(node.address(), "shards 2");
-    assert_has(&printed, "sharded: EXEC, MOVE, RENAME.");
+    assert_has(&printed, "sharded: BLPOP, EXEC, MOVE.");
     assert_has(&printed, "resharding is complete");
-    node.connect().call_all(&[vec!["SELECT", "1"], vec!["SDIFF", "x", "y"]]).expect("answered");
-    assert_has(&tool(node.address(), "shard-db 1"), "database 1 is sharded: SDIFF, SUNION.");
+    node.connect()
+        .call_all(&[vec!["SELECT", "1"], vec!["BRPOP", "x", "y", "0.01"]])
+        .expect("answered");
+    assert_has(&tool(node.address(), "shard-db 1"), "database 1 is sharded: BRPOP, EVAL.");
 }
 
 // Promise: operations/scaling.md#shrink-a-cluster

@@ -81,12 +81,14 @@ fn a_database_is_sharded_with_the_data_unless_it_has_snapshots_or_rules() {
     check_documents(conn);
     assert_has(&tool(address, "status"), "Sharded databases: 0, 1.");
     for (command, wanted) in [
-        ("RENAME a b", "CROSSSLOT"),
+        ("BLPOP a b 1", "CROSSSLOT"),
+        ("RENAME a b", "no such key"),
         ("CAIRN.DB SNAPSHOT s", "database 1 spans all shards"),
         ("SWAPDB 1 2", "not supported"),
         ("EVAL return(redis.call('dbsize')) 0", "ERR"),
         ("CAIRN.CLUSTER SHARD-DB 1", "sharded already"),
         ("CAIRN.IN 2 MSETNX a 1 b 2", "1"),
+        ("CAIRN.IN 2 EVAL return'ran' 2 a b", "ran"),
         ("CAIRN.IN 2 CAIRN.DB SET KEEP 3", "OK"),
         ("CAIRN.CLUSTER SHARD-DB 2", "branches or rules"),
         ("CAIRN.SNAPSHOT CREATE all", "OK"),

@@ -52,7 +52,7 @@ fn shown(reply: &Reply) -> String {
 }
 
 /// Sends a pipeline, using this sender id and timestamp in its CAIRN.ONCE prefixes.
-fn send(conn: &mut Conn, (id, time_us): (&str, i64), pipeline: &str) -> String {
+pub(crate) fn send(conn: &mut Conn, (id, time_us): (&str, i64), pipeline: &str) -> String {
     let (mut requests, mut steps) = (Vec::new(), 0..);
     for command in pipeline.split("; ") {
         let words = command.split(' ').flat_map(|word| match word {
@@ -67,7 +67,7 @@ fn send(conn: &mut Conn, (id, time_us): (&str, i64), pipeline: &str) -> String {
     conn.call_all(&requests).expect("answered").iter().map(shown).collect::<Vec<_>>().join(" ")
 }
 
-fn now_us(address: SocketAddr) -> i64 {
+pub(crate) fn now_us(address: SocketAddr) -> i64 {
     let ask = || open(address, TIMEOUT).unwrap().call(&["CAIRN.ONCE"]).unwrap().int();
     assert!(eventually(TIMEOUT, || ask().is_some()));
     ask().unwrap()
@@ -183,8 +183,20 @@ fn dedup_records_stay_within_their_budget_and_expire() {
 #[test]
 #[ignore = "slow"]
 fn dedup_records_survive_failover_and_migration() {
+    retry_after_failover_and_migration("yes");
+}
+
+#[test]
+#[ignore = "slow"]
+fn dedup_records_of_non_atomic_commands_survive_failover_and_migration() {
+    retry_after_failover_and_migration("no");
+}
+
+fn retry_after_failover_and_migration(atomic_multi_key: &str) {
     let scratch = Scratch::new(Medium::Memory);
-    let mut cluster = Cluster::start(scratch.path());
+    let mut cluster = Cluster::plan(scratch.path());
+    cluster.set("atomic-multi-key", atomic_multi_key);
+    let mut cluster = cluster.started();
     let leader = cluster.leader();
     let [one, other] = [1, 2].map(|next| cluster.node((leader + next) % 3).address());
     let time_us = now_us(one).max(now_us(other)) + 50 * SECOND_US;

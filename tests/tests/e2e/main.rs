@@ -18,6 +18,7 @@ mod clients;
 mod clocks;
 mod console;
 mod corruption;
+mod cross_shard;
 mod database_names;
 mod databases;
 mod diagnostics;

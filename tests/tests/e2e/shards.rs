@@ -225,8 +225,15 @@ fn sharded_node(scratch: &Scratch) -> Node {
 #[test]
 #[ignore = "slow"]
 fn several_shards_reply_like_one() {
+    for atomic_multi_key in ["yes", "no"] {
+        check_replies_of_several_shards(atomic_multi_key);
+    }
+}
+
+fn check_replies_of_several_shards(atomic_multi_key: &str) {
     let scratch = Scratch::new(Medium::Memory);
     let node = sharded_node(&scratch);
+    call_ok(node.address(), &["CONFIG", "SET", "atomic-multi-key", atomic_multi_key]);
     let mut conn = node.connect();
     check(
         &mut conn,
@@ -239,7 +246,9 @@ fn several_shards_reply_like_one() {
             ("UNLINK b", "1"),
             ("DBSIZE", "1"),
             ("RANDOMKEY", "c"),
-            ("RENAME c d", "CROSSSLOT*"),
+            ("BLPOP c d 1", "CROSSSLOT*"),
+            ("RENAME c d", "OK"),
+            ("RENAME d c", "OK"),
             ("RENAME c {c}d", "OK"),
             ("SWAPDB 0 1", "ERR*"),
             ("MSET x 1 y", "ERR wrong number of arguments*"),
@@ -268,7 +277,7 @@ fn several_shards_reply_like_one() {
         !values.items()[0].text().ends_with("0000") && values.items()[1].text().ends_with("0000")
     );
     check(&mut conn, &[("FLUSHALL", "OK")]);
-    // Every database except 0 is on a single shard, so multi-key commands need no hash tags.
+    // Every database except 0 is on a single shard, so scripts need no hash tags.
     check(
         &mut conn,
         &[
