@@ -12,7 +12,7 @@
 //!   (blocked clients), [`generate`] (random commands), [`soak`] (long runs against a model),
 //!   [`load`] (measured load), [`bench`] (loading, medians, tables).
 //! - Checking: [`history`] (client operations), [`linearize`] (the linearizability checker),
-//!   [`rig`] (fault injection in network namespaces).
+//!   [`transactions`] (strict serializability), [`rig`] (fault injection in network namespaces).
 //!
 //! This crate runs the server only as a process. Tests that link it are in `tests/sim`.
 #![forbid(unsafe_code)]
@@ -46,5 +46,6 @@ pub mod rig;
 pub mod rng;
 pub mod scratch;
 pub mod soak;
+pub mod transactions;
 pub mod unix_client;
 pub mod wall_clock;

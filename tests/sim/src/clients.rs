@@ -25,7 +25,7 @@ use super::trace::Event;
 use super::workloads::Workload;
 use super::world::{World, on_behalf_of, run_on_member};
 
-const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A script that sets a key and returns its old value. Its GET runs speculatively and only its SET
 /// is logged, so it tests that no other write comes between the two.

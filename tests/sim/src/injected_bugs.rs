@@ -10,7 +10,9 @@ use cairn_protocol::cluster::message::{Forwarded, LogId};
 use cairn_protocol::cluster::read_index::{ReadIndex, decode_answers, encode_answers};
 use cairn_protocol::fence::Fence;
 use cairn_protocol::once::DEDUP_ID_BYTES;
-use cairn_protocol::op::{OpRef, set_dedup_id};
+use cairn_protocol::op::{OpRef, encode_op, set_dedup_id};
+use cairn_protocol::resp::Argv;
+use cairn_protocol::transaction::{Step, StepKind};
 use cairn_store::layout::log::{kind, record};
 use cairn_store::layout::pool::{SUPERBLOCK, SUPERBLOCK_AT};
 use cairn_store::log::medium::{LogFile, LogMedium};
@@ -42,11 +44,18 @@ pub enum Bug {
     /// A shard ignores the fencing tokens on commands from other nodes, so it still obeys a deposed
     /// coordinator.
     FenceIgnored,
+    /// A deciding shard tells other nodes "aborted" whatever it has decided, so recovery aborts
+    /// parts of committed transactions.
+    DecisionIgnored,
+    /// A shard acknowledges another node's prepare step without locking or storing the part.
+    PrepareWithoutLocks,
+    /// Reads across shards are served like stale reads, which skip validation.
+    ReadsNotValidated,
 }
 
 impl Bug {
     /// All variants.
-    pub const ALL: [Bug; 11] = [
+    pub const ALL: [Bug; 14] = [
         Bug::SyncIgnored,
         Bug::VoteNotSynced,
         Bug::LeaseLookedAtBefore,
@@ -58,6 +67,9 @@ impl Bug {
         Bug::FollowerBehind,
         Bug::FollowerAhead,
         Bug::FenceIgnored,
+        Bug::DecisionIgnored,
+        Bug::PrepareWithoutLocks,
+        Bug::ReadsNotValidated,
     ];
 }
 
@@ -87,6 +99,30 @@ pub fn without_fences(commands: ForwardedCommands) -> ForwardedCommands {
             op[end - 8..end].copy_from_slice(&Fence::RESET.to_bytes());
         }
     })
+}
+
+/// Injects `bug` into the transaction steps of a forwarded batch.
+pub fn with_faulty_steps(commands: ForwardedCommands, bug: Bug) -> ForwardedCommands {
+    change_each(commands, |op| {
+        if let Some(changed) = faulty_step(op, bug) {
+            *op = changed;
+        }
+    })
+}
+
+fn faulty_step(op: &[u8], bug: Bug) -> Option<Vec<u8>> {
+    let op = OpRef::decode(op).ok()?;
+    let mut step = Step::of(&op)?;
+    match (bug, step.kind) {
+        (Bug::DecisionIgnored, StepKind::Resolve) => step.id.sender ^= 1,
+        (Bug::PrepareWithoutLocks, StepKind::Prepare) => {}
+        _ => return None,
+    }
+    let (without_part, mut changed) = (step.encode(&[], &[], &[]), Vec::new());
+    let words = [op.command.spec().name.as_bytes(), without_part.as_slice()];
+    encode_op(&mut changed, op.command, op.db, Argv::from(&words));
+    set_dedup_id(&mut changed, 0, op.dedup_id());
+    Some(changed)
 }
 
 fn change_each(commands: ForwardedCommands, change: impl Fn(&mut Vec<u8>)) -> ForwardedCommands {

@@ -28,6 +28,7 @@ pub mod replica_host;
 pub mod resharding_operator;
 pub mod scenarios;
 pub mod trace;
+mod transactions;
 pub mod workloads;
 pub mod world;
 
@@ -46,13 +47,14 @@ use self::invariants::Violation;
 use self::machine::Machine;
 use self::network::LinkQuality;
 use self::plan::RunPlan;
+use self::transactions::Transactions;
 use self::world::World;
 
 /// Time allowed for recovery after faults stop.
 const RECOVERY: Duration = Duration::from_secs(30);
 
-/// Extra time for creating the shards that a run merges.
-const MERGE_LEAD_TIME: Duration = Duration::from_secs(4);
+/// Extra time for creating the shards that a run merges or takes snapshots of.
+const LEAD_TIME: Duration = Duration::from_secs(4);
 
 /// The result of a run.
 pub struct Outcome {
@@ -139,12 +141,13 @@ fn run_phases(world: &Arc<World>, history: &History) {
     if let Some(interruption) = plan.interruption {
         interrupted_operations::run(world, history, interruption);
     }
-    let lead_time = if plan.merges { MERGE_LEAD_TIME } else { Duration::ZERO };
+    let lead_time = if plan.merges || plan.snapshots { LEAD_TIME } else { Duration::ZERO };
     let until = world.now() + (lead_time + plan.chaos).as_nanos() as u64;
     for client in 0..plan.clients {
         world.spawn(clients::run(Arc::clone(world), history.clone(), client, until));
     }
     let jobs = workloads::start(world, history, until);
+    let transactions = plan.transactions.then(|| Transactions::start(world, history, until));
     let ballast = ballast::Ballast::default();
     if plan.workload == Some(workloads::Workload::FullNodes) {
         world.spawn(ballast.clone().fill(Arc::clone(world), history.clone(), until));
@@ -167,6 +170,8 @@ fn run_phases(world: &Arc<World>, history: &History) {
             if world.now() < until {
                 world.count("merges under faults");
             }
+        } else if plan.snapshots {
+            world.run_until(until, |_| transactions.as_ref().is_some_and(|it| it.has_snapshot()));
         } else if world.draw(4) > 0 {
             world.run_until(until, |world| {
                 world.leader().is_some_and(|it| it.shards.table().is_moving)
@@ -196,6 +201,9 @@ fn run_phases(world: &Arc<World>, history: &History) {
     run_final_checks(world, history);
     if let Some(Err(violation)) = world.leader().map(|leader| jobs.lock().check(&leader)) {
         world.report_violation(violation);
+    }
+    if let Some(transactions) = transactions {
+        transactions.finish();
     }
 }
 

@@ -25,7 +25,9 @@ use cairn_protocol::cluster::{Reply, Request, multi_batch};
 use cairn_protocol::ids::{ClusterId, NodeId, ShardId};
 use futures_util::future::join_all;
 
-use super::injected_bugs::{Bug, falsify_read_index, without_dedup_ids, without_fences};
+use super::injected_bugs::{
+    Bug, falsify_read_index, with_faulty_steps, without_dedup_ids, without_fences,
+};
 use super::machine::{CAPACITY_BYTES, Machine};
 use super::replica_host::{HASH_KEY, Host};
 use super::resharding_operator::REPLICAS;
@@ -220,6 +222,10 @@ impl Handler for PeerHandler {
                             (PeerRequest::Commands(commands), Some(Bug::FenceIgnored)) => {
                                 PeerRequest::Commands(without_fences(commands))
                             }
+                            (
+                                PeerRequest::Commands(commands),
+                                Some(bug @ (Bug::DecisionIgnored | Bug::PrepareWithoutLocks)),
+                            ) => PeerRequest::Commands(with_faulty_steps(commands, bug)),
                             (ask, _) => ask,
                         };
                         let served = Arc::clone(&router).serve(from, ask, Arc::clone(stats));

@@ -41,6 +41,10 @@ pub struct RunPlan {
     pub tail_bytes: u64,
     /// An additional workload.
     pub workload: Option<Workload>,
+    /// Whether clients run cross-shard transactions.
+    pub transactions: bool,
+    /// Whether cluster snapshots are taken during those transactions. This rules out merges.
+    pub snapshots: bool,
     /// Maximum think time between operations, in microseconds.
     pub think_us: u64,
     /// The disk latency model.
@@ -128,6 +132,8 @@ impl RunPlan {
             keys: 1 + rng.below(3),
             tail_bytes: *rng.pick(&[0, 0, 100, 2000]),
             workload: None,
+            transactions: false,
+            snapshots: false,
             think_us: *rng.pick(&[5_000, 50_000, 200_000]),
             disk: Disk::draw(rng),
             pause_once_in: *rng.pick(&[1 << 40, 200, 20]),
@@ -167,6 +173,12 @@ impl RunPlan {
     pub fn full(self) -> RunPlan {
         // With more nodes than replicas, a merge may rightly be refused for lack of space.
         RunPlan { members: 3, workload: Some(Workload::FullNodes), ..self.merging() }
+    }
+
+    /// Replaces the clients of a sharded plan with ones that run cross-shard transactions.
+    pub fn transacting(self) -> RunPlan {
+        let workload = self.workload.filter(|it| *it == Workload::FullNodes);
+        RunPlan { transactions: true, clients: 0, think_us: 150_000, workload, ..self }
     }
 
     /// Converts the plan to a standalone in-memory node, which has fast paths.

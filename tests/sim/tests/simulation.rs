@@ -172,6 +172,51 @@ fn invariants_hold_in_scripted_scenarios() {
     }
 }
 
+/// Returns a plan whose only faults are cancelled transactions.
+fn transacting(seed: u64) -> RunPlan {
+    let chaos = Duration::from_secs(7);
+    RunPlan { members: 3, shards: 2, chaos, ..RunPlan::fault_free(seed) }.transacting()
+}
+
+#[track_caller]
+fn assert_covered(counts: &BTreeMap<&'static str, u64>, events: &[&str]) {
+    for event in events {
+        assert!(counts.contains_key(*event), "no run had {event}: {counts:?}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn cross_shard_recovery_and_retries_are_covered_and_deterministic() {
+    let [one, other] = [(); 2].map(|()| run(transacting(1)));
+    assert!(one.failure.is_none(), "{}", one.failure.unwrap_or_default());
+    assert_eq!(one.digest, other.digest);
+    let events =
+        ["cross_shard_reads", "lock_waits", "recovered_transactions", "saved replies compared"];
+    assert_covered(&one.counts, &events);
+}
+
+#[test]
+#[ignore = "slow"]
+fn cross_shard_transactions_survive_splits_and_merges() {
+    let counts = run_all(seeds, 2, |seed| RunPlan::draw(seed).merging().transacting());
+    assert_covered(&counts, &["cross_shard_transactions", "merges under faults"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn cross_shard_transactions_are_atomic_on_full_nodes() {
+    let counts = run_all(seeds, 1, |seed| RunPlan::draw(seed).full().transacting());
+    assert_covered(&counts, &["cross_shard_transactions", "transactions refused"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn cross_shard_transactions_are_atomic_in_snapshots() {
+    let plan = |seed| RunPlan { shards: 2, snapshots: true, ..RunPlan::draw(seed) }.transacting();
+    assert_covered(&run_all(seeds, 1, plan), &["cross_shard_transactions", "snapshots audited"]);
+}
+
 /// Interrupts an operation before each of its steps. The seed selects the fault.
 fn interrupt(kind: OperationKind) {
     let plan = |seed: u64| {
@@ -343,8 +388,11 @@ fn scenario_for(bug: Bug) -> Option<Scenario> {
     match bug {
         // These need no scenario.
         Bug::SyncIgnored | Bug::RepetitionUnseen | Bug::FollowerBehind | Bug::FollowerAhead => None,
-        // This bug has a dedicated run plan.
-        Bug::FenceIgnored => None,
+        // These have dedicated run plans.
+        Bug::FenceIgnored
+        | Bug::DecisionIgnored
+        | Bug::PrepareWithoutLocks
+        | Bug::ReadsNotValidated => None,
         Bug::VoteNotSynced => Some(Scenario::DoubleVote),
         Bug::LeaseLookedAtBefore => Some(Scenario::LateRead),
         Bug::LeaseForgotten => Some(Scenario::ForgottenLease),
@@ -362,6 +410,7 @@ fn plan(bug: Bug, seed: u64) -> RunPlan {
         Bug::FenceIgnored => {
             |seed| RunPlan::interrupted(seed, OperationKind::Rollback, Fault::Pause)
         }
+        Bug::DecisionIgnored | Bug::PrepareWithoutLocks | Bug::ReadsNotValidated => transacting,
         _ => RunPlan::draw,
     };
     scenario_for(bug).map_or_else(|| any(seed), |scene| RunPlan::for_scenario(seed, scene))
@@ -431,6 +480,24 @@ fn an_epoch_that_is_used_again_is_caught() {
 #[ignore = "slow"]
 fn an_undetected_pause_is_caught() {
     assert_caught(Bug::PauseUnseen, 20, "while a lease stands");
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_ignored_cross_shard_decision_is_caught() {
+    assert_caught(Bug::DecisionIgnored, 20, "strict serializability");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_cross_shard_prepare_without_locks_is_caught() {
+    assert_caught(Bug::PrepareWithoutLocks, 20, "strict serializability");
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_unvalidated_cross_shard_read_is_caught() {
+    assert_caught(Bug::ReadsNotValidated, 20, "strict serializability");
 }
 
 #[test]

@@ -16,7 +16,7 @@ const KEYS: u64 = 6;
 const KEY_ROTATION_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum think time, so as not to saturate the machine. Test builds are slower than benchmark
 /// builds, and share the machine with other tests.
-const PAUSE_US: u64 = if cfg!(debug_assertions) { 24_000 } else { 6000 };
+pub(super) const PAUSE_US: u64 = if cfg!(debug_assertions) { 24_000 } else { 6000 };
 /// Reply timeouts, assigned to clients in rotation. The first is long enough to outlast a node's
 /// internal retries.
 const REPLY_TIMEOUTS: [Duration; 3] =

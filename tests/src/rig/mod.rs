@@ -19,3 +19,4 @@ pub mod shard_map_check;
 pub mod sharding_checks;
 pub mod switch;
 pub mod tenants;
+mod transaction_clients;

@@ -9,6 +9,7 @@ use cairn_tests::artifacts;
 use cairn_tests::cluster::{await_sharded, call_ok, open};
 use cairn_tests::node::NodeOptions;
 use cairn_tests::process::eventually;
+use cairn_tests::rig::faults::transactions;
 use cairn_tests::rig::scenario::{Scenario, Setup};
 use cairn_tests::rig::switch::Link;
 use cairn_tests::rng::seeds;
@@ -66,6 +67,15 @@ fn every_slot_has_one_owner_while_keys_move_and_nodes_are_killed() {
     let all = scene.up();
     all.iter().for_each(|at| scene.cluster.kill9(*at));
     scene.cluster.up_all(all);
+    let report = scene.check().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    println!("{report:?}");
+}
+
+#[needs(namespaces)]
+#[test]
+fn cross_shard_transactions_survive_faults_resharding_and_a_restore() {
+    let (mut scene, seed) = three_nodes();
+    transactions::run(&mut scene, &[if seed.is_multiple_of(2) { 2 } else { 4 }]);
     let report = scene.check().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
     println!("{report:?}");
 }

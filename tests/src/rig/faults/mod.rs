@@ -10,6 +10,7 @@ mod partitions;
 mod pauses;
 mod shards;
 mod snapshot_transfers;
+pub mod transactions;
 
 use std::time::Duration;
 
@@ -70,6 +71,7 @@ pub fn all() -> impl Iterator<Item = &'static Fault> {
         disks::FAULTS,
         shards::FAULTS,
         interrupted_operations::FAULTS,
+        transactions::FAULTS,
     ];
     families.into_iter().flatten()
 }

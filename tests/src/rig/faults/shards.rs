@@ -166,7 +166,7 @@ fn kill_coordinator(scene: &mut Scenario) {
     kill(scene, &[coordinator]);
 }
 
-fn kill_any(scene: &mut Scenario) {
+pub(super) fn kill_any(scene: &mut Scenario) {
     let any = *scene.rng.pick(&scene.up());
     kill(scene, &[any]);
 }
@@ -274,14 +274,14 @@ fn strings(list: &Value) -> impl Iterator<Item = &str> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str)
 }
 
-fn pause_any(scene: &mut Scenario) {
+pub(super) fn pause_any(scene: &mut Scenario) {
     let any = *scene.rng.pick(&scene.up());
     scene.freeze(any);
     scene.pause_for(300..1500);
     scene.signal(any, "CONT");
 }
 
-fn cut_off_any(scene: &mut Scenario) {
+pub(super) fn cut_off_any(scene: &mut Scenario) {
     let any = *scene.rng.pick(&scene.up());
     scene.switch.isolate(any);
     scene.pause_for(300..1500);

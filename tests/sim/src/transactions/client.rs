@@ -1,0 +1,167 @@
+//! Sends the workload's requests through random nodes, and retries those with dedup ids.
+
+use std::io::Cursor;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_node::routing::multi_shard::Fanout;
+use cairn_node::routing::transaction::TransactionOutcome;
+use cairn_protocol::command::resolve;
+use cairn_protocol::once::{DedupId, SenderKind};
+use cairn_protocol::op::encode_op;
+use cairn_protocol::resp::Argv;
+use cairn_tests::resp::Conn;
+use cairn_tests::transactions::{Outcome, Request};
+
+use super::local_future::LocalFuture;
+use super::{RETRY_INTERVAL, Transactions};
+use crate::clients::{Answer, REPLY_TIMEOUT, call};
+use crate::injected_bugs::Bug;
+use crate::member::Member;
+use crate::trace::Event;
+use crate::workloads::next_member;
+use crate::world::run_on_member;
+
+/// One in this many transactions is cancelled midway, which leaves its parts to recovery.
+const CANCEL_ONCE_IN: u64 = 25;
+const RETRIES: usize = 3;
+
+impl Transactions {
+    pub(super) async fn run_client(self: Arc<Self>, until: u64, has_dedup_ids: bool) {
+        let world = &self.world;
+        let (kind, sender, mut latency_ns) = (SenderKind::Client, self.history.next_value(), 0);
+        let mut id = DedupId { kind, sender, always_records_reply: true, ..DedupId::default() };
+        while let Some(member) = next_member(world, until).await {
+            if !member.shards.is_sharded() {
+                continue;
+            }
+            let request = world.draw_with(|rng| self.checker.lock().draw(rng));
+            id.time_us = (member.group.wall_ms() * 1000).max(id.time_us + 1);
+            let once = (has_dedup_ids && !request.is_single_key()).then_some(id);
+            let timeout = match world.draw(CANCEL_ONCE_IN) {
+                0 => Duration::from_nanos(world.draw(latency_ns + 1)),
+                _ => REPLY_TIMEOUT,
+            };
+            let invoked = world.now();
+            let mut outcome = self.send(&member, &request, once, timeout).await;
+            if matches!(request, Request::Transfer(_)) {
+                latency_ns = world.now() - invoked;
+            }
+            if once.is_some() && outcome == Outcome::Unknown {
+                outcome = self.retry(&member, &request, id).await;
+            }
+            self.record(&request, &outcome, invoked);
+            if once.is_some() && matches!(outcome, Outcome::Replies(_)) && world.draw(8) == 0 {
+                match self.retry(&member, &request, id).await {
+                    Outcome::Unknown | Outcome::ReplyLost => {}
+                    again if again == outcome => world.count("saved replies compared"),
+                    again => {
+                        self.report(format!("{request:?}: {outcome:?}, but on retry {again:?}"))
+                    }
+                }
+            }
+        }
+    }
+
+    pub(super) async fn read_until_answered(&self, request: &Request) {
+        loop {
+            if let Some(member) = self.world.leader() {
+                if !member.shards.is_sharded() {
+                    // No client has sent anything.
+                    return;
+                }
+                let invoked = self.world.now();
+                let outcome = self.send(&member, request, None, REPLY_TIMEOUT).await;
+                self.record(request, &outcome, invoked);
+                if matches!(outcome, Outcome::Replies(_)) {
+                    return;
+                }
+            }
+            self.world.sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    fn record(&self, request: &Request, outcome: &Outcome, invoked: u64) {
+        self.world.count(match outcome {
+            Outcome::Replies(_) | Outcome::Unexpected(_) => "transactions answered",
+            Outcome::ReplyLost => "transactions with a lost reply",
+            Outcome::Refused => "transactions refused",
+            Outcome::Unknown => "transactions with an unknown outcome",
+        });
+        let recorded = self.checker.lock().record(request, outcome, (invoked, self.world.now()));
+        recorded.unwrap_or_else(|anomaly| self.report(anomaly));
+    }
+
+    /// Resends a request through nodes other than `first`.
+    async fn retry(&self, first: &Member, request: &Request, id: DedupId) -> Outcome {
+        for _ in 0..RETRIES {
+            let mut others = self.world.members();
+            others.retain(|it| it.machine.id != first.machine.id && it.shards.is_sharded());
+            if let Some(member) = self.world.pick(others) {
+                let outcome = self.send(&member, request, Some(id), REPLY_TIMEOUT).await;
+                // A refusal says nothing about the earlier attempts.
+                if !matches!(outcome, Outcome::Refused | Outcome::Unknown) {
+                    return outcome;
+                }
+            }
+            self.world.sleep(RETRY_INTERVAL).await;
+        }
+        Outcome::Unknown
+    }
+
+    async fn send(
+        &self,
+        member: &Arc<Member>,
+        request: &Request,
+        once: Option<DedupId>,
+        timeout: Duration,
+    ) -> Outcome {
+        let (world, node) = (&self.world, member.machine.id);
+        let (session, commands) = (self.history.next_value(), request.commands());
+        self.metrics.lock().insert((node, member.start), Arc::clone(&member.host.metrics));
+        world.record(Event::Asked(session, format!("{commands:?} of {node}, {once:?}")));
+        let reply = if request.is_single_key() {
+            match call(world, member, session, &commands[0]).await {
+                Answer::Reply(reply, _) => Some(reply.into_bytes()),
+                Answer::Unknown => None,
+            }
+        } else {
+            let reply = self.transact(Arc::clone(member), session, once, commands);
+            run_on_member(world, member, timeout, reply).await.flatten()
+        };
+        let reply =
+            reply.map(|bytes| Conn::over(Cursor::new(bytes)).receive().expect("valid RESP"));
+        world.record(Event::Answered(session, format!("{reply:?}")));
+        reply.map_or(Outcome::Unknown, |reply| request.outcome(reply))
+    }
+
+    fn transact(
+        &self,
+        member: Arc<Member>,
+        session: u64,
+        once: Option<DedupId>,
+        commands: Vec<String>,
+    ) -> LocalFuture {
+        let plan = self.world.plan();
+        let (db, allows_stale) = (plan.db, plan.bug == Some(Bug::ReadsNotValidated));
+        LocalFuture::new(Box::pin(async move {
+            let of_node = Fanout::of_node(&member.shards, &member.stats);
+            let fanout = Fanout { session, db, once, allows_stale, ..of_node };
+            let outcome = fanout.transact(&encode(db, &commands), &[]).await.ok()?;
+            Some(match outcome {
+                TransactionOutcome::Done(reply) if commands.len() == 1 => reply,
+                outcome => outcome.into_exec_reply(),
+            })
+        }))
+    }
+}
+
+fn encode(db: u64, commands: &[String]) -> Vec<u8> {
+    let mut ops = Vec::new();
+    for command in commands {
+        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        let argv = Argv::from(&words[..]);
+        encode_op(&mut ops, resolve(argv).expect("a command").id, db, argv);
+    }
+    ops
+}
