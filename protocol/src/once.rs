@@ -23,6 +23,9 @@ pub const DEDUP_ID_BYTES: usize = 19;
 pub const PREFIX_WORDS: usize = 3;
 /// Maximum difference between a client's timestamp and cluster time.
 pub const WINDOW_US: u64 = 60_000_000;
+/// The parts of a cross-shard transaction are numbered from this. Lower numbers belong to multi-key
+/// commands that are not atomic.
+pub const FIRST_ATOMIC_PART: u16 = 1 << 15;
 const TIME_US_MAX: u64 = (1 << 56) - 1;
 
 /// The kind of sender. Each kind has its own quota of dedup records, so clients cannot starve

@@ -108,7 +108,9 @@ impl Recovery<'_> {
                 fanout.commit_abandoned(&self.route, &step, &ops, has_scripts).await;
             }
         }
-        fanout.stats.count(Counter::recovered_transactions, 1);
+        self.replica.wait_for_engine().await;
+        let is_finished = self.replica.read().units().locks().part(id).is_none();
+        fanout.stats.count(Counter::recovered_transactions, is_finished.into());
         id
     }
 

@@ -87,18 +87,18 @@ counters! {
     repeated_batches,
     /// Batches whose outcome stayed unknown; their clients were disconnected.
     lost_batches,
-/// Transactions and multi-key writes across slots that this node coordinated.
-cross_shard_transactions,
-/// Reads across slots that this node answered without locks.
-cross_shard_reads,
-/// Attempts at those that were repeated because of a conflict, a migration or a failover.
-cross_shard_retries,
-/// Prepared parts that their shard's leader finished, because the coordinating node did not.
-recovered_transactions,
-/// Batches that waited for a key that a cross-shard transaction had locked.
-lock_waits,
-/// Total time that batches waited for locked keys.
-lock_wait_usec,
+    /// Transactions and multi-key writes across slots that this node coordinated.
+    cross_shard_transactions,
+    /// Reads across slots that this node answered without locks.
+    cross_shard_reads,
+    /// Attempts at those that were repeated because of a conflict, a migration or a failover.
+    cross_shard_retries,
+    /// Prepared parts that their shard's leader finished, because the coordinating node did not.
+    recovered_transactions,
+    /// Batches that waited for a key that a cross-shard transaction had locked.
+    lock_waits,
+    /// Total time that batches waited for locked keys.
+    lock_wait_usec,
     /// Times that writers stalled for a checkpoint or compaction.
     room_waits,
     /// Total time that writers stalled for a checkpoint or compaction.

@@ -146,9 +146,14 @@ impl Locator<'_> {
             self.skip_node(leader, None);
             return Err(AttemptError::NoLeader);
         }
-        let len_bytes = submission.batch().held_bytes();
+        let (len_bytes, is_step) = {
+            let batch = submission.batch();
+            (batch.held_bytes(), batch.transaction_step().is_some())
+        };
         let permit = tokio::select! {
             biased;
+            // The batches that hold all permits may be waiting for its locks.
+            () = std::future::ready(()), if is_step => None,
             permit = self.limit().take(len_bytes) => permit,
             () = forwarder.sleep(forwarder.request_timeout()) => {
                 return Err(AttemptError::Overloaded);

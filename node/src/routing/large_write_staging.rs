@@ -177,6 +177,15 @@ pub async fn stage_transaction(
     Ok(Some((shorter, all)))
 }
 
+pub(super) fn check_key_lengths(spec: &'static Spec, argv: Argv<'_>) -> Result<(), WireError> {
+    match keys_of(spec, argv).map(|at| argv[at].len()).find(|len| *len > KEY_MAX) {
+        Some(len) => Err(WireError::Custom(format!(
+            "ERR a key of {len} bytes is longer than the {KEY_MAX} allowed"
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// Rejects overlong keys, and writes that would not fit an empty shard, before anything is evicted
 /// for them.
 fn check_fits(
@@ -184,13 +193,7 @@ fn check_fits(
     len_bytes: usize,
     commands: &[(&'static Spec, Argv<'_>)],
 ) -> Result<(), WireError> {
-    for (spec, argv) in commands {
-        let mut lengths = keys_of(spec, *argv).map(|at| argv[at].len());
-        if let Some(len) = lengths.find(|len| *len > KEY_MAX) {
-            let text = format!("ERR a key of {len} bytes is longer than the {KEY_MAX} allowed");
-            return Err(WireError::Custom(text));
-        }
-    }
+    commands.iter().try_for_each(|(spec, argv)| check_key_lengths(spec, *argv))?;
     // Without a local replica, the leader checks the size.
     let Some(replica) = replica else { return Ok(()) };
     let engine = replica.read_data();

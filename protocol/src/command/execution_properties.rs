@@ -228,6 +228,8 @@ pub enum DataFlow {
     Element,
     /// All keys are set if none exists.
     Absence,
+    /// No key changes if the command fails for any of them.
+    Validity,
 }
 
 /// How the replies of several shards are merged.

@@ -1180,18 +1180,18 @@ command_ids! {
     InternalUpgrade5 = 65309,
     /// Imports one piece of a large value, or of its changes, from another shard.
     InternalPatch = 65310,
-/// Makes its transaction a [step](crate::transaction) of a cross-shard transaction.
-InternalStep = 65311,
-/// Stands for the prepared part in a commit step. The argument is the part's effort in elements.
-InternalStoredPart = 65312,
-/// Returns the ids of the shard's prepared transactions. Never logged.
-InternalPrepared = 65313,
-/// Returns a token that differs after any of the given keys has changed. Never logged.
-InternalVersion = 65314,
-/// Serializes the given keys for a command that spans shards.
-InternalExport = 65315,
-/// Stores the result of a command that spans shards. Arguments: `key expiry payload command`.
-InternalImport = 65316,
+    /// Makes its transaction a [step](crate::transaction) of a cross-shard transaction.
+    InternalStep = 65311,
+    /// Stands for the prepared part in a commit step. The argument is the part's effort in elements.
+    InternalStoredPart = 65312,
+    /// Returns the ids of the shard's prepared transactions. Never logged.
+    InternalPrepared = 65313,
+    /// Returns a token that differs after any of the given keys has changed. Never logged.
+    InternalVersion = 65314,
+    /// Serializes the given keys for a command that spans shards.
+    InternalExport = 65315,
+    /// Stores the result of a command that spans shards. Arguments: `key expiry payload command`.
+    InternalImport = 65316,
 }
 
 impl CommandId {

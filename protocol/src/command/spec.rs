@@ -689,7 +689,7 @@ pub struct Spec {
     newer_forms: [Option<NewerForm>; 2],
     /// Whether this is an internal operation that a node sends on behalf of a client.
     is_for_client: bool,
-    /// How a command for [one shard](Shards::One) runs across several, if it can.
+    /// How a command whose keys depend on each other runs across shards, if it can.
     pub data_flow: Option<DataFlow>,
     /// Whether tenants may run the command; `None` derives this from the flags.
     for_tenants: Option<bool>,

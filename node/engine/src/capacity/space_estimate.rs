@@ -514,6 +514,8 @@ pub fn required_reserve(command: CommandId) -> SpaceReserve {
         // A rollback may use the whole reserve: it frees everything written since the snapshot, and
         // it should not fail here after other shards have rolled back.
         _ if command == CommandId::SnapshotRollback => SpaceReserve::None,
+        // A step must fit wherever the deletes in its part do.
+        _ if command == CommandId::InternalStep => SpaceReserve::Snapshots,
         Deleted | DeletedIf | Evicted | Index => SpaceReserve::Snapshots,
         Stage => SpaceReserve::Deletes,
         _ if spec.answered_by == AnsweredBy::Read => SpaceReserve::None,

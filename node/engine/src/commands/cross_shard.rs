@@ -5,7 +5,7 @@ use cairn_protocol::command::{CommandId, lookup_full};
 use cairn_protocol::number::IntText;
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::Record;
+use cairn_store::{Record, Type};
 
 use super::keys::restore;
 use crate::base::failure::{Failure, Outcome};
@@ -107,7 +107,21 @@ pub(super) fn import(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 /// _VERSION key [key ...]
 pub(super) fn version(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let versions = cx.versions.ok_or(Failure::reply("ERR a pinned root has no key versions"))?;
-    w.bulk(&versions.of(argv.iter().skip(1).map(|key| cx.view.key(key).hash)).to_le_bytes());
+    let mut version = versions.base();
+    for name in argv.iter().skip(1) {
+        // Keys and fields expire without a write.
+        let key = cx.view.key(name);
+        let expired = match cx.view.get(cx.db, &key)? {
+            Some(record) if cx.exists(&record)? => cx
+                .view
+                .tree(&record)
+                .filter(|_| record.ty() == Type::Hash)
+                .map_or(0, |it| it.expired()),
+            _ => 1 << 16,
+        };
+        version = version.wrapping_add(versions.of(key.hash)).wrapping_add(expired << 32);
+    }
+    w.bulk(&version.to_le_bytes());
     Ok(())
 }
 

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_protocol::once::{DedupId, SenderKind, WINDOW_US};
+use cairn_protocol::once::{DedupId, FIRST_ATOMIC_PART, SenderKind, WINDOW_US};
 use cairn_protocol::resp::Proto;
 use cairn_store::{Db, Demand, Key, Result, SpaceReserve, Store};
 
@@ -272,9 +272,13 @@ impl DedupRecords {
     }
 
     /// Returns an operation's saved outcome. A whole command and its per-shard parts count as
-    /// duplicates of each other.
+    /// duplicates of each other, and so do its atomic and non-atomic parts.
     fn find(&self, (step, part): (u8, u16)) -> Option<SavedOutcome<'_>> {
-        if self.last.is_none_or(|last| last < (step, part) && last != (step, 0)) {
+        let is_atomic = |part| {
+            part >= FIRST_ATOMIC_PART && matches!(self.sender, Some((SenderKind::Client, _)))
+        };
+        if self.last.is_none_or(|last| last < (step, part) && last != (step, 0)) && !is_atomic(part)
+        {
             return None;
         }
         let mut of_step = operations(&self.bytes).filter(|(number, _)| number.0 == step);
@@ -286,7 +290,8 @@ impl DedupRecords {
                 Some(SavedOutcome::Reply(proto, b":0\r\n"))
             }
             (0, SavedOutcome::Reply(_, [b':' | b'+' | b'-', ..])) => Some(saved),
-            _ => (known == 0 || part == 0).then_some(SavedOutcome::NoReply),
+            _ => (known == 0 || part == 0 || is_atomic(known) != is_atomic(part))
+                .then_some(SavedOutcome::NoReply),
         })
     }
 

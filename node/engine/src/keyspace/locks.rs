@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use cairn_protocol::command::Spec;
 use cairn_protocol::command::keys::keys_of;
+use cairn_protocol::command::{Spec, databases};
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot::hash_tag;
@@ -37,7 +37,9 @@ impl LockName {
             return;
         }
         if !sharded.contains(db.0) {
-            return visit(LockName::of_key(sharded, db, b""));
+            let all =
+                databases::numeric_args(spec.id, argv).map(|(_, other)| Db(other)).chain([db]);
+            return all.for_each(|db| visit(LockName::of_key(sharded, db, b"")));
         }
         keys_of(spec.id.spec(), argv)
             .for_each(|at| visit(LockName::of_key(sharded, db, &argv[at])));

@@ -323,6 +323,7 @@ impl WriteContext<'_> {
     #[cold]
     fn record_expired_fields(&mut self, db: Db, key: &Key<'_>, count: u64) {
         let count = u32::try_from(count).unwrap_or(u32::MAX);
+        self.versions.touch(key.hash);
         self.effects.expired_fields = self.effects.expired_fields.saturating_add(count);
         if self.watches.has_observers() {
             self.watches.touch(db, key.hash);

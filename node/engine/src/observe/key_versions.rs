@@ -42,8 +42,11 @@ impl KeyVersions {
         self.base = self.base.wrapping_add(count);
     }
 
-    /// Returns the combined version of some keys.
-    pub(crate) fn of(&self, hashes: impl Iterator<Item = u64>) -> u64 {
-        hashes.map(|hash| self.counters[self.index(hash)].into()).fold(self.base, u64::wrapping_add)
+    pub(crate) fn base(&self) -> u64 {
+        self.base
+    }
+
+    pub(crate) fn of(&self, hash: u64) -> u64 {
+        self.counters[self.index(hash)].into()
     }
 }

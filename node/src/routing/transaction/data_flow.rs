@@ -12,7 +12,7 @@ use cairn_protocol::resp::Argv;
 use cairn_protocol::resp::frame::{bulk, elements, replies};
 
 use super::error_reply;
-use crate::routing::multi_shard::Fanout;
+use crate::routing::multi_shard::{Fanout, args_per_key};
 
 const ZERO: &[u8] = b":0\r\n";
 const ONE: &[u8] = b":1\r\n";
@@ -53,7 +53,9 @@ pub(super) fn reads(op: &OpRef<'_>, flow: DataFlow) -> Vec<u8> {
     use CommandId::{Exists, InternalExport, LIndex, LLen, SCard, SIsMember};
     let (mut out, argv, db) = (Vec::new(), op.argv(), op.db);
     match flow {
-        DataFlow::Compute | DataFlow::Store => push(&mut out, InternalExport, db, inputs(op)),
+        DataFlow::Compute | DataFlow::Store | DataFlow::Validity => {
+            push(&mut out, InternalExport, db, inputs(op))
+        }
         DataFlow::Absence => push(&mut out, Exists, db, inputs(op)),
         DataFlow::Value => {
             push(&mut out, InternalExport, db, [&argv[1]]);
@@ -166,12 +168,26 @@ impl Fanout<'_> {
             DataFlow::Compute | DataFlow::Store => {
                 self.compute(op, flow, next(), &mut writes).await
             }
+            DataFlow::Validity => self.validate(op, next(), &mut writes).await,
             DataFlow::Absence => set_if_absent(op, next(), &mut writes),
             DataFlow::Value => move_value(op, [next(), next()], &mut writes),
             DataFlow::Member => move_member(op, [next(), next(), next()], &mut writes),
             DataFlow::Element => move_element(op, [next(), next()], &mut writes),
         };
         (writes, reply)
+    }
+
+    /// Tries a command on copies of its values, and keeps it if that succeeds. Values that cannot be
+    /// copied are checked only by their own shards.
+    async fn validate(&self, op: &OpRef<'_>, values: &[u8], writes: &mut Vec<u8>) -> Reply {
+        if !(op.argv().len() - 1).is_multiple_of(args_per_key(op.command.spec())) {
+            return Err(error_reply(&WireError::WrongArity(op.command.spec().name)));
+        }
+        if let Ok(reply) = self.compute(op, DataFlow::Validity, values, writes).await {
+            checked(&reply)?;
+        }
+        encode_op(writes, op.command, op.db, op.argv());
+        Ok(b"+OK\r\n".into())
     }
 
     async fn compute(

@@ -5,9 +5,8 @@
 //! any node rebuilds the reply, even if the keys have migrated.
 
 use cairn_engine::SavedOutcome;
-use cairn_protocol::WireError;
 use cairn_protocol::error::{Retry, retry_of};
-use cairn_protocol::once::DedupId;
+use cairn_protocol::once::{DedupId, FIRST_ATOMIC_PART};
 use cairn_protocol::resp::frame::{bulk, elements};
 use cairn_protocol::slot_map::Unit;
 use cairn_protocol::transaction::TransactionId;
@@ -23,12 +22,9 @@ use crate::routing::router::UnknownOutcome;
 use crate::routing::target_shards::first_unit;
 use crate::shard::batch::error_code;
 
-/// Lower part numbers belong to multi-key commands that are not atomic.
-const FIRST_PART: u16 = 1 << 15;
-
 /// Returns the id under which a part's replies are saved.
 pub(super) fn part_id(once: DedupId, at: usize) -> DedupId {
-    DedupId { part: FIRST_PART + at as u16, ..once }
+    DedupId { part: FIRST_ATOMIC_PART + at as u16, ..once }
 }
 
 /// How a committed attempt was divided: its id (16), the number of parts (2), each part's unit (3),
@@ -104,9 +100,8 @@ impl Fanout<'_> {
             (vec![decided.part], TransactionOutcome::Reply(error_reply(&REPLY_LOST)));
         for (at, unit) in manifest.units.iter().enumerate().skip(1) {
             // Record nothing for a part that has yet to commit.
-            match step_replies(
-                &self.recall(*unit, part_id(once, at), SavedOutcome::WrongShard).await?,
-            ) {
+            let saved = self.recall(*unit, part_id(once, at), SavedOutcome::WrongShard).await;
+            match step_replies(&saved.unwrap_or_default()) {
                 Some(saved) => replies.push(saved.part),
                 None => return Ok(lost),
             }
@@ -133,12 +128,15 @@ impl Fanout<'_> {
                     batch.push_recall(once, instead, unit)
                 })
                 .await?;
-            if !asked.is_wrong_shard {
+            if !asked.is_wrong_shard && !is_retryable(&asked.reply) {
                 return Ok(asked.reply);
             }
-            table.record_misroute(unit, shard);
+            if asked.is_wrong_shard {
+                table.record_misroute(unit, shard);
+            }
             executor.sleep(backoff.next_delay()).await;
         }
-        Ok(error_reply(&WireError::TryAgain))
+        // An error would claim that the transaction was not executed.
+        Err(UnknownOutcome)
     }
 }

@@ -3,20 +3,39 @@
 
 use cairn_protocol::transaction::TransactionId;
 use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::shard::replica::Replica;
 
 /// A sender is not reused after the clock was set back by more than this.
 const AHEAD_US: u64 = 1_000_000;
 
-/// The last id of each idle sender.
-#[derive(Debug, Default)]
-pub struct TransactionIds(Mutex<Vec<TransactionId>>);
+/// Attempts that a node lets wait for locks at once. Each occupies one of a peer's 1,024 calls, which
+/// replication needs too.
+const WAITING_MAX: usize = 256;
+
+#[derive(Debug)]
+pub struct TransactionIds {
+    /// The last id of each idle sender.
+    idle: Mutex<Vec<TransactionId>>,
+    waiting: Semaphore,
+}
+
+impl Default for TransactionIds {
+    fn default() -> TransactionIds {
+        TransactionIds { idle: Mutex::default(), waiting: Semaphore::new(WAITING_MAX) }
+    }
+}
 
 impl TransactionIds {
+    /// Admits an attempt that may wait for locks. It must not hold any yet.
+    pub(super) async fn admit_waiting(&self) -> Option<SemaphorePermit<'_>> {
+        self.waiting.acquire().await.ok()
+    }
+
     pub(super) fn issue(&self, clock: &Replica) -> TransactionId {
         let now_us = clock.wall_ms() * 1000;
-        match self.0.lock().pop().filter(|last| last.time_us < now_us + AHEAD_US) {
+        match self.idle.lock().pop().filter(|last| last.time_us < now_us + AHEAD_US) {
             Some(last) => TransactionId { time_us: now_us.max(last.time_us + 1), ..last },
             None => TransactionId { sender: clock.executor().seed(), time_us: now_us },
         }
@@ -24,6 +43,6 @@ impl TransactionIds {
 
     /// Frees the sender of a transaction that has aborted, or has committed on all shards.
     pub(super) fn release(&self, id: TransactionId) {
-        self.0.lock().push(id);
+        self.idle.lock().push(id);
     }
 }

@@ -139,8 +139,8 @@ impl<'a> Plan<'a> {
         let spec = op.command.spec();
         let unit = match (target_shards::of_operation(self.sharded(), op), spec.data_flow) {
             (Ok(Target::Unit(unit)), _) => unit,
-            (Ok(Target::Keys(merge)), _) => return self.place_keys(op, Placement::Split(merge)),
-            (Err(_), Some(flow)) => return self.place_keys(op, Placement::Across(flow)),
+            (Ok(Target::Keys(merge)), None) => return self.place_keys(op, Placement::Split(merge)),
+            (_, Some(flow)) => return self.place_keys(op, Placement::Across(flow)),
             _ => self.table.unit_of(op.db, b""),
         };
         let at = self.part_of(unit);

@@ -10,8 +10,10 @@ use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::slot::hash_tag;
 use cairn_protocol::slot_map::ShardedDatabases;
 use cairn_protocol::{WireError, database};
+use cairn_store::layout::pool::blob::KEY_MAX;
 
 use super::data_flow::inputs;
+use crate::routing::large_write_staging::check_key_lengths;
 use crate::routing::target_shards::{self, Target, for_each_key, spans_shards_error};
 
 /// The keys that commands may write, and the hash tags of those that scripts may write.
@@ -57,10 +59,14 @@ pub fn check_commands(sharded: ShardedDatabases, ops: &[u8]) -> Result<(), WireE
                 "CROSSSLOT a transaction in a tenant's database cannot use other databases: split it",
             ));
         }
+        // Otherwise only that key's part would fail.
+        if spec.is_write() && ops.len() > KEY_MAX {
+            check_key_lengths(spec, op.argv())?;
+        }
         match target_shards::of_operation(sharded, &op) {
+            Ok(Target::Keys(_)) | Err(WireError::CrossSlot) if spec.data_flow.is_some() => {}
             Ok(Target::Node | Target::Unit(_) | Target::Keys(_)) => continue,
             Ok(_) => return Err(spans_shards_error(spec)),
-            Err(WireError::CrossSlot) if spec.data_flow.is_some() => {}
             Err(error) => return Err(error),
         }
         // Its inputs are read before any command runs.

@@ -2,10 +2,11 @@
 //! that finishes a transaction without it.
 
 use cairn_engine::{AbortCause, PART_BYTES_MAX, stored_part};
+use cairn_protocol::command::AnsweredBy;
 use cairn_protocol::error::code_of;
 use cairn_protocol::once::DedupId;
-use cairn_protocol::op::operations;
-use cairn_protocol::resp::frame::{elements, reply_end};
+use cairn_protocol::op::{OpRef, op_chunks, operations};
+use cairn_protocol::resp::frame::{elements, replies, reply_end};
 use cairn_protocol::transaction::{Decision, Step, StepKind, TransactionId};
 use cairn_protocol::{Cause, WireError};
 use futures_util::future::join_all;
@@ -210,6 +211,61 @@ impl Fanout<'_> {
         ops: &[u8],
         has_scripts: bool,
     ) -> Result<Vec<u8>, Failure> {
+        match self.send_commit(route, prepared, ops, has_scripts).await {
+            Err(Failure::Rejected(error)) if is_permanent(&error, has_scripts) => {
+                Box::pin(self.salvage(route, prepared, ops, &error)).await
+            }
+            sent => sent,
+        }
+    }
+
+    /// Commits a part without its scripts, which get `error` as their reply. If they were not what
+    /// failed, the part is dropped.
+    async fn salvage(
+        &self,
+        route: &ShardRoute,
+        prepared: &Step,
+        ops: &[u8],
+        error: &[u8],
+    ) -> Result<Vec<u8>, Failure> {
+        let is_script = |op: &[u8]| {
+            OpRef::decode(op).is_ok_and(|op| op.command.spec().answered_by == AnsweredBy::Script)
+        };
+        let others: Vec<u8> =
+            op_chunks(ops, 1).filter(|op| !is_script(op)).flatten().copied().collect();
+        if others.len() < ops.len() {
+            // The failed attempt may have used up the client's id.
+            let fanout = Fanout { once: None, ..*self };
+            match fanout.send_commit(route, prepared, &others, true).await {
+                Err(Failure::Rejected(error)) if is_permanent(&error, true) => {}
+                Err(failure) => return Err(failure),
+                Ok(of_others) => {
+                    let mut of_others = replies(&of_others);
+                    let each = op_chunks(ops, 1).filter_map(|op| {
+                        if is_script(op) { Some(error) } else { of_others.next() }
+                    });
+                    return Ok(each.flatten().copied().collect());
+                }
+            }
+        }
+        let text = format!(
+            "ERR the transaction was committed on its other shards, but failed on shard {}: {}",
+            route.shard(),
+            String::from_utf8_lossy(&error[1..]).trim_end()
+        );
+        tracing::error!("{text}");
+        self.abort_part(route, prepared.id).await;
+        Err(WireError::Custom(text).into())
+    }
+
+    /// Sends a commit step until it has an effect or fails for good.
+    async fn send_commit(
+        &self,
+        route: &ShardRoute,
+        prepared: &Step,
+        ops: &[u8],
+        has_scripts: bool,
+    ) -> Result<Vec<u8>, Failure> {
         let step = Step { kind: StepKind::Commit, waits: false, ..*prepared };
         // An empty part may have been replaced since the caller read it.
         let body = match has_scripts || (1..=REPEATED_BYTES_MAX).contains(&ops.len()) {
@@ -228,14 +284,7 @@ impl Fanout<'_> {
                     once = None
                 }
                 Err(Failure::Rejected(error)) if is_permanent(&error, has_scripts) => {
-                    let text = format!(
-                        "ERR the transaction was committed on its other shards, but failed on shard {}: {}",
-                        route.shard(),
-                        String::from_utf8_lossy(&error[1..]).trim_end()
-                    );
-                    tracing::error!("{text}");
-                    Box::pin(self.abort_part(route, step.id)).await;
-                    return Err(WireError::Custom(text).into());
+                    return Err(Failure::Rejected(error));
                 }
                 Err(_) if executor.now() - start > RETRY_TIMEOUT => return Err(Failure::Unknown),
                 Err(_) => executor.sleep(backoff.next_delay()).await,

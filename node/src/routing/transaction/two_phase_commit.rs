@@ -56,7 +56,9 @@ impl Fanout<'_> {
         let rank = |at: &usize| (plan.parts[*at].has_scripts, plan.parts[*at].route.shard());
         let decider =
             (0..plan.parts.len()).max_by_key(rank).filter(|_| self.once.is_none()).unwrap_or(0);
-        let id = self.shards.transaction_ids().issue(self.any_replica());
+        let (ids, waits) = (self.shards.transaction_ids(), !is_optimistic || plan.passes_data());
+        let _permit = if waits { ids.admit_waiting().await } else { None };
+        let id = ids.issue(self.any_replica());
         let own_id = DedupId {
             kind: SenderKind::Client,
             sender: id.sender,
@@ -66,7 +68,7 @@ impl Fanout<'_> {
             ..DedupId::default()
         };
         let template = Step {
-            waits: !is_optimistic || plan.passes_data(),
+            waits,
             decider: plan.parts[decider].route.shard(),
             timeout_ms: timeout.as_millis() as u32,
             reply_id: self.once.unwrap_or(own_id),

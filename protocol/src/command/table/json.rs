@@ -3,8 +3,8 @@
 use crate::command::help;
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{
-    Arg, ArgType, Categories, Effort, Flags, Group, KeyFlags, KeySpec, Merge, Reply, Shards, Space,
-    Spec, Timing,
+    Arg, ArgType, Categories, DataFlow, Effort, Flags, Group, KeyFlags, KeySpec, Merge, Reply,
+    Shards, Space, Spec, Timing,
 };
 
 const KEY: Arg = Arg::key("key", 0);
@@ -88,6 +88,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Returns the values matching a path in several documents.")
         .args(&[KEY.multiple(), PATH]),
     split(grow(Id::JsonMSet, "json.mset", -4, "2.6.0"), Merge::Ok)
+        .across_shards(DataFlow::Validity)
         .keys(&[KeySpec::range(1, -1, 3, UPDATED)])
         .reply(Reply::Simple)
         .summary("Sets several documents, or values in them.")

@@ -155,9 +155,9 @@ fn run_maintenance(cx: &mut WriteContext<'_>, is_home: bool) -> Outcome {
         }
         return cx.reschedule_after_maintenance(db);
     }
-    if !cx.owns_unit {
-        // Do not expire a migrating database: it only looks idle because its accesses are recorded
-        // on the other shard.
+    if !cx.owns_unit || cx.units.is_key_locked(db, b"") {
+        // The database only looks idle: its accesses are recorded on the other shard of a
+        // migration, or a prepared transaction is about to use it.
         info.used_ms = cx.now_ms;
         return cx.put_db_meta(db, &info);
     }

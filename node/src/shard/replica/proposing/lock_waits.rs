@@ -165,8 +165,8 @@ impl Proposer {
         };
         // Its node may have died while it waited, and it would then hold the locks until it times out.
         let is_overdue = |step: &Step| {
-            batch.parked_at.is_some()
-                && replica.wall_ms() > step.id.time_us / 1000 + u64::from(step.timeout_ms)
+            let longest = Duration::from_millis(step.timeout_ms.into()) * 3 / 4;
+            batch.parked_at.is_some_and(|since| replica.executor.now() - since > longest)
         };
         if step.is_some_and(|step| acquires(step) && is_overdue(step)) {
             return Some(LockConflict::Fails(LOCKED.to_owned()));
