@@ -85,6 +85,12 @@ class Nodes:
             [[_, _, [_, direct_port, *_], *_]] = client.execute_command("CLUSTER", "SLOTS")
         return int(direct_port) - 1000
 
+    def other_leaders(self) -> set[int]:
+        """Return the ports of the nodes that lead slots, except the node at `url`."""
+        with redis.Redis(port=self.direct_port) as client:
+            ranges = client.execute_command("CLUSTER", "SLOTS")
+        return {int(leader[1]) - 1000 for _, _, leader, *_ in ranges} - {self._ports[0]}
+
     def url_of_all(self, first: int) -> str:
         ports = sorted(self._ports, key=lambda port: port != first)
         return "redis://" + ",".join(f"127.0.0.1:{port}" for port in ports)

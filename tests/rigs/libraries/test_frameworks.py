@@ -22,11 +22,9 @@ from conftest import Nodes
 
 async def test_openai_agents(nodes: Nodes) -> None:
     items = [{"role": "user", "content": "Tea?"}, {"role": "assistant", "content": "Green."}]
-    # Its transactions use keys without a common hash tag.
-    url = nodes.url + "/1"
-    await RedisSession.from_url("chat", url=url, ttl=3600).add_items(items)
+    await RedisSession.from_url("chat", url=nodes.url, ttl=3600).add_items(items)
     nodes.crash()
-    session = RedisSession.from_url("chat", url=url)
+    session = RedisSession.from_url("chat", url=nodes.url)
     assert await session.get_items() == items
     assert await session.pop_item() == items[1]
     await session.clear_session()

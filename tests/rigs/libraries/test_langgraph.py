@@ -30,7 +30,7 @@ def _agent(saver: Any) -> Any:
 
 
 def _client(nodes: Nodes, way: str) -> Any:
-    """The savers' multi-key transactions need a single-shard database or a cluster client."""
+    """Return a client of an unsharded database, or a cluster client."""
     if way == "database":
         return redis.Redis.from_url(f"{nodes.url}/1")
     # With a cluster client, redisvl parses FT.INFO as a list, which requires RESP2.
