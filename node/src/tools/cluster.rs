@@ -73,7 +73,7 @@ fn confirm_sharding(status: &Value, args: &ClusterArgs) -> Result<(), String> {
     let warnings = databases.map(|db| {
         cross_slot_warning(status, db).unwrap_or_else(|| {
             format!(
-                "In database {db}, transactions, scripts and most multi-key commands will need \
+                "In database {db}, scripts, blocking commands and a few others will need \
                  keys with a common {{tag}}, and CAIRN.DB will be unavailable."
             )
         })

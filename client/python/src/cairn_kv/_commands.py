@@ -28,7 +28,7 @@ _READS = """
     PSUBSCRIBE PUNSUBSCRIBE SSUBSCRIBE SUBSCRIBE SUNSUBSCRIBE UNSUBSCRIBE
 """
 _HARMLESS = frozenset(_READS.split())
-# Not atomic across shards: one shard may reject its part after another has executed.
+# Not always atomic across shards: one shard may reject its part after another has executed.
 _OVER_SHARDS = ("DEL", "UNLINK", "MSET", "JSON.MSET", "FLUSH", "SWAPDB", "FT.", "CAIRN.")
 # A script may return any error after it has written.
 _SCRIPTS = ("EVAL", "FCALL")

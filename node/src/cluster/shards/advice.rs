@@ -13,7 +13,7 @@ use crate::ops::units::human_bytes;
 
 /// A shard counts as full from this percentage of its limit.
 const FULL_PERCENT: u64 = 90;
-const RESTRICTS: &str = "Sharding restricts multi-key commands.";
+const RESTRICTS: &str = "Sharding restricts scripts and some multi-key commands.";
 
 /// A problem with the layout.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 //!
 //! | from the source | for the target |
 //! |---|---|
-//! | `MULTI`, `EXEC` | Dropped: older targets reject large transactions, and sharded ones reject cross-shard transactions. Clients do not use the target until the import ends. |
+//! | `MULTI`, `EXEC` | Dropped: older targets reject large and cross-shard transactions. Clients do not use the target until the import ends. |
 //! | a command with very many arguments | Split into several: older targets reject it. |
 //! | `EVALSHA` | `EVAL`: before Redis 7, replicas are expected to know all scripts, including those in the RDB file. |
 //! | `XADD` with a producer | The entry without the producer, or dropped if the source found it to be a duplicate. |
