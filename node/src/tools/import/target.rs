@@ -150,6 +150,8 @@ pub(super) struct WriteOptions {
 pub(super) struct Target {
     batch: Batch,
     options: WriteOptions,
+    /// Whether small strings are combined. Across shards, each MSET would be a transaction.
+    uses_mset: bool,
     queues: Vec<SyncSender<Batch>>,
     next: usize,
     workers: Vec<JoinHandle<()>>,
@@ -167,15 +169,17 @@ impl Target {
     ) -> Result<Target, String> {
         let counters: Arc<ImportCounters> = Arc::default();
         let (mut queues, mut workers) = (Vec::new(), Vec::new());
-        for _ in 0..CONNECTIONS {
+        let mut uses_mset = options.existing != ImportExisting::Keep;
+        for at in 0..CONNECTIONS {
             let (queue, batches) = sync_channel(1);
-            let client = Some(Client::connect(args, REPLY_TIMEOUT)?);
+            let mut client = Client::connect(args, REPLY_TIMEOUT)?;
+            uses_mset &= at > 0 || !is_sharded(&mut client)?;
             let (args, counters) = (Arc::clone(args), Arc::clone(&counters));
-            let mut worker = Worker { args, counters, options, client };
+            let mut worker = Worker { args, counters, options, client: Some(client) };
             workers.push(std::thread::spawn(move || worker.serve(&batches)));
             queues.push(queue);
         }
-        Ok(Target { batch: Batch::new(), options, queues, next: 0, workers, counters })
+        Ok(Target { batch: Batch::new(), options, uses_mset, queues, next: 0, workers, counters })
     }
 
     /// Returns the import counters.
@@ -195,7 +199,7 @@ impl Target {
         expiry_ms: Option<u64>,
     ) -> Result<(), String> {
         let is_small = key.len() + value.len() <= SMALL_STRING_BYTES_MAX;
-        if is_small && expiry_ms.is_none() && self.options.existing != ImportExisting::Keep {
+        if is_small && expiry_ms.is_none() && self.uses_mset {
             self.batch.select(db);
             let mut w = Writer::new(&mut self.batch.strings, Proto::Resp2);
             w.bulk(key);
@@ -424,6 +428,15 @@ impl Requests<'_> {
             && !text.starts_with("OOM")
             && !text.starts_with("NO")
     }
+}
+
+/// Whether the target reports several shards. Older builds and restricted users get no report.
+fn is_sharded(client: &mut Client) -> Result<bool, String> {
+    let Value::Bulk(text) = client.call_raw(&[b"CAIRN.CLUSTER", b"STATUS"])? else {
+        return Ok(false);
+    };
+    let status: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
+    Ok(status["shards"].as_array().is_some_and(|shards| shards.len() > 1))
 }
 
 /// Lists the target's non-empty databases.
