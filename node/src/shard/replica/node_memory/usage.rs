@@ -1,9 +1,8 @@
 //! Measures how much of its node's memory a replica uses.
 
-use std::sync::Arc;
-
-use cairn_engine::{Engine, UnitState, Units};
+use cairn_engine::{Engine, UnitState};
 use cairn_protocol::ids::LogIndex;
+use cairn_protocol::slot_map::UnitRange;
 
 use crate::shard::eviction;
 
@@ -26,7 +25,7 @@ pub(super) struct Usage {
 /// Caches the parts of [`Usage`] that are too slow to compute for every entry.
 #[derive(Debug, Default)]
 pub(super) struct UsageMeter {
-    units: Option<Arc<Units>>,
+    ownership: Vec<(UnitRange, UnitState)>,
     imports_applied: u64,
     hidden_bytes: u64,
     last: Usage,
@@ -36,9 +35,10 @@ impl UsageMeter {
     /// Returns the usage, and whether ownership has changed since the last call.
     pub fn measure(&mut self, engine: &Engine) -> (Usage, bool) {
         let (store, units) = (engine.store(), engine.units());
-        let (is_first, is_changed) = (self.units.is_none(), self.units.as_ref() != Some(units));
+        let (is_first, is_changed) =
+            (self.ownership.is_empty(), units.runs().ne(self.ownership.iter().copied()));
         if is_changed {
-            self.units = Some(Arc::clone(units));
+            self.ownership = units.runs().collect();
             self.last.owns_units =
                 units.runs().any(|(_, it)| matches!(it, UnitState::Owned | UnitState::Paused));
         }
