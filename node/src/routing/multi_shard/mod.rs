@@ -146,7 +146,11 @@ impl<'a> Fanout<'a> {
             batch.set_origin(self.session);
             fill(&mut batch);
         }
-        if !self.allows_stale || !route.read_stale(&submission, self.stats).await {
+        // A standalone node's replica is never stale. In its queue, a read would cost a log entry, and
+        // SCRIPT KILL would wait for its script.
+        let reads_locally =
+            self.allows_stale || route.replica().is_some_and(|it| it.is_standalone());
+        if !reads_locally || !route.read_stale(&submission, self.stats).await {
             route.run(&mut submission, self.session, self.stats).await?;
         }
         let take = |batch: &mut Batch, replies: &mut Vec<u8>| {
