@@ -22,7 +22,7 @@ use super::leader_locator::Locator;
 use super::remote_shard::RemoteShard;
 use super::router::{Router, UnknownOutcome};
 use super::shard_client::ShardClient;
-use super::transaction::TransactionIds;
+use super::transaction::NodeTransactions;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::shard::batch::{Submission, Ticket};
 use crate::shard::recovery::STANDALONE_NODE;
@@ -253,7 +253,7 @@ struct ShardsInner {
     changes: watch::Sender<u64>,
     /// Notifies background tasks. Unlike `watch`, it wakes them in a deterministic order.
     replaced: Notify,
-    transaction_ids: TransactionIds,
+    transactions: NodeTransactions,
 }
 
 impl Shards {
@@ -277,7 +277,7 @@ impl Shards {
             version: AtomicU64::new(0),
             changes: watch::Sender::new(0),
             replaced: Notify::new(),
-            transaction_ids: TransactionIds::default(),
+            transactions: NodeTransactions::default(),
         }))
     }
 
@@ -288,8 +288,8 @@ impl Shards {
         &self.0.first
     }
 
-    pub(super) fn transaction_ids(&self) -> &TransactionIds {
-        &self.0.transaction_ids
+    pub(super) fn transactions(&self) -> &NodeTransactions {
+        &self.0.transactions
     }
 
     /// Whether the data is sharded.

@@ -150,7 +150,10 @@ fn run_phases(world: &Arc<World>, history: &History) {
     let transactions = plan.transactions.then(|| Transactions::start(world, history, until));
     let ballast = ballast::Ballast::default();
     if plan.workload == Some(workloads::Workload::FullNodes) {
-        world.spawn(ballast.clone().fill(Arc::clone(world), history.clone(), until));
+        // Plans with transactions have long think times.
+        for _ in 0..if plan.transactions { 3 } else { 1 } {
+            world.spawn(ballast.clone().fill(Arc::clone(world), history.clone(), until));
+        }
     }
     if plan.shards > 1 {
         world.spawn(resharding_operator::operate(Arc::clone(world), until));

@@ -196,6 +196,7 @@ fn cross_shard_recovery_and_retries_are_covered_and_deterministic() {
     assert_covered(&one.counts, &events);
 }
 
+// Promise: reference/sharding.md#transactions-across-shards
 #[test]
 #[ignore = "slow"]
 fn cross_shard_transactions_survive_splits_and_merges() {

@@ -87,6 +87,7 @@ impl InDoubt {
     }
 }
 
+// Promise: reference/failure-modes.md#interrupted-transactions
 #[test]
 #[ignore = "slow"]
 fn locks_are_released_after_the_coordinating_node_is_killed() {

@@ -436,6 +436,7 @@ fn the_direct_port_refuses_like_redis_cluster() {
     expect(&mut node.connect(), "MGET a b", "[1 nil]");
 }
 
+// Promise: reference/sharding.md#transactions-across-shards
 #[test]
 #[ignore = "slow"]
 fn wide_commands_neither_tear_nor_fail_while_shards_split_and_merge() {
@@ -468,4 +469,45 @@ fn wide_commands_neither_tear_nor_fail_while_shards_split_and_merge() {
         assert_eq!(common_value(&mut reader, keys), written.to_string());
         expect(&mut reader, "DBSIZE", "1000");
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_full_cache_evicts_for_writes_across_shards() {
+    let (_scratch, node) = start(&[("memory", "16mb"), ("maxmemory-policy", "allkeys-lru")]);
+    let (conn, value) = (&mut node.connect(), "v".repeat(20_000));
+    for round in 0..800 {
+        assert_eq!(
+            set_all(conn, &KEYS.map(|tag| format!("{{{tag}}}{round}")), &value).text(),
+            "OK"
+        );
+    }
+    let keys: usize = call_text(conn, "DBSIZE").parse().expect("a number");
+    assert!((10 << 20..20 << 20).contains(&(keys * value.len())), "{keys} keys");
+}
+
+// Promise: reference/failure-modes.md#interrupted-transactions
+#[test]
+fn a_killed_script_leaves_the_other_commands_on_all_shards_or_on_none() {
+    let (_scratch, node) = start(&[]);
+    let conn = &mut node.connect();
+    // The shard of `a` decides, so only the script on `b` is killed after the commit.
+    for (endless, other, counts) in [("a", "b", "0"), ("b", "a", "1")] {
+        let keys = ["{a}n", "{b}n"].map(String::from);
+        set_all(conn, &keys, "0");
+        let mut client = node.connect();
+        let requests = [
+            vec!["MULTI"],
+            vec!["EVAL", "while true do end", "1", endless],
+            vec!["EVAL", "return 1", "1", other],
+            vec!["INCR", "{a}n"],
+            vec!["INCR", "{b}n"],
+            vec!["EXEC"],
+        ];
+        let running = std::thread::spawn(move || client.call_all(&requests).expect("answered"));
+        assert!(eventually(TIMEOUT, || call_text(conn, "SCRIPT KILL") == "OK"));
+        let reply = running.join().expect("no panic").pop().expect("a reply").text();
+        assert!(reply.contains("killed"), "{reply}");
+        assert_eq!(common_value(conn, &keys), counts);
+    }
 }

@@ -6,8 +6,8 @@
 
 mod data_flow;
 mod exactly_once;
-mod ids;
 mod migrating_keys;
+mod node_state;
 mod plan;
 mod recipe;
 mod restrictions;
@@ -24,7 +24,7 @@ use cairn_protocol::ids::ShardId;
 use cairn_protocol::resp::Writer;
 use cairn_protocol::resp::frame::replies;
 
-pub(super) use self::ids::TransactionIds;
+pub(super) use self::node_state::NodeTransactions;
 use self::plan::Plan;
 pub use self::restrictions::check_commands;
 use super::multi_shard::Fanout;
@@ -41,6 +41,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const PREPARED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout grows by a millisecond for this many bytes of commands.
 const BYTES_PER_MS: usize = 10_000;
+/// Attempts to commit without waiting for locks.
+const OPTIMISTIC_ATTEMPTS: u32 = 2;
 /// Attempts to read without locks.
 const READ_ATTEMPTS: u32 = 3;
 
@@ -167,9 +169,13 @@ impl Fanout<'_> {
                 self.once.is_some() || !watched.is_empty() || conflicts >= READ_ATTEMPTS;
             let attempted = match !needs_log && plan.can_validate() {
                 true => self.read_validated(&mut plan).await,
-                // A failed attempt would use up the watches.
                 false => {
-                    self.commit(&mut plan, conflicts == 0 && watched.is_empty(), timeout).await
+                    // A failed attempt would use up the watches.
+                    let is_optimistic = conflicts < OPTIMISTIC_ATTEMPTS && watched.is_empty();
+                    if is_optimistic && conflicts > 0 {
+                        Box::pin(self.await_unlocked(&mut plan)).await;
+                    }
+                    self.commit(&mut plan, is_optimistic, timeout).await
                 }
             };
             let took = executor.now() - began;

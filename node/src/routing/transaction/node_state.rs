@@ -1,6 +1,8 @@
-//! Issues transaction ids. Senders are reused, which bounds the decisions that shards store by the
-//! number of concurrent transactions.
+//! What the transactions that a node coordinates have in common.
 
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use cairn_protocol::ids::ShardId;
 use cairn_protocol::transaction::TransactionId;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -15,22 +17,37 @@ const AHEAD_US: u64 = 1_000_000;
 const WAITING_MAX: usize = 256;
 
 #[derive(Debug)]
-pub struct TransactionIds {
-    /// The last id of each idle sender.
+pub struct NodeTransactions {
+    /// The last id of each idle sender. Reusing senders bounds the decisions that shards store by
+    /// the number of concurrent transactions.
     idle: Mutex<Vec<TransactionId>>,
     waiting: Semaphore,
+    contended: AtomicU32,
 }
 
-impl Default for TransactionIds {
-    fn default() -> TransactionIds {
-        TransactionIds { idle: Mutex::default(), waiting: Semaphore::new(WAITING_MAX) }
+impl Default for NodeTransactions {
+    fn default() -> NodeTransactions {
+        NodeTransactions {
+            idle: Mutex::default(),
+            waiting: Semaphore::new(WAITING_MAX),
+            contended: AtomicU32::new(u32::MAX),
+        }
     }
 }
 
-impl TransactionIds {
+impl NodeTransactions {
     /// Admits an attempt that may wait for locks. It must not hold any yet.
     pub(super) async fn admit_waiting(&self) -> Option<SemaphorePermit<'_>> {
         self.waiting.acquire().await.ok()
+    }
+
+    /// Returns the shard on which an attempt last found a key locked.
+    pub(super) fn contended(&self) -> ShardId {
+        ShardId(self.contended.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn set_contended(&self, shard: ShardId) {
+        self.contended.store(shard.0, Ordering::Relaxed);
     }
 
     pub(super) fn issue(&self, clock: &Replica) -> TransactionId {

@@ -5,6 +5,9 @@
 //!
 //! An optimistic attempt prepares all parts at once and waits for no lock. Otherwise locks are
 //! taken in the order of the shards' ids, which rules out deadlocks.
+//!
+//! The deciding part holds no lock in an optimistic attempt. So the shard of the last conflict
+//! decides, and a single hot key is soon not locked at all.
 
 use std::time::Duration;
 
@@ -35,6 +38,16 @@ struct Attempt<'p, 'a> {
 }
 
 impl Fanout<'_> {
+    /// Waits, without taking locks, until the keys on the shard of the last conflict are free.
+    pub(super) async fn await_unlocked(&self, plan: &mut Plan<'_>) {
+        let contended = self.shards.transactions().contended();
+        if let Some(at) = plan.parts.iter().position(|part| part.route.shard() == contended) {
+            let keys = plan.keys();
+            // The attempt reports any error.
+            drop(self.read_part(&plan.parts[at].route, &keys[at], &[]).await);
+        }
+    }
+
     /// Makes one attempt. Shards abort it if they hold its locks for `timeout` before it commits.
     pub(super) async fn commit(
         &self,
@@ -51,14 +64,18 @@ impl Fanout<'_> {
                 return Err(Failure::Rejected(probed.reply));
             }
         }
+        let (node, waits) = (self.shards.transactions(), !is_optimistic);
+        let contended = (!waits).then(|| node.contended());
         // A retry must find the decision by its first key. Otherwise prefer a part with scripts,
         // which can then still fail as a whole.
-        let rank = |at: &usize| (plan.parts[*at].has_scripts, plan.parts[*at].route.shard());
+        let rank = |at: &usize| {
+            let shard = plan.parts[*at].route.shard();
+            (plan.parts[*at].has_scripts, Some(shard) == contended, shard)
+        };
         let decider =
             (0..plan.parts.len()).max_by_key(rank).filter(|_| self.once.is_none()).unwrap_or(0);
-        let (ids, waits) = (self.shards.transaction_ids(), !is_optimistic || plan.passes_data());
-        let _permit = if waits { ids.admit_waiting().await } else { None };
-        let id = ids.issue(self.any_replica());
+        let _permit = if waits { node.admit_waiting().await } else { None };
+        let id = node.issue(self.any_replica());
         let own_id = DedupId {
             kind: SenderKind::Client,
             sender: id.sender,
@@ -93,7 +110,7 @@ impl Attempt<'_, '_> {
             Err(failure) => {
                 let locked = self.plan.parts.iter().zip(&self.is_locked).filter(|it| *it.1);
                 join_all(locked.map(|(part, _)| fanout.abort_part(&part.route, id))).await;
-                fanout.shards.transaction_ids().release(id);
+                fanout.shards.transactions().release(id);
                 return Err(failure);
             }
         };
@@ -107,7 +124,7 @@ impl Attempt<'_, '_> {
             }
         });
         let mut replies = join_all(commits).await.into_iter().collect::<Result<Vec<_>, _>>()?;
-        fanout.shards.transaction_ids().release(id);
+        fanout.shards.transactions().release(id);
         replies.insert(self.decider, decided.ok_or(REPLY_LOST)?);
         Ok(division.recipe.merge(&replies).ok_or(REPLY_LOST)?)
     }
@@ -146,7 +163,12 @@ impl Attempt<'_, '_> {
         let watch = part.watch.clone().filter(|_| !self.is_locked[at]);
         let once = self.fanout.once.filter(|_| kind == StepKind::Decide).and(Some(step.reply_id));
         self.fanout.any_replica().executor().may_pause(PausePoint::BeforeStep).await;
-        self.fanout.send(&part.route, &step.encode(&part.guards, data, ops), watch, once).await
+        let vote =
+            self.fanout.send(&part.route, &step.encode(&part.guards, data, ops), watch, once).await;
+        if vote.as_ref().is_err_and(|failure| failure.why == Failure::Conflict) {
+            self.fanout.shards.transactions().set_contended(part.route.shard());
+        }
+        vote
     }
 
     /// Records the result of a step that takes locks, and returns the replies to its reads.
