@@ -75,7 +75,13 @@ pub(crate) fn address(id: NodeId) -> String {
 
 pub(crate) fn new_machine(world: &World, id: NodeId, address: String) -> Arc<Machine> {
     let (kind, bug) = (world.plan().kind, world.plan().bug);
-    Machine::new(id, address, kind, bug, Rng::new(world.draw(u64::MAX)))
+    Machine::new(
+        id,
+        address,
+        (kind, world.plan().segment_bytes()),
+        bug,
+        Rng::new(world.draw(u64::MAX)),
+    )
 }
 
 /// Runs a plan to completion.
@@ -150,8 +156,8 @@ fn run_phases(world: &Arc<World>, history: &History) {
     let transactions = plan.transactions.then(|| Transactions::start(world, history, until));
     let ballast = ballast::Ballast::default();
     if plan.workload == Some(workloads::Workload::FullNodes) {
-        // Plans with transactions have long think times.
-        for _ in 0..if plan.transactions { 3 } else { 1 } {
+        // One client would not fill the nodes before the migration ends.
+        for _ in 0..3 {
             world.spawn(ballast.clone().fill(Arc::clone(world), history.clone(), until));
         }
     }

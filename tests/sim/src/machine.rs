@@ -22,8 +22,6 @@ use super::invariants::{Violation, pool_integrity};
 
 /// Capacity of each pool.
 pub const CAPACITY_BYTES: u64 = 16 << 20;
-/// Log segment size, kept small so that a run fills many segments.
-const SEGMENT_BYTES: u64 = 16 << 10;
 
 /// How a node crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +73,7 @@ pub struct Machine {
     /// The node's peer address.
     pub address: String,
     kind: LogKind,
+    segment_bytes: u64,
     bug: Option<Bug>,
     hardware: Mutex<Hardware>,
     left: Mutex<Option<CrashImage>>,
@@ -126,7 +125,7 @@ impl Machine {
     pub fn new(
         id: NodeId,
         address: String,
-        kind: LogKind,
+        (kind, segment_bytes): (LogKind, u64),
         bug: Option<Bug>,
         mut rng: Rng,
     ) -> Arc<Machine> {
@@ -139,6 +138,7 @@ impl Machine {
             id,
             address,
             kind,
+            segment_bytes,
             bug,
             hardware: Mutex::new(hardware),
             left: Mutex::default(),
@@ -390,7 +390,7 @@ impl Machine {
 
     fn log_options(&self) -> LogOptions {
         let mut options = LogOptions::new("simulated", self.kind);
-        options.segment_bytes = SEGMENT_BYTES;
+        options.segment_bytes = self.segment_bytes;
         options.uuid = [self.id.0 as u8; 16];
         options
     }

@@ -151,6 +151,16 @@ impl RunPlan {
         }
     }
 
+    /// Returns the log segment size. It is small, so that a run fills many segments, but a
+    /// migration's batch must fit in half of one.
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        if self.transactions || self.workload == Some(Workload::FullNodes) {
+            64 << 10
+        } else {
+            16 << 10
+        }
+    }
+
     /// Adds resharding to the plan.
     pub fn sharded(self) -> RunPlan {
         let rng = &mut Rng::new(self.seed ^ 0x7368_6172);

@@ -214,7 +214,10 @@ fn cross_shard_transactions_are_atomic_on_full_nodes() {
 #[test]
 #[ignore = "slow"]
 fn cross_shard_transactions_are_atomic_in_snapshots() {
-    let plan = |seed| RunPlan { shards: 2, snapshots: true, ..RunPlan::draw(seed) }.transacting();
+    // Snapshots begin only once the shards have settled.
+    let chaos = std::time::Duration::from_secs(14);
+    let plan =
+        |seed| RunPlan { shards: 2, snapshots: true, chaos, ..RunPlan::draw(seed) }.transacting();
     assert_covered(&run_all(seeds, 1, plan), &["cross_shard_transactions", "snapshots audited"]);
 }
 
