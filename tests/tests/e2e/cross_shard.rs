@@ -506,8 +506,9 @@ fn a_killed_script_leaves_the_other_commands_on_all_shards_or_on_none() {
         ];
         let running = std::thread::spawn(move || client.call_all(&requests).expect("answered"));
         assert!(eventually(TIMEOUT, || call_text(conn, "SCRIPT KILL") == "OK"));
-        let reply = running.join().expect("no panic").pop().expect("a reply").text();
-        assert!(reply.contains("killed"), "{reply}");
+        let reply = running.join().expect("no panic").pop().expect("a reply");
+        let at_script = if counts == "0" { &reply } else { &reply.items()[0] };
+        assert!(at_script.text().contains("killed"), "{reply:?}");
         assert_eq!(common_value(conn, &keys), counts);
     }
 }
