@@ -43,6 +43,9 @@ const PREPARED_TIMEOUT: Duration = Duration::from_secs(1);
 const BYTES_PER_MS: usize = 10_000;
 /// Attempts to commit without waiting for locks.
 const OPTIMISTIC_ATTEMPTS: u32 = 2;
+/// For this long, conflicts at the deciding shard do not count. Otherwise each transaction that locks
+/// a hot key would drive the next ones to lock it too.
+const OPTIMISTIC_PERIOD: Duration = Duration::from_millis(500);
 /// Attempts to read without locks.
 const READ_ATTEMPTS: u32 = 3;
 
@@ -180,6 +183,11 @@ impl Fanout<'_> {
             };
             let took = executor.now() - began;
             match attempted {
+                Err(Failure::Conflict)
+                    if plan.was_prepared && began - start < OPTIMISTIC_PERIOD =>
+                {
+                    conflicts = conflicts.max(1)
+                }
                 Err(Failure::Conflict) if conflicts < READ_ATTEMPTS => conflicts += 1,
                 Err(Failure::Conflict) => executor.sleep(backoff.next_delay()).await,
                 Err(Failure::Misrouted) => {

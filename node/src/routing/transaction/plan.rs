@@ -54,6 +54,8 @@ pub(super) struct Plan<'a> {
     pub(super) commands: Vec<(OpRef<'a>, Placement)>,
     /// The part of each migrating unit, whose entry in the table can change at any time.
     pub(super) migrating: BTreeMap<Unit, u16>,
+    /// Whether the attempt got as far as its deciding step.
+    pub(super) was_prepared: bool,
     len_bytes: usize,
 }
 
@@ -77,6 +79,7 @@ impl<'a> Plan<'a> {
             parts: Vec::new(),
             commands: Vec::new(),
             migrating: BTreeMap::new(),
+            was_prepared: false,
             len_bytes: ops.len(),
         };
         check_commands(plan.sharded(), ops)?;

@@ -100,7 +100,9 @@ impl Fanout<'_> {
 impl Attempt<'_, '_> {
     async fn run(mut self) -> Result<Vec<u8>, Failure> {
         let (fanout, id) = (self.fanout, self.template.id);
-        let decided = match self.prepare().await {
+        let prepared = self.prepare().await;
+        self.plan.was_prepared = prepared.is_ok();
+        let decided = match prepared {
             Ok(division) => self.decide(&division).await.map(|replies| (division, replies)),
             Err(failure) => Err(failure),
         };
