@@ -50,7 +50,7 @@ impl TransactionId {
     }
 }
 
-/// What a step does. A shard that cannot take a step answers as for a key of another shard.
+/// A step's action. A shard that cannot take a step answers as for a key of another shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepKind {
     /// Locks the guards' keys and executes the part, which only reads.
@@ -103,7 +103,7 @@ pub enum Decision {
 /// The header of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// What it does.
+    /// Its action.
     pub kind: StepKind,
     /// Whether it waits for locks instead of failing.
     pub waits: bool,

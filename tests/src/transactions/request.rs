@@ -26,7 +26,7 @@ pub enum Request {
     Lists(Vec<ListOp>),
 }
 
-/// What a client knows about its request.
+/// A request's outcome, as its client sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// It was executed, with one reply per command.

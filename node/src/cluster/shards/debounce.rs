@@ -15,7 +15,7 @@ use crate::raft::runtime::Instant;
 /// How long placement must keep proposing an action before it is started.
 pub(super) const DEBOUNCE: Duration = Duration::from_secs(1);
 
-/// What the status reports behind a planning pass show.
+/// A summary of the status reports behind a planning pass.
 pub(super) struct Reports {
     /// When the oldest report of a reachable node was requested.
     pub oldest_at: Instant,

@@ -1,4 +1,4 @@
-//! What the transactions that a node coordinates have in common.
+//! The state shared by the transactions that a node coordinates.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 

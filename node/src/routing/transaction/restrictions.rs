@@ -1,4 +1,4 @@
-//! What a transaction across slots cannot contain. The slots decide rather than the shards, so that
+//! Restrictions on a transaction across slots. The slots decide rather than the shards, so that
 //! resharding cannot break a program.
 
 use std::collections::BTreeSet;

@@ -29,7 +29,7 @@ use crate::routing::multi_shard::Fanout;
 struct Attempt<'p, 'a> {
     fanout: &'p Fanout<'p>,
     plan: &'p mut Plan<'a>,
-    /// What all its steps have in common.
+    /// The header fields that all its steps share.
     template: Step,
     /// The index of the deciding part.
     decider: usize,
@@ -181,7 +181,7 @@ impl Attempt<'_, '_> {
     ) -> Result<Vec<u8>, Failure> {
         self.is_locked[at] |= vote.is_ok();
         vote.map(|replies| replies.part).map_err(|failure| match failure.why {
-            // Whatever it did, nothing is committed.
+            // The step may have taken locks, but nothing is committed.
             Failure::Unknown => Failure::Conflict,
             Failure::Rejected(error) if is_dedup_error(&error) => Failure::Conflict,
             why => why,

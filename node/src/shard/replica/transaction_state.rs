@@ -1,4 +1,4 @@
-//! What a replica's tasks tell each other about cross-shard transactions. It is not replicated.
+//! The state of cross-shard transactions that a replica's tasks share. It is not replicated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
