@@ -26,7 +26,7 @@ use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::{ShardId, Term};
 use cairn_protocol::op::{encode_op, op_chunks, operations};
 use cairn_protocol::resp::Argv;
-use cairn_protocol::resp::frame::{elements, reply_end};
+use cairn_protocol::resp::frame::{self, elements, reply_end};
 use cairn_protocol::slot_map::{RangeOwner, ShardMap, ShardedDatabases, UnitRange};
 use cairn_protocol::{Cause, WireError};
 use cairn_store::{Db, View};
@@ -832,13 +832,7 @@ impl MigrationSink for Batcher<'_> {
 
 /// Parses a reply that is an array of bulk strings.
 fn bulks_in(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let behind_line = |bytes: &[u8]| Some(bytes.iter().position(|byte| *byte == b'\n')? + 1);
-    let (mut bulks, (_, mut rest)) = (Vec::new(), elements(reply)?);
-    while let Some(end) = reply_end(rest) {
-        bulks.push(rest.get(behind_line(rest)?..end - 2)?.to_vec());
-        rest = &rest[end..];
-    }
-    Some(bulks)
+    frame::replies(elements(reply)?.1).map(|it| frame::bulk(it).map(<[u8]>::to_vec)).collect()
 }
 
 /// Returns the first error in `replies`, including errors nested in arrays.

@@ -3,7 +3,6 @@
 
 use cairn_engine::{AbortCause, PART_BYTES_MAX, stored_part};
 use cairn_protocol::command::AnsweredBy;
-use cairn_protocol::error::code_of;
 use cairn_protocol::once::DedupId;
 use cairn_protocol::op::{OpRef, op_chunks, operations};
 use cairn_protocol::resp::frame::{elements, replies, reply_end};
@@ -17,7 +16,7 @@ use crate::routing::ShardRoute;
 use crate::routing::large_write_staging::{OPERATION_BYTES, run_staged};
 use crate::routing::multi_shard::{Fanout, integer_in};
 use crate::routing::shard_client::ShardClient;
-use crate::shard::batch::{Submission, WatchGuard};
+use crate::shard::batch::{Submission, WatchGuard, error_code};
 
 /// A commit step repeats a part up to this size, which lets the leader treat it like any
 /// transaction. A larger one is read from the pool, so that no commit needs space for staging.
@@ -51,19 +50,15 @@ pub(super) struct StepFailure {
     pub(super) is_unlogged: bool,
 }
 
-fn code_in(error: &[u8]) -> &str {
-    code_of(str::from_utf8(error.get(1..).unwrap_or_default()).unwrap_or_default())
-}
-
 /// Whether deduplication has rejected an operation without a saved reply.
 pub(super) fn is_dedup_error(error: &[u8]) -> bool {
-    matches!(code_in(error), "NOONCE" | "NOREPLY" | "TOOLATE")
+    matches!(error_code(error).as_deref(), Some("NOONCE" | "NOREPLY" | "TOOLATE"))
 }
 
 /// Whether a commit would fail like this on every attempt.
 fn is_permanent(error: &[u8], has_scripts: bool) -> bool {
     let aborts = [AbortCause::Panic, AbortCause::NoSpace, AbortCause::Operator];
-    has_scripts && matches!(code_in(error), "ERR" | "OOM")
+    has_scripts && matches!(error_code(error).as_deref(), Some("ERR" | "OOM"))
         || aborts.into_iter().any(|cause| error_reply(&cause.reply()) == error)
 }
 

@@ -9,7 +9,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_engine::Touch;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Limits, Proto, Value, ValueDecoder};
 use cairn_protocol::slot_map::Unit;
@@ -255,17 +254,7 @@ impl<'a> TenantStore<'a> {
 /// Completes the deletions that other nodes have begun, whenever this node leads the first shard.
 pub async fn resume_deletions(shared: Arc<Shared>) {
     let (stats, first) = (shared.metrics.register_thread(), shared.first_replica());
-    let fanout = Fanout {
-        shards: &shared.shards,
-        stats: &stats,
-        session: 0,
-        db: 0,
-        proto: Proto::Resp3,
-        touch: Touch::Peek,
-        allows_stale: false,
-        only_locally_led: false,
-        once: None,
-    };
+    let fanout = Fanout::of_node(&shared.shards, &stats);
     let (store, mut earlier) = (TenantStore::new(&shared, fanout), Vec::new());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -3,9 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use cairn_engine::Touch;
-use cairn_protocol::resp::Proto;
-
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::routing::database_name_cache::NAME_TTL;
 use crate::routing::multi_shard::{Fanout, NameLookup};
@@ -13,17 +10,7 @@ use crate::server::Shared;
 
 /// Renews the names periodically, forever.
 pub async fn run(shared: &Shared, stats: &Stats) {
-    let fanout = Fanout {
-        shards: &shared.shards,
-        stats,
-        session: 0,
-        db: 0,
-        proto: Proto::Resp2,
-        touch: Touch::Peek,
-        allows_stale: false,
-        only_locally_led: false,
-        once: None,
-    };
+    let fanout = Fanout::of_node(&shared.shards, stats);
     loop {
         tokio::time::sleep(NAME_TTL).await;
         shared.name_cache.drop_old();
