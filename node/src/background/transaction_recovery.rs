@@ -14,6 +14,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
+use crate::raft::runtime::Instant;
 use crate::routing::multi_shard::Fanout;
 use crate::routing::router::Router;
 use crate::routing::{ShardRoute, Shards};
@@ -36,6 +37,7 @@ struct Recovery<'a> {
 
 /// Runs until the replica stops.
 pub async fn run(router: Arc<Router>, shards: Shards, stats: Arc<Stats>) {
+    let due = abandoned_parts(router.replica()).await;
     loop {
         let version = shards.version();
         if shards.is_sharded() {
@@ -48,17 +50,27 @@ pub async fn run(router: Arc<Router>, shards: Shards, stats: Arc<Stats>) {
     let recovery = Recovery { fanout, route, replica: router.replica() };
     tokio::select! {
         biased;
-        () = recovery.finish_overdue() => {}
+        () = recovery.finish_overdue(due) => {}
         () = recovery.sweep_decisions() => {}
     }
 }
 
+/// Returns the parts that are due at startup. On a standalone node that is all of them, since their
+/// coordinator was an earlier process.
+async fn abandoned_parts(replica: &Arc<Replica>) -> BTreeMap<TransactionId, Instant> {
+    if !replica.is_standalone() {
+        return BTreeMap::new();
+    }
+    replica.wait_for_engine().await;
+    let now = replica.executor().now();
+    replica.read().units().locks().parts().map(|it| (it.step.id, now)).collect()
+}
+
 impl Recovery<'_> {
-    async fn finish_overdue(&self) {
+    async fn finish_overdue(&self, mut due: BTreeMap<TransactionId, Instant>) {
         let (replica, executor) = (self.replica, self.replica.executor());
+        let (mut started, mut running) = (BTreeSet::new(), FuturesUnordered::new());
         // Followers keep the times too, so that a new leader need not wait again.
-        let (mut due, mut started, mut running) =
-            (BTreeMap::new(), BTreeSet::new(), FuturesUnordered::new());
         while replica.stop_reason().is_none() {
             replica.wait_for_engine().await;
             let steps: Vec<Step> =
