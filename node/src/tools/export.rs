@@ -1,9 +1,13 @@
 //! `cairn export`: writes a point-in-time RDB file for Redis or Valkey.
 //!
-//! A running node is first backed up into a temporary directory next to the file.
+//! A running node is first backed up into a temporary directory next to the file. A tenant or
+//! a user with a home cannot take backups, so [`home`] copies its keys there instead.
+
+mod branches;
+mod home;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use cairn_engine::rdb::Target;
 use cairn_engine::{ExportStats, Units, export as write_keys, read_shard_map};
@@ -19,10 +23,19 @@ use super::{eprint_line, progress_bar};
 use crate::cluster::identity;
 use crate::ops::config::{Durability, ExportArgs};
 use crate::ops::lock_file::LockFile;
+use crate::ops::temp_dir::TempDir;
 use crate::ops::units::{human_bytes, utc_text};
 use crate::ops::{clock, entropy};
 use crate::shard::pool_file::PoolFile;
 use crate::shard::recovery::{other_pools, pool_path, recover_all};
+
+/// Describes a finished file.
+struct Written {
+    stats: ExportStats,
+    /// The time of the data, if it is a point-in-time copy.
+    time_ms: Option<u64>,
+    bytes: u64,
+}
 
 /// Writes the RDB file.
 ///
@@ -34,22 +47,51 @@ pub fn export(args: &ExportArgs) -> Result<(), String> {
         return Err(format!("{} already exists: choose another name", file.display()));
     }
     let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let out = PartialFile::create(dir)?;
-    match &args.dir {
-        Some(node) => export_stopped(args, node, out),
-        None => export_running(args, dir, out),
+    let (out, start) = (PartialFile::create(dir)?, clock::now());
+    let Written { stats, time_ms, bytes } = match &args.dir {
+        Some(node) => export_stopped(args, node, out)?,
+        None => export_running(args, dir, out)?,
+    };
+    warn(&stats, args.options.target);
+    if !args.quiet {
+        eprint_line(&format!(
+            "{} keys and {} function libraries{}, {} in {:.1} s",
+            stats.keys,
+            stats.libraries,
+            time_ms.map_or_else(String::new, |ms| format!(" as of {}", utc_text(ms))),
+            human_bytes(bytes),
+            start.elapsed().as_secs_f64()
+        ));
+    }
+    Ok(())
+}
+
+fn export_running(args: &ExportArgs, dir: &Path, out: PartialFile) -> Result<Written, String> {
+    let mut node = BackupSession::connect(&args.node)?;
+    let scratch =
+        TempDir::create(dir.join(format!(".cairn-export-{:016x}", entropy::random_u64())))?;
+    match node.begin() {
+        Ok(_) => export_backup(args, node, scratch.path(), out),
+        Err(why) if why.contains("NOPERM") => {
+            drop(node);
+            home::Home::connect(args)?.ok_or(why)?.export(scratch.path(), out)
+        }
+        Err(why) => Err(why),
     }
 }
 
-fn export_running(args: &ExportArgs, dir: &Path, out: PartialFile) -> Result<(), String> {
-    let mut node = BackupSession::connect(&args.node)?;
-    node.begin()?;
-    let scratch = Scratch::make(dir)?;
+/// Exports the backup that `node` has begun.
+fn export_backup(
+    args: &ExportArgs,
+    mut node: BackupSession,
+    scratch: &Path,
+    out: PartialFile,
+) -> Result<Written, String> {
     let mut to = Sink::Nowhere;
     let mut stream = Stream::new(&mut node, &mut to)?;
     let taken =
         BackupReader::open(&mut stream).map_err(RestoreError::Backup).and_then(|mut backup| {
-            restore_pools(&mut backup, &scratch.0, args.quiet)?;
+            restore_pools(&mut backup, scratch, args.quiet)?;
             Ok(backup.header().clone())
         });
     let metadata = match (taken, stream.failed) {
@@ -59,8 +101,8 @@ fn export_running(args: &ExportArgs, dir: &Path, out: PartialFile) -> Result<(),
             return Err(format!("the node's data was not received intact: {error}"));
         }
     };
-    let first = open(&pool_path(&scratch.0, ShardId::FIRST))?;
-    let others = other_pools(&scratch.0).into_iter().map(|(_, pool)| {
+    let first = open(&pool_path(scratch, ShardId::FIRST))?;
+    let others = other_pools(scratch).into_iter().map(|(_, pool)| {
         let store = open(&pool)?;
         let snapshot = store
             .pin_snapshot(&backup_snapshot_name(&metadata.id))
@@ -78,7 +120,7 @@ fn export_running(args: &ExportArgs, dir: &Path, out: PartialFile) -> Result<(),
     write(args, &shards, metadata.begun_ms.max(metadata.clock_ms), out)
 }
 
-fn export_stopped(args: &ExportArgs, dir: &Path, out: PartialFile) -> Result<(), String> {
+fn export_stopped(args: &ExportArgs, dir: &Path, out: PartialFile) -> Result<Written, String> {
     let files = Files::find(dir)?;
     let _lock = LockFile::acquire(dir).map_err(|refusal| refusal.to_string())?;
     if identity::is_in(dir) {
@@ -132,8 +174,7 @@ fn write(
     shards: &[(View<'_>, &Units)],
     now_ms: u64,
     mut out: PartialFile,
-) -> Result<(), String> {
-    let start = clock::now();
+) -> Result<Written, String> {
     let total = shards.iter().map(|(view, _)| view.all_keys());
     let total = total.sum();
     let (bar, mut progress) = progress_bar(args.quiet, "keys");
@@ -146,19 +187,9 @@ fn write(
         out.write(chunk)
     });
     bar.finish_and_clear();
-    let written = written?;
+    let stats = written?;
     out.finish_as(&args.file)?;
-    warn(&written, args.options.target);
-    let ExportStats { keys, libraries, .. } = written;
-    if !args.quiet {
-        eprint_line(&format!(
-            "{keys} keys and {libraries} function libraries as of {}, {} in {:.1} s",
-            utc_text(now_ms),
-            human_bytes(bytes),
-            start.elapsed().as_secs_f64()
-        ));
-    }
-    Ok(())
+    Ok(Written { stats, time_ms: Some(now_ms), bytes })
 }
 
 /// Warns about data omitted from the file, and about the server version needed to load it.
@@ -208,23 +239,5 @@ fn warn(written: &ExportStats, target: Target) {
             written.databases,
             database::CLASSIC
         ));
-    }
-}
-
-/// A temporary directory, removed on drop.
-struct Scratch(PathBuf);
-
-impl Scratch {
-    fn make(dir: &Path) -> Result<Scratch, String> {
-        let path = dir.join(format!(".cairn-export-{:016x}", entropy::random_u64()));
-        let made = fs::create_dir(&path);
-        made.map_err(|error| format!("cannot create {}: {error}", path.display()))?;
-        Ok(Scratch(path))
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
     }
 }

@@ -28,6 +28,7 @@ mod live_import;
 mod rdb_compatibility;
 mod redis_directory_takeover;
 mod saving;
+mod tenant_export;
 
 /// Starts a redis-server with its data in `dir`.
 fn redis(dir: &Path, options: &[&str]) -> Peer {

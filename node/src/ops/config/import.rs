@@ -96,6 +96,7 @@ const EXPORT_EXAMPLES: &str = "\
 Examples:
   cairn export dump.rdb                     from the node on 127.0.0.1:6379, or its cluster
   cairn export dump.rdb --dir ./cairn-data  from a stopped node
+  cairn export acme.rdb --user acme         a tenant's own data; token in CAIRN_REQUIREPASS
 
 redis-server since 7.0 and Valkey load the file: put it where their `dir` and `dbfilename` say.
 Exit codes: 0 success; 1 no file written, the message says why; 2 usage error.";

@@ -18,6 +18,7 @@ mod translate;
 mod via_private_node;
 mod writer;
 
+pub(super) use private_node::PrivateNode;
 pub use via_private_node::load_redis_files;
 
 use std::io;

@@ -1,5 +1,4 @@
-//! A private node in a child process, into which Redis's files are loaded without being visible to
-//! clients.
+//! A private node in a child process, into which data is loaded without being visible to clients.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
@@ -22,16 +21,16 @@ const FLAGS: &str = "--bind 127.0.0.1 --port 0 --http-port no --direct-port no -
                      --maxmemory-policy noeviction --durability everysec --scrub-rate 0 --log-level warning";
 
 /// The child process. It is killed on drop, and stops when the spawning thread exits.
-pub(super) struct PrivateNode {
+pub(in crate::tools) struct PrivateNode {
     child: Child,
     log: PathBuf,
     /// Connection parameters.
-    pub(super) node: ConnectArgs,
+    pub(in crate::tools) node: ConnectArgs,
 }
 
 impl PrivateNode {
     /// Starts the node in an empty directory.
-    pub(super) fn start(
+    pub(in crate::tools) fn start(
         dir: &Path,
         memory_bytes: u64,
         databases: u64,
@@ -94,7 +93,7 @@ impl PrivateNode {
     }
 
     /// Waits for lazy freeing, then shuts the node down gracefully. Its pool then holds all data.
-    pub(super) fn stop(mut self) -> Result<(), String> {
+    pub(in crate::tools) fn stop(mut self) -> Result<(), String> {
         let mut client = Client::connect(&self.node, REPLY_TIMEOUT)?;
         let mut backoff = Backoff::fast();
         while client.info("memory")?.number("lazyfree_pending_objects") == Some(1) {
