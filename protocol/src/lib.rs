@@ -24,6 +24,8 @@ pub mod op;
 pub mod operation;
 pub mod resp;
 #[doc(hidden)]
+pub mod s3;
+#[doc(hidden)]
 pub mod seeds;
 mod shard_errors;
 pub mod slot;

@@ -55,6 +55,7 @@ fn crates_import_downwards() {
         ("client/tools/src", &["cairn_store", "cairn_engine", "cairn_node"]),
         ("node/store/src", &["cairn_engine", "cairn_node", "cairn_client"]),
         ("node/engine/src", &["cairn_node", "cairn_client"]),
+        ("node/s3/src", &["cairn_store", "cairn_engine", "cairn_node", "cairn_client"]),
         ("node/src", &["cairn_client", "cairn_tests", "cairn_sim"]),
         ("tests/src", &["cairn_node", "cairn_sim"]),
     ];
