@@ -264,6 +264,7 @@ impl Node {
             close_transport(peers);
         }
         self.manager_thread.stop();
+        self.shared.shard_manager.maintain_backup_reports(&self.shared.identity.dir, true);
         let committed = self.host.stop();
         let log = self.shared.first_replica().log();
         let closed = log.close();

@@ -69,6 +69,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is at {{ $value | humanizePercentage }} of its memory limit"
           description: "Delete keys, drop snapshots, raise maxmemory or enable eviction. Silence this alert for caches."
+      - alert: CairnContinuousBackupStale
+        expr: cairn_backup_age_seconds > 300 and cairn_backup_continuous == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The continuous backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} behind"
+          description: "Check that cairn backup --follow runs, and see its log. If you stopped it on purpose, run CAIRN.BACKUP FORGET."
+      - alert: CairnScheduledBackupStale
+        expr: cairn_backup_age_seconds > 26 * 3600 and cairn_backup_continuous == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has not been backed up for {{ $value | humanizeDuration }}"
+          description: "Check the job that runs cairn backup. If you stopped it on purpose, run CAIRN.BACKUP FORGET."
+      - alert: CairnBackupFailing
+        expr: cairn_backup_failing == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The backup of {{ $labels.instance }} is failing"
+          description: "See backup_last_error in INFO persistence, or the log of cairn backup."
       - alert: CairnMemberSilent
         expr: cairn_raft_member_silence_seconds > 10
         for: 1m

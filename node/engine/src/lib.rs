@@ -29,7 +29,7 @@ mod values;
 
 pub use base::compat::{ENGINE_V4, ENGINE_V5, ENGINE_VERSION, ENGINE_VERSION_BASE};
 pub use base::effects::Effects;
-pub use base::expiry::has_passed;
+pub use base::expiry::{exists_at, has_passed};
 #[cfg(debug_assertions)]
 #[doc(hidden)]
 pub use base::failpoint;
@@ -53,7 +53,8 @@ pub use commands::internal::{
 pub use commands::keys::parse_slots_reply;
 pub use commands::snapshots::{check_create, check_rollback};
 pub use dry_run::{
-    DryRun, ScriptEnv, ScriptPermissions, ScriptRequest, Scripts, cached_scripts, may_be_poll,
+    DryRun, ScriptEnv, ScriptPermissions, ScriptRequest, Scripts, cached_scripts, library_codes,
+    may_be_poll,
 };
 pub use entry::abort::{AbortCause, AbortedOp, OpPosition};
 pub use entry::applying::{ApplyError, EntryApplier, OpExecutor, apply_entry};
@@ -88,6 +89,7 @@ pub use keyspace::transaction_records::stored_decisions;
 pub use keyspace::{Touch, ZeroCopyReply};
 pub use maintenance::active_expiry::{Expired, ExpiryCursor};
 pub use maintenance::backfill::BackfillBatch;
+pub use maintenance::ttl_extension::{OfflinePool, TtlExtension};
 pub use observe::blocking_keys::KeyId;
 pub use observe::events::{EventBatch, EventClasses, EventPayload, EventRecord, Events};
 pub use observe::recency::{Recency, RecencyPolicy};

@@ -5,10 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_protocol::artifact::Artifact;
-use cairn_protocol::cluster::artifacts::{ArtifactReply, ArtifactRequest, TRANSFER_CHUNK_BYTES};
-use cairn_protocol::ids::NodeId;
+use cairn_protocol::cluster::artifacts::{
+    ArtifactReply, ArtifactRequest, NeededArtifacts, TRANSFER_CHUNK_BYTES,
+};
+use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_store::{BackupHeader, FrameWriter};
 
 use super::{Artifacts, strip_error_code};
@@ -30,6 +33,49 @@ pub struct ArtifactsBackup {
 }
 
 impl Artifacts {
+    /// Keeps the files of deleted artifacts that are younger than `lag`, for an uploader.
+    pub fn set_backup_lag(&self, lag: Duration) {
+        *self.backup_lag.lock() = lag;
+    }
+
+    /// Reads the chunk of an artifact at `offset`.
+    ///
+    /// # Errors
+    /// No node has an intact copy.
+    pub async fn backup_chunk(&self, artifact: Artifact, offset: u64) -> Result<Vec<u8>, String> {
+        let chunk = self.read(artifact, offset, TRANSFER_CHUNK_BYTES, false).await;
+        chunk.map_err(|why| strip_error_code(&why).to_owned())
+    }
+
+    /// Returns at least the artifacts that some key references throughout the call.
+    ///
+    /// # Errors
+    /// A shard has no current replica.
+    pub async fn referenced_in_cluster(self: &Arc<Self>) -> Result<Vec<Artifact>, String> {
+        let mut found = BTreeMap::new();
+        // One round can miss a key that migrates to a shard that has already answered.
+        for _ in 0..2 {
+            let mut all = vec![self.needs(true).await?];
+            if self.unlisted_shard(&all).is_some() {
+                all.extend(self.collect_needs(true).await?.into_values());
+            }
+            if let Some(shard) = self.unlisted_shard(&all) {
+                return Err(format!(
+                    "shard {shard} cannot list its artifacts: see `cairn cluster status`"
+                ));
+            }
+            let needs = all.iter().flat_map(|needs| &needs.artifacts).filter(|need| need.has_key);
+            found.extend(needs.map(|need| (need.artifact.id, need.artifact)));
+        }
+        Ok(found.into_values().collect())
+    }
+
+    fn unlisted_shard(&self, lists: &[NeededArtifacts]) -> Option<ShardId> {
+        let table = self.shards.table();
+        let mut shards = table.map.shards.keys().copied().chain([ShardId::FIRST]);
+        shards.find(|shard| !lists.iter().any(|needs| needs.shards.contains(shard)))
+    }
+
     /// Starts framing a backup whose pools this node and `holders` have pinned. Returns `None` if
     /// they reference no artifact.
     ///
@@ -100,8 +146,7 @@ impl ArtifactsBackup {
             self.pinned = Arc::new(PinnedArtifacts(Vec::new()));
             return Ok(end);
         };
-        let chunk = self.artifacts.read(*artifact, offset, TRANSFER_CHUNK_BYTES, false).await;
-        let mut chunk = chunk.map_err(|why| strip_error_code(&why).to_owned())?;
+        let mut chunk = self.artifacts.backup_chunk(*artifact, offset).await?;
         let offset_after = offset + chunk.len() as u64;
         self.next = if offset_after < artifact.len_bytes {
             (number, offset_after)

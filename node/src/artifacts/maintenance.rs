@@ -102,7 +102,8 @@ impl Artifacts {
     }
 
     async fn collect_garbage_once(self: &Arc<Self>) -> Result<(), String> {
-        let Some(since) = clock::now().checked_sub(GC_GRACE_PERIOD) else { return Ok(()) };
+        let grace = GC_GRACE_PERIOD + *self.backup_lag.lock();
+        let Some(since) = clock::now().checked_sub(grace) else { return Ok(()) };
         let needed: HashSet<_> =
             self.needs(false).await?.artifacts.iter().map(|need| need.artifact.id).collect();
         // Forget corrupt artifacts only when all local replicas have caught up. A lagging one may

@@ -70,6 +70,8 @@ pub struct Artifacts {
     fetches: Mutex<HashMap<ArtifactId, Fetch>>,
     /// The artifacts that backups of this node still have to read.
     pinned: Mutex<Vec<std::sync::Weak<backup::PinnedArtifacts>>>,
+    /// See [`Artifacts::set_backup_lag`].
+    backup_lag: Mutex<std::time::Duration>,
     /// Number of artifacts that local keys reference but whose files are missing here.
     missing: AtomicU64,
     /// The shards that have had a full fetch pass since their replica caught up.
@@ -105,6 +107,7 @@ impl Artifacts {
             fetches,
             pinned,
             missing,
+            backup_lag: Mutex::default(),
             fetched_shards: filled,
             runtime,
         })

@@ -10,6 +10,11 @@
 //! until it knows that the attempt failed; a founder makes none during its own attempt. The founder
 //! persists the result before revealing it, and the others poll until they learn it. A founder that
 //! restarts, or proposes another cluster, has abandoned its earlier attempt.
+//!
+//! The parts of a restore found a cluster in the same way, but only with each other, and never join
+//! another. Part 1 already holds the first shard, so the others then ask it to add them.
+
+mod restored_parts;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -23,6 +28,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use self::restored_parts::{founding_tag, mismatch};
 use super::identity::{Identity, IdentityFile, new_cluster};
 use crate::ops::config::PEER_PORT_OFFSET;
 use crate::raft::timeouts::Timeouts;
@@ -99,9 +105,11 @@ impl LocalState {
 
     /// Persists membership in the newly founded cluster.
     fn persist_founding(&mut self, found: BootstrapRequest) -> Result<(), String> {
-        let BootstrapRequest { cluster, members: first, .. } = found;
+        let BootstrapRequest { cluster, members, .. } = found;
         let identity = self.file.identity.clone();
-        self.file.persist(Identity { cluster, first, promised: None, ..identity })
+        // A restored first shard must not be initialized again.
+        let first = if identity.restored.is_some() { Vec::new() } else { members };
+        self.file.persist(Identity { cluster, first, promised: None, restored: None, ..identity })
     }
 
     /// Withdraws the promise to `cluster`, unless it was superseded.
@@ -138,7 +146,7 @@ struct Discovery {
     advertised: BTreeMap<NodeId, (String, Instant)>,
     /// Why discovery failed in the last round, by address.
     failures: BTreeMap<String, String>,
-    /// Whether a cluster refused to add this node in the last round.
+    /// Whether a cluster or a peer refused this node in the last round.
     is_refused: bool,
 }
 
@@ -153,7 +161,10 @@ pub struct Bootstrap {
 
 impl Bootstrap {
     /// Creates the state for the node identified by `file`.
-    pub fn new(config: BootstrapConfig, file: IdentityFile) -> Bootstrap {
+    pub fn new(mut config: BootstrapConfig, file: IdentityFile) -> Bootstrap {
+        if let Some(restored) = file.identity.restored {
+            config.expect = restored.count.into();
+        }
         let own = Mutex::new(LocalState { file, founding: None, is_orphan: false });
         Bootstrap { config, own, discovery: Mutex::default(), own_nonces: Mutex::default() }
     }
@@ -207,7 +218,8 @@ impl Bootstrap {
         let me = self.me();
         let (expect, cluster) = (self.config.expect, self.identity().cluster);
         let discovered = self.first_members();
-        Introduce { member: me, expect, shards: 1, cluster, met: discovered }
+        let shards = founding_tag(&self.identity());
+        Introduce { member: me, expect, shards, cluster, met: discovered }
     }
 
     /// Handles a peer's introduction and returns this node's own.
@@ -257,6 +269,7 @@ impl Bootstrap {
             && own.binding_promise().is_none_or(is_founder);
         let is_for_this_node = from != identity.node
             && is_founder(found)
+            && mismatch(&identity, found.shards).is_none()
             && found.members.iter().any(|member| member.node == identity.node)
             && self.config.expect as usize == found.members.len();
         if is_free && is_for_this_node {
@@ -269,7 +282,8 @@ impl Bootstrap {
     /// Runs discovery until this node belongs to a cluster.
     ///
     /// # Errors
-    /// The identity cannot be persisted, or belongs to a member that lost its data.
+    /// The identity cannot be persisted, or belongs to a member that lost its data, or to a
+    /// restored part that has found another cluster.
     pub async fn discover(&self, transport: &SharedTransport) -> Result<Identity, String> {
         let (mut logged, mut logged_at) = (self.progress(), Instant::now());
         tracing::info!("{logged}");
@@ -299,6 +313,7 @@ impl Bootstrap {
     /// Runs one round of introductions and acts on the replies.
     async fn run_round(&self, transport: &SharedTransport) -> Result<(), String> {
         for address in self.introduce_to_all(transport).await? {
+            restored_parts::check_may_join(&self.identity(), &address)?;
             self.join_at(transport, &address, 3).await?;
             if !self.identity().cluster.is_none() {
                 return Ok(());
@@ -362,6 +377,13 @@ impl Bootstrap {
         if !other.cluster.is_none() {
             self.discovery.lock().met.remove(&node);
             return self.on_cluster_discovered(node, other.cluster);
+        }
+        if let Some(why) = mismatch(&self.identity(), other.shards) {
+            self.record_failure(address, why.to_owned());
+            let mut discovery = self.discovery.lock();
+            discovery.met.retain(|_, peer| peer.address != address);
+            discovery.is_refused = true;
+            return Ok(false);
         }
         if other.expect == 0 && self.config.expect > 0 {
             let why = "that node was started without --expect, so it cannot bootstrap a cluster: \
@@ -441,6 +463,9 @@ impl Bootstrap {
 
     /// Describes the progress, and any misconfiguration that waiting cannot fix.
     fn progress(&self) -> String {
+        if let Some(restored) = self.identity().restored {
+            return restored_parts::progress(restored, &self.first_members());
+        }
         let (discovery, expect) = (self.discovery.lock(), self.config.expect);
         let tried = self.config.join.join(", ");
         if expect == 0 {
@@ -560,10 +585,12 @@ impl Bootstrap {
     fn agreed(&self) -> Option<Vec<Member>> {
         let members = self.first_members();
         let ids: Vec<NodeId> = members.iter().map(|member| member.node).collect();
+        // The set of parts is fixed, so they need not have discovered each other.
+        let is_restored = self.identity().restored.is_some();
         let agrees = |other: &DiscoveredNode| {
             let mut discovered = other.met.clone();
             discovered.sort();
-            discovered == ids && other.expect == self.config.expect
+            (is_restored || discovered == ids) && other.expect == self.config.expect
         };
         let is_founder = self.config.expect as usize == ids.len() && ids[0] == self.identity().node;
         (is_founder && self.discovery.lock().met.values().all(agrees)).then_some(members)
@@ -573,7 +600,8 @@ impl Bootstrap {
     /// Otherwise the attempt is abandoned, and the next round may retry.
     async fn found_if_all_agree(&self, transport: &SharedTransport) -> Result<(), String> {
         let Some(members) = self.agreed() else { return Ok(()) };
-        let found = BootstrapRequest { cluster: new_cluster(), shards: 1, members };
+        let shards = founding_tag(&self.identity());
+        let found = BootstrapRequest { cluster: new_cluster(), shards, members };
         {
             let mut own = self.own.lock();
             if !own.file.identity.cluster.is_none() || own.binding_promise().is_some() {

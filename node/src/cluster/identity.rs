@@ -13,12 +13,26 @@ use cairn_protocol::ids::{ClusterId, NodeId};
 use serde_json::{Value, json};
 
 use crate::ops::{atomic_file, entropy};
+use crate::shard::recovery::STANDALONE_NODE;
 
 /// Name of the identity file in `--dir`.
 pub const FILE: &str = "node.json";
 /// Contents of the file during a restore. No build starts a node on it.
 const UNFINISHED: &str = "{\"unfinished\": \"a backup is being restored here\"}\n";
 const VERSION: u64 = 1;
+
+/// The seed of a restored shard until its node has joined. No node has this id, so none creates the
+/// shard empty.
+pub const RESTORED_SEED: NodeId = NodeId(0);
+
+/// A restore that is divided among the nodes 1 to `count`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RestoredParts {
+    /// The number of parts.
+    pub count: u16,
+    /// A checksum of the restore point and its division.
+    pub checksum: u32,
+}
 
 /// A node's persistent identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +49,8 @@ pub struct Identity {
     /// Whether the node has ever been a voter. If so, it must not rejoin after losing its Raft
     /// state (votes and acknowledged entries).
     pub has_voted: bool,
+    /// The restore of which this node holds a part, until the parts have founded their cluster.
+    pub restored: Option<RestoredParts>,
 }
 
 /// Generates a random cluster id.
@@ -129,6 +145,7 @@ impl IdentityFile {
             first: Vec::new(),
             promised: None,
             has_voted: false,
+            restored: None,
         };
         let mut file = IdentityFile { path: dir.join(FILE), identity: identity.clone() };
         file.persist(identity)?;
@@ -143,6 +160,21 @@ impl IdentityFile {
             first: Vec::new(),
             promised: None,
             has_voted: true,
+            restored: None,
+        };
+        IdentityFile { path: dir.join(FILE), identity }
+    }
+
+    /// Creates, without persisting it, the identity of a node that holds one part of a restore.
+    pub fn for_restored_part(dir: &Path, node: NodeId, restored: RestoredParts) -> IdentityFile {
+        let identity = Identity {
+            node,
+            cluster: ClusterId::NONE,
+            first: Vec::new(),
+            promised: None,
+            // Only part 1 starts as a member of the first shard.
+            has_voted: node == STANDALONE_NODE,
+            restored: Some(restored),
         };
         IdentityFile { path: dir.join(FILE), identity }
     }
@@ -150,10 +182,17 @@ impl IdentityFile {
     /// Deletes the identity file if the node never joined a cluster.
     ///
     /// # Errors
-    /// The node has promised to bootstrap a cluster, or the file cannot be deleted.
+    /// The node is needed to bootstrap a cluster, or the file cannot be deleted.
     pub fn drop_unless_member(self) -> Result<Option<IdentityFile>, String> {
         if !self.identity.cluster.is_none() {
             return Ok(Some(self));
+        }
+        if let Some(RestoredParts { count, .. }) = self.identity.restored {
+            return Err(format!(
+                "--dir holds only part {}/{count} of a restore: give --join with the peer \
+                 addresses of all parts",
+                self.identity.node
+            ));
         }
         if self.identity.promised.is_some() {
             return Err(format!(
@@ -186,7 +225,7 @@ fn serialize(identity: &Identity) -> String {
     let promised = identity.promised.as_ref().map(
         |found| json!({"cluster": found.cluster.to_string(), "members": members(&found.members)}),
     );
-    let text = json!({
+    let mut text = json!({
         "version": VERSION,
         "node": identity.node.0,
         "cluster": identity.cluster.to_string(),
@@ -196,6 +235,9 @@ fn serialize(identity: &Identity) -> String {
         "untold": [],
         "has_voted": identity.has_voted,
     });
+    if let Some(RestoredParts { count, checksum }) = identity.restored {
+        text["restored"] = json!({"parts": count, "checksum": checksum});
+    }
     format!("{text:#}\n")
 }
 
@@ -210,12 +252,20 @@ fn parse(text: &str) -> Option<Identity> {
         }),
         None => None,
     };
+    let restored = match value.get("restored") {
+        Some(restored) => Some(RestoredParts {
+            count: restored.get("parts")?.as_u64()?.try_into().ok()?,
+            checksum: restored.get("checksum")?.as_u64()?.try_into().ok()?,
+        }),
+        None => None,
+    };
     Some(Identity {
         node: NodeId(value.get("node")?.as_u64().filter(|node| *node != 0)?),
         cluster: parse_cluster(value.get("cluster")?)?,
         first: parse_members(value.get("first_members")?)?,
         promised,
         has_voted: value.get("has_voted")?.as_bool()?,
+        restored,
     })
 }
 

@@ -271,6 +271,15 @@ impl Handler for Service {
                     let follower = self.user_follower.get().filter(|_| is_member()).cloned();
                     return Box::pin(async move { Ok(user_sync::answer(follower, changes).await) });
                 }
+                if let PeerRequest::ContinuousBackup(request) = ask {
+                    let manager = self.manager.get().filter(|_| is_member()).cloned();
+                    return Box::pin(async move {
+                        let failed = |why: String| refused(RefusedCode::Unavailable, why);
+                        let manager =
+                            manager.ok_or_else(|| failed("a member is not ready yet".into()))?;
+                        manager.serve_backup_request(&request).await.map_err(failed)
+                    });
+                }
                 if let PeerRequest::Artifacts(encoded) = ask {
                     let artifacts = self.artifacts.get().filter(|_| is_member()).cloned();
                     return Box::pin(async move {

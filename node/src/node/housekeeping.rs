@@ -71,6 +71,11 @@ impl Node {
             if tick % 10 == 0 {
                 cron::sweep(shared, &self.stats, now);
                 rdb::save_if_due(shared);
+                shared.artifacts.set_backup_lag(shared.shard_manager.backup_lag());
+                let shared = std::sync::Arc::clone(shared);
+                tokio::task::spawn_blocking(move || {
+                    shared.shard_manager.maintain_backup_reports(&shared.identity.dir, false)
+                });
             }
         }
     }

@@ -28,6 +28,12 @@ pub fn utc_text(ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
 }
 
+/// Formats Unix milliseconds as `2026-12-21T00:54:11.250Z`, up to the year 9999.
+pub fn rfc3339(ms: u64) -> String {
+    let time = i64::try_from(ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    format!("{:.3}", time.unwrap_or(jiff::Timestamp::MAX))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -165,6 +165,7 @@ impl Router {
             | PeerRequest::MemoryReport(_)
             | PeerRequest::Admin(_)
             | PeerRequest::Artifacts(_)
+            | PeerRequest::ContinuousBackup(_)
             | PeerRequest::Feed { .. } => Ok(done()),
             PeerRequest::Deliveries { .. }
             | PeerRequest::Withdraw { .. }

@@ -58,6 +58,15 @@ pub enum BackupPoint {
 }
 
 impl BackupPoint {
+    /// Returns the state that a step asks for. Except for a cluster-wide snapshot, the low 64 bits of
+    /// the backup's id are a log index.
+    pub fn of(step: BackupStep, id: [u8; 16]) -> BackupPoint {
+        match step {
+            BackupStep::Begin => BackupPoint::ClusterSnapshot(id),
+            _ => BackupPoint::Upto(LogIndex(u128::from_le_bytes(id) as u64)),
+        }
+    }
+
     /// Whether a pool at `applied` contains this state. `has` looks up a snapshot by name.
     fn is_in(self, applied: LogIndex, has: impl FnOnce(&[u8]) -> bool) -> bool {
         match self {
@@ -354,11 +363,7 @@ impl Replica {
             }
             // A node reads one backup at a time, so its previous one is over.
             self.backups.remote.lock().take_if(|(node, _)| *node == to);
-            // The low 64 bits of the backup id are the log index that the backup must include.
-            let upto = BackupPoint::Upto(LogIndex(u128::from_le_bytes(id) as u64));
-            let point =
-                if step == BackupStep::Begin { BackupPoint::ClusterSnapshot(id) } else { upto };
-            let backup = self.begin_backup(id, point).await?;
+            let backup = self.begin_backup(id, BackupPoint::of(step, id)).await?;
             let header = backup.metadata().encode().to_vec();
             *self.backups.remote.lock() = Some((to, backup));
             return Ok(Some(header));

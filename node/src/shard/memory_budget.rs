@@ -117,6 +117,15 @@ impl MemoryBudget {
         self.memory_bytes / if self.is_tmpfs { 32 } else { 4 } / self.pools
     }
 
+    /// Returns the log bytes that the node retains for a continuous backup, and the number of shares.
+    pub(crate) fn backup_log(&self, is_busy: bool) -> (u64, u64) {
+        let bytes = match self.is_tmpfs {
+            true => (self.memory_bytes / 8).max(8 << 20),
+            false => (self.memory_bytes / 4).max(64 << 20),
+        };
+        (bytes.min(1 << 30), if is_busy { self.busy_pools } else { self.pools })
+    }
+
     /// Returns the size of the applied entries that a busy replica may cache.
     pub(crate) fn entry_cache_bytes(&self) -> u64 {
         self.memory_bytes / 128 / self.busy_pools

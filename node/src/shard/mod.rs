@@ -18,6 +18,7 @@ pub mod disk_budget;
 pub mod eviction;
 pub mod failed_operation_marker;
 pub(crate) mod group_commit;
+pub mod log_records;
 pub(crate) mod logging_throttle;
 pub mod memory_budget;
 pub mod page_prefetch;

@@ -403,6 +403,33 @@ fn open_log(options: &Options<'_>, medium: Medium) -> Result<(Log, Recovered), S
     Log::open(&log_options).map_err(|error| error.to_string())
 }
 
+/// Replaces the log in `dir` with an empty one, in which each shard continues after the given entry.
+///
+/// # Errors
+/// The storage failed.
+pub fn create_log(
+    dir: &Path,
+    capacity_bytes: u64,
+    node: NodeId,
+    ends: &[(ShardId, LogId)],
+) -> Result<(), String> {
+    let old = dir.join(LOG_DIR);
+    if old.exists() {
+        std::fs::remove_dir_all(&old).map_err(|error| format!("{}: {error}", old.display()))?;
+    }
+    let (shard, durability) = (ShardId::FIRST, Durability::Always);
+    let options = Options { dir, shard, durability, capacity_bytes, member: None };
+    let (log, _) = open_log(&options, medium_in(dir).map_err(|error| error.to_string())?)?;
+    for &(shard, end) in ends {
+        log.purge(shard, end).map_err(|error| error.to_string())?;
+        let term = Term(end.term.0.saturating_add(1));
+        let vote = Vote { term, node, committed: false, boot_id: boot_id() };
+        // Closing the log reports any error.
+        log.save_vote(shard, &vote.encode(), Box::new(drop));
+    }
+    log.close().map_err(|error| error.to_string())
+}
+
 /// Checks that pool and log match, since either alone would silently lose acknowledged writes.
 /// `owes_nobody`: no other node relies on this node's log.
 fn check_pair(

@@ -136,7 +136,8 @@ impl Entries<'_> {
     }
 }
 
-fn apply(
+/// Applies one entry: all of it, or up to the operation at `until`.
+pub(crate) fn apply(
     engine: &mut Engine,
     entry: &OwnedEntry,
     until: Option<OpPosition>,

@@ -27,6 +27,7 @@ mod in_flight;
 mod key_event_feed;
 mod leadership;
 mod log_retention;
+mod log_shipping;
 mod membership_change;
 pub mod node_memory;
 mod peer_requests;
@@ -44,7 +45,7 @@ mod start;
 pub(crate) mod tests;
 mod transaction_state;
 
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use cairn_engine::{Engine, Eviction};
@@ -65,6 +66,7 @@ use self::key_event_feed::FeedBuffer;
 pub(crate) use self::key_event_feed::ReaderStatus;
 pub use self::key_event_feed::{Feed, decode as decode_happening};
 use self::log_retention::LogRetention;
+pub use self::log_shipping::LogPosition;
 use self::membership_change::MembershipChange;
 use self::pool::Pool;
 use self::proposing::Proposer;
@@ -140,6 +142,8 @@ pub struct Replica {
     receiver: Receiver,
     /// The pool's running backup.
     pub backups: Backups,
+    /// The end of the pause for a restore point, in executor nanoseconds; 0 without one.
+    backup_pause_end: AtomicU64,
     /// The newest engine version that all members have advertised.
     common_version: AtomicU16,
     /// The engine version that the first shard has switched to, which every node therefore

@@ -50,6 +50,8 @@ pub const ORDER: u32 = 1 << 23;
 
 /// [`PeerRequest::Backup`]. Echoed if supported.
 pub const BACKUP: u32 = 1 << 24;
+/// The backup step that denotes [`PeerRequest::ContinuousBackup`]. Older builds refuse it.
+const CONTINUOUS_BACKUP: u64 = 6;
 
 /// [`PeerRequest::Feed`]. Echoed if supported.
 pub const FEED: u32 = 1 << 25;
@@ -119,7 +121,7 @@ pub enum BackupStep {
     KeepAlive = 3,
     /// Finish the backup.
     End = 4,
-    /// Start a backup to repair a replica that cannot apply a log entry. The backup id begins with
+    /// Start a backup to repair a replica, or as a continuous backup's base. The backup id begins with
     /// the log index that the source pool must have reached.
     BeginRepair = 5,
 }
@@ -226,6 +228,9 @@ pub enum PeerRequest {
         /// The step to perform.
         step: BackupStep,
     },
+    /// Take part in a continuous backup. Served by any node. The format is in
+    /// `node/src/cluster/shards/continuous_backup/messages.rs`.
+    ContinuousBackup(Bytes),
     /// Long-poll the change feed: the reply is a [`FeedPage`](super::feed::FeedPage), sent when there are
     /// items or after a short timeout. Its `count` is 1 if it starts at the current position
     /// instead of the requested one. A follower records the subscription, in case it becomes
@@ -393,6 +398,9 @@ impl From<PeerRequest> for Forward {
             PeerRequest::Backup { id, step } => {
                 Forward { count: 0, ..note(step as u64, BACKUP, id.to_vec().into()) }
             }
+            PeerRequest::ContinuousBackup(request) => {
+                Forward { count: 0, ..note(CONTINUOUS_BACKUP, BACKUP, request) }
+            }
             PeerRequest::Report => {
                 Forward { kind: ForwardKind::Read, count: 0, ..note(0, REPORT, Bytes::new()) }
             }
@@ -446,6 +454,9 @@ impl From<Forward> for PeerRequest {
             // A malformed list is treated as empty, and gets no outcomes.
             () if has(SEVERAL) => {
                 PeerRequest::MultiBatch(multi_batch::decode_commands(&payload).unwrap_or_default())
+            }
+            () if has(BACKUP) && session == CONTINUOUS_BACKUP => {
+                PeerRequest::ContinuousBackup(payload)
             }
             () if has(BACKUP) => PeerRequest::Backup {
                 id: payload.first_chunk().copied().unwrap_or_default(),

@@ -109,7 +109,7 @@ pub struct Introduce {
     pub member: Member,
     /// Number of nodes required to bootstrap a cluster (`--expect`).
     pub expect: u32,
-    /// The configured number of shards.
+    /// 1, or a checksum of the restore of which the sender holds a part.
     pub shards: u32,
     /// The sender's cluster, if it has joined one.
     pub cluster: ClusterId,
@@ -123,7 +123,7 @@ pub struct Introduce {
 pub struct BootstrapRequest {
     /// The new cluster's id.
     pub cluster: ClusterId,
-    /// Number of shards.
+    /// As in [`Introduce`].
     pub shards: u32,
     /// The initial members.
     pub members: Vec<Member>,

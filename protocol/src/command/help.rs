@@ -55,6 +55,10 @@ pub(super) const BACKUP: &[&str] = &[
     "    Return the backup's next chunk, or null at the end.",
     "END",
     "    Release the backup. `cairn backup` runs these subcommands for you.",
+    "CALL <request>",
+    "    Serve an internal request of `cairn backup`.",
+    "FORGET",
+    "    Make all nodes stop reporting the age of past backups.",
 ];
 
 pub(super) const CLIENT: &[&str] = &[

@@ -906,6 +906,10 @@ command_ids! {
     BackupEnd = 723,
     /// `CAIRN.BACKUP HELP`
     BackupHelp = 724,
+    /// `CAIRN.BACKUP CALL`
+    BackupCall = 725,
+    /// `CAIRN.BACKUP FORGET`
+    BackupForget = 726,
     /// `CAIRN.MAP`
     Map = 740,
     /// `CAIRN.CREATE`

@@ -89,12 +89,11 @@ pub fn has_passed(deadline_ms: Option<u64>, now_ms: u64) -> bool {
 
 /// Whether a record is live at `now_ms`: it has not expired, nor is it a hash whose fields have all
 /// expired.
+///
+/// # Errors
+/// The store is corrupt.
 #[inline]
-pub(crate) fn exists_at(
-    view: &View<'_>,
-    record: &Record<'_>,
-    now_ms: u64,
-) -> cairn_store::Result<bool> {
+pub fn exists_at(view: &View<'_>, record: &Record<'_>, now_ms: u64) -> cairn_store::Result<bool> {
     Ok(!has_passed(record.deadline_ms(), now_ms) && !view.at(now_ms).all_fields_expired(record)?)
 }
 

@@ -2,7 +2,7 @@
 
 use cairn_protocol::artifact::Artifact;
 use cairn_protocol::command::CommandId;
-use cairn_protocol::op::encode_op;
+use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::{Cause, WireError};
 use cairn_store::artifacts::value_of;
@@ -41,6 +41,13 @@ impl ArtifactStep {
         };
         let argv = [&b"_artifact"[..], key, &artifact.encode(), &step];
         encode_op(out, CommandId::InternalArtifact, db.0, Argv::from(&argv));
+    }
+
+    /// Returns the artifact that an operation binds to a key, if any.
+    pub fn bound_by(op: &OpRef<'_>) -> Option<Artifact> {
+        let argv = (op.command == CommandId::InternalArtifact).then(|| op.argv())?;
+        let step = ArtifactStep::decode(argv.get(3)?)?;
+        Artifact::decode(argv.get(2)?).filter(|_| step != ArtifactStep::Stage)
     }
 
     fn decode(bytes: &[u8]) -> Option<ArtifactStep> {

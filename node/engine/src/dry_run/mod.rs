@@ -22,7 +22,7 @@ pub use no_op_writes::may_be_poll;
 pub use script_calls::ScriptPermissions;
 pub use scripts::ScriptRequest;
 pub use scripts::cached_scripts;
-pub(crate) use scripts::library_codes;
+pub use scripts::library_codes;
 
 use memory_admission::Admission;
 use script_calls::CallDispatcher;

@@ -22,7 +22,7 @@ use crate::dry_run::scripts::registry::Registry;
 pub use crate::dry_run::scripts::registry::count as cached_scripts;
 use crate::script::{Flags, LuaVm, Script, Sha};
 use functions::Functions;
-pub(crate) use functions::library_codes;
+pub use functions::library_codes;
 
 /// A client's scripting command.
 #[derive(Clone, Copy)]

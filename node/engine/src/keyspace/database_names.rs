@@ -204,7 +204,10 @@ pub fn name_of(view: &View<'_>, db: Db) -> Result<Option<Vec<u8>>, StoreError> {
 }
 
 /// Returns the branch called `name` in `db`'s family.
-pub(crate) fn branch_named(view: &View<'_>, db: Db, name: &[u8]) -> Result<Option<Db>, StoreError> {
+///
+/// # Errors
+/// [`StoreError::Corrupt`].
+pub fn branch_named(view: &View<'_>, db: Db, name: &[u8]) -> Result<Option<Db>, StoreError> {
     let mut family = view.family(db)?.into_iter();
     Ok(family.find(|(_, it)| it.role == Role::Branch && it.name == name).map(|(branch, _)| branch))
 }

@@ -3,3 +3,4 @@
 pub(crate) mod active_expiry;
 pub(crate) mod backfill;
 mod dedup;
+pub(crate) mod ttl_extension;

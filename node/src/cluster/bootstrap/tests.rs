@@ -12,6 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::*;
+use crate::cluster::identity::RestoredParts;
 use crate::cluster::peer_service::Service;
 use crate::ops::metrics::Metrics;
 use crate::transport::BoxFuture;
@@ -162,6 +163,35 @@ fn a_founder_that_crashes_mid_proposal_founds_nothing() {
         nodes[0] = start(0);
         sleep(SETTLE_TIME).await;
         assert_eq!(clusters(&nodes).len(), 1);
+    });
+}
+
+#[test]
+fn restored_parts_found_a_cluster_only_with_each_other_and_only_once() {
+    with_virtual_time(async {
+        let scratch = tempfile::tempdir().expect("a directory");
+        let network = MemNetwork::new(NetworkFaults::new(7, false) as _);
+        let restore = |part: u64, checksum| {
+            let dir = scratch.path().join(part.to_string());
+            std::fs::create_dir_all(&dir).expect("a directory");
+            let restored = RestoredParts { count: 2, checksum };
+            let mut file = IdentityFile::for_restored_part(&dir, NodeId(part), restored);
+            file.persist(file.identity.clone()).expect("written");
+            TestNode::start(&network, scratch.path(), part, part, 3, 0)
+        };
+        let empty = TestNode::start(&network, scratch.path(), 0, 9, 3, 2);
+        let mut nodes = [empty, restore(1, 5), restore(2, 6)];
+        sleep(SETTLE_TIME).await;
+        assert!(clusters(&nodes).is_empty());
+        nodes[2].crash();
+        nodes[2] = restore(2, 5);
+        sleep(SETTLE_TIME).await;
+        assert!(!nodes[1].cluster().is_none() && nodes[1].cluster() == nodes[2].cluster());
+        assert!(nodes[2].bootstrap.identity().first.is_empty());
+        nodes[2].crash();
+        nodes[2] = restore(2, 5);
+        sleep(SETTLE_TIME).await;
+        assert!(nodes[2].cluster().is_none() && nodes[2].discovery_task.is_finished());
     });
 }
 

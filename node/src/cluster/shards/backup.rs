@@ -45,23 +45,54 @@ pub struct ShardedBackup {
     took: Duration,
 }
 
-/// One shard's pool and its source.
-struct ShardBackup {
+/// A backup stream of one shard's pool. Dropping it releases the pin.
+pub struct ShardBackup {
     shard: ShardId,
     metadata: BackupHeader,
     source: BackupSource,
     /// Chunks read so far.
     taken: u64,
+    took: Duration,
 }
 
 impl ShardBackup {
     fn new(shard: ShardId, metadata: BackupHeader, source: BackupSource) -> ShardBackup {
-        ShardBackup { shard, metadata, source, taken: 0 }
+        ShardBackup { shard, metadata, source, taken: 0, took: Duration::ZERO }
     }
 
     /// Returns the number of chunks, including the header and the trailer.
     fn chunk_count(&self) -> u64 {
         self.metadata.chunks + 2
+    }
+
+    /// Returns how long the last chunk took to produce.
+    pub fn last_chunk_duration(&self) -> Duration {
+        self.took
+    }
+
+    /// Returns the next chunk, or `None` at the end.
+    ///
+    /// # Errors
+    /// Why the backup cannot continue, with the remedy.
+    pub async fn next(&mut self) -> Result<Option<Vec<u8>>, String> {
+        if self.is_complete() {
+            return Ok(None);
+        }
+        let start = clock::now();
+        let chunk = self.source.ask(self.shard, self.metadata.id, BackupStep::Next).await?;
+        (self.taken, self.took) = (self.taken + 1, start.elapsed());
+        Ok(chunk)
+    }
+
+    /// The source releases the pool with its last chunk.
+    fn is_complete(&self) -> bool {
+        self.taken == self.chunk_count()
+    }
+}
+
+impl std::fmt::Debug for ShardBackup {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ShardBackup").field("shard", &self.shard).finish_non_exhaustive()
     }
 }
 
@@ -129,12 +160,27 @@ impl ShardManager {
         let backup = replica.begin_backup(id, BackupPoint::Upto(upto)).await?;
         let map = self.stored_map().ok_or("there is no shard map")?;
         let others = map.shards.iter();
-        let others = others.map(|(shard, placed)| self.begin_part(*shard, &placed.nodes, id));
+        let others = others
+            .map(|(shard, placed)| self.begin_part(*shard, &placed.nodes, id, BackupStep::Begin));
         let others = join_all(others).await;
         let metadata = backup.metadata().clone();
         let first =
             ShardBackup::new(ShardId::FIRST, metadata, BackupSource::Local(replica, backup));
         [Ok(first)].into_iter().chain(others).collect()
+    }
+
+    /// Starts a backup of one shard that includes the entry at `index`.
+    ///
+    /// # Errors
+    /// Why no backup is possible now, with the remedy.
+    pub async fn begin_base(&self, shard: ShardId, index: u64) -> Result<ShardBackup, String> {
+        // The other replicas may have purged the log that would follow a stale pool.
+        let index = match self.shards.by_id(shard).filter(|it| it.replica().raft.is_member()) {
+            Some(router) => router.find_acknowledged().await?.0.max(index),
+            None => index,
+        };
+        let id = (u128::from(entropy::random_u64()) << 64 | u128::from(index)).to_le_bytes();
+        self.begin_part(shard, &self.backup_holders(shard), id, BackupStep::BeginRepair).await
     }
 
     /// Pins one shard, locally if possible. Tries `nodes` in reverse, since the first is the
@@ -144,12 +190,13 @@ impl ShardManager {
         shard: ShardId,
         nodes: &[NodeId],
         id: [u8; 16],
+        step: BackupStep,
     ) -> Result<ShardBackup, String> {
         let mut refusal = format!("no node has shard {shard}: see CAIRN.CLUSTER STATUS");
         let local = self.shards.by_id(shard).map(|router| Arc::clone(router.replica()));
         if let Some(replica) = local.filter(|own| own.raft.is_populated() && !own.raft.is_removed())
         {
-            match replica.begin_backup(id, BackupPoint::ClusterSnapshot(id)).await {
+            match replica.begin_backup(id, BackupPoint::of(step, id)).await {
                 Ok(backup) => {
                     let metadata = backup.metadata().clone();
                     return Ok(ShardBackup::new(
@@ -164,7 +211,7 @@ impl ShardManager {
         let Some((transport, _)) = &self.peers else { return Err(refusal) };
         for node in nodes.iter().rev().filter(|node| **node != transport.node()) {
             let source = BackupSource::Remote(Arc::clone(transport), *node);
-            let answer = source.ask(shard, id, BackupStep::Begin).await;
+            let answer = source.ask(shard, id, step).await;
             let metadata = answer.and_then(|metadata| {
                 let metadata = metadata.as_deref().and_then(|metadata| metadata.first_chunk());
                 let metadata =
@@ -231,7 +278,7 @@ impl BackupSource {
             }
         };
         let deadline = match step {
-            BackupStep::Begin => SNAPSHOT_TIMEOUT + CHUNK_TIMEOUT,
+            BackupStep::Begin | BackupStep::BeginRepair => SNAPSHOT_TIMEOUT + CHUNK_TIMEOUT,
             _ => CHUNK_TIMEOUT,
         };
         let request = Request::Forward(PeerRequest::Backup { id, step }.into());
@@ -291,15 +338,13 @@ impl ShardedBackup {
         let Some(part) = self.parts.last_mut() else {
             return Ok(self.frame.take().map(FrameWriter::end));
         };
-        let chunk = part.source.ask(part.shard, self.metadata.id, BackupStep::Next).await;
+        let chunk = part.next().await;
         let chunk = chunk.and_then(|chunk| chunk.ok_or_else(|| "it ended too soon".to_owned()));
         let mut chunk = chunk.map_err(|why| format!("shard {}: {why}", part.shard))?;
-        let number = (part.taken == 0).then(|| frame.shard(part.shard));
+        let number = (part.taken == 1).then(|| frame.shard(part.shard));
         frame.update(&chunk);
         chunk.splice(..0, number.into_iter().flatten());
-        part.taken += 1;
-        // The source releases the pool with its last chunk, and is no longer needed.
-        if part.taken == part.chunk_count() {
+        if part.is_complete() {
             self.parts.pop();
         }
         Ok(Some(chunk))
@@ -318,15 +363,13 @@ impl ShardedBackup {
     }
 }
 
-impl Drop for ShardedBackup {
+impl Drop for ShardBackup {
     fn drop(&mut self) {
-        let id = self.metadata.id;
-        // Without a runtime nothing can be sent, and the remote pins time out.
+        // Without a runtime nothing can be sent, and a remote pin times out.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        for ShardBackup { shard, source, .. } in self.parts.drain(..) {
-            if let BackupSource::Remote(..) = source {
-                runtime.spawn(async move { source.ask(shard, id, BackupStep::End).await });
-            }
+        if matches!(self.source, BackupSource::Remote(..)) && !self.is_complete() {
+            let (source, shard, id) = (self.source.clone(), self.shard, self.metadata.id);
+            runtime.spawn(async move { source.ask(shard, id, BackupStep::End).await });
         }
     }
 }

@@ -13,6 +13,7 @@ use cairn_protocol::slot_map::ShardMap;
 use super::ShardManager;
 use super::coordinator::LOST_AFTER;
 use super::plan::{self, ClusterView};
+use crate::cluster::identity::RESTORED_SEED;
 
 /// Replaces `lost` in the map.
 pub(super) fn replace(
@@ -80,6 +81,8 @@ impl ShardManager {
     /// Returns the shards whose majority was removed from the cluster or replaced.
     pub(super) fn orphaned_shards(&self, map: &ShardMap, seen: &ClusterView) -> BTreeSet<ShardId> {
         let mut orphaned = self.without_majority(map, seen, |node| !seen.nodes.contains_key(&node));
+        // The node of a restored shard may have yet to join.
+        orphaned.retain(|shard| map.shards[shard].seed != Some(RESTORED_SEED));
         if !self.shards.first().replica().members().iter().all(|member| member.is_reachable()) {
             // Without a report, an absent member may be the source of an unfinished move.
             orphaned.retain(|shard| self.statuses.last_quorum_status(*shard).is_some());

@@ -13,6 +13,7 @@ mod auto_sharding;
 mod backup;
 #[cfg(test)]
 mod capacity_tests;
+mod continuous_backup;
 mod coordinator;
 mod cross_slot;
 mod database_sharding;
@@ -60,7 +61,8 @@ use crate::shard::replica::node_memory::SharedLedger;
 use crate::shard::replica::{Replica, ReplicaConfig};
 use crate::transport::SharedTransport;
 pub use advice::Advice;
-pub use backup::ShardedBackup;
+pub use backup::{ShardBackup, ShardedBackup};
+pub use continuous_backup::{BackupStatus, messages as backup_messages};
 pub use coordinator::{ADMIN_TIMEOUT, AdminCommand};
 pub use layout_report::UnhealthyShards;
 pub use local_replicas::ReplicaHost;
@@ -125,6 +127,7 @@ pub struct ShardManager {
     statuses: NodeStatuses,
     memory: Arc<SharedLedger>,
     health: health::Health,
+    backup_reports: Mutex<continuous_backup::Reports>,
     /// Transfers leadership of the first shard, and handles this node's clients meanwhile.
     switchover: OnceLock<Switchover>,
     /// The first shard's log index at which the map was last read.
@@ -183,6 +186,7 @@ impl ShardManager {
             on_replica_drop,
             statuses,
             health: health::Health::default(),
+            backup_reports: Mutex::default(),
             switchover: OnceLock::new(),
             was_map_confirmed: AtomicBool::new(false),
             progress: Mutex::default(),

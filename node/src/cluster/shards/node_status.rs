@@ -85,6 +85,8 @@ pub struct NodeStatus {
     pub direct: String,
     /// HOST:PORT for Redis Sentinel clients, in the same format as `direct`.
     pub sentinel: String,
+    /// The port for regular clients; 0 from an older build.
+    pub port: u16,
     /// The status of each shard that the node leads.
     pub leads: BTreeMap<ShardId, ShardStatus>,
     /// The shards whose replica on this node is an up-to-date, writable voter; `None` from an older
@@ -112,6 +114,7 @@ impl NodeStatus {
             replicas: routers.len() as u64,
             zone: settings.zone.clone(),
             direct: settings.direct.clone(),
+            port: settings.address.1,
             sentinel: settings.sentinel.clone(),
             leads: leads.map(|replica| (replica.shard(), led(replica, map))).collect(),
             healthy: Some(healthy),
@@ -152,6 +155,7 @@ impl NodeStatus {
             "replicas": self.replicas,
             "zone": self.zone,
             "direct": self.direct,
+            "port": self.port,
             "sentinel": self.sentinel,
             "leads": leads.collect::<Vec<_>>(),
             "healthy": self.healthy.as_ref().map(numbers),
@@ -204,6 +208,7 @@ impl NodeStatus {
             replicas: number(&document, "replicas"),
             zone: text("zone"),
             direct: text("direct"),
+            port: document["port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(0),
             sentinel: text("sentinel"),
             leads: document["leads"].as_array().into_iter().flatten().filter_map(led).collect(),
             healthy: document["healthy"]
@@ -482,6 +487,7 @@ mod tests {
             replicas: 3,
             zone: "a \"quoted\" one".to_owned(),
             direct: "db.example:7379".to_owned(),
+            port: 6379,
             sentinel: ":26379".to_owned(),
             leads: [(ShardId(2), led)].into(),
             healthy: Some(vec![ShardId(0), ShardId(2)]),

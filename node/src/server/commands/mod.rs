@@ -111,8 +111,8 @@ pub(super) enum FollowUp {
     Save(Save),
     /// Sends an RDB file.
     Sync,
-    /// Starts a backup, or returns its next chunk.
-    Backup(BackupStep),
+    /// Executes a subcommand of CAIRN.BACKUP.
+    Backup,
     /// Sends keys to another server.
     Migrate(Box<MigrateArgs>),
     /// Passes a descriptor of the string or artifact at the command's key.
@@ -123,13 +123,6 @@ pub(super) enum FollowUp {
     Tenant,
     /// Changes replicated settings. If that fails, an error replaces the handler's reply.
     Change(SharedSettings),
-}
-
-/// The asynchronous steps of a backup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BackupStep {
-    Begin,
-    Next,
 }
 
 /// The arguments of WAIT or WAITAOF.
@@ -273,8 +266,9 @@ fn run(
         _ if spec.parent == Some(Id::Layout) && spec.id != Id::LayoutHelp => {
             return shards::parse_layout_change(cx, spec, argv).map(FollowUp::Admin);
         }
-        Id::BackupBegin => return Ok(FollowUp::Backup(BackupStep::Begin)),
-        Id::BackupNext => return Ok(FollowUp::Backup(BackupStep::Next)),
+        Id::BackupBegin | Id::BackupNext | Id::BackupCall | Id::BackupForget => {
+            return Ok(FollowUp::Backup);
+        }
         Id::BackupEnd => {
             cx.session.backup = None;
             w.ok();

@@ -9,7 +9,7 @@ use cairn_protocol::resp::{Limits, Proto};
 use cairn_protocol::{WireError, database};
 
 use crate::artifacts::{ArtifactsBackup, Draft};
-use crate::cluster::shards::ShardedBackup;
+use crate::cluster::shards::{ShardBackup, ShardedBackup};
 use crate::ops::config::Settings;
 use crate::server::acl::Acl;
 use crate::server::acl::user::User;
@@ -64,6 +64,8 @@ pub enum BackupPools {
     One(Arc<Backup>),
     /// Multiple shards.
     Sharded(Box<ShardedBackup>),
+    /// One shard, as the base of a continuous backup.
+    Base(Box<ShardBackup>),
 }
 
 /// A connection's state between commands.

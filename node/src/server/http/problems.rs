@@ -6,7 +6,8 @@ use cairn_protocol::ids::ShardId;
 use cairn_store::pool_bytes;
 use serde_json::{Value, json};
 
-use crate::cluster::shards::UnhealthyShards;
+use super::status_report::sanitize_text;
+use crate::cluster::shards::{BackupStatus, UnhealthyShards};
 use crate::ops::config::Settings;
 use crate::ops::units::human_bytes;
 use crate::server::stats::info::Snapshot;
@@ -20,6 +21,9 @@ const MEMORY_CRITICAL_PERCENT: u64 = 95;
 const SHARDS_NAMED: usize = 16;
 /// Warn this many days before a certificate expires.
 const CERTIFICATE_DAYS: u64 = 14;
+/// Older backups are stale. The supplied alert rules have the same limits.
+const CONTINUOUS_BACKUP_MINUTES: u64 = 5;
+const SCHEDULED_BACKUP_HOURS: u64 = 26;
 
 /// A problem's severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -149,6 +153,7 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
         report(Level::Bad, format!("It is refusing writes: {why}"), remedy);
     }
     memory(s, &mut report);
+    backup(&s.backup, &mut report);
     if s.scrub_corrupt > 0 {
         report(
             Level::Bad,
@@ -197,6 +202,29 @@ fn hears_leader(s: &Snapshot) -> bool {
     match s.role {
         Role::Leader => true,
         Role::Follower(leader) => leader.is_some() && s.raft.hears_leader(),
+    }
+}
+
+/// The texts omit the exact age, so that the console merges the reports of all nodes.
+fn backup(status: &BackupStatus, report: &mut impl FnMut(Level, String, &str)) {
+    if let Some(error) = &status.error {
+        report(
+            Level::Warning,
+            format!("The backup is failing: {}", sanitize_text(error)),
+            "See the log of `cairn backup`, and check its destination and credentials.",
+        );
+    }
+    let (limit, unit, unit_ms) = match status.is_continuous {
+        true => (CONTINUOUS_BACKUP_MINUTES, "minutes", 60_000),
+        false => (SCHEDULED_BACKUP_HOURS, "hours", 3_600_000),
+    };
+    if status.age_ms.is_some_and(|age_ms| age_ms > limit * unit_ms) {
+        report(
+            Level::Warning,
+            format!("No backup covers the last {limit} {unit}."),
+            "Check that `cairn backup` runs, and see its log. If you have stopped backups on \
+             purpose, run CAIRN.BACKUP FORGET.",
+        );
     }
 }
 
@@ -400,6 +428,18 @@ mod tests {
         assert_eq!(levels(|s| s.peer_certificate_days = Some(14)), [Level::Warning]);
         assert_eq!(levels(|s| s.tls_certificate_days = Some(14)), [Level::Warning]);
         assert_eq!(levels(|s| s.connected_clients = 90), [Level::Warning]);
+    }
+
+    #[test]
+    fn a_stale_or_failing_backup_is_reported() {
+        for (is_continuous, limit_ms) in [(true, 300_000), (false, 93_600_000)] {
+            let aged = |ms| {
+                levels(|s| (s.backup.is_continuous, s.backup.age_ms) = (is_continuous, Some(ms)))
+            };
+            assert_eq!(aged(limit_ms), []);
+            assert_eq!(aged(limit_ms + 1), [Level::Warning]);
+        }
+        assert_eq!(levels(|s| s.backup.error = Some("access denied".into())), [Level::Warning]);
     }
 
     #[test]

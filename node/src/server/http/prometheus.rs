@@ -318,6 +318,23 @@ static FAMILIES: &[Family] = &[
         one(if extents == 0 { 1.0 } else { done as f64 / extents as f64 })
     }),
     gauge("cairn_damaged_blocks", "Corrupt blocks found by scrubbing.", |s| one(s.scrub_corrupt)),
+    // Backups.
+    gauge(
+        "cairn_backup_age_seconds",
+        "Age of the newest restore point, or time spent waiting for the first; absent without backups.",
+        |s| s.backup.age_ms.map_or_else(Vec::new, |ms| one(milliseconds(ms))),
+    ),
+    gauge(
+        "cairn_backup_last_time_seconds",
+        "Time of the newest restore point, in Unix seconds; 0 if there is none.",
+        |s| one(milliseconds(s.backup.restorable_ms.unwrap_or(0))),
+    ),
+    gauge("cairn_backup_continuous", "1 if the backup is continuous.", |s| {
+        one(s.backup.is_continuous)
+    }),
+    gauge("cairn_backup_failing", "1 if the backup uploader reports an error.", |s| {
+        one(s.backup.error.is_some())
+    }),
     // Raft.
     gauge("cairn_raft_leader", "1 if this node is the leader.", |s| one(s.role == Role::Leader)),
     gauge(

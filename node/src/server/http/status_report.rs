@@ -50,6 +50,7 @@ pub fn report(shared: &Shared) -> Value {
         "memory": memory(&s),
         "cache": cache(&s),
         "log_bytes": s.log.file_bytes,
+        "backup": backup(&s),
         "databases": databases(&s),
         "history": points(&shared.history.recent()),
         "day": points(&shared.history.today()),
@@ -178,6 +179,12 @@ fn address(shared: &Shared) -> String {
 fn http(at: &[SocketAddr]) -> Value {
     let is_local = at.iter().all(|at| at.ip().to_canonical().is_loopback());
     json!({ "port": at.first().map(SocketAddr::port), "is_local": is_local })
+}
+
+/// Reports the age of the newest restore point, which is null until there is one.
+fn backup(s: &Snapshot) -> Value {
+    let age_ms = s.backup.restorable_ms.and(s.backup.age_ms);
+    json!({ "age_ms": age_ms, "is_continuous": s.backup.is_continuous })
 }
 
 fn cache(s: &Snapshot) -> Value {

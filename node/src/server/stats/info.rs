@@ -18,7 +18,7 @@ use cairn_store::{CompactionStats, Db, TableSums, View};
 
 use super::readiness;
 use crate::artifacts::file_store::Usage;
-use crate::cluster::shards::UnhealthyShards;
+use crate::cluster::shards::{BackupStatus, UnhealthyShards};
 use crate::ops::metrics::{CommandTotals, Counter, Instantaneous, Totals};
 use crate::ops::units::human_bytes;
 use crate::ops::{clock, host};
@@ -187,6 +187,7 @@ pub struct Snapshot {
     pub recovered_epoch: u64,
     pub ready_us: u64,
     pub stopped: String,
+    pub backup: BackupStatus,
     /// The last aborted operation and its cause, from the first shard that has one.
     pub last_voided: String,
     /// The scripts and slow writes that are blocking other writes.
@@ -287,6 +288,7 @@ pub fn gather(shared: &Shared, names: &ClientNames) -> Snapshot {
         recovered_scanned_bytes: identity.found.scanned_bytes,
         recovered_epoch: identity.found.epoch,
         ready_us: identity.ready_us,
+        backup: shared.shard_manager.backup_status(),
         stopped: shared.first_replica().stop_reason().map(ToString::to_string).unwrap_or_default(),
         last_voided: shared
             .shards
@@ -682,6 +684,10 @@ fn persistence(s: &Snapshot, lines: &mut Lines) {
     lines.field("aof_current_rewrite_time_sec", -1);
     lines.field("aof_last_bgrewrite_status", "ok");
     lines.field("aof_last_write_status", if s.stopped.is_empty() { "ok" } else { "err" });
+    lines.field("backup_last_time_ms", s.backup.restorable_ms.unwrap_or(0));
+    lines.field("backup_age_seconds", seconds(s.backup.age_ms.map(Duration::from_millis)));
+    lines.field("backup_continuous", u8::from(s.backup.is_continuous));
+    lines.field("backup_last_error", sanitize_value(s.backup.error.as_deref().unwrap_or_default()));
 }
 
 fn stats(s: &Snapshot, lines: &mut Lines) {
@@ -1095,6 +1101,20 @@ mod tests {
         let text = "node=7,address=host:1,wire_version=2,wire_features=0x3,replication=connected,\
                     heartbeat=backing-off,snapshot=idle,messages=idle,error=nobody; why:  there";
         assert_eq!(peer_text(&peer), text);
+    }
+
+    #[test]
+    fn a_backup_error_stays_one_field() {
+        let backup = BackupStatus {
+            restorable_ms: Some(7),
+            age_ms: Some(2999),
+            is_continuous: true,
+            error: Some("status=403\nrole:x".into()),
+        };
+        let text = render(&Snapshot { backup, ..snapshot() }, &["persistence".to_owned()]);
+        let fields = "backup_last_time_ms:7\r\nbackup_age_seconds:2\r\nbackup_continuous:1\r\n\
+                      backup_last_error:status:403 role:x\r\n";
+        assert!(text.ends_with(fields), "{text}");
     }
 
     #[test]

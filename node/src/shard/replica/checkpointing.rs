@@ -51,6 +51,8 @@ impl Replica {
         if let Some(consensus) = self.raft.consensus() {
             consensus.limit_entry_cache(if is_busy { budget.entry_cache_bytes() } else { 0 });
         }
+        let mut backup = self.retention.backup.lock();
+        (backup.budget_bytes, backup.shares) = budget.backup_log(is_busy);
     }
 
     /// Returns the log that `--log-keep auto` allows this shard, or `u64::MAX` for a numeric value.

@@ -1,4 +1,5 @@
-//! Retention of checkpointed log entries, for members that are down, slow or receiving a snapshot.
+//! Retention of checkpointed log entries, for members that are down, slow or receiving a snapshot,
+//! and for a continuous backup.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,6 +17,25 @@ use crate::raft::snapshot::offer::{Offer, Offers, max_retained_bytes};
 
 /// Granularity at which entries from earlier runs are purged.
 const PURGE_STEP_BYTES: u64 = 1 << 20;
+
+/// The entries that a continuous backup has yet to upload.
+#[derive(Clone, Copy, Default)]
+pub(super) struct BackupRetention {
+    pub(super) from: Option<LogIndex>,
+    /// Two limits for all shards together, from the node's free space and from its memory.
+    pub(super) free_bytes: u64,
+    pub(super) budget_bytes: u64,
+    /// The number of shards that share them.
+    pub(super) shares: u64,
+}
+
+impl BackupRetention {
+    /// Whether to retain the entry at `index`, which `later_bytes` follow.
+    fn retains(&self, index: LogIndex, later_bytes: u64) -> bool {
+        self.from.is_some_and(|from| from <= index)
+            && later_bytes < self.free_bytes.min(self.budget_bytes) / self.shares.max(1)
+    }
+}
 
 /// Decides how far the log may be purged.
 pub(super) struct LogRetention {
@@ -37,6 +57,7 @@ pub(super) struct LogRetention {
     /// The snapshot offered to lagging members, and the log retention that it requires.
     pub(super) offers: Offers,
     pub(super) throttle: WriteThrottle,
+    pub(super) backup: Mutex<BackupRetention>,
     pub(super) positions: Arc<FollowerPositions>,
 }
 
@@ -51,6 +72,7 @@ impl LogRetention {
             purged_bytes: Mutex::default(),
             offers: Offers::new(executor),
             throttle: WriteThrottle::new(),
+            backup: Mutex::default(),
             positions: Arc::default(),
             committed: Mutex::default(),
         }
@@ -151,6 +173,7 @@ impl LogRetention {
         let (needed, slowest) = (self.offers.retain_after(applied_bytes), self.positions.slowest());
         // A share may last only milliseconds, and one late append should not cause a full sync.
         let slowest = slowest.into_iter().chain(reachable.filter(|_| is_share)).min();
+        let backup = *self.backup.lock();
         let mut purged_bytes = self.purged_bytes.lock();
         let mut may_go = |(mark, at): &(LogId, u64)| {
             let kept_upto_bytes = match slowest.is_some_and(|slowest| slowest < mark.index) {
@@ -162,6 +185,7 @@ impl LogRetention {
             };
             let may_go = kept_upto_bytes <= come_bytes
                 && mark.index <= committed
+                && (is_full || !backup.retains(mark.index, come_bytes.saturating_sub(*at)))
                 && needed.is_none_or(|needed| mark.index <= needed);
             if may_go {
                 *purged_bytes = [purged_bytes[1], *at];
@@ -230,6 +254,21 @@ mod tests {
         retention.set_share(350);
         assert_eq!(purge(Some(LogIndex(2))), Some(2));
         assert_eq!(purge(None), Some(7));
+    }
+
+    #[test]
+    fn a_backup_retains_entries_within_its_share_unless_the_disk_is_full() {
+        let retention = LogRetention::new(&Executor::new());
+        for index in 1..=10 {
+            retention.on_checkpoint(LogId::new(Term(1), LogIndex(index)), 100 * index);
+        }
+        let purge = |shares, is_full| {
+            let from = Some(LogIndex(3));
+            *retention.backup.lock() =
+                BackupRetention { from, free_bytes: 1000, budget_bytes: 2000, shares };
+            retention.advance(1000, 0, is_full, None).map(|id| id.index.0)
+        };
+        assert_eq!([purge(1, false), purge(2, false), purge(2, true)], [2, 5, 10].map(Some));
     }
 
     #[test]

@@ -216,6 +216,7 @@ impl Replica {
             membership_change: MembershipChange::new(shard, &executor),
             follower_reads: FollowerReads::new(shard, &executor),
             backups: Backups::new(&executor),
+            backup_pause_end: Default::default(),
             common_version: AtomicU16::new(ENGINE_VERSION_BASE),
             cluster_version: AtomicU16::new(0),
             has_large_entry: AtomicBool::new(false),

@@ -37,6 +37,7 @@ pub struct Import {
     uuid: [u8; 16],
     /// In a sparse import, the slab at which the reserved space ends; 0 after a resume.
     reserved_upto: u64,
+    is_resumable: bool,
 }
 
 /// A fully received pool, still under its temporary name.
@@ -102,7 +103,15 @@ impl Import {
         }
         mem.grow(file_bytes(head.state().extents), &backed)?;
         let uuid = options.new_uuid;
-        let import = Import { mem, head_crc: head.crc(), head, next: 0, uuid, reserved_upto };
+        let import = Import {
+            mem,
+            head_crc: head.crc(),
+            head,
+            next: 0,
+            uuid,
+            reserved_upto,
+            is_resumable: true,
+        };
         import.record_progress()?;
         Ok(import)
     }
@@ -118,7 +127,21 @@ impl Import {
         }
         let Some(next) = read_progress(&mem, &head)? else { return Ok(None) };
         let uuid = options.new_uuid;
-        Ok(Some(Import { mem, head_crc: head.crc(), head, next, uuid, reserved_upto: 0 }))
+        Ok(Some(Import {
+            mem,
+            head_crc: head.crc(),
+            head,
+            next,
+            uuid,
+            reserved_upto: 0,
+            is_resumable: true,
+        }))
+    }
+
+    /// Omits the periodic syncs on disk, so that writeback overlaps with receiving.
+    #[must_use]
+    pub fn without_resume(self) -> Import {
+        Import { is_resumable: false, ..self }
     }
 
     /// The next expected chunk; equals the chunk count when complete.
@@ -155,7 +178,9 @@ impl Import {
             }
         }
         self.next += 1;
-        if self.mem.medium().is_memory() || self.next.is_multiple_of(CHUNKS_PER_SYNC) {
+        if self.mem.medium().is_memory()
+            || self.is_resumable && self.next.is_multiple_of(CHUNKS_PER_SYNC)
+        {
             self.sync()?;
         }
         Ok(())

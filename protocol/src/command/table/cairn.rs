@@ -232,6 +232,21 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Cairn, SINCE)
         .summary("Explains the subcommands.")
         .complexity("O(1)"),
+    Spec::server(Id::BackupCall, "cairn.backup|call", 3, Timing::InOrder, Shards::Node)
+        .within(Id::Backup)
+        .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
+        .reply(Reply::Bulk)
+        .about(Group::Cairn, SINCE)
+        .summary("Serves an internal request of `cairn backup`.")
+        .complexity("O(N) where N is the number of bytes")
+        .args(&[Arg::value("request", ArgType::String)]),
+    Spec::server(Id::BackupForget, "cairn.backup|forget", 2, Timing::InOrder, Shards::Node)
+        .within(Id::Backup)
+        .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
+        .reply(Reply::Simple)
+        .about(Group::Cairn, SINCE)
+        .summary("Makes all nodes stop reporting the age of past backups.")
+        .complexity("O(N) where N is the number of nodes"),
     Spec::server(Id::Map, "cairn.map", 2, Timing::InOrder, Shards::One)
         .flags(Flags::READONLY.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .acl(Categories::STRING)

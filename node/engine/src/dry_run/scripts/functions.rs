@@ -411,7 +411,7 @@ fn library_key(name: &str) -> Vec<u8> {
 }
 
 /// Returns the code of each stored library, sorted by name.
-pub(crate) fn library_codes(view: View<'_>, db: Db) -> Vec<Arc<[u8]>> {
+pub fn library_codes(view: View<'_>, db: Db) -> Vec<Arc<[u8]>> {
     library_names(view, db).iter().filter_map(|name| system_records::read(view, db, name)).collect()
 }
 

@@ -32,6 +32,19 @@ impl Definitions {
         }
     }
 
+    /// Returns the names of the indexes.
+    pub fn names(&self) -> impl Iterator<Item = &[u8]> {
+        self.indexes.iter().map(|(name, ..)| &name[..])
+    }
+
+    /// Returns the commands with which a client creates an index, its synonyms and its aliases.
+    pub fn client_commands<'a>(&'a self, index: &'a [u8]) -> Vec<Vec<&'a [u8]>> {
+        let definition = self.indexes.iter().filter(|(name, ..)| name == index);
+        let create = definition.map(|(_, encoded, _)| catalogue::create_args(index, encoded));
+        let aliases = self.aliases.iter().filter(|(_, name)| name == index);
+        create.chain(aliases.map(|(alias, _)| vec![&b"FT.ALIASADD"[..], alias, index])).collect()
+    }
+
     /// Sends operations that drop the indexes `leftovers` in the target's database `to` and create
     /// these.
     ///

@@ -1,14 +1,18 @@
-//! CAIRN.BACKUP: a point-in-time backup that the client pulls chunk by chunk.
+//! CAIRN.BACKUP: a point-in-time backup that the client pulls chunk by chunk, and the requests of
+//! a continuous backup's uploader.
 
 use std::sync::Arc;
 
-use cairn_protocol::resp::Writer;
+use cairn_protocol::artifact::Artifact;
+use cairn_protocol::command::CommandId;
+use cairn_protocol::ids::ShardId;
+use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::BackupHeader;
 
 use crate::artifacts::ArtifactsBackup;
+use crate::cluster::shards::backup_messages::{UploaderRequest, encode_reply, from_json};
 use crate::ops::entropy;
 use crate::server::Shared;
-use crate::server::commands::BackupStep;
 use crate::server::commands::session::{BackupPools, Session, SessionBackup};
 use crate::shard::backup::BackupPoint;
 
@@ -29,17 +33,61 @@ impl<'a> BackupCommand<'a> {
         BackupCommand { shared, session }
     }
 
-    /// Starts a backup, or returns the next chunk of this connection's backup.
-    pub(in crate::server::connection) async fn run(&mut self, step: BackupStep, out: &mut Vec<u8>) {
-        let answered = match step {
-            BackupStep::Begin => self.begin_backup(out).await,
-            BackupStep::Next => self.next_backup_chunk(out).await,
+    pub(super) async fn run(&mut self, command: CommandId, argv: Argv<'_>, out: &mut Vec<u8>) {
+        let proto = self.session.proto;
+        let answered = match command {
+            CommandId::BackupBegin => self.begin_backup(out).await,
+            CommandId::BackupNext => self.next_backup_chunk(out).await,
+            CommandId::BackupCall => self
+                .serve_uploader(&argv[2])
+                .await
+                .map(|reply| Writer::new(out, proto).bulk(&reply)),
+            _ => self
+                .shared
+                .shard_manager
+                .forget_backups()
+                .await
+                .map(|()| Writer::new(out, proto).ok()),
         };
         if let Err(why) = answered {
             // The backup cannot continue, so release the space that it pins.
             self.session.backup = None;
             Writer::new(out, self.session.proto).error_text(&format!("ERR {why}"));
         }
+    }
+
+    async fn serve_uploader(&mut self, request: &[u8]) -> Result<Vec<u8>, String> {
+        let (manager, artifacts) = (&self.shared.shard_manager, &self.shared.artifacts);
+        Ok(match from_json(request)? {
+            UploaderRequest::Topology => encode_reply(&manager.backup_topology().await, &[]),
+            UploaderRequest::Base { shard, index } => {
+                self.session.backup = None;
+                let base = manager.begin_base(ShardId(shard), index).await?;
+                let pools = Some(BackupPools::Base(Box::new(base)));
+                self.session.backup = Some(Box::new(SessionBackup { pools, artifacts: None }));
+                encode_reply(&(), &[])
+            }
+            UploaderRequest::Cut { pause_ms } => {
+                encode_reply(&manager.take_cut(pause_ms).await?, &[])
+            }
+            UploaderRequest::Read(ranges) => {
+                let (pages, records) = manager.read_logs(&ranges).await;
+                encode_reply(&pages, &records)
+            }
+            UploaderRequest::Artifacts => {
+                let all: Vec<_> =
+                    artifacts.referenced_in_cluster().await?.iter().map(Artifact::encode).collect();
+                encode_reply(&(), all.as_flattened())
+            }
+            UploaderRequest::Artifact(descriptor, offset) => {
+                let artifact =
+                    Artifact::decode(&descriptor).ok_or("invalid artifact descriptor")?;
+                encode_reply(&(), &artifacts.backup_chunk(artifact, offset).await?)
+            }
+            UploaderRequest::Report(report) => {
+                encode_reply(&manager.report_backup(report).await, &[])
+            }
+        })
     }
 
     async fn begin_backup(&mut self, out: &mut Vec<u8>) -> Result<(), String> {
@@ -55,19 +103,24 @@ impl<'a> BackupCommand<'a> {
                 .begin_backup(entropy::random_16(), BackupPoint::Upto(upto))
                 .await?;
             // The data may have been sharded meanwhile, leaving this backup incomplete.
-            backup = Some(one).filter(|one| !one.is_sharded()).map(BackupPools::One);
+            backup = Some(one).filter(|one| !one.is_sharded());
         }
-        let backup = match backup {
-            Some(backup) => backup,
-            None => BackupPools::Sharded(Box::new(shard_manager.begin_backup().await?)),
-        };
-        let (header, chunks, holders) = match &backup {
+        let (ref header, chunks, holders, backup) = match backup {
             // The header and the trailer count as two more chunks.
-            BackupPools::One(backup) => {
-                (backup.metadata(), backup.metadata().chunks + 2, Vec::new())
-            }
-            BackupPools::Sharded(backup) => {
-                (backup.metadata(), backup.chunk_count(), backup.holders())
+            Some(one) => (
+                one.metadata().clone(),
+                one.metadata().chunks + 2,
+                Vec::new(),
+                BackupPools::One(one),
+            ),
+            None => {
+                let all = Box::new(shard_manager.begin_backup().await?);
+                (
+                    all.metadata().clone(),
+                    all.chunk_count(),
+                    all.holders(),
+                    BackupPools::Sharded(all),
+                )
             }
         };
         let artifacts = self.shared.artifacts.begin_backup(header, &holders).await?;
@@ -140,6 +193,10 @@ async fn next_pool_chunk(
             chunk.map_err(|_| "internal error; see the server's log")?
         }
         BackupPools::Sharded(backup) => {
+            tokio::time::sleep(backup.last_chunk_duration() * sleep_factor).await;
+            backup.next().await
+        }
+        BackupPools::Base(backup) => {
             tokio::time::sleep(backup.last_chunk_duration() * sleep_factor).await;
             backup.next().await
         }

@@ -95,7 +95,7 @@ impl Connection {
         // byte.
         if let FollowUp::Wait(_)
         | FollowUp::Populate(_)
-        | FollowUp::Backup(_)
+        | FollowUp::Backup
         | FollowUp::Sync
         | FollowUp::Migrate(_)
         | FollowUp::Map
@@ -150,8 +150,9 @@ impl Connection {
                 Ok(())
             }
             FollowUp::Sync => Box::pin(send_snapshot(caller, socket, &mut scratch.out)).await,
-            FollowUp::Backup(step) => {
-                BackupCommand::new(shared, &mut caller.session).run(step, &mut scratch.out).await;
+            FollowUp::Backup => {
+                let mut command = BackupCommand::new(shared, &mut caller.session);
+                Box::pin(command.run(spec.id, argv, &mut scratch.out)).await;
                 Ok(())
             }
             FollowUp::Migrate(migration) => {

@@ -54,6 +54,9 @@ function lagOf(node) {
   return (behind === 0 ? 'none' : plural(behind, 'entry', 'entries')) + (age > 1000 ? `, since ${span(age / 1000)}` : '');
 }
 
+const backupAge = ({ age_ms: ms, is_continuous: isContinuous }) =>
+  (number(ms) == null ? 'none' : `${span(ms / 1000)} old${isContinuous ? ', continuous' : ''}`);
+
 function nodeCard(node, { is_cluster: isCluster, has_majority: hasMajority }) {
   const report = node.report || {};
   const memory = report.memory || {};
@@ -78,6 +81,7 @@ function nodeCard(node, { is_cluster: isCluster, has_majority: hasMajority }) {
       ['Waited for memory', cache.room_waits > 0 ? `${micros(cache.room_wait_usec)} in ${plural(cache.room_waits, 'wait', 'waits')}` : null],
       ['Log', number(report.log_bytes) == null ? null : bytes(report.log_bytes)],
       ['Disk', report.disk ? `${bytes(report.disk.free)} free of ${bytes(report.disk.total)}` : null],
+      ['Backup', report.backup ? backupAge(report.backup) : null],
       ['CPU cores busy', number(cpu) == null ? null : `${cores(cpu)} of ${count(report.processors)}`],
       ['Clients', count(report.clients)],
       ['Uptime', span(report.uptime_seconds)],

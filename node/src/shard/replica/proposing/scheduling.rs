@@ -99,10 +99,11 @@ impl Replica {
             && (has_more || self.queue.is_unpark_due() || !self.queue.is_empty())
     }
 
-    /// Returns whether proposing is paused, either for a checkpoint or until earlier entries are
+    /// Returns whether proposing is paused, for a checkpoint or a backup, or until earlier entries are
     /// applied: those in flight, on a worker thread, or from earlier terms.
     pub(super) fn is_proposing_paused(&self) -> bool {
         let waits = self.pool.pace.is_paused()
+            || self.is_paused_for_backup()
             || self.is_throttled_for_sync()
             || self.in_flight.is_saturated() && (self.is_standalone() || self.leads())
             || self.progress.is_offloaded()
