@@ -8,6 +8,7 @@
 //! - [`routing`]: routes a client's batch to its shard's leader, and the replies back;
 //! - [`artifacts`]: storage and replication of the files that keys reference;
 //! - [`cluster`]: node identity, cluster bootstrap and joining, the peer RPC service;
+//! - [`restore`]: builds a node's directory from a continuous backup;
 //! - [`background`]: maintenance that a leader proposes;
 //! - [`server`]: listeners, connections, sessions, and the commands about them;
 //! - [`node`]: the composition root, with no logic of its own; [`tools`]: the other subcommands.
@@ -23,6 +24,7 @@ pub mod compat;
 pub mod node;
 pub mod ops;
 pub mod raft;
+pub mod restore;
 pub mod routing;
 pub mod server;
 pub mod shard;

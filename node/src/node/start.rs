@@ -28,6 +28,7 @@ use crate::ops::metrics::{Metrics, ThreadMetrics as Stats};
 use crate::ops::{clock, entropy, systemd_cleanup};
 use crate::raft::runtime::{Alarm, Executor};
 use crate::raft::state_machine::GroupError;
+use crate::restore::standby;
 use crate::routing::Shards;
 use crate::server::acl::initial_sync::UserSyncState;
 use crate::server::acl::stored_users::UserChange;
@@ -72,13 +73,18 @@ impl Node {
     ) -> Result<Node, NotStarted> {
         read_secret_files(&mut settings)?;
         let users_of_file = users_of_file(&settings)?;
+        // A takeover is final, so a busy port must fail before it.
+        let ports = standby::is_in(&settings.dir)
+            .then(|| BoundPorts::bind_configured(&mut settings))
+            .transpose()?;
+        standby::take_over(&settings.dir, !settings.join.is_empty())?;
         password_check::before_first_start(
             &settings,
             users_of_file.as_deref().unwrap_or_default(),
         )?;
         let resources = Resources::acquire(&mut settings)?;
         let metrics = Arc::new(Metrics::new(TABLE.len()));
-        let ports = BoundPorts::bind_configured(&mut settings)?;
+        let ports = ports.map_or_else(|| BoundPorts::bind_configured(&mut settings), Ok)?;
         let (direct_port, sentinel_port) = (ports.direct_port(), ports.sentinel_port());
         // This may create a pool, so every check that rejects a new directory must come first.
         let takeover = take_over(&mut settings, load)?;
@@ -146,6 +152,7 @@ impl Node {
         init_users(&shared, users_of_file)?;
         manager.watch_artifacts(&shared.artifacts);
         manager.start_existing_replicas()?;
+        manager.load_backup_reports(&shared.identity.dir);
         notifications::update_interest(&shared);
         let (messenger, handler) = Messenger::start(Arc::clone(&shared))
             .map_err(|error| format!("cannot start the messaging thread: {error}"))?;

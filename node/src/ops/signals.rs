@@ -56,6 +56,22 @@ impl Signals {
     }
 }
 
+/// For a tool: the first SIGTERM or SIGINT calls `stop`, and a second exits immediately.
+pub fn on_stop(stop: impl FnOnce() + Send + 'static) {
+    std::thread::spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        // Without handlers, a signal terminates the process as usual.
+        let Ok(runtime) = runtime else { return };
+        runtime.block_on(async {
+            let Ok(mut signals) = Signals::install() else { return };
+            signals.recv().await;
+            stop();
+            signals.recv().await;
+            std::process::exit(1);
+        });
+    });
+}
+
 /// Ignores SIGHUP and SIGXFSZ. A server outlives its terminal and has no log file to reopen. A
 /// write beyond `ulimit -f` then fails and is reported, as on a full disk.
 ///

@@ -1,5 +1,5 @@
 //! `cairn backup`: streams a point-in-time backup from a running node to a file or standard output,
-//! verifying it on the way.
+//! verifying it on the way. Repositories are left to the [`uploader`].
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IsTerminal, Read, Write};
@@ -13,14 +13,16 @@ use cairn_store::{BackupError, BackupHeader, BackupReader};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
 
+use super::repository::Repository;
 use super::resp_client::Client;
-use super::{compat, eprint_line, print_line};
-use crate::ops::config::{BackupArgs, ConnectArgs};
+use super::{compat, eprint_line, print_line, restore, uploader};
+use crate::cluster::shards::backup_messages::{Report, UploaderRequest};
+use crate::ops::config::{BackupArgs, Backups, ConnectArgs};
 use crate::ops::units::{human_bytes, utc_text};
 use crate::ops::{clock, entropy};
 
 /// Reply timeout. The node may first have to checkpoint and find the leader.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
 /// Chunk requests kept in flight, to hide network latency.
 const PIPELINE_DEPTH: usize = 4;
 /// The niceness of this process.
@@ -36,7 +38,20 @@ const UNFINISHED: &str = ".unfinished-";
 /// # Errors
 /// The backup failed; the message gives the cause and a remedy.
 pub fn backup(args: &BackupArgs) -> Result<(), String> {
-    if args.to.is_none() && io::stdout().is_terminal() {
+    let repository = match &args.to {
+        Backups::File(dir) => return backup_to_file(args, dir.as_deref()),
+        Backups::Repository(repository) => Repository::open(repository)?,
+    };
+    match (args.list, args.follow) {
+        (true, _) => restore::list(&repository, None),
+        (_, true) => uploader::follow(args, &repository),
+        _ => uploader::once(args, &repository),
+    }
+}
+
+/// Writes a file in `dir`, or else to standard output.
+fn backup_to_file(args: &BackupArgs, dir: Option<&Path>) -> Result<(), String> {
+    if dir.is_none() && io::stdout().is_terminal() {
         return Err(
             "--to - writes bytes to standard output, which is a terminal: send it to a file or \
                     a program"
@@ -48,43 +63,47 @@ pub fn backup(args: &BackupArgs) -> Result<(), String> {
     let mut node = BackupSession::connect(&args.node)?;
     let chunk_count = node.begin()?;
     let start = clock::now();
-    let mut to = match &args.to {
-        Some(dir) => Sink::File(PartialFile::create(dir)?),
-        None => Sink::Output(io::stdout()),
+    let (mut file, mut output) = (dir.map(PartialFile::create).transpose()?, io::stdout());
+    let put = &mut |bytes: &[u8]| match &mut file {
+        Some(file) => file.write(bytes),
+        None => output
+            .write_all(bytes)
+            .and_then(|()| output.flush())
+            .map_err(|error| format!("writing to standard output: {error}")),
     };
-    let taken = download(&mut node, &mut to, chunk_count, args.quiet)?;
-    if let Sink::File(file) = to {
-        print_line(&file.finish(taken.0.begun_ms)?.display().to_string());
+    let (header, bytes) = download(&mut node, put, |_| chunk_count, args.quiet)?;
+    if let Some(file) = file {
+        print_line(&file.finish(header.begun_ms)?.display().to_string());
     }
+    // An older node cannot record the backup's age.
+    let report =
+        Report { restorable_ms: Some(header.begun_ms), is_last: true, ..Report::default() };
+    let _ = BackupSession::connect(&args.node)
+        .and_then(|mut node| uploader::call::<bool>(&mut node.0, &UploaderRequest::Report(report)));
     if !args.quiet {
-        eprint_line(&summary(&taken.0, taken.1, start));
+        eprint_line(&summary(&header, bytes, start));
     }
     Ok(())
 }
 
-/// Downloads and verifies the backup. Returns its metadata and length.
-fn download(
+/// Downloads and verifies the backup. Returns its metadata and length. `on_header` returns the
+/// number of chunks to expect.
+pub(super) fn download(
     node: &mut BackupSession,
-    to: &mut Sink,
-    chunk_count: u64,
+    to: &mut Sink<'_>,
+    on_header: impl FnOnce(&BackupHeader) -> u64,
     quiet: bool,
 ) -> Result<(BackupHeader, u64), String> {
     let mut stream = Stream::new(node, to)?;
-    let outcome = read_all(&mut stream, chunk_count, quiet);
+    let outcome = BackupReader::open(&mut stream).and_then(|mut reader| {
+        let chunk_count = on_header(reader.header());
+        verify(&mut reader, chunk_count, quiet)?;
+        Ok((reader.header().clone(), reader.bytes()))
+    });
     match stream.failed {
         Some(why) => Err(why),
         None => outcome.map_err(|error| format!("the backup was not received intact: {error}")),
     }
-}
-
-fn read_all(
-    stream: &mut Stream<'_>,
-    chunk_count: u64,
-    quiet: bool,
-) -> Result<(BackupHeader, u64), BackupError> {
-    let mut reader = BackupReader::open(stream)?;
-    verify(&mut reader, chunk_count, quiet)?;
-    Ok((reader.header().clone(), reader.bytes()))
 }
 
 /// Verifies a backup by reading it to the end.
@@ -183,7 +202,7 @@ fn utc(ms: u64) -> String {
 }
 
 /// A connection to the node being backed up.
-pub(super) struct BackupSession(Client);
+pub(super) struct BackupSession(pub(super) Client);
 
 impl BackupSession {
     pub(super) fn connect(args: &ConnectArgs) -> Result<BackupSession, String> {
@@ -223,30 +242,12 @@ impl BackupSession {
 }
 
 /// A backup's destination.
-pub(super) enum Sink {
-    /// Not stored; only the stream's reader sees it.
-    Nowhere,
-    File(PartialFile),
-    Output(io::Stdout),
-}
-
-impl Sink {
-    fn write(&mut self, bytes: &[u8]) -> Result<(), String> {
-        match self {
-            Sink::Nowhere => Ok(()),
-            Sink::File(file) => file.write(bytes),
-            Sink::Output(output) => output
-                .write_all(bytes)
-                .and_then(|()| output.flush())
-                .map_err(|error| format!("writing to standard output: {error}")),
-        }
-    }
-}
+type Sink<'a> = dyn FnMut(&[u8]) -> Result<(), String> + 'a;
 
 /// Reads the backup from the node, copying each chunk to the sink first.
 pub(super) struct Stream<'a> {
     node: &'a mut BackupSession,
-    to: &'a mut Sink,
+    to: &'a mut Sink<'a>,
     chunk: Vec<u8>,
     at: usize,
     /// The underlying error, reported instead of a truncated backup.
@@ -255,7 +256,10 @@ pub(super) struct Stream<'a> {
 
 impl<'a> Stream<'a> {
     /// Creates the stream for a backup that has been started.
-    pub(super) fn new(node: &'a mut BackupSession, to: &'a mut Sink) -> Result<Stream<'a>, String> {
+    pub(super) fn new(
+        node: &'a mut BackupSession,
+        to: &'a mut Sink<'a>,
+    ) -> Result<Stream<'a>, String> {
         node.fill_pipeline()?;
         Ok(Stream { node, to, chunk: Vec::new(), at: 0, failed: None })
     }
@@ -272,7 +276,7 @@ impl<'a> Stream<'a> {
             }
         };
         self.node.request_chunk()?;
-        self.to.write(&self.chunk)
+        (self.to)(&self.chunk)
     }
 }
 

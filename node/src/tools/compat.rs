@@ -28,8 +28,10 @@ pub(super) fn slot_counts(shard: &serde_json::Value, assigned: u64) -> (u64, u64
 
 /// Fails if an error reply to CAIRN.BACKUP means that the node lacks the command.
 pub(super) fn check_backup_support(address: &str, error: &str) -> Result<(), String> {
-    if error.starts_with("ERR unknown command") {
-        return Err(format!("{address} runs a build without backup support: upgrade it first"));
+    if error.starts_with("ERR unknown ") {
+        return Err(format!(
+            "{address} runs a build without support for this backup: upgrade it first"
+        ));
     }
     Ok(())
 }

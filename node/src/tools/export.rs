@@ -16,7 +16,7 @@ use cairn_protocol::ids::ShardId;
 use cairn_store::layout::backup::backup_snapshot_name;
 use cairn_store::{BackupReader, Pin, PoolOptions, Store, View};
 
-use super::backup::{BackupSession, PartialFile, Sink, Stream};
+use super::backup::{BackupSession, PartialFile, Stream};
 use super::files::Files;
 use super::restore::{RestoreError, restore_pools};
 use super::{eprint_line, progress_bar};
@@ -87,7 +87,7 @@ fn export_backup(
     scratch: &Path,
     out: PartialFile,
 ) -> Result<Written, String> {
-    let mut to = Sink::Nowhere;
+    let mut to = |_: &[u8]| Ok(());
     let mut stream = Stream::new(&mut node, &mut to)?;
     let taken =
         BackupReader::open(&mut stream).map_err(RestoreError::Backup).and_then(|mut backup| {

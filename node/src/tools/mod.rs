@@ -4,7 +4,7 @@
 //! - `health` probes a running node.
 //! - `dev` runs a local cluster.
 //! - `cluster` shows and changes the shard layout.
-//! - `backup` takes a point-in-time backup, and `restore` creates a node from one.
+//! - `backup` writes a file, or uses the `uploader` for a `repository`. `restore` reads both.
 //! - `import` and `export` move data from and to Redis or Valkey.
 //! - `mcp`, `db`, `model` and `tenant` are only launched here; they live in `client/tools`.
 //!
@@ -25,10 +25,12 @@ mod import;
 mod inspect;
 mod redis_cli;
 mod repair;
+mod repository;
 mod resp_client;
 mod restore;
 mod socket;
 mod tls;
+mod uploader;
 
 pub use backup::backup;
 pub use check::check;
@@ -45,9 +47,13 @@ pub use restore::restore;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
 
 use cairn_store::pool::EPOCHS_AHEAD;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+
+use crate::ops::clock;
+use crate::ops::units::rfc3339;
 
 /// The result of checking a node's directory, with fsck's exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,6 +82,32 @@ fn print_line(line: &str) {
 /// Prints a line to standard error, ignoring errors.
 fn eprint_line(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
+}
+
+/// Prints a line with the time to standard error, for tools that run for long.
+fn log_line(line: &str) {
+    eprint_line(&format!("{} {line}", rfc3339(clock::wall_ms())));
+}
+
+/// Logs a problem that is being retried: at its beginning, now and then, and at its end.
+#[derive(Default)]
+struct ProblemLog {
+    logged_at: Option<Instant>,
+}
+
+impl ProblemLog {
+    const INTERVAL: Duration = Duration::from_secs(30);
+
+    fn update(&mut self, problem: Option<String>) {
+        match problem {
+            Some(why) if self.logged_at.is_none_or(|at| at.elapsed() >= Self::INTERVAL) => {
+                self.logged_at = Some(clock::now());
+                log_line(&format!("{why}; retrying"));
+            }
+            None if self.logged_at.take().is_some() => log_line("the retry has succeeded"),
+            _ => {}
+        }
+    }
 }
 
 /// Formats an epoch, explaining the gap that a crash leaves in the numbering.

@@ -177,10 +177,8 @@ pub fn parse_command_line(
         Some(("cluster", sub)) => {
             health_args(sub).map(|node| Invocation::Cluster(cluster_args(node, sub)))
         }
-        Some(("backup", sub)) => {
-            health_args(sub).map(|node| Invocation::Backup(backup_args(node, sub)))
-        }
-        Some(("restore", sub)) => Ok(Invocation::Restore(restore_args(sub))),
+        Some(("backup", sub)) => backup_args(sub).map(Invocation::Backup),
+        Some(("restore", sub)) => restore_args(sub).map(Invocation::Restore),
         Some(("import", sub)) => import_invocation(sub),
         Some(("export", sub)) => {
             health_args(sub).map(|node| Invocation::Export(export_args(node, sub)))
@@ -269,6 +267,7 @@ pub fn unknown_variables(variables: impl Iterator<Item = (OsString, OsString)>) 
         [CONFIG_VARIABLE, DEV_VARIABLE, cairn_tools::TOKEN_VARIABLE].contains(&name)
             || ["CAIRN_USER", "CAIRN_BACKUP_TO", "CAIRN_RESTORE_FROM", "CAIRN_IMPORT_FROM"]
                 .contains(&name)
+            || ["CAIRN_BACKUP_KEY", "CAIRN_BACKUP_KEY_FILE", "CAIRN_BACKUP_KEEP"].contains(&name)
             || OPTIONS.iter().any(|row| row.env_name() == name)
     };
     let is_of_a_service = |name: &str, value: &OsString| {
@@ -357,7 +356,7 @@ pub(super) fn command() -> Command {
         .subcommand(dev_command())
         .subcommand(cluster_command(node_args()))
         .subcommand(backup_command(node_args()))
-        .subcommand(restore_command(dir_arg()))
+        .subcommand(restore_command(dir_arg(), node_args()))
         .subcommand(import_command(node_args()))
         .subcommand(export_command(node_args()))
         .subcommands(client_tool_commands())

@@ -23,11 +23,12 @@ mod rewrite;
 mod secret_files;
 mod settings;
 mod slot_stats;
+mod time_values;
 mod url;
 mod values;
 
 pub use crate::ops::config::no_op_params::InertValues;
-pub use backup::{BackupArgs, RestoreArgs};
+pub use backup::{BackupArgs, Backups, DatabaseArgs, Keep, Location, RepositoryArgs, RestoreArgs};
 pub use cli::{
     CheckArgs, CommandLineError, DEV_VARIABLE, DevArgs, InspectArgs, Invocation, RepairArgs,
     parse_command_line, unknown_variables,

@@ -20,7 +20,7 @@ use super::writer::Writer;
 use super::{Load, Postponed, indexes, key_ttls, pluralize};
 use crate::ops::clock;
 use crate::ops::config::{ImportArgs, SourceServer};
-use crate::ops::signals::Signals;
+use crate::ops::signals;
 use crate::ops::units::human_bytes;
 use crate::tools::eprint_line;
 use crate::tools::resp_client::Client;
@@ -43,7 +43,8 @@ const BATCH_BYTES: usize = 1 << 20;
 /// The message says what is missing from the target, and how to recover.
 pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), String> {
     let progress: Arc<Progress> = Arc::default();
-    stop_on_signal(&progress);
+    let stopped = Arc::clone(&progress);
+    signals::on_stop(move || stopped.is_stopping.store(true, Ordering::Relaxed));
     let mut load = Load::begin(args, Postponed::Keys)?;
     let spool = Spool::create(&args.temp)?;
     let mut report = ProgressReporter::new(args.quiet, None);
@@ -93,23 +94,6 @@ pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), Str
         (Err(why), Err(more)) => Err(format!("{why}. {more}")),
         (migrated, restored) => migrated.and(restored),
     }
-}
-
-/// The first Ctrl-C stops the import gracefully, a second exits immediately.
-fn stop_on_signal(progress: &Arc<Progress>) {
-    let progress = Arc::clone(progress);
-    std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        // Without handlers, a signal terminates the process as usual.
-        let Ok(runtime) = runtime else { return };
-        runtime.block_on(async {
-            let Ok(mut signals) = Signals::install() else { return };
-            signals.recv().await;
-            progress.is_stopping.store(true, Ordering::Relaxed);
-            signals.recv().await;
-            std::process::exit(1);
-        });
-    });
 }
 
 /// Forwards the source's writes to the target, in order.

@@ -63,7 +63,7 @@ impl Storage for Bucket {
     }
 
     fn list(&self, dir: &str, after: &str) -> Result<Vec<Listed>, String> {
-        let listed = |Entry { name, bytes, modified_ms }| Listed { name, bytes, modified_ms };
+        let listed = |Entry { name, modified_ms, .. }| Listed { name, modified_ms };
         match self.call(&Request::List { dir: dir.into(), after: after.into() })? {
             Reply::Entries(entries) => Ok(entries.into_iter().map(listed).collect()),
             _ => Err(wrong_version()),

@@ -1,44 +1,28 @@
-//! `cairn restore`: creates a node's directory from a backup.
-//!
-//! The result is a standalone node or the first member of a new cluster. It has its own pools, log
-//! and membership, independent of the source cluster. The directory is marked as unfinished until
-//! the restore completes, and no node starts on it before that.
+//! Restores a single backup file. The result has its own pools, log and membership, independent of
+//! the source cluster.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
-use cairn_protocol::ids::ShardId;
 use cairn_store::{BackupError, BackupReader, Import, PoolOptions, StoreError, TransferError};
 
-use super::backup::{Progress, summary, verify};
-use super::eprint_line;
+use super::directory::{self, check_memory};
 use crate::artifacts::file_store;
 use crate::cluster::identity::{self, IdentityFile};
 use crate::ops::config::{Durability, MIN_MEMORY_BYTES, RestoreArgs};
-use crate::ops::file_ownership::{Owner, is_running_as_root};
-use crate::ops::lock_file::{LOCK_FILE, LockFile};
 use crate::ops::units::human_bytes;
 use crate::ops::{atomic_file, clock, entropy};
 use crate::shard::convert_standalone::prepare_pools;
 use crate::shard::pool_file::{PoolFile, PoolLocation};
 use crate::shard::recovery::{RESTORED, STANDALONE_NODE, pool_path};
+use crate::tools::backup::{Progress, summary, verify};
+use crate::tools::eprint_line;
 
-/// Restores or verifies a backup.
-///
-/// # Errors
-/// The operation failed; the message gives the cause and a remedy.
-pub fn restore(args: &RestoreArgs) -> Result<(), String> {
-    let name =
-        args.from.as_ref().map_or("standard input".to_owned(), |path| path.display().to_string());
-    if args.once
-        && !args.check
-        && pool_path(&args.dir, ShardId::FIRST).exists()
-        && !identity::is_unfinished(&args.dir)
-    {
-        return Ok(());
-    }
-    let from: Box<dyn Read> = match &args.from {
+/// Restores or verifies a file, or else standard input.
+pub(super) fn restore(args: &RestoreArgs, path: Option<&Path>) -> Result<(), String> {
+    let name = path.map_or("standard input".to_owned(), |path| path.display().to_string());
+    let from: Box<dyn Read> = match path {
         Some(path) => {
             Box::new(File::open(path).map_err(|error| describe_open_error(&name, &error))?)
         }
@@ -76,7 +60,7 @@ fn describe_open_error(name: &str, error: &io::Error) -> String {
 }
 
 /// An error in reading the backup, or in writing its contents.
-pub(super) enum RestoreError {
+pub(in crate::tools) enum RestoreError {
     Backup(BackupError),
     Other(String),
 }
@@ -97,7 +81,7 @@ fn restore_into<R: Read>(
     backup: &mut BackupReader<R>,
     args: &RestoreArgs,
 ) -> Result<(), RestoreError> {
-    let (dir, head, is_sharded) = (&args.dir, backup.head(), backup.header().shards > 0);
+    let (head, is_sharded) = (backup.head(), backup.header().shards > 0);
     let limit_bytes = match (args.memory, head.limit_bytes()) {
         (Some(given), _) => given,
         // Limits are per shard, and the node redistributes its memory at startup.
@@ -110,76 +94,7 @@ fn restore_into<R: Read>(
     if is_sharded || !(1..=limit_bytes).contains(&head.limit_bytes()) {
         check_memory(backup.header().live_bytes, limit_bytes)?;
     }
-    let owner = Owner::of(dir).filter(|_| is_running_as_root());
-    fs::create_dir_all(dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
-    let _lock = LockFile::acquire(dir).map_err(|refusal| refusal.to_string())?;
-    claim(dir)?;
-    let made = make(backup, args, limit_bytes);
-    if made.is_err() {
-        // If this fails, the next restore cleans up.
-        let _ = clear(dir);
-    }
-    made?;
-    match owner {
-        // The service user could not open files that root created.
-        Some(owner) if !owner.is_root() => owner.chown_recursive(dir).map_err(|error| {
-            format!("{} was restored, but its owner cannot be set: {error}", dir.display())
-        })?,
-        Some(_) if !args.quiet => eprint_line(&format!(
-            "{} belongs to root: if the node runs as another user, change the owner: chown -R \
-             USER {}",
-            dir.display(),
-            dir.display()
-        )),
-        _ => {}
-    }
-    Ok(())
-}
-
-/// Checks that the data fits in the memory limit. Allows 10% extra, since allocated blocks are up
-/// to that much larger than the size counted against the limit.
-fn check_memory(live_bytes: u64, limit_bytes: u64) -> Result<(), String> {
-    if live_bytes <= limit_bytes / 10 * 11 {
-        return Ok(());
-    }
-    let [live, limit] = [live_bytes, limit_bytes].map(human_bytes);
-    Err(format!("the data needs {live}, and --memory is {limit}: raise it"))
-}
-
-/// Checks that the directory is empty and marks it as an unfinished restore.
-fn claim(dir: &Path) -> Result<(), String> {
-    let failed = |error: io::Error| format!("{}: {error}", dir.display());
-    if identity::is_unfinished(dir) {
-        clear(dir).map_err(failed)?;
-    }
-    for entry in fs::read_dir(dir).map_err(failed)? {
-        let name = entry.map_err(failed)?.file_name();
-        // Every ext4 root has `lost+found`.
-        if ![LOCK_FILE, "lost+found"].iter().any(|own| name == *own) {
-            return Err(format!(
-                "{} is not empty, it has {}: restore into an empty directory",
-                dir.display(),
-                name.display()
-            ));
-        }
-    }
-    identity::mark_unfinished(dir).map_err(failed)
-}
-
-/// Removes the leftovers of an unfinished restore, with the marker last.
-fn clear(dir: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        let name = entry.file_name();
-        if [LOCK_FILE, "lost+found", identity::FILE].iter().any(|kept| name == *kept) {
-            continue;
-        }
-        match entry.file_type()?.is_dir() {
-            true => fs::remove_dir_all(entry.path())?,
-            false => fs::remove_file(entry.path())?,
-        }
-    }
-    identity::remove(dir)
+    directory::create(args, || make(backup, args, limit_bytes))
 }
 
 fn make<R: Read>(
@@ -235,7 +150,7 @@ fn restore_artifacts<R: Read>(
 }
 
 /// Restores a backup's pools into `dir`.
-pub(super) fn restore_pools<R: Read>(
+pub(in crate::tools) fn restore_pools<R: Read>(
     backup: &mut BackupReader<R>,
     dir: &Path,
     quiet: bool,
@@ -250,7 +165,7 @@ pub(super) fn restore_pools<R: Read>(
     }
 }
 
-fn restore_pool<R: Read>(
+pub(super) fn restore_pool<R: Read>(
     backup: &mut BackupReader<R>,
     home: &PoolFile,
     progress: &mut Progress,
@@ -262,8 +177,9 @@ fn restore_pool<R: Read>(
         new_hash_key: [0; 2],
         new_uuid: entropy::random_16(),
     };
-    let mut import =
-        Import::begin(&home.incoming(), backup.head().clone(), &options).map_err(failed)?;
+    let mut import = Import::begin(&home.incoming(), backup.head().clone(), &options)
+        .map_err(failed)?
+        .without_resume();
     progress.follow(backup, |number, chunk| import.put(number, chunk).map_err(failed))?;
     Ok(home.install(import.finish(&mut |_, _| {}).map_err(failed)?)?)
 }

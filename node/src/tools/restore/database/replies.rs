@@ -1,0 +1,46 @@
+//! Pipelines whose commands may fail individually, and access to RESP2 replies.
+
+use cairn_protocol::resp::Value;
+use cairn_protocol::resp::encode::push_request;
+
+use crate::tools::resp_client::Client;
+
+/// Sends all commands at once and returns their replies, including errors.
+pub(super) fn exchange<'a>(
+    client: &mut Client,
+    commands: impl Iterator<Item = Vec<&'a [u8]>>,
+) -> Result<Vec<Value>, String> {
+    let (mut requests, mut count) = (Vec::new(), 0);
+    for command in commands {
+        push_request(&mut requests, command.into_iter());
+        count += 1;
+    }
+    client.send_encoded(&requests)?;
+    (0..count).map(|_| client.receive()).collect()
+}
+
+/// Returns an array's elements. Other replies have none.
+pub(super) fn items(reply: &Value) -> &[Value] {
+    if let Value::Array(items) = reply { items } else { &[] }
+}
+
+/// Returns the strings in an array.
+pub(super) fn strings(reply: &Value) -> impl Iterator<Item = &[u8]> {
+    items(reply).iter().filter_map(Value::as_bytes)
+}
+
+/// Returns a field of a map.
+pub(super) fn field<'a>(reply: &'a Value, name: &str) -> Option<&'a Value> {
+    let mut pairs = items(reply).as_chunks::<2>().0.iter();
+    pairs.find(|pair| pair[0].as_bytes() == Some(name.as_bytes())).map(|pair| &pair[1])
+}
+
+/// Returns an integer, unless it is negative.
+pub(super) fn unsigned(reply: &Value) -> Option<u64> {
+    if let Value::Int(number) = reply { u64::try_from(*number).ok() } else { None }
+}
+
+/// Returns an integer field of a map, unless it is negative.
+pub(super) fn number(reply: &Value, name: &str) -> Option<u64> {
+    field(reply, name).and_then(unsigned)
+}
