@@ -56,7 +56,8 @@ fn proxy(client: &TcpStream, servers: &[SocketAddr]) {
     });
 }
 
-fn copy(mut from: &TcpStream, mut to: &TcpStream) {
+/// Relays one direction of a connection until it ends.
+pub(crate) fn copy(mut from: &TcpStream, mut to: &TcpStream) {
     // On EOF or error, shut down the other direction too.
     let _ = std::io::copy(&mut from, &mut to);
     let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));

@@ -272,7 +272,7 @@ pub fn start_replica_move(address: SocketAddr, shard: &str, from: &str, to: &str
     call_retrying(address, &[&busy], &["CAIRN.CLUSTER", "MOVE", shard, from, to]);
 }
 
-fn is_disconnect(error: &std::io::Error) -> bool {
+pub(crate) fn is_disconnect(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, UnexpectedEof};
     matches!(error.kind(), BrokenPipe | ConnectionRefused | ConnectionReset | UnexpectedEof)
 }

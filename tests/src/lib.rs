@@ -12,7 +12,8 @@
 //!   (blocked clients), [`generate`] (random commands), [`soak`] (long runs against a model),
 //!   [`load`] (measured load), [`bench`] (loading, medians, tables).
 //! - Checking: [`history`] (client operations), [`linearize`] (the linearizability checker),
-//!   [`transactions`] (strict serializability), [`rig`] (fault injection in network namespaces).
+//!   [`transactions`] (strict serializability), [`rig`] (fault injection in network namespaces),
+//!   [`continuous_backup`] (S3 servers, and restores against a model).
 //!
 //! This crate runs the server only as a process. Tests that link it are in `tests/sim`.
 #![forbid(unsafe_code)]
@@ -23,6 +24,7 @@ pub mod bench;
 pub mod browser;
 pub mod certificate_authority;
 pub mod cluster;
+pub mod continuous_backup;
 pub mod crash_writers;
 pub mod external_programs;
 pub mod full_cache;

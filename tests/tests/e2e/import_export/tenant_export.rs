@@ -66,7 +66,7 @@ fn a_tenant_exports_only_its_own_data_and_keeps_its_snapshots() {
 
     let (dir, said) = export(node.address(), &login).expect("written");
     for part in
-        ["1 function libraries as of", "1 artifacts", "1 snapshots", "1 indexes", "1 hashes"]
+        ["2 function libraries as of", "1 artifacts", "1 snapshots", "1 indexes", "1 hashes"]
     {
         assert!(said.contains(part), "{part}: {said}");
     }
@@ -77,6 +77,7 @@ fn a_tenant_exports_only_its_own_data_and_keeps_its_snapshots() {
         assert_same(model.address(), address);
         let conn = &mut Conn::open(address).expect("it listens");
         check(conn, &[("FCALL seven 0", "7"), ("EXISTS foreign", "0")]);
+        assert!(call(conn, "FUNCTION LIST LIBRARYNAME foreign").items().is_empty());
     }
 }
 
