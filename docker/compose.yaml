@@ -48,5 +48,14 @@ services:
     ports: ["${CAIRN_HOST:-127.0.0.1}:6382:6379", "${CAIRN_HOST:-127.0.0.1}:7382:7379", "${CAIRN_HOST:-127.0.0.1}:8382:8379",
       "${CAIRN_HOST:-127.0.0.1}:26382:26379"]
     profiles: [four]
+  uploader:
+    <<: *node
+    command: [backup, --follow, --host, cairn]
+    environment: [CAIRN_REQUIREPASS, CAIRN_BACKUP_TO, CAIRN_BACKUP_KEEP, CAIRN_BACKUP_KEY,
+      AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN, AWS_REGION, AWS_ENDPOINT_URL]
+    healthcheck: { disable: true }
+    networks: [default]
+    depends_on: [node-1, node-2, node-3] # so that it stops first, and uploads a last restore point
+    profiles: [backup]
 networks: { default: { name: "${CAIRN_PROJECT:-cairn}" } }
 volumes: { node-1: , node-2: , node-3: , node-4: , secret: }

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Lifecycle test of a containerized cluster, which verifies every acknowledged write. Covers writes from the host and a
 # container, killing each node, a partition, adding a fourth node, a restart with new IPs, a rolling upgrade, removing
-# the fourth node, a restore and teardown.
+# the fourth node, restores from a file and from S3, and teardown.
 #
-#   docker/smoke.sh                        builds the image first; needs Docker and redis-cli
+#   docker/smoke.sh                        builds the image first; needs Docker, redis-cli and minio
 #   docker/smoke.sh --short                ends after the first kill, as in CI
 #   CAIRN_BIN=target/debug/cairn docker/smoke.sh
 #
@@ -11,6 +11,9 @@
 set -euo pipefail
 repo=$(cd "$(dirname "$0")/.." && pwd)
 export CAIRN_PROJECT=cairn-smoke CAIRN_HOST=127.0.0.57 CAIRN_MEMORY=64mb CAIRN_IMAGE=cairn-smoke
+# The test must not reach the caller's own bucket.
+unset "${!AWS_@}" "${!CAIRN_BACKUP_@}"
+minio=$(PATH=$PATH:$repo/target/s3/bin command -v minio) || { echo "minio is missing: run .ci/install" >&2; exit 2; }
 network=$CAIRN_PROJECT
 acknowledged=0
 killed=(node-1 node-2 node-3)
@@ -21,7 +24,7 @@ killed=(node-1 node-2 node-3)
 
 end() {
     status=$?
-    docker rm --force "$CAIRN_PROJECT-client" "$CAIRN_PROJECT-other" >/dev/null 2>&1 || true
+    docker rm --force "$CAIRN_PROJECT"-{client,other,s3} >/dev/null 2>&1 || true
     remove_cluster $status
     docker volume rm "$CAIRN_PROJECT-restored" >/dev/null 2>&1 || true
     rm -rf "${backups:-}"
@@ -71,7 +74,7 @@ addresses() {
 
 "$repo/docker/build" cairn-smoke
 context=$(mktemp -d)
-"$repo/docker/rootfs" "$(command -v redis-cli)" "$(command -v sleep)" >"$context/rootfs.tar"
+"$repo/docker/rootfs" "$(command -v redis-cli)" "$(command -v sleep)" "$minio" >"$context/rootfs.tar"
 printf 'FROM scratch\nADD rootfs.tar /\n' >"$context/Dockerfile"
 docker build --quiet --tag cairn-smoke-client "$context" >/dev/null 2>&1
 rm -r "$context"
@@ -117,6 +120,26 @@ backup=$(cluster backup "$backups")
 docker run --rm -i -v "$CAIRN_PROJECT-restored:/data" cairn-smoke restore --from - --dir /data <"$backup"
 docker run --rm -v "$CAIRN_PROJECT-restored:/data" cairn-smoke check --dir /data >/dev/null
 say "a backup was restored into a volume"
+
+secret=0123456789abcdef0123456789abcdef
+# MinIO takes a directory for a bucket.
+docker run --detach --name "$CAIRN_PROJECT-s3" --network "$network" --workdir /data/bucket --env HOME=/secret \
+    --env MINIO_UPDATE=off --env MINIO_ROOT_USER=smoke --env MINIO_ROOT_PASSWORD=$secret \
+    cairn-smoke-client /minio server /data >/dev/null
+CAIRN_BACKUP_TO=s3://bucket/smoke CAIRN_BACKUP_KEY=$secret AWS_ENDPOINT_URL=http://$CAIRN_PROJECT-s3:9000 \
+    AWS_ACCESS_KEY_ID=smoke AWS_SECRET_ACCESS_KEY=$secret cluster up
+write ask 6379
+written_ms=$(date +%s%3N) deadline=$((SECONDS + 60))
+until [[ $(ask 6379 info persistence) =~ backup_last_time_ms:([0-9]+) && ${BASH_REMATCH[1]} -gt $written_ms ]]; do
+    [ $SECONDS -lt $deadline ] || { echo "the uploader does not catch up" >&2; exit 1; }
+    sleep 0.2
+done
+cluster rm --stop --force >/dev/null 2>&1
+docker volume rm "$CAIRN_PROJECT"_node-{1..3} >/dev/null
+CAIRN_BACKUP_TO='' cluster restore s3://bucket/smoke
+docker rm --force "$CAIRN_PROJECT-s3" >/dev/null
+for port in 6379 6380 6381; do check $port; done
+say "all volumes were lost, and the continuous backup had every key"
 
 for node in "${killed[@]}"; do
     # Simulate a crash, so that the restart policy applies. `docker kill` would bypass it.

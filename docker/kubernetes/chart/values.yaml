@@ -58,16 +58,46 @@ persistence:
   # At least 1.25 times `memory`, plus 256Mi, plus 12Mi per shard. `auto` counts as 32 shards.
   size: 10Gi
 
-backup:
-  # Cron schedule, for example "0 4 * * *". Empty disables backups.
-  schedule: ""
-  # The PersistentVolumeClaim for backup files. Use a separate one for each release.
-  existingClaim: ""
-  # Number of backups to retain.
-  keep: 14
+# Access to the buckets of backup.to and restore.from.
+s3:
+  # Empty: Amazon S3.
+  endpoint: ""
+  region: ""
+  # A Secret whose keys become variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and, to encrypt, CAIRN_BACKUP_KEY.
+  existingSecret: ""
+  # A ServiceAccount with an IAM role, instead of access keys.
+  serviceAccountName: ""
+  # A Secret with ca.crt, for an endpoint with a private CA.
+  caSecret: ""
 
-# Initialize a new single-node release from this backup.
+backup:
+  # s3://BUCKET/PREFIX. Use a separate prefix for each release.
+  to: ""
+  # Upload to `to` continuously, so that any second can be restored.
+  continuous: false
+  # Retention of the continuous backup, such as 12h or 7d.
+  retention: 7d
+  # Resources for pods that upload to S3.
+  resources:
+    requests: { cpu: 100m, memory: 256Mi }
+  # Cron schedule, for example "0 4 * * *". Empty disables scheduled backups.
+  schedule: ""
+  # The PersistentVolumeClaim for scheduled backups, which otherwise go to `to`. Use a separate one for each release.
+  existingClaim: ""
+  # Number of scheduled backups to retain.
+  keep: 14
+  # A scheduled backup fails after this long, so that a stuck one does not block later ones.
+  deadlineSeconds: 21600
+
+# Initialize a new release from a backup.
 restore:
+  # s3://BUCKET/PREFIX. Each node restores its part. Clear this once the release is ready.
+  from: ""
+  # A time such as "2027-01-31T04:00:00Z". A single node defaults to the newest restore point.
+  at: ""
+  # Required if several timelines cover that time. `cairn restore --list` shows them.
+  timeline: ""
+  # Alternatively, a backup file for a single node.
   existingClaim: ""
   file: ""
 
@@ -98,7 +128,7 @@ rollout:
 # Memory requests and limits are derived from `memory` unless set here.
 resources:
   requests: { cpu: 500m }
-# Resources for hooks, backups and the test.
+# Resources for hooks, backups to a volume and the test.
 jobResources:
   requests: { cpu: 50m, memory: 64Mi }
   limits: { memory: 512Mi }

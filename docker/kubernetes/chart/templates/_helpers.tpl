@@ -6,14 +6,23 @@
 {{ .Values.auth.existingSecret | default (include "cairn.name" .) }}
 {{- end }}
 
+{{/* A password change restarts the pods. The hash is truncated to limit what it reveals. */}}
+{{- define "cairn.passwordsHash" -}}
+{{ list .Values.auth.password .Values.sentinel.password | toJson | sha256sum | trunc 5 }}
+{{- end }}
+
 {{/* Selectors use `app` alone, so the pods of jobs must not have these labels. */}}
 {{- define "cairn.labels" -}}
 app: {{ include "cairn.name" . }}, app.kubernetes.io/name: cairn, app.kubernetes.io/instance: {{ quote .Release.Name }}
 {{- end }}
 
-{{- define "cairn.image" -}}
+{{- define "cairn.imageOnly" -}}
 image: {{ .Values.image.repository }}{{ with .Values.image.tag }}:{{ toJson . | trimAll "\"" }}{{ end }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
+{{- end }}
+
+{{- define "cairn.image" -}}
+{{ include "cairn.imageOnly" . }}
 command: [/cairn]
 {{- end }}
 

@@ -9,10 +9,14 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
+      activeDeadlineSeconds: {{ .Values.backup.deadlineSeconds | default 21600 | int64 }}
       template:
         spec:
           {{- include "cairn.pod" . | nindent 10 }}
           restartPolicy: Never
+          {{- if not .Values.backup.existingClaim }}
+          {{- include "cairn.s3Backup" . | nindent 10 }}
+          {{- else }}
           # Old backups are deleted only after the new one is complete.
           initContainers:
             - name: backup
@@ -34,4 +38,5 @@ spec:
             {{- with include "cairn.clientVolume" . }}
             - {{ . }}
             {{- end }}
+          {{- end }}
 {{- end }}

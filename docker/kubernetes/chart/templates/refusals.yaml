@@ -27,8 +27,30 @@
 {{- if and .tls.authClients (not .tls.existingSecret) }}
 {{- fail "tls.authClients needs tls.existingSecret" }}
 {{- end }}
-{{- if and .backup.schedule (not .backup.existingClaim) }}
-{{- fail "backup.schedule needs backup.existingClaim, the volume that gets the files" }}
+{{- if and .backup.schedule (not .backup.existingClaim) (not .backup.to) }}
+{{- fail "backup.schedule needs backup.existingClaim, the volume that gets the files, or backup.to" }}
+{{- end }}
+{{- if and .backup.continuous (not .backup.to) }}
+{{- fail "backup.continuous needs backup.to, such as s3://bucket/prefix" }}
+{{- end }}
+{{- $isScheduledToS3 := and .backup.schedule (not .backup.existingClaim) }}
+{{- if and .backup.to (not .backup.continuous) (not $isScheduledToS3) }}
+{{- fail "nothing would write to backup.to: set backup.continuous, or backup.schedule without backup.existingClaim" }}
+{{- end }}
+{{- if and .backup.continuous $isScheduledToS3 }}
+{{- fail "a continuous backup includes full backups: leave backup.schedule out, or give it backup.existingClaim" }}
+{{- end }}
+{{- if and (or .backup.to .restore.from) (.s3).endpoint (not (.s3).existingSecret) }}
+{{- fail "s3.endpoint needs s3.existingSecret, with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY" }}
+{{- end }}
+{{- if and .restore.from .restore.file }}
+{{- fail "give restore.from or restore.file, not both" }}
+{{- end }}
+{{- if and $.Release.IsInstall (or .restore.at .restore.timeline) (not .restore.from) }}
+{{- fail "restore.at and restore.timeline need restore.from" }}
+{{- end }}
+{{- if and .restore.from (gt (int .replicas) 1) (not .restore.at) }}
+{{- fail "all pods must restore the same moment: set restore.at to a time within a range of `cairn restore --list`" }}
 {{- end }}
 {{- if ne (empty .restore.file) (empty .restore.existingClaim) }}
 {{- fail "give both restore.file and restore.existingClaim, or neither" }}
@@ -63,7 +85,11 @@
 {{- if and (not $isSharded) (ne (get $installed "cairn/shards" | default "1") "1") }}
 {{- fail "sharding cannot be undone: set shards to auto, or to 2 or more" }}
 {{- end }}
-{{- if and $.Values.restore.file (ne $.Values.restore.file (get $installed "cairn/restored")) }}
+{{- if and $.Values.restore.from (ne (int .) (int $.Values.replicas)) }}
+{{- fail "replicas cannot change during a restore: once the release is ready, clear restore.from" }}
+{{- end }}
+{{- $source := include "cairn.restoreSource" $ }}
+{{- if and $source (ne $source (get $installed "cairn/restored")) }}
 {{- fail "this release has data already: restore into a new one" }}
 {{- end }}
 {{- $stale := list }}

@@ -10,7 +10,7 @@ metadata:
     cairn/replicas: {{ quote .Values.replicas }}
     cairn/shards: {{ quote .Values.shards }}
     cairn/persistence: {{ toJson .Values.persistence | squote }}
-    {{- with .Values.restore.file }}
+    {{- with include "cairn.restoreSource" . }}
     cairn/restored: {{ quote . }}
     {{- end }}
 spec:
@@ -25,8 +25,7 @@ spec:
       labels: {{- merge (printf "{%s}" (include "cairn.labels" .) | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
       {{- $annotations := deepCopy .Values.podAnnotations }}
       {{- if or .Values.auth.password .Values.sentinel.password }}
-      {{- /* A password change restarts the pods. The hash is truncated to limit what it reveals. */}}
-      {{- $_ := list .Values.auth.password .Values.sentinel.password | toJson | sha256sum | trunc 5 | set $annotations "cairn/passwords" }}
+      {{- $_ := include "cairn.passwordsHash" . | set $annotations "cairn/passwords" }}
       {{- end }}
       {{- with $annotations }}
       annotations: {{ toJson . }}
@@ -73,6 +72,9 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: backups, mountPath: /backups, readOnly: true }
+      {{- end }}
+      {{- if .Values.restore.from }}
+      {{- include "cairn.s3Restore" . | nindent 6 }}
       {{- end }}
       containers:
         - name: cairn
@@ -168,7 +170,8 @@ spec:
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
-      {{- if or (not .Values.persistence.enabled) .Values.tls.existingSecret .Values.restore.file .Values.extraVolumes }}
+      {{- $s3Volume := and .Values.restore.from (include "cairn.s3Volume" .) }}
+      {{- if or (not .Values.persistence.enabled) $s3Volume .Values.tls.existingSecret .Values.restore.file .Values.extraVolumes }}
       volumes:
         {{- if not .Values.persistence.enabled }}
         - { name: data, emptyDir: { medium: Memory, sizeLimit: {{ include "cairn.quantity" (include "cairn.roomMi" .) }} } }
@@ -178,6 +181,9 @@ spec:
         {{- end }}
         {{- with .Values.restore.existingClaim }}
         - { name: backups, persistentVolumeClaim: { claimName: {{ . }} } }
+        {{- end }}
+        {{- with $s3Volume }}
+        - {{ . }}
         {{- end }}
         {{- range .Values.extraVolumes }}
         - {{ toJson . }}
