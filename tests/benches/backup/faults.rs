@@ -33,6 +33,8 @@ pub(crate) fn model(options: &Options) {
         ("restorable ranges", coverage.ranges),
         ("points restored correctly", coverage.restored_ms.len()),
         ("of them during resharding, at least", coverage.during_resharding),
+        ("of them also with --db", coverage.by_database),
+        ("refused by --db", coverage.refused_by_database),
     ];
     print_figures(&figures.map(|(name, count)| (name, count as u64)));
 }

@@ -38,6 +38,10 @@ pub struct Coverage {
     pub restored_ms: BTreeSet<u64>,
     /// Number of those that lie within a resharding.
     pub during_resharding: usize,
+    /// Number of those that were also restored with `--db`.
+    pub by_database: usize,
+    /// Number of those that `--db` refused.
+    pub refused_by_database: usize,
 }
 
 struct Scenario<'a> {
@@ -157,20 +161,24 @@ impl Scenario<'_> {
     }
 
     /// Checks that restoring each database with `--db` gives the state of the same point.
-    fn check_databases(&self, whole: &Restored) {
+    fn check_databases(&mut self, whole: &Restored) {
         let scratch = Scratch::new(Medium::Memory);
         let node = NodeOptions::new(scratch.path()).start();
         let (url, at) = (format!("redis://{}", node.address()), time_arg(whole.time_ms));
         let temp = scratch.path().to_str().expect("UTF-8");
         for db in (0..LOAD.writers).map(|writer| format!("agent{writer}")).chain(["0".into()]) {
-            if call_ok(whole.node.address(), &["CAIRN.IN", &db, "DBSIZE"]).int() > Some(0) {
-                self.repository
-                    .spawn_restore(&[
-                        "--db", &db, "--as", &db, "--at", &at, "--url", &url, "--temp", temp,
-                    ])
-                    .succeeds();
+            let args = ["--db", &db, "--as", &db, "--at", &at, "--url", &url, "--temp", temp];
+            let size = |node: &Node| call_ok(node.address(), &["CAIRN.IN", &db, "DBSIZE"]).int();
+            // `--db` refuses a point at which a cross-shard transaction has yet to run its script.
+            if size(&whole.node) > Some(0)
+                && !self.repository.spawn_restore(&args).succeeds_unless("it runs a script")
+            {
+                assert_eq!(size(&node), Some(0), "a refusal writes nothing");
+                self.coverage.refused_by_database += 1;
+                return;
             }
         }
+        self.coverage.by_database += 1;
         self.writers.assert_state_within(node.address(), whole.time_ms..=whole.time_ms);
         dataset::assert_filled(node.address(), "0", 0..STATIC_KEYS);
     }
@@ -190,7 +198,9 @@ impl Scenario<'_> {
                 let restored = self.repository.restore_at(at_ms);
                 self.writers.assert_restored(&restored);
                 dataset::assert_filled(restored.node.address(), "0", 0..STATIC_KEYS);
-                if self.resharding_points_ms.contains(&at_ms) || checked.len().is_multiple_of(4) {
+                if self.resharding_points_ms.contains(&at_ms)
+                    || self.coverage.by_database <= checked.len() / 4
+                {
                     self.check_databases(&restored);
                 }
                 checked.push(restored.time_ms..=at_ms);
@@ -201,6 +211,7 @@ impl Scenario<'_> {
         coverage.ranges = ranges.len();
         coverage.during_resharding = (&coverage.restored_ms & &self.resharding_points_ms).len();
         assert_eq!(coverage.restored_ms.len(), moments, "too few points in {ranges:?}");
+        assert!(coverage.by_database > 0, "{coverage:?}");
         assert!(coverage.during_resharding > 0 && coverage.operations > 1000, "{coverage:?}");
     }
 }
