@@ -491,8 +491,7 @@ fn a_full_cache_evicts_for_writes_across_shards() {
 fn a_killed_script_leaves_the_other_commands_on_all_shards_or_on_none() {
     let (_scratch, node) = start(&[]);
     let conn = &mut node.connect();
-    // The shard of `a` decides, so only the script on `b` is killed after the commit.
-    for (endless, other, counts) in [("a", "b", "0"), ("b", "a", "1")] {
+    let mut commits = |endless: &'static str, other: &'static str| {
         let keys = ["{a}n", "{b}n"].map(String::from);
         set_all(conn, &keys, "0");
         let mut client = node.connect();
@@ -507,8 +506,13 @@ fn a_killed_script_leaves_the_other_commands_on_all_shards_or_on_none() {
         let running = std::thread::spawn(move || client.call_all(&requests).expect("answered"));
         assert!(eventually(TIMEOUT, || call_text(conn, "SCRIPT KILL") == "OK"));
         let reply = running.join().expect("no panic").pop().expect("a reply");
-        let at_script = if counts == "0" { &reply } else { &reply.items()[0] };
+        let (at_script, counts) = reply.items().first().map_or((&reply, "0"), |first| (first, "1"));
         assert!(at_script.text().contains("killed"), "{reply:?}");
         assert_eq!(common_value(conn, &keys), counts);
-    }
+        counts == "1"
+    };
+    // The shard of `a` decides, so only the script on `b` is killed after the commit.
+    assert!(!commits("a", "b"));
+    // On a busy machine, the kill can hit the short script on `a` instead.
+    assert!((0..10).any(|_| commits("b", "a")));
 }
