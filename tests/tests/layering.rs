@@ -227,7 +227,8 @@ fn the_engine_imports_downwards() {
 
 #[test]
 fn the_node_imports_downwards() {
-    let floors = "ops transport compat raft shard routing artifacts cluster restore background server node tools";
+    let floors = "ops transport compat raft shard routing artifacts cluster restore \
+                  background server node tools";
     assert_layers("node/src", "", floors);
 }
 

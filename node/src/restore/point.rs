@@ -117,7 +117,8 @@ impl Point {
         match self.shards.get(&shard.0).map_or(0, |it| it.position.index) {
             index if index == applied.0 => Ok(()),
             index => Err(format!(
-                "the backup's log of shard {shard} ends at entry {applied} instead of {index}: restore another time"
+                "the backup's log of shard {shard} ends at entry {applied} instead of {index}: \
+                 restore another time"
             )),
         }
     }

@@ -184,7 +184,8 @@ pub fn take_over(dir: &Path, joins_cluster: bool) -> Result<(), String> {
     let Some(journal) = journal_path(dir).filter(|_| is_in(dir)) else { return Ok(()) };
     if joins_cluster {
         return Err(format!(
-            "{} holds a standby: start it without --join, and with --expect 1 if others are to join it",
+            "{} holds a standby: start it without --join, and with --expect 1 if others are \
+             to join it",
             dir.display()
         ));
     }

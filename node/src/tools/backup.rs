@@ -15,7 +15,7 @@ use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
 
 use super::repository::Repository;
 use super::resp_client::Client;
-use super::{compat, eprint_line, print_line, restore, uploader};
+use super::{compat, eprint_line, print_line, replies, restore, uploader};
 use crate::cluster::shards::backup_messages::{Report, UploaderRequest};
 use crate::ops::config::{BackupArgs, Backups, ConnectArgs};
 use crate::ops::units::{human_bytes, utc_text};
@@ -194,8 +194,8 @@ pub(super) fn summary(header: &BackupHeader, bytes: u64, start: Instant) -> Stri
     )
 }
 
-/// Formats a timestamp as ISO 8601 without separators, for use in a file name.
-fn utc(ms: u64) -> String {
+/// Formats a timestamp as ISO 8601 without separators, for use in a name.
+pub(super) fn utc(ms: u64) -> String {
     let digits: String = utc_text(ms).chars().filter(char::is_ascii_digit).collect();
     let (day, time) = digits.split_at(digits.len() - "hhmmss".len());
     format!("{day}T{time}Z")
@@ -213,12 +213,9 @@ impl BackupSession {
     pub(super) fn begin(&mut self) -> Result<u64, String> {
         self.0.send(&[b"CAIRN.BACKUP", b"BEGIN"])?;
         let header = self.receive()?;
-        let fields = if let Value::Array(fields) = &header { &fields[..] } else { &[] };
-        let chunk_count = fields.chunks(2).find(|pair| pair[0].as_bytes() == Some(b"pieces"));
-        match chunk_count {
-            Some([_, Value::Int(chunk_count)]) => Ok(chunk_count.unsigned_abs()),
-            _ => Err(format!("{} answers CAIRN.BACKUP BEGIN with {header:?}", self.0.address())),
-        }
+        replies::number(&header, "pieces").ok_or_else(|| {
+            format!("{} answers CAIRN.BACKUP BEGIN with {header:?}", self.0.address())
+        })
     }
 
     fn fill_pipeline(&mut self) -> Result<(), String> {
@@ -241,8 +238,8 @@ impl BackupSession {
     }
 }
 
-/// A backup's destination.
-type Sink<'a> = dyn FnMut(&[u8]) -> Result<(), String> + 'a;
+/// Receives the bytes of a backup or an artifact in order.
+pub(super) type Sink<'a> = dyn FnMut(&[u8]) -> Result<(), String> + 'a;
 
 /// Reads the backup from the node, copying each chunk to the sink first.
 pub(super) struct Stream<'a> {

@@ -25,6 +25,7 @@ mod import;
 mod inspect;
 mod redis_cli;
 mod repair;
+mod replies;
 mod repository;
 mod resp_client;
 mod restore;

@@ -105,6 +105,16 @@ impl Client {
         (0..count).map(|_| self.receive_ok()).collect()
     }
 
+    /// Like [`Client::pipeline`], but returns error replies as values.
+    pub(super) fn pipeline_raw<'a>(
+        &mut self,
+        commands: impl Iterator<Item = Vec<&'a [u8]>>,
+    ) -> Result<Vec<Value>, String> {
+        let (requests, count) = encode(commands);
+        self.send_encoded(&requests)?;
+        (0..count).map(|_| self.receive()).collect()
+    }
+
     pub(super) fn select(&mut self, db: u64) -> Result<(), String> {
         self.call(&[b"SELECT", IntText::unsigned(db).as_bytes()]).map(drop)
     }

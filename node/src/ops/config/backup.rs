@@ -153,14 +153,26 @@ pub(super) fn backup_command(node: impl IntoIterator<Item = Arg>) -> Command {
                 .env("CAIRN_BACKUP_TO")
                 .required(true)
                 .value_parser(backups)
-                .help("A directory, a repository (s3://bucket/prefix or file:///dir), or - for standard output"))
-.args([
-flag("follow", "Keep uploading the log, with a restore point every second"),
-list().conflicts_with("follow"),
-key_file(),
-option("keep", "DURATION|N", "Delete older backups, or all but the last N [default: 7d with --follow]").env_if_set("CAIRN_BACKUP_KEEP").value_parser(keep),
-option("base-every", "DURATION", "The longest time between full copies [default: 6h]").requires("follow").value_parser(positive_duration_ms),
-])
+                .help(
+                    "A directory, a repository (s3://bucket/prefix or file:///dir), or - for \
+                     standard output",
+                ),
+        )
+        .args([
+            flag("follow", "Keep uploading the log, with a restore point every second"),
+            list().conflicts_with("follow"),
+            key_file(),
+            option(
+                "keep",
+                "DURATION|N",
+                "Delete older backups, or all but the last N [default: 7d with --follow]",
+            )
+            .env_if_set("CAIRN_BACKUP_KEEP")
+            .value_parser(keep),
+            option("base-every", "DURATION", "The longest time between full copies [default: 6h]")
+                .requires("follow")
+                .value_parser(positive_duration_ms),
+        ])
         .arg(quiet())
 }
 
@@ -199,27 +211,59 @@ pub(super) fn restore_command(dir: Arg, node: impl IntoIterator<Item = Arg>) -> 
             "Do nothing if --dir already holds a node, for idempotent startup scripts",
         ))
         .arg(flag("check", "Verify the whole backup without writing anything"))
-.arg(quiet())
-.next_help_heading("From a repository")
-.args([
-key_file(),
-list().conflicts_with_all(["check", "once", "at"]),
-option("at", "TIME", "2026-01-31T04:00:00Z, Unix seconds, or '5m ago' [default: the newest]").conflicts_with("check").value_parser(|text: &str| time_ms(text, clock::wall_ms())),
-option("timeline", "ID|latest", "The cluster to restore, if the repository has several"),
-option("grace", "DURATION", "The TTL for keys that have expired since [default: 1h with --at, --db or --tenant; else 0, off]").value_parser(duration_ms),
-option("part", "I/N", "Restore the shards of node I of the N nodes of the new cluster").requires("new-cluster").value_parser(part),
-flag("follow", "Keep --dir current as a standby, until a node starts on it").conflicts_with_all(["check", "list", "at", "grace", "new-cluster"]),
-])
-.next_help_heading("Into a running cluster")
-.args([
-option("db", "NAME", "Restore this database as a new branch of itself"),
-option("tenant", "NAME", "Restore this tenant's databases as new branches"),
-option("as", "NAME", "The new branch's name, or an empty database to fill instead").requires("database"),
-flag("keep-existing", "Let --as name a database that has keys, and add only the missing ones").requires("as"),
-option("temp", "DIR", "Space for the database's shards [default: $TMPDIR, or /tmp]").requires("database").value_parser(values::path),
-])
-.group(ArgGroup::new("database").args(["db", "tenant"]).conflicts_with_all(["check", "list", "follow", "new-cluster", "once"]))
-.args(node)
+        .arg(quiet())
+        .next_help_heading("From a repository")
+        .args([
+            key_file(),
+            list().conflicts_with_all(["check", "once", "at"]),
+            option(
+                "at",
+                "TIME",
+                "2026-01-31T04:00:00Z, Unix seconds, or '5m ago' [default: the newest]",
+            )
+            .conflicts_with("check")
+            .value_parser(|text: &str| time_ms(text, clock::wall_ms())),
+            option(
+                "timeline",
+                "ID|latest",
+                "The cluster to restore, if the repository has several",
+            ),
+            option(
+                "grace",
+                "DURATION",
+                "The TTL for keys that have expired since [default: 1h with --at, --db or \
+                 --tenant; else 0, off]",
+            )
+            .value_parser(duration_ms),
+            option("part", "I/N", "Restore the shards of node I of the N nodes of the new cluster")
+                .requires("new-cluster")
+                .value_parser(part),
+            flag("follow", "Keep --dir current as a standby, until a node starts on it")
+                .conflicts_with_all(["check", "list", "at", "grace", "new-cluster"]),
+        ])
+        .next_help_heading("Into a running cluster")
+        .args([
+            option("db", "NAME", "Restore this database as a new branch of itself"),
+            option("tenant", "NAME", "Restore this tenant's databases as new branches"),
+            option("as", "NAME", "The new branch's name, or an empty database to fill instead")
+                .requires("database"),
+            flag(
+                "keep-existing",
+                "Let --as name a database that has keys, and add only the missing ones",
+            )
+            .requires("as"),
+            option("temp", "DIR", "Space for the database's shards [default: $TMPDIR, or /tmp]")
+                .requires("database")
+                .value_parser(values::path),
+        ])
+        .group(ArgGroup::new("database").args(["db", "tenant"]).conflicts_with_all([
+            "check",
+            "list",
+            "follow",
+            "new-cluster",
+            "once",
+        ]))
+        .args(node)
 }
 
 fn flag(name: &'static str, help: &'static str) -> Arg {

@@ -24,7 +24,9 @@ pub(super) fn time_ms(text: &str, now_ms: u64) -> Result<u64, String> {
     };
     let ms = time.ok().and_then(|time| u64::try_from(time.as_millisecond()).ok());
     ms.filter(|ms| *ms > 0).ok_or_else(|| {
-        "give a time with its zone, as in 2026-01-31T04:00:00Z or ...+01:00, Unix seconds, or '5m ago'".into()
+        "give a time with its zone, as in 2026-01-31T04:00:00Z or ...+01:00, Unix seconds, or \
+         '5m ago'"
+            .into()
     })
 }
 

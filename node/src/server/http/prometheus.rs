@@ -321,7 +321,8 @@ static FAMILIES: &[Family] = &[
     // Backups.
     gauge(
         "cairn_backup_age_seconds",
-        "Age of the newest restore point, or time spent waiting for the first; absent without backups.",
+        "Age of the newest restore point, or time spent waiting for the first; absent \
+         without backups.",
         |s| s.backup.age_ms.map_or_else(Vec::new, |ms| one(milliseconds(ms))),
     ),
     gauge(

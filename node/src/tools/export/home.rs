@@ -18,6 +18,7 @@ use crate::ops::config::{ExportArgs, MIN_MEMORY_BYTES};
 use crate::ops::{clock, host};
 use crate::tools::backup::PartialFile;
 use crate::tools::import::PrivateNode;
+use crate::tools::replies::{self, field, items};
 use crate::tools::resp_client::{Client, Info};
 use crate::tools::{eprint_line, progress_bar};
 
@@ -192,17 +193,7 @@ fn store_error(why: &str) -> String {
     format!("cannot store the temporary copy next to the file; check the free space: {why}")
 }
 
-/// Returns the elements of an array. Any other reply has none.
-fn items(reply: &Value) -> &[Value] {
-    if let Value::Array(items) = reply { items } else { &[] }
-}
-
-/// Looks up a field of a RESP2 map.
-fn field<'v>(map: &'v Value, name: &str) -> Option<&'v Value> {
-    items(map).chunks(2).find(|pair| pair[0].as_bytes() == Some(name.as_bytes()))?.get(1)
-}
-
 /// Returns a numeric field, or 0 if there is none.
 fn number(map: &Value, name: &str) -> u64 {
-    if let Some(Value::Int(number)) = field(map, name) { number.unsigned_abs() } else { 0 }
+    replies::number(map, name).unwrap_or(0)
 }

@@ -141,7 +141,8 @@ impl Timeline {
     fn error(&self, name: &str, (fault, what): (Fault, &str)) -> Error {
         let remedy = match fault {
             Fault::Lost => {
-                ": the times that need it cannot be restored; `cairn restore --check` verifies the rest"
+                ": the times that need it cannot be restored; `cairn restore --check` verifies \
+                 the rest"
             }
             _ => "",
         };

@@ -40,7 +40,8 @@ pub(super) fn follow(
     signals::on_stop(|| std::process::exit(0));
     if is_running_as_root() && Owner::of(dir).is_some_and(|owner| !owner.is_root()) {
         return Err(format!(
-            "{} belongs to another user, who could not take over root's files: run the standby as that user",
+            "{} belongs to another user, who could not take over root's files: run the \
+             standby as that user",
             dir.display()
         ));
     }

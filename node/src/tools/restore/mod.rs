@@ -13,6 +13,7 @@ use cairn_protocol::artifact::Artifact;
 use cairn_protocol::ids::ShardId;
 
 pub(super) use self::file::{RestoreError, restore_pools};
+use super::backup::Sink;
 use super::repository::{LATEST, Repository, Target};
 use super::{eprint_line, print_line};
 use crate::cluster::identity;
@@ -124,7 +125,8 @@ fn restore_node(args: &RestoreArgs, target: &Target) -> Result<(), String> {
         if extended > 0 {
             let seconds = args.grace_ms / 1000;
             eprint_line(&format!(
-                "{extended} expired or expiring TTLs now last {seconds} s; --grace 0 keeps them unchanged"
+                "{extended} expired or expiring TTLs now last {seconds} s; --grace 0 keeps \
+                 them unchanged"
             ));
         }
     }
@@ -165,11 +167,7 @@ impl database::Source for PointSource {
             .collect())
     }
 
-    fn read_artifact(
-        &self,
-        artifact: &Artifact,
-        put: &mut database::ArtifactSink<'_>,
-    ) -> Result<(), String> {
+    fn read_artifact(&self, artifact: &Artifact, put: &mut Sink<'_>) -> Result<(), String> {
         Ok(self.target.timeline.read_artifact(artifact, put)?)
     }
 }

@@ -129,7 +129,8 @@ impl Collector {
         if self.time_ms.saturating_sub(topology.time_ms) > CLOCK_SKEW_MS_MAX {
             let time = rfc3339(self.time_ms);
             return Err(format!(
-                "the backup has reached {time}, which is in the cluster's future: correct its clocks, or use another prefix"
+                "the backup has reached {time}, which is in the cluster's future: correct \
+                 its clocks, or use another prefix"
             ));
         }
         if topology.time_ms > clock::wall_ms() + CLOCK_LEAD_MS_MAX {

@@ -96,11 +96,18 @@ impl Received {
             age_ms: since_ms.map(|since_ms| now_ms.abs_diff(since_ms)),
             is_continuous: self.continuous_since_ms.is_some(),
             error: self.latest.values().find_map(|(at_ms, report)| {
-// The age alone would hide this while another destination works.
-let is_dead = report.is_expected() && now_ms.abs_diff(*at_ms) >= SILENCE_MS_MAX;
-let silence = || format!("an uploader has been silent since {}: restart it, or run CAIRN.BACKUP FORGET", rfc3339(*at_ms));
-is_dead.then(silence).or_else(|| report.error.clone())
-}) }
+                // The age alone would hide this while another destination works.
+                let is_dead = report.is_expected() && now_ms.abs_diff(*at_ms) >= SILENCE_MS_MAX;
+                let silence = || {
+                    format!(
+                        "an uploader has been silent since {}: restart it, or run \
+                         CAIRN.BACKUP FORGET",
+                        rfc3339(*at_ms)
+                    )
+                };
+                is_dead.then(silence).or_else(|| report.error.clone())
+            }),
+        }
     }
 
     /// Returns the reports for which the log is retained.

@@ -5,7 +5,7 @@
 use cairn_protocol::resp::Value;
 
 use super::old_state::{OldKey, OldState};
-use super::replies::{exchange, field, unsigned};
+use crate::tools::replies::{field, unsigned};
 use crate::tools::resp_client::Client;
 
 /// Larger values are rewritten without a comparison.
@@ -29,7 +29,7 @@ pub(super) fn differing<'a>(
             false => differing.push(key),
         }
     }
-    let values = exchange(client, similar.iter().map(read_command))?;
+    let values = client.pipeline_raw(similar.iter().map(read_command))?;
     for (key, live) in similar.into_iter().zip(values) {
         if !is_same(old, &key, &live) {
             differing.push(key);

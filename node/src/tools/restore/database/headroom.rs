@@ -42,7 +42,8 @@ impl Headroom {
             return Ok(());
         }
         Err(format!(
-            "the copy needs more than {}, and would evict live keys: raise maxmemory, or restore into another node",
+            "the copy needs more than {}, and would evict live keys: raise maxmemory, or \
+             restore into another node",
             human_bytes(self.limit_bytes)
         ))
     }

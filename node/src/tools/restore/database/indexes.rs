@@ -5,7 +5,7 @@ use cairn_protocol::resp::Value;
 use cairn_store::Db;
 
 use super::copy::Copier;
-use super::replies::{field, strings};
+use crate::tools::replies::{field, strings};
 
 /// The fields of FT.INFO that do not depend on the documents.
 const DEFINING_FIELDS: [&str; 5] =

@@ -8,7 +8,7 @@ use cairn_store::Type;
 
 use super::copy::Copier;
 use super::old_state::OldKey;
-use super::replies::{items, strings, unsigned};
+use crate::tools::replies::{items, strings, unsigned};
 
 /// The largest collection that is written with one RESTORE.
 const WHOLE_BYTES_MAX: u64 = 16 << 20;

@@ -10,7 +10,6 @@ mod headroom;
 mod indexes;
 mod large_values;
 mod old_state;
-mod replies;
 mod report;
 mod target;
 mod transactions;
@@ -28,6 +27,7 @@ use self::old_state::OldState;
 use self::target::{Destination, Target};
 use crate::ops::config::ConnectArgs;
 use crate::restore::pool::RestoredPool;
+use crate::tools::backup::Sink;
 use crate::tools::resp_client::Client;
 use crate::tools::{eprint_line, print_line, progress_bar};
 
@@ -47,9 +47,6 @@ fn check_interrupt() -> Result<(), String> {
     if MAY_WRITE.load(Ordering::SeqCst) { Ok(()) } else { Err("interrupted".to_owned()) }
 }
 
-/// Receives an artifact's contents in order.
-pub(super) type ArtifactSink<'a> = dyn FnMut(&[u8]) -> Result<(), String> + 'a;
-
 /// A backup at one restore point.
 pub(super) trait Source {
     /// Returns the point's Unix time.
@@ -59,7 +56,7 @@ pub(super) trait Source {
     fn pools(&mut self, shards: &BTreeSet<ShardId>) -> Result<Vec<RestoredPool>, String>;
 
     /// Downloads an artifact.
-    fn read_artifact(&self, artifact: &Artifact, put: &mut ArtifactSink<'_>) -> Result<(), String>;
+    fn read_artifact(&self, artifact: &Artifact, put: &mut Sink<'_>) -> Result<(), String>;
 }
 
 /// The options of a restore.

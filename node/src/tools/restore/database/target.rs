@@ -7,8 +7,8 @@ use cairn_store::Db;
 
 use super::Request;
 use super::old_state::OldState;
-use super::replies::{field, items, number, unsigned};
-use crate::ops::units::utc_text;
+use crate::tools::backup::utc;
+use crate::tools::replies::{field, items, number, unsigned};
 use crate::tools::resp_client::Client;
 
 /// The longest part of a name that fits in a default name.
@@ -111,7 +111,10 @@ impl Target {
             return check(client, &self.name).map(|()| None);
         };
         let info = describe(client, origin)?.ok_or_else(|| {
-            format!("database {origin} is sharded and cannot have branches: name an empty database with --as")
+            format!(
+                "database {origin} is sharded and cannot have branches: name an empty \
+                 database with --as"
+            )
         })?;
         let needed = field(&info, "branches").map_or(0, |all| items(all).len()) + branches;
         match number(&info, "branches-max") {
@@ -151,7 +154,7 @@ fn split(name: &str) -> (&str, Option<&str>) {
 }
 
 fn default_name(client: &mut Client, name: &str, point_ms: u64) -> Result<String, String> {
-    let time = utc_text(point_ms).replace(" UTC", "Z").replace(' ', "T").replace(['-', ':'], "");
+    let time = utc(point_ms);
     let (family, branch) = split(name);
     let info = describe(client, family)?;
     Ok(match (info.is_some_and(|info| number(&info, "branches-max") != Some(0)), branch) {

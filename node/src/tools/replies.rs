@@ -1,23 +1,6 @@
-//! Pipelines whose commands may fail individually, and access to RESP2 replies.
+//! Access to the parts of RESP2 replies.
 
 use cairn_protocol::resp::Value;
-use cairn_protocol::resp::encode::push_request;
-
-use crate::tools::resp_client::Client;
-
-/// Sends all commands at once and returns their replies, including errors.
-pub(super) fn exchange<'a>(
-    client: &mut Client,
-    commands: impl Iterator<Item = Vec<&'a [u8]>>,
-) -> Result<Vec<Value>, String> {
-    let (mut requests, mut count) = (Vec::new(), 0);
-    for command in commands {
-        push_request(&mut requests, command.into_iter());
-        count += 1;
-    }
-    client.send_encoded(&requests)?;
-    (0..count).map(|_| client.receive()).collect()
-}
 
 /// Returns an array's elements. Other replies have none.
 pub(super) fn items(reply: &Value) -> &[Value] {
