@@ -31,6 +31,8 @@ use cairn_needs::needs;
 struct Redis {
     process: Child,
     address: String,
+    /// Keeps other tests from getting the port before the server has bound it.
+    _probe: tokio::net::TcpSocket,
 }
 
 impl Redis {
@@ -47,7 +49,7 @@ impl Redis {
         command.current_dir(env!("CARGO_TARGET_TMPDIR"));
         let process = command.args(args).stdout(Stdio::null()).spawn();
         let process = process.expect("redis-server is installed");
-        Self { process, address: format!("127.0.0.1:{port}") }
+        Self { process, address: format!("127.0.0.1:{port}"), _probe: probe }
     }
 
     fn options(&self) -> Options {
