@@ -58,6 +58,12 @@ impl Router {
         let replica = &self.replica;
         replica.wait_for_engine().await;
         let reading = replica.feed().register_reader(from, classes, upto);
+        // The reader takes a position before its own for lost entries, and delivers them again. A
+        // new leader must therefore first apply what its predecessor has committed.
+        let is_behind = reading == ReaderStatus::New && upto > Some(replica.applied());
+        if is_behind && !(replica.leads() && replica.confirm_leadership().await) {
+            return Ok(self.not_leader());
+        }
         // Ignore a new reader's position: after a crash, that index may belong to a different
         // entry.
         let upto = upto.filter(|_| reading != ReaderStatus::New);

@@ -127,8 +127,7 @@ async fn dispatch_replica(shared: &Shared, replica: &Replica) {
 /// Delivers the queued events and returns their [`EventBatch::round`].
 async fn dispatch_pending(shared: &Shared, replica: &Replica, events: &Events) -> u64 {
     let EventBatch { key_events: records, lost, round, .. } = replica.feed().take_events(events);
-    let dedup = shared.feeds.dedup(replica.shard());
-    let source = dedup.as_deref().map(|dedup| (dedup, Source::Local));
+    let source = (&*shared.feeds.dedup(replica.shard()), Source::Local);
     deliver(shared, records, source, replica.is_standalone() || replica.leads()).await;
     if lost > 0 {
         tracing::warn!(
@@ -142,19 +141,18 @@ async fn dispatch_pending(shared: &Shared, replica: &Replica, events: &Events) -
     round
 }
 
-/// Delivers a shard's events to this node's clients, deduplicated if the shard has two sources.
+/// Delivers a shard's events to this node's clients, except those that the other source has.
 pub async fn deliver(
     shared: &Shared,
     records: Vec<EventRecord>,
-    source: Option<(&EventDedup, Source)>,
+    (dedup, source): (&EventDedup, Source),
     leads: bool,
 ) {
     let (settings, wake_list) = (shared.config.get(), WakeList::default());
     let events = events(shared);
     let is_new = |class, index| {
         // Key misses belong to no log entry.
-        class == EventClasses::MISSED
-            || source.is_none_or(|(dedup, source)| dedup.should_deliver(index, source))
+        class == EventClasses::MISSED || dedup.should_deliver(index, source)
     };
     // BCAST clients get each changed key once.
     let mut changed = BTreeMap::<_, BTreeMap<_, _>>::new();

@@ -109,12 +109,9 @@ impl Feeds {
         self.demand_changes.send_replace(());
     }
 
-    /// Returns a shard's deduplication state; `None` if it never had a remote feed.
-    pub fn dedup(&self, shard: ShardId) -> Option<Arc<EventDedup>> {
-        self.states.lock().get(&shard)?.dedup.clone()
-    }
-
-    fn begin(&self, shard: ShardId) -> Arc<EventDedup> {
+    /// Returns a shard's deduplication state. A local replica needs it before there is a remote feed,
+    /// which can start before the entries that the replica has delivered.
+    pub fn dedup(&self, shard: ShardId) -> Arc<EventDedup> {
         let mut states = self.states.lock();
         let dedup = &mut states.entry(shard).or_default().dedup;
         Arc::clone(dedup.get_or_insert_with(|| Arc::new(EventDedup::new())))
@@ -247,7 +244,7 @@ async fn follow(shared: Arc<Shared>, remote: Arc<RemoteShard>) {
             }
             continue;
         }
-        let dedup = shared.feeds.begin(shard);
+        let dedup = shared.feeds.dedup(shard);
         let classes_changed = async {
             while needed_classes(&shared) == classes && demand_changes.changed().await.is_ok() {}
         };
@@ -315,13 +312,24 @@ async fn deliver_batch(
     }
     position.upto = Some(upto);
     shared.feeds.note(shard, classes, false);
-    notifications::deliver(shared, records, Some((dedup, Source::Remote)), false).await;
+    notifications::deliver(shared, records, (dedup, Source::Remote), false).await;
     dedup.advance_remote(upto);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_first_remote_feed_may_start_behind_the_local_replica() {
+        let (feeds, shard) = (Feeds::default(), ShardId(1));
+        assert!(feeds.dedup(shard).should_deliver(LogIndex(9), Source::Local));
+        let remote = feeds.dedup(shard);
+        remote.begin_remote(LogIndex(8), None);
+        remote.advance_remote(LogIndex(8));
+        let delivers = |index| remote.should_deliver(LogIndex(index), Source::Remote);
+        assert_eq!([9, 10].map(delivers), [false, true]);
+    }
 
     #[test]
     fn each_entry_is_delivered_once_by_the_first_source() {
