@@ -231,7 +231,7 @@ fn needs_remapping(store: &Store) -> bool {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use cairn_engine::{ENGINE_VERSION, encode_memory};
     use cairn_protocol::command::CommandId;
     use cairn_protocol::ids::Term;

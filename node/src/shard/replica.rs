@@ -38,7 +38,7 @@ mod queue;
 mod quorum_reads;
 mod read_index;
 mod readiness;
-mod scripting;
+pub(crate) mod scripting;
 mod slow_write_tracker;
 mod start;
 #[cfg(test)]

@@ -34,7 +34,6 @@ pub(crate) fn model(options: &Options) {
         ("points restored correctly", coverage.restored_ms.len()),
         ("of them during resharding, at least", coverage.during_resharding),
         ("of them also with --db", coverage.by_database),
-        ("refused by --db", coverage.refused_by_database),
     ];
     print_figures(&figures.map(|(name, count)| (name, count as u64)));
 }

@@ -40,8 +40,6 @@ pub struct Coverage {
     pub during_resharding: usize,
     /// Number of those that were also restored with `--db`.
     pub by_database: usize,
-    /// Number of those that `--db` refused.
-    pub refused_by_database: usize,
 }
 
 struct Scenario<'a> {
@@ -169,13 +167,8 @@ impl Scenario<'_> {
         for db in (0..LOAD.writers).map(|writer| format!("agent{writer}")).chain(["0".into()]) {
             let args = ["--db", &db, "--as", &db, "--at", &at, "--url", &url, "--temp", temp];
             let size = |node: &Node| call_ok(node.address(), &["CAIRN.IN", &db, "DBSIZE"]).int();
-            // `--db` refuses a point at which a cross-shard transaction has yet to run its script.
-            if size(&whole.node) > Some(0)
-                && !self.repository.spawn_restore(&args).succeeds_unless("it runs a script")
-            {
-                assert_eq!(size(&node), Some(0), "a refusal writes nothing");
-                self.coverage.refused_by_database += 1;
-                return;
+            if size(&whole.node) > Some(0) {
+                self.repository.spawn_restore(&args).succeeds();
             }
         }
         self.coverage.by_database += 1;

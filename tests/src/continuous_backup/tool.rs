@@ -84,16 +84,6 @@ impl Tool {
         self.stdout.final_text()
     }
 
-    /// Returns whether the tool succeeds. Any failure must have `refusal` in its message.
-    #[track_caller]
-    pub fn succeeds_unless(mut self, refusal: &str) -> bool {
-        let status = process::wait(&mut self.child, 2 * TIMEOUT).expect("the tool exits");
-        if !status.success() {
-            self.fails_with(&[refusal]);
-        }
-        status.success()
-    }
-
     /// Waits for exit code 1, and asserts that standard error contains each of `texts`.
     #[track_caller]
     pub fn fails_with(mut self, texts: &[&str]) {

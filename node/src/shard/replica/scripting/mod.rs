@@ -26,7 +26,7 @@ use crate::shard::replica::Replica;
 /// Maximum time that scripts may hold the engine lock.
 pub(super) const MAX_LOCK_HOLD: Duration = Duration::from_millis(1);
 /// Memory limit of the interpreter, including compiled scripts.
-const INTERPRETER_MEMORY_BYTES: usize = 256 << 20;
+pub(crate) const INTERPRETER_MEMORY_BYTES: usize = 256 << 20;
 
 /// Counts the subscribers of a channel or shard channel.
 pub type CountReceivers = Box<dyn Fn(Db, bool, &[u8]) -> usize + Send + Sync>;
