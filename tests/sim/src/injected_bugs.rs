@@ -51,11 +51,14 @@ pub enum Bug {
     PrepareWithoutLocks,
     /// Reads across shards are served like stale reads, which skip validation.
     ReadsNotValidated,
+    /// A leader reports the positions for a restore point from before its pause, and repeats them
+    /// when asked to confirm.
+    PointNotConfirmed,
 }
 
 impl Bug {
     /// All variants.
-    pub const ALL: [Bug; 14] = [
+    pub const ALL: [Bug; 15] = [
         Bug::SyncIgnored,
         Bug::VoteNotSynced,
         Bug::LeaseLookedAtBefore,
@@ -70,6 +73,7 @@ impl Bug {
         Bug::DecisionIgnored,
         Bug::PrepareWithoutLocks,
         Bug::ReadsNotValidated,
+        Bug::PointNotConfirmed,
     ];
 }
 

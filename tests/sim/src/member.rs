@@ -24,6 +24,7 @@ use cairn_protocol::cluster::message::{Forwarded, Refused};
 use cairn_protocol::cluster::{Reply, Request, multi_batch};
 use cairn_protocol::ids::{ClusterId, NodeId, ShardId};
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 
 use super::injected_bugs::{
     Bug, falsify_read_index, with_faulty_steps, without_dedup_ids, without_fences,
@@ -58,6 +59,8 @@ pub struct Member {
     pub stats: Arc<Stats>,
     transport: MemTransport,
     log_is_writing: AtomicBool,
+    /// The reply that [`Bug::PointNotConfirmed`] repeats.
+    unpaused_positions: Mutex<Option<Reply>>,
 }
 
 impl Member {
@@ -96,6 +99,7 @@ impl Member {
             shard_manager: Arc::clone(&shard_manager),
             transport,
             log_is_writing: AtomicBool::new(false),
+            unpaused_positions: Mutex::default(),
         });
         member.transport.serve(Arc::new(PeerHandler(Arc::clone(world), Arc::downgrade(&member))));
         if world.plan().shards > 1 {
@@ -119,6 +123,23 @@ impl Member {
         world.spawn(async move {
             run_on_member(&own, &member, Duration::from_secs(3600), task).await;
         });
+    }
+
+    async fn serve_backup_request(&self, world: &World, request: &[u8]) -> Result<Reply, Refused> {
+        let served = self.shard_manager.serve_backup_request(request);
+        let Some(reply) = run_on_member(world, self, Duration::from_secs(3600), served).await
+        else {
+            // A crashed node never replies.
+            return std::future::pending().await;
+        };
+        let reply = reply.map_err(|_| refused())?;
+        if world.plan().bug != Some(Bug::PointNotConfirmed) {
+            return Ok(reply);
+        }
+        // The first of a point's three rounds does not pause.
+        let mut first = self.unpaused_positions.lock();
+        first.take_if(|_| String::from_utf8_lossy(request).contains(r#""pause_ms":0"#));
+        Ok(first.get_or_insert(reply).clone())
     }
 
     /// Returns whether this incarnation of the node is still running.
@@ -235,6 +256,9 @@ impl Handler for PeerHandler {
                         PeerRequest::NodeStatus => Ok(member.shard_manager.status_reply()),
                         PeerRequest::MemoryReport(report) => {
                             Ok(member.shard_manager.serve_memory_report(from, &report))
+                        }
+                        PeerRequest::ContinuousBackup(request) => {
+                            member.serve_backup_request(&world, &request).await
                         }
                         PeerRequest::Admin(text) => {
                             let obeyed = member.shard_manager.serve_admin(&text);

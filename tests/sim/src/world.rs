@@ -378,7 +378,7 @@ impl World {
         self.check_each_shard(|shard, invariants| {
             let group = replicas.iter().map(|it| &**it).filter(|it| it.group.shard() == shard);
             for replica in group.clone() {
-                invariants.check(replica)?.into_iter().for_each(|event| self.record(event));
+                invariants.check(replica, now)?.into_iter().for_each(|event| self.record(event));
             }
             leases::check(group)
         });

@@ -191,8 +191,13 @@ fn cross_shard_recovery_and_retries_are_covered_and_deterministic() {
     let [one, other] = [(); 2].map(|()| run(transacting(1)));
     assert!(one.failure.is_none(), "{}", one.failure.unwrap_or_default());
     assert_eq!(one.digest, other.digest);
-    let events =
-        ["cross_shard_reads", "lock_waits", "recovered_transactions", "saved replies compared"];
+    let events = [
+        "cross_shard_reads",
+        "lock_waits",
+        "recovered_transactions",
+        "saved replies compared",
+        "restore points of several shards",
+    ];
     assert_covered(&one.counts, &events);
 }
 
@@ -396,7 +401,8 @@ fn scenario_for(bug: Bug) -> Option<Scenario> {
         Bug::FenceIgnored
         | Bug::DecisionIgnored
         | Bug::PrepareWithoutLocks
-        | Bug::ReadsNotValidated => None,
+        | Bug::ReadsNotValidated
+        | Bug::PointNotConfirmed => None,
         Bug::VoteNotSynced => Some(Scenario::DoubleVote),
         Bug::LeaseLookedAtBefore => Some(Scenario::LateRead),
         Bug::LeaseForgotten => Some(Scenario::ForgottenLease),
@@ -414,7 +420,10 @@ fn plan(bug: Bug, seed: u64) -> RunPlan {
         Bug::FenceIgnored => {
             |seed| RunPlan::interrupted(seed, OperationKind::Rollback, Fault::Pause)
         }
-        Bug::DecisionIgnored | Bug::PrepareWithoutLocks | Bug::ReadsNotValidated => transacting,
+        Bug::DecisionIgnored
+        | Bug::PrepareWithoutLocks
+        | Bug::ReadsNotValidated
+        | Bug::PointNotConfirmed => transacting,
         _ => RunPlan::draw,
     };
     scenario_for(bug).map_or_else(|| any(seed), |scene| RunPlan::for_scenario(seed, scene))
@@ -502,6 +511,13 @@ fn a_cross_shard_prepare_without_locks_is_caught() {
 #[ignore = "slow"]
 fn an_unvalidated_cross_shard_read_is_caught() {
     assert_caught(Bug::ReadsNotValidated, 20, "strict serializability");
+}
+
+// Promise: reference/guarantees.md#continuous-backup
+#[test]
+#[ignore = "slow"]
+fn an_unconfirmed_restore_point_is_caught() {
+    assert_caught(Bug::PointNotConfirmed, 20, "a restore point is one instant");
 }
 
 #[test]

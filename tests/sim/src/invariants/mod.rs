@@ -2,6 +2,7 @@
 //! Figure 3.2 of Diego Ongaro, "Consensus: Bridging Theory and Practice" (2014).
 
 mod acknowledged_writes;
+mod apply_times;
 mod durability;
 mod election_safety;
 mod leader_completeness;
@@ -20,6 +21,7 @@ use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_store::log::{LogId, ShardState};
 
 pub use self::acknowledged_writes::Acknowledged;
+use self::apply_times::ApplyTimes;
 use self::durability::Durability;
 use self::election_safety::ElectionSafety;
 use self::leader_completeness::LeaderCompleteness;
@@ -73,6 +75,8 @@ pub struct Invariants {
     pub acknowledged: Acknowledged,
     /// The states that reads were served from.
     pub fresh_reads: ReadFreshness,
+    /// When the leaders applied each entry.
+    pub apply_times: ApplyTimes,
 }
 
 impl Invariants {
@@ -80,7 +84,7 @@ impl Invariants {
     ///
     /// # Errors
     /// The violated invariant.
-    pub fn check(&mut self, replica: &HostedReplica) -> Result<Option<Event>> {
+    pub fn check(&mut self, replica: &HostedReplica, now: u64) -> Result<Option<Event>> {
         let (id, group) = (replica.machine.id, &*replica.group);
         let log = group.log().shard(group.shard());
         let (term, leads) = (group.status().term.0, group.leads());
@@ -96,6 +100,9 @@ impl Invariants {
         self.state_machine_safety.check(&look)?;
         self.leader_completeness.check(&look, &self.state_machine_safety)?;
         self.durability.record(&look);
+        if leads {
+            self.apply_times.record(index, now);
+        }
         let last = log.last.map_or(0, |last| last.index.0);
         Ok(Some(Event::Stands(id, group.shard(), term, leads, last, index.0)))
     }

@@ -2,6 +2,7 @@
 
 mod client;
 mod local_future;
+mod restore_points;
 mod snapshots;
 
 use std::collections::BTreeMap;
@@ -56,6 +57,7 @@ impl Transactions {
         for has_dedup_ids in [false, true, false, true, false] {
             this.spawn(Arc::clone(&this).run_client(until, has_dedup_ids));
         }
+        this.spawn(Arc::clone(&this).take_restore_points(until));
         if world.plan().snapshots {
             this.spawn(Arc::clone(&this).take_snapshots(until));
         }
