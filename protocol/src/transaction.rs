@@ -72,6 +72,8 @@ pub enum StepKind {
     Forget,
     /// Asks the leader to delay its next cutover of a migration by `timeout_ms`.
     DelayMigration,
+    /// Does nothing, but the leader delays it like a write while its nodes evict.
+    AwaitEviction,
 }
 
 impl StepKind {
@@ -153,9 +155,20 @@ impl Step {
         let (id, rest) = rest.split_first_chunk()?;
         let (decider, rest) = rest.split_first_chunk()?;
         let (timeout_ms, rest) = rest.split_first_chunk()?;
+        let kinds = [
+            Lock,
+            Prepare,
+            Decide,
+            Commit,
+            Abort,
+            Resolve,
+            Adopt,
+            Forget,
+            DelayMigration,
+            AwaitEviction,
+        ];
         Some(Step {
-            kind: *[Lock, Prepare, Decide, Commit, Abort, Resolve, Adopt, Forget, DelayMigration]
-                .get(usize::from(kind))?,
+            kind: *kinds.get(usize::from(kind))?,
             waits: flags & 1 != 0,
             records_commit: flags & 2 != 0,
             id: TransactionId::from_bytes(*id),

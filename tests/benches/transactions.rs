@@ -2,12 +2,12 @@
 //! one slot and on several shards, MGET and MSET with and without `atomic-multi-key`, and the time
 //! until all keys are writable after the coordinating node is killed.
 //!
-//! Connections share no key but the hot one. That is on the lowest shard, whose locks are held
+//! Connections share only the hot keys. Those are on the lowest shards, whose locks are held
 //! longest. CPU time is the sum of all nodes.
 //!
 //! `cargo bench -p cairn-tests --bench transactions`; `CAIRN_BIN`, `CAIRN_BENCH_SECONDS` (3 per
-//! case), `CAIRN_BENCH_SHARDS` (16), `CAIRN_BENCH_ROUNDS` (3 kills per case), `CAIRN_BENCH_ONLY`
-//! (parts of case names, such as `MGET|hot|kill`).
+//! case), `CAIRN_BENCH_SHARDS` (16), `CAIRN_BENCH_CONNECTIONS` (50), `CAIRN_BENCH_ROUNDS` (3 kills
+//! per case), `CAIRN_BENCH_ONLY` (parts of case names, such as `MGET|hot|kill`).
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
@@ -24,7 +24,6 @@ use cairn_tests::process::{cpu_seconds, eventually, setting};
 use cairn_tests::resp::{Conn, Reply, push_request};
 use cairn_tests::scratch::{Medium, Scratch};
 
-const CONNECTIONS: usize = 50;
 /// Requests that each connection cycles through.
 const VARIANTS: usize = 4;
 /// Counters start here, so that all replies have the same length and need no parsing.
@@ -35,8 +34,9 @@ fn main() {
     let shards: usize = setting("CAIRN_BENCH_SHARDS").unwrap_or(16);
     assert!(shards >= 2, "CAIRN_BENCH_SHARDS must be at least 2");
     println!(
-        "{} 3 nodes, {shards} shards, {CONNECTIONS} connections.\n",
-        conditions(Medium::Memory)
+        "{} 3 nodes, {shards} shards, {} connections.\n",
+        conditions(Medium::Memory),
+        connections()
     );
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start_sharded(scratch.path(), shards, 3, "3");
@@ -45,10 +45,8 @@ fn main() {
 
     let mut table = Table::new(&["case", "ops/s", "p50 ms", "p99 ms", "CPU us/op", "retries/op"]);
     for count in [2, 4, 16].into_iter().filter(|count| *count <= shards) {
-        for (spans_shards, has_hot_key) in
-            [(false, false), (true, false), (false, true), (true, true)]
-        {
-            let case = Increments { count, spans_shards, has_hot_key };
+        for (spans_shards, hot_keys) in [(false, 0), (true, 0), (false, 1), (true, 1), (true, 2)] {
+            let case = Increments { count, spans_shards, hot_keys };
             if is_wanted(&case.name()) {
                 table.row(measure(&cluster, case.name(), &case.workload(&tags)));
             }
@@ -70,7 +68,7 @@ fn main() {
     // The case with one slot takes no locks, so it shows the time of the elections alone.
     let mut table = Table::new(&["until all keys are writable", "median ms", "each round"]);
     for spans_shards in [false, true] {
-        let case = Increments { count: 2, spans_shards, has_hot_key: false };
+        let case = Increments { count: 2, spans_shards, hot_keys: 0 };
         let (name, workload) = (format!("kill -9, {}", case.placement()), case.workload(&tags));
         if is_wanted(&name) {
             let times: Vec<f64> = (0..rounds(3) as usize)
@@ -82,6 +80,10 @@ fn main() {
     }
     println!();
     table.print();
+}
+
+fn connections() -> usize {
+    setting("CAIRN_BENCH_CONNECTIONS").unwrap_or(50)
 }
 
 fn await_ready(cluster: &Cluster) {
@@ -101,7 +103,7 @@ fn tags_by_shard(address: SocketAddr) -> Vec<Vec<String>> {
         let slots = shard["slots"][0][0].as_u64()?..=shard["slots"][0][1].as_u64()?;
         let all = (0..u32::MAX).map(|number| format!("{{{number}}}"));
         let own = all.filter(|tag| slots.contains(&u64::from(slot_of(tag.as_bytes()).get())));
-        Some(own.take(CONNECTIONS + 1).collect::<Vec<_>>())
+        Some(own.take(connections() + 1).collect::<Vec<_>>())
     });
     tags.collect()
 }
@@ -110,7 +112,8 @@ fn tags_by_shard(address: SocketAddr) -> Vec<Vec<String>> {
 struct Increments {
     count: usize,
     spans_shards: bool,
-    has_hot_key: bool,
+    /// The number of keys that all connections share.
+    hot_keys: usize,
 }
 
 impl Increments {
@@ -119,17 +122,18 @@ impl Increments {
     }
 
     fn name(&self) -> String {
-        let hot = if self.has_hot_key { ", hot key" } else { "" };
+        let hot = ["", ", hot key", ", 2 hot keys"][self.hot_keys];
         format!("MULTI of {}, {}{hot}", self.count, self.placement())
     }
 
     fn workload(&self, tags: &[Vec<String>]) -> Workload {
-        let (hot, others) = (&tags[0][CONNECTIONS], &tags[usize::from(self.has_hot_key)..]);
+        let hot = |at: usize| tags[at].last().expect("a tag");
+        let others = &tags[self.hot_keys.min(tags.len() - 1)..];
         let key = |conn: usize, variant: usize, at: usize| {
             let shard = conn * VARIANTS + variant + if self.spans_shards { at } else { 0 };
-            match self.has_hot_key {
-                true if at == 0 => hot.clone(),
-                true if !self.spans_shards => format!("{hot}{conn}:{at}"),
+            match self.hot_keys {
+                hot_keys if at < hot_keys => hot(at).clone(),
+                1 if !self.spans_shards => format!("{}{conn}:{at}", hot(0)),
                 _ => format!("{}{at}", others[shard % others.len()][conn]),
             }
         };
@@ -187,7 +191,7 @@ impl Workload {
         encode: impl Fn(&mut Vec<u8>, &[String]),
     ) -> Workload {
         let mut workload = Workload { initial_value: value.to_owned(), ..Workload::default() };
-        for conn in 0..CONNECTIONS {
+        for conn in 0..connections() {
             let mut requests = vec![Vec::new(); VARIANTS];
             for (variant, request) in requests.iter_mut().enumerate() {
                 let keys: Vec<String> = (0..count).map(|at| key(conn, variant, at)).collect();
@@ -246,7 +250,7 @@ fn measure(cluster: &Cluster, name: String, workload: &Workload) -> Vec<String> 
     let (retries_before, cpu_before, start) = (retries(), cpu(), Instant::now());
     let end = start + seconds(3.0);
     let mut latencies: Vec<Duration> = std::thread::scope(|scope| {
-        let targets = addresses.iter().copied().cycle().take(CONNECTIONS).enumerate();
+        let targets = addresses.iter().copied().cycle().take(connections()).enumerate();
         let clients: Vec<_> = targets
             .map(|(number, address)| scope.spawn(move || workload.drive(number, address, end)))
             .collect();
@@ -276,7 +280,7 @@ fn recovery_ms(cluster: &mut Cluster, victim: usize, workload: &Workload) -> f64
     let mut write_all = || !survivor.call_all(&sets).expect("answered").iter().any(Reply::is_error);
     assert!(eventually(TIMEOUT, &mut write_all));
     let took = std::thread::scope(|scope| {
-        for number in 0..CONNECTIONS {
+        for number in 0..connections() {
             // The kill ends each client with an I/O error.
             scope.spawn(move || workload.drive(number, address, Instant::now() + TIMEOUT));
         }

@@ -100,11 +100,11 @@ pub use search::distributed::{DistributedSearch, SearchProgress};
 pub use search::index_lookup::IndexSurvey;
 pub use search::schema_change::{Redefinition, RedefinitionStep, ShardCommand};
 pub use search::verify_indexes::{IndexReport, check_indexes};
-pub use transfer::evaluate::evaluate;
 pub use transfer::migration::{
     Definitions, MigrationSink, encode_changes, encode_dedup_records, encode_families, encode_key,
 };
 pub use transfer::rdb_export::{ExportOptions, ExportStats, export};
 pub use transfer::state_hash::{state_hash, value_hash};
+pub use transfer::temporary_pool::TemporaryPool;
 pub use values::encoding_limits::{FIRST_LATE_LIMIT, LIMITS, Limit, LimitKind, Limits};
 pub use values::rdb;

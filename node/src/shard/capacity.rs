@@ -180,7 +180,7 @@ fn deny_transactions(writes: &[u8], denied: &mut Vec<u32>, is_full: bool) {
 }
 
 /// Whether a command, or any command in a transaction, may add data.
-pub(super) fn may_add(op: &OpRef<'_>) -> bool {
+pub(crate) fn may_add(op: &OpRef<'_>) -> bool {
     match op.argv().get(1).filter(|_| op.command == CommandId::InternalExec) {
         Some(body) => operations(body).flatten().any(|part| may_add(&part)),
         None => op.command.spec().flags.contains(Flags::DENYOOM),
@@ -195,8 +195,7 @@ pub(crate) fn is_import(batch: &Batch) -> bool {
 /// Whether a batch has commands that add data to the node's memory. Scripts are not counted.
 pub(crate) fn needs_memory(batch: &Batch) -> bool {
     let adds = |op: OpRef<'_>| op.command == CommandId::InternalStage || may_add(&op);
-    let is_decided = batch.transaction_step().is_some_and(|step| !step.kind.is_vote());
-    !is_decided && !is_import(batch) && operations(batch.writes()).flatten().any(adds)
+    !is_import(batch) && operations(batch.writes()).flatten().any(adds)
 }
 
 /// Whether a cheap check shows that an entry applies quickly.

@@ -405,7 +405,7 @@ fn refusals_name_remedies_that_work() {
         ("BLPOP a b 0.01", usual),
         ("BLMOVE a b LEFT LEFT 0.01", usual),
         ("MULTI; INCR c; EVAL return 2 a b; EXEC", usual),
-        ("MULTI; SET a 1; RENAME a b; EXEC", &["RENAME", "{tag}", "after EXEC"][..]),
+        ("MULTI; XADD a * f v; RENAME a b; EXEC", &["XADD", "{tag}", "after EXEC"][..]),
     ] {
         let error = replies_to(conn, pipeline).pop().expect("a reply").text();
         assert!(error.starts_with("CROSSSLOT"), "{pipeline}: {error}");
@@ -475,15 +475,27 @@ fn wide_commands_neither_tear_nor_fail_while_shards_split_and_merge() {
 #[ignore = "slow"]
 fn a_full_cache_evicts_for_writes_across_shards() {
     let (_scratch, node) = start(&[("memory", "16mb"), ("maxmemory-policy", "allkeys-lru")]);
-    let (conn, value) = (&mut node.connect(), "v".repeat(20_000));
-    for round in 0..800 {
-        assert_eq!(
-            set_all(conn, &KEYS.map(|tag| format!("{{{tag}}}{round}")), &value).text(),
-            "OK"
-        );
-    }
-    let keys: usize = call_text(conn, "DBSIZE").parse().expect("a number");
+    let value = "v".repeat(20_000);
+    // Each write locks all keys of the cache, and the writers leave no pause between their locks.
+    let write = |writer: usize, mut conn: Conn| {
+        for round in 0..200 {
+            let keys = KEYS.map(|tag| format!("{{{tag}}}{writer}:{round}"));
+            assert_eq!(set_all(&mut conn, &keys, &value).text(), "OK");
+        }
+    };
+    std::thread::scope(|scope| {
+        for writer in 0..4 {
+            let conn = node.connect();
+            scope.spawn(move || write(writer, conn));
+        }
+    });
+    let keys: usize = call_text(&mut node.connect(), "DBSIZE").parse().expect("a number");
     assert!((10 << 20..20 << 20).contains(&(keys * value.len())), "{keys} keys");
+    // The deciding shard's keys are not locked, which must not make it evict for the others.
+    for tag in KEYS {
+        let kept = call_ok(node.address(), &["KEYS", &format!("{{{tag}}}*")]).items().len();
+        assert!(kept > keys / 8, "{kept} of {keys} keys have the tag {tag}");
+    }
 }
 
 // Promise: reference/failure-modes.md#interrupted-transactions

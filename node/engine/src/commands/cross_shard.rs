@@ -49,11 +49,30 @@ impl<'a> Exported<'a> {
         Some(Exported { size_bytes, expiry_ms, payload })
     }
 
+    /// Whether the key exists.
+    pub fn exists(&self) -> bool {
+        !self.payload.is_empty()
+    }
+
+    /// Returns the last time at which the key has not expired.
+    pub fn last_alive_ms(&self) -> u64 {
+        self.expiry_ms.checked_sub(1).unwrap_or(u64::MAX)
+    }
+
     /// Appends the operation that stores the value at `key` on behalf of `op`.
     pub fn encode_import(&self, out: &mut Vec<u8>, op: &OpRef<'_>, key: &[u8]) {
-        let (expiry, command) = (IntText::unsigned(self.expiry_ms), op.command.spec().name);
+        self.encode(out, op.command, op.db, key);
+    }
+
+    /// Appends the operation that stores a copy of the value at `key`.
+    pub fn encode_copy(&self, out: &mut Vec<u8>, db: u64, key: &[u8]) {
+        self.encode(out, CommandId::Copy, db, key);
+    }
+
+    fn encode(&self, out: &mut Vec<u8>, command: CommandId, db: u64, key: &[u8]) {
+        let (expiry, command) = (IntText::unsigned(self.expiry_ms), command.spec().name);
         let words = [b"_import", key, expiry.as_bytes(), self.payload, command.as_bytes()];
-        encode_op(out, CommandId::InternalImport, op.db, Argv::from(&words));
+        encode_op(out, CommandId::InternalImport, db, Argv::from(&words));
     }
 }
 

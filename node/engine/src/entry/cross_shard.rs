@@ -243,7 +243,10 @@ impl Engine {
         self.admission.ahead_bytes =
             self.admission.ahead_bytes.saturating_sub(AdmissionState::UNRESERVED_BYTES);
         match kind {
-            StepKind::Lock | StepKind::Prepare | StepKind::DelayMigration => {}
+            StepKind::Lock
+            | StepKind::Prepare
+            | StepKind::DelayMigration
+            | StepKind::AwaitEviction => {}
             StepKind::Decide | StepKind::Commit | StepKind::Abort => {
                 if time_ms.is_some() {
                     self.release(id)?;

@@ -1,7 +1,7 @@
 //! Rewrites a command that passes data between shards: first into reads, and then, given their
 //! replies, into writes that need no other shard.
 
-use cairn_engine::{Exported, check_export_size, evaluate};
+use cairn_engine::Exported;
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_and_flags;
 use cairn_protocol::command::spec::{DataFlow, KeyFlags};
@@ -9,8 +9,9 @@ use cairn_protocol::command::{Args, CommandId};
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::Argv;
-use cairn_protocol::resp::frame::{bulk, elements, replies};
+use cairn_protocol::resp::frame::{bulk, reply_end};
 
+use super::copies::{Copies, exported};
 use super::error_reply;
 use crate::routing::multi_shard::{Fanout, args_per_key};
 
@@ -29,7 +30,7 @@ pub(super) fn inputs<'a>(op: &OpRef<'a>) -> impl Iterator<Item = &'a [u8]> + use
     read.filter_map(move |(at, _)| argv.get(at))
 }
 
-fn push<'a>(
+pub(super) fn push<'a>(
     out: &mut Vec<u8>,
     command: CommandId,
     db: u64,
@@ -80,11 +81,6 @@ fn checked(reply: &[u8]) -> Result<&[u8], Vec<u8>> {
     if reply.starts_with(b"-") { Err(reply.to_vec()) } else { Ok(reply) }
 }
 
-fn exported(reply: &[u8]) -> Result<Vec<Option<Exported<'_>>>, Vec<u8>> {
-    let (_, each) = elements(reply).ok_or_else(|| reply.to_vec())?;
-    Ok(replies(each).map(|value| Exported::decode(bulk(value)?)).collect())
-}
-
 fn set_if_absent(op: &OpRef<'_>, existing: &[u8], writes: &mut Vec<u8>) -> Reply {
     if op.argv().len().is_multiple_of(2) {
         return Err(error_reply(&WireError::WrongArity(op.command.spec().name)));
@@ -115,7 +111,7 @@ fn has_replace(op: &OpRef<'_>) -> Result<bool, WireError> {
 fn move_value(op: &OpRef<'_>, [source, exists]: [&[u8]; 2], writes: &mut Vec<u8>) -> Reply {
     let (is_copy, is_rename) = (op.command == CommandId::Copy, op.command == CommandId::Rename);
     let replaces = has_replace(op).map_err(|error| error_reply(&error))? || is_rename;
-    let Some(value) = exported(source)?.pop().flatten() else {
+    let Some(value) = exported(source)?.pop().filter(Exported::exists) else {
         return Ok(if is_copy { ZERO.into() } else { error_reply(&WireError::NoSuchKey) });
     };
     if checked(exists)? != ZERO && !replaces {
@@ -197,40 +193,19 @@ impl Fanout<'_> {
         values: &[u8],
         writes: &mut Vec<u8>,
     ) -> Reply {
-        let (values, argv, executor) =
-            (exported(values)?, op.argv(), self.any_replica().executor());
-        let size_bytes = values.iter().flatten().map(|value| value.size_bytes).sum();
-        check_export_size(size_bytes).map_err(|error| error_reply(&error))?;
-        let (mut imports, mut command) = (Vec::new(), Vec::new());
-        for (key, value) in inputs(op).zip(values) {
-            value.unwrap_or_default().encode_import(&mut imports, op, key);
-        }
-        encode_op(&mut command, op.command, op.db, argv);
+        let (argv, mut ops) = (op.argv(), Vec::new());
+        encode_op(&mut ops, op.command, op.db, argv);
         let first = keys_and_flags(op.command.spec(), argv).next();
-        let (target, how) = (
-            first.map(|it| it.0).filter(|_| flow == DataFlow::Store),
-            (self.proto, executor.seed()),
-        );
-        let evaluated = executor.offload(move || {
-            let op = OpRef::decode(&command).expect("encode_op and OpRef::decode agree");
-            evaluate(&imports, &op, target.and_then(|at| op.argv().get(at)), how)
-                .map_err(|why| why.to_string())
-        });
-        let (reply, result) = evaluated
-            .await
-            .unwrap_or_else(|| Err("its thread has failed".to_owned()))
-            .map_err(|why| {
-                error_reply(&WireError::Custom(format!(
-                    "ERR the command could not run across shards, and had no effect: {why}"
-                )))
-            })?;
-        if let Some(at) = target {
+        let target = first.filter(|_| flow == DataFlow::Store).map(|(at, _)| &argv[at]);
+        if target.is_some() {
+            push(&mut ops, CommandId::InternalExport, op.db, target);
+        }
+        let mut copies = Copies::new(inputs(op).map(|key| (op.db, key)), values, 0);
+        let mut reply = copies.run(self, ops).await?;
+        if let Some(target) = target {
+            let result = reply.split_off(reply_end(&reply).unwrap_or(0));
             checked(&reply)?;
-            exported(&result)?
-                .pop()
-                .flatten()
-                .unwrap_or_default()
-                .encode_import(writes, op, &argv[at]);
+            exported(&result)?.pop().unwrap_or_default().encode_import(writes, op, target);
         }
         Ok(reply)
     }

@@ -2,9 +2,12 @@
 //!
 //! Each attempt divides the commands by shard ([`plan`]), runs them with [`two_phase_commit`] or as
 //! [`validated_reads`], and merges the replies ([`recipe`]). [`data_flow`] rewrites commands that
-//! pass data between shards, [`steps`] talks to one shard, and [`exactly_once`] answers retries.
+//! pass data between shards, with the help of [`dependencies`] and [`copies`]. [`steps`] talks to one
+//! shard, and [`exactly_once`] answers retries.
 
+mod copies;
 mod data_flow;
+mod dependencies;
 mod exactly_once;
 mod migrating_keys;
 mod node_state;
@@ -14,6 +17,7 @@ mod restrictions;
 mod steps;
 mod two_phase_commit;
 mod validated_reads;
+mod waiting;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -181,7 +185,7 @@ impl Fanout<'_> {
                     self.commit(&mut plan, is_optimistic, timeout).await
                 }
             };
-            let took = executor.now() - began;
+            let took = executor.now() - began - plan.queued_for;
             match attempted {
                 Err(Failure::Conflict)
                     if plan.was_prepared && began - start < OPTIMISTIC_PERIOD =>

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
@@ -41,6 +42,12 @@ pub(super) enum Placement {
     Across(DataFlow),
 }
 
+impl Placement {
+    pub(super) fn passes_data(self) -> bool {
+        matches!(self, Placement::Across(_))
+    }
+}
+
 /// Commands, divided by part.
 pub(super) struct Division {
     pub(super) ops: Vec<Vec<u8>>,
@@ -56,6 +63,8 @@ pub(super) struct Plan<'a> {
     pub(super) migrating: BTreeMap<Unit, u16>,
     /// Whether the attempt got as far as its deciding step.
     pub(super) was_prepared: bool,
+    /// How long the attempt waited before its first step.
+    pub(super) queued_for: Duration,
     len_bytes: usize,
 }
 
@@ -80,6 +89,7 @@ impl<'a> Plan<'a> {
             commands: Vec::new(),
             migrating: BTreeMap::new(),
             was_prepared: false,
+            queued_for: Duration::ZERO,
             len_bytes: ops.len(),
         };
         check_commands(plan.sharded(), ops)?;
@@ -175,7 +185,7 @@ impl<'a> Plan<'a> {
     }
 
     pub(super) fn passes_data(&self) -> bool {
-        self.commands.iter().any(|(_, placement)| matches!(placement, Placement::Across(_)))
+        self.commands.iter().any(|(_, placement)| placement.passes_data())
     }
 
     /// Returns for each part the `_version` operations that name its keys.

@@ -9,13 +9,18 @@
 //! The deciding part holds no lock in an optimistic attempt. So the shard of the last conflict
 //! decides, and a single hot key is soon not locked at all.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cairn_protocol::command::CommandId;
 use cairn_protocol::once::{DedupId, SenderKind};
+use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::frame::replies;
 use cairn_protocol::transaction::{Decision, Step, StepKind};
 use futures_util::future::join_all;
 
+use super::copies::Copies;
+use super::dependencies::Dependencies;
 use super::exactly_once::{Manifest, part_id};
 use super::migrating_keys::push_probe;
 use super::plan::{Division, Placement, Plan};
@@ -38,16 +43,6 @@ struct Attempt<'p, 'a> {
 }
 
 impl Fanout<'_> {
-    /// Waits, without taking locks, until the keys on the shard of the last conflict are free.
-    pub(super) async fn await_unlocked(&self, plan: &mut Plan<'_>) {
-        let contended = self.shards.transactions().contended();
-        if let Some(at) = plan.parts.iter().position(|part| part.route.shard() == contended) {
-            let keys = plan.keys();
-            // The attempt reports any error.
-            drop(self.read_part(&plan.parts[at].route, &keys[at], &[]).await);
-        }
-    }
-
     /// Makes one attempt. Shards abort it if they hold its locks for `timeout` before it commits.
     pub(super) async fn commit(
         &self,
@@ -74,7 +69,10 @@ impl Fanout<'_> {
         };
         let decider =
             (0..plan.parts.len()).max_by_key(rank).filter(|_| self.once.is_none()).unwrap_or(0);
-        let _permit = if waits { node.admit_waiting().await } else { None };
+        let queued_at = self.any_replica().executor().now();
+        let _permits = if waits { Box::pin(self.queue_for_locks(plan)).await? } else { Vec::new() };
+        self.await_evictions(plan).await;
+        plan.queued_for = self.any_replica().executor().now() - queued_at;
         let id = node.issue(self.any_replica());
         let own_id = DedupId {
             kind: SenderKind::Client,
@@ -195,34 +193,74 @@ impl Attempt<'_, '_> {
         self.note_vote(at, vote)
     }
 
-    /// Locks all parts, and returns the replies to the reads of the commands that pass data.
-    async fn read_inputs(&mut self) -> Result<Vec<u8>, Failure> {
-        let (mut reads, keys) = (self.plan.new_division(), self.plan.keys());
-        for at in 0..self.plan.commands.len() {
-            if let (op, Placement::Across(flow)) = self.plan.commands[at] {
-                self.plan.divide_all(&mut reads, &data_flow::reads(&op, flow));
-            }
-        }
+    /// Locks all parts, and returns the replies to `reads`.
+    async fn lock_all(&mut self, reads: &[u8]) -> Result<Vec<u8>, Failure> {
+        let (mut division, keys) = (self.plan.new_division(), self.plan.keys());
+        self.plan.divide_all(&mut division, reads);
         let mut replies = vec![Vec::new(); keys.len()];
         for at in self.in_lock_order() {
-            replies[at] = self.lock(at, &keys[at], &reads.ops[at]).await?;
+            replies[at] = self.lock(at, &keys[at], &division.ops[at]).await?;
         }
-        reads.recipe.merge(&replies).ok_or(Failure::Conflict)
+        division.recipe.merge(&replies).ok_or(Failure::Conflict)
+    }
+
+    /// Locks all parts, and divides the commands. Those that pass data are rewritten.
+    async fn divide_with_inputs(&mut self, division: &mut Division) -> Result<(), Failure> {
+        let commands = self.plan.commands.clone();
+        let passing_data = commands.iter().map(|(op, placement)| (*op, placement.passes_data()));
+        let Dependencies { readers, writers, keys } =
+            Dependencies::find(&passing_data.collect::<Vec<_>>())?;
+        let (keys, mut reads) = (Vec::from_iter(keys), Vec::new());
+        let by_database = || keys.chunk_by(|one, next| one.0 == next.0);
+        for keys in by_database() {
+            let names = keys.iter().map(|(_, key)| *key);
+            data_flow::push(&mut reads, CommandId::InternalExport, keys[0].0, names);
+        }
+        for (at, (op, placement)) in commands.iter().enumerate() {
+            if let (Placement::Across(flow), false) = (placement, readers.contains(&at)) {
+                reads.extend(data_flow::reads(op, *flow));
+            }
+        }
+        let now_ms = self.fanout.any_replica().wall_ms();
+        let stored = self.lock_all(&reads).await?;
+        let (mut stored, mut copies) = (replies(&stored), BTreeMap::new());
+        for (keys, reply) in by_database().zip(&mut stored) {
+            copies.insert(keys[0].0, Copies::new(keys.iter().copied(), reply, now_ms));
+        }
+        for (at, (op, placement)) in commands.iter().enumerate() {
+            let mut copies = copies.get_mut(&op.db);
+            let Placement::Across(flow) = *placement else {
+                self.plan.divide(division, op, *placement);
+                if let Some(copies) = copies.filter(|_| writers.contains(&at)) {
+                    copies.write(|out| encode_op(out, op.command, op.db, op.argv()));
+                }
+                continue;
+            };
+            let (writes, reply) = match copies.as_mut().filter(|_| readers.contains(&at)) {
+                None => self.fanout.rewrite(op, flow, &mut stored).await,
+                Some(copies) => match copies.run(self.fanout, data_flow::reads(op, flow)).await {
+                    Ok(predicted) => self.fanout.rewrite(op, flow, &mut replies(&predicted)).await,
+                    Err(error) => (Vec::new(), error),
+                },
+            };
+            self.plan.divide_writes(division, &writes, &reply);
+            if let Some(copies) = copies.filter(|_| writers.contains(&at)) {
+                copies.write(|out| out.extend(writes));
+            }
+        }
+        Ok(())
     }
 
     /// Divides the commands, and prepares all parts but the deciding one.
     async fn prepare(&mut self) -> Result<Division, Failure> {
+        let mut division = self.plan.new_division();
         let passes_data = self.plan.passes_data();
-        let inputs = if passes_data { Box::pin(self.read_inputs()).await? } else { Vec::new() };
-        let (mut division, mut inputs) = (self.plan.new_division(), replies(&inputs));
-        for at in 0..self.plan.commands.len() {
-            match self.plan.commands[at] {
-                (op, Placement::Across(flow)) => {
-                    let (writes, reply) =
-                        Box::pin(self.fanout.rewrite(&op, flow, &mut inputs)).await;
-                    self.plan.divide_writes(&mut division, &writes, &reply);
-                }
-                (op, placement) => self.plan.divide(&mut division, &op, placement),
+        if passes_data {
+            Box::pin(self.divide_with_inputs(&mut division)).await?;
+        } else {
+            for at in 0..self.plan.commands.len() {
+                let (op, placement) = self.plan.commands[at];
+                self.plan.divide(&mut division, &op, placement);
             }
         }
         match self.template.waits && !passes_data {

@@ -76,7 +76,7 @@ const KINDS: [(&str, &[&str]); 11] = [
     ("FT.SUGADD @ word# 1", &[]),
 ];
 
-/// Commands that pass no data between keys, so a transaction may have them in any position.
+/// Commands that pass no data between keys. The last one has unpredictable writes.
 const INDEPENDENT: [&str; 16] = [
     "GET @",
     "SET @ #",
@@ -193,13 +193,12 @@ impl Databases {
     }
 
     /// Compares the replies and the effects. Returns false if the transaction was refused, without
-    /// effect, for passing on data that it had written.
+    /// effect, for passing on data that a script had written.
     fn compare(&mut self, template: &str, is_transaction: bool) -> bool {
         let pipeline = self.expand(template);
         self.history = format!("{}\n{pipeline}", self.history);
         let replies = execute(&mut self.sharded, &pipeline, is_transaction);
-        let is_refused =
-            is_transaction && replies[0].text().contains("its transaction has written");
+        let is_refused = is_transaction && replies[0].text().contains("a script has written");
         if !is_refused {
             assert_eq!(
                 replies,
@@ -269,4 +268,42 @@ fn transactions_match_an_unsharded_database() {
             }
         }
     });
+}
+
+#[test]
+fn commands_pass_on_what_their_transaction_has_written() {
+    let (_scratch, node) = start(&[]);
+    let predictable = &INDEPENDENT[..INDEPENDENT.len() - 1];
+    Databases::for_each_seed(&node, |both| {
+        for (create, commands) in KINDS {
+            both.reset(create);
+            let commands = [commands, &["RENAME @ @", "COPY @ @ REPLACE"]].concat();
+            // The ID of XADD can depend on the time.
+            let create = if create.starts_with("XADD") { "DEL @" } else { create };
+            for _ in 0..3 {
+                let mut pick = |_| match both.rng.below(4) {
+                    0 => create,
+                    1 => *both.rng.pick(predictable),
+                    _ => *both.rng.pick(&commands),
+                };
+                let body: Vec<&str> = (0..8).map(&mut pick).collect();
+                assert!(both.compare(&body.join("; "), true), "{}", both.history);
+            }
+        }
+    });
+}
+
+#[test]
+fn a_temporary_key_replaces_another_with_its_ttl() {
+    let (_scratch, node) = start(&[]);
+    let conn = &mut node.connect();
+    expect(conn, "MULTI; SADD a x; EXPIRE a 100; RENAME a b; EXEC", "OK [1 1 OK]");
+    expect(conn, "EXISTS a; SMEMBERS b", "0 [x]");
+    let ttl = replies_to(conn, "TTL b")[0].int();
+    assert!((Some(40)..=Some(100)).contains(&ttl), "{ttl:?}");
+    // Only the commands that the result depends on must be predictable.
+    expect(conn, "MULTI; SPOP b; SET a 1; RENAME a c; EXEC; GET c", "OK [x OK OK] 1");
+    for writer in ["SADD a x y; SPOP a", "XADD a * f v", "SPOP b; SUNIONSTORE a b c"] {
+        expect(conn, &format!("MULTI; {writer}; RENAME a d; EXEC; EXISTS a d"), "OK CROSSSLOT 0");
+    }
 }

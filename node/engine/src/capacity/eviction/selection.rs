@@ -91,6 +91,7 @@ impl Engine {
             must_free,
             databases: Vec::new(),
             is_sampled: false,
+            includes_locked: false,
             is_migrating: self.units.hides_keys(),
             keys_left: if must_free { FREEING_KEYS_MAX } else { u64::MAX },
             weights: BTreeMap::new(),
@@ -109,7 +110,10 @@ impl Engine {
         among: EvictionScope,
     ) -> Result<Vec<(u64, u64)>, StoreError> {
         let but = EvictingKeys::default();
-        let (sample, _) = self.selector(rules, 0, draw, &but, (among, false))?.candidates(count)?;
+        let mut selector = self.selector(rules, 0, draw, &but, (among, false))?;
+        // Locks are brief. Without their keys, other shards would evict warm keys instead.
+        selector.includes_locked = true;
+        let (sample, _) = selector.candidates(count)?;
         Ok(sample.iter().map(|candidate| candidate.score).collect())
     }
 
@@ -183,6 +187,8 @@ struct VictimSelector<'e, 'b> {
     databases: Vec<CandidateDb>,
     /// The databases are a random sample, because there are too many.
     is_sampled: bool,
+    /// Whether keys that a transaction has locked are candidates.
+    includes_locked: bool,
     /// Some keys are in transit, and must not be evicted.
     is_migrating: bool,
     /// Remaining budget of keys to examine.
@@ -490,7 +496,8 @@ impl<'e> VictimSelector<'e, '_> {
 
     fn is_evictable(&self, candidate: &Candidate<'_>) -> bool {
         (candidate.record.deadline_ms().is_some() || !self.rules.policy.is_volatile())
-            && !self.engine.units.is_record_locked(candidate.db, &candidate.record)
+            && (self.includes_locked
+                || !self.engine.units.is_record_locked(candidate.db, &candidate.record))
             && !self.is_selected(candidate.db, candidate.hash)
             && (!self.is_migrating
                 || self

@@ -28,6 +28,8 @@ const MIN_INTERVAL: Duration = Duration::from_millis(4);
 const BROADCAST_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between reports while nothing changes.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between reports while evictions are not carried out, as when their keys are locked.
+const EVICTION_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// A report of this age is forgotten.
 const REPORT_TTL: Duration = Duration::from_secs(3);
 /// Keys sampled across all shards, and at least from each.
@@ -78,8 +80,8 @@ impl ShardManager {
                 let requests = shares.requests(&load);
                 requested_bytes += requests.values().map(|request| request.bytes).sum::<u64>();
                 let party_bytes = shares.largest_party_bytes(&load);
+                ledger.set_lagging(&lagging);
                 let mut report = ledger.report(sequence, &requests, spare_bytes, party_bytes);
-                ledger.discount_lagging(&mut report, &lagging);
                 if now < peers_heard_by && lagging.iter().any(|it| ledger.lacks_peer_size(*it)) {
                     // The sizes predate the restart, so set no limit yet, as while it was down.
                     report.grants.clear();
@@ -92,11 +94,16 @@ impl ShardManager {
             self.sleep(MIN_INTERVAL).await;
             let is_settled =
                 is_broadcast && !has_older_builds && !is_catching_up && lagging.is_empty();
+            let interval = match report.grants.values().any(|grant| grant.eviction.bytes > 0) {
+                true => EVICTION_RETRY_INTERVAL,
+                false if is_settled => IDLE_INTERVAL,
+                false => BROADCAST_INTERVAL,
+            };
             tokio::select! {
                 biased;
                 () = self.memory.changed.notified() => {}
                 () = self.shards.wait_for_table_after(version) => {}
-                () = self.sleep(if is_settled { IDLE_INTERVAL } else { BROADCAST_INTERVAL }) => {}
+                () = self.sleep(interval) => {}
             }
         }
     }

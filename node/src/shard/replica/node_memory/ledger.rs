@@ -62,6 +62,10 @@ impl Budget {
     }
 }
 
+fn is_congested(load: &NodeLoad) -> bool {
+    load.excess_bytes > reserve_bytes(load.memory_bytes)
+}
+
 /// A local replica's account.
 #[derive(Debug, Default)]
 struct Account {
@@ -92,6 +96,8 @@ pub struct Ledger {
     changed_bytes: u64,
     report_after_bytes: u64,
     accounts: BTreeMap<ShardId, Account>,
+    /// The replicas that are catching up, each with its size on the most advanced node.
+    lagging: Vec<(ShardId, u64)>,
     /// Each peer's last report, and when it arrived.
     peers: BTreeMap<NodeId, (Instant, MemoryReport)>,
 }
@@ -171,16 +177,33 @@ impl Ledger {
         self.peers.get(&node).map(|(_, report)| report.load)
     }
 
+    /// Returns the nodes that have used up their reserve. `own` is this node.
+    pub fn congested_nodes(&self, own: NodeId) -> Vec<NodeId> {
+        let peers = self.peers.iter().map(|(node, (_, report))| (*node, &report.load));
+        let all = peers.chain([(own, &self.load)]);
+        all.filter(|(_, load)| is_congested(load)).map(|(node, _)| node).collect()
+    }
+
     /// Returns the size of a local replica.
     pub fn data_bytes(&self, shard: ShardId) -> u64 {
         self.accounts.get(&shard).map_or(0, |account| account.usage.data_bytes)
     }
 
-    fn own_grant(&self, account: &Account) -> Grant {
+    /// Counts the memory that lagging replicas will free as free. Otherwise keys that were deleted
+    /// long ago would cause OOM replies in other shards.
+    fn own_grant(&self, shard: ShardId, account: &Account) -> Grant {
+        let lagging = self.lagging.iter().filter(|(other, _)| *other != shard);
+        let stale_bytes: u64 = lagging.clone().map(|(other, _)| self.data_bytes(*other)).sum();
+        let freed_bytes = lagging.map(|(_, bytes)| *bytes).fold(stale_bytes, u64::saturating_sub);
         let own_bytes = account.usage.data_bytes + account.usage.retained_bytes;
+        let others_bytes = self.load.data_bytes + self.retained_bytes - own_bytes - freed_bytes;
+        let evictable_bytes = self.evictable_bytes - account.evictable_bytes;
         Grant {
-            others_bytes: self.load.data_bytes + self.retained_bytes - own_bytes,
-            evictable_bytes: self.evictable_bytes - account.evictable_bytes,
+            others_bytes,
+            evictable_bytes: match freed_bytes {
+                0 => evictable_bytes,
+                _ => evictable_bytes.min(others_bytes),
+            },
             eviction: account.eviction,
             shard_bytes: account.usage.data_bytes,
         }
@@ -209,31 +232,18 @@ impl Ledger {
             }
             _ => 0,
         };
-        let grants = self.accounts.iter().map(|(shard, it)| (*shard, self.own_grant(it)));
+        let grants = self.accounts.iter().map(|(shard, it)| (*shard, self.own_grant(*shard, it)));
         MemoryReport { sequence, load: self.load, grants: grants.collect() }
     }
 
-    /// Adds to a report's grants the memory that the `lagging` replicas will free by catching up.
-    /// Otherwise keys that were deleted long ago would cause OOM replies in other shards.
-    pub fn discount_lagging(&self, report: &mut MemoryReport, lagging: &[ShardId]) {
-        // A lagging replica's size here, and on the most advanced node.
-        let sizes = |shard: &ShardId| {
+    /// Records which replicas are catching up.
+    pub fn set_lagging(&mut self, shards: &[ShardId]) {
+        let newest_size = |shard: &ShardId| {
             let Account { usage, grants, .. } = self.accounts.get(shard)?;
             let (_, newest) = grants.values().max_by_key(|(_, grant)| grant.eviction.applied)?;
-            let is_ahead = newest.eviction.applied > usage.applied;
-            is_ahead.then_some((*shard, usage.data_bytes, newest.shard_bytes))
+            (newest.eviction.applied > usage.applied).then_some((*shard, newest.shard_bytes))
         };
-        let sizes: Vec<_> = lagging.iter().filter_map(sizes).collect();
-        for (shard, grant) in &mut report.grants {
-            let others = sizes.iter().filter(|(other, ..)| other != shard);
-            let stale_bytes: u64 = others.clone().map(|(_, bytes, _)| *bytes).sum();
-            let freed_bytes =
-                others.map(|(.., bytes)| *bytes).fold(stale_bytes, u64::saturating_sub);
-            if freed_bytes > 0 {
-                grant.others_bytes = grant.others_bytes.saturating_sub(freed_bytes);
-                grant.evictable_bytes = grant.evictable_bytes.min(grant.others_bytes);
-            }
-        }
+        self.lagging = shards.iter().filter_map(newest_size).collect();
     }
 
     /// Whether a replica has data, but no peer has reported the shard's current size.
@@ -265,11 +275,10 @@ impl Ledger {
 
     /// Combines a shard's grants.
     pub(super) fn budget(&mut self, shard: ShardId) -> Option<Budget> {
-        let own = (self.load, self.own_grant(self.accounts.get(&shard)?));
+        let own = (self.load, self.own_grant(shard, self.accounts.get(&shard)?));
         let account = self.accounts.get_mut(&shard)?;
         let (usage, grants) = (account.usage, account.grants.values().chain([&own]));
-        let is_congested =
-            grants.clone().any(|(load, _)| load.excess_bytes > reserve_bytes(load.memory_bytes));
+        let is_congested = grants.clone().any(|(load, _)| is_congested(load));
         account.cap_bytes.take_if(|_| !is_congested);
         let mut budget = Budget {
             node_bytes: u64::MAX,
@@ -438,10 +447,11 @@ mod tests {
             assert!(follower.lacks_peer_size(B));
             follower.record_report(NodeId(1), leader.report(1, &[].into(), 0, 0), now);
             assert!(!follower.lacks_peer_size(B));
-            let mut report = follower.report(1, &[].into(), 0, 0);
-            follower.discount_lagging(&mut report, lagging);
+            follower.set_lagging(lagging);
+            let report = follower.report(1, &[].into(), 0, 0);
             assert_eq!(report.grants[&B].others_bytes, 100);
             leader.record_report(NodeId(2), report, now);
+            assert_eq!(limit(&mut follower), limit(&mut leader), "the follower may lead shard A");
             limit(&mut leader)
         };
         assert_eq!(limit_with(&[A, B], 9), 1400);

@@ -7,6 +7,7 @@ use cairn_engine::{encode_memory, encode_shared_limit};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::Term;
+use cairn_protocol::transaction::StepKind;
 use tokio::sync::Notify;
 
 use super::Proposer;
@@ -112,8 +113,14 @@ impl Replica {
     #[cold]
     pub(super) fn submit_when_memory_allows(&self, submission: Arc<Submission>) {
         // A node without eviction can stay full, and scripts may be what frees its memory.
-        let (delays_scripts, batch) = (self.eviction().is_on(), submission.batch());
-        let waits = capacity::needs_memory(&batch) || delays_scripts && batch.has_scripts();
+        let (evicts, batch) = (self.eviction().is_on(), submission.batch());
+        let waits = match batch.transaction_step().map(|step| step.kind) {
+            None => capacity::needs_memory(&batch) || evicts && batch.has_scripts(),
+            Some(StepKind::AwaitEviction) => true,
+            // Its transaction may have locked the keys that are to be evicted.
+            Some(_) if self.budget().is_some_and(|budget| budget.is_cache) => false,
+            Some(kind) => kind.is_vote() && capacity::needs_memory(&batch),
+        };
         drop(batch);
         if !waits {
             return self.queue.extend(std::iter::once(submission));

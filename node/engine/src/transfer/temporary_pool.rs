@@ -1,0 +1,54 @@
+//! Runs commands on copies of values from several shards. The ordinary handlers thus define their
+//! results.
+
+use std::sync::Arc;
+
+use cairn_protocol::op::operations;
+use cairn_protocol::resp::{Proto, Writer};
+use cairn_store::media::HeapMedia;
+use cairn_store::persist::Mem;
+use cairn_store::{PoolOptions, Store};
+
+use crate::base::failure::Fatal;
+use crate::base::seeded_rng::{OpEnv, mix};
+use crate::entry::engine::Engine;
+
+/// Address space for the inputs and the results. Only the pages in use take RAM.
+const POOL_BYTES: u64 = 256 << 20;
+
+/// A pool on the heap.
+pub struct TemporaryPool {
+    engine: Engine,
+    seed: u64,
+}
+
+impl TemporaryPool {
+    /// Creates an empty pool.
+    ///
+    /// # Errors
+    /// The store cannot be created.
+    pub fn new(seed: u64) -> Result<TemporaryPool, Fatal> {
+        let options = PoolOptions {
+            capacity_bytes: POOL_BYTES,
+            new_hash_key: [seed, mix(seed)],
+            new_uuid: [0; 16],
+        };
+        let memory = Arc::new(Mem::new(Box::new(HeapMedia::new(POOL_BYTES))));
+        let (mut store, ..) =
+            Store::open(memory, &options).map_err(|source| Fatal { command: "_import", source })?;
+        store.enable_engine_v5();
+        Ok(TemporaryPool { engine: Engine::temporary(store), seed })
+    }
+
+    /// Applies the concatenated operations `ops`, and returns their concatenated replies.
+    ///
+    /// # Errors
+    /// The values do not fit. The pool is then unusable.
+    pub fn apply(&mut self, ops: &[u8], proto: Proto, now_ms: u64) -> Result<Vec<u8>, Fatal> {
+        let (mut replies, at) = (Vec::new(), OpEnv { now_ms, seed: self.seed });
+        for op in operations(ops).flatten() {
+            self.engine.apply(&op, &at, &mut Writer::new(&mut replies, proto))?;
+        }
+        Ok(replies)
+    }
+}
