@@ -389,6 +389,9 @@ fn at_most_16_mib_pass_between_shards() {
             "{command}: {error}"
         );
     }
+    // A prediction needs no value that is overwritten, and otherwise fails without any effect.
+    expect(conn, "MULTI; SET a 1; APPEND b x; RENAME b a; EXEC", "OK CROSSSLOT");
+    expect(conn, "APPEND c LONG; MULTI; SET c 1; RENAME c d; EXEC", "17728640 OK [OK OK]");
     expect(conn, "EXISTS a; RENAME b {b}2; STRLEN {b}2", "0 OK 17728640");
 }
 

@@ -15,44 +15,38 @@ pub(super) fn exported(reply: &[u8]) -> Result<Vec<Exported<'_>>, Vec<u8>> {
     Ok(replies(each).map(decode).collect())
 }
 
-/// The copies, or the error reply that made them unusable.
-pub(super) struct Copies(Result<State, Vec<u8>>);
-
+/// The copies of some keys. All errors are replies, after which the copies are unusable.
 #[derive(Default)]
-struct State {
+pub(super) struct Copies {
     /// Created on first use, off the I/O thread.
     pool: Option<TemporaryPool>,
     imports: Vec<u8>,
-    /// Writes that precede the next commands.
-    writes: Vec<u8>,
+    /// Writes that precede the next commands, and whose replies do not matter.
+    pub(super) writes: Vec<u8>,
     now_ms: u64,
 }
 
 impl Copies {
-    /// Takes the reply to an `_export` of `keys`. Commands see the time `now_ms`, or an earlier one
-    /// if a key would have expired since its shard read it.
+    /// Commands see the time `now_ms`.
+    pub(super) fn empty(now_ms: u64) -> Copies {
+        Copies { now_ms, ..Copies::default() }
+    }
+
+    /// Takes the reply to an `_export` of `keys`. Commands see a time before `now_ms` if a key would
+    /// otherwise have expired since its shard read it.
     pub(super) fn new<'k>(
         keys: impl Iterator<Item = (u64, &'k [u8])>,
         reply: &[u8],
         now_ms: u64,
-    ) -> Copies {
-        Copies(exported(reply).and_then(|values| {
-            let size_bytes = values.iter().map(|value| value.size_bytes).sum();
-            check_export_size(size_bytes).map_err(|error| error_reply(&error))?;
-            let mut state = State { now_ms, ..State::default() };
-            for ((db, key), value) in keys.zip(values) {
-                value.encode_copy(&mut state.imports, db, key);
-                state.now_ms = state.now_ms.min(value.last_alive_ms());
-            }
-            Ok(state)
-        }))
-    }
-
-    /// Queues writes whose replies do not matter.
-    pub(super) fn write(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {
-        if let Ok(state) = &mut self.0 {
-            encode(&mut state.writes);
+    ) -> Result<Copies, Vec<u8>> {
+        let (values, mut copies) = (exported(reply)?, Copies::empty(now_ms));
+        let size_bytes = values.iter().map(|value| value.size_bytes).sum();
+        check_export_size(size_bytes).map_err(|error| error_reply(&error))?;
+        for ((db, key), value) in keys.zip(values) {
+            value.encode_copy(&mut copies.imports, db, key);
+            copies.now_ms = copies.now_ms.min(value.last_alive_ms());
         }
+        Ok(copies)
     }
 
     /// Runs operations, and returns their concatenated replies.
@@ -61,21 +55,16 @@ impl Copies {
         fanout: &Fanout<'_>,
         ops: Vec<u8>,
     ) -> Result<Vec<u8>, Vec<u8>> {
-        let mut state = std::mem::take(self.0.as_mut().map_err(|error| error.clone())?);
-        let executor = fanout.any_replica().executor();
+        let (mut copies, executor) = (std::mem::take(self), fanout.any_replica().executor());
         let (proto, seed) = (fanout.proto, executor.seed());
-        let work = move || state.run(&ops, proto, seed).map(|replies| (state, replies));
-        let ran = executor.offload(work).await;
-        let (state, replies) = ran
-            .unwrap_or_else(|| Err(failure("its thread has failed")))
-            .inspect_err(|error| self.0 = Err(error.clone()))?;
-        self.0 = Ok(state);
-        Ok(replies)
+        let work = move || (copies.apply(&ops, proto, seed), copies);
+        let replies;
+        (replies, *self) =
+            executor.offload(work).await.ok_or_else(|| failure("its thread has failed"))?;
+        replies
     }
-}
 
-impl State {
-    fn run(&mut self, ops: &[u8], proto: Proto, seed: u64) -> Result<Vec<u8>, Vec<u8>> {
+    fn apply(&mut self, ops: &[u8], proto: Proto, seed: u64) -> Result<Vec<u8>, Vec<u8>> {
         let fatal = |why: Fatal| failure(&why.to_string());
         let pool = match &mut self.pool {
             Some(pool) => pool,

@@ -200,7 +200,7 @@ impl Fanout<'_> {
         if target.is_some() {
             push(&mut ops, CommandId::InternalExport, op.db, target);
         }
-        let mut copies = Copies::new(inputs(op).map(|key| (op.db, key)), values, 0);
+        let mut copies = Copies::new(inputs(op).map(|key| (op.db, key)), values, 0)?;
         let mut reply = copies.run(self, ops).await?;
         if let Some(target) = target {
             let result = reply.split_off(reply_end(&reply).unwrap_or(0));

@@ -7,13 +7,12 @@ use std::collections::BTreeSet;
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_and_flags;
-use cairn_protocol::command::spec::{KeyFlags, Shards};
+use cairn_protocol::command::spec::{KeyFlags, Space};
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
 use cairn_protocol::op::OpRef;
-use cairn_protocol::slot::hash_tag;
+use cairn_protocol::transaction::for_each_command;
 
 use super::data_flow::inputs;
-use crate::routing::target_shards::for_each_key;
 
 /// A database and a key.
 type Key<'a> = (u64, &'a [u8]);
@@ -29,68 +28,77 @@ pub(super) struct Dependencies<'a> {
     pub(super) keys: BTreeSet<Key<'a>>,
 }
 
-/// Something that a command may write.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Written<'a> {
-    Key(Key<'a>),
-    /// A script may write all keys with this hash tag.
-    Tag(Key<'a>),
-}
-
-fn writes<'a>(op: &OpRef<'a>) -> Vec<Written<'a>> {
-    let (spec, argv, mut all) = (op.command.spec(), op.argv(), Vec::new());
-    match spec.answered_by {
-        AnsweredBy::Read => {}
-        AnsweredBy::Script => {
-            for_each_key(op, &mut |db, key| all.push(Written::Tag((db, hash_tag(key)))))
-        }
-        _ => {
-            let written = keys_and_flags(spec, argv).filter(|(_, it)| !it.contains(KeyFlags::RO));
-            all.extend(written.filter_map(|(at, _)| Some(Written::Key((op.db, argv.get(at)?)))));
-        }
+/// Whether a command may write any key. A script can reach more keys than it declares.
+fn is_writing_script(op: &OpRef<'_>) -> bool {
+    use CommandId::{EvalRo, EvalShaRo, FCallRo};
+    let mut writes = false;
+    if op.command.spec().answered_by == AnsweredBy::Script {
+        for_each_command(op, &mut |op| {
+            writes |= !matches!(op.command, EvalRo | EvalShaRo | FCallRo)
+        });
     }
-    all
+    writes
 }
 
-/// Returns the writes that would change a command's inputs.
-fn reads<'a>(op: &OpRef<'a>) -> impl Iterator<Item = Written<'a>> + use<'a> {
-    let db = op.db;
-    inputs(op).flat_map(move |key| [Written::Key((db, key)), Written::Tag((db, hash_tag(key)))])
+/// Returns the keys that a command other than a script may write.
+fn written_keys<'a>(op: &OpRef<'a>) -> impl Iterator<Item = Key<'a>> + use<'a> {
+    let (spec, db, argv) = (op.command.spec(), op.db, op.argv());
+    let writes = !matches!(spec.answered_by, AnsweredBy::Read | AnsweredBy::Script);
+    // XREADGROUP declares its keys as read-only.
+    let is_written =
+        move |flags: KeyFlags| !flags.contains(KeyFlags::RO) || spec.space == Space::Groups;
+    let written = keys_and_flags(spec, argv).filter(move |(_, flags)| writes && is_written(*flags));
+    written.filter_map(move |(at, _)| Some((db, argv.get(at)?)))
 }
 
 /// Whether a write has the same effect on a copy of its keys. The patterns of SORT read other keys.
 fn is_predictable(spec: &Spec) -> bool {
-    spec.answered_by != AnsweredBy::Script
-        && spec.id != CommandId::Sort
+    !matches!(spec.id, CommandId::Sort | CommandId::XReadGroup)
         && !spec.tips.contains(&"nondeterministic_output")
+}
+
+/// Whether a write replaces its keys, whatever they held.
+fn overwrites(op: &OpRef<'_>) -> bool {
+    match op.command {
+        CommandId::Del | CommandId::Unlink => true,
+        // With other arguments, these can fail or keep something.
+        CommandId::Set => op.argv().len() == 3,
+        CommandId::MSet => !op.argv().len().is_multiple_of(2),
+        _ => false,
+    }
 }
 
 impl<'a> Dependencies<'a> {
     /// Analyzes a transaction. Each command comes with whether it passes data between shards.
     ///
     /// # Errors
-    /// The error for the client, if such a command depends on an unpredictable write.
+    /// The error for the client, if such a command may depend on an unpredictable write.
     pub(super) fn find(commands: &[(OpRef<'a>, bool)]) -> Result<Dependencies<'a>, WireError> {
         let end = commands.iter().rposition(|it| it.1).map_or(0, |last| last + 1);
         let (mut found, mut written) = (Dependencies::default(), BTreeSet::new());
         for (at, (op, passes_data)) in commands[..end].iter().enumerate() {
-            if *passes_data && reads(op).any(|it| written.contains(&it)) {
+            if is_writing_script(op) {
+                return Err(unpredictable_error("a script may have"));
+            }
+            if *passes_data && inputs(op).any(|key| written.contains(&(op.db, key))) {
                 found.readers.insert(at);
             }
-            written.extend(writes(op));
+            written.extend(written_keys(op));
         }
-        let (end, mut needed) = (found.readers.last().map_or(0, |last| last + 1), BTreeSet::new());
+        let end = found.readers.last().map_or(0, |last| last + 1);
         for (at, (op, _)) in commands[..end].iter().enumerate().rev() {
             let spec = op.command.spec();
-            let is_writer = writes(op).iter().any(|it| needed.contains(it));
+            let is_writer = written_keys(op).any(|key| found.keys.contains(&key));
             if is_writer && !is_predictable(spec) {
-                return Err(unpredictable_error(spec));
+                return Err(unpredictable_error(&format!(
+                    "{} has",
+                    spec.name.to_ascii_uppercase()
+                )));
             }
             found.writers.extend(is_writer.then_some(at));
-            // The keys of MSET and DEL do not affect each other.
-            let is_per_key = matches!(spec.shards, Shards::Split(_)) && spec.data_flow.is_none();
-            if found.readers.contains(&at) || is_writer && !is_per_key {
-                needed.extend(reads(op));
+            if is_writer && overwrites(op) {
+                written_keys(op).for_each(|key| _ = found.keys.remove(&key));
+            } else if is_writer || found.readers.contains(&at) {
                 found.keys.extend(inputs(op).map(|key| (op.db, key)));
             }
         }
@@ -98,13 +106,9 @@ impl<'a> Dependencies<'a> {
     }
 }
 
-fn unpredictable_error(spec: &Spec) -> WireError {
-    let writer = match spec.answered_by {
-        AnsweredBy::Script => "a script".to_owned(),
-        _ => spec.name.to_ascii_uppercase(),
-    };
+fn unpredictable_error(writer: &str) -> WireError {
     WireError::Custom(format!(
-        "CROSSSLOT a command across slots cannot use a key that {writer} has written in the same \
+        "CROSSSLOT a command across slots cannot use a key that {writer} written in the same \
          transaction: give its keys a common {{tag}}, or send it after EXEC"
     ))
 }

@@ -221,31 +221,32 @@ impl Attempt<'_, '_> {
                 reads.extend(data_flow::reads(op, *flow));
             }
         }
-        let now_ms = self.fanout.any_replica().wall_ms();
         let stored = self.lock_all(&reads).await?;
+        let now_ms = self.fanout.any_replica().wall_ms();
         let (mut stored, mut copies) = (replies(&stored), BTreeMap::new());
         for (keys, reply) in by_database().zip(&mut stored) {
-            copies.insert(keys[0].0, Copies::new(keys.iter().copied(), reply, now_ms));
+            let of_database = Copies::new(keys.iter().copied(), reply, now_ms);
+            copies.insert(keys[0].0, of_database.map_err(Failure::Rejected)?);
         }
         for (at, (op, placement)) in commands.iter().enumerate() {
-            let mut copies = copies.get_mut(&op.db);
+            let copies = copies.entry(op.db).or_insert_with(|| Copies::empty(now_ms));
             let Placement::Across(flow) = *placement else {
                 self.plan.divide(division, op, *placement);
-                if let Some(copies) = copies.filter(|_| writers.contains(&at)) {
-                    copies.write(|out| encode_op(out, op.command, op.db, op.argv()));
+                if writers.contains(&at) {
+                    encode_op(&mut copies.writes, op.command, op.db, op.argv());
                 }
                 continue;
             };
-            let (writes, reply) = match copies.as_mut().filter(|_| readers.contains(&at)) {
-                None => self.fanout.rewrite(op, flow, &mut stored).await,
-                Some(copies) => match copies.run(self.fanout, data_flow::reads(op, flow)).await {
-                    Ok(predicted) => self.fanout.rewrite(op, flow, &mut replies(&predicted)).await,
-                    Err(error) => (Vec::new(), error),
-                },
+            let (writes, reply) = if readers.contains(&at) {
+                let predicted = copies.run(self.fanout, data_flow::reads(op, flow)).await;
+                let predicted = predicted.map_err(Failure::Rejected)?;
+                self.fanout.rewrite(op, flow, &mut replies(&predicted)).await
+            } else {
+                self.fanout.rewrite(op, flow, &mut stored).await
             };
             self.plan.divide_writes(division, &writes, &reply);
-            if let Some(copies) = copies.filter(|_| writers.contains(&at)) {
-                copies.write(|out| out.extend(writes));
+            if writers.contains(&at) {
+                copies.writes.extend(writes);
             }
         }
         Ok(())

@@ -198,7 +198,7 @@ impl Databases {
         let pipeline = self.expand(template);
         self.history = format!("{}\n{pipeline}", self.history);
         let replies = execute(&mut self.sharded, &pipeline, is_transaction);
-        let is_refused = is_transaction && replies[0].text().contains("a script has written");
+        let is_refused = is_transaction && replies[0].text().contains("a script may have written");
         if !is_refused {
             assert_eq!(
                 replies,
@@ -303,7 +303,14 @@ fn a_temporary_key_replaces_another_with_its_ttl() {
     assert!((Some(40)..=Some(100)).contains(&ttl), "{ttl:?}");
     // Only the commands that the result depends on must be predictable.
     expect(conn, "MULTI; SPOP b; SET a 1; RENAME a c; EXEC; GET c", "OK [x OK OK] 1");
-    for writer in ["SADD a x y; SPOP a", "XADD a * f v", "SPOP b; SUNIONSTORE a b c"] {
+    expect(conn, "MULTI; EVAL_RO return(1) 1 c; COPY c b; EXEC", "OK [1 1]");
+    for writer in [
+        "SADD a x y; SPOP a",
+        "XADD a * f v",
+        "SPOP b; SUNIONSTORE a b c",
+        "XREADGROUP GROUP g c STREAMS a >",
+        "EVAL return(redis.call('set','a',1)) 1 e",
+    ] {
         expect(conn, &format!("MULTI; {writer}; RENAME a d; EXEC; EXISTS a d"), "OK CROSSSLOT 0");
     }
 }
