@@ -219,3 +219,31 @@ fn a_copy_does_not_displace_a_cache() {
     it.assert_refused("--db 0 --as copy", "would evict live keys");
     assert!(it.run("DBSIZE").int() > Some(24_000));
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_cache_that_has_shrunk_is_not_reported_as_restored() {
+    let mut it = Fixture::with(|options| {
+        options.set("memory", "32mb").set("maxmemory-policy", "allkeys-lru")
+    });
+    dataset::fill(it.node.address(), "0", 0..25_000);
+    it.back_up();
+    it.run("FLUSHALL; CONFIG SET maxmemory 16mb");
+    it.assert_refused("--db 0 --as 0", "of 25000 restored keys are left");
+}
+
+#[test]
+fn a_quota_with_eviction_takes_back_only_what_fits() {
+    let mut it = Fixture::new();
+    it.run("CAIRN.IN full CAIRN.DB SET MAXMEMORY 1mb POLICY allkeys-lru");
+    dataset::fill(it.node.address(), "full", 0..1500);
+    it.back_up();
+    it.run(
+        "CAIRN.IN small CAIRN.DB SET MAXMEMORY 500kb POLICY allkeys-lru; CAIRN.IN small SET k v",
+    );
+    it.assert_refused("--db full --as small --keep-existing", "raise MAXMEMORY");
+    it.check("CAIRN.IN small DBSIZE", "1");
+    it.run("CAIRN.IN full FLUSHDB");
+    it.restore("--db full --as full");
+    assert!(it.run("CAIRN.IN full DBSIZE").int() > Some(700));
+}

@@ -40,7 +40,7 @@ use self::default_user::DefaultUser;
 use self::initial_sync::UserSyncState;
 use self::log::Log;
 use self::metadata::{Metadata, PasswordSource};
-use self::selector::denied_text;
+use self::selector::{Denied, denied_text};
 use self::user::{DEFAULT, User};
 use super::Shared;
 use crate::cluster::user_sync::UserSync;
@@ -492,6 +492,11 @@ pub fn check_script_command(
         let entry = log::Entry::new(reason, "lua", &object, name, String::new());
         shared.acl.log.push(entry, clock::wall_ms(), settings.acllog_max_len);
     }
+    Err(script_denial(denied, name, spec, argv))
+}
+
+/// Returns the error for a command that a script's user may not run.
+pub fn script_denial(denied: Denied, name: &[u8], spec: &Spec, argv: Argv<'_>) -> WireError {
     let why = denied_text(denied, name, spec, argv, false);
-    Err(WireError::Custom(format!("ERR ACL failure in script: {why}")))
+    WireError::Custom(format!("ERR ACL failure in script: {why}"))
 }

@@ -71,7 +71,7 @@ pub fn rules(view: View<'_>, name: &[u8]) -> Option<Vec<u8>> {
 
 /// Parses stored rules. If that fails, for example on a command from a newer build, the user has no
 /// permissions on this node.
-pub(super) fn parse_stored(name: &[u8], rules: &[u8]) -> User {
+pub fn parse_stored(name: &[u8], rules: &[u8]) -> User {
     User::read(name, rules).unwrap_or_else(|_| User::new(name))
 }
 

@@ -117,6 +117,9 @@ pub(super) fn is_timeline(id: &str) -> bool {
     id.len() == 16 && id.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
+/// How often uploaders and standbys check that the objects of the newest point still exist.
+pub(super) const PRESENCE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(60);
+
 /// The backups of one cluster. Names are relative to its folder.
 #[derive(Clone)]
 pub(super) struct Timeline {
@@ -141,8 +144,8 @@ impl Timeline {
     fn error(&self, name: &str, (fault, what): (Fault, &str)) -> Error {
         let remedy = match fault {
             Fault::Lost => {
-                ": the times that need it cannot be restored; `cairn restore --check` verifies \
-                 the rest"
+                ": the times that need it cannot be restored; `cairn restore --check` lists \
+                 all such objects"
             }
             _ => "",
         };

@@ -20,7 +20,9 @@ use crate::restore::point::{Base, Point};
 use crate::restore::pool::RestoredPool;
 use crate::restore::standby::{self, Journal, Pools, State};
 use crate::shard::log_records::Record;
-use crate::tools::repository::{Error, Fault, LATEST, Repository, Result, Target, artifacts_in};
+use crate::tools::repository::{
+    Error, Fault, LATEST, PRESENCE_INTERVAL, Repository, Result, Target, artifacts_in,
+};
 use crate::tools::{ProblemLog, log_line, print_line};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -78,6 +80,7 @@ pub(super) fn follow(
         verified: BTreeSet::new(),
         verifier: None,
         advanced_at: clock::now(),
+        listed_at: clock::now(),
     };
     let mut log = ProblemLog::default();
     loop {
@@ -103,6 +106,7 @@ struct Standby<'a> {
     state: State,
     pools: Pools,
     advanced_at: Instant,
+    listed_at: Instant,
     /// The current bases that have been read.
     verified: BTreeSet<Base>,
     verifier: Option<(Base, JoinHandle<Result<()>>)>,
@@ -143,7 +147,23 @@ impl Standby<'_> {
             }
             self.advanced_at = clock::now();
         }
+        self.check_present()?;
         self.verify_bases()
+    }
+
+    /// Notices objects that were deleted after the standby read them.
+    fn check_present(&mut self) -> Result<()> {
+        if self.listed_at.elapsed() < PRESENCE_INTERVAL {
+            return Ok(());
+        }
+        self.listed_at = clock::now();
+        let (timeline, point) = (self.repository.timeline(&self.state.timeline), &self.state.point);
+        timeline.check_present(point).or_else(|error| {
+            // Retention deletes what newer bases have replaced.
+            let newest = timeline.newest_point(point.time_ms)?;
+            let is_replaced = newest.is_some_and(|newest| newest.bases().ne(point.bases()));
+            if is_replaced { Ok(()) } else { Err(error) }
+        })
     }
 
     fn precedes_bases(&self, point: &Point) -> bool {

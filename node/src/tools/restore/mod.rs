@@ -43,7 +43,10 @@ pub fn restore(args: &RestoreArgs) -> Result<(), String> {
         Backups::File(path) => return file::restore(args, path.as_deref()),
         Backups::Repository(repository) => Repository::open(repository)?,
     };
-    let find = || repository.find(args.timeline.as_deref(), args.at_ms);
+    let find = || {
+        let target = repository.find(args.timeline.as_deref(), args.at_ms);
+        target.inspect(|target| warn_if_early(target, args.at_ms))
+    };
     match &args.database {
         Some(database) => restore_database(args, database, find()?),
         None if args.list => list(&repository, args.timeline.as_deref()),
@@ -53,11 +56,23 @@ pub fn restore(args: &RestoreArgs) -> Result<(), String> {
     }
 }
 
+/// Points are about a second apart. Beyond that, the result may lack writes that the user expects.
+fn warn_if_early(target: &Target, at_ms: Option<u64>) {
+    let early_ms = at_ms.unwrap_or(0).saturating_sub(target.time_ms);
+    if early_ms > 2000 {
+        eprint_line(&format!(
+            "the newest restore point before that time is {:.1} s earlier, at {}",
+            early_ms as f64 / 1000.0,
+            rfc3339(target.time_ms)
+        ));
+    }
+}
+
 /// Prints the ranges of times that can be restored.
 pub(super) fn list(repository: &Repository, timeline: Option<&str>) -> Result<(), String> {
     let ranges = repository.ranges(timeline)?;
     if ranges.is_empty() {
-        eprint_line(&format!("{} has no restore point", repository.url));
+        eprint_line(&format!("{} has no restore point: check the location", repository.url));
     }
     ranges.iter().for_each(|line| print_line(line));
     Ok(())

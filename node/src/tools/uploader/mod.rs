@@ -20,7 +20,7 @@ use self::collector::Collector;
 use self::link::Link;
 pub(super) use self::link::call;
 use self::run::{Activity, Run};
-use super::repository::{Error, Fault, Repository};
+use super::repository::{Error, Fault, PRESENCE_INTERVAL, Repository};
 use super::{ProblemLog, eprint_line, log_line, print_line};
 use crate::ops::config::{BackupArgs, Keep};
 use crate::ops::units::{human_bytes, rfc3339};
@@ -176,20 +176,25 @@ fn maintain(run: &Run, keep: Keep) {
         Keep::Millis(ms) => (ms / 4).min(MAINTENANCE_INTERVAL_MS_MAX),
         Keep::Count(_) => MAINTENANCE_INTERVAL_MS_MAX,
     };
-    let (timeline, mut delay) = (&run.timeline, RETRY_INTERVAL);
+    let (timeline, interval) = (&run.timeline, Duration::from_millis(interval_ms));
+    let (mut delay, mut prune_at) = (RETRY_INTERVAL, clock::now());
     while !run.is_over() {
         let Some(point) = run.uploaded.lock().clone() else {
             std::thread::sleep(RETRY_INTERVAL);
             continue;
         };
-        let pruned = match timeline.check_present(&point) {
-            Err(Error { fault: Fault::Lost, .. }) => return run.end(),
-            present => present.and_then(|()| timeline.prune(keep, point.time_ms)),
-        };
-        let interval = Duration::from_millis(interval_ms);
-        delay = if pruned.is_ok() { RETRY_INTERVAL } else { interval.min(2 * delay) };
-        run.note(Activity::Retention, pruned.as_ref().err().map(retention_failure));
-        std::thread::sleep(if pruned.is_ok() { interval } else { delay });
+        let present = timeline.check_present(&point);
+        if matches!(present, Err(Error { fault: Fault::Lost, .. })) {
+            return run.end();
+        }
+        if clock::now() >= prune_at {
+            let pruned = present.and_then(|()| timeline.prune(keep, point.time_ms));
+            delay = if pruned.is_ok() { RETRY_INTERVAL } else { interval.min(2 * delay) };
+            prune_at = clock::now() + if pruned.is_ok() { interval } else { delay };
+            run.note(Activity::Retention, pruned.as_ref().err().map(retention_failure));
+        }
+        let until_pruning = prune_at.saturating_duration_since(clock::now());
+        std::thread::sleep(until_pruning.min(PRESENCE_INTERVAL));
     }
 }
 

@@ -15,6 +15,8 @@ use super::headroom::Headroom;
 use super::old_state::{OldKey, OldState};
 use super::target::Destination;
 use super::{Source, compare, large_values};
+use crate::ops::clock;
+use crate::tools::replies::unsigned;
 use crate::tools::resp_client::Client;
 
 /// A batch ends at this many keys or bytes.
@@ -23,6 +25,8 @@ const BATCH_BYTES: u64 = 2 << 20;
 /// Names count this many times, so that a batch's reads fit in the socket's buffer while the node
 /// waits to send their replies.
 const NAME_WEIGHT: u64 = 64;
+/// A restore fails if more than 1/N of its keys are gone at its end.
+const LOST_DIVISOR: u64 = 10;
 
 /// The totals of a restore.
 #[derive(Default)]
@@ -71,10 +75,31 @@ impl Copier<'_> {
             (true, false) => Existing::ReplaceAll,
         };
         self.copy_keys(db, existing)?;
+        self.check_kept(db)?;
         if to.target.name.starts_with('@') && !to.target.name.contains('/') {
             self.load_libraries()?;
         }
         Ok(())
+    }
+
+    /// Fails if the target has lost much of the copy, as a cache does that is smaller than it was.
+    fn check_kept(&mut self, db: Db) -> Result<(), String> {
+        let kept = unsigned(&self.client.call(&[b"DBSIZE"])?).unwrap_or(0);
+        let is_enough = |keys: u64| kept >= keys - keys.div_ceil(LOST_DIVISOR);
+        if is_enough(self.old.sum(|view| view.len(db))) {
+            return Ok(());
+        }
+        let (now_ms, mut alive) = (clock::wall_ms(), 0);
+        self.old.for_each_key(db, |key| {
+            alive += u64::from(key.record.deadline_ms().is_none_or(|expiry_ms| expiry_ms > now_ms));
+            Ok(())
+        })?;
+        is_enough(alive).then_some(()).ok_or_else(|| {
+            format!(
+                "only {kept} of {alive} restored keys are left: raise maxmemory if the others were \
+                 evicted, or stop the clients that delete them"
+            )
+        })
     }
 
     fn delete_newer_keys(&mut self, db: Db) -> Result<(), String> {

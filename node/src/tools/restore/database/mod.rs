@@ -11,6 +11,7 @@ mod indexes;
 mod large_values;
 mod old_state;
 mod report;
+mod scripts;
 mod target;
 mod transactions;
 

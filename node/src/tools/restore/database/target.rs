@@ -75,10 +75,15 @@ impl Target {
                 true => self.clone(),
                 false => self.of_member(client, from.member())?,
             };
-            if let Some(origin) = target.check(client, old.members.len())? {
-                let old_bytes = old.sum(|view| view.bytes_with_derived(from));
-                growth_bytes += old_bytes.saturating_sub(number(&origin, "bytes").unwrap_or(0));
-                check_no_eviction(&target.name, &origin, growth_bytes)?;
+            let origin = target.check(client, old.members.len())?;
+            // A branch replaces the keys of its origin.
+            let shared_bytes = origin.as_ref().and_then(|it| number(it, "bytes")).unwrap_or(0);
+            growth_bytes +=
+                old.sum(|view| view.bytes_with_derived(from)).saturating_sub(shared_bytes);
+            if let Some(family) =
+                origin.map_or_else(|| describe(client, &target.name), |it| Ok(Some(it)))?
+            {
+                check_no_eviction(&target.name, &family, growth_bytes)?;
             }
             all.push(Destination { from, target, selected: None });
         }
@@ -189,15 +194,22 @@ fn check_empty(client: &mut Client, name: &str) -> Result<(), String> {
     }
 }
 
-/// Refuses a branch for which its family would evict live keys.
-fn check_no_eviction(name: &str, origin: &Value, growth_bytes: u64) -> Result<(), String> {
-    let evicts = field(origin, "policy").and_then(Value::as_bytes) != Some(&b"noeviction"[..]);
-    let needed_bytes = number(origin, "family-bytes").unwrap_or(0).saturating_add(growth_bytes);
-    match number(origin, "maxmemory") {
-        Some(quota_bytes @ 1..) if evicts && needed_bytes > quota_bytes => Err(format!(
-            "the branch {name} would exceed its family's quota and evict keys: raise MAXMEMORY \
-             above {needed_bytes} bytes, or name a new database with --as"
-        )),
+/// Refuses a copy for which its family would evict keys.
+fn check_no_eviction(name: &str, family: &Value, growth_bytes: u64) -> Result<(), String> {
+    let evicts = field(family, "policy").and_then(Value::as_bytes) != Some(&b"noeviction"[..]);
+    let used_bytes = number(family, "family-bytes").unwrap_or(0);
+    let needed_bytes = used_bytes.saturating_add(growth_bytes);
+    // An empty cache has no live keys, and must be able to take its own full state back.
+    let slack_bytes = |quota_bytes| if used_bytes == 0 { quota_bytes / 16 } else { 0 };
+    match number(family, "maxmemory") {
+        Some(quota_bytes @ 1..)
+            if evicts && needed_bytes > quota_bytes + slack_bytes(quota_bytes) =>
+        {
+            Err(format!(
+                "{name} would exceed its family's quota and evict keys: raise MAXMEMORY above \
+             {needed_bytes} bytes, or name a new database with --as"
+            ))
+        }
         _ => Ok(()),
     }
 }
