@@ -167,3 +167,15 @@ fn nodes_that_join_a_full_cluster_add_their_memory() {
     let added = write(&mut conn, "new", 0..FULL / 2 * 3);
     assert!((FULL / 10 * 8..FULL / 10 * 12).contains(&added), "{added}");
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_cache_takes_one_value_of_most_of_its_memory_after_another() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = start(&scratch, 3, "allkeys-lru");
+    reshard(cluster.node(0), 4);
+    let (conn, value) = (&mut cluster.node(0).connect(), "v".repeat(10 << 20));
+    for key in 0..12 {
+        assert_eq!(for_keys(conn, &["SET", &value], "large", key..key + 1), 1, "value {key}");
+    }
+}

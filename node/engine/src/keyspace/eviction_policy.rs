@@ -71,7 +71,8 @@ impl EvictionPolicy {
         }
     }
 
-    pub(crate) fn is_volatile(self) -> bool {
+    /// Whether it evicts only keys with a TTL.
+    pub fn is_volatile(self) -> bool {
         use EvictionPolicy as P;
         matches!(
             self,

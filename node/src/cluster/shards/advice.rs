@@ -1,5 +1,7 @@
 //! Explains what keeps a cluster from using its nodes, and what would help.
 
+use std::collections::BTreeMap;
+
 use cairn_protocol::database::CLASSIC;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::slot_map::ShardMap;
@@ -13,6 +15,8 @@ use crate::ops::units::human_bytes;
 
 /// A shard counts as full from this percentage of its limit.
 const FULL_PERCENT: u64 = 90;
+/// A full cluster should use at least this percentage of its memory.
+const WELL_USED_PERCENT: u64 = 85;
 const RESTRICTS: &str = "Sharding restricts scripts and some multi-key commands.";
 
 /// A problem with the layout.
@@ -61,6 +65,37 @@ pub(super) fn to_shard(map: &ShardMap, seen: &ClusterView) -> Option<Advice> {
     })
 }
 
+/// Advises more shards if a node is full, and the shards are too large to fill the others.
+pub(super) fn to_split(map: &ShardMap, seen: &ClusterView) -> Option<Advice> {
+    let mut held_bytes = BTreeMap::<_, u64>::new();
+    for (shard, placed) in &map.shards {
+        placed
+            .nodes
+            .iter()
+            .for_each(|node| *held_bytes.entry(node).or_default() += seen.bytes(*shard));
+    }
+    let has_full_node = held_bytes.iter().any(|(node, bytes)| {
+        let capacity_bytes = seen.nodes.get(node).map_or(0, |node| node.capacity_bytes);
+        capacity_bytes > 0 && *bytes >= capacity_bytes / 100 * FULL_PERCENT
+    });
+    let (capacities, wanted) = (seen.capacities(), auto_sharding::wanted_count(map, seen));
+    let percent = 100 * held_bytes.values().sum::<u64>() / capacities.iter().sum::<u64>().max(1);
+    let is_too_coarse = has_full_node
+        && percent < WELL_USED_PERCENT
+        && capacities.len() > map.replicas.into()
+        && wanted > plan::shard_count(map)
+        && !plan::is_resharding(map)
+        && confined_databases(map, seen).is_empty()
+        && forecast(&seen.placement_state(map)).copy_bytes == 0;
+    is_too_coarse.then(|| Advice {
+        what: format!(
+            "A node is nearly full, but the shards are too large to use more than {percent}% of the cluster's memory."
+        ),
+        remedy: format!("Run `cairn cluster shards {wanted}`, or `cairn cluster shards auto`."),
+        is_blocking: false,
+    })
+}
+
 /// Returns the size of the replicas that would find no space, even once all members respond.
 pub(super) fn unplaced_bytes(map: &ShardMap, seen: &ClusterView) -> u64 {
     let mut situation = seen.placement_state(map);
@@ -87,6 +122,7 @@ impl ShardManager {
         let map = self.map().unwrap_or_else(|| ShardMap::unsharded(self.settings.replicas));
         let seen = self.local_view();
         let mut all: Vec<Advice> = to_shard(&map, &seen).into_iter().collect();
+        all.extend(to_split(&map, &seen).filter(|_| !self.is_auto(&map)));
         let mut add = |is_blocking, what, remedy: &str| {
             all.push(Advice { what, remedy: remedy.to_owned(), is_blocking });
         };

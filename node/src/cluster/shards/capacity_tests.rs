@@ -198,3 +198,18 @@ fn a_discard_takes_index_definitions_from_a_shard_that_the_database_has_reached(
         assert!(owned.shard == reached || owned.before == reached, "{owned:?}");
     }
 }
+
+#[test]
+fn too_few_shards_for_a_new_node_are_reported() {
+    let mut model = Model::new(1, &[2, 2, 2]);
+    model.reshard(6).expect("it fits");
+    model.fill();
+    assert_eq!(advice::to_split(&model.map, &model.view()), None);
+    model.capacities.push(2 * GIB);
+    model.settle();
+    let advice = advice::to_split(&model.map, &model.view()).expect("two nodes stay full");
+    assert!(advice.remedy.contains("cairn cluster shards 32"), "{advice:?}");
+    model.reshard(32).expect("it fits");
+    model.fill();
+    assert_eq!(advice::to_split(&model.map, &model.view()), None);
+}

@@ -1,5 +1,6 @@
 //! A shard's evictable data. A node compares these figures to evict as a single shard would.
 
+use cairn_protocol::once::SenderKind;
 use cairn_store::{Db, StoreError};
 
 use super::selection::EvictionScope;
@@ -18,6 +19,8 @@ pub struct Evictable {
     pub all_shared_bytes: u64,
     /// Size of the largest tenant that has evictable keys.
     pub tenant_bytes: u64,
+    /// Size of the hidden database, where large values are staged, without its dedup records.
+    pub hidden_bytes: u64,
 }
 
 impl Engine {
@@ -33,7 +36,9 @@ impl Engine {
         };
         let (shared_keys, all_shared_bytes) = (keys(policy), self.shared_bytes(&tenants));
         let mean_bytes = all_shared_bytes / keys(EvictionPolicy::AllKeysRandom).max(1);
+        let dedup_bytes = view.dedup_bytes(SenderKind::Node) + view.dedup_bytes(SenderKind::Client);
         Ok(Evictable {
+            hidden_bytes: view.content_bytes(Db::STAGE).saturating_sub(dedup_bytes),
             shared_keys,
             shared_bytes: shared_keys * mean_bytes,
             all_shared_bytes,

@@ -116,7 +116,7 @@ mod tests {
             shared_keys,
             shared_bytes,
             all_shared_bytes: shared_bytes,
-            tenant_bytes: 0,
+            ..Evictable::default()
         };
         let ids = (0..4).map(ShardId);
         let shards = ids.clone().map(|shard| (shard, data)).collect();

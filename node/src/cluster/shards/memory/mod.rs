@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_engine::Evictable;
 use cairn_protocol::cluster::forward::PeerRequest;
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
@@ -18,6 +19,7 @@ use self::eviction_shares::EvictionShares;
 use super::ShardManager;
 use crate::raft::runtime::Instant;
 use crate::routing::router::Router;
+use crate::shard::capacity::STAGE_CHUNK_BYTES;
 use crate::shard::replica::Unready;
 use crate::shard::replica::node_memory::report::{Grant, MemoryReport, NodeLoad};
 use crate::transport::{Call, Class};
@@ -141,8 +143,13 @@ impl ShardManager {
                 () => replica.read().evictable(rules.policy).ok(),
             };
             shares.shards.extend(evictable.map(|it| (shard, it)));
-            let bytes = evictable.map_or(0, |it| it.shared_bytes + it.tenant_bytes);
-            self.memory.ledger().set_evictable(shard, bytes);
+            let evicts_all_keys = rules.is_on() && !rules.policy.is_volatile();
+            let Evictable { shared_bytes, tenant_bytes, hidden_bytes, .. } =
+                evictable.unwrap_or_default();
+            // A staged value is about to become a key, and may be one on the leader already.
+            let has_staged = evicts_all_keys && hidden_bytes >= STAGE_CHUNK_BYTES as u64;
+            let bytes = shared_bytes + tenant_bytes + if has_staged { hidden_bytes } else { 0 };
+            self.memory.ledger().set_evictable(shard, bytes, evicts_all_keys);
         }
     }
 

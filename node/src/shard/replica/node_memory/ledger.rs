@@ -72,6 +72,8 @@ struct Account {
     usage: Usage,
     migrated_bytes: u64,
     evictable_bytes: u64,
+    /// Whether new keys are evictable, so that `evictable_bytes` follows the usage.
+    evicts_all_keys: bool,
     /// The replica is being copied to this node.
     is_arriving: bool,
     cap_bytes: Option<u64>,
@@ -125,7 +127,7 @@ impl Ledger {
     pub fn retain_shards(&mut self, is_local: impl Fn(ShardId) -> bool) {
         while let Some(shard) = self.accounts.keys().copied().find(|shard| !is_local(*shard)) {
             self.record_usage(shard, Usage::default(), true);
-            self.set_evictable(shard, 0);
+            self.set_evictable(shard, 0, false);
             self.accounts.remove(&shard);
         }
     }
@@ -136,6 +138,12 @@ impl Ledger {
         let (old, load) = (std::mem::replace(&mut account.usage, new), &mut self.load);
         load.data_bytes = load.data_bytes + new.data_bytes - old.data_bytes;
         self.retained_bytes = self.retained_bytes + new.retained_bytes - old.retained_bytes;
+        if account.evicts_all_keys {
+            // Until the next survey, a large value would otherwise cause OOM in other shards.
+            let bytes = (account.evictable_bytes + new.data_bytes).saturating_sub(old.data_bytes);
+            self.evictable_bytes = self.evictable_bytes + bytes - account.evictable_bytes;
+            account.evictable_bytes = bytes;
+        }
         if let Some(cap_bytes) = account.cap_bytes.as_mut().filter(|_| has_migrated) {
             *cap_bytes = (*cap_bytes + new.data_bytes).saturating_sub(old.data_bytes);
         }
@@ -158,9 +166,10 @@ impl Ledger {
             || !had_excess && load.excess_bytes > 0
     }
 
-    /// Records how much a replica could evict.
-    pub fn set_evictable(&mut self, shard: ShardId, bytes: u64) {
+    /// Records how much a replica could evict, and whether its policy covers keys without a TTL.
+    pub fn set_evictable(&mut self, shard: ShardId, bytes: u64, evicts_all_keys: bool) {
         if let Some(account) = self.accounts.get_mut(&shard) {
+            account.evicts_all_keys = evicts_all_keys;
             let bytes = bytes.min(account.usage.data_bytes);
             self.evictable_bytes = self.evictable_bytes + bytes - account.evictable_bytes;
             account.evictable_bytes = bytes;
@@ -413,12 +422,22 @@ mod tests {
     #[test]
     fn a_shard_stops_borrowing_if_the_others_do_not_evict() {
         let mut ledger = node_of_1600(200, 1600);
-        ledger.set_evictable(B, 1600);
+        ledger.set_evictable(B, 1600, true);
         assert_eq!(limit(&mut ledger), 1600);
         ledger.stop_waiting_for_evictions(A);
         assert_eq!(limit(&mut ledger), 200);
         ledger.record_usage(B, usage(1400), false);
         assert!(!ledger.budget(A).unwrap().is_capped);
+    }
+
+    #[test]
+    fn new_keys_of_a_cache_are_evictable_before_the_next_survey() {
+        for (evicts_all_keys, limit_bytes) in [(true, 1600), (false, 600)] {
+            let mut ledger = node_of_1600(0, 0);
+            ledger.set_evictable(B, 0, evicts_all_keys);
+            ledger.record_usage(B, usage(1000), false);
+            assert_eq!(limit(&mut ledger), limit_bytes);
+        }
     }
 
     #[test]
