@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use cairn_tests::cluster::{await_sharded, call_ok};
 use cairn_tests::node::NodeOptions;
+use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply, ask};
 use cairn_tests::scratch::{Medium, Scratch};
 
+const TIMEOUT: Duration = Duration::from_secs(120);
 const FIELDS: usize = 1500;
 const SNAPSHOTS: usize = 24;
 
@@ -36,7 +38,7 @@ fn a_large_hash_with_many_snapshots_migrates_under_writes() {
     }
 
     call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "2"]);
-    let migration = std::thread::spawn(move || await_sharded(address, 2, Duration::from_secs(120)));
+    let migration = std::thread::spawn(move || await_sharded(address, 2, TIMEOUT));
     let mut count = 0;
     let mut write = || {
         assert_eq!(
@@ -62,4 +64,21 @@ fn a_large_hash_with_many_snapshots_migrates_under_writes() {
     assert_eq!(run(conn, "FT.SEARCH docs @tag:{red} NOCONTENT").items()[0].int(), Some(1));
     assert!(call_ok(address, &["LINDEX", "huge", "1"]).text() == huge);
     assert!(!node.log().contains("a patch does not match"), "{}", node.log());
+}
+
+#[test]
+fn keys_newer_than_a_snapshot_are_freed_when_deleted_after_a_migration() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).start();
+    let (conn, value) = (&mut node.connect(), "v".repeat(20_000));
+    for line in ["SELECT ada", "SET old 1", "CAIRN.DB SNAPSHOT saved"] {
+        run(conn, line);
+    }
+    (0..200).for_each(|key| drop(run(conn, &format!("SET {key} {value}"))));
+    run(conn, "CAIRN.CLUSTER SHARDS 2");
+    await_sharded(node.address(), 2, TIMEOUT);
+    (0..200).for_each(|key| drop(run(conn, &format!("DEL {key}"))));
+    let used_bytes = || node.number("used_memory");
+    assert!(eventually(TIMEOUT, || used_bytes() < 2 << 20), "{} bytes", used_bytes());
+    assert_eq!(run(conn, "CAIRN.IN ada AT saved DBSIZE").int(), Some(1));
 }

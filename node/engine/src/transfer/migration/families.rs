@@ -118,11 +118,33 @@ impl<'a> Sender<'a, '_> {
         Ok(self.before.as_ref().map(identity).transpose()?.flatten() == identity(&self.view)?)
     }
 
+    /// Sends a new family's snapshots of its first database from oldest to newest, and then that
+    /// database. Returns those members. The other way round, the snapshots' forks would own all newer
+    /// keys, and deleting those would free nothing.
+    fn history(&mut self, members: &[Db], arrived: &BTreeSet<Db>) -> Result<Vec<Db>, StoreError> {
+        let (first, mut sent) = (members[0], Vec::new());
+        // The keys of databases 0 to 15 have already been sent.
+        if !first.is_in_table() || arrived.contains(&first) || !self.bodies.accepts_patches() {
+            return Ok(sent);
+        }
+        for &db in members[1..].iter().chain([&first]).filter(|db| !arrived.contains(db)) {
+            let info = self.view.db_info(db)?.unwrap_or_default();
+            let is_snapshot = info.role == Role::Snapshot && info.origin == first.member();
+            if is_snapshot || db == first && !sent.is_empty() {
+                let old = sent.last().map(|earlier| (self.view, *earlier));
+                self.keys(db, old, &DatabaseChange::SetMetadata(info))?;
+                sent.push(db);
+            }
+        }
+        Ok(sent)
+    }
+
     /// Sends the family's first database, then the others from newest to oldest, which keeps the
     /// diffs small.
     fn family(&mut self, members: &[Db], arrived: &BTreeSet<Db>) -> Result<(), StoreError> {
         let (first, relatives) = members.split_at(1);
         let (mut sent, pushed_before) = (Vec::<Db>::new(), self.pushed);
+        let history = self.history(members, arrived)?;
         for &db in first.iter().chain(relatives.iter().rev()) {
             let info = self.view.db_info(db)?.unwrap_or_default();
             // Fork from the closest relative: its merge base, its origin's most recently sent
@@ -137,7 +159,7 @@ impl<'a> Sender<'a, '_> {
                 Some(before) => Some((before, db)),
                 None => near.filter(|_| info.role != Role::Plain).map(|near| (self.view, near)),
             };
-            if db.is_in_table() {
+            if db.is_in_table() && !history.contains(&db) {
                 self.keys(db, old, &DatabaseChange::SetMetadata(info))?;
             }
             // Never fork from a sharded database, since the target has only some of its slots.
