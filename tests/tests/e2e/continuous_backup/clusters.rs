@@ -4,6 +4,7 @@ use cairn_tests::cluster::{Cluster, call_retrying, layout};
 use cairn_tests::continuous_backup::{
     Repository, TIMEOUT, await_point, dataset, scenario, start_nodes,
 };
+use cairn_tests::node::is_healthy;
 use cairn_tests::process::eventually;
 use cairn_tests::rng::seeds;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -72,6 +73,9 @@ fn recover_from_total_loss(shards: usize) {
         shards.iter().all(|shard| shard["voters"].as_array().map(Vec::len) == Some(3))
     };
     assert!(eventually(TIMEOUT, is_replicated), "{:#}", layout(address));
+    // As the manual says. Artifact files are copied after the replicas.
+    let is_safe = || cluster.addresses().into_iter().all(|it| is_healthy(it, &["--safe-to-stop"]));
+    assert!(eventually(TIMEOUT, is_safe), "{:#}", layout(address));
     cluster.kill9(0);
     writers.assert_complete(address);
     dataset::fill(address, "0", 0..100);
