@@ -37,7 +37,7 @@ pub use base::failure::{Fatal, PANICKED, catch_panic};
 pub use base::seeded_rng::OpEnv;
 pub use capacity::effort::risk::{Risk, is_slow_read};
 pub use capacity::effort::{is_amplifying, is_amplifying_command};
-pub use capacity::eviction::{Evictable, EvictingKeys, Eviction, Victims};
+pub use capacity::eviction::{ColdSearch, Evictable, EvictingKeys, Eviction, Victims};
 pub use capacity::limit_forecast::{Forecast, ForecastContext, can_speculate, forks, redefines};
 pub use capacity::space_estimate::{Estimate, demand_at_most, required_reserve};
 pub use capacity::speculation::Shortage;
@@ -78,6 +78,7 @@ pub use keyspace::ownership::{
     UnitState, Units, UnitsChange, covers_database, cross_shard_error, databases_in, encode_put,
     encode_units, is_shardable,
 };
+pub use keyspace::page_lookups::{add_lookups, add_lookups_of_ops};
 pub use keyspace::prefetch::{
     Member, PREFETCH_WINDOW, Prefetch, fetch_members, first_key, member_of, prefetch_across_shards,
 };

@@ -35,6 +35,7 @@ async fn evict(client: &mut ShardClient<'_>, victims: &Victims) -> bool {
     if victims.is_empty() || client.is_lost() {
         return false;
     }
+    client.replica().paging.note_eviction();
     push_evictions(&mut client.batch(), victims);
     client.run().await;
     client.batch().take_replies(&mut Vec::new()).evicted > 0
@@ -57,6 +58,26 @@ pub async fn serve_requests(router: Arc<Router>, stats: Arc<Stats>) {
             memory.node.ledger().record_eviction(replica.shard(), victims.bytes());
         }
     }
+}
+
+/// Keeps victims queued while a pool that is larger than memory evicts, so that writers do not wait
+/// for the disk. Never returns.
+pub async fn search_ahead(router: Arc<Router>) {
+    let replica = router.replica();
+    loop {
+        replica.paging.evicted.notified().await;
+        while replica.leads() && search_once(replica).await > 0 {}
+    }
+}
+
+/// Returns the number of keys that were queued.
+async fn search_once(replica: &Replica) -> usize {
+    replica.wait_for_engine().await;
+    let (rules, draw) = (replica.eviction(), (replica.wall_ms(), entropy::random_u64()));
+    let Some(mut search) = replica.read().begin_cold_search(rules, draw) else { return 0 };
+    replica.fetch_for(|engine| search.step(engine)).await;
+    tokio::task::yield_now().await;
+    search.queued
 }
 
 fn requested_victims(replica: &Replica, request: EvictionRequest) -> Victims {

@@ -3,18 +3,21 @@
 
 use std::time::Duration;
 
-use cairn_engine::{Expired, ExpiryCursor, encode_expire};
+use cairn_engine::{Engine, Expired, ExpiryCursor, encode_expire};
 use cairn_protocol::command::CommandId;
 use cairn_store::Db;
 
 use crate::ops::clock;
 use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
 use crate::routing::shard_client::ShardClient;
+use crate::shard::replica::Replica;
 
 /// Poll interval.
 pub const INTERVAL: Duration = Duration::from_millis(100);
 /// Keys and fields per batch: a few hundred microseconds under the lock.
 const KEYS_PER_BATCH: usize = 128;
+/// Pages read from disk per round while looking for a batch.
+const PROBED_PAGES: usize = 256;
 /// Maximum unreadable keys skipped per cycle. They cannot be deleted, so later cycles encounter
 /// them again.
 const MAX_UNREADABLE_KEYS: u64 = 1024;
@@ -34,6 +37,9 @@ impl Reclaimer {
         let start = clock::now();
         let mut unreadable = 0;
         while start.elapsed() < TIME_BUDGET && unreadable < MAX_UNREADABLE_KEYS {
+            if client.replica().paging.is_on() {
+                self.prefetch(client.replica()).await;
+            }
             let expired = self.choose(client);
             unreadable += expired.unreadable;
             if !expired.has_more {
@@ -46,6 +52,16 @@ impl Reclaimer {
                 break;
             }
         }
+    }
+
+    /// Reads from disk what [`Self::choose`] will examine.
+    async fn prefetch(&self, replica: &Replica) {
+        let probe = |engine: &Engine| {
+            let now_ms = replica.wall_ms();
+            let work = || engine.expired(now_ms, &mut self.cursor.clone(), KEYS_PER_BATCH);
+            engine.store().mem_arc().probe_some(PROBED_PAGES, work).err().unwrap_or_default()
+        };
+        replica.fetch_for(probe).await;
     }
 
     fn choose(&mut self, client: &ShardClient<'_>) -> Expired {

@@ -140,6 +140,7 @@ mod tests {
             listen: ([127, 0, 0, 1], 0).into(),
             advertise: String::new(),
             client_advertise: String::new(),
+            prefers_follower: false,
             cluster: ClusterId::NONE,
             boot_id: [0; 16],
             limits: Limits::default(),

@@ -114,6 +114,7 @@ impl Peers {
             // Set only after checking that no other process has this node's identity.
             advertise: String::new(),
             client_advertise,
+            prefers_follower: settings.prefers_follower,
             cluster: identity.cluster,
             boot_id: boot_id(),
             limits: Limits::default().with_extra_rtt(timeouts.scale(Duration::ZERO, 1)),

@@ -13,7 +13,7 @@ use crate::routing::shard_client::ShardClient;
 use crate::server::tasks::cron;
 use crate::server::{acl, rdb};
 use crate::shard::batch::Submission;
-use crate::shard::page_prefetch;
+use crate::shard::paging::{self, Resources};
 
 /// Ticks between refreshes of the run markers: about ten seconds.
 const RUN_MARKER_TICKS: u64 = 100;
@@ -86,13 +86,18 @@ impl Node {
             return;
         }
         let given = self.shared.config.get().page_cache_bytes;
-        let Some(memory_bytes) = given.or_else(machine::memory_bytes) else { return };
+        let Some(cache_bytes) = given.or_else(machine::memory_bytes) else { return };
         let mut replicas = Vec::new();
         for router in self.shared.shards.local() {
             router.replica().wait_for_engine().await;
             replicas.push(Arc::clone(router.replica()));
         }
-        page_prefetch::review(&replicas, memory_bytes);
+        let limit_bytes = match self.shared.shards.is_sharded() {
+            true => self.capacity_bytes,
+            false => self.shared.first_replica().read().store().limit_bytes(),
+        };
+        let free_bytes = cairn_store::media::free_bytes_in(&self.shared.identity.dir).unwrap_or(0);
+        paging::review(&replicas, Resources { cache_bytes, limit_bytes, free_bytes });
     }
 
     /// Restores the current users after a data rollback, and seeds them from this node's file if

@@ -523,6 +523,7 @@ fn build_shard_manager(
             settings.client_port(),
         ),
         zone: settings.zone.clone(),
+        prefers_follower: settings.prefers_follower,
         direct,
         sentinel,
         replicas: settings.replicas,

@@ -83,6 +83,12 @@ counters! {
     evicted_clients,
     /// Linearizable reads that this node served as a follower.
     follower_reads,
+    /// Key lookups while the data was larger than memory.
+    paged_lookups,
+    /// Those among them that waited for the disk.
+    disk_lookups,
+    /// Bytes read from disk for them.
+    disk_read_bytes,
     /// Batches with an unknown outcome that were resolved by a retry.
     repeated_batches,
     /// Batches whose outcome stayed unknown; their clients were disconnected.
@@ -191,6 +197,7 @@ pub struct ThreadMetrics {
     read_holds: Histogram,
     write_holds: Histogram,
     waits: Histogram,
+    disk_waits: Histogram,
 }
 
 /// Adds without a locked instruction, which is sound because each cell has a single writer.
@@ -206,6 +213,7 @@ impl ThreadMetrics {
             read_holds: Histogram::default(),
             write_holds: Histogram::default(),
             waits: Histogram::default(),
+            disk_waits: Histogram::default(),
         }
     }
 
@@ -262,6 +270,11 @@ impl ThreadMetrics {
     pub fn record_wait(&self, nanos: u64) {
         self.waits.record(nanos);
     }
+
+    /// Records how long commands waited for their data to be read from disk.
+    pub fn record_disk_wait(&self, nanos: u64) {
+        self.disk_waits.record(nanos);
+    }
 }
 
 /// Totals of one command.
@@ -316,6 +329,10 @@ pub struct Totals {
     pub waits: Vec<u64>,
     /// Sum of those waits, in nanoseconds.
     pub wait_nanos: u64,
+    /// Histogram of the time that commands waited for the disk, with the same buckets.
+    pub disk_waits: Vec<u64>,
+    /// Sum of those waits, in nanoseconds.
+    pub disk_wait_nanos: u64,
     /// Number of error replies per error code.
     pub errors: BTreeMap<String, u64>,
 }
@@ -324,6 +341,16 @@ impl Totals {
     /// The value of one counter.
     pub fn get(&self, counter: Counter) -> u64 {
         self.counters.get(counter as usize).copied().unwrap_or(0)
+    }
+
+    /// Returns the share of the lookups in data larger than memory that waited for the disk.
+    pub fn disk_lookup_ratio(&self) -> f64 {
+        self.get(Counter::disk_lookups) as f64 / self.get(Counter::paged_lookups).max(1) as f64
+    }
+
+    /// Returns an upper bound on a quantile of those waits, in microseconds.
+    pub fn disk_wait_usec(&self, permille: u64) -> u64 {
+        Totals::hold_quantile(&self.disk_waits, permille) / 1000
     }
 
     /// Returns an upper bound, in nanoseconds, on the `permille` quantile of a hold time histogram,
@@ -441,6 +468,8 @@ impl Metrics {
         subtract(&mut totals.write_holds, &base.write_holds);
         subtract(&mut totals.hold_nanos, &base.hold_nanos);
         subtract(&mut totals.waits, &base.waits);
+        subtract(&mut totals.disk_waits, &base.disk_waits);
+        totals.disk_wait_nanos = totals.disk_wait_nanos.saturating_sub(base.disk_wait_nanos);
         totals.wait_nanos -= base.wait_nanos;
         for (command, old) in totals.commands.iter_mut().zip(&base.commands) {
             subtract(&mut command.buckets, &old.buckets);
@@ -528,6 +557,8 @@ impl Metrics {
             write_hold_max: 0,
             hold_nanos: [0; 2],
             waits: vec![0; HISTOGRAM_BUCKETS],
+            disk_waits: vec![0; HISTOGRAM_BUCKETS],
+            disk_wait_nanos: 0,
             wait_nanos: 0,
             errors: self.errors.lock().clone(),
         };
@@ -560,6 +591,7 @@ fn add_thread_metrics(totals: &mut Totals, shard: &ThreadMetrics) {
     totals.hold_nanos[0] += add(&mut totals.read_holds, &shard.read_holds);
     totals.hold_nanos[1] += add(&mut totals.write_holds, &shard.write_holds);
     totals.wait_nanos += add(&mut totals.waits, &shard.waits);
+    totals.disk_wait_nanos += add(&mut totals.disk_waits, &shard.disk_waits);
     totals.read_hold_max = totals.read_hold_max.max(read(&shard.read_holds.longest));
     totals.write_hold_max = totals.write_hold_max.max(read(&shard.write_holds.longest));
 }

@@ -11,6 +11,7 @@ use cairn_protocol::checksum::ChecksummedBytes;
 use cairn_protocol::ids::{LogIndex, NodeId, Term};
 use cairn_store::log::LogId;
 use cairn_store::{Head, Imported, StoreError};
+use futures_util::future::BoxFuture;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{
     EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot, SnapshotMeta,
@@ -93,6 +94,10 @@ pub trait Applier: Send + Sync {
     /// The entry cannot be applied, and no later one may be.
     fn apply(&self, id: LogId, entry: CommittedEntry)
     -> Result<Option<OffloadedApply>, GroupError>;
+    /// Whether entries should be [prefetched](Self::prefetch).
+    fn prefetches(&self) -> bool;
+    /// Reads from disk what applying these entries will need.
+    fn prefetch<'a>(&'a self, payloads: Vec<&'a [u8]>) -> BoxFuture<'a, ()>;
     /// Whether this node believes that it is the leader.
     fn leads(&self) -> bool;
     /// Whether an apply is offloaded, so that locking the engine would block.
@@ -153,6 +158,60 @@ fn applied(group: &dyn Applier) -> Option<RaftLogId> {
     (!is_new).then(|| raft_id(LogId::new(term, index)))
 }
 
+async fn apply_one(
+    group: &dyn Applier,
+    (entry, responder): EntryResponder<TypeConfig>,
+) -> io::Result<()> {
+    let failed = |error: GroupError| io::Error::other(error.reason);
+    let id = store_id(entry.log_id);
+    let committed = match entry.payload {
+        EntryPayload::Normal(Batch(operations)) => CommittedEntry::Operations(operations),
+        EntryPayload::Membership(members) => {
+            CommittedEntry::Membership(encode_applied_membership(id, &members))
+        }
+        EntryPayload::Blank => CommittedEntry::Blank,
+    };
+    if let Some(offloaded) = group.apply(id, committed).map_err(failed)? {
+        offloaded.await.map_err(failed)?;
+    }
+    if let Some(responder) = responder {
+        responder.send(());
+    }
+    Ok(())
+}
+
+/// Applies `first` and some following entries, after reading their data from disk together. The
+/// further a follower lags, the more reads it thus has in flight.
+async fn apply_prefetched(
+    group: &dyn Applier,
+    first: EntryResponder<TypeConfig>,
+    rest: &mut (impl Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin),
+) -> io::Result<()> {
+    const ENTRIES_MAX: usize = 128;
+    const BYTES_MAX: usize = 256 << 10;
+    fn payload_of(entry: &EntryResponder<TypeConfig>) -> &[u8] {
+        if let EntryPayload::Normal(Batch(operations)) = &entry.0.payload {
+            operations
+        } else {
+            &[]
+        }
+    }
+    let (mut bytes, mut entries) = (payload_of(&first).len(), vec![first]);
+    while entries.len() < ENTRIES_MAX
+        && bytes < BYTES_MAX
+        && let Some(entry) = rest.try_next().await?
+    {
+        bytes += payload_of(&entry).len();
+        entries.push(entry);
+    }
+    let payloads = entries.iter().map(payload_of).collect();
+    group.prefetch(payloads).await;
+    for entry in entries {
+        apply_one(group, entry).await?;
+    }
+    Ok(())
+}
+
 impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = CheckpointSnapshotBuilder;
@@ -169,21 +228,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let group = self.group()?;
         // The pool may not be writable yet right after startup.
         wait_for_engine(&*group).await;
-        while let Some((entry, responder)) = entries.try_next().await? {
-            let failed = |error: GroupError| io::Error::other(error.reason);
-            let id = store_id(entry.log_id);
-            let agreed = match entry.payload {
-                EntryPayload::Normal(Batch(operations)) => CommittedEntry::Operations(operations),
-                EntryPayload::Membership(members) => {
-                    CommittedEntry::Membership(encode_applied_membership(id, &members))
-                }
-                EntryPayload::Blank => CommittedEntry::Blank,
-            };
-            if let Some(aside) = group.apply(id, agreed).map_err(failed)? {
-                aside.await.map_err(failed)?;
-            }
-            if let Some(responder) = responder {
-                responder.send(());
+        while let Some(first) = entries.try_next().await? {
+            match group.prefetches() {
+                true => Box::pin(apply_prefetched(&*group, first, &mut entries)).await?,
+                false => apply_one(&*group, first).await?,
             }
         }
         Ok(())

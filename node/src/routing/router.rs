@@ -117,7 +117,7 @@ impl Router {
     ) -> Result<(), UnknownOutcome> {
         if self.replica.is_standalone() {
             loop {
-                let permit = self.prepare(submission).await;
+                let permit = self.prepare(submission, stats).await;
                 submission.execute(&self.replica).await;
                 if !permit.is_some_and(|permit| permit.end(&self.replica, submission)) {
                     return Ok(());
@@ -157,9 +157,18 @@ impl Router {
         true
     }
 
+    /// Reads what a batch will need from disk, if the pool is larger than memory.
+    #[inline]
+    pub(super) async fn prefetch(&self, submission: &Submission, stats: &Stats) {
+        if self.replica.paging.is_on() {
+            Box::pin(self.replica.prefetch_batch(submission, stats)).await;
+        }
+    }
+
     /// Estimates the space that a staged batch needs before it is proposed, where the estimate
     /// would delay other batches. For a tenant's write, also acquires the tenant's permit.
-    async fn prepare(&self, submission: &Arc<Submission>) -> Option<TenantPermit> {
+    async fn prepare(&self, submission: &Arc<Submission>, stats: &Stats) -> Option<TenantPermit> {
+        self.prefetch(submission, stats).await;
         let (staged, tenant) = {
             let batch = submission.batch();
             (batch.staged(), batch.tenant().filter(|_| !batch.is_read_only()))
@@ -189,7 +198,7 @@ impl Router {
             submission.batch().discard_replies();
         }
         loop {
-            let permit = self.prepare(submission).await;
+            let permit = self.prepare(submission, stats).await;
             // Keep waiting during a partition: the next leader's log will show whether this entry
             // was committed.
             let timed_out = async {
@@ -255,7 +264,7 @@ impl Router {
     }
 
     /// Sends a request to `leader`, and waits for the reply only while it is alive.
-    pub(super) async fn ask_leader(
+    pub(crate) async fn ask_leader(
         &self,
         leader: NodeId,
         request: PeerRequest,

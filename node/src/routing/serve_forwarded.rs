@@ -14,7 +14,6 @@ use cairn_protocol::cluster::forward::{
 use cairn_protocol::cluster::message::{Forwarded, Refused, RefusedCode};
 use cairn_protocol::cluster::multi_batch;
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId};
-use cairn_store::Db;
 use futures_util::future::join_all;
 use tokio::task::yield_now;
 
@@ -28,9 +27,7 @@ use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::shard::batch::codec::ReadProgress;
 use crate::shard::batch::forwarded_reply::{Answer, Part, ready_bytes, split_ready};
 use crate::shard::batch::oversized::{staged_in, with_staged};
-use crate::shard::batch::replies::SentCommand;
 use crate::shard::batch::{Batch, Submission, WatchGuard};
-use crate::shard::page_prefetch::Prefetch;
 use crate::shard::pinned_read::PinnedRead;
 use crate::shard::replica::{Replica, Role};
 use crate::transport::refused;
@@ -120,6 +117,10 @@ impl Router {
             PeerRequest::Recency { since_ms, from } => {
                 self.replica.wait_for_engine().await;
                 Ok(self.serve_recency(since_ms, from))
+            }
+            PeerRequest::ApplyLag { applied_bytes } => {
+                self.replica.pace_writes_for(from, applied_bytes);
+                Ok(done())
             }
             PeerRequest::KeyAccesses(uses) => {
                 self.recency().await.count_reported(&uses, self.replica.wall_ms());
@@ -289,24 +290,11 @@ impl Router {
                 }
             });
         }
-        if self.replica.paging.is_on() && submission.batch().is_read_only() {
-            Box::pin(self.fetch_pages(&submission)).await;
-        }
         self.run_local(&submission, stats).await?;
         let may_number = || self.forwarder().has_feature(from, FEATURE_DELIVERIES);
         let answer =
             submission.batch().answer(commands.is_single_transaction, may_number, self.now());
         Ok(Some(answer))
-    }
-
-    /// Prefetches the pages that forwarded reads need.
-    async fn fetch_pages(&self, submission: &Submission) {
-        let sent = submission.batch().sent();
-        let mut wanted = Prefetch::of(&self.replica);
-        for op in sent.iter().flatten().map(SentCommand::operation) {
-            wanted.add(op.command.spec(), Db(op.db), op.argv());
-        }
-        wanted.fetch().await;
     }
 
     /// Answers reads a few per lock acquisition, as a connection does. Yields in between, because
@@ -324,6 +312,7 @@ impl Router {
         now_ms: Option<u64>,
         stats: &Stats,
     ) -> Result<(), Fatal> {
+        self.prefetch(submission, stats).await;
         self.answer_or_pin(submission, now_ms, stats).await?;
         // Retry if keys migrated after a read checked their ownership but before it pinned the
         // root, since the pinned root lacks them.

@@ -76,7 +76,6 @@ use command_stats::CommandStats;
 use database_names::BranchCache;
 use database_ttl_refresh::AccessLogger;
 pub use input_backlog::TotalBacklogBytes;
-use page_prefetch::fetch_pages;
 use routes::Routes;
 use scratch_buffers::Scratch;
 use socket::Socket;
@@ -327,7 +326,7 @@ impl Connection {
                 frames.hide_prefixes(rest, prefix_len);
                 let requests = Requests { frames, input: rest };
                 if self.caller.thread.shared.first_replica().paging.is_on() {
-                    Box::pin(fetch_pages(&self.caller.session, &mut self.routes, requests)).await;
+                    Box::pin(self.fetch_pages(requests)).await;
                 }
                 match self.caller.session.account().cloned() {
                     None => self.run_requests(scratch, requests).await?,

@@ -6,7 +6,7 @@
 //! ensure that no entry runs out of space, and [`disk_budget`] divides the device's capacity. [`replica_host`]
 //! owns all replicas of a node; its [`threads`] checkpoint and scrub the pools and drive background
 //! work. [`pinned_read`] serves slow reads from a pinned root, [`waiters`] handles blocked clients,
-//! and [`page_prefetch`] prefetches pages of pools larger than memory.
+//! and [`paging`] serves pools larger than memory.
 
 pub mod access_metadata_file;
 pub(crate) mod backup;
@@ -21,7 +21,7 @@ pub(crate) mod group_commit;
 pub mod log_records;
 pub(crate) mod logging_throttle;
 pub mod memory_budget;
-pub mod page_prefetch;
+pub mod paging;
 pub mod pinned_read;
 pub mod pool_device;
 pub mod pool_file;

@@ -1,5 +1,6 @@
 //! Slow reads, served from a pinned root without holding the engine lock.
 
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use cairn_protocol::{WireError, database};
 use cairn_store::{Db, Pin, StoreError, Value, View};
 
 use super::batch::tenant_limits::STEPS_PER_CLOCK_READ;
+use super::paging::reader;
 use super::tenant_scheduler::TenantPermit;
 use crate::ops::clock;
 
@@ -288,6 +290,24 @@ impl PinnedRead {
     /// Returns the value behind a zero-copy reference.
     pub fn zero_copy_value(&self, lent: &ZeroCopyReply) -> Value<'_> {
         self.pinned.pin.large_value(lent.value)
+    }
+
+    /// Whether the pool is larger than memory.
+    pub fn is_paged(&self) -> bool {
+        self.pinned.view().is_paged()
+    }
+
+    /// Reads a range of a zero-copy value from disk, so that sending it does not block.
+    pub async fn fetch(&self, lent: &ZeroCopyReply, range: Range<u64>) {
+        /// Enough for the value's tree and its chunks.
+        const ROUNDS_MAX: usize = 8;
+        for _ in 0..ROUNDS_MAX {
+            let missing = self.zero_copy_value(lent).missing_pages(range.clone());
+            if missing.is_empty() {
+                return;
+            }
+            reader::fetch(self.pinned.pin.mem(), missing).await;
+        }
     }
 
     /// Moves the read to the newer root `pinned` if that has the identical bytes, so that the old

@@ -20,6 +20,7 @@ use crate::ops::config::Durability;
 use crate::ops::{clock, entropy, host};
 use crate::raft::types::{encode_applied_membership, is_only_member, voters};
 use crate::raft::vote::Vote;
+use crate::shard::paging;
 
 /// Returns the path of a shard's pool in `--dir`.
 pub fn pool_path(dir: &Path, shard: ShardId) -> PathBuf {
@@ -281,6 +282,9 @@ pub fn resume(options: &Options<'_>, pair: PoolAndLog) -> Result<Recovery, Strin
     }
     let alone = options.member.is_none();
     if alone {
+        let pool_bytes = engine.store().usage().extents_bytes;
+        let cache_bytes = host::memory_bytes().filter(|bytes| !paging::fits(pool_bytes, *bytes));
+        engine.store().mem_arc().set_paged(cache_bytes);
         let (replayed, behind) =
             catch_up(&mut engine, Entries { log: &log, shard: options.shard }, &*location);
         (found.replayed_entries, found.replayed_ops) = (replayed.entries, replayed.ops);

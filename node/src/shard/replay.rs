@@ -6,8 +6,8 @@ use std::ops::Range;
 use std::sync::mpsc;
 
 use cairn_engine::{
-    AbortCause, AbortedOp, ApplyError, Engine, EntryApplier, Fatal, OpPosition, apply_entry,
-    catch_panic, first_key,
+    AbortCause, AbortedOp, ApplyError, Engine, EntryApplier, Fatal, OpPosition, add_lookups_of_ops,
+    apply_entry, catch_panic, first_key,
 };
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
@@ -24,6 +24,8 @@ use crate::ops::host;
 const REPLAY_BYTES: usize = 16 << 20;
 /// Minimum number of keys for parallel prefaulting.
 const WARM_KEYS: usize = 256;
+/// Keys that are read from disk together, in a pool that is larger than memory.
+const FETCHED_KEYS: usize = 1024;
 
 /// A shard's entries in the node's log.
 #[derive(Clone, Copy)]
@@ -170,6 +172,14 @@ pub(crate) fn apply(
 /// Prefaults the entries' keys on all cores. First-touch page faults, at microseconds each,
 /// dominate replay time.
 fn prefault(engine: &Engine, entries: &[OwnedEntry]) {
+    if engine.store().view().is_paged() {
+        let mut lookups = Vec::new();
+        let normal = entries.iter().filter(|entry| entry.kind == EntryKind::Normal);
+        for entry in normal.flat_map(|entry| Operations::decode(&entry.payload)) {
+            add_lookups_of_ops(entry.ops(), &mut lookups);
+        }
+        return lookups.chunks(FETCHED_KEYS).for_each(|some| engine.store().view().fetch(some));
+    }
     let mut keys: Vec<(Db, &[u8])> = Vec::new();
     for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Normal) {
         // Applying the entry reports the error.

@@ -21,6 +21,7 @@ mod checkpoint_schedule;
 mod checkpointing;
 mod compat;
 mod engine_lock;
+mod follower_pacing;
 mod full_sync;
 mod group;
 mod in_flight;
@@ -59,6 +60,7 @@ use self::apply_progress::Progress;
 use self::applying::Failures;
 pub(crate) use self::checkpoint_schedule::EpochSize;
 pub use self::engine_lock::DataGuard;
+use self::follower_pacing::FollowerPacing;
 use self::full_sync::Receiver;
 pub use self::group::{GroupMember, GroupStatus, RaftGroup, Role};
 use self::in_flight::InFlightEntries;
@@ -84,7 +86,7 @@ pub use self::start::{ReplicaConfig, ReplicaParts};
 use super::backup::Backups;
 use super::batch::dedup_ids::Senders;
 use super::batch::{Batch, Submission, SubmissionOutcome};
-use super::page_prefetch::Paging;
+use super::paging::Paging;
 use super::pinned_read::PinnedRoot;
 use super::pool_file::PoolLocation;
 use super::tenant_scheduler::TenantScheduler;
@@ -107,7 +109,8 @@ pub struct Replica {
     pub(crate) pool: Pool,
     log: Arc<Log>,
     retention: LogRetention,
-    /// Prefetch state for pools larger than memory.
+    follower_pacing: FollowerPacing,
+    /// State for pools larger than memory.
     pub(crate) paging: Paging,
     eviction: Mutex<Eviction>,
 

@@ -202,6 +202,17 @@ impl<'a> Value<'a> {
         Ok(())
     }
 
+    /// Returns the pages of `range` that are not in memory. A round may find only those of the value's
+    /// tree, so repeat after fetching them.
+    pub fn missing_pages(&self, range: Range<u64>) -> crate::MissingPages {
+        match self {
+            Value::Chunked(chunks) if chunks.mem.is_paged() => {
+                chunks.mem.probe(|| chunks.want(range)).err().unwrap_or_default()
+            }
+            _ => Vec::new(),
+        }
+    }
+
     /// Copies the whole value into a vector.
     ///
     /// # Errors
@@ -213,14 +224,34 @@ impl<'a> Value<'a> {
     }
 }
 
+/// Chunks of a paged pool that are read from the disk together.
+const READ_AHEAD_CHUNKS: u64 = 128;
+
 impl<'a> Chunked<'a> {
+    /// Within a probe, records the missing pages of a range.
+    pub(crate) fn want(&self, range: Range<u64>) {
+        let size = CHUNK_BYTES as u64;
+        let _ = Chunks::visit(self.mem, self.tree, &[range.start / size], &mut |&[n], &[chunk]| {
+            let is_wanted = n * size < range.end;
+            if is_wanted {
+                let len = self.len.saturating_sub(n * size).min(size) as usize;
+                let _ = self.mem.check_resident(chunk, HEADER + len);
+            }
+            Ok(is_wanted)
+        });
+    }
+
     fn read(&self, range: Range<u64>, sink: &mut impl FnMut(&'a [u8])) -> Result<()> {
         let size = CHUNK_BYTES as u64;
-        let mut at = range.start;
+        let (mut at, mut ahead) = (range.start, 0);
         let last = (range.end - 1) / size;
         Chunks::visit(self.mem, self.tree, &[range.start / size], &mut |&[number], &[chunk]| {
             if number > last {
                 return Ok(false);
+            }
+            if number >= ahead {
+                ahead = number + READ_AHEAD_CHUNKS;
+                self.mem.read_ahead(|| self.want(number * size..range.end.min(ahead * size)));
             }
             emit_zeros(&mut at, number * size, sink);
             let bytes = self.mem.bytes(chunk + HEADER as u64, chunk_len(self.mem, chunk)?)?;
@@ -275,6 +306,7 @@ impl<'a> Record<'a> {
     /// blob, so that the common path tests for them only once.
     #[inline(always)]
     fn read_as<const OVERFLOWING: bool>(mem: &'a Mem, at: Offset) -> Result<Record<'a>> {
+        mem.enter(at)?;
         let word = mem.word(at)?;
         let mut count = mem.half(at + 8)?;
         if (word >> 48) as u8 != kind::BLOB {
@@ -605,8 +637,8 @@ pub(crate) fn patch(
 /// [`StoreError::Corrupt`] when it is not a blob.
 #[inline]
 pub(crate) fn has_key(mem: &Mem, at: Offset, key: &[u8]) -> Result<bool> {
-    let aux = (mem.word(at)? >> 56) as u8;
-    if aux & blob::LONG_KEY != 0 || key.len() > 0xff || !mem.trusts(at) {
+    let aux = if mem.trusts(at) { (mem.word(at)? >> 56) as u8 } else { blob::LONG_KEY };
+    if aux & blob::LONG_KEY != 0 || key.len() > 0xff {
         return Record::read(mem, at)?.has_key(key);
     }
     if (mem.half(at + 8)? >> 8 & 0xff) as usize != key.len() {

@@ -42,6 +42,8 @@ pub enum StoreError {
     Panicked(String),
     /// The writer aborted a speculative execution, with this reply for the client.
     Refused(String),
+    /// A [probe](crate::persist::Mem::probe) has reached a block that is not in memory.
+    NotResident,
 }
 
 /// Location and description of corruption.
@@ -106,6 +108,7 @@ impl fmt::Display for StoreError {
             ),
             StoreError::Io { doing: operation, source } => write!(f, "{operation}: {source}"),
             StoreError::Refused(reply) => f.write_str(reply),
+            StoreError::NotResident => f.write_str("the data has yet to be read from the disk"),
             StoreError::Panicked(message) => write!(f, "it panicked, which is a bug ({message})"),
             StoreError::Stopped(why) => {
                 write!(f, "the pool stopped after a failed sync ({why}): restart the node")

@@ -5,7 +5,7 @@
 //! modifies a leaf; a reader needs only the root's offset.
 
 pub(crate) use block_traversal::TreeBlock;
-pub use cold_pages::Lookup;
+pub use cold_pages::{Lookup, Reach};
 pub use database_id::Db;
 pub use differences::EachDifference;
 pub use expiry::ExpiryEntry;
@@ -25,6 +25,7 @@ mod expiry;
 mod expiry_scan;
 mod field_expiry_index;
 mod lazy_free;
+mod placement;
 mod put;
 mod put_inline;
 mod rename;

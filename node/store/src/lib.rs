@@ -41,6 +41,7 @@ pub mod log;
 mod malloc;
 pub mod media;
 mod memory_limit;
+mod paging;
 mod patch;
 pub mod persist;
 pub mod pool;
@@ -66,12 +67,13 @@ pub use cpu_ticks::ticks;
 pub use databases::{DbInfo, Role, Rules, Schedule, TableSums};
 pub use error::{Corrupt, Result, StoreError};
 pub use keyspace::{
-    CURSOR_HASH_BITS, Change, Db, EachChange, EachDifference, ExpiryEntry, Key, Lookup,
+    CURSOR_HASH_BITS, Change, Db, EachChange, EachDifference, ExpiryEntry, Key, Lookup, Reach,
     SlotWeights, View, cursor_at,
 };
 pub use list::SeekResult;
 pub use malloc::{release_free_heap, reuse_long_buffers};
 pub use memory_limit::{limit_within, pool_bytes};
+pub use paging::MissingPages;
 pub use patch::{Patch, PatchHeader};
 pub use pool::{
     Checkpointer, DurableEpoch, MemorySharing, Opened, Pin, PoolOptions, SealedEpoch, Store,

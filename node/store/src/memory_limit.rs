@@ -67,6 +67,13 @@ impl Store {
         if self.supports(Rule::FullLimit) { pool_bytes(limit_bytes) } else { limit_bytes }
     }
 
+    /// Returns the extra capacity of a pool that is larger than memory.
+    #[inline]
+    pub fn spare_bytes(&self) -> u64 {
+        self.limit_bytes / 8
+            * self.heap.mem.spare_eighths.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Whether `bytes` of additional content fit within the memory limit.
     pub fn fits_limit(&self, bytes: u64) -> bool {
         self.overflow_bytes(self.limit_bytes, bytes) == 0

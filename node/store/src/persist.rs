@@ -25,7 +25,15 @@ pub struct Mem {
     failed: AtomicBool,
     /// Blocks below this offset need no verification: they were verified, or written by this
     /// process.
+    verified_below: AtomicU64,
+    /// Blocks below this offset need no check at all: `verified_below`, or 0 while the pool is paged.
     trusted_below: AtomicU64,
+    /// Whether the pool is larger than memory.
+    is_paged: AtomicBool,
+    /// A paged pool's extra capacity, in eighths of its limit.
+    pub(crate) spare_eighths: AtomicU64,
+    /// Held while `trusted_below` is derived.
+    trust_update: parking_lot::Mutex<()>,
     /// Blocks born up to this epoch have a checksum.
     before: AtomicU64,
     /// The epoch that is being written.
@@ -53,7 +61,11 @@ impl Mem {
             len,
             needs_flushes,
             failed,
+            verified_below: AtomicU64::new(u64::MAX),
             trusted_below: AtomicU64::new(u64::MAX),
+            is_paged: AtomicBool::new(false),
+            spare_eighths: AtomicU64::new(0),
+            trust_update: parking_lot::Mutex::new(()),
             before: AtomicU64::new(0),
             now: AtomicU64::new(u64::MAX),
             records: parking_lot::Mutex::new(()),
@@ -284,7 +296,7 @@ impl Mem {
     /// [`Mem::trust`] marks those blocks as verified.
     pub(crate) fn verify_on_access(&self, before: u64) {
         self.before.store(before, Ordering::Relaxed);
-        self.trusted_below.store(0, Ordering::Relaxed);
+        self.trust(0);
     }
 
     /// Records that blocks born up to `epoch` have checksums, so they are verified like those from
@@ -295,18 +307,45 @@ impl Mem {
 
     /// Marks the blocks below `offset` as verified.
     pub(crate) fn trust(&self, offset: u64) {
-        self.trusted_below.store(offset, Ordering::Relaxed);
+        self.verified_below.store(offset, Ordering::Relaxed);
+        self.update_trust();
     }
 
-    /// Whether the block at `offset` can be read without verifying its checksum.
+    /// Sets the size of the page cache if the pool exceeds it, which makes the pool
+    /// [paged](crate::paging). Call once a second, since the kernel evicts pages without notice.
+    pub fn set_paged(&self, cache_bytes: Option<u64>) {
+        let Some(cache) = self.media.page_cache() else { return };
+        cache.reset_residency(cache_bytes.unwrap_or(u64::MAX));
+        self.is_paged.store(cache_bytes.is_some(), Ordering::Relaxed);
+        self.update_trust();
+    }
+
+    fn update_trust(&self) {
+        let _update = self.trust_update.lock();
+        let below = if self.is_paged() { 0 } else { self.verified_below.load(Ordering::Relaxed) };
+        self.trusted_below.store(below, Ordering::Relaxed);
+    }
+
+    /// Whether the pool is larger than memory.
+    #[inline]
+    pub fn is_paged(&self) -> bool {
+        self.is_paged.load(Ordering::Relaxed)
+    }
+
+    /// Whether the block at `offset` can be read without checking its checksum or its residency.
     #[inline]
     pub(crate) fn trusts(&self, offset: u64) -> bool {
         offset < self.trusted_below.load(Ordering::Relaxed)
     }
 
-    /// Whether all blocks are trusted, so that none is verified on access.
+    /// Whether the block at `offset` can be read without checking its checksum.
+    pub(crate) fn is_verified(&self, offset: u64) -> bool {
+        offset < self.verified_below.load(Ordering::Relaxed)
+    }
+
+    /// Whether all blocks are verified, so that none is verified on access.
     pub(crate) fn is_trusted(&self) -> bool {
-        self.trusted_below.load(Ordering::Relaxed) == u64::MAX
+        self.verified_below.load(Ordering::Relaxed) == u64::MAX
     }
 
     /// The last checkpointed epoch. All blocks born up to it have checksums.
@@ -331,8 +370,32 @@ impl Mem {
         self.verify_block(block, len)
     }
 
+    /// Precedes reading the header of a block whose length is still unknown.
+    ///
+    /// # Errors
+    /// [`StoreError::NotResident`], within a probe.
+    #[inline(always)]
+    pub(crate) fn enter(&self, block: u64) -> Result<()> {
+        if self.trusts(block) { Ok(()) } else { self.enter_untrusted(block) }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn enter_untrusted(&self, block: u64) -> Result<()> {
+        if self.is_paged() { self.check_resident(block, 0).map(drop) } else { Ok(()) }
+    }
+
     #[cold]
     fn verify_block(&self, block: u64, len: usize) -> Result<()> {
+        if self.is_paged() {
+            // A checksum covers the padding too.
+            let is_verified = self.is_verified(block);
+            let padded = CLASS_BY_WORDS.get(len.div_ceil(8)).filter(|_| !is_verified);
+            let len = padded.map_or(len, |class| CLASS_BYTES[*class as usize].into());
+            if !self.check_resident(block, len)? || is_verified {
+                return Ok(());
+            }
+        }
         let birth = self.word(block)? & BIRTH_MASK;
         if birth > self.now.load(Ordering::Relaxed) {
             return Err(StoreError::corrupt("a block from a future epoch", block));

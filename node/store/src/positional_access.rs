@@ -64,14 +64,12 @@ impl<'a, const N: usize> LocatedElements<'a, N> {
 
     /// If the pool is larger than memory, reads `len_bytes` of each element from disk in one batch.
     pub fn fetch(&self, len_bytes: usize) {
-        if let Some(cache) = self.mem.media().page_cache().filter(|cache| cache.exceeds_memory()) {
-            let mut missing = Vec::new();
+        self.mem.read_ahead(|| {
             for item in self.items {
                 if let Item::Long(blob) = item {
-                    cache.is_resident(blob, len_bytes as u64, &mut missing);
+                    let _ = self.mem.check_resident(blob, len_bytes);
                 }
             }
-            cache.fetch(missing);
-        }
+        });
     }
 }

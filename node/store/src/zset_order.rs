@@ -8,6 +8,7 @@ use crate::blob::Record;
 use crate::btree::{Btree, Probe};
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset};
+use crate::paging::Window;
 use crate::persist::Mem;
 use std::cmp::Ordering;
 
@@ -145,7 +146,28 @@ pub fn walk<'a>(
     reverse: bool,
     visit: &mut dyn FnMut(&Record<'a>) -> Result<bool>,
 ) -> Result<()> {
-    Order::walk(mem, root, from, reverse, &mut |key, _, _| visit(&Record::read(mem, key[1])?))
+    if !mem.is_paged() {
+        return Order::walk(mem, root, from, reverse, &mut |key, _, _| {
+            visit(&Record::read(mem, key[1])?)
+        });
+    }
+    let (first, mut window) =
+        (from.min(Order::len(mem, root)?.saturating_sub(1)), Window::default());
+    Order::walk(mem, root, from, reverse, &mut |key, _, _| {
+        let goes_on = visit(&Record::read(mem, key[1])?)?;
+        if goes_on && let Some(ranks) = window.advance(first, reverse) {
+            mem.read_ahead(|| want(mem, root, ranks.clone()));
+        }
+        Ok(goes_on)
+    })
+}
+
+/// Within a probe, records the missing pages of the members at `ranks`.
+pub(crate) fn want(mem: &Mem, root: Offset, ranks: std::ops::Range<u64>) {
+    let _ = Order::walk(mem, root, ranks.start, false, &mut |key, _, rank| {
+        mem.want(key[1]);
+        Ok(rank + 1 < ranks.end)
+    });
 }
 
 /// Like an ascending [`walk`], but passes only scores and blob offsets, without reading the blobs.

@@ -60,6 +60,8 @@ pub const FEATURE_PUBSUB: u64 = 16;
 /// The node supports [`PeerRequest::Enqueue`](super::forward::PeerRequest::Enqueue) and related requests, and
 /// replies that list the unexecuted commands ([`NUMBERED`](super::forward::NUMBERED)).
 pub const FEATURE_DELIVERIES: u64 = 32;
+/// Not a capability, and so not in [`FEATURES`]: the node runs with `--prefer-follower`.
+pub const PREFERS_FOLLOWER: u64 = 4096;
 /// Size of an envelope.
 pub const BYTES: usize = 88;
 /// Maximum head size: enough for a heartbeat of 10,000 groups or an append of 40,000 entries.

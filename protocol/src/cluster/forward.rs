@@ -28,6 +28,8 @@ pub const REMOVE: u32 = 256;
 /// Combined with `IN_STEP`, asks the receiver to confirm its leadership before replying. Older
 /// builds ignore this flag.
 const PROVEN: u32 = 512;
+/// A follower reports its progress, in `session`, because it lags in applying.
+const APPLY_LAG: u32 = 1 << 15;
 /// [`PeerRequest::Report`]. Echoed if supported.
 pub const REPORT: u32 = 1 << 16;
 /// [`PeerRequest::ReadIndex`]. Sent only to nodes that support it, and echoed.
@@ -152,6 +154,11 @@ pub enum PeerRequest {
     /// Record accesses to keys that a follower has read. The format is in
     /// `node/engine/src/observe/recency/table.rs`.
     KeyAccesses(Bytes),
+    /// Asks for fewer writes, because this follower lags in applying them.
+    ApplyLag {
+        /// The size of the entries that it has applied since its last report.
+        applied_bytes: u64,
+    },
     /// Reply once the node enforces the current ACL users. Served by any node.
     Users {
         /// The users' change counter.
@@ -340,6 +347,9 @@ impl From<PeerRequest> for Forward {
                 count: 0,
                 ..note(0, READ_INDEX, read_index::encode_shards(&shards))
             },
+            PeerRequest::ApplyLag { applied_bytes } => {
+                Forward { count: 0, ..note(applied_bytes, APPLY_LAG, Bytes::new()) }
+            }
             PeerRequest::KeyAccesses(uses) => Forward { count: 0, ..note(0, USES, uses) },
             PeerRequest::Users { changes } => {
                 Forward { kind: ForwardKind::Read, count: 0, ..note(changes, USERS, Bytes::new()) }
@@ -439,6 +449,7 @@ impl From<Forward> for PeerRequest {
                 )
             }
             () if has(READ_INDEX) => PeerRequest::ReadIndex(read_index::decode_shards(&payload)),
+            () if has(APPLY_LAG) => PeerRequest::ApplyLag { applied_bytes: session },
             () if has(USES) => PeerRequest::KeyAccesses(payload),
             () if has(USERS) => PeerRequest::Users { changes: session },
             () if has(REPORT) => PeerRequest::Report,

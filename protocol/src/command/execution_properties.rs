@@ -172,6 +172,19 @@ pub enum Effort {
     Long,
 }
 
+/// The list elements or string bytes that a command accesses, for reading them from disk in advance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Elements {
+    /// Its [`Effort`] is all that is known.
+    Unknown,
+    /// The one whose index follows the key.
+    Index,
+    /// Those between the two inclusive indexes that follow the key.
+    Range,
+    /// Usually a few at either end.
+    Ends,
+}
+
 /// The keys that a command may change, for WATCH.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangedKeys {

@@ -1,7 +1,7 @@
 //! The columns of the command table.
 
 pub use super::execution_properties::{
-    AnsweredBy, ChangedKeys, DataFlow, Effort, Merge, Shards, Space, Timing, ValueType,
+    AnsweredBy, ChangedKeys, DataFlow, Effort, Elements, Merge, Shards, Space, Timing, ValueType,
 };
 use super::id::CommandId;
 use super::secrets::Secret;
@@ -652,6 +652,8 @@ pub struct Spec {
     pub member: u8,
     /// The stride between members, if all arguments after the key list members; otherwise 0.
     pub member_step: u8,
+    /// The elements or bytes that it accesses by position.
+    pub elements: Elements,
     /// The arguments to redact.
     pub secrets: &'static [Secret],
     /// Command tips for cluster clients.
@@ -809,6 +811,7 @@ impl Spec {
             timing: Timing::InOrder,
             member: 0,
             member_step: 0,
+            elements: Elements::Unknown,
             engine_version: 1,
             extended_in_version: 0,
             newer_forms: [None; 2],
@@ -959,6 +962,13 @@ impl Spec {
     #[must_use]
     pub const fn member_step(mut self, step: u8) -> Self {
         self.member_step = step;
+        self
+    }
+
+    /// Declares the elements that it accesses by position.
+    #[must_use]
+    pub const fn elements(mut self, elements: Elements) -> Self {
+        self.elements = elements;
         self
     }
 

@@ -151,6 +151,7 @@ fn node(id: u64) -> QuicTransport {
         listen: (Ipv4Addr::LOCALHOST, 0).into(),
         advertise: String::new(),
         client_advertise: String::new(),
+        prefers_follower: false,
         cluster: ClusterId([7; 16]),
         boot_id: [0; 16],
         limits: Limits::default(),

@@ -22,6 +22,7 @@ mod ram;
 mod replica_crashes;
 mod sharded_databases;
 mod tenants;
+mod unequal_members;
 mod versions;
 
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
-//! Tables larger than memory: their pages are prefetched in batches, and scrubbing evicts none from
-//! the page cache.
+//! Data larger than memory: its pages are prefetched in batches on every replica, and scrubbing evicts
+//! none from the page cache.
 //!
 //! The nodes are configured with a small page cache and start cold. The tests count major page
 //! faults.
@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use cairn_needs::needs;
+use cairn_store::check::check_file;
 use cairn_store::media::{self, medium_in};
 use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::node::{Node, NodeOptions};
@@ -71,6 +72,22 @@ fn loaded(scratch: &Scratch) -> NodeOptions {
 }
 
 /// Sends one HMGET with many fields, as HugeCTR does.
+fn cold_cluster(scratch: &Scratch) -> Cluster {
+    let mut cluster = Cluster::start(scratch.path());
+    load(&mut cluster.node(cluster.leader()).connect());
+    for at in 0..3 {
+        cluster.stop(at);
+        evict_from_page_cache(cluster.options(at).dir());
+    }
+    cluster.set("scrub-rate", "0");
+    cluster.set("page-cache", LITTLE_MEMORY);
+    let cluster = cluster.started();
+    for node in [0, 1, 2].map(|at| cluster.node(at)) {
+        assert!(node.eventually_logs(DISK_READS_MESSAGE), "{}", node.log());
+    }
+    cluster
+}
+
 fn look_up_fields(conn: &mut Conn, first: u64) {
     let mut request = vec![b"HMGET".to_vec(), b"table".to_vec()];
     request.extend(scattered(first).map(name));
@@ -90,14 +107,15 @@ fn look_up_keys(conn: &mut Conn, first: u64) {
 
 /// Returns the node's major page faults during `work`.
 fn faults_during(node: &Node, work: impl FnOnce()) -> u64 {
-    let faults = || -> u64 {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", node.pid())).expect("it runs");
-        let (_, fields) = stat.rsplit_once(')').expect("a name in parentheses");
-        fields.split_whitespace().nth(9).and_then(|count| count.parse().ok()).expect("majflt")
-    };
-    let before = faults();
+    let before = faults(node);
     work();
-    faults() - before
+    faults(node) - before
+}
+
+fn faults(node: &Node) -> u64 {
+    let stat = fs::read_to_string(format!("/proc/{}/stat", node.pid())).expect("it runs");
+    let (_, fields) = stat.rsplit_once(')').expect("a name in parentheses");
+    fields.split_whitespace().nth(9).and_then(|count| count.parse().ok()).expect("majflt")
 }
 
 #[needs(disk)]
@@ -127,18 +145,9 @@ fn cold_rows_are_prefetched_once_the_pool_exceeds_memory() {
 #[ignore = "slow"]
 fn a_leader_prefetches_for_forwarded_reads() {
     let scratch = on_a_disk();
-    let mut cluster = Cluster::start(scratch.path());
-    load(&mut cluster.node(cluster.leader()).connect());
-    for at in 0..3 {
-        cluster.stop(at);
-        evict_from_page_cache(cluster.options(at).dir());
-    }
-    cluster.set("scrub-rate", "0");
-    cluster.set("page-cache", LITTLE_MEMORY);
-    let cluster = cluster.started();
+    let cluster = cold_cluster(&scratch);
     let at = cluster.leader();
     let (leader, follower) = (cluster.node(at), cluster.node((at + 1) % 3));
-    assert!(leader.eventually_logs(DISK_READS_MESSAGE), "{}", leader.log());
     assert_eq!(call_ok(follower.address(), &["HLEN", "table"]).int(), Some(ROWS as i64));
     let faults = faults_during(leader, || look_up_fields(&mut follower.connect(), 0));
     assert!(faults < LOOKED_UP / 4, "{faults} faults");
@@ -161,4 +170,109 @@ fn scrubbing_leaves_the_page_cache_unchanged() {
         [0, 10].map(|first| faults_during(&node, || look_up_fields(&mut conn, first)));
     assert!(hot < LOOKED_UP / 4, "{hot} faults for rows that were in memory");
     assert!(cold > LOOKED_UP / 2, "only {cold} faults for rows that nobody has asked for");
+}
+
+/// Stores values of every type in a named database, each far larger than a page.
+fn load_types(conn: &mut Conn) {
+    let text = |n: u64| format!("{n:0>900}");
+    let mut requests = vec![vec!["SET".to_owned(), "string".to_owned(), "x".repeat(4 << 20)]];
+    for n in 0..400 {
+        let (id, score) = (format!("{}-1", n + 1), n.to_string());
+        let commands: [&[&str]; 7] = [
+            &["RPUSH", "list", &text(n)],
+            &["RPUSH", "scripted", &text(n)[..50]],
+            &["HSET", "hash", &score, &text(n)],
+            &["SADD", "set", &text(n)],
+            &["ZADD", "zset", &score, &text(n)],
+            &["XADD", "stream", &id, "field", &text(n)],
+            &["SET", &format!("key:{n}"), &text(n).repeat(4)],
+        ];
+        requests.extend(commands.map(|words| words.iter().map(ToString::to_string).collect()));
+    }
+    requests.insert(0, vec!["SELECT".to_owned(), "agent".to_owned()]);
+    requests.push(vec!["SELECT".to_owned(), "0".to_owned()]);
+    assert!(conn.call_all(&requests).expect("replies").iter().all(|reply| !reply.is_error()));
+}
+
+#[needs(disk)]
+#[test]
+#[ignore = "slow"]
+fn every_type_is_read_with_few_page_faults() {
+    let scratch = on_a_disk();
+    let node = NodeOptions::new(scratch.path()).set("memory", "256mb").start();
+    load_types(&mut node.connect());
+    let (options, _) = node.stop();
+    evict_from_page_cache(scratch.path());
+    let node = options.set("scrub-rate", "0").set("page-cache", "8mb").start();
+    assert!(node.eventually_logs(DISK_READS_MESSAGE), "{}", node.log());
+    let mut conn = node.connect();
+    conn.call(&["CAIRN.IN", "agent", "DBSIZE"]).expect("a reply");
+    let reads: [(&[&str], usize); 7] = [
+        (&["LRANGE", "list", "0", "-1"], 400),
+        (&["HVALS", "hash"], 400),
+        (&["SMEMBERS", "set"], 400),
+        (&["ZRANGE", "zset", "0", "-1"], 400),
+        (&["XRANGE", "stream", "-", "+"], 400),
+        (&["EVAL", "return redis.call('LRANGE', KEYS[1], 0, -1)", "1", "scripted"], 400),
+        (&["GET", "string"], 4 << 20),
+    ];
+    for (command, len) in reads {
+        let faults = faults_during(&node, || {
+            let reply = conn.call(&[&["CAIRN.IN", "agent"], command].concat()).expect("a reply");
+            assert_eq!(reply.bytes().map_or_else(|| reply.items().len(), <[u8]>::len), len);
+        });
+        assert!(faults < 25, "{faults} faults for {command:?}");
+    }
+    assert!(node.number("disk_lookups") >= 7 && node.number("disk_read_bytes") > 5 << 20);
+    assert!(node.number("disk_wait_p99_usec") > 0);
+}
+
+#[needs(disk)]
+#[test]
+#[ignore = "slow"]
+fn all_replicas_prefetch_for_forwarded_writes() {
+    let scratch = on_a_disk();
+    let cluster = cold_cluster(&scratch);
+    let update = |row| vec![b"HSET".to_vec(), name(row), b"vector".to_vec(), vector(row + 1)];
+    let write = || {
+        let mut conn = cluster.node((cluster.leader() + 1) % 3).connect();
+        let replies = conn.call_all(&scattered(0).map(update).collect::<Vec<_>>());
+        assert!(replies.expect("replies").iter().all(|reply| reply.int() == Some(0)));
+        let applied = |at| cluster.node(at).number("raft_applied_index");
+        let upto = applied(cluster.leader());
+        assert!(
+            process::eventually(Duration::from_secs(30), || (0..3).all(|at| applied(at) >= upto))
+        );
+    };
+    let before = [0, 1, 2].map(|at| faults(cluster.node(at)));
+    write();
+    for (at, before) in before.into_iter().enumerate() {
+        let faults = faults(cluster.node(at)) - before;
+        assert!(faults < LOOKED_UP / 3, "{faults} faults on node {at}");
+    }
+    cluster.assert_equal();
+}
+
+#[needs(disk)]
+#[test]
+#[ignore = "slow"]
+fn a_full_cache_turns_over_and_keeps_its_hot_keys() {
+    let scratch = on_a_disk();
+    let options = NodeOptions::new(scratch.path()).set("memory", "24mb").set("page-cache", "4mb");
+    let node = options.set("maxmemory-policy", "allkeys-lru").set("durability", "everysec").start();
+    let (mut conn, hot) = (node.connect(), 0..50);
+    let set = |row| vec![b"SET".to_vec(), name(row), vector(row)];
+    let get = |row| vec![b"GET".to_vec(), name(row)];
+    for first in (0..48_000).step_by(250) {
+        let requests: Vec<_> = (first..first + 250).map(set).chain(hot.clone().map(get)).collect();
+        let replies = conn.call_all(&requests).expect("replies");
+        assert!(replies.iter().all(|reply| !reply.is_error()));
+        for (reply, row) in replies[250..].iter().zip(hot.clone()) {
+            assert_eq!(reply.bytes(), Some(&vector(row)[..]), "after {first} rows");
+        }
+    }
+    assert!(node.log().contains(DISK_READS_MESSAGE) && node.number("evicted_keys") > 30_000);
+    node.stop();
+    let report = check_file(&scratch.path().join("shard-0.pool"), true, &mut |_, _| {});
+    assert!(report.expect("a pool").is_clean());
 }

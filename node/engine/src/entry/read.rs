@@ -188,20 +188,9 @@ fn execute(
         return Ok((Effects::default(), None));
     };
     let start = w.position();
-    let answered = catch_panic(|| {
-        if cx.view.may_have_block(cx.db) {
-            enter(&mut cx, spec)?;
-            if cx.hold == RootHold::Lock
-                && spec.effort != Effort::ZeroCopy
-                && database::tenant(cx.db.0).is_some()
-            {
-                return read_bounded(start, &mut || read(&mut cx, argv, w));
-            }
-        }
-        let answered = read(&mut cx, argv, w);
-        #[cfg(debug_assertions)]
-        crate::base::failpoint::check(argv, false);
-        answered
+    let answered = catch_panic(|| match cx.hold == RootHold::Lock && cx.view.is_paged() {
+        true => run_if_resident(&mut cx, (spec, read), argv, w),
+        false => run(&mut cx, (spec, read), argv, w),
     });
     if let Err(failure) = answered.unwrap_or_else(|panic| Err(panic.into())) {
         cx.zero_copy = None;
@@ -215,6 +204,47 @@ fn execute(
         w.error(&error);
     }
     Ok((cx.effects, cx.zero_copy))
+}
+
+type ReadHandler = fn(&mut ReadContext<'_>, Argv<'_>, &mut Writer<'_>) -> Result<(), Failure>;
+
+#[inline(always)]
+fn run(
+    cx: &mut ReadContext<'_>,
+    (spec, read): (&Spec, ReadHandler),
+    argv: Argv<'_>,
+    w: &mut Writer<'_>,
+) -> Result<(), Failure> {
+    if cx.view.may_have_block(cx.db) {
+        enter(cx, spec)?;
+        if cx.hold == RootHold::Lock
+            && spec.effort != Effort::ZeroCopy
+            && database::tenant(cx.db.0).is_some()
+        {
+            return read_bounded(w.position(), &mut || read(cx, argv, w));
+        }
+    }
+    let answered = read(cx, argv, w);
+    #[cfg(debug_assertions)]
+    crate::base::failpoint::check(argv, false);
+    answered
+}
+
+/// Runs a read under the lock of a pool that is larger than memory, and defers it as soon as it needs
+/// the disk. Commands about the shard itself may need more than a pinned root.
+#[cold]
+#[inline(never)]
+fn run_if_resident(
+    cx: &mut ReadContext<'_>,
+    (spec, read): (&Spec, ReadHandler),
+    argv: Argv<'_>,
+    w: &mut Writer<'_>,
+) -> Result<(), Failure> {
+    let (view, mut work) = (cx.view, || run(cx, (spec, read), argv, w));
+    match spec.is_internal() || spec.keys.is_empty() && spec.effort == Effort::Short {
+        true => work(),
+        false => view.if_resident(work).unwrap_or(Err(Failure::Deferred)),
+    }
 }
 
 /// Runs a tenant's read under the lock, deferring it once it exceeds a work budget, regardless of

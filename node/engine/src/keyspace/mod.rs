@@ -25,6 +25,7 @@ mod lists;
 pub(crate) mod locks;
 mod module_types;
 pub(crate) mod ownership;
+pub(crate) mod page_lookups;
 pub(crate) mod prefetch;
 pub(crate) mod shard_map;
 mod shard_state;

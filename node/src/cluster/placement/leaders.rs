@@ -19,6 +19,14 @@ pub(super) struct Leaders {
     surplus: Vec<f64>,
 }
 
+/// Returns the members that should lead a shard: the live ones, without those that prefer to follow
+/// unless all do.
+fn candidates(ledger: &Ledger, shard: ShardIndex) -> impl Iterator<Item = NodeIndex> + Clone {
+    let live = ledger.members_in(shard, &[NodeState::Up]);
+    let all_follow = live.clone().all(|member| ledger.nodes[member].prefers_follower);
+    live.filter(move |member| all_follow || !ledger.nodes[*member].prefers_follower)
+}
+
 impl Leaders {
     /// Computes the current surpluses.
     pub fn new(ledger: &Ledger) -> Leaders {
@@ -27,7 +35,7 @@ impl Leaders {
             let leader = shard.leader.filter(|leader| shard.members.contains(leader));
             let Some(leader) = leader else { continue };
             surplus[leader] += 1.0;
-            let eligible = ledger.members_in(index, &[NodeState::Up]);
+            let eligible = candidates(ledger, index);
             let part = 1.0 / eligible.clone().count().max(1) as f64;
             eligible.for_each(|member| surplus[member] -= part);
         }
@@ -79,8 +87,7 @@ impl Leaders {
 
     /// Returns the member with the lowest surplus.
     fn successor(&self, ledger: &Ledger, shard: ShardIndex) -> Option<NodeIndex> {
-        let eligible = ledger.members_in(shard, &[NodeState::Up]);
-        eligible.min_by(|a, b| self.surplus[*a].total_cmp(&self.surplus[*b]))
+        candidates(ledger, shard).min_by(|a, b| self.surplus[*a].total_cmp(&self.surplus[*b]))
     }
 
     fn transfer_leadership(

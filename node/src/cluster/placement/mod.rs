@@ -48,6 +48,8 @@ pub struct Node {
     pub capacity_bytes: u64,
     /// Its failure domain. A shard's replicas go to different zones where possible.
     pub zone: String,
+    /// Whether it should lead only where no other member can.
+    pub prefers_follower: bool,
     /// Its availability.
     pub state: NodeState,
 }

@@ -29,6 +29,7 @@ pub(super) struct NodeEntry {
     pub id: NodeId,
     pub state: NodeState,
     pub zone: usize,
+    pub prefers_follower: bool,
     /// Listed in the input. Permanently removed nodes are not.
     pub is_known: bool,
     pub capacity_bytes: f64,
@@ -311,6 +312,7 @@ fn node_entry<'a>(
         id,
         state: known.map_or(NodeState::Lost, |node| node.state),
         zone: *zones.entry(zone).or_insert(next_zone),
+        prefers_follower: known.is_some_and(|node| node.prefers_follower),
         is_known: known.is_some(),
         capacity_bytes,
         limit_bytes: capacity_bytes * MAX_FILL,

@@ -106,7 +106,10 @@ impl World {
             if kind.is_equal { 64 } else { [48, 64, 96][self.rng.below(3) as usize] };
         let zone = zone.map_or(String::new(), |zone| format!("zone-{zone}"));
         let capacity_bytes = capacity_bytes * GIB;
-        self.situation.nodes.insert(id, Node { capacity_bytes, zone, state: NodeState::Up });
+        self.situation.nodes.insert(
+            id,
+            Node { capacity_bytes, zone, prefers_follower: false, state: NodeState::Up },
+        );
         id
     }
 

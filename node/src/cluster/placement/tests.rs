@@ -9,6 +9,7 @@ fn situation(replicas: usize, nodes: &[(&str, NodeState)]) -> ClusterState {
     let node = |(zone, state): &(&str, NodeState)| Node {
         capacity_bytes: 100 * GIB,
         zone: (*zone).to_owned(),
+        prefers_follower: false,
         state: *state,
     };
     let nodes = (1..).map(NodeId).zip(nodes.iter().map(node)).collect();
@@ -185,7 +186,9 @@ fn arbitrary_states_converge() {
             let capacity_bytes = [0, 1, 1000, 1000, 1200, u64::MAX][below(6) as usize];
             let state = [Up, Up, Up, Unreachable, Lost, Draining][below(6) as usize];
             let zone = ["", "a", "b"][below(3) as usize].to_owned();
-            situation.nodes.insert(NodeId(id), Node { capacity_bytes, zone, state });
+            situation
+                .nodes
+                .insert(NodeId(id), Node { capacity_bytes, zone, prefers_follower: false, state });
         }
         for id in 0..below(12) {
             let nodes = (0..below(6)).map(|_| NodeId(below(10))).collect();

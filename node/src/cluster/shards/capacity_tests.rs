@@ -36,7 +36,10 @@ impl Model {
         for (id, &capacity_bytes) in (0..).map(NodeId).zip(&self.capacities) {
             let state =
                 if self.map.draining.contains(&id) { NodeState::Draining } else { NodeState::Up };
-            seen.nodes.insert(id, Node { capacity_bytes, zone: String::new(), state });
+            seen.nodes.insert(
+                id,
+                Node { capacity_bytes, zone: String::new(), prefers_follower: false, state },
+            );
         }
         let counts = self.map.slot_counts();
         let shards = self.map.shards.iter().map(|(shard, placed)| (*shard, placed.nodes.clone()));

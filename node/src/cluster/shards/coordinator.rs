@@ -382,8 +382,8 @@ impl ShardManager {
                 () if member.is_reachable() && is_new => NodeState::Up,
                 () => NodeState::Unreachable,
             };
-            let NodeStatus { capacity_bytes, zone, .. } = status;
-            (member.node, Node { capacity_bytes, zone, state })
+            let NodeStatus { capacity_bytes, zone, prefers_follower, .. } = status;
+            (member.node, Node { capacity_bytes, zone, prefers_follower, state })
         };
         let is_silent = |member: &&GroupMember| {
             !member.is_reachable() && member.missing_ms >= Some(LOST_AFTER.as_millis() as u64)

@@ -223,8 +223,11 @@ impl ShardManager {
                 true => NodeState::Up,
                 false => NodeState::Unreachable,
             };
-            let capacity = self.statuses.with_report(node, |_, status| status.capacity_bytes);
-            (node, Node { capacity_bytes: capacity.unwrap_or(0), zone: self.zone(node), state })
+            let (capacity_bytes, prefers_follower) = self
+                .statuses
+                .with_report(node, |_, status| (status.capacity_bytes, status.prefers_follower))
+                .unwrap_or_default();
+            (node, Node { capacity_bytes, zone: self.zone(node), prefers_follower, state })
         };
         let members = self.shards.first().replica().members();
         let nodes = members.iter().map(|member| node(member.node)).collect();

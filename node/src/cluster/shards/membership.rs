@@ -145,7 +145,11 @@ impl ShardManager {
             },
             Some(MembershipStep::TransferLeadership(to)) => {
                 let is_balancing = to.is_some() && placed.nodes.contains(&self.shards.node());
-                if timer.try_start(self.now(), is_balancing, replica.has_lagging_member()) {
+                let is_willing =
+                    !is_balancing || to.is_some_and(|to| replica.raft.wants_to_lead(to));
+                if is_willing
+                    && timer.try_start(self.now(), is_balancing, replica.has_lagging_member())
+                {
                     replica.transfer_leadership(to).await;
                 }
             }

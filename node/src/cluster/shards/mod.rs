@@ -93,6 +93,8 @@ pub struct Settings {
     pub address: (String, u16),
     /// The node's failure domain (`--zone`).
     pub zone: String,
+    /// `--prefer-follower`.
+    pub prefers_follower: bool,
     /// The address advertised to Redis Cluster clients. See [`NodeStatus::direct`].
     pub direct: String,
     /// The address advertised to Redis Sentinel clients.

@@ -95,7 +95,15 @@ impl World {
                 Some(_) => NodeState::Unreachable,
                 None => NodeState::Up,
             };
-            (*id, Node { capacity_bytes: 1 << 30, zone: String::new(), state })
+            (
+                *id,
+                Node {
+                    capacity_bytes: 1 << 30,
+                    zone: String::new(),
+                    prefers_follower: false,
+                    state,
+                },
+            )
         };
         let led = |(shard, (by, led)): (&ShardId, &(NodeId, ShardStatus))| {
             (

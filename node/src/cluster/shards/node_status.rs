@@ -80,6 +80,8 @@ pub struct NodeStatus {
     pub replicas: u64,
     /// Its failure domain (`--zone`).
     pub zone: String,
+    /// `--prefer-follower`.
+    pub prefers_follower: bool,
     /// HOST:PORT for Redis Cluster clients, or empty if there is none. A missing host defaults to
     /// that of the regular client address.
     pub direct: String,
@@ -113,6 +115,7 @@ impl NodeStatus {
             used_bytes: routers.iter().map(|router| bytes(router.replica())).sum(),
             replicas: routers.len() as u64,
             zone: settings.zone.clone(),
+            prefers_follower: settings.prefers_follower,
             direct: settings.direct.clone(),
             port: settings.address.1,
             sentinel: settings.sentinel.clone(),
@@ -154,6 +157,7 @@ impl NodeStatus {
             "used_bytes": self.used_bytes,
             "replicas": self.replicas,
             "zone": self.zone,
+            "prefers_follower": self.prefers_follower,
             "direct": self.direct,
             "port": self.port,
             "sentinel": self.sentinel,
@@ -207,6 +211,7 @@ impl NodeStatus {
             used_bytes: number(&document, "used_bytes"),
             replicas: number(&document, "replicas"),
             zone: text("zone"),
+            prefers_follower: document["prefers_follower"].as_bool().unwrap_or(false),
             direct: text("direct"),
             port: document["port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(0),
             sentinel: text("sentinel"),
@@ -486,6 +491,7 @@ mod tests {
             used_bytes: 50,
             replicas: 3,
             zone: "a \"quoted\" one".to_owned(),
+            prefers_follower: true,
             direct: "db.example:7379".to_owned(),
             port: 6379,
             sentinel: ":26379".to_owned(),

@@ -252,6 +252,8 @@ pub struct Settings {
     pub discards_lost_shards: bool,
     pub replicas: u16,
     pub zone: String,
+    /// Whether this node leads only while no other member can.
+    pub prefers_follower: bool,
     pub maxmemory_policy: EvictionPolicy,
     pub maxmemory_samples: usize,
     pub durability: Durability,
@@ -402,6 +404,7 @@ impl Settings {
             discards_lost_shards: false,
             replicas: 3,
             zone: String::new(),
+            prefers_follower: false,
             maxmemory_policy: EvictionPolicy::NoEviction,
             maxmemory_samples: 1,
             durability: Durability::Always,

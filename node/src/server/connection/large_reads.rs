@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use cairn_engine::{Effects, OpEnv, ZeroCopyReply};
 use cairn_protocol::command::Spec;
 use cairn_store::Db;
+use cairn_store::media::ThreadReads;
 use tokio::time::timeout_at;
 
 use super::caller::Caller;
@@ -249,12 +250,23 @@ impl<'a> LargeReplies<'a> {
 async fn run_pinned_read(read: PinnedRead, thread: &Thread) -> (Arc<PinnedRead>, PinnedReply) {
     let read = Arc::new(read);
     // Until the pool is verified, every read validates its data, which is slower.
-    if read.is_brief() && thread.shared.scrubbing.trusted.load(Ordering::Relaxed) {
+    let is_paged = thread.shared.first_replica().paging.is_on();
+    if read.is_brief() && !is_paged && thread.shared.scrubbing.trusted.load(Ordering::Relaxed) {
         let reply = read.run();
         return (read, reply);
     }
-    let reader = Arc::clone(&read);
-    let walk = tokio::task::spawn_blocking(move || reader.run());
-    let failed = |_| (INTERNAL_ERROR_REPLY.to_vec(), Effects::default(), None);
-    (read, walk.await.unwrap_or_else(failed))
+    let (reader, start) = (Arc::clone(&read), clock::now());
+    let walk = tokio::task::spawn_blocking(move || {
+        let before = is_paged.then(ThreadReads::now);
+        (reader.run(), before.map_or(0, |before| ThreadReads::now().bytes - before.bytes))
+    });
+    let failed = |_| ((INTERNAL_ERROR_REPLY.to_vec(), Effects::default(), None), 0);
+    let (reply, disk_bytes) = walk.await.unwrap_or_else(failed);
+    if disk_bytes > 0 {
+        thread.stats.count(Counter::paged_lookups, 1);
+        thread.stats.count(Counter::disk_lookups, 1);
+        thread.stats.count(Counter::disk_read_bytes, disk_bytes);
+        thread.stats.record_disk_wait(clock::nanos_since(start));
+    }
+    (read, reply)
 }

@@ -1,39 +1,76 @@
-//! Prefetches the pages for a connection's requests when the pools are larger than memory.
+//! Prefetches for the reads that a connection serves itself, when the pools are larger than memory.
+//! Batches are prefetched by the replica that executes them.
 
-use cairn_protocol::command::{CommandId, resolve};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use cairn_engine::add_lookups;
+use cairn_protocol::command::{AnsweredBy, CommandId, resolve};
+use cairn_protocol::database_name::DatabaseName;
 use cairn_store::Db;
 use futures_util::future::join_all;
 
-use super::Requests;
-use super::routes::Routes;
-use crate::server::commands::session::Session;
-use crate::shard::page_prefetch::Prefetch;
+use super::database_names::NameResolver;
+use super::{Connection, Requests};
+use crate::shard::replica::Replica;
 
-/// Loads the pages that these requests will need on this node.
-pub(super) async fn fetch_pages(session: &Session, routes: &mut Routes, requests: Requests<'_>) {
-    if !session.authenticated {
-        return;
-    }
-    routes.refresh_table();
-    let (db, mut all) = (session.db, Vec::<Prefetch<'_>>::new());
-    for at in (0..requests.len()).filter(|&at| requests.in_database(at).is_none()) {
-        let argv = requests.argv(at);
-        let Ok(spec) = resolve(argv) else { continue };
-        if spec.id == CommandId::Select {
-            break;
+impl Connection {
+    /// Loads the pages that these requests will read on this node.
+    pub(super) async fn fetch_pages(&mut self, requests: Requests<'_>) {
+        if !self.caller.session.authenticated || self.caller.session.queue.is_some() {
+            return;
         }
-        // Skip commands that will be denied: the time spent reading from disk would reveal that the
-        // key exists.
-        if session.is_restricted && session.user.check(spec, db, argv).is_err() {
-            continue;
+        self.routes.refresh_table();
+        // Until the pools are scrubbed, this connection also reads the keys of its writes, to check for corruption.
+        let is_unverified = !self.caller.thread.shared.scrubbing.trusted.load(Ordering::Relaxed);
+        let (mut selected, mut all) =
+            (Some(self.caller.session.db), Vec::<(Arc<Replica>, _)>::new());
+        for at in 0..requests.len() {
+            let argv = requests.argv(at);
+            let Ok(spec) = resolve(argv) else { continue };
+            match spec.id {
+                CommandId::Select => selected = self.known_database(&argv[1], (requests, at)),
+                CommandId::Multi | CommandId::Auth | CommandId::Hello | CommandId::Reset => break,
+                _ => {}
+            }
+            let is_checked =
+                is_unverified && matches!(spec.answered_by, AnsweredBy::Write | AnsweredBy::Script);
+            let db = match requests.in_database(at) {
+                _ if spec.answered_by != AnsweredBy::Read && !is_checked => None,
+                Some(whole) => self.known_database(&whole[1], (requests, at)),
+                None => selected,
+            };
+            // Skip commands that will be denied: the time spent reading from disk would reveal that
+            // the key exists.
+            let session = &self.caller.session;
+            let is_allowed =
+                |db: &u64| !session.is_restricted || session.user.check(spec, *db, argv).is_ok();
+            let Some(db) = db.filter(is_allowed) else { continue };
+            let serves = |it: &&Arc<Replica>| {
+                is_checked || session.readonly || it.leads() || it.leader_to_ask().is_some()
+            };
+            let Some(replica) = self.routes.replica_for(spec, db, argv).filter(serves) else {
+                continue;
+            };
+            let place =
+                all.iter().position(|(it, _)| Arc::ptr_eq(it, replica)).unwrap_or_else(|| {
+                    all.push((Arc::clone(replica), Vec::new()));
+                    all.len() - 1
+                });
+            add_lookups(spec, Db(db), argv, &mut all[place].1);
         }
-        let replica = routes.replica_for(spec, db, argv);
-        let Some(replica) = replica.filter(|it| session.readonly || it.leads()) else { continue };
-        let place = all.iter().position(|wanted| wanted.is_of(replica)).unwrap_or_else(|| {
-            all.push(Prefetch::of(replica));
-            all.len() - 1
-        });
-        all[place].add(spec, Db(db), argv);
+        let stats = &self.caller.thread.stats;
+        if let [(replica, lookups)] = &mut all[..] {
+            return replica.prefetch(std::mem::take(lookups), stats).await;
+        }
+        join_all(all.iter_mut().map(|(it, lookups)| it.prefetch(std::mem::take(lookups), stats)))
+            .await;
     }
-    join_all(all.into_iter().map(Prefetch::fetch)).await;
+
+    /// Resolves a database's number or name, if this node can do that by itself.
+    fn known_database(&mut self, word: &[u8], request: (Requests<'_>, usize)) -> Option<u64> {
+        let number = self.caller.session.database(word, &self.caller.thread.settings());
+        let names = NameResolver::new(&mut self.caller, &self.routes, &mut self.branch_cache);
+        number.ok().or_else(|| names.known_database(DatabaseName::parse(word)?, request))
+    }
 }

@@ -87,6 +87,13 @@ impl SharedReply {
         self.borrowed_end() + END.len() as u64 - self.sent
     }
 
+    /// Returns the next bytes of the string to send, at most `limit`.
+    fn next_range(&self, limit: u64) -> std::ops::Range<u64> {
+        let before = self.before.len() as u64;
+        let at = self.borrowed.range.start + self.sent.clamp(before, self.borrowed_end()) - before;
+        at..at.saturating_add(limit).min(self.borrowed.range.end)
+    }
+
     /// Passes the next slices to `sink`, up to about `limit` bytes.
     fn next<'b>(
         &'b self,
@@ -98,10 +105,9 @@ impl SharedReply {
         if self.sent < before {
             sink(&self.before[self.sent as usize..]);
         }
-        let at = self.borrowed.range.start + self.sent.clamp(before, end) - before;
-        let to = at.saturating_add(limit).min(self.borrowed.range.end);
-        read.zero_copy_value(&self.borrowed).read(at..to, &mut sink)?;
-        if to == self.borrowed.range.end {
+        let range = self.next_range(limit);
+        read.zero_copy_value(&self.borrowed).read(range.clone(), &mut sink)?;
+        if range.end == self.borrowed.range.end {
             sink(&END[self.sent.saturating_sub(end) as usize..]);
         }
         Ok(())
@@ -122,6 +128,9 @@ impl Socket {
         self.thread.stats.count(Counter::total_writes_processed, 1);
         let mut until = clock::now() + MAX_PIN_TIME;
         while parts.left() > 0 {
+            if read.is_paged() {
+                Box::pin(read.fetch(&parts.borrowed, parts.next_range(PART_BYTES))).await;
+            }
             match self.send_part(&parts, &read) {
                 Ok(sent) => parts.sent += sent as u64,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {

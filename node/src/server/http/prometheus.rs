@@ -210,6 +210,14 @@ static FAMILIES: &[Family] = &[
         },
     ),
     histogram(
+        "cairn_disk_wait_duration_seconds",
+        "Time that commands waited for data that is larger than memory to be read from disk.",
+        |s| {
+            let value = durations(&s.totals.disk_waits, s.totals.disk_wait_nanos);
+            vec![Sample { labels: Vec::new(), value }]
+        },
+    ),
+    histogram(
         "cairn_lock_hold_duration_seconds",
         "Time the shard lock was held per acquisition.",
         |s| {

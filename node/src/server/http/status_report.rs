@@ -196,8 +196,13 @@ fn cache(s: &Snapshot) -> Value {
         evicted_keys_idle_ms,
         room_waits,
         room_wait_usec,
+        paged_lookups,
+        disk_lookups,
     ];
-    rows.into_iter().map(|counter| (counter.name(), s.totals.get(counter))).collect()
+    let counters = rows.into_iter().map(|counter| (counter.name(), s.totals.get(counter)));
+    let wait_usec = |permille| s.totals.disk_wait_usec(permille);
+    let waits = [("disk_wait_p50_usec", wait_usec(500)), ("disk_wait_p99_usec", wait_usec(990))];
+    counters.chain(waits).collect()
 }
 
 fn memory(s: &Snapshot) -> Value {

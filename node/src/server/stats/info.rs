@@ -712,6 +712,12 @@ fn stats(s: &Snapshot, lines: &mut Lines) {
     count(lines, C::evicted_clients);
     count(lines, C::evicted_keys_idle_ms);
     count(lines, C::follower_reads);
+    count(lines, C::paged_lookups);
+    count(lines, C::disk_lookups);
+    lines.field("disk_lookup_ratio", format_args!("{:.4}", s.totals.disk_lookup_ratio()));
+    count(lines, C::disk_read_bytes);
+    lines.field("disk_wait_p50_usec", s.totals.disk_wait_usec(500));
+    lines.field("disk_wait_p99_usec", s.totals.disk_wait_usec(990));
     count(lines, C::repeated_batches);
     count(lines, C::lost_batches);
     count(lines, C::cross_shard_transactions);

@@ -7,5 +7,6 @@ pub mod drain;
 pub mod io_thread;
 pub mod io_thread_pool;
 pub mod listener;
+pub mod prefer_follower;
 pub mod replica_setup;
 pub mod tls_handshake;

@@ -88,6 +88,8 @@ pub fn spawn_replica_tasks(shared: &Arc<Shared>, router: Arc<Router>, tasks: &mu
         Arc::clone(&stats),
     ));
     tasks.spawn(eviction::serve_requests(Arc::clone(&router), Arc::clone(&stats)));
+    tasks.spawn(eviction::search_ahead(Arc::clone(&router)));
+    tasks.spawn(crate::background::apply_lag::report(Arc::clone(&router)));
     tasks.spawn(snapshot_space_usage::run(Arc::clone(&router), Arc::clone(&stats)));
     tasks.spawn(maintenance::run(
         Arc::clone(&router),

@@ -49,6 +49,11 @@ impl<'a> RemainingBytes<'a> {
 }
 
 impl Batch {
+    /// Returns its encoded writes, followed by its reads.
+    pub(crate) fn copy_operations(&self) -> Vec<u8> {
+        [&self.writes[..], &self.reads[..]].concat()
+    }
+
     /// Applies the batch from `done` on; its operations must be the entry's next. Writes are read
     /// from `copy`, if given.
     ///

@@ -22,6 +22,8 @@ pub(crate) struct Progress {
     index: AtomicU64,
     /// The index of the last entry that has started applying. Readers may have seen part of it.
     begun: AtomicU64,
+    /// The timestamp of the last entry with operations.
+    applied_at_ms: AtomicU64,
     /// Notified when `index` advances.
     advanced: Notify,
     /// An apply is offloaded to another thread, or applying is suspended.
@@ -37,6 +39,7 @@ impl Progress {
             term: AtomicU64::new(term.0),
             index: AtomicU64::new(index.0),
             begun: AtomicU64::new(index.0),
+            applied_at_ms: AtomicU64::new(0),
             advanced: Notify::new(),
             is_offloaded: AtomicBool::new(false),
             is_partly_applied: AtomicBool::new(false),
@@ -54,9 +57,15 @@ impl Progress {
         LogIndex(self.index.load(Ordering::Acquire))
     }
 
-    /// Records that the entry `index` starts to take effect.
+    /// Returns the timestamp of the last entry with operations that has started applying.
+    pub(crate) fn applied_at_ms(&self) -> u64 {
+        self.applied_at_ms.load(Ordering::Relaxed)
+    }
+
+    /// Records that the entry `index`, of time `at_ms`, starts to take effect.
     #[inline]
-    pub(super) fn begin_entry(&self, index: LogIndex) {
+    pub(super) fn begin_entry(&self, index: LogIndex, at_ms: u64) {
+        self.applied_at_ms.store(at_ms, Ordering::Relaxed);
         self.begun.store(index.0, Ordering::Release);
     }
 

@@ -84,8 +84,13 @@ impl EpochPace {
     }
 
     /// Returns the total size of the operations applied since startup.
-    pub(super) fn applied_bytes(&self) -> u64 {
+    pub(crate) fn applied_bytes(&self) -> u64 {
         self.applied[1].load(Ordering::Relaxed)
+    }
+
+    /// Returns the time spent applying since startup.
+    pub(crate) fn applied_work_nanos(&self) -> u64 {
+        self.applied[3].load(Ordering::Relaxed)
     }
 
     /// Pauses writers until a checkpoint.

@@ -11,7 +11,7 @@ use cairn_store::log::Log;
 use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
 use cairn_store::{
-    Checkpointer, Compaction, CompactionProgress, Demand, DurableEpoch, Head, PoolOptions,
+    Checkpointer, Compaction, CompactionProgress, Db, Demand, DurableEpoch, Head, PoolOptions,
     SealedEpoch, SpaceReserve, Store, StoreError, pool_bytes,
 };
 use parking_lot::{Mutex, RwLockWriteGuard};
@@ -183,8 +183,13 @@ impl Pool {
         let mut engine = self.engine.write();
         let start = clock::now();
         let (mut more, borrowed_bytes) = (true, eviction::borrowed_bytes(&engine));
+        // Only the next step's blocks have been read from disk.
+        let is_paged = engine.store().view().is_paged();
         while more && clock::nanos_since(start) < RECLAIM_NANOS {
-            more = engine.store_mut().reclaim(RECLAIM_NODES)?;
+            more = engine.store_mut().reclaim(if is_paged { 1 } else { RECLAIM_NODES })?;
+            if is_paged && !engine.store().missing_for_reclaim().is_empty() {
+                break;
+            }
         }
         if eviction::borrowed_bytes(&engine) < borrowed_bytes {
             // The last snapshot is gone, and there may be no further entry to update the capacity.
@@ -207,11 +212,29 @@ impl Pool {
         let promised = in_flight.demand();
         engine.store_mut().reserve_for_committed(&promised);
         let mut progress = CompactionProgress::More;
+        let is_paged = engine.store().view().is_paged();
         while progress == CompactionProgress::More && clock::nanos_since(start) < RECLAIM_NANOS {
-            progress = engine.store_mut().compact(pass, COMPACT_BLOCKS, last_resort)?;
+            let blocks = if is_paged { 1 } else { COMPACT_BLOCKS };
+            progress = engine.store_mut().compact(pass, blocks, last_resort)?;
+            if is_paged && !engine.store().missing_for_compaction(pass).is_empty() {
+                break;
+            }
         }
         self.stats.record_lock_hold(LockKind::Write, clock::nanos_since(start));
         Ok(progress)
+    }
+
+    /// Moves hot keys together, unless they are no longer in memory.
+    pub(crate) fn move_together(&self, keys: &[(Db, Vec<u8>)]) {
+        self.timed(self.engine.write(), |engine| {
+            for (db, name) in keys {
+                let (key, view) = (engine.hash(name), engine.store().view());
+                if view.probe(|| view.get(*db, &key).is_ok()).is_ok() {
+                    // A key that cannot be moved stays where it is, and commands report why.
+                    let _ = engine.store_mut().move_to_recent(*db, &key);
+                }
+            }
+        });
     }
 
     /// Cancels a compaction pass.
@@ -318,7 +341,7 @@ pub(super) fn adjust_capacity_to_limit(engine: &mut Engine) {
     let (limit_bytes, usage) = (engine.store().limit_bytes(), engine.store().usage());
     // A lower limit admits less data, but the pool still needs working space.
     let capacity_bytes = engine.store().capacity_under(limit_bytes.max(MIN_MEMORY_BYTES))
-        + eviction::borrowed_bytes(engine);
+        + eviction::borrowed_bytes(engine).max(engine.store().spare_bytes());
     if limit_bytes != 0 && capacity_bytes != usage.capacity_bytes {
         let most_bytes = engine.store().capacity_bytes_max();
         if limit_bytes > most_bytes {

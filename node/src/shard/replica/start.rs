@@ -209,6 +209,7 @@ impl Replica {
             raft: RaftGroup::new(shard, &executor, timeouts, pacing, location.is_in_initial_sync()),
             pool: Pool::new(engine, location, &log, &executor, checkpoint_stats),
             retention: LogRetention::new(&executor),
+            follower_pacing: super::FollowerPacing::new(),
             driver: Mutex::new(Proposer::new(&executor)),
             progress: Progress::new((term, index), &executor),
             long_work: LongWorkTracker::new(shard, &executor),

@@ -232,6 +232,12 @@ const HEAP_TRIM_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between attempts to reserve disk space.
 const DISK_RESERVE_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Hot keys moved per lock hold.
+const MOVED_KEYS: usize = 16;
+/// In a pool that is larger than memory, an epoch's operations take at most 1/N of the RAM. The pages
+/// that they change take several times as much, and cannot be evicted until they are written.
+const PAGED_EPOCH_DIVISOR: u64 = 16;
+
 /// Extents swept per checkpoint for slab records left by an interrupted checkpoint.
 const SWEEP_EXTENTS: u64 = 16;
 
@@ -438,6 +444,9 @@ fn epoch_size(replica: &Replica, pace: CheckpointPolicy, budget: &MemoryBudget) 
     let store = engine.store();
     let mut size = pace.epoch_size(store.usage().extents_bytes, store.is_resumable());
     size.bytes = size.bytes.min(budget.epoch_log_bytes());
+    if let Some(cache_bytes) = replica.paging.cache_bytes() {
+        size.bytes = size.bytes.min((cache_bytes / PAGED_EPOCH_DIVISOR).max(1 << 20));
+    }
     // End the epoch early if dead blocks take too much of the free space. On disk, checkpoints are
     // expensive, so do this only if snapshots hold space or the capacity is overcommitted.
     if store.is_in_memory()
@@ -565,6 +574,9 @@ impl Worker {
             self.replica.purge_unneeded();
             return Ok(EPOCH_ON_MEMORY);
         }
+        for keys in self.replica.paging.hot_keys.take().chunks(MOVED_KEYS) {
+            self.replica.pool.move_together(keys);
+        }
         // Compact first: under constant writes a checkpoint is always pending and would starve
         // compaction.
         let has_more = self.compact_some();
@@ -661,6 +673,7 @@ impl Worker {
     }
 
     fn compact(&mut self, last_resort: bool) -> CompactionProgress {
+        self.replica.fetch_blocking_for(|engine| engine.store().missing_for_compaction(&self.pass));
         let Replica { pool, in_flight, .. } = &*self.replica;
         pool.compact(&mut self.pass, last_resort, in_flight).unwrap_or_else(|error| {
             log_once(&mut self.logged.compaction, "compaction was aborted", &error);
@@ -837,6 +850,7 @@ impl Worker {
         if !self.can_reclaim() {
             return false;
         }
+        self.replica.fetch_blocking_for(|engine| engine.store().missing_for_reclaim());
         self.replica.pool.reclaim().unwrap_or_else(|error| {
             if let StoreError::Corrupt(_) = error {
                 log_once(

@@ -104,6 +104,8 @@ pub struct Options {
     pub advertise: String,
     /// HOST:PORT advertised to clients. Empty if it follows from `advertise`.
     pub client_advertise: String,
+    /// Whether this node tells its peers that it prefers not to lead.
+    pub prefers_follower: bool,
     /// The node's cluster, or [`ClusterId::NONE`].
     pub cluster: ClusterId,
     /// The machine's boot id, or zeros.
@@ -292,7 +294,7 @@ impl Peer {
     fn record_hello(&self, hello: Hello) {
         let mut known = self.hello.lock();
         let before = known.as_ref().map_or(envelope::FEATURES, |before| before.features);
-        if hello.features != before {
+        if (hello.features ^ before) & !envelope::PREFERS_FOLLOWER != 0 {
             tracing::info!(
                 "node {} speaks version {} of the node protocol with features {:#x}, this node \
                  version {} with {:#x}",
@@ -341,6 +343,7 @@ struct Net {
     /// See [`Options`].
     advertise: Mutex<String>,
     client_advertise: String,
+    prefers_follower: bool,
     boot_id: [u8; 16],
     limits: Limits,
     cluster: Mutex<ClusterId>,
@@ -466,8 +469,16 @@ impl QuicTransport {
     /// # Errors
     /// [`NetError`]: the address is in use, or keys and certificates are inconsistent.
     pub fn start(options: Options) -> Result<QuicTransport, NetError> {
-        let Options { identity, listen, advertise, client_advertise, cluster, boot_id, mut limits } =
-            options;
+        let Options {
+            identity,
+            listen,
+            advertise,
+            client_advertise,
+            prefers_follower,
+            cluster,
+            boot_id,
+            mut limits,
+        } = options;
         limits.tries_jumbo_frames &= socket::has_jumbo_frames(listen);
         let setup = EndpointSetup::new(&identity, &limits)?;
         let (main, main_thread) = IoRuntime::start("cairn-net", listen, &setup, true)?;
@@ -481,6 +492,7 @@ impl QuicTransport {
             address,
             advertise: Mutex::new(advertise),
             client_advertise,
+            prefers_follower,
             boot_id,
             limits,
             cluster: Mutex::new(cluster),
@@ -649,7 +661,8 @@ impl Net {
             node: self.node,
             cluster: self.cluster(),
             versions: (envelope::VERSION, envelope::VERSION),
-            features: envelope::FEATURES,
+            features: envelope::FEATURES
+                | if self.prefers_follower { envelope::PREFERS_FOLLOWER } else { 0 },
             boot_id: self.boot_id,
             class,
             address,

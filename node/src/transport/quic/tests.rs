@@ -48,6 +48,7 @@ fn options(node: u64) -> Options {
         listen: any_port(),
         advertise: String::new(),
         client_advertise: String::new(),
+        prefers_follower: false,
         cluster: CLUSTER,
         boot_id: [3; 16],
         limits: Limits::default(),

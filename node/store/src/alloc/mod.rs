@@ -6,6 +6,7 @@
 //! load lazily from their records.
 
 pub(crate) mod compaction_victims;
+mod paged;
 mod preallocation;
 pub mod slab_record;
 pub(crate) mod space_check;
@@ -184,6 +185,8 @@ struct Class {
     /// Slabs with free blocks; entries may be stale and are validated on use. FIFO, because the
     /// oldest has accumulated more free blocks, which improves write locality.
     partial: VecDeque<u64>,
+    /// In a paged pool, the number of leading entries of `partial` that are being read ahead.
+    prepared: usize,
 }
 
 /// Space usage, for INFO and `inspect`.
@@ -415,6 +418,11 @@ impl Alloc {
     #[inline]
     fn class_of(len: usize) -> usize {
         CLASS_BY_WORDS[len.div_ceil(8)] as usize
+    }
+
+    /// Returns the block size of a class, if it exists.
+    pub(crate) fn class_bytes(class: u8) -> Option<u64> {
+        CLASS_BYTES.get(usize::from(class)).copied().map(u64::from)
     }
 
     /// Returns `len` rounded up to its size class.
@@ -799,7 +807,7 @@ impl Alloc {
         self.classes[class].current = None;
         let mut loads = 0;
         loop {
-            while let Some(slab) = self.classes[class].partial.pop_front() {
+            while let Some(slab) = self.next_partial(class) {
                 // The entry may be stale: the slab may have been truncated, emptied or reformatted.
                 if slab / SLABS_PER_EXTENT >= self.extents() {
                     continue;
@@ -814,6 +822,7 @@ impl Alloc {
                 }
             }
             if let Some(slab) = self.take_free_slab()? {
+                self.prepare_free_slab(slab);
                 return Ok(self.format(slab, class));
             }
             self.load_or_grow(&mut loads)?;
@@ -859,6 +868,7 @@ impl Alloc {
         }
         let first = extent as u64 * SLABS_PER_EXTENT;
         let numbers = first..first + SLABS_PER_EXTENT;
+        self.read_records_ahead(extent as u64);
         // Read all records before changing any state.
         let found: Vec<RecordLookup> =
             numbers.clone().map(|slab| self.look_up(slab)).collect::<Result<_>>()?;

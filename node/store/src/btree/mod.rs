@@ -338,6 +338,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
 /// # Errors
 /// [`StoreError::Corrupt`] when it is not.
 pub fn chunk_len(mem: &Mem, at: Offset) -> Result<usize> {
+    mem.enter(at)?;
     let len = expect(mem, at, kind::CHUNK, "a chunk")?.count as usize;
     if len > CHUNK_BYTES {
         return Err(StoreError::corrupt("a chunk that exceeds the maximum length", at));

@@ -27,6 +27,19 @@ pub(super) struct Lookups {
 }
 
 impl Store {
+    /// Within a probe, visits the blocks that the next step looks up.
+    pub(super) fn want_for_lookups(&self, lookups: &Lookups) {
+        lookups.blocks.iter().for_each(|block| self.heap.mem.want(*block));
+        for key in
+            lookups.blocks.iter().rev().take(BLOCKS_PER_STEP).flat_map(|at| self.key_below(*at))
+        {
+            for db in Db::classic().filter(|db| !self.is_empty(*db)) {
+                let root = self.view().trie_of(db, key.slot);
+                let _ = root.and_then(|root| trie::leaf_at(&self.heap.mem, root, key.hash, |_| {}));
+            }
+        }
+    }
+
     /// Moves some blocks. Returns false after the last slab. `left` is the remaining block budget.
     pub(super) fn look_up_next(
         &mut self,
@@ -63,6 +76,7 @@ impl Store {
     fn key_below(&self, mut block: Offset) -> Option<Key<'static>> {
         let mem = &*self.heap.mem;
         for _ in 0..LEVELS {
+            mem.enter(block).ok()?;
             if !matches!(head(mem, block).ok()?.kind, kind::DIRECTORY | kind::LEAF) {
                 break;
             }

@@ -19,7 +19,8 @@ use crate::alloc::Alloc;
 use crate::alloc::compaction_victims::{Survey, Unmovable, VictimSelection};
 use crate::error::{Result, StoreError};
 use crate::heap::{Heap, Offset};
-use crate::layout::pool::SLAB;
+use crate::layout::pool::{EXTENT, SLAB};
+use crate::paging::MissingPages;
 use crate::pool::{MemorySharing, Store};
 use walk::Cursor;
 
@@ -41,6 +42,10 @@ const PRESSURE_TRIGGER_PERCENT: u64 = 104;
 const EXCESS_PERCENT: u64 = 110;
 /// Dead blocks are worth waiting for once they take 1/N of the slabs in use.
 const EXCESS_DEAD_DIVISOR: u64 = 32;
+/// A paged pool keeps its holes, since closing them costs far more disk traffic than filling them.
+/// These replace the trigger and the target while it has free slabs.
+const PAGED_TRIGGER_PERCENT: u64 = 250;
+const PAGED_TARGET_PERCENT: u64 = 180;
 /// Epochs to wait before compacting an over-capacity pool again. Retries are periodic because one
 /// block at the end of the file can prevent truncation, and no counter shows when that block is
 /// freed.
@@ -175,10 +180,16 @@ impl Store {
         let alloc = &self.heap.alloc;
         let usage = alloc.usage();
         let used = usage.used_bytes.saturating_sub(usage.dead_bytes);
-        used > self.target_bytes(TRIGGER_PERCENT)
-            || alloc.is_oversized(Alloc::extents_for(used.div_ceil(SLAB)))
+        let is_wasteful = if self.heap.mem.is_paged() {
+            usage.extents_bytes.saturating_sub(usage.dead_bytes)
+                > self.target_bytes(PAGED_TRIGGER_PERCENT) + 4 * EXTENT
+        } else {
+            used > self.target_bytes(TRIGGER_PERCENT)
+                || alloc.is_oversized(Alloc::extents_for(used.div_ceil(SLAB)))
+                || self.is_low_on_space() && used > self.target_bytes(LOW_SPACE_TRIGGER_PERCENT)
+        };
+        is_wasteful
             || alloc.extents() > alloc.extents_allowed()
-            || (self.is_low_on_space() && used > self.target_bytes(LOW_SPACE_TRIGGER_PERCENT))
             || (self.pressure_percent() > 0 && used > self.target_bytes(PRESSURE_TRIGGER_PERCENT))
     }
 
@@ -194,6 +205,27 @@ impl Store {
         let usage = self.usage();
         (usage.live_bytes + usage.kept_bytes) / 100 * percent
             + self.heap.alloc.slabs_being_filled() * SLAB
+    }
+
+    /// Returns the slab usage that a pass aims for.
+    fn wanted_bytes(&self) -> u64 {
+        let tight_bytes = self.target_bytes(LOW_SPACE_TARGET_PERCENT);
+        if self.heap.mem.is_paged() {
+            let capacity_bytes = self.usage().capacity_bytes;
+            let roomy_bytes = capacity_bytes - capacity_bytes / LOW_SPACE_DIVISOR;
+            return roomy_bytes.clamp(tight_bytes, self.target_bytes(PAGED_TARGET_PERCENT));
+        }
+        if self.is_low_on_space() { tight_bytes } else { self.target_bytes(TARGET_PERCENT) }
+    }
+
+    /// Returns the pages that the next steps of `pass` would read from the disk.
+    pub fn missing_for_compaction(&self, pass: &Compaction) -> MissingPages {
+        match &pass.stage {
+            Phase::Walking(cursor) if pass.pool == self.uuid() => {
+                self.heap.mem.probe(|| self.want_for_walk(cursor)).err().unwrap_or_default()
+            }
+            _ => Vec::new(),
+        }
     }
 
     /// Whether little space is left for new slabs.
@@ -285,11 +317,9 @@ impl Store {
     }
 
     fn choose(&mut self, pass: &mut Compaction, survey: &Survey) {
-        let percent =
-            if self.is_low_on_space() { LOW_SPACE_TARGET_PERCENT } else { TARGET_PERCENT };
         let chosen = match pass.everything {
             true => Some(VictimSelection::everything()),
-            false => self.heap.alloc.choose_victims(survey, self.target_bytes(percent) / SLAB),
+            false => self.heap.alloc.choose_victims(survey, self.wanted_bytes() / SLAB),
         };
         match chosen {
             Some(choice) => {
@@ -310,9 +340,10 @@ impl Store {
             let (alloc, keep_upto) = (&self.heap.alloc, self.heap.keep_upto);
             let walk = Box::new(Cursor::new(keep_upto));
             // Lookups may miss blocks, so they come first only in a pass that moves everything, or
-            // when space is low and no free slabs are needed. The file shrinks only if every slab
+            // when a walk is costly and no free slabs are needed. The file shrinks only if every slab
             // at its end is emptied.
-            if pass.everything || self.is_low_on_space() && !choice.needs_slabs(alloc.extents()) {
+            let is_walk_costly = self.is_low_on_space() || self.heap.mem.is_paged();
+            if pass.everything || is_walk_costly && !choice.needs_slabs(alloc.extents()) {
                 let tolerated = if pass.everything { 0 } else { alloc.victim_count() / 2 };
                 pass.walk = Some((walk, tolerated));
                 Phase::Walking(Box::new(Cursor::of_lookups(keep_upto)))

@@ -10,7 +10,7 @@ use crate::btree::{Btree, chunk_len};
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset};
 use crate::keyspace::{Db, ExpiryTree, cursor_at, slot_id};
-use crate::layout::pool::{HEADER, OFFSET_MASK, blob as layout, list, root, slots};
+use crate::layout::pool::{HEADER, OFFSET_MASK, blob as layout, dropped, list, root, slots};
 use crate::list::{Chunk, Sequence};
 use crate::persist::Mem;
 use crate::pool::Store;
@@ -18,6 +18,9 @@ use crate::trie::{self, Position};
 use crate::value_types::Trees;
 use crate::zset_order;
 use cairn_protocol::slot::SlotId;
+
+/// The largest collection that is read from the disk at once.
+const WANTED_BYTES_MAX: u64 = 512 << 10;
 
 /// The position of a pass.
 pub(super) struct Cursor {
@@ -234,6 +237,31 @@ fn copy_zset_member(heap: &mut Heap, order: Cell, at: Offset, len: usize) -> Res
 }
 
 impl Store {
+    /// Within a probe, visits the blocks that the next steps of the walk will read.
+    pub(super) fn want_for_walk(&self, cursor: &Cursor) -> Result<()> {
+        let (view, db) = (self.view(), cursor.db);
+        match &cursor.part {
+            WalkPhase::Lookups(lookups) => self.want_for_lookups(lookups),
+            WalkPhase::Keys(Keys { slot, value: Some((hash, position)), .. }) => {
+                let by_hash = ByHash { hash: *hash, hash_key: self.hash_key };
+                let trie = view.trie_of(db, slot_id(*slot)?)?;
+                let Some(at) = trie::find(view.mem, trie, *hash, &by_hash)? else { return Ok(()) };
+                let record = Record::read(view.mem, at)?;
+                // A large value is walked a leaf at a time, and strings without reading their chunks.
+                let is_at_start = position.leaf.hash == 0 && position.order.is_none();
+                if is_at_start && record.value().is_tree() && record.bytes() <= WANTED_BYTES_MAX {
+                    view.want_tree(at, dropped::BLOB);
+                }
+            }
+            WalkPhase::Keys(keys) => {
+                let want = |blobs: &[Offset]| blobs.iter().for_each(|blob| view.mem.want(*blob));
+                view.prefetch_blobs(db, cursor_at(keys.slot, keys.leaf.hash), want)?;
+            }
+            WalkPhase::NotStarted | WalkPhase::Table(..) | WalkPhase::Expiry(_) => {}
+        }
+        Ok(())
+    }
+
     /// Runs one step of the walk. Returns false at the end. `left` is the remaining block budget.
     pub(super) fn compact_next(
         &mut self,
@@ -417,6 +445,7 @@ impl Store {
         let Some(at) = at else { return Ok(seen) };
         let (entries, count) = trie::entries(mem, at)?;
         entries[..count].iter().for_each(|&entry| mem.prefetch(entry));
+        mem.read_blocks_ahead(entries[..count].iter().copied());
         for &entry in &entries[..count] {
             seen.leaving |= heap.must_move(entry);
             if !is_nested(mem, entry)? {

@@ -10,6 +10,7 @@ use crate::alloc::space_check::SLABS_FOR_SNAPSHOTS;
 use crate::error::{Result, StoreError};
 use crate::heap::Offset;
 use crate::layout::pool::{BIRTH_MASK, HEADER, OFFSET_MASK, dropped, kind, root, state};
+use crate::paging::MissingPages;
 
 /// Maximum list pages needed to queue one node's children.
 const LIST_PAGES_PER_NODE: usize = 8;
@@ -157,6 +158,11 @@ impl Store {
             let freed = self.free_listed(pile, at, len);
             self.or_leak(freed, at)?;
         }
+        for at in cut.unread {
+            let alloc = &mut self.heap.alloc;
+            let freed = alloc.bytes_at(at).and_then(|bytes| alloc.mark_dead(at, bytes as usize));
+            self.or_leak(freed, at)?;
+        }
         let (mut page, mut count) = (page, last);
         for (pointer, what) in cut.trees {
             if count == dropped::ENTRIES {
@@ -206,12 +212,47 @@ impl Store {
             Err(_) => return self.heap.alloc.leaked.record(at),
         };
         cut.blocks.push((piece.at, piece.len));
+        let is_unread = self.frees_chunks_unread(pile, piece.at);
         for (pointer, what) in piece.below {
             match is_freed_with_parent(what) {
+                true if is_unread && what == dropped::CHUNK => cut.unread.push(pointer),
                 true => self.plan_free(pile, pointer, what, cut),
                 false => cut.trees.push((pointer, what)),
             }
         }
+    }
+
+    /// Whether the chunks below a node are freed without reading them, which would cost a paged pool
+    /// a quarter of the value. Their birth does not matter if nothing retains blocks, and they are no
+    /// younger than the node.
+    fn frees_chunks_unread(&self, pile: DropList, node: Offset) -> bool {
+        let heap = &self.heap;
+        heap.mem.is_paged()
+            && pile.cell.is_none()
+            && heap.keep_upto == 0
+            && heap.shared_upto == 0
+            && heap.owns(node).is_ok_and(|is_owned| !is_owned)
+    }
+
+    /// Returns the pages that the next step of [`Self::reclaim`] would read from the disk.
+    pub fn missing_for_reclaim(&self) -> MissingPages {
+        let want = || -> Result<()> {
+            let (view, page) = (self.view(), self.dropped_pages()? & OFFSET_MASK);
+            let count = if page == 0 { 0 } else { view.page_count(page)? };
+            // Include the next few, to save round trips.
+            for index in count.saturating_sub(4)..count {
+                let word = |word| self.heap.get(entry_cell(page, index, word));
+                let Ok(Some(block)) = view.tree_block(word(0)?, word(1)?) else { continue };
+                let is_unread = self.frees_chunks_unread(DropList::LIVE, block.at);
+                for (pointer, what) in block.below {
+                    if is_freed_with_parent(what) && !(is_unread && what == dropped::CHUNK) {
+                        let _ = view.mem.check_resident(pointer & OFFSET_MASK, HEADER);
+                    }
+                }
+            }
+            Ok(())
+        };
+        self.mem().probe(want).err().unwrap_or_default()
     }
 
     /// Whether the block was born in or before `since`, a snapshot's or fork's epoch. False if
@@ -378,6 +419,8 @@ impl Store {
 struct FreePlan {
     /// The blocks to free, with their lengths.
     blocks: Vec<(Offset, usize)>,
+    /// Chunks of earlier epochs, whose slabs tell their size.
+    unread: Vec<Offset>,
     /// The subtrees of those blocks, to be queued for freeing.
     trees: Vec<(u64, u64)>,
     /// Subtrees that a snapshot or fork still references, and that must not be freed.

@@ -105,6 +105,7 @@ impl<'a> View<'a> {
             blobs[count..][..entries.len()].copy_from_slice(entries);
             count += entries.len();
         })?;
+        self.mem.read_blocks_ahead(blobs[..count].iter().copied());
         for &blob in &blobs[..count] {
             let record = Record::read(self.mem, blob)?;
             visit(record.key_hash(&self.hash_key), record);
@@ -183,6 +184,7 @@ impl<'a> View<'a> {
             self.mem.prefetch(entry);
             self.mem.prefetch(entry + 64);
         }
+        self.mem.read_blocks_ahead(entries.iter().copied());
         for (place, &entry) in sorted.iter_mut().zip(entries) {
             let record = Record::read(self.mem, entry)?;
             *place = (record.key_hash(&self.hash_key), entry);

@@ -4,6 +4,7 @@
 //! are merged to limit fragmentation. A trim detaches whole subtrees, which are freed later.
 
 mod chunk;
+mod paging;
 mod seek;
 
 #[cfg(test)]
@@ -11,6 +12,7 @@ mod tests;
 
 pub use chunk::listpack_len;
 pub(crate) use chunk::{Chunk, Item, Sum};
+pub(crate) use paging::want;
 pub use seek::SeekResult;
 pub(crate) use seek::{ListCursor, overwrite_found, seek, seek_anywhere};
 
@@ -70,6 +72,7 @@ pub(crate) fn len(mem: &Mem, root: Offset) -> Result<u64> {
 /// Totals for a range of whole chunks.
 fn sum_between(mem: &Mem, root: Offset, range: Range<u64>) -> Result<Sum> {
     let mut sum = Sum::default();
+    mem.read_ahead(|| want(mem, root, range.clone(), |_| {}));
     Sequence::walk(mem, root, range.start, false, &mut |_, &[pointer], rank| {
         if rank < range.end {
             sum.add(Chunk::read(mem, pointer)?.sum);
@@ -156,6 +159,19 @@ pub(crate) fn walk<'a>(
     reverse: bool,
     visit: &mut dyn FnMut(Value<'a>) -> Result<bool>,
 ) -> Result<()> {
+    match mem.is_paged() {
+        true => paging::walk(mem, root, from, reverse, visit),
+        false => walk_chunks(mem, root, from, reverse, visit),
+    }
+}
+
+fn walk_chunks<'a>(
+    mem: &'a Mem,
+    root: Offset,
+    from: u64,
+    reverse: bool,
+    visit: &mut dyn FnMut(Value<'a>) -> Result<bool>,
+) -> Result<()> {
     Sequence::walk(mem, root, from, reverse, &mut |_, &[pointer], rank| {
         let skipped = from.saturating_sub(rank);
         if !reverse {
@@ -185,6 +201,9 @@ pub(crate) fn walk_prefetched<'a>(
     from: u64,
     visit: &mut dyn FnMut(Value<'a>) -> Result<bool>,
 ) -> Result<()> {
+    if mem.is_paged() {
+        return paging::walk(mem, root, from, false, visit);
+    }
     let mut waiting = None;
     Sequence::walk(mem, root, from, false, &mut |_, &[pointer], rank| {
         Chunk::prefetch(mem, pointer);

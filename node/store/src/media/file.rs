@@ -305,7 +305,7 @@ pub(crate) fn kind_in(dir: &Path) -> std::io::Result<FileKind> {
 ///
 /// # Errors
 /// Any I/O error.
-pub(crate) fn free_bytes_in(dir: &Path) -> std::io::Result<u64> {
+pub fn free_bytes_in(dir: &Path) -> std::io::Result<u64> {
     free_bytes_beside(&File::open(dir)?)
 }
 

@@ -37,12 +37,11 @@ pub use crash_simulation::{CrashMedia, Granularity, Image};
 #[cfg(any(test, feature = "testing"))]
 pub use crash_trace::{Event, Pages, Persist, Replay, SkippedSite, Trace};
 pub use devdax::{DeviceMedia, device_bytes, is_device};
-pub use file::FileMedia;
-pub(crate) use file::free_bytes_in;
 use file::kind_in;
+pub use file::{FileMedia, free_bytes_in};
 pub use heap::HeapMedia;
 pub use holes::Holes;
-pub use page_cache::PageCache;
+pub use page_cache::{PageCache, ThreadReads};
 pub use residency::{hold_in_cache, is_cached};
 pub use sigbus::EXIT_CODE as MEDIUM_FAILED_EXIT_CODE;
 pub(crate) use syscalls::exists;

@@ -4,22 +4,27 @@
 //! data.
 
 use super::mmap::Map;
-use crate::layout::pool::PAGE;
+use crate::layout::pool::{PAGE, SLAB};
 use std::fs::File;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Maximum pages per advice call. The kernel caps each at its read-ahead size, 128 KiB on most
 /// disks.
 const RUN_PAGES_MAX: usize = 32;
+/// The bitmap is cleared whenever 1/N of the page cache has been replaced.
+const STALE_DIVISOR: u64 = 8;
 
 /// A lazily allocated bitmap of pages recently seen resident, to save system calls.
 #[derive(Default)]
 pub(super) struct ResidencyCache {
     words: OnceLock<Box<[AtomicU64]>>,
-    exceeds_memory: AtomicBool,
+    /// Pages fetched since the bitmap was cleared, and the number at which it is cleared again.
+    fetched: AtomicU64,
+    fetched_max: AtomicU64,
 }
 
 /// A handle to the page cache of a shared file mapping. Pages are identified by number.
@@ -35,23 +40,31 @@ impl PageCache<'_> {
     /// Whether a byte range can be read without disk I/O. Appends its non-resident pages to
     /// `missing`.
     pub(crate) fn is_resident(&self, offset: u64, len_bytes: u64, missing: &mut Vec<u64>) -> bool {
+        let pages = self.pages_of(offset, len_bytes);
+        let is_seen = |page| {
+            let (word, bit) = self.bit_of(page);
+            word.load(Ordering::Relaxed) & bit != 0
+        };
+        pages.clone().all(is_seen) || self.query(pages, missing)
+    }
+
+    fn query(&self, pages: Range<u64>, missing: &mut Vec<u64>) -> bool {
+        const PAGES_PER_CALL: u64 = 16;
         let before = missing.len();
-        missing
-            .extend(self.pages_of(offset, len_bytes).filter(|&page| !self.is_page_resident(page)));
+        for first in pages.clone().step_by(PAGES_PER_CALL as usize) {
+            let mut states = [1; PAGES_PER_CALL as usize];
+            let states = &mut states[..(pages.end - first).min(PAGES_PER_CALL) as usize];
+            let _ = self.map.query_resident(first * PAGE, states);
+            for (page, state) in (first..).zip(states) {
+                if *state & 1 == 1 { self.mark_seen(page) } else { missing.push(page) }
+            }
+        }
         missing.len() == before
     }
 
-    fn is_page_resident(&self, page: u64) -> bool {
+    fn mark_seen(&self, page: u64) {
         let (word, bit) = self.bit_of(page);
-        if word.load(Ordering::Relaxed) & bit != 0 {
-            return true;
-        }
-        let mut state = [1];
-        let _ = self.map.query_resident(page * PAGE, &mut state);
-        if state[0] & 1 == 1 {
-            word.fetch_or(bit, Ordering::Relaxed);
-        }
-        state[0] & 1 == 1
+        word.fetch_or(bit, Ordering::Relaxed);
     }
 
     /// Returns the non-resident pages of a byte range.
@@ -64,19 +77,40 @@ impl PageCache<'_> {
 
     /// Reads and maps `pages`, issuing all requests before waiting for any.
     pub fn fetch(&self, mut pages: Vec<u64>) {
+        self.request(&mut pages);
+        self.wait(&pages);
+    }
+
+    /// Sorts `pages`, removes duplicates, and starts to read them.
+    pub fn request(&self, pages: &mut Vec<u64>) {
         pages.retain(|&page| page < self.len_bytes / PAGE);
         pages.sort_unstable();
         pages.dedup();
-        for run in runs(&pages) {
+        for run in runs(pages) {
             self.map.advise(run.start, run.end - run.start, libc::MADV_WILLNEED);
         }
+        let fetched = self.seen.fetched.fetch_add(pages.len() as u64, Ordering::Relaxed);
+        if fetched > self.seen.fetched_max.load(Ordering::Relaxed) {
+            self.clear_seen();
+        }
+    }
+
+    /// Waits for [requested](Self::request) pages, and maps them.
+    pub fn wait(&self, pages: &[u64]) {
         // Wait in reverse order: the last request usually completes last, so this thread sleeps
         // only once.
-        for run in runs(&pages).rev() {
+        for run in runs(pages).rev() {
             self.map.advise(run.start, run.end - run.start, libc::MADV_POPULATE_READ);
         }
-        for (word, bit) in pages.iter().map(|&page| self.bit_of(page)) {
-            word.fetch_or(bit, Ordering::Relaxed);
+        pages.iter().for_each(|page| self.mark_seen(*page));
+    }
+
+    /// Gives a free slab pages in memory without reading its obsolete contents, as a store would.
+    pub(crate) fn prepare_free_slab(&self, offset: u64) {
+        static ZEROS: [u8; SLAB as usize] = [0; SLAB as usize];
+        // If this fails, the stores fault their pages in.
+        if self.file.write_all_at(&ZEROS, offset).is_ok() {
+            self.map.advise(offset, SLAB, libc::MADV_POPULATE_WRITE);
         }
     }
 
@@ -96,17 +130,14 @@ impl PageCache<'_> {
         };
     }
 
-    /// Sets whether the pool exceeds memory. Only then do readers check for missing pages.
-    pub fn set_exceeds_memory(&self, exceeds_memory: bool) {
-        self.seen.exceeds_memory.store(exceeds_memory, Ordering::Relaxed);
+    /// Forgets which pages were resident, in a page cache of `cache_bytes`.
+    pub(crate) fn reset_residency(&self, cache_bytes: u64) {
+        self.seen.fetched_max.store(cache_bytes / PAGE / STALE_DIVISOR, Ordering::Relaxed);
+        self.clear_seen();
     }
 
-    pub(crate) fn exceeds_memory(&self) -> bool {
-        self.seen.exceeds_memory.load(Ordering::Relaxed)
-    }
-
-    /// Clears the residency bitmap, since the kernel evicts pages without notice.
-    pub fn reset_residency(&self) {
+    fn clear_seen(&self) {
+        self.seen.fetched.store(0, Ordering::Relaxed);
         let Some(words) = self.seen.words.get() else { return };
         let used = (self.len_bytes / PAGE).div_ceil(64) as usize;
         words.iter().take(used).for_each(|word| word.store(0, Ordering::Relaxed));
@@ -121,6 +152,26 @@ impl PageCache<'_> {
         let count = (self.map.bytes() as u64 / PAGE).div_ceil(64);
         let words = self.seen.words.get_or_init(|| (0..count).map(|_| AtomicU64::new(0)).collect());
         (&words[(page / 64) as usize], 1 << (page % 64))
+    }
+}
+
+/// What the calling thread has read from disks since it started.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ThreadReads {
+    /// Page faults that waited for a disk.
+    pub major_faults: u64,
+    /// Bytes read, including read-ahead.
+    pub bytes: u64,
+}
+
+impl ThreadReads {
+    /// Returns the current counts.
+    pub fn now() -> ThreadReads {
+        // SAFETY: `rusage` is plain data, for which all zeros is a valid value.
+        let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
+        // SAFETY: `usage` is writable. The call cannot fail with these arguments.
+        unsafe { libc::getrusage(libc::RUSAGE_THREAD, &mut usage) };
+        ThreadReads { major_faults: usage.ru_majflt as u64, bytes: usage.ru_inblock as u64 * 512 }
     }
 }
 

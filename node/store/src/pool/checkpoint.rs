@@ -64,6 +64,8 @@ struct SlabImage {
     record: SlabRecord,
     /// Changed by the current checkpoint.
     touched: bool,
+    /// The current checkpoint includes a block here that lacks its CRC.
+    has_unsealed: bool,
 }
 
 impl AsRef<SlabRecord> for SlabImage {
@@ -278,7 +280,8 @@ impl Checkpointer {
                 let offset = what & crate::layout::pool::OFFSET_MASK;
                 let (slab, within) =
                     slab_of(offset).ok_or_else(|| slab_record::misplaced(offset))?;
-                let (SlabImage { record, touched: is_touched }, touched) = self.image(slab)?;
+                let (SlabImage { record, touched: is_touched, has_unsealed }, touched) =
+                    self.image(slab)?;
                 if !std::mem::replace(is_touched, true) {
                     touched.push(slab);
                 }
@@ -291,6 +294,7 @@ impl Checkpointer {
                     return Err(slab_record::misplaced(offset));
                 };
                 let (class, word) = (record.class, &mut record.bits[index / 64]);
+                *has_unsealed |= what & event::TAG == event::ALLOC;
                 match what & event::TAG {
                     event::ALLOC | event::ALLOC_SEALED => *word |= 1 << (index % 64),
                     event::DEAD => {
@@ -298,7 +302,11 @@ impl Checkpointer {
                         died.push(offset);
                         // A block that was both allocated and freed since the last checkpoint still
                         // needs a CRC, because pinned readers may see it and scrubbing verifies it.
-                        if *epoch > first && self.mem.word(offset)? & BIRTH_MASK >= first {
+                        // Its birth is read only if necessary, since the block may be on disk.
+                        if *epoch > first
+                            && *has_unsealed
+                            && self.mem.word(offset)? & BIRTH_MASK >= first
+                        {
                             let bytes = CLASS_BYTES[class as usize];
                             self.mem.seal_block(offset, bytes.into())?;
                         }
@@ -367,7 +375,7 @@ impl Checkpointer {
             let found = slab_record::read(&self.mem, slab, &self.committed)?;
             let nothing = || SlabRecord { class: 0, bits: Bits::default(), copy: 1 };
             let record = found.unwrap_or_else(nothing);
-            *place = Some(SlabImage { record, touched: false });
+            *place = Some(SlabImage { record, touched: false, has_unsealed: false });
         }
         let image = place.as_mut().expect("filled above");
         Ok((image, &mut self.touched))
@@ -375,8 +383,8 @@ impl Checkpointer {
 
     fn write_record(&mut self, slab: u64, epoch: u64) -> Result<()> {
         let mem = self.mem.clone();
-        let (SlabImage { record, touched }, _) = self.image(slab)?;
-        *touched = false;
+        let (SlabImage { record, touched, has_unsealed }, _) = self.image(slab)?;
+        (*touched, *has_unsealed) = (false, false);
         record.copy = 1 - record.copy;
         slab_record::write(&mem, slab, record.copy, epoch, record.class, &record.bits)
     }

@@ -170,7 +170,7 @@ pub struct Pin {
 
 impl Pin {
     /// The pinned pool's memory.
-    pub(crate) fn mem(&self) -> &Arc<Mem> {
+    pub fn mem(&self) -> &Arc<Mem> {
         &self.mem
     }
 

@@ -32,7 +32,8 @@ impl EarliestExpiry {
     /// only keys that are unreadable anyway.
     #[inline]
     pub(crate) fn below(mem: &Mem, pointer: u64) -> EarliestExpiry {
-        let Some(Ok(head)) = (pointer != 0).then(|| head(mem, pointer & OFFSET_MASK)) else {
+        let Some(Ok(head)) = (pointer != 0).then(|| entered_head(mem, pointer & OFFSET_MASK))
+        else {
             return EarliestExpiry::NEVER;
         };
         EarliestExpiry(
@@ -43,7 +44,7 @@ impl EarliestExpiry {
     /// Reads the expiry time from a key's blob, without verifying the blob's checksum.
     #[inline]
     pub(crate) fn of_blob(mem: &Mem, at: Offset) -> EarliestExpiry {
-        let has_one = head(mem, at).is_ok_and(|head| head.aux & blob::DEADLINE != 0);
+        let has_one = entered_head(mem, at).is_ok_and(|head| head.aux & blob::DEADLINE != 0);
         EarliestExpiry::of(has_one.then(|| mem.word(at + HEADER as u64).ok()).flatten())
     }
 
@@ -68,6 +69,7 @@ impl EarliestExpiry {
     ) -> EarliestExpiry {
         let blocks = pointers.map(|pointer| pointer & OFFSET_MASK);
         blocks.clone().for_each(|block| mem.prefetch(block));
+        mem.read_blocks_ahead(blocks.clone());
         let mut earliest = EarliestExpiry::NEVER;
         for block in blocks {
             earliest = earliest.min(read(mem, block));
@@ -166,4 +168,10 @@ pub(crate) fn body_words(
     mem.verify(block, len)?;
     let (words, _) = mem.bytes(block + HEADER as u64, len - HEADER)?.as_chunks();
     Ok(words.iter().map(|word| u64::from_le_bytes(*word)))
+}
+
+#[inline(always)]
+fn entered_head(mem: &Mem, block: Offset) -> Result<crate::heap::BlockHeader> {
+    mem.enter(block)?;
+    head(mem, block)
 }

@@ -7,12 +7,10 @@
 //! read the key.
 
 pub(crate) mod earliest_expiry;
-mod guarded_lookup;
 #[cfg(test)]
 mod tests;
 mod walk;
 
-pub(crate) use guarded_lookup::find_guarded;
 pub use walk::{Node, Position, node, visit_from};
 pub(crate) use walk::{entries, leaf_at, prefetch_leaves, prefetch_node, unshared_leaf_at};
 

@@ -1,6 +1,7 @@
 //! Rows of the list commands.
 
 use crate::command::id::CommandId as Id;
+use crate::command::spec::Elements;
 use crate::command::spec::{
     Arg, ArgType, Categories, DataFlow, Effort, Flags, Group, KeyFlags, KeySpec, Reply, Shards,
     Space, Spec,
@@ -115,6 +116,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::read(Id::LIndex, "lindex", 3, Effort::Short, Shards::One)
+        .elements(Elements::Index)
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Bulk)
@@ -123,6 +125,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("At most O(elements); O(1) at either end")
         .args(&[Arg::key("key", 0), Arg::value("index", ArgType::Integer)]),
     Spec::write(Id::LSet, "lset", 4, Space::Part, Effort::Short, Shards::One)
+        .elements(Elements::Index)
         .flags(Flags::DENYOOM)
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -136,6 +139,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("element", ArgType::String),
         ]),
     Spec::read(Id::LRange, "lrange", 4, Effort::Keys, Shards::One)
+        .elements(Elements::Range)
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Array)
@@ -148,6 +152,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("stop", ArgType::Integer),
         ]),
     Spec::write(Id::LTrim, "ltrim", 4, Space::Part, Effort::Keys, Shards::One)
+        .elements(Elements::Ends)
         .acl(Categories::LIST)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
         .reply(Reply::Simple)

@@ -8,6 +8,7 @@ use crate::command::spec::{
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::SAdd, "sadd", -3, Space::Elements, Effort::Short, Shards::One)
+        .member_step(1)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::SET)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
@@ -19,6 +20,7 @@ pub(super) const ROWS: &[Spec] = &[
         .history(&[("2.4.0", "Takes several members.")])
         .args(&[Arg::key("key", 0), Arg::value("member", ArgType::String).multiple()]),
     Spec::write(Id::SRem, "srem", -3, Space::RemovedElements, Effort::Short, Shards::One)
+        .member_step(1)
         .flags(Flags::FAST)
         .acl(Categories::SET)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])

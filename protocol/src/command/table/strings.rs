@@ -1,6 +1,7 @@
 //! Rows of the string commands.
 
 use crate::command::id::CommandId as Id;
+use crate::command::spec::Elements;
 use crate::command::spec::{
     Arg, ArgCondition, ArgType, ByOption, Categories, DataFlow, Effort, Flags, Group, KeyFlags,
     KeySpec, Merge, Reply, Shards, Space, Spec,
@@ -399,6 +400,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("value", ArgType::String),
         ]),
     Spec::read(Id::GetRange, "getrange", 4, Effort::ZeroCopy, Shards::One)
+        .elements(Elements::Range)
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Bulk)
@@ -411,6 +413,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("end", ArgType::Integer),
         ]),
     Spec::read(Id::SubStr, "substr", 4, Effort::ZeroCopy, Shards::One)
+        .elements(Elements::Range)
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Bulk)

@@ -93,6 +93,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("member", ArgType::String),
         ]),
     Spec::write(Id::ZRem, "zrem", -3, Space::RemovedElements, Effort::Short, Shards::One)
+        .member_step(1)
         .flags(Flags::FAST)
         .acl(Categories::SORTEDSET)
         .keys(REMOVES)

@@ -9,14 +9,16 @@ use std::collections::BTreeMap;
 
 use cairn_protocol::compat::Rule;
 use cairn_store::databases::cursor_of;
-use cairn_store::{CURSOR_HASH_BITS, Db, Record, SlotWeights, Store, StoreError, Type};
+use cairn_store::{
+    CURSOR_HASH_BITS, Db, Lookup, Reach, Record, SlotWeights, Store, StoreError, Type,
+};
 
 use super::{EvictingKeys, Eviction, Victims};
 use crate::base::expiry::has_passed;
 use crate::base::seeded_rng::SeededRng;
 use crate::entry::engine::Engine;
 use crate::keyspace::eviction_policy::EvictionPolicy;
-use crate::observe::recency::db_scoped_hash;
+use crate::observe::recency::{QueuedVictim, db_scoped_hash};
 
 /// Maximum number of victims per selection. This many take a few milliseconds.
 pub(super) const KEYS_MAX: usize = 2048;
@@ -117,6 +119,58 @@ impl Engine {
         Ok(sample.iter().map(|candidate| candidate.score).collect())
     }
 
+    /// Returns the databases and cursors of `count` random keys, without reading them. Returns none if
+    /// evictable keys are too rare to be found that way.
+    pub(super) fn draws(
+        &self,
+        rules: Eviction,
+        count: u64,
+        draw: (u64, u64),
+        among: EvictionScope,
+    ) -> Result<Vec<(Db, u64)>, StoreError> {
+        let but = EvictingKeys::default();
+        let mut selector = self.selector(rules, 0, draw, &but, (among, false))?;
+        let total = selector.population_total();
+        if total == 0 || !selector.databases.iter().all(CandidateDb::is_dense) {
+            return Ok(Vec::new());
+        }
+        let draw = |_| {
+            let (source, rank) = selector.draw(total)?;
+            Some((source.db, selector.cursor_of(source.db, rank)))
+        };
+        Ok((0..count).filter_map(draw).collect())
+    }
+
+    /// Returns a key's score under `policy`, or `None` if that does not evict it.
+    pub(super) fn coldness(
+        &self,
+        policy: EvictionPolicy,
+        db: Db,
+        hash: u64,
+        record: &Record<'_>,
+        now_ms: u64,
+    ) -> Option<u64> {
+        let is_evictable = record.deadline_ms().is_some() || !policy.is_volatile();
+        is_evictable.then(|| self.score(policy, db_scoped_hash(db, hash), record, (now_ms, now_ms)))
+    }
+
+    /// Returns a key's score, using its idle time as of `aged_ms`. Higher is evicted first.
+    #[inline]
+    fn score(
+        &self,
+        policy: EvictionPolicy,
+        hash: u64,
+        record: &Record<'_>,
+        (now_ms, aged_ms): (u64, u64),
+    ) -> u64 {
+        match policy {
+            _ if has_passed(record.deadline_ms(), now_ms) => EXPIRED,
+            EvictionPolicy::VolatileTtl => !record.deadline_ms().unwrap_or(u64::MAX),
+            EvictionPolicy::AllKeysRandom | EvictionPolicy::VolatileRandom => 0,
+            policy => self.recency.coldness(hash, policy.recency(), aged_ms),
+        }
+    }
+
     pub(super) fn choose(
         &self,
         rules: Eviction,
@@ -126,8 +180,14 @@ impl Engine {
         (among, must_free): (EvictionScope, bool),
     ) -> Result<Victims, StoreError> {
         let mut choice = self.selector(rules, bytes, draw, but, (among, must_free))?;
+        if self.store.view().is_paged() && rules.is_on() {
+            choice.select_queued();
+            // Every sample is a read from the disk, for which writers wait.
+            choice.rules.samples = 1;
+        }
         match rules.policy {
             EvictionPolicy::NoEviction => {}
+            _ if choice.is_enough() => {}
             // Do not go in expiry order if pool space must be freed: the only keys that free any
             // may be those that expire last.
             EvictionPolicy::VolatileTtl if !must_free && !choice.is_sampled => {
@@ -268,8 +328,7 @@ impl<'e> VictimSelector<'e, '_> {
         found.retain(|db| self.engine.units.is_family_visible(*db));
         let is_selected = |db: &Db| {
             !matches!(self.among, EvictionScope::Family(of) if of.family() != *db)
-                && (self.engine.units.sharded().contains(db.0)
-                    || self.engine.units.is_family_visible(*db))
+                && self.is_visible(*db)
         };
         let classic = Db::classic().filter(is_selected).map(|db| (db, 1));
         let weighed = |db| (db, if largest.contains(&db) { 1 } else { weight });
@@ -324,6 +383,42 @@ impl<'e> VictimSelector<'e, '_> {
             true => self.engine.store.expires(db),
             false => self.engine.store.len(db),
         }
+    }
+
+    /// Selects from the keys that a [search](super::cold_search) has queued, unless they have been
+    /// used since.
+    fn select_queued(&mut self) {
+        let (engine, view) = (self.engine, self.engine.store.view());
+        let mut queue = engine.recency.victims().lock();
+        while matches!(self.among, EvictionScope::Shared(_))
+            && !self.must_free
+            && !self.is_enough()
+            && !queue.is_empty()
+        {
+            let count = queue.len().min(self.keys_wanted().min(ROUND_KEYS) as usize);
+            let next: Vec<_> = queue.drain(..count).collect();
+            let lookup =
+                |db, key| Lookup { db, key, members: vec![], reach: Reach::Key, is_write: true };
+            // Their pages are gone if they have waited for long.
+            view.fetch(&next.iter().map(|it| lookup(it.db, &it.name[..])).collect::<Vec<_>>());
+            for QueuedVictim { db, name, coldness, .. } in &next {
+                let key = view.key(name);
+                let Ok(Some(record)) = view.get(*db, &key) else { continue };
+                let candidate = self.candidate(*db, key.hash, record);
+                if candidate.score.0 >= *coldness
+                    && !self.is_enough()
+                    && self.is_visible(*db)
+                    && self.is_evictable(&candidate)
+                {
+                    self.take(&candidate);
+                }
+            }
+        }
+    }
+
+    /// Whether a database's keys are this shard's to evict, unless they are in transit themselves.
+    fn is_visible(&self, db: Db) -> bool {
+        self.engine.units.sharded().contains(db.0) || self.engine.units.is_family_visible(db)
     }
 
     /// Selects keys across all databases in expiry order.
@@ -461,12 +556,11 @@ impl<'e> VictimSelector<'e, '_> {
 
     /// Returns about `count` evictable keys, and whether that is all of them.
     fn candidates(&mut self, count: u64) -> Result<(Vec<Candidate<'e>>, bool), StoreError> {
-        let sources = self.databases.clone();
-        let total: u64 = sources.iter().map(|it| it.population * it.weight).sum();
+        let total = self.population_total();
         let taken = (self.victims.len() + self.but.len()) as u64;
         let mut found = Vec::new();
         if total <= count.saturating_add(taken) {
-            for CandidateDb { db, .. } in sources {
+            for CandidateDb { db, .. } in self.databases.clone() {
                 self.walk(db, &mut found)?;
             }
             found.retain(|candidate| self.is_evictable(candidate));
@@ -477,17 +571,37 @@ impl<'e> VictimSelector<'e, '_> {
             if found.len() as u64 >= count || self.keys_left == 0 {
                 break;
             }
-            let mut at = self.rng.below(total);
-            for source in &sources {
-                if at < source.population * source.weight {
-                    self.sample(source, at % source.population, &mut found)?;
-                    break;
-                }
-                at -= source.population * source.weight;
+            if let Some((source, rank)) = self.draw(total) {
+                self.sample(&source, rank, &mut found)?;
             }
         }
         found.retain(|candidate| self.is_evictable(candidate));
         Ok((found, false))
+    }
+
+    fn population_total(&self) -> u64 {
+        self.databases.iter().map(|it| it.population * it.weight).sum()
+    }
+
+    /// Draws one of `total` evictable keys, and returns its database and its rank there.
+    fn draw(&mut self, total: u64) -> Option<(CandidateDb, u64)> {
+        let mut at = self.rng.below(total);
+        for source in &self.databases {
+            if at < source.population * source.weight {
+                return Some((*source, at % source.population));
+            }
+            at -= source.population * source.weight;
+        }
+        None
+    }
+
+    /// Returns a random cursor in the slot of the evictable key at `rank`.
+    fn cursor_of(&mut self, db: Db, rank: u64) -> u64 {
+        let (view, only_expiring) = (self.engine.store.view(), self.rules.policy.is_volatile());
+        let weights =
+            self.weights.entry(db).or_insert_with(|| view.slot_weights(db, only_expiring));
+        weights.slot_of(rank) << CURSOR_HASH_BITS
+            | self.rng.bits() >> (u64::BITS - CURSOR_HASH_BITS)
     }
 
     fn is_selected(&self, db: Db, hash: u64) -> bool {
@@ -529,10 +643,7 @@ impl<'e> VictimSelector<'e, '_> {
     ) -> Result<(), StoreError> {
         let (store, only_expiring) = (&self.engine.store, self.rules.policy.is_volatile());
         let (view, db, is_dense) = (store.view(), source.db, source.is_dense());
-        let weights =
-            self.weights.entry(db).or_insert_with(|| view.slot_weights(db, only_expiring));
-        let slot = weights.slot_of(rank) << CURSOR_HASH_BITS;
-        let cursor = slot | self.rng.bits() >> (u64::BITS - CURSOR_HASH_BITS);
+        let cursor = self.cursor_of(db, rank);
         self.keys_left = self.keys_left.saturating_sub(DRAW_KEYS);
         if self.must_free && is_dense {
             // Keys whose deletion frees space may be rare, so check all keys near the cursor.
@@ -602,12 +713,7 @@ impl<'e> VictimSelector<'e, '_> {
     /// Returns a key's score, using its idle time as of `aged_ms`.
     #[inline]
     fn score(&mut self, hash: u64, record: &Record<'_>, aged_ms: u64) -> (u64, u64) {
-        let score = match self.rules.policy {
-            _ if has_passed(record.deadline_ms(), self.now_ms) => EXPIRED,
-            EvictionPolicy::VolatileTtl => !record.deadline_ms().unwrap_or(u64::MAX),
-            EvictionPolicy::AllKeysRandom | EvictionPolicy::VolatileRandom => 0,
-            policy => self.engine.recency.coldness(hash, policy.recency(), aged_ms),
-        };
+        let score = self.engine.score(self.rules.policy, hash, record, (self.now_ms, aged_ms));
         (score, self.rng.bits())
     }
 }

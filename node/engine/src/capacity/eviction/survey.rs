@@ -74,7 +74,7 @@ impl Engine {
         self.choose(rules, bytes, draw, &EvictingKeys::default(), (among, false))
     }
 
-    fn shared_scope(&self, policy: EvictionPolicy) -> Result<EvictionScope, StoreError> {
+    pub(super) fn shared_scope(&self, policy: EvictionPolicy) -> Result<EvictionScope, StoreError> {
         Ok(EvictionScope::Shared(self.shared_keys(&*self.tenant_sizes()?, policy)))
     }
 }

@@ -11,7 +11,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8};
@@ -69,6 +69,8 @@ struct SharedState {
     /// Some database has had to evict under its own limit.
     serves_databases: AtomicBool,
     hand: Mutex<ClockHand>,
+    /// Cold keys that were found ahead of their eviction.
+    victims: Mutex<VecDeque<QueuedVictim>>,
     /// Cursor and results of the incremental search for the largest databases.
     largest: Mutex<(u64, Vec<Db>)>,
     /// Databases read long after their last logged access.
@@ -93,6 +95,16 @@ pub(crate) struct ClockHand {
     pub keys_left: u64,
 }
 
+/// A key that was cold when it was examined.
+#[derive(Debug)]
+pub(crate) struct QueuedVictim {
+    pub db: Db,
+    pub name: Vec<u8>,
+    /// Its score at that time. Only an access lowers it.
+    pub coldness: u64,
+    pub bytes: u64,
+}
+
 impl Default for Recency {
     fn default() -> Recency {
         let table =
@@ -102,6 +114,11 @@ impl Default for Recency {
 }
 
 impl Recency {
+    /// Returns the queue of cold keys.
+    pub(crate) fn victims(&self) -> &Mutex<VecDeque<QueuedVictim>> {
+        &self.lasting.victims
+    }
+
     /// Creates the metadata of a data shard. It starts at 256 KiB, and its size follows the shard's
     /// content, since the limit is overcommitted.
     pub fn for_data_shard() -> Recency {

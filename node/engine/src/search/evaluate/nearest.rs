@@ -314,7 +314,9 @@ impl<'a> Evaluation<'a> {
             return Ok(());
         }
         self.charge(DISK_WORK)?;
-        view.fetch(keys.map(|key| Lookup { db, key, members: vec![&field.path] }).collect());
+        let (members, reach) = (vec![(&field.path[..], None)], cairn_store::Reach::Key);
+        let lookup = |key| Lookup { db, key, members: members.clone(), reach, is_write: false };
+        view.fetch(&keys.map(lookup).collect::<Vec<_>>());
         Ok(())
     }
 

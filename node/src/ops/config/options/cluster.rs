@@ -131,6 +131,22 @@ pub(super) const ROWS: &[OptionRow] = &[
         get: |s| s.zone.clone(),
     },
     OptionRow {
+        name: "prefer-follower",
+        config_name: "prefer-follower",
+        group: Group::Cluster,
+        value_name: "yes|no",
+        default: "no",
+        help: "Whether this node leads a shard only while no member without this option can. It \
+               still votes and stores all data. For nodes with an SSD and little RAM",
+        change: Mutability::AtStart,
+        several: false,
+        set: |s, text| {
+            s.prefers_follower = yes_no(text)?;
+            Ok(())
+        },
+        get: |s| show_yes_no(s.prefers_follower),
+    },
+    OptionRow {
         name: "advertise",
         config_name: "advertise",
         group: Group::Cluster,

@@ -78,6 +78,8 @@ function nodeCard(node, { is_cluster: isCluster, has_majority: hasMajority }) {
       ['Memory', `${bytes(memory.live)} of ${bytes(memory.limit)}`],
       ['Hits', reads > 0 ? `${(100 * cache.keyspace_hits / reads).toFixed(1)} %` : null],
       ['Evicted', cache.evicted_keys > 0 ? `${count(cache.evicted_keys)}, unused for ${span(cache.evicted_keys_idle_ms / cache.evicted_keys / 1000)}` : null],
+      ['Read from disk', cache.paged_lookups > 0 ? `${(100 * cache.disk_lookups / cache.paged_lookups).toFixed(1)} % of lookups` : null],
+      ['Disk latency', cache.disk_lookups > 0 ? `median below ${micros(cache.disk_wait_p50_usec)}, p99 below ${micros(cache.disk_wait_p99_usec)}` : null],
       ['Waited for memory', cache.room_waits > 0 ? `${micros(cache.room_wait_usec)} in ${plural(cache.room_waits, 'wait', 'waits')}` : null],
       ['Log', number(report.log_bytes) == null ? null : bytes(report.log_bytes)],
       ['Disk', report.disk ? `${bytes(report.disk.free)} free of ${bytes(report.disk.total)}` : null],

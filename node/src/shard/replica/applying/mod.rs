@@ -8,11 +8,15 @@ mod failed_operation;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_engine::{ApplyError, Engine, EntryApplier, Fatal, catch_panic, staged_for};
+use cairn_engine::{
+    ApplyError, Engine, EntryApplier, Fatal, add_lookups_of_ops, catch_panic, staged_for,
+};
 use cairn_protocol::checksum::ChecksummedBytes;
 use cairn_protocol::op::{EntryHeader, EntryRef as Operations};
 use cairn_store::log::LogId;
+use cairn_store::media::ThreadReads;
 use cairn_store::{Imported, StoreError};
+use futures_util::future::BoxFuture;
 use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 
 pub(super) use self::abort_decision::OpStatus;
@@ -136,7 +140,9 @@ fn choose_apply_mode(
     operations: &Operations<'_>,
     bytes: u64,
 ) -> (bool, bool) {
-    if own.map_or_else(|| staged_for(operations), |own| own.staged).is_some() {
+    if own.map_or_else(|| staged_for(operations), |own| own.staged).is_some()
+        || replica.paging.expects_faults()
+    {
         return (true, true);
     }
     // Locally proposed entries have already passed the space check.
@@ -322,7 +328,7 @@ impl EntryRun<'_> {
     ) -> Result<Option<Failure>, GroupError> {
         let dead_before =
             self.dead_before.take().unwrap_or_else(|| engine.store().epoch_dead_bytes());
-        replica.progress.begin_entry(self.applying.position().entry);
+        replica.progress.begin_entry(self.applying.position().entry, self.applying.at().now_ms);
         let mut guard = replica.progress.begin_write(engine, &replica.stats);
         guard.has_read_snapshot = std::mem::take(&mut self.is_long);
         if guard.has_read_snapshot {
@@ -330,7 +336,11 @@ impl EntryRun<'_> {
             guard.engine().hold_events(true);
         }
         guard.engine().set_checksums(self.source.checksums().cloned());
+        let before = replica.paging.is_on().then(ThreadReads::now);
         let executed = catch_panic(|| self.execute(replica, &mut guard));
+        if let Some(before) = before {
+            replica.paging.note_faults(ThreadReads::now().major_faults - before.major_faults);
+        }
         guard.engine().set_checksums(None);
         if guard.has_read_snapshot {
             replica.pool.engine.withdraw_read_snapshot();
@@ -426,6 +436,19 @@ impl Applier for Replica {
             return Err(stopped.clone());
         }
         apply_committed(self, id, entry)
+    }
+
+    fn prefetches(&self) -> bool {
+        // A leader has prefetched its own entries before it proposed them.
+        self.paging.is_on() && !(Replica::leads(self) && self.is_in_term())
+    }
+
+    fn prefetch<'a>(&'a self, payloads: Vec<&'a [u8]>) -> BoxFuture<'a, ()> {
+        let mut lookups = Vec::new();
+        for entry in payloads.into_iter().flat_map(Operations::decode) {
+            add_lookups_of_ops(entry.ops(), &mut lookups);
+        }
+        Box::pin(Replica::prefetch(self, lookups, &self.stats))
     }
 
     fn leads(&self) -> bool {

@@ -33,7 +33,7 @@ impl WriteThrottle {
     }
 
     #[inline]
-    fn is_stalled(&self, applied_bytes: u64) -> bool {
+    pub(crate) fn is_stalled(&self, applied_bytes: u64) -> bool {
         applied_bytes >= self.limit_bytes.load(Ordering::SeqCst)
     }
 
@@ -44,7 +44,7 @@ impl WriteThrottle {
 
     /// Sets the limit to `paced_bytes`, or beyond if writers have stalled for too long. `open_at`
     /// tracks when they could last proceed.
-    fn update(
+    pub(crate) fn update(
         &self,
         paced_bytes: Option<u64>,
         applied_bytes: u64,
@@ -65,10 +65,12 @@ impl WriteThrottle {
 }
 
 impl Replica {
-    /// Whether writers wait for a full sync to advance.
+    /// Whether writers wait for a full sync or a slow follower to advance.
     #[inline]
-    pub(crate) fn is_throttled_for_sync(&self) -> bool {
-        self.retention.throttle.is_stalled(self.pool.pace.applied_bytes())
+    pub(crate) fn is_throttled(&self) -> bool {
+        let applied_bytes = self.pool.pace.applied_bytes();
+        self.retention.throttle.is_stalled(applied_bytes)
+            || self.follower_pacing.throttle.is_stalled(applied_bytes)
     }
 
     /// Records that the log retained for a full sync was given up. If a member still needed it,

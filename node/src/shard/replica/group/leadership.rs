@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_protocol::cluster::Request;
+use cairn_protocol::cluster::envelope::PREFERS_FOLLOWER;
 use cairn_protocol::ids::{LogIndex, NodeId, Term};
 use cairn_store::StoreError;
 use parking_lot::Mutex;
@@ -129,7 +130,7 @@ impl RaftGroup {
             || self.view.heard_ago(now).is_some_and(|ago| ago <= self.timeouts.election())
     }
 
-    /// Returns the reachable voter with the longest log. If `wanted` is given, only that node
+    /// Returns the reachable voter with the longest log, preferring those that want to lead. If `wanted` is given, only that node
     /// qualifies, once it has caught up: a transfer to a lagging node forces an election and
     /// restarts its snapshot.
     pub(crate) fn successor(&self, wanted: Option<NodeId>) -> Option<GroupMember> {
@@ -143,7 +144,15 @@ impl RaftGroup {
         };
         let others = members.filter(|member| member.is_voter && member.node != status.node);
         let others = others.filter(may_lead);
-        others.filter(GroupMember::is_reachable).max_by_key(|member| member.matched)
+        let is_willing =
+            |member: &GroupMember| is_in_step(member) && self.wants_to_lead(member.node);
+        let reachable = others.filter(GroupMember::is_reachable);
+        reachable.max_by_key(|member| (is_willing(member), member.matched))
+    }
+
+    /// Whether a peer runs without `--prefer-follower`.
+    pub(crate) fn wants_to_lead(&self, node: NodeId) -> bool {
+        !self.transport().is_some_and(|transport| transport.has_feature(node, PREFERS_FOLLOWER))
     }
 
     /// On the leader: returns the best successor, if its log reaches `applied`.

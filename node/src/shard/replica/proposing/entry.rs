@@ -224,6 +224,7 @@ impl Proposer {
             self.evicts_afterwards &= short == 0;
             return Some(nothing);
         }
+        replica.paging.note_eviction();
         let in_flight = replica.in_flight.demand();
         // Leave the last free space for compaction. Without it much space would stay dead, and
         // writers would wait for a few evictions at a time.

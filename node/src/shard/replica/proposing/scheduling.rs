@@ -104,7 +104,7 @@ impl Replica {
     pub(super) fn is_proposing_paused(&self) -> bool {
         let waits = self.pool.pace.is_paused()
             || self.is_paused_for_backup()
-            || self.is_throttled_for_sync()
+            || self.is_throttled()
             || self.in_flight.is_saturated() && (self.is_standalone() || self.leads())
             || self.progress.is_offloaded()
             || self.failures.is_held()

@@ -1,0 +1,88 @@
+//! Finds victims ahead of time in a pool that is larger than memory.
+//!
+//! Scoring a key takes a read from the disk, so the usual ten samples per victim would cost more than
+//! the writes that need the space. Instead, the coldest keys of a small sample lead to their
+//! neighbors in the file, which were written at the same time and come in one read. Those that are
+//! cold too are queued. Evicting them also frees whole pages.
+
+use cairn_store::{Db, MissingPages};
+
+use super::Eviction;
+use crate::entry::engine::Engine;
+use crate::observe::recency::QueuedVictim;
+
+/// Keys sampled per search. The neighbors of the coldest tenth are examined, and queued if they are
+/// as cold as the coldest quarter.
+const SAMPLE_KEYS: u64 = 120;
+const SEED_DIVISOR: usize = 10;
+const THRESHOLD_DIVISOR: usize = 4;
+/// The queue is refilled below both of these.
+const QUEUED_KEYS: usize = 4096;
+const QUEUED_BYTES: u64 = 64 << 20;
+
+/// A search in progress. Each step does what the resident pages allow.
+pub struct ColdSearch {
+    rules: Eviction,
+    now_ms: u64,
+    /// The databases and cursors to sample.
+    draws: Vec<(Db, u64)>,
+    /// The coldness, database and block of each sampled key, and later of the remaining seeds.
+    sampled: Vec<(u64, Db, u64)>,
+    /// The least coldness of a victim, once the sample is complete.
+    threshold: Option<u64>,
+    /// Number of keys that the search has queued.
+    pub queued: usize,
+}
+
+impl Engine {
+    /// Starts a search, unless enough victims are queued or sampling would not find any.
+    pub fn begin_cold_search(&self, rules: Eviction, draw: (u64, u64)) -> Option<ColdSearch> {
+        let is_short = {
+            let queue = self.recency.victims().lock();
+            queue.len() < QUEUED_KEYS && queue.iter().map(|it| it.bytes).sum::<u64>() < QUEUED_BYTES
+        };
+        let among = self.shared_scope(rules.policy).ok().filter(|_| is_short && rules.is_on())?;
+        let draws = self.draws(rules, SAMPLE_KEYS, draw, among).ok().filter(|it| !it.is_empty())?;
+        let now_ms = draw.0.max(self.store.clock_ms());
+        Some(ColdSearch { rules, now_ms, draws, sampled: Vec::new(), threshold: None, queued: 0 })
+    }
+}
+
+impl ColdSearch {
+    /// Continues the search. Returns the pages to fetch before the next step, or none at the end.
+    pub fn step(&mut self, engine: &Engine) -> MissingPages {
+        let (store, mut missing) = (&engine.store, Vec::new());
+        let (view, policy, now_ms) = (store.view(), self.rules.policy, self.now_ms);
+        self.draws.retain(|&(db, cursor)| {
+            let drawn = view.probe(|| view.sample(db, cursor).ok().flatten());
+            if let Ok(Some(record)) = &drawn {
+                let coldness = engine.coldness(policy, db, store.hash_of(record), record, now_ms);
+                self.sampled.extend(coldness.map(|coldness| (coldness, db, record.offset())));
+            }
+            drawn.map_err(|pages| missing.extend(pages)).is_err()
+        });
+        if !missing.is_empty() {
+            return missing;
+        }
+        let threshold = *self.threshold.get_or_insert_with(|| {
+            self.sampled.sort_unstable_by(|one, other| other.cmp(one));
+            let count = self.sampled.len();
+            let threshold = self.sampled.get(count / THRESHOLD_DIVISOR).map_or(0, |it| it.0);
+            self.sampled.truncate(count.div_ceil(SEED_DIVISOR));
+            threshold
+        });
+        self.sampled.retain(|&(_, db, at)| {
+            let near = view.probe(|| store.keys_near(db, at));
+            let cold = near.iter().flatten().filter_map(|(hash, record)| {
+                let coldness = engine.coldness(policy, db, *hash, record, now_ms)?;
+                let name = (coldness >= threshold).then(|| record.key())?.ok()?.into_owned();
+                Some(QueuedVictim { db, name, coldness, bytes: record.bytes() })
+            });
+            let cold: Vec<_> = cold.collect();
+            self.queued += cold.len();
+            engine.recency.victims().lock().extend(cold);
+            near.map_err(|pages| missing.extend(pages)).is_err()
+        });
+        missing
+    }
+}

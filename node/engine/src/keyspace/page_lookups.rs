@@ -1,0 +1,113 @@
+//! Predicts from the command table what a command will access, so that a pool that is larger than
+//! memory can read it from disk in advance. A wrong prediction costs only time.
+
+use cairn_protocol::command::keys::keys_of;
+use cairn_protocol::command::spec::{Effort, Elements, Space, ValueType};
+use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
+use cairn_protocol::number::parse_i64;
+use cairn_protocol::op::{Ops, operations};
+use cairn_protocol::resp::Argv;
+use cairn_store::{Db, Lookup, Reach};
+
+/// Members per lookup, which is probed under one acquisition of the engine lock.
+const MEMBERS_MAX: usize = 128;
+/// The largest value that is read whole for a command that may need only a part of it.
+const PART_BYTES: u64 = 32 << 10;
+/// The same for a command that probably needs all. Beyond this, writes use a read snapshot.
+const WHOLE_BYTES: u64 = 512 << 10;
+/// The same for a string that is sent to the client. A larger one is read as it is sent.
+const STRING_BYTES: u64 = 8 << 20;
+/// The deepest nesting of operations: a user's script in a transaction.
+const DEPTH_MAX: u32 = 2;
+
+/// Appends the lookups of logged operations.
+pub fn add_lookups_of_ops<'a>(ops: Ops<'a>, out: &mut Vec<Lookup<'a>>) {
+    add_nested(ops, 0, out);
+}
+
+fn add_nested<'a>(ops: Ops<'a>, depth: u32, out: &mut Vec<Lookup<'a>>) {
+    for op in ops.flatten() {
+        let (spec, argv) = (op.command.spec(), op.argv());
+        let body = match op.command {
+            CommandId::InternalExec => argv.get(1),
+            CommandId::InternalAs => argv.get(2),
+            _ => None,
+        };
+        match body {
+            Some(body) if depth < DEPTH_MAX => add_nested(operations(body), depth + 1, out),
+            _ => add_lookups(spec, Db(op.db), argv, out),
+        }
+    }
+}
+
+/// Appends the lookups of a command whose arity has been checked.
+pub fn add_lookups<'a>(spec: &'static Spec, db: Db, argv: Argv<'a>, out: &mut Vec<Lookup<'a>>) {
+    let (reach, is_write) = (reach_of(spec, argv), spec.answered_by != AnsweredBy::Read);
+    let unlisted = match spec.id {
+        CommandId::InternalExpire => 1..argv.len(),
+        CommandId::InternalEvict => 2..argv.len(),
+        _ => 0..0,
+    };
+    // Members belong to the first key.
+    let mut members = members_of(spec, argv).peekable();
+    let listed = unlisted.is_empty().then(|| keys_of(spec, argv)).into_iter().flatten();
+    for key in listed.chain(unlisted).filter_map(|position| argv.get(position)) {
+        loop {
+            let some = members.by_ref().take(MEMBERS_MAX).collect();
+            out.push(Lookup { db, key, members: some, reach, is_write });
+            if members.peek().is_none() {
+                break;
+            }
+        }
+    }
+}
+
+fn reach_of(spec: &Spec, argv: Argv<'_>) -> Reach {
+    let integer = |position| argv.get(position).and_then(parse_i64);
+    let range =
+        |last| integer(2).zip(integer(last)).map_or(Reach::Key, |(a, b)| Reach::Range(a, b));
+    let is_ordered =
+        matches!(spec.value_type, ValueType::List | ValueType::ZSet | ValueType::Stream);
+    match (spec.elements, spec.effort, spec.space) {
+        _ if spec.answered_by == AnsweredBy::Script => Reach::Whole(PART_BYTES),
+        (Elements::Index, ..) => range(2),
+        (Elements::Range, ..) => range(3),
+        (Elements::Ends, ..) => Reach::Ends(1),
+        (
+            _,
+            _,
+            Space::Values | Space::Number | Space::Deleted | Space::DeletedIf | Space::Evicted,
+        )
+        | (_, Effort::Short, Space::Nothing)
+        | (_, Effort::Long, _) => Reach::Key,
+        (_, Effort::Short, _) if matches!(spec.value_type, ValueType::Any | ValueType::ZSet) => {
+            Reach::Key
+        }
+        (_, Effort::Short | Effort::Offset | Effort::Bits, _) => Reach::Ends(1),
+        (_, Effort::Count | Effort::LastCount | Effort::Moved, _) if is_ordered => {
+            Reach::Ends(integer(argv.len() - 1).map_or(1, i64::unsigned_abs))
+        }
+        (_, Effort::ZeroCopy, _) => Reach::Whole(STRING_BYTES),
+        (_, Effort::Keys, Space::Nothing) if is_ordered => Reach::Whole(PART_BYTES),
+        (_, Effort::Keys | Effort::Paths, _) => Reach::Whole(WHOLE_BYTES),
+        _ => Reach::Whole(PART_BYTES),
+    }
+}
+
+/// Iterates over a command's field or member arguments, each with its new score if it has one.
+fn members_of<'a>(
+    spec: &Spec,
+    argv: Argv<'a>,
+) -> impl Iterator<Item = (&'a [u8], Option<f64>)> + use<'a> {
+    // Pairs of a score and a member end the command, after any options.
+    let is_scored = spec.value_type == ValueType::ZSet && spec.member == 3;
+    let (first, step, count) = match spec.member_step {
+        0 if is_scored => (3 + argv.len() % 2, 2, usize::MAX),
+        0 => (usize::from(spec.member), 1, usize::from(spec.member > 0)),
+        step => (2, usize::from(step), usize::MAX),
+    };
+    let score = move |position: usize| str::from_utf8(argv.get(position - 1)?).ok()?.parse().ok();
+    (first..argv.len()).step_by(step).take(count).filter_map(move |position| {
+        Some((argv.get(position)?, is_scored.then(|| score(position)).flatten()))
+    })
+}

@@ -1,0 +1,120 @@
+//! Reads what commands will need before they take the engine lock.
+//!
+//! Lookups descend as far as resident pages allow. Another thread then reads all missing pages
+//! together, and a few such rounds reach the values. A read that needs more is deferred to a pinned
+//! root, and a write faults it in.
+
+use cairn_engine::{Engine, add_lookups_of_ops};
+use cairn_protocol::op::operations;
+use cairn_store::{Lookup, MissingPages};
+
+use super::reader;
+use crate::ops::clock;
+use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
+use crate::shard::batch::Submission;
+use crate::shard::group_commit::yield_to_ready_tasks;
+use crate::shard::replica::Replica;
+
+/// Keys and members probed per acquisition of the engine lock.
+const NAMES_PER_LOCK: usize = 128;
+/// One prefetch reads at most 1/N of the RAM. More would push its first pages out again.
+const CACHE_DIVISOR: u64 = 8;
+const PAGE_BYTES: u64 = 4096;
+/// Enough to descend a key's and a member's trie with nothing resident.
+const ROUNDS_MAX: usize = 16;
+
+impl Replica {
+    /// Prefetches for a batch that this replica is about to execute.
+    pub(crate) async fn prefetch_batch(&self, submission: &Submission, stats: &Stats) {
+        // The batch cannot stay locked meanwhile.
+        let (ops, mut lookups) = (submission.batch().copy_operations(), Vec::new());
+        add_lookups_of_ops(operations(&ops), &mut lookups);
+        self.prefetch(lookups, stats).await;
+    }
+
+    /// Loads the pages that `lookups` need into memory.
+    pub(crate) async fn prefetch(&self, mut lookups: Vec<Lookup<'_>>, stats: &Stats) {
+        let mut pages_left = self.paging.cache_bytes().unwrap_or(0) / CACHE_DIVISOR / PAGE_BYTES;
+        let mut start = None;
+        stats.count(Counter::paged_lookups, lookups.len() as u64);
+        for round in 0..ROUNDS_MAX {
+            let mut missing = Vec::new();
+            let mut rest = std::mem::take(&mut lookups).into_iter();
+            while rest.len() > 0 && (missing.len() as u64) < pages_left {
+                self.wait_for_data().await;
+                self.probe_some(&mut rest, &mut lookups, &mut missing, round == 0);
+                if rest.len() > 0 {
+                    yield_to_ready_tasks().await;
+                }
+            }
+            if missing.is_empty() {
+                break;
+            }
+            if round == 0 {
+                start = Some(clock::now());
+                stats.count(Counter::disk_lookups, lookups.len() as u64);
+            }
+            missing.sort_unstable();
+            missing.dedup();
+            pages_left = pages_left.saturating_sub(missing.len() as u64);
+            stats.count(Counter::disk_read_bytes, missing.len() as u64 * PAGE_BYTES);
+            let mem = self.read_data().store().mem_arc();
+            reader::fetch(&mem, missing).await;
+        }
+        start.inspect(|start| stats.record_disk_wait(clock::nanos_since(*start)));
+    }
+
+    /// Probes a few lookups, and moves those that lack pages to `unfinished`.
+    fn probe_some<'a>(
+        &self,
+        rest: &mut impl Iterator<Item = Lookup<'a>>,
+        unfinished: &mut Vec<Lookup<'a>>,
+        missing: &mut MissingPages,
+        is_first_round: bool,
+    ) {
+        let (engine, mut names) = (self.read_data(), 0);
+        while names < NAMES_PER_LOCK
+            && let Some(lookup) = rest.next()
+        {
+            let pages = engine.store().view().missing_pages(&lookup);
+            names += lookup.members.len().max(pages.len() / 4).max(1);
+            if pages.is_empty() {
+                continue;
+            }
+            if is_first_round && !lookup.is_write {
+                self.paging.hot_keys.note_miss(lookup.db, lookup.key, engine.hash(lookup.key).hash);
+            }
+            missing.extend(pages);
+            unfinished.push(lookup);
+        }
+    }
+
+    /// Runs `step` under the engine's read lock and fetches the pages that it returns, until it
+    /// returns none.
+    pub(crate) async fn fetch_for(&self, mut step: impl FnMut(&Engine) -> MissingPages) {
+        for _ in 0..ROUNDS_MAX {
+            self.wait_for_engine().await;
+            let (mem, missing) = {
+                let engine = self.read();
+                (engine.store().mem_arc(), step(&engine))
+            };
+            if missing.is_empty() {
+                return;
+            }
+            reader::fetch(&mem, missing).await;
+        }
+    }
+
+    /// Like [`Self::fetch_for`], for a thread that may block. Does nothing unless the pool is paged.
+    pub(crate) fn fetch_blocking_for(&self, step: impl Fn(&Engine) -> MissingPages) {
+        for _ in (0..ROUNDS_MAX).take_while(|_| self.paging.is_on()) {
+            let engine = self.read();
+            let (mem, missing) = (engine.store().mem_arc(), step(&engine));
+            drop(engine);
+            let Some(cache) = mem.media().page_cache().filter(|_| !missing.is_empty()) else {
+                return;
+            };
+            cache.fetch(missing);
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! The threads that read pages from disk for asynchronous tasks.
+//!
+//! A thread takes all waiting requests and issues them together, so under load one wakeup serves many.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use cairn_store::MissingPages;
+use cairn_store::persist::Mem;
+use parking_lot::{Condvar, Mutex};
+use tokio::sync::oneshot;
+
+use crate::ops::threads;
+use crate::shard::group_commit::yield_to_ready_tasks;
+
+const THREADS_MAX: usize = 8;
+/// A thread takes no further request once it has this many pages.
+const BATCH_PAGES: usize = 64;
+/// Larger reads go in several requests, so that small ones need not wait for them.
+const REQUEST_PAGES_MAX: usize = 512;
+
+struct Request {
+    mem: Arc<Mem>,
+    pages: MissingPages,
+    done: oneshot::Sender<()>,
+}
+
+struct Queue {
+    requests: VecDeque<Request>,
+    threads: usize,
+    idle: usize,
+    /// A thread is about to take the waiting requests.
+    is_claimed: bool,
+}
+
+static QUEUE: Mutex<Queue> =
+    Mutex::new(Queue { requests: VecDeque::new(), threads: 0, idle: 0, is_claimed: false });
+static WAKEUP: Condvar = Condvar::new();
+
+/// Reads `pages` into memory. Works on any executor.
+pub async fn fetch(mem: &Arc<Mem>, mut pages: MissingPages) {
+    pages.sort_unstable();
+    for some in pages.chunks(REQUEST_PAGES_MAX) {
+        let (done, finished) = oneshot::channel();
+        QUEUE.lock().requests.push_back(Request { mem: Arc::clone(mem), pages: some.into(), done });
+        // Let this thread's other tasks add theirs.
+        yield_to_ready_tasks().await;
+        dispatch(&mut QUEUE.lock());
+        // An error means that no thread could be started. The pages are then read by faults.
+        let _ = finished.await;
+    }
+}
+
+/// Has a thread take the waiting requests, unless all are busy.
+fn dispatch(queue: &mut Queue) {
+    if queue.requests.is_empty() || queue.is_claimed {
+        return;
+    }
+    if queue.idle > 0 {
+        queue.is_claimed = WAKEUP.notify_one();
+    } else if queue.threads < THREADS_MAX {
+        queue.is_claimed = threads::named("cairn-reader").spawn(serve).is_ok();
+        queue.threads += usize::from(queue.is_claimed);
+    }
+    if queue.threads == 0 {
+        queue.requests.clear();
+    }
+}
+
+fn serve() {
+    let mut batch = Vec::new();
+    loop {
+        let mut queue = QUEUE.lock();
+        queue.is_claimed = false;
+        while queue.requests.is_empty() {
+            queue.idle += 1;
+            WAKEUP.wait(&mut queue);
+            (queue.idle, queue.is_claimed) = (queue.idle - 1, false);
+        }
+        let mut pages = 0;
+        while let Some(request) = queue.requests.pop_front_if(|next| {
+            pages += next.pages.len();
+            batch.is_empty() || pages <= BATCH_PAGES
+        }) {
+            batch.push(request);
+        }
+        dispatch(&mut queue);
+        drop(queue);
+        for Request { mem, pages, .. } in &mut batch {
+            mem.media().page_cache().inspect(|cache| cache.request(pages));
+        }
+        for Request { mem, pages, .. } in batch.iter().rev() {
+            mem.media().page_cache().inspect(|cache| cache.wait(pages));
+        }
+        // The task may be gone.
+        batch.drain(..).for_each(|request| _ = request.done.send(()));
+    }
+}

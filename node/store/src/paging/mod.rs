@@ -1,0 +1,147 @@
+//! Access to a *paged* pool: one that is larger than memory.
+//!
+//! A page fault reads one page, and blocks everyone who waits for its thread or its locks. So work
+//! first runs as a *probe*, in which reading a non-resident block fails and records its pages. The
+//! caller fetches them together, without a lock, and probes again. Any read-only traversal can thus
+//! serve as its own prefetcher.
+//!
+//! Probes hook into [`Mem::verify`], which precedes the use of every block. A pool in memory pays
+//! nothing for them.
+
+mod read_ahead;
+#[cfg(all(test, not(miri)))]
+mod tests;
+
+pub(crate) use read_ahead::Window;
+
+use std::cell::RefCell;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+use crate::alloc::slab_of;
+use crate::error::{Result, StoreError};
+use crate::heap::Offset;
+use crate::layout::pool::{CLASS_BYTES, PAGE};
+use crate::persist::Mem;
+
+/// A probe ends once it has found this many missing pages: 16 MiB.
+const PROBE_PAGES_MAX: usize = 4096;
+
+/// Non-resident pages, by number.
+pub type MissingPages = Vec<u64>;
+
+/// The probe that a thread is running.
+struct Probe {
+    /// The address of the pool's [`Mem`].
+    pool: usize,
+    /// The work's result will be used, so it must verify checksums.
+    is_final: bool,
+    /// The work ends once so many pages are missing.
+    pages_max: usize,
+    missing: MissingPages,
+}
+
+thread_local! {
+    static PROBE: RefCell<Option<Probe>> = const { RefCell::new(None) };
+}
+
+/// The payload with which a probe unwinds.
+struct ProbeEnded;
+
+impl Mem {
+    /// Runs read-only `work` to find the pages that it lacks. Reading them fails with
+    /// [`StoreError::NotResident`]; work that continues finds more of them at once. Checksums are not
+    /// verified, so the result is only a hint.
+    ///
+    /// # Errors
+    /// The missing pages.
+    pub fn probe<T>(&self, work: impl FnOnce() -> T) -> std::result::Result<T, MissingPages> {
+        self.probe_some(PROBE_PAGES_MAX, work)
+    }
+
+    /// Like [`Self::probe`], for work that would go on for long: ends it by unwinding once `pages_max`
+    /// are missing.
+    ///
+    /// # Errors
+    /// The missing pages.
+    pub fn probe_some<T>(
+        &self,
+        pages_max: usize,
+        work: impl FnOnce() -> T,
+    ) -> std::result::Result<T, MissingPages> {
+        self.run_probe((false, pages_max), work)
+    }
+
+    /// Runs read-only `work`, unless it needs the disk. It is then ended by unwinding, so it never
+    /// sees a failed read.
+    pub fn if_resident<T>(&self, work: impl FnOnce() -> T) -> Option<T> {
+        self.run_probe((true, 1), work).ok()
+    }
+
+    fn run_probe<T>(
+        &self,
+        (is_final, pages_max): (bool, usize),
+        work: impl FnOnce() -> T,
+    ) -> std::result::Result<T, MissingPages> {
+        let outer = PROBE.replace(Some(Probe {
+            pool: self.id(),
+            is_final,
+            pages_max,
+            missing: Vec::new(),
+        }));
+        let ended = catch_unwind(AssertUnwindSafe(work));
+        let missing = PROBE.replace(outer).map_or_else(Vec::new, |probe| probe.missing);
+        match ended {
+            Err(panic) if !panic.is::<ProbeEnded>() => resume_unwind(panic),
+            Ok(result) if missing.is_empty() => Ok(result),
+            _ => Err(missing),
+        }
+    }
+
+    /// Gives the pool extra capacity, in eighths of its limit, for the holes that make its writes
+    /// cheap.
+    pub fn set_spare_eighths(&self, eighths: u64) {
+        self.spare_eighths.store(eighths, std::sync::atomic::Ordering::Relaxed);
+    }
+
+    fn id(&self) -> usize {
+        std::ptr::from_ref(self).addr()
+    }
+
+    /// Within a probe, checks that a range is resident; a length of 0 stands for the header of a
+    /// block of unknown size. Returns whether the block's checksum matters.
+    ///
+    /// # Errors
+    /// [`StoreError::NotResident`].
+    pub(crate) fn check_resident(&self, at: Offset, len_bytes: usize) -> Result<bool> {
+        PROBE.with_borrow_mut(|probe| {
+            let probe = probe.as_mut().filter(|probe| probe.pool == self.id());
+            let Some((probe, cache)) = probe.and_then(|it| Some((it, self.media().page_cache()?)))
+            else {
+                return Ok(true);
+            };
+            if cache.is_resident(at, len_bytes.max(1) as u64, &mut probe.missing) {
+                return Ok(probe.is_final);
+            }
+            if len_bytes == 0 {
+                probe.missing.extend(at / PAGE + 1..(at + block_bytes_max(at)).div_ceil(PAGE));
+            }
+            if probe.missing.len() >= probe.pages_max {
+                resume_unwind(Box::new(ProbeEnded));
+            }
+            Err(StoreError::NotResident)
+        })
+    }
+
+    /// Within a probe, records the pages of the block at `at`, unless its header is resident.
+    pub(crate) fn want(&self, at: Offset) {
+        let _ = self.check_resident(at, 0);
+    }
+}
+
+/// Guesses the size of a block without reading it, so that one request can fetch all of it: the
+/// largest class in whose slabs a block starts at this position.
+fn block_bytes_max(at: Offset) -> u64 {
+    let Some((_, within @ 1..)) = slab_of(at) else { return 0 };
+    let mut sizes = CLASS_BYTES.iter().rev().map(|bytes| u64::from(*bytes));
+    sizes.find(|bytes| within.is_multiple_of(*bytes)).unwrap_or(0)
+}

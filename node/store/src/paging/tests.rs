@@ -1,0 +1,170 @@
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use cairn_protocol::ids::{LogIndex, Term};
+
+use super::*;
+use crate::check::check_file;
+use crate::heap::testing::{Rng, seeds};
+use crate::pool::{Checkpointer, PoolOptions, Store};
+use crate::{Compaction, CompactionProgress, Db, Encoding, Lookup, Meta, Reach, Type};
+
+const DB: Db = Db(0);
+const STRING: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
+
+struct Paged {
+    store: Store,
+    checkpointer: Checkpointer,
+}
+
+impl Paged {
+    fn open(path: &Path) -> Paged {
+        let options =
+            PoolOptions { capacity_bytes: 96 << 20, new_hash_key: [1, 2], new_uuid: [3; 16] };
+        let (store, checkpointer, _) = Store::open_file(path, &options).unwrap();
+        store.mem_arc().set_paged(Some(1 << 30));
+        Paged { store, checkpointer }
+    }
+
+    fn put(&mut self, name: &[u8], value: &[u8]) {
+        self.store.put(DB, &self.store.key(name), STRING, value).unwrap();
+    }
+
+    fn checkpoint(&mut self) {
+        self.store.set_applied(Term(1), LogIndex(self.store.applied().1.0 + 1), 0);
+        self.checkpointer.checkpoint_now(&mut self.store).unwrap();
+        while self.store.recycle_dead(1024) {}
+    }
+
+    fn evict_pages(&mut self) {
+        self.checkpoint();
+        let mem = self.store.mem_arc();
+        let all: Vec<u64> = (0..mem.media().len() / PAGE).collect();
+        mem.media().page_cache().unwrap().evict(&all);
+        mem.set_paged(Some(1 << 30));
+    }
+
+    /// Fetches what a lookup needs, and returns the number of round trips.
+    fn rounds(&self, key: &[u8], reach: Reach) -> usize {
+        let (lookup, mem) =
+            (Lookup { db: DB, key, members: vec![], reach, is_write: false }, self.store.mem_arc());
+        let missing = || Some(self.store.view().missing_pages(&lookup)).filter(|it| !it.is_empty());
+        let fetch = |pages| mem.media().page_cache().unwrap().fetch(pages);
+        std::iter::from_fn(missing).take(50).map(fetch).count()
+    }
+
+    /// Reads a string, unless that needs the disk.
+    fn get_resident(&self, name: &[u8]) -> Option<Vec<u8>> {
+        let view = self.store.view();
+        view.if_resident(|| {
+            view.get(DB, &view.key(name)).unwrap().unwrap().value().to_vec().unwrap()
+        })
+    }
+}
+
+#[cairn_needs::needs(disk)]
+#[test]
+fn a_cold_list_or_large_string_takes_two_round_trips_below_its_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut pool = Paged::open(&dir.path().join("pool"));
+    let list = Meta { ty: Type::List, encoding: Encoding::Raw, deadline_ms: None };
+    let fill =
+        |edit: &mut crate::Edit<'_>| (0..50).try_for_each(|_| edit.list_push_back(&[7; 1000]));
+    pool.store.build(DB, &pool.store.key(b"list"), list, fill).unwrap();
+    pool.put(b"string", &vec![8; 400_000]);
+    pool.evict_pages();
+    assert_eq!(pool.get_resident(b"string"), None);
+    for (key, reach) in [(&b"list"[..], Reach::Range(0, -1)), (b"string", Reach::Whole(1 << 20))] {
+        pool.rounds(key, Reach::Key);
+        assert!((1..=2).contains(&pool.rounds(key, reach)), "{reach:?}");
+    }
+    assert_eq!(pool.get_resident(b"string"), Some(vec![8; 400_000]));
+    let (view, mut count) = (pool.store.view(), 0);
+    let tree = view.tree(&view.get(DB, &view.key(b"list")).unwrap().unwrap()).unwrap();
+    let mut visit = |_| Ok(std::mem::replace(&mut count, 1) <= 1);
+    assert!(view.if_resident(|| tree.elements(0, false, &mut visit).unwrap()).is_some());
+}
+
+#[cairn_needs::needs(disk)]
+#[test]
+fn overwrites_fill_only_slabs_that_are_half_free() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut pool = Paged::open(&dir.path().join("pool"));
+    let (mut rng, mut pages) = (Rng(1), std::collections::BTreeSet::new());
+    for step in 0..24_000u64 {
+        let name = if step < 8000 { step } else { rng.below(8000) }.to_le_bytes();
+        pool.put(&name, &[1; 1000]);
+        if step >= 23_500 {
+            pages.insert(pool.store.get(DB, &pool.store.key(&name)).unwrap().unwrap().at / PAGE);
+        } else if step % 100 == 99 {
+            pool.checkpoint();
+        }
+    }
+    assert!(pages.len() < 280, "500 values of 1 KB were written to {} pages", pages.len());
+    assert!(pool.store.usage().used_bytes < 2 * pool.store.usage().live_bytes);
+}
+
+#[cairn_needs::needs(disk)]
+#[test]
+fn random_work_on_cold_pages_agrees_with_a_map() {
+    for seed in seeds(2) {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("pool");
+        let (mut pool, mut rng, mut model) = (Paged::open(&path), Rng(seed), BTreeMap::new());
+        let mut pin = None;
+        for step in 0..3000u64 {
+            let name = rng.below(400).to_le_bytes();
+            let key = pool.store.key(&name);
+            match rng.below(100) {
+                0..55 => {
+                    let value = vec![step as u8; [40, 1000, 1000, 70_000][rng.below(4) as usize]];
+                    pool.put(&name, &value);
+                    model.insert(name, value);
+                }
+                55..65 => {
+                    assert_eq!(pool.store.remove(DB, &key).unwrap(), model.remove(&name).is_some())
+                }
+                65..80 => drop(pool.store.move_to_recent(DB, &key).unwrap()),
+                80..90 => drop((pool.store.missing_for_reclaim(), pool.store.reclaim(1).unwrap())),
+                90..93 => pin = pin.is_none().then(|| pool.store.pin()),
+                93..98 => pool.checkpoint(),
+                98 => pool.evict_pages(),
+                _ => {
+                    let mut pass = Compaction::exhaustive();
+                    while pool.store.compact(&mut pass, 64, false).unwrap()
+                        == CompactionProgress::More
+                    {
+                        pool.store.missing_for_compaction(&pass);
+                    }
+                    pool.store.stop_compaction(&mut pass);
+                }
+            }
+        }
+        drop(pin);
+        while pool.store.reclaim(64).unwrap() {}
+        pool.evict_pages();
+        for (name, value) in &model {
+            pool.rounds(name, Reach::Whole(1 << 20));
+            assert_eq!(pool.get_resident(name).as_ref(), Some(value), "seed {seed}");
+        }
+        pool.checkpointer.close().unwrap();
+        drop(pool);
+        let report = check_file(&path, true, &mut |_, _| {}).unwrap();
+        assert!(
+            report.is_clean() && report.leaked_blocks == 0,
+            "seed {seed}: {:?}",
+            report.problems
+        );
+    }
+}
+
+#[test]
+fn windows_grow_and_cover_each_rank_once() {
+    for (first, reverse) in [(10, false), (500, true)] {
+        let mut window = Window::default();
+        let ranges: Vec<_> = (0..200).filter_map(|_| window.advance(first, reverse)).collect();
+        let expected =
+            if reverse { [491..499, 451..491, 251..451] } else { [12..20, 20..60, 60..260] };
+        assert_eq!(ranges, expected);
+    }
+}
