@@ -2,6 +2,8 @@
 //!
 //! `client load ADDRESS SHAPE ROWS`, `client read ADDRESS SHAPE ROWS uniform|zipf CLIENTS SECONDS`.
 
+mod common;
+
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::ops::Range;
@@ -43,12 +45,7 @@ impl Client {
     }
 
     fn queue(&mut self, words: &[&[u8]]) {
-        write!(self.out, "*{}\r\n", words.len()).expect("memory");
-        for word in words {
-            write!(self.out, "${}\r\n", word.len()).expect("memory");
-            self.out.extend_from_slice(word);
-            self.out.extend_from_slice(b"\r\n");
-        }
+        common::encode(&mut self.out, words);
     }
 
     fn flush(&mut self) {
@@ -124,12 +121,9 @@ impl Client {
     }
 }
 
-/// Returns a random number from 0 up to but excluding 1, using SplitMix64.
+/// Returns a random number from 0 up to but excluding 1.
 fn draw(state: &mut u64) -> f64 {
-    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let bits = (*state ^ *state >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    ((bits ^ bits >> 31) >> 11) as f64 / (1u64 << 53) as f64
+    (common::next_random(state) >> 11) as f64 / (1u64 << 53) as f64
 }
 
 /// Maps a uniform random number to a row. Skewed access inverts the continuous form of the Zipf

@@ -1,0 +1,99 @@
+//! Reproducible values, and pipelined loading.
+
+use std::io::Result;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::common::next_random;
+use crate::resp::{Connection, Reply, Request, TIMEOUT};
+use crate::{fail, sys};
+
+pub const LOADERS: usize = 4;
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
+
+pub struct Random(u64);
+
+impl Random {
+    /// Returns one of many independent sequences for `seed`.
+    pub fn new(mut seed: u64, sequence: u64) -> Random {
+        Random(next_random(&mut (next_random(&mut seed) ^ sequence)))
+    }
+
+    pub fn below(&mut self, bound: u64) -> u64 {
+        next_random(&mut self.0) % bound
+    }
+}
+
+/// Returns incompressible bytes that depend only on the key and version.
+pub fn value(key: &str, version: u32, len_bytes: usize) -> Vec<u8> {
+    let mix = |state: u64, byte: u8| next_random(&mut (state ^ u64::from(byte)));
+    let mut state = key.bytes().fold(u64::from(version) << 8, mix);
+    let mut bytes = vec![0; len_bytes.next_multiple_of(8)];
+    for word in bytes.chunks_exact_mut(8) {
+        word.copy_from_slice(&next_random(&mut state).to_le_bytes());
+    }
+    bytes.truncate(len_bytes);
+    bytes
+}
+
+/// Permutes `0..count` so that consecutive ranks are far apart, and thus on different pages.
+pub fn scatter(rank: u64, count: u64) -> u64 {
+    const PRIME: u64 = 2_654_435_761;
+    rank * PRIME % count
+}
+
+/// Runs the jobs `0..jobs` on `loaders` connections. A job is a series of pipelines. A refused
+/// command is retried after the rest of its pipeline, so a pipeline may write each key only once.
+pub fn load(
+    port: u16,
+    is_cache: bool,
+    loaders: usize,
+    jobs: u64,
+    pipelines: impl Fn(u64) -> Vec<Vec<Request>> + Sync,
+) -> Result<()> {
+    let next_job = AtomicU64::new(0);
+    let work = || {
+        let mut connection = Connection::open(port)?;
+        loop {
+            let job = next_job.fetch_add(1, Ordering::Relaxed);
+            if job >= jobs || sys::is_interrupted() {
+                return Ok(());
+            }
+            for pipeline in pipelines(job) {
+                write_all(&mut connection, is_cache, pipeline)
+                    .inspect_err(|_| next_job.store(jobs, Ordering::Relaxed))?;
+            }
+        }
+    };
+    thread::scope(|scope| {
+        let loaders: Vec<_> = (0..loaders).map(|_| scope.spawn(work)).collect();
+        loaders.into_iter().try_for_each(|loader| loader.join().expect("no panic"))
+    })
+}
+
+fn write_all(
+    connection: &mut Connection,
+    is_cache: bool,
+    mut pipeline: Vec<Request>,
+) -> Result<()> {
+    let start = Instant::now();
+    loop {
+        connection.send(&pipeline.concat())?;
+        let mut refused = Vec::new();
+        for request in pipeline {
+            match connection.receive()? {
+                reply if reply.is_refusal(is_cache) && start.elapsed() < TIMEOUT => {
+                    refused.push(request)
+                }
+                Reply::Error(text) => return fail(format!("while loading: {text}")),
+                _ => {}
+            }
+        }
+        if refused.is_empty() {
+            return Ok(());
+        }
+        pipeline = refused;
+        thread::sleep(RETRY_BACKOFF);
+    }
+}

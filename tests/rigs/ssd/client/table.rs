@@ -1,0 +1,355 @@
+//! The data sets and rows of the table.
+
+use std::fs::{self, File};
+use std::io::{Result, Write};
+use std::ops::Range;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use crate::data::{self, LOADERS, Random, scatter, value};
+use crate::fail;
+use crate::measure::{Bench, HEADER, Outcome, Workload};
+use crate::options::{MB, Options};
+use crate::resp::{self, Reply, Request, request};
+use crate::servers::{self, Product};
+
+const SMALL_BYTES: usize = 1000;
+const LARGE_BYTES: usize = 4 << 20;
+const LIST_MESSAGES: u32 = 50;
+const KEYS_PER_PIPELINE: u64 = 500;
+/// This many lists grow side by side, like concurrent conversations, so none is contiguous.
+const LISTS_PER_PIPELINE: u64 = 100;
+const HOT_KEYS_PERCENT: u64 = 5;
+const HOT_REQUESTS_PERCENT: u64 = 95;
+
+fn small_key(id: u64) -> String {
+    format!("small:{id}")
+}
+
+fn set_request(key: &str, version: u32, len_bytes: usize) -> Request {
+    request(&[b"SET", key.as_bytes(), &value(key, version, len_bytes)])
+}
+
+fn check_string(key: &str, version: u32, len_bytes: usize, reply: Reply) -> Result<bool> {
+    match reply {
+        Reply::Nil => Ok(false),
+        Reply::Text(bytes) if bytes == value(key, version, len_bytes) => Ok(true),
+        reply => fail(format!("GET {key} returned {reply:?}, not version {version}")),
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+struct KeyState {
+    version: u32,
+    /// One request per key at a time leaves only one right reply.
+    is_in_flight: bool,
+    is_evicted: bool,
+}
+
+/// GET and SET of existing 1 KB values.
+struct Strings {
+    first_id: u64,
+    keys: Vec<KeyState>,
+    random: Random,
+    is_cache: bool,
+    is_skewed: bool,
+    set_percent: u64,
+}
+
+impl Strings {
+    fn mix(&mut self, is_skewed: bool, set_percent: u64) -> &mut Strings {
+        (self.is_skewed, self.set_percent) = (is_skewed, set_percent);
+        self
+    }
+
+    fn draw(&mut self) -> Option<usize> {
+        let count = self.keys.len() as u64;
+        let hot = count * HOT_KEYS_PERCENT / 100;
+        let ranks = match self.is_skewed {
+            false => 0..count,
+            true if self.random.below(100) < HOT_REQUESTS_PERCENT => 0..hot,
+            true => hot..count,
+        };
+        let draw = |_| scatter(ranks.start + self.random.below(ranks.end - ranks.start), count);
+        let mut draws = (0..1000).map(draw).map(|index| index as usize);
+        draws.find(|&index| !self.keys[index].is_in_flight && !self.keys[index].is_evicted)
+    }
+}
+
+impl Workload for Strings {
+    /// The key's index, and whether the command is SET.
+    type Sent = (usize, bool);
+
+    fn next(&mut self) -> Option<(Request, Self::Sent)> {
+        let index = self.draw()?;
+        let (key, state) = (small_key(self.first_id + index as u64), &mut self.keys[index]);
+        state.is_in_flight = true;
+        if self.random.below(100) >= self.set_percent {
+            return Some((request(&[b"GET", key.as_bytes()]), (index, false)));
+        }
+        let value = value(&key, state.version + 1, SMALL_BYTES);
+        // In a cache, XX keeps an overwrite from becoming an insertion.
+        let words: [&[u8]; 4] = [b"SET", key.as_bytes(), &value, b"XX"];
+        Some((request(&words[..3 + usize::from(self.is_cache)]), (index, true)))
+    }
+
+    fn check(&mut self, (index, is_set): Self::Sent, reply: Option<Reply>) -> Result<bool> {
+        let (key, state) = (small_key(self.first_id + index as u64), &mut self.keys[index]);
+        state.is_in_flight = false;
+        match reply {
+            None => {}
+            Some(Reply::Nil) => state.is_evicted = true,
+            Some(reply) if !is_set => return check_string(&key, state.version, SMALL_BYTES, reply),
+            Some(reply) if reply == Reply::ok() => state.version += 1,
+            Some(reply) => return fail(format!("SET {key} returned {reply:?}")),
+        }
+        Ok(!state.is_evicted)
+    }
+}
+
+/// SET of 1 KB values under new keys, counting up from this ID.
+struct NewKeys(u64);
+
+impl Workload for NewKeys {
+    type Sent = ();
+
+    fn next(&mut self) -> Option<(Request, ())> {
+        self.0 += 1;
+        Some((set_request(&small_key(self.0), 0, SMALL_BYTES), ()))
+    }
+
+    fn check(&mut self, (): (), reply: Option<Reply>) -> Result<bool> {
+        match reply {
+            Some(reply) if reply != Reply::ok() => fail(format!("SET returned {reply:?}")),
+            _ => Ok(true),
+        }
+    }
+}
+
+/// Reads lists or large values at most once each, so that all reads are cold.
+struct ReadOnce {
+    is_list: bool,
+    ranks: Range<u64>,
+    count: u64,
+}
+
+impl Workload for ReadOnce {
+    type Sent = String;
+
+    fn next(&mut self) -> Option<(Request, String)> {
+        let rank = self.ranks.next()?;
+        Some(if self.is_list {
+            let key = format!("list:{}", scatter(rank, self.count));
+            (request(&[b"LRANGE", key.as_bytes(), b"0", b"-1"]), key)
+        } else {
+            // Oldest first: these reads push the newest out of the page cache before their turn.
+            let key = format!("large:{rank}");
+            (request(&[b"GET", key.as_bytes()]), key)
+        })
+    }
+
+    fn check(&mut self, key: String, reply: Option<Reply>) -> Result<bool> {
+        // A list that was evicted while it grew has only its last messages.
+        let is_suffix = |items: &[Reply]| {
+            let mut pairs = items.iter().rev().zip((0..LIST_MESSAGES).rev());
+            items.len() <= LIST_MESSAGES as usize
+                && pairs.all(|(item, at)| *item == Reply::Text(value(&key, at, SMALL_BYTES)))
+        };
+        match reply {
+            None => Ok(false),
+            Some(reply) if !self.is_list => check_string(&key, 0, LARGE_BYTES, reply),
+            Some(Reply::Array(items)) if is_suffix(&items) => {
+                Ok(items.len() == LIST_MESSAGES as usize)
+            }
+            Some(reply) => fail(format!("LRANGE {key} returned {reply:?}")),
+        }
+    }
+}
+
+/// Loads data, and reports to standard error so as not to break up the table.
+fn load(
+    bench: &Bench,
+    what: &str,
+    loaders: usize,
+    jobs: u64,
+    pipelines: impl Fn(u64) -> Vec<Vec<Request>> + Sync,
+) -> Result<()> {
+    let start = Instant::now();
+    data::load(bench.nodes[0].port, bench.is_cache, loaders, jobs, pipelines)?;
+    let suffix = if bench.settle()? { "" } else { ", but the disk is still busy" };
+    eprintln!("loaded {what} in {:.0} s{suffix}", start.elapsed().as_secs_f64());
+    Ok(())
+}
+
+/// Writes the 1 KB values, and turns a cache over.
+fn load_strings(bench: &Bench) -> Result<Strings> {
+    let options = bench.options;
+    let rounds = if bench.is_cache { 1 + options.turnovers } else { 1 };
+    let jobs = rounds * options.data_bytes / SMALL_BYTES as u64 / KEYS_PER_PIPELINE;
+    let written = jobs * KEYS_PER_PIPELINE;
+    load(bench, &format!("{written} values of 1 KB"), LOADERS, jobs, |job| {
+        let ids = job * KEYS_PER_PIPELINE..(job + 1) * KEYS_PER_PIPELINE;
+        vec![ids.map(|id| set_request(&small_key(id), 0, SMALL_BYTES)).collect()]
+    })?;
+    // Most survivors are among the newest keys. Finding them all would take a scan of cold data.
+    let count = match bench.is_cache.then(|| resp::call(bench.nodes[0].port, &[b"DBSIZE"])) {
+        None => written,
+        Some(reply) => match reply? {
+            Reply::Integer(keys @ 100..) => written.min(keys as u64),
+            reply => return fail(format!("DBSIZE returned {reply:?}")),
+        },
+    };
+    Ok(Strings {
+        first_id: written - count,
+        keys: vec![KeyState::default(); count as usize],
+        random: Random::new(options.seed, 0),
+        is_cache: bench.is_cache,
+        is_skewed: false,
+        set_percent: 0,
+    })
+}
+
+fn skewed_rows(bench: &Bench, strings: &mut Strings) -> Result<()> {
+    let Options { clients, warm_up, row_time, ram_bytes, data_bytes, .. } = *bench.options;
+    let mut rows = |suffix: &str, warm_up: Duration, limited: &[Outcome]| {
+        let mut outcomes = Vec::new();
+        // The second mix starts with warm keys, but its writes move them.
+        let mixes = [("GET", 0, warm_up), ("80/20 GET/SET", 20, warm_up / 2)];
+        for (at, (name, set_percent, warm_up)) in mixes.into_iter().enumerate() {
+            bench.drive(strings.mix(true, set_percent), clients, warm_up)?;
+            bench.settle()?;
+            let ratio = |ample: &Outcome| {
+                let ratio = limited.get(at)?.ops_per_second() / ample.ops_per_second();
+                Some(format!("limited / ample = **{ratio:.2}**"))
+            };
+            outcomes.push(bench.row(&format!("skewed {name}{suffix}"), strings, clients, ratio)?);
+        }
+        Result::Ok(outcomes)
+    };
+    let limited = rows("", warm_up, &[])?;
+    for node in bench.nodes {
+        node.set_ram(ram_bytes + 4 * data_bytes)?;
+        node.cache_files()?;
+    }
+    rows(", ample RAM", warm_up.min(row_time / 2), &limited)?;
+    bench.nodes.iter().try_for_each(|node| node.set_ram(ram_bytes))
+}
+
+/// Measures sequential reads with O_DIRECT, in requests as large as a large value.
+fn disk_mb_per_second(blocks: u64) -> Result<f64> {
+    let path = format!("{}/bandwidth", servers::setting("RIG_DIR")?);
+    let mut file = File::create(&path)?;
+    for block in 0..blocks {
+        file.write_all(&value("bandwidth", block as u32, LARGE_BYTES))?;
+    }
+    file.sync_all()?;
+    let (input, start) = (format!("if={path}"), Instant::now());
+    let args = [&input, "of=/dev/null", "bs=4M", "iflag=direct", "status=none"];
+    if !Command::new("dd").args(args).status()?.success() {
+        return fail("dd cannot read with O_DIRECT");
+    }
+    let seconds = start.elapsed().as_secs_f64();
+    fs::remove_file(path)?;
+    Ok(blocks as f64 * LARGE_BYTES as f64 / 1e6 / seconds)
+}
+
+/// Lists and large values each get a third of the data size. Both are always loaded, because
+/// loading or reading one kind pushes the other out of the page cache.
+fn cold_rows(bench: &Bench, single_get: Option<Outcome>) -> Result<()> {
+    let options = bench.options;
+    let job_bytes = LISTS_PER_PIPELINE * u64::from(LIST_MESSAGES) * SMALL_BYTES as u64;
+    let list_jobs = (options.data_bytes / 3).div_ceil(job_bytes);
+    let lists = list_jobs * LISTS_PER_PIPELINE;
+    let large = (options.data_bytes / 3).div_ceil(LARGE_BYTES as u64);
+    let load_lists = || {
+        load(bench, &format!("{lists} lists"), LOADERS, list_jobs, |job| {
+            let push = |id, at| {
+                let key = format!("list:{id}");
+                request(&[b"RPUSH", key.as_bytes(), &value(&key, at, SMALL_BYTES)])
+            };
+            let ids = job * LISTS_PER_PIPELINE..(job + 1) * LISTS_PER_PIPELINE;
+            (0..LIST_MESSAGES).map(|at| ids.clone().map(|id| push(id, at)).collect()).collect()
+        })
+    };
+    let load_large = || {
+        load(bench, &format!("{large} values of 4 MiB"), 1, large, |id| {
+            vec![vec![set_request(&format!("large:{id}"), 0, LARGE_BYTES)]]
+        })
+    };
+    if options.has("list") {
+        load_lists()?;
+        load_large()?;
+        let mut reads = ReadOnce { is_list: true, ranks: 0..lists / 10, count: lists };
+        bench.row("LRANGE 50 × 1 KB", &mut reads, 1, |outcome| {
+            Some(format!("p50 of {:.1} GETs", outcome.median_ms() / single_get?.median_ms()))
+        })?;
+        reads.ranks.end = lists;
+        bench.row("LRANGE 50 × 1 KB", &mut reads, options.clients, |_| None)?;
+    } else {
+        load_large()?;
+        load_lists()?;
+    }
+    if options.has("large") {
+        let disk = disk_mb_per_second(large.min(64))?;
+        let mut reads = ReadOnce { is_list: false, ranks: 0..large, count: large };
+        bench.row("GET 4 MiB", &mut reads, options.large_clients, |outcome| {
+            let rate = outcome.ops_per_second() * LARGE_BYTES as f64 / 1e6;
+            Some(format!("{rate:.0} MB/s, disk {disk:.0} MB/s"))
+        })?;
+    }
+    Ok(())
+}
+
+fn all_rows(bench: &Bench) -> Result<()> {
+    let (options, clients) = (bench.options, bench.options.clients);
+    let needs_strings = ["get", "set", "skew", "list"].iter().any(|name| options.has(name));
+    let strings = (needs_strings || bench.is_cache).then(|| load_strings(bench)).transpose()?;
+    println!("{HEADER}");
+    let mut single_get = None;
+    if let Some(mut strings) = strings {
+        if options.has("get") {
+            // Replace the pages that loading left in the page cache.
+            bench.drive(&mut strings, clients, options.warm_up / 4)?;
+            bench.row("GET 1 KB", &mut strings, clients, |_| None)?;
+        }
+        if options.has("get") || options.has("list") {
+            single_get = Some(bench.row("GET 1 KB", &mut strings, 1, |_| None)?);
+        }
+        if options.has("set") {
+            bench.row("SET 1 KB, old key", strings.mix(false, 100), clients, |_| None)?;
+        }
+        if options.has("skew") {
+            skewed_rows(bench, &mut strings)?;
+        }
+        // Last, because it evicts the keys that the other rows use.
+        if options.has("set") && bench.is_cache {
+            let mut new_keys = NewKeys(strings.first_id + strings.keys.len() as u64);
+            bench.row("SET 1 KB, new key", &mut new_keys, clients, |_| None)?;
+        }
+    }
+    if options.has("list") || options.has("large") {
+        cold_rows(bench, single_get)?;
+    }
+    println!();
+    servers::print_disk_info(bench.nodes);
+    Ok(())
+}
+
+pub fn run(options: &Options, product: Product, program: &Path) -> Result<()> {
+    let is_cache = options.is_full && product == Product::Cairn;
+    // With free space, the limit is twice the strings, lists and large values together.
+    let memory_bytes = if is_cache { options.data_bytes } else { options.data_bytes * 10 / 3 };
+    servers::with_nodes(options, product, program, memory_bytes, |nodes| {
+        println!(
+            "### {product:?}, {} node(s), {}: {} MB in {} MB of RAM, {}, seed {}\n",
+            nodes.len(),
+            if is_cache { "full cache" } else { "free space" },
+            options.data_bytes / MB,
+            options.ram_bytes / MB,
+            if options.syncs { "sync per write" } else { "no sync per write" },
+            options.seed
+        );
+        all_rows(&Bench { options, product, nodes, is_cache, settled_bytes: 0.into() })
+    })
+}
