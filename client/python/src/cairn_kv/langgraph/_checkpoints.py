@@ -25,7 +25,7 @@ from ._known import Memory, Version
 from ._records import Stored, pending, read
 from ._thread import CHECKPOINT, Thread, exactly, field, span
 from ._torn import with_blobs, without_torn_checkpoints
-from ._values import Description, restore
+from ._values import Description, Encoder, restore
 
 
 class Place(NamedTuple):
@@ -39,10 +39,11 @@ class Place(NamedTuple):
 class Checkpoints:
     """A checkpointer's settings and per-thread caches."""
 
-    def __init__(self, prefix: str, deadlines: Deadlines) -> None:
+    def __init__(self, prefix: str, deadlines: Deadlines, *, compress: bool = False) -> None:
         self.prefix = prefix
         self.deadlines = deadlines
         self.memory = Memory()
+        self._compress = compress
         self._ciphertexts = Ciphertexts()
         self._database: Database | None = None
 
@@ -57,6 +58,10 @@ class Checkpoints:
         if isinstance(serde, EncryptedSerializer):
             return Steady(serde, self._ciphertexts, thread.identity)
         return serde
+
+    def encoder(self, serde: SerializerProtocol, thread: Thread) -> Encoder:
+        """Return an encoder for one write to a thread."""
+        return Encoder(self.serde_of(serde, thread), compress=self._compress)
 
     def thread(self, thread_id: str) -> Thread:
         return Thread(self.prefix, str(thread_id), self._database)

@@ -87,7 +87,7 @@ class _Put:
 
     def attempt(self, *, use_known: bool) -> Steps[bool]:
         thread, namespace, parent_id = self.parent
-        encoder = Encoder(self.checkpoints.serde_of(self.serde, thread))
+        encoder = self.checkpoints.encoder(self.serde, thread)
         plan = yield from self._plan(encoder)
         if plan is None:
             return True
@@ -154,7 +154,7 @@ def put_writes(
     member = field(WRITES, namespace, checkpoint_id, task_id)
     done = False
     while not done:
-        encoder = Encoder(checkpoints.serde_of(serde, thread))
+        encoder = checkpoints.encoder(serde, thread)
         packed = [
             Write(task_id, task_path, _number(channel, at), channel, encoder.describe(value))
             for at, (channel, value) in enumerate(writes)
@@ -171,7 +171,8 @@ def _number(channel: str, at: int) -> int:
 def _write(checkpoints: Checkpoints, thread: Thread, changes: Changes) -> Steps[bool]:
     """Send changes, omitting known blobs. Return False if a precondition failed."""
     known = checkpoints.memory.of(thread.identity).blobs
-    sent = {name: blob for name, blob in changes.encoder.blobs.items() if name not in known}
+    encoder = changes.encoder
+    sent = {name: encoder.stored_form(name) for name in encoder.blobs if name not in known}
     named = {name for one in changes.described for name in blobs_of(one)} | named_by(sent)
     relied_on = named - sent.keys()
     words: list[Word] = [
@@ -189,7 +190,7 @@ def _write(checkpoints: Checkpoints, thread: Thread, changes: Changes) -> Steps[
     if status == b"missing":
         checkpoints.memory.forget(thread.identity)
     if status == b"done":
-        checkpoints.memory.learn(thread.identity, changes.encoder.blobs, {})
+        checkpoints.memory.learn(thread.identity, encoder.blobs, {})
     return bool(status == b"done")
 
 

@@ -19,6 +19,7 @@ from langgraph.checkpoint.base import (
     DeltaChannelHistory,
 )
 from langgraph.checkpoint.serde.base import SerializerProtocol
+from langgraph.checkpoint.serde.encrypted import EncryptedSerializer
 from langgraph.checkpoint.serde.types import _Transcript, _TranscriptRef
 from langgraph.store.base import TTLConfig
 
@@ -45,10 +46,16 @@ class _Saver(Routed, BaseCheckpointSaver[str]):
         ttl: TTLConfig | None,
         prefix: str,
         require_database: bool,
+        compress: bool,
     ) -> None:
+        if compress and isinstance(serde, EncryptedSerializer):
+            raise ValueError(
+                "compress=True cannot be combined with an EncryptedSerializer: ciphertext does not "
+                "compress, and compressing first would leak content through sizes."
+            )
         BaseCheckpointSaver.__init__(self, serde=serde)
         Routed.__init__(self, runner, require_database)
-        self._checkpoints = Checkpoints(prefix, Deadlines.of(ttl))
+        self._checkpoints = Checkpoints(prefix, Deadlines.of(ttl), compress=compress)
 
     def get_next_version(self, current: str | None, channel: None) -> str:
         """Return the version after `current`, unique across branches of a thread."""
@@ -242,6 +249,8 @@ class CairnSaver(_Saver):
         prefix: The prefix of all keys.
         require_database: Reject a call whose config has no `cairn_database`, instead of using the
             client's database.
+        compress: Compress values of 512 bytes or more with Zstandard. Reading them needs no option,
+            but package versions that lack this option cannot read them.
     """
 
     def __init__(
@@ -252,8 +261,9 @@ class CairnSaver(_Saver):
         ttl: TTLConfig | None = None,
         prefix: str = "cairn",
         require_database: bool = False,
+        compress: bool = False,
     ) -> None:
-        super().__init__(BlockingRunner(client), serde, ttl, prefix, require_database)
+        super().__init__(BlockingRunner(client), serde, ttl, prefix, require_database, compress)
 
     @classmethod
     @contextmanager
@@ -265,11 +275,17 @@ class CairnSaver(_Saver):
         ttl: TTLConfig | None = None,
         prefix: str = "cairn",
         require_database: bool = False,
+        compress: bool = False,
     ) -> Iterator[CairnSaver]:
         """Yield a checkpointer with its own client, which is closed on exit."""
         with connect(conn_string) as client:
             yield cls(
-                client, serde=serde, ttl=ttl, prefix=prefix, require_database=require_database
+                client,
+                serde=serde,
+                ttl=ttl,
+                prefix=prefix,
+                require_database=require_database,
+                compress=compress,
             )
 
 
@@ -285,7 +301,7 @@ class AsyncCairnSaver(_Saver):
 
     Args:
         client: A `redis.asyncio.Redis` or `redis.asyncio.RedisCluster`.
-        serde, ttl, prefix, require_database: As for `CairnSaver`.
+        serde, ttl, prefix, require_database, compress: As for `CairnSaver`.
     """
 
     def __init__(
@@ -296,8 +312,9 @@ class AsyncCairnSaver(_Saver):
         ttl: TTLConfig | None = None,
         prefix: str = "cairn",
         require_database: bool = False,
+        compress: bool = False,
     ) -> None:
-        super().__init__(AsyncRunner(client), serde, ttl, prefix, require_database)
+        super().__init__(AsyncRunner(client), serde, ttl, prefix, require_database, compress)
 
     @classmethod
     @asynccontextmanager
@@ -309,9 +326,15 @@ class AsyncCairnSaver(_Saver):
         ttl: TTLConfig | None = None,
         prefix: str = "cairn",
         require_database: bool = False,
+        compress: bool = False,
     ) -> AsyncIterator[AsyncCairnSaver]:
         """Yield a checkpointer with its own client, which is closed on exit."""
         async with aconnect(conn_string) as client:
             yield cls(
-                client, serde=serde, ttl=ttl, prefix=prefix, require_database=require_database
+                client,
+                serde=serde,
+                ttl=ttl,
+                prefix=prefix,
+                require_database=require_database,
+                compress=compress,
             )

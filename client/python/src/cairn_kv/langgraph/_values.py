@@ -7,6 +7,10 @@ version, so a history of `n` messages costs `n log n` digests instead of `n²` m
 
 A blob's name is its hash field: `b` (value) or `l` (digest list), followed by its digest.
 
+A blob that may be compressed has a digest of its plain form, so its name does not depend on the
+codec's version and a known blob is not compressed again. That digest is personalized, so that a
+compressed blob never replaces one that an older version of this package can read.
+
 A small dict is described per item, since it may contain such lists. Its keys appear in plaintext
 only with LangGraph's default serializer. Other serializers may encrypt, so the keys are serialized
 as an extra item and the remaining items are numbered.
@@ -22,6 +26,8 @@ from langgraph.checkpoint.serde.base import SerializerProtocol
 from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
 from langgraph.checkpoint.serde.types import _DeltaSnapshot, _TranscriptRef
 
+from . import _compression as compression
+
 # A msgpack-serializable list whose first element is a type tag.
 Description = list[Any]
 _SMALL, _BLOB, _LIST, _DICT, _SNAPSHOT, _TRANSCRIPT, _KEYS = range(7)
@@ -36,10 +42,18 @@ _DICT_KEYS = 16
 class Encoder:
     """Encodes values as descriptions and collects the referenced blobs."""
 
-    def __init__(self, serde: SerializerProtocol) -> None:
+    def __init__(self, serde: SerializerProtocol, *, compress: bool = False) -> None:
         self._serde = serde
-        self._hides_keys = type(serde) is not JsonPlusSerializer
+        self._has_custom_serde = type(serde) is not JsonPlusSerializer
+        self._compress = compress
+        self._compressible: set[bytes] = set()
         self.blobs: dict[bytes, bytes] = {}
+
+    def stored_form(self, name: bytes) -> bytes:
+        """Return one of `blobs` as it is sent to the server."""
+        if name not in self._compressible:
+            return self.blobs[name]
+        return compression.compress(self.blobs[name], has_custom_serde=self._has_custom_serde)
 
     def describe(self, value: Any) -> Description:
         if type(value) is _TranscriptRef:
@@ -54,7 +68,7 @@ class Encoder:
         """Return whether a stored description exposes dict keys that this encoder would hide."""
         if description[0] == _SNAPSHOT:
             return self.would_hide(description[1])
-        return self._hides_keys and description[0] == _DICT and _keys(description[1]) is None
+        return self._has_custom_serde and description[0] == _DICT and _keys(description[1]) is None
 
     def whole(self, value: Any) -> Description:
         """Encode `value` without splitting it."""
@@ -64,7 +78,7 @@ class Encoder:
         return [_BLOB, self._add(VALUE, payload)]
 
     def _items(self, value: dict[str, Any]) -> dict[str, Description]:
-        if not self._hides_keys:
+        if not self._has_custom_serde:
             return {key: self._list_or_whole(item) for key, item in value.items()}
         items = {str(at): self._list_or_whole(item) for at, item in enumerate(value.values())}
         return {"": [_KEYS, self._payload(list(value))], **items}
@@ -89,7 +103,11 @@ class Encoder:
         return kind.encode() + b"\0" + data
 
     def _add(self, kind: bytes, payload: bytes) -> bytes:
-        digest = hashlib.blake2b(payload, digest_size=_DIGEST_BYTES).digest()
+        is_compressible = self._compress and kind == VALUE and compression.is_eligible(payload)
+        person = b"zstd" if is_compressible else b""
+        digest = hashlib.blake2b(payload, digest_size=_DIGEST_BYTES, person=person).digest()
+        if is_compressible:
+            self._compressible.add(kind + digest)
         self.blobs[kind + digest] = payload
         return digest
 
@@ -186,7 +204,7 @@ def _chunks(length: int) -> list[tuple[int, int]]:
 
 
 def _load(serde: SerializerProtocol, payload: bytes) -> Any:
-    kind, _, data = payload.partition(b"\0")
+    kind, _, data = compression.decompress(payload).partition(b"\0")
     return serde.loads_typed((kind.decode(), data))
 
 
