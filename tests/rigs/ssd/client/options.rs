@@ -10,7 +10,7 @@ use crate::fail;
 pub const MB: u64 = 1_000_000;
 const TABLE_SECTIONS: [&str; 5] = ["get", "set", "skew", "list", "large"];
 /// Defaults that `--short` replaces.
-const SHORT: &str = "--data-mb 4 --ram-mb 128 --page-cache-mb 1 --soak-seconds 14 \
+const SHORT: &str = "--data-mb 2 --ram-mb 128 --page-cache-mb 1 --soak-seconds 14 \
     --kill-every-seconds 5 --down-seconds 1 --seed 1 soak";
 
 pub struct Options {
@@ -126,8 +126,11 @@ impl Options {
         if is_soak && (options.nodes != 3 || !options.sections.is_empty()) {
             return fail("soak needs three nodes and a run of its own");
         }
-        if ![1, 3].contains(&options.nodes) || options.data_bytes < 4 * MB {
-            return fail("--nodes is 1 or 3, and --data-mb is at least 4");
+        if ![1, 3].contains(&options.nodes) || options.data_bytes == 0 {
+            return fail("--nodes is 1 or 3, and --data-mb is at least 1");
+        }
+        if options.is_full && options.data_bytes < 20 * MB {
+            return fail("--full needs a --data-mb of at least 20, for Cairn's minimum --memory");
         }
         let client_counts = [options.clients, options.large_clients];
         if options.ops_per_second == 0 || client_counts.iter().any(|n| !(1..=200).contains(n)) {

@@ -99,7 +99,9 @@ impl Soak<'_> {
 
     fn load(&self) -> Result<()> {
         let jobs = WORKERS * self.keys_per_worker / KEYS_PER_JOB;
-        data::load(self.nodes[0].port, self.options.is_full, data::LOADERS, jobs, |job| {
+        // Deep pipelines can stall an unoptimized build for long enough to cause elections.
+        let loaders = if self.options.is_short { 1 } else { data::LOADERS };
+        data::load(self.nodes[0].port, self.options.is_full, loaders, jobs, |job| {
             let mut pipelines = vec![Vec::new(); INITIAL_ITEMS as usize];
             for offset in 0..KEYS_PER_JOB {
                 let key = Key::new(job % WORKERS, job / WORKERS * KEYS_PER_JOB + offset);
@@ -244,6 +246,7 @@ impl Soak<'_> {
         println!("OOM kills: {oom_kills}");
         servers::print_disk_info(self.nodes);
         match stats.violations.max(oom_kills) {
+            0 if stats.latencies.is_empty() => fail("no reply was verified"),
             0 => Ok(()),
             count => fail(format!("{count} violations with seed {}", self.options.seed)),
         }

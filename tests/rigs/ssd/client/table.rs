@@ -339,7 +339,8 @@ fn all_rows(bench: &Bench) -> Result<()> {
 pub fn run(options: &Options, product: Product, program: &Path) -> Result<()> {
     let is_cache = options.is_full && product == Product::Cairn;
     // With free space, the limit is twice the strings, lists and large values together.
-    let memory_bytes = if is_cache { options.data_bytes } else { options.data_bytes * 10 / 3 };
+    let memory_bytes =
+        if is_cache { options.data_bytes } else { (options.data_bytes * 10 / 3).max(64 * MB) };
     servers::with_nodes(options, product, program, memory_bytes, |nodes| {
         println!(
             "### {product:?}, {} node(s), {}: {} MB in {} MB of RAM, {}, seed {}\n",
