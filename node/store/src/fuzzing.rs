@@ -95,6 +95,11 @@ fn fill(mem: &Arc<Mem>) -> Result<()> {
                 Ok(())
             })?;
         }
+        // Later rounds use small list blocks, beside the earlier ones in the first snapshot.
+        store.enable_engine_v5();
+        store.build(Db(1), &store.key(b"short"), meta(Type::List), |edit| {
+            (0..3).try_for_each(|n| edit.list_insert_before_last(&vec![round; 300 * n]))
+        })?;
         store.take_snapshot(&[b'0' + round], 1)?;
         checkpointer.checkpoint_now(&mut store)?;
     }

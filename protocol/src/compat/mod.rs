@@ -98,6 +98,9 @@ pub enum Rule {
     WriteAdmission,
 
     // Version 5.
+    /// Small sets and sorted sets of integers are stored as tables, streams store repeated field
+    /// names once, and short lists use small blocks.
+    CompactEncodings,
     /// Transactions and multi-key commands are atomic across shards.
     CrossShardTransactions,
     /// Shards can merge, split unevenly and be discarded, and their number can follow the data.
@@ -160,7 +163,8 @@ impl Rule {
             | Rule::UnicodeText
             | Rule::UniqueMemberNumbers
             | Rule::WriteAdmission => 4,
-            Rule::CrossShardTransactions
+            Rule::CompactEncodings
+            | Rule::CrossShardTransactions
             | Rule::ElasticShards
             | Rule::Fencing
             | Rule::SharedLimit

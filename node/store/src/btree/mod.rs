@@ -8,7 +8,7 @@
 //! may dereference the key; so inner keys must always belong to existing entries, and a removal
 //! refreshes them on its way up. With `K` = 0 the tree is a *sequence*: entries are addressed by
 //! position, and an entry's weight is the tag of its first value word. Otherwise every entry has
-//! weight 1.
+//! weight 1. A sequence can start as a small leaf, which is replaced by a full one when it overflows.
 
 mod descent;
 mod shared_runs;
@@ -24,7 +24,7 @@ pub use write::{Cut, Side};
 
 use crate::error::{Result, StoreError};
 use crate::heap::{Offset, expect};
-use crate::layout::pool::btree::{NODE_LEN, WORDS};
+use crate::layout::pool::btree::{NODE_LEN, SMALL, SMALL_LEN, WORDS};
 use crate::layout::pool::{CHUNK_BYTES, HEADER, OFFSET_BITS, OFFSET_MASK, kind};
 use crate::persist::Mem;
 use descent::Descent;
@@ -64,10 +64,22 @@ fn too_deep(at: Offset) -> StoreError {
 impl<const K: usize, const V: usize> Btree<K, V> {
     const LEAF_MAX: usize = WORDS / (K + V);
     const INNER_MAX: usize = WORDS / (K + 2);
+    const SMALL_LEAF_MAX: usize = (SMALL_LEN - HEADER) / 8 / (K + V);
+
+    /// Returns the length of the node that `pointer` refers to. Only sequences have small nodes.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] when it is outside the pool.
+    #[inline]
+    pub fn node_len(mem: &Mem, pointer: u64) -> Result<usize> {
+        let is_small = K == 0 && crate::heap::head(mem, pointer & OFFSET_MASK)?.aux == SMALL;
+        Ok(if is_small { SMALL_LEN } else { NODE_LEN })
+    }
 
     fn node(mem: &Mem, at: Offset) -> Result<Node> {
         cairn_protocol::fuel::burn(1);
-        mem.verify(at, NODE_LEN)?;
+        let len = Self::node_len(mem, at)?;
+        mem.verify(at, len)?;
         let head = crate::heap::head(mem, at)?;
         let leaf = match head.kind {
             kind::TREE_LEAF => true,
@@ -78,7 +90,12 @@ impl<const K: usize, const V: usize> Btree<K, V> {
             }
         };
         let node = Node { at, leaf, count: head.count as usize };
-        let max = if leaf { Self::LEAF_MAX } else { Self::INNER_MAX };
+        let max = match (leaf, len) {
+            (true, NODE_LEN) => Self::LEAF_MAX,
+            (false, NODE_LEN) => Self::INNER_MAX,
+            (true, _) => Self::SMALL_LEAF_MAX,
+            (false, _) => 0,
+        };
         if node.count > max || (node.count == 0 && !leaf) {
             return Err(StoreError::corrupt(format!("a tree node of {} entries", node.count), at));
         }

@@ -5,7 +5,7 @@ use super::descent::{AtRank, BeforeRank, ByKey, Descent};
 use super::{Btree, LEVELS_MAX, Node, Probe, too_deep};
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset};
-use crate::layout::pool::btree::NODE_LEN;
+use crate::layout::pool::btree::{NODE_LEN, SMALL, SMALL_LEN};
 use crate::layout::pool::{OFFSET_MASK, kind};
 use crate::persist::Mem;
 
@@ -72,6 +72,38 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Self::insert_along(heap, root, &mut BeforeRank(rank), key, value).map(|_| ())
     }
 
+    /// Creates a sequence of one entry in a small leaf. `root` must be null.
+    ///
+    /// # Errors
+    /// As [`Btree::insert`].
+    pub fn create_small(heap: &mut Heap, root: Cell, value: &[u64; V]) -> Result<()> {
+        const { assert!(K == 0, "only sequences have small nodes") };
+        let leaf = heap.make(kind::TREE_LEAF, SMALL, 0, SMALL_LEN)?;
+        heap.set(root, leaf)?;
+        Self::insert_before(heap, root, 0, &[0; K], value)
+    }
+
+    /// Makes the node that `cell` points to writable.
+    #[inline]
+    fn own_node(heap: &mut Heap, cell: Cell) -> Result<Offset> {
+        let len = if K == 0 { Self::node_len(&heap.mem, heap.get(cell)?)? } else { NODE_LEN };
+        heap.own_at(cell, len)
+    }
+
+    /// Replaces a full small leaf, to which `cell` points, with one of the usual size.
+    #[inline]
+    fn enlarge_if_full(heap: &mut Heap, cell: Cell, leaf: Node) -> Result<Node> {
+        if leaf.count != Self::SMALL_LEAF_MAX || Self::node_len(&heap.mem, leaf.at)? == NODE_LEN {
+            return Ok(leaf);
+        }
+        let at = heap.make(kind::TREE_LEAF, 0, leaf.count as u32, NODE_LEN)?;
+        let (large, bytes) = (Node { at, ..leaf }, leaf.count * Self::width(true) * 8);
+        heap.shift(Self::word(&leaf, 0, 0), Self::word(&large, 0, 0), bytes)?;
+        heap.set(cell, at)?;
+        heap.free(leaf.at, SMALL_LEN)?;
+        Ok(large)
+    }
+
     fn insert_along(
         heap: &mut Heap,
         root: Cell,
@@ -106,9 +138,10 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         value: &[u64; V],
         level: usize,
     ) -> Result<(Option<[u64; V]>, Option<Offset>)> {
-        let at = heap.own_at(cell, NODE_LEN)?;
+        let at = Self::own_node(heap, cell)?;
         let node = Self::node(&heap.mem, at)?;
         if node.leaf {
+            let node = Self::enlarge_if_full(heap, cell, node)?;
             return Self::insert_in_leaf(heap, node, descent, key, value);
         }
         if level > LEVELS_MAX {
@@ -228,7 +261,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         change: &mut Change<'_, T>,
         level: usize,
     ) -> Result<(T, u64)> {
-        let at = heap.own_at(cell, NODE_LEN)?;
+        let at = Self::own_node(heap, cell)?;
         let node = Self::node(&heap.mem, at)?;
         if node.leaf {
             let (index, is_found) = Descent::<K, V>::slot(&mut descent, &heap.mem, &node)?;
@@ -298,7 +331,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
                 _ => return Ok(()),
             };
             heap.set(root, only)?;
-            heap.free(top.at, NODE_LEN)?;
+            heap.free(top.at, Self::node_len(&heap.mem, top.at)?)?;
             if only == 0 {
                 return Ok(());
             }
@@ -311,7 +344,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         descent: &mut impl Descent<K, V>,
         level: usize,
     ) -> Result<()> {
-        let at = heap.own_at(cell, NODE_LEN)?;
+        let at = Self::own_node(heap, cell)?;
         let node = Self::node(&heap.mem, at)?;
         if level > LEVELS_MAX {
             return Err(too_deep(at));
@@ -411,7 +444,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         cut: &mut Cut<V>,
         level: usize,
     ) -> Result<()> {
-        let at = heap.own_at(cell, NODE_LEN)?;
+        let at = Self::own_node(heap, cell)?;
         let node = Self::node(&heap.mem, at)?;
         if level > LEVELS_MAX {
             return Err(too_deep(at));

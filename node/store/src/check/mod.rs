@@ -625,7 +625,7 @@ impl<'a> Checker<'a> {
     /// Checks a list's chunks and returns their totals.
     fn list(&mut self, tree: Offset) -> Result<list::Sum> {
         let mem = self.mem();
-        Sequence::check(&mem, tree, &mut |node| self.reach(node, btree::NODE_LEN))?;
+        Sequence::check(&mem, tree, &mut |node| self.reach(node, Sequence::node_len(&mem, node)?))?;
         let mut sum = list::Sum::default();
         Sequence::walk(&mem, tree, 0, false, &mut |_, &[pointer], _| {
             sum.add(self.list_chunk(pointer)?);
@@ -638,7 +638,7 @@ impl<'a> Checker<'a> {
     fn list_chunk(&mut self, pointer: u64) -> Result<list::Sum> {
         let mem = self.mem();
         let chunk = list::Chunk::read(&mem, pointer)?;
-        self.reach(pointer & OFFSET_MASK, layout::list::LEN)?;
+        self.reach(pointer & OFFSET_MASK, chunk.len)?;
         list::each_blob(&mem, pointer, &mut |blob| self.long_value(blob))?;
         if chunk.sum_of(&mem, 0..chunk.sum.bytes as usize)? != chunk.sum {
             let at = pointer & OFFSET_MASK;

@@ -7,6 +7,8 @@ use crate::keyspace::{DropList, Key};
 use crate::layout::pool::{dropped, list as layout};
 use crate::list::{self, Chunk, Item, List};
 use crate::pool::Store;
+use crate::value_types::Trees;
+use cairn_protocol::compat::Rule;
 
 /// Fixed overhead of a list: one chunk and one node.
 pub(crate) const LIST_BYTES: u64 = 2560;
@@ -75,6 +77,12 @@ impl<'a> Tree<'a> {
 }
 
 impl Edit<'_> {
+    /// Whether the compact encodings of engine version 5 may be written.
+    #[inline]
+    pub fn is_compact(&self) -> bool {
+        self.store.supports(Rule::CompactEncodings)
+    }
+
     /// Appends an element.
     ///
     /// # Errors
@@ -90,6 +98,19 @@ impl Edit<'_> {
     pub fn list_insert(&mut self, index: u64, element: &[u8]) -> Result<()> {
         let index = index.min(self.len);
         self.with_element(ListPart::Elements, element, |list, item| list.insert(index, item))?;
+        self.len += 1;
+        Ok(())
+    }
+
+    /// Inserts an element before the last one, at the cost of an append.
+    ///
+    /// # Errors
+    /// As [`Edit::list_push_back`].
+    pub fn list_insert_before_last(&mut self, element: &[u8]) -> Result<()> {
+        let Some(last) = self.len.checked_sub(1) else { return self.list_push_back(element) };
+        self.with_element(ListPart::Elements, element, |list, item| {
+            list.insert_before_last(last, item)
+        })?;
         self.len += 1;
         Ok(())
     }
@@ -134,7 +155,12 @@ impl Edit<'_> {
         element: &[u8],
         change: impl FnOnce(&mut List<'_>, Item<'_>) -> Result<()>,
     ) -> Result<()> {
-        if element.len() <= layout::INLINE_MAX {
+        // Two-list types search their elements, which is faster within a chunk.
+        let inline_max = match self.ty.trees() == Trees::List && self.is_compact() {
+            true => layout::COMPACT_INLINE_MAX,
+            false => layout::INLINE_MAX,
+        };
+        if element.len() <= inline_max {
             self.store.heap.alloc.ensure_headroom()?;
             return self.change_list(part, |list| change(list, Item::Inline(element)));
         }
@@ -154,7 +180,9 @@ impl Edit<'_> {
             ListPart::Secondary => (self.order_cell(), secondary),
         };
         let counted = before.saturating_sub(LIST_BYTES);
+        let is_compact = self.is_compact();
         let mut list = List::new(&mut self.store.heap, cell, counted);
+        list.is_compact = is_compact;
         let done = change(&mut list);
         let (gone, after) = (list.gone, list_bytes(list.bytes));
         self.bytes = self.bytes.saturating_sub(before) + after;
@@ -173,7 +201,9 @@ impl Edit<'_> {
 }
 
 impl Store {
-    /// Upper bound on the growth of [`Store::content_bytes`] from a new list element.
+    /// Upper bound on the growth of [`Store::content_bytes`] from a new list element. Admission
+    /// of older log entries depends on it, so it ignores that engine version 5 rounds an element of
+    /// 513 to 1,000 bytes up to a size class. The admission margin covers that eighth.
     pub fn element_cost(len: u64) -> u64 {
         list::element_bytes(len)
     }

@@ -91,10 +91,19 @@ impl<'a> Tree<'a> {
     pub fn words(&self) -> Result<[u64; STREAM_WORDS]> {
         let mut words = [0; STREAM_WORDS];
         for (index, word) in words.iter_mut().enumerate() {
-            *word =
-                self.mem().word(Cell::new(self.fields, SECOND_LIST_SIZE_WORD + 1 + index).at)?;
+            *word = self.word(index)?;
         }
         Ok(words)
+    }
+
+    /// Returns one of the [`words`](Tree::words).
+    ///
+    /// # Errors
+    /// As [`Tree::words`].
+    #[inline]
+    pub fn word(&self, index: usize) -> Result<u64> {
+        debug_assert!(index < STREAM_WORDS);
+        self.mem().word(Cell::new(self.fields, SECOND_LIST_SIZE_WORD + 1 + index).at)
     }
 
     /// Searches a sorted list. `compare` compares an element, or its first chunk, with the target.

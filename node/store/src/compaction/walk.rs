@@ -10,7 +10,7 @@ use crate::btree::{Btree, chunk_len};
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset};
 use crate::keyspace::{Db, ExpiryTree, cursor_at, slot_id};
-use crate::layout::pool::{HEADER, OFFSET_MASK, blob as layout, dropped, list, root, slots};
+use crate::layout::pool::{HEADER, OFFSET_MASK, blob as layout, dropped, root, slots};
 use crate::list::{Chunk, Sequence};
 use crate::persist::Mem;
 use crate::pool::Store;
@@ -798,9 +798,10 @@ fn move_chunk(heap: &mut Heap, cell: Cell, done: &mut CompactionStats) -> Result
 /// Moves the chunk of a list that `cell` points to, and the blobs in it that have to move.
 fn move_list_chunk(heap: &mut Heap, cell: Cell, done: &mut CompactionStats) -> Result<()> {
     let old = heap.get(cell)? & OFFSET_MASK;
-    let at = heap.own_at(cell, list::LEN)?;
+    let len = Chunk::len_at(&heap.mem, old)?;
+    let at = heap.own_at(cell, len)?;
     if heap.must_move(old) {
-        done.record_move(list::LEN);
+        done.record_move(len);
     }
     let mem = heap.mem.clone();
     Chunk::read(&mem, heap.get(cell)?)?.each_blob_element(&mem, &mut |_, place, blob| {
@@ -821,7 +822,7 @@ fn move_list_chunk(heap: &mut Heap, cell: Cell, done: &mut CompactionStats) -> R
 
 /// Makes the blob of large element `within` writable, in the list chunk that `cell` points to.
 fn own_element(heap: &mut Heap, cell: Cell, within: u64) -> Result<Offset> {
-    let at = heap.own_at(cell, list::LEN)?;
+    let at = heap.own_at(cell, Chunk::len_at(&heap.mem, heap.get(cell)?)?)?;
     let (mem, mut found) = (heap.mem.clone(), None);
     Chunk::read(&mem, heap.get(cell)?)?.each_blob_element(&mem, &mut |index, place, blob| {
         if index == within {

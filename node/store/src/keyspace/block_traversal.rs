@@ -108,14 +108,14 @@ impl View<'_> {
                 Sequence::children(mem, at, &mut nodes, &mut chunks)?;
                 below.extend(chunks.into_iter().map(|[chunk]| (chunk, dropped::LIST_CHUNK)));
                 below.extend(nodes.into_iter().map(|node| (node, what)));
-                btree::NODE_LEN
+                Sequence::node_len(mem, at)?
             }
             dropped::LIST_CHUNK => {
                 list::each_blob(mem, pointer, &mut |blob| {
                     below.push((blob, dropped::BLOB));
                     Ok(())
                 })?;
-                layout::list::LEN
+                list::Chunk::len_at(mem, pointer)?
             }
             _ => return Err(StoreError::corrupt("a dropped tree of an unknown kind", at)),
         };

@@ -6,8 +6,9 @@ use crate::collection::field_order;
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset};
 use crate::layout::pool;
-use crate::layout::pool::blob::{KEY_INLINE_MAX, PACKED_MAX};
+use crate::layout::pool::blob::{KEY_INLINE_MAX, PACKED_MAX, TABLE_MAX};
 use crate::{artifacts, trie};
+use cairn_protocol::compat::Rule;
 
 impl Store {
     /// Sets the pool's feature bit for a type that is about to be written, and counts artifact
@@ -41,7 +42,10 @@ impl Store {
             // The fast path would not count the artifact's file size.
             let at = self.write_blob(key, meta, &Body::Inline(value))?;
             return self.install(db, key, at);
-        } else if meta.ty != blob::Type::String && value.len() > PACKED_MAX {
+        } else if meta.ty != blob::Type::String
+            && value.len() > PACKED_MAX
+            && !self.fits_as_table(key, meta.ty, value.len())
+        {
             return Err(StoreError::TooLong {
                 what: "a packed collection",
                 len_bytes: value.len() as u64,
@@ -60,6 +64,14 @@ impl Store {
         let at = self.write_blob(key, meta, &body)?;
         self.fill_chunks(at, |heap, writing| writing.write(heap, 0, value))?;
         self.install(db, key, at)
+    }
+
+    /// Whether a collection of `len` bytes can be stored in this key's blob as a table of integers.
+    fn fits_as_table(&self, key: &Key<'_>, ty: blob::Type, len: usize) -> bool {
+        matches!(ty, blob::Type::Set | blob::Type::ZSet)
+            && self.supports(Rule::CompactEncodings)
+            && len <= TABLE_MAX
+            && blob::is_inline(key.bytes.len(), len as u64)
     }
 
     /// Writes a key's blob without linking it.

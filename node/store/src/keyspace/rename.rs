@@ -31,9 +31,9 @@ impl Store {
         }
         let (meta, at) = (record.meta, record.at);
         artifacts::check_key(meta.ty, to.bytes)?;
-        if meta.ty == blob::Type::Json && !blob::is_inline(to.bytes.len(), record.value().len()) {
-            // With the longer key the document no longer fits inline, so its representation
-            // changes.
+        if meta.ty != blob::Type::String && !blob::is_inline(to.bytes.len(), record.value().len()) {
+            // With the longer key the value no longer fits inline. The copy changes a document's
+            // representation, and rejects a table of integers, which the caller must convert.
             self.copy(db, from, to_db, to)?;
             return self.remove(db, from);
         }

@@ -576,6 +576,9 @@ pub mod blob {
     pub const KEY_MAX: usize = 4_000_000;
     /// Maximum size of a packed collection, in bytes.
     pub const PACKED_MAX: usize = 1024;
+    /// Maximum size of a set or sorted set stored as a table of integers, in bytes. Unlike
+    /// [`PACKED_MAX`], this does not fit beside every key.
+    pub const TABLE_MAX: usize = 4098;
     /// Size of an artifact key's value: its descriptor, zero-padded so that the blob falls in the
     /// [`ARTIFACT_BLOCK_BYTES`] size class.
     pub const ARTIFACT_VALUE_BYTES: usize = 9352;
@@ -608,13 +611,16 @@ pub mod btree {
     #![allow(missing_docs)]
     pub const NODE_LEN: usize = 512;
     pub const WORDS: usize = (NODE_LEN - super::HEADER) / 8;
+    /// The `aux` of a small leaf, which can only be the root of a list (engine version 5).
+    pub const SMALL: u8 = 1;
+    pub const SMALL_LEN: usize = super::trie::directory_len(3);
 }
 
 /// List: a B+tree without keys, whose entries are chunks; a pointer's tag is the number of its
 /// chunk's elements.
 ///
 /// ```text
-///  0  header; count = elements
+///  0  header; count = elements, aux = index into LENS
 /// 16  start u16, end u16       byte range of the elements in the block
 /// 20  listpack u16             bytes that those not in blobs would take in a listpack
 /// 22  long u16                 elements in blobs
@@ -627,6 +633,9 @@ pub mod btree {
 pub mod list {
     #![allow(missing_docs)]
     pub const LEN: usize = 2048;
+    /// Chunk sizes. From engine version 5, a list's only chunk can be smaller than `LEN`. These
+    /// size classes hold other nodes too, so a write needs no further slabs in reserve.
+    pub const LENS: [usize; 5] = [LEN, 1040, 528, 272, 128];
     pub const PLACE: usize = super::HEADER;
     pub const BLOBS: usize = PLACE + 8;
     pub const BODY: usize = BLOBS + 8;
@@ -637,6 +646,9 @@ pub mod list {
     pub const LONG: u8 = 255;
     /// Maximum inline element length, so that a split chunk always has space for another element.
     pub const INLINE_MAX: usize = 1000;
+    /// The limit for lists and documents from engine version 5. Longer elements can leave a third
+    /// of a chunk unused, whereas a blob wastes at most an eighth.
+    pub const COMPACT_INLINE_MAX: usize = 512;
     const _: () = assert!(BODY == 32 && CAPACITY / 2 < 1 << 16);
     // A listpack adds up to four bytes of overhead per element.
     const _: () = assert!(INLINE_MAX + 6 <= CAPACITY / 2 && CAPACITY * 3 < 1 << 16);

@@ -2,7 +2,7 @@
 //! epoch.
 
 use crate::error::{Result, StoreError};
-use crate::heap::{Cell, Heap, Offset, expect};
+use crate::heap::{Cell, Heap, Offset, expect, head};
 use crate::layout::pool::{OFFSET_BITS, OFFSET_MASK, kind, list as layout};
 use crate::persist::Mem;
 use cairn_protocol::number::parse_i64;
@@ -125,6 +125,8 @@ fn sum_of(mem: &Mem, item: Item<'_>, bytes: u64) -> Result<Sum> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Chunk {
     at: Offset,
+    /// The block's length, in bytes.
+    pub len: usize,
     /// Offset of the first element within the block.
     start: u64,
     /// Totals of its elements.
@@ -137,11 +139,12 @@ impl Chunk {
     pub fn read(mem: &Mem, pointer: u64) -> Result<Chunk> {
         let (at, count) = (pointer & OFFSET_MASK, pointer >> OFFSET_BITS);
         cairn_protocol::fuel::burn(8);
-        mem.verify(at, layout::LEN)?;
+        let len = Chunk::len_at(mem, pointer)?;
+        mem.verify(at, len)?;
         let head = expect(mem, at, kind::LIST_CHUNK, "a chunk of a list")?;
         let word = mem.word(at + layout::PLACE as u64)?;
         let (start, end) = (word & 0xffff, word >> 16 & 0xffff);
-        let fits = layout::BODY as u64 <= start && start < end && end <= layout::LEN as u64;
+        let fits = layout::BODY as u64 <= start && start < end && end <= len as u64;
         if !fits || u64::from(head.count) != count || count == 0 {
             return Err(StoreError::corrupt("a malformed list chunk", at));
         }
@@ -152,17 +155,73 @@ impl Chunk {
             long: word >> 48,
             blobs: mem.word(at + layout::BLOBS as u64)?,
         };
-        Ok(Chunk { at, start, sum })
+        Ok(Chunk { at, len, start, sum })
+    }
+
+    /// Returns the length of the chunk at `pointer`, from its unverified header.
+    #[inline]
+    pub fn len_at(mem: &Mem, pointer: u64) -> Result<usize> {
+        let aux = head(mem, pointer & OFFSET_MASK)?.aux;
+        Ok(layout::LENS.get(usize::from(aux)).copied().unwrap_or(layout::LEN))
+    }
+
+    /// Returns the bytes available for elements.
+    pub fn capacity(&self) -> u64 {
+        (self.len - layout::BODY) as u64
+    }
+
+    /// Returns the free bytes before and after the elements.
+    fn free_bytes(&self) -> (u64, u64) {
+        (self.start - layout::BODY as u64, self.len as u64 - self.start - self.sum.bytes)
     }
 
     /// Creates a chunk of these elements and returns its pointer. With `grows_down` they go at the
     /// block's end, leaving space to prepend.
     pub fn make(heap: &mut Heap, bytes: &[u8], sum: Sum, grows_down: bool) -> Result<u64> {
-        let at = heap.make(kind::LIST_CHUNK, 0, 0, layout::LEN)?;
-        let start = if grows_down { layout::LEN - bytes.len() } else { layout::BODY };
-        let chunk = Chunk { at, start: start as u64, sum };
-        heap.mem.store(at + chunk.start, bytes)?;
-        chunk.write(heap)
+        Chunk::allocate(heap, layout::CAPACITY as u64, sum, grows_down)?.fill(heap, bytes)
+    }
+
+    /// Like [`Chunk::make`], in the smallest block that holds the elements.
+    pub fn make_small(heap: &mut Heap, bytes: &[u8], sum: Sum) -> Result<u64> {
+        Chunk::allocate(heap, sum.bytes, sum, false)?.fill(heap, bytes)
+    }
+
+    /// Allocates the smallest chunk with this capacity, for elements that the caller writes.
+    fn allocate(heap: &mut Heap, capacity: u64, sum: Sum, grows_down: bool) -> Result<Chunk> {
+        let fits = |len: &usize| (len - layout::BODY) as u64 >= capacity;
+        let index = layout::LENS.iter().rposition(fits).unwrap_or(0);
+        let len = layout::LENS[index];
+        let at = heap.make(kind::LIST_CHUNK, index as u8, 0, len)?;
+        let start = if grows_down { len as u64 - sum.bytes } else { layout::BODY as u64 };
+        Ok(Chunk { at, len, start, sum })
+    }
+
+    fn fill(&self, heap: &mut Heap, bytes: &[u8]) -> Result<u64> {
+        heap.mem.store(self.at + self.start, bytes)?;
+        self.write(heap)
+    }
+
+    /// Moves a small chunk to a larger block, with space for `more` bytes. The caller must then
+    /// [splice](Chunk::splice) it, which writes its header.
+    pub fn enlarge(self, heap: &mut Heap, more: u64, grows_down: bool) -> Result<Chunk> {
+        let capacity = (self.sum.bytes + more).max(self.capacity() + 1);
+        let large = Chunk::allocate(heap, capacity, self.sum, grows_down)?;
+        heap.mem.shift(self.at + self.start, large.at + large.start, self.sum.bytes as usize)?;
+        heap.free(self.at, self.len)?;
+        Ok(large)
+    }
+
+    /// Before a push of `more` bytes at an end that lacks the space, moves all free space there, so
+    /// that the next pushes move nothing. The chunk must be owned, and then spliced.
+    pub fn prepare_push(mut self, heap: &mut Heap, slot: u64, more: u64) -> Result<Chunk> {
+        let ((before, after), from) = (self.free_bytes(), self.at + self.start);
+        if slot == 0 && before < more {
+            self.start += after;
+        } else if slot == self.sum.count && after < more {
+            self.start -= before;
+        }
+        heap.shift(from, self.at + self.start, self.sum.bytes as usize)?;
+        Ok(self)
     }
 
     fn write(&self, heap: &mut Heap) -> Result<u64> {
@@ -351,10 +410,9 @@ impl Chunk {
     /// other end. Otherwise a queue would shift on nearly every push.
     pub fn has_space(&self, slot: u64, more: u64) -> bool {
         let used = self.sum.bytes + more;
-        let before = self.start - layout::BODY as u64;
-        let after = layout::CAPACITY as u64 - before - self.sum.bytes;
-        let pays = layout::CAPACITY as u64 / 4;
-        used <= layout::CAPACITY as u64
+        let (before, after) = self.free_bytes();
+        let pays = self.capacity() / 4;
+        used <= self.capacity()
             && (slot != 0 || before >= more || after >= pays.max(more))
             && (slot != self.sum.count || after >= more || before >= pays.max(more))
     }
@@ -372,7 +430,7 @@ impl Chunk {
         let (head, tail) = (range.start as u64, self.sum.bytes - range.end as u64);
         let bytes = head + new.len() as u64 + tail;
         let (start, end) = (self.start, self.start + self.sum.bytes);
-        let body_range = layout::BODY as u64..layout::LEN as u64;
+        let body_range = layout::BODY as u64..self.len as u64;
         // Shift the shorter side if it has space; otherwise shift both.
         let by_tail = start + bytes <= body_range.end;
         let by_head = end >= body_range.start + bytes;
@@ -382,7 +440,7 @@ impl Chunk {
             (true, false) => end - bytes,
             (false, false) if head == 0 => body_range.end - bytes,
             (false, false) if tail == 0 => body_range.start,
-            (false, false) => body_range.start + (layout::CAPACITY as u64 - bytes) / 2,
+            (false, false) => body_range.start + (self.capacity() - bytes) / 2,
         };
         let (to_head, from_tail) = (self.at + self.start, self.at + end - tail);
         let to_tail = self.at + self.start + bytes - tail;
@@ -402,7 +460,7 @@ impl Chunk {
 
     /// Makes the chunk writable, copying it if needed.
     pub fn own(mut self, heap: &mut Heap) -> Result<Chunk> {
-        self.at = heap.own(self.at, layout::LEN)?;
+        self.at = heap.own(self.at, self.len)?;
         Ok(self)
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! A change touches one chunk and its neighbors, regardless of the list's length. Small neighbors
 //! are merged to limit fragmentation. A trim detaches whole subtrees, which are freed later.
+//!
+//! From engine version 5, a list starts with a small root and a small chunk. The chunk grows to the
+//! full size before the list gets a second one.
 
 mod chunk;
 mod paging;
@@ -38,6 +41,8 @@ pub(crate) struct List<'h> {
     /// Accounted size of the elements.
     pub bytes: u64,
     pub gone: Detached,
+    /// Whether small blocks may be written.
+    pub is_compact: bool,
 }
 
 /// Blocks detached from a list.
@@ -92,7 +97,11 @@ pub(crate) fn listpack_bytes(mem: &Mem, root: Offset, limit: u64) -> Result<u64>
     Sequence::walk(mem, root, 0, false, &mut |_, &[pointer], _| {
         let chunk = Chunk::read(mem, pointer)?;
         total += chunk.sum.listpack;
-        if chunk.sum.long > 0 {
+        // A chunk can point to hundreds of blobs, so read them only if they could fit.
+        let min_total = total + chunk.sum.long * layout::COMPACT_INLINE_MAX as u64;
+        if min_total > limit {
+            total = min_total;
+        } else if chunk.sum.long > 0 {
             each_blob(mem, pointer, &mut |at| {
                 let len = Record::read(mem, at)?.value().len();
                 // Add the largest possible entry header and back length.
@@ -240,6 +249,15 @@ fn walk_chunk<'a>(
     Ok(true)
 }
 
+/// Where to insert, relative to an existing element.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    Before,
+    After,
+    /// Before the list's last element, which counts as a push at the end.
+    BeforeLast,
+}
+
 /// Outcome of inserting into a chunk.
 #[derive(PartialEq, Eq)]
 enum InsertOutcome {
@@ -255,7 +273,7 @@ enum InsertOutcome {
 impl<'h> List<'h> {
     /// Opens the list whose root is in a cell of an owned block. `bytes` is its accounted size.
     pub fn new(heap: &'h mut Heap, root: Cell, bytes: u64) -> List<'h> {
-        List { heap, root, bytes, gone: Detached::default() }
+        List { heap, root, bytes, gone: Detached::default(), is_compact: false }
     }
 
     fn len(&self) -> Result<u64> {
@@ -297,19 +315,23 @@ impl<'h> List<'h> {
         let sum = encode(&self.heap.mem, item, &mut new)?;
         self.bytes += content_bytes(sum);
         if self.heap.get(self.root)? & OFFSET_MASK == 0 {
-            return self.insert_chunk(0, &new, sum, false);
+            if !self.is_compact {
+                return self.insert_chunk(0, &new, sum, false);
+            }
+            let pointer = Chunk::make_small(self.heap, &new, sum)?;
+            return Sequence::create_small(self.heap, self.root, &[pointer]);
         }
         // Try the preceding element's chunk, or the first chunk when inserting at the front.
         let put = match index.checked_sub(1) {
-            Some(before) => self.put_beside(before, 1, &new, sum)?,
-            None => self.put_beside(0, 0, &new, sum)?,
+            Some(before) => self.put_beside(before, Place::After, &new, sum)?,
+            None => self.put_beside(0, Place::Before, &new, sum)?,
         };
         match put {
             InsertOutcome::Done => Ok(()),
             InsertOutcome::Start => self.insert_chunk(0, &new, sum, true),
             InsertOutcome::End => {
                 if index < self.len()?
-                    && self.put_beside(index, 0, &new, sum)? == InsertOutcome::Done
+                    && self.put_beside(index, Place::Before, &new, sum)? == InsertOutcome::Done
                 {
                     return Ok(());
                 }
@@ -317,8 +339,8 @@ impl<'h> List<'h> {
             }
             InsertOutcome::Within => {
                 self.split(index)?;
-                for (anchor, after) in [(index - 1, 1), (index, 0)] {
-                    if self.put_beside(anchor, after, &new, sum)? == InsertOutcome::Done {
+                for (anchor, place) in [(index - 1, Place::After), (index, Place::Before)] {
+                    if self.put_beside(anchor, place, &new, sum)? == InsertOutcome::Done {
                         return Ok(());
                     }
                 }
@@ -327,19 +349,35 @@ impl<'h> List<'h> {
         }
     }
 
-    /// Inserts elements next to the element at index `anchor`, if they fit in its chunk. `after` is
-    /// 0 to insert before it, or 1 to insert after it.
+    /// Inserts an element before the last one, whose index is `last`. Unlike [`List::insert`], this
+    /// fills chunks as appending does.
+    pub fn insert_before_last(&mut self, last: u64, item: Item<'_>) -> Result<()> {
+        let mut new = Vec::new();
+        let sum = encode(&self.heap.mem, item, &mut new)?;
+        self.bytes += content_bytes(sum);
+        let mut put = self.put_beside(last, Place::BeforeLast, &new, sum)?;
+        if put == InsertOutcome::Within {
+            self.split(last)?;
+            put = self.put_beside(last, Place::BeforeLast, &new, sum)?;
+        }
+        if put == InsertOutcome::Done { Ok(()) } else { self.insert_chunk(last, &new, sum, false) }
+    }
+
+    /// Inserts elements next to the element at index `anchor`, if they fit in its chunk.
     fn put_beside(
         &mut self,
         anchor: u64,
-        after: u64,
+        place: Place,
         new: &[u8],
         sum: Sum,
     ) -> Result<InsertOutcome> {
+        let is_compact = self.is_compact;
         Sequence::update(self.heap, self.root, anchor, |heap, cell, within| {
             let chunk = Chunk::read(&heap.mem, heap.get(cell)?)?;
-            let slot = within + after;
-            if !chunk.has_space(slot, sum.bytes) {
+            let slot = within + u64::from(place == Place::After);
+            let growing = if place == Place::BeforeLast { chunk.sum.count } else { slot };
+            let has_space = chunk.has_space(growing, sum.bytes);
+            if !has_space && chunk.len == layout::LEN {
                 return Ok(match slot {
                     0 => InsertOutcome::Start,
                     _ if slot == chunk.sum.count => InsertOutcome::End,
@@ -347,7 +385,11 @@ impl<'h> List<'h> {
                 });
             }
             let at = chunk.position(&heap.mem, slot)?;
-            let chunk = chunk.own(heap)?;
+            let chunk = match has_space {
+                true if is_compact => chunk.own(heap)?.prepare_push(heap, growing, sum.bytes)?,
+                true => chunk.own(heap)?,
+                false => chunk.enlarge(heap, sum.bytes, growing == 0)?,
+            };
             let pointer = chunk.splice(heap, at..at, Sum::default(), new, sum)?;
             heap.set(cell, pointer)?;
             Ok(InsertOutcome::Done)
@@ -376,7 +418,7 @@ impl<'h> List<'h> {
         let from = chunk.position(mem, within)?;
         let (old, to) = chunk.item_after(chunk.bytes(mem)?, from)?;
         let old_sum = chunk.sum_of(mem, from..to)?;
-        if chunk.sum.bytes - old_sum.bytes + sum.bytes > layout::CAPACITY as u64 {
+        if chunk.sum.bytes - old_sum.bytes + sum.bytes > chunk.capacity() {
             self.remove(index, 1)?;
             return self.insert(index, item);
         }
@@ -521,13 +563,13 @@ impl<'h> List<'h> {
         let neighbours = [(next < self.len()?).then_some(next), first.checked_sub(1)];
         for index in neighbours.into_iter().flatten() {
             let (neighbour, _) = self.chunk_at(index)?;
-            if neighbour.sum.bytes + chunk.sum.bytes > FITS {
+            if neighbour.sum.bytes + chunk.sum.bytes > FITS.min(neighbour.capacity()) {
                 continue;
             }
             let bytes = chunk.bytes(&self.heap.mem)?.to_vec();
             let gone = Sequence::remove_rank(self.heap, self.root, first)?;
             for pointer in gone.into_iter().flatten() {
-                self.heap.free(pointer & OFFSET_MASK, layout::LEN)?;
+                self.heap.free(pointer & OFFSET_MASK, chunk.len)?;
             }
             let end = neighbour.sum.bytes as usize;
             let (index, at) = if index == next { (first, 0) } else { (index, end) };

@@ -25,11 +25,13 @@ struct Lists {
     heap: Heap,
     root: Cell,
     bytes: u64,
+    is_compact: bool,
 }
 
 impl Lists {
     fn change(&mut self, change: impl FnOnce(&mut List<'_>)) {
         let mut list = List::new(&mut self.heap, self.root, self.bytes);
+        list.is_compact = self.is_compact;
         change(&mut list);
         self.bytes = list.bytes;
     }
@@ -73,13 +75,13 @@ impl Lists {
 fn new() -> Lists {
     let mut heap = heap();
     let root = Cell::new(heap.make_zeroed(kind::ROOT, 0, 0, 64).unwrap(), 2);
-    Lists { heap, root, bytes: 0 }
+    Lists { heap, root, bytes: 0, is_compact: false }
 }
 
 #[test]
 fn random_lists_agree_with_a_vector() {
-    for seed in seeds(40) {
-        let (mut lists, mut rng) = (new(), Rng(seed));
+    for (seed, is_compact) in seeds(40).into_iter().flat_map(|seed| [(seed, false), (seed, true)]) {
+        let (mut lists, mut rng) = (Lists { is_compact, ..new() }, Rng(seed));
         let mut model: Vec<Vec<u8>> = Vec::new();
         let (growing, place) = (3 + rng.below(7), rng.below(6));
         for _ in 0..rng.below(2500) {
@@ -97,6 +99,13 @@ fn random_lists_agree_with_a_vector() {
             }
             let at = index as usize;
             match rng.below(10) {
+                n if n < growing && is_compact && len > 0 && rng.below(4) == 0 => {
+                    let element = element(&mut rng);
+                    lists.put(&element, |list, item| {
+                        list.insert_before_last(len - 1, item).unwrap()
+                    });
+                    model.insert(len as usize - 1, element);
+                }
                 n if n < growing => {
                     let element = element(&mut rng);
                     lists.put(&element, |list, item| list.insert(index, item).unwrap());

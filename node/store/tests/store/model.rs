@@ -552,7 +552,10 @@ fn histories_agree_with_a_map_and_survive_crashes() {
                     drop(store.pin());
                 }
                 29 if !seed.is_multiple_of(3) => {
-                    store.enable_engine_v4();
+                    match seed % 3 {
+                        1 => store.enable_engine_v4(),
+                        _ => store.enable_engine_v5(),
+                    }
                     for (db, name) in model.keys().filter(|_| rng.below(2) == 0) {
                         store.unlist(Db(*db), &store.key(name)).unwrap();
                     }
