@@ -41,6 +41,9 @@ const EDIT_COPY_BYTES: u64 = 16 << 10;
 const OVERHEAD_BYTES: u64 = 96;
 /// Growth from converting a packed collection to a tree, or a sparse HyperLogLog to dense.
 const UNPACKED_BYTES: u64 = 12 << 10;
+/// The size of the largest table of integers as a tree: 512 members, as a set or as a sorted set.
+const UNPACKED_SET_BYTES: u64 = 28 << 10;
+const UNPACKED_ZSET_BYTES: u64 = 42 << 10;
 /// Expansion factor for a value computed from other values or parsed from JSON text.
 const COMPUTED_FACTOR: u64 = 4;
 /// Expansion factor for copies of scattered elements and for term postings.
@@ -313,6 +316,9 @@ impl Estimate {
             }
             _ if spec.value_type == ValueType::Suggestions => (2 * own_bytes, 0),
             Elements if is_in_order => (0, scattered()),
+            Elements if spec.value_type == ValueType::Set => {
+                (0, args * KEY_PATH_BYTES + UNPACKED_SET_BYTES)
+            }
             Elements | FieldTtls => (0, args * KEY_PATH_BYTES),
             RemovedElements if spec.value_type == ValueType::List => {
                 let count =
@@ -390,8 +396,9 @@ impl Estimate {
                     return;
                 }
                 add(&mut self.requested_bytes, bytes);
-                let more =
-                    bytes.saturating_mul(COMPUTED_FACTOR - 1).saturating_add(args * UNPACKED_BYTES);
+                let more = bytes
+                    .saturating_mul(COMPUTED_FACTOR - 1)
+                    .saturating_add(args * UNPACKED_ZSET_BYTES);
                 (if is_copy || op.command == CommandId::BitOp { bytes / 4 } else { more }, 0)
             }
             _ => (0, 0),

@@ -1,10 +1,11 @@
-//! Hash and set updates, including conversion from packed to tree form.
+//! Hash and set updates, including conversion from table to packed to tree form.
 
 use cairn_store::{Encoding, Key, Meta, Record, Store, Type, View};
 
 use super::WriteContext;
 use crate::base::failure::Outcome;
 use crate::values::hashes_and_sets::{EditError, Members, MembersEdit, move_to_tree, require};
+use crate::values::integer_table::{Table, TableBuf};
 use crate::values::packed::{Packed, PackedBuf};
 use crate::values::string_list::StringList;
 
@@ -27,7 +28,8 @@ struct StoredMembers<T> {
 }
 
 enum Form<T> {
-    Packed,
+    /// A packed collection or a table.
+    Inline,
     Tree,
     /// The change is a no-op on this tree, with the given result.
     Unchanged(T),
@@ -38,7 +40,7 @@ impl WriteContext<'_> {
     ///
     /// `settled` inspects a tree first; returning a result marks the update as a no-op and avoids
     /// copying the path. `change` returns its result and whether it changed anything. It is rerun
-    /// on a tree if the packed form overflows.
+    /// on the next form if one cannot hold the result.
     #[inline]
     pub(crate) fn change_members<T>(
         &mut self,
@@ -47,16 +49,22 @@ impl WriteContext<'_> {
         settled: impl FnOnce(&Members<'_>) -> Outcome<Option<T>>,
         mut change: impl FnMut(&mut MembersEdit<'_, '_>) -> Result<(T, bool), EditError>,
     ) -> Outcome<T> {
-        let mut buf = PackedBuf::new();
+        let (mut buf, mut table) = (PackedBuf::new(), None);
         let held = self.find_in(self.db, key, |view, record| {
-            load_members(view, record, plan.ty, &mut buf, settled)
+            load_members(view, record, plan.ty, (&mut buf, &mut table), settled)
         })?;
-        let Some(StoredMembers { meta, bytes, form }) = held else {
+        let StoredMembers { meta, bytes, form } = held.unwrap_or_else(|| {
+            if plan.fresh == Encoding::Intset && self.may_store_table(key) {
+                table = Some(TableBuf::new(Type::Set));
+            }
             let meta = Meta { ty: plan.ty, encoding: plan.fresh, deadline_ms: None };
-            return self.change_packed(key, plan, meta, 0, buf, change);
-        };
+            StoredMembers { meta, bytes: 0, form: Form::Inline }
+        });
         match form {
-            Form::Packed => self.change_packed(key, plan, meta, bytes, buf, change),
+            Form::Inline => match &mut table {
+                Some(table) => self.change_table(key, plan, meta, bytes, table, change),
+                None => self.change_packed(key, plan, meta, bytes, buf, change),
+            },
             Form::Unchanged(answer) => Ok(answer),
             Form::Tree => {
                 self.reserve_unless_free(plan.cost, plan.cost)?;
@@ -117,6 +125,12 @@ impl WriteContext<'_> {
             }
             return Ok(());
         }
+        if meta.encoding == Encoding::Intset && self.may_store_table(key) {
+            let mut table = TableBuf::new(Type::Set);
+            if members.iter().all(|member| table.add(member).is_some()) {
+                return self.put_table(key, meta, &table, refusable);
+            }
+        }
         let mut buf = PackedBuf::new();
         if members.iter().all(|member| buf.push(member)) {
             if refusable {
@@ -134,6 +148,32 @@ impl WriteContext<'_> {
                 }
                 Ok(())
             })
+        }
+    }
+
+    fn change_table<T>(
+        &mut self,
+        key: &Key<'_>,
+        plan: MembersPlan,
+        meta: Meta,
+        bytes: u64,
+        table: &mut TableBuf,
+        mut change: impl FnMut(&mut MembersEdit<'_, '_>) -> Result<(T, bool), EditError>,
+    ) -> Outcome<T> {
+        let mut encoding = meta.encoding;
+        match change(&mut MembersEdit::Table { buf: table, encoding: &mut encoding }) {
+            Ok((answer, changed)) => {
+                if changed {
+                    let value = (table.len() > 0).then(|| table.as_bytes());
+                    self.put_inline(key, plan.cost, Meta { encoding, ..meta }, bytes, value)?;
+                }
+                Ok(answer)
+            }
+            Err(EditError::Outgrown) => match self.table_as_packed(key)? {
+                Some(buf) => self.change_packed(key, plan, meta, bytes, buf, change),
+                None => self.promote_members(key, plan, PackedBuf::new(), change),
+            },
+            Err(EditError::Failure(failure)) => Err(failure),
         }
     }
 
@@ -169,17 +209,26 @@ impl WriteContext<'_> {
         old_bytes: u64,
         buf: &PackedBuf,
     ) -> Outcome {
-        if buf.len() == 0 {
-            self.remove(key)?;
-            return Ok(());
-        }
-        let value = buf.as_bytes();
+        self.put_inline(key, cost, meta, old_bytes, (buf.len() > 0).then(|| buf.as_bytes()))
+    }
+
+    /// Stores a collection in its key's blob, or deletes the key if there is none.
+    #[inline]
+    fn put_inline(
+        &mut self,
+        key: &Key<'_>,
+        cost: u64,
+        meta: Meta,
+        old_bytes: u64,
+        value: Option<&[u8]>,
+    ) -> Outcome {
+        let Some(value) = value else { return self.remove(key).map(drop) };
         let new_bytes = Store::cost(key.bytes.len(), value.len() as u64);
         self.reserve_unless_free(cost, new_bytes.saturating_sub(old_bytes))?;
         self.put(key, meta, value)
     }
 
-    /// Converts an overflowing packed collection to a tree and reruns the change.
+    /// Converts an overflowing packed collection or table to a tree and reruns the change.
     #[cold]
     fn promote_members<T>(
         &mut self,
@@ -189,8 +238,9 @@ impl WriteContext<'_> {
         mut change: impl FnMut(&mut MembersEdit<'_, '_>) -> Result<(T, bool), EditError>,
     ) -> Outcome<T> {
         // Discard the failed attempt's buffer.
+        let mut table = None;
         let held = self.find_in(self.db, key, |view, record| {
-            load_members(view, record, plan.ty, &mut buf, |_| Ok(None::<T>))
+            load_members(view, record, plan.ty, (&mut buf, &mut table), |_| Ok(None::<T>))
         })?;
         let meta = match held {
             Some(held) => held.meta,
@@ -200,14 +250,18 @@ impl WriteContext<'_> {
             }
         };
         let mut moved_bytes = Store::cost(key.bytes.len(), 0);
-        Members::Packed(buf.view(), plan.ty).for_each(&mut |name, value| {
+        let members = match &table {
+            Some(table) => Members::Table(table.view()),
+            None => Members::Packed(buf.view(), plan.ty),
+        };
+        members.for_each(&mut |name, value| {
             moved_bytes += Store::member_cost(name.len(), value.len());
             Ok(true)
         })?;
         self.reserve_unless_free(plan.cost, plan.cost.saturating_add(moved_bytes))?;
         let now_ms = self.now_ms;
         let done = self.build(key, meta, |edit| {
-            move_to_tree(&buf, plan.ty, edit)?;
+            move_to_tree(&members, edit)?;
             change(&mut MembersEdit::Tree(edit.at(now_ms)))
         });
         done.map(|(answer, _)| answer).map_err(EditError::into_failure)
@@ -226,7 +280,7 @@ fn load_members<'v, T>(
     view: &View<'v>,
     record: &Record<'v>,
     ty: Type,
-    buf: &mut PackedBuf,
+    (buf, table): (&mut PackedBuf, &mut Option<TableBuf>),
     settled: impl FnOnce(&Members<'_>) -> Outcome<Option<T>>,
 ) -> Outcome<StoredMembers<T>> {
     require(record, ty)?;
@@ -236,8 +290,11 @@ fn load_members<'v, T>(
             None => Form::Tree,
         },
         None => {
-            buf.load(&Packed::of(record)?);
-            Form::Packed
+            match Table::of(record)? {
+                Some(stored) => table.insert(TableBuf::new(ty)).load(&stored),
+                None => buf.load(&Packed::of(record)?),
+            }
+            Form::Inline
         }
     };
     Ok(StoredMembers { meta: record.meta, bytes: record.bytes(), form })

@@ -19,6 +19,7 @@ pub(crate) mod eviction_policy;
 mod hashes_and_sets;
 pub(crate) mod imported_accesses;
 mod indexes;
+mod integer_tables;
 mod json;
 pub(crate) mod key_counts;
 mod lists;

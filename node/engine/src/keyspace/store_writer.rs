@@ -185,7 +185,9 @@ impl WriteContext<'_> {
         if self.watches.has_observers() {
             self.watches.events.count_keys(&self.store, to_db);
         }
-        self.store.inner.copy(db, from, to_db, to)?;
+        if !self.copy_table_as_tree((db, from), (to_db, to))? {
+            self.store.inner.copy(db, from, to_db, to)?;
+        }
         self.record_change(to_db, to);
         Ok(())
     }
@@ -195,7 +197,10 @@ impl WriteContext<'_> {
         self.admission.reset_headroom();
         self.track_derived(self.db, from)?;
         self.track_derived(to_db, to)?;
-        self.store.inner.rename(self.db, from, to_db, to)?;
+        match self.copy_table_as_tree((self.db, from), (to_db, to))? {
+            true => self.store.inner.remove(self.db, from)?,
+            false => self.store.inner.rename(self.db, from, to_db, to)?,
+        };
         self.effects.changed += 1;
         self.versions.touch(from.hash);
         self.versions.touch(to.hash);

@@ -1,4 +1,4 @@
-//! Sorted set updates, including conversion from packed to tree form.
+//! Sorted set updates, including conversion from table to packed to tree form.
 
 use cairn_store::{Edit, Encoding, Key, Meta, Record, Store, Type, View};
 
@@ -6,10 +6,11 @@ use super::WriteContext;
 use crate::base::failure::Outcome;
 use crate::values::encoding_limits::ListpackLimit;
 use crate::values::hashes_and_sets::EditError;
-use crate::values::packed::{Packed, PackedBuf};
+use crate::values::integer_table::TableBuf;
+use crate::values::packed::PackedBuf;
 use crate::values::zset::{
     Member, ZSet, ZSetEdit, ZSetStorage, copy_of, encoding_of, member_cost, pack, put_all, sort,
-    stored_score,
+    stored_score, tabulate,
 };
 
 /// How an update treats a missing key.
@@ -45,7 +46,8 @@ struct Stored<T> {
 }
 
 enum StoredForm<T> {
-    Packed,
+    /// A packed sorted set or a table.
+    Inline,
     Tree,
     /// The edit is a no-op on this tree, with the given result.
     Unchanged(T),
@@ -54,7 +56,21 @@ enum StoredForm<T> {
 impl<T> Stored<T> {
     fn nothing() -> Stored<T> {
         let meta = Meta { ty: Type::ZSet, encoding: Encoding::Listpack, deadline_ms: None };
-        Stored { meta, bytes: 0, form: StoredForm::Packed }
+        Stored { meta, bytes: 0, form: StoredForm::Inline }
+    }
+}
+
+/// What an edit did to a packed sorted set or a table.
+struct Edited {
+    meta: Meta,
+    recoded: bool,
+    changed: bool,
+}
+
+impl Edited {
+    fn of(draft: &ZSetEdit<'_, '_>, meta: Meta) -> Edited {
+        let ZSetEdit { encoding, recoded, changed, .. } = *draft;
+        Edited { meta: Meta { encoding, ..meta }, recoded, changed }
     }
 }
 
@@ -63,7 +79,7 @@ impl WriteContext<'_> {
     /// and must not be created.
     ///
     /// `settled` inspects a tree first; returning a result marks the update as a no-op and avoids
-    /// copying the path. `change` is rerun on a tree if the packed form overflows.
+    /// copying the path. `change` is rerun on the next form if one cannot hold the result.
     pub(crate) fn change_zset<T>(
         &mut self,
         key: &Key<'_>,
@@ -71,12 +87,19 @@ impl WriteContext<'_> {
         settled: impl FnOnce(&ZSet<'_>) -> Outcome<Option<T>>,
         mut change: impl FnMut(&mut ZSetEdit<'_, '_>) -> Result<T, EditError>,
     ) -> Outcome<Option<T>> {
-        let mut buf = PackedBuf::new();
-        let found =
-            self.find_in(self.db, key, |view, record| stored(view, record, &mut buf, settled))?;
+        let (mut buf, mut table) = (PackedBuf::new(), None);
+        let found = self.find_in(self.db, key, |view, record| {
+            stored(view, record, (&mut buf, &mut table), settled)
+        })?;
         let Stored { meta, bytes, form } = match found {
             None if plan.missing == Missing::Leave => return Ok(None),
-            found => found.unwrap_or_else(Stored::nothing),
+            None => {
+                if self.may_store_table(key) {
+                    table = Some(TableBuf::new(Type::ZSet));
+                }
+                Stored::nothing()
+            }
+            Some(found) => found,
         };
         let done = match form {
             StoredForm::Unchanged(done) => Ok(done),
@@ -85,8 +108,14 @@ impl WriteContext<'_> {
                 let limit = self.limits.zset();
                 self.edit(key, |edit| change_tree(edit, limit, &mut change))
             }
-            StoredForm::Packed => {
-                match self.change_packed_zset(key, plan, meta, buf, bytes, &mut change) {
+            StoredForm::Inline => {
+                let done = match &mut table {
+                    Some(table) => {
+                        self.change_table_zset(key, plan, meta, table, bytes, &mut change)
+                    }
+                    None => self.change_packed_zset(key, plan, meta, &mut buf, bytes, &mut change),
+                };
+                match done {
                     Err(EditError::Outgrown) => self.promote_zset(key, plan, meta, &mut change),
                     done => done,
                 }
@@ -95,36 +124,71 @@ impl WriteContext<'_> {
         done.map(Some).map_err(EditError::into_failure)
     }
 
+    fn change_table_zset<T>(
+        &mut self,
+        key: &Key<'_>,
+        plan: ZSetPlan,
+        meta: Meta,
+        table: &mut TableBuf,
+        bytes_before: u64,
+        change: &mut impl FnMut(&mut ZSetEdit<'_, '_>) -> Result<T, EditError>,
+    ) -> Result<T, EditError> {
+        let mut draft = ZSetEdit::new(ZSetStorage::Table(table), self.limits.zset(), meta.encoding);
+        let done = match change(&mut draft) {
+            Err(EditError::Outgrown) => {
+                let mut buf = self.table_as_packed(key)?.ok_or(EditError::Outgrown)?;
+                return self.change_packed_zset(key, plan, meta, &mut buf, bytes_before, change);
+            }
+            done => done?,
+        };
+        let edited = Edited::of(&draft, meta);
+        let value = (table.len() > 0).then(|| table.as_bytes());
+        self.put_edited_zset(key, plan, edited, value, bytes_before)?;
+        Ok(done)
+    }
+
     fn change_packed_zset<T>(
         &mut self,
         key: &Key<'_>,
         plan: ZSetPlan,
         meta: Meta,
-        mut buf: PackedBuf,
+        buf: &mut PackedBuf,
         bytes_before: u64,
         change: &mut impl FnMut(&mut ZSetEdit<'_, '_>) -> Result<T, EditError>,
     ) -> Result<T, EditError> {
-        let mut draft =
-            ZSetEdit::new(ZSetStorage::Packed(&mut buf), self.limits.zset(), meta.encoding);
+        let mut draft = ZSetEdit::new(ZSetStorage::Packed(buf), self.limits.zset(), meta.encoding);
         let done = change(&mut draft)?;
-        let ZSetEdit { encoding, recoded, changed, .. } = draft;
-        if buf.len() == 0 {
-            if changed {
-                self.remove(key)?;
-            }
-        } else if changed || recoded {
-            let (bytes, meta) = (buf.as_bytes(), Meta { encoding, ..meta });
-            let cost = Store::cost(key.bytes.len(), bytes.len() as u64);
-            plan.reserve(self, cost.saturating_sub(bytes_before))?;
-            match changed {
-                true => self.put(key, meta, bytes)?,
-                false => self.put_silently(key, meta, bytes)?,
-            }
-        }
+        let edited = Edited::of(&draft, meta);
+        let value = (buf.len() > 0).then(|| buf.as_bytes());
+        self.put_edited_zset(key, plan, edited, value, bytes_before)?;
         Ok(done)
     }
 
-    /// Converts a packed sorted set to a tree and reruns the change.
+    /// Stores an edited sorted set in its key's blob. `value` is `None` if it is empty.
+    #[inline]
+    fn put_edited_zset(
+        &mut self,
+        key: &Key<'_>,
+        plan: ZSetPlan,
+        Edited { meta, recoded, changed }: Edited,
+        value: Option<&[u8]>,
+        bytes_before: u64,
+    ) -> Outcome {
+        match value {
+            None if changed => self.remove(key).map(drop),
+            Some(bytes) if changed || recoded => {
+                let cost = Store::cost(key.bytes.len(), bytes.len() as u64);
+                plan.reserve(self, cost.saturating_sub(bytes_before))?;
+                match changed {
+                    true => self.put(key, meta, bytes),
+                    false => self.put_silently(key, meta, bytes),
+                }
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Converts a packed sorted set or a table to a tree and reruns the change.
     fn promote_zset<T>(
         &mut self,
         key: &Key<'_>,
@@ -132,7 +196,8 @@ impl WriteContext<'_> {
         meta: Meta,
         change: &mut impl FnMut(&mut ZSetEdit<'_, '_>) -> Result<T, EditError>,
     ) -> Result<T, EditError> {
-        let members = self.find(key, |record| copy_of(&ZSet::Packed(Packed::of(record)?)))?;
+        let members =
+            self.find_in(self.db, key, |view, record| copy_of(&ZSet::of(view, record)?))?;
         let members = members.unwrap_or_default();
         plan.reserve(self, tree_cost(key, &members) + plan.cost)?;
         let limit = self.limits.zset();
@@ -157,6 +222,11 @@ impl WriteContext<'_> {
         members.iter_mut().for_each(|(_, score)| *score = stored_score(*score, encoding));
         sort(&mut members);
         let meta = Meta { ty: Type::ZSet, encoding, deadline_ms: None };
+        if self.may_store_table(key)
+            && let Some(table) = tabulate(&members)
+        {
+            return self.put_table(key, meta, &table, true);
+        }
         match pack(&members) {
             Some(buf) => {
                 let bytes = buf.as_bytes();
@@ -174,13 +244,17 @@ impl WriteContext<'_> {
 fn stored<'v, T>(
     view: &View<'v>,
     record: &Record<'v>,
-    buf: &mut PackedBuf,
+    (buf, table): (&mut PackedBuf, &mut Option<TableBuf>),
     settled: impl FnOnce(&ZSet<'_>) -> Outcome<Option<T>>,
 ) -> Outcome<Stored<T>> {
     let form = match ZSet::of(view, record)? {
         ZSet::Packed(packed) => {
             buf.load(&packed);
-            StoredForm::Packed
+            StoredForm::Inline
+        }
+        ZSet::Table(stored) => {
+            table.insert(TableBuf::new(Type::ZSet)).load(&stored);
+            StoredForm::Inline
         }
         tree @ ZSet::Tree(_) => match settled(&tree)? {
             Some(done) => StoredForm::Unchanged(done),

@@ -1,14 +1,17 @@
 //! A hash of a shard's entire state, for comparing replicas.
 
 use cairn_store::hash::{mix, siphash13};
-use cairn_store::{Db, Record, StoreError, Tree, Trees, Value, View};
+use cairn_store::{Db, Record, StoreError, Tree, Trees, Type, Value, View};
 
+use crate::base::failure::{Failure, Outcome};
 use crate::commands::databases::internal::DatabaseChange;
 use crate::keyspace::system_records::SystemRecord;
 use crate::values::encoding_limits::{FIRST_LATE_LIMIT, LIMITS};
+use crate::values::hashes_and_sets::Members;
 use crate::values::json::Document;
 use crate::values::module::ModuleValue;
 use crate::values::rdb::vector_sets_and_suggestions;
+use crate::values::zset::ZSet;
 
 /// The hash key. It must be the same on all nodes, but need not be secret, since the input is not
 /// adversarial.
@@ -63,9 +66,30 @@ pub fn value_hash(view: &View<'_>, record: &Record<'_>) -> Result<u64, StoreErro
             state.bytes(bytes);
             Ok(())
         })?,
+        Err(_) if matches!(record.ty(), Type::Set | Type::ZSet) => {
+            match sum_of_members(view, record) {
+                Ok(sum) => state.word(sum),
+                Err(Failure::Store(error)) => return Err(error),
+                Err(_) => return Err(StoreError::corrupt("an unreadable set", record.offset())),
+            }
+        }
         Err(_) => state.contents(view, record)?,
     }
     Ok(state.0)
+}
+
+/// Hashes a set or sorted set regardless of its form and order, which a migration can change.
+fn sum_of_members<'a>(view: &View<'a>, record: &Record<'a>) -> Outcome<u64> {
+    let mut sum = 0u64;
+    let mut add = |name: &[u8], score: f64| {
+        sum = sum.wrapping_add(mix(siphash13(&KEY, name) ^ score.to_bits()));
+        true
+    };
+    match record.ty() {
+        Type::ZSet => ZSet::of(view, record)?.for_each(&mut |name, score| Ok(add(name, score)))?,
+        ty => Members::of(view, record, ty)?.for_each(&mut |name, _| Ok(add(name, 0.0)))?,
+    }
+    Ok(sum)
 }
 
 struct StateHasher(u64);

@@ -1,4 +1,4 @@
-//! Hashes and sets, with one interface for the packed and tree representations.
+//! Hashes and sets, with one interface for the packed, table and tree representations.
 //!
 //! A packed hash has two entries per field (name and value), and a packed set one per member.
 //! [`Members`] reads and [`MembersEdit`] writes.
@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use cairn_protocol::WireError;
 use cairn_store::{Edit, Encoding, Record, StoreError, Tree, Type, Value, View};
 
+use super::integer_table::{Table, TableBuf};
 use super::packed::{Entries, EntryOffset, Packed, PackedBuf, PackedCorruption};
 use crate::base::failure::{Failure, Outcome};
 use crate::base::seeded_rng::SeededRng;
@@ -24,6 +25,8 @@ pub(crate) fn require(record: &Record<'_>, ty: Type) -> Outcome {
 /// A read-only hash or set.
 pub(crate) enum Members<'a> {
     Packed(Packed<'a>, Type),
+    /// A set of integers.
+    Table(Table<'a>),
     Tree(Tree<'a>),
 }
 
@@ -34,7 +37,10 @@ impl<'a> Members<'a> {
         require(record, ty)?;
         Ok(match view.tree(record) {
             Some(tree) => Members::Tree(tree),
-            None => Members::Packed(Packed::of(record)?, ty),
+            None => match Table::of(record)? {
+                Some(table) => Members::Table(table),
+                None => Members::Packed(Packed::of(record)?, ty),
+            },
         })
     }
 
@@ -43,6 +49,7 @@ impl<'a> Members<'a> {
     pub(crate) fn len(&self) -> u64 {
         match self {
             Members::Packed(packed, ty) => (packed.len() / width(*ty)) as u64,
+            Members::Table(table) => table.len() as u64,
             Members::Tree(tree) => tree.len(),
         }
     }
@@ -51,7 +58,7 @@ impl<'a> Members<'a> {
     #[inline]
     pub(crate) fn expired_len(&self) -> u64 {
         match self {
-            Members::Packed(..) => 0,
+            Members::Packed(..) | Members::Table(_) => 0,
             Members::Tree(tree) => tree.expired(),
         }
     }
@@ -67,6 +74,7 @@ impl<'a> Members<'a> {
     pub(crate) fn get(&self, name: &[u8]) -> Outcome<Option<Value<'_>>> {
         match self {
             Members::Packed(packed, ty) => Ok(find(packed, *ty, name)?.map(|found| found.value())),
+            Members::Table(table) => Ok(table.find(name).map(|_| Value::Inline(&[]))),
             Members::Tree(tree) => Ok(tree.member(name)?.map(|record| record.value())),
         }
     }
@@ -76,7 +84,7 @@ impl<'a> Members<'a> {
     pub(crate) fn expiry_of(&self, name: &[u8]) -> Outcome<Option<Option<u64>>> {
         match self {
             // Fields with TTLs are always stored in a tree.
-            Members::Packed(packed, ty) => Ok(find(packed, *ty, name)?.map(|_| None)),
+            Members::Packed(..) | Members::Table(_) => Ok(self.get(name)?.map(|_| None)),
             Members::Tree(tree) => Ok(tree.member(name)?.map(|record| record.deadline_ms())),
         }
     }
@@ -86,7 +94,8 @@ impl<'a> Members<'a> {
         Ok(self.get(name)?.is_some())
     }
 
-    /// Calls `visit` for each member: in insertion order, or in hash order for a large collection.
+    /// Calls `visit` for each member: in insertion order if packed, ascending in a table, and in hash
+    /// order for a large collection.
     pub(crate) fn for_each(&self, visit: &mut Visit<'_>) -> Outcome {
         match self {
             Members::Packed(packed, ty) => {
@@ -99,6 +108,14 @@ impl<'a> Members<'a> {
                 }
                 Ok(())
             }
+            Members::Table(table) => {
+                for index in 0..table.len() {
+                    if !visit(table.name(index).as_bytes(), Value::Inline(&[]))? {
+                        break;
+                    }
+                }
+                Ok(())
+            }
             Members::Tree(tree) => {
                 Ok(tree.for_each_ordered(&mut |record| visit(&record.key()?, record.value()))?)
             }
@@ -106,10 +123,10 @@ impl<'a> Members<'a> {
     }
 
     /// Calls `visit` for the members from `cursor` on, stopping after it returns `false`. Returns
-    /// the next cursor. A packed collection is visited in full.
+    /// the next cursor. A packed collection or a table is visited in full.
     pub(crate) fn scan(&self, cursor: u64, visit: &mut Visit<'_>) -> Outcome<u64> {
         match self {
-            Members::Packed(..) => {
+            Members::Packed(..) | Members::Table(_) => {
                 self.for_each(&mut |name, value| visit(name, value).map(|_| true))?;
                 Ok(0)
             }
@@ -131,6 +148,12 @@ impl<'a> Members<'a> {
                 if let Some(name) = entries.next() {
                     let value = value_after(&mut entries, *ty)?;
                     visit(name?, Value::Inline(value))?;
+                }
+            }
+            Members::Table(table) => {
+                if table.len() > 0 {
+                    let index = rng.below(table.len() as u64) as usize;
+                    visit(table.name(index).as_bytes(), Value::Inline(&[]))?;
                 }
             }
             Members::Tree(tree) => {
@@ -220,7 +243,7 @@ fn find<'p>(
 /// An error from editing a collection.
 #[derive(Debug)]
 pub(crate) enum EditError {
-    /// The packed form cannot hold the result, so the edit is retried on a tree.
+    /// This form cannot hold the result, so the edit is retried on the next: table, packed, tree.
     Outgrown,
     /// Any other failure.
     Failure(Failure),
@@ -265,6 +288,7 @@ impl EditError {
 /// A mutable hash or set.
 pub(crate) enum MembersEdit<'e, 's> {
     Packed { buf: &'e mut PackedBuf, ty: Type, encoding: &'e mut Encoding },
+    Table { buf: &'e mut TableBuf, encoding: &'e mut Encoding },
     Tree(&'e mut Edit<'s>),
 }
 
@@ -273,6 +297,7 @@ impl MembersEdit<'_, '_> {
     pub(crate) fn len(&self) -> u64 {
         match self {
             MembersEdit::Packed { buf, ty, .. } => (buf.len() / width(*ty)) as u64,
+            MembersEdit::Table { buf, .. } => buf.len() as u64,
             MembersEdit::Tree(edit) => edit.len(),
         }
     }
@@ -281,7 +306,9 @@ impl MembersEdit<'_, '_> {
     #[inline]
     pub(crate) fn encoding(&self) -> Encoding {
         match self {
-            MembersEdit::Packed { encoding, .. } => **encoding,
+            MembersEdit::Packed { encoding, .. } | MembersEdit::Table { encoding, .. } => {
+                **encoding
+            }
             MembersEdit::Tree(edit) => edit.encoding(),
         }
     }
@@ -289,7 +316,9 @@ impl MembersEdit<'_, '_> {
     /// Sets the encoding reported to clients.
     pub(crate) fn set_encoding(&mut self, new: Encoding) {
         match self {
-            MembersEdit::Packed { encoding, .. } => **encoding = new,
+            MembersEdit::Packed { encoding, .. } | MembersEdit::Table { encoding, .. } => {
+                **encoding = new
+            }
             MembersEdit::Tree(edit) => edit.set_encoding(new),
         }
     }
@@ -301,6 +330,7 @@ impl MembersEdit<'_, '_> {
     ) -> Result<T, EditError> {
         Ok(match self {
             MembersEdit::Packed { buf, ty, .. } => read(&Members::Packed(buf.view(), *ty))?,
+            MembersEdit::Table { buf, .. } => read(&Members::Table(buf.view()))?,
             MembersEdit::Tree(edit) => read(&Members::Tree(edit.tree()?))?,
         })
     }
@@ -314,7 +344,7 @@ impl MembersEdit<'_, '_> {
     ) -> Result<bool, EditError> {
         self.use_ttl_encoding();
         match self {
-            MembersEdit::Packed { .. } => Err(EditError::Outgrown),
+            MembersEdit::Packed { .. } | MembersEdit::Table { .. } => Err(EditError::Outgrown),
             MembersEdit::Tree(edit) => Ok(edit.put_with_expiry(name, value, Some(deadline_ms))?),
         }
     }
@@ -323,7 +353,7 @@ impl MembersEdit<'_, '_> {
     #[inline]
     pub(crate) fn put_keep_ttl(&mut self, name: &[u8], value: &[u8]) -> Result<bool, EditError> {
         match self {
-            MembersEdit::Packed { .. } => self.put(name, value),
+            MembersEdit::Packed { .. } | MembersEdit::Table { .. } => self.put(name, value),
             MembersEdit::Tree(edit) => {
                 let deadline_ms = edit.expiry_of(name)?;
                 Ok(edit.put_with_expiry(name, value, deadline_ms)?)
@@ -341,8 +371,10 @@ impl MembersEdit<'_, '_> {
             self.use_ttl_encoding();
         }
         match self {
-            MembersEdit::Packed { .. } if deadline_ms.is_none() => Ok(()),
-            MembersEdit::Packed { .. } => Err(EditError::Outgrown),
+            MembersEdit::Packed { .. } | MembersEdit::Table { .. } if deadline_ms.is_none() => {
+                Ok(())
+            }
+            MembersEdit::Packed { .. } | MembersEdit::Table { .. } => Err(EditError::Outgrown),
             MembersEdit::Tree(edit) => Ok(edit.set_expiry_of(name, deadline_ms).map(|_| ())?),
         }
     }
@@ -359,6 +391,7 @@ impl MembersEdit<'_, '_> {
     pub(crate) fn put(&mut self, name: &[u8], value: &[u8]) -> Result<bool, EditError> {
         match self {
             MembersEdit::Packed { buf, ty, .. } => put_packed(buf, *ty, name, value),
+            MembersEdit::Table { buf, .. } => buf.add(name).ok_or(EditError::Outgrown),
             MembersEdit::Tree(edit) => Ok(edit.put(name, value)?),
         }
     }
@@ -374,6 +407,7 @@ impl MembersEdit<'_, '_> {
                 buf.remove(spot, width(*ty))?;
                 Ok(true)
             }
+            MembersEdit::Table { buf, .. } => Ok(buf.remove(name)),
             MembersEdit::Tree(edit) => Ok(edit.remove(name)?),
         }
     }
@@ -392,6 +426,13 @@ impl MembersEdit<'_, '_> {
                 let spot = buf.offset_of(index)?;
                 visit(buf.entry(spot)?);
                 buf.remove(spot, width(*ty))?;
+            }
+            MembersEdit::Table { buf, .. } => {
+                if buf.len() > 0 {
+                    let index = rng.below(buf.len() as u64) as usize;
+                    visit(buf.view().name(index).as_bytes());
+                    buf.remove_rows(index..index + 1);
+                }
             }
             MembersEdit::Tree(edit) => {
                 let Some(record) = edit.tree()?.random(rng.bits())? else { return Ok(()) };
@@ -414,9 +455,9 @@ fn put_packed(buf: &mut PackedBuf, ty: Type, name: &[u8], value: &[u8]) -> Resul
     if fits { Ok(found.is_none()) } else { Err(EditError::Outgrown) }
 }
 
-/// Copies a packed collection into a tree.
-pub(crate) fn move_to_tree(buf: &PackedBuf, ty: Type, edit: &mut Edit<'_>) -> Outcome {
-    Members::Packed(buf.view(), ty).for_each(&mut |name, value| {
+/// Copies a packed collection or a table into a tree.
+pub(crate) fn move_to_tree(members: &Members<'_>, edit: &mut Edit<'_>) -> Outcome {
+    members.for_each(&mut |name, value| {
         // Packed values are always inline.
         edit.put(name, value.as_inline().unwrap_or_default())?;
         Ok(true)

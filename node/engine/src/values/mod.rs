@@ -12,6 +12,7 @@ pub(crate) mod geo;
 pub(crate) mod hash;
 pub(crate) mod hashes_and_sets;
 pub(crate) mod hyperloglog;
+pub(crate) mod integer_table;
 pub(crate) mod json;
 pub(crate) mod lcs;
 pub(crate) mod list;

@@ -25,6 +25,12 @@ const LONG: u8 = 254;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PackedCorruption(u64);
 
+impl PackedCorruption {
+    pub(super) fn at(offset: u64) -> PackedCorruption {
+        PackedCorruption(offset)
+    }
+}
+
 impl From<PackedCorruption> for StoreError {
     fn from(PackedCorruption(at): PackedCorruption) -> StoreError {
         StoreError::corrupt("a packed collection with malformed entries", at)

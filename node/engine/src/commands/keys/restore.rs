@@ -15,6 +15,7 @@ use crate::keyspace::WriteContext;
 use crate::values::encoding_limits::Limits;
 use crate::values::hash::check_name;
 use crate::values::hashes_and_sets::EditError;
+use crate::values::integer_table::TableBuf;
 use crate::values::json::{self, DocumentChange};
 use crate::values::list::LISTPACK_EMPTY_BYTES;
 use crate::values::packed::{PACKED_BYTES_MAX, PackedBuf, entry_bytes};
@@ -333,6 +334,12 @@ fn put(
     if ty == Type::Stream {
         return put_stream(cx, key, content, survey, meta);
     }
+    if (encoding == Encoding::Intset || ty == Type::ZSet) && cx.may_store_table(key) {
+        let mut table = TableBuf::new(ty);
+        if fill_table(&mut table, content, encoding) {
+            return cx.put_table(key, meta, &table, true);
+        }
+    }
     if survey.is_tree() {
         cx.reserve(survey.content_bytes(key.bytes.len()))?;
         return cx
@@ -366,6 +373,23 @@ fn put_stream(
     let mut packed = stream::empty();
     fill(&mut StreamEdit::Packed(&mut packed))?;
     cx.put(key, meta, packed.as_bytes())
+}
+
+/// Reads a set or sorted set into an empty table. Returns false if a table cannot hold it, or if it
+/// is malformed, which the other forms then report.
+fn fill_table(table: &mut TableBuf, content: &[u8], encoding: Encoding) -> bool {
+    let filled = read(content, &mut |part| {
+        let is_added = match part {
+            Part::Member(member) => table.add(member) == Some(true),
+            Part::Scored(member, score) => {
+                table.view().find(member).is_none()
+                    && table.add_scored(member, stored_score(score, encoding))
+            }
+            _ => false,
+        };
+        if is_added { Ok(()) } else { Err(Failure::reply(BAD_FORMAT)) }
+    });
+    filled.is_ok()
 }
 
 fn add_to_tree(edit: &mut Edit<'_>, part: Part<'_>, encoding: Encoding) -> Outcome {

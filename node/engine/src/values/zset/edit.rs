@@ -2,12 +2,13 @@
 
 use std::ops::Range;
 
-use cairn_store::{Edit, Encoding, Store};
+use cairn_store::{Edit, Encoding, Store, Type};
 
 use super::{Member, Pairs, SCORE_BYTES, ZSet, order, stored_score};
 use crate::base::failure::Outcome;
 use crate::values::encoding_limits::ListpackLimit;
 use crate::values::hashes_and_sets::EditError;
+use crate::values::integer_table::TableBuf;
 use crate::values::packed::{PACKED_BYTES_MAX, PackedBuf, PackedCorruption, entry_bytes};
 
 /// A sorted set being changed.
@@ -23,6 +24,7 @@ pub(crate) struct ZSetEdit<'e, 's> {
 
 pub(crate) enum ZSetStorage<'e, 's> {
     Packed(&'e mut PackedBuf),
+    Table(&'e mut TableBuf),
     Tree(&'e mut Edit<'s>),
 }
 
@@ -39,6 +41,7 @@ impl<'e, 's> ZSetEdit<'e, 's> {
     pub(crate) fn view(&self) -> Outcome<ZSet<'_>> {
         Ok(match &self.form {
             ZSetStorage::Packed(buf) => ZSet::Packed(buf.view()),
+            ZSetStorage::Table(buf) => ZSet::Table(buf.view()),
             ZSetStorage::Tree(edit) => ZSet::Tree(edit.tree()?),
         })
     }
@@ -58,6 +61,14 @@ impl<'e, 's> ZSetEdit<'e, 's> {
         let score = stored_score(score, self.encoding);
         match &mut self.form {
             ZSetStorage::Packed(buf) => put_packed(buf, name, score, is_new)?,
+            ZSetStorage::Table(buf) => {
+                if !is_new {
+                    buf.remove(name);
+                }
+                if !buf.add_scored(name, score) {
+                    return Err(EditError::Outgrown);
+                }
+            }
             ZSetStorage::Tree(edit) => drop(edit.zset_put(name, score)?),
         }
         self.changed = true;
@@ -68,6 +79,7 @@ impl<'e, 's> ZSetEdit<'e, 's> {
     pub(crate) fn remove(&mut self, name: &[u8]) -> Result<bool, EditError> {
         let removed = match &mut self.form {
             ZSetStorage::Packed(buf) => remove_packed(buf, name)?,
+            ZSetStorage::Table(buf) => buf.remove(name),
             ZSetStorage::Tree(edit) => edit.zset_remove(name)?.is_some(),
         };
         self.changed |= removed;
@@ -85,6 +97,7 @@ impl<'e, 's> ZSetEdit<'e, 's> {
                 let from = buf.offset_of(span.start as usize * 2)?;
                 buf.remove(from, count as usize * 2)?;
             }
+            ZSetStorage::Table(buf) => buf.remove_rows(span.start as usize..span.end as usize),
             ZSetStorage::Tree(edit) => remove_from_tree(edit, span)?,
         }
         self.changed = true;
@@ -164,6 +177,12 @@ pub(crate) fn put_all(edit: &mut Edit<'_>, members: &[Member]) -> Outcome {
         edit.zset_put(name, *score)?;
     }
     Ok(())
+}
+
+/// Returns distinct members as a table, or `None` if there are too many or one is not an integer.
+pub(crate) fn tabulate(members: &[Member]) -> Option<TableBuf> {
+    let mut buf = TableBuf::new(Type::ZSet);
+    members.iter().all(|(name, score)| buf.add_scored(name, *score)).then_some(buf)
 }
 
 /// Packs sorted members, or returns `None` if they do not fit.

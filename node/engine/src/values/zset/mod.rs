@@ -1,9 +1,11 @@
 //! Sorted sets: members ordered by score, then lexicographically.
 //!
-//! A small set is packed as alternating members and 8-byte scores, in order. A large set has a tree
-//! by member and a counted tree by score. Handlers work with ranks and members and never see the
-//! representation. The reported encoding is a sticky label, as in Redis: `listpack` turns negative
-//! zero into zero, while `skiplist` preserves it.
+//! A small set is packed as alternating members and 8-byte scores, in order, or is a table if its
+//! members are integers. A large set has a tree by member and a counted tree by score. Handlers work
+//! with ranks and members and never see the representation.
+//!
+//! The reported encoding is a sticky label, as in Redis: `listpack` turns negative zero into zero,
+//! while `skiplist` preserves it.
 
 mod edit;
 mod range;
@@ -17,10 +19,11 @@ use cairn_protocol::number::{push_f64, push_f64_17_digits};
 use cairn_store::{Bound, Encoding, Record, StoreError, Tree, Type, View};
 
 use super::encoding_limits::ListpackLimit;
+use super::integer_table::Table;
 use super::packed::{Entries, EntryOffset, Packed, PackedCorruption};
 use crate::base::failure::{Failure, Outcome};
 
-pub(crate) use edit::{ZSetEdit, ZSetStorage, member_cost, pack, put_all};
+pub(crate) use edit::{ZSetEdit, ZSetStorage, member_cost, pack, put_all, tabulate};
 pub(crate) use range::{LexBound, LexRange, ScoreBound, ScoreRange};
 
 /// An owned member and its score.
@@ -34,6 +37,7 @@ const LINEAR_SEARCH_MEMBERS_MAX: u64 = 128;
 /// A read-only view of a sorted set.
 pub(crate) enum ZSet<'a> {
     Packed(Packed<'a>),
+    Table(Table<'a>),
     Tree(Tree<'a>),
 }
 
@@ -43,7 +47,10 @@ impl<'a> ZSet<'a> {
         require(record)?;
         Ok(match view.tree(record) {
             Some(tree) => ZSet::Tree(tree),
-            None => ZSet::Packed(Packed::of(record)?),
+            None => match Table::of(record)? {
+                Some(table) => ZSet::Table(table),
+                None => ZSet::Packed(Packed::of(record)?),
+            },
         })
     }
 
@@ -51,6 +58,7 @@ impl<'a> ZSet<'a> {
     pub(crate) fn len(&self) -> u64 {
         match self {
             ZSet::Packed(packed) => packed.len() as u64 / 2,
+            ZSet::Table(table) => table.len() as u64,
             ZSet::Tree(tree) => tree.len(),
         }
     }
@@ -59,6 +67,7 @@ impl<'a> ZSet<'a> {
     pub(crate) fn score(&self, name: &[u8]) -> Outcome<Option<f64>> {
         match self {
             ZSet::Packed(packed) => Ok(find_packed(packed, name)?.map(|(_, score)| score)),
+            ZSet::Table(table) => Ok(table.find(name).map(|index| table.score(index))),
             ZSet::Tree(tree) => Ok(tree.score(name)?),
         }
     }
@@ -67,6 +76,9 @@ impl<'a> ZSet<'a> {
     pub(crate) fn rank(&self, name: &[u8]) -> Outcome<Option<(u64, f64)>> {
         match self {
             ZSet::Packed(packed) => find_packed(packed, name),
+            ZSet::Table(table) => {
+                Ok(table.find(name).map(|index| (index as u64, table.score(index))))
+            }
             ZSet::Tree(tree) => {
                 let Some(score) = tree.score(name)? else { return Ok(None) };
                 match tree.rank_of(score, name)? {
@@ -89,6 +101,10 @@ impl<'a> ZSet<'a> {
                 }
                 (from, to)
             }
+            ZSet::Table(table) => (
+                table.partition_point(|index| range.is_above(table.score(index))) as u64,
+                table.partition_point(|index| !range.is_below(table.score(index))) as u64,
+            ),
             ZSet::Tree(tree) => {
                 let (min, max) = (range.min, range.max);
                 let min = match min.exclusive {
@@ -159,6 +175,16 @@ impl<'a> ZSet<'a> {
         match self {
             _ if span.is_empty() => Ok(()),
             ZSet::Packed(packed) => visit_packed(packed, span, reverse, each),
+            ZSet::Table(table) => {
+                let rows = rows_in(table, span);
+                let visit = |index| each(table.name(index).as_bytes(), table.score(index));
+                if reverse {
+                    rows.rev().for_each(visit)
+                } else {
+                    rows.for_each(visit)
+                }
+                Ok(())
+            }
             ZSet::Tree(tree) => {
                 let from = if reverse { span.end - 1 } else { span.start };
                 let mut left = span.end - span.start;
@@ -179,6 +205,14 @@ impl<'a> ZSet<'a> {
                 for pair in Pairs::of(packed) {
                     let (name, score) = pair?;
                     if !each(name, score)? {
+                        break;
+                    }
+                }
+                Ok(())
+            }
+            ZSet::Table(table) => {
+                for index in 0..table.len() {
+                    if !each(table.name(index).as_bytes(), table.score(index))? {
                         break;
                     }
                 }
@@ -206,6 +240,16 @@ impl<'a> ZSet<'a> {
         let packed = match self {
             ZSet::Tree(tree) => return Ok(tree.visit_filtered(span, choose, each)?),
             ZSet::Packed(packed) => packed,
+            ZSet::Table(table) => {
+                for index in rows_in(table, span) {
+                    let score = table.score(index);
+                    let name = || Cow::Owned(table.name(index).as_bytes().to_vec());
+                    if choose(score).is_some_and(|chosen| !each(name(), score, chosen)) {
+                        break;
+                    }
+                }
+                return Ok(());
+            }
         };
         for pair in Pairs::of(packed).take(span.end as usize).skip(span.start as usize) {
             let (name, score) = pair?;
@@ -217,7 +261,7 @@ impl<'a> ZSet<'a> {
     }
 
     /// Visits about `count` members from `cursor` and returns the next cursor, or 0 at the end. A
-    /// packed set is visited in one call.
+    /// packed set or a table is visited in one call.
     pub(crate) fn scan(
         &self,
         cursor: u64,
@@ -311,6 +355,11 @@ impl<'p> Iterator for Pairs<'p> {
             Ok((name, f64::from_le_bytes(score)))
         }))
     }
+}
+
+/// Returns the rows of a table that have these ranks.
+fn rows_in(table: &Table<'_>, span: Range<u64>) -> Range<usize> {
+    span.start as usize..table.len().min(span.end as usize)
 }
 
 fn find_packed(packed: &Packed<'_>, name: &[u8]) -> Outcome<Option<(u64, f64)>> {
