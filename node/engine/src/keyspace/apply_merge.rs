@@ -50,7 +50,7 @@ impl WriteContext<'_> {
                     if later > 0 {
                         edit.remove(*from, later)?;
                     }
-                    entries.iter().try_for_each(|entry| edit.push(entry))?;
+                    entries.iter().try_for_each(|entry| edit.push_plain(entry))?;
                     edit.set_metadata(*totals).map(|()| ((), true))
                 })?;
             }

@@ -1,8 +1,8 @@
 //! Uniform views of collections for diffs and merges: keyed or sequential.
 
-use cairn_store::{Record, Result, Store, Tree, Type, Value, View};
+use cairn_store::{Record, Result, Store, Tree, Type, View};
 
-use super::equal::{PAGE_ELEMENTS, page_of_list, page_of_stream, same_bytes};
+use super::equal::{Element, PAGE_ELEMENTS, page_of_list, page_of_stream};
 use super::hashes_and_sets::Members;
 use super::list::List;
 use super::module::{ModuleType, ModuleValue};
@@ -169,7 +169,7 @@ impl<'a> Sequence<'a> {
     }
 
     /// Returns the elements from index `from` on.
-    pub(crate) fn elements(&self, from: u64) -> impl Iterator<Item = Result<Value<'a>>> {
+    pub(crate) fn elements(&self, from: u64) -> impl Iterator<Item = Result<Element<'a>>> {
         (from..self.len()).step_by(PAGE_ELEMENTS as usize).flat_map(move |from| {
             let page = match self {
                 Sequence::Empty => Ok(Vec::new()),
@@ -182,14 +182,14 @@ impl<'a> Sequence<'a> {
 
     /// Like `elements`, but returns owned copies.
     pub(crate) fn copies(&self, from: u64) -> Result<Vec<Vec<u8>>> {
-        self.elements(from).map(|element| element?.to_vec()).collect()
+        self.elements(from).map(|element| element?.value().to_vec()).collect()
     }
 
     /// Returns the length of the common prefix.
     pub(crate) fn common_prefix_len(&self, other: &Sequence<'a>) -> Result<u64> {
         let mut count = 0;
         for (own, other) in self.elements(0).zip(other.elements(0)) {
-            if !same_bytes(own?, other?)? {
+            if !own?.equals(&other?)? {
                 break;
             }
             count += 1;

@@ -6,9 +6,9 @@ use cairn_protocol::number::push_f64;
 use cairn_store::{Record, Type, Value, View};
 
 use super::collection_views::{ElementValue, KeyedCollection, Sequence};
-use super::equal::{same_bytes, same_nodes};
+use super::equal::{Element, same_bytes, same_nodes};
 use super::json::{Document, JsonType, Node, escape, push_step};
-use super::stream::entry;
+use super::stream::entry::{self, Entry};
 use super::typed::same_value;
 use crate::base::failure::Outcome;
 
@@ -74,17 +74,22 @@ fn diff_lists<'a>(old: &Sequence<'a>, new: &Sequence<'a>, each: &mut DiffVisitor
     let head = old.common_prefix_len(new)?;
     let (rest, mut tail) = (old.len().min(new.len()) - head, 0);
     for (was, is) in old.elements(old.len() - rest).zip(new.elements(new.len() - rest)) {
-        tail = if same_bytes(was?, is?)? { tail + 1 } else { 0 };
+        tail = if was?.equals(&is?)? { tail + 1 } else { 0 };
     }
     let [mut olds, mut news] =
         [old, new].map(|list| list.elements(head).take((list.len() - head - tail) as usize));
     for index in head..old.len().max(new.len()) - tail {
         let pair = [olds.next().transpose()?, news.next().transpose()?];
+        let pair = values_of(&pair);
         if differ(pair)? {
             each(Some(index.to_string().as_bytes()), pair)?;
         }
     }
     Ok(())
+}
+
+fn values_of<'e>(pair: &'e [Option<Element<'_>>; 2]) -> [Option<Value<'e>>; 2] {
+    pair.each_ref().map(|element| element.as_ref().map(Element::value))
 }
 
 fn differ([old, new]: [Option<Value<'_>>; 2]) -> Outcome<bool> {
@@ -96,10 +101,12 @@ fn diff_streams<'a>(old: &Sequence<'a>, new: &Sequence<'a>, each: &mut DiffVisit
     for (side, stream) in [old, new].into_iter().enumerate() {
         for stored in stream.elements(head) {
             let stored = stored?;
-            by_id.entry(entry::id_of(stored.head()?)?).or_insert([None; 2])[side] = Some(stored);
+            let id = entry::id_of(stored.value().head()?)?;
+            by_id.entry(id).or_insert([None, None])[side] = Some(stored);
         }
     }
     for (id, pair) in by_id {
+        let pair = values_of(&pair);
         if differ(pair)? {
             let [old, new] = pair.map(|stored| stored.map(text_of_entry).transpose());
             emit(each, Some(format!("{}-{}", id.ms, id.seq).as_bytes()), [old?, new?])?;
@@ -110,12 +117,14 @@ fn diff_streams<'a>(old: &Sequence<'a>, new: &Sequence<'a>, each: &mut DiffVisit
 
 /// Formats a stream entry as a JSON array of alternating fields and values.
 fn text_of_entry(stored: Value<'_>) -> Outcome<Vec<u8>> {
-    let (bytes, mut text) = (entry::bytes(stored)?, b"[".to_vec());
-    for (at, string) in entry::open(&bytes)?.1.enumerate() {
-        text.extend_from_slice(if at == 0 { b"\"" } else { b",\"" });
-        escape(String::from_utf8_lossy(string?).as_bytes(), &mut text);
-        text.push(b'"');
-    }
+    let mut text = b"[".to_vec();
+    Entry::from(stored).with_strings(|_, strings| {
+        for (at, string) in strings.iter().enumerate() {
+            text.extend_from_slice(if at == 0 { b"\"" } else { b",\"" });
+            escape(String::from_utf8_lossy(string).as_bytes(), &mut text);
+            text.push(b'"');
+        }
+    })?;
     text.push(b']');
     Ok(text)
 }

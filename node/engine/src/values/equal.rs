@@ -20,6 +20,25 @@ use crate::base::failure::Outcome;
 pub(super) const PAGE_ELEMENTS: u64 = 1024;
 const PAGE_BYTES: u64 = 64 << 10;
 
+/// A list element, or a stream entry in the plain encoding, in which equal entries have equal bytes.
+pub(crate) enum Element<'a> {
+    Stored(Value<'a>),
+    Decoded(Vec<u8>),
+}
+
+impl Element<'_> {
+    pub(crate) fn value(&self) -> Value<'_> {
+        match self {
+            Element::Stored(value) => *value,
+            Element::Decoded(bytes) => Value::Inline(bytes),
+        }
+    }
+
+    pub(crate) fn equals(&self, other: &Element<'_>) -> Result<bool> {
+        same_bytes(self.value(), other.value())
+    }
+}
+
 pub(super) fn same_lists<'a>(a: &List<'a>, b: &List<'a>) -> Result<bool> {
     let pages = |from| Ok([page_of_list(a, from)?, page_of_list(b, from)?]);
     Ok(a.len() == b.len() && same_pages(a.len(), pages)?)
@@ -69,11 +88,11 @@ pub(super) fn same_scores(a: &ZSet<'_>, b: &ZSet<'_>) -> Outcome<bool> {
 }
 
 /// Compares two sequences of `len` elements. `pages` returns a page of each, starting at an index.
-fn same_pages<'a>(len: u64, pages: impl Fn(u64) -> Result<[Vec<Value<'a>>; 2]>) -> Result<bool> {
+fn same_pages<'a>(len: u64, pages: impl Fn(u64) -> Result<[Vec<Element<'a>>; 2]>) -> Result<bool> {
     for from in (0..len).step_by(PAGE_ELEMENTS as usize) {
         let [a, b] = pages(from)?;
         for (a, b) in a.into_iter().zip(b) {
-            if !same_bytes(a, b)? {
+            if !a.equals(&b)? {
                 return Ok(false);
             }
         }
@@ -81,26 +100,26 @@ fn same_pages<'a>(len: u64, pages: impl Fn(u64) -> Result<[Vec<Value<'a>>; 2]>) 
     Ok(true)
 }
 
-pub(super) fn page_of_list<'a>(list: &List<'a>, from: u64) -> Result<Vec<Value<'a>>> {
+pub(super) fn page_of_list<'a>(list: &List<'a>, from: u64) -> Result<Vec<Element<'a>>> {
     let mut page = Vec::new();
     match list {
         List::Packed(packed) => {
             for element in packed.iter().skip(from as usize).take(PAGE_ELEMENTS as usize) {
-                page.push(Value::Inline(element?));
+                page.push(Element::Stored(Value::Inline(element?)));
             }
         }
         List::Tree(tree) => tree.elements(from, false, &mut |element| {
-            page.push(element);
+            page.push(Element::Stored(element));
             Ok((page.len() as u64) < PAGE_ELEMENTS)
         })?,
     }
     Ok(page)
 }
 
-pub(super) fn page_of_stream<'a>(stream: &Stream<'a>, from: u64) -> Result<Vec<Value<'a>>> {
+pub(super) fn page_of_stream<'a>(stream: &Stream<'a>, from: u64) -> Result<Vec<Element<'a>>> {
     let mut page = Vec::new();
     stream.walk(from, PAGE_ELEMENTS, false, &mut |entry| {
-        page.push(entry);
+        page.push(entry.to_plain()?.map_or(Element::Stored(entry.stored), Element::Decoded));
         Ok(true)
     })?;
     Ok(page)

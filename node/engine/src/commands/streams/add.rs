@@ -37,8 +37,8 @@ pub(crate) fn xadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
         return Ok(());
     }
     let id = next_id(last.unwrap_or_default(), options.id, cx.now_ms)?;
-    let entry = entry::encode(id, argv.iter().skip(first));
-    let mut cost = Store::element_cost(entry.len() as u64);
+    let strings = argv.slice_from(first);
+    let mut cost = Store::element_cost(entry::encoded_len(id, strings.iter()));
     let sent = options.producer.map(|(producer, has_id)| match has_id {
         true => IdempotencyKey::new(&argv[producer], &argv[producer + 1]),
         false => IdempotencyKey::with_content(&argv[producer], argv.iter().skip(first)),
@@ -54,7 +54,7 @@ pub(crate) fn xadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
             return Ok(((known, 0), false));
         }
         let mut totals = edit.stream()?.metadata()?;
-        edit.push(&entry)?;
+        edit.push(id, strings.iter())?;
         totals.last = id;
         totals.added = totals.added.wrapping_add(1);
         let trimmed = trim(edit, &totals, options.trim)?;

@@ -408,7 +408,7 @@ impl Delivery {
         };
         let mut ids = Vec::new();
         stream.walk(from, self.count, false, &mut |value| {
-            ids.push(entry::id_of(value.head()?)?);
+            ids.push(value.id()?);
             entry::reply_with(value, self.beside, &mut out.next())?;
             self.caps.take(value)
         })?;

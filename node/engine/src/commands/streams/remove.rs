@@ -12,7 +12,7 @@ use crate::values::encoding_limits;
 use crate::values::hashes_and_sets::EditError;
 use crate::values::stream::group_references::{AckChecker, remove_from_pels};
 use crate::values::stream::id::{IdArg, StreamId};
-use crate::values::stream::{Stream, StreamEdit, StreamMeta, entry};
+use crate::values::stream::{Stream, StreamEdit, StreamMeta};
 
 /// Default limits of an approximate trim, in nodes and in entries.
 const TRIMMED_NODES_MAX: u64 = 100;
@@ -223,7 +223,7 @@ impl Trim {
                 }
                 (next_node, size) = (place + size, self.node);
             }
-            let id = entry::id_of(entry.head()?)?;
+            let id = entry.id()?;
             if self.references != RefPolicy::Acked || readers.is_acked_by_all(id)? {
                 chosen.places.push(place);
                 chosen.ids.push(id);

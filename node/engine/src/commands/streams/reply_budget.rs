@@ -4,9 +4,8 @@
 //! deliver the same entries as its leader.
 
 use cairn_protocol::resp::{Proto, Writer};
-use cairn_store::Value;
 
-use crate::values::stream::entry;
+use crate::values::stream::entry::{self, Entry};
 
 /// Accounted size of a deleted pending entry: a typical ID and a null.
 const DELETED_BYTES: u64 = 31;
@@ -32,7 +31,7 @@ impl ReplyBudget {
     }
 
     /// Charges an entry to the budget, and returns whether another may follow.
-    pub(super) fn take(&mut self, value: Value<'_>) -> cairn_store::Result<bool> {
+    pub(super) fn take(&mut self, value: Entry<'_>) -> cairn_store::Result<bool> {
         let mut encoded = Vec::new();
         if self.bytes.is_some() {
             entry::reply(value, &mut Writer::new(&mut encoded, Proto::Resp2))?;

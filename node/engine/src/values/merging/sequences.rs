@@ -5,7 +5,7 @@ use cairn_store::{Result, View};
 use super::{MergeEdit, Sides};
 use crate::base::failure::Outcome;
 use crate::values::collection_views::Sequence;
-use crate::values::equal::{same_bytes, same_consumer_groups};
+use crate::values::equal::same_consumer_groups;
 use crate::values::stream::id::StreamId;
 use crate::values::stream::{Stream, StreamMeta};
 
@@ -34,8 +34,8 @@ fn has_subsequence<'a>(list: &Sequence<'a>, base: &Sequence<'a>) -> Result<bool>
     let mut wanted = base.elements(0);
     let mut next = wanted.next().transpose()?;
     for element in list.elements(0) {
-        let Some(sought) = next else { break };
-        if same_bytes(element?, sought)? {
+        let Some(sought) = &next else { break };
+        if element?.equals(sought)? {
             next = wanted.next().transpose()?;
         }
     }

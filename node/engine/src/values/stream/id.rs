@@ -4,7 +4,7 @@ use cairn_protocol::WireError;
 use cairn_protocol::number::{IntText, MAX_INT_TEXT};
 use cairn_protocol::resp::Writer;
 
-use super::varint::{push_ordered, take_ordered};
+use super::varint::{ordered_len, push_ordered, take_ordered};
 
 /// Maximum length of an ID in text form.
 const TEXT_BYTES_MAX: usize = 127;
@@ -82,6 +82,11 @@ impl StreamId {
     pub(super) fn push_to(self, out: &mut Vec<u8>) {
         push_ordered(out, self.ms);
         push_ordered(out, self.seq);
+    }
+
+    /// Returns the number of bytes that [`push_to`](Self::push_to) appends.
+    pub(super) fn encoded_len(self) -> usize {
+        ordered_len(self.ms) + ordered_len(self.seq)
     }
 
     /// Decodes the output of [`push_to`](Self::push_to).

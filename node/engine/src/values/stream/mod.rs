@@ -1,9 +1,12 @@
 //! Streams: entries by ID and consumer groups, with one interface over the packed and tree forms.
 //!
 //! [`Stream`] reads and [`StreamEdit`] modifies. A packed stream has no groups. Its first element
-//! holds the stream metadata, or is empty if the metadata can be derived from the entries.
+//! holds the stream metadata, or is empty if the metadata can be derived from the entries. A tree's
+//! list of entries can end with one more element, the [field names](field_names).
 
+mod compact_value;
 pub(crate) mod entry;
+mod field_names;
 pub(crate) mod group;
 pub(crate) mod group_edit;
 mod group_lag;
@@ -13,9 +16,13 @@ pub(crate) mod idempotent_producers;
 pub(crate) mod rdb_format;
 pub(crate) mod varint;
 
+use std::cmp::Ordering;
+
 use cairn_protocol::compat::Rule;
 use cairn_store::{Edit, Record, STREAM_WORDS, SeekResult, Store, Tree, Type, Value, View};
 
+use self::entry::Entry;
+use self::field_names::FieldNames;
 use self::group::Groups;
 pub(crate) use self::group_lag::Progress;
 use self::id::StreamId;
@@ -26,6 +33,11 @@ use crate::base::failure::Outcome;
 
 /// Maximum metadata overhead of a packed stream.
 pub(crate) const STREAM_META_BYTES: u64 = 50;
+
+/// The metadata word that holds the number of groups, and its flag for a list of entries that ends
+/// with field names.
+const GROUPS_WORD: usize = 5;
+const HAS_NAMES: u64 = 1 << 63;
 
 /// Stream metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -45,6 +57,7 @@ impl StreamMeta {
     fn from_words(words: [u64; STREAM_WORDS]) -> StreamMeta {
         let [ms, seq, added, deleted_ms, deleted_seq, groups, next_group] = words;
         let deleted = StreamId { ms: deleted_ms, seq: deleted_seq };
+        let groups = groups & !HAS_NAMES;
         StreamMeta { last: StreamId { ms, seq }, added, deleted, groups, next_group }
     }
 
@@ -78,7 +91,7 @@ impl StreamMeta {
 /// A read-only view of a stream.
 pub(crate) enum Stream<'a> {
     Packed(Packed<'a>),
-    Tree(Tree<'a>),
+    Tree { tree: Tree<'a>, has_names: bool },
 }
 
 impl<'a> Stream<'a> {
@@ -86,22 +99,38 @@ impl<'a> Stream<'a> {
     pub(crate) fn of(view: &View<'a>, record: &Record<'a>) -> Outcome<Stream<'a>> {
         require(record, Type::Stream)?;
         Ok(match view.tree(record) {
-            Some(tree) => Stream::Tree(tree),
+            Some(tree) => Stream::of_tree(tree)?,
             None => Stream::Packed(Packed::of(record)?),
         })
+    }
+
+    #[inline]
+    fn of_tree(tree: Tree<'a>) -> cairn_store::Result<Stream<'a>> {
+        Ok(Stream::Tree { tree, has_names: tree.word(GROUPS_WORD)? & HAS_NAMES != 0 })
+    }
+
+    /// Returns the field names that compact entries refer to.
+    fn names(&self) -> cairn_store::Result<FieldNames<'a>> {
+        let Stream::Tree { tree, has_names: true } = self else { return Ok(FieldNames::default()) };
+        let element = tree.element(self.len())?.and_then(|element| element.as_inline());
+        element.and_then(FieldNames::of).ok_or_else(entry::corrupt_entry)
+    }
+
+    fn has_names(&self) -> bool {
+        matches!(self, Stream::Tree { has_names: true, .. })
     }
 
     /// Returns the number of entries.
     pub(crate) fn len(&self) -> u64 {
         match self {
             Stream::Packed(packed) => (packed.len() as u64).saturating_sub(1),
-            Stream::Tree(tree) => tree.len(),
+            Stream::Tree { tree, has_names } => tree.len().saturating_sub(u64::from(*has_names)),
         }
     }
 
     pub(crate) fn metadata(&self) -> cairn_store::Result<StreamMeta> {
         let packed = match self {
-            Stream::Tree(tree) => return Ok(StreamMeta::from_words(tree.words()?)),
+            Stream::Tree { tree, .. } => return Ok(StreamMeta::from_words(tree.words()?)),
             Stream::Packed(packed) => packed,
         };
         let mut entries = packed.iter();
@@ -117,14 +146,17 @@ impl<'a> Stream<'a> {
     pub(crate) fn groups(&self) -> Option<Groups<'a>> {
         match self {
             Stream::Packed(_) => None,
-            Stream::Tree(tree) => Some(Groups(*tree)),
+            Stream::Tree { tree, .. } => Some(Groups(*tree)),
         }
     }
 
     /// Finds the first entry whose ID is at least `id`.
     pub(crate) fn seek(&self, id: StreamId) -> cairn_store::Result<SeekResult> {
         match self {
-            Stream::Tree(tree) => tree.seek(|entry| Ok(entry::id_of(entry)?.cmp(&id))),
+            Stream::Tree { tree, .. } => tree.seek(|element| match element {
+                [field_names::MARKER, ..] => Ok(Ordering::Greater),
+                entry => Ok(entry::id_of(entry)?.cmp(&id)),
+            }),
             Stream::Packed(packed) => {
                 let mut place = 0;
                 for entry in packed.iter().skip(1) {
@@ -146,18 +178,19 @@ impl<'a> Stream<'a> {
         from: u64,
         count: u64,
         reverse: bool,
-        visit: &mut dyn FnMut(Value<'a>) -> cairn_store::Result<bool>,
+        visit: &mut dyn FnMut(Entry<'a>) -> cairn_store::Result<bool>,
     ) -> cairn_store::Result<()> {
-        let mut left = count;
-        if left == 0 || from >= self.len() {
+        if count == 0 || from >= self.len() {
             return Ok(());
         }
-        let mut show = |entry| {
+        let mut left = if reverse { count } else { count.min(self.len() - from) };
+        let names = self.names()?;
+        let mut show = |stored| {
             left -= 1;
-            Ok(visit(entry)? && left > 0)
+            Ok(visit(Entry { stored, names })? && left > 0)
         };
         let packed = match self {
-            Stream::Tree(tree) => return tree.elements(from, reverse, &mut show),
+            Stream::Tree { tree, .. } => return tree.elements(from, reverse, &mut show),
             Stream::Packed(packed) => packed,
         };
         let entries: Vec<&[u8]> = packed.iter().skip(1).collect::<Result<_, PackedCorruption>>()?;
@@ -175,7 +208,10 @@ impl<'a> Stream<'a> {
     /// Returns the ID of the entry at index `place`, or `None` if out of range.
     pub(crate) fn id_at(&self, place: u64) -> cairn_store::Result<Option<StreamId>> {
         let head = match self {
-            Stream::Tree(tree) => tree.element(place)?.map(|entry| entry.head()).transpose()?,
+            _ if place >= self.len() => None,
+            Stream::Tree { tree, .. } => {
+                tree.element(place)?.map(|entry| entry.head()).transpose()?
+            }
             Stream::Packed(packed) => packed.iter().skip(1).nth(place as usize).transpose()?,
         };
         head.map(entry::id_of).transpose()
@@ -193,7 +229,7 @@ impl StreamEdit<'_, '_> {
     pub(crate) fn stream(&self) -> Result<Stream<'_>, EditError> {
         Ok(match self {
             StreamEdit::Packed(buf) => Stream::Packed(buf.view()),
-            StreamEdit::Tree(edit) => Stream::Tree(edit.tree()?),
+            StreamEdit::Tree(edit) => Stream::of_tree(edit.tree()?)?,
         })
     }
 
@@ -203,15 +239,25 @@ impl StreamEdit<'_, '_> {
         self.stream()?.groups().ok_or(EditError::Outgrown)
     }
 
-    /// Appends an entry.
-    pub(crate) fn push(&mut self, entry: &[u8]) -> Result<(), EditError> {
+    /// Appends an entry. `strings` alternates fields and values.
+    pub(crate) fn push<'t>(
+        &mut self,
+        id: StreamId,
+        strings: impl Iterator<Item = &'t [u8]> + Clone,
+    ) -> Result<(), EditError> {
         match self {
-            StreamEdit::Packed(buf) => match buf.push(entry) {
+            StreamEdit::Packed(buf) => match buf.push(&entry::encode(id, strings)) {
                 true => Ok(()),
                 false => Err(EditError::Outgrown),
             },
-            StreamEdit::Tree(edit) => Ok(edit.list_push_back(entry)?),
+            StreamEdit::Tree(edit) => Ok(push_to_tree(edit, id, strings)?),
         }
+    }
+
+    /// Appends an entry that is given in the plain encoding.
+    pub(crate) fn push_plain(&mut self, plain: &[u8]) -> Result<(), EditError> {
+        let entry = Entry::from(Value::Inline(plain));
+        entry.with_strings(|id, strings| self.push(id, strings.iter().copied()))?
     }
 
     /// Removes `count` entries starting at index `from`.
@@ -221,7 +267,11 @@ impl StreamEdit<'_, '_> {
                 let spot = buf.offset_of(1 + from as usize)?;
                 Ok(buf.remove(spot, count as usize)?)
             }
-            StreamEdit::Tree(edit) => Ok(edit.list_remove(from, count)?),
+            StreamEdit::Tree(edit) => {
+                let len = Stream::of_tree(edit.tree()?)?.len();
+                edit.list_remove(from, count.min(len.saturating_sub(from)))?;
+                Ok(remove_unused_names(edit)?)
+            }
         }
     }
 
@@ -229,7 +279,10 @@ impl StreamEdit<'_, '_> {
     pub(crate) fn remove_each(&mut self, places: &[u64]) -> Result<(), EditError> {
         match self {
             StreamEdit::Packed(_) => places.iter().rev().try_for_each(|&at| self.remove(at, 1)),
-            StreamEdit::Tree(edit) => Ok(edit.list_remove_each(places)?),
+            StreamEdit::Tree(edit) => {
+                edit.list_remove_each(places)?;
+                Ok(remove_unused_names(edit)?)
+            }
         }
     }
 
@@ -237,7 +290,11 @@ impl StreamEdit<'_, '_> {
     pub(crate) fn set_metadata(&mut self, totals: StreamMeta) -> Result<(), EditError> {
         let buf = match self {
             StreamEdit::Packed(buf) => buf,
-            StreamEdit::Tree(edit) => return Ok(edit.set_words(totals.words())?),
+            StreamEdit::Tree(edit) => {
+                let mut words = totals.words();
+                words[GROUPS_WORD] |= edit.tree()?.word(GROUPS_WORD)? & HAS_NAMES;
+                return Ok(edit.set_words(words)?);
+            }
         };
         let len = (buf.len() as u64).saturating_sub(1);
         let last = match buf.view().iter().skip(1).last() {
@@ -304,6 +361,51 @@ impl StreamEdit<'_, '_> {
     }
 }
 
+/// Appends an entry to a tree, in compact form if its field names are known or can be added.
+fn push_to_tree<'t>(
+    edit: &mut Edit<'_>,
+    id: StreamId,
+    strings: impl Iterator<Item = &'t [u8]> + Clone,
+) -> cairn_store::Result<()> {
+    if !edit.is_compact() {
+        return edit.list_push_back(&entry::encode(id, strings));
+    }
+    let stream = Stream::of_tree(edit.tree()?)?;
+    let (names, len, has_names) = (stream.names()?, stream.len(), stream.has_names());
+    let fields = strings.clone().step_by(2);
+    let number = if let Some(number) = names.find(fields.clone()) {
+        number
+    } else if let Some((number, element)) = names.with(fields) {
+        if has_names {
+            edit.list_set(len, &element)?;
+        } else {
+            edit.list_push_back(&element)?;
+            set_has_names(edit, true)?;
+        }
+        number
+    } else if has_names {
+        return edit.list_insert_before_last(&entry::encode(id, strings));
+    } else {
+        return edit.list_push_back(&entry::encode(id, strings));
+    };
+    edit.list_insert_before_last(&entry::encode_compact(id, number, strings.skip(1).step_by(2)))
+}
+
+/// Removes the field names if no entry is left, so that an empty stream holds no chunk.
+fn remove_unused_names(edit: &mut Edit<'_>) -> cairn_store::Result<()> {
+    if edit.len() == 1 && Stream::of_tree(edit.tree()?)?.has_names() {
+        edit.list_remove(0, 1)?;
+        set_has_names(edit, false)?;
+    }
+    Ok(())
+}
+
+fn set_has_names(edit: &mut Edit<'_>, has_names: bool) -> cairn_store::Result<()> {
+    let mut words = edit.tree()?.words()?;
+    words[GROUPS_WORD] = words[GROUPS_WORD] & !HAS_NAMES | if has_names { HAS_NAMES } else { 0 };
+    edit.set_words(words)
+}
+
 /// Returns an empty packed stream.
 pub(crate) fn empty() -> PackedBuf {
     let mut buf = PackedBuf::new();
@@ -315,7 +417,8 @@ pub(crate) fn empty() -> PackedBuf {
 pub(crate) fn move_to_tree(buf: &PackedBuf, edit: &mut Edit<'_>) -> Outcome {
     edit.set_words(Stream::Packed(buf.view()).metadata()?.words())?;
     for entry in buf.view().iter().skip(1) {
-        edit.list_push_back(entry?)?;
+        let entry = Entry::from(Value::Inline(entry?));
+        entry.with_strings(|id, strings| push_to_tree(edit, id, strings.iter().copied()))??;
     }
     Ok(())
 }

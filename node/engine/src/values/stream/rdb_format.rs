@@ -6,7 +6,7 @@ use super::group::{
 };
 use super::id::StreamId;
 use super::idempotent_producers::Producers;
-use super::{Progress, Stream, StreamEdit, StreamMeta, entry};
+use super::{Progress, Stream, StreamEdit, StreamMeta};
 use crate::base::failure::{Failure, Outcome};
 use crate::values::hashes_and_sets::EditError;
 use crate::values::rdb::downgrade::{PLACEHOLDER_CONSUMER, STREAM_WITH_NACKS};
@@ -43,15 +43,12 @@ pub(crate) struct SerializedStream {
 
 pub(crate) fn serialize_stream(stream: &Stream<'_>, target: Target) -> Outcome<SerializedStream> {
     let (mut nodes, mut is_too_long) = (NodeWriter::new(target), false);
-    stream.walk(0, u64::MAX, false, &mut |value| {
-        is_too_long = value.len() > ENTRY_BYTES_MAX;
+    stream.walk(0, u64::MAX, false, &mut |entry| {
+        is_too_long = entry.stored.len() > ENTRY_BYTES_MAX;
         if is_too_long {
             return Ok(false);
         }
-        let bytes = entry::bytes(value)?;
-        let (id, strings) = entry::open(&bytes)?;
-        let strings: Vec<&[u8]> = strings.collect::<cairn_store::Result<_>>()?;
-        nodes.push(id.into(), &strings);
+        entry.with_strings(|id, strings| nodes.push(id.into(), strings))?;
         Ok(true)
     })?;
     if is_too_long {
@@ -162,9 +159,7 @@ impl StreamBuilder {
         part: StreamPart<'_>,
     ) -> Result<(), EditError> {
         match part {
-            StreamPart::Entry(id, strings) => {
-                edit.push(&entry::encode(id.into(), strings.iter().copied()))
-            }
+            StreamPart::Entry(id, strings) => edit.push(id.into(), strings.iter().copied()),
             StreamPart::Totals { last, added, deleted } => {
                 let (last, deleted) = (last.into(), deleted.into());
                 self.totals = StreamMeta { last, added, deleted, ..StreamMeta::default() };

@@ -8,6 +8,11 @@ pub(super) fn push_ordered(out: &mut Vec<u8>, number: u64) {
     out.extend_from_slice(&number.to_be_bytes()[skipped..]);
 }
 
+/// Returns the number of bytes that [`push_ordered`] writes for `number`.
+pub(super) fn ordered_len(number: u64) -> usize {
+    9 - number.leading_zeros() as usize / 8
+}
+
 pub(super) fn take_ordered(bytes: &mut &[u8]) -> Option<u64> {
     let (&len, rest) = bytes.split_first()?;
     let (number, rest) = rest.split_at_checked(usize::from(len))?;
