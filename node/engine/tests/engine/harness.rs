@@ -35,7 +35,12 @@ pub struct Replica {
 }
 
 impl Replica {
+    /// Creates a replica on engine version 5, to which a new cluster's leader switches first.
     pub fn new(now_ms: u64) -> Replica {
+        Replica::upgraded_by(now_ms, encode_upgrade_5)
+    }
+
+    pub fn upgraded_by(now_ms: u64, encode_upgrade: fn(&mut Vec<u8>)) -> Replica {
         let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY_BYTES))));
         let (store, checkpointer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
         let mut replica = Replica {
@@ -49,8 +54,7 @@ impl Replica {
             index: 0,
             log: Vec::new(),
         };
-        // Switch to engine version 5, as a new cluster's leader does first.
-        replica.propose(encode_upgrade_5, 0);
+        replica.propose(encode_upgrade, 0);
         replica
     }
 

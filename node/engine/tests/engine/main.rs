@@ -4,6 +4,7 @@
 //! `CAIRN_SEEDS=N` runs N seeds of each, `CAIRN_SEED=S` replays one.
 
 mod command_table;
+mod compact_encodings;
 mod corruption;
 mod dry_run;
 mod edges;
