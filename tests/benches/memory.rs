@@ -3,7 +3,8 @@
 //! - `strings`: 20 B keys with 100 B values, after loading and again after every key was
 //!   overwritten three times;
 //! - `hashes`: keys with a hash of ten fields each;
-//! - `zset`: the members of one sorted set.
+//! - `zset`: the members of one sorted set;
+//! - `small`: many small sets, sorted sets, streams and lists, beside Valkey too.
 //!
 //! Each figure excludes the empty server's usage. Cairn's pool is on tmpfs, where blocks use memory
 //! whether mapped or not, so its resident size is its anonymous memory plus the pool file's blocks.
@@ -13,10 +14,12 @@
 //! `CAIRN_BENCH_ONLY` for one of the names above.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_tests::bench::{Collection, Table, is_wanted, key, key_counts, load, send_pipelined};
+use cairn_tests::bench::{
+    Collection, Table, is_wanted, key, key_counts, load, send_pipelined, valkey,
+};
 use cairn_tests::external_programs;
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process;
@@ -53,6 +56,112 @@ fn main() {
     for shape in [Shape::Hashes, Shape::SortedSet] {
         if is_wanted(shape.name()) {
             shape.measure(redis_server.as_deref());
+        }
+    }
+    if is_wanted("small") {
+        let peers = [("redis-server", redis_server), ("valkey-server", valkey())];
+        let mut table = Table::new(HEADING);
+        for small in SMALL {
+            small.measure(&peers, &mut table);
+        }
+        println!("\nBytes of each key with a small collection:\n");
+        table.print();
+    }
+}
+
+/// A dataset of many small collections.
+#[derive(Clone, Copy, Debug)]
+enum Small {
+    /// 30 integers.
+    Set { digits: u32 },
+    /// 30 integers, with timestamps as scores.
+    SortedSet { digits: u32, units_per_second: u64 },
+    /// Entries with the same three numeric fields.
+    Stream { entries: u64 },
+    /// Twelve messages.
+    List { message_bytes: usize },
+}
+
+const SMALL: [Small; 9] = [
+    Small::Set { digits: 6 },
+    Small::Set { digits: 18 },
+    Small::SortedSet { digits: 6, units_per_second: 1 },
+    Small::SortedSet { digits: 18, units_per_second: 1000 },
+    Small::Stream { entries: 100 },
+    Small::Stream { entries: 1000 },
+    Small::List { message_bytes: 900 },
+    Small::List { message_bytes: 1000 },
+    Small::List { message_bytes: 1100 },
+];
+
+impl Small {
+    /// Returns enough keys that the fixed tables of Cairn's 16,384 slots matter little.
+    fn keys(self) -> u64 {
+        let keys = if std::env::var_os("CAIRN_BENCH_KEYS").is_some() {
+            key_counts()[0]
+        } else {
+            1_000_000
+        };
+        match self {
+            Small::Set { .. } | Small::SortedSet { .. } => keys,
+            Small::Stream { entries } => (keys * 5).div_ceil(entries),
+            Small::List { .. } => keys.div_ceil(50),
+        }
+    }
+
+    /// Returns the requests that fill key `number`.
+    fn requests(self, number: u64) -> Vec<Vec<Vec<u8>>> {
+        const START_SECONDS: u64 = 1_790_000_000;
+        let request = |command: &str, words: Vec<String>| {
+            let words = words.into_iter().map(String::into_bytes);
+            [command.into(), key(number)].into_iter().chain(words).collect::<Vec<_>>()
+        };
+        let member = |digits: u32, n: u64| {
+            let min = 10u64.pow(digits - 1);
+            (min + 9 * min / 30 * n + number % 1000).to_string()
+        };
+        match self {
+            Small::Set { digits } => {
+                vec![request("SADD", (0..30).map(|n| member(digits, n)).collect())]
+            }
+            Small::SortedSet { digits, units_per_second } => {
+                let score = |n: u64| ((START_SECONDS + n * 1800) * units_per_second).to_string();
+                vec![request("ZADD", (0..30).flat_map(|n| [score(n), member(digits, n)]).collect())]
+            }
+            Small::Stream { entries } => (0..entries)
+                .map(|n| {
+                    let (ms, [a, b, c]) =
+                        (START_SECONDS * 1000 + n * 500, [n * 37 % 1000, n % 100, n * 7 % 100]);
+                    let entry = format!("{ms}-0 sensor {a} temperature {b} humidity {c}");
+                    request("XADD", entry.split(' ').map(str::to_owned).collect())
+                })
+                .collect(),
+            Small::List { message_bytes } => {
+                vec![request("RPUSH", vec!["x".repeat(message_bytes)]); 12]
+            }
+        }
+    }
+
+    fn measure(self, peers: &[(&str, Option<PathBuf>)], table: &mut Table) {
+        let (keys, when) = (self.keys(), format!("{self:?}"));
+        let load = |address: SocketAddr| {
+            send_pipelined(address, (0..keys).flat_map(|number| self.requests(number)))
+                .expect("the server takes the collections");
+        };
+        {
+            let scratch = Scratch::new(Medium::Memory);
+            let memory = (keys * 1000).max(1 << 30).to_string();
+            let node = NodeOptions::new(scratch.path()).set("memory", &memory).start();
+            let empty = of_node(&node);
+            load(node.address());
+            table.row(settled(&node).row(empty, "cairn", keys, &when));
+        }
+        for (name, program) in peers {
+            let Some(program) = program else { continue };
+            let peer = Peer::start(program, Path::new("/"), &["--save", "", "--appendonly", "no"]);
+            let empty = of_peer(&peer);
+            load(peer.address());
+            table.row(of_peer(&peer).row(empty, name, keys, &when));
         }
     }
 }

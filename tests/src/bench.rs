@@ -134,7 +134,10 @@ fn expect_lines(replies: &mut impl BufRead, count: u64) -> io::Result<()> {
     for _ in 0..count {
         line.clear();
         replies.read_line(&mut line)?;
-        if !line.starts_with(['+', ':']) {
+        if line.starts_with('$') && !line.starts_with("$-") {
+            // A bulk string of one line, such as the ID from XADD.
+            replies.read_line(&mut line)?;
+        } else if !line.starts_with(['+', ':']) {
             return Err(io::Error::other(format!("a request is answered {line:?}")));
         }
     }
