@@ -306,7 +306,7 @@ impl<'a> Record<'a> {
     /// blob, so that the common path tests for them only once.
     #[inline(always)]
     fn read_as<const OVERFLOWING: bool>(mem: &'a Mem, at: Offset) -> Result<Record<'a>> {
-        mem.enter(at)?;
+        mem.enter(at, None)?;
         let word = mem.word(at)?;
         let mut count = mem.half(at + 8)?;
         if (word >> 48) as u8 != kind::BLOB {

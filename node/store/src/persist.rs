@@ -370,19 +370,13 @@ impl Mem {
         self.verify_block(block, len)
     }
 
-    /// Precedes reading the header of a block whose length is still unknown.
+    /// Precedes reading the header of a block whose length is still unknown, but usually `len`.
     ///
     /// # Errors
     /// [`StoreError::NotResident`], within a probe.
     #[inline(always)]
-    pub(crate) fn enter(&self, block: u64) -> Result<()> {
-        if self.trusts(block) { Ok(()) } else { self.enter_untrusted(block) }
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn enter_untrusted(&self, block: u64) -> Result<()> {
-        if self.is_paged() { self.check_resident(block, 0).map(drop) } else { Ok(()) }
+    pub(crate) fn enter(&self, block: u64, len: Option<usize>) -> Result<()> {
+        if self.trusts(block) { Ok(()) } else { self.check_header(block, len) }
     }
 
     #[cold]

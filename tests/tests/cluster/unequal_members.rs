@@ -45,6 +45,7 @@ fn members_that_prefer_to_follow_lead_only_while_nobody_else_can() {
     }
 }
 
+// Promise: reference/failure-modes.md#catching-up
 #[test]
 #[ignore = "slow"]
 fn a_follower_that_applies_slowly_paces_the_leader_until_it_has_caught_up() {

@@ -72,6 +72,9 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     /// [`StoreError::Corrupt`] when it is outside the pool.
     #[inline]
     pub fn node_len(mem: &Mem, pointer: u64) -> Result<usize> {
+        if K == 0 {
+            mem.enter(pointer & OFFSET_MASK, Some(SMALL_LEN))?;
+        }
         let is_small = K == 0 && crate::heap::head(mem, pointer & OFFSET_MASK)?.aux == SMALL;
         Ok(if is_small { SMALL_LEN } else { NODE_LEN })
     }
@@ -355,7 +358,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
 /// # Errors
 /// [`StoreError::Corrupt`] when it is not.
 pub fn chunk_len(mem: &Mem, at: Offset) -> Result<usize> {
-    mem.enter(at)?;
+    mem.enter(at, Some(HEADER + CHUNK_BYTES))?;
     let len = expect(mem, at, kind::CHUNK, "a chunk")?.count as usize;
     if len > CHUNK_BYTES {
         return Err(StoreError::corrupt("a chunk that exceeds the maximum length", at));

@@ -76,7 +76,7 @@ impl Store {
     fn key_below(&self, mut block: Offset) -> Option<Key<'static>> {
         let mem = &*self.heap.mem;
         for _ in 0..LEVELS {
-            mem.enter(block).ok()?;
+            mem.enter(block, None).ok()?;
             if !matches!(head(mem, block).ok()?.kind, kind::DIRECTORY | kind::LEAF) {
                 break;
             }

@@ -17,6 +17,8 @@ const BLOCKS_MAX: usize = 16 << 10;
 /// Maximum elements and string bytes that one probe of a range covers.
 const RANGE_ELEMENTS_MAX: u64 = 4096;
 const RANGE_BYTES_MAX: u64 = 8 << 20;
+/// A write to a list up to this size may read all of it, to decide which encoding it reports.
+const LISTPACK_BYTES: u64 = 12 << 10;
 
 /// A key to prefetch, with parts of its value.
 #[derive(Debug, Clone)]
@@ -84,9 +86,12 @@ impl<'a> View<'a> {
         if lookup.is_write && record.deadline_ms().is_some() {
             self.want_next_expiry(lookup.db, &key, &record)?;
         }
-        if let Reach::Whole(bytes_max) = lookup.reach
-            && record.bytes() <= bytes_max
-        {
+        let whole_bytes = match lookup.reach {
+            Reach::Whole(bytes_max) => bytes_max,
+            Reach::Ends(_) if record.ty() == Type::List => LISTPACK_BYTES,
+            _ => 0,
+        };
+        if record.bytes() <= whole_bytes {
             if record.is_nested() {
                 self.want_tree(record.at, dropped::BLOB);
             }

@@ -161,6 +161,7 @@ impl Chunk {
     /// Returns the length of the chunk at `pointer`, from its unverified header.
     #[inline]
     pub fn len_at(mem: &Mem, pointer: u64) -> Result<usize> {
+        mem.enter(pointer & OFFSET_MASK, Some(layout::BODY))?;
         let aux = head(mem, pointer & OFFSET_MASK)?.aux;
         Ok(layout::LENS.get(usize::from(aux)).copied().unwrap_or(layout::LEN))
     }

@@ -107,24 +107,37 @@ impl Mem {
         std::ptr::from_ref(self).addr()
     }
 
-    /// Within a probe, checks that a range is resident; a length of 0 stands for the header of a
-    /// block of unknown size. Returns whether the block's checksum matters.
+    /// Within a probe, checks that a range is resident. Returns whether the block's checksum matters.
     ///
     /// # Errors
     /// [`StoreError::NotResident`].
     pub(crate) fn check_resident(&self, at: Offset, len_bytes: usize) -> Result<bool> {
+        self.check_range(at, len_bytes as u64, || 0)
+    }
+
+    /// Within a probe, checks that a block's header is resident. If not, all of the block is wanted:
+    /// `len_bytes`, or a guess.
+    ///
+    /// # Errors
+    /// [`StoreError::NotResident`].
+    #[cold]
+    #[inline(never)]
+    pub(crate) fn check_header(&self, at: Offset, len_bytes: Option<usize>) -> Result<()> {
+        let len_bytes = || len_bytes.map_or_else(|| block_bytes_max(at), |len| len as u64);
+        if self.is_paged() { self.check_range(at, 1, len_bytes).map(drop) } else { Ok(()) }
+    }
+
+    fn check_range(&self, at: Offset, len: u64, wanted_len: impl FnOnce() -> u64) -> Result<bool> {
         PROBE.with_borrow_mut(|probe| {
             let probe = probe.as_mut().filter(|probe| probe.pool == self.id());
             let Some((probe, cache)) = probe.and_then(|it| Some((it, self.media().page_cache()?)))
             else {
                 return Ok(true);
             };
-            if cache.is_resident(at, len_bytes.max(1) as u64, &mut probe.missing) {
+            if cache.is_resident(at, len, &mut probe.missing) {
                 return Ok(probe.is_final);
             }
-            if len_bytes == 0 {
-                probe.missing.extend(at / PAGE + 1..(at + block_bytes_max(at)).div_ceil(PAGE));
-            }
+            probe.missing.extend(at / PAGE + 1..(at + wanted_len()).div_ceil(PAGE));
             if probe.missing.len() >= probe.pages_max {
                 resume_unwind(Box::new(ProbeEnded));
             }
@@ -134,7 +147,7 @@ impl Mem {
 
     /// Within a probe, records the pages of the block at `at`, unless its header is resident.
     pub(crate) fn want(&self, at: Offset) {
-        let _ = self.check_resident(at, 0);
+        let _ = self.check_header(at, None);
     }
 }
 

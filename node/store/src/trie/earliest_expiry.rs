@@ -172,6 +172,6 @@ pub(crate) fn body_words(
 
 #[inline(always)]
 fn entered_head(mem: &Mem, block: Offset) -> Result<crate::heap::BlockHeader> {
-    mem.enter(block)?;
+    mem.enter(block, Some(HEADER + 8))?;
     head(mem, block)
 }
