@@ -345,7 +345,8 @@ impl Totals {
 
     /// Returns the share of the lookups in data larger than memory that waited for the disk.
     pub fn disk_lookup_ratio(&self) -> f64 {
-        self.get(Counter::disk_lookups) as f64 / self.get(Counter::paged_lookups).max(1) as f64
+        let from_disk = self.get(Counter::disk_lookups);
+        from_disk as f64 / self.get(Counter::paged_lookups).max(from_disk).max(1) as f64
     }
 
     /// Returns an upper bound on a quantile of those waits, in microseconds.

@@ -69,7 +69,7 @@ fn a_follower_that_applies_slowly_paces_the_leader_until_it_has_caught_up() {
         });
         let is_paced = eventually(TIMEOUT, || {
             // The flag must be set whatever happens here.
-            let _ = conn.call_all(&[["SUNIONSTORE", "copy", "set"]; 4]);
+            let _ = conn.call_all(&vec![vec!["SUNIONSTORE", "copy", "set"]; 4]);
             leader.log().contains("they are paced until it has caught up")
         });
         is_done.store(true, Ordering::Relaxed);

@@ -93,7 +93,7 @@ fn the_four_shapes_have_fixed_sizes() {
         (Shape::Set(30, 6), 240, 120, 174),
         (Shape::ZSet(30, 6, 1), 512, 240, 430),
         (Shape::NumericStream(1000), 51_840, 16_592, 20_936),
-        (Shape::List(1000, 1000), 12_864, 12_752, 12_459),
+        (Shape::List(1000, 1000), 12_864, 12_432, 12_459),
     ] {
         let sizes =
             [engine_4(), Replica::new(NOW_MS)].map(|mut it| shape.live_bytes(&mut it, false));

@@ -7,11 +7,12 @@ use std::sync::atomic::Ordering;
 use cairn_engine::add_lookups;
 use cairn_protocol::command::{AnsweredBy, CommandId, resolve};
 use cairn_protocol::database_name::DatabaseName;
-use cairn_store::Db;
+use cairn_store::{Db, Lookup};
 use futures_util::future::join_all;
 
 use super::database_names::NameResolver;
 use super::{Connection, Requests};
+use crate::ops::metrics::Counter;
 use crate::shard::replica::Replica;
 
 impl Connection {
@@ -24,7 +25,7 @@ impl Connection {
         // Until the pools are scrubbed, this connection also reads the keys of its writes, to check for corruption.
         let is_unverified = !self.caller.thread.shared.scrubbing.trusted.load(Ordering::Relaxed);
         let (mut selected, mut all) =
-            (Some(self.caller.session.db), Vec::<(Arc<Replica>, _)>::new());
+            (Some(self.caller.session.db), Vec::<(Arc<Replica>, Vec<Lookup<'_>>)>::new());
         for at in 0..requests.len() {
             let argv = requests.argv(at);
             let Ok(spec) = resolve(argv) else { continue };
@@ -59,7 +60,9 @@ impl Connection {
                 });
             add_lookups(spec, Db(db), argv, &mut all[place].1);
         }
-        let stats = &self.caller.thread.stats;
+        // Writes are counted with their batch.
+        let (stats, lookups) = (&self.caller.thread.stats, all.iter().flat_map(|it| &it.1));
+        stats.count(Counter::paged_lookups, lookups.filter(|it| !it.is_write).count() as u64);
         if let [(replica, lookups)] = &mut all[..] {
             return replica.prefetch(std::mem::take(lookups), stats).await;
         }

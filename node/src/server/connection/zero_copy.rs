@@ -22,6 +22,8 @@ use crate::shard::pinned_read::{MAX_PIN_TIME, PinnedRead};
 
 /// Maximum bytes of a string passed to the kernel per write.
 const PART_BYTES: u64 = 1 << 20;
+/// The same from a pool larger than memory, whose pages are colder and may need verification.
+const PAGED_PART_BYTES: u64 = 256 << 10;
 /// Maximum number of I/O slices per write, including the prefix and terminator.
 const MAX_IO_SLICES: usize = 72;
 /// The terminator of a bulk string reply.
@@ -128,10 +130,13 @@ impl Socket {
         self.thread.stats.count(Counter::total_writes_processed, 1);
         let mut until = clock::now() + MAX_PIN_TIME;
         while parts.left() > 0 {
+            let part_bytes = if read.is_paged() { PAGED_PART_BYTES } else { PART_BYTES };
             if read.is_paged() {
+                // Let the thread's other connections run between parts.
+                tokio::task::yield_now().await;
                 Box::pin(read.fetch(&parts.borrowed, parts.next_range(PART_BYTES))).await;
             }
-            match self.send_part(&parts, &read) {
+            match self.send_part(&parts, &read, part_bytes) {
                 Ok(sent) => parts.sent += sent as u64,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     // Only progress resets the stall timer.
@@ -165,10 +170,10 @@ impl Socket {
         Ok(())
     }
 
-    fn send_part(&self, parts: &SharedReply, read: &PinnedRead) -> io::Result<usize> {
+    fn send_part(&self, parts: &SharedReply, read: &PinnedRead, limit: u64) -> io::Result<usize> {
         let mut slices = [IoSlice::new(&[]); MAX_IO_SLICES];
         let mut count = 0;
-        let limit = PART_BYTES.min(self.stream.max_write_bytes());
+        let limit = limit.min(self.stream.max_write_bytes());
         let gathered = parts.next(read, limit, |piece| {
             slices[count] = IoSlice::new(piece);
             count += 1;

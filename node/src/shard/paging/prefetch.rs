@@ -29,14 +29,14 @@ impl Replica {
         // The batch cannot stay locked meanwhile.
         let (ops, mut lookups) = (submission.batch().copy_operations(), Vec::new());
         add_lookups_of_ops(operations(&ops), &mut lookups);
+        stats.count(Counter::paged_lookups, lookups.len() as u64);
         self.prefetch(lookups, stats).await;
     }
 
-    /// Loads the pages that `lookups` need into memory.
+    /// Loads the pages that `lookups` need into memory. The caller counts the lookups.
     pub(crate) async fn prefetch(&self, mut lookups: Vec<Lookup<'_>>, stats: &Stats) {
         let mut pages_left = self.paging.cache_bytes().unwrap_or(0) / CACHE_DIVISOR / PAGE_BYTES;
         let mut start = None;
-        stats.count(Counter::paged_lookups, lookups.len() as u64);
         for round in 0..ROUNDS_MAX {
             let mut missing = Vec::new();
             let mut rest = std::mem::take(&mut lookups).into_iter();

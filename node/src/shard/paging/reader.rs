@@ -14,6 +14,7 @@ use crate::ops::threads;
 use crate::shard::group_commit::yield_to_ready_tasks;
 
 const THREADS_MAX: usize = 8;
+const NICENESS: i32 = 5;
 /// A thread takes no further request once it has this many pages.
 const BATCH_PAGES: usize = 64;
 /// Larger reads go in several requests, so that small ones need not wait for them.
@@ -68,6 +69,8 @@ fn dispatch(queue: &mut Queue) {
 }
 
 fn serve() {
+    // When cores are short, requests for hot data go first. On Linux this affects only this thread.
+    let _ = rustix::process::nice(NICENESS);
     let mut batch = Vec::new();
     loop {
         let mut queue = QUEUE.lock();

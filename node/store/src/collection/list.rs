@@ -156,11 +156,11 @@ impl Edit<'_> {
         change: impl FnOnce(&mut List<'_>, Item<'_>) -> Result<()>,
     ) -> Result<()> {
         // Two-list types search their elements, which is faster within a chunk.
-        let inline_max = match self.ty.trees() == Trees::List && self.is_compact() {
-            true => layout::COMPACT_INLINE_MAX,
-            false => layout::INLINE_MAX,
-        };
-        if element.len() <= inline_max {
+        let is_wasteful = (layout::COMPACT_INLINE_MAX + 1..layout::PAIRED_MIN)
+            .contains(&element.len())
+            && self.ty.trees() == Trees::List
+            && self.is_compact();
+        if element.len() <= layout::INLINE_MAX && !is_wasteful {
             self.store.heap.alloc.ensure_headroom()?;
             return self.change_list(part, |list| change(list, Item::Inline(element)));
         }
@@ -203,7 +203,7 @@ impl Edit<'_> {
 impl Store {
     /// Upper bound on the growth of [`Store::content_bytes`] from a new list element. Admission
     /// of older log entries depends on it, so it ignores that engine version 5 rounds an element of
-    /// 513 to 1,000 bytes up to a size class. The admission margin covers that eighth.
+    /// 513 to 939 bytes up to a size class. The admission margin covers that eighth.
     pub fn element_cost(len: u64) -> u64 {
         list::element_bytes(len)
     }

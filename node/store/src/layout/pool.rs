@@ -649,6 +649,8 @@ pub mod list {
     /// The limit for lists and documents from engine version 5. Longer elements can leave a third
     /// of a chunk unused, whereas a blob wastes at most an eighth.
     pub const COMPACT_INLINE_MAX: usize = 512;
+    /// From this length on, two elements fill a chunk. They stay inline, and share a disk read.
+    pub const PAIRED_MIN: usize = 940;
     const _: () = assert!(BODY == 32 && CAPACITY / 2 < 1 << 16);
     // A listpack adds up to four bytes of overhead per element.
     const _: () = assert!(INLINE_MAX + 6 <= CAPACITY / 2 && CAPACITY * 3 < 1 << 16);

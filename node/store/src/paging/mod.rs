@@ -151,10 +151,14 @@ impl Mem {
     }
 }
 
-/// Guesses the size of a block without reading it, so that one request can fetch all of it: the
-/// largest class in whose slabs a block starts at this position.
+/// Guesses the size of a block without reading it, so that one request can fetch all of it. Its class
+/// must divide its position in the slab. Many large classes are multiples of medium ones, and the
+/// smaller guess costs less when it is wrong.
 fn block_bytes_max(at: Offset) -> u64 {
+    const MEDIUM_BYTES: std::ops::RangeInclusive<u64> = 512..=2048;
     let Some((_, within @ 1..)) = slab_of(at) else { return 0 };
-    let mut sizes = CLASS_BYTES.iter().rev().map(|bytes| u64::from(*bytes));
-    sizes.find(|bytes| within.is_multiple_of(*bytes)).unwrap_or(0)
+    let sizes = CLASS_BYTES.iter().rev().map(|bytes| u64::from(*bytes));
+    let mut possible = sizes.filter(|bytes| within.is_multiple_of(*bytes));
+    let medium = possible.clone().find(|bytes| MEDIUM_BYTES.contains(bytes));
+    medium.or_else(|| possible.next()).unwrap_or(0)
 }

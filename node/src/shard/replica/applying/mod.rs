@@ -23,6 +23,7 @@ pub(super) use self::abort_decision::OpStatus;
 pub(super) use self::entry_state::{EntryRun, EntrySource};
 use self::failed_operation::{Failure, Resumption, roll_back};
 pub(super) use self::failed_operation::{Failures, ask_status};
+use crate::ops::metrics::Counter;
 use crate::raft::proposal_responder::ProposalFailure;
 use crate::raft::snapshot::offer::Offer;
 use crate::raft::state_machine::{Applier, CommittedEntry, GroupError, OffloadedApply};
@@ -448,6 +449,7 @@ impl Applier for Replica {
         for entry in payloads.into_iter().flat_map(Operations::decode) {
             add_lookups_of_ops(entry.ops(), &mut lookups);
         }
+        self.stats.count(Counter::paged_lookups, lookups.len() as u64);
         Box::pin(Replica::prefetch(self, lookups, &self.stats))
     }
 
