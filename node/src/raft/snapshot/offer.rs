@@ -126,6 +126,12 @@ impl Offers {
         offer
     }
 
+    /// Ends the retention for completed transfers whose next entry all members have: `matched` is the
+    /// slowest one's last. From there on, they count as ordinary followers.
+    pub fn release_caught_up(&self, matched: LogIndex) {
+        self.state.lock().places.retain(|place| place.kept.behind >= matched);
+    }
+
     /// Returns the index after which entries must be retained, if any.
     pub fn retain_after(&self, applied_bytes: u64) -> Option<LogIndex> {
         let mut state = self.state.lock();
@@ -336,6 +342,18 @@ mod tests {
         bench.sleep(SHORT);
         assert!(bench.keeps(), "it will ask for the entries behind it");
         assert!(!Arc::ptr_eq(&bench.offer(0), &offer), "nobody needs that one any more");
+    }
+
+    #[test]
+    fn retention_ends_once_the_member_follows_the_log() {
+        let bench = Fixture::new();
+        let offer = bench.offer(0);
+        offer.begin(NodeId(1)).arrived();
+        for (ahead, keeps) in [(0, true), (1, false)] {
+            assert!(bench.keeps());
+            bench.keeping.release_caught_up(LogIndex(offer.kept.behind.0 + ahead));
+            assert_eq!(bench.keeps(), keeps);
+        }
     }
 
     #[test]

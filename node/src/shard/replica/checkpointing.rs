@@ -83,6 +83,10 @@ impl Replica {
             let (term, index) = self.read().store().purgeable_upto();
             self.retention.on_checkpoint(LogId::new(term, index), applied_bytes);
         }
+        // Only a leader retains entries for members that it has synced.
+        let members = if self.leads() { self.members() } else { Vec::new() };
+        let matched = members.iter().map(|member| member.matched.unwrap_or_default()).min();
+        self.retention.offers.release_caught_up(matched.unwrap_or(LogIndex(u64::MAX)));
         let slowest = if is_full { None } else { self.slowest_reachable() };
         let mut upto = self.retention.advance(applied_bytes, pool_bytes, is_full, slowest);
         if self.retention.is_extended(applied_bytes) && self.pool.is_ram_short() {
