@@ -13,8 +13,15 @@ use crate::shard::replica::{Replica, Role};
 /// Interval between checks, and between reports once the follower lags.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const REPORT_INTERVAL: Duration = Duration::from_millis(20);
-/// A follower lags if the entries that it applies are older than this.
-const LAG_MS: u64 = 1000;
+/// A follower lags if the entries that it applies are this much older than usual.
+const LAG_MS: i64 = 1000;
+/// Per check, the usual age may rise by this much, so that it follows a clock that is adjusted.
+const DRIFT_MS: i64 = 10;
+
+/// Returns the age of the entry being applied. It includes the offset between two nodes' clocks.
+fn age_ms(replica: &Replica) -> i64 {
+    replica.wall_ms().cast_signed() - replica.progress.applied_at_ms().cast_signed()
+}
 
 /// A replica's progress at one time.
 #[derive(Clone, Copy)]
@@ -50,26 +57,32 @@ pub async fn report(router: Arc<Router>) {
         return;
     }
     let (mut before, mut is_lagging) = (Sample::of(replica), false);
+    let mut usual_ms = i64::MAX / 2;
     loop {
         match is_lagging {
-            true => report_for_a_while(&router).await,
+            true => report_for_a_while(&router, usual_ms + LAG_MS / 2).await,
             false => tokio::time::sleep(CHECK_INTERVAL).await,
         }
         let now = Sample::of(replica);
-        let lag_ms = replica.wall_ms().saturating_sub(replica.progress.applied_at_ms());
-        is_lagging = !replica.leads() && lag_ms > LAG_MS && now.is_limited_by_applying(&before);
+        let age_ms = age_ms(replica);
+        if now.applied > before.applied {
+            usual_ms = age_ms.min(usual_ms + DRIFT_MS);
+        }
+        is_lagging =
+            !replica.leads() && age_ms > usual_ms + LAG_MS && now.is_limited_by_applying(&before);
         before = now;
     }
 }
 
-async fn report_for_a_while(router: &Router) {
+/// Reports for one check interval, while entries are older than `age_max_ms`.
+async fn report_for_a_while(router: &Router, age_max_ms: i64) {
     let (replica, start) = (router.replica(), clock::now());
     let mut reported_bytes = replica.pool.pace.applied_bytes();
     while start.elapsed() < CHECK_INTERVAL {
         tokio::time::sleep(REPORT_INTERVAL).await;
         let total_bytes = replica.pool.pace.applied_bytes();
         let applied_bytes = total_bytes - std::mem::replace(&mut reported_bytes, total_bytes);
-        let is_behind = replica.wall_ms() > replica.progress.applied_at_ms() + LAG_MS / 2;
+        let is_behind = age_ms(replica) > age_max_ms;
         if let (Role::Follower(Some(leader)), true) = (replica.raft.role(), is_behind) {
             // A lost report only delays the effect, and an older leader ignores it.
             let _ = router.ask_leader(leader, PeerRequest::ApplyLag { applied_bytes }).await;

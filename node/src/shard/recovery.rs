@@ -282,8 +282,8 @@ pub fn resume(options: &Options<'_>, pair: PoolAndLog) -> Result<Recovery, Strin
     }
     let alone = options.member.is_none();
     if alone {
-        let pool_bytes = engine.store().usage().extents_bytes;
-        let cache_bytes = host::memory_bytes().filter(|bytes| !paging::fits(pool_bytes, *bytes));
+        let pools = [engine.store().usage()];
+        let cache_bytes = host::memory_bytes().filter(|bytes| !paging::fits(&pools, *bytes));
         engine.store().mem_arc().set_paged(cache_bytes);
         let (replayed, behind) =
             catch_up(&mut engine, Entries { log: &log, shard: options.shard }, &*location);

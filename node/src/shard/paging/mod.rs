@@ -11,7 +11,7 @@ pub mod reader;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cairn_store::pool_bytes;
+use cairn_store::{Usage, pool_bytes};
 use tokio::sync::Notify;
 
 use self::hot_keys::HotKeys;
@@ -83,10 +83,15 @@ pub struct Resources {
     pub free_bytes: u64,
 }
 
-/// Whether pools of this size leave enough RAM for the log, the connections and the kernel's page
-/// tables.
-pub fn fits(pools_bytes: u64, cache_bytes: u64) -> bool {
-    pools_bytes <= cache_bytes / 4 * 3
+/// Whether pools leave enough RAM for the log, the connections and the kernel's page tables, or will
+/// once they are compacted. Paging keeps their holes, so it must not depend on those alone.
+pub fn fits(pools: &[Usage], cache_bytes: u64) -> bool {
+    let file_bytes: u64 = pools.iter().map(|usage| usage.extents_bytes).sum();
+    file_bytes.min(compacted_bytes(pools)) <= cache_bytes / 4 * 3
+}
+
+fn compacted_bytes(pools: &[Usage]) -> u64 {
+    pools.iter().map(|usage| (usage.live_bytes + usage.kept_bytes) / 8 * 9).sum()
 }
 
 impl Resources {
@@ -103,12 +108,13 @@ impl Resources {
 pub fn review(replicas: &[Arc<Replica>], resources: Resources) {
     let pool = |replica: &Arc<Replica>| {
         let engine = replica.read();
-        (engine.store().mem_arc(), engine.store().usage().extents_bytes)
+        (engine.store().mem_arc(), engine.store().usage())
     };
     let pools: Vec<_> = replicas.iter().map(pool).collect();
     let on_disk = pools.iter().filter(|(mem, _)| mem.media().page_cache().is_some());
-    let pools_bytes: u64 = on_disk.map(|(_, bytes)| bytes).sum();
-    let cache_bytes = Some(resources.cache_bytes.max(1)).filter(|bytes| !fits(pools_bytes, *bytes));
+    let usages: Vec<Usage> = on_disk.map(|(_, usage)| *usage).collect();
+    let pools_bytes: u64 = usages.iter().map(|usage| usage.extents_bytes).sum();
+    let cache_bytes = Some(resources.cache_bytes.max(1)).filter(|bytes| !fits(&usages, *bytes));
     if cache_bytes.is_some() && !replicas.iter().any(|replica| replica.paging.is_on()) {
         tracing::info!(
             "the data takes {pools_bytes} bytes, and there are {} bytes of memory: commands will \
@@ -116,7 +122,11 @@ pub fn review(replicas: &[Arc<Replica>], resources: Resources) {
             resources.cache_bytes
         );
     }
-    let spare_eighths = cache_bytes.map_or(0, |_| resources.spare_eighths(pools_bytes));
+    let spare_eighths = match compacted_bytes(&usages) > resources.cache_bytes {
+        true => resources.spare_eighths(pools_bytes),
+        // Holes would push data out of RAM.
+        false => 0,
+    };
     for (replica, (mem, _)) in replicas.iter().zip(pools) {
         replica.paging.cache_bytes.store(cache_bytes.unwrap_or(0), Ordering::Relaxed);
         mem.set_spare_eighths(spare_eighths);
@@ -128,6 +138,12 @@ pub fn review(replicas: &[Arc<Replica>], resources: Resources) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn holes_do_not_keep_paging_on() {
+        let pool = |live_bytes| Usage { extents_bytes: 720, live_bytes, ..Usage::default() };
+        assert_eq!([240, 480].map(|live| fits(&[pool(live)], 600)), [true, false]);
+    }
 
     #[test]
     fn spare_capacity_leaves_half_of_the_remaining_disk() {

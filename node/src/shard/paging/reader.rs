@@ -8,6 +8,7 @@ use std::sync::Arc;
 use cairn_store::MissingPages;
 use cairn_store::persist::Mem;
 use parking_lot::{Condvar, Mutex};
+use rustix::process::{getpid, getpriority_process, setpriority_process};
 use tokio::sync::oneshot;
 
 use crate::ops::threads;
@@ -70,7 +71,9 @@ fn dispatch(queue: &mut Queue) {
 
 fn serve() {
     // When cores are short, requests for hot data go first. On Linux this affects only this thread.
-    let _ = rustix::process::nice(NICENESS);
+    if let Ok(base) = getpriority_process(Some(getpid())) {
+        let _ = setpriority_process(None, base + NICENESS);
+    }
     let mut batch = Vec::new();
     loop {
         let mut queue = QUEUE.lock();

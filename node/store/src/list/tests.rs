@@ -80,7 +80,7 @@ fn new() -> Lists {
 
 #[test]
 fn random_lists_agree_with_a_vector() {
-    for (seed, is_compact) in seeds(40).into_iter().flat_map(|seed| [(seed, false), (seed, true)]) {
+    for (seed, is_compact) in seeds(40).flat_map(|seed| [(seed, false), (seed, true)]) {
         let (mut lists, mut rng) = (Lists { is_compact, ..new() }, Rng(seed));
         let mut model: Vec<Vec<u8>> = Vec::new();
         let (growing, place) = (3 + rng.below(7), rng.below(6));

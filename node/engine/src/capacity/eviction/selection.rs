@@ -61,6 +61,9 @@ const DENSE_TTL_DIVISOR: u64 = 4;
 /// The idle time of one in this many victims is recorded.
 const IDLE_SAMPLE_INTERVAL: usize = 8;
 
+/// Samples per victim in a pool larger than memory, when its queue of victims has run out.
+const PAGED_SAMPLES: usize = 2;
+
 /// The score of an expired key.
 const EXPIRED: u64 = u64::MAX;
 
@@ -180,10 +183,10 @@ impl Engine {
         (among, must_free): (EvictionScope, bool),
     ) -> Result<Victims, StoreError> {
         let mut choice = self.selector(rules, bytes, draw, but, (among, must_free))?;
-        if self.store.view().is_paged() && rules.is_on() {
+        if self.store.view().is_paged() && rules.is_on() && choice.is_served_by_queue() {
             choice.select_queued();
-            // Every sample is a read from the disk, for which writers wait.
-            choice.rules.samples = 1;
+            // The search has fallen behind, and writers wait for every sample to be read from disk.
+            choice.rules.samples = rules.samples.min(PAGED_SAMPLES);
         }
         match rules.policy {
             EvictionPolicy::NoEviction => {}
@@ -385,16 +388,19 @@ impl<'e> VictimSelector<'e, '_> {
         }
     }
 
+    /// Whether a [search](super::cold_search) finds keys for this selection.
+    fn is_served_by_queue(&self) -> bool {
+        matches!(self.among, EvictionScope::Shared(_))
+            && !self.must_free
+            && self.databases.iter().all(CandidateDb::is_dense)
+    }
+
     /// Selects from the keys that a [search](super::cold_search) has queued, unless they have been
     /// used since.
     fn select_queued(&mut self) {
         let (engine, view) = (self.engine, self.engine.store.view());
         let mut queue = engine.recency.victims().lock();
-        while matches!(self.among, EvictionScope::Shared(_))
-            && !self.must_free
-            && !self.is_enough()
-            && !queue.is_empty()
-        {
+        while !self.is_enough() && !queue.is_empty() {
             let count = queue.len().min(self.keys_wanted().min(ROUND_KEYS) as usize);
             let next: Vec<_> = queue.drain(..count).collect();
             let lookup =

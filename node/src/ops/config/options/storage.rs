@@ -70,8 +70,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "BYTES",
         default: "auto",
-        help: "RAM expected to be available to a disk-backed pool; not a limit. Once the pool \
-               exceeds three quarters of it, the pages that commands need are prefetched in \
+        help: "RAM expected to be available to a disk-backed pool; not a limit. Once the data \
+               exceeds two thirds of it, the pages that commands need are prefetched in \
                batches. `auto` is all RAM, or the container's or service's limit",
         change: Mutability::Live,
         several: false,

@@ -9,7 +9,7 @@ use cairn_protocol::Cause;
 use cairn_protocol::artifact::Artifact;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Value as Reply, Writer};
-use cairn_store::{Db, Record, Type, Value, View};
+use cairn_store::{Db, Lookup, Reach, Record, Type, Value, View};
 
 use super::key_ops::{KeyOpError, KeyOps};
 use crate::ops::{clock, entropy};
@@ -121,6 +121,11 @@ impl<'a> MapCommand<'a> {
         }
         let (mapped, db) = (&self.caller.thread.shared.mapped, Db(self.caller.session.db));
         let still_holds = || authority.is_none_or(|authority| authority.holds(replica));
+        if replica.paging.is_on() {
+            let lookup =
+                Lookup { db, key, members: Vec::new(), reach: Reach::Key, is_write: false };
+            Box::pin(replica.prefetch(vec![lookup], &self.caller.thread.stats)).await;
+        }
         let (pool, now_ms) = {
             let engine = replica.read_data();
             let now_ms = replica.wall_ms().max(engine.store().clock_ms());
