@@ -64,7 +64,7 @@ pub use blob::{Encoding, LargeValue, Meta, Record, Type, Value, ValueId};
 pub use collection::{Edit, PACKED_MAX_BYTES, STREAM_WORDS, Tree};
 pub use compaction::{Compaction, CompactionProgress, CompactionStats};
 pub use cpu_ticks::ticks;
-pub use databases::{DbInfo, Role, Rules, Schedule, TableSums};
+pub use databases::{DbInfo, Relatives, Role, Rules, Schedule, TableSums};
 pub use error::{Corrupt, Result, StoreError};
 pub use keyspace::{
     CURSOR_HASH_BITS, Change, Db, EachChange, EachDifference, ExpiryEntry, Key, Lookup, Reach,

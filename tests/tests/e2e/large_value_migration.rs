@@ -71,14 +71,31 @@ fn keys_newer_than_a_snapshot_are_freed_when_deleted_after_a_migration() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).start();
     let (conn, value) = (&mut node.connect(), "v".repeat(20_000));
-    for line in ["SELECT ada", "SET old 1", "CAIRN.DB SNAPSHOT saved"] {
-        run(conn, line);
+    let select = |conn: &mut Conn, db: &str| drop(run(conn, &format!("SELECT {db}")));
+    select(conn, "bob");
+    run(conn, "SET old 1");
+    let branch = run(conn, "CAIRN.DB BRANCH").int().expect("a number").to_string();
+    let databases = ["ada", "1", &branch];
+    for db in databases {
+        select(conn, db);
+        run(conn, "SET old 1");
+        run(conn, "CAIRN.DB SNAPSHOT saved");
     }
-    (0..200).for_each(|key| drop(run(conn, &format!("SET {key} {value}"))));
+    // The origin of a branch has no snapshot, only the merge base.
+    let all = || databases.into_iter().chain(["bob"]);
+    for db in all() {
+        select(conn, db);
+        (0..200).for_each(|key| drop(run(conn, &format!("SET {key} {value}"))));
+    }
     run(conn, "CAIRN.CLUSTER SHARDS 2");
     await_sharded(node.address(), 2, TIMEOUT);
-    (0..200).for_each(|key| drop(run(conn, &format!("DEL {key}"))));
+    for db in all() {
+        select(conn, db);
+        (0..200).for_each(|key| assert_eq!(run(conn, &format!("DEL {key}")).int(), Some(1)));
+    }
     let used_bytes = || node.number("used_memory");
     assert!(eventually(TIMEOUT, || used_bytes() < 2 << 20), "{} bytes", used_bytes());
-    assert_eq!(run(conn, "CAIRN.IN ada AT saved DBSIZE").int(), Some(1));
+    for db in databases {
+        assert_eq!(run(conn, &format!("CAIRN.IN {db} AT saved DBSIZE")).int(), Some(1));
+    }
 }

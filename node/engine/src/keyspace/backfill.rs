@@ -18,6 +18,8 @@ use crate::index::incremental_update::{Index, IndexState, doc_id_of, document};
 use crate::keyspace::WriteContext;
 use crate::keyspace::admission::MemoryGauge;
 
+/// In a migration's batch, stands for the identity that the target gave the index.
+pub(crate) const ANY_IDENTITY: u64 = 0;
 /// Maximum keys scanned per batch, whether or not the index covers them.
 pub(crate) const SCANNED_KEYS_MAX: u64 = 5000;
 /// Maximum size of a batch's records, excluding the last.
@@ -137,7 +139,8 @@ pub(crate) fn apply_backfill(
         return Ok(());
     };
     let state = IndexState::of(&tree)?;
-    if state.identity != identity || !state.is_backfilling() {
+    let is_any = identity == ANY_IDENTITY && cx.supports(Rule::ValuePatches);
+    if state.identity != identity && !is_any || !state.is_backfilling() {
         w.ok();
         return Ok(());
     }

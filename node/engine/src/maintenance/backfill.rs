@@ -11,7 +11,7 @@ use crate::index::catalogue;
 use crate::index::incremental_update::Index;
 use crate::index::vector::approximate::Approximate;
 use crate::keyspace::backfill::{
-    BYTES_MAX, SCANNED_KEYS_MAX, has_capacity, is_eligible, needs_backfill,
+    ANY_IDENTITY, BYTES_MAX, SCANNED_KEYS_MAX, has_capacity, is_eligible, needs_backfill,
 };
 
 /// Maximum keys per batch.
@@ -38,6 +38,20 @@ pub struct BackfillBatch {
 }
 
 impl BackfillBatch {
+    /// Returns the batch at `cursor` for a migration's target, whose index has another identity.
+    pub(crate) fn for_migration(
+        view: &View<'_>,
+        index: &Index,
+        cursor: u64,
+    ) -> cairn_store::Result<BackfillBatch> {
+        batch_at(view, index, cursor, ANY_IDENTITY)
+    }
+
+    /// Returns the cursor of the next batch, if keys remain.
+    pub(crate) fn next_cursor(&self) -> Option<u64> {
+        (self.next != 0).then_some(self.next)
+    }
+
     /// Truncates the batch to `keys` keys.
     #[cfg(test)]
     pub(crate) fn first(mut self, keys: usize) -> BackfillBatch {
@@ -100,12 +114,20 @@ impl Engine {
 }
 
 fn next_batch(view: &View<'_>, index: &Index) -> cairn_store::Result<Option<BackfillBatch>> {
-    let db = index.db;
-    let Some(state) = catalogue::state(view, db, &index.name)? else { return Ok(None) };
-    let (mut keys, mut seen, mut bytes) = (Vec::new(), 0, 0);
+    let state = catalogue::state(view, index.db, &index.name)?;
+    state.map(|state| batch_at(view, index, state.cursor, state.identity)).transpose()
+}
+
+fn batch_at(
+    view: &View<'_>,
+    index: &Index,
+    cursor: u64,
+    identity: u64,
+) -> cairn_store::Result<BackfillBatch> {
+    let (db, mut keys, mut seen, mut bytes) = (index.db, Vec::new(), 0, 0);
     let keys_max =
         Approximate::all(&index.definition).next().map_or(KEYS_MAX, |_| APPROXIMATE_KEYS_MAX);
-    let next = view.scan(db, state.cursor, &mut |record| {
+    let next = view.scan(db, cursor, &mut |record| {
         seen += 1;
         let key = record.key()?;
         if is_eligible(index, &key, record) {
@@ -114,6 +136,6 @@ fn next_batch(view: &View<'_>, index: &Index) -> cairn_store::Result<Option<Back
         }
         Ok(seen < SCANNED_KEYS_MAX && keys.len() < keys_max && bytes < BYTES_MAX)
     })?;
-    let (index, identity) = (index.name.clone(), state.identity);
-    Ok(Some(BackfillBatch { db, index, identity, next, seen, keys, needs_speculation: false }))
+    let index = index.name.clone();
+    Ok(BackfillBatch { db, index, identity, next, seen, keys, needs_speculation: false })
 }

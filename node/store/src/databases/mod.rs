@@ -12,15 +12,18 @@
 //! | `forks` | shares blocks between databases and frees unreferenced ones |
 //! | `tenants` | maintains the counters in tenants' root blocks |
 //! | `history_size` | measures the blocks retained only by a family's snapshots and branches |
+//! | `relatives` | finds the databases that share the most blocks |
 
 mod forks;
 mod history_size;
 mod metadata;
+mod relatives;
 mod root_block_updates;
 mod tenants;
 
 pub use history_size::{HistorySize, RELATIVE_BYTES};
 pub use metadata::{DbInfo, Role, Rules, Schedule, TableSums};
+pub use relatives::Relatives;
 pub(crate) use root_block_updates::ActiveDb;
 pub use tenants::History;
 

@@ -1,14 +1,14 @@
 //! Migrates database families.
 //!
-//! Each member is sent as a fork of an already migrated member plus a diff. This preserves nearly
-//! all block sharing; only a block shared by two members but not by the one between them is sent
-//! twice.
+//! Each member is sent as a fork of its closest migrated relative plus a diff. This preserves nearly
+//! all block sharing; only a block that the member shares with others but not with that relative is
+//! sent twice.
 
 use std::collections::BTreeSet;
 
 use cairn_protocol::database;
 use cairn_protocol::slot_map::{ShardedDatabases, UnitRange};
-use cairn_store::{Db, Role, StoreError, View};
+use cairn_store::{Db, DbInfo, Relatives, Role, StoreError, View};
 
 use super::{Definitions, send_deletion, send_key};
 use crate::commands::databases::internal::DatabaseChange;
@@ -35,7 +35,7 @@ pub trait MigrationSink {
 }
 
 /// Sends the changes in these units' families since `before`, or everything. The keys of databases
-/// 0 to 15 themselves must already have been sent.
+/// 0 to 15 themselves must already have been sent, unless [`is_sent_with_family`].
 ///
 /// # Errors
 /// A message naming unreadable data, or an error from `bodies`.
@@ -50,6 +50,19 @@ pub fn encode_families(
         Sender { sharded, view: *view, before: before.copied(), bodies, pushed: 0, failed: None };
     let sent = sender.all(run);
     sender.failed.map_or_else(|| sent.map_err(|error| error.to_string()), Err)
+}
+
+/// Whether the keys of one of databases 0 to 15 are sent after its history, as a diff against it.
+pub(super) fn is_sent_with_family(
+    view: &View<'_>,
+    before: Option<&View<'_>>,
+    db: Db,
+    sharded: ShardedDatabases,
+) -> Result<bool, StoreError> {
+    if before.is_some() || db.is_in_table() || sharded.contains(db.0) {
+        return Ok(false);
+    }
+    Ok(view.family(db)?.iter().any(|(member, _)| *member != db))
 }
 
 struct Sender<'a, 'b> {
@@ -118,52 +131,41 @@ impl<'a> Sender<'a, '_> {
         Ok(self.before.as_ref().map(identity).transpose()?.flatten() == identity(&self.view)?)
     }
 
-    /// Sends a new family's snapshots of its first database from oldest to newest, and then that
-    /// database. Returns those members. The other way round, the snapshots' forks would own all newer
-    /// keys, and deleting those would free nothing.
-    fn history(&mut self, members: &[Db], arrived: &BTreeSet<Db>) -> Result<Vec<Db>, StoreError> {
-        let (first, mut sent) = (members[0], Vec::new());
-        // The keys of databases 0 to 15 have already been sent.
-        if !first.is_in_table() || arrived.contains(&first) || !self.bodies.accepts_patches() {
-            return Ok(sent);
-        }
-        for &db in members[1..].iter().chain([&first]).filter(|db| !arrived.contains(db)) {
-            let info = self.view.db_info(db)?.unwrap_or_default();
-            let is_snapshot = info.role == Role::Snapshot && info.origin == first.member();
-            if is_snapshot || db == first && !sent.is_empty() {
-                let old = sent.last().map(|earlier| (self.view, *earlier));
-                self.keys(db, old, &DatabaseChange::SetMetadata(info))?;
-                sent.push(db);
-            }
-        }
-        Ok(sent)
+    /// Returns the members in the order of sending: those that the target has, then snapshots and
+    /// merge bases from oldest to newest, then the writable ones. A fork of a writable member would
+    /// keep that member's newer keys allocated after both had deleted them.
+    fn in_order(
+        &self,
+        members: &[Db],
+        is_there: impl Fn(Db) -> bool,
+    ) -> Result<Vec<(Db, DbInfo)>, StoreError> {
+        let with_info = |&db| Ok((db, self.view.db_info(db)?.unwrap_or_default()));
+        let mut members = members.iter().map(with_info).collect::<Result<Vec<_>, StoreError>>()?;
+        members.sort_by_key(|(db, info)| {
+            let is_writable = matches!(info.role, Role::Plain | Role::Branch);
+            let age = if is_writable { (u64::MAX, 0) } else { (info.created_ms, db.member()) };
+            // Targets before engine 5 need a database before its history.
+            let is_reversed = !is_there(*db) && !self.bodies.accepts_patches();
+            (!is_there(*db), if is_reversed { (!age.0, !age.1) } else { age })
+        });
+        Ok(members)
     }
 
-    /// Sends the family's first database, then the others from newest to oldest, which keeps the
-    /// diffs small.
     fn family(&mut self, members: &[Db], arrived: &BTreeSet<Db>) -> Result<(), StoreError> {
-        let (first, relatives) = members.split_at(1);
-        let (mut sent, pushed_before) = (Vec::<Db>::new(), self.pushed);
-        let history = self.history(members, arrived)?;
-        for &db in first.iter().chain(relatives.iter().rev()) {
-            let info = self.view.db_info(db)?.unwrap_or_default();
-            // Fork from the closest relative: its merge base, its origin's most recently sent
-            // snapshot, or else the origin.
-            let is_near = |other: &&Db| match self.view.db_info(**other) {
-                Ok(Some(it)) if it.role == Role::Snapshot => it.origin == info.origin,
-                Ok(Some(it)) if it.role == Role::Base => other.member() == db.member() + 1,
-                _ => other.member() == info.origin,
-            };
-            let near = sent.iter().rev().find(is_near).or(sent.last()).copied();
+        let (first, pushed_before) = (members[0], self.pushed);
+        let has_first = is_sent_with_family(&self.view, self.before.as_ref(), first, self.sharded)?;
+        let has_keys = |db: Db| db.is_in_table() || has_first;
+        let mut sent = Relatives::default();
+        for (db, info) in self.in_order(members, |db| arrived.contains(&db) || !has_keys(db))? {
+            // Never fork from a sharded database, since the target has only some of its slots.
+            let near = if self.sharded.contains(db.0) { None } else { sent.add(&self.view, db)? };
             let old = match self.before.filter(|_| arrived.contains(&db)) {
                 Some(before) => Some((before, db)),
-                None => near.filter(|_| info.role != Role::Plain).map(|near| (self.view, near)),
+                None => near.filter(|_| !self.view.is_empty(db)).map(|near| (self.view, near)),
             };
-            if db.is_in_table() && !history.contains(&db) {
+            if has_keys(db) {
                 self.keys(db, old, &DatabaseChange::SetMetadata(info))?;
             }
-            // Never fork from a sharded database, since the target has only some of its slots.
-            sent.extend((!self.sharded.contains(db.0)).then_some(db));
         }
         // Send metadata last, because the target deletes a database's metadata when its last key or
         // family member is removed.
@@ -178,9 +180,9 @@ impl<'a> Sender<'a, '_> {
                 self.change(db, &DatabaseChange::SetMetadata(info.unwrap_or_default()))?;
             }
         }
-        match self.view.history(first[0])?.measured_bytes {
+        match self.view.history(first)?.measured_bytes {
             0 => Ok(()),
-            bytes => self.change(first[0], &DatabaseChange::HistoryMeasured { bytes, at: 0 }),
+            bytes => self.change(first, &DatabaseChange::HistoryMeasured { bytes, at: 0 }),
         }
     }
 
@@ -198,15 +200,20 @@ impl<'a> Sender<'a, '_> {
         if is_new && db.member() >= Db::CLASSIC {
             self.change(db, info)?;
         }
-        let old = old.filter(|(view, of)| Definitions::of(view, *of) == definitions);
+        let known = old.map(|(view, of)| Definitions::of(&view, of)).unwrap_or_default();
+        let old = old.filter(|_| known == definitions || self.bodies.accepts_patches());
         match old {
             Some((_, of)) if of != db => self.change(db, &DatabaseChange::Fork(of.member()))?,
             Some(_) => {}
             None if is_new => self.send(|bodies| definitions.encode(db, &[], bodies))?,
             None => self.send(|bodies| definitions.encode_after_flush(db, bodies))?,
         }
+        let is_redefined = old.is_some() && known != definitions;
+        if is_redefined {
+            self.send(|bodies| definitions.encode_replacing(&known, db, bodies))?;
+        }
         let old = old.unwrap_or((view.emptied(), db));
-        let walked = view.differences(db, old, 0, u64::MAX, &mut |new, known| {
+        view.differences(db, old, 0, u64::MAX, &mut |new, known| {
             match (new, known) {
                 (Some(record), _) => {
                     let base = known.map(|known| (old.0, *known));
@@ -219,8 +226,11 @@ impl<'a> Sender<'a, '_> {
                 (None, None) => {}
             }
             Ok(true)
-        });
-        walked.map(drop)
+        })?;
+        match is_redefined {
+            true => self.send(|bodies| definitions.encode_backfill(&known, &view, db, bodies)),
+            false => Ok(()),
+        }
     }
 
     fn change(&mut self, db: Db, change: &DatabaseChange) -> Result<(), StoreError> {

@@ -6,6 +6,7 @@ use cairn_protocol::resp::Argv;
 use cairn_store::{Db, View};
 
 use super::MigrationSink;
+use crate::BackfillBatch;
 use crate::index::catalogue;
 
 /// The indexes and aliases of a database.
@@ -56,22 +57,67 @@ impl Definitions {
         leftovers: &[Vec<u8>],
         bodies: &mut dyn MigrationSink,
     ) -> Result<(), String> {
+        let indexes = leftovers.iter().map(|name| (name.clone(), Vec::new(), 0)).collect();
+        self.encode_replacing(&Definitions { indexes, aliases: Vec::new() }, to, bodies)
+    }
+
+    /// Sends operations that turn the definitions `known` of the target's database `to` into these.
+    pub(super) fn encode_replacing(
+        &self,
+        known: &Definitions,
+        to: Db,
+        bodies: &mut dyn MigrationSink,
+    ) -> Result<(), String> {
         let mut push = |command, words: &[&[u8]]| {
             bodies.push(&mut |out| {
                 encode_op(out, command, to.0, Argv::from(words));
                 Ok(())
             })
         };
-        for name in leftovers {
+        for (alias, _) in &known.aliases {
+            push(CommandId::FtAliasDel, &[b"FT.ALIASDEL", alias])?;
+        }
+        for (name, _) in known.without(self) {
             push(CommandId::FtDropIndex, &[b"FT.DROPINDEX", name])?;
         }
-        for (name, encoded, _) in &self.indexes {
+        for (name, encoded) in self.without(known) {
             push(CommandId::FtCreate, &catalogue::recreate_args(name, encoded))?;
         }
         for (alias, name) in &self.aliases {
             push(CommandId::FtAliasAdd, &[b"FT.ALIASADD", alias, name])?;
         }
         Ok(())
+    }
+
+    /// Sends the backfill of the indexes that `known` lacks. If the target did it in the background,
+    /// each later fork of `db` would build an index of its own.
+    pub(super) fn encode_backfill(
+        &self,
+        known: &Definitions,
+        view: &View<'_>,
+        db: Db,
+        bodies: &mut dyn MigrationSink,
+    ) -> Result<(), String> {
+        for (name, _) in self.without(known) {
+            let Ok((index, _)) = catalogue::find(view, db, name) else { continue };
+            let mut cursor = Some(0);
+            while let Some(start) = cursor {
+                let batch = BackfillBatch::for_migration(view, &index, start);
+                let batch = batch.map_err(|error| error.to_string())?;
+                cursor = batch.next_cursor();
+                bodies.push(&mut |out| {
+                    batch.encode(out);
+                    Ok(())
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the name and definition of each index that `other` lacks or defines differently.
+    fn without<'a>(&'a self, other: &'a Definitions) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        let own = self.indexes.iter().filter(|index| !other.indexes.contains(index));
+        own.map(|(name, encoded, _)| (&name[..], &encoded[..]))
     }
 
     /// Flushes the target's copy of a single-shard database, then sends the definitions.

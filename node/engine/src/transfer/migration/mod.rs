@@ -14,6 +14,7 @@ use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::{Unit, UnitRange};
 use cairn_store::{Change, Db, Record, StoreError, Type, View};
 
+use self::families::is_sent_with_family;
 use crate::base::failure::Failure;
 use crate::commands::artifacts::ArtifactStep;
 use crate::commands::patch;
@@ -35,6 +36,9 @@ pub fn encode_changes(
     for unit in run.units().filter(|unit| sharded.has_keys(*unit)) {
         let (db, mut before) = (Db(unit.db()), before);
         if !unit.is_slot() {
+            if is_sent_with_family(view, before, db, sharded).map_err(|error| error.to_string())? {
+                continue;
+            }
             let definitions = Definitions::of(view, db);
             if definitions != before.map(|before| Definitions::of(before, db)).unwrap_or_default() {
                 definitions.encode_after_flush(db, bodies)?;

@@ -118,6 +118,46 @@ fn an_index_that_only_a_snapshot_has_arrives_with_its_documents() {
     }
 }
 
+// Promise: reference/databases.md#in-a-cluster
+#[test]
+fn relatives_still_share_their_keys_and_indexes_after_a_migration() {
+    let histories: [&[&str]; 5] = [
+        &["CAIRN.DB SNAPSHOT s#", "CAIRN.DB BRANCH SNAPSHOT seed"],
+        &["CAIRN.DB SNAPSHOT s#", "FT.CREATE i# PREFIX 1 none SCHEMA t TAG"],
+        &["FT.CREATE i SCHEMA t TAG", "FT.ALIASADD a# i", "CAIRN.DB SNAPSHOT s#"],
+        &["CAIRN.DB SNAPSHOT s#", "FT.DROPINDEX i", "FT.CREATE i SCHEMA t TAG"],
+        &["CAIRN.DB SNAPSHOT s#", "FLUSHDB", "CAIRN.DB SNAPSHOT e#", "CAIRN.DB ROLLBACK s#"],
+    ];
+    for (db, history) in [Db(3), Db(42)].into_iter().flat_map(|db| histories.map(|it| (db, it))) {
+        let (mut here, mut there) = (with_keys(true, db, 0), without_keys(true, db));
+        here.check(&[("SET a 1", "+OK")]);
+        assert!(reply_text(&mut here, "CAIRN.DB SNAPSHOT seed").starts_with(':'));
+        for key in 0..300 {
+            reply_text(&mut here, &format!("HSET k{key} t t{key} v {}", "v".repeat(900)));
+        }
+        for (round, line) in (0..5).flat_map(|round| history.iter().map(move |it| (round, it))) {
+            reply_text(&mut here, &line.replace('#', &round.to_string()));
+            backfill_all(&mut here);
+            here.advance_ms(1);
+        }
+        change(&mut there, UnitsChange::BeginImport(ATTEMPT), run_of(db));
+        copy(&mut here, &mut there, run_of(db), None);
+        change(&mut there, UnitsChange::FinishImport(ATTEMPT), run_of(db));
+        backfill_all(&mut there);
+        assert_eq!(index_errors(&there), [""; 0], "{db}: {history:?}");
+        for line in ["DBSIZE", "FT._LIST", "FT.SEARCH i * LIMIT 0 0", "FT.SEARCH a2 @t:{t7}"] {
+            assert_eq!(reply_text(&mut there, line), reply_text(&mut here, line), "{history:?}");
+        }
+        let [before, after] = [&here, &there].map(|it| {
+            let view = it.engine.store().view();
+            view.live_bytes(db).unwrap()
+                + view.measure_history(db, u64::MAX).unwrap().unwrap().bytes
+        });
+        // A copy of the keys would add 280 KB, and an index per snapshot 95 KB.
+        assert!(after < before + 50_000, "{db}: {history:?} grew from {before} to {after} bytes");
+    }
+}
+
 #[test]
 fn a_database_that_has_yet_to_arrive_has_no_definitions_for_clients() {
     for db in [Db(3), Db(42)] {
