@@ -6,8 +6,8 @@ use cairn_protocol::resp::Argv;
 use cairn_store::{Db, View};
 
 use super::MigrationSink;
-use crate::BackfillBatch;
 use crate::index::catalogue;
+use crate::maintenance::backfill::BackfillBatch;
 
 /// The indexes and aliases of a database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
