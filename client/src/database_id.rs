@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairn_protocol::database::CLASSIC;
-use cairn_protocol::database_name::{DatabaseName, placeholder};
+use cairn_protocol::database_name::{DatabaseName, is_name_character, placeholder};
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::slot_map::Unit;
 
@@ -17,6 +17,21 @@ pub enum DatabaseId {
 }
 
 impl DatabaseId {
+    /// Returns the database for an external ID, such as a user's: `id:` and the ID, with characters
+    /// that a name cannot contain percent-encoded. No ID selects a number, a branch or a tenant.
+    /// The server rejects a result above 128 bytes.
+    pub fn from_id(id: impl std::fmt::Display) -> Self {
+        let mut name = String::from("id:");
+        for character in id.to_string().chars() {
+            if is_name_character(character) && character != '%' {
+                name.push(character);
+            } else {
+                name.extend(character.to_string().bytes().map(|byte| format!("%{byte:02X}")));
+            }
+        }
+        Self::Name(name.into())
+    }
+
     /// Calls `take` with the id formatted as a command argument.
     pub(crate) fn with_text<T>(&self, take: impl FnOnce(&[u8]) -> T) -> T {
         match self {
@@ -74,6 +89,12 @@ impl From<String> for DatabaseId {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn any_id_gives_a_name() {
+        assert_eq!(DatabaseId::from_id(7), "id:7".into());
+        assert_eq!(DatabaseId::from_id("@é/a b%\u{a0}"), "id:@é%2Fa%20b%25%C2%A0".into());
+    }
 
     #[test]
     fn databases_that_can_be_sharded_are_routed_by_slot() {

@@ -100,7 +100,7 @@ fn with_database(mut options: Options, text: &str) -> Result<Options, Error> {
         return Ok(options.database_name(text));
     }
     let database: u64 = number("the database", text).map_err(|_| {
-        url_error("the database must be a number, or a name of letters, digits and _-.:@+=")
+        url_error("the database must be a number, or a name with a letter, such as id:12345678901")
     })?;
     options.database_number = None;
     Ok(match u16::try_from(database) {

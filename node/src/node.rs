@@ -220,6 +220,7 @@ impl Node {
         };
         self.shared.shard_manager.mark_stopping();
         self.transfer_leadership().await;
+        crate::server::tasks::tenant_usage::save_at_stop(&self.shared, &self.stats).await;
         tasks.shutdown().await;
         why
     }

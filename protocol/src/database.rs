@@ -7,7 +7,7 @@
 //!
 //! Families above 2^31 are *allocated*: each hash slot assigns its own sequentially to the
 //! [names](crate::database_name) that hash to it. A tenant's family number has a marker bit, so
-//! every operation identifies its tenant.
+//! every operation identifies its tenant. A tenant's named databases are members of its family.
 
 use std::ops::Range;
 
@@ -111,10 +111,17 @@ pub const fn placeholder(slot: SlotId) -> u64 {
     allocated(slot, SERIALS.end)
 }
 
-/// Whether `db` belongs to a placeholder's family.
+/// Returns the empty, read-only database that is used for any unknown name of `db`'s tenant.
+#[must_use]
+pub const fn tenant_placeholder(db: u64) -> u64 {
+    relative(db, MEMBERS - 3)
+}
+
+/// Whether `db` belongs to a placeholder's family, or is a tenant's placeholder.
 #[must_use]
 pub const fn is_placeholder(db: u64) -> bool {
     is_allocated(db) && serial(db) == SERIALS.end
+        || tenant(db).is_some() && db == tenant_placeholder(db)
 }
 
 /// Whether `db` requires [`ExtendedDatabases`](crate::compat::Rule::ExtendedDatabases).

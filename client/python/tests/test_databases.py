@@ -148,3 +148,18 @@ async def test_a_url_names_a_database(node: str) -> None:
         async with cairn_kv.aconnect(f"{node}?db=ada%40example.com&protocol=3") as same:
             assert (await same.describe())["name"] == "ada@example.com"
             assert await same.getdel("k") == b"v"
+
+
+@pytest.mark.parametrize(
+    ("external_id", "name"),
+    [(10**21, f"id:{10**21}"), ("@é/a b%\xa0", "id:@é%2Fa%20b%25%C2%A0"), ("a|'", "id:a|'")],
+)
+def test_any_id_gives_a_name(external_id, name):
+    assert cairn_kv.database_name(external_id) == name
+    assert cairn_kv.connect("redis://localhost").database(name).name == name
+
+
+@pytest.mark.parametrize("bad", [None, "", "é" * 63])
+def test_a_missing_or_oversized_id_is_refused(bad):
+    with pytest.raises(ValueError, match="An ID must"):
+        cairn_kv.database_name(bad)

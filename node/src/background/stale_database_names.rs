@@ -1,6 +1,7 @@
 //! Removes the names of databases that no longer exist.
 
-use cairn_engine::{NamesChange, database_names};
+use cairn_engine::database_names::{self, Directory};
+use cairn_engine::{NamesChange, tenant_databases};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::database;
 use cairn_protocol::slot::{SLOTS, SlotId};
@@ -18,10 +19,18 @@ pub async fn sweep(client: &mut ShardClient<'_>, tick: u64) {
         let (replica, db) = (client.replica(), database::placeholder(slot));
         let engine = replica.read();
         let now_ms = replica.wall_ms().max(engine.store().clock_ms());
+        if !engine.owns(Db(db), b"") {
+            continue;
+        }
         // Ignore read errors here: the scrubber reports corruption.
-        if engine.owns(Db(db), b"")
-            && matches!(database_names::swept(engine.store(), slot, now_ms), Ok(Some(_)))
-        {
+        let store = engine.store();
+        let Ok(directory) = Directory::of(&store.view(), slot) else { continue };
+        let is_due = matches!(database_names::swept(store, slot, now_ms), Ok(Some(_)));
+        let tenants = directory.entries().map(|entry| entry.db).filter(|db| {
+            db.belongs_to_tenant()
+                && tenant_databases::swept(store, *db, now_ms).is_ok_and(|it| !it.is_empty())
+        });
+        for db in tenants.map(|db| db.0).chain(is_due.then_some(db)) {
             let spec = CommandId::InternalNames.spec();
             client.batch().push_encoded(spec, |out| NamesChange::Sweep.encode(out, db));
         }

@@ -33,7 +33,7 @@ use cairn_protocol::compat::Rule;
 use cairn_protocol::fence::Fence;
 use cairn_protocol::ids::{NodeId, Term};
 use cairn_protocol::op::{OpRef, encode_op, encode_op_staged, operations, set_fence};
-use cairn_protocol::resp::{Argv, Proto, Writer};
+use cairn_protocol::resp::{Argv, Proto, Writer, frame};
 use cairn_protocol::slot::SlotId;
 use cairn_protocol::transaction;
 use cairn_store::{Db, Key};
@@ -154,6 +154,8 @@ pub struct Batch {
     commands: Vec<&'static Spec>,
     /// The commands that failed, with their error codes.
     failed: Vec<(&'static Spec, String)>,
+    /// Whether another node executed the batch. `failed` then lacks its errors.
+    is_answered_remotely: bool,
     /// Deferred reads, each with its offset in `replies`.
     deferred: Vec<(usize, PinnedRead)>,
     /// The ticket for replies still held by another node.
@@ -583,6 +585,13 @@ impl Batch {
         &self.failed
     }
 
+    /// Iterates over the codes of the error replies, also if another node executed the batch.
+    pub fn error_codes(&self) -> impl Iterator<Item = &[u8]> {
+        let is_remote = self.is_answered_remotely && self.failed.is_empty();
+        let remote = frame::error_codes(if is_remote { &self.replies } else { &[] });
+        self.failed.iter().map(|(_, code)| code.as_bytes()).chain(remote)
+    }
+
     /// Returns the time spent on speculative execution and apply. For a forwarded batch this is the
     /// round trip, unless it is a tenant's.
     pub fn apply_nanos(&self) -> u64 {
@@ -628,6 +637,7 @@ impl Batch {
         (self.transaction_step, self.parked_at) = (None, None);
         self.commands.clear();
         self.failed.clear();
+        self.is_answered_remotely = false;
         for buffer in [&mut self.writes, &mut self.reads, &mut self.raw, &mut self.replies] {
             buffer.clear();
             if buffer.capacity() > KEEP_BYTES {

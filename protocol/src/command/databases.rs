@@ -103,6 +103,7 @@ pub fn rewrite_for_home(home: u64, command: CommandId, argv: Argv<'_>) -> Option
         CommandId::DbForget if argv.len() == 2 => {
             Some([words(), vec![b"KEEPRULES".to_vec()]].concat())
         }
+        CommandId::DbList if database::tenant(home).is_some() => list_of_tenant(home, words()),
         CommandId::Select | CommandId::In => None,
         _ => {
             relative.peek()?;
@@ -113,6 +114,21 @@ pub fn rewrite_for_home(home: u64, command: CommandId, argv: Argv<'_>) -> Option
             Some(words)
         }
     }
+}
+
+/// Confines CAIRN.DB LIST to a tenant, by starting its prefix with `@NUMBER:`.
+fn list_of_tenant(tenant: u64, mut words: Vec<Vec<u8>>) -> Option<Vec<Vec<u8>>> {
+    let own = format!("@{tenant}:").into_bytes();
+    match &mut words[3..] {
+        [keyword, prefix, ..] if keyword.eq_ignore_ascii_case(b"prefix") => {
+            if prefix.starts_with(&own) {
+                return None;
+            }
+            prefix.splice(..0, own);
+        }
+        _ => drop(words.splice(3..3, [b"PREFIX".to_vec(), own])),
+    }
+    Some(words)
 }
 
 /// Returns the number of prefix arguments before the command: three for CAIRN.ONCE, then two or

@@ -105,11 +105,15 @@ pub enum Rule {
     CrossShardTransactions,
     /// Shards can merge, split unevenly and be discarded, and their number can follow the data.
     ElasticShards,
+    /// Names of databases and branches can contain Unicode text and most punctuation.
+    ExtendedNames,
     /// The steps of a cluster operation require a fencing token.
     Fencing,
     /// The margin and the size bounds of writes follow the node's memory instead of the shard's
     /// limit. Imports bypass the limit, and can carry access metadata.
     SharedLimit,
+    /// Tenants can have named databases.
+    TenantDatabases,
     /// Deleting a tenant requires its family number to match.
     TenantDeleteByNumber,
     /// Users have IDs, which scope their dedup records.
@@ -166,8 +170,10 @@ impl Rule {
             Rule::CompactEncodings
             | Rule::CrossShardTransactions
             | Rule::ElasticShards
+            | Rule::ExtendedNames
             | Rule::Fencing
             | Rule::SharedLimit
+            | Rule::TenantDatabases
             | Rule::TenantDeleteByNumber
             | Rule::UserIds
             | Rule::ValuePatches => 5,

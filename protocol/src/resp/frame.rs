@@ -54,6 +54,23 @@ pub fn bulk(reply: &[u8]) -> Option<&[u8]> {
     reply[end + 1..].get(..usize::try_from(len).ok()?)
 }
 
+/// Iterates over the codes of the errors among concatenated replies, including those in arrays.
+pub fn error_codes(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        loop {
+            if let Some((_, inner)) = elements(bytes) {
+                bytes = inner;
+                continue;
+            }
+            let (reply, rest) = bytes.split_at(reply_end(bytes)?);
+            bytes = rest;
+            if let Some(text) = reply.strip_prefix(b"-") {
+                return text.split(u8::is_ascii_whitespace).next();
+            }
+        }
+    })
+}
+
 /// Iterates over concatenated replies.
 pub fn replies(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || bytes.split_off(..reply_end(bytes)?))

@@ -2,7 +2,7 @@
 
 use cairn_client::{Client, Error};
 use cairn_tests::cluster::{Cluster, await_sharded, blocked, call_ok, open};
-use cairn_tests::node::NodeOptions;
+use cairn_tests::node::{NodeOptions, standalone_node};
 use cairn_tests::process::eventually;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -256,4 +256,21 @@ async fn the_client_library_takes_names_in_urls_and_handles() -> Result<(), Erro
         &[("CAIRN.IN ada@home GET k", "ada's"), ("CAIRN.IN bob GET k", "bob's")],
     );
     Ok(())
+}
+
+// Promise: reference/databases.md#names
+#[test]
+fn real_ids_are_names_and_homes() {
+    let (_scratch, node) = standalone_node();
+    let names = ["auth0|123", "user:josé", "o'brien@x.org", "李", "id:108234567890123456789"];
+    for (n, name) in names.iter().enumerate() {
+        let user = format!("ACL SETUSER u{n} on >pw ~* +@all home={name} db={name}");
+        check(&mut node.connect(), &[(&format!("CAIRN.IN {name} SET k {n}"), "OK"), (&user, "OK")]);
+    }
+    let node = node.kill9().start();
+    for (n, name) in names.iter().enumerate() {
+        let conn = &mut node.connect();
+        pipeline(conn, [&format!("AUTH u{n} pw"), &format!("CAIRN.DB BRANCH NAME {name}")]);
+        check(conn, &[(&format!("CAIRN.IN {name}/{name} GET k"), &n.to_string())]);
+    }
 }

@@ -145,12 +145,16 @@ fn a_refused_or_failed_restore_changes_nothing() {
 fn a_tenant_comes_back_with_its_databases_and_functions() {
     let mut it = Fixture::new();
     let token = it.run("CAIRN.TENANT CREATE acme").field("token").expect("a token").text();
-    it.run(&format!("AUTH acme {token}; SET k zero; SELECT 3; SET k three"));
+    it.run(&format!(
+        "AUTH acme {token}; SET k zero; SELECT 3; SET k three; CAIRN.IN ada SET k named"
+    ));
     let code = "#!lua name=lib\nredis.register_function('seven', function() return 7 end)";
     ask(&mut it.conn, &["FUNCTION", "LOAD", code]);
     it.back_up();
     it.run("FLUSHALL");
-    assert_eq!(it.restore("--tenant acme --as /old").0, "@acme/old\n@acme/old-db3");
+    assert_eq!(it.restore("--tenant acme --as /old").0, "@acme/old\n@acme/old-db3\n@acme:ada/old");
+    assert_eq!(it.restore("--db @acme:ada --as /one").0, "@acme:ada/one");
+    it.check("CAIRN.IN ada/one GET k", "named");
     it.check("CAIRN.DB MERGE /old-db3; GET k", "three");
 
     it.conn = it.node.connect();
@@ -160,6 +164,7 @@ fn a_tenant_comes_back_with_its_databases_and_functions() {
     it.restore("--tenant acme --as @acme");
     it.check(&format!("AUTH acme {token}; GET k"), "zero");
     it.check("SELECT 3; GET k", "three");
+    it.check("CAIRN.IN ada GET k", "named");
     it.check("FCALL seven 0", "7");
 }
 

@@ -251,7 +251,7 @@ fn a_tenant_may_use_the_names_that_replies_give_it() {
             ("CAIRN.DB ADOPT @a/x", "OK"),
             ("GET k", "new"),
             ("SELECT @b", "NOPERM*"),
-            ("SELECT a", "NOPERM*"),
+            ("SELECT @b:ada", "NOPERM*"),
         ],
     );
 }

@@ -3,6 +3,7 @@
 from ._async_client import AsyncClient, AsyncModel
 from ._client import Client
 from ._connect import aconnect, connect
+from ._database_names import database_name
 from ._databases import Difference
 from ._drafts import Draft
 from ._mapping import Artifact, directory
@@ -33,6 +34,7 @@ __all__ = [
     "VersionInfo",
     "aconnect",
     "connect",
+    "database_name",
     "directory",
     "server",
 ]

@@ -12,7 +12,7 @@ import redis.asyncio
 
 from ._async_client import AsyncClient
 from ._client import Client
-from ._databases import NAMING, number_or_name
+from ._database_names import NAMING, number_or_name
 from ._hosts import Hosts
 from ._pools import asyncio_pool, blocking_pool
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Literal, Self
@@ -10,28 +9,13 @@ from typing import Any, Literal, Self
 import redis
 import redis.asyncio
 
+from ._database_names import number_or_name
 from ._merges import Change, Conflict, ConflictError, KeyChanges, Merged
 from ._steps import Call, Steps, arun, awaited, blocking, run
 
 Policy = Literal[
     "noeviction", "allkeys-lru", "allkeys-random", "volatile-lru", "volatile-random", "volatile-ttl"
 ]
-
-
-NAMING = (
-    "A database has a non-negative number, or a name of letters, digits and _-.:@+= with a "
-    "letter. A branch is written database/branch."
-)
-_PART = "[A-Za-z0-9_.:@+=-]{1,128}"
-_NAME = re.compile(f"([0-9]{{1,20}}|(?=[^/]*[A-Za-z]){_PART})(/{_PART})?")
-
-
-def number_or_name(given: object) -> int | str:
-    """Validate a database for SELECT. redis-py would treat None or "" as database 0."""
-    text = str(given)
-    if not _NAME.fullmatch(text) or not (text.isdigit() or isinstance(given, str)):
-        raise ValueError(f"{NAMING} Got {given!r}.")
-    return int(text) if text.isdigit() else text
 
 
 @dataclass

@@ -68,7 +68,7 @@ class _Operations:
                 return sorted(name.decode() for name in names)
 
     def describe_tenant(self, name: str | None = None) -> Steps[dict[str, Any]]:
-        """Return a tenant's limits and its usage on this node. Defaults to the calling tenant."""
+        """Return a tenant's limits and its usage. Defaults to the calling tenant."""
         return fields((yield _call("INFO", *([] if name is None else [name]))))
 
     def set_tenant_limits(self, name: str, **limits: Unpack[Limits]) -> Steps[None]:

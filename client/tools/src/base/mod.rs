@@ -6,7 +6,7 @@ pub mod program_name;
 pub mod terminal;
 
 use cairn_client::{Client, Cmd, Error, List};
-use cairn_protocol::database_name::{DatabaseName, NAME_BYTES_MAX};
+use cairn_protocol::database_name::{DatabaseName, NAME_RULE};
 use ring::rand::{SystemRandom, generate};
 #[cfg(unix)]
 use tokio::signal::unix::{SignalKind, signal};
@@ -16,12 +16,14 @@ pub type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Validates a database argument. The server's error would only say that it is not an integer.
 pub fn database(text: &str) -> Result<String, String> {
-    if text.parse::<u64>().is_ok() || DatabaseName::parse(text.as_bytes()).is_some() {
+    if text.parse().is_ok_and(cairn_protocol::database::exists)
+        || DatabaseName::parse(text.as_bytes()).is_some()
+    {
         return Ok(text.to_owned());
     }
     Err(format!(
-        "give a number, a name or DATABASE/BRANCH. A name has up to {NAME_BYTES_MAX} ASCII \
-         letters, digits and characters from _-.:@+=, and a database's needs a letter"
+        "give a number, a name or DATABASE/BRANCH. A name is {NAME_RULE}. A database's name needs \
+         a letter, so write a numeric ID as id:12345678901"
     ))
 }
 

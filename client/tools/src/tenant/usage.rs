@@ -45,6 +45,14 @@ pub async fn total_usage(client: &Client, options: &Options, name: &str) -> Outc
     }
     others.remove(&run_id);
     others.values().for_each(|account| add(&mut sum, account));
+    // The stored totals include nodes that are down, but lack the others' last seconds.
+    for field in PER_NODE_FIELDS {
+        let total_field = format!("total_{field}");
+        if let Some(stored) = sum[&total_field].as_u64() {
+            sum[field] = json!(stored.max(sum[field].as_u64().unwrap_or(0)));
+            sum[&total_field] = sum[field].clone();
+        }
+    }
     let (counted, all) = (1 + others.len(), members.len());
     if counted < all {
         warn(&format!("the totals cover {counted} of {all} nodes; --url can name them all"));

@@ -24,12 +24,14 @@ use crate::entry::engine::Engine;
 use crate::index::catalogue;
 use crate::index::derived::Derived;
 use crate::keyspace::admission::limit_of;
-use crate::keyspace::{database_names, tenants};
+use crate::keyspace::{database_names, tenant_databases, tenants};
 use crate::values::string;
 
 /// Bytes of tree nodes copied on write to reach one key or member, when many are written together.
 /// The average is less than half of this.
 const KEY_PATH_BYTES: u64 = 2 << 10;
+/// A family's root blocks are adjacent in the table, so any further ones share their paths.
+const SCATTERED_BLOCKS_MAX: u64 = 1024;
 /// The next three constants bound the total copy-on-write cost of reaching keys: the size of the
 /// slot tables, then the bytes per key in the tries and in the expiry tree.
 const TABLES_BYTES: u64 = 512 << 10;
@@ -180,6 +182,18 @@ impl Estimate {
                 self.own = self.own.and(Store::demand_of_drop());
                 add(&mut self.copied_bytes, (totals.databases + totals.snapshots) * RELATIVE_BYTES);
             }
+            // A tenant's FLUSHALL also empties its named databases.
+            Database if Db(op.db).belongs_to_tenant() && args > 1 => {
+                self.own = self.own.and(Store::demand_of_drop());
+                self.family(engine, op);
+            }
+            Names if Db(op.db).belongs_to_tenant() => {
+                let (relatives, _) = engine.store.view().relatives(Db(op.db)).unwrap_or_default();
+                self.keys += 1;
+                self.write(engine, op, 1);
+                let changed = relatives.min(tenant_databases::SWEEP_CHANGES_MAX as u64);
+                add(&mut self.copied_bytes, changed * KEY_PATH_BYTES);
+            }
             All | Database => self.own = self.own.and(Store::demand_of_drop()),
             Family => self.family(engine, op),
             Patched => self.patch(engine, op),
@@ -207,16 +221,23 @@ impl Estimate {
     /// Accounts for a command that may change every root block of a family.
     fn family(&mut self, engine: &Engine, op: &OpRef<'_>) {
         let (relatives, _) = engine.store.view().relatives(Db(op.db)).unwrap_or_default();
-        add(&mut self.copied_bytes, PATH_BYTES + relatives * KEY_PATH_BYTES);
         let (view, db) = (engine.store.view(), Db(op.db));
+        // A command on a tenant's named database leaves the others alone.
+        let is_confined = op.command != CommandId::FlushDb
+            && db.belongs_to_tenant()
+            && db.member() >= Db::CLASSIC;
+        let others = if is_confined { 0 } else { relatives.saturating_sub(SCATTERED_BLOCKS_MAX) };
+        let bytes = relatives.min(SCATTERED_BLOCKS_MAX) * KEY_PATH_BYTES + others * RELATIVE_BYTES;
+        add(&mut self.copied_bytes, PATH_BYTES + bytes);
         if matches!(op.command, CommandId::DbBranch | CommandId::DbRollback | CommandId::DbAdopt)
             && matches!(limit_of(&view, db), Ok(Some(_)))
         {
             // Later commands may copy keys from any database of the family, and speculative
             // execution cannot measure anything after a fork. So assume the size of the largest
             // database.
-            let sizes =
-                view.family(db).into_iter().flatten().map(|(db, _)| view.bytes_with_derived(db));
+            let is_adopting = op.command == CommandId::DbAdopt;
+            let sources = if is_adopting { view.family(db) } else { view.with_same_owner(db) };
+            let sizes = sources.into_iter().flatten().map(|(db, _)| view.bytes_with_derived(db));
             self.unapplied_bytes = sizes.fold(self.unapplied_bytes, u64::max);
         }
     }

@@ -100,6 +100,8 @@ pub(super) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
         Users::new()
     };
     let tenants = tenants::rules_of_all(&cx.store.view())?;
+    let named = tenants.keys().map(|db| cx.store.view().named_databases(*db));
+    let named = named.collect::<Result<Vec<_>, _>>()?.concat();
     match cx.store.roll_back(name, drop_later)? {
         SnapshotOutcome::NotFound => return Err(not_found_error(name).into()),
         SnapshotOutcome::NewerSnapshots(_) => {
@@ -111,6 +113,7 @@ pub(super) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
     drop_staged(cx)?;
     keep_users(cx, &users)?;
     cx.restore_tenant_rules(tenants)?;
+    cx.restore_named_databases(named)?;
     *cx.limits = Limits::of(&cx.store.view());
     cx.admission.reset_headroom();
     cx.versions.touch_all();

@@ -3,11 +3,10 @@
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, databases};
-use cairn_protocol::database_name::DatabaseName;
 use cairn_protocol::resp::Argv;
 use cairn_store::{Db, View};
 
-use crate::keyspace::database_names::{branch_named, number_of};
+use crate::keyspace::database_names::find;
 
 /// Replaces database names with numbers. None if there is nothing to replace.
 pub(super) fn with_numbers(
@@ -16,15 +15,9 @@ pub(super) fn with_numbers(
     command: CommandId,
     argv: Argv<'_>,
 ) -> Result<Option<Vec<Vec<u8>>>, WireError> {
-    let find = |name: DatabaseName<'_>| {
-        let family = match name.family_number(home, current.0) {
-            Ok(number) => Db(number),
-            Err(name) => number_of(view, name)?,
-        };
-        name.branch.map_or(Some(family), |branch| branch_named(view, family, branch).ok()?)
-    };
-    let found: Vec<_> =
-        databases::names(command, argv).map(|(_, name)| find(name).map(|db| db.0)).collect();
+    let found: Vec<_> = databases::names(command, argv)
+        .map(|(_, name)| find(view, name, home, current).map(|db| db.0))
+        .collect();
     let words = databases::with_numbers(command, argv, &found)?;
     Ok(found.iter().any(Option::is_some).then_some(words))
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::command::spec::Space;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::op::OpRef;
 use cairn_store::databases::History;
 use cairn_store::{Db, StoreError};
@@ -57,7 +58,13 @@ impl Engine {
             history.measured_bytes =
                 history.measured_bytes.saturating_sub(live_bytes.saturating_sub(before.live_bytes));
         }
-        if may_fork || op.command == CommandId::InternalArtifact {
+        // Recomputing scans the family. A migration sends an operation for each member, and then
+        // one for the first database.
+        let can_wait = self.store.supports(Rule::TenantDatabases)
+            && op.command == CommandId::InternalDatabase
+            && op.db != db.0
+            && (effects.changed == 0 || self.puts.is_some());
+        if may_fork && !can_wait || op.command == CommandId::InternalArtifact {
             history.bytes_max = history_bytes_max(&view, db)?;
             history.measured_bytes = history.measured_bytes.min(history.bytes_max);
         }

@@ -12,7 +12,7 @@
 use std::borrow::Cow;
 
 use cairn_protocol::database::{self, SERIALS, TENANT_MARK};
-use cairn_protocol::database_name::{NO_BRANCH, NO_SUCH_BRANCH, tenant_in};
+use cairn_protocol::database_name::{DatabaseName, NO_BRANCH, NO_SUCH_BRANCH, tenant_in};
 use cairn_protocol::slot::{SlotId, slot_of};
 use cairn_store::{Db, Role, Store, StoreError, View};
 
@@ -84,7 +84,8 @@ impl<'a> Directory<'a> {
         self.entries().find(|entry| entry.db == db.family())
     }
 
-    pub(crate) fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
+    /// Iterates over the entries.
+    pub fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
         let mut rest = self.bytes.get(HEAD_BYTES..).unwrap_or_default();
         std::iter::from_fn(move || {
             let (head, behind) = rest.split_first_chunk()?;
@@ -203,12 +204,32 @@ pub fn name_of(view: &View<'_>, db: Db) -> Result<Option<Vec<u8>>, StoreError> {
     Ok(Directory::of(view, database::slot(db.0))?.numbered(db).map(|entry| entry.name.to_vec()))
 }
 
-/// Returns the branch called `name` in `db`'s family.
+/// Returns the name by which an operator selects `db`'s [owner](View::owner), if it has one.
 ///
 /// # Errors
 /// [`StoreError::Corrupt`].
-pub fn branch_named(view: &View<'_>, db: Db, name: &[u8]) -> Result<Option<Db>, StoreError> {
-    let mut family = view.family(db)?.into_iter();
+pub fn owner_name(view: &View<'_>, db: Db) -> Result<Option<Vec<u8>>, StoreError> {
+    let (family, owner) = (name_of(view, db)?, view.owner(db)?);
+    if owner.member() == 0 {
+        return Ok(family);
+    }
+    Ok(family.zip(view.db_info(owner)?).map(|(tenant, it)| [&tenant[..], b":", &it.name].concat()))
+}
+
+/// Resolves a name on this shard, for a user with this home whose selected database is `current`.
+pub fn find(view: &View<'_>, name: DatabaseName<'_>, home: Option<u64>, current: Db) -> Option<Db> {
+    let name = name.in_home(home);
+    let mut db =
+        name.start(home, current.0).map_or_else(|it| number_of(view, it), |it| Some(Db(it)))?;
+    if let Some(database) = name.database {
+        db = view.named_database(db, database).ok()??;
+    }
+    name.branch.map_or(Some(db), |branch| branch_named(view, db, branch).ok()?)
+}
+
+/// Returns the branch called `name` that has the same owner as `db`.
+pub(crate) fn branch_named(view: &View<'_>, db: Db, name: &[u8]) -> Result<Option<Db>, StoreError> {
+    let mut family = view.with_same_owner(db)?.into_iter();
     Ok(family.find(|(_, it)| it.role == Role::Branch && it.name == name).map(|(branch, _)| branch))
 }
 

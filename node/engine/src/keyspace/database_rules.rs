@@ -111,7 +111,7 @@ pub(crate) fn before_read(
             }
         }
     }
-    if database::is_placeholder(cx.db.0) && cx.db.member() == 0 {
+    if database::is_placeholder(cx.db.0) && (cx.db.member() == 0 || cx.db.belongs_to_tenant()) {
         return Ok(None);
     }
     check_exists(&cx.view, cx.db)

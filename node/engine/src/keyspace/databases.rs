@@ -126,26 +126,42 @@ impl WriteContext<'_> {
     /// Deletes a database and its snapshots. Deleting a family's first database deletes the whole
     /// family.
     pub(crate) fn delete_db(&mut self, db: Db) -> Outcome {
-        self.delete_dependent_dbs(db, None)?;
-        self.delete_single_db(db)
+        self.dependents_of(db)?.into_iter().chain([db]).try_for_each(|db| self.delete_single_db(db))
     }
 
-    fn delete_dependent_dbs(&mut self, db: Db, but: Option<Db>) -> Outcome {
-        let should_delete = |(other, info): &(Db, DbInfo)| {
-            let is_its_snapshot = info.role == Role::Snapshot && info.origin == db.member();
-            *other != db && Some(*other) != but && (db.member() == 0 || is_its_snapshot)
+    /// Returns the databases that are deleted with `db`.
+    fn dependents_of(&self, db: Db) -> Outcome<Vec<Db>> {
+        let view = self.store.view();
+        let members = if db.member() == 0 { view.family(db)? } else { view.with_same_owner(db)? };
+        let is_owner = view.owner(db)? == db;
+        let is_dependent = |(other, info): &(Db, DbInfo)| {
+            *other != db && (is_owner || info.role == Role::Snapshot && info.origin == db.member())
         };
-        let relatives = self.store.view().family(db)?.into_iter().filter(should_delete);
-        relatives.map(|(other, _)| other).try_for_each(|db| self.delete_single_db(db))
+        Ok(members.into_iter().filter(is_dependent).map(|(other, _)| other).collect())
+    }
+
+    /// Deletes the dependents of a tenant's database, except for its scripts and database names.
+    fn delete_dependents_in_tenant(&mut self, db: Db) -> Outcome {
+        for other in self.dependents_of(db)?.into_iter().filter(|it| !database::is_hidden(it.0)) {
+            match self.store.view().is_named(other)? {
+                true => self.reset_named_database(other)?,
+                false => self.delete_single_db(other)?,
+            }
+        }
+        Ok(())
     }
 
     /// Like [`delete_db`](Self::delete_db), but keeps the rules of a home or of a family with a
     /// memory limit, and a tenant's scripts. Otherwise users could escape the rules by deleting the
     /// database or letting it expire.
     pub(crate) fn delete_db_keeping_rules(&mut self, db: Db, is_home: bool) -> Outcome {
+        if self.store.view().is_named(db)? {
+            self.delete_dependents_in_tenant(db)?;
+            return self.reset_named_database(db);
+        }
         let DbInfo { rules, next_member, .. } = self.db_meta(db)?;
         if db.member() == 0 && db.belongs_to_tenant() {
-            self.delete_dependent_dbs(db, Some(Db(database::scripts_db(db.0))))?;
+            self.delete_dependents_in_tenant(db)?;
             self.clear(db)?;
         } else {
             self.delete_db(db)?;

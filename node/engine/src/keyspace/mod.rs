@@ -36,6 +36,7 @@ mod store_writer;
 mod streams;
 mod strings;
 pub mod system_records;
+pub mod tenant_databases;
 pub(crate) mod tenants;
 pub(crate) mod transaction_records;
 mod zsets;

@@ -79,7 +79,7 @@ pub(crate) fn may_evict(history_bytes: u64, limit_bytes: u64) -> bool {
 /// Recomputes [`History::bytes_max`].
 pub(crate) fn history_bytes_max(view: &View<'_>, db: Db) -> Result<u64, StoreError> {
     let mut sum = 0u64;
-    for (db, info) in view.family(db)?.into_iter().filter(|(_, it)| it.role != Role::Plain) {
+    for (db, info) in view.members_where(db, |db, view| Ok(view.role(db)? != Some(Role::Plain)))? {
         let bytes =
             if info.role.is_frozen() { view.bytes_with_derived(db) } else { info.inherited_bytes };
         sum = sum.saturating_add(view.file_bytes(db)?).saturating_add(bytes + RELATIVE_BYTES);
@@ -130,7 +130,7 @@ impl WriteContext<'_> {
         Ok(())
     }
 
-    /// Deletes all databases, except tenants' rules and scripts.
+    /// Deletes all databases, except tenants' rules, scripts and database names.
     pub(super) fn delete_all_except_tenants(&mut self) -> Outcome {
         let mut all = Vec::new();
         self.store.view().databases(0, &mut |db, view| {
@@ -153,6 +153,8 @@ impl WriteContext<'_> {
                 };
                 self.store.inner.put_history(db, none)?;
                 self.store.inner.drop_db(db)?;
+            } else if self.store.view().is_named(db)? {
+                self.reset_named_database(db)?;
             } else {
                 self.store.inner.delete_db(db)?;
             }

@@ -14,7 +14,7 @@ use crate::base::expiry::exists_at;
 use crate::base::failure::Failure;
 use crate::dry_run::library_codes;
 use crate::index::catalogue;
-use crate::keyspace::database_names::name_of;
+use crate::keyspace::database_names::owner_name;
 use crate::keyspace::key_counts::KeyCounts;
 use crate::keyspace::ownership::Units;
 use crate::values::rdb::{FileWriter, Target, hash_field_ttls, payload, write};
@@ -133,7 +133,7 @@ pub fn export(
             continue;
         }
         if last.replace(db) != Some(db) {
-            let name = name_of(view, db).map_err(|corruption| corruption.to_string())?;
+            let name = owner_name(view, db).map_err(|corruption| corruption.to_string())?;
             name.iter().for_each(|name| writer.database_name(name, &mut out));
             if let Some(&number) = numbers.get(&db) {
                 if number != db.0 {
@@ -215,10 +215,12 @@ fn numbers(
 
 /// Describes a database for users.
 fn described(db: Db, name: Option<&[u8]>) -> String {
-    let family =
-        name.map_or_else(|| db.family().0.to_string(), |name| format!("'{}'", name.escape_ascii()));
+    let family = name.map_or_else(
+        || db.family().0.to_string(),
+        |name| format!("'{}'", String::from_utf8_lossy(name)),
+    );
     match db.member() {
-        0 => format!("database {family}"),
+        0 | Db::CLASSIC.. => format!("database {family}"),
         member => format!("database {member} of the home {family}"),
     }
 }

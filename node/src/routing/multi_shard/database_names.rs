@@ -38,6 +38,11 @@ impl NameLookup {
         NameLookup { db: database_name::placeholder(name), text: name.to_vec(), allocates }
     }
 
+    /// Like [`NameLookup::of_database`], among a tenant's names.
+    pub fn in_tenant(tenant: u64, name: &[u8], allocates: bool) -> NameLookup {
+        NameLookup { db: tenant, text: name.to_vec(), allocates }
+    }
+
     /// Looks up a branch of a family. A missing one resolves to a number that every command
     /// rejects.
     pub fn of_branch(family: u64, name: &[u8]) -> NameLookup {

@@ -61,7 +61,7 @@ impl Home {
     pub fn describe(&self) -> String {
         self.name
             .as_ref()
-            .map_or_else(|| self.db.to_string(), |name| name.escape_ascii().to_string())
+            .map_or_else(|| self.db.to_string(), |name| String::from_utf8_lossy(name).into_owned())
     }
 }
 
@@ -83,7 +83,7 @@ impl Databases {
     /// Formats the set as a rule.
     pub fn describe(&self) -> String {
         let Databases::Only(numbers, names) = self else { return "alldbs".to_owned() };
-        let names = names.keys().map(|name| name.escape_ascii().to_string());
+        let names = names.keys().map(|name| String::from_utf8_lossy(name).into_owned());
         let all: Vec<_> = numbers.iter().map(u64::to_string).chain(names).collect();
         if all.is_empty() { "resetdbs".to_owned() } else { format!("db={}", all.join(",")) }
     }
@@ -132,7 +132,9 @@ impl Databases {
         }
         // These commands are scoped to the user's home or tenant.
         let is_at_home = |home: &Home| match spec.id {
-            CommandId::Monitor | CommandId::ClientTracking => database::tenant(home.db).is_some(),
+            CommandId::Monitor | CommandId::ClientTracking | CommandId::DbList => {
+                database::tenant(home.db).is_some()
+            }
             id => id == CommandId::FlushAll,
         };
         if needs_all_databases(spec, argv) && !home.is_some_and(is_at_home) {

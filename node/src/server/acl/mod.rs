@@ -15,6 +15,7 @@ pub mod selector;
 pub mod stored_users;
 pub mod tenant;
 pub mod tenant_store;
+pub mod tenant_usage;
 #[cfg(test)]
 mod tests;
 mod unsupported_commands;

@@ -7,7 +7,8 @@ use cairn_engine::system_records::USERS;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::resp::Argv;
-use cairn_store::{Db, View};
+use cairn_protocol::slot::slot_of;
+use cairn_store::{Db, View, cursor_at};
 
 use super::user::User;
 use crate::shard::batch::Batch;
@@ -85,13 +86,17 @@ pub fn read(view: View<'_>) -> Users {
 /// Scans about `most` users into `rules`. Returns the next cursor, or 0 at the end.
 pub fn scan_users(view: View<'_>, cursor: u64, most: usize, rules: &mut Rules) -> u64 {
     let enough = rules.len().saturating_add(most);
-    let next = view.scan(Db::STAGE, cursor, &mut |record| {
-        if let Some(name) = record.key()?.strip_prefix(USER) {
-            rules.insert(name.to_vec(), record.value().to_vec()?);
+    // Skip the other slots, which can hold millions of names and dedup records.
+    let (slot, mut is_past_slot) = (slot_of(USERS), false);
+    let next = view.scan(Db::STAGE, cursor.max(cursor_at(slot.get().into(), 0)), &mut |record| {
+        let key = record.key()?;
+        match key.strip_prefix(USER) {
+            Some(name) => drop(rules.insert(name.to_vec(), record.value().to_vec()?)),
+            None => is_past_slot = slot_of(&key) != slot,
         }
-        Ok(rules.len() < enough)
+        Ok(rules.len() < enough && !is_past_slot)
     });
-    next.unwrap_or(0)
+    if is_past_slot { 0 } else { next.unwrap_or(0) }
 }
 
 /// Scans about 1000 users and returns their `home=` values and the next cursor.

@@ -22,6 +22,8 @@ const INTROSPECTION_BYTES_MAX: usize = 512;
 const ARG_OVERHEAD_BYTES: usize = 4;
 /// Minimum buffer quota, enough for a few large requests.
 const BUFFER_BYTES_MIN: u64 = 8 << 20;
+/// The share of its memory quota at which a tenant is reported as full.
+const FULL_PERCENT: u64 = 95;
 /// Maximum value of a limit, so that it fits in 64 bits as nanoseconds.
 const LIMIT_MAX: u64 = 1_000_000_000;
 
@@ -111,6 +113,18 @@ impl Tenant {
     /// Returns the quota for all of the tenant's connection buffers on one node.
     pub fn buffer_bytes_max(&self) -> u64 {
         if self.memory_bytes == 0 { u64::MAX } else { self.memory_bytes.max(BUFFER_BYTES_MIN) }
+    }
+
+    /// Whether writes are rejected, or soon will be, with this much data.
+    pub fn is_full(&self, data_bytes: u64) -> bool {
+        self.policy == EvictionPolicy::NoEviction
+            && self.memory_bytes > 0
+            && data_bytes >= self.memory_bytes / 100 * FULL_PERCENT
+    }
+
+    /// Returns the tenant in a user's stored rules, without parsing its permissions.
+    pub fn of_rules(rules: &[u8]) -> Option<Tenant> {
+        Tenant::of_rule(rules.split(|byte| *byte == b' ').next()?)
     }
 
     /// Formats the tenant as an ACL rule.

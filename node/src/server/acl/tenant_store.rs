@@ -18,6 +18,7 @@ use futures_util::future::join_all;
 
 use super::stored_users::{self, DELETIONS};
 use super::tenant::is_tenant;
+use super::tenant_usage::StoredUsage;
 use super::user::User;
 use crate::cluster::user_sync;
 use crate::ops::backoff::Backoff;
@@ -149,6 +150,7 @@ impl<'a> TenantStore<'a> {
             self.write_users(|batch| stored_users::push_remove_if(batch, name, &rules)).await?;
         }
         self.shared.forget_tenant(*db);
+        self.execute_on_shard(None, |batch| StoredUsage::push_delete(batch, *db)).await?;
         self.forget(deletion).await
     }
 

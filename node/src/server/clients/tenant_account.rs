@@ -13,6 +13,7 @@ use super::rate_limit::RateLimiter;
 use super::registry::{Client, close_largest};
 use crate::ops::clock;
 use crate::server::acl::tenant::Tenant;
+use crate::server::acl::tenant_usage::{self, Counts};
 use crate::server::shutdown_signal::Stop;
 
 /// Memory overhead of a subscription, watched key or blocking key, excluding its name.
@@ -25,7 +26,7 @@ const LIMIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a tenant is reported as at a limit after hitting it.
 const AT_LIMIT_MS: u64 = 10_000;
 
-/// A usage counter, cumulative since startup.
+/// A usage counter. The order is that of the stored [`Counts`].
 #[derive(Clone, Copy, Debug)]
 pub enum UsageCounter {
     /// Number of commands.
@@ -67,7 +68,12 @@ pub(super) struct State {
     pub limits: Tenant,
     pub clients: BTreeMap<u64, Arc<Client>>,
     rate_limiter: RateLimiter,
-    counts: [u64; UsageCounter::ThrottledNs as usize + 1],
+    /// The counters since startup.
+    counts: Counts,
+    /// This node's counters from before startup, once they have been read.
+    earlier_counts: Option<Counts>,
+    /// The cumulative counters that were last stored.
+    saved_counts: Counts,
     /// The limit hit most recently, and when.
     last_limit_hit: Option<(&'static str, u64)>,
 }
@@ -78,8 +84,15 @@ impl Account {
         let (clients, rate_limiter, counts) = Default::default();
         let (line, data_bytes, remote_keys, kept_bytes, client_bytes, cursor_bytes) =
             Default::default();
-        let state =
-            Mutex::new(State { limits, clients, rate_limiter, counts, last_limit_hit: None });
+        let state = Mutex::new(State {
+            limits,
+            clients,
+            rate_limiter,
+            counts,
+            earlier_counts: None,
+            saved_counts: Counts::default(),
+            last_limit_hit: None,
+        });
         let name = String::from_utf8_lossy(name).into_owned();
         Account {
             name,
@@ -110,7 +123,34 @@ impl Account {
         self.state.lock().clients.len() as u64
     }
 
-    /// Returns a counter's value.
+    /// Returns this node's cumulative counters, given the `stored` ones. The first call must come
+    /// before the first save.
+    pub fn cumulative(&self, stored: Counts) -> Counts {
+        let state = &mut *self.state.lock();
+        if state.earlier_counts.is_none() {
+            state.saved_counts = stored;
+        }
+        tenant_usage::sum(*state.earlier_counts.get_or_insert(stored), state.counts)
+    }
+
+    /// Whether the counters have grown since they were stored.
+    pub fn has_unsaved_usage(&self) -> bool {
+        let state = self.state.lock();
+        state.saved_counts
+            != tenant_usage::sum(state.earlier_counts.unwrap_or_default(), state.counts)
+    }
+
+    /// Records that these cumulative counters are stored.
+    pub fn mark_saved(&self, counts: Counts) {
+        self.state.lock().saved_counts = counts;
+    }
+
+    /// Whether the tenant's data has nearly reached a quota that rejects writes.
+    pub fn is_full(&self) -> bool {
+        self.limits().is_full(self.data_bytes.load(Relaxed))
+    }
+
+    /// Returns a counter's value since startup.
     pub fn get(&self, count: UsageCounter) -> u64 {
         self.state.lock().counts[count as usize]
     }

@@ -1,10 +1,11 @@
-//! The accounts of all tenants that have connected to this node, and the admission of their connections.
+//! The accounts of all tenants that have connected to this node or are full, and the admission of
+//! their connections.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use cairn_engine::EventClasses;
 use cairn_protocol::WireError;
@@ -24,6 +25,8 @@ const TOP_TENANTS: usize = 10;
 pub struct Accounts {
     state: RwLock<State>,
     events: AtomicU32,
+    /// The cursor of the scan for full tenants among the stored users.
+    pub user_cursor: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -64,6 +67,17 @@ impl Accounts {
         self.get(tenant.db).unwrap_or_else(|| Arc::new(Account::new(b"", *tenant)))
     }
 
+    /// Returns a tenant's account, creating it if needed.
+    pub fn open(&self, name: &[u8], tenant: &Tenant) -> Arc<Account> {
+        let new = || Arc::new(Account::new(name, *tenant));
+        Arc::clone(self.state.write().all.entry(tenant.db).or_insert_with(new))
+    }
+
+    /// Returns all accounts.
+    pub fn all(&self) -> Vec<Arc<Account>> {
+        self.state.read().all.values().cloned().collect()
+    }
+
     /// Admits a connection for a tenant.
     ///
     /// # Errors
@@ -74,10 +88,8 @@ impl Accounts {
         client: &Arc<Client>,
         maxclients: u64,
     ) -> Result<ConnectionPermit, WireError> {
+        let account = self.open(name, tenant);
         let mut state = self.state.write();
-        let account = Arc::clone(
-            state.all.entry(tenant.db).or_insert_with(|| Arc::new(Account::new(name, *tenant))),
-        );
         let why = if tenant.connections > 0 && account.connections() >= tenant.connections {
             format!("this tenant may have {} connections to a node", tenant.connections)
         } else if state.connections + maxclients.div_ceil(RESERVED_CLIENTS_DIVISOR) >= maxclients {
@@ -143,11 +155,11 @@ impl Accounts {
 
     /// Returns the top tenants by CPU time, by memory and, among those at a limit, by rejections.
     pub fn largest(&self) -> Vec<Arc<Account>> {
-        let all: Vec<_> = self.state.read().all.values().cloned().collect();
+        let all = self.all();
         let sizes: [fn(&Account) -> u64; 3] = [
             |it| it.get(UsageCounter::CpuNs),
             Account::held_bytes,
-            |it| it.at_limit().map_or(0, |_| 1 + it.get(UsageCounter::Refusals)),
+            |it| it.at_limit().map_or(it.is_full().into(), |_| 2 + it.get(UsageCounter::Refusals)),
         ];
         let mut chosen = BTreeMap::new();
         for size in sizes {

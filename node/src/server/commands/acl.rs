@@ -293,12 +293,12 @@ pub(super) fn del_user(
 
 /// Rejects rules with database names until all members can parse them.
 fn check_names(cx: &Context<'_>, user: &User) -> Result<(), WireError> {
-    match user.named_databases().next().is_some()
-        && !cx.shared.first_replica().supports(Rule::DatabaseNames)
-    {
-        true => Err(database_name::NOT_UPGRADED),
-        false => Ok(()),
-    }
+    let first = cx.shared.first_replica();
+    user.named_databases().try_for_each(|(name, _)| match database_name::is_basic_name(name) {
+        _ if !first.supports(Rule::DatabaseNames) => Err(database_name::NOT_UPGRADED),
+        false if !first.supports(Rule::ExtendedNames) => Err(database_name::NAME_TOO_NEW),
+        _ => Ok(()),
+    })
 }
 
 fn change(users: UserChange) -> FollowUp {

@@ -5,8 +5,11 @@ use std::collections::BTreeMap;
 use cairn_protocol::WireError;
 use cairn_protocol::command::blocking::may_block;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec, databases, resolve};
+use cairn_protocol::compat::Rule;
 use cairn_protocol::database::{self, CLASSIC};
-use cairn_protocol::database_name::{DatabaseName, is_valid_database_name, placeholder, tenant_in};
+use cairn_protocol::database_name::{
+    DatabaseName, NAME_TOO_NEW, is_basic_name, is_creatable, placeholder, tenant_in,
+};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::Unit;
 
@@ -18,6 +21,9 @@ use crate::routing::database_name_cache::in_replica;
 use crate::routing::multi_shard::NameLookup;
 use crate::server::Shared;
 
+/// The most that a tenant is charged for looking up a name. A longer wait is not its own work.
+const LOOKUP_CHARGE_NS_MAX: u64 = 1_000_000;
+
 /// A database number, `None` for an unknown name, or an error for the client.
 type NameResolution = Result<Option<u64>, WireError>;
 
@@ -28,6 +34,8 @@ pub(super) struct BranchCache {
 }
 
 struct LastBranch {
+    /// The database from which the name was resolved.
+    start: u64,
     name: Vec<u8>,
     db: u64,
 }
@@ -58,10 +66,14 @@ impl<'a> NameResolver<'a> {
         if self.caller.thread.settings().databases < CLASSIC {
             return None;
         }
-        let family = self
-            .family_in(name)
+        let name = name.in_home(self.caller.session.user.home());
+        let mut start = self
+            .start_of(name)
             .map_or_else(|name| known_number(self.caller, self.routes, name), Some)?;
-        let Some(branch) = name.branch else { return Some(family) };
+        if let Some(database) = name.database {
+            start = self.caller.thread.shared.name_cache.get(&key_in_tenant(start, database))?;
+        }
+        let Some(branch) = name.branch else { return Some(start) };
         // A branch name can be reassigned at any time, so a result is reused only for consecutive
         // requests.
         let (last, before) = (self.cache.last.as_ref()?, at.checked_sub(1)?);
@@ -70,7 +82,7 @@ impl<'a> NameResolver<'a> {
         };
         let is_in_row = requests.in_database(before)?[1] == requests.in_database(at)?[1]
             && resolve(requests.argv(before)).is_ok_and(is_plain);
-        (is_in_row && last.name == branch && database::family(last.db) == family).then_some(last.db)
+        (is_in_row && last.name == branch && last.start == start).then_some(last.db)
     }
 
     /// Resolves a database name through its shard. All earlier requests must have been executed.
@@ -91,9 +103,7 @@ impl<'a> NameResolver<'a> {
             for at in at + 1..requests.len() {
                 let name = requests.in_database(at).and_then(|words| words.get(1));
                 if let Some(name) = name.filter(|it| {
-                    is_valid_database_name(it)
-                        && tenant_in(it).is_none()
-                        && known_number(self.caller, self.routes, it).is_none()
+                    is_creatable(it) && known_number(self.caller, self.routes, it).is_none()
                 }) {
                     *later.entry(name).or_default() |= needs_number(requests.argv(at));
                 }
@@ -133,8 +143,8 @@ impl<'a> NameResolver<'a> {
         Ok(())
     }
 
-    fn family_in<'n>(&self, name: DatabaseName<'n>) -> Result<u64, &'n [u8]> {
-        name.family_number(self.caller.session.user.home(), self.caller.session.db_of_command())
+    fn start_of<'n>(&self, name: DatabaseName<'n>) -> Result<u64, &'n [u8]> {
+        name.start(self.caller.session.user.home(), self.caller.session.db_of_command())
             .or_else(|name| self.caller.session.user.home_by_alias(name).ok_or(name))
     }
 
@@ -145,28 +155,60 @@ impl<'a> NameResolver<'a> {
         allocates: bool,
     ) -> Result<u64, WireError> {
         let databases = self.caller.thread.settings().databases;
-        let family = match self.family_in(name) {
+        let name = name.in_home(self.caller.session.user.home());
+        let allocates = allocates && name.branch.is_none();
+        let mut start = match self.start_of(name) {
             Ok(db) if databases >= CLASSIC || db < databases => db,
             Err(text) if databases >= CLASSIC => {
-                let found = self.find_family(text, allocates && name.branch.is_none()).await?;
+                let found = self.find_family(text, allocates).await?;
                 found.unwrap_or(placeholder(text))
             }
             _ => return Err(WireError::DbOutOfRange),
         };
-        let Some(branch) = name.branch else { return Ok(family) };
+        if let Some((tenant, database)) = database::tenant(start).zip(name.database) {
+            start = self.find_in_tenant(tenant, database, allocates).await?;
+        }
+        let Some(branch) = name.branch else { return Ok(start) };
         self.cache.last = None;
         let found = self
             .caller
             .multi_shard_executor()
-            .find_numbers(&[NameLookup::of_branch(family, branch)])
+            .find_numbers(&[NameLookup::of_branch(start, branch)])
             .await;
         let db = only(found)?.ok_or(WireError::TryAgain)?;
-        self.cache.last = Some(Box::new(LastBranch { name: branch.to_vec(), db }));
+        self.cache.last = Some(Box::new(LastBranch { start, name: branch.to_vec(), db }));
         Ok(db)
+    }
+
+    /// Resolves one of a tenant's names. Returns its placeholder for an unknown one.
+    async fn find_in_tenant(
+        &self,
+        tenant: u64,
+        name: &[u8],
+        allocates: bool,
+    ) -> Result<u64, WireError> {
+        let (shared, key) = (&self.caller.thread.shared, key_in_tenant(tenant, name));
+        if let Some(db) = shared.name_cache.get(&key) {
+            return Ok(db);
+        }
+        if !shared.first_replica().supports(Rule::TenantDatabases) {
+            return Err(NAME_TOO_NEW);
+        }
+        let (asked, lookup) = (clock::now(), NameLookup::in_tenant(tenant, name, allocates));
+        let found = only(self.caller.multi_shard_executor().find_numbers(&[lookup]).await);
+        self.caller.charge(clock::nanos_since(asked).min(LOOKUP_CHARGE_NS_MAX));
+        if let (Ok(Some(db)), false) = (&found, self.caller.session.readonly) {
+            shared.name_cache.put(&key, *db, asked);
+        }
+        Ok(found?.unwrap_or(database::tenant_placeholder(tenant)))
     }
 
     /// Resolves a database name and records the number in the user's rules.
     async fn find_family(&mut self, name: &[u8], allocates: bool) -> NameResolution {
+        let first = self.caller.thread.shared.first_replica();
+        if !is_basic_name(name) && !first.supports(Rule::ExtendedNames) {
+            return Err(NAME_TOO_NEW);
+        }
         let found = match resolve_locally(&self.caller.thread.shared, self.routes, name) {
             None => only(self.fetch_db_numbers(&[(name, allocates)]).await)?,
             known => known,
@@ -221,6 +263,11 @@ fn resolve_locally(shared: &Shared, routes: &Routes, name: &[u8]) -> Option<u64>
         }
     };
     replica.and_then(|replica| in_replica(replica, name)).or_else(|| shared.name_cache.get(name))
+}
+
+/// Returns the name cache's key for one of a tenant's names. No other name starts with a slash.
+fn key_in_tenant(tenant: u64, name: &[u8]) -> Vec<u8> {
+    [b"/", &tenant.to_le_bytes()[..], name].concat()
 }
 
 fn only(mut answers: Vec<NameResolution>) -> NameResolution {

@@ -94,10 +94,10 @@ impl<'a> RateLimiter<'a> {
 #[inline]
 pub(super) fn record_limit_rejections(session: &Session, batch: &Batch) {
     let Some(account) = session.account() else { return };
-    for (_, code) in batch.failed() {
-        match code.as_str() {
-            "OOM" | "SNAPSHOTLIMIT" => account.record_rejection("memory"),
-            "TIMELIMIT" => account.record_rejection("time"),
+    for code in batch.error_codes() {
+        match code {
+            b"OOM" | b"SNAPSHOTLIMIT" => account.record_rejection("memory"),
+            b"TIMELIMIT" => account.record_rejection("time"),
             _ => {}
         }
     }

@@ -7,6 +7,8 @@ use std::time::Instant;
 use crate::ops::config::{ClientMemory, Settings};
 use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
 use crate::server::Shared;
+use crate::server::acl::stored_users::{self, Rules};
+use crate::server::acl::tenant::Tenant;
 use crate::server::clients::registry::{Class, Client, close_largest};
 use crate::server::messages::notifications;
 use crate::server::stats::tenant_info;
@@ -37,6 +39,7 @@ pub fn sweep(shared: &Shared, stats: &Stats, now: Instant) {
     shared.tracking.enforce_key_limit(shared, &settings);
     shared.cursors.drop_idle(now);
     shared.mapped.drop_idle(now);
+    find_full_tenants(shared);
     refresh_tenant_accounts(shared, &settings);
     for client in shared.clients.all() {
         client.reset_idle_if_serving(now);
@@ -78,6 +81,30 @@ pub fn enforce_client_memory(shared: &Shared, stats: &Stats) {
                 "closed {closed} of the largest clients: total client memory exceeded \
                  maxmemory-clients"
             );
+        }
+    }
+}
+
+/// Opens accounts for the full tenants among a batch of users, so that they are reported even if
+/// they have not connected since startup.
+fn find_full_tenants(shared: &Shared) {
+    let (mut users, cursor) = (Rules::new(), &shared.accounts.user_cursor);
+    if let Some(engine) = shared.first_replica().try_read_data() {
+        let (view, from) = (engine.store().view(), cursor.load(Ordering::Relaxed));
+        let next = stored_users::scan_users(view, from, ACCOUNTS_PER_SWEEP, &mut users);
+        cursor.store(next, Ordering::Relaxed);
+    }
+    for (name, tenant) in users.iter().filter_map(|(name, it)| Some((name, Tenant::of_rules(it)?)))
+    {
+        // Only connections learn of changed quotas.
+        if shared.accounts.get(tenant.db).is_some_and(|account| account.connections() == 0) {
+            shared.accounts.update_limits(&tenant);
+        }
+        if tenant_info::replica_of(shared, tenant.db).is_some_and(|it| !it.is_engine_busy())
+            && let Some(data_bytes) = tenant_info::local_data_bytes(shared, tenant.db)
+            && tenant.is_full(data_bytes)
+        {
+            shared.accounts.open(name, &tenant).data_bytes.store(data_bytes, Ordering::Relaxed);
         }
     }
 }

@@ -15,7 +15,7 @@ pub async fn run(shared: &Shared, stats: &Stats) {
         tokio::time::sleep(NAME_TTL).await;
         shared.name_cache.drop_old();
         let held: BTreeSet<u64> =
-            shared.clients.all().iter().flat_map(|client| client.named_families()).collect();
+            shared.clients.all().iter().flat_map(|client| client.named_numbers()).collect();
         let lookups: Vec<_> = held.iter().copied().map(NameLookup::of_number).collect();
         let answers = held.into_iter().zip(fanout.find_numbers(&lookups).await);
         let gone: BTreeSet<u64> =
@@ -23,7 +23,7 @@ pub async fn run(shared: &Shared, stats: &Stats) {
         // Close the clients whose database name has expired, which happens only if this node was
         // partitioned for minutes. On reconnecting, they resolve the name to a new database number.
         for client in shared.clients.all().iter().filter(|_| !gone.is_empty()) {
-            if !client.named_families().is_disjoint(&gone) {
+            if !client.named_numbers().is_disjoint(&gone) {
                 tracing::warn!(
                     "closing client {}: the number of its database has no name",
                     client.address

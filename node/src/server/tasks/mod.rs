@@ -9,4 +9,5 @@ pub mod io_thread_pool;
 pub mod listener;
 pub mod prefer_follower;
 pub mod replica_setup;
+pub mod tenant_usage;
 pub mod tls_handshake;

@@ -380,6 +380,7 @@ impl Batch {
             }
         }
         self.replies.extend_from_slice(rest);
+        self.is_answered_remotely = true;
         Ok(())
     }
 }

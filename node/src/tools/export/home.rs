@@ -4,6 +4,7 @@
 //! cannot go straight into the file: a scan may repeat keys, and streams, field TTLs and large
 //! vector sets must be converted for the server that loads it.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -25,6 +26,8 @@ use crate::tools::{eprint_line, progress_bar};
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Keys requested at once. Their replies count toward a tenant's buffer allowance.
 const PIPELINE_KEYS: usize = 64;
+/// Maximum number of temporary branches, since one transaction creates them all.
+const BRANCHES_MAX: usize = 128;
 
 /// An export of one home.
 pub(super) struct Home<'a> {
@@ -33,6 +36,8 @@ pub(super) struct Home<'a> {
     /// The reply to CAIRN.DB INFO in the user's database 0.
     info: Value,
     branches: Branches,
+    /// A tenant's named databases, by number.
+    named: BTreeMap<u64, Vec<u8>>,
     /// Counts the keys to copy, and the artifacts, snapshots, branches and indexes to omit.
     found: ExportStats,
 }
@@ -46,7 +51,7 @@ impl<'a> Home<'a> {
             return Ok(None);
         }
         let (branches, found) = (Branches::default(), ExportStats::default());
-        Ok(Some(Home { args, client, info, branches, found }))
+        Ok(Some(Home { args, client, info, branches, named: BTreeMap::new(), found }))
     }
 
     /// Writes the file, by way of a pool in the empty directory `scratch`.
@@ -77,9 +82,15 @@ impl<'a> Home<'a> {
         self.copy_libraries(to)?;
         let (bar, mut progress) = progress_bar(self.args.quiet, "keys");
         let mut done = 0;
-        let copied =
-            (0..CLASSIC).filter(|db| time_ms.is_none() || used.contains(db)).try_for_each(|db| {
-                to.select(db)?;
+        let copied = self
+            .databases()
+            .into_iter()
+            .filter(|db| time_ms.is_none() || used.contains(db))
+            .try_for_each(|db| {
+                match self.named.get(&db) {
+                    Some(name) => drop(to.call(&[b"SELECT", name])?),
+                    None => to.select(db)?,
+                }
                 self.client.select(self.branches.of(db).unwrap_or(db))?;
                 let scanned = self.client.scan(&[], |from, keys| {
                     for keys in keys.chunks(PIPELINE_KEYS) {
@@ -95,12 +106,42 @@ impl<'a> Home<'a> {
         copied.map(|()| time_ms)
     }
 
+    fn databases(&self) -> Vec<u64> {
+        (0..CLASSIC).chain(self.named.keys().copied()).collect()
+    }
+
+    /// Lists a tenant's named databases.
+    fn list_named(&mut self) -> Result<(), String> {
+        let mut cursor = b"0".to_vec();
+        loop {
+            let page = self.client.call(&[b"CAIRN.DB", b"LIST", &cursor, b"COUNT", b"1000"])?;
+            let [Value::Bulk(next), found] = items(&page) else {
+                return Err(self.client.error_message("CAIRN.DB LIST has an unexpected reply"));
+            };
+            for one in items(found) {
+                match field(one, "name").and_then(Value::as_bytes) {
+                    Some(name) if !name.contains(&b'/') => {
+                        self.named.insert(number(one, "db"), name.to_vec());
+                    }
+                    _ => self.found.left_out += 1,
+                }
+            }
+            if next == b"0" {
+                return Ok(());
+            }
+            cursor.clone_from(next);
+        }
+    }
+
     /// Counts keys, snapshots, branches and indexes. Returns the databases that have keys.
     fn survey(&mut self) -> Result<Vec<u64>, String> {
         let mut used = Vec::new();
         self.found.left_out =
             field(&self.info, "branches").map_or(0, |all| items(all).len() as u64);
-        for db in 0..CLASSIC {
+        if field(&self.info, "named-keys").is_some() {
+            self.list_named()?;
+        }
+        for db in self.databases() {
             self.client.select(db)?;
             let info = self.client.call(&[b"CAIRN.DB", b"INFO"])?;
             let keys = number(&info, "keys");
@@ -117,6 +158,9 @@ impl<'a> Home<'a> {
         // Evicting a key that a branch retains frees nothing, so a full cache would reject writes.
         let refusal = match self.may_evict()? {
             true => Some("eviction is enabled".to_owned()),
+            false if used.len() > BRANCHES_MAX => {
+                Some(format!("more than {BRANCHES_MAX} databases have keys"))
+            }
             false => self.branches.create(&mut self.client, used)?,
         };
         let Some(why) = refusal else { return Ok(Some(clock::wall_ms())) };

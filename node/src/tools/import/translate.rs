@@ -61,7 +61,10 @@ impl Databases {
     /// Maps a database number in the file to the target's number.
     pub(super) fn at_target(&self, db: u64) -> u64 {
         let named = self.named.filter(|_| database::is_allocated(db));
-        named.map_or(db, |family| database::relative(family, database::member(db)))
+        named.map_or(db, |named| match database::member(db) {
+            member @ 1..database::CLASSIC => database::relative(named, member),
+            _ => named,
+        })
     }
 
     /// Whether the target has database `db`.

@@ -12,7 +12,7 @@ use crate::persist::Mem;
 /// How a database was created.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Role {
-    /// Created by a write, and removed when empty.
+    /// Created by a write, and removed when empty unless it has a name.
     #[default]
     Plain,
     /// Forked from another database. Exists until it is deleted.
@@ -80,9 +80,10 @@ pub struct Rules {
 pub struct DbInfo {
     /// How it was created.
     pub role: Role,
-    /// The snapshot's or branch's name, if it has one.
+    /// The name of a snapshot, a branch or a tenant's named database.
     pub name: Vec<u8>,
-    /// The member of the family that a snapshot or a branch was made from.
+    /// The member of the family that a snapshot or a branch was made from. In a tenant's named
+    /// database, 1 marks the name as vacant.
     pub origin: u64,
     /// Creation time of a snapshot or branch.
     pub created_ms: u64,
@@ -90,7 +91,8 @@ pub struct DbInfo {
     pub used_ms: u64,
     /// A branch's initial content size. Only growth beyond it counts against limits.
     pub inherited_bytes: u64,
-    /// In a family's first database: the number to try for the next snapshot or branch.
+    /// In a family's first database: the number to try for the next snapshot or branch. In a
+    /// tenant's other databases: the member number of their [owner](View::owner).
     pub next_member: u64,
     /// The operator's rules.
     pub rules: Rules,
@@ -272,10 +274,9 @@ impl<'a> View<'a> {
         let Some(at) = self.block_of(db)? else { return Ok(None) };
         let word = |index| self.mem.word(Cell::new(at, index).at);
         let (members, counts) = (word(state::MEMBERS)?, word(state::COUNTS)?);
-        let name_len = state_len(self.mem, at)?.saturating_sub(fixed_len(db));
         Ok(Some(DbInfo {
             role: role_at(self.mem, at)?,
-            name: self.mem.bytes(at + fixed_len(db) as u64, name_len)?.to_vec(),
+            name: self.name_at(db, at)?.to_vec(),
             origin: members % MEMBERS,
             created_ms: word(state::CREATED_MS)?,
             used_ms: word(state::USED_MS)?,
@@ -290,6 +291,11 @@ impl<'a> View<'a> {
                 schedule: Schedule::from_bits((counts >> 32) as u32),
             },
         }))
+    }
+
+    pub(super) fn name_at(&self, db: Db, at: Offset) -> Result<&'a [u8]> {
+        let len = state_len(self.mem, at)?.saturating_sub(fixed_len(db));
+        self.mem.bytes(at + fixed_len(db) as u64, len)
     }
 
     /// Returns a branch's [merge base](Role::Base). Branches created before engine version 4 have
@@ -423,10 +429,22 @@ impl<'a> View<'a> {
     /// # Errors
     /// As [`View::shared_upto`].
     pub fn family(&self, db: Db) -> Result<Vec<(Db, DbInfo)>> {
+        self.members_where(db, |_, _| Ok(true))
+    }
+
+    /// Returns the members of `db`'s family that pass `filter`, sorted by number.
+    ///
+    /// # Errors
+    /// As [`View::shared_upto`]; any error from `filter`.
+    pub fn members_where(
+        &self,
+        db: Db,
+        filter: impl Fn(Db, &View<'a>) -> Result<bool>,
+    ) -> Result<Vec<(Db, DbInfo)>> {
         let mut members = Vec::new();
         self.databases(cursor_of(db.family()), &mut |member, view| {
             let is_related = member.family() == db.family();
-            if is_related {
+            if is_related && filter(member, view)? {
                 members.extend(view.db_info(member)?.map(|facts| (member, facts)));
             }
             Ok(is_related)

@@ -11,12 +11,14 @@
 //! | `root_block_updates` | modifies root blocks and maintains the table's totals |
 //! | `forks` | shares blocks between databases and frees unreferenced ones |
 //! | `tenants` | maintains the counters in tenants' root blocks |
+//! | `named` | finds a tenant's named databases, and their snapshots and branches |
 //! | `history_size` | measures the blocks retained only by a family's snapshots and branches |
 //! | `relatives` | finds the databases that share the most blocks |
 
 mod forks;
 mod history_size;
 mod metadata;
+mod named;
 mod relatives;
 mod root_block_updates;
 mod tenants;

@@ -215,14 +215,15 @@ impl Store {
         self.heap.set(cell, sum)
     }
 
-    /// Deletes a database if it has no keys, rules or relatives.
+    /// Deletes a database if it has no keys, name, rules or relatives.
     ///
     /// # Errors
     /// As [`Store::delete_db`].
     pub fn delete_db_if_unused(&mut self, db: Db) -> Result<()> {
         let view = self.view().with_cached_db(db);
-        let is_plain =
-            |facts: DbInfo| facts.role == Role::Plain && facts.rules == Default::default();
+        let is_plain = |facts: DbInfo| {
+            facts.role == Role::Plain && facts.name.is_empty() && facts.rules == Default::default()
+        };
         let is_nothing = db.is_in_table()
             && view.is_empty(db)
             && view.is_empty(db.derived())

@@ -46,7 +46,7 @@ impl View<'_> {
         self.tenant_word(db, state::FILE_BYTES)
     }
 
-    /// Returns the content size of `db`'s family, plus a tenant's artifacts in members 0 to 15.
+    /// Returns the content size of `db`'s family, plus a tenant's artifacts outside its history.
     ///
     /// # Errors
     /// As [`View::shared_upto`].
@@ -102,7 +102,7 @@ impl Store {
         if more == 0 || !db.belongs_to_tenant() {
             return Ok(());
         }
-        if db.member() < Db::CLASSIC {
+        if db.member() < Db::CLASSIC || self.view().is_named(db)? {
             let first = self.own_block(db.family())?;
             self.add_to(Cell::new(first, state::FAMILY_FILE_BYTES), more)?;
         }

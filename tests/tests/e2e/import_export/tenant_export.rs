@@ -132,3 +132,22 @@ fn a_user_needs_a_home_and_permission_to_read_it() {
     assert!(export_with("-dump").expect_err("no DUMP").contains("the key 'k': NOPERM"));
     assert_eq!(branch_count(&mut login.at(&node)), 0);
 }
+
+// Promise: reference/tenants.md#named-databases
+#[test]
+#[ignore = "slow"]
+fn named_databases_are_in_a_tenants_and_an_operators_export() {
+    let (_data, node) = standalone_node();
+    let login = tenant(&node, "acme");
+    pipeline(&mut login.at(&node), ["CAIRN.IN josé SET k named", "CAIRN.IN 3 SET k three"]);
+    let (dir, _) = export(node.address(), &login).expect("exported");
+    let (_data, own) = import(&dir);
+    check(&mut own.connect(), &[("CAIRN.IN josé GET k", "named"), ("CAIRN.IN 3 GET k", "three")]);
+
+    let (file, url) = (dir.path().join("all.rdb"), format!("redis://{}", node.address()));
+    cairn(&["export", text(&file), "--url", &url]).expect("exported");
+    let (_data, other) = standalone_node();
+    let conn = &mut tenant(&other, "acme").at(&other);
+    cairn(&["import", text(&file), "--to", &other.address().to_string()]).expect("imported");
+    check(conn, &[("CAIRN.IN josé GET k", "named"), ("CAIRN.IN 3 GET k", "three")]);
+}

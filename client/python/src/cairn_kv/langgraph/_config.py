@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from typing import Self
 
 from langchain_core.runnables import RunnableConfig
 
+from .._database_names import NAMING, is_name
 from .._within import Database
 
 KEY = "cairn_database"
-
-_NAME = r"[A-Za-z0-9_.:@+=-]{1,128}"
-_DATABASE = re.compile(rf"(?=[^/]*[A-Za-z]){_NAME}|({_NAME})?/{_NAME}")
 
 
 class ThreadId(str):
@@ -63,9 +60,9 @@ def checked(database: object) -> Database:
     """Reject None, "" and "0": a missing or external ID must not select a shared database."""
     if type(database) is int and database >= 0:
         return database
-    if isinstance(database, str) and _DATABASE.fullmatch(database):
+    if isinstance(database, str) and is_name(database):
         return database
     raise ValueError(
         f'{database!r} names no database. Give an int, a name such as "user:42", or a branch such '
-        'as "user:42/run1". A name has up to 128 of A-Z a-z 0-9 _ - . : @ + =, and needs a letter.'
+        f'as "user:42/run1". {NAMING}'
     )

@@ -6,7 +6,7 @@ use cairn_store::{Db, DbInfo, Role, StoreError, View};
 use super::{field, snapshot_named, snapshots_of};
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
-use crate::keyspace::database_names::name_of;
+use crate::keyspace::database_names::owner_name;
 use crate::keyspace::database_rules::check_exists;
 use crate::keyspace::eviction_policy::EvictionPolicy;
 use crate::keyspace::key_counts::KeyCounts;
@@ -38,13 +38,13 @@ pub(super) fn qualified_name(
     db: Db,
     info: &DbInfo,
 ) -> Result<Option<Vec<u8>>, StoreError> {
-    if db.member() == 0 {
-        return name_of(view, db);
+    if view.owner(db)? == db {
+        return owner_name(view, db);
     }
     if info.role != Role::Branch || info.name.is_empty() {
         return Ok(None);
     }
-    let family = name_of(view, db)?.unwrap_or_else(|| db.family().0.to_string().into_bytes());
+    let family = owner_name(view, db)?.unwrap_or_else(|| db.family().0.to_string().into_bytes());
     Ok(Some([&family[..], b"/", &info.name].concat()))
 }
 
@@ -70,9 +70,17 @@ pub(crate) fn snapshots(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Write
 /// CAIRN.DB INFO
 pub(crate) fn info(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (view, db) = (&cx.view, cx.db);
-    let (info, family) = (view.db_info(db)?.unwrap_or_default(), view.family(db)?);
+    let (info, family) = (view.db_info(db)?.unwrap_or_default(), view.with_same_owner(db)?);
     let rules = view.db_info(db.family())?.unwrap_or_default().rules;
-    describe(view, db, cx.now_ms, 18, w);
+    let is_tenant = db.belongs_to_tenant() && db.member() == 0;
+    let named = if is_tenant { view.named_databases(db)? } else { Vec::new() };
+    // Only tenants with named databases get another field.
+    let extra = match view.owner(db)? {
+        owner if owner.member() > 0 => Some(("owner", owner.0)),
+        _ if named.is_empty() => None,
+        _ => Some(("named-keys", named.iter().map(|(db, _)| view.len(*db)).sum())),
+    };
+    describe(view, db, cx.now_ms, 18 + usize::from(extra.is_some()), w);
     describe_use(&info, w);
     field(w, "origin", if info.role == Role::Plain { db } else { db.relative(info.origin) }.0);
     field(w, "family-bytes", quota_usage_bytes(view, db)?);
@@ -104,5 +112,8 @@ pub(crate) fn info(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>
         _ => -1,
     });
     field(w, "base-ms", base.map_or(0, |base| base.created_ms));
+    if let Some((name, value)) = extra {
+        field(w, name, value);
+    }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! CAIRN.DB LIST: databases numbered 16 and up, optionally filtered by name prefix.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use cairn_protocol::command::Args;
@@ -17,6 +18,7 @@ use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
 use crate::keyspace::database_names::{Directory, number_of};
 use crate::keyspace::ownership::UnitState;
+use crate::keyspace::tenant_databases::{is_blank, with_history};
 
 /// Work budget per requested database. Skipping a snapshot or searching a name directory uses up
 /// steps.
@@ -29,6 +31,10 @@ const NAME_BYTES_PER_STEP: usize = 256;
 struct Page<'a> {
     view: View<'a>,
     prefix: Option<&'a [u8]>,
+    /// Whether names are as a tenant writes them: `ada` instead of `@acme:ada`.
+    is_relative: bool,
+    /// The last tenant with an empty named database, and the owners of its history.
+    history: Option<(Db, BTreeSet<Db>)>,
     /// The cursor range that this shard owns, starting at the client's cursor.
     own: Range<u64>,
     max: u64,
@@ -36,9 +42,20 @@ struct Page<'a> {
     found: Vec<(Db, DbInfo, Option<Vec<u8>>)>,
 }
 
-impl Page<'_> {
+impl<'a> Page<'a> {
     fn is_full(&self) -> bool {
         self.found.len() as u64 >= self.max || self.steps >= self.max * STEPS_PER_DATABASE
+    }
+
+    /// Whether nothing but the name is left of a tenant's database.
+    fn is_deleted(&mut self, db: Db, info: &DbInfo) -> cairn_store::Result<bool> {
+        if !self.view.is_named(db)? || !is_blank(&self.view, db, info) {
+            return Ok(false);
+        }
+        if self.history.as_ref().is_none_or(|(tenant, _)| *tenant != db.family()) {
+            self.history = Some((db.family(), with_history(&self.view, db)?));
+        }
+        Ok(self.history.as_ref().is_some_and(|(_, owners)| !owners.contains(&db)))
     }
 
     fn add_range(&mut self, cursors: Range<u64>) -> Outcome<Option<u64>> {
@@ -55,10 +72,16 @@ impl Page<'_> {
                     && matches!(it.role, Role::Plain | Role::Branch)
             };
             let Some(info) = view.db_info(db)?.filter(is_listed) else { return Ok(true) };
-            let name = qualified_name(view, db, &info)?;
+            let mut name = qualified_name(view, db, &info)?;
+            if self.is_relative {
+                let is_named = view.owner(db)?.member() > 0;
+                let qualified = name.filter(|_| is_named);
+                name = qualified.and_then(|it| Some(database_name::split_tenant(&it).1?.to_vec()));
+            }
             if self
                 .prefix
                 .is_none_or(|prefix| name.as_ref().is_some_and(|it| it.starts_with(prefix)))
+                && !self.is_deleted(db, &info)?
             {
                 self.found.push((db, info, name));
             }
@@ -93,8 +116,8 @@ impl Page<'_> {
         Ok(Some(0))
     }
 
-    /// Adds the branches of one family, or returns a cursor into the shard that owns it.
-    fn add_branches(&mut self, family: &[u8]) -> Outcome<Option<u64>> {
+    /// Adds the members of one family, or returns a cursor into the shard that owns it.
+    fn add_members(&mut self, family: &[u8]) -> Outcome<Option<u64>> {
         let number = database::parse(family, Db::CLASSIC).ok();
         let unit = Unit::of_family(number.unwrap_or(database_name::placeholder(family)));
         let cursor = cursor_at(unit.get().into(), 0);
@@ -103,6 +126,19 @@ impl Page<'_> {
         }
         let db = number.map(Db).or_else(|| number_of(&self.view, family));
         Ok(db.map_or(Ok(None), |db| self.add_family(db))?.or(Some(0)))
+    }
+
+    fn add_matching(&mut self, prefix: &'a [u8], from: Unit) -> Outcome<Option<u64>> {
+        let head = prefix.split(|byte| *byte == b'/').next().unwrap_or_default();
+        match database_name::split_tenant(head) {
+            // A tenant's own request arrives with its number in place of its name.
+            (tenant, Some(_)) if parse_u64(&tenant[1..]).is_some() => {
+                (self.prefix, self.is_relative) = (Some(&prefix[tenant.len() + 1..]), true);
+                self.add_members(&tenant[1..])
+            }
+            (family, _) if family.len() < prefix.len() => self.add_members(family),
+            _ => self.add_named(prefix, from),
+        }
     }
 }
 
@@ -117,12 +153,19 @@ pub(crate) fn list(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         cx.units.runs().find(|(run, holding)| run.contains(unit) && *holding == UnitState::Owned);
     let (run, _) = own.ok_or(WireError::WrongShard)?;
     let end = cursor_at(u64::from(run.last.get() + 1), 0);
-    let mut page =
-        Page { view: cx.view, prefix, own: cursor..end, max, steps: 0, found: Vec::new() };
-    let next = match prefix.map(|prefix| (prefix, prefix.iter().position(|byte| *byte == b'/'))) {
+    let mut page = Page {
+        view: cx.view,
+        prefix,
+        is_relative: false,
+        history: None,
+        own: cursor..end,
+        max,
+        steps: 0,
+        found: Vec::new(),
+    };
+    let next = match prefix {
         None => page.add_range(cursor..end)?,
-        Some((prefix, None)) => page.add_named(prefix, unit)?,
-        Some((prefix, Some(slash))) => page.add_branches(&prefix[..slash])?,
+        Some(prefix) => page.add_matching(prefix, unit)?,
     };
     w.array(2);
     w.bulk(

@@ -55,7 +55,7 @@ pub(crate) fn merge(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
 
 /// Deletes a merged branch and reparents its branches to the origin, which now has all its changes.
 fn delete_merged_branch(cx: &mut WriteContext<'_>, branch: Db) -> Outcome {
-    for (db, info) in cx.store.view().family(branch)? {
+    for (db, info) in cx.store.view().with_same_owner(branch)? {
         if info.role == Role::Base && info.origin == branch.member() {
             cx.put_db_meta(db, &DbInfo { origin: cx.db.member(), ..info })?;
         }

@@ -13,6 +13,7 @@ pub(crate) mod names;
 mod settings;
 mod snapshot_schedule;
 mod snapshots_and_branches;
+mod tenant_names;
 pub(crate) mod tenants;
 #[cfg(test)]
 mod tests;
@@ -39,7 +40,7 @@ const COUNT_MAX: u64 = 10_000;
 
 /// Returns a database's snapshots, newest first.
 fn snapshots_of(view: &View<'_>, db: Db) -> Outcome<Vec<(Db, DbInfo)>> {
-    let mut all = view.family(db)?;
+    let mut all = view.with_same_owner(db)?;
     all.retain(|(_, info)| info.role == Role::Snapshot && info.origin == db.member());
     all.sort_unstable_by_key(|(db, info)| std::cmp::Reverse((info.created_ms, *db)));
     Ok(all)

@@ -1,15 +1,17 @@
 //! `_name` and `_names`: resolving database names to numbers, and updating the name directories.
 //!
 //! The operation's database selects the slot. An empty name means the name of that database's
-//! family.
+//! family. In a tenant's database, the names are [that tenant's](super::tenant_names).
 
 use cairn_protocol::command::CommandId;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot_map::Unit;
 use cairn_protocol::{WireError, database, database_name};
 use cairn_store::Db;
 
+use super::tenant_names;
 use crate::base::failure::Outcome;
 use crate::keyspace::database_names::{Directory, Entry, branch_or_none, swept};
 use crate::keyspace::ownership::UnitState;
@@ -57,10 +59,16 @@ pub(crate) fn find(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         w.int(branch_or_none(&cx.view, cx.db, branch)?.0 as i64);
         return Ok(());
     }
-    w.int(match entry_of(&Directory::of(&cx.view, database::slot(cx.db.0))?, cx.db, &argv[1]) {
+    let found = if cx.db.belongs_to_tenant() {
+        tenant_names::find(&cx.view, cx.db, &argv[1])?
+    } else {
+        let directory = Directory::of(&cx.view, database::slot(cx.db.0))?;
+        entry_of(&directory, cx.db, &argv[1]).map(|entry| (entry.db, entry.is_vacant))
+    };
+    w.int(match found {
         None => UNKNOWN_NAME,
-        Some(entry) if entry.is_vacant => VACANT_NAME,
-        Some(entry) => entry.db.0 as i64,
+        Some((_, true)) => VACANT_NAME,
+        Some((db, false)) => db.0 as i64,
     });
     Ok(())
 }
@@ -71,7 +79,10 @@ pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         return Err(WireError::WrongShard.into());
     }
     let slot = database::slot(cx.db.0);
+    let is_of_tenant = cx.db.belongs_to_tenant() && cx.supports(Rule::TenantDatabases);
     let (changed, db) = match &argv[1] {
+        b"give" if is_of_tenant => (None, Some(tenant_names::assign(cx, &argv[2])?)),
+        b"sweep" if is_of_tenant => cx.sweep_named_databases().map(|()| (None, None))?,
         b"give" => assign_number(cx, &argv[2])?,
         b"sweep" => (swept(&cx.store, slot, cx.now_ms)?, None),
         b"put" => (Some(Directory { slot, bytes: argv[2].into() }), None),
@@ -91,7 +102,8 @@ fn assign_number(
     if let Some(Entry { db, is_vacant, .. }) = entry_of(&directory, cx.db, name) {
         return Ok((is_vacant.then(|| directory.unmarked(db)), Some(db)));
     }
-    if !database_name::is_valid_database_name(name) {
+    let is_supported = cx.supports(Rule::ExtendedNames) || database_name::is_basic_name(name);
+    if !is_supported || !database_name::is_valid_database_name(name) {
         return Ok((None, None));
     }
     if database_name::tenant_in(name).is_some() {

@@ -4,7 +4,9 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
 use cairn_protocol::compat::Rule;
 use cairn_protocol::database::MEMBERS;
-use cairn_protocol::database_name::{NAME_BYTES_MAX, is_valid_branch_name};
+use cairn_protocol::database_name::{
+    NAME_BYTES_MAX, NAME_RULE, is_basic_name, is_valid_branch_name,
+};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::layout::pool::state::NAME_MAX;
 use cairn_store::{Db, DbInfo, Role, Rules};
@@ -16,8 +18,10 @@ use crate::keyspace::WriteContext;
 use crate::keyspace::database_names::branch_named;
 use crate::keyspace::snapshot_and_branch_ids::MemberNumbers;
 
-/// Maximum number of snapshots and branches per family. They are traversed under the shard's lock.
+/// Maximum number of snapshots and branches per owner. They are traversed under the shard's lock.
 pub(super) const RELATIVES_MAX: u64 = 1024;
+/// Maximum number of a tenant's databases, snapshots and branches, for the same reason.
+pub(super) const TENANT_MEMBERS_MAX: u64 = 10_000;
 
 /// CAIRN.DB SNAPSHOT name [REPLACE]
 pub(crate) fn snapshot(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -73,7 +77,8 @@ pub(crate) fn branch(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
             ttl_ms = parse_unsigned(args.keyword_with_value("TTL").ok_or(WireError::Syntax)?)?;
         }
     }
-    let branches = view.family(from)?.iter().filter(|(_, it)| it.role == Role::Branch).count();
+    let branches =
+        view.with_same_owner(from)?.iter().filter(|(_, it)| it.role == Role::Branch).count();
     if let Some(max) = cx.db_meta(from.family())?.rules.branches_below.checked_sub(1)
         && branches >= usize::from(max)
     {
@@ -95,16 +100,19 @@ pub(crate) fn branch(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 
 /// Checks that `name` is a valid, unused branch name, and returns it.
 fn validate_branch_name(cx: &WriteContext<'_>, name: &[u8]) -> Outcome<Vec<u8>> {
-    if !is_valid_branch_name(name) {
+    if !cx.supports(Rule::ExtendedNames) && !is_basic_name(name) {
         return Err(custom_error(format!(
             "ERR a branch name must be 1 to {NAME_BYTES_MAX} letters, digits or characters from \
              _-.:@+="
         )));
     }
+    if !is_valid_branch_name(name) {
+        return Err(custom_error(format!("ERR a branch name must be {NAME_RULE}")));
+    }
     if branch_named(&cx.store.view(), cx.db, name)?.is_some() {
         return Err(custom_error(format!(
             "BRANCHEXISTS this database has a branch '{}' already: choose another name, or forget that branch",
-            name.escape_ascii()
+            String::from_utf8_lossy(name)
         )));
     }
     Ok(name.to_vec())
@@ -114,7 +122,18 @@ fn validate_branch_name(cx: &WriteContext<'_>, name: &[u8]) -> Outcome<Vec<u8>> 
 fn create_member(cx: &mut WriteContext<'_>, from: Db, info: DbInfo, going: u64) -> Outcome<Db> {
     cx.may_fork()?;
     let view = cx.store.view();
-    if view.relatives(from)?.0 >= RELATIVES_MAX + going {
+    let (mut count, owner) = (view.relatives(from)?.0, view.owner(from)?);
+    if from.belongs_to_tenant() && count >= TENANT_MEMBERS_MAX + going {
+        return Err(custom_error(format!(
+            "SNAPSHOTLIMIT this tenant has {TENANT_MEMBERS_MAX} databases, snapshots and branches, \
+             the maximum: delete one first"
+        )));
+    }
+    if from.belongs_to_tenant() && count >= RELATIVES_MAX {
+        let own = view.with_same_owner(from)?;
+        count = own.iter().filter(|(db, it)| *db != owner && it.role != Role::Base).count() as u64;
+    }
+    if count >= RELATIVES_MAX + going {
         return Err(custom_error(format!(
             "SNAPSHOTLIMIT this database has {RELATIVES_MAX} snapshots and branches, the \
              maximum: drop one first, or set a retention limit (CAIRN.DB SET KEEP)"
@@ -123,29 +142,35 @@ fn create_member(cx: &mut WriteContext<'_>, from: Db, info: DbInfo, going: u64) 
     if going == 0 {
         cx.admit_fork(from, info.role)?;
     }
-    let mut first = cx.db_meta(from.family())?;
     let has_base = info.role == Role::Branch && cx.supports(Rule::BranchBases);
-    let member = find_free_member(cx, from, first.next_member, has_base.into())?;
-    first.next_member = (member + 1 + u64::from(has_base)) % MEMBERS;
-    let (made, created_ms) = (from.relative(member), cx.now_ms);
-    cx.record_member_numbers(from, first.next_member)?;
-    cx.put_db_meta(from.family(), &first)?;
+    let made = allocate_member(cx, from, has_base.into())?;
+    let (created_ms, next_member) = (cx.now_ms, owner.member());
     cx.put_db_meta(
         made,
-        &DbInfo { origin: from.member(), created_ms, used_ms: created_ms, ..info },
+        &DbInfo { origin: from.member(), created_ms, used_ms: created_ms, next_member, ..info },
     )?;
     cx.fork_silently(from, made)?;
     if has_base {
         let source = cx.db_meta(from)?;
         let origin = if source.role == Role::Snapshot { source.origin } else { from.member() };
-        let base = from.relative(member + 1);
+        let base = from.relative(made.member() + 1);
         cx.put_db_meta(
             base,
-            &DbInfo { role: Role::Base, origin, created_ms, ..DbInfo::default() },
+            &DbInfo { role: Role::Base, origin, created_ms, next_member, ..DbInfo::default() },
         )?;
         cx.fork_silently(made, base)?;
     }
     Ok(made)
+}
+
+/// Allocates a number in `db`'s family, and `more` numbers after it.
+pub(super) fn allocate_member(cx: &mut WriteContext<'_>, db: Db, more: u64) -> Outcome<Db> {
+    let mut first = cx.db_meta(db.family())?;
+    let member = find_free_member(cx, db, first.next_member, more)?;
+    first.next_member = (member + 1 + more) % MEMBERS;
+    cx.record_member_numbers(db, first.next_member)?;
+    cx.put_db_meta(db.family(), &first)?;
+    Ok(db.relative(member))
 }
 
 /// Finds an unused number for a new snapshot or branch in `db`'s family. If `more` is 1, the number
@@ -154,9 +179,10 @@ fn find_free_member(cx: &WriteContext<'_>, db: Db, own: u64, more: u64) -> Outco
     let (view, is_final) = (cx.store.view(), cx.supports(Rule::UniqueMemberNumbers));
     let next = if is_final { MemberNumbers::of(&view, db)?.next(db, own) } else { own };
     let mut member = next.max(Db::CLASSIC);
-    // The last number is reserved, so that the counter never wraps to 0. The one before it holds a
-    // tenant's scripts.
-    let end = MEMBERS - 1 - u64::from(cairn_protocol::database::tenant(db.0).is_some());
+    // The last number is reserved, so that the counter never wraps to 0. A tenant needs two more,
+    // for its scripts and its placeholder.
+    let of_tenant = 1 + u64::from(cx.supports(Rule::TenantDatabases));
+    let end = MEMBERS - 1 - if db.belongs_to_tenant() { of_tenant } else { 0 };
     while !is_final || member + more < end {
         if view.role(db.relative(member))?.or(view.role(db.relative(member + more))?).is_none() {
             return Ok(member);

@@ -21,8 +21,9 @@ pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     }
     let mut args = Args::new(argv, 2);
     let name = args.take()?;
-    let is_name =
-        database_name::is_valid_database_name(name) && database_name::tenant_in(name).is_some();
+    let is_name = database_name::is_valid_database_name(name)
+        && database_name::is_basic_name(name)
+        && database_name::tenant_in(name).is_some();
     let db = match &argv[1] {
         b"put" if is_name => put(cx, name, args)?,
         b"delete" if is_name => delete(cx, name, args)?,

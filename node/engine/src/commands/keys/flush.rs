@@ -11,12 +11,17 @@ use crate::keyspace::WriteContext;
 /// FLUSHDB [ASYNC | SYNC]
 ///
 /// In both modes the keys disappear immediately and are freed later. A trailing FAMILY flushes
-/// databases 0 to 15 of the current family, which are the databases of a user with a home.
+/// databases 0 to 15 of the current family, which are the databases of a user with a home, and a
+/// tenant's named databases.
 pub(crate) fn flushdb(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let is_family = cx.db.is_flat() && argv[argv.len() - 1].eq_ignore_ascii_case(FAMILY);
     check_mode(argv, argv.len() - usize::from(is_family))?;
     match is_family {
-        true => (0..Db::CLASSIC).try_for_each(|member| cx.clear(cx.db.relative(member)))?,
+        true => {
+            (0..Db::CLASSIC).try_for_each(|member| cx.clear(cx.db.relative(member)))?;
+            let named = cx.store.view().named_databases(cx.db)?;
+            named.into_iter().try_for_each(|(db, _)| cx.clear(db))?;
+        }
         false => cx.clear(cx.db)?,
     }
     w.ok();

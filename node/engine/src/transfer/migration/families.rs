@@ -171,10 +171,11 @@ impl<'a> Sender<'a, '_> {
         // family member is removed.
         for &db in members {
             let info = self.view.db_info(db)?;
+            let is_unchanged = members.len() == 1 && self.pushed == pushed_before;
+            // A tenant's first database is always sent, which makes the target recount its history.
+            let is_kept = is_unchanged && !db.belongs_to_tenant() && !self.view.is_empty(db);
             let is_known = arrived.contains(&db)
-                && members.len() == 1
-                && self.pushed == pushed_before
-                && !self.view.is_empty(db)
+                && (is_kept || self.view.is_named(db)?)
                 && self.before.map(|before| before.db_info(db)).transpose()?.flatten() == info;
             if !is_known {
                 self.change(db, &DatabaseChange::SetMetadata(info.unwrap_or_default()))?;

@@ -265,17 +265,20 @@ impl Client {
         awaited.insert(db);
     }
 
-    /// Returns the families of the named databases that this connection refers to by number.
-    pub fn named_families(&self) -> BTreeSet<u64> {
+    /// Returns the numbers of the names that this connection depends on: families, and members of
+    /// tenants' families.
+    pub fn named_numbers(&self) -> BTreeSet<u64> {
         let mut held = vec![self.db.load(Ordering::Relaxed)];
         held.extend(self.awaited.lock().iter());
         held.extend(self.user().iter().flat_map(|user| user.named_databases()).map(|(_, db)| db));
         held.retain(|db| {
             database::is_allocated(*db)
                 && !database::is_placeholder(*db)
-                && database::tenant(*db).is_none()
+                && (database::tenant(*db).is_none() || database::member(*db) >= database::CLASSIC)
         });
-        held.into_iter().map(database::family).collect()
+        held.into_iter()
+            .map(|db| database::tenant(db).map_or(database::family(db), |_| db))
+            .collect()
     }
 
     /// Returns the client's names.

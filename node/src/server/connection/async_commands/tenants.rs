@@ -13,6 +13,7 @@ use crate::ops::config::NotifyFlags;
 use crate::server::acl::stored_users::{self, Rules};
 use crate::server::acl::tenant::{Tenant, is_tenant};
 use crate::server::acl::tenant_store::{IN_DOUBT, NO_SUCH_TENANT, TenantStore, count_in};
+use crate::server::acl::tenant_usage::StoredUsage;
 use crate::server::acl::user::{DEFAULT, User};
 use crate::server::acl::{self};
 use crate::server::clients::tenant_account::UsageCounter;
@@ -30,6 +31,16 @@ const PAGE_MAX: u64 = 10_000;
 const CHANGE_COST: Duration = Duration::from_millis(50);
 /// How long a failing login waits for the leader's users.
 const USER_SYNC_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The counters of INFO: the fields for this node and for the cluster, and the divisor.
+const COUNTERS: [(&str, &str, UsageCounter, u64); 6] = [
+    ("operations", "total-operations", UsageCounter::Operations, 1),
+    ("cpu-us", "total-cpu-us", UsageCounter::CpuNs, 1000),
+    ("bytes-in", "total-bytes-in", UsageCounter::BytesIn, 1),
+    ("bytes-out", "total-bytes-out", UsageCounter::BytesOut, 1),
+    ("refusals", "total-refusals", UsageCounter::Refusals, 1),
+    ("throttled-ms", "total-throttled-ms", UsageCounter::ThrottledNs, 1_000_000),
+];
 
 const EXISTS: WireError = WireError::Static(
     "TENANTEXISTS a tenant or a user has that name: choose another, or see CAIRN.TENANT RENEW",
@@ -188,9 +199,15 @@ impl<'a> TenantCommands<'a> {
         let (user, _) = self.store().read_tenant(name).await?;
         let tenant = user.tenant().ok_or(NO_SUCH_TENANT)?;
         let (family, keys) = self.read_family(tenant.db).await?;
+        let read = |batch: &mut Batch| StoredUsage::push_read(batch, tenant.db);
+        let replies = self.store().execute_on_shard(None, read).await?;
+        let mut usage = StoredUsage::of_reply(replies.first().ok_or(IN_DOUBT)?);
         let account = self.caller.thread.shared.accounts.get_or_empty(tenant);
+        let row = usage.row(self.caller.thread.shared.first_replica().status().node);
+        *row = account.cumulative(*row);
+        let (own, total) = (*row, usage.total());
         let number = |number: u64| Value::Int(number as i64);
-        Ok(map([
+        let fields = [
             ("name", text(name)),
             ("state", text(if user.is_on() { "active" } else { "suspended" })),
             ("database", text(database_name::of_tenant(name))),
@@ -202,18 +219,22 @@ impl<'a> TenantCommands<'a> {
             ("time-limit-ms", number(tenant.time_limit_ms)),
             ("keep", field(&family, "keep")),
             ("branches-max", field(&family, "branches-max")),
-            ("keys", number(keys.iter().sum())),
+            ("keys", number(keys.iter().sum::<u64>() + count_in(&field(&family, "named-keys")))),
             ("data-bytes", field(&family, "family-bytes")),
             ("buffer-bytes", number(account.buffer_bytes())),
             ("connections", number(account.connections())),
-            ("operations", number(account.get(UsageCounter::Operations))),
-            ("cpu-us", number(account.get(UsageCounter::CpuNs) / 1000)),
-            ("bytes-in", number(account.get(UsageCounter::BytesIn))),
-            ("bytes-out", number(account.get(UsageCounter::BytesOut))),
-            ("refusals", number(account.get(UsageCounter::Refusals))),
-            ("throttled-ms", number(account.get(UsageCounter::ThrottledNs) / 1_000_000)),
-            ("at-limit", text(account.at_limit().unwrap_or_default())),
-        ]))
+        ];
+        let at_limit = ("at-limit", text(account.at_limit().unwrap_or_default()));
+        let is_full = tenant.is_full(count_in(&field(&family, "family-bytes")));
+        let of_node =
+            COUNTERS.map(|(name, _, counter, unit)| (name, number(own[counter as usize] / unit)));
+        let totals =
+            COUNTERS.map(|(_, name, counter, unit)| (name, number(total[counter as usize] / unit)));
+        Ok(map(fields
+            .into_iter()
+            .chain(of_node)
+            .chain([at_limit, ("full", number(is_full.into()))])
+            .chain(totals)))
     }
 
     /// Fetches the tenant's data size for INFO, if this node has no replica of the data.
@@ -287,6 +308,6 @@ fn text(bytes: impl AsRef<[u8]>) -> Value {
     Value::Bulk(bytes.as_ref().to_vec())
 }
 
-fn map<const N: usize>(fields: [(&str, Value); N]) -> Value {
+fn map(fields: impl IntoIterator<Item = (&'static str, Value)>) -> Value {
     Value::Map(fields.into_iter().map(|(name, value)| (text(name), value)).collect())
 }

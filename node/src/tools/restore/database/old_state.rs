@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cairn_engine::database_names::{branch_named, number_of};
+use cairn_engine::database_names::find;
 use cairn_engine::{
     Definitions, OpEnv, Recency, Touch, UnitState, Units, exists_at, library_codes, read_shard_map,
     read_view,
@@ -64,7 +64,11 @@ impl OldState {
         let (map, route) = (map.unwrap_or_else(|| ShardMap::unsharded(1)), route_of(name));
         download(source, &mut pools, map.shards_of(route))?;
         let slot_pools = assign_slots(&pools, route)?;
-        let db = find(&pools[slot_pools[0]].engine.store().view(), name).ok_or_else(missing)?;
+        let db = match (name.family, name.branch) {
+            (Family::Number(db), None) => Some(Db(db)),
+            _ => find(&pools[slot_pools[0]].engine.store().view(), name, None, Db(0)),
+        };
+        let db = db.ok_or_else(missing)?;
         finish_transactions(source, &mut pools, &map, db)?;
         let (now_ms, recency) = (clock::wall_ms().max(point_ms), Recency::default());
         let mut old = OldState {
@@ -77,7 +81,9 @@ impl OldState {
             recency,
         };
         if db.is_in_table() && db.member() == 0 {
+            let named = old.main_view().named_databases(db).map_err(unreadable)?;
             let others = (1..Db::CLASSIC).map(|member| db.relative(member));
+            let others = others.chain(named.into_iter().map(|(db, _)| db));
             old.members = [db].into_iter().chain(others.filter(|db| !old.is_empty(*db))).collect();
         }
         if old.members.iter().all(|db| old.is_empty(*db)) && old.libraries().is_empty() {
@@ -195,15 +201,6 @@ fn route_of(name: DatabaseName<'_>) -> u64 {
         Family::Number(db) => db,
         Family::Current => 0,
     }
-}
-
-fn find(view: &View<'_>, name: DatabaseName<'_>) -> Option<Db> {
-    let db = match name.family {
-        Family::Named(name) => number_of(view, name)?,
-        Family::Number(db) => Db(db),
-        Family::Current => return None,
-    };
-    name.branch.map_or(Some(db), |branch| branch_named(view, db, branch).ok().flatten())
 }
 
 /// Appends the shards that are not among `pools` yet.

@@ -70,12 +70,14 @@ impl Target {
         old: &OldState,
     ) -> Result<Vec<Destination>, String> {
         let (mut all, mut growth_bytes) = (Vec::new(), 0);
+        let numbered = old.members.iter().filter(|db| db.member() < Db::CLASSIC).count().max(1);
         for &from in &old.members {
-            let target = match from == old.db {
-                true => self.clone(),
-                false => self.of_member(client, from.member())?,
+            let (target, branches) = match from.member() {
+                _ if from == old.db => (self.clone(), numbered),
+                member @ ..Db::CLASSIC => (self.of_member(client, member)?, numbered),
+                _ => (self.of_named(old, from)?, 1),
             };
-            let origin = target.check(client, old.members.len())?;
+            let origin = target.check(client, branches)?;
             // A branch replaces the keys of its origin.
             let shared_bytes = origin.as_ref().and_then(|it| number(it, "bytes")).unwrap_or(0);
             growth_bytes +=
@@ -88,6 +90,27 @@ impl Target {
             all.push(Destination { from, target, selected: None });
         }
         Ok(all)
+    }
+
+    /// Returns the target for one of a tenant's named databases.
+    fn of_named(&self, old: &OldState, db: Db) -> Result<Target, String> {
+        let info = old.main_view().db_info(db).map_err(|error| error.to_string())?;
+        let name = String::from_utf8_lossy(&info.unwrap_or_default().name).into_owned();
+        let (tenant, branch) = split(&self.name);
+        if !tenant.starts_with('@') || tenant.contains(':') {
+            return Err(format!(
+                "the backup also has the tenant's database {name}, which {tenant} cannot hold: \
+                 name a tenant with --as @NAME, or restore one database with --db @NAME:{name}"
+            ));
+        }
+        let own = format!("{tenant}:{name}");
+        Ok(match branch {
+            Some(branch) => {
+                let name = format!("{own}/{branch}");
+                Target { name, origin: self.is_new_branch().then_some(own), ..*self }
+            }
+            None => Target { name: own, origin: None, ..*self },
+        })
     }
 
     /// Returns the target for one of a home's databases 1 to 15.
@@ -146,7 +169,7 @@ impl Destination {
 /// Parses a database name or number that does not depend on a selected database.
 pub(super) fn parse_name(name: &str) -> Result<DatabaseName<'_>, String> {
     if let Ok(db) = database::parse(name.as_bytes(), database::CLASSIC) {
-        return Ok(DatabaseName { family: Family::Number(db), branch: None });
+        return Ok(DatabaseName { family: Family::Number(db), database: None, branch: None });
     }
     DatabaseName::parse(name.as_bytes()).filter(|it| it.family != Family::Current).ok_or_else(
         || format!("'{name}' is not a database: write a number, or a name such as ada or ada/run1"),
@@ -164,9 +187,13 @@ fn default_name(client: &mut Client, name: &str, point_ms: u64) -> Result<String
     let info = describe(client, family)?;
     Ok(match (info.is_some_and(|info| number(&info, "branches-max") != Some(0)), branch) {
         (true, None) => format!("{family}/restored-{time}"),
-        (true, Some(branch)) => format!("{family}/restored-{branch:.STEM_BYTES_MAX$}-{time}"),
-        (false, _) => format!("restored-{:.STEM_BYTES_MAX$}-{time}", name.replace('/', "-")),
+        (true, Some(branch)) => format!("{family}/restored-{}-{time}", stem(branch)),
+        (false, _) => format!("restored-{}-{time}", stem(name).replace('/', "-")),
     })
+}
+
+fn stem(name: &str) -> &str {
+    &name[..name.floor_char_boundary(STEM_BYTES_MAX)]
 }
 
 fn create_branch(client: &mut Client, origin: &str, name: &str) -> Result<u64, String> {
@@ -225,7 +252,7 @@ fn describe(client: &mut Client, name: &str) -> Result<Option<Value>, String> {
 }
 
 fn select(client: &mut Client, name: &str) -> Result<(), String> {
-    match (try_select(client, name)?, name.strip_prefix('@')) {
+    match (try_select(client, name)?, name.strip_prefix('@').and_then(|it| it.split(':').next())) {
         (true, _) => Ok(()),
         (false, Some(tenant)) => Err(format!(
             "{} has no tenant {tenant}: create it with `CAIRN.TENANT CREATE {tenant}`, then \

@@ -1,5 +1,8 @@
+use cairn_protocol::command::CommandId;
 use cairn_protocol::database::SERIALS;
 use cairn_protocol::database_name::placeholder;
+use cairn_protocol::op::encode_op;
+use cairn_protocol::resp::Argv;
 use cairn_protocol::slot::slot_of;
 
 use super::*;
@@ -85,4 +88,54 @@ fn legacy_entries_reject_names() {
     bench.engine.begin_entry(3);
     assert_error(bench, "CAIRN.DB BRANCH NAME x", "-ERR syntax");
     assert_error(bench, "MOVE k 3000000000", "-ERR DB index is out of range");
+}
+
+/// Creates a tenant with a quota for four databases.
+fn create_tenant(bench: &mut TestEngine) -> Db {
+    let words = [&b"_tenant"[..], b"put", b"@acme", b"MAXMEMORY", b"8kb"];
+    let (command, db) = (CommandId::InternalTenant, placeholder(b"@acme"));
+    bench.internal(|out| encode_op(out, command, db, Argv::from(&words)));
+    number_of(&bench.engine.store().view(), b"@acme").unwrap()
+}
+
+/// Applies a change among a tenant's names, and returns the database `ada`.
+fn ada_after(bench: &mut TestEngine, db: Db, change: NamesChange<'_>) -> Option<Db> {
+    bench.advance_ms(VACANT_MS);
+    bench.internal(|out| change.encode(out, db.0));
+    bench.engine.store().view().named_database(db, b"ada").unwrap()
+}
+
+// Promise: reference/tenants.md#named-databases
+#[test]
+fn a_tenants_unused_name_is_swept_and_its_number_is_not_reused() {
+    let bench = &mut bench();
+    let tenant = create_tenant(bench);
+    let first = ada_after(bench, tenant, NamesChange::Assign(b"ada")).unwrap();
+    let sweep = |bench: &mut TestEngine| ada_after(bench, tenant, NamesChange::Sweep);
+    bench.db = first;
+    for keeps in ["SET k v", "CAIRN.DB SNAPSHOT s;DEL k", "CAIRN.SNAPSHOT CREATE all;FLUSHALL"] {
+        keeps.split(';').for_each(|line| drop(bench.run_line(line)));
+        assert!((0..3).all(|_| sweep(bench) == Some(first)), "{keeps}");
+    }
+    bench.check(&[("CAIRN.SNAPSHOT DROP all", "+OK")]);
+    for _ in 0..3 {
+        ada_after(bench, first, NamesChange::Assign(b""));
+        assert_eq!(sweep(bench), Some(first));
+    }
+    assert_eq!(sweep(bench), None);
+    assert_error(bench, "SET k v", "-NOSUCHDB");
+    for name in [b"a", b"b", b"c", b"d"] {
+        ada_after(bench, tenant, NamesChange::Assign(name));
+    }
+    assert_eq!(ada_after(bench, tenant, NamesChange::Assign(b"ada")), None, "beyond the limit");
+    assert_eq!([sweep(bench), sweep(bench)], [None; 2]);
+    assert!(ada_after(bench, tenant, NamesChange::Assign(b"ada")) > Some(first));
+}
+
+#[test]
+fn engine_4_rejects_extended_names() {
+    let bench = &mut TestEngine::before_upgrade();
+    bench.engine.begin_entry(4);
+    assert_error(bench, "CAIRN.DB BRANCH NAME a|b", "-ERR a branch name");
+    assert_eq!(change(bench, NamesChange::Assign(b"a|b")), ":0");
 }
