@@ -15,6 +15,7 @@ x-environment: &environment
   CAIRN_MEMORY: ${CAIRN_MEMORY:-1gb}
   CAIRN_REQUIREPASS: ${CAIRN_REQUIREPASS:-} # if empty, anyone on the network can connect
   CAIRN_ALLOW_UNAUTHENTICATED: ${CAIRN_ALLOW_UNAUTHENTICATED:-}
+  CAIRN_HTTP_DATA: "yes" # the console is published at the same address as the client port
   CAIRN_SENTINEL_PORT: 26379
   CAIRN_SENTINEL_MASTER_NAME: ${CAIRN_SENTINEL_MASTER_NAME:-mymaster}
   CAIRN_SENTINEL_PASSWORD: ${CAIRN_SENTINEL_PASSWORD:-}

@@ -64,16 +64,26 @@ fn commands_come_only_from_the_own_page_and_within_bounds() {
     assert_eq!(post(at, &[], r#"[["SET","k","changed"]]"#).status, 403, "a form");
     let preflight = ask(at, "OPTIONS /api/commands HTTP/1.1\r\nConnection: close\r\n\r\n");
     assert_eq!(preflight.expect("an answer").status, 405);
-    for other in
-        ["FLUSHALL", "CAIRN.IN 0 FLUSHDB", "CAIRN.IN 0 CAIRN.IN 0 FLUSHDB", "CAIRN.ONCE a 1 GET k"]
-    {
+    for other in [
+        "FLUSHALL",
+        "CAIRN.IN 0 FLUSHDB",
+        "CAIRN.IN 0 CAIRN.IN 0 FLUSHDB",
+        "CAIRN.ONCE a 1 GET k",
+        "SHUTDOWN",
+        "CONFIG GET *",
+        "ACL SETUSER x",
+        "MULTI",
+        "SUBSCRIBE c",
+        "BLPOP l 0",
+        "CAIRN.MAP k",
+    ] {
         assert_eq!(send(at, &[], &format!("SET k changed; {other}")).status, 403, "{other}");
     }
     for body in ["", "{}", "[[]]", "[[1]]", r#"[["SET"]]"#, r#"[["GET","€"]]"#] {
         assert_eq!(post(at, &[MARK], body).status, 400, "{body}");
     }
     assert_eq!(send(at, &[], &["GET k"; 501].join("; ")).status, 400);
-    assert_eq!(send(at, &[], &["SCAN"; 33].join(" ")).status, 400);
+    assert_eq!(send(at, &[], &["SCAN"; 257].join(" ")).status, 400);
     assert_eq!(send(at, &[], "GET long").status, 413);
     assert_eq!(send(at, &[], "GET k; STRLEN k").body, r#"[{"value":"Ã©"},{"value":2}]"#);
     run(&node, "CONFIG SET http-data no");
@@ -104,6 +114,8 @@ fn users_read_and_change_only_what_they_may() {
         ("some", "CAIRN.DB CHANGES secret DB 1", "NOPERM"),
         ("some", "CAIRN.IN ada CAIRN.DB FORGET", "only data that you may read"),
         ("blind", "SET secret 3", "only data that you may read"),
+        ("blind", "DEL public secret", "only data that you may read"),
+        ("blind", "EVAL return(1) 1 public", "only data that you may read"),
         ("blind", "CAIRN.DB ROLLBACK s", "only data that you may read"),
         ("reviewer", "GET plan", r#""A""#),
         ("reviewer", "CAIRN.IN bob GET plan", "NOPERM"),
@@ -302,7 +314,7 @@ fn a_browser_shows_the_accounts_of_tenants() {
         {},
     ]});
     browser.evaluate(&format!(
-        "void import('/console/tenants.js').then((it) => window.shown = it.tenantsPage({status})[0])"
+        "void import('/console/tenants.js').then((it) => window.shown = it.tenantTable(it.reportedTenants({status})))"
     ));
     browser.until("!!window.shown");
     assert_eq!(
@@ -314,5 +326,75 @@ fn a_browser_shows_the_accounts_of_tenants() {
 
     click(browser, "#tenants a", "acme");
     find(browser, "#keys", "plan");
+    assert_eq!(browser.complaints, [""; 0]);
+}
+
+// Promise: operations/console.md#tenants
+#[needs(chromium)]
+#[test]
+#[ignore = "slow"]
+fn a_browser_finds_idle_and_full_tenants_and_a_tenant_sees_its_own() {
+    let (scratch, node) = start(&["CAIRN.TENANT CREATE idle"]);
+    let token = run(&node, "CAIRN.TENANT CREATE acme TIMELIMIT 0").items()[3].text();
+    run(&node, "CAIRN.IN @acme:josé SETRANGE large 2000000 x");
+    run(&node, "CAIRN.TENANT SET acme MAXMEMORY 1mb");
+    let browser = &mut Browser::start(&scratch.path().join("browser"));
+    browser.open(&format!("http://{}/#/tenants", node.console()));
+    find(browser, "#tenants th", "acme full");
+    find(browser, "#tenants th", "idle");
+    submit(browser, "#tenants input", "DL");
+    find(browser, "#tenants p", "1 to 1 of 1");
+    click(browser, "#pages a", "Cluster");
+    find(browser, ".problem.warning", "The tenant acme has reached its memory quota");
+
+    run(&node, "ACL SETUSER default resetpass >sesame");
+    let browser = &mut Browser::start(&scratch.path().join("tenant"));
+    browser.open(&format!("http://acme:{token}@{}/", node.console()));
+    click(browser, "a.row", "josé");
+    find(browser, "#keys", "large");
+    click(browser, "#pages a", "Usage");
+    find(browser, "#tenants th", "acme full");
+}
+
+// Promise: operations/console.md#edit-values
+#[needs(chromium)]
+#[test]
+#[ignore = "slow"]
+fn a_browser_edits_values_in_a_tree_and_runs_commands() {
+    let (scratch, node) = start(&["SET user:1:name old EX 9000", "HSET user:2 f a\r\n\\"]);
+    let browser = &mut Browser::start(&scratch.path().join("browser"));
+    let await_saved = |browser: &mut Browser| browser.until("!document.querySelector('dialog')");
+    browser.open(&format!("http://{}/#/keys?db=0&view=tree", node.console()));
+    click(browser, "#keys summary", "user: 2");
+    click(browser, "#keys summary", "1: 1");
+    click(browser, "#keys a", "name");
+    click(browser, "#value button", "Edit");
+    find(browser, "dialog textarea", "");
+    run(&node, "APPEND user:1:name er");
+    submit(browser, "dialog textarea", "lost");
+    find(browser, "dialog", "It has changed");
+    click(browser, "dialog button", "Cancel");
+    await_saved(browser);
+    click(browser, "#value button", "Edit");
+    submit(browser, "dialog textarea", "José\n<b>");
+    await_saved(browser);
+    assert_eq!(run(&node, "GET user:1:name").text(), "José\n<b>");
+    assert!(run(&node, "TTL user:1:name").int() > Some(0));
+
+    click(browser, "#keys a", "2");
+    find(browser, ".editable", "");
+    assert_readable(browser, "editing");
+    click(browser, ".editable button", "Edit");
+    let input = find(browser, "dialog textarea", "");
+    browser.evaluate(&format!("{input}.value += 'z'; {input}.form.requestSubmit()"));
+    await_saved(browser);
+    assert_eq!(run(&node, "HGET user:2 f").text(), "a\r\n\\z");
+
+    click(browser, ".tabs a", "Command line");
+    submit(browser, "#command", r#"rpush l "a b\x21" 'é' <i>"#);
+    submit(browser, "#command", "lrange l 0 -1");
+    find(browser, "#replies pre", "1) a b!\n2) é\n3) <i>");
+    submit(browser, "#command", "get \"open");
+    find(browser, "#replies", "A quote is not closed");
     assert_eq!(browser.complaints, [""; 0]);
 }

@@ -13,8 +13,9 @@ macro_rules! modules {
 
 /// The path and source of each JavaScript module. Each imports only earlier ones.
 const MODULES: &[(&str, &str)] = modules!(
-    "dom" "words" "api" "widgets" "cluster" "load" "memory" "commands" "tenants" "databases" "family"
-    "changes" "json" "value" "keys" "history" "compare" "indexes" "models" "database" "main"
+    "dom" "words" "quoting" "api" "widgets" "tenants" "cluster" "load" "memory" "commands" "databases" "family"
+    "changes" "json" "edit" "value" "prefix_tree" "keys" "history" "compare" "indexes" "models"
+    "command_line" "database" "main"
 );
 
 /// Returns the media type and contents of the file at `path`.

@@ -10,8 +10,10 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use cairn_protocol::command::blocking::may_block;
 use cairn_protocol::command::databases::prefix_len;
-use cairn_protocol::command::{CommandId as Id, resolve};
+use cairn_protocol::command::keys::keys_of;
+use cairn_protocol::command::{AnsweredBy, CommandId as Id, Flags, Spec, resolve};
 use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::resp::{Argv, Limits, Value as Reply, ValueDecoder};
 use http_body_util::{BodyExt, Limited};
@@ -27,27 +29,30 @@ const REQUEST_BYTES_MAX: usize = 1 << 20;
 const COMMANDS_MAX: usize = 500;
 /// Maximum arguments per command. This bounds memory use, since a parsed empty argument is eight
 /// times the size of its JSON.
-const WORDS_MAX: usize = 32;
+const WORDS_MAX: usize = 256;
 const REPLY_BYTES_MAX: usize = 2 << 20;
 const READ_BYTES: usize = 32 << 10;
 /// Time limit for reading the body and running all commands. Slightly shorter than the grace period
 /// of a connection that has reached its maximum lifetime.
 const TIMEOUT: Duration = Duration::from_secs(9);
 
+/// The server's own commands that the console executes. The others reconfigure the node, reach its
+/// files or network, or need a lasting connection.
 #[rustfmt::skip]
-const READS: &[Id] = &[
-    Id::DbList, Id::DbInfo, Id::DbSnapshots, Id::DbDiff, Id::DbChanges, Id::DbSize,
-    Id::Scan, Id::Type, Id::PTtl, Id::MemoryUsage, Id::Get, Id::GetRange, Id::StrLen,
-    Id::HLen, Id::HScan, Id::HStrLen, Id::HGet, Id::SCard, Id::SScan, Id::ZCard, Id::ZRange,
-    Id::LLen, Id::LRange, Id::XLen, Id::XRevRange,
-    Id::VCard, Id::VRange, Id::VGetAttr, Id::FtSugLen, Id::FtSugGet,
-    Id::JsonGet, Id::JsonType, Id::JsonObjKeys, Id::JsonArrLen,
-    Id::ArtifactStat, Id::FtList, Id::FtInfo, Id::FtSearch,
+const SERVER_COMMANDS: &[Id] = &[
+    Id::Ping, Id::Echo, Id::Time, Id::Info, Id::Role, Id::ClientList, Id::SlowLogGet, Id::SlowLogLen,
+    Id::MemoryUsage, Id::MemoryStats, Id::CommandCount, Id::CommandDocs, Id::CommandInfo,
+    Id::Publish, Id::PubSubChannels, Id::PubSubNumSub, Id::ArtifactStat, Id::DbHelp,
+    Id::TenantList, Id::TenantInfo,
 ];
 
-/// The write commands that the console's buttons send. SET is used to switch a model's version.
-pub const CHANGES: &[Id] =
-    &[Id::DbSnapshot, Id::DbBranch, Id::DbRollback, Id::DbDrop, Id::DbMerge, Id::DbForget, Id::Set];
+/// The write commands for which the console has buttons.
+#[rustfmt::skip]
+pub const BUTTONS: &[Id] = &[
+    Id::DbSnapshot, Id::DbBranch, Id::DbRollback, Id::DbDrop, Id::DbMerge, Id::DbForget,
+    Id::Set, Id::Del, Id::RenameNx, Id::PExpire, Id::HSetEx, Id::HDel, Id::SAdd, Id::SRem,
+    Id::ZAdd, Id::ZRem, Id::RPush, Id::LSet, Id::XAdd, Id::XDel, Id::JsonSet,
+];
 
 /// Hands a socket to the node, to be served as a client from the given address.
 pub type Accept = Box<dyn Fn(TcpStream, SocketAddr) + Send>;
@@ -73,7 +78,7 @@ pub async fn execute(
             [b"HELLO", b"3", b"AUTH", user.name(), password, b"SETNAME", b"console"];
         let mut checks = Vec::new();
         for command in &commands {
-            checks.extend(required_read(command, user)?);
+            checks.extend(required_reads(command, user)?);
         }
         let (mut stream, served) = UnixStream::pair().map_err(lost)?;
         accept(OwnedFd::from(served.into_std().map_err(lost)?).into(), address);
@@ -120,32 +125,44 @@ fn parse(body: &[u8]) -> Option<Vec<Command>> {
     commands.iter().map(|words| words.iter().map(bytes).collect()).collect()
 }
 
-/// The console lets a user change only data that the user may read. For a write, returns the read
-/// command whose permission must be checked. Rejects commands that the console does not support.
-fn required_read(command: &[Vec<u8>], user: &User) -> Result<Option<Command>, Failure> {
+/// The console lets a user change only data that the user may read. For a write, returns the
+/// reads whose permission must be checked. Rejects commands that the console does not support.
+fn required_reads(command: &[Vec<u8>], user: &User) -> Result<Vec<Command>, Failure> {
     let words: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
     let is_in = words.first().is_some_and(|word| word.eq_ignore_ascii_case(b"cairn.in"));
     let (prefix, words) =
         words.split_at(if is_in { prefix_len(Argv::from(&words[..])) } else { 0 });
     let spec = resolve(Argv::from(words))
         .map_err(|why| (StatusCode::BAD_REQUEST, why.text().into_owned()))?;
-    let key: &[u8] = match spec.id {
-        id if READS.contains(&id) => return Ok(None),
-        Id::Set => words[1],
-        id if CHANGES.contains(&id) => {
-            if !user.selectors().iter().any(|it| it.reads_all_keys()) {
-                return Err(unreadable());
-            }
-            // An arbitrary key suffices to test read access to the database.
-            b"\0"
+    let argv = Argv::from(words);
+    if let Some(why) = refusal(spec, argv) {
+        let why = format!("The console does not execute '{}': {why}. Use a client.", spec.name);
+        return Err((StatusCode::FORBIDDEN, why));
+    }
+    if matches!(spec.answered_by, AnsweredBy::Read | AnsweredBy::Server) {
+        return Ok(Vec::new());
+    }
+    let mut keys: Vec<&[u8]> = keys_of(spec, argv).map(|at| words[at]).collect();
+    if keys.is_empty() || spec.answered_by == AnsweredBy::Script {
+        if !user.selectors().iter().any(|it| it.reads_all_keys()) {
+            return Err(unreadable());
         }
-        _ => {
-            let why = format!("The console does not execute '{}'. Use a client.", spec.name);
-            return Err((StatusCode::FORBIDDEN, why));
-        }
-    };
-    let read: [&[u8]; 2] = [b"GET", key];
-    Ok(Some(prefix.iter().chain(&read).map(|word| word.to_vec()).collect()))
+        // An arbitrary key suffices to test read access to the database.
+        keys = vec![b"\0"];
+    }
+    let read = |key| prefix.iter().copied().chain([&b"GET"[..], key]).map(<[u8]>::to_vec).collect();
+    Ok(keys.into_iter().map(read).collect())
+}
+
+/// Returns why the console does not execute a command, whatever the user's permissions.
+fn refusal(spec: &Spec, argv: Argv<'_>) -> Option<&'static str> {
+    match spec.id {
+        id if SERVER_COMMANDS.contains(&id) => None,
+        Id::FlushAll | Id::FlushDb => Some("it deletes all keys"),
+        _ if spec.flags.contains(Flags::ADMIN) => Some("it is an administrative command"),
+        _ if spec.answered_by == AnsweredBy::Server => Some("it needs a connection of its own"),
+        _ => may_block(spec, argv).then_some("it can block"),
+    }
 }
 
 /// Sends commands, and reads a reply for each.
@@ -204,7 +221,9 @@ fn to_json(reply: Reply) -> Value {
     let text = |bytes: &[u8]| bytes.iter().copied().map(char::from).collect::<String>();
     match reply {
         Reply::Null => Value::Null,
-        Reply::Int(number) => number.into(),
+        // JavaScript would round a larger number.
+        Reply::Int(number) if number.unsigned_abs() <= 1 << 53 => number.into(),
+        Reply::Int(number) => number.to_string().into(),
         Reply::Bool(is) => is.into(),
         Reply::Double(number) if number.is_finite() => number.into(),
         Reply::Double(number) => number.to_string().into(),

@@ -233,12 +233,14 @@ impl Site {
 
 /// Describes the user to the page, so that it offers only permitted actions.
 fn session(user: &User, why_closed: Option<&str>) -> Response<Full<Bytes>> {
-    let commands = console_commands::CHANGES.iter().chain(&[CommandId::Info]);
+    let info = access_control::may_run(user, CommandId::Info).then_some(&CommandId::Info);
+    let commands = console_commands::BUTTONS.iter().chain(info);
     let allowed = commands.map(|id| id.spec()).filter(|spec| user.has_command(spec));
     let session = json!({
         "user": String::from_utf8_lossy(user.name()),
         "has_password": !user.is_open(),
         "home": user.describe_home(),
+        "is_tenant": user.tenant().is_some(),
         "commands": allowed.map(|spec| spec.name).collect::<Vec<_>>(),
         "why_closed": why_closed,
     });

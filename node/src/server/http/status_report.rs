@@ -79,6 +79,7 @@ fn tenant(account: &Account) -> Value {
         "bytes_out": account.get(UsageCounter::BytesOut),
         "refusals": account.get(UsageCounter::Refusals),
         "at_limit": account.at_limit(),
+        "is_full": account.is_full(),
     })
 }
 

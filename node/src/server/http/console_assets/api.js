@@ -1,6 +1,6 @@
 // Requests to the node. Command arguments and replies are raw strings (see words.js).
 
-import { list } from './words.js';
+import { encode, list } from './words.js';
 
 const TIMEOUT_MS = 12000;
 const COMMANDS_MAX = 500;
@@ -19,10 +19,10 @@ export async function request(path, options) {
 export const session = {};
 export const may = (command) => session.commands.includes(command);
 
-/// Executes commands, each given as [database, ...arguments]. Each result has a `value` or an `error`.
+/// Executes commands, each given as [database, ...arguments], with the database as text. Each result has a `value` or an `error`.
 export async function batch(commands) {
   // CAIRN.IN requires permission for SELECT, so omit it for database 0.
-  const all = commands.map((words) => words.map(String)).map((words) => (words[0] === '0' ? words.slice(1) : ['CAIRN.IN', ...words]));
+  const all = commands.map((words) => words.map(String)).map((words) => (words[0] === '0' ? words.slice(1) : ['CAIRN.IN', encode(words[0]), ...words.slice(1)]));
   const results = [];
   while (all.length) {
     const body = JSON.stringify(all.splice(0, COMMANDS_MAX));

@@ -3,6 +3,7 @@
 import { el } from './dom.js';
 import { bytes, cores, count, list, micros, number, plural, span, text } from './words.js';
 import { section, table } from './widgets.js';
+import { tenantProblems } from './tenants.js';
 
 // ---- Problems
 
@@ -18,7 +19,7 @@ export function problemsOf(status) {
     if (!found.has(key)) found.set(key, { kind, what, remedy, nodes: [] });
     if (address) found.get(key).nodes.push(address);
   };
-  list(status.problems).forEach((problem) => add(problem));
+  [...list(status.problems), ...tenantProblems(status)].forEach((problem) => add(problem));
   for (const node of status.nodes) list(node.report?.problems).forEach((problem) => add(problem, node.address));
   const order = Object.keys(KINDS);
   return [...found.values()].sort((a, b) => order.indexOf(a.kind) - order.indexOf(b.kind));

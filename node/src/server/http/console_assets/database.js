@@ -10,6 +10,7 @@ import { historyPage } from './history.js';
 import { comparePage } from './compare.js';
 import { indexesPage } from './indexes.js';
 import { modelsPage } from './models.js';
+import { commandLinePage } from './command_line.js';
 
 export const DATABASE_PAGES = {
   keys: { title: 'Keys', show: keysPage },
@@ -17,6 +18,7 @@ export const DATABASE_PAGES = {
   compare: { title: 'Compare', show: comparePage },
   indexes: { title: 'Indexes', show: indexesPage },
   models: { title: 'Models', show: modelsPage },
+  cli: { title: 'Command line', show: commandLinePage },
 };
 
 const summary = (state, origin) => facts(

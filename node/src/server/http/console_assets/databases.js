@@ -1,17 +1,17 @@
 // The database search page.
 
 import { el } from './dom.js';
-import { ago, byName, bytes, encode, plural } from './words.js';
+import { ago, byName, bytes, decode, encode, plural } from './words.js';
 import { batch, scan, session } from './api.js';
 import { badge, facts, go, href, paged, search } from './widgets.js';
 
 /// CAIRN.DB LIST omits databases 0 to 15.
 const CLASSIC = Array.from({ length: 16 }, (_, db) => String(db));
 
-const nameOf = (one) => one.name || String(one.db);
+const nameOf = (one) => decode(one.name ?? '') || String(one.db);
 
 const row = (one) => el('a', { class: 'row', href: href('keys', { db: nameOf(one) }) },
-  el('strong', {}, one.db === '0' && session.home ? session.home : one.name || `Database ${one.db}`),
+  el('strong', {}, one.db === '0' && session.home && !session.is_tenant ? session.home : one.name ? nameOf(one) : `Database ${one.db}`),
   one.kind === 'branch' && badge('branch', 'branch'),
   facts(plural(one.keys, 'key', 'keys'), one.bytes > 0 && bytes(one.bytes), one['used-ms'] > 0 && `used ${ago(one['used-ms'])}`));
 
@@ -25,7 +25,7 @@ async function known(typed) {
 }
 
 export async function databasesPage({ prefix = '' }) {
-  const first = await known(encode(prefix));
+  const first = await known(prefix);
   const none = el('span', {}, prefix ? 'No name has this prefix. Names are case-sensitive, and numbers must match exactly.' : 'There are no databases.');
   // One busy agent's branches would bury all other databases.
   const isListed = (one) => (one.kind !== 'branch' || prefix.includes('/')) && !first.some(({ db }) => db === one.db);

@@ -1,7 +1,7 @@
 // A state is a database, branch or snapshot: its CAIRN.DB INFO map, plus a display `title` and an `id` for commands.
 // Branches and snapshots are identified by number, because names can be reused.
 
-import { readable } from './words.js';
+import { encode, readable } from './words.js';
 import { batch, call, session } from './api.js';
 
 /// Database numbers in a family share their low 32 bits.
@@ -17,8 +17,8 @@ export async function loadState(db) {
   const [{ value: info, error }] = await batch([[db, 'CAIRN.DB', 'INFO']]);
   if (error?.startsWith('NOSUCHDB')) throw new Error(error);
   // Keys are still readable if INFO fails, as it does without permission or in a sharded database 0.
-  if (error) return titled({ db, error, name: db === '0' ? session.home : null });
-  if (info.kind === 'database') return titled({ ...info, id: db, name: info.name || (/\D/.test(db) ? db : '') });
+  if (error) return titled({ db, error, name: db === '0' ? encode(session.home ?? '') : null });
+  if (info.kind === 'database') return titled({ ...info, id: db, name: info.name || (/\D/.test(db) ? encode(db) : '') });
   if (info.kind === 'branch') return titled(info);
   const snapshots = await call(info.origin, 'CAIRN.DB', 'SNAPSHOTS');
   return titled({ ...info, name: snapshots.find((one) => one.db === info.db)?.name });
@@ -41,7 +41,7 @@ async function withSnapshots(ids) {
 export async function loadFamily(state, skip = 0) {
   if (state.error) throw new Error(state.error);
   const isDatabase = state.kind === 'database';
-  const family = await withSnapshots([isDatabase ? state.id : state.db % FAMILIES]);
+  const family = await withSnapshots([isDatabase ? state.id : state.owner ?? state.db % FAMILIES]);
   if (isDatabase) family[0].title = state.title;
   async function add(numbers) {
     const ids = [...new Set(numbers)].filter((db) => db >= 0 && !family.some((one) => one.db === db));

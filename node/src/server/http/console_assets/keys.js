@@ -4,19 +4,22 @@ import { el, put } from './dom.js';
 import { byName, encode, readable } from './words.js';
 import { batch, fitting, scan } from './api.js';
 import { badge, button, code, empty, go, href, later, paged, search } from './widgets.js';
+import { editor, newKeyMenu } from './edit.js';
 import { typeName, valueView } from './value.js';
+import { prefixTree } from './prefix_tree.js';
 
 /// Longer keys are listed without their types, so that a page of them fits into a request.
 const TYPED_KEY_BYTES = 2000;
 
-export function keysPage({ id: db }, { match, key: first }) {
+export function keysPage({ id: db, kind }, { match, view, key: first }) {
+  const isWritable = kind !== 'snapshot';
   const pattern = match ? encode(/[*?[]/.test(match) ? match : `*${match.replaceAll('\\', '\\\\')}*`) : '*';
   const [page, value] = [el('div', { class: 'split' }), el('div', { id: 'value', class: 'card', tabindex: -1 })];
 
   function show(key) {
     page.classList.toggle('chosen', key != null);
     put(value, key == null ? empty('Choose a key to see its value.')
-      : [button('‹ All keys', () => choose(null), 'back'), el('h3', {}, code(readable(key, 400) || '""')), later(() => valueView(db, key))]);
+      : [button('‹ All keys', () => choose(null), 'back'), el('h3', {}, code(readable(key, 400) || '""')), later(() => valueView(db, key, isWritable ? editor(db, key) : null))]);
   }
 
   // Update the URL without re-rendering, so that the list keeps its scroll position.
@@ -24,34 +27,39 @@ export function keysPage({ id: db }, { match, key: first }) {
     const before = page.querySelector('[aria-current]');
     before?.removeAttribute('aria-current');
     row?.setAttribute('aria-current', 'true');
-    history.pushState(null, '', href('keys', { db, match, key }));
+    history.pushState(null, '', href('keys', { db, match, view, key }));
     show(key);
     (row ? value : before)?.focus();
   }
 
-  function row(key, type) {
+  function row(key, title, type) {
     const onclick = (event) => {
       if (event.ctrlKey || event.metaKey || event.shiftKey) return;
       event.preventDefault();
       choose(key, event.currentTarget);
     };
-    return el('a', { class: 'row', href: href('keys', { db, match, key }), 'aria-current': key === first, onclick },
-      code(readable(key, 120) || '""'), type && badge(typeName(type)));
+    return el('a', { class: 'row', href: href('keys', { db, match, view, key }), 'aria-current': key === first, onclick },
+      code(readable(title, 120) || '""'), type && badge(typeName(type)));
   }
 
-  const keys = paged({
-    read: (cursor) => fitting(match ? 5000 : 500, (most) => scan(db, 'SCAN', cursor, 'MATCH', pattern, 'COUNT', most)),
+  const none = match ? 'No key matches.' : 'There are no keys.';
+  const read = (cursor, prefix = '') => fitting(match || view ? 5000 : 500, (most) =>
+    scan(db, 'SCAN', cursor, 'MATCH', match ? pattern : `${prefix.replace(/[*?[\]\\]/g, '\\$&')}*`, 'COUNT', most));
+  const keys = view === 'tree' ? prefixTree({ read, row, none, chosen: first }) : paged({
+    read,
     order: byName,
     step: 30,
-    none: match ? 'No key matches.' : 'There are no keys.',
+    none,
     async render(all) {
       const isTyped = (key) => key.length <= TYPED_KEY_BYTES;
       const types = await batch(all.filter(isTyped).map((key) => [db, 'TYPE', key]));
-      return all.map((key) => row(key, isTyped(key) && types.shift().value));
+      return all.map((key) => row(key, key, isTyped(key) && types.shift().value));
     },
   });
-  const finder = search('Key or pattern', match, 'Find', (typed) => go('keys', { db, match: typed }));
-  put(page, el('div', { id: 'keys' }, finder, el('div', { class: 'card flush' }, keys)), value);
+  const finder = search('Key or pattern', match, 'Find', (typed) => go('keys', { db, match: typed, view }));
+  const toggle = view === 'tree' ? button('Show as list', () => go('keys', { db, match })) : button('Show as tree', () => go('keys', { db, match, view: 'tree' }));
+  const tools = el('div', { class: 'actions' }, toggle, isWritable && newKeyMenu(db, { db, view }));
+  put(page, el('div', { id: 'keys' }, finder, tools, el('div', { class: 'card flush' }, keys)), value);
   show(first);
   return page;
 }

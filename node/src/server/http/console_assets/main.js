@@ -8,20 +8,20 @@ import { clusterPage, problemsOf, verdict } from './cluster.js';
 import { loadPage } from './load.js';
 import { memoryPage } from './memory.js';
 import { commandsPage } from './commands.js';
-import { tenantsPage } from './tenants.js';
+import { tenantsPage, usagePage } from './tenants.js';
 import { databasesPage } from './databases.js';
 import { DATABASE_PAGES, databasePage } from './database.js';
 
 const EVERY_MS = 2000;
 
-/// Pages with `figures` refresh on each status poll. Database pages load only when opened.
+/// Pages with `figures` refresh on each status poll. The others load only when opened.
 const PAGES = {
   cluster: { title: 'Cluster', figures: clusterPage },
   databases: { title: 'Databases' },
   load: { title: 'Load', figures: loadPage },
   memory: { title: 'Memory', figures: memoryPage },
   commands: { title: 'Commands', figures: commandsPage },
-  tenants: { title: 'Tenants', figures: tenantsPage },
+  tenants: { title: 'Tenants', load: tenantsPage },
 };
 
 let [current, status, answeredAt] = [null, null, null];
@@ -29,14 +29,15 @@ let [current, status, answeredAt] = [null, null, null];
 function route() {
   const [page, query] = location.hash.slice(2).split('?');
   const params = Object.fromEntries(new URLSearchParams(query));
-  const pages = may('info') ? PAGES : { databases: PAGES.databases };
+  const pages = may('info') ? PAGES : { databases: PAGES.databases, ...session.is_tenant && { tenants: { title: 'Usage', load: usagePage } } };
   const [before, isOfDatabase] = [current, Object.hasOwn(DATABASE_PAGES, page)];
   current = isOfDatabase ? 'databases' : Object.hasOwn(pages, page) ? page : Object.keys(pages)[0];
   document.querySelector('dialog[open]')?.close();
   document.body.dataset.page = current;
   fill('pages', tabs(pages, current));
   if (current !== before) put(find('main'));
-  if (current !== 'databases') showFigures();
+  if (pages[current].figures) showFigures();
+  else if (pages[current].load) put(find('main'), later(() => pages[current].load(params)));
   else if (session.why_closed) put(find('main'), empty(session.why_closed));
   else put(find('main'), later(() => (isOfDatabase ? databasePage(page, params) : databasesPage(params))));
 }

@@ -15,6 +15,9 @@ const PIECE_BYTES = 32 << 10;
 export const typeName = (type) => ({ 'ReJSON-RL': 'JSON', zset: 'sorted set', vectorset: 'vector set', trietype0: 'suggestions' })[type] ?? type;
 export const pair = (name, value) => el('div', { class: 'pair' }, code(readable(String(name))), el('div', {}, value));
 
+/// Appends buttons to an element's row.
+const withButtons = (row, buttons) => (buttons?.some(Boolean) ? el('div', { class: 'editable' }, row, buttons) : row);
+
 const asText = (raw) => el('pre', { tabindex: 0 }, readable(raw, Infinity));
 
 function whole(raw) {
@@ -42,7 +45,7 @@ async function string(db, key, length) {
   return rows({ first: 0, read, step: 1 });
 }
 
-const hash = (db, key) => rows({
+const hash = (db, key, _, edit) => rows({
   read: (cursor) => fitting(ELEMENTS, (most) => scan(db, 'HSCAN', key, cursor, 'COUNT', most, 'NOVALUES')),
   order: byName,
   async render(fields) {
@@ -50,14 +53,15 @@ const hash = (db, key) => rows({
     const lengths = await ask('HSTRLEN', fields);
     const short = await ask('HGET', fields.filter((_, at) => lengths[at] <= PIECE_BYTES));
     const long = (field) => later(async () => whole(await call(db, 'HGET', key, field) ?? ''));
-    return fields.map((field, at) => pair(field, lengths[at] <= PIECE_BYTES ? element(short.shift() ?? '') : fold(badge(bytes(lengths[at])), () => long(field), false)));
+    const value = (field, at) => (lengths[at] <= PIECE_BYTES ? element(short.shift() ?? '') : fold(badge(bytes(lengths[at])), () => long(field), false));
+    return fields.map((field, at) => withButtons(pair(field, value(field, at)), edit?.field(field)));
   },
 });
 
-const set = (db, key) => rows({
+const set = (db, key, _, edit) => rows({
   read: (cursor) => fitting(ELEMENTS, (most) => scan(db, 'SSCAN', key, cursor, 'COUNT', most)),
   order: byName,
-  render: (members) => members.map((member) => el('div', { class: 'single' }, element(member))),
+  render: (members) => members.map((member) => withButtons(el('div', { class: 'single' }, element(member)), edit?.member(member))),
 });
 
 /// Pages through elements by rank. An oversized element does not block the following ones.
@@ -72,17 +76,19 @@ const ranked = (length, range, row) => rows({
   },
 });
 
-const list = (db, key, length) => ranked(length, (...range) => call(db, 'LRANGE', key, ...range), (raw, at) => pair(at, element(raw)));
-const zset = (db, key, length) => ranked(length, (...range) => call(db, 'ZRANGE', key, ...range, 'WITHSCORES'), ([raw, score]) => pair(score, element(raw)));
+const list = (db, key, length, edit) => ranked(length, (...range) => call(db, 'LRANGE', key, ...range),
+  (raw, at) => withButtons(pair(at, element(raw)), edit?.element(at, raw)));
+const zset = (db, key, length, edit) => ranked(length, (...range) => call(db, 'ZRANGE', key, ...range, 'WITHSCORES'),
+  ([raw, score]) => withButtons(pair(score, element(raw)), edit?.scored(raw)));
 
-const stream = (db, key) => rows({
+const stream = (db, key, _, edit) => rows({
   first: '+',
   read: (before) => fitting(ELEMENTS, async (most) => {
     const entries = await call(db, 'XREVRANGE', key, before, '-', 'COUNT', most);
     return [entries.length < most ? null : `(${entries.at(-1)[0]}`, entries];
   }),
-  render: (entries) => entries.map(([id, words]) => pair(id, some(words.filter((_, at) => at % 2 === 0), (field, at) =>
-    el('div', {}, el('code', { class: 'member' }, `${readable(field)}: `), element(words[2 * at + 1]))))),
+  render: (entries) => entries.map(([id, words]) => withButtons(pair(id, some(words.filter((_, at) => at % 2 === 0), (field, at) =>
+    el('div', {}, el('code', { class: 'member' }, `${readable(field)}: `), element(words[2 * at + 1])))), edit?.entry(id))),
 });
 
 const vectorSet = (db, key) => rows({
@@ -111,11 +117,12 @@ const TYPES = {
   stream: [stream, 'XLEN', 'entry', 'entries, the newest first'],
   vectorset: [vectorSet, 'VCARD', 'element', 'elements, with their attributes'],
   trietype0: [suggestions, 'FT.SUGLEN', 'string', 'strings, the best first'],
-  'ReJSON-RL': [documentTree],
+  'ReJSON-RL': [(db, key) => documentTree(db, key)],
   artifact: [artifact],
 };
 
-export async function valueView(db, key) {
+/// `edit` makes the buttons. Without it, the value is read-only.
+export async function valueView(db, key, edit) {
   const [told, ttl, memory] = await batch([[db, 'TYPE', key], [db, 'PTTL', key], [db, 'MEMORY', 'USAGE', key]]);
   const type = valueOf(told);
   if (!TYPES[type]) return empty(type === 'none' ? 'This key is not there. It may have expired.' : `The console cannot show a ${type}.`);
@@ -123,6 +130,7 @@ export async function valueView(db, key) {
   const length = lengthCommand && await call(db, lengthCommand, key);
   return [
     facts(typeName(type), lengthCommand && plural(length, ...units), memory.value && `${bytes(memory.value)} of memory`, ttl.value >= 0 && `expires in ${span(ttl.value / 1000)}`),
-    el('div', { class: 'content' }, await show(db, key, length)),
+    edit && el('div', { class: 'actions' }, edit.key(type, ttl.value)),
+    el('div', { class: 'content' }, await show(db, key, length, edit)),
   ];
 }
