@@ -1,5 +1,8 @@
 //! Conversion of replies to Rust types.
 
+use std::collections::HashMap;
+use std::hash::Hash;
+
 use cairn_protocol::number::parse_f64;
 use cairn_protocol::resp::Value;
 
@@ -44,22 +47,28 @@ impl FromValue for () {
     }
 }
 
-impl FromValue for i64 {
-    fn from_value(value: Value) -> Result<Self, Error> {
-        match value {
-            Value::Int(int) => Ok(int),
-            other => unexpected("an integer", &other),
+macro_rules! integers {
+    ($($int:ty: $wanted:literal,)*) => {$(
+        /// Accepts an integer, or a string that holds one, as GET returns.
+        impl FromValue for $int {
+            fn from_value(value: Value) -> Result<Self, Error> {
+                let int = match &value {
+                    Value::Int(int) => Self::try_from(*int).ok(),
+                    text => text.as_bytes().and_then(|it| str::from_utf8(it).ok()?.parse().ok()),
+                };
+                int.map_or_else(|| unexpected($wanted, &value), Ok)
+            }
         }
-    }
+    )*};
 }
 
-impl FromValue for u64 {
-    fn from_value(value: Value) -> Result<Self, Error> {
-        match value {
-            Value::Int(int) if int >= 0 => Ok(int as u64),
-            other => unexpected("an integer that is not negative", &other),
-        }
-    }
+integers! {
+    i64: "an integer",
+    u64: "an integer that is not negative",
+    i32: "an integer that fits i32",
+    u32: "an integer that fits u32",
+    isize: "an integer that fits isize",
+    usize: "an integer that fits usize",
 }
 
 impl FromValue for bool {
@@ -67,6 +76,7 @@ impl FromValue for bool {
         match value {
             Value::Bool(value) => Ok(value),
             Value::Int(value @ 0..=1) => Ok(value == 1),
+            Value::Bulk(text) if text == b"0" || text == b"1" => Ok(text == b"1"),
             other => unexpected("true or false", &other),
         }
     }
@@ -150,6 +160,12 @@ impl<A: FromValue, B: FromValue> FromValue for Pairs<A, B> {
     }
 }
 
+impl<K: FromValue + Eq + Hash, V: FromValue> FromValue for HashMap<K, V> {
+    fn from_value(value: Value) -> Result<Self, Error> {
+        Ok(Pairs::from_value(value)?.0.into_iter().collect())
+    }
+}
+
 impl<A: FromValue, B: FromValue> FromValue for (A, B) {
     fn from_value(value: Value) -> Result<Self, Error> {
         match value {
@@ -178,6 +194,20 @@ mod tests {
         assert_eq!(read::<List<Option<String>>>(list).unwrap().0, [None, Some("x".to_owned())]);
         let pair = Value::Array(vec![Value::Int(1), bulk("x")]);
         assert_eq!(read::<(i64, String)>(pair).unwrap(), (1, "x".to_owned()));
+    }
+
+    #[test]
+    fn strings_convert_to_integers_or_are_quoted_in_the_error() {
+        let bulk = |bytes: &[u8]| Value::Bulk(bytes.to_vec());
+        assert_eq!(read::<i64>(bulk(b"-7")).unwrap(), -7);
+        assert_eq!(read::<u64>(bulk(b"18446744073709551615")).unwrap(), u64::MAX);
+        assert!(read::<u32>(bulk(b"-7")).is_err() && read::<i32>(Value::Int(1 << 31)).is_err());
+        let hash = Value::Map(vec![(bulk(b"7"), bulk(b"1"))]);
+        assert_eq!(read::<HashMap<usize, bool>>(hash).unwrap(), [(7, true)].into());
+        for (bytes, wanted) in [("é\n".as_bytes(), r#""é\n""#), (b"a\xff", r#"b"a\xff""#)] {
+            let error = read::<i64>(bulk(bytes)).unwrap_err().to_string();
+            assert_eq!(error, format!("expected an integer, got Bulk({wanted})"));
+        }
     }
 
     #[test]

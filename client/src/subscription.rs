@@ -1,12 +1,12 @@
 //! Pub/sub subscriptions, as streams that reconnect automatically.
 
-use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use std::{fmt, io};
 
-use cairn_protocol::resp::Value;
+use cairn_protocol::resp::{Quoted, Value};
 use futures_core::Stream;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -48,7 +48,7 @@ pub enum Event {
 }
 
 /// A published message.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Message {
     /// The channel it was published on.
     pub channel: Vec<u8>,
@@ -56,6 +56,16 @@ pub struct Message {
     pub pattern: Option<Vec<u8>>,
     /// The message, as it was published.
     pub payload: Vec<u8>,
+}
+
+impl fmt::Debug for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Message")
+            .field("channel", &Quoted(&self.channel))
+            .field("pattern", &self.pattern.as_deref().map(Quoted))
+            .field("payload", &Quoted(&self.payload))
+            .finish()
+    }
 }
 
 impl Subscription {

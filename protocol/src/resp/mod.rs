@@ -16,7 +16,7 @@ pub use decode::{Frames, ProtocolError, RequestDecoder};
 pub use encode::Writer;
 pub use inline::split_owned as inline_split;
 pub use limits::Limits;
-pub use value::{Value, ValueDecoder, ValueError};
+pub use value::{Quoted, Value, ValueDecoder, ValueError};
 
 /// The protocol version a connection speaks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

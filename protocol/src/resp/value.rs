@@ -12,7 +12,7 @@ use crate::error::WireError;
 use crate::number::{parse_f64, parse_i64};
 
 /// A reply. Invalid UTF-8 in text is replaced: only bulk strings carry arbitrary bytes.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, PartialEq)]
 pub enum Value {
     /// A null, including RESP2's null bulk string and null array.
     Null,
@@ -82,6 +82,43 @@ impl Value {
                 Some(text.as_bytes())
             }
             _ => None,
+        }
+    }
+}
+
+/// Prints a bulk string as escaped text, not as a list of numbers.
+impl fmt::Debug for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (name, field): (_, &dyn fmt::Debug) = match self {
+            Self::Null => return f.write_str("Null"),
+            Self::Simple(text) => ("Simple", text),
+            Self::Error(text) => ("Error", text),
+            Self::Int(value) => ("Int", value),
+            Self::Bulk(bytes) => ("Bulk", &Quoted(bytes)),
+            Self::Array(items) => ("Array", items),
+            Self::Map(pairs) => ("Map", pairs),
+            Self::Set(items) => ("Set", items),
+            Self::Push(items) => ("Push", items),
+            Self::Double(value) => ("Double", value),
+            Self::Bool(value) => ("Bool", value),
+            Self::BigNumber(digits) => ("BigNumber", digits),
+            Self::Verbatim { format, text } => {
+                let mut fields = f.debug_struct("Verbatim");
+                return fields.field("format", &Quoted(format)).field("text", text).finish();
+            }
+        };
+        f.debug_tuple(name).field(field).finish()
+    }
+}
+
+/// Prints bytes as a string literal, or as a byte string literal if they are not UTF-8.
+pub struct Quoted<'a>(pub &'a [u8]);
+
+impl fmt::Debug for Quoted<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match str::from_utf8(self.0) {
+            Ok(text) => write!(f, "{text:?}"),
+            Err(_) => write!(f, "b\"{}\"", self.0.escape_ascii()),
         }
     }
 }
