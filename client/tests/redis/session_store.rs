@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use cairn_client::{Cmd, Sessions};
 use cairn_needs::needs;
-use tower_sessions_core::session_store::Error;
+use tower_sessions_core::session_store::{CachingSessionStore, Error};
 use tower_sessions_core::{Session, SessionStore};
 
 use crate::Redis;
@@ -37,5 +37,28 @@ async fn sessions_do_not_collide_or_resurrect() -> Result<(), Box<dyn std::error
     assert_eq!(store.load(&first.id).await?, None);
     client.set(key, "no JSON").await?;
     assert!(matches!(store.load(&first.id).await, Err(Error::Decode(_))));
+    Ok(())
+}
+
+#[needs(redis)]
+#[tokio::test]
+async fn a_cache_is_refilled_from_its_backing_store() -> Result<(), Box<dyn std::error::Error>> {
+    let redis = Redis::start();
+    let client = redis.client().await;
+    let cache = Sessions::cache(client.clone(), "c:");
+    let store =
+        Arc::new(CachingSessionStore::new(cache.clone(), Sessions::new(client.clone(), "s:")));
+    let session = Session::new(None, store.clone(), None);
+    session.insert("user", "ada").await?;
+    session.save().await?;
+    let id = session.id().unwrap();
+    assert_eq!(client.del([format!("c:{id}")]).await?, 1);
+
+    let mut record = store.load(&id).await?.unwrap();
+    assert_eq!(cache.load(&id).await?.as_ref(), Some(&record));
+    cache.create(&mut record).await?;
+    assert_eq!(record.id, id);
+    store.delete(&id).await?;
+    assert_eq!(store.load(&id).await?, None);
     Ok(())
 }
