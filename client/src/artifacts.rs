@@ -1,16 +1,14 @@
 //! Artifacts: files stored under keys. Transfers use dedicated connections to avoid head-of-line
 //! blocking.
 
-use std::io;
 use std::path::{self, Path};
-use std::sync::Arc;
 
 use cairn_protocol::resp::Value;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::client::Client;
 use crate::cmd::Cmd;
-use crate::error::Error;
+use crate::error::{Error, io_error};
 use crate::reply::{FromValue, Pairs, read, unexpected};
 
 const CHUNK_BYTES: u64 = 4 << 20;
@@ -109,7 +107,7 @@ impl Client {
         Ok(sealed.is_some())
     }
 
-    async fn call_slow<T: FromValue>(&self, cmd: Cmd) -> Result<T, Error> {
+    pub(crate) async fn call_slow<T: FromValue>(&self, cmd: Cmd) -> Result<T, Error> {
         self.call_dedicated(cmd, self.options().reply_timeout, |_| None).await
     }
 }
@@ -137,8 +135,4 @@ impl Artifact {
         }
         sink.flush().await.map_err(io_error)
     }
-}
-
-fn io_error(error: io::Error) -> Error {
-    Error::Io(Arc::new(error))
 }

@@ -31,7 +31,12 @@ impl Client {
     /// See [`Client::open`]. The server must support RESP3 and allow CLIENT TRACKING.
     pub async fn open_cache(&self, bytes_max: usize) -> Result<Cache, Error> {
         let options = self.options().clone().select(self.database_id());
-        let options = Options { cache_bytes: Some(bytes_max), route_to_leaders: false, ..options };
+        let options = Options {
+            cache_bytes: Some(bytes_max),
+            route_to_leaders: false,
+            protocol: None,
+            ..options
+        };
         Ok(Cache { client: Client::open(options).await? })
     }
 }

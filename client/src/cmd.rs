@@ -3,8 +3,9 @@
 use std::fmt;
 
 use bytes::{Buf, BufMut, Bytes};
+use cairn_protocol::command::blocking::reads_streams;
 use cairn_protocol::command::spec::{Begin, Find};
-use cairn_protocol::command::{Spec, lookup, lookup_subcommand};
+use cairn_protocol::command::{AnsweredBy, Spec, lookup, lookup_subcommand};
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::{Proto, Writer};
 
@@ -24,6 +25,13 @@ impl Cmd {
     pub fn new(name: &str) -> Self {
         let cmd = Self { body: Vec::with_capacity(128), shared: None, count: 0 };
         name.split(' ').fold(cmd, Self::arg)
+    }
+
+    /// Takes over a well-formed RESP array of `count` bulk strings.
+    #[cfg(feature = "redis")]
+    pub(crate) fn from_encoded(mut body: Vec<u8>, count: usize) -> Self {
+        body.drain(..body.iter().take_while(|byte| **byte != b'$').count());
+        Self { body, shared: None, count }
     }
 
     /// Adds an argument.
@@ -109,6 +117,12 @@ impl Cmd {
         let mut words = self.words();
         let spec = lookup(words.next()?)?;
         if spec.has_subcommands { lookup_subcommand(spec.id, words.next()?) } else { Some(spec) }
+    }
+
+    /// Whether the command may wait for data to arrive. `spec` is its [`Cmd::spec`].
+    pub(crate) fn may_block(&self, spec: &Spec) -> bool {
+        let has_block = || self.words().any(|it| it.eq_ignore_ascii_case(b"BLOCK"));
+        spec.answered_by == AnsweredBy::Attempt || reads_streams(spec.id) && has_block()
     }
 
     /// Returns the first key, if it is at a fixed position.

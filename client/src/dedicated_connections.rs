@@ -115,9 +115,14 @@ impl DedicatedConnection {
 }
 
 /// Returns the server's `run_id`, which identifies the process.
-async fn run_id(connection: &Connection) -> Option<String> {
+pub(crate) async fn run_id(connection: &Connection) -> Option<String> {
+    server_info(connection, "run_id").await
+}
+
+/// Returns a field of `INFO server`.
+pub(crate) async fn server_info(connection: &Connection, field: &str) -> Option<String> {
     let info = connection.call(&Cmd::new("INFO server")).await.and_then(read::<String>).ok()?;
-    info.lines().find_map(|line| line.strip_prefix("run_id:")).map(str::to_owned)
+    info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).map(str::to_owned)
 }
 
 impl Client {

@@ -93,6 +93,10 @@ pub(crate) fn connection_lost(error: io::Error) -> Error {
     Error::ConnectionLost(Arc::new(error))
 }
 
+pub(crate) fn io_error(error: io::Error) -> Error {
+    Error::Io(Arc::new(error))
+}
+
 fn server_action(text: &str) -> Action {
     match retry_of(code_of(text)) {
         // "MOVED 3999 127.0.0.1:6381"

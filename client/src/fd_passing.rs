@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::pin::Pin;
-use std::sync::{Arc, mpsc};
+use std::sync::mpsc;
 use std::task::{Context, Poll, ready};
 
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
@@ -16,7 +16,8 @@ use crate::client::Client;
 use crate::cmd::Cmd;
 use crate::connect::establish_with;
 use crate::connection::Connection;
-use crate::error::Error;
+use crate::error::{Error, io_error};
+use crate::options::Options;
 use crate::retry::{Effect, RetryState};
 use crate::socket::Socket;
 
@@ -40,17 +41,43 @@ impl Client {
     }
 
     async fn request_file(&self, key: &[u8]) -> Result<Option<File>, Error> {
-        let (options, (files, received)) = (self.options(), mpsc::channel());
+        FileConnection::open(&self.options().address, self.options())
+            .await?
+            .request(self, key)
+            .await
+    }
+}
+
+/// A connection to a node's Unix socket that can receive a file.
+pub(crate) struct FileConnection {
+    pub(crate) connection: Connection,
+    received: mpsc::Receiver<File>,
+}
+
+impl FileConnection {
+    pub(crate) async fn open(path: &str, options: &Options) -> Result<Self, Error> {
+        let (files, received) = mpsc::channel();
         let opening = async {
-            let (half, writer) = UnixStream::connect(&options.address).await?.into_split();
+            let (half, writer) = UnixStream::connect(path).await?.into_split();
             Ok(Socket::new((FileReader { half, files }, writer), options.limits))
         };
-        let connection =
-            Connection::start(establish_with(opening, &options.address, options).await?, 1);
-        let len: Option<u64> = self.call_on(&connection, Cmd::new("CAIRN.MAP").arg(key)).await?;
+        let connection = Connection::start(establish_with(opening, path, options).await?, 1);
+        Ok(Self { connection, received })
+    }
+
+    /// Opens a key of the client's database.
+    pub(crate) async fn request(self, client: &Client, key: &[u8]) -> Result<Option<File>, Error> {
+        let cmd = Cmd::new("CAIRN.MAP").arg(key);
+        let Some(len_bytes) = client.call_on::<Option<u64>>(&self.connection, cmd).await? else {
+            return Ok(None);
+        };
         let why = "no descriptor came with the reply: check the limit on open files";
-        let file = len.map(|_| received.try_recv()).transpose();
-        file.map_err(|_| Error::Io(Arc::new(io::Error::other(why))))
+        let file = self.received.try_recv().map_err(|_| io_error(io::Error::other(why)))?;
+        if file.metadata().map_err(io_error)?.len() != len_bytes {
+            let why = "the node's file has the wrong size: store the value again";
+            return Err(io_error(io::Error::other(why)));
+        }
+        Ok(Some(file))
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use cairn_protocol::resp::Value;
+use cairn_protocol::resp::{Proto, Value};
 
 use crate::cluster_clock::Clock;
 use crate::cmd::Cmd;
@@ -56,7 +56,7 @@ pub(crate) async fn perform_handshake(socket: &mut Socket, options: &Options) ->
 /// Builds a HELLO with credentials and name: a server that requires a password rejects HELLO
 /// without it.
 fn hello(options: &Options) -> Cmd {
-    let mut cmd = Cmd::new("HELLO 3");
+    let mut cmd = Cmd::new("HELLO").int(if options.protocol == Some(Proto::Resp2) { 2 } else { 3 });
     if let Some(password) = &options.password {
         let username = options.username.as_deref().unwrap_or("default");
         cmd = cmd.arg("AUTH").arg(username).arg(password);

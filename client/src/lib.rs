@@ -1,5 +1,10 @@
-#![doc = include_str!("../README.md")]
-#![forbid(unsafe_code)]
+// The README's examples need these features.
+#![cfg_attr(
+    any(not(doctest), all(feature = "mmap", feature = "redis")),
+    doc = include_str!("../README.md")
+)]
+#![cfg_attr(not(feature = "mmap"), forbid(unsafe_code))]
+#![cfg_attr(feature = "mmap", deny(unsafe_code))]
 
 mod artifacts;
 mod async_iterators;
@@ -26,10 +31,14 @@ mod inflight;
 #[cfg(feature = "serde")]
 mod json;
 mod leader_routing;
+#[cfg(all(feature = "mmap", target_os = "linux"))]
+mod mapping;
 mod options;
 mod pipeline;
 mod pipeline_replies;
 mod reconnect;
+#[cfg(feature = "redis")]
+pub mod redis;
 mod reply;
 mod reply_reader;
 mod request;
@@ -54,6 +63,8 @@ pub use database_id::DatabaseId;
 pub use error::{Action, Error};
 #[cfg(feature = "serde")]
 pub use json::Json;
+#[cfg(all(feature = "mmap", target_os = "linux"))]
+pub use mapping::Mapping;
 pub use options::Options;
 pub use pipeline::Pipeline;
 pub use pipeline_replies::FromReplies;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_protocol::resp::Limits;
+use cairn_protocol::resp::{Limits, Proto};
 
 use crate::database_id::DatabaseId;
 use crate::tls::Tls;
@@ -50,6 +50,8 @@ pub struct Options {
     pub route_to_leaders: bool,
     /// Client-side cache size in bytes. If set, connections enable CLIENT TRACKING.
     pub(crate) cache_bytes: Option<usize>,
+    /// The protocol version to ask for. `None` means RESP3, or RESP2 for the redis-rs interface.
+    pub(crate) protocol: Option<Proto>,
 }
 
 impl Options {
@@ -77,6 +79,7 @@ impl Options {
             silence_timeout: None,
             route_to_leaders: false,
             cache_bytes: None,
+            protocol: None,
         }
     }
 

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use cairn_protocol::command::AnsweredBy;
-use cairn_protocol::command::blocking::reads_streams;
 use cairn_protocol::resp::{Proto, Writer};
 
 use crate::cmd::Cmd;
@@ -122,9 +121,7 @@ impl Request {
 /// Whether the server can deduplicate retries of `cmd`. It records replies only for non-blocking
 /// commands that a shard executes.
 fn is_deduplicable(cmd: &Cmd) -> bool {
-    let Some(spec) = cmd.spec() else { return false };
-    let waits = reads_streams(spec.id) && cmd.words().any(|it| it.eq_ignore_ascii_case(b"BLOCK"));
-    !waits && !matches!(spec.answered_by, AnsweredBy::Server | AnsweredBy::Attempt)
+    cmd.spec().is_some_and(|spec| spec.answered_by != AnsweredBy::Server && !cmd.may_block(spec))
 }
 
 #[cfg(test)]

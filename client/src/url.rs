@@ -6,6 +6,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use cairn_protocol::database_name::DatabaseName;
+use cairn_protocol::resp::Proto;
 
 use crate::error::Error;
 use crate::options::Options;
@@ -13,7 +14,8 @@ use crate::tls::Tls;
 
 const DEFAULT_PORT: &str = "6379";
 const SUPPORTED: &str = "db, client_name, connect_timeout, reply_timeout, retry_for, silence_timeout, \
-    once=yes|no, route=leader, and with rediss:// ssl_ca_certs, ssl_certfile, ssl_keyfile";
+    once=yes|no, route=leader, protocol=resp2|resp3, \
+    and with rediss:// ssl_ca_certs, ssl_certfile, ssl_keyfile";
 
 type Query<'a> = BTreeMap<&'a str, String>;
 
@@ -129,6 +131,9 @@ fn with_option(mut options: Options, (name, value): (&str, String)) -> Result<Op
         "db" => return with_database(options, &value),
         "route" if value == "leader" => options.route_to_leaders = true,
         "once" if value == "yes" || value == "no" => options.once = value == "yes",
+        // This affects only the redis-rs interface, whose default is RESP2.
+        "protocol" if value == "2" || value == "resp2" => options.protocol = None,
+        "protocol" if value == "3" || value == "resp3" => options.protocol = Some(Proto::Resp3),
         "client_name" => options.name = Some(value),
         "connect_timeout" => {
             options.connect_timeout = seconds(name, &value)?.unwrap_or(Duration::MAX);

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
+use cairn_protocol::resp::Value;
+
 use crate::client::Client;
 use crate::cmd::Cmd;
 use crate::commands::transactions::exec_results;
 use crate::database_id::DatabaseId;
 use crate::dedicated_connections::DedicatedConnection;
 use crate::error::Error;
-use crate::exactly_once::NextAction;
+use crate::exactly_once::{NextAction, Outcome};
 use crate::pipeline::Pipeline;
 use crate::pipeline_replies::FromReplies;
 use crate::reply::FromValue;
@@ -68,9 +70,15 @@ impl Watch {
     /// # Errors
     /// See [`Pipeline::query_atomically`].
     pub async fn commit<T: FromReplies>(self, pipeline: Pipeline<'_>) -> Result<Option<T>, Error> {
+        let replies = self.send(pipeline.check_reply_count::<T>()?).await?;
+        exec_results(replies)?.map(T::from_replies).transpose()
+    }
+
+    /// Returns the replies from MULTI to EXEC, or a single null if the watch was lost.
+    pub(crate) async fn send(self, pipeline: Pipeline<'_>) -> Outcome {
         let Self { client, dedicated } = self;
         let is_own = Arc::ptr_eq(client.hosts(), pipeline.client.hosts());
-        let request = pipeline.check_reply_count::<T>()?.into_transaction();
+        let request = pipeline.into_transaction();
         // Reject another client's pipeline, and commands such as SELECT: either could send commands
         // to the wrong database.
         if !is_own || request.effect == Effect::Session {
@@ -80,15 +88,16 @@ impl Watch {
         }
         let attempt = client.attempt(&dedicated.connection, &request).await;
         let replies = match (attempt.next, &attempt.outcome) {
-            (NextAction::DropStamp, _) | (_, Err(Error::NotSent)) => None,
+            (NextAction::DropStamp, _) | (_, Err(Error::NotSent)) => vec![Value::Null],
             // Reconnecting loses the WATCH, so EXEC must not run again. Resend with DISCARD to
             // fetch the first attempt's recorded reply.
-            (NextAction::Repeat, Err(_)) => {
-                exec_results(client.retry(request.discarded(), attempt).await?)?
-            }
-            _ => exec_results(attempt.outcome?)?,
+            (NextAction::Repeat, Err(_)) => client.retry(request.discarded(), attempt).await?,
+            _ => attempt.outcome?,
         };
-        client.idle_connections().put(dedicated);
-        replies.map(T::from_replies).transpose()
+        // After an error, the connection may still be watching.
+        if !matches!(replies.last(), Some(Value::Error(_))) {
+            client.idle_connections().put(dedicated);
+        }
+        Ok(replies)
     }
 }

@@ -98,10 +98,15 @@ fn tests_of_the_engine_alone_use_the_libraries_of_the_workspace() {
 }
 
 #[test]
-fn unsafe_code_is_confined_to_the_store() {
+fn unsafe_code_is_confined_to_the_store_and_the_clients_mapping() {
+    let client = sources("client/src");
+    let forbidding =
+        uses_of(&client, r#"#![cfg_attr(not(feature = "mmap"), forbid(unsafe_code))]"#);
+    assert!(forbidding.iter().any(|it| it.contains("src/lib.rs")), "the client allows unsafe code");
+    let uses = uses_of(&client, "unsafe ");
+    assert!(matches!(&uses[..], [only] if only.contains("src/mapping.rs")), "{uses:#?}");
     for dir in [
         "protocol/src",
-        "client/src",
         "client/tools/src",
         "node/src",
         "node/lua/src",
@@ -235,6 +240,11 @@ fn the_node_imports_downwards() {
 #[test]
 fn the_tools_of_clients_import_downwards() {
     assert_layers("client/tools/src", "", "base history db tenant model mcp");
+}
+
+#[test]
+fn the_redis_rs_interface_imports_downwards() {
+    assert_layers("client/src", "redis::", "convert config session pubsub connection client aio");
 }
 
 #[test]

@@ -27,6 +27,8 @@
 
 use std::time::Duration;
 
+use cairn_protocol::command::CommandId as Id;
+use cairn_protocol::number::parse_u64;
 use cairn_protocol::resp::Value;
 
 use super::lists::{End, MoveOptions};
@@ -53,7 +55,7 @@ impl Client {
         timeout: Option<Duration>,
     ) -> Result<Option<(Vec<u8>, Vec<u8>)>, Error> {
         let cmd = Cmd::new("BLPOP").args(keys).arg(seconds(timeout));
-        self.wait(cmd, timeout, |reply| push_back("LPUSH", reply)).await
+        self.wait(cmd, timeout).await
     }
 
     /// BRPOP: like [`Client::blpop`], but pops the last element.
@@ -63,7 +65,7 @@ impl Client {
         timeout: Option<Duration>,
     ) -> Result<Option<(Vec<u8>, Vec<u8>)>, Error> {
         let cmd = Cmd::new("BRPOP").args(keys).arg(seconds(timeout));
-        self.wait(cmd, timeout, |reply| push_back("RPUSH", reply)).await
+        self.wait(cmd, timeout).await
     }
 
     /// BLMPOP: pops up to `count` elements from the first non-empty list. Returns the key and the
@@ -77,11 +79,7 @@ impl Client {
     ) -> Result<Option<(Vec<u8>, Vec<Vec<u8>>)>, Error> {
         let cmd = with_keys(Cmd::new("BLMPOP").arg(seconds(timeout)), keys);
         let cmd = cmd.arg(end.word()).arg("COUNT").uint(count);
-        let undo: Undo = match end {
-            End::Left => |reply| push_all_back("LPUSH", reply),
-            End::Right => |reply| push_all_back("RPUSH", reply),
-        };
-        let popped: Option<(Vec<u8>, List<_>)> = self.wait(cmd, timeout, undo).await?;
+        let popped: Option<(Vec<u8>, List<_>)> = self.wait(cmd, timeout).await?;
         Ok(popped.map(|(key, elements)| (key, elements.0)))
     }
 
@@ -96,7 +94,7 @@ impl Client {
         timeout: Option<Duration>,
     ) -> Result<Option<Vec<u8>>, Error> {
         let cmd = Cmd::new("BLMOVE").arg(source).arg(destination).arg(from.word()).arg(to.word());
-        self.wait(cmd.arg(seconds(timeout)), timeout, |_| None).await
+        self.wait(cmd.arg(seconds(timeout)), timeout).await
     }
 
     /// BLMOVEM: like [`Client::lmove_many`], but waits for enough elements. The result is empty on
@@ -112,7 +110,7 @@ impl Client {
     ) -> Result<Vec<Vec<u8>>, Error> {
         let cmd = Cmd::new("BLMOVEM").arg(source).arg(destination).arg(from.word()).arg(to.word());
         let cmd = how.add_to(cmd.arg(seconds(timeout)));
-        let moved: Option<List<_>> = self.wait(cmd, timeout, |_| None).await?;
+        let moved: Option<List<_>> = self.wait(cmd, timeout).await?;
         Ok(moved.map(|list| list.0).unwrap_or_default())
     }
 
@@ -142,11 +140,7 @@ impl Client {
         timeout: Option<Duration>,
     ) -> Result<Option<(Vec<u8>, Scored)>, Error> {
         let cmd = Cmd::new(name).args(keys).arg(seconds(timeout));
-        let undo = |reply: Value| {
-            let Popped { key, member, score } = read(reply).ok()?;
-            Some(add_back(key, [(member, score)]))
-        };
-        let popped: Option<Popped> = self.wait(cmd, timeout, undo).await?;
+        let popped: Option<Popped> = self.wait(cmd, timeout).await?;
         Ok(popped.map(|popped| (popped.key, (popped.member, popped.score))))
     }
 
@@ -161,11 +155,7 @@ impl Client {
     ) -> Result<Option<(Vec<u8>, Vec<Scored>)>, Error> {
         let cmd = with_keys(Cmd::new("BZMPOP").arg(seconds(timeout)), keys);
         let cmd = cmd.arg(end.word()).arg("COUNT").uint(count);
-        let undo = |reply: Value| {
-            let (key, members): (Vec<u8>, Pairs<Vec<u8>, f64>) = read(reply).ok()?;
-            Some(add_back(key, members.0))
-        };
-        let popped: Option<(Vec<u8>, Pairs<_, _>)> = self.wait(cmd, timeout, undo).await?;
+        let popped: Option<(Vec<u8>, Pairs<_, _>)> = self.wait(cmd, timeout).await?;
         Ok(popped.map(|(key, members)| (key, members.0)))
     }
 
@@ -175,12 +165,8 @@ impl Client {
         self.call_dedicated(cmd, None, |_| None).await
     }
 
-    async fn wait<T: FromValue>(
-        &self,
-        cmd: Cmd,
-        timeout: Option<Duration>,
-        undo: Undo,
-    ) -> Result<T, Error> {
+    async fn wait<T: FromValue>(&self, cmd: Cmd, timeout: Option<Duration>) -> Result<T, Error> {
+        let undo = undo_of(&cmd);
         let limit = timeout.zip(self.options().reply_timeout);
         self.call_dedicated(cmd, limit.map(|(wait, reply)| wait.saturating_add(reply)), undo).await
     }
@@ -190,6 +176,32 @@ impl Client {
 fn seconds(timeout: Option<Duration>) -> String {
     let ms = timeout.map_or(0, |timeout| millis(timeout).max(1));
     format!("{}.{:03}", ms / 1000, ms % 1000)
+}
+
+/// Returns how to put back what a cancelled command has popped.
+pub(crate) fn undo_of(cmd: &Cmd) -> Undo {
+    match cmd.spec().map(|spec| spec.id) {
+        Some(Id::BLPop) => |reply| push_back("LPUSH", reply),
+        Some(Id::BRPop) => |reply| push_back("RPUSH", reply),
+        Some(Id::BLMPop) if pops_left(cmd) => |reply| push_all_back("LPUSH", reply),
+        Some(Id::BLMPop) => |reply| push_all_back("RPUSH", reply),
+        Some(Id::BZPopMin | Id::BZPopMax) => |reply| {
+            let Popped { key, member, score } = read(reply).ok()?;
+            Some(add_back(key, [(member, score)]))
+        },
+        Some(Id::BZMPop) => |reply| {
+            let (key, members): (Vec<u8>, Pairs<Vec<u8>, f64>) = read(reply).ok()?;
+            Some(add_back(key, members.0))
+        },
+        _ => |_| None,
+    }
+}
+
+/// Reads the direction of `BLMPOP timeout numkeys key... LEFT|RIGHT`.
+fn pops_left(cmd: &Cmd) -> bool {
+    let mut words = cmd.words();
+    let end = words.nth(2).and_then(parse_u64).and_then(|keys| words.nth(keys as usize));
+    end.is_some_and(|end| end.eq_ignore_ascii_case(b"LEFT"))
 }
 
 /// Undoes BLPOP by LPUSH, and BRPOP by RPUSH.
@@ -265,7 +277,9 @@ mod tests {
         assert_eq!(encoded(push_back("LPUSH", one)), "LPUSH k a ");
         let three = Value::Array(vec![bulk("a"), bulk("b"), bulk("c")]);
         let many = Value::Array(vec![bulk("k"), three]);
-        assert_eq!(encoded(push_all_back("LPUSH", many)), "LPUSH k c b a ");
+        let undone = |cmd| encoded(undo_of(&Cmd::new(cmd))(many.clone()));
+        assert_eq!(undone("BLMPOP 0 1 k left COUNT 3"), "LPUSH k c b a ");
+        assert_eq!(undone("BLMPOP 0 2 k LEFT RIGHT COUNT 3"), "RPUSH k c b a ");
         let scored = [(b"m".to_vec(), 1.5), (b"n".to_vec(), f64::INFINITY)];
         assert_eq!(encoded(Some(add_back(b"z".to_vec(), scored))), "ZADD z NX 1.5 m inf n ");
         assert!(push_back("LPUSH", Value::Null).is_none());

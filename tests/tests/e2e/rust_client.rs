@@ -3,6 +3,7 @@
 mod artifacts;
 mod commands;
 mod exactly_once;
+mod proxy;
 mod tenants;
 
 use std::collections::BTreeSet;

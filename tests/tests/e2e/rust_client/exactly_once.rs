@@ -1,83 +1,10 @@
 //! The Rust client applies each write exactly once, despite lost requests and replies.
 
-use std::net::SocketAddr;
-use std::sync::Arc;
-
-use cairn_client::{Client, Cmd, Error, Script};
+use cairn_client::{Cmd, Error, Script};
 use cairn_tests::node::NodeOptions;
 use cairn_tests::scratch::{Medium, Scratch};
-use parking_lot::Mutex;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 
-#[derive(Clone, Copy, Debug)]
-enum Fault {
-    /// Drop the connection before forwarding the next request.
-    LoseRequest,
-    /// Drop the connection before forwarding the next reply that contains this text.
-    LoseReply(&'static str),
-    /// The next handshake reports a time that starts with this digit.
-    Time(u8),
-}
-
-/// A proxy in front of a node that injects one fault at a time.
-#[derive(Clone)]
-struct Proxy {
-    address: SocketAddr,
-    fault: Arc<Mutex<Option<Fault>>>,
-}
-
-impl Proxy {
-    async fn start(node: SocketAddr) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let proxy = Self { address: listener.local_addr().expect("bound"), fault: Arc::default() };
-        let own = proxy.clone();
-        tokio::spawn(async move {
-            while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(own.clone().forward(client, node));
-            }
-        });
-        proxy
-    }
-
-    async fn connect(&self, options: &str) -> Result<Client, Error> {
-        Client::connect(format!("redis://{}?silence_timeout=0&{options}", self.address)).await
-    }
-
-    fn plan(&self, fault: Fault) {
-        assert!(
-            self.fault.lock().replace(fault).is_none(),
-            "the fault before {fault:?} never came"
-        );
-    }
-
-    async fn forward(self, mut client: TcpStream, node: SocketAddr) -> Option<()> {
-        let mut node = TcpStream::connect(node).await.ok()?;
-        let (mut up, mut down) = ([0; 4096], [0; 4096]);
-        loop {
-            let (is_request, bytes, to) = tokio::select! {
-                len = client.read(&mut up) => (true, &mut up[..len.ok()?], &mut node),
-                len = node.read(&mut down) => (false, &mut down[..len.ok()?], &mut client),
-            };
-            if bytes.is_empty() || self.cuts(is_request, bytes) {
-                return None;
-            }
-            to.write_all(bytes).await.ok()?;
-        }
-    }
-
-    fn cuts(&self, is_request: bool, bytes: &mut [u8]) -> bool {
-        let fault = self.fault.lock().take_if(|fault| match fault {
-            Fault::LoseRequest => is_request,
-            Fault::LoseReply(text) => !is_request && String::from_utf8_lossy(bytes).contains(*text),
-            Fault::Time(_) => !is_request && matches!(bytes.last_chunk::<19>(), Some([b':', ..])),
-        });
-        let Some(Fault::Time(digit)) = fault else { return fault.is_some() };
-        let len = bytes.len();
-        bytes[len - 18..][..2].copy_from_slice(&[digit, b'0']);
-        false
-    }
-}
+use super::proxy::{Fault, Proxy};
 
 #[tokio::test]
 async fn a_write_whose_reply_is_lost_counts_once() -> Result<(), Error> {
