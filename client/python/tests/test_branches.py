@@ -237,9 +237,9 @@ def test_a_conflict_of_another_key_merges_nothing(ada: User) -> None:
             ada.call("INCR", "cups", db=run.number)
             ada.call("INCR", "cups")
 
-    with pytest.raises(cairn_kv.ConflictError, match="key b'cups'"):
+    with pytest.raises(cairn_kv.ConflictError, match="key b'cups'") as refusal:
         count()
-    assert (ada.call("KEYS", "*"), ada.branches()) == ([b"cups"], [])
+    assert (ada.call("KEYS", "*"), ada.branches()) == ([b"cups"], [refusal.value.branch])
 
 
 def test_a_file_that_wins_against_its_deletion_is_listed(ada: User) -> None:

@@ -57,7 +57,8 @@ def server(
     program, owner = _program(), os.getpid()
     with scratch_directory() as scratch:
         data = Path(directory) if directory is not None else Path(scratch, "data")
-        words = [program, "--dir", str(data), "--port", str(port), "--http-port", "0", *options]
+        console = [] if "--http-port" in options else ["--http-port", "0"]
+        words = [program, "--dir", str(data), "--port", str(port), *console, *options]
         process, url = _start(words, Path(scratch, "log"))
         try:
             yield url

@@ -8,13 +8,15 @@ except ImportError as error:
     ) from error
 
 from ._branch import Branch
+from ._conflicts import MISSING, FieldConflict, MergeConflictError
 from ._diffs import Diff, FileChange, ItemChange, ThreadChange
-from ._merging import MergeConflictError
+from ._messages import MessageChange
 from ._saver import AsyncCairnSaver, CairnSaver
 from ._store import AsyncCairnStore, CairnStore
 from ._vectors import CairnIndexConfig
 
 __all__ = [
+    "MISSING",
     "AsyncCairnSaver",
     "AsyncCairnStore",
     "Branch",
@@ -22,8 +24,10 @@ __all__ = [
     "CairnSaver",
     "CairnStore",
     "Diff",
+    "FieldConflict",
     "FileChange",
     "ItemChange",
     "MergeConflictError",
+    "MessageChange",
     "ThreadChange",
 ]

@@ -7,22 +7,25 @@ backends that use the database.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
+from langgraph.checkpoint.serde.base import SerializerProtocol
+
 from .._databases import fields
-from .._files import File, Volume
+from .._files import File
 from .._merges import Change
 from .._names import as_bytes, unquote_name
 from .._steps import Call, Pipeline, Steps, Word, raise_errors
 from . import _items, _thread
 from ._items import Namespace, Root, Stored
+from ._messages import MessageChange, changed_messages, text_of, unreadable
 
 _KEYS_AT_ONCE = 500
 _PARTS_AT_ONCE = 100_000
-# The only value of a thread that is needed here is its revision.
-_THREAD_VALUE_BYTES = 128
+# Without messages, values of a thread are not needed, and vectors never are.
+_CUT_BYTES = 128
 
 _TAG = rb"(?P<prefix>.*):%b:\{(?P<tag>[^{}]+)\}"
 _FORMS = {
@@ -72,6 +75,8 @@ class Diff:
     threads: list[ThreadChange] = field(default_factory=list)
     files: list[FileChange] = field(default_factory=list)
     keys: list[bytes] = field(default_factory=list)
+    # Only `diff` reads these; a merge does not.
+    messages: list[MessageChange] = field(default_factory=list, compare=False, repr=False)
 
     def __bool__(self) -> bool:
         """Whether anything has changed."""
@@ -79,26 +84,31 @@ class Diff:
 
     def __str__(self) -> str:
         """Return one line per change. Values are omitted, so it is safe to log."""
-        lines = [f"{_kind(x.old, x.new)} item {x.namespace} {x.key!r}" for x in self.items]
-        lines += [f"{one.kind} thread {one.thread_id!r}" for one in self.threads]
-        lines += [f"{_kind(one.old, one.new)} file {one.path!r}" for one in self.files]
-        return "\n".join(lines + [f"changed key {key!r}" for key in self.keys])
+        return "\n".join(title for title, _ in self._sections())
+
+    def details(self) -> str:
+        """Return the lines of `str`, each followed by its changed fields, messages or content."""
+        return "\n".join(line for title, rest in self._sections() for line in (title, *rest))
+
+    def _sections(self) -> Iterator[tuple[str, Iterable[str]]]:
+        for namespace, key, old, new in self.items:
+            yield f"{_kind(old, new)} item {namespace} {key!r}", _field_lines(old or {}, new or {})
+        for one in self.threads:
+            own = (x for x in self.messages if x.thread_id == one.thread_id)
+            lines = (line for x in own for line in _sides(x.old, x.new, text_of))
+            yield f"{one.kind} thread {one.thread_id!r}", lines
+        for _, path, before, after in self.files:
+            yield f"{_kind(before, after)} file {path!r}", _sides(before, after, repr)
+        for name in self.keys:
+            yield f"changed key {name!r}", ()
 
 
 @dataclass
 class Unit:
-    """The keys of one item, thread or file, which must be merged together."""
+    """The keys of one item, thread or file."""
 
-    kind: Literal["item", "thread", "file"]
     keys: list[str]
-    # The sorted sets that contain `name`: the index and, for an item, the expiry set.
-    lists: list[str] = field(default_factory=list)
-    name: bytes = b""
-    # The string of an item or a file, or the revision of a thread, if it has changed.
-    main: Change | None = None
-    vectors: list[Change] = field(default_factory=list)
-    deadline: Change | None = None
-    shown: ItemChange | ThreadChange | FileChange | None = None
+    shown: ItemChange | ThreadChange | FileChange | None
 
 
 class Changes:
@@ -107,6 +117,9 @@ class Changes:
     def __init__(self) -> None:
         self.units: dict[str, Unit] = {}
         self.others: set[bytes] = set()
+        # The keys whose names have one of our forms.
+        self.matching: list[bytes] = []
+        self.threads: list[tuple[_thread.Thread, list[Change]]] = []
 
     def diff(self) -> Diff:
         return _diff(self.units.values(), self.others)
@@ -124,43 +137,24 @@ class Changes:
         if kind == "thread":
             self._read_thread(_thread.Thread(prefix, tag), key[0].decode(), parts)
         elif kind == "file":
-            self._read_file(prefix, tag, name, key[0].decode(), parts)
+            self._read_file(tag, name, key[0].decode(), parts)
         elif kind == "item":
             self._read_item(Root(prefix, tag), as_bytes(name), parts)
-        elif kind == "vectors":
-            self._item(Root(prefix, tag), as_bytes(name)).vectors = parts
-        else:
-            self._read_names(Root(prefix, tag), key[0].decode(), parts)
-
-    def _item(self, root: Root, name: bytes) -> Unit:
-        unit = Unit("item", root.keys(name), [root.index, root.deadlines], name)
-        return self.units.setdefault(unit.keys[0], unit)
+        elif kind == "names" and not all(b"\0" in (part.part or b"") for part in parts):
+            raise ValueError(key[0])
 
     def _read_item(self, root: Root, name: bytes, parts: list[Change]) -> None:
         for part in parts:
-            old, new = (None if one is None else Stored.unpack(one) for one in part[1:])
-            unit = self._item(root, name)
-            unit.main = part
-            if _without_times(part.old) != _without_times(part.new):
-                values = (None if one is None else one.value for one in (old, new))
-                unit.shown = ItemChange(*_items.parts_of(name), *values)
+            values = (None if one is None else Stored.unpack(one).value for one in part[1:])
+            shown = ItemChange(*_items.parts_of(name), *values)
+            is_changed = _without_times(part.old) != _without_times(part.new)
+            self.units[root.item(name)] = Unit(root.keys(name), shown if is_changed else None)
 
-    def _read_names(self, root: Root, key: str, parts: list[Change]) -> None:
-        for part in parts:
-            if part.part is None or b"\0" not in part.part:
-                raise ValueError(key)
-            unit = self._item(root, part.part)
-            if key == root.deadlines:
-                unit.deadline = part
-
-    def _read_file(
-        self, prefix: str, volume: str, path: str, key: str, parts: list[Change]
-    ) -> None:
+    def _read_file(self, volume: str, path: str, key: str, parts: list[Change]) -> None:
         for part in parts:
             old, new = (None if one is None else File.unpack(one).content for one in part[1:])
             shown = FileChange(volume, path, old, new) if old != new else None
-            lists = [Volume(prefix, volume).index]
-            self.units[key] = Unit("file", [key], lists, as_bytes(path), part, shown=shown)
+            self.units[key] = Unit([key], shown)
 
     def _read_thread(self, thread: _thread.Thread, key: str, parts: list[Change]) -> None:
         # The data key sorts before the index, which adds no information.
@@ -170,15 +164,35 @@ class Changes:
         added = _checkpoints(part for part in parts if part.old is None)
         removed = _checkpoints(part for part in parts if part.new is None)
         shown = ThreadChange(thread.thread_id, _kind(*revision[1:]), added, removed)
-        self.units[key] = Unit("thread", [thread.data, thread.index], main=revision, shown=shown)
+        self.units[key] = Unit([thread.data, thread.index], shown)
+        self.threads.append((thread, parts))
 
 
-def diff(snapshot: str | None) -> Steps[Diff]:
-    return (yield from changes(snapshot)).diff()
+def item_of(key: bytes) -> tuple[Root, bytes] | None:
+    """Return the root and name of the item with this key, if it is one."""
+    if (match := _PATTERNS["item"].fullmatch(key)) is None:
+        return None
+    tag, name = (unquote_name(match[part].decode()) for part in ("tag", "name"))
+    return Root(match["prefix"].decode(), tag), as_bytes(name)
 
 
-def changes(snapshot: str | None) -> Steps[Changes]:
-    """The changes of the database since a snapshot, or else since its fork."""
+def diff(snapshot: str | None, serde: SerializerProtocol) -> Steps[Diff]:
+    changed = yield from changes(snapshot, cut=("vectors",))
+    result = changed.diff()
+    for thread, parts in changed.threads:
+        try:
+            result.messages += yield from changed_messages(serde, thread, parts)
+        except (LookupError, TypeError, ValueError):
+            # The thread was pruned meanwhile, or is corrupt.
+            result.messages.append(MessageChange(thread.thread_id, "", None, unreadable()))
+    return result
+
+
+def changes(snapshot: str | None, cut: tuple[str, ...] = ("vectors", "thread")) -> Steps[Changes]:
+    """The changes of the database since a snapshot, or else since its fork.
+
+    Values of the kinds of keys in `cut` are truncated.
+    """
     since: list[Word] = ["BASE"] if snapshot is None else ["SNAPSHOT", snapshot]
     found, ours = Changes(), []
     for key in sorted((yield from _changed_keys(since))):
@@ -186,15 +200,16 @@ def changes(snapshot: str | None) -> Steps[Changes]:
         ours += forms[:1]
         if not forms and not _HIDDEN.fullmatch(key):
             found.others.add(key)
+    found.matching = [match[0] for _, match in ours]
     for start in range(0, len(ours), _KEYS_AT_ONCE):
         some = ours[start : start + _KEYS_AT_ONCE]
-        replies = yield Pipeline([_values(kind, match[0], since) for kind, match in some])
+        replies = yield Pipeline([_values(match[0], since, kind in cut) for kind, match in some])
         for (kind, match), reply in zip(some, raise_errors(replies), strict=True):
             page = fields(reply)
             parts = [*page["changes"]]
             # The server also limits a page's size in bytes.
             while len(parts) < page["count"]:
-                page = fields((yield _values(kind, match[0], since, len(parts))))
+                page = fields((yield _values(match[0], since, kind in cut, len(parts))))
                 parts += page["changes"]
             try:
                 found.read(kind, match, [Change(*one) for one in parts])
@@ -212,8 +227,8 @@ def _changed_keys(since: list[Word]) -> Steps[set[bytes]]:
             return found
 
 
-def _values(kind: str, key: bytes, since: list[Word], offset: int = 0) -> Call:
-    cut: list[Word] = ["MAXLEN", _THREAD_VALUE_BYTES] if kind == "thread" else []
+def _values(key: bytes, since: list[Word], is_cut: bool, offset: int = 0) -> Call:
+    cut: list[Word] = ["MAXLEN", _CUT_BYTES] if is_cut else []
     return Call("CAIRN.DB", "CHANGES", key, *since, "LIMIT", offset, _PARTS_AT_ONCE, *cut)
 
 
@@ -225,6 +240,17 @@ def _diff(units: Iterable[Unit], others: Iterable[bytes]) -> Diff:
         [one for one in shown if isinstance(one, FileChange)],
         sorted(others),
     )
+
+
+def _sides(old: Any, new: Any, show: Callable[[Any], str]) -> Iterator[str]:
+    return (f"  {sign} {show(one)}" for sign, one in (("-", old), ("+", new)) if one is not None)
+
+
+def _field_lines(old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
+    for name in old | new:
+        was, now = (f"{name!r}: {one[name]!r}" if name in one else None for one in (old, new))
+        if was != now:
+            yield from _sides(was, now, str)
 
 
 def _checkpoints(parts: Iterable[Change]) -> list[str]:

@@ -32,7 +32,7 @@ class Root:
     """The keys for all namespaces that begin with one label."""
 
     def __init__(self, prefix: str, label: str) -> None:
-        self.label = label
+        self.prefix, self.label = prefix, label
         tag = f"{prefix}:store:{{{quote(label)}}}"
         self.index = f"{tag}:index"
         self.deadlines = f"{tag}:deadlines"
@@ -104,8 +104,13 @@ class Stored(NamedTuple):
 
 def pack_value(value: Mapping[str, Any]) -> bytes:
     """Serialize a value as JSON. The write script prepends the timestamps."""
+    return pack_json(dict(value))
+
+
+def pack_json(value: Any) -> bytes:
+    """Serialize a value or one of its fields, in the form that `merge_fields.lua` expects."""
     try:
-        text = json.dumps(dict(value), ensure_ascii=False, separators=(",", ":"), default=_simpler)
+        text = json.dumps(value, ensure_ascii=False, separators=(",", ":"), default=_simpler)
     except (TypeError, ValueError) as error:
         raise TypeError(
             f"A store holds what JSON can, and dates, times, UUIDs, enums and dataclasses: {error}"

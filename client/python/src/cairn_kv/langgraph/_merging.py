@@ -1,59 +1,53 @@
 """Branch merges at the granularity of items, threads and files.
 
-The server merges by key and field. On its own, it would report a conflict between two runs that
-only read an item with a TTL, and `prefer` would mix two versions of a thread. `merge.lua` therefore
-runs before and after the server's merge, in the same transaction.
+The server merges by key and field. On its own, it would treat an item as one string, report a
+conflict between two runs that only read an item with a TTL, and mix two versions of a thread.
+`merge.lua` therefore runs before and after the server's merge, in the same transaction.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
-from typing import Any, Literal
+import random
+import time
+from itertools import chain
+from typing import Any, NamedTuple
 
 import redis
 
 from .._databases import fields
-from .._merges import ConflictError
 from .._repeats import CONNECTION_ERRORS, REFUSALS, OutcomeUnknownError
 from .._scripts import WRITE_ID_MS, write_id
 from .._steps import Call, Pipeline, Steps, Word, pause, raise_errors
 from .._within import Database, within
-from ._diffs import Changes, Diff, Unit, changes
+from ._conflicts import FieldConflict, MergeConflictError, Rules
+from ._diffs import Changes, Diff, changes, item_of
+from ._reembedding import Indexes, reembed
 from ._thread import script
 
-_MERGE = script("merge.lua")
+MERGE_TAG = "cairn:{merge}"
+
+_SOURCE = script("merge_fields.lua").source + script("merge.lua").source
 _TRIES = 3
 _PAUSE_S = 1
 _CONFLICTS_SHOWN = 5
-
-Prefer = Literal["ours", "theirs"] | None
-
-
-class MergeConflictError(ConflictError):
-    """A branch and its origin have conflicting changes. Nothing was merged."""
-
-    # The branch's side of each conflict.
-    conflicts: Diff
+# A resolution is repeated, after a random backoff, if the origin changes its field meanwhile.
+_ROUNDS_MAX = 100
+_BACKOFF_MAX_S = 30
 
 
-@dataclass(frozen=True)
-class Rules:
-    """The conflict resolution policy."""
+class _Result(NamedTuple):
+    """The result of one merge transaction."""
 
-    prefer: Prefer
-    allow_equal: bool
-
-    def __post_init__(self) -> None:
-        if self.prefer not in (None, "ours", "theirs"):
-            raise ValueError(f"prefer must be 'ours', 'theirs' or None, got {self.prefer!r}.")
-
-    def options(self) -> list[str]:
-        side = [self.prefer.upper()] if self.prefer else []
-        return side + (["ALLOWEQUAL"] if self.allow_equal else [])
+    is_merged: bool
+    # The keys of the items whose fields were combined.
+    combined: list[bytes]
+    # The unresolved conflicts: items' fields by ID, units' keys, and all other keys.
+    fields: dict[bytes, FieldConflict]
+    units: set[bytes]
+    others: set[bytes]
 
 
-def merge(branch: Database, rules: Rules) -> Steps[Diff]:
+def merge(branch: Database, rules: Rules, indexes: Indexes) -> Steps[Diff]:
     """Merge a branch into its origin and delete it."""
     about = fields((yield Call("CAIRN.IN", branch, "CAIRN.DB", "INFO")))
     number, origin = about["db"], about.get("merges_into", -1)
@@ -63,22 +57,60 @@ def merge(branch: Database, rules: Rules) -> Steps[Diff]:
             "by a server without merges."
         )
     changed = yield from within(number, changes(None))
-    # This key is written in the branch, so it exists in the origin if and only if the merge ran.
-    receipt = write_id("cairn:{merge}")
-    words: list[Word] = [origin, number, WRITE_ID_MS, rules.prefer or "", int(rules.allow_equal)]
-    units = changed.units.values()
-    before = [word for unit in units for word in (*_place(unit), *_base(unit))]
-    after = [word for unit in units for word in _place(unit)]
-    calls = [
-        # Send the source: NOSCRIPT would not abort the rest of the transaction.
-        Call("EVAL", _MERGE.source, 1, receipt, "before", *words, *before),
-        Call("CAIRN.DB", "MERGE", number, *rules.options(), "DRYRUN"),
-        Call("CAIRN.DB", "MERGE", number, *rules.options(), "FORGET"),
-        Call("EVAL", _MERGE.source, 1, receipt, "after", *words, *after),
-    ]
-    if (replies := (yield from within(origin, _commit(calls, receipt)))) is not None:
-        _judge(changed, *replies)
+    result = yield from within(origin, _Merge(origin, number, changed.matching, rules).run())
+    if not result.is_merged:
+        raise _conflict_error(number, changed, result)
+    for root, name in filter(None, map(item_of, result.combined)):
+        yield from within(origin, reembed(indexes, root, name))
     return changed.diff()
+
+
+class _Merge:
+    """The attempts to merge one branch."""
+
+    def __init__(self, origin: int, branch: int, keys: list[bytes], rules: Rules) -> None:
+        self._origin, self._branch, self._keys, self._rules = origin, branch, keys, rules
+        self._resolutions: dict[bytes, bytes] = {}
+
+    def run(self) -> Steps[_Result]:
+        rules = self._rules
+        result = yield from self._transaction()
+        if rules.resolve is None:
+            # With a side, the server merges whatever the script says. So it gets one only after the
+            # script has run without error, and never when a resolution could be out of date.
+            if rules.prefer and not result.is_merged:
+                return (yield from self._transaction(rules.prefer.upper()))
+            return result
+        for attempt in range(_ROUNDS_MAX):
+            if not result.fields or result.others or not all(map(item_of, result.units)):
+                break
+            started = time.monotonic()
+            for conflict_id, conflict in result.fields.items():
+                self._resolutions[conflict_id] = yield from rules.resolution(conflict)
+            result = yield from self._transaction()
+            if result.fields:
+                # A round takes longer with more rivals or a slower function, so scale by it.
+                window_s = (time.monotonic() - started) * 2 ** min(attempt + 1, 5)
+                yield pause(random.uniform(0, min(window_s, _BACKOFF_MAX_S)))
+                result = yield from self._transaction()
+        return result
+
+    def _transaction(self, *side: str) -> Steps[_Result]:
+        rules, receipt = self._rules, write_id(MERGE_TAG)
+        words: list[Word] = [self._origin, self._branch, WRITE_ID_MS, rules.prefer or ""]
+        words += [int(rules.allow_equal), int(rules.resolve is not None or not rules.prefer)]
+        words += [len(self._resolutions), *chain(*self._resolutions.items()), *self._keys]
+        options = [*side, *(["ALLOWEQUAL"] if rules.allow_equal else [])]
+        calls = [
+            # Send the source: NOSCRIPT would not abort the rest of the transaction.
+            Call("EVAL", _SOURCE, 1, receipt, "before", *words),
+            Call("CAIRN.DB", "MERGE", self._branch, *options, "DRYRUN"),
+            Call("CAIRN.DB", "MERGE", self._branch, *options, "FORGET"),
+            Call("EVAL", _SOURCE, 1, receipt, "after", *words),
+        ]
+        replies = yield from _commit(calls, receipt)
+        # Without the replies, any item may have been combined.
+        return _result(*replies) if replies else _Result(True, self._keys, {}, set(), set())
 
 
 def _commit(calls: list[Call], receipt: str) -> Steps[list[Any] | None]:
@@ -107,38 +139,39 @@ def _attempt(calls: list[Call], receipt: str) -> Steps[list[Any] | None]:
     return None if is_repeated else replies
 
 
-def _judge(changed: Changes, before: Any, trial: Any, merged: Any, after: Any) -> None:
+def _result(before: Any, dry_run: Any, merged: Any, after: Any) -> _Result:
     if not isinstance(merged, Exception):
-        if isinstance(after, Exception):
+        if error := next((one for one in (before, after) if isinstance(one, Exception)), None):
             raise OutcomeUnknownError(
-                f"The branch was merged, but its items were not put in order ({after}). Put them "
+                f"The branch was merged, but its items were not put in order ({error}). Put them "
                 "again, as a user who may execute all commands for keys and scripts."
-            ) from after
-        return
-    raise_errors([trial, before])
-    if not str(merged).partition("CONFLICT ")[1]:
+            ) from error
+        combined = [key for key, outcome, _ in before[1] if outcome == b"combined"]
+        return _Result(True, combined, {}, set(), set())
+    raise_errors([dry_run, before, after])
+    if "CONFLICT " not in str(merged):
         raise merged
-    conflicts = changed.diff_of({key for key, *_ in fields(trial)["conflicts"]})
+    handled, outcomes = before
+    units = {key: conflicts for key, outcome, conflicts in outcomes if outcome == b"conflict"}
+    by_id = {
+        conflict_id: FieldConflict.unpack(item[1], texts)
+        for key, conflicts in units.items()
+        if (item := item_of(key))
+        for conflict_id, *texts in conflicts
+    }
+    others = {key for key, *_ in fields(dry_run)["conflicts"]} - set(handled)
+    return _Result(False, [], by_id, set(units), others)
+
+
+def _conflict_error(branch: int, changed: Changes, result: _Result) -> MergeConflictError:
+    conflicts = changed.diff_of(result.units | result.others)
     shown = ", ".join(str(conflicts).splitlines()[:_CONFLICTS_SHOWN])
+    paths = [repr(".".join(one.path)) for one in result.fields.values() if one.path]
+    where = f" (fields: {', '.join(paths[:_CONFLICTS_SHOWN])})" if paths else ""
     error = MergeConflictError(
-        f"Nothing was merged. The branch has {shown}, and the origin has changed there too. Run "
-        'again in a new branch, or let one side win with prefer="ours" or "theirs".'
+        f"Nothing was merged. The branch has {shown}, and the origin has changed there too{where}. "
+        f'The branch is kept: call merge({branch}) with prefer="ours" or "theirs", or with a '
+        "function as `resolve` for the fields of items."
     )
-    error.conflicts = conflicts
-    raise error
-
-
-def _place(unit: Unit) -> list[Word]:
-    return [unit.kind, unit.name, *_counted(unit.keys), *_counted(unit.lists)]
-
-
-def _base(unit: Unit) -> list[Word]:
-    """Encode a unit's old parts, each prefixed with a count that is 0 if it is unchanged."""
-    main, deadline = ([one.old or b""] if one else [] for one in (unit.main, unit.deadline))
-    vectors = [word or b"" for one in unit.vectors for word in (one.part, one.old)]
-    return [*_counted(main), *_counted(vectors), *_counted(deadline)]
-
-
-def _counted(words: Sequence[Word]) -> Iterator[Word]:
-    yield len(words)
-    yield from words
+    error.branch, error.conflicts, error.fields = branch, conflicts, list(result.fields.values())
+    return error

@@ -7,14 +7,18 @@ from typing import Self, TypeVar
 
 from langchain_core.runnables import RunnableConfig
 from langchain_core.runnables.config import var_child_runnable_config
+from langgraph.checkpoint.serde.base import SerializerProtocol
+from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
 
 from .._runners import Runner
 from .._steps import Steps
 from .._within import Database, within
 from ._branch import Branch
 from ._config import KEY, checked, named_by
+from ._conflicts import Prefer, Resolve, Rules
 from ._diffs import Diff, diff
-from ._merging import Prefer, Rules, merge
+from ._merging import merge
+from ._reembedding import Indexes
 
 T = TypeVar("T")
 
@@ -42,11 +46,13 @@ class Routed:
         ttl_ms: int = _BRANCH_TTL_MS,
         prefer: Prefer = None,
         allow_equal: bool = False,
+        resolve: Resolve = None,
     ) -> Branch:
         """Branch the config's database for one run. Use in `with` or `async with`.
 
-        The branch is merged on normal exit and discarded on an exception. If the process crashes,
-        it expires after being idle for `ttl_ms`. `prefer` and `allow_equal` are as in `merge`.
+        The branch is merged on normal exit and discarded on an exception. If the merge fails or the
+        process crashes, it is kept until it has been idle for `ttl_ms`. `prefer`, `allow_equal` and
+        `resolve` are as in `merge`.
         """
         if self._fixed is not None:
             raise ValueError(
@@ -54,31 +60,60 @@ class Routed:
                 f'the object that the graph has, and name the database as "{KEY}" in the config.'
             )
         self._own_database()
-        rules = Rules(prefer, allow_equal)
-        return Branch(self._runner, self._database(config), config, name, ttl_ms, rules)
+        origin, rules = self._database(config), Rules(prefer, allow_equal, resolve)
+        return Branch(
+            self._runner, origin, config, name, ttl_ms, rules, self._serializer(), self._indexes()
+        )
 
-    def merge(self, branch: int | str, *, prefer: Prefer = None, allow_equal: bool = False) -> Diff:
-        """Merge a branch into its origin and delete it, or raise `MergeConflictError`.
+    def merge(
+        self,
+        branch: int | str,
+        *,
+        prefer: Prefer = None,
+        allow_equal: bool = False,
+        resolve: Resolve = None,
+    ) -> Diff:
+        """Merge a branch into its origin and delete it, or raise `MergeConflictError` and keep it.
 
-        `prefer` resolves conflicts in favor of the origin ("ours") or the branch ("theirs"). With
+        Items merge by field. `resolve` receives a `FieldConflict` for each field that both sides
+        changed and returns its value, or `MISSING` to remove it. It may be called again if the
+        origin changes meanwhile. `prefer` resolves conflicts in favor of the origin ("ours") or the
+        branch ("theirs"); together with `resolve`, only those of threads and files. With
         `allow_equal`, identical results do not conflict; this is unsafe for counters. Returns the
         branch's changes, including those that lost a conflict.
         """
-        return self._runner.run(merge(checked(branch), Rules(prefer, allow_equal)))
+        rules = Rules(prefer, allow_equal, resolve)
+        return self._runner.run(merge(checked(branch), rules, self._indexes()))
 
     async def amerge(
-        self, branch: int | str, *, prefer: Prefer = None, allow_equal: bool = False
+        self,
+        branch: int | str,
+        *,
+        prefer: Prefer = None,
+        allow_equal: bool = False,
+        resolve: Resolve = None,
     ) -> Diff:
-        """`merge` for asyncio."""
-        return await self._runner.arun(merge(checked(branch), Rules(prefer, allow_equal)))
+        """`merge` for asyncio. `resolve` may be a coroutine function."""
+        rules = Rules(prefer, allow_equal, resolve).in_running_loop()
+        return await self._runner.arun(merge(checked(branch), rules, self._indexes()))
 
     def diff(self, database: int | str, snapshot: str | None = None) -> Diff:
         """Return a database's changes since a snapshot, or a branch's since its fork."""
-        return self._runner.run(within(checked(database), diff(snapshot)))
+        return self._runner.run(within(checked(database), diff(snapshot, self._serializer())))
 
     async def adiff(self, database: int | str, snapshot: str | None = None) -> Diff:
         """`diff` for asyncio."""
-        return await self._runner.arun(within(checked(database), diff(snapshot)))
+        return await self._runner.arun(
+            within(checked(database), diff(snapshot, self._serializer()))
+        )
+
+    def _serializer(self) -> SerializerProtocol:
+        """Return the serializer for a diff's messages. This one constructs only safe types."""
+        return JsonPlusSerializer(allowed_msgpack_modules=None)
+
+    def _indexes(self) -> Indexes:
+        """Return the indexes with which a merge can embed items again."""
+        return {}
 
     def _run(self, steps: Steps[T], config: RunnableConfig | None = None) -> T:
         return self._runner.run(self._routed(steps, config))

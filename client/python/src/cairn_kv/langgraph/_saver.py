@@ -57,6 +57,9 @@ class _Saver(Routed, BaseCheckpointSaver[str]):
         Routed.__init__(self, runner, require_database)
         self._checkpoints = Checkpoints(prefix, Deadlines.of(ttl), compress=compress)
 
+    def _serializer(self) -> SerializerProtocol:
+        return self.serde
+
     def get_next_version(self, current: str | None, channel: None) -> str:
         """Return the version after `current`, unique across branches of a thread."""
         count = "0" if current is None else str(current).partition(".")[0]

@@ -13,6 +13,7 @@ from .._connect import aconnect, connect
 from .._runners import AsyncRunner, BlockingRunner, Runner
 from .._steps import Steps, ping
 from ._deadlines import Deadlines
+from ._reembedding import Indexes, record_use
 from ._routed import Routed
 from ._store_steps import batch
 from ._vectors import Vectors
@@ -59,7 +60,11 @@ class _Store(Routed, BaseStore):
         return self._routed(self._own(self._vectors).create(), None)
 
     def _batch(self, ops: Iterable[Op]) -> Steps[list[Result]]:
+        record_use(self._database(), self._indexes())
         return batch(self._prefix, self._vectors and self._own(self._vectors), ops)
+
+    def _indexes(self) -> Indexes:
+        return {} if self._vectors is None else {self._prefix: self._vectors}
 
     def _own(self, vectors: Vectors) -> Vectors:
         return vectors if self._database() is None else vectors.elsewhere()

@@ -134,6 +134,13 @@ def named_by(blobs: Mapping[bytes, bytes]) -> set[bytes]:
     return {VALUE + digest for payload in lists for digest in _split(payload)}
 
 
+def elements_of(description: Description, blobs: Mapping[bytes, bytes]) -> list[Description]:
+    """Describe each element of a split list, given its digest lists. Other values stay whole."""
+    if description[0] != _LIST:
+        return [description]
+    return [[_BLOB, name[1:]] for name in _elements(description, blobs)]
+
+
 def transcript_of(description: Description | None) -> _TranscriptRef | None:
     """The transcript that a channel points at, if its value is a pointer."""
     if description is not None and description[0] == _TRANSCRIPT:

@@ -4,7 +4,8 @@ An embedded item has a JSON document with the same hash tag. One script writes b
 together. The document contains:
 
 - `within`: tags for the item's namespace and each of its ancestors;
-- `vectors`: one vector per text of the item. The nearest determines the score.
+- `vectors`: one vector per text of the item. The nearest determines the score;
+- `fields`: the `index` of the item's put, if it had one, so that a merge can embed it again.
 """
 
 from __future__ import annotations
@@ -123,7 +124,7 @@ class Vectors:
         )
         vectors = dict(zip(different, map(self._checked, made), strict=True))
         return [
-            _document(op.namespace, [vectors[text] for text in some]) if some else b""
+            _document(op, [vectors[text] for text in some]) if some else b""
             for op, some in zip(ops, texts, strict=True)
         ]
 
@@ -182,9 +183,10 @@ def _tag(namespace: Namespace) -> str:
     return hashlib.blake2b(path, digest_size=16).hexdigest()
 
 
-def _document(namespace: Namespace, vectors: list[list[float]]) -> bytes:
-    within = [_tag(namespace[: depth + 1]) for depth in range(len(namespace))]
-    document = {"within": within, "vectors": vectors}
+def _document(op: PutOp, vectors: list[list[float]]) -> bytes:
+    within = [_tag(op.namespace[: depth + 1]) for depth in range(len(op.namespace))]
+    fields = {"fields": list(op.index)} if op.index else {}
+    document = {"within": within, "vectors": vectors, **fields}
     return json.dumps(document, separators=(",", ":"), allow_nan=False).encode()
 
 
