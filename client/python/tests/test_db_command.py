@@ -122,5 +122,22 @@ def test_a_second_rollback_keeps_the_first_undo(db: Tool, near_url: str, prefix:
 def test_a_wrong_name_is_noticed(db: Tool, near_url: str, prefix: str) -> None:
     for words in ("db info", "mcp --db", "model list --db"):
         assert "letters" in Tool(*words.split()).refusal("my agent", "--url", near_url, code=2)
+    for line in (
+        "info %",
+        "log %",
+        "diff %",
+        "diff 0 --against %",
+        "rollback % s",
+        "drop % s",
+        "merge %",
+        "merge %/run",
+        "info %/run",
+        "forget %",
+    ):
+        assert f"no such database: {prefix}" in db.refusal(*line.replace("%", prefix).split())
+    assert "forgot nothing" in db.text("forget", prefix, "--yes")
+    assert "no such database" in db.refusal("branch", f"{prefix}-new", "run", code=0)
+    assert db("info", f"{prefix}-new")["keys"] == 0
     assert "had no keys" in db.text("snapshot", prefix, "s")
     assert "had no keys" in db.text("forget", prefix, "--yes")
+    assert "no such database" in db.refusal("info", prefix)

@@ -18,8 +18,11 @@ import cairn_kv
 from cairn_kv.langgraph import AsyncCairnSaver, AsyncCairnStore, CairnStore
 
 from .conftest import until
-from .terminal import Tool
+from .terminal import PROGRAM, Tool
+from .test_branches import User
 from .test_conformance import passed
+from .test_db_langgraph import assert_won, contested
+from .test_field_merges import fifty_runs
 from .test_models import published, read
 from .test_once import LOSE_REPLY, Lossy
 
@@ -72,6 +75,20 @@ def test_the_agent_with_branches_outlives_the_leader(nodes: list[str]) -> None:
         os.kill(leader["process_id"], signal.SIGKILL)
         assert agent.stdout.read() == "two ways are worth [33, 44]\nkept ['stove', 'tent']\n"
     assert agent.returncode == 0
+
+
+async def test_runs_merge_through_every_node_of_a_sharded_cluster(nodes: list[str]) -> None:
+    shard = [PROGRAM, "cluster", "--port", nodes[0].rpartition(":")[2], "shards", "2", "--yes"]
+    # A new cluster may still be negotiating its engine version.
+    until(lambda: subprocess.run(shard, capture_output=True).returncode == 0)
+    await fifty_runs(nodes[1], "ada")
+    for url, name in zip(nodes, ("bob", "eve", "joe"), strict=True):
+        with cairn_kv.connect(url) as client:
+            user, db = User(client, name), Tool("db", "--url", url)
+            graph = contested(user, "transcript")
+            assert "+ human: theirs" in db.text("diff", f"{name}/run")
+            db("merge", f"{name}/run", "--theirs")
+            assert_won(user, graph, "theirs")
 
 
 def test_a_model_from_one_node_is_read_on_all(nodes: list[str]) -> None:

@@ -1,8 +1,8 @@
 //! `cairn mcp`, `db`, `model` and `tenant`. They are ordinary clients, independent of server
 //! internals.
 //!
-//! `base` has shared utilities. `history` has the snapshot and diff logic that `db` and `mcp`
-//! share.
+//! `base` has shared utilities. `history` has the snapshot and diff logic that `db`, `mcp` and the
+//! web console share.
 #![forbid(unsafe_code)]
 
 mod base;
@@ -15,6 +15,7 @@ mod tenant;
 pub use base::address::{URL_HELP, options_for, parse_url};
 pub use base::program_name::set_program_name;
 pub use cairn_client::Options;
+pub use history::console::execute_for_console;
 pub use mcp::TOKEN_VARIABLE;
 
 /// A subcommand and its arguments. The caller adds the connection options.

@@ -100,6 +100,9 @@ pub struct DiffArgs {
     /// Show only key names
     #[arg(long)]
     pub name_only: bool,
+    /// Show the stored keys and bytes of LangGraph's threads, items and files
+    #[arg(long)]
+    pub raw: bool,
     /// Maximum number of keys to show
     #[arg(long, default_value_t = 1000)]
     pub limit: usize,

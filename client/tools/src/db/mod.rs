@@ -1,34 +1,37 @@
 //! `cairn db`: the command-line interface to CAIRN.DB.
 
 mod args;
+mod diff;
+mod existence;
 mod report_format;
 
 use cairn_client::commands::merges::{MergeOptions, Winner};
 use cairn_client::{Client, Cmd, List, Options, Value};
 
 pub use args::Args;
-use args::{DbCommand, DiffArgs, MergeArgs};
+use args::{DbCommand, MergeArgs};
+use existence::{existing, is_missing, no_such_database};
 
 use crate::base::Outcome;
-use crate::base::json::{Json, bytes_to_json, json, reply_to_json};
-use crate::base::terminal::Report;
+use crate::base::json::{Json, json, reply_to_json};
+use crate::base::terminal::{Report, warn};
 use crate::history;
-use crate::history::diff::Diff;
 
 pub async fn run(args: Args, options: Options) -> Outcome {
     let client = Client::open(options).await?;
     let report = match args.order {
         DbCommand::List { prefix, limit } => list(&client, prefix, limit).await?,
         DbCommand::Info { database } => {
-            Report::fields(history::info(&client.database(database)).await?)
+            Report::fields(history::info(&existing(&client, &database).await?).await?)
         }
         DbCommand::Log { database } => {
-            report_format::log(history::log(&client.database(database)).await?)
+            report_format::log(history::log(&existing(&client, &database).await?).await?)
         }
-        DbCommand::Diff(given) => diff(&client, given).await?,
+        DbCommand::Diff(given) => diff::diff(&client, given, args.json).await?,
         DbCommand::Merge(given) => return merge(&client, given, args.json).await,
         DbCommand::Snapshot { database, name, replace } => {
-            let handle = client.database(database);
+            let handle = client.database(&*database);
+            warn_if_new(&handle, &database).await;
             let note = note_if_empty(&history::info(&handle).await?);
             let db: u64 = handle.call(history::snapshot(&name, replace)).await?;
             Report::line(
@@ -37,38 +40,53 @@ pub async fn run(args: Args, options: Options) -> Outcome {
             )
         }
         DbCommand::Rollback { database, snapshot } => {
-            let undo = history::rollback(&client.database(database), &snapshot).await?;
+            let undo = history::rollback(&existing(&client, &database).await?, &snapshot).await?;
             let kept = undo.map_or("was not kept".into(), |name| format!("is the snapshot {name}"));
             let line = format!("rolled back to {snapshot}; the state before {kept}");
             Report::line(line, json!({"snapshot": snapshot, "undo": undo}))
         }
         DbCommand::Branch { database, name, from } => {
             let (origin, from) = (client.database(&*database), from.as_deref().map(str::as_bytes));
+            warn_if_new(&origin, &database).await;
             let db = origin.db_branch_named(&name, from, None).await?;
             let name = format!("{}/{name}", database.split('/').next().unwrap_or_default());
             Report::line(format!("made the branch {name}"), json!({"branch": name, "db": db}))
         }
         DbCommand::Drop { database, snapshot } => {
-            client.database(database).db_drop(&snapshot).await?;
+            existing(&client, &database).await?.db_drop(&snapshot).await?;
             Report::line(format!("dropped the snapshot {snapshot}"), json!({"dropped": snapshot}))
         }
         DbCommand::Forget { database, yes } => {
             let handle = client.database(&*database);
             let info = history::info(&handle).await?;
+            let is_missing = is_missing(&database, &info);
+            if !yes && is_missing {
+                return Err(no_such_database(&database).into());
+            }
             if !yes && info["kind"] != "branch" {
                 return Err(
                     format!("this deletes {database} with all of its history: add --yes").into()
                 );
             }
             handle.db_forget().await?;
-            let note = note_if_empty(&info);
-            Report::line(format!("forgot {database}{note}"), json!({"forgotten": database}))
+            // A missing database is not an error, so that cleanup scripts can run twice.
+            let line = match is_missing {
+                true => format!("forgot nothing; {}", no_such_database(&database)),
+                false => format!("forgot {database}{}", note_if_empty(&info)),
+            };
+            Report::line(line, json!({"forgotten": database, "existed": !is_missing}))
         }
     };
     report.print(args.json)
 }
 
-/// A mistyped name selects an empty database instead of failing, so point that out.
+/// A snapshot or branch creates its database, whose name may be mistyped.
+async fn warn_if_new(handle: &Client, name: &str) {
+    if history::info(handle).await.is_ok_and(|info| is_missing(name, &info)) {
+        warn(&format!("there is no such database: {name}. It starts empty"));
+    }
+}
+
 fn note_if_empty(info: &Json) -> &'static str {
     if info["keys"] == 0 { "; the database had no keys" } else { "" }
 }
@@ -91,51 +109,22 @@ async fn list(client: &Client, prefix: Option<String>, limit: usize) -> Outcome<
     Ok(report_format::list(found, has_more))
 }
 
-async fn diff(client: &Client, args: DiffArgs) -> Outcome<Report> {
-    let new = client.database(args.database);
-    let mut diff = match args.against {
-        Some(other) => Diff { old: Some(new.database(other).db_info().await?.db), new },
-        None => Diff::since(&new, args.from.as_deref()).await?,
-    };
-    if let Some(snapshot) = args.to {
-        diff.new = diff.new.open_snapshot(snapshot).await?;
-    }
-    let (mut keys, has_more) = diff.keys(0, args.limit).await?;
-    keys.sort();
-    let mut entries = Vec::new();
-    for (key, change) in keys {
-        let mut entry = match args.name_only {
-            true => json!({}),
-            false => diff.values(&key, args.value_bytes as usize).await?,
-        };
-        (entry["key"], entry["change"]) = (bytes_to_json(&key), json!(change));
-        entries.push(entry);
-    }
-    Ok(report_format::diff(entries, has_more))
-}
-
 async fn merge(client: &Client, args: MergeArgs, as_json: bool) -> Outcome {
     let MergeArgs { branch, ours, theirs, allow_equal, dry_run, forget } = args;
-    let info = history::info(&client.database(&*branch)).await?;
+    let info = history::info(&existing(client, &branch).await?).await?;
     let (Some(origin), Some(db)) = (info["merges_into"].as_u64(), info["db"].as_u64()) else {
         return Err(format!(
             "{branch} is not a branch, or its origin is gone: give DATABASE/BRANCH"
         )
         .into());
     };
-    let origin = client.database(origin);
     let winner = ours.then_some(Winner::Ours).or(theirs.then_some(Winner::Theirs));
-    let options = MergeOptions { winner, allow_equal, dry_run, forget: forget && !dry_run };
-    let (merged, is_refused) = match origin.db_merge(db, options).await {
-        // The error lists at most five conflicts, so get the rest from a dry run.
-        Err(error) if error.code() == Some("CONFLICT") => (
-            origin.db_merge(db, MergeOptions { dry_run: true, forget: false, ..options }).await?,
-            true,
-        ),
-        merged => (merged?, false),
-    };
-    report_format::merge(&merged, !dry_run && !is_refused).print(as_json)?;
-    if is_refused || merged.conflict_count > 0 && winner.is_none() {
+    let options = MergeOptions { winner, allow_equal, dry_run, forget };
+    let (origin, db) = (origin.to_string(), db.to_string());
+    let (merged, is_merged) =
+        history::merge::merge(&mut client.clone(), &origin, &db, options).await?;
+    report_format::merge(&merged, is_merged).print(as_json)?;
+    if !is_merged && (!dry_run || merged.conflict_count > 0 && winner.is_none()) {
         return Err(
             "there are conflicts, so nothing was merged: --ours or --theirs lets one side win"
                 .into(),

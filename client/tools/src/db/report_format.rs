@@ -4,6 +4,7 @@ use cairn_client::commands::merges::Merged;
 
 use crate::base::json::{Json, bytes_to_json, items, json, time_to_json};
 use crate::base::terminal::{Report, plain, table};
+use crate::history::langgraph::keys::Key;
 
 const MORE: &str = "... and more: raise --limit";
 
@@ -28,7 +29,11 @@ pub fn log(log: Vec<Json>) -> Report {
 pub fn diff(keys: Vec<Json>, has_more: bool) -> Report {
     let mut lines = Vec::new();
     for key in &keys {
-        lines.push(format!("{} {}", plain(&key["change"]), plain(&key["key"])));
+        let title = match key["kind"].as_str() {
+            Some(kind) => format!("{kind} {}", plain(&key["name"])),
+            None => plain(&key["key"]),
+        };
+        lines.push(format!("{} {title}", plain(&key["change"])));
         lines.extend(values(key).iter().map(|line| format!("  {line}")));
     }
     lines.extend(has_more.then(|| MORE.to_owned()));
@@ -60,6 +65,7 @@ fn values(key: &Json) -> Vec<String> {
     if let Some(count) = key["part_count"].as_u64().filter(|count| *count > parts.len() as u64) {
         lines.push(format!("({} of {count} changes)", parts.len()));
     }
+    lines.extend(items(&key["notes"]).iter().map(|note| format!("({})", plain(note))));
     lines
 }
 
@@ -70,7 +76,11 @@ pub fn merge(merged: &Merged, is_merged: bool) -> Report {
         let (key, part) =
             (bytes_to_json(&conflict.key), conflict.part.as_deref().map(bytes_to_json));
         let location = part.as_ref().map(|it| format!(", {} {}", conflict.kind, plain(it)));
-        lines.push(format!("conflict in {}{}", plain(&key), location.unwrap_or_default()));
+        let title = match Key::parse(&conflict.key).as_ref().and_then(Key::label) {
+            Some((kind, name)) => format!("{kind} {name}"),
+            None => plain(&key),
+        };
+        lines.push(format!("conflict in {title}{}", location.unwrap_or_default()));
         conflicts.push(json!({"key": key, "kind": conflict.kind, "part": part}));
     }
     let verdict = if is_merged { "merged" } else { "not merged" };

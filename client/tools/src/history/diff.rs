@@ -4,6 +4,7 @@ use cairn_client::commands::databases::Other;
 use cairn_client::commands::merges::{Change, KeyChanges};
 use cairn_client::{Client, Cmd, Error};
 
+use super::comparison::ChangedKey;
 use super::line_diff::{self, TEXT_BYTES_MAX};
 use crate::base::Outcome;
 use crate::base::json::{Json, bytes_to_json, json};
@@ -12,9 +13,6 @@ use crate::base::json::{Json, bytes_to_json, json};
 const PARTS_MAX: u64 = 100;
 /// Context shown before the first difference between two large values.
 const CONTEXT_BYTES: usize = 20;
-
-/// A key, and whether it was `added`, `changed` or `removed`.
-pub type ChangedKey = (Vec<u8>, &'static str);
 
 /// The two database states to compare.
 pub struct Diff {
@@ -91,7 +89,7 @@ impl Diff {
     }
 }
 
-fn part_json(change: &Change, bytes_max: usize) -> Json {
+pub fn part_json(change: &Change, bytes_max: usize) -> Json {
     let (old, new) = (change.old.as_deref(), change.new.as_deref());
     let mut part = json!({});
     let mut put = |name: &str, bytes: Option<&[u8]>, from: usize| {

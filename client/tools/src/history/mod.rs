@@ -1,7 +1,12 @@
 //! A database's snapshots and branches, and the differences between them.
 
+pub mod comparison;
+pub mod connection;
+pub mod console;
 pub mod diff;
+pub mod langgraph;
 pub mod line_diff;
+pub mod merge;
 
 use std::cmp::Reverse;
 

@@ -67,10 +67,11 @@ const forget = (state, origin) => confirm({
   },
 });
 
-const conflict = ([name, kind, part]) => quiet(code(readable(name)), part != null && [` ${kind} `, code(readable(part))]);
+const conflict = ([key, kind, part, label]) => quiet(label && `${label[0]} `, code(readable(label?.[1] ?? key)), part != null && [` ${kind} `, code(readable(part))]);
 
 function merge(state, origin) {
-  const run = (...options) => write(origin.id, 'CAIRN.DB', 'MERGE', state.id, ...options.filter(Boolean));
+  // With DECODED, LangGraph's threads and items merge as in `cairn db merge`.
+  const run = (...options) => write(origin.id, 'CAIRN.DB', 'MERGE', state.id, ...options.filter(Boolean), 'DECODED');
   const preview = (winner) => later(async () => {
     const told = await run('DRYRUN', winner);
     return [

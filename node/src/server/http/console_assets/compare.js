@@ -1,9 +1,10 @@
-// The compare page: a side-by-side diff of two states of a database family.
+// The compare page: a side-by-side diff of two states of a database family. With DECODED, the node presents
+// LangGraph's keys as threads, items and files (client/tools/src/history/console.rs).
 
 import { el } from './dom.js';
 import { byName, moment, readable } from './words.js';
 import { call, fitting, scan } from './api.js';
-import { badge, code, empty, fold, go, later, paged, quiet } from './widgets.js';
+import { badge, code, empty, facts, fold, go, later, link, paged, quiet, some } from './widgets.js';
 import { loadFamily } from './family.js';
 import { typeName } from './value.js';
 
@@ -34,11 +35,11 @@ function sides(part, texts) {
     : el(side, {}, part && el('span', { class: 'member' }, part, texts[at] && ': '), shown[at]))));
 }
 
-function change([part, ...values], isJson) {
+function change([part, ...values], isJson, isDecoded) {
   const name = part == null ? null : readable(String(part));
   const row = sides(isJson ? name?.replace(/\["([A-Za-z_]\w*)"\]/g, '.$1') : name, values.map((raw) => (raw == null ? null : readable(String(raw), VALUE_BYTES))));
   if (values.some((raw) => raw?.length > VALUE_BYTES)) row.append(quiet(`Only the first ${VALUE_BYTES >> 10} KiB are compared here.`));
-  else if (values[0] === values[1]) row.append(quiet('The text is the same. A TTL differs, or a file was replaced.'));
+  else if (values[0] === values[1] && !isDecoded) row.append(quiet('The text is the same. A TTL differs, or a file was replaced.'));
   return row;
 }
 
@@ -66,20 +67,32 @@ const changesOf = (db, other, key) => paged({
   },
 });
 
-function differences(db, from) {
+/// The changed messages, fields or content of a thread, item or file.
+const decodedChangesOf = (db, other, key) => later(async () => {
+  const [rows, notes] = await call(db, 'CAIRN.DB', 'CHANGES', key, ...other, 'MAXLEN', VALUE_BYTES + 1, 'DECODED');
+  return [some(rows, (row) => change(row, false, true), CHANGES), notes.length > 0 && el('div', { class: 'sides' }, facts(...notes))];
+});
+
+/// Returns the next cursor and entries of [key, kind of change, label]. A label is a noun and a name.
+async function readEntries(db, other, cursor, isRaw) {
+  const ask = (most, ...options) => scan(db, 'CAIRN.DB', 'DIFF', cursor, ...other, 'COUNT', most, ...options);
+  if (!isRaw) return fitting(200, (most) => ask(most, 'DECODED'));
+  const [next, ...lists] = await fitting(200, ask);
+  return [next, lists.flatMap((keys, at) => keys.map((key) => [key, KINDS[at]]))];
+}
+
+function differences(db, from, isRaw) {
   const other = from === 'base' ? ['BASE'] : ['DB', from];
   let shown = 0;
-  const entry = ({ key, kind }) => fold([code(readable(key)), badge(kind, kind)], () => changesOf(db, other, key), shown++ < OPEN_KEYS, 'card flush');
+  const entry = ([key, kind, label]) => fold([label && `${label[0]} `, code(readable(label?.[1] ?? key)), badge(kind, kind)],
+    () => (label ? decodedChangesOf : changesOf)(db, other, key), shown++ < OPEN_KEYS, 'card flush');
   return paged({
     step: 25,
     kind: 'diff',
-    none: 'The two have the same keys and values.',
-    order: (a, b) => byName(a.key, b.key),
+    none: isRaw ? 'The two have the same keys and values.' : 'The two have the same content.',
+    order: ([a], [b]) => byName(a, b),
     render: (all) => all.map(entry),
-    async read(cursor) {
-      const [next, ...lists] = await fitting(200, (most) => scan(db, 'CAIRN.DB', 'DIFF', cursor, ...other, 'COUNT', most));
-      return [next, lists.flatMap((keys, at) => keys.map((key) => ({ key, kind: KINDS[at] })))];
-    },
+    read: (cursor) => readEntries(db, other, cursor, isRaw),
   });
 }
 
@@ -108,5 +121,7 @@ export async function comparePage(state, params) {
   const family = loadFamily(state);
   const from = params.from ?? (state['base-ms'] > 0 ? 'base' : neighbour(state, await family));
   if (from === state.db) return empty('There is nothing to compare with. Take a snapshot, or make a branch.');
-  return [later(async () => choosers(state, await family, from)), differences(state.id, from)];
+  const isRaw = params.raw != null;
+  const otherView = link('compare', { db: state.id, from, raw: isRaw ? null : 1 }, isRaw ? 'Show threads, items and files' : 'Show raw keys');
+  return [later(async () => choosers(state, await family, from)), differences(state.id, from, isRaw), quiet(otherView)];
 }
