@@ -51,9 +51,9 @@ def add(conflict: FieldConflict) -> int:
     return conflict.ours + conflict.theirs - (conflict.base or 0)
 
 
-async def fifty_runs(url: str, name: str, resolve: Any = None) -> None:
+async def concurrent_runs(url: str, name: str, count: int, resolve: Any = None) -> None:
     """Each run sets its own field of one profile. With `resolve`, all increment another too."""
-    together = asyncio.Barrier(50)
+    together = asyncio.Barrier(count)
 
     async def learn(state: MessagesState, runtime: Runtime) -> None:
         profile = (await runtime.store.aget(N, "p")).value
@@ -68,12 +68,12 @@ async def fifty_runs(url: str, name: str, resolve: Any = None) -> None:
     async with cairn_kv.aconnect(url) as client:
         saver = AsyncCairnSaver(client)
         store = AsyncCairnStore(client, index=INDEX, ttl={"default_ttl": 60})
-        graph, fields = graph_of(learn, saver, store), [f"f{number}" for number in range(50)]
+        graph, fields = graph_of(learn, saver, store), [f"f{number}" for number in range(count)]
         await store.database(name).aput(N, "p", {"visits": 0})
         await asyncio.gather(*map(run, fields))
         [found] = await store.database(name).asearch(N, query="x", refresh_ttl=False)
         assert found.score
-        assert found.value == {"visits": 50 * bool(resolve)} | dict.fromkeys(fields, True)
+        assert found.value == {"visits": count * bool(resolve)} | dict.fromkeys(fields, True)
         for field in fields:
             assert said(await graph.aget_state(config(name, field))) == [field]
     with cairn_kv.connect(url) as blocking:
@@ -85,7 +85,7 @@ async def fifty_runs(url: str, name: str, resolve: Any = None) -> None:
 
 @pytest.mark.parametrize("resolve", [None, add])
 async def test_50_runs_on_one_profile_all_merge(near_url: str, prefix: str, resolve: Any) -> None:
-    await fifty_runs(near_url, prefix, resolve)
+    await concurrent_runs(near_url, prefix, 50, resolve)
 
 
 NAMES = ["a", "", 'q"', "\\", "é,:}", "\0", "1", "\ud800"]

@@ -22,7 +22,7 @@ from .terminal import PROGRAM, Tool
 from .test_branches import User
 from .test_conformance import passed
 from .test_db_langgraph import assert_won, contested
-from .test_field_merges import fifty_runs
+from .test_field_merges import concurrent_runs
 from .test_models import published, read
 from .test_once import LOSE_REPLY, Lossy
 
@@ -81,7 +81,7 @@ async def test_runs_merge_through_every_node_of_a_sharded_cluster(nodes: list[st
     shard = [PROGRAM, "cluster", "--port", nodes[0].rpartition(":")[2], "shards", "2", "--yes"]
     # A new cluster may still be negotiating its engine version.
     until(lambda: subprocess.run(shard, capture_output=True).returncode == 0)
-    await fifty_runs(nodes[1], "ada")
+    await concurrent_runs(nodes[1], "ada", 8)
     for url, name in zip(nodes, ("bob", "eve", "joe"), strict=True):
         with cairn_kv.connect(url) as client:
             user, db = User(client, name), Tool("db", "--url", url)
