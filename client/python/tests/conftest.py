@@ -98,6 +98,12 @@ def prefix() -> str:
     return f"test-{uuid4().hex}"
 
 
+@pytest.fixture
+def own(near_url: str, prefix: str) -> str:
+    """The URL of a database for this test alone."""
+    return f"{near_url}/{prefix}"
+
+
 class Overtaken(redis.Redis):
     """A client that runs `meanwhile` just before its next script, to simulate a race."""
 

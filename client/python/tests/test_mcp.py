@@ -15,8 +15,10 @@ import mcp
 import pytest
 from mcp.client.streamable_http import streamable_http_client
 
+import cairn_kv
 from cairn_kv import Client
 
+from .conftest import free_port
 from .terminal import PROGRAM, Tool
 
 
@@ -42,8 +44,8 @@ class Agent:
 
 
 @asynccontextmanager
-async def over_stdio(url: str, *words: str, mode: str = "auto") -> AsyncIterator[Agent]:
-    server = mcp.StdioServerParameters(command=PROGRAM, args=["mcp", "--url", url, *words])
+async def over_stdio(url: str, *words: str, mode: str = "auto", **env: str) -> AsyncIterator[Agent]:
+    server = mcp.StdioServerParameters(command=PROGRAM, args=["mcp", "--url", url, *words], env=env)
     async with mcp.Client(server, mode=mode) as client:
         yield Agent(client)
 
@@ -66,11 +68,6 @@ async def over_http(url: str, mode: str = "auto") -> AsyncIterator[Agent]:
     with listening(url) as address:
         async with mcp.Client(address, mode=mode) as client:
             yield Agent(client)
-
-
-@pytest.fixture
-def own(near_url: str, prefix: str) -> str:
-    return f"{near_url}/{prefix}"
 
 
 async def use_all_tools(agent: Agent) -> None:
@@ -305,3 +302,40 @@ async def test_the_slips_of_models_mislead_nobody(own: str) -> None:
         assert "wrong arguments" in await agent.refusal("recall", limit=1.5)
         undo = (await agent("rollback", snapshot="start"))["undo"]
         assert (await agent("compare"))["since_snapshot"] == undo
+
+
+async def test_hosts_may_add_arguments(own: str) -> None:
+    extra = {"sessionId": "7", "toolCallId": "8", "wait_for_previous": True}
+    async with over_stdio(own) as agent:
+        for tool in (await agent.client.list_tools()).tools:
+            assert "additionalProperties" not in tool.input_schema
+            assert "unknown field" not in str(await agent.client.call_tool(tool.name, extra))
+        assert (await agent("remember", text="tea", **extra))["ignored_arguments"] == list(extra)
+        assert await agent.recall("tea", **extra) == ["tea"]
+        assert "`branch`" in await agent.refusal("remember", text="x", branch_name="b")
+        assert "`branch`" in await agent.refusal("branch", name="c", branch="b")
+        assert "`old_text`" in await agent.refusal("edit_file", path="f", old_str="a", new_text="b")
+
+
+def test_any_accept_header_is_served(own: str) -> None:
+    request, events = {"jsonrpc": "2.0", "id": 1, "method": "tools/list"}, "text/event-stream"
+    with httpx2.Client(trust_env=False, timeout=60) as http, listening(own) as address:
+        del http.headers["Accept"]
+        wanted = http.post(address, json=request).json()
+        assert wanted["result"]["tools"]
+        for accept in "*/*", "application/json", "application/*", f"{events};q=0", f"{events}, */*":
+            assert http.post(address, json=request, headers={"Accept": accept}).json() == wanted
+        reply = http.post(address, json=request, headers={"Accept": events})
+        assert reply.headers["Content-Type"] == events
+        assert json.loads(reply.text.removeprefix("event: message\ndata: ")) == wanted
+        assert http.get(address).status_code == 405
+
+
+async def test_the_database_may_start_later(tmp_path: Path) -> None:
+    port = free_port()
+    async with over_stdio(f"redis://127.0.0.1:{port}/ada") as agent:
+        assert (await agent.client.list_tools()).tools
+        assert "start Cairn" in await agent.refusal("remember", text="early")
+        with cairn_kv.server(tmp_path, port=port, options=["--memory", "64mb"]):
+            await agent("remember", text="tea")
+            assert await agent.recall() == ["tea"]

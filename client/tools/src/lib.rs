@@ -16,7 +16,7 @@ pub use base::address::{URL_HELP, options_for, parse_url};
 pub use base::program_name::set_program_name;
 pub use cairn_client::Options;
 pub use history::console::execute_for_console;
-pub use mcp::TOKEN_VARIABLE;
+pub use mcp::MCP_VARIABLES;
 
 /// A subcommand and its arguments. The caller adds the connection options.
 #[derive(Debug, clap::Subcommand)]

@@ -54,17 +54,18 @@ pub async fn interrupted() -> Outcome {
     }
 }
 
-/// Calls `take` with each string key that starts with `prefix`, possibly more than once.
-pub async fn scan_strings(
+/// Calls `take` with each key that has `prefix` and `key_type`, possibly more than once.
+pub async fn scan_keys(
     client: &Client,
     prefix: &str,
+    key_type: Option<&str>,
     mut take: impl FnMut(&str),
 ) -> Result<(), Error> {
     let pattern: String = prefix.chars().flat_map(|it| ['\\', it]).chain(['*']).collect();
     let mut cursor = "0".to_owned();
     loop {
-        let scan =
-            Cmd::new("SCAN").args([&cursor, "MATCH", &pattern, "COUNT", "1000", "TYPE", "string"]);
+        let scan = Cmd::new("SCAN").args([&cursor, "MATCH", &pattern, "COUNT", "1000"]);
+        let scan = scan.flag("TYPE", key_type.is_some()).args(key_type);
         let (next, List(keys)): (String, List<Vec<u8>>) = client.call(scan).await?;
         keys.iter().filter_map(|key| str::from_utf8(key).ok()).for_each(&mut take);
         if next == "0" {

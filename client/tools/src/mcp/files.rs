@@ -3,15 +3,17 @@
 
 use std::collections::BTreeSet;
 
-use cairn_client::{Client, Cmd, Error, FromValue};
+use cairn_client::{Cmd, Error, FromValue};
 use ring::digest::{SHA256, digest};
 
 use super::pagination::{Page, RESULT_BYTES_MAX};
+use super::search::documents::{Document, Kind};
+use super::search::indexer::{Indexer, Scope};
 use crate::base::json::{Json, json};
-use crate::base::{Outcome, hex, scan_strings};
+use crate::base::{Outcome, hex, scan_keys};
 use crate::history::line_diff::TEXT_BYTES_MAX;
 
-pub const KEY_PREFIX: &str = "mcp:file:";
+pub const KEY_PREFIX: &str = Kind::File.key_prefix();
 /// A marker key that each write in a branch sets and deletes. A merge watches it to detect writes
 /// to any path.
 pub const WRITTEN_KEY: &str = "mcp:written";
@@ -22,8 +24,8 @@ const PATHS_PER_PAGE: usize = 200;
 const MISSING: &str = "there is no such file: list_files names them, and write_file makes one";
 
 pub struct Files<'a> {
-    pub db: &'a Client,
-    pub is_branch: bool,
+    pub scope: &'a Scope,
+    pub indexer: &'a Indexer,
 }
 
 impl Files<'_> {
@@ -41,9 +43,10 @@ impl Files<'_> {
             }
         };
         if prefix.len() <= PATH_BYTES_MAX {
-            scan_strings(self.db, &format!("{KEY_PREFIX}{prefix}"), keep_first).await?;
+            scan_keys(&self.scope.db, &format!("{KEY_PREFIX}{prefix}"), Some("string"), keep_first)
+                .await?;
         }
-        let mut sizes = self.db.pipeline();
+        let mut sizes = self.scope.db.pipeline();
         for path in paths.iter().take(PATHS_PER_PAGE) {
             sizes = sizes.cmd(Cmd::new("STRLEN").arg(key_of(path)?));
         }
@@ -101,13 +104,13 @@ impl Files<'_> {
         let key = key_of(path)?;
         match self.store(Cmd::new("DEL").arg(&key)).await {
             // A full database rejects the marker write, but deleting must still work.
-            Err(error) if error.code() == Some("OOM") => Ok(self.db.del([key]).await?),
+            Err(error) if error.code() == Some("OOM") => Ok(self.scope.db.del([key]).await?),
             deleted => Ok(deleted?),
         }
     }
 
     async fn text(&self, key: &str) -> Outcome<Option<String>> {
-        let text = self.db.get(key).await?.map(String::from_utf8).transpose();
+        let text = self.scope.db.get(key).await?.map(String::from_utf8).transpose();
         Ok(text.map_err(|_| "the file is not UTF-8 text: it can only be deleted")?)
     }
 
@@ -126,18 +129,21 @@ impl Files<'_> {
             }
             let set =
                 Cmd::new("SET").args([&key, &new]).arg(if old.is_some() { "IFEQ" } else { "NX" });
-            if self.store::<Option<()>>(set.args(old)).await?.is_some() {
-                return Ok(file_metadata(&new));
+            if self.store::<Option<()>>(set.args(&old)).await?.is_some() {
+                let file = |text| Document::file(relative(path), text);
+                let (new, old) = (file(new), old.map(file));
+                self.indexer.index(self.scope, &new, old.as_ref()).await;
+                return Ok(file_metadata(&new.text));
             }
         }
         Err("others keep changing this file, so nothing was written: try again".into())
     }
 
     async fn store<T: FromValue>(&self, write: Cmd) -> Result<T, Error> {
-        if !self.is_branch {
-            return self.db.call(write).await;
+        if self.scope.branch.is_none() {
+            return self.scope.db.call(write).await;
         }
-        let all = self.db.pipeline().cmd(write).cmd(Cmd::new("SET").args([WRITTEN_KEY, ""]));
+        let all = self.scope.db.pipeline().cmd(write).cmd(Cmd::new("SET").args([WRITTEN_KEY, ""]));
         let (stored, (), _): (_, _, u64) =
             all.cmd(Cmd::new("DEL").arg(WRITTEN_KEY)).query_atomically().await?;
         Ok(stored)

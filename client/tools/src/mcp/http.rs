@@ -1,7 +1,6 @@
 //! Streamable HTTP, without sessions: any process can answer any request.
 
 use std::convert::Infallible;
-use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -10,7 +9,9 @@ use std::time::Duration;
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{AUTHORIZATION, CONNECTION, WWW_AUTHENTICATE};
+use hyper::header::{
+    ACCEPT, AUTHORIZATION, CONNECTION, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE,
+};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
@@ -22,6 +23,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
+use super::log::log;
 use super::server::Server;
 use crate::base::Outcome;
 
@@ -33,6 +35,8 @@ const CONNECTIONS_MAX: usize = 512;
 const BODY_BYTES_MAX: usize = 2 << 20;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const JSON: &str = "application/json";
+const EVENT_STREAM: &str = "text/event-stream";
 
 type HttpResponse = Response<BoxBody<Bytes, Infallible>>;
 
@@ -47,7 +51,7 @@ pub async fn serve(server: Server, address: SocketAddr, token_file: Option<&Path
     let listener = TcpListener::bind(address).await;
     let listener = listener
         .map_err(|why| format!("cannot listen on {address}: {why}; give --http another address"))?;
-    let _ = writeln!(io::stderr(), "serving http://{}/mcp", listener.local_addr()?);
+    log(&format!("serving http://{}/mcp", listener.local_addr()?));
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let (permit, endpoint) = (permits.clone().acquire_owned().await?, endpoint.clone());
@@ -90,7 +94,7 @@ impl Endpoint {
         Ok(Endpoint { service, token })
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> HttpResponse {
+    async fn answer(&self, mut request: Request<Incoming>) -> HttpResponse {
         if request.uri().path().trim_end_matches('/') != "/mcp" {
             return error_response(StatusCode::NOT_FOUND, "the server is at /mcp\n");
         }
@@ -103,8 +107,37 @@ impl Endpoint {
                 "send the header Authorization: Bearer TOKEN\n",
             );
         }
-        self.service.handle(request).await
+        let wants_events = accepts(&request, &[EVENT_STREAM])
+            && !accepts(&request, &[JSON, "application/*", "*/*"]);
+        // The protocol requires clients to list both types, but many do not.
+        let both = HeaderValue::from_static("application/json, text/event-stream");
+        request.headers_mut().insert(ACCEPT, both);
+        let response = self.service.handle(request).await;
+        let is_json = response.headers().get(CONTENT_TYPE).is_some_and(|it| it == JSON);
+        if wants_events && is_json && response.status().is_success() {
+            return into_event(response).await;
+        }
+        response
     }
+}
+
+/// Whether the `Accept` header lists one of `types` with a weight above zero.
+fn accepts(request: &Request<Incoming>, types: &[&str]) -> bool {
+    let values = request.headers().get_all(ACCEPT).iter().filter_map(|it| it.to_str().ok());
+    values.flat_map(|it| it.split(',')).map(str::to_ascii_lowercase).any(|range| {
+        let mut parts = range.split(';').map(str::trim);
+        parts.next().is_some_and(|it| types.contains(&it))
+            && parts.find_map(|it| it.strip_prefix("q=")?.parse().ok()) != Some(0.0)
+    })
+}
+
+/// Wraps a single-line JSON response in a server-sent event.
+async fn into_event(response: HttpResponse) -> HttpResponse {
+    let (mut head, body) = response.into_parts();
+    let Ok(json) = body.collect().await;
+    head.headers.insert(CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
+    let event = [b"event: message\ndata: ", &json.to_bytes()[..], b"\n\n"].concat();
+    Response::from_parts(head, Full::from(event).boxed())
 }
 
 fn bearer(request: &Request<Incoming>) -> Option<Digest> {

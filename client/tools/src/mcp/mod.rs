@@ -1,30 +1,43 @@
 //! `cairn mcp`: exposes a database as an agent's memories and files. Stateless, so any number of
 //! processes may share the database.
 
+mod arguments;
 mod compare;
+mod connection;
+mod embedding_args;
 mod files;
 mod http;
+mod log;
 mod memories;
 mod merge;
 mod pagination;
+mod recall;
+mod search;
 mod server;
 mod tools;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use cairn_client::{Client, Options};
+use cairn_client::Options;
 use rmcp::ServiceExt;
 
 use crate::base::program_name::with_program_name;
 use crate::base::{Outcome, database, interrupted};
-pub use http::TOKEN_VARIABLE;
+use connection::Connection;
+use embedding_args::{EmbeddingArgs, KEY_VARIABLE, MODEL_VARIABLE, URL_VARIABLE};
+use search::embedder::Embedder;
 use server::Server;
+
+/// The environment variables that only `cairn mcp` reads.
+pub const MCP_VARIABLES: [&str; 4] =
+    [http::TOKEN_VARIABLE, MODEL_VARIABLE, URL_VARIABLE, KEY_VARIABLE];
 
 const EXAMPLES: &str = "\
 Examples:
   cairn mcp --db ada                           for a host that starts it, over stdio
-  cairn mcp --url redis://one,two,three/ada    the same, with failover between nodes
+  cairn mcp --db ada --embeddings              the same, with recall by meaning
+  cairn mcp --url redis://one,two,three/ada    with failover between nodes
   cairn mcp --db ada --http                    at http://127.0.0.1:9379/mcp";
 
 #[derive(Debug, clap::Args)]
@@ -40,6 +53,8 @@ pub struct Args {
     /// loopback. Or set CAIRN_MCP_TOKEN
     #[arg(long, value_name = "FILE", requires = "http")]
     token_file: Option<PathBuf>,
+    #[command(flatten)]
+    embeddings: EmbeddingArgs,
 }
 
 pub async fn run(args: Args, options: Options) -> Outcome {
@@ -57,7 +72,8 @@ pub async fn run(args: Args, options: Options) -> Outcome {
             );
         }
     };
-    let server = Server::new(Client::open(options).await?);
+    let source = args.embeddings.source()?;
+    let server = Server::start(Connection::open(options).await?, source.map(Embedder::start));
     let serving = async {
         match args.http {
             Some(address) => http::serve(server, address, args.token_file.as_deref()).await,

@@ -12,9 +12,15 @@ use rmcp::service::RequestContext;
 use rmcp::{ErrorData, RoleServer, ServerHandler};
 use tokio::sync::Semaphore;
 
+use super::connection::Connection;
+use super::log::log;
 use super::pagination::Page;
+use super::recall::Recall;
+use super::search::embedder::{Embedder, back_off};
+use super::search::index::Index;
+use super::search::indexer::{Indexer, Scope};
 use super::tools::{self, Call, Kind};
-use super::{compare, files, memories, merge};
+use super::{arguments, compare, files, memories, merge};
 use crate::base::Outcome;
 use crate::base::json::{Json, json, time_to_json};
 use crate::history;
@@ -27,22 +33,44 @@ const ERROR_BYTES_MAX: usize = 8 << 10;
 
 #[derive(Clone)]
 pub struct Server {
-    main: Client,
+    connection: Arc<Connection>,
+    indexer: Arc<Indexer>,
     tools: Arc<[Tool]>,
     permits: Arc<Semaphore>,
 }
 
 impl Server {
-    pub fn new(main: Client) -> Server {
-        Server {
-            main,
-            tools: tools::all().into(),
+    pub fn start(connection: Connection, embedder: Option<Embedder>) -> Server {
+        let server = Server {
+            connection: Arc::new(connection),
+            tools: tools::all(embedder.is_some()).into(),
+            indexer: Arc::new(Indexer::new(embedder)),
             permits: Arc::new(Semaphore::new(CONCURRENT_CALLS_MAX)),
+        };
+        tokio::spawn(server.clone().index_once_connected());
+        server
+    }
+
+    async fn index_once_connected(self) {
+        for failures in 0.. {
+            match self.scope(None).await {
+                Ok(main) => return self.indexer.request_pass(&main).await,
+                Err(why) if failures == 0 => log(&why.to_string()),
+                Err(_) => back_off(failures).await,
+            }
         }
     }
 
+    async fn scope(&self, branch: Option<&str>) -> Outcome<Scope> {
+        let db = match branch {
+            Some(name) => self.branch(name).await?,
+            None => self.connection.client().await?.clone(),
+        };
+        Ok(Scope { db, branch: branch.map(str::to_owned) })
+    }
+
     /// Returns a handle for a branch. Validation confines the name to this database's branches.
-    fn branch(&self, name: &str) -> Outcome<Client> {
+    async fn branch(&self, name: &str) -> Outcome<Client> {
         if !is_valid_branch_name(name.as_bytes()) {
             return Err(format!(
                 "a branch's name has 1 to {NAME_BYTES_MAX} letters, digits and characters from \
@@ -50,23 +78,36 @@ impl Server {
             )
             .into());
         }
-        Ok(self.main.database(format!("/{name}")))
+        Ok(self.connection.client().await?.database(format!("/{name}")))
     }
 
-    async fn dispatch(&self, tool: &str, mut arguments: JsonObject) -> Outcome<Json> {
-        tools::normalize_arguments(tool, &mut arguments);
-        let branch = tools::takes_branch(tool).then(|| arguments.remove("branch")).flatten();
-        let db = &match &branch {
-            Some(name) => self.branch(name.as_str().unwrap_or_default())?,
-            None => self.main.clone(),
-        };
-        let files = files::Files { db, is_branch: branch.is_some() };
-        let call = serde_json::from_value(json!({tool: arguments}));
+    async fn call(&self, tool: &Tool, mut given: JsonObject) -> Outcome<Json> {
+        arguments::normalize(&tool.name, &mut given);
+        let ignored = arguments::ignored(tool, &given)?;
+        let branch = given.remove("branch");
+        let call = serde_json::from_value(json!({&*tool.name: given}));
+        let call = call.map_err(|error| format!("wrong arguments: {error}"))?;
+        let scope = self.scope(branch.as_ref().map(|it| it.as_str().unwrap_or_default())).await?;
         let _permit = self.permits.acquire().await?;
-        match call.map_err(|error| format!("wrong arguments: {error}"))? {
-            Call::Remember { text } => memories::remember(db, &text).await,
-            Call::Recall { query, limit, offset } => {
-                memories::recall(db, query.as_deref(), offset, limit).await
+        let outdates_entries =
+            matches!(call, Call::Delete { .. } | Call::Merge { .. } | Call::Rollback { .. });
+        let mut result = self.dispatch(&scope, call).await?;
+        if outdates_entries {
+            self.indexer.catch_up(&scope).await;
+        }
+        if !ignored.is_empty() {
+            result["ignored_arguments"] = json!(ignored);
+        }
+        Ok(result)
+    }
+
+    async fn dispatch(&self, scope: &Scope, call: Call) -> Outcome<Json> {
+        let (db, indexer) = (&scope.db, &*self.indexer);
+        let files = files::Files { scope, indexer };
+        match call {
+            Call::Remember { text } => memories::remember(indexer, scope, text).await,
+            Call::Recall { query, by, limit, offset } => {
+                Recall::new(indexer, scope, offset, limit).run(query.as_deref(), by).await
             }
             Call::ListFiles { prefix, after } => files.list(&prefix, &after).await,
             Call::ReadFile { path, offset } => files.read(&path, offset as usize).await,
@@ -87,7 +128,7 @@ impl Server {
                 // Create the index before branching. If only the branch had it, the merge would add
                 // it to the main database, where searches would miss existing memories until it was
                 // backfilled.
-                memories::ensure_index(db).await?;
+                Index::Basic.ensure(db).await?;
                 db.db_branch_named(&name, snapshot.as_deref().map(str::as_bytes), None).await?;
                 Ok(json!({"branch": name}))
             }
@@ -99,7 +140,9 @@ impl Server {
             Call::Compare { snapshot, offset } => {
                 compare::compare(db, snapshot.as_deref(), offset).await
             }
-            Call::Merge { name, prefer } => merge::merge(db, &self.branch(&name)?, prefer).await,
+            Call::Merge { name, prefer } => {
+                merge::merge(db, &self.branch(&name).await?, prefer).await
+            }
             Call::Rollback { snapshot } => {
                 let undo = history::rollback(db, &snapshot).await?;
                 Ok(json!({"snapshot": snapshot, "undo": undo}))
@@ -108,12 +151,12 @@ impl Server {
     }
 
     async fn delete(&self, files: &files::Files<'_>, kind: Kind, name: &str) -> Outcome<Json> {
-        let db = files.db;
+        let db = &files.scope.db;
         let deleted = match kind {
             Kind::Memory => db.del([format!("{}{name}", memories::KEY_PREFIX)]).await?,
             Kind::File => files.delete(name).await?,
             Kind::Snapshot => db.db_drop(name).await.map(|()| 1)?,
-            Kind::Branch => self.branch(name)?.db_forget().await.map(|()| 1)?,
+            Kind::Branch => self.branch(name).await?.db_forget().await.map(|()| 1)?,
         };
         if deleted == 0 {
             return Err(
@@ -167,13 +210,13 @@ impl ServerHandler for Server {
         call: CallToolRequestParams,
         _: RequestContext<RoleServer>,
     ) -> Result<CallToolResponse, ErrorData> {
-        if !self.tools.iter().any(|tool| tool.name == call.name) {
+        let Some(tool) = self.tools.iter().find(|tool| tool.name == call.name) else {
             return Err(ErrorData::invalid_params(
                 "there is no such tool: tools/list names them",
                 None,
             ));
-        }
-        let result = match self.dispatch(&call.name, call.arguments.unwrap_or_default()).await {
+        };
+        let result = match self.call(tool, call.arguments.unwrap_or_default()).await {
             Ok(json) => CallToolResult::success(vec![ContentBlock::text(json.to_string())]),
             Err(error) => {
                 let advice = error.downcast_ref().and_then(advice);

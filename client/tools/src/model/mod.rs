@@ -16,7 +16,7 @@ use catalog::{Catalog, Model};
 
 use crate::base::json::{items, json};
 use crate::base::terminal::{Report, plain, table};
-use crate::base::{Outcome, scan_strings};
+use crate::base::{Outcome, scan_keys};
 
 pub async fn run(args: Args, options: Options) -> Outcome {
     let client =
@@ -62,7 +62,10 @@ pub async fn run(args: Args, options: Options) -> Outcome {
 
 async fn list(client: &Client) -> Outcome<Report> {
     let (mut names, mut models) = (BTreeSet::new(), Vec::new());
-    scan_strings(client, catalog::KEY_PREFIX, |key| names.extend(catalog::name_of(key))).await?;
+    scan_keys(client, catalog::KEY_PREFIX, Some("string"), |key| {
+        names.extend(catalog::name_of(key))
+    })
+    .await?;
     for name in names {
         if let Some(it) = Model::new(client, &name).catalog_if_any().await? {
             models.push(

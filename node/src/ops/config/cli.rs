@@ -264,7 +264,8 @@ pub(super) fn is_service_link(value: &str) -> bool {
 pub fn unknown_variables(variables: impl Iterator<Item = (OsString, OsString)>) -> Vec<String> {
     let text = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value));
     let is_known = |name: &str| {
-        [CONFIG_VARIABLE, DEV_VARIABLE, cairn_tools::TOKEN_VARIABLE].contains(&name)
+        [CONFIG_VARIABLE, DEV_VARIABLE].contains(&name)
+            || cairn_tools::MCP_VARIABLES.contains(&name)
             || ["CAIRN_USER", "CAIRN_BACKUP_TO", "CAIRN_RESTORE_FROM", "CAIRN_IMPORT_FROM"]
                 .contains(&name)
             || ["CAIRN_BACKUP_KEY", "CAIRN_BACKUP_KEY_FILE", "CAIRN_BACKUP_KEEP"].contains(&name)

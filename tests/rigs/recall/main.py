@@ -1,0 +1,148 @@
+"""Recall and latency of `cairn mcp` with a local model. See README.md."""
+
+import argparse
+import hashlib
+import json
+import os
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+import cairn_kv
+
+HERE = Path(__file__).parent
+LINES = (HERE / "questions.txt").read_text().splitlines()
+ROWS = [line.split(" | ") for line in LINES if not line.startswith("#")]
+PARAPHRASES, NAMES = 1, 2
+METHODS = ["words", "meaning", "both"]
+READY_TIMEOUT_S = 600
+# Vectors are stored with half precision.
+TOLERANCE = 2e-4
+
+
+class Agent:
+    """A minimal MCP client, so that the latency is the server's."""
+
+    def __init__(self, process: subprocess.Popen[str]) -> None:
+        self.process = process
+        client = {"name": "rig", "version": "1"}
+        self.request("initialize", protocolVersion="2025-06-18", capabilities={}, clientInfo=client)
+        self.send(method="notifications/initialized")
+
+    def send(self, **message: Any) -> None:
+        print(json.dumps({"jsonrpc": "2.0", **message}), file=self.process.stdin, flush=True)
+
+    def request(self, method: str, **params: Any) -> Any:
+        self.send(id=time.monotonic_ns(), method=method, params=params)
+        return json.loads(self.process.stdout.readline())["result"]
+
+    def __call__(self, tool: str, **arguments: Any) -> Any:
+        result = self.request("tools/call", name=tool, arguments=arguments)
+        assert not result.get("isError"), result
+        return json.loads(result["content"][0]["text"])
+
+    def await_ready(self) -> None:
+        deadline = time.monotonic() + READY_TIMEOUT_S
+        while note := self("recall", query="ready").get("note"):
+            assert time.monotonic() < deadline, note
+            time.sleep(1)
+
+
+@contextmanager
+def started(url: str, model: str | None) -> Iterator[Agent]:
+    line = [os.environ["CAIRN_BIN"], "mcp", "--url", url, "--embeddings", *filter(None, [model])]
+    with subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
+        agent = Agent(child)
+        agent.await_ready()
+        yield agent
+
+
+def check_embeddings(agent: Agent, db: cairn_kv.Client) -> None:
+    for text, wanted in json.loads((HERE / "reference.json").read_text()).items():
+        name = agent("remember", text=text)["id"]
+        agent.await_ready()
+        vector = np.frombuffer(db.hget(min(db.keys(f"mcp:search:*:{name}")), "vector"), "<f2")
+        np.testing.assert_allclose(vector[: len(wanted)], wanted, atol=TOLERANCE, err_msg=text)
+        agent("delete", kind="memory", name=name)
+    print("The embeddings match the reference.")
+
+
+def measure(agent: Agent, by: str) -> dict[int, float]:
+    """Print a line of results, and return recall@3 for each kind of question."""
+    recall, times_ms, cells = {}, [], []
+    for column, label in (PARAPHRASES, "paraphrases"), (NAMES, "names"):
+        hits = {}
+        for number, row in enumerate(ROWS):
+            if column < len(row):
+                start = time.perf_counter()
+                result = agent("recall", query=row[column], by=by)
+                times_ms.append((time.perf_counter() - start) * 1000)
+                assert result["by"] == by, result
+                hits[number] = row[0] in [one["text"] for one in result["memories"][:3]]
+        held_out = [hit for number, hit in hits.items() if number % 2]
+        found = sum(hits.values())
+        recall[column] = found / len(hits)
+        cells.append(f"{label} {found}/{len(hits)} (held out {sum(held_out)}/{len(held_out)})")
+    median, p95 = np.percentile(times_ms, [50, 95])
+    print(f"{by:8}", *cells, f"median {median:.1f} ms, p95 {p95:.1f} ms", sep="  ", flush=True)
+    return recall
+
+
+def add_filler(db: cairn_kv.Client, count: int) -> None:
+    """Add memories of Zipf-distributed words, with random vectors."""
+    entry = db.keys("mcp:search:*")[0].decode()
+    index, dimensions = entry.rsplit(":", 3)[0], db.hstrlen(entry, "vector") // 2
+    random = np.random.default_rng(1)
+    common = {word for row in ROWS for word in " ".join(row[:2]).split() if word.islower()}
+    words = sorted(word for word in common if word.isascii() and word.isalpha())
+    words = random.permutation(words + [f"w{number}" for number in range(10_000)])
+    weights = 1 / np.arange(10, len(words) + 10)
+    writes = db.pipeline(transaction=False)
+    for number, chosen in enumerate(random.choice(words, (count, 10), p=weights / weights.sum())):
+        name, text = f"{number:016x}", "The user " + " ".join(chosen)
+        writes.hset(f"mcp:memory:{name}", mapping={"text": text, "words": text, "made_us": 1})
+        digest = hashlib.sha256(text.encode()).hexdigest()[:12]
+        vector = random.normal(size=dimensions).astype("<f2")
+        writes.hset(f"{index}:{name}:{digest}:{name}", "vector", vector.tobytes())
+        if number % 500 == 0:
+            writes.execute()
+    writes.execute()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--short", action="store_true", help="only the checks")
+    parser.add_argument("--model", help="another model, which is measured but not checked")
+    parser.add_argument("--memories", type=int, default=100_000)
+    args = parser.parse_args()
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        cairn_kv.server(directory, options=["--memory", "64mb" if args.short else "1gb"]) as url,
+        cairn_kv.connect(f"{url}/agent") as db,
+        started(f"{url}/agent", args.model) as agent,
+    ):
+        if not args.model:
+            check_embeddings(agent, db)
+        flagged = sum("near_duplicate" in agent("remember", text=row[0]) for row in ROWS)
+        print(f"{len(ROWS)} memories, {flagged} mistaken for near duplicates")
+        recall = {by: measure(agent, by) for by in (["both"] if args.short else METHODS)}
+        if not args.model:
+            assert recall["both"][PARAPHRASES] >= 0.9
+            assert recall["both"][NAMES] == 1
+            assert not flagged
+        if not args.short and args.memories > len(ROWS):
+            add_filler(db, args.memories - len(ROWS))
+            print(f"{args.memories} memories in {db.info('memory')['used_memory_human']}")
+            # The first round overlaps the background pass that checks the new memories.
+            for by in ["both", *METHODS]:
+                measure(agent, by)
+
+
+if __name__ == "__main__":
+    main()
