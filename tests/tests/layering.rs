@@ -107,6 +107,7 @@ fn unsafe_code_is_confined_to_the_store_and_the_clients_mapping() {
     assert!(matches!(&uses[..], [only] if only.contains("src/mapping.rs")), "{uses:#?}");
     for dir in [
         "protocol/src",
+        "client/embeddings/src",
         "client/tools/src",
         "node/src",
         "node/lua/src",
@@ -240,6 +241,8 @@ fn the_node_imports_downwards() {
 #[test]
 fn the_tools_of_clients_import_downwards() {
     assert_layers("client/tools/src", "", "base history db tenant model mcp");
+    let floors = "words passages documents index embedder ranking query reconcile indexer";
+    assert_layers("client/tools/src", "mcp::search::", floors);
 }
 
 #[test]

@@ -104,7 +104,7 @@ impl Layer {
         let attended = self.attention_output.apply(&self.attend(input));
         let attended = self.attention_norm.apply_to_sum(attended, input);
         let mut inner = self.intermediate.apply(&attended);
-        inner.iter_mut().flatten().for_each(|it| *it = gelu(*it));
+        inner.iter_mut().for_each(|row| gelu(row));
         self.output_norm.apply_to_sum(self.output.apply(&inner), &attended)
     }
 
@@ -124,8 +124,10 @@ impl Layer {
     }
 }
 
-fn gelu(x: f32) -> f32 {
-    0.5 * x * (1.0 + erf(x * FRAC_1_SQRT_2))
+fn gelu(row: &mut [f32]) {
+    for x in row {
+        *x *= 0.5 * (1.0 + erf(*x * FRAC_1_SQRT_2));
+    }
 }
 
 /// Formula 7.1.28 of Abramowitz and Stegun. Having no branches, it vectorizes.

@@ -56,7 +56,9 @@ class Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         assert self.path == "/v1/embeddings"
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        status, reply = self.server.embed(body["model"], body["input"], self.headers["Authorization"])
+        status, reply = self.server.embed(
+            body["model"], body["input"], self.headers["Authorization"]
+        )
         self.answer(status, json.dumps(reply).encode())
 
     def do_GET(self) -> None:

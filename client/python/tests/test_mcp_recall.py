@@ -82,7 +82,9 @@ async def test_words_and_vectors_are_combined(own: str, service: Service) -> Non
         result = await agent("recall", query="dog")
         assert (result["by"], result["memories"][0]["similarity"]) == ("both", 0.5)
         assert await agent.recall("dog") == await agent.recall("dog " * 2000) == [DOG]
-        assert await agent.recall("dog", by="words") == await agent.recall("169", by="meaning") == []
+        assert (
+            await agent.recall("dog", by="words") == await agent.recall("169", by="meaning") == []
+        )
         for ticket in tickets[::23]:
             assert await agent.recall(ticket, limit=1) == [ticket]
             assert await agent.recall(f"Who closed {ticket} last night?", limit=1) == [ticket]
@@ -218,7 +220,9 @@ async def test_vectors_are_not_changes(own: str, db: Client, service: Service, m
         await finds(agent, "dog", DOG)
 
 
-async def test_a_read_only_user(near_url: str, own: str, db: Client, prefix: str, service: Service) -> None:
+async def test_a_read_only_user(
+    near_url: str, own: str, db: Client, prefix: str, service: Service
+) -> None:
     store_as_released(db, DOG)
     db.set("mcp:file:f", CELLO)
     db.execute_command(*f"ACL SETUSER {prefix} on >pw ~* +@all -@write home={prefix}".split())
@@ -237,7 +241,9 @@ async def test_a_read_only_user(near_url: str, own: str, db: Client, prefix: str
 
 
 @pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru"])
-async def test_backfill_leaves_free_space(own: str, db: Client, service: Service, policy: str) -> None:
+async def test_backfill_leaves_free_space(
+    own: str, db: Client, service: Service, policy: str
+) -> None:
     store_as_released(db, *(f"fact {number}" for number in range(100)))
     db.set("other", "x" * 1_000_000)
     used = Tool("db", "--url", own)("info", own.rpartition("/")[2])["family_bytes"]

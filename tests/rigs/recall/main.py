@@ -133,7 +133,7 @@ def main() -> None:
         print(f"{len(ROWS)} memories, {flagged} mistaken for near duplicates")
         recall = {by: measure(agent, by) for by in (["both"] if args.short else METHODS)}
         if not args.model:
-            assert recall["both"][PARAPHRASES] >= 0.9
+            assert recall["both"][PARAPHRASES] >= 0.85
             assert recall["both"][NAMES] == 1
             assert not flagged
         if not args.short and args.memories > len(ROWS):

@@ -133,12 +133,14 @@ fn tokenize(text: &str) -> String {
     // Thai and Lao have no spaces, and single letters are not selective, so index bigrams.
     let uses_bigrams = |letter: char| ('\u{e00}'..='\u{eff}').contains(&letter);
     for letter in text.chars() {
-        let category = get_general_category(letter).abbreviation();
+        let category = || get_general_category(letter).abbreviation();
         match letter {
+            _ if letter.is_ascii_alphanumeric() => words.push(letter),
+            _ if letter.is_ascii() => words.push(' '),
             // The index drops emoji, so use their code points as tokens. Skip variation selectors.
-            _ if category == "So" => words += &format!(" _{} ", u32::from(letter)),
+            _ if category() == "So" => words += &format!(" _{} ", u32::from(letter)),
             '\u{fe00}'..='\u{fe0f}' => {}
-            _ if !category.starts_with(['L', 'M', 'N']) => words.push(' '),
+            _ if !category().starts_with(['L', 'M', 'N']) => words.push(' '),
             // Chinese and Japanese have no spaces, and Korean has none before its particles.
             '\u{3040}'..='\u{9fff}' | '\u{ac00}'..='\u{d7a3}' => words.extend([' ', letter, ' ']),
             _ if !uses_bigrams(letter) => words.push(letter),
