@@ -70,7 +70,8 @@ async def notes(agent: Agent, query: str, note: str) -> Any:
     async for _ in polling():
         result = await agent("recall", query=query)
         if note in result.get("note", ""):
-            return result
+            break
+    return result
 
 
 async def test_words_and_vectors_are_combined(own: str, service: Service) -> None:

@@ -12,9 +12,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-import numpy as np
-
 import cairn_kv
+import numpy as np
 
 HERE = Path(__file__).parent
 LINES = (HERE / "questions.txt").read_text().splitlines()
