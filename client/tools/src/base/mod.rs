@@ -23,7 +23,7 @@ pub fn database(text: &str) -> Result<String, String> {
     }
     Err(format!(
         "give a number, a name or DATABASE/BRANCH. A name is {NAME_RULE}. A database's name needs \
-         a letter, so write a numeric ID as id:12345678901"
+         letters, so write a numeric ID as id:12345678901"
     ))
 }
 

@@ -8,6 +8,14 @@ use crate::base::Outcome;
 /// A key, and whether it was `added`, `changed` or `removed`.
 pub type ChangedKey = (Vec<u8>, &'static str);
 
+/// The key prefix of the words and vectors that `cairn mcp` derives from memories and files.
+pub const SEARCH_ENTRY_PREFIX: &str = "mcp:search:";
+
+/// Whether a key is derived, and so not a change that a user has made.
+pub fn is_search_entry(key: &[u8]) -> bool {
+    key.starts_with(SEARCH_ENTRY_PREFIX.as_bytes())
+}
+
 /// Two database states.
 pub struct Comparison<'a, C> {
     pub connection: &'a mut C,

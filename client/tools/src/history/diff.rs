@@ -4,7 +4,7 @@ use cairn_client::commands::databases::Other;
 use cairn_client::commands::merges::{Change, KeyChanges};
 use cairn_client::{Client, Cmd, Error};
 
-use super::comparison::ChangedKey;
+use super::comparison::{ChangedKey, is_search_entry};
 use super::line_diff::{self, TEXT_BYTES_MAX};
 use crate::base::Outcome;
 use crate::base::json::{Json, bytes_to_json, json};
@@ -38,6 +38,7 @@ impl Diff {
     }
 
     /// Returns up to `limit` changed keys from `offset`, in server order, and whether more follow.
+    /// Omits search entries.
     pub async fn keys(
         &self,
         mut offset: usize,
@@ -49,9 +50,10 @@ impl Diff {
                 Some(old) => self.new.db_diff(cursor, Other::Database(old)).await?,
                 None => self.new.db_diff_from_base(cursor).await?,
             };
-            for (found, change) in
+            for (mut found, change) in
                 [(page.added, "added"), (page.changed, "changed"), (page.removed, "removed")]
             {
+                found.retain(|key| !is_search_entry(key));
                 let skipped = offset.min(found.len());
                 offset -= skipped;
                 keys.extend(found.into_iter().skip(skipped).map(|key| (key, change)));

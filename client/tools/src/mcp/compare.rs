@@ -1,13 +1,11 @@
 //! The `compare` tool: a diff in terms of memories and files.
 
-use cairn_client::{Client, Error};
+use cairn_client::Client;
 
 use super::pagination::Page;
-use super::search::index::is_entry;
 use super::{files, memories};
 use crate::base::Outcome;
 use crate::base::json::{Json, items, json};
-use crate::history::comparison::ChangedKey;
 use crate::history::diff::{Diff, excerpt};
 
 const CHANGES_PER_PAGE: usize = 100;
@@ -24,28 +22,9 @@ pub fn kind_and_name(key: &[u8]) -> (&'static str, String) {
     (kind, name.to_owned())
 }
 
-/// Like [`Diff::keys`], but without search entries, which are not the agent's changes.
-pub async fn changed_keys(
-    diff: &Diff,
-    offset: usize,
-    limit: usize,
-) -> Result<(Vec<ChangedKey>, bool), Error> {
-    let mut fetched = offset + limit;
-    loop {
-        fetched = fetched.saturating_mul(8);
-        let (keys, has_unfetched) = diff.keys(0, fetched).await?;
-        let mut visible = keys.into_iter().filter(|(key, _)| !is_entry(key)).skip(offset);
-        let page = visible.by_ref().take(limit).collect();
-        let has_more = visible.next().is_some();
-        if has_more || !has_unfetched {
-            return Ok((page, has_more));
-        }
-    }
-}
-
 pub async fn compare(db: &Client, snapshot: Option<&str>, offset: u32) -> Outcome<Json> {
     let diff = Diff::since(db, snapshot).await?;
-    let (keys, has_more) = changed_keys(&diff, offset as usize, CHANGES_PER_PAGE).await?;
+    let (keys, has_more) = diff.keys(offset as usize, CHANGES_PER_PAGE).await?;
     let mut page = Page::default();
     for (key, change) in keys {
         let (kind, name) = kind_and_name(&key);

@@ -4,7 +4,7 @@
 use cairn_client::commands::merges::{Conflict, MergeOptions, Merged};
 use cairn_client::{Client, Cmd, Error, FromValue, Pipeline, Value, Watch};
 
-use super::compare::{changed_keys, kind_and_name};
+use super::compare::kind_and_name;
 use super::files::{ATTEMPTS_MAX, KEY_PREFIX, WRITTEN_KEY};
 use super::tools::Side;
 use crate::base::Outcome;
@@ -46,7 +46,7 @@ async fn merge_by_keys(main: &Client, branch: u64) -> Result<Merged, Error> {
 /// Returns `None` if there are too many.
 async fn changes(main: &Client, branch: u64) -> Result<Option<Vec<ChangedKey>>, Error> {
     let diff = Diff { new: main.database(branch), old: None };
-    let (changed, has_more) = changed_keys(&diff, 0, KEYS_MAX).await?;
+    let (changed, has_more) = diff.keys(0, KEYS_MAX).await?;
     Ok((!has_more).then_some(changed))
 }
 

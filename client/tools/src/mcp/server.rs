@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairn_client::{Client, Error};
-use cairn_protocol::database_name::{NAME_BYTES_MAX, is_valid_branch_name};
+use cairn_protocol::database_name::{NAME_RULE, is_valid_branch_name};
 use rmcp::model::{
     CallToolRequestParams, CallToolResponse, CallToolResult, ContentBlock, Implementation,
     JsonObject, ListToolsResult, PaginatedRequestParams, ServerCapabilities, ServerConfig, Tool,
@@ -72,11 +72,7 @@ impl Server {
     /// Returns a handle for a branch. Validation confines the name to this database's branches.
     async fn branch(&self, name: &str) -> Outcome<Client> {
         if !is_valid_branch_name(name.as_bytes()) {
-            return Err(format!(
-                "a branch's name has 1 to {NAME_BYTES_MAX} letters, digits and characters from \
-                 _-.:@+="
-            )
-            .into());
+            return Err(format!("a branch's name is {NAME_RULE}").into());
         }
         Ok(self.connection.client().await?.database(format!("/{name}")))
     }

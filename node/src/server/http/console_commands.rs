@@ -93,10 +93,13 @@ pub async fn execute(
         if exchange(&mut stream, &checks).await?.iter().any(is_denied) {
             return Err(unreadable());
         }
+        let send = async |some: Vec<Command>| exchange(&mut stream, &some).await;
         let replies =
-            exchange(&mut stream, &commands).await?.into_iter().map(|reply| match reply {
-                Reply::Error(why) => json!({ "error": why }),
-                reply => Value::from_iter([("value", to_json(reply))]),
+            cairn_tools::execute_for_console(commands, send).await?.into_iter().map(|reply| {
+                match reply {
+                    Reply::Error(why) => json!({ "error": why }),
+                    reply => Value::from_iter([("value", to_json(reply))]),
+                }
             });
         Ok(replies.collect())
     };

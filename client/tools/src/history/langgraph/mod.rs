@@ -12,7 +12,7 @@ mod values;
 
 use cairn_client::commands::merges::{Change, KeyChanges};
 
-use super::comparison::{ChangedKey, Comparison};
+use super::comparison::{ChangedKey, Comparison, is_search_entry};
 use super::connection::{Connection, parse};
 use crate::base::Outcome;
 use keys::{Key, split_header};
@@ -51,7 +51,7 @@ pub async fn entries(
         };
         Some(Entry { key, change, label })
     };
-    Ok(keys.into_iter().filter_map(entry).collect())
+    Ok(keys.into_iter().filter(|(key, _)| !is_search_entry(key)).filter_map(entry).collect())
 }
 
 /// Whether a TTL was extended, as a read does.

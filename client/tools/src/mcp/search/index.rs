@@ -15,17 +15,13 @@ use super::passages::{self, Passage};
 use super::words;
 use crate::base::json::reply_to_json;
 use crate::base::{Outcome, random_id};
+pub use crate::history::comparison::SEARCH_ENTRY_PREFIX as KEY_PREFIX;
 
-pub const KEY_PREFIX: &str = "mcp:search:";
 /// The space of full-text entries. Every other space is a model's id.
 pub const WORDS: &str = "words";
 /// Part of the definition of [`Index::Basic`], which must equal that of older releases to merge.
 const BASIC_STOP_WORDS: &str =
     "a an and are as at be by for in is of on or s t that the this to was with";
-
-pub fn is_entry(key: &[u8]) -> bool {
-    key.starts_with(KEY_PREFIX.as_bytes())
-}
 
 /// The parts of `mcp:search:SPACE:KIND:RANDOM:DIGEST:NAME`.
 pub struct EntryKey<'a> {

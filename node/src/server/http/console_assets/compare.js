@@ -2,7 +2,7 @@
 // LangGraph's keys as threads, items and files (client/tools/src/history/console.rs).
 
 import { el } from './dom.js';
-import { byName, moment, readable } from './words.js';
+import { byName, encode, moment, readable } from './words.js';
 import { call, fitting, scan } from './api.js';
 import { badge, code, empty, facts, fold, go, later, link, paged, quiet, some } from './widgets.js';
 import { loadFamily } from './family.js';
@@ -82,7 +82,7 @@ async function readEntries(db, other, cursor, isRaw) {
 }
 
 function differences(db, from, isRaw) {
-  const other = from === 'base' ? ['BASE'] : ['DB', from];
+  const other = from === 'base' ? ['BASE'] : ['DB', encode(String(from))];
   let shown = 0;
   const entry = ([key, kind, label]) => fold([label && `${label[0]} `, code(readable(label?.[1] ?? key)), badge(kind, kind)],
     () => (label ? decodedChangesOf : changesOf)(db, other, key), shown++ < OPEN_KEYS, 'card flush');
