@@ -2,6 +2,9 @@
 //! from `cairn-tests`, so that the workspace never compiles their dependencies.
 #![cfg(target_os = "linux")]
 
+// Not `required-features`, with which `cargo test --test '*'` would fail.
+#![cfg(all(feature = "mmap", feature = "redis"))]
+
 mod failover;
 mod mapping;
 mod porting;
