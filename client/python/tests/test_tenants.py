@@ -162,3 +162,17 @@ def test_a_tenant_merges_in_a_terminal(own: str) -> None:
         client.set("plan", "B")
     assert [key["key"] for key in db("diff", branch)["keys"]] == ["plan"]
     assert db("merge", branch, "--forget")["added"] == db("info", 0)["keys"] == 1
+
+
+def test_a_tenants_users_have_their_own_databases(own: str) -> None:
+    db, user = Tool("db", "--url", own), "auth0|josé"
+    with cairn_kv.connect(own) as client:
+        store = CairnStore(client)
+        store.database(user).put(("user",), "profile", {"a": 1})
+        with store.branch({"configurable": {"cairn_database": user}}, name="run"):
+            store.database(f"{user}/run").put(("user",), "profile", {"a": 1, "b": 2})
+            store.database(user).put(("user",), "profile", {"a": 3})
+        assert store.database(user).get(("user",), "profile").value == {"a": 3, "b": 2}
+        assert [one["name"] for one in client.databases()] == [user]
+    assert "no such database" in db.refusal("info", "auth0|jose")
+    assert "all named databases" in db.refusal("forget", 0)

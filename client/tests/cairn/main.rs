@@ -1,7 +1,6 @@
 //! The optional features against a real node, whose binary `CAIRN_BIN` names. They are tested apart
 //! from `cairn-tests`, so that the workspace never compiles their dependencies.
 #![cfg(target_os = "linux")]
-
 // Not `required-features`, with which `cargo test --test '*'` would fail.
 #![cfg(all(feature = "mmap", feature = "redis"))]
 

@@ -9,10 +9,13 @@ use crate::history;
 
 /// Whether `name` has no keys, history or settings. A number always names a database.
 pub fn is_missing(name: &str, info: &Json) -> bool {
-    let counters = ["keys", "bytes", "snapshots", "used_ms", "ttl_ms", "maxmemory", "keep"];
+    let counters = ["keys", "bytes", "snapshots", "ttl_ms"];
+    // A tenant's named database reports the tenant's quotas, and outlives its data.
+    let others: &[_] =
+        if info["owner"].is_null() { &["used_ms", "maxmemory", "keep"] } else { &[] };
     name.parse::<u64>().is_err()
         && info["kind"] == "database"
-        && counters.iter().all(|field| info[field] == 0)
+        && counters.iter().chain(others).all(|field| info[field] == 0)
         && items(&info["branches"]).is_empty()
 }
 

@@ -64,9 +64,12 @@ pub async fn run(args: Args, options: Options) -> Outcome {
                 return Err(no_such_database(&database).into());
             }
             if !yes && info["kind"] != "branch" {
-                return Err(
-                    format!("this deletes {database} with all of its history: add --yes").into()
-                );
+                let others = match info["named_keys"].is_null() {
+                    true => "",
+                    false => ", and all named databases of its tenant",
+                };
+                let why = format!("this deletes {database} with all of its history{others}");
+                return Err(format!("{why}: add --yes").into());
             }
             handle.db_forget().await?;
             // A missing database is not an error, so that cleanup scripts can run twice.

@@ -43,13 +43,32 @@ pub fn ignored(tool: &Tool, arguments: &JsonObject) -> Outcome<Vec<String>> {
         if let Some(meant) = omitted.find(|it| resembles(&name.to_lowercase(), it)) {
             return Err(format!("wrong arguments: unknown field `{name}`: use `{meant}`").into());
         }
-        if name == "branch" {
-            return Err("wrong arguments: this tool takes `name`, and no `branch`".into());
+        if let Some(remedy) = why_not_ignored(&tool.name, &name.to_lowercase(), arguments) {
+            return Err(format!("wrong arguments: unknown field `{name}`: {remedy}").into());
         }
         ignored.push(name.to_owned());
     }
     ignored.truncate(REPORTED_NAMES_MAX);
     Ok(ignored)
+}
+
+/// Returns a remedy if ignoring an argument could make a call change something else than intended.
+fn why_not_ignored(tool: &str, name: &str, arguments: &JsonObject) -> Option<&'static str> {
+    let mentions = |words: &[&str]| words.iter().any(|word| name.contains(word));
+    let appends = tool == "edit_file" && !arguments.contains_key("old_text");
+    if name == "branch" {
+        Some("this tool takes `name`, and no `branch`")
+    } else if mentions(&["branch"]) {
+        Some("name the branch with one of this tool's own arguments")
+    } else if mentions(&["dry", "preview", "simulate"]) {
+        Some("there is no dry run, but `compare` shows what a merge or rollback would change")
+    } else if appends
+        && mentions(&["search", "find", "replace", "match", "pattern", "orig", "text"])
+    {
+        Some("give the passage to replace as `old_text`")
+    } else {
+        None
+    }
 }
 
 fn resembles(given: &str, known: &str) -> bool {

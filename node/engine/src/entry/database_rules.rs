@@ -28,7 +28,7 @@ impl Engine {
     pub fn unlogged_accesses(&self, db: Db, now_ms: u64) -> impl Iterator<Item = Db> {
         let (view, now_ms) = (self.store.view(), now_ms.max(self.store.clock_ms()));
         // Ignore corruption here; the read itself reports it.
-        with_family(db).filter(move |db| {
+        with_family(&view, db).filter(move |db| {
             view.used_and_ttl_ms(*db).ok().flatten().is_some_and(|(used_ms, ttl_ms)| {
                 ttl_ms > 0 && now_ms > used_ms.saturating_add(ttl_ms / TTL_SLACK_DIVISOR)
             })
@@ -38,7 +38,8 @@ impl Engine {
     /// Whether a read of `db` at `now_ms` should be logged, before it or soon after.
     pub fn should_log_access(&self, db: Db, now_ms: u64) -> bool {
         let (view, now_ms) = (self.store.view(), now_ms.max(self.store.clock_ms()));
-        let mut rules = with_family(db).filter_map(|db| view.used_and_ttl_ms(db).ok().flatten());
+        let mut rules =
+            with_family(&view, db).filter_map(|db| view.used_and_ttl_ms(db).ok().flatten());
         rules.any(|rule| should_log_access(rule, now_ms))
     }
 
@@ -63,7 +64,8 @@ impl Engine {
         db: Db,
         now_ms: u64,
     ) -> Result<(), StoreError> {
-        for db in with_family(db).filter(|_| self.puts.is_none() && uses_selected_db(spec)) {
+        let accessed = with_family(&self.store.view(), db);
+        for db in accessed.filter(|_| self.puts.is_none() && uses_selected_db(spec)) {
             let ttl_ms = self.store.touch_db(db, now_ms)?;
             if let Some(deadline_ms) = db_expiry_ms(now_ms, ttl_ms) {
                 self.store.set_due_if_earlier(db, deadline_ms)?;

@@ -104,7 +104,7 @@ pub(crate) fn before_read(
         return Ok(None);
     }
     if cx.touch == super::Touch::Use && spec.parent != Some(CommandId::Db) {
-        for db in with_family(cx.db) {
+        for db in with_family(&cx.view, cx.db) {
             let Some((used_ms, ttl_ms)) = cx.view.used_and_ttl_ms(db)? else { continue };
             if should_log_access((used_ms, ttl_ms), cx.now_ms) {
                 cx.recency.record_db_read(db, ttl_ms > 0);
@@ -117,9 +117,10 @@ pub(crate) fn before_read(
     check_exists(&cx.view, cx.db)
 }
 
-/// Yields `db`, then its family's first database if different.
-pub(crate) fn with_family(db: Db) -> impl Iterator<Item = Db> {
-    std::iter::once(db).chain((db.member() > 0).then(|| db.family()))
+/// Yields `db` and the databases whose expiry would delete it: its owner and its family's first.
+pub(crate) fn with_family(view: &View<'_>, db: Db) -> impl Iterator<Item = Db> + use<> {
+    let owner = view.owner(db).ok().filter(|owner| *owner != db && owner.member() > 0);
+    std::iter::once(db).chain(owner).chain((db.member() > 0).then(|| db.family()))
 }
 
 /// Schedules a database's next maintenance.

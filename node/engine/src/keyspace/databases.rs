@@ -141,10 +141,10 @@ impl WriteContext<'_> {
     }
 
     /// Deletes the dependents of a tenant's database, except for its scripts and database names.
-    fn delete_dependents_in_tenant(&mut self, db: Db) -> Outcome {
+    fn delete_dependents_in_tenant(&mut self, db: Db, keeps_rules: bool) -> Outcome {
         for other in self.dependents_of(db)?.into_iter().filter(|it| !database::is_hidden(it.0)) {
             match self.store.view().is_named(other)? {
-                true => self.reset_named_database(other)?,
+                true => self.reset_named_database(other, keeps_rules)?,
                 false => self.delete_single_db(other)?,
             }
         }
@@ -156,12 +156,12 @@ impl WriteContext<'_> {
     /// database or letting it expire.
     pub(crate) fn delete_db_keeping_rules(&mut self, db: Db, is_home: bool) -> Outcome {
         if self.store.view().is_named(db)? {
-            self.delete_dependents_in_tenant(db)?;
-            return self.reset_named_database(db);
+            self.delete_dependents_in_tenant(db, is_home)?;
+            return self.reset_named_database(db, is_home);
         }
         let DbInfo { rules, next_member, .. } = self.db_meta(db)?;
         if db.member() == 0 && db.belongs_to_tenant() {
-            self.delete_dependents_in_tenant(db)?;
+            self.delete_dependents_in_tenant(db, is_home)?;
             self.clear(db)?;
         } else {
             self.delete_db(db)?;

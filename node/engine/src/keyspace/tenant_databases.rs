@@ -88,10 +88,12 @@ impl WriteContext<'_> {
         self.put_db_meta(db, &DbInfo { origin: 0, used_ms: self.now_ms, ..info })
     }
 
-    /// Deletes a named database's keys and settings.
-    pub(crate) fn reset_named_database(&mut self, db: Db) -> Outcome {
+    /// Deletes a named database's keys, and its settings unless `keeps_rules`.
+    pub(crate) fn reset_named_database(&mut self, db: Db, keeps_rules: bool) -> Outcome {
         self.clear(db)?;
-        self.renew_named_database(db, DbInfo { rules: Rules::default(), ..self.db_meta(db)? })
+        let info = self.db_meta(db)?;
+        let rules = if keeps_rules { info.rules } else { Rules::default() };
+        self.renew_named_database(db, DbInfo { rules, ..info })
     }
 
     /// After a rollback of all data, keeps the names that existed `before` it valid.

@@ -154,7 +154,7 @@ impl WriteContext<'_> {
                 self.store.inner.put_history(db, none)?;
                 self.store.inner.drop_db(db)?;
             } else if self.store.view().is_named(db)? {
-                self.reset_named_database(db)?;
+                self.reset_named_database(db, false)?;
             } else {
                 self.store.inner.delete_db(db)?;
             }

@@ -170,14 +170,18 @@ impl<'a> NameResolver<'a> {
         }
         let Some(branch) = name.branch else { return Ok(start) };
         self.cache.last = None;
-        let found = self
-            .caller
-            .multi_shard_executor()
-            .find_numbers(&[NameLookup::of_branch(start, branch)])
-            .await;
-        let db = only(found)?.ok_or(WireError::TryAgain)?;
+        let db = self.search_family(NameLookup::of_branch(start, branch)).await?;
+        let db = db.ok_or(WireError::TryAgain)?;
         self.cache.last = Some(Box::new(LastBranch { start, name: branch.to_vec(), db }));
         Ok(db)
+    }
+
+    /// Runs a lookup that scans a family, and charges a tenant for it.
+    async fn search_family(&self, lookup: NameLookup) -> NameResolution {
+        let start = clock::now();
+        let found = only(self.caller.multi_shard_executor().find_numbers(&[lookup]).await);
+        self.caller.charge(clock::nanos_since(start).min(LOOKUP_CHARGE_NS_MAX));
+        found
     }
 
     /// Resolves one of a tenant's names. Returns its placeholder for an unknown one.
@@ -195,8 +199,12 @@ impl<'a> NameResolver<'a> {
             return Err(NAME_TOO_NEW);
         }
         let (asked, lookup) = (clock::now(), NameLookup::in_tenant(tenant, name, allocates));
-        let found = only(self.caller.multi_shard_executor().find_numbers(&[lookup]).await);
-        self.caller.charge(clock::nanos_since(asked).min(LOOKUP_CHARGE_NS_MAX));
+        let found = self.search_family(lookup).await;
+        if let (Err(why), Some(account)) = (&found, self.caller.session.account())
+            && why.code() == "NAMELIMIT"
+        {
+            account.record_rejection("memory");
+        }
         if let (Ok(Some(db)), false) = (&found, self.caller.session.readonly) {
             shared.name_cache.put(&key, *db, asked);
         }

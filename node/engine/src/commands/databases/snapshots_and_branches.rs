@@ -189,6 +189,12 @@ fn find_free_member(cx: &WriteContext<'_>, db: Db, own: u64, more: u64) -> Outco
         }
         member = ((member + 1) % MEMBERS).max(Db::CLASSIC);
     }
+    if db.belongs_to_tenant() && cx.supports(Rule::TenantDatabases) {
+        return Err(Failure::reply(
+            "SNAPSHOTLIMIT this tenant has run out of numbers for databases, snapshots and \
+             branches, which are never reused: export its data and import it into a new tenant",
+        ));
+    }
     Err(custom_error(format!(
         "SNAPSHOTLIMIT database {} has run out of snapshot and branch numbers, which are never \
          reused: use a database with another number or name",

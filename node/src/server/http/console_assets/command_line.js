@@ -23,6 +23,13 @@ function format(reply) {
   return lines.join('\n') || '(empty)';
 }
 
+function run(db, line) {
+  const words = splitLine(line);
+  const isForget = (word, at) => `${word} ${words[at + 1]}`.toUpperCase() === 'CAIRN.DB FORGET';
+  if (words.some(isForget)) throw new Error('The command line does not delete databases. Use `cairn db forget`.');
+  return write(db, ...words);
+}
+
 export function commandLinePage({ id: db, title }) {
   const replies = el('div', { id: 'replies', class: 'cards', role: 'log' });
   let [recalled, previous] = [-1, Promise.resolve()];
@@ -43,7 +50,7 @@ export function commandLinePage({ id: db, title }) {
     earlier.splice(ENTRIES_MAX);
     [input.value, recalled] = ['', -1];
     // Each command has its own connection, so wait for the previous one to keep their order.
-    const reply = previous.then(() => write(db, ...splitLine(line)));
+    const reply = previous.then(() => run(db, line));
     previous = reply.catch(() => {});
     replies.prepend(el('div', { class: 'card' }, el('h3', {}, code(line)), later(async () => el('pre', { tabindex: 0 }, format(await reply)))));
     replies.children[ENTRIES_MAX]?.remove();

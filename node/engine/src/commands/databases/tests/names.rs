@@ -139,3 +139,21 @@ fn engine_4_rejects_extended_names() {
     assert_error(bench, "CAIRN.DB BRANCH NAME a|b", "-ERR a branch name");
     assert_eq!(change(bench, NamesChange::Assign(b"a|b")), ":0");
 }
+
+// Promise: reference/tenants.md#named-databases
+#[test]
+fn a_named_databases_ttl_survives_forget_and_is_extended_by_its_branches() {
+    let bench = &mut bench();
+    let tenant = create_tenant(bench);
+    bench.db = ada_after(bench, tenant, NamesChange::Assign(b"ada")).unwrap();
+    bench.check(&[("CAIRN.DB SET TTL 1000", "+OK"), ("CAIRN.DB FORGET KEEPRULES", "+OK")]);
+    bench.db = create_db(bench, "CAIRN.DB BRANCH");
+    for line in ["SETNX k v", "EXISTS k", "EXISTS k", "EXISTS k", "DEL k", "INCR k", "DEL k"] {
+        bench.advance_ms(600);
+        bench.check(&[(line, ":1")]);
+        tick(bench);
+    }
+    bench.advance_ms(1200);
+    tick(bench);
+    assert_error(bench, "GET k", "-NOSUCHDB");
+}
