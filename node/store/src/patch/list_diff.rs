@@ -15,6 +15,10 @@ use crate::persist::Mem;
 
 /// Elements of each list that are searched for the next match. This spans several chunks.
 const WINDOW: usize = 4096;
+/// After a difference, the lists realign where this many elements or bytes are equal. One small
+/// element can match by chance, and the large ones around it would then be sent again.
+const ANCHOR_ELEMENTS: usize = 8;
+const ANCHOR_BYTES: u64 = 32;
 
 /// Callback for a hunk: the number of old elements to remove, and the indexes of the new elements
 /// that replace them.
@@ -106,27 +110,42 @@ fn match_by_content<'a>(
     Ok(())
 }
 
-/// Returns the positions of the first equal pair, at a cost proportional to their distance.
+/// Returns the positions of the next matching pair, at a cost proportional to their distance.
 fn nearest_match(windows: [&VecDeque<Value<'_>>; 2]) -> Result<Option<[usize; 2]>> {
+    if let [Some(old), Some(new)] = windows.map(VecDeque::front)
+        && are_equal(*old, *new)?
+    {
+        return Ok(Some([0, 0]));
+    }
     let mut seen = [BTreeMap::new(), BTreeMap::new()];
     for at in 0..windows[0].len().max(windows[1].len()) {
-        if let [Some(old), Some(new)] = windows.map(|window| window.get(at))
-            && are_equal(*old, *new)?
-        {
+        let anchors = [anchor(windows[0], at)?, anchor(windows[1], at)?];
+        if anchors[0] == anchors[1] && are_equal(windows[0][at], windows[1][at])? {
             return Ok(Some([at, at]));
         }
-        for (side, other) in [(0, 1), (1, 0)] {
-            let Some(element) = windows[side].get(at) else { continue };
-            let summary = (element.len(), element.head()?);
-            if let Some(&earlier) = seen[other].get(&summary)
-                && are_equal(*element, windows[other][earlier])?
+        for (side, anchor) in anchors.into_iter().enumerate().filter(|(_, it)| !it.is_empty()) {
+            if let Some(&earlier) = seen[1 - side].get(&anchor)
+                && are_equal(windows[side][at], windows[1 - side][earlier])?
             {
                 return Ok(Some(if side == 0 { [at, earlier] } else { [earlier, at] }));
             }
-            seen[side].entry(summary).or_insert(at);
+            seen[side].entry(anchor).or_insert(at);
         }
     }
     Ok(None)
+}
+
+/// Returns the length and first bytes of enough elements from `at` on to identify that position.
+fn anchor<'a>(window: &VecDeque<Value<'a>>, at: usize) -> Result<Vec<(u64, &'a [u8])>> {
+    let (mut anchor, mut bytes) = (Vec::new(), 0);
+    for element in (at..at + ANCHOR_ELEMENTS).map_while(|at| window.get(at)) {
+        anchor.push((element.len(), element.head()?));
+        bytes += element.len();
+        if bytes >= ANCHOR_BYTES {
+            break;
+        }
+    }
+    Ok(anchor)
 }
 
 /// Whether two elements of one pool have the same bytes.
