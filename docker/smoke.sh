@@ -103,6 +103,11 @@ CAIRN_REQUIREPASS='' CAIRN_ALLOW_UNAUTHENTICATED=yes cluster up
 docker run --detach --name "$CAIRN_PROJECT-client" --network "$network" cairn-smoke-client /sleep 900 >/dev/null
 write ask 6379
 write ask_inside
+exec {console}<>"/dev/tcp/$CAIRN_HOST/8379"
+printf 'GET /api/session HTTP/1.0\r\n\r\n' >&$console
+timeout 10 grep -q '"why_closed":null' <&$console
+exec {console}<&-
+say "the console has access to the databases"
 for port in 6379 6380 6381; do
     # The advertised addresses must be reachable from the host.
     ask $port role | grep --quiet --line-regexp --fixed-strings "$CAIRN_HOST"
