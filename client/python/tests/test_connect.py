@@ -27,7 +27,7 @@ from .conftest import free_port
         "redis://:123#s3cret@localhost",
         "redis://:s3cret@localhost:port",
         "redis://:s3cret@[::1",
-        "redis://:s3cret@localhost?db=s3cret!",
+        "redis://:s3cret@localhost?db=s3cret)",
         "http://:s3cret@localhost",
         "s3cret",
         "redis://:s3cret@localhost,",

@@ -111,6 +111,12 @@ fn the_leader_enforces_the_limit_and_reports_the_duration() {
     assert_slow_commands_abort(a);
     check(&mut follower.connect(), &[("CAIRN.TENANT SET a TIMELIMIT 60000", "OK")]);
     assert!(eventually(TIMEOUT, || call_text(a, "SORT s STORE l") == "10000"));
+    // Otherwise the follower would store the usage as it stops, and not apply that write.
+    let totals = |at: usize| {
+        let fields = ["total-operations", "total-cpu-us", "total-bytes-out"];
+        fields.map(|field| tenant_info_field(&mut cluster.node(at).connect(), "a", field))
+    };
+    assert!(eventually(TIMEOUT, || totals(0) == totals(1) && totals(1) == totals(2)));
     cluster.assert_equal();
 }
 
