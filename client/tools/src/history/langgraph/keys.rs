@@ -3,7 +3,7 @@
 use cairn_client::commands::merges::KeyChanges;
 use percent_encoding::percent_decode_str;
 
-/// What a key's name says that it holds.
+/// The kind of a key, as parsed from its name.
 pub enum Key {
     Thread(String),
     /// Its namespace's labels and its key, joined by slashes.

@@ -67,7 +67,7 @@ fn without<T: Clone + Ord>(some: &[T], others: &[T]) -> Vec<T> {
     left.cloned().collect()
 }
 
-/// What only one side of a channel has.
+/// The content that only one side of a channel has.
 #[derive(Default)]
 struct Decoded {
     messages: Vec<Message>,

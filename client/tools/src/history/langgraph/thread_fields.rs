@@ -18,7 +18,7 @@ pub const NEW: usize = 1;
 const NAMES_PER_PAGE: usize = 4000;
 /// Bounds the memory and time for one thread, whatever its records claim.
 const BUDGET_BYTES: usize = 32 << 20;
-/// What a round trip and a name in memory are charged.
+/// The bytes charged for a round trip, and for a name in memory.
 const READ_BYTES: usize = 4 << 10;
 pub const NAME_BYTES: usize = 128;
 

@@ -30,7 +30,7 @@ pub type Scores = IndexMap<Hit, f64>;
 /// Converts BM25 scores to the share of the query that each match covers, in which rare terms count
 /// most. `per_term` has the best matches of the first terms alone.
 pub fn coverage(matches: Scores, terms: &[Term], per_term: &[Scores], documents: u64) -> Scores {
-    // What a term scores in the only document that has it.
+    // The score of a term that occurs in only one document.
     let unique_score = ((documents.max(1) as f64 + 1.0) / 1.5).ln();
     let best_score = |(at, term): (usize, &Term)| match per_term.get(at).and_then(Scores::first) {
         Some((_, score)) => *score,

@@ -26,7 +26,7 @@ const USAGE_MAX: f64 = 0.9;
 /// The keys of each document's entries. The random order keeps processes from doing the same work.
 type Inventory = HashMap<String, Vec<String>>;
 
-/// What search cannot find yet.
+/// The data that is not indexed yet.
 #[derive(Clone, Default)]
 pub struct Gaps {
     /// Passages without a full-text entry.
