@@ -1,8 +1,8 @@
 //! A sentence-transformers model in a folder: tokenizer, encoder and pooling.
 
-use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
+use std::{fs, thread};
 
 use serde_json::Value as Json;
 
@@ -53,8 +53,22 @@ impl LocalModel {
         Ok(LocalModel { tokenizer, encoder, tokens_max, pools_first_token, checksum })
     }
 
-    /// Returns a vector that is not yet normalized.
-    pub fn embed(&self, text: &str) -> Outcome<Vec<f32>> {
+    /// Returns vectors that are not yet normalized. Uses up to two threads.
+    pub fn embed_all(&self, texts: &[&str]) -> Outcome<Vec<Vec<f32>>> {
+        let embed = |texts: &[&str]| texts.iter().map(|it| self.embed(it)).collect();
+        let (first, second) = texts.split_at(texts.len().div_ceil(2));
+        if second.is_empty() {
+            return embed(first);
+        }
+        thread::scope(|scope| {
+            let second = thread::Builder::new().spawn_scoped(scope, || embed(second))?;
+            let mut vectors = embed(first)?;
+            vectors.extend(second.join().map_err(|_| "the embedding model has panicked")??);
+            Ok(vectors)
+        })
+    }
+
+    fn embed(&self, text: &str) -> Outcome<Vec<f32>> {
         let states = self.encoder.encode(&self.tokenizer.encode(text, self.tokens_max))?;
         let mut pooled = states[0].clone();
         if !self.pools_first_token {

@@ -1,7 +1,7 @@
 //! Matrix multiplication, in which the model spends nearly all of its time.
 //!
 //! General libraries repack the weights in every call. For a short query, that takes longer than
-//! the arithmetic.
+//! the arithmetic. So does reading them as `f32`, which is why they are quantized to 16 bits.
 
 use std::array;
 
@@ -15,26 +15,39 @@ const TILE_ROWS: usize = 6;
 /// Rows of equal length.
 pub type Matrix = Vec<Vec<f32>>;
 
-#[repr(align(64))]
-struct PanelRow([f32; PANEL_COLUMNS]);
+#[repr(align(32))]
+struct PanelRow([i16; PANEL_COLUMNS]);
 
-/// A right-hand factor, stored as panels of columns in the order in which they are read.
+/// Adjacent columns, as multiples of each column's step.
+struct Panel {
+    rows: Vec<PanelRow>,
+    steps: [f32; PANEL_COLUMNS],
+}
+
+impl Panel {
+    fn quantize(rows: &[[f32; PANEL_COLUMNS]]) -> Panel {
+        let largest = |at: usize| rows.iter().fold(0.0, |max: f32, row| max.max(row[at].abs()));
+        let steps = array::from_fn(|at| (largest(at) / f32::from(i16::MAX)).max(f32::MIN_POSITIVE));
+        let round = |exact: f32| (exact + 0.5_f32.copysign(exact)) as i16;
+        let rows = rows.iter().map(|row| PanelRow(array::from_fn(|at| round(row[at] / steps[at]))));
+        Panel { rows: rows.collect(), steps }
+    }
+}
+
+/// A right-hand factor, stored in the order in which it is read.
 pub struct Packed {
-    panels: Vec<PanelRow>,
-    rows: usize,
+    panels: Vec<Panel>,
     columns: usize,
 }
 
 impl Packed {
     pub fn from_fn(rows: usize, columns: usize, value: impl Fn(usize, usize) -> f32) -> Packed {
         let padded = |row, column| if column < columns { value(row, column) } else { 0.0 };
-        let mut panels = Vec::with_capacity(rows * columns.div_ceil(PANEL_COLUMNS));
-        for first in (0..columns).step_by(PANEL_COLUMNS) {
-            panels.extend(
-                (0..rows).map(|row| PanelRow(array::from_fn(|at| padded(row, first + at)))),
-            );
-        }
-        Packed { panels, rows, columns }
+        let panel = |first: usize| {
+            let rows = (0..rows).map(|row| array::from_fn(|at| padded(row, first + at)));
+            Panel::quantize(&rows.collect::<Vec<_>>())
+        };
+        Packed { panels: (0..columns).step_by(PANEL_COLUMNS).map(panel).collect(), columns }
     }
 }
 
@@ -42,7 +55,7 @@ pub fn multiply(left: &[Vec<f32>], right: &Packed) -> Matrix {
     let (level, width) = (Level::new(), right.columns.next_multiple_of(PANEL_COLUMNS));
     let tiles: Vec<_> = left.chunks(TILE_ROWS).map(transposed).collect();
     let mut product: Matrix = left.iter().map(|_| Vec::with_capacity(width)).collect();
-    for panel in right.panels.chunks(right.rows) {
+    for panel in &right.panels {
         for (tile, rows) in tiles.iter().zip(product.chunks_mut(TILE_ROWS)) {
             let sums = dispatch!(level, simd => multiply_tile(simd, tile, panel));
             rows.iter_mut().zip(&sums).for_each(|(row, sums)| row.extend_from_slice(sums));
@@ -65,14 +78,18 @@ fn transposed(rows: &[Vec<f32>]) -> Vec<[f32; TILE_ROWS]> {
 fn multiply_tile<S: Simd>(
     simd: S,
     tile: &[[f32; TILE_ROWS]],
-    panel: &[PanelRow],
+    panel: &Panel,
 ) -> [[f32; PANEL_COLUMNS]; TILE_ROWS] {
     let mut sums = [f32x16::splat(simd, 0.0); TILE_ROWS];
-    for (column, row) in tile.iter().zip(panel) {
-        let row = f32x16::from_slice(simd, &row.0);
+    for (column, row) in tile.iter().zip(&panel.rows) {
+        let row = f32x16::from_slice(simd, &row.0.map(f32::from));
         for at in 0..TILE_ROWS {
             sums[at] = row.mul_add(column[at], sums[at]);
         }
+    }
+    let steps = f32x16::from_slice(simd, &panel.steps);
+    for sum in &mut sums {
+        *sum *= steps;
     }
     sums.map(Into::into)
 }

@@ -44,7 +44,7 @@ enum Backend {
 impl Backend {
     fn embed(&self, texts: &[&str]) -> Outcome<Vec<Vec<f32>>> {
         let vectors = match self {
-            Backend::Local(model) => texts.iter().map(|it| model.embed(it)).collect(),
+            Backend::Local(model) => model.embed_all(texts),
             Backend::Remote(endpoint) => endpoint.embed(texts),
         };
         vectors?.into_iter().map(normalized).collect()

@@ -16,13 +16,20 @@ import cairn_kv
 import numpy as np
 
 HERE = Path(__file__).parent
-LINES = (HERE / "questions.txt").read_text().splitlines()
-ROWS = [line.split(" | ") for line in LINES if not line.startswith("#")]
 PARAPHRASES, NAMES = 1, 2
 METHODS = ["words", "meaning", "both"]
 READY_TIMEOUT_S = 600
 # Vectors are stored with half precision.
 TOLERANCE = 2e-4
+REFERENCE_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
+
+
+def read_rows(name: str) -> list[list[str]]:
+    lines = (HERE / name).read_text().splitlines()
+    return [line.split(" | ") for line in lines if not line.startswith("#")]
+
+
+ROWS, HELD_OUT = read_rows("questions.txt"), read_rows("held_out.txt")
 
 
 class Agent:
@@ -72,25 +79,31 @@ def check_embeddings(agent: Agent, db: cairn_kv.Client) -> None:
     print("The embeddings match the reference.")
 
 
-def measure(agent: Agent, by: str) -> dict[int, float]:
+def measure(agent: Agent, by: str, rows: list[list[str]] = ROWS) -> dict[int, float]:
     """Print a line of results, and return recall@3 for each kind of question."""
     recall, times_ms, cells = {}, [], []
     for column, label in (PARAPHRASES, "paraphrases"), (NAMES, "names"):
-        hits = {}
-        for number, row in enumerate(ROWS):
-            if column < len(row):
-                start = time.perf_counter()
-                result = agent("recall", query=row[column], by=by)
-                times_ms.append((time.perf_counter() - start) * 1000)
-                assert result["by"] == by, result
-                hits[number] = row[0] in [one["text"] for one in result["memories"][:3]]
-        held_out = [hit for number, hit in hits.items() if number % 2]
-        found = sum(hits.values())
-        recall[column] = found / len(hits)
-        cells.append(f"{label} {found}/{len(hits)} (held out {sum(held_out)}/{len(held_out)})")
+        hits = []
+        for row in (row for row in rows if column < len(row)):
+            start = time.perf_counter()
+            result = agent("recall", query=row[column], by=by)
+            times_ms.append((time.perf_counter() - start) * 1000)
+            assert result["by"] == by, result
+            hits.append(row[0] in [one["text"] for one in result["memories"][:3]])
+        if hits:
+            recall[column] = sum(hits) / len(hits)
+            cells.append(f"{label} {sum(hits)}/{len(hits)}")
     median, p95 = np.percentile(times_ms, [50, 95])
     print(f"{by:8}", *cells, f"median {median:.1f} ms, p95 {p95:.1f} ms", sep="  ", flush=True)
     return recall
+
+
+def measure_held_out(agent: Agent) -> None:
+    print(f"{len(HELD_OUT)} held-out questions, among {len(ROWS + HELD_OUT)} memories")
+    for row in ROWS + HELD_OUT:
+        agent("remember", text=row[0])
+    for by in METHODS:
+        measure(agent, by, HELD_OUT)
 
 
 def add_filler(db: cairn_kv.Client, count: int) -> None:
@@ -127,12 +140,17 @@ def main() -> None:
         started(f"{url}/agent", args.model) as agent,
     ):
         if not args.model:
-            check_embeddings(agent, db)
+            other = f"{url}/reference"
+            with started(other, REFERENCE_MODEL) as checked, cairn_kv.connect(other) as its_db:
+                check_embeddings(checked, its_db)
+        if not args.short:
+            with started(f"{url}/held-out", args.model) as second:
+                measure_held_out(second)
         flagged = sum("near_duplicate" in agent("remember", text=row[0]) for row in ROWS)
         print(f"{len(ROWS)} memories, {flagged} mistaken for near duplicates")
         recall = {by: measure(agent, by) for by in (["both"] if args.short else METHODS)}
         if not args.model:
-            assert recall["both"][PARAPHRASES] >= 0.85
+            assert recall["both"][PARAPHRASES] >= 0.9
             assert recall["both"][NAMES] == 1
             assert not flagged
         if not args.short and args.memories > len(ROWS):

@@ -7,12 +7,12 @@ use crate::base::Outcome;
 pub const MODEL_VARIABLE: &str = "CAIRN_EMBEDDINGS";
 pub const URL_VARIABLE: &str = "CAIRN_EMBEDDINGS_URL";
 pub const KEY_VARIABLE: &str = "CAIRN_EMBEDDINGS_KEY";
-const DEFAULT_MODEL: &str = "sentence-transformers/all-MiniLM-L6-v2";
+const DEFAULT_MODEL: &str = "sentence-transformers/all-MiniLM-L12-v2";
 
 #[derive(Debug, clap::Args)]
 pub struct EmbeddingArgs {
     /// Recall by meaning too, with a Hugging Face model, a folder, or a model of --embeddings-url.
-    /// Without MODEL, downloads sentence-transformers/all-MiniLM-L6-v2 (91 MB) and runs it locally
+    /// Without MODEL, downloads sentence-transformers/all-MiniLM-L12-v2 (134 MB) and runs it locally
     #[arg(long, env = MODEL_VARIABLE, value_name = "MODEL", num_args = 0..=1, default_missing_value = DEFAULT_MODEL)]
     embeddings: Option<String>,
     /// OpenAI-compatible endpoint that runs the model, such as http://127.0.0.1:11434/v1. Set

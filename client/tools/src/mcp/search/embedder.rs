@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::words;
 use crate::base::Outcome;
 use crate::mcp::log::log;
 
@@ -65,9 +66,14 @@ impl Embedder {
         Err(TOO_SLOW.into())
     }
 
+    /// Returns the sum of the vectors of `query` and of its keywords. Alone, a question also
+    /// resembles texts that share only its phrasing.
     pub async fn embed_query(&self, query: &str) -> Outcome<Embedding> {
         let model = self.model().await?;
-        let vector = self.embed(&model, vec![query.to_owned()]).await?.remove(0);
+        let texts = [query.to_owned()].into_iter().chain(words::keywords(query)).collect();
+        let vectors = self.embed(&model, texts).await?;
+        let vector =
+            (0..model.dimensions).map(|at| vectors.iter().map(|it| it[at]).sum()).collect();
         Ok(Embedding { model, vector })
     }
 

@@ -66,6 +66,16 @@ pub fn query_terms(query: &str) -> Vec<Term> {
     terms
 }
 
+/// Returns `query` without its stop words, unless it has none or nothing else.
+pub fn keywords(query: &str) -> Option<String> {
+    let words =
+        query.split(|it: char| it.is_whitespace() || it.is_ascii_punctuation() || it == '’');
+    let (dropped, kept): (Vec<_>, Vec<_>) = words
+        .filter(|it| !it.is_empty())
+        .partition(|it| is_in(STOP_WORDS, &it.to_ascii_lowercase()));
+    (!dropped.is_empty() && !kept.is_empty()).then(|| kept.join(" "))
+}
+
 /// Returns the Jaccard similarity of two texts' words.
 pub fn overlap(a: &str, b: &str) -> f64 {
     let texts = [a, b].map(|it| tokenize(&fold(it)));
