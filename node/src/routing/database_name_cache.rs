@@ -30,25 +30,59 @@ pub fn in_replica(replica: &Replica, name: &[u8]) -> Option<u64> {
 
 /// Database numbers resolved by leaders, each with its request time.
 #[derive(Debug, Default)]
-pub struct NameCache(RwLock<HashMap<Vec<u8>, (u64, Instant)>>);
+pub struct NameCache(RwLock<Answers>);
+
+type Names = HashMap<Vec<u8>, (u64, Instant)>;
+
+#[derive(Debug, Default)]
+struct Answers {
+    by_tenant: HashMap<Option<u64>, Names>,
+    len: usize,
+}
 
 impl NameCache {
-    /// Returns the cached database number for `name`, unless it has expired.
-    pub fn get(&self, name: &[u8]) -> Option<u64> {
-        self.0.read().get(name).filter(|(_, asked)| asked.elapsed() < NAME_TTL).map(|(db, _)| *db)
+    /// Returns the cached number of a global name or a tenant's, unless it has expired.
+    pub fn get(&self, tenant: Option<u64>, name: &[u8]) -> Option<u64> {
+        let (db, asked) = *self.0.read().by_tenant.get(&tenant)?.get(name)?;
+        (asked.elapsed() < NAME_TTL).then_some(db)
     }
 
     /// Caches a resolved name.
-    pub fn put(&self, name: &[u8], db: u64, asked: Instant) {
+    pub fn put(&self, tenant: Option<u64>, name: &[u8], db: u64, asked: Instant) {
         let mut answers = self.0.write();
-        if answers.len() >= CACHE_CAPACITY {
-            answers.clear();
+        if answers.len >= CACHE_CAPACITY {
+            *answers = Answers::default();
         }
-        answers.insert(name.to_vec(), (db, asked));
+        let old = answers.by_tenant.entry(tenant).or_default().insert(name.to_vec(), (db, asked));
+        answers.len += usize::from(old.is_none());
     }
 
     /// Drops expired entries.
     pub fn drop_old(&self) {
-        self.0.write().retain(|_, (_, asked)| asked.elapsed() < NAME_TTL);
+        let Answers { by_tenant, len } = &mut *self.0.write();
+        by_tenant.retain(|_, names| {
+            names.retain(|_, (_, asked)| asked.elapsed() < NAME_TTL);
+            !names.is_empty()
+        });
+        *len = by_tenant.values().map(Names::len).sum();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tenants_share_the_capacity_but_not_their_names() {
+        let (cache, now) = (NameCache::default(), crate::ops::clock::now());
+        cache.put(None, b"ada", 16, now);
+        cache.put(Some(1), b"ada", 17, now);
+        cache.drop_old();
+        assert_eq!(
+            [None, Some(1), Some(2)].map(|it| cache.get(it, b"ada")),
+            [Some(16), Some(17), None]
+        );
+        (2..=CACHE_CAPACITY as u64).for_each(|tenant| cache.put(Some(tenant), b"ada", 18, now));
+        assert_eq!(cache.get(None, b"ada"), None);
     }
 }

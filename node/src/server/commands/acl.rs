@@ -163,7 +163,7 @@ pub(super) fn dry_run(
         let mut routers = cx.shared.shards.local().into_iter();
         routers
             .find_map(|shard| in_replica(shard.replica(), name))
-            .or_else(|| cx.shared.name_cache.get(name))
+            .or_else(|| cx.shared.name_cache.get(None, name))
     });
     let requested = argv.slice_from(3);
     let spec = resolve(requested).map_err(|error| match error {

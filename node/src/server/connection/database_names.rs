@@ -71,7 +71,7 @@ impl<'a> NameResolver<'a> {
             .start_of(name)
             .map_or_else(|name| known_number(self.caller, self.routes, name), Some)?;
         if let Some(database) = name.database {
-            start = self.caller.thread.shared.name_cache.get(&key_in_tenant(start, database))?;
+            start = self.caller.thread.shared.name_cache.get(Some(start), database)?;
         }
         let Some(branch) = name.branch else { return Some(start) };
         // A branch name can be reassigned at any time, so a result is reused only for consecutive
@@ -191,8 +191,8 @@ impl<'a> NameResolver<'a> {
         name: &[u8],
         allocates: bool,
     ) -> Result<u64, WireError> {
-        let (shared, key) = (&self.caller.thread.shared, key_in_tenant(tenant, name));
-        if let Some(db) = shared.name_cache.get(&key) {
+        let shared = &self.caller.thread.shared;
+        if let Some(db) = shared.name_cache.get(Some(tenant), name) {
             return Ok(db);
         }
         if !shared.first_replica().supports(Rule::TenantDatabases) {
@@ -206,7 +206,7 @@ impl<'a> NameResolver<'a> {
             account.record_rejection("memory");
         }
         if let (Ok(Some(db)), false) = (&found, self.caller.session.readonly) {
-            shared.name_cache.put(&key, *db, asked);
+            shared.name_cache.put(Some(tenant), name, *db, asked);
         }
         Ok(found?.unwrap_or(database::tenant_placeholder(tenant)))
     }
@@ -241,7 +241,7 @@ impl<'a> NameResolver<'a> {
         for ((name, _), answer) in names.iter().zip(&answers) {
             // Do not cache the result of a READONLY lookup, which may be arbitrarily stale.
             if let (Ok(Some(db)), false) = (answer, self.caller.session.readonly) {
-                self.caller.thread.shared.name_cache.put(name, *db, asked);
+                self.caller.thread.shared.name_cache.put(None, name, *db, asked);
             }
         }
         answers
@@ -270,12 +270,9 @@ fn resolve_locally(shared: &Shared, routes: &Routes, name: &[u8]) -> Option<u64>
             table.route(table.holder(Unit::of(0, name))).and_then(|route| route.replica())
         }
     };
-    replica.and_then(|replica| in_replica(replica, name)).or_else(|| shared.name_cache.get(name))
-}
-
-/// Returns the name cache's key for one of a tenant's names. No other name starts with a slash.
-fn key_in_tenant(tenant: u64, name: &[u8]) -> Vec<u8> {
-    [b"/", &tenant.to_le_bytes()[..], name].concat()
+    replica
+        .and_then(|replica| in_replica(replica, name))
+        .or_else(|| shared.name_cache.get(None, name))
 }
 
 fn only(mut answers: Vec<NameResolution>) -> NameResolution {
