@@ -216,7 +216,7 @@ impl Resources {
             pool_device::link_device(&dir, device)?;
         }
         let capacity_bytes = capacity_bytes(settings, &dir)?;
-        cairn_store::reuse_long_buffers(memory_budget::malloc_retained_bytes(capacity_bytes));
+        memory_budget::limit_malloc(capacity_bytes);
         let memory_given = settings.memory.replace(capacity_bytes).is_some();
         let own_files = if settings.tls.port > 0 {
             RESERVED_FILES + HANDSHAKES_MAX as u64

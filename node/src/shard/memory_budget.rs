@@ -15,15 +15,19 @@ const FREE_DIVISOR: u64 = 6;
 const MIN_DEAD_BYTES: u64 = 1 << 20;
 /// Beside more memory than this, free heap pages do not matter.
 const TRIMMED_MEMORY_BYTES: u64 = 512 << 20;
+const MEMORY_PER_ARENA_BYTES: u64 = 64 << 20;
 
 /// Returns the largest memory limit of an unsharded node on tmpfs that fits in `ram_bytes`.
 pub fn limit_in_ram(ram_bytes: u64) -> u64 {
     limit_within(ram_bytes.saturating_sub(OVERHEAD_BYTES))
 }
 
-/// Returns the freed memory that each malloc arena may retain.
-pub fn malloc_retained_bytes(memory_bytes: u64) -> u64 {
-    (memory_bytes / 16).clamp(1 << 20, 48 << 20)
+/// Fits the freed memory that malloc retains to the node's memory. An idle thread's arena is never
+/// trimmed, so a small node has only one for each core.
+pub fn limit_malloc(memory_bytes: u64) {
+    let cores = std::thread::available_parallelism().map_or(1, |it| it.get() as u64);
+    let arenas = (memory_bytes / MEMORY_PER_ARENA_BYTES).clamp(cores, 8 * cores);
+    cairn_store::reuse_long_buffers(arenas, (memory_bytes / 16).clamp(1 << 20, 48 << 20));
 }
 
 /// A node's memory, and the pools that use it.
