@@ -368,16 +368,7 @@ impl Store {
     /// Accounted size of all databases, in bytes. Depends only on content, so that every replica
     /// admits the same writes. Excludes dedup records, since replicas may store different replies.
     pub fn content_bytes(&self) -> u64 {
-        // Called for each write of a script, so look up each block once for all its rows.
-        let view = self.view();
-        let rows = |first: Db, count: usize| -> u64 {
-            let Ok(Some(first)) = view.verified_row(first) else { return 0 };
-            let rows = (0..count).map(|at| word_of(first, at * root::ROW_WORDS));
-            rows.map(|row| view.bytes_in(row)).sum()
-        };
-        let classic = Db::CLASSIC as usize;
-        // The staging database's row follows those of the user databases.
-        let all = rows(Db(0), classic + 1) + rows(Db(0).derived(), classic) + view.totals().bytes;
+        let all = self.view().total_bytes();
         if self.supports(Rule::Deduplication) {
             all.saturating_sub(self.total_dedup_bytes())
         } else {

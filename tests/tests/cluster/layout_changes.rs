@@ -189,10 +189,34 @@ fn a_full_cluster_says_how_to_grow_and_refuses_what_does_not_fit() {
     {
         assert_has(&ask(address, &format!("CAIRN.CLUSTER {command}")), remedy);
     }
+    let shards = data_shards(address);
+    let [from, to] = [0, 1].map(|at| shards[at]["nodes"][0].as_str().expect("a node"));
+    assert_has(&ask(address, &format!("CAIRN.CLUSTER MOVE 1 {from} {to}")), "choose another node");
     for count in [4, 3] {
         tool(address, &format!("shards {count}"));
         assert_eq!(ask(address, "DBSIZE"), keys.to_string());
     }
+    call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "full"]);
+    call_ok(address, &["FLUSHALL"]);
+    let refusal = || ask(address, &format!("CAIRN.CLUSTER {drain}"));
+    // The refusal names the data until the shards have reported the flush.
+    assert!(eventually(TIMEOUT, || !refusal().contains("delete data")));
+    assert_has(&refusal(), "drop the snapshots");
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_advice_names_the_largest_database_even_if_it_has_few_keys() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = Cluster::plan(scratch.path());
+    cluster.set("replicas", "1");
+    cluster.set("memory", "16mb");
+    let cluster = cluster.started();
+    let address = cluster.node(cluster.leader()).address();
+    BALLAST.write(address).expect("written");
+    let value = "v".repeat(500_000);
+    (0..32).for_each(|key| drop(ask(address, &format!("CAIRN.IN 1 SET {key} {value}"))));
+    assert_has(&tool(address, "status"), "shards auto --databases 1");
 }
 
 // Promise: operations/scaling.md#discard-a-lost-shard

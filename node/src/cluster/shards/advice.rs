@@ -34,11 +34,9 @@ fn is_full(shard: &ShardStatus) -> bool {
     shard.limit_bytes > 0 && shard.bytes >= shard.limit_bytes / 100 * FULL_PERCENT
 }
 
-/// Returns the one of databases 1 to 15 that has most of a shard's keys, if any.
+/// Returns the one of databases 1 to 15 that has most of a shard's data, if any.
 fn main_database(shard: &ShardStatus) -> Option<u64> {
-    let keys = || shard.keys.iter().map(|(keys, _)| *keys);
-    let half = keys().sum::<u64>() / 2;
-    (0..CLASSIC).zip(keys()).skip(1).find(|(_, keys)| *keys > half).map(|(db, _)| db)
+    (1..CLASSIC).find(|db| shard.bytes_of(*db) > shard.bytes / 2)
 }
 
 /// Returns the whole databases that take half of a full node, while other nodes lack their shard.

@@ -605,13 +605,16 @@ impl ShardManager {
 
     /// Checks that the nodes can hold all replicas that `map` asks for.
     fn check_space(&self, map: &ShardMap, remedy: &str) -> Result<(), String> {
-        match advice::unplaced_bytes(map, &self.cluster_view(map)) {
+        let check = |seen: &ClusterView, remedy: &str| match advice::unplaced_bytes(map, seen) {
             0 => Ok(()),
             bytes => Err(format!(
                 "{} of replicas would not fit on any node: {remedy}",
                 human_bytes(bytes)
             )),
-        }
+        };
+        let seen = self.cluster_view(map);
+        check(&seen, remedy)?;
+        check(&seen.with_snapshots(), "add a node, or drop the snapshots that retain deleted data")
     }
 
     fn drain(&self, map: &mut ShardMap, node: NodeId, is_draining: bool) -> Result<String, String> {
@@ -636,8 +639,10 @@ impl ShardManager {
             ));
         }
         if map.draining.insert(node) {
-            let remedy =
-                "add a node, delete data, or have fewer replicas with CAIRN.CLUSTER REPLICAS";
+            let remedy = match map.replicas {
+                1 => "add a node or delete data",
+                _ => "add a node, delete data, or have fewer replicas with CAIRN.CLUSTER REPLICAS",
+            };
             self.check_space(map, remedy)?;
         }
         Ok(format!("node {node} is being drained"))
@@ -650,7 +655,9 @@ impl ShardManager {
         from: NodeId,
         to: NodeId,
     ) -> Result<String, String> {
-        let situation = self.cluster_view(map).placement_state(map);
+        let seen = self.cluster_view(map).with_snapshots();
+        let (situation, lacking_bytes) =
+            (seen.placement_state(map), seen.lacking_bytes(map, shard, to));
         let placed = map.shards.get_mut(&shard);
         let placed = placed.ok_or_else(|| format!("there is no shard {shard}"))?;
         if !placed.nodes.contains(&from) {
@@ -664,6 +671,12 @@ impl ShardManager {
         }
         if situation.shards.get(&shard).is_some_and(|replicas| replicas.is_changing) {
             return Err(format!("the replicas of shard {shard} are changing already: try again"));
+        }
+        if lacking_bytes > 0 {
+            return Err(format!(
+                "node {to} lacks {} for shard {shard}: choose another node, or delete data or snapshots",
+                human_bytes(lacking_bytes)
+            ));
         }
         plan::exchange(placed, Some(from), Some(to));
         // Placement would otherwise undo the operator's move as soon as it completes.

@@ -38,10 +38,7 @@ pub(super) fn check(map: &ShardMap, seen: &ClusterView, db: u64) -> Result<(), S
     }
     reshard::check_idle(map, seen)?;
     let source = map.owner(Unit::of_family(db)).shard;
-    // A database's size is not reported, so it is estimated from its share of the keys.
-    let keys = seen.led.get(&source).map_or(&[][..], |led| &led.keys);
-    let (own, all) = (keys.get(db as usize).map_or(0, |it| it.0), keys.iter().map(|it| it.0));
-    let bytes = seen.bytes(source) / all.sum::<u64>().max(1) * own;
+    let bytes = seen.led.get(&source).map_or(0, |led| led.bytes_of(db));
     let slot_counts = map.slot_counts();
     for (node, free_bytes) in reshard::free_bytes(map, seen, FILL_PERCENT) {
         let is_on_node = |shard| map.shards.get(shard).is_some_and(|it| it.nodes.contains(&node));

@@ -13,7 +13,7 @@ use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::slot_map::{ShardMap, ShardedDatabases, UnitRange};
-use cairn_store::Db;
+use cairn_store::{Db, Snapshot};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -40,6 +40,10 @@ pub struct ShardStatus {
     pub is_quorum_lost: bool,
     /// Data size counted against the limit.
     pub bytes: u64,
+    /// The sizes of databases 0 to 15; empty from an older build.
+    pub database_bytes: Vec<u64>,
+    /// The size after a rollback to the largest snapshot, if there is one.
+    pub rollback_bytes: u64,
     /// The size that the shard can reach without eviction.
     pub limit_bytes: u64,
     /// Key count and count of keys with a TTL: for each of databases 0 to 15, then for all others
@@ -136,6 +140,8 @@ impl NodeStatus {
                 "is_changing": led.is_changing,
                 "is_missed": led.is_quorum_lost,
                 "bytes": led.bytes,
+                "database_bytes": led.database_bytes,
+                "rollback_bytes": led.rollback_bytes,
                 "limit_bytes": led.limit_bytes,
                 "keys": led.keys,
                 "mean_ttls_ms": led.mean_ttls_ms,
@@ -188,6 +194,9 @@ impl NodeStatus {
                 is_changing: of["is_changing"] == true,
                 is_quorum_lost: of["is_missed"] == true,
                 bytes: number(of, "bytes"),
+                database_bytes: serde_json::from_value(of["database_bytes"].clone())
+                    .unwrap_or_default(),
+                rollback_bytes: number(of, "rollback_bytes"),
                 limit_bytes: number(of, "limit_bytes"),
                 keys: keys.filter_map(pair).collect(),
                 mean_ttls_ms: serde_json::from_value(of["mean_ttls_ms"].clone())
@@ -226,6 +235,11 @@ impl NodeStatus {
 }
 
 impl ShardStatus {
+    /// Returns the size of one of databases 0 to 15, or 0 if it was not reported.
+    pub fn bytes_of(&self, db: u64) -> u64 {
+        self.database_bytes.get(db as usize).copied().unwrap_or(0)
+    }
+
     /// Whether the group has committed the removal of `node` and has seen the map at `revision`,
     /// which excludes it.
     pub fn has_removed(&self, node: NodeId, revision: u64) -> bool {
@@ -275,13 +289,20 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
         units.runs().filter(|(_, state)| matches!(state, UnitState::Owned | UnitState::Paused));
     let served: Vec<UnitRange> = served.map(|(run, _)| run).collect();
     let slots = served.iter().copied().map(slots_in).sum();
-    let others = view.totals();
+    let (others, snapshots) = (view.totals(), store.snapshots().unwrap_or_default());
+    let content_of = |it: &Snapshot| Some(store.pin_snapshot(&it.name).ok()??.view().total_bytes());
     ShardStatus {
         voters: voters.collect(),
         members: members.iter().map(|member| member.node).collect(),
         is_changing,
         is_quorum_lost: replica.raft.has_lost_quorum(),
         bytes: store.content_bytes(),
+        database_bytes: (0..Db::CLASSIC).map(|db| view.bytes_with_derived(Db(db))).collect(),
+        rollback_bytes: snapshots
+            .iter()
+            .max_by_key(|it| it.live_bytes)
+            .and_then(content_of)
+            .unwrap_or(0),
         limit_bytes: replica.attainable_bytes().unwrap_or(store.limit_bytes()),
         keys: (0..Db::CLASSIC).map(key_counts).chain([(others.keys, others.expires)]).collect(),
         mean_ttls_ms: Vec::new(),
@@ -292,7 +313,7 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
         slots: Some(slots),
         served_databases: served.iter().map(|run| u64::from(run.first.series())).collect(),
         revision: map.map_or(0, |map| map.revision),
-        snapshots: store.snapshots().map_or(0, |snapshots| snapshots.len() as u64),
+        snapshots: snapshots.len() as u64,
         is_held: engine.is_held(),
         awaited_shards: replica.transactions.blockers().iter().map(|shard| shard.0).collect(),
     }

@@ -10,6 +10,7 @@ use cairn_protocol::slot_map::{ShardMap, ShardPlacement};
 
 use super::node_status::ShardStatus;
 use crate::cluster::placement::{self, Action, ClusterState, Node, NodeState, Replicas};
+use crate::shard::replica::node_memory::reserve_bytes;
 
 /// The coordinator's view of the cluster.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +34,20 @@ impl ClusterView {
     /// Returns a shard's last reported size.
     pub fn bytes(&self, shard: ShardId) -> u64 {
         self.led.get(&shard).map_or(0, |led| led.bytes)
+    }
+
+    /// Returns the view in which each shard is as large as a rollback can make it.
+    pub fn with_snapshots(mut self) -> ClusterView {
+        self.led.values_mut().for_each(|led| led.bytes = led.bytes.max(led.rollback_bytes));
+        self
+    }
+
+    /// Returns how far a replica of `shard` would take `node` beyond its memory and reserve.
+    pub fn lacking_bytes(&self, map: &ShardMap, shard: ShardId, node: NodeId) -> u64 {
+        let held = map.shards.iter().filter(|(id, it)| **id == shard || it.nodes.contains(&node));
+        let bytes: u64 = held.map(|(id, _)| self.bytes(*id)).sum();
+        let memory_bytes = self.nodes.get(&node).map_or(0, |it| it.capacity_bytes);
+        bytes.saturating_sub(memory_bytes).saturating_sub(reserve_bytes(memory_bytes))
     }
 
     /// Whether a shard has cluster snapshots, which tie its keys to it.

@@ -215,7 +215,7 @@ fn fits(map: &ShardMap, seen: &ClusterView) -> bool {
             0 => led.bytes.saturating_mul(owned.run.count().into()) / led.slots.unwrap_or(1).max(1),
             // These follow the slots of database 0, whose estimate includes them.
             db if map.sharded().contains(db as u64) => 0,
-            // A database's size is not reported, and can be its shard's.
+            // With its snapshots and branches, a database can be as large as its shard.
             db if led.keys.get(db).is_some_and(|(keys, _)| *keys > 0) => led.bytes,
             _ => 0,
         };

@@ -239,6 +239,20 @@ impl<'a> View<'a> {
         self.verified_row(db).ok().flatten().map_or(0, |row| self.bytes_in(row))
     }
 
+    /// Accounted size of all databases and dedup records.
+    #[inline]
+    pub fn total_bytes(&self) -> u64 {
+        // Called for each write of a script, so look up each block once for all its rows.
+        let rows = |first: Db, count: usize| -> u64 {
+            let Ok(Some(first)) = self.verified_row(first) else { return 0 };
+            let rows = (0..count).map(|at| word_of(first, at * root::ROW_WORDS));
+            rows.map(|row| self.bytes_in(row)).sum()
+        };
+        let classic = Db::CLASSIC as usize;
+        // The staging database's row follows those of the user databases.
+        rows(Db(0), classic + 1) + rows(Db(0).derived(), classic) + self.totals().bytes
+    }
+
     /// Accounted size of the dedup records for one kind of sender.
     pub fn dedup_bytes(&self, kind: SenderKind) -> u64 {
         self.slot_bytes(Db::STAGE, kind.slot())
