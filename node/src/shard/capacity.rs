@@ -226,6 +226,15 @@ pub(crate) fn has_long_write(engine: &Engine, entry: &Entry<'_>) -> bool {
     entry.ops().flatten().filter(is_clients).any(|op| engine.min_effort(&op) >= LONG_BYTES)
 }
 
+/// Whether an entry for a paged pool may read much that was not prefetched.
+pub(crate) fn may_wait_for_disk(engine: &Engine, entry: &Entry<'_>) -> bool {
+    /// About a millisecond of reading.
+    const COLD_BYTES: u64 = 64 << 10;
+    leaf_operations(entry.ops()).any(|op| {
+        op.command == CommandId::InternalUnits || engine.traversed_bytes(&op) >= COLD_BYTES
+    })
+}
+
 /// Checks that an entry fits in the pool; otherwise returns the space that it needs.
 pub(crate) fn fit(engine: &Engine, entry: &Entry<'_>) -> Result<(), Demand> {
     let (store, said) = (engine.store(), u64::from(entry.header().space_kib) << 10);

@@ -164,9 +164,9 @@ pub fn walk<'a>(
 
 /// Within a probe, records the missing pages of the members at `ranks`.
 pub(crate) fn want(mem: &Mem, root: Offset, ranks: std::ops::Range<u64>) {
-    let _ = Order::walk(mem, root, ranks.start, false, &mut |key, _, rank| {
+    Order::want(mem, root, &ranks, &mut |key, _, _| {
         mem.want(key[1]);
-        Ok(rank + 1 < ranks.end)
+        Ok(true)
     });
 }
 

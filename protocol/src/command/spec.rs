@@ -1085,6 +1085,12 @@ impl Spec {
         self
     }
 
+    /// Returns whether the command returns key names of its database.
+    #[must_use]
+    pub const fn lists_keys(&self) -> bool {
+        self.lists_keys
+    }
+
     /// Returns whether the command reads only keys or documents, which are identical on all
     /// replicas.
     #[must_use]

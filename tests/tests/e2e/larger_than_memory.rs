@@ -276,3 +276,45 @@ fn a_full_cache_turns_over_and_keeps_its_hot_keys() {
     let report = check_file(&scratch.path().join("shard-0.pool"), true, &mut |_, _| {});
     assert!(report.expect("a pool").is_clean());
 }
+
+/// Returns the bytes read from disk by the threads that serve clients or run Raft.
+fn foreground_bytes(node: &Node) -> u64 {
+    let bytes_of = |thread: fs::DirEntry| {
+        let read = |file| fs::read_to_string(thread.path().join(file)).ok();
+        let name = read("comm")?;
+        ["cairn-io", "cairn-raft", "cairn-net", "cairn-beat"]
+            .iter()
+            .find(|it| name.starts_with(**it))?;
+        read("io")?.lines().find_map(|it| it.strip_prefix("read_bytes: ")?.parse::<u64>().ok())
+    };
+    fs::read_dir(format!("/proc/{}/task", node.pid()))
+        .expect("it runs")
+        .flatten()
+        .filter_map(bytes_of)
+        .sum()
+}
+
+#[needs(disk)]
+#[test]
+#[ignore = "slow"]
+fn long_cold_commands_read_on_other_threads_and_are_counted() {
+    let scratch = on_a_disk();
+    let node = loaded(&scratch).start();
+    let element = "x".repeat(1000);
+    for key in ["one", "two"] {
+        call_ok(node.address(), &[vec!["RPUSH", key], vec![&element; 1500]].concat());
+    }
+    let (options, _) = node.stop();
+    evict_from_page_cache(scratch.path());
+    let node = options.set("scrub-rate", "0").set("page-cache", LITTLE_MEMORY).start();
+    assert!(node.eventually_logs(DISK_READS_MESSAGE), "{}", node.log());
+    let mut conn = node.connect();
+    conn.call(&["SET", "a", "0"]).expect("a reply");
+    for commands in ["LREM one 1 no", "MULTI;SET a 1;LPOS two no;EXEC", "SCAN 0 COUNT 1000"] {
+        let before = (foreground_bytes(&node), node.number("disk_read_bytes"));
+        let requests = Vec::from_iter(commands.split(';').map(|it| Vec::from_iter(it.split(' '))));
+        assert!(conn.call_all(&requests).expect("replies").iter().all(|it| !it.is_error()));
+        let read = (foreground_bytes(&node) - before.0, node.number("disk_read_bytes") - before.1);
+        assert!(read.0 < 500_000 && read.1 > 1_000_000, "{commands}: {read:?}");
+    }
+}

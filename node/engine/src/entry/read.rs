@@ -241,7 +241,8 @@ fn run_if_resident(
     w: &mut Writer<'_>,
 ) -> Result<(), Failure> {
     let (view, mut work) = (cx.view, || run(cx, (spec, read), argv, w));
-    match spec.is_internal() || spec.keys.is_empty() && spec.effort == Effort::Short {
+    let reads_keys = !spec.keys.is_empty() || spec.lists_keys() || spec.effort != Effort::Short;
+    match spec.is_internal() || !reads_keys {
         true => work(),
         false => view.if_resident(work).unwrap_or(Err(Failure::Deferred)),
     }

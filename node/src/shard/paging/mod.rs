@@ -60,7 +60,7 @@ impl Paging {
     /// Whether the next entry is likely to wait for the disk, as updates of cold indexes do.
     #[inline]
     pub(crate) fn expects_faults(&self) -> bool {
-        self.is_on() && clock::boot_nanos() < self.offloads_until.load(Ordering::Relaxed)
+        clock::boot_nanos() < self.offloads_until.load(Ordering::Relaxed)
     }
 
     /// Records that keys were chosen for eviction.

@@ -1,6 +1,8 @@
 //! Tree traversal: ascending from a key, in either direction from a rank, or in full for
 //! verification.
 
+use std::ops::Range;
+
 use super::descent::{AtRank, Descent};
 use super::{Btree, LEVELS_MAX, Node, Visit, VisitRanked, too_deep};
 use crate::error::{Result, StoreError};
@@ -86,6 +88,54 @@ impl<const K: usize, const V: usize> Btree<K, V> {
             0 => Ok(()),
             at => Self::walk_node(mem, at, (0, from), reverse, visit, 0).map(|_| ()),
         }
+    }
+
+    /// Within a [probe](crate::paging), visits the resident entries that overlap `ranks`. Unlike a walk
+    /// it continues after a missing node, so each round finds a whole level.
+    pub(crate) fn want(
+        mem: &Mem,
+        root: Offset,
+        ranks: &Range<u64>,
+        visit: &mut VisitRanked<'_, K, V>,
+    ) {
+        if root & OFFSET_MASK != 0 {
+            let _ = Self::want_node(mem, root & OFFSET_MASK, (0, ranks), visit, 0);
+        }
+    }
+
+    fn want_node(
+        mem: &Mem,
+        at: Offset,
+        (begin, ranks): (u64, &Range<u64>),
+        visit: &mut VisitRanked<'_, K, V>,
+        level: usize,
+    ) -> Result<bool> {
+        let node = Self::node(mem, at)?;
+        if level > LEVELS_MAX {
+            return Err(too_deep(at));
+        }
+        let start = Self::walk_start(mem, &node, begin, ranks.start, false)?;
+        let (mut index, mut rank) = start.unwrap_or((node.count, begin));
+        while index < node.count && rank < ranks.end {
+            let visited = if node.leaf {
+                let (key, value) = Self::entry(mem, &node, index)?;
+                visit(&key, &value, rank)
+            } else {
+                Self::want_node(
+                    mem,
+                    Self::child(mem, &node, index)?,
+                    (rank, ranks),
+                    visit,
+                    level + 1,
+                )
+            };
+            if !matches!(visited, Ok(true) | Err(StoreError::NotResident)) {
+                return visited;
+            }
+            rank = rank.saturating_add(Self::weight(mem, &node, index)?);
+            index += 1;
+        }
+        Ok(true)
     }
 
     /// Walks the node that begins at rank `begin`.

@@ -12,16 +12,11 @@ use crate::persist::Mem;
 /// Within a probe, visits the chunks that hold `ranks`, and calls `want_blob` with the blobs of those
 /// elements.
 pub(crate) fn want(mem: &Mem, root: Offset, ranks: Range<u64>, want_blob: impl Fn(Offset)) {
-    let _ = Sequence::walk(mem, root, ranks.start, false, &mut |_, &[pointer], first| {
-        if first >= ranks.end {
-            return Ok(false);
-        }
-        let _ = Chunk::read(mem, pointer).and_then(|chunk| {
-            chunk.each_blob_element(mem, &mut |index, _, blob| {
-                ranks.contains(&(first + index)).then(|| want_blob(blob));
-                Ok(())
-            })
-        });
+    Sequence::want(mem, root, &ranks, &mut |_, &[pointer], first| {
+        Chunk::read(mem, pointer)?.each_blob_element(mem, &mut |index, _, blob| {
+            ranks.contains(&(first + index)).then(|| want_blob(blob));
+            Ok(())
+        })?;
         Ok(true)
     });
 }

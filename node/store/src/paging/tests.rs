@@ -87,6 +87,22 @@ fn a_cold_list_or_large_string_takes_two_round_trips_below_its_key() {
 
 #[cairn_needs::needs(disk)]
 #[test]
+fn a_long_range_takes_one_round_trip_per_level() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut pool = Paged::open(&dir.path().join("pool"));
+    let fill =
+        |edit: &mut crate::Edit<'_>| (0..4000).try_for_each(|_| edit.list_push_back(&[7; 1000]));
+    pool.store
+        .build(DB, &pool.store.key(b"list"), Meta { ty: Type::List, ..STRING }, fill)
+        .unwrap();
+    pool.evict_pages();
+    pool.rounds(b"list", Reach::Key);
+    let rounds = pool.rounds(b"list", Reach::Range(0, -1));
+    assert!((2..=4).contains(&rounds), "{rounds} rounds");
+}
+
+#[cairn_needs::needs(disk)]
+#[test]
 fn overwrites_fill_only_slabs_that_are_half_free() {
     let dir = tempfile::tempdir().unwrap();
     let mut pool = Paged::open(&dir.path().join("pool"));

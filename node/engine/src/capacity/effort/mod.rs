@@ -129,6 +129,19 @@ impl Engine {
         inspect_or_default(op, beyond).saturating_add(argv.len() as u64 * ELEMENT_COST_BYTES / 2)
     }
 
+    /// Returns a rough upper estimate of the stored bytes that one command traverses.
+    pub fn traversed_bytes(&self, op: &OpRef<'_>) -> u64 {
+        let spec = op.command.spec();
+        inspect_or_default(op, || match spec.effort {
+            _ if spec.is_write() => self.extra_effort(op),
+            _ if spec.lists_keys() || risk::is_slow_read(spec) => {
+                self.store.view().bytes_with_derived(Db(op.db))
+            }
+            Effort::Short => 0,
+            _ => self.bytes_of_keys(op),
+        })
+    }
+
     fn effort_from_spec(&self, op: &OpRef<'_>) -> u64 {
         let spec = op.command.spec();
         let given = op.argv().total_bytes() as u64;

@@ -23,6 +23,7 @@ pub(super) use self::abort_decision::OpStatus;
 pub(super) use self::entry_state::{EntryRun, EntrySource};
 use self::failed_operation::{Failure, Resumption, roll_back};
 pub(super) use self::failed_operation::{Failures, ask_status};
+use crate::ops::clock;
 use crate::ops::metrics::Counter;
 use crate::raft::proposal_responder::ProposalFailure;
 use crate::raft::snapshot::offer::Offer;
@@ -38,6 +39,8 @@ use crate::shard::write_guard::WriteGuard;
 /// How many times a remote entry waits for space, and the timeout of each wait.
 const SPACE_WAIT_ROUNDS: u32 = 2;
 const SPACE_WAIT_TIMEOUT: Duration = Duration::from_millis(500);
+/// An entry for a paged pool is offloaded rather than wait longer for the engine lock.
+const PAGED_LOCK_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// The offloaded part of applying an entry.
 enum OffloadedWork {
@@ -142,7 +145,7 @@ fn choose_apply_mode(
     bytes: u64,
 ) -> (bool, bool) {
     if own.map_or_else(|| staged_for(operations), |own| own.staged).is_some()
-        || replica.paging.expects_faults()
+        || replica.paging.is_on() && may_wait_for_disk(replica, operations)
     {
         return (true, true);
     }
@@ -166,6 +169,15 @@ fn choose_apply_mode(
     let engine = replica.pool.engine.read();
     let is_long = was_slow || capacity::has_long_write(&engine, operations);
     (is_long || !replica.is_standalone() && capacity::takes_long(&engine, operations), is_long)
+}
+
+#[cold]
+fn may_wait_for_disk(replica: &Replica, operations: &Operations<'_>) -> bool {
+    // Maintenance that holds the lock may be waiting for the disk itself.
+    let engine = &replica.pool.engine;
+    replica.paging.expects_faults()
+        || !engine.is_free_within(PAGED_LOCK_TIMEOUT)
+        || capacity::may_wait_for_disk(&engine.read(), operations)
 }
 
 fn has_space_for(replica: &Replica, operations: &Operations<'_>) -> bool {
@@ -337,10 +349,15 @@ impl EntryRun<'_> {
             guard.engine().hold_events(true);
         }
         guard.engine().set_checksums(self.source.checksums().cloned());
-        let before = replica.paging.is_on().then(ThreadReads::now);
+        let before = replica.paging.is_on().then(|| (ThreadReads::now(), clock::now()));
         let executed = catch_panic(|| self.execute(replica, &mut guard));
-        if let Some(before) = before {
-            replica.paging.note_faults(ThreadReads::now().major_faults - before.major_faults);
+        if let Some((before, start)) = before {
+            let after = ThreadReads::now();
+            replica.paging.note_faults(after.major_faults - before.major_faults);
+            if after.bytes > before.bytes {
+                replica.stats.count(Counter::disk_read_bytes, after.bytes - before.bytes);
+                replica.stats.record_disk_wait(clock::nanos_since(start));
+            }
         }
         guard.engine().set_checksums(None);
         if guard.has_read_snapshot {
