@@ -66,18 +66,8 @@ pub async fn search_ahead(router: Arc<Router>) {
     let replica = router.replica();
     loop {
         replica.paging.evicted.notified().await;
-        while replica.leads() && search_once(replica).await > 0 {}
+        replica.queue_victims(usize::MAX).await;
     }
-}
-
-/// Returns the number of keys that were queued.
-async fn search_once(replica: &Replica) -> usize {
-    replica.wait_for_engine().await;
-    let (rules, draw) = (replica.eviction(), (replica.wall_ms(), entropy::random_u64()));
-    let Some(mut search) = replica.read().begin_cold_search(rules, draw) else { return 0 };
-    replica.fetch_for(|engine| search.step(engine)).await;
-    tokio::task::yield_now().await;
-    search.queued
 }
 
 fn requested_victims(replica: &Replica, request: EvictionRequest) -> Victims {

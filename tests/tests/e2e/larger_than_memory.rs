@@ -318,3 +318,25 @@ fn long_cold_commands_read_on_other_threads_and_are_counted() {
         assert!(read.0 < 500_000 && read.1 > 1_000_000, "{commands}: {read:?}");
     }
 }
+
+#[needs(disk)]
+#[test]
+#[ignore = "slow"]
+fn a_large_value_finds_its_cold_victims_on_other_threads() {
+    let scratch = on_a_disk();
+    let options = NodeOptions::new(scratch.path()).set("memory", "64mb").set("scrub-rate", "0");
+    let node = options.set("maxmemory-policy", "allkeys-lru").start();
+    let mut conn = node.connect();
+    for first in (0..2 * ROWS).step_by(500) {
+        let set = |row| vec![b"SET".to_vec(), name(row), vector(row)];
+        conn.call_all(&Vec::from_iter((first..first + 500).map(set))).expect("replies");
+    }
+    let (options, _) = node.stop();
+    evict_from_page_cache(scratch.path());
+    let node = options.set("page-cache", LITTLE_MEMORY).start();
+    assert!(node.eventually_logs(DISK_READS_MESSAGE), "{}", node.log());
+    let before = foreground_bytes(&node);
+    call_ok(node.address(), &["SET", "large", &"x".repeat(4 << 20)]);
+    let (bytes, evicted) = (foreground_bytes(&node) - before, node.number("evicted_keys"));
+    assert!(evicted > 2000 && bytes < evicted * 4096, "{bytes} bytes for {evicted} victims");
+}

@@ -488,6 +488,8 @@ mod tests {
     #[test]
     fn a_status_round_trips() {
         let led = ShardStatus {
+            database_bytes: vec![7, 8],
+            rollback_bytes: 9,
             voters: vec![NodeId(1), NodeId(u64::MAX >> 1)],
             members: vec![NodeId(1)],
             is_changing: true,

@@ -9,8 +9,8 @@ use cairn_protocol::op::operations;
 use cairn_store::{Lookup, MissingPages};
 
 use super::reader;
-use crate::ops::clock;
 use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
+use crate::ops::{clock, entropy};
 use crate::shard::batch::Submission;
 use crate::shard::group_commit::yield_to_ready_tasks;
 use crate::shard::replica::Replica;
@@ -22,15 +22,40 @@ const CACHE_DIVISOR: u64 = 8;
 const PAGE_BYTES: u64 = 4096;
 /// Enough to descend a key's and a member's trie with nothing resident.
 const ROUNDS_MAX: usize = 16;
+/// A large batch would exhaust the queued victims, so it first searches once for every so many bytes.
+const SEARCH_BYTES: usize = 64 << 10;
 
 impl Replica {
     /// Prefetches for a batch that this replica is about to execute.
     pub(crate) async fn prefetch_batch(&self, submission: &Submission, stats: &Stats) {
         // The batch cannot stay locked meanwhile.
         let (ops, mut lookups) = (submission.batch().copy_operations(), Vec::new());
+        if ops.len() >= SEARCH_BYTES && self.is_filled_by(ops.len() as u64).await {
+            self.queue_victims(ops.len() / SEARCH_BYTES).await;
+        }
         add_lookups_of_ops(operations(&ops), &mut lookups);
         stats.count(Counter::paged_lookups, lookups.len() as u64);
         self.prefetch(lookups, stats).await;
+    }
+
+    async fn is_filled_by(&self, bytes: u64) -> bool {
+        self.wait_for_data().await;
+        let engine = self.read_data();
+        engine.store().overflow_bytes(engine.store().limit_bytes(), bytes) > 0
+    }
+
+    /// Searches for keys to evict until enough are queued, at most `searches` times.
+    pub(crate) async fn queue_victims(&self, searches: usize) {
+        for _ in (0..searches).take_while(|_| self.leads()) {
+            self.wait_for_engine().await;
+            let (rules, draw) = (self.eviction(), (self.wall_ms(), entropy::random_u64()));
+            let Some(mut search) = self.read().begin_cold_search(rules, draw) else { return };
+            self.fetch_for(|engine| search.step(engine)).await;
+            tokio::task::yield_now().await;
+            if search.queued == 0 {
+                return;
+            }
+        }
     }
 
     /// Loads the pages that `lookups` need into memory. The caller counts the lookups.

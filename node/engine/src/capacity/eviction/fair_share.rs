@@ -65,7 +65,9 @@ impl Engine {
             };
             let (rules, lacking_bytes) = (Eviction { policy, ..rules }, bytes - victims.bytes());
             victims.join(self.choose(rules, lacking_bytes, draw, but, (among, must_free))?);
-            if victims.bytes() >= bytes || victims.len() >= KEYS_MAX {
+            // Smaller tenants must not make up for a selection that ended early.
+            let keys_max = if self.is_chosen_in_steps(among) { 1 } else { KEYS_MAX };
+            if victims.bytes() >= bytes || victims.len() >= keys_max {
                 break;
             }
         }

@@ -61,8 +61,12 @@ const DENSE_TTL_DIVISOR: u64 = 4;
 /// The idle time of one in this many victims is recorded.
 const IDLE_SAMPLE_INTERVAL: usize = 8;
 
-/// Samples per victim in a pool larger than memory, when its queue of victims has run out.
-const PAGED_SAMPLES: usize = 2;
+/// [`KEYS_MAX`] in a pool larger than memory, where each key may take a read from the disk while the
+/// leader's heartbeats wait.
+const PAGED_KEYS_MAX: usize = 256;
+/// The victims, and the samples for each, once its queue has run out. These are read one by one.
+const UNQUEUED_KEYS_MAX: usize = 12;
+const UNQUEUED_SAMPLES: usize = 4;
 
 /// The score of an expired key.
 const EXPIRED: u64 = u64::MAX;
@@ -92,6 +96,7 @@ impl Engine {
             rng: SeededRng::new(seed),
             but,
             bytes,
+            keys_max: KEYS_MAX,
             among,
             must_free,
             databases: Vec::new(),
@@ -174,6 +179,11 @@ impl Engine {
         }
     }
 
+    /// Whether a selection ends early, to bound its reads from the disk.
+    pub(super) fn is_chosen_in_steps(&self, among: EvictionScope) -> bool {
+        self.store.view().is_paged() && matches!(among, EvictionScope::Shared(_))
+    }
+
     pub(super) fn choose(
         &self,
         rules: Eviction,
@@ -183,10 +193,13 @@ impl Engine {
         (among, must_free): (EvictionScope, bool),
     ) -> Result<Victims, StoreError> {
         let mut choice = self.selector(rules, bytes, draw, but, (among, must_free))?;
-        if self.store.view().is_paged() && rules.is_on() && choice.is_served_by_queue() {
-            choice.select_queued();
-            // The search has fallen behind, and writers wait for every sample to be read from disk.
-            choice.rules.samples = rules.samples.min(PAGED_SAMPLES);
+        if self.is_chosen_in_steps(among) && rules.is_on() {
+            choice.keys_max = PAGED_KEYS_MAX;
+            if choice.is_served_by_queue() {
+                choice.select_queued();
+                choice.keys_max = UNQUEUED_KEYS_MAX;
+            }
+            choice.rules.samples = rules.samples.min(UNQUEUED_SAMPLES);
         }
         match rules.policy {
             EvictionPolicy::NoEviction => {}
@@ -243,6 +256,7 @@ struct VictimSelector<'e, 'b> {
     rng: SeededRng,
     but: &'b EvictingKeys,
     bytes: u64,
+    keys_max: usize,
     among: EvictionScope,
     /// Select only keys whose deletion frees pool space.
     must_free: bool,
@@ -262,7 +276,7 @@ struct VictimSelector<'e, 'b> {
 
 impl<'e> VictimSelector<'e, '_> {
     fn is_enough(&self) -> bool {
-        self.victims.bytes() >= self.bytes || self.victims.len() >= KEYS_MAX
+        self.victims.bytes() >= self.bytes || self.victims.len() >= self.keys_max
     }
 
     fn take(&mut self, candidate: &Candidate<'_>) {
@@ -390,9 +404,7 @@ impl<'e> VictimSelector<'e, '_> {
 
     /// Whether a [search](super::cold_search) finds keys for this selection.
     fn is_served_by_queue(&self) -> bool {
-        matches!(self.among, EvictionScope::Shared(_))
-            && !self.must_free
-            && self.databases.iter().all(CandidateDb::is_dense)
+        !self.must_free && self.databases.iter().all(CandidateDb::is_dense)
     }
 
     /// Selects from the keys that a [search](super::cold_search) has queued, unless they have been
@@ -458,7 +470,7 @@ impl<'e> VictimSelector<'e, '_> {
 
     /// Selects by sweeping if many victims are needed. May find too few.
     fn select_by_sweep(&mut self) -> Result<(), StoreError> {
-        let wanted = self.keys_wanted().min(KEYS_MAX as u64);
+        let wanted = self.keys_wanted();
         if matches!(self.among, EvictionScope::Family(_))
             || self.must_free
             || self.is_sampled
@@ -557,7 +569,7 @@ impl<'e> VictimSelector<'e, '_> {
     fn keys_wanted(&self) -> u64 {
         let sum = |of: fn(&CandidateDb) -> u64| self.databases.iter().map(of).sum::<u64>();
         let mean = (sum(|it| it.bytes) / sum(|it| it.keys).max(1)).max(1);
-        (self.bytes - self.victims.bytes()).div_ceil(mean).max(1)
+        (self.bytes - self.victims.bytes()).div_ceil(mean).clamp(1, self.keys_max as u64)
     }
 
     /// Returns about `count` evictable keys, and whether that is all of them.

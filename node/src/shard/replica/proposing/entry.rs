@@ -205,7 +205,7 @@ impl Proposer {
     }
 
     /// Plans evictions for the next entry, if eviction is allowed. Returns `None` if the deletes
-    /// themselves must wait for pool space.
+    /// themselves must wait.
     fn plan_evictions(&mut self, replica: &Replica) -> Option<EntryEvictions> {
         let rules = replica.eviction();
         let engine = replica.pool.engine.read();
@@ -213,6 +213,11 @@ impl Proposer {
             engine.store().supports(Rule::WriteAdmission) && engine.has_victims(rules.policy);
         if !rules.is_on() && !engine.has_family_over_quota() {
             return Some(EntryEvictions::default());
+        }
+        // Choosing victims may read the disk, so let Raft run between the steps of a large eviction.
+        let only_evicts = |it: &InFlight| it.projected.freed > 0 && it.projected.need == 0;
+        if replica.paging.is_on() && replica.in_flight.lock().iter().any(only_evicts) {
+            return None;
         }
         let EvictionPlan { need, short, victims, for_reserve_bytes } =
             self.choose_victims(replica, &engine, rules);

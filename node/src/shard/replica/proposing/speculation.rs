@@ -381,6 +381,11 @@ impl Proposer {
             self.script_evictions = MAX_EVICTION_ROUNDS;
             return Some((InFlight::new(now_ms, seed, Vec::new()), 0));
         };
+        if replica.paging.is_on() && projected.freed < wanted.short {
+            // A round takes several steps here.
+            self.script_evictions -= 1;
+            replica.paging.note_eviction();
+        }
         self.reserve.record_evicted(wanted.for_reserve_bytes.min(projected.freed));
         let count = evicting.batch().write_count();
         Some((InFlight { projected, ..InFlight::new(now_ms, seed, vec![evicting]) }, count))
