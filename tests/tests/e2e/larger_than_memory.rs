@@ -71,7 +71,15 @@ fn loaded(scratch: &Scratch) -> NodeOptions {
     options
 }
 
-/// Sends one HMGET with many fields, as HugeCTR does.
+/// Restarts a node with none of its pool in a page cache of this size.
+fn restarted_cold(node: Node, page_cache: &str) -> Node {
+    let (options, _) = node.stop();
+    evict_from_page_cache(options.dir());
+    let node = options.set("scrub-rate", "0").set("page-cache", page_cache).start();
+    assert!(node.eventually_logs(DISK_READS_MESSAGE), "{}", node.log());
+    node
+}
+
 fn cold_cluster(scratch: &Scratch) -> Cluster {
     let mut cluster = Cluster::start(scratch.path());
     load(&mut cluster.node(cluster.leader()).connect());
@@ -88,6 +96,7 @@ fn cold_cluster(scratch: &Scratch) -> Cluster {
     cluster
 }
 
+/// Sends one HMGET with many fields, as HugeCTR does.
 fn look_up_fields(conn: &mut Conn, first: u64) {
     let mut request = vec![b"HMGET".to_vec(), b"table".to_vec()];
     request.extend(scattered(first).map(name));
@@ -199,14 +208,9 @@ fn load_types(conn: &mut Conn) {
 #[ignore = "slow"]
 fn every_type_is_read_with_few_page_faults() {
     let scratch = on_a_disk();
-    let node = NodeOptions::new(scratch.path()).set("memory", "256mb").start();
+    let mut node = NodeOptions::new(scratch.path()).set("memory", "256mb").start();
     load_types(&mut node.connect());
-    let (options, _) = node.stop();
-    evict_from_page_cache(scratch.path());
-    let node = options.set("scrub-rate", "0").set("page-cache", "8mb").start();
-    assert!(node.eventually_logs(DISK_READS_MESSAGE), "{}", node.log());
-    let mut conn = node.connect();
-    conn.call(&["CAIRN.IN", "agent", "DBSIZE"]).expect("a reply");
+    let mut read_bytes = 0;
     let reads: [(&[&str], usize); 7] = [
         (&["LRANGE", "list", "0", "-1"], 400),
         (&["HVALS", "hash"], 400),
@@ -217,14 +221,22 @@ fn every_type_is_read_with_few_page_faults() {
         (&["GET", "string"], 4 << 20),
     ];
     for (command, len) in reads {
+        // The values share pages, so one read would warm the others.
+        node = restarted_cold(node, "8mb");
+        let mut conn = node.connect();
+        conn.call(&["CAIRN.IN", "agent", "DBSIZE"]).expect("a reply");
         let faults = faults_during(&node, || {
             let reply = conn.call(&[&["CAIRN.IN", "agent"], command].concat()).expect("a reply");
             assert_eq!(reply.bytes().map_or_else(|| reply.items().len(), <[u8]>::len), len);
         });
         assert!(faults < 25, "{faults} faults for {command:?}");
+        assert!(
+            node.number("disk_lookups") > 0 && node.number("disk_wait_p99_usec") > 0,
+            "{command:?}"
+        );
+        read_bytes += node.number("disk_read_bytes");
     }
-    assert!(node.number("disk_lookups") >= 7 && node.number("disk_read_bytes") > 5 << 20);
-    assert!(node.number("disk_wait_p99_usec") > 0);
+    assert!(read_bytes > 5 << 20, "{read_bytes}");
 }
 
 #[needs(disk)]
@@ -304,10 +316,7 @@ fn long_cold_commands_read_on_other_threads_and_are_counted() {
     for key in ["one", "two"] {
         call_ok(node.address(), &[vec!["RPUSH", key], vec![&element; 1500]].concat());
     }
-    let (options, _) = node.stop();
-    evict_from_page_cache(scratch.path());
-    let node = options.set("scrub-rate", "0").set("page-cache", LITTLE_MEMORY).start();
-    assert!(node.eventually_logs(DISK_READS_MESSAGE), "{}", node.log());
+    let node = restarted_cold(node, LITTLE_MEMORY);
     let mut conn = node.connect();
     conn.call(&["SET", "a", "0"]).expect("a reply");
     for commands in ["LREM one 1 no", "MULTI;SET a 1;LPOS two no;EXEC", "SCAN 0 COUNT 1000"] {
@@ -331,10 +340,7 @@ fn a_large_value_finds_its_cold_victims_on_other_threads() {
         let set = |row| vec![b"SET".to_vec(), name(row), vector(row)];
         conn.call_all(&Vec::from_iter((first..first + 500).map(set))).expect("replies");
     }
-    let (options, _) = node.stop();
-    evict_from_page_cache(scratch.path());
-    let node = options.set("page-cache", LITTLE_MEMORY).start();
-    assert!(node.eventually_logs(DISK_READS_MESSAGE), "{}", node.log());
+    let node = restarted_cold(node, LITTLE_MEMORY);
     let before = foreground_bytes(&node);
     call_ok(node.address(), &["SET", "large", &"x".repeat(4 << 20)]);
     let (bytes, evicted) = (foreground_bytes(&node) - before, node.number("evicted_keys"));
