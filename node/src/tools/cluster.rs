@@ -12,7 +12,7 @@ use serde_json::Value;
 use self::progress::{Progress, advice, remaining};
 use super::resp_client::Client;
 use super::{compat, eprint_line, print_line};
-use crate::ops::config::ClusterArgs;
+use crate::ops::config::{ClusterArgs, ConnectArgs};
 use crate::ops::units::human_bytes;
 
 /// Reply timeout. The node may first have to find the coordinator.
@@ -35,7 +35,7 @@ pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
         return Ok(());
     }
     if args.order[0] == "rebalance" {
-        return await_rebalance(&mut node);
+        return await_rebalance(&mut Poller { client: node, server: &args.node });
     }
     if matches!(&*args.order[0], "shards" | "shard-db") {
         confirm_sharding(&status(&mut node)?, args)?;
@@ -47,6 +47,7 @@ pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
         print_line(&text);
         done = text;
     }
+    let mut node = Poller { client: node, server: &args.node };
     match &args.order[..] {
         [order, db] if order == "shard-db" => await_database(&mut node, db),
         [order, count, ..] if order == "shards" => {
@@ -122,17 +123,31 @@ fn status(node: &mut Client) -> Result<Value, String> {
 }
 
 /// Reads the status while a change is in progress.
-fn poll_status(node: &mut Client) -> Result<Value, String> {
-    status(node).map_err(|why| {
-        format!("{why}; the change continues: follow it with `cairn cluster rebalance` on any node")
-    })
+struct Poller<'a> {
+    client: Client,
+    server: &'a ConnectArgs,
+}
+
+impl Poller<'_> {
+    /// Reconnects once, since a node with a Sentinel port closes its clients during a long election.
+    fn status(&mut self) -> Result<Value, String> {
+        let polled = status(&mut self.client).or_else(|_| {
+            self.client = Client::connect(self.server, REPLY_TIMEOUT)?;
+            status(&mut self.client)
+        });
+        polled.map_err(|why| {
+            format!(
+                "{why}; the change continues: follow it with `cairn cluster rebalance` on any node"
+            )
+        })
+    }
 }
 
 /// Shows progress until resharding is complete.
-fn await_resharding(node: &mut Client, count: usize) -> Result<(), String> {
+fn await_resharding(node: &mut Poller<'_>, count: usize) -> Result<(), String> {
     let (mut progress, mut has_started) = (Progress::new(), false);
     loop {
-        let status = poll_status(node)?;
+        let status = node.status()?;
         let shards = items(&status["shards"]).iter();
         let with_slots = shards.filter(|shard| shard["slots"][0].is_array()).count();
         match status["is_moving"] == true {
@@ -154,13 +169,13 @@ fn await_resharding(node: &mut Client, count: usize) -> Result<(), String> {
 
 /// Shows progress until the status `has_change` and no keys are migrating.
 fn await_migration(
-    node: &mut Client,
+    node: &mut Poller<'_>,
     has_change: impl Fn(&Value) -> bool,
     done: &str,
 ) -> Result<(), String> {
     let mut progress = Progress::new();
     loop {
-        let status = poll_status(node)?;
+        let status = node.status()?;
         if status["is_moving"] == false && has_change(&status) {
             break;
         }
@@ -171,14 +186,14 @@ fn await_migration(
 }
 
 /// Waits until the slots of the discarded shards are served again.
-fn await_replacement(node: &mut Client, lost: &[String]) -> Result<(), String> {
+fn await_replacement(node: &mut Poller<'_>, lost: &[String]) -> Result<(), String> {
     let is_lost = |shard: &Value| lost.contains(&shard["shard"].to_string());
     let are_replaced = |status: &Value| !items(&status["shards"]).iter().any(is_lost);
     await_migration(node, are_replaced, "the slots are available again")
 }
 
 /// Waits until the keys of a newly sharded database are in place.
-fn await_database(node: &mut Client, db: &str) -> Result<(), String> {
+fn await_database(node: &mut Poller<'_>, db: &str) -> Result<(), String> {
     let is_sharded = |status: &Value| sharded_databases(status).iter().any(|it| it == db);
     await_migration(node, is_sharded, &format!("database {db} is sharded"))
 }
@@ -189,10 +204,10 @@ fn sharded_databases(status: &Value) -> Vec<String> {
 
 /// Shows progress until a node has no replicas except that of the first shard, which every node
 /// has.
-fn await_empty(node: &mut Client, number: &str, name: &str) -> Result<(), String> {
+fn await_empty(node: &mut Poller<'_>, number: &str, name: &str) -> Result<(), String> {
     let mut progress = Progress::new();
     loop {
-        let status = poll_status(node)?;
+        let status = node.status()?;
         let mut shards = items(&status["shards"]).iter().skip(1);
         let is_on = |shard: &Value| {
             let on = ["nodes", "voters"].map(|list| shard[list].as_array().into_iter().flatten());
@@ -209,11 +224,11 @@ fn await_empty(node: &mut Client, number: &str, name: &str) -> Result<(), String
 }
 
 /// Waits until the layout is stable. Rebalancing is automatic and moves a few replicas at a time.
-fn await_rebalance(node: &mut Client) -> Result<(), String> {
+fn await_rebalance(node: &mut Poller<'_>) -> Result<(), String> {
     let mut progress = Progress::new();
     let (mut placement, mut since) = (Vec::new(), Instant::now());
     loop {
-        let status = poll_status(node)?;
+        let status = node.status()?;
         let shards = status["shards"].as_array().map_or(&[][..], Vec::as_slice);
         let is_placed = |shard: &&Value| is_same_set(&shard["nodes"], &shard["voters"]);
         let (placed, all) = (shards.iter().filter(is_placed).count(), shards.len());

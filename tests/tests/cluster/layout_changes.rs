@@ -133,6 +133,18 @@ fn the_number_of_shards_follows_the_data_unless_there_are_snapshots() {
     assert_eq!(layout(node.kill9().start().address())["is_auto"], false);
 }
 
+#[test]
+#[ignore = "slow"]
+fn the_tool_keeps_waiting_after_its_connection_is_closed() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).start();
+    let address = node.address();
+    let waiting = std::thread::spawn(move || tool(address, "rebalance"));
+    assert!(eventually(TIMEOUT, || ask(address, "CLIENT LIST").contains("cmd=cairn.cluster")));
+    call_ok(address, &["CLIENT", "KILL", "TYPE", "normal"]);
+    waiting.join().expect("the tool succeeds");
+}
+
 // Promise: operations/scaling.md#shard-the-data
 #[test]
 fn the_tool_names_the_commands_that_sharding_would_reject() {
