@@ -4,11 +4,13 @@
 //! cache lines, and [`LogFile::persist`] is the fence, which the writing thread must issue.
 
 use crate::layout::log as layout;
+use crate::layout::pool::PAGE;
 use crate::media::cache_lines::{self, PersistOp, WriteBack};
 use crate::media::mmap::{Map, Sharing};
 use crate::media::{allocate, non_temporal_copy, uninterrupted};
 use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, IoSlice, Write};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -68,6 +70,14 @@ pub trait LogFile: Send + Sync {
     /// # Errors
     /// Any I/O error.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    /// Like [`write_at`](Self::write_at), at the end of the log. The rest of the last page may be
+    /// zeroed.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    fn append_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.write_at(offset, bytes)
+    }
     /// Makes this thread's earlier writes durable. Promises nothing about writes by other threads
     /// or earlier processes.
     ///
@@ -153,13 +163,8 @@ impl DirMedium {
             Access::Dax(write_back, sharing) => {
                 mapped(options.open(path)?, Some(write_back), sharing)?
             }
-            Access::WriteThrough => {
-                let file = options.custom_flags(libc::O_DSYNC).open(path)?;
-                Arc::new(PlainFile { file, write_through: true })
-            }
-            Access::PageCache | Access::ReadOnly => {
-                Arc::new(PlainFile { file: options.open(path)?, write_through: false })
-            }
+            Access::WriteThrough => plain(options.custom_flags(libc::O_DSYNC).open(path)?, true)?,
+            Access::PageCache | Access::ReadOnly => plain(options.open(path)?, false)?,
         })
     }
 }
@@ -232,7 +237,13 @@ impl LogMedium for DirMedium {
 
 struct PlainFile {
     file: File,
+    len: u64,
     write_through: bool,
+}
+
+fn plain(file: File, write_through: bool) -> io::Result<Arc<dyn LogFile>> {
+    let len = uninterrupted(|| file.metadata())?.len();
+    Ok(Arc::new(PlainFile { file, len, write_through }))
 }
 
 impl LogFile for PlainFile {
@@ -249,6 +260,34 @@ impl LogFile for PlainFile {
             cache_lines::asked(PersistOp::Sync);
         }
         self.file.write_all_at(bytes, offset)
+    }
+
+    /// Fills each page that it begins. Otherwise the kernel would first read the page's obsolete
+    /// contents, if a reused segment is no longer cached.
+    fn append_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        static ZEROS: [u8; PAGE as usize] = [0; PAGE as usize];
+        let end = offset + bytes.len() as u64;
+        if end <= offset.next_multiple_of(PAGE) {
+            return self.write_at(offset, bytes);
+        }
+        if self.write_through {
+            cache_lines::asked(PersistOp::Sync);
+        }
+        let padding = end.next_multiple_of(PAGE).min(self.len).saturating_sub(end);
+        let parts = [IoSlice::new(bytes), IoSlice::new(&ZEROS[..padding as usize])];
+        let written = uninterrupted(|| {
+            // SAFETY: `IoSlice` has the layout of `iovec`, and both slices outlive the call.
+            let written = unsafe {
+                libc::pwritev(
+                    self.file.as_raw_fd(),
+                    parts.as_ptr().cast(),
+                    2,
+                    offset as libc::off_t,
+                )
+            };
+            usize::try_from(written).map_err(|_| io::Error::last_os_error())
+        })?;
+        self.file.write_all_at(bytes.get(written..).unwrap_or_default(), offset + written as u64)
     }
 
     fn persist(&self) -> io::Result<()> {
@@ -357,7 +396,7 @@ impl Mapping {
             // process.
             allocate(file, 0, len as u64)?;
         }
-        let map = Map::reserve(len, crate::layout::pool::PAGE as usize)?;
+        let map = Map::reserve(len, PAGE as usize)?;
         map.map(file, 0, len as u64, sharing)?;
         if populate {
             map.advise(0, len as u64, libc::MADV_POPULATE_WRITE);

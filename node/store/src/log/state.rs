@@ -832,7 +832,7 @@ pub(crate) fn write(chunk: &Chunk, spares: &Spares) -> Result<()> {
     }
     let file = chunk.segment.log_file()?;
     let failed = |operation| move |e: io::Error| io_error(operation, chunk, &e);
-    file.write_at(u64::from(chunk.base), &chunk.buf).map_err(failed("writing"))?;
+    file.append_at(u64::from(chunk.base), &chunk.buf).map_err(failed("writing"))?;
     if chunk.sync { file.persist().map_err(failed("syncing")) } else { Ok(()) }
 }
 

@@ -1,6 +1,7 @@
 //! Tests each call on real files.
 
 use crate::log::*;
+use std::os::fd::AsRawFd;
 use std::sync::mpsc;
 
 pub(super) const SHARD: ShardId = ShardId(3);
@@ -416,4 +417,29 @@ fn queued_appends_to_the_page_cache_are_reported_in_order_and_a_flush_waits_for_
     assert!(told.iter().eq((2..=500).map(Ok)));
     let (_, found) = Log::open(&options).expect("opens again");
     assert_eq!(found.shards.values().next().and_then(|it| it.last).map(|it| it.index.0), Some(500));
+}
+
+#[cairn_needs::needs(disk)]
+#[test]
+fn appends_do_not_read_a_cold_segment() {
+    const SEGMENT_BYTES: usize = 1_000_000;
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("segment");
+    for access in [Access::PageCache, Access::WriteThrough] {
+        std::fs::write(&path, vec![0xff; SEGMENT_BYTES]).unwrap();
+        let file = DirMedium::new(dir.path(), access).unwrap().open("segment").unwrap();
+        let cached = std::fs::File::open(&path).unwrap();
+        cached.sync_all().unwrap();
+        // SAFETY: the descriptor is open, and the call is only advisory.
+        unsafe { libc::posix_fadvise(cached.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+        let bytes = Vec::from_iter((0..SEGMENT_BYTES).map(|at| (at % 251) as u8));
+        let before = crate::media::ThreadReads::now();
+        for (number, pair) in (0..).zip(bytes.chunks(10_000)) {
+            file.append_at(number * 10_000, &pair[..100]).unwrap();
+            file.append_at(number * 10_000 + 100, &pair[100..]).unwrap();
+        }
+        let read_bytes = crate::media::ThreadReads::now().bytes - before.bytes;
+        assert!(read_bytes < 100_000, "{access:?} read {read_bytes} bytes");
+        assert!(std::fs::read(&path).unwrap() == bytes);
+    }
 }
