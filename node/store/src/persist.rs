@@ -315,7 +315,7 @@ impl Mem {
     /// [paged](crate::paging). Call once a second, since the kernel evicts pages without notice.
     pub fn set_paged(&self, cache_bytes: Option<u64>) {
         let Some(cache) = self.media.page_cache() else { return };
-        cache.reset_residency(cache_bytes.unwrap_or(u64::MAX));
+        cache.start_period(cache_bytes.unwrap_or(u64::MAX));
         self.is_paged.store(cache_bytes.is_some(), Ordering::Relaxed);
         self.update_trust();
     }

@@ -103,14 +103,14 @@ impl Replica {
         {
             let pages = engine.store().view().missing_pages(&lookup);
             names += lookup.members.len().max(pages.len() / 4).max(1);
-            if pages.is_empty() {
-                continue;
-            }
             if is_first_round && !lookup.is_write {
-                self.paging.hot_keys.note_miss(lookup.db, lookup.key, engine.hash(lookup.key).hash);
+                let hash = engine.hash(lookup.key).hash;
+                self.paging.hot_keys.note_read(lookup.db, lookup.key, hash, !pages.is_empty());
             }
-            missing.extend(pages);
-            unfinished.push(lookup);
+            if !pages.is_empty() {
+                missing.extend(pages);
+                unfinished.push(lookup);
+            }
         }
     }
 

@@ -19,6 +19,8 @@ const RANGE_ELEMENTS_MAX: u64 = 4096;
 const RANGE_BYTES_MAX: u64 = 8 << 20;
 /// A write to a list up to this size may read all of it, to decide which encoding it reports.
 const LISTPACK_BYTES: u64 = 12 << 10;
+/// Bytes of a resident key's blob that a probe brings into the CPU cache.
+const CPU_PREFETCH_BYTES: usize = 1280;
 
 /// A key to prefetch, with parts of its value.
 #[derive(Debug, Clone)]
@@ -83,6 +85,10 @@ impl<'a> View<'a> {
     fn want(&self, lookup: &Lookup<'_>) -> Result<()> {
         let key = self.key(lookup.key);
         let Some(record) = self.get(lookup.db, &key)? else { return Ok(()) };
+        if !lookup.is_write {
+            // The command runs next.
+            self.mem.prefetch_bytes(record.at, record.len().min(CPU_PREFETCH_BYTES));
+        }
         if lookup.is_write && record.deadline_ms().is_some() {
             self.want_next_expiry(lookup.db, &key, &record)?;
         }

@@ -15,14 +15,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Maximum pages per advice call. The kernel caps each at its read-ahead size, 128 KiB on most
 /// disks.
 const RUN_PAGES_MAX: usize = 32;
-/// The bitmap is cleared whenever 1/N of the page cache has been replaced.
-const STALE_DIVISOR: u64 = 8;
+/// A period ends early once 1/N of the page cache has been replaced.
+const STALE_DIVISOR: u64 = 12;
+/// A word's low half has a bit per page for this period, and its high half for the previous one.
+const PAGES_PER_WORD: u64 = 32;
 
-/// A lazily allocated bitmap of pages recently seen resident, to save system calls.
+/// A lazily allocated bitmap of the pages used in this period and the previous one. The kernel keeps
+/// pages that are in use, so hot pages need no system call.
 #[derive(Default)]
 pub(super) struct ResidencyCache {
     words: OnceLock<Box<[AtomicU64]>>,
-    /// Pages fetched since the bitmap was cleared, and the number at which it is cleared again.
+    /// Pages fetched in this period, and the number that ends it.
     fetched: AtomicU64,
     fetched_max: AtomicU64,
 }
@@ -43,7 +46,11 @@ impl PageCache<'_> {
         let pages = self.pages_of(offset, len_bytes);
         let is_seen = |page| {
             let (word, bit) = self.bit_of(page);
-            word.load(Ordering::Relaxed) & bit != 0
+            let seen = word.load(Ordering::Relaxed) & (bit | bit << PAGES_PER_WORD);
+            if seen == bit << PAGES_PER_WORD {
+                word.fetch_or(bit, Ordering::Relaxed);
+            }
+            seen != 0
         };
         pages.clone().all(is_seen) || self.query(pages, missing)
     }
@@ -91,7 +98,7 @@ impl PageCache<'_> {
         }
         let fetched = self.seen.fetched.fetch_add(pages.len() as u64, Ordering::Relaxed);
         if fetched > self.seen.fetched_max.load(Ordering::Relaxed) {
-            self.clear_seen();
+            self.age_seen();
         }
     }
 
@@ -130,17 +137,20 @@ impl PageCache<'_> {
         };
     }
 
-    /// Forgets which pages were resident, in a page cache of `cache_bytes`.
-    pub(crate) fn reset_residency(&self, cache_bytes: u64) {
+    /// Starts a period of the [`ResidencyCache`], for a page cache of `cache_bytes`.
+    pub(crate) fn start_period(&self, cache_bytes: u64) {
         self.seen.fetched_max.store(cache_bytes / PAGE / STALE_DIVISOR, Ordering::Relaxed);
-        self.clear_seen();
+        self.age_seen();
     }
 
-    fn clear_seen(&self) {
+    fn age_seen(&self) {
         self.seen.fetched.store(0, Ordering::Relaxed);
         let Some(words) = self.seen.words.get() else { return };
-        let used = (self.len_bytes / PAGE).div_ceil(64) as usize;
-        words.iter().take(used).for_each(|word| word.store(0, Ordering::Relaxed));
+        let used = (self.len_bytes / PAGE).div_ceil(PAGES_PER_WORD) as usize;
+        for word in words.iter().take(used) {
+            // Losing a concurrent mark costs only a system call.
+            word.store(word.load(Ordering::Relaxed) << PAGES_PER_WORD, Ordering::Relaxed);
+        }
     }
 
     /// Returns the page numbers of a byte range, clamped to the file's length.
@@ -149,9 +159,9 @@ impl PageCache<'_> {
     }
 
     fn bit_of(&self, page: u64) -> (&AtomicU64, u64) {
-        let count = (self.map.bytes() as u64 / PAGE).div_ceil(64);
+        let count = (self.map.bytes() as u64 / PAGE).div_ceil(PAGES_PER_WORD);
         let words = self.seen.words.get_or_init(|| (0..count).map(|_| AtomicU64::new(0)).collect());
-        (&words[(page / 64) as usize], 1 << (page % 64))
+        (&words[(page / PAGES_PER_WORD) as usize], 1 << (page % PAGES_PER_WORD))
     }
 }
 

@@ -41,7 +41,7 @@ impl Paged {
         let mem = self.store.mem_arc();
         let all: Vec<u64> = (0..mem.media().len() / PAGE).collect();
         mem.media().page_cache().unwrap().evict(&all);
-        mem.set_paged(Some(1 << 30));
+        (0..2).for_each(|_| mem.set_paged(Some(1 << 30)));
     }
 
     /// Fetches what a lookup needs, and returns the number of round trips.
@@ -183,4 +183,22 @@ fn windows_grow_and_cover_each_rank_once() {
             if reverse { [491..499, 451..491, 251..451] } else { [12..20, 20..60, 60..260] };
         assert_eq!(ranges, expected);
     }
+}
+
+#[cairn_needs::needs(disk)]
+#[test]
+fn residency_is_checked_again_only_after_a_period_without_use() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut pool = Paged::open(&dir.path().join("pool"));
+    pool.put(b"key", b"value");
+    pool.checkpoint();
+    assert!(pool.get_resident(b"key").is_some());
+    let mem = pool.store.mem_arc();
+    let all = Vec::from_iter(0..mem.media().len() / PAGE);
+    let is_assumed_resident = |periods| {
+        mem.media().page_cache().unwrap().evict(&all);
+        (0..periods).for_each(|_| mem.set_paged(Some(1 << 30)));
+        pool.get_resident(b"key").is_some()
+    };
+    assert_eq!([1, 1, 1, 2].map(is_assumed_resident), [true, true, true, false]);
 }
