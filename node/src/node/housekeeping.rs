@@ -98,6 +98,9 @@ impl Node {
         };
         let free_bytes = cairn_store::media::free_bytes_in(&self.shared.identity.dir).unwrap_or(0);
         paging::review(&replicas, Resources { cache_bytes, limit_bytes, free_bytes });
+        for replica in replicas {
+            replica.review_retention(|node| self.shared.shard_manager.is_responsive(node));
+        }
     }
 
     /// Restores the current users after a data rollback, and seeds them from this node's file if

@@ -39,6 +39,7 @@ mod queue;
 mod quorum_reads;
 mod read_index;
 mod readiness;
+mod replicated_index;
 pub(crate) mod scripting;
 mod slow_write_tracker;
 mod start;

@@ -1,7 +1,7 @@
 //! The steps of a checkpoint that involve more than the pool: sealing between entries, resuming
 //! writers, and purging the log.
 
-use cairn_protocol::ids::LogIndex;
+use cairn_protocol::ids::{LogIndex, NodeId};
 use cairn_store::log::LogId;
 use cairn_store::{Demand, SealedEpoch};
 use parking_lot::RwLockWriteGuard;
@@ -58,6 +58,17 @@ impl Replica {
     /// Returns the log that `--log-keep auto` allows this shard, or `u64::MAX` for a numeric value.
     pub(crate) fn log_share_bytes(&self) -> u64 {
         self.retention.share_bytes()
+    }
+
+    /// Lets a paged replica with `--log-keep auto` purge what all members have. Call once a second.
+    pub(crate) fn review_retention(&self, is_responsive: impl Fn(NodeId) -> bool) {
+        let applies = self.paging.is_on() && self.log_share_bytes() < u64::MAX;
+        let (members, leads) = (if applies { self.members() } else { Vec::new() }, self.leads());
+        let indexes = members.iter().map(|member| {
+            let index = if leads { member.matched } else { Some(self.applied()) };
+            index.filter(|_| is_responsive(member.node))
+        });
+        self.retention.replicated.lock().record(indexes.min().flatten());
     }
 
     /// Allows purging the log up to `upto`, which the last two checkpoints no longer need.

@@ -11,6 +11,7 @@ use cairn_store::log::{Log, LogError, LogId};
 use parking_lot::Mutex;
 
 use super::full_sync::WriteThrottle;
+use super::replicated_index::ReplicatedIndex;
 use crate::raft::follower_progress::FollowerPositions;
 use crate::raft::runtime::Executor;
 use crate::raft::snapshot::offer::{Offer, Offers, max_retained_bytes};
@@ -59,6 +60,7 @@ pub(super) struct LogRetention {
     pub(super) throttle: WriteThrottle,
     pub(super) backup: Mutex<BackupRetention>,
     pub(super) positions: Arc<FollowerPositions>,
+    pub(super) replicated: Mutex<ReplicatedIndex>,
 }
 
 impl LogRetention {
@@ -74,6 +76,7 @@ impl LogRetention {
             throttle: WriteThrottle::new(),
             backup: Mutex::default(),
             positions: Arc::default(),
+            replicated: Mutex::default(),
             committed: Mutex::default(),
         }
     }
@@ -173,11 +176,12 @@ impl LogRetention {
         let (needed, slowest) = (self.offers.retain_after(applied_bytes), self.positions.slowest());
         // A share may last only milliseconds, and one late append should not cause a full sync.
         let slowest = slowest.into_iter().chain(reachable.filter(|_| is_share)).min();
-        let backup = *self.backup.lock();
+        let (backup, replicated) = (*self.backup.lock(), self.replicated.lock().get());
         let mut purged_bytes = self.purged_bytes.lock();
         let mut may_go = |(mark, at): &(LogId, u64)| {
             let kept_upto_bytes = match slowest.is_some_and(|slowest| slowest < mark.index) {
                 true => at.saturating_add(for_slow_bytes),
+                false if Some(mark.index) <= replicated => 0,
                 // A share is a maximum, so it counts from the mark's first entry. A mark is recorded
                 // one checkpoint after its last entry.
                 false if is_share => purged_bytes[0] + for_absent_bytes,
