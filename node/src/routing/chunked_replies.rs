@@ -23,6 +23,8 @@ use crate::transport::refused;
 const FIRST_CHUNK_BYTES: usize = 1 << 20;
 /// Size of later chunks.
 pub const REPLY_CHUNK_BYTES: usize = 8 << 20;
+/// The same on a node with less RAM than data.
+pub const PAGED_CHUNK_BYTES: usize = 1 << 20;
 /// Limit on the bytes held for all nodes together.
 const HELD_BYTES_MAX: usize = 1 << 30;
 /// A reply is dropped after this long without a request.

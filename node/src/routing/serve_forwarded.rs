@@ -17,7 +17,7 @@ use cairn_protocol::ids::{LogIndex, NodeId, ShardId};
 use futures_util::future::join_all;
 use tokio::task::yield_now;
 
-use super::chunked_replies::REPLY_CHUNK_BYTES;
+use super::chunked_replies::{PAGED_CHUNK_BYTES, REPLY_CHUNK_BYTES};
 use super::forwarder::AttemptError;
 use super::router::Router;
 use crate::compat::removed_refusal;
@@ -28,7 +28,7 @@ use crate::shard::batch::codec::ReadProgress;
 use crate::shard::batch::forwarded_reply::{Answer, Part, ready_bytes, split_ready};
 use crate::shard::batch::oversized::{staged_in, with_staged};
 use crate::shard::batch::{Batch, Submission, WatchGuard};
-use crate::shard::pinned_read::PinnedRead;
+use crate::shard::pinned_read::{MAX_PIN_TIME, PinnedRead};
 use crate::shard::replica::{Replica, Role};
 use crate::transport::refused;
 
@@ -61,10 +61,10 @@ impl Router {
             return Some(Part::Ready(Bytes::new()));
         }
         let (old, pinned) = (Arc::clone(read), self.replica.pin(stats));
-        let fresh = self.replica.executor().offload(move || old.repin_or_copy(pinned)).await?;
-        Some(match fresh {
+        let unpin = move || old.repinned(pinned).ok_or_else(|| old.run_part(u64::MAX));
+        Some(match self.replica.executor().offload(unpin).await? {
             Ok(fresh) => Part::Read(Arc::new(fresh), self.now()),
-            Err(whole) => Part::Ready(whole.into()),
+            Err(copied) => Part::Ready(copied.ok()?.0.into()),
         })
     }
 
@@ -94,7 +94,7 @@ impl Router {
         }
         let _served = CountGuard::begin(&self.serving);
         match request {
-            PeerRequest::NextChunk { ticket } => self.next_chunk((from, ticket)).await,
+            PeerRequest::NextChunk { ticket } => self.next_chunk((from, ticket), &stats).await,
             PeerRequest::KeepReplyAlive { ticket } => {
                 self.pending.keep_alive((from, ticket), self.now());
                 Ok(done())
@@ -358,22 +358,31 @@ impl Router {
     }
 
     /// Returns the next chunk of a large reply, running any deferred reads in it.
-    async fn next_chunk(&self, place: (NodeId, u64)) -> Result<Forwarded, Refused> {
+    async fn next_chunk(&self, place: (NodeId, u64), stats: &Stats) -> Result<Forwarded, Refused> {
         let mut left = self.pending.take(place.0, place.1)?;
+        let limit = if self.replica.paging.is_on() { PAGED_CHUNK_BYTES } else { REPLY_CHUNK_BYTES };
+        let failed = || refused(RefusedCode::Failed, "a read failed with an internal error");
         let mut chunk = Vec::new();
         loop {
-            let more = split_ready(&mut left, REPLY_CHUNK_BYTES - chunk.len());
-            chunk.extend_from_slice(&more);
-            if chunk.len() >= REPLY_CHUNK_BYTES {
+            chunk.extend_from_slice(&split_ready(&mut left, limit - chunk.len()));
+            if chunk.len() >= limit {
                 break;
             }
-            let Some(Part::Read(read, _)) = left.pop_front() else { break };
-            let (silent, _permit) = (read.silent, read.turn().await);
-            let reply = self.replica.executor().offload(move || read.run_whole()).await;
-            let reply = reply.ok_or_else(|| {
-                refused(RefusedCode::Failed, "a read failed with an internal error")
-            })?;
+            let Some(Part::Read(read, since)) = left.pop_front() else { break };
+            // The sweep misses a reply that is being fetched.
+            if read.is_brief() && self.now() - since >= MAX_PIN_TIME / 2 {
+                left.push_front(self.unpin_read(&read, stats).await.ok_or_else(failed)?);
+                continue;
+            }
+            let (silent, _permit, bytes) = (read.silent, read.turn().await, limit - chunk.len());
+            let part = self.replica.executor().offload(move || read.run_part(bytes as u64)).await;
+            let (reply, remainder) = part
+                .ok_or_else(failed)?
+                .map_err(|corruption| refused(RefusedCode::Failed, corruption.to_string()))?;
             if !silent {
+                if let Some(read) = remainder {
+                    left.push_front(Part::Read(Arc::new(read), since));
+                }
                 left.push_front(Part::Ready(reply.into()));
             }
         }

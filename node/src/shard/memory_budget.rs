@@ -5,6 +5,8 @@
 use cairn_store::layout::log::SMALL_SEGMENT_BYTES;
 use cairn_store::{MemorySharing, Usage, limit_within, pool_bytes};
 
+use crate::ops::host;
+
 /// Minimum RAM beside the pool on tmpfs: three log segments, access metadata and the process.
 const OVERHEAD_BYTES: u64 = 3 * SMALL_SEGMENT_BYTES + (21 << 20);
 /// Minimum log bytes and dead bytes of an epoch, which amortize its checkpoint.
@@ -22,10 +24,11 @@ pub fn limit_in_ram(ram_bytes: u64) -> u64 {
     limit_within(ram_bytes.saturating_sub(OVERHEAD_BYTES))
 }
 
-/// Fits the freed memory that malloc retains to the node's memory. An idle thread's arena is never
-/// trimmed, so a small node has only one for each core.
+/// Fits the freed memory that malloc retains to the node's memory, or its RAM if that is less. An
+/// idle thread's arena is never trimmed, so a small node has only one for each core.
 pub fn limit_malloc(memory_bytes: u64) {
-    let cores = std::thread::available_parallelism().map_or(1, |it| it.get() as u64);
+    let memory_bytes = memory_bytes.min(host::memory_bytes().unwrap_or(u64::MAX));
+    let cores = host::cores() as u64;
     let arenas = (memory_bytes / MEMORY_PER_ARENA_BYTES).clamp(cores, 8 * cores);
     cairn_store::reuse_long_buffers(arenas, (memory_bytes / 16).clamp(1 << 20, 48 << 20));
 }
@@ -80,9 +83,12 @@ impl MemoryBudget {
         }
     }
 
-    /// Whether the node is small and full, so that it cannot afford free heap pages.
-    pub(crate) fn trims_heap(&self) -> bool {
-        self.memory_bytes <= TRIMMED_MEMORY_BYTES && self.memory_sharing() == MemorySharing::Low
+    /// Whether the node is small and full, so that it cannot afford free heap pages. `cache_bytes` is
+    /// its RAM, if the pools exceed that.
+    pub(crate) fn trims_heap(&self, cache_bytes: Option<u64>) -> bool {
+        let is_full = self.memory_sharing() == MemorySharing::Low;
+        let full_bytes = cache_bytes.or(is_full.then_some(self.memory_bytes));
+        full_bytes.is_some_and(|bytes| bytes <= TRIMMED_MEMORY_BYTES)
     }
 
     /// Returns the log bytes that end a pool's epoch. The log holds two epochs of each pool.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_engine::{
     CommandLimits, Effects, Engine, Fatal, OpEnv, Recency, TimeLimits, Touch, Units, ZeroCopyReply,
-    cross_shard_error, read_view, read_zero_copy, state_hash,
+    cross_shard_error, first_key, read_view, read_zero_copy, state_hash,
 };
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::spec::Effort;
@@ -194,10 +194,13 @@ pub type PinnedReply = (Vec<u8>, Effects, Option<ZeroCopyReply>);
 
 /// A self-contained read that can run on any thread.
 pub struct PinnedRead {
-    pinned: PinnedRoot,
+    pinned: Arc<PinnedRoot>,
     op: Vec<u8>,
     at: OpEnv,
     proto: Proto,
+    /// What remains of a reply that is [copied in parts](Self::run_part): its header, unless that
+    /// has been copied, and the rest of its string.
+    remainder: Option<(Vec<u8>, ZeroCopyReply)>,
     /// Whether the reply is discarded.
     pub silent: bool,
 }
@@ -213,7 +216,7 @@ impl PinnedRead {
     ) -> PinnedRead {
         let mut op = Vec::new();
         encode_op(&mut op, spec.id, db, argv);
-        PinnedRead { pinned, op, at, proto, silent }
+        PinnedRead::of(pinned, op, at, proto, silent)
     }
 
     /// Creates a read from an encoded operation.
@@ -224,7 +227,7 @@ impl PinnedRead {
         proto: Proto,
         silent: bool,
     ) -> PinnedRead {
-        PinnedRead { pinned, op, at, proto, silent }
+        PinnedRead { pinned: Arc::new(pinned), op, at, proto, remainder: None, silent }
     }
 
     pub(crate) fn operation(&self) -> OpRef<'_> {
@@ -259,6 +262,9 @@ impl PinnedRead {
 
     /// Runs the read. Any zero-copy bytes must be sent after the reply, followed by CRLF.
     pub fn run(&self) -> PinnedReply {
+        if let Some((header, lent)) = self.remainder.clone() {
+            return (header, Effects::default(), Some(lent));
+        }
         let mut out = Vec::new();
         let mut writer = Writer::new(&mut out, self.proto);
         let (effects, lent) = self.pinned.read_zero_copy(&self.operation(), &self.at, &mut writer);
@@ -267,23 +273,41 @@ impl PinnedRead {
 
     /// Runs the read and returns the complete reply, copied.
     pub fn run_whole(&self) -> Vec<u8> {
-        match self.run() {
-            (out, _, Some(lent)) => self.materialize(out, &lent),
-            (out, _, None) => out,
-        }
+        self.run_part(u64::MAX).map_or_else(|error| self.corrupt_reply(&error), |(out, _)| out)
     }
 
-    fn materialize(&self, mut out: Vec<u8>, lent: &ZeroCopyReply) -> Vec<u8> {
-        let copied = self.zero_copy_value(lent).read(lent.range.clone(), &mut |bytes: &[u8]| {
-            out.extend_from_slice(bytes);
-        });
-        match copied {
-            Ok(()) => out.extend_from_slice(b"\r\n"),
-            Err(error) => {
-                out.clear();
-                Writer::new(&mut out, self.proto).error(&WireError::Corrupt(error.to_string()));
+    /// Copies the next part of the reply, with at most `bytes_max` of a large string. Also returns a
+    /// read for the remainder.
+    ///
+    /// # Errors
+    /// The pool is corrupt, and the reply has begun.
+    pub(crate) fn run_part(
+        &self,
+        bytes_max: u64,
+    ) -> Result<(Vec<u8>, Option<PinnedRead>), StoreError> {
+        let (mut out, _, lent) = self.run();
+        let Some(mut lent) = lent else { return Ok((out, None)) };
+        let has_begun = out.is_empty();
+        let part = lent.range.start..lent.range.end.min(lent.range.start.saturating_add(bytes_max));
+        lent.range.start = part.end;
+        out.reserve_exact((part.end - part.start) as usize + 2);
+        match self.zero_copy_value(&lent).read(part, &mut |bytes| out.extend_from_slice(bytes)) {
+            Err(error) if !has_begun => {
+                return Ok((self.corrupt_reply(&error), None));
             }
+            copied => copied?,
         }
+        if lent.range.is_empty() {
+            out.extend_from_slice(b"\r\n");
+            return Ok((out, None));
+        }
+        let (pinned, op) = (Arc::clone(&self.pinned), self.op.clone());
+        Ok((out, Some(PinnedRead { pinned, op, remainder: Some((Vec::new(), lent)), ..*self })))
+    }
+
+    fn corrupt_reply(&self, error: &StoreError) -> Vec<u8> {
+        let mut out = Vec::new();
+        Writer::new(&mut out, self.proto).error(&WireError::Corrupt(error.to_string()));
         out
     }
 
@@ -317,22 +341,21 @@ impl PinnedRead {
         if !pinned.pin.is_same_pool(&self.pinned.pin) {
             return None;
         }
-        let pinned = pinned.touching(self.pinned.touch);
-        let fresh = PinnedRead { pinned, op: self.op.clone(), ..*self };
-        (fresh.run().2.as_ref() == Some(lent)).then_some(fresh)
+        // Running the command again would verify, and perhaps read from disk, the whole value.
+        let (view, key) = (pinned.view(), first_key(self.spec(), self.argv())?);
+        let record = view.get(Db(self.operation().db), &view.key(key)).ok()??;
+        if record.value().as_large() != Some(lent.value) {
+            return None;
+        }
+        let (op, remainder) = (self.op.clone(), Some((Vec::new(), lent.clone())));
+        Some(PinnedRead { pinned: Arc::new(pinned), op, remainder, ..*self })
     }
 
-    /// Moves the read to the newer root `pinned`, so that the old root can be released.
-    ///
-    /// # Errors
-    /// Returns a copy of the complete reply if `pinned` does not hold the identical value.
-    pub(crate) fn repin_or_copy(&self, pinned: PinnedRoot) -> Result<PinnedRead, Vec<u8>> {
-        match self.run() {
-            (out, _, Some(lent)) => {
-                self.renewed(pinned, &lent).ok_or_else(|| self.materialize(out, &lent))
-            }
-            (out, _, None) => Err(out),
-        }
+    /// Like [`Self::renewed`], for a read that may not have run yet.
+    pub(crate) fn repinned(&self, pinned: PinnedRoot) -> Option<PinnedRead> {
+        let (header, _, Some(lent)) = self.is_brief().then(|| self.run())? else { return None };
+        let fresh = self.renewed(pinned, &lent)?;
+        Some(PinnedRead { remainder: Some((header, lent)), ..fresh })
     }
 }
 

@@ -5,6 +5,8 @@
 //! faults.
 
 use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
@@ -345,4 +347,65 @@ fn a_large_value_finds_its_cold_victims_on_other_threads() {
     call_ok(node.address(), &["SET", "large", &"x".repeat(4 << 20)]);
     let (bytes, evicted) = (foreground_bytes(&node) - before, node.number("evicted_keys"));
     assert!(evicted > 2000 && bytes < evicted * 4096, "{bytes} bytes for {evicted} victims");
+}
+
+#[needs(disk)]
+#[test]
+#[ignore = "slow"]
+fn a_leader_sends_a_large_value_to_a_follower_without_copying_all_of_it() {
+    const PART_BYTES: usize = 1_000_000;
+    const VALUE_BYTES: usize = 64 * PART_BYTES;
+    let scratch = on_a_disk();
+    let cluster = cold_cluster(&scratch);
+    let [leader, follower] = [0, 1].map(|next| cluster.node((cluster.leader() + next) % 3));
+    let value = String::from_iter((0..VALUE_BYTES / 8).map(|number| format!("{number:8}")));
+    for at in (0..VALUE_BYTES).step_by(PART_BYTES) {
+        let part = &value[at..at + PART_BYTES];
+        call_ok(leader.address(), &["SETRANGE", "large", &at.to_string(), part]);
+    }
+    let before = leader.anonymous_bytes();
+    let mut readers = [(); 3].map(|()| TcpStream::connect(follower.address()).expect("connects"));
+    let expected = format!("${VALUE_BYTES}\r\n{value}\r\n+PONG\r\n");
+    let receive = |reader: &mut TcpStream, expected: &str| {
+        let mut bytes = vec![0; expected.len()];
+        reader.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
+        reader.read_exact(&mut bytes).expect("a reply");
+        assert!(bytes == expected.as_bytes());
+    };
+    for reader in &mut readers {
+        reader.write_all(b"GET large\r\nPING\r\n").expect("a request");
+        receive(reader, &expected[..PART_BYTES]);
+    }
+    // Pins are renewed after a second.
+    std::thread::sleep(Duration::from_secs(2));
+    let grown_bytes = leader.anonymous_bytes().saturating_sub(before);
+    assert!(grown_bytes < VALUE_BYTES as u64, "{grown_bytes} bytes");
+    for reader in &mut readers {
+        receive(reader, &expected[PART_BYTES..]);
+        call_ok(leader.address(), &["SET", "large", "the other readers still get the old value"]);
+    }
+}
+
+#[needs(disk)]
+#[test]
+#[ignore = "slow"]
+fn the_log_is_retained_only_while_a_member_is_absent() {
+    const WRITTEN_BYTES: u64 = 8 << 20;
+    let scratch = on_a_disk();
+    let mut cluster = cold_cluster(&scratch);
+    let [leader, follower, absent] = [0, 1, 2].map(|next| (cluster.leader() + next) % 3);
+    let held_bytes = |cluster: &Cluster| {
+        call_ok(cluster.node(leader).address(), &["INCR", "checkpoints"]);
+        [leader, follower].map(|at| cluster.node(at).number("log_held_bytes"))
+    };
+    let is_purged = || held_bytes(&cluster).iter().all(|bytes| *bytes < WRITTEN_BYTES / 8);
+    assert!(process::eventually(Duration::from_secs(120), is_purged));
+    cluster.kill9(absent);
+    for _ in 0..WRITTEN_BYTES >> 20 {
+        call_ok(cluster.node(leader).address(), &["SET", "missed", &"x".repeat(1 << 20)]);
+    }
+    let is_purged = || held_bytes(&cluster).iter().any(|bytes| *bytes < WRITTEN_BYTES);
+    assert!(!process::eventually(Duration::from_secs(10), is_purged));
+    cluster.up(absent);
+    cluster.assert_equal();
 }

@@ -24,6 +24,8 @@ use crate::shard::pinned_read::{MAX_PIN_TIME, PinnedRead};
 const PART_BYTES: u64 = 1 << 20;
 /// The same from a pool larger than memory, whose pages are colder and may need verification.
 const PAGED_PART_BYTES: u64 = 256 << 10;
+/// Bytes read from the disk together, once a part is missing.
+const FETCH_BYTES: u64 = 2 << 20;
 /// Maximum number of I/O slices per write, including the prefix and terminator.
 const MAX_IO_SLICES: usize = 72;
 /// The terminator of a bulk string reply.
@@ -134,7 +136,10 @@ impl Socket {
             if read.is_paged() {
                 // Let the thread's other connections run between parts.
                 tokio::task::yield_now().await;
-                Box::pin(read.fetch(&parts.borrowed, parts.next_range(PART_BYTES))).await;
+                let value = read.zero_copy_value(&parts.borrowed);
+                if !value.missing_pages(parts.next_range(part_bytes)).is_empty() {
+                    Box::pin(read.fetch(&parts.borrowed, parts.next_range(FETCH_BYTES))).await;
+                }
             }
             match self.send_part(&parts, &read, part_bytes) {
                 Ok(sent) => parts.sent += sent as u64,

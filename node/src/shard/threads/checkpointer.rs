@@ -342,7 +342,8 @@ fn run_all(mut workers: Vec<Worker>, mailbox: &Mailbox) -> Result<(), StoreError
         }
         let mut pause = MAX_SLEEP;
         let budget = budget_of(&workers);
-        if budget.trims_heap() && trimmed_at.elapsed() >= HEAP_TRIM_INTERVAL {
+        let cache_bytes = workers.first().and_then(|first| first.replica.paging.cache_bytes());
+        if budget.trims_heap(cache_bytes) && trimmed_at.elapsed() >= HEAP_TRIM_INTERVAL {
             cairn_store::release_free_heap();
             trimmed_at = clock::now();
         }
