@@ -13,6 +13,8 @@ use crate::{data, fail};
 
 const BYSTANDER_KEY: &str = "bystander";
 const BYSTANDER_PAUSE: Duration = Duration::from_millis(5);
+/// A sleep that ends this late is worth a note.
+const STALL_MS: f64 = 5.0;
 /// Longer than the interval of `everysec` and of checkpoints on an idle node.
 const QUIET_TIME: Duration = Duration::from_millis(1500);
 const QUIET_BYTES: u64 = MB / 2;
@@ -152,10 +154,11 @@ impl Bench<'_> {
         Ok(false)
     }
 
-    fn bystander(&self, value: &Reply, is_done: &AtomicBool) -> Result<Vec<Duration>> {
+    /// Returns the latencies of a hot key, and by how much the pauses between its reads overran.
+    fn bystander(&self, value: &Reply, is_done: &AtomicBool) -> Result<[Vec<Duration>; 2]> {
         let mut connection = Connection::open(self.nodes[0].port)?;
         let request = resp::request(&[b"GET", BYSTANDER_KEY.as_bytes()]);
-        let mut latencies = Vec::new();
+        let (mut latencies, mut overruns) = (Vec::new(), Vec::new());
         while !is_done.load(Ordering::Relaxed) {
             let start = Instant::now();
             let reply = connection.call(&request)?;
@@ -164,10 +167,13 @@ impl Bench<'_> {
             if reply != *value && !is_evicted && !reply.is_refusal(self.is_cache) {
                 return fail(format!("the bystander read {reply:?}"));
             }
+            let start = Instant::now();
             thread::sleep(BYSTANDER_PAUSE);
+            overruns.push(start.elapsed() - BYSTANDER_PAUSE);
         }
         latencies.sort_unstable();
-        Ok(latencies)
+        overruns.sort_unstable();
+        Ok([latencies, overruns])
     }
 
     /// Measures and prints one row. The nodes must have settled, and have again afterwards.
@@ -189,7 +195,7 @@ impl Bench<'_> {
             is_done.store(true, Ordering::Relaxed);
             (outcome, bystander.join().expect("no panic"))
         });
-        let (outcome, bystander) = (outcome?, bystander?);
+        let (outcome, [bystander, overruns]) = (outcome?, bystander?);
         let has_settled = self.settle()?;
         let after = self.usage()?;
 
@@ -212,6 +218,8 @@ impl Bench<'_> {
         {
             notes.extend((count > 0).then(|| format!("**{count} {what}**")));
         }
+        let stall_ms = percentile_ms(&overruns, 99);
+        notes.extend((stall_ms > STALL_MS).then(|| format!("machine stalls: p99 {stall_ms:.0} ms")));
         notes.extend((!has_settled).then(|| "**not settled**".into()));
         println!(
             "| {name} | {clients} | {:.0} | {} | {} | {} | {} | {} | {} | {} |",

@@ -127,14 +127,14 @@ impl Workload for NewKeys {
     }
 }
 
-/// Reads lists or large values at most once each, so that all reads are cold.
-struct ReadOnce {
+/// Reads lists at most once each, or large values in a cycle that is longer than the page cache.
+struct ColdReads {
     is_list: bool,
     ranks: Range<u64>,
     count: u64,
 }
 
-impl Workload for ReadOnce {
+impl Workload for ColdReads {
     type Sent = String;
 
     fn next(&mut self) -> Option<(Request, String)> {
@@ -144,7 +144,7 @@ impl Workload for ReadOnce {
             (request(&[b"LRANGE", key.as_bytes(), b"0", b"-1"]), key)
         } else {
             // Oldest first: these reads push the newest out of the page cache before their turn.
-            let key = format!("large:{rank}");
+            let key = format!("large:{}", rank % self.count);
             (request(&[b"GET", key.as_bytes()]), key)
         })
     }
@@ -280,7 +280,7 @@ fn cold_rows(bench: &Bench, single_get: Option<Outcome>) -> Result<()> {
     if options.has("list") {
         load_lists()?;
         load_large()?;
-        let mut reads = ReadOnce { is_list: true, ranks: 0..lists / 10, count: lists };
+        let mut reads = ColdReads { is_list: true, ranks: 0..lists / 10, count: lists };
         bench.row("LRANGE 50 × 1 KB", &mut reads, 1, |outcome| {
             Some(format!("p50 of {:.1} GETs", outcome.median_ms() / single_get?.median_ms()))
         })?;
@@ -292,11 +292,13 @@ fn cold_rows(bench: &Bench, single_get: Option<Outcome>) -> Result<()> {
     }
     if options.has("large") {
         let disk = disk_mb_per_second(large.min(64))?;
-        let mut reads = ReadOnce { is_list: false, ranks: 0..large, count: large };
-        bench.row("GET 4 MiB", &mut reads, options.large_clients, |outcome| {
-            let rate = outcome.ops_per_second() * LARGE_BYTES as f64 / 1e6;
-            Some(format!("{rate:.0} MB/s, disk {disk:.0} MB/s"))
-        })?;
+        let mut reads = ColdReads { is_list: false, ranks: 0..u64::MAX, count: large };
+        for clients in [1, options.large_clients] {
+            bench.row("GET 4 MiB", &mut reads, clients, |outcome| {
+                let rate = outcome.ops_per_second() * LARGE_BYTES as f64 / 1e6;
+                Some(format!("{rate:.0} MB/s, disk {disk:.0} MB/s"))
+            })?;
+        }
     }
     Ok(())
 }
