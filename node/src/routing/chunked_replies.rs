@@ -26,7 +26,7 @@ pub const REPLY_CHUNK_BYTES: usize = 8 << 20;
 /// The same on a node with less RAM than data.
 pub const PAGED_CHUNK_BYTES: usize = 1 << 20;
 /// Limit on the bytes held for all nodes together.
-const HELD_BYTES_MAX: usize = 1 << 30;
+pub const HELD_BYTES_MAX: usize = 1 << 30;
 /// A reply is dropped after this long without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size of the ticket that prefixes every chunk but the last.
@@ -81,6 +81,11 @@ impl PendingReplies {
         !self.0.lock().remainders.is_empty()
     }
 
+    /// Returns the size of the finished bytes of all replies.
+    pub fn held_bytes(&self) -> u64 {
+        self.0.lock().bytes as u64
+    }
+
     /// Drops idle replies, whose node or client is gone.
     pub fn forget_old(&self, now: Instant) {
         let old = self.0.lock().take_old(now);
@@ -126,10 +131,9 @@ impl PendingReplies {
                 drop(held);
                 drop(dropped);
                 tracing::warn!(
-                    "aborting a reply to a slow client at node {}: {} MiB are already buffered \
-                     for slow clients",
+                    "aborting a reply to a slow client at node {}: copying it would exceed the \
+                     limit for all slow clients",
                     key.0,
-                    HELD_BYTES_MAX >> 20,
                 );
             }
         }

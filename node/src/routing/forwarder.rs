@@ -31,7 +31,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Interval between keepalives for the unread rest of a reply.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(8);
 /// Bytes of a large reply that are fetched before any is sent to the client.
-const PREFETCH_BYTES: usize = 64 << 20;
+const PREFETCH_BYTES: u64 = 64 << 20;
 /// Permits for batches in flight to the leader. The total is slightly below the transport's limit,
 /// so that control messages always get through. A batch takes one permit per `PERMIT_BYTES`,
 /// rounded up.
@@ -211,7 +211,10 @@ impl Forwarder<'_> {
     ) -> Result<(), AttemptError> {
         // Fetch a transaction's reply in full, because it must be split into its commands' replies
         // before any is sent.
-        let max_bytes = if is_transaction { usize::MAX } else { PREFETCH_BYTES };
+        let max_bytes = match is_transaction {
+            true => usize::MAX,
+            false => self.any_replica.paging.limit_prefetched(PREFETCH_BYTES) as usize,
+        };
         let (payload, rest) = match flags & MORE {
             0 => (payload, None),
             _ => {

@@ -47,6 +47,8 @@ pub struct Router {
     /// Number of forwarded requests in progress.
     pub(super) serving: AtomicUsize,
     pub(super) pending: PendingReplies,
+    /// Held while a pending reply is copied out of the pool.
+    pub(super) copying: tokio::sync::Mutex<()>,
     /// The last submission of database accesses that was not logged in time.
     pub(super) late_accesses: Mutex<Option<Arc<Submission>>>,
     /// Held while a key access report is in flight to the leader.
@@ -63,6 +65,7 @@ impl Router {
             watches: RemoteWatches::default(),
             serving: AtomicUsize::new(0),
             pending: PendingReplies::default(),
+            copying: tokio::sync::Mutex::default(),
             late_accesses: Mutex::default(),
             reporting: Default::default(),
         })

@@ -17,7 +17,7 @@ use cairn_protocol::ids::{LogIndex, NodeId, ShardId};
 use futures_util::future::join_all;
 use tokio::task::yield_now;
 
-use super::chunked_replies::{PAGED_CHUNK_BYTES, REPLY_CHUNK_BYTES};
+use super::chunked_replies::{HELD_BYTES_MAX, PAGED_CHUNK_BYTES, REPLY_CHUNK_BYTES};
 use super::forwarder::AttemptError;
 use super::router::Router;
 use crate::compat::removed_refusal;
@@ -28,7 +28,7 @@ use crate::shard::batch::codec::ReadProgress;
 use crate::shard::batch::forwarded_reply::{Answer, Part, ready_bytes, split_ready};
 use crate::shard::batch::oversized::{staged_in, with_staged};
 use crate::shard::batch::{Batch, Submission, WatchGuard};
-use crate::shard::pinned_read::{MAX_PIN_TIME, PinnedRead};
+use crate::shard::pinned_read::{DiskWait, MAX_PIN_TIME, PinnedRead};
 use crate::shard::replica::{Replica, Role};
 use crate::transport::refused;
 
@@ -55,17 +55,22 @@ impl Router {
     }
 
     /// Releases a deferred read's old pin, by moving the read to the current root or copying its
-    /// reply. Returns the part that replaces the read.
+    /// reply. Returns the part that replaces the read, unless the copy is too large.
     async fn unpin_read(&self, read: &Arc<PinnedRead>, stats: &Stats) -> Option<Part> {
         if read.silent {
             return Some(Part::Ready(Bytes::new()));
         }
         let (old, pinned) = (Arc::clone(read), self.replica.pin(stats));
-        let unpin = move || old.repinned(pinned).ok_or_else(|| old.run_part(u64::MAX));
-        Some(match self.replica.executor().offload(unpin).await? {
-            Ok(fresh) => Part::Read(Arc::new(fresh), self.now()),
-            Err(copied) => Part::Ready(copied.ok()?.0.into()),
-        })
+        if let Some(fresh) = self.replica.executor().offload(move || old.repinned(pinned)).await? {
+            return Some(Part::Read(Arc::new(fresh), self.now()));
+        }
+        // One copy at a time, so that each sees the space that the others took.
+        let (_copying, old) = (self.copying.lock().await, Arc::clone(read));
+        let bytes_max = self.replica.paging.limit_copies(HELD_BYTES_MAX as u64);
+        let free_bytes = bytes_max.saturating_sub(self.pending.held_bytes());
+        let copied = self.replica.executor().offload(move || old.run_part(free_bytes)).await?;
+        let (reply, remainder) = copied.ok()?;
+        remainder.is_none().then(|| Part::Ready(reply.into()))
     }
 
     /// Returns the number of remote clients that watch keys here.
@@ -371,14 +376,16 @@ impl Router {
             let Some(Part::Read(read, since)) = left.pop_front() else { break };
             // The sweep misses a reply that is being fetched.
             if read.is_brief() && self.now() - since >= MAX_PIN_TIME / 2 {
-                left.push_front(self.unpin_read(&read, stats).await.ok_or_else(failed)?);
+                let too_large = || refused(RefusedCode::Failed, "the reply is too large to copy");
+                left.push_front(self.unpin_read(&read, stats).await.ok_or_else(too_large)?);
                 continue;
             }
             let (silent, _permit, bytes) = (read.silent, read.turn().await, limit - chunk.len());
-            let part = self.replica.executor().offload(move || read.run_part(bytes as u64)).await;
-            let (reply, remainder) = part
-                .ok_or_else(failed)?
-                .map_err(|corruption| refused(RefusedCode::Failed, corruption.to_string()))?;
+            let run = move || DiskWait::of(&read, |read| read.run_part(bytes as u64));
+            let (part, wait) = self.replica.executor().offload(run).await.ok_or_else(failed)?;
+            wait.count(stats);
+            let (reply, remainder) =
+                part.map_err(|corruption| refused(RefusedCode::Failed, corruption.to_string()))?;
             if !silent {
                 if let Some(read) = remainder {
                     left.push_front(Part::Read(Arc::new(read), since));

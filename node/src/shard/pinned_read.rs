@@ -15,12 +15,14 @@ use cairn_protocol::fuel::{self, FuelLimits};
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_protocol::{WireError, database};
+use cairn_store::media::ThreadReads;
 use cairn_store::{Db, Pin, StoreError, Value, View};
 
 use super::batch::tenant_limits::STEPS_PER_CLOCK_READ;
 use super::paging::reader;
 use super::tenant_scheduler::TenantPermit;
 use crate::ops::clock;
+use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
 
 /// Multiplier of a tenant's time limit for a pinned read, which delays no other client.
 const TIME_LIMIT_FACTOR: u64 = 10;
@@ -362,5 +364,34 @@ impl PinnedRead {
 impl std::fmt::Debug for PinnedRead {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("LongRead").field("command", &self.spec().name).finish_non_exhaustive()
+    }
+}
+
+/// What a pinned read has read from the disk.
+#[derive(Default)]
+pub struct DiskWait {
+    bytes: u64,
+    nanos: u64,
+}
+
+impl DiskWait {
+    /// Runs a read on this thread, and measures it if the pool is larger than memory.
+    pub fn of<T>(read: &PinnedRead, run: impl FnOnce(&PinnedRead) -> T) -> (T, DiskWait) {
+        let before = read.is_paged().then(|| (ThreadReads::now().bytes, clock::now()));
+        let since = |(bytes, start): (u64, _)| DiskWait {
+            bytes: ThreadReads::now().bytes - bytes,
+            nanos: clock::nanos_since(start),
+        };
+        (run(read), before.map(since).unwrap_or_default())
+    }
+
+    /// Counts the read as a lookup, if it needed the disk.
+    pub fn count(self, stats: &Stats) {
+        if self.bytes > 0 {
+            stats.count(Counter::paged_lookups, 1);
+            stats.count(Counter::disk_lookups, 1);
+            stats.count(Counter::disk_read_bytes, self.bytes);
+            stats.record_disk_wait(self.nanos);
+        }
     }
 }

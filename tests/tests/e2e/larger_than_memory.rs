@@ -352,7 +352,7 @@ fn a_large_value_finds_its_cold_victims_on_other_threads() {
 #[needs(disk)]
 #[test]
 #[ignore = "slow"]
-fn a_leader_sends_a_large_value_to_a_follower_without_copying_all_of_it() {
+fn slow_readers_of_a_forwarded_value_take_little_memory() {
     const PART_BYTES: usize = 1_000_000;
     const VALUE_BYTES: usize = 64 * PART_BYTES;
     let scratch = on_a_disk();
@@ -363,7 +363,8 @@ fn a_leader_sends_a_large_value_to_a_follower_without_copying_all_of_it() {
         let part = &value[at..at + PART_BYTES];
         call_ok(leader.address(), &["SETRANGE", "large", &at.to_string(), part]);
     }
-    let before = leader.anonymous_bytes();
+    let anonymous_bytes = || leader.anonymous_bytes() + follower.anonymous_bytes();
+    let before = anonymous_bytes();
     let mut readers = [(); 3].map(|()| TcpStream::connect(follower.address()).expect("connects"));
     let expected = format!("${VALUE_BYTES}\r\n{value}\r\n+PONG\r\n");
     let receive = |reader: &mut TcpStream, expected: &str| {
@@ -378,12 +379,18 @@ fn a_leader_sends_a_large_value_to_a_follower_without_copying_all_of_it() {
     }
     // Pins are renewed after a second.
     std::thread::sleep(Duration::from_secs(2));
-    let grown_bytes = leader.anonymous_bytes().saturating_sub(before);
+    let grown_bytes = anonymous_bytes().saturating_sub(before);
     assert!(grown_bytes < VALUE_BYTES as u64, "{grown_bytes} bytes");
-    for reader in &mut readers {
-        receive(reader, &expected[PART_BYTES..]);
-        call_ok(leader.address(), &["SET", "large", "the other readers still get the old value"]);
-    }
+    let [fast, slow, stalled] = &mut readers;
+    receive(fast, &expected[PART_BYTES..]);
+    receive(slow, &expected[PART_BYTES..VALUE_BYTES / 2]);
+    call_ok(leader.address(), &["SET", "large", "new"]);
+    // The limit on copies allows half of the old value.
+    assert!(leader.eventually_logs("aborting a reply to a slow client"), "{}", leader.log());
+    receive(slow, &expected[VALUE_BYTES / 2..]);
+    let mut rest = String::new();
+    stalled.read_to_string(&mut rest).expect("the connection is closed");
+    assert!(rest.len() < VALUE_BYTES / 2 && expected[PART_BYTES..].starts_with(&rest));
 }
 
 #[needs(disk)]
@@ -408,4 +415,16 @@ fn the_log_is_retained_only_while_a_member_is_absent() {
     assert!(!process::eventually(Duration::from_secs(10), is_purged));
     cluster.up(absent);
     cluster.assert_equal();
+}
+
+#[needs(disk)]
+#[test]
+#[ignore = "slow"]
+fn a_slow_forwarded_read_counts_its_bytes_from_the_disk() {
+    let scratch = on_a_disk();
+    let cluster = cold_cluster(&scratch);
+    let [leader, follower] = [0, 1].map(|next| cluster.node((cluster.leader() + next) % 3));
+    assert_eq!(call_ok(follower.address(), &["HVALS", "table"]).items().len() as u64, ROWS);
+    let bytes = leader.number("disk_read_bytes");
+    assert!(bytes > ROWS * ROW_BYTES as u64 / 2, "{bytes} bytes");
 }

@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering;
 use cairn_engine::{Effects, OpEnv, ZeroCopyReply};
 use cairn_protocol::command::Spec;
 use cairn_store::Db;
-use cairn_store::media::ThreadReads;
 use tokio::time::timeout_at;
 
 use super::caller::Caller;
@@ -24,7 +23,7 @@ use crate::ops::clock;
 use crate::ops::metrics::Counter;
 use crate::routing::ShardRoute;
 use crate::shard::batch::{ExecutedCommand, Ticket};
-use crate::shard::pinned_read::{MAX_PIN_TIME, PinnedRead, PinnedReply};
+use crate::shard::pinned_read::{DiskWait, MAX_PIN_TIME, PinnedRead, PinnedReply};
 
 /// The reply when a command panics on a blocking thread.
 pub(super) const INTERNAL_ERROR_REPLY: &[u8] =
@@ -255,18 +254,11 @@ async fn run_pinned_read(read: PinnedRead, thread: &Thread) -> (Arc<PinnedRead>,
         let reply = read.run();
         return (read, reply);
     }
-    let (reader, start) = (Arc::clone(&read), clock::now());
-    let walk = tokio::task::spawn_blocking(move || {
-        let before = is_paged.then(ThreadReads::now);
-        (reader.run(), before.map_or(0, |before| ThreadReads::now().bytes - before.bytes))
-    });
-    let failed = |_| ((INTERNAL_ERROR_REPLY.to_vec(), Effects::default(), None), 0);
-    let (reply, disk_bytes) = walk.await.unwrap_or_else(failed);
-    if disk_bytes > 0 {
-        thread.stats.count(Counter::paged_lookups, 1);
-        thread.stats.count(Counter::disk_lookups, 1);
-        thread.stats.count(Counter::disk_read_bytes, disk_bytes);
-        thread.stats.record_disk_wait(clock::nanos_since(start));
-    }
+    let reader = Arc::clone(&read);
+    let walk = tokio::task::spawn_blocking(move || DiskWait::of(&reader, PinnedRead::run));
+    let failed =
+        |_| ((INTERNAL_ERROR_REPLY.to_vec(), Effects::default(), None), DiskWait::default());
+    let (reply, wait) = walk.await.unwrap_or_else(failed);
+    wait.count(&thread.stats);
     (read, reply)
 }

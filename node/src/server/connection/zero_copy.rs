@@ -39,8 +39,8 @@ pub struct CopyBudget(AtomicU64);
 
 impl CopyBudget {
     /// Reserves `bytes` until the result is dropped. Returns `None` if the budget is exhausted.
-    fn reserve(&self, bytes: u64) -> Option<CopyReservation<'_>> {
-        let add = |held: u64| Some(held + bytes).filter(|held| *held <= COPIED_OUT_BYTES_MAX);
+    fn reserve(&self, bytes: u64, bytes_max: u64) -> Option<CopyReservation<'_>> {
+        let add = |held: u64| Some(held + bytes).filter(|held| *held <= bytes_max);
         let taken = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
         taken.is_ok().then(|| CopyReservation { all: self, bytes })
     }
@@ -221,12 +221,13 @@ impl Socket {
 
     /// Reserves budget for copying a slow client's reply. Closes the client if none is left.
     pub(super) fn reserve_copy(&self, bytes: u64) -> Result<CopyReservation<'_>, Disconnected> {
-        self.thread.shared.reply_copy_budget.reserve(bytes).ok_or_else(|| {
+        let shared = &self.thread.shared;
+        let bytes_max = shared.first_replica().paging.limit_copies(COPIED_OUT_BYTES_MAX);
+        shared.reply_copy_budget.reserve(bytes, bytes_max).ok_or_else(|| {
             self.thread.stats.count(Counter::client_output_buffer_limit_disconnections, 1);
             tracing::warn!(
                 "closing client {}: it is slow to read replies of {bytes} bytes that must be \
-                 copied for it, and {COPIED_OUT_BYTES_MAX} bytes are already buffered for other \
-                 slow clients",
+                 copied for it, which would exceed the {bytes_max} bytes for all slow clients",
                 self.client.address,
             );
             Disconnected
@@ -247,12 +248,13 @@ mod tests {
     #[test]
     fn copies_are_bounded_together_and_given_back() {
         let all = CopyBudget::default();
-        let limit = all.reserve(COPIED_OUT_BYTES_MAX - 10).expect("nothing is held yet");
-        let rest = all.reserve(10).expect("10 bytes are left");
-        assert!(all.reserve(1).is_none());
+        let reserve = |bytes| all.reserve(bytes, COPIED_OUT_BYTES_MAX);
+        let limit = reserve(COPIED_OUT_BYTES_MAX - 10).expect("nothing is held yet");
+        let rest = reserve(10).expect("10 bytes are left");
+        assert!(reserve(1).is_none());
         drop(rest);
-        assert!(all.reserve(11).is_none());
+        assert!(reserve(11).is_none());
         drop(limit);
-        assert!(all.reserve(COPIED_OUT_BYTES_MAX).is_some());
+        assert!(reserve(COPIED_OUT_BYTES_MAX).is_some());
     }
 }
