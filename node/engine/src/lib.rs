@@ -37,7 +37,7 @@ pub use base::failure::{Fatal, PANICKED, catch_panic};
 pub use base::seeded_rng::OpEnv;
 pub use capacity::effort::risk::{Risk, is_slow_read};
 pub use capacity::effort::{is_amplifying, is_amplifying_command};
-pub use capacity::eviction::{ColdSearch, Evictable, EvictingKeys, Eviction, Victims};
+pub use capacity::eviction::{ColdSample, ColdSearch, Evictable, EvictingKeys, Eviction, Victims};
 pub use capacity::limit_forecast::{Forecast, ForecastContext, can_speculate, forks, redefines};
 pub use capacity::space_estimate::{Estimate, demand_at_most, required_reserve};
 pub use capacity::speculation::Shortage;

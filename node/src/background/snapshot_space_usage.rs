@@ -84,7 +84,11 @@ fn is_urgent(view: &View<'_>, db: Db) -> Result<bool, StoreError> {
 async fn measure(router: &Router, stats: &Stats, db: Db) -> Option<DatabaseChange> {
     let replica = router.replica();
     replica.wait_for_engine().await;
-    let inline = measure_within(&replica.read().store().view(), db, MAX_INLINE_BLOCKS);
+    let inline = {
+        let engine = replica.read();
+        let view = engine.store().view();
+        view.if_resident(|| measure_within(&view, db, MAX_INLINE_BLOCKS)).flatten()
+    };
     if inline.is_some() {
         return inline;
     }

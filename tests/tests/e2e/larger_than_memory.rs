@@ -13,7 +13,7 @@ use std::time::Duration;
 use cairn_needs::needs;
 use cairn_store::check::check_file;
 use cairn_store::media::{self, medium_in};
-use cairn_tests::cluster::{Cluster, call_ok};
+use cairn_tests::cluster::{Cluster, await_sharded, call_ok};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process;
 use cairn_tests::resp::Conn;
@@ -57,11 +57,14 @@ fn load(conn: &mut Conn) {
     }
 }
 
-/// Evicts a stopped node's pool from the page cache.
+/// Evicts a stopped node's pools from the page cache.
 fn evict_from_page_cache(dir: &Path) {
-    let pool = File::open(dir.join("shard-0.pool")).expect("a pool");
-    pool.sync_all().expect("the pool is written");
-    rustix::fs::fadvise(&pool, 0, None, rustix::fs::Advice::DontNeed).expect("advice is taken");
+    let paths = fs::read_dir(dir).expect("a directory").flatten().map(|file| file.path());
+    for path in paths.filter(|path| path.extension().is_some_and(|it| it == "pool")) {
+        let pool = File::open(path).expect("a pool");
+        pool.sync_all().expect("the pool is written");
+        rustix::fs::fadvise(&pool, 0, None, rustix::fs::Advice::DontNeed).expect("advice is taken");
+    }
 }
 
 /// Returns the options of a stopped node that has the rows on disk, but none in the page cache.
@@ -293,12 +296,14 @@ fn a_full_cache_turns_over_and_keeps_its_hot_keys() {
 
 /// Returns the bytes read from disk by the threads that serve clients or run Raft.
 fn foreground_bytes(node: &Node) -> u64 {
+    bytes_read_by(node, &["cairn-io", "cairn-raft", "cairn-net", "cairn-beat"])
+}
+
+fn bytes_read_by(node: &Node, threads: &[&str]) -> u64 {
     let bytes_of = |thread: fs::DirEntry| {
         let read = |file| fs::read_to_string(thread.path().join(file)).ok();
         let name = read("comm")?;
-        ["cairn-io", "cairn-raft", "cairn-net", "cairn-beat"]
-            .iter()
-            .find(|it| name.starts_with(**it))?;
+        threads.iter().find(|it| name.starts_with(**it))?;
         read("io")?.lines().find_map(|it| it.strip_prefix("read_bytes: ")?.parse::<u64>().ok())
     };
     fs::read_dir(format!("/proc/{}/task", node.pid()))
@@ -427,4 +432,30 @@ fn a_slow_forwarded_read_counts_its_bytes_from_the_disk() {
     assert_eq!(call_ok(follower.address(), &["HVALS", "table"]).items().len() as u64, ROWS);
     let bytes = leader.number("disk_read_bytes");
     assert!(bytes > ROWS * ROW_BYTES as u64 / 2, "{bytes} bytes");
+}
+
+#[needs(disk)]
+#[test]
+#[ignore = "slow"]
+fn a_sharded_cache_samples_ttls_and_scores_without_waiting_under_the_lock() {
+    let scratch = on_a_disk();
+    let options = NodeOptions::new(scratch.path()).set("memory", "64mb").set("shards", "2");
+    let node = options.set("maxmemory-policy", "allkeys-lru").start();
+    await_sharded(node.address(), 2, Duration::from_secs(60));
+    let set = |row| vec![b"SET".to_vec(), name(row), vector(row), b"EX".to_vec(), b"9999".to_vec()];
+    let mut conn = node.connect();
+    for first in (0..2 * ROWS).step_by(500) {
+        conn.call_all(&Vec::from_iter((first..first + 500).map(set))).expect("replies");
+    }
+    let node = restarted_cold(node, LITTLE_MEMORY);
+    let (mut conn, mut rows) = (node.connect(), 2 * ROWS..);
+    let has_evicted = || {
+        conn.call_all(&Vec::from_iter(rows.by_ref().take(20).map(set))).expect("replies");
+        node.number("evicted_keys") > 1000
+    };
+    assert!(process::eventually(Duration::from_secs(120), has_evicted));
+    // Every two seconds, the TTLs are sampled.
+    std::thread::sleep(Duration::from_secs(3));
+    let bytes = bytes_read_by(&node, &["cairn-shards"]);
+    assert!(bytes < 2 << 20, "{bytes} bytes");
 }

@@ -27,6 +27,16 @@ impl KeyCounts {
         KeyCounts::within(view, &ALL, db, now_ms, DUE_MAX)
     }
 
+    /// Like [`Self::of`], but expired keys that are not in memory count as live. Replicas differ in
+    /// that, so this is only for monitoring.
+    pub fn estimate(view: &View<'_>, db: Db, now_ms: u64) -> KeyCounts {
+        let mut counts =
+            KeyCounts { keys: view.len(db), expires: view.expires(db), is_approximate: true };
+        let count = || counts = KeyCounts::of(view, db, now_ms);
+        counts.is_approximate |= !view.without_disk(count);
+        counts
+    }
+
     /// Counts keys, visiting at most the given number of expired ones. Keys that `units` hides
     /// count as live, so that the caller can subtract them all.
     pub(crate) fn within(
@@ -47,22 +57,26 @@ impl KeyCounts {
         KeyCounts { keys, expires, is_approximate: search.is_break() }
     }
 
-    /// Estimates the average remaining TTL by sampling keys that have one.
+    /// Estimates the average remaining TTL by sampling keys that have one and are in memory.
     pub fn mean_ttl_ms(view: &View<'_>, db: Db, now_ms: u64) -> u64 {
+        let mut deadlines = Vec::new();
+        view.without_disk(|| KeyCounts::sample_deadlines(view, db, &mut deadlines));
+        deadlines.retain(|ms| *ms > now_ms);
+        let sum: u128 = deadlines.iter().map(|ms| u128::from(ms - now_ms)).sum();
+        (sum / deadlines.len().max(1) as u128) as u64
+    }
+
+    fn sample_deadlines(view: &View<'_>, db: Db, deadlines: &mut Vec<u64>) {
         let (all, listed) = (view.expires(db).max(1), view.listed(db, u64::MAX).unwrap_or(0));
         let samples = (SAMPLES.saturating_mul(listed) / all).min(listed).min(SAMPLES);
         let ranks =
             (0..samples).map(|sample| listed.saturating_mul(2 * sample + 1) / (2 * samples));
-        let mut deadlines =
-            Vec::from_iter(ranks.filter_map(|rank| Some(view.expiry_entry(db, rank).ok()??.ms())));
+        deadlines.extend(ranks.filter_map(|rank| Some(view.expiry_entry(db, rank).ok()??.ms())));
         // Hash order gives an unbiased sample.
         let _ = view.unlisted((db, 0), u64::MAX, &mut |found| {
             deadlines.extend(found.ok().and_then(|record| record.deadline_ms()));
             deadlines.len() < SAMPLES as usize
         });
-        deadlines.retain(|ms| *ms > now_ms);
-        let sum: u128 = deadlines.iter().map(|ms| u128::from(ms - now_ms)).sum();
-        (sum / deadlines.len().max(1) as u128) as u64
     }
 }
 

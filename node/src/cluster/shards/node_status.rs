@@ -266,7 +266,7 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
     let store = engine.store();
     let (view, now_ms) = (store.view(), replica.wall_ms().max(store.clock_ms()));
     let key_counts = |db| {
-        let KeyCounts { keys, expires, .. } = KeyCounts::of(&view, Db(db), now_ms);
+        let KeyCounts { keys, expires, .. } = KeyCounts::estimate(&view, Db(db), now_ms);
         (keys, expires)
     };
     let others = map.into_iter().flat_map(ShardMap::owned).filter(|it| it.shard != replica.shard());

@@ -377,7 +377,7 @@ fn from_store(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
 }
 
 fn keys_of(view: &View<'_>, db: Db, now_ms: u64) -> Keys {
-    let KeyCounts { keys, expires, .. } = KeyCounts::of(view, db, now_ms);
+    let KeyCounts { keys, expires, .. } = KeyCounts::estimate(view, db, now_ms);
     Keys { keys, expires, mean_ttl_ms: KeyCounts::mean_ttl_ms(view, db, now_ms) }
 }
 

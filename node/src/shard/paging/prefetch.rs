@@ -24,6 +24,8 @@ const PAGE_BYTES: u64 = 4096;
 const ROUNDS_MAX: usize = 16;
 /// A large batch would exhaust the queued victims, so it first searches once for every so many bytes.
 const SEARCH_BYTES: usize = 64 << 10;
+/// The size of a sample whose keys cannot be prefetched.
+const FAULTED_SAMPLES_MAX: u64 = 8;
 
 impl Replica {
     /// Prefetches for a batch that this replica is about to execute.
@@ -56,6 +58,27 @@ impl Replica {
                 return;
             }
         }
+    }
+
+    /// Returns the eviction scores of about `count` random keys.
+    pub(crate) async fn sample_scores(
+        &self,
+        mut count: u64,
+        now_ms: u64,
+    ) -> Option<Vec<(u64, u64)>> {
+        let (rules, draw) = (self.eviction(), (now_ms, self.executor().seed()));
+        if self.paging.is_on() {
+            let sample = self.read().begin_cold_sample(rules, count, draw);
+            if let Some(mut sample) = sample {
+                self.fetch_for(|engine| sample.step(engine)).await;
+                let scores = sample.scores();
+                if !scores.is_empty() {
+                    return Some(scores);
+                }
+            }
+            count = count.min(FAULTED_SAMPLES_MAX);
+        }
+        self.read().sample_scores(rules, count, draw).ok()
     }
 
     /// Loads the pages that `lookups` need into memory. The caller counts the lookups.

@@ -66,6 +66,13 @@ impl<'a> View<'a> {
         self.mem.probe(work)
     }
 
+    /// Runs `work`, which gathers statistics, on the blocks that are in memory. Returns false if it
+    /// lacked any; it may then have been ended early.
+    pub fn without_disk(&self, work: impl FnOnce()) -> bool {
+        const MISSING_PAGES_MAX: usize = 512;
+        self.mem.probe_some(MISSING_PAGES_MAX, work).is_ok()
+    }
+
     /// See [`Mem::if_resident`](crate::persist::Mem::if_resident).
     pub fn if_resident<T>(&self, work: impl FnOnce() -> T) -> Option<T> {
         self.mem.if_resident(work)

@@ -5,9 +5,10 @@
 //! neighbors in the file, which were written at the same time and come in one read. Those that are
 //! cold too are queued. Evicting them also frees whole pages.
 
-use cairn_store::{Db, MissingPages};
+use cairn_store::MissingPages;
 
 use super::Eviction;
+use super::cold_sample::ColdSample;
 use crate::entry::engine::Engine;
 use crate::observe::recency::QueuedVictim;
 
@@ -22,12 +23,8 @@ const QUEUED_BYTES: u64 = 64 << 20;
 
 /// A search in progress. Each step does what the resident pages allow.
 pub struct ColdSearch {
-    rules: Eviction,
-    now_ms: u64,
-    /// The databases and cursors to sample.
-    draws: Vec<(Db, u64)>,
-    /// The coldness, database and block of each sampled key, and later of the remaining seeds.
-    sampled: Vec<(u64, Db, u64)>,
+    /// Once it is complete, only the remaining seeds.
+    sample: ColdSample,
     /// The least coldness of a victim, once the sample is complete.
     threshold: Option<u64>,
     /// Number of keys that the search has queued.
@@ -41,37 +38,27 @@ impl Engine {
             let queue = self.recency.victims().lock();
             queue.len() < QUEUED_KEYS && queue.iter().map(|it| it.bytes).sum::<u64>() < QUEUED_BYTES
         };
-        let among = self.shared_scope(rules.policy).ok().filter(|_| is_short && rules.is_on())?;
-        let draws = self.draws(rules, SAMPLE_KEYS, draw, among).ok().filter(|it| !it.is_empty())?;
-        let now_ms = draw.0.max(self.store.clock_ms());
-        Some(ColdSearch { rules, now_ms, draws, sampled: Vec::new(), threshold: None, queued: 0 })
+        let sample = is_short.then(|| self.begin_cold_sample(rules, SAMPLE_KEYS, draw))??;
+        Some(ColdSearch { sample, threshold: None, queued: 0 })
     }
 }
 
 impl ColdSearch {
     /// Continues the search. Returns the pages to fetch before the next step, or none at the end.
     pub fn step(&mut self, engine: &Engine) -> MissingPages {
-        let (store, mut missing) = (&engine.store, Vec::new());
-        let (view, policy, now_ms) = (store.view(), self.rules.policy, self.now_ms);
-        self.draws.retain(|&(db, cursor)| {
-            let drawn = view.probe(|| view.sample(db, cursor).ok().flatten());
-            if let Ok(Some(record)) = &drawn {
-                let coldness = engine.coldness(policy, db, store.hash_of(record), record, now_ms);
-                self.sampled.extend(coldness.map(|coldness| (coldness, db, record.offset())));
-            }
-            drawn.map_err(|pages| missing.extend(pages)).is_err()
-        });
+        let (store, mut missing) = (&engine.store, self.sample.step(engine));
+        let (view, policy, now_ms) = (store.view(), self.sample.rules.policy, self.sample.now_ms);
         if !missing.is_empty() {
             return missing;
         }
         let threshold = *self.threshold.get_or_insert_with(|| {
-            self.sampled.sort_unstable_by(|one, other| other.cmp(one));
-            let count = self.sampled.len();
-            let threshold = self.sampled.get(count / THRESHOLD_DIVISOR).map_or(0, |it| it.0);
-            self.sampled.truncate(count.div_ceil(SEED_DIVISOR));
+            self.sample.keys.sort_unstable_by(|one, other| other.cmp(one));
+            let count = self.sample.keys.len();
+            let threshold = self.sample.keys.get(count / THRESHOLD_DIVISOR).map_or(0, |it| it.0.0);
+            self.sample.keys.truncate(count.div_ceil(SEED_DIVISOR));
             threshold
         });
-        self.sampled.retain(|&(_, db, at)| {
+        self.sample.keys.retain(|&(_, db, at)| {
             let near = view.probe(|| store.keys_near(db, at));
             let cold = near.iter().flatten().filter_map(|(hash, record)| {
                 let coldness = engine.coldness(policy, db, *hash, record, now_ms)?;

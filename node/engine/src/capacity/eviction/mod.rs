@@ -3,6 +3,7 @@
 //! Selection uses unreplicated [access metadata](crate::Recency), so it never runs during apply.
 //! The victims are logged, and every replica deletes exactly those.
 
+mod cold_sample;
 mod cold_search;
 mod fair_share;
 pub(crate) mod family_quotas;
@@ -18,6 +19,7 @@ use self::selection::EvictionScope;
 use crate::entry::engine::Engine;
 use crate::keyspace::eviction_policy::EvictionPolicy;
 
+pub use self::cold_sample::ColdSample;
 pub use self::cold_search::ColdSearch;
 pub use self::survey::Evictable;
 pub use self::victims::{EvictingKeys, Victims};

@@ -14,6 +14,7 @@ use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::{NodeId, ShardId};
+use futures_util::future::join_all;
 
 use self::eviction_shares::EvictionShares;
 use super::ShardManager;
@@ -40,6 +41,8 @@ const SHARD_SAMPLE_KEYS_MIN: u64 = 8;
 /// A sample is used for this long, or to evict the node's memory divided by `SAMPLE_DIVISOR`.
 const SAMPLE_TTL: Duration = Duration::from_millis(250);
 const SAMPLE_DIVISOR: u64 = 32;
+/// Samples that come from the disk are so many times smaller, and are used so many times longer.
+const PAGED_SAMPLE_FACTOR: u32 = 4;
 
 impl ShardManager {
     /// Issues this node's grants and eviction requests, forever.
@@ -59,8 +62,10 @@ impl ShardManager {
             let is_stale =
                 now >= next_sample || requested_bytes > load.memory_bytes / SAMPLE_DIVISOR;
             if load.excess_bytes > 0 && is_stale {
-                sample_keys(&routers, &mut shares, first.wall_ms());
-                (next_sample, requested_bytes) = (now + SAMPLE_TTL, 0);
+                let factor = if first.paging.is_on() { PAGED_SAMPLE_FACTOR } else { 1 };
+                let keys = SAMPLE_KEYS / u64::from(factor);
+                sample_keys(&routers, &mut shares, keys, first.wall_ms()).await;
+                (next_sample, requested_bytes) = (now + SAMPLE_TTL * factor, 0);
             }
             let is_broadcast = now >= next_broadcast;
             let has_older_builds = !first.supports(Rule::SharedLimit);
@@ -219,7 +224,7 @@ fn lagging_shards(routers: &[Arc<Router>]) -> Vec<ShardId> {
 }
 
 /// Samples the keys of the shards that can evict now, in proportion to their size.
-fn sample_keys(routers: &[Arc<Router>], shares: &mut EvictionShares, now_ms: u64) {
+async fn sample_keys(routers: &[Arc<Router>], shares: &mut EvictionShares, keys: u64, now_ms: u64) {
     let all_bytes: u64 = shares.shards.values().map(|it| it.shared_bytes).sum();
     let samples = routers.iter().map(|router| router.replica()).filter_map(|replica| {
         let has_leader = replica.leads() || replica.view().leader().is_some();
@@ -227,11 +232,9 @@ fn sample_keys(routers: &[Arc<Router>], shares: &mut EvictionShares, now_ms: u64
         if shared.shared_keys == 0 || !has_leader || replica.is_engine_busy() {
             return None;
         }
-        let count =
-            (SAMPLE_KEYS * shared.shared_bytes / all_bytes.max(1)).max(SHARD_SAMPLE_KEYS_MIN);
-        let (rules, draw) = (replica.eviction(), (now_ms, replica.executor().seed()));
-        Some((replica.shard(), replica.read().sample_scores(rules, count, draw).ok()?))
+        let count = (keys * shared.shared_bytes / all_bytes.max(1)).max(SHARD_SAMPLE_KEYS_MIN);
+        Some(async move { Some((replica.shard(), replica.sample_scores(count, now_ms).await?)) })
     });
-    let samples = samples.collect();
+    let samples = join_all(samples).await.into_iter().flatten().collect();
     shares.set_samples(samples);
 }
