@@ -49,7 +49,12 @@ pub async fn serve_requests(router: Arc<Router>, stats: Arc<Stats>) {
         let Some(memory) = replica.memory() else { continue };
         let pending = || memory.node.ledger().pending_eviction(replica.shard());
         let mut client = ShardClient::new(&router, 0, &stats, &mut submission);
-        while let Some(request) = pending().filter(|_| replica.leads()) {
+        loop {
+            if replica.paging.is_on() {
+                // Without queued victims, the selection would read its samples under the lock.
+                replica.queue_victims(1).await;
+            }
+            let Some(request) = pending().filter(|_| replica.leads()) else { break };
             replica.wait_for_engine().await;
             let victims = requested_victims(replica, request);
             if !evict(&mut client, &victims).await {
