@@ -448,6 +448,7 @@ fn a_sharded_cache_samples_ttls_and_scores_without_waiting_under_the_lock() {
         conn.call_all(&Vec::from_iter((first..first + 500).map(set))).expect("replies");
     }
     let node = restarted_cold(node, LITTLE_MEMORY);
+    let before = bytes_read_by(&node, &["cairn-shards"]);
     let (mut conn, mut rows) = (node.connect(), 2 * ROWS..);
     let has_evicted = || {
         conn.call_all(&Vec::from_iter(rows.by_ref().take(20).map(set))).expect("replies");
@@ -456,6 +457,7 @@ fn a_sharded_cache_samples_ttls_and_scores_without_waiting_under_the_lock() {
     assert!(process::eventually(Duration::from_secs(120), has_evicted));
     // Every two seconds, the TTLs are sampled.
     std::thread::sleep(Duration::from_secs(3));
-    let bytes = bytes_read_by(&node, &["cairn-shards"]);
-    assert!(bytes < 2 << 20, "{bytes} bytes");
+    // This thread also applies evictions. Sampling on it would read about 20 MB.
+    let bytes = bytes_read_by(&node, &["cairn-shards"]) - before;
+    assert!(bytes < 6 << 20, "{bytes} bytes");
 }
