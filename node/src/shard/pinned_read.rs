@@ -200,7 +200,7 @@ pub struct PinnedRead {
     op: Vec<u8>,
     at: OpEnv,
     proto: Proto,
-    /// What remains of a reply that is [copied in parts](Self::run_part): its header, unless that
+    /// The remainder of a reply that is [copied in parts](Self::run_part): its header, unless that
     /// has been copied, and the rest of its string.
     remainder: Option<(Vec<u8>, ZeroCopyReply)>,
     /// Whether the reply is discarded.
@@ -367,7 +367,7 @@ impl std::fmt::Debug for PinnedRead {
     }
 }
 
-/// What a pinned read has read from the disk.
+/// The disk bytes and the duration of a pinned read.
 #[derive(Default)]
 pub struct DiskWait {
     bytes: u64,

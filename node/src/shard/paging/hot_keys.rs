@@ -11,7 +11,7 @@ use parking_lot::{Mutex, RwLock};
 /// Recent reads that make a key hot. With fewer, uniform reads would move many keys in vain.
 const HOT_READS: u16 = 3;
 const COUNT_MASK: u16 = 3;
-/// The table has an entry for so many bytes of memory, up to a limit.
+/// Page cache bytes per table entry, and the maximum number of entries.
 const CACHE_BYTES_PER_ENTRY: u64 = 1024;
 const ENTRIES_MAX: u64 = 16 << 20;
 /// Limits on the keys that wait to be moved.

@@ -41,7 +41,7 @@ const SHARD_SAMPLE_KEYS_MIN: u64 = 8;
 /// A sample is used for this long, or to evict the node's memory divided by `SAMPLE_DIVISOR`.
 const SAMPLE_TTL: Duration = Duration::from_millis(250);
 const SAMPLE_DIVISOR: u64 = 32;
-/// Samples that come from the disk are so many times smaller, and are used so many times longer.
+/// Divides `SAMPLE_KEYS` and multiplies `SAMPLE_TTL` when sampling needs disk reads.
 const PAGED_SAMPLE_FACTOR: u32 = 4;
 
 impl ShardManager {
