@@ -31,9 +31,14 @@ impl IntText {
     #[must_use]
     #[inline]
     pub fn unsigned(value: u64) -> Self {
-        let mut buf = [0; MAX_INT_TEXT];
-        let start = write_before(&mut buf, MAX_INT_TEXT, value) as u8;
-        Self { buf, start }
+        let (mut buf, upper) = ([0; MAX_INT_TEXT], value / EIGHT_DIGITS);
+        let text = |value| (eight_digits(value % EIGHT_DIGITS) | ZEROS).to_le_bytes();
+        buf[12..].copy_from_slice(&text(value));
+        if upper > 0 {
+            buf[4..12].copy_from_slice(&text(upper));
+            buf[..4].copy_from_slice(&text(upper / EIGHT_DIGITS)[4..]);
+        }
+        Self { buf, start: (MAX_INT_TEXT - decimal_len(value)) as u8 }
     }
 
     /// Returns the formatted text.
@@ -43,40 +48,48 @@ impl IntText {
     }
 }
 
-/// Writes the digits of `value` so that they end at offset `end`, and returns their start offset.
-/// `buf` must have at least [`MAX_INT_TEXT`] bytes before `end`.
+/// The numbers below this have at most eight digits.
+const EIGHT_DIGITS: u64 = 100_000_000;
+const ZEROS: u64 = u64::from_le_bytes([b'0'; 8]);
+
+/// Returns the number of decimal digits in `value`.
+#[must_use]
 #[inline]
-pub(crate) fn write_before(buf: &mut [u8], end: usize, mut value: u64) -> usize {
-    let mut at = end;
-    while value >= 100 {
-        let pair = (value % 100) as usize * 2;
-        value /= 100;
-        at -= 2;
-        buf[at..at + 2].copy_from_slice(&PAIRS[pair..pair + 2]);
-    }
-    if value >= 10 {
-        let pair = value as usize * 2;
-        at -= 2;
-        buf[at..at + 2].copy_from_slice(&PAIRS[pair..pair + 2]);
-    } else {
-        at -= 1;
-        buf[at] = b'0' + value as u8;
-    }
-    at
+pub fn decimal_len(value: u64) -> usize {
+    (value | 1).ilog10() as usize + 1
 }
 
-/// "00", "01" .. "99": two digits per division.
-static PAIRS: [u8; 200] = pairs();
+/// Returns the digits of a number below [`EIGHT_DIGITS`], one per byte, with the first in the low
+/// byte. Each step halves the groups of digits, and divides all of them with one multiplication.
+#[inline]
+fn eight_digits(value: u64) -> u64 {
+    let fours = (value / 10_000) | ((value % 10_000) << 32);
+    let hundreds = ((fours * 10_486) >> 20) & 0x7f_0000_007f;
+    let pairs = hundreds | ((fours - 100 * hundreds) << 16);
+    let tens = ((pairs * 103) >> 10) & 0x000f_000f_000f_000f;
+    tens | ((pairs - 10 * tens) << 8)
+}
 
-const fn pairs() -> [u8; 200] {
-    let mut pairs = [0; 200];
-    let mut n = 0;
-    while n < 100 {
-        pairs[n * 2] = b'0' + (n / 10) as u8;
-        pairs[n * 2 + 1] = b'0' + (n % 10) as u8;
-        n += 1;
-    }
-    pairs
+/// Returns the text of a number with up to eight digits as a little-endian word, and its length.
+#[inline]
+pub(crate) fn short_decimal(value: u64) -> Option<(u64, usize)> {
+    let digits = (value < EIGHT_DIGITS).then(|| eight_digits(value))?;
+    let leading_zeros = (digits | 1 << 56).trailing_zeros() as usize / 8;
+    Some(((digits | ZEROS) >> (8 * leading_zeros), 8 - leading_zeros))
+}
+
+/// Appends a number in decimal. It stores whole words, which needs no call to `memcpy`.
+#[inline]
+pub(crate) fn push_decimal(out: &mut Vec<u8>, value: u64) {
+    let Some((digits, len)) = short_decimal(value) else { return push_long_decimal(out, value) };
+    let end = out.len() + len;
+    out.extend_from_slice(&digits.to_le_bytes());
+    out.truncate(end);
+}
+
+fn push_long_decimal(out: &mut Vec<u8>, value: u64) {
+    push_decimal(out, value / EIGHT_DIGITS);
+    out.extend_from_slice(&(eight_digits(value % EIGHT_DIGITS) | ZEROS).to_le_bytes());
 }
 
 /// Parses an `i64` like Redis's `string2ll`: an optional `-` and digits, with no `+`, spaces,

@@ -6,7 +6,10 @@
 use super::Proto;
 use crate::error::WireError;
 use crate::fuel;
-use crate::number::{IntText, MAX_INT_TEXT, push_f64, write_before};
+use crate::number::{MAX_INT_TEXT, decimal_len, push_decimal, push_f64, short_decimal};
+
+/// A double holds every integer below this.
+const EXACT_INTEGERS: i64 = 1 << f64::MANTISSA_DIGITS;
 
 /// Appends replies to a buffer, or discards them.
 ///
@@ -86,10 +89,13 @@ impl<'a> Writer<'a> {
     /// Writes an integer.
     #[inline]
     pub fn int(&mut self, value: i64) {
-        if let Ok(digit @ 0..=9) = u8::try_from(value) {
-            return self.put(&[b':', b'0' + digit, b'\r', b'\n']);
+        match u64::try_from(value) {
+            Ok(value) => self.header(b':', value),
+            Err(_) => {
+                self.put(b":");
+                self.header(b'-', value.unsigned_abs());
+            }
         }
-        self.header(b':', value < 0, value.unsigned_abs());
     }
 
     /// Writes a bulk string.
@@ -109,16 +115,22 @@ impl<'a> Writer<'a> {
     /// [`Writer::end_bulk`].
     #[inline]
     pub fn bulk_header(&mut self, len: usize) {
-        if len < 10 {
-            return self.put(&[b'$', b'0' + len as u8, b'\r', b'\n']);
-        }
-        self.header(b'$', false, len as u64);
+        self.header(b'$', len as u64);
     }
 
     /// Raw bytes: a chunk of a bulk string, or an already encoded reply.
     #[inline]
     pub fn raw(&mut self, bytes: &[u8]) {
         self.put(bytes);
+    }
+
+    /// The [`decimal_len`] digits of a number, as a chunk of a bulk string.
+    #[inline]
+    pub fn raw_decimal(&mut self, value: u64) {
+        if let Some(out) = &mut self.out {
+            reserve(out, MAX_INT_TEXT);
+            push_decimal(out, value);
+        }
     }
 
     /// Ends a bulk string.
@@ -138,6 +150,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Starts an array of `n` elements.
+    #[inline]
     pub fn array(&mut self, n: usize) {
         self.aggregate(b'*', n);
     }
@@ -172,6 +185,15 @@ impl<'a> Writer<'a> {
 
     /// Writes a double, or in RESP2 its text as a bulk string.
     pub fn double(&mut self, value: f64) {
+        // Counts and timestamps need neither a buffer nor a search for the shortest digits.
+        if let whole @ 0..EXACT_INTEGERS = value as i64
+            && (whole as f64).to_bits() == value.to_bits()
+        {
+            return match self.proto {
+                Proto::Resp2 => self.bulk_int(whole),
+                Proto::Resp3 => self.header(b',', whole as u64),
+            };
+        }
         let mut text = Vec::with_capacity(32);
         push_f64(&mut text, value);
         self.double_as(&text);
@@ -208,7 +230,7 @@ impl<'a> Writer<'a> {
         if self.proto == Proto::Resp2 {
             return self.bulk(text.as_bytes());
         }
-        self.header(b'=', false, text.len() as u64 + 4);
+        self.header(b'=', text.len() as u64 + 4);
         self.put(format);
         self.put(b":");
         self.put(text.as_bytes());
@@ -216,29 +238,50 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes an integer as a bulk string, as in the replies of INCRBYFLOAT and CONFIG GET.
-    pub fn bulk_int(&mut self, value: i64) {
-        self.bulk(IntText::signed(value).as_bytes());
-    }
-
-    fn aggregate(&mut self, kind: u8, n: usize) {
-        self.header(kind, false, n as u64);
-    }
-
-    /// Writes a line with a type byte and a number. The line is built backwards and appended in one
-    /// copy.
     #[inline]
-    fn header(&mut self, kind: u8, negative: bool, magnitude: u64) {
-        const DIGITS_END: usize = MAX_INT_TEXT + 2;
-        let mut line = [0; DIGITS_END + 2];
-        line[DIGITS_END..].copy_from_slice(b"\r\n");
-        let mut start = write_before(&mut line, DIGITS_END, magnitude);
-        if negative {
-            start -= 1;
-            line[start] = b'-';
+    pub fn bulk_int(&mut self, value: i64) {
+        let (Some(out), Some((digits, len))) = (&mut self.out, short_decimal(value as u64)) else {
+            return self.long_bulk_int(value);
+        };
+        // The whole string fits in one store.
+        let header = u32::from_le_bytes([b'$', b'0' + len as u8, b'\r', b'\n']);
+        let line = u128::from(digits) | u128::from(u16::from_le_bytes(*b"\r\n")) << (8 * len);
+        let end = out.len() + len + 6;
+        reserve(out, size_of::<u128>());
+        out.extend_from_slice(&(line << 32 | u128::from(header)).to_le_bytes());
+        out.truncate(end);
+    }
+
+    fn long_bulk_int(&mut self, value: i64) {
+        self.bulk_header(usize::from(value < 0) + decimal_len(value.unsigned_abs()));
+        if value < 0 {
+            self.put(b"-");
         }
-        start -= 1;
-        line[start] = kind;
-        self.put(&line[start..]);
+        self.raw_decimal(value.unsigned_abs());
+        self.end_bulk();
+    }
+
+    #[inline]
+    fn aggregate(&mut self, kind: u8, n: usize) {
+        self.header(kind, n as u64);
+    }
+
+    /// Writes a line with a type byte and a number.
+    #[inline]
+    fn header(&mut self, kind: u8, number: u64) {
+        match number {
+            ..10 => self.put(&[kind, b'0' + number as u8, b'\r', b'\n']),
+            _ => self.long_header(kind, number),
+        }
+    }
+
+    fn long_header(&mut self, kind: u8, number: u64) {
+        if let Ok(small @ ..100) = u8::try_from(number) {
+            return self.put(&[kind, b'0' + small / 10, b'0' + small % 10, b'\r', b'\n']);
+        }
+        self.put(&[kind]);
+        self.raw_decimal(number);
+        self.put(b"\r\n");
     }
 
     /// Writes a line of text, replacing CR and LF with spaces as Redis does.
@@ -257,7 +300,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn put(&mut self, bytes: &[u8]) {
         if let Some(out) = &mut self.out {
             reserve(out, bytes.len());
@@ -366,5 +409,20 @@ mod tests {
         let mut out = Vec::new();
         push_request(&mut out, [&b"GET"[..], b"k"].into_iter());
         assert_eq!(out, b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n");
+    }
+
+    #[test]
+    fn integers_of_every_length_match_the_standard_formatter() {
+        let edges = (0..19).flat_map(|digits| [-1, 0, 1].map(|step| 10i64.pow(digits) + step));
+        let halves = (0..10_000).map(|half| half * 10_001);
+        let mixed = (0..63).map(|shift| i64::MAX >> shift);
+        for value in edges.chain(halves).chain(mixed).flat_map(|it| [it, -it - 1]) {
+            let (text, mut double) = (value.to_string(), Vec::new());
+            push_f64(&mut double, -(value as f64));
+            assert_eq!(both(|w| w.double(-(value as f64))), both(|w| w.double_as(&double)));
+            assert_eq!(both(|w| w.int(value))[0], format!(":{text}|"));
+            assert_eq!(both(|w| w.bulk_int(value))[0], format!("${}|{text}|", text.len()));
+        }
+        assert_eq!(both(|w| w.raw_decimal(u64::MAX))[0], u64::MAX.to_string());
     }
 }

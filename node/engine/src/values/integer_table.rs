@@ -130,9 +130,16 @@ impl<'a> Table<'a> {
     }
 
     #[inline]
-    fn member(&self, index: usize) -> i64 {
+    pub(crate) fn member(&self, index: usize) -> i64 {
         let width = self.widths.member;
         integer_before(self.bytes, self.widths.row_offset(index) + width, width)
+    }
+
+    /// Iterates over the indexes of the existing rows in `span`.
+    #[inline]
+    pub(crate) fn rows(&self, span: Range<u64>, reverse: bool) -> impl Iterator<Item = usize> {
+        let [start, end] = [span.start, span.end].map(|it| it.min(self.len as u64) as usize);
+        (start..end).map(move |index| if reverse { start + end - 1 - index } else { index })
     }
 
     /// Returns a row's member as text.

@@ -45,6 +45,10 @@ pub(crate) fn smembers(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<
     };
     cx.check_element_budget(set.len())?;
     w.set(set.len() as usize);
+    if let Members::Table(table) = set {
+        (0..table.len()).for_each(|index| w.bulk_int(table.member(index)));
+        return Ok(());
+    }
     set.for_each(&mut |member, _| {
         w.bulk(member);
         Ok(true)

@@ -8,7 +8,7 @@ use super::int;
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
 use crate::values::stream::entry;
-use crate::values::stream::id::RangeEnd;
+use crate::values::stream::id::{RangeEnd, StreamId};
 
 /// XLEN key
 pub(crate) fn xlen(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -49,9 +49,11 @@ fn range(
         w.null_array();
         return Ok(());
     }
-    let from = stream.seek(first)?.place;
-    let sought = stream.seek(last)?;
-    let to = sought.place + u64::from(sought.is_there);
+    let from = if first == StreamId::MIN { 0 } else { stream.seek(first)?.place };
+    let to = match last.next() {
+        Some(after) => stream.seek(after)?.place,
+        None => stream.len(),
+    };
     let count = to.saturating_sub(from).min(count.unwrap_or(u64::MAX));
     cx.check_element_budget(count)?;
     w.array(count as usize);

@@ -76,10 +76,20 @@ fn begin_members(count: u64, with_scores: bool, w: &mut Writer<'_>) {
 
 /// Writes one member. With its score, that is a pair in RESP3 and two elements in RESP2.
 fn reply_member(name: &[u8], score: f64, with_scores: bool, w: &mut Writer<'_>) {
+    reply_named(|w| w.bulk(name), score, with_scores, w);
+}
+
+#[inline]
+fn reply_named(
+    name: impl FnOnce(&mut Writer<'_>),
+    score: f64,
+    with_scores: bool,
+    w: &mut Writer<'_>,
+) {
     if with_scores && w.proto() == Proto::Resp3 {
         w.array(2);
     }
-    w.bulk(name);
+    name(w);
     if with_scores {
         w.double(score);
     }
@@ -94,6 +104,13 @@ fn reply_span(
     w: &mut Writer<'_>,
 ) -> Outcome {
     begin_members(span.end - span.start, with_scores, w);
+    if let ZSet::Table(table) = set {
+        for index in table.rows(span, reverse) {
+            let score = if with_scores { table.score(index) } else { 0.0 };
+            reply_named(|w| w.bulk_int(table.member(index)), score, with_scores, w);
+        }
+        return Ok(());
+    }
     set.visit(span, reverse, &mut |name, score| reply_member(name, score, with_scores, w))
 }
 

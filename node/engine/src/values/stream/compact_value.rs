@@ -8,7 +8,10 @@
 //! | 247 | a string, after its length as a varint |
 //! | 248 to 255 | a zigzag-encoded integer in the next 1 to 8 bytes, little-endian |
 
+use std::borrow::Cow;
+
 use cairn_protocol::number::{IntText, parse_i64};
+use cairn_protocol::resp::Writer;
 
 use super::varint::{push_string, take_string};
 
@@ -20,15 +23,23 @@ const LARGE_INTEGER: u8 = 248;
 /// A decoded field name or value.
 pub(crate) enum Text<'e> {
     Stored(&'e [u8]),
-    Integer(IntText),
+    Integer(i64),
 }
 
-impl Text<'_> {
-    #[inline]
-    pub(crate) fn as_bytes(&self) -> &[u8] {
+impl<'e> Text<'e> {
+    pub(super) fn into_bytes(self) -> Cow<'e, [u8]> {
         match self {
-            Text::Stored(bytes) => bytes,
-            Text::Integer(text) => text.as_bytes(),
+            Text::Stored(bytes) => bytes.into(),
+            Text::Integer(value) => IntText::signed(value).as_bytes().to_vec().into(),
+        }
+    }
+
+    /// Writes a bulk string.
+    #[inline(always)]
+    pub(super) fn reply(self, w: &mut Writer<'_>) {
+        match self {
+            Text::Stored(bytes) => w.bulk(bytes),
+            Text::Integer(value) => w.bulk_int(value),
         }
     }
 }
@@ -57,7 +68,7 @@ pub(super) fn push(out: &mut Vec<u8>, value: &[u8]) {
     }
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn take<'e>(bytes: &mut &'e [u8]) -> Option<Text<'e>> {
     let first = *bytes.split_off_first()?;
     let integer = match first {
@@ -75,7 +86,7 @@ pub(super) fn take<'e>(bytes: &mut &'e [u8]) -> Option<Text<'e>> {
             (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64)
         }
     };
-    Some(Text::Integer(IntText::signed(integer)))
+    Some(Text::Integer(integer))
 }
 
 #[cfg(test)]
@@ -106,7 +117,7 @@ mod tests {
             let mut out = Vec::new();
             push(&mut out, value.as_bytes());
             assert_eq!(out.len(), len, "{value}");
-            assert_eq!(take(&mut &out[..]).unwrap().as_bytes(), value.as_bytes());
+            assert_eq!(take(&mut &out[..]).unwrap().into_bytes(), value.as_bytes());
             assert!(take(&mut &out[..len - 1]).is_none(), "{value}");
         }
     }

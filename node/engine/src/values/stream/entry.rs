@@ -47,9 +47,13 @@ impl Entry<'_> {
         read: impl FnOnce(StreamId, &[&[u8]]) -> T,
     ) -> cairn_store::Result<T> {
         let bytes = bytes(self.stored)?;
-        let (id, strings) = open(&bytes, self.names)?;
-        let texts: Vec<Text<'_>> = strings.collect::<cairn_store::Result<_>>()?;
-        Ok(read(id, &texts.iter().map(Text::as_bytes).collect::<Vec<_>>()))
+        let (id, mut fields) = open(&bytes, self.names)?;
+        let mut texts = Vec::with_capacity(2 * fields.count);
+        for _ in 0..fields.count {
+            let (name, value) = fields.take().ok_or_else(corrupt_entry)?;
+            texts.extend([name.into(), value.into_bytes()]);
+        }
+        Ok(read(id, &texts.iter().map(|text| &**text).collect::<Vec<_>>()))
     }
 }
 
@@ -119,39 +123,31 @@ pub(crate) fn id_of(mut head: &[u8]) -> cairn_store::Result<StreamId> {
     take_id(&mut head).map(|(id, _)| id).ok_or_else(corrupt_entry)
 }
 
-/// Iterator over an entry's alternating fields and values.
-struct Strings<'e> {
+/// A cursor over an entry's fields.
+struct Fields<'e> {
     rest: &'e [u8],
     /// The remaining names of a compact entry.
     names: Option<&'e [u8]>,
-    left: usize,
+    count: usize,
 }
 
-impl<'e> Iterator for Strings<'e> {
-    type Item = cairn_store::Result<Text<'e>>;
-
-    #[inline]
-    fn next(&mut self) -> Option<Self::Item> {
-        self.left = self.left.checked_sub(1)?;
-        let text = match &mut self.names {
-            None => take_string(&mut self.rest).map(Text::Stored),
-            Some(names) if self.left % 2 == 1 => take_string(names).map(Text::Stored),
-            Some(_) => compact_value::take(&mut self.rest),
-        };
-        Some(text.ok_or_else(corrupt_entry))
-    }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left, Some(self.left))
+impl<'e> Fields<'e> {
+    /// Returns the next name and value, or `None` if the entry is corrupt.
+    #[inline(always)]
+    fn take(&mut self) -> Option<(&'e [u8], Text<'e>)> {
+        Some(match &mut self.names {
+            None => (take_string(&mut self.rest)?, Text::Stored(take_string(&mut self.rest)?)),
+            Some(names) => (take_string(names)?, compact_value::take(&mut self.rest)?),
+        })
     }
 }
 
 /// Decodes an entry into its ID and its fields and values.
-#[inline]
+#[inline(always)]
 fn open<'e>(
     mut entry: &'e [u8],
     names: FieldNames<'e>,
-) -> cairn_store::Result<(StreamId, Strings<'e>)> {
+) -> cairn_store::Result<(StreamId, Fields<'e>)> {
     let (id, number) = take_id(&mut entry).ok_or_else(corrupt_entry)?;
     let (fields, names) = match number {
         Some(number) => names.get(number).map(|(fields, names)| (fields, Some(names))),
@@ -163,10 +159,11 @@ fn open<'e>(
     if fields > fields_max as u64 {
         return Err(corrupt_entry());
     }
-    Ok((id, Strings { rest: entry, names, left: 2 * fields as usize }))
+    Ok((id, Fields { rest: entry, names, count: fields as usize }))
 }
 
 /// Returns an entry's bytes contiguously, copying only if needed.
+#[inline]
 fn bytes(entry: Value<'_>) -> cairn_store::Result<Cow<'_, [u8]>> {
     entry
         .as_inline()
@@ -185,12 +182,14 @@ pub(crate) fn reply_with(
     w: &mut Writer<'_>,
 ) -> cairn_store::Result<()> {
     let bytes = bytes(entry.stored)?;
-    let (id, strings) = open(&bytes, entry.names)?;
+    let (id, mut fields) = open(&bytes, entry.names)?;
     w.array(2 + numbers.len());
     id.reply(w);
-    w.array(strings.left);
-    for string in strings {
-        w.bulk(string?.as_bytes());
+    w.array(2 * fields.count);
+    for _ in 0..fields.count {
+        let (name, value) = fields.take().ok_or_else(corrupt_entry)?;
+        w.bulk(name);
+        value.reply(w);
     }
     numbers.iter().for_each(|number| w.int(*number));
     Ok(())

@@ -1,7 +1,7 @@
 //! Stream entry IDs: a time in milliseconds and a sequence number.
 
 use cairn_protocol::WireError;
-use cairn_protocol::number::{IntText, MAX_INT_TEXT};
+use cairn_protocol::number::decimal_len;
 use cairn_protocol::resp::Writer;
 
 use super::varint::{ordered_len, push_ordered, take_ordered};
@@ -68,14 +68,11 @@ impl StreamId {
 
     /// Writes the ID as a bulk string.
     pub(crate) fn reply(self, w: &mut Writer<'_>) {
-        let (ms, seq) = (IntText::unsigned(self.ms), IntText::unsigned(self.seq));
-        let mut text = [0; 2 * MAX_INT_TEXT + 1];
-        let (front, back) = (ms.as_bytes(), seq.as_bytes());
-        let len = front.len() + 1 + back.len();
-        text[..front.len()].copy_from_slice(front);
-        text[front.len()] = b'-';
-        text[front.len() + 1..len].copy_from_slice(back);
-        w.bulk(&text[..len]);
+        w.bulk_header(decimal_len(self.ms) + 1 + decimal_len(self.seq));
+        w.raw_decimal(self.ms);
+        w.raw(b"-");
+        w.raw_decimal(self.seq);
+        w.end_bulk();
     }
 
     /// Appends an order-preserving encoding.

@@ -176,12 +176,8 @@ impl<'a> ZSet<'a> {
             _ if span.is_empty() => Ok(()),
             ZSet::Packed(packed) => visit_packed(packed, span, reverse, each),
             ZSet::Table(table) => {
-                let rows = rows_in(table, span);
-                let visit = |index| each(table.name(index).as_bytes(), table.score(index));
-                if reverse {
-                    rows.rev().for_each(visit)
-                } else {
-                    rows.for_each(visit)
+                for index in table.rows(span, reverse) {
+                    each(table.name(index).as_bytes(), table.score(index));
                 }
                 Ok(())
             }
@@ -241,7 +237,7 @@ impl<'a> ZSet<'a> {
             ZSet::Tree(tree) => return Ok(tree.visit_filtered(span, choose, each)?),
             ZSet::Packed(packed) => packed,
             ZSet::Table(table) => {
-                for index in rows_in(table, span) {
+                for index in table.rows(span, false) {
                     let score = table.score(index);
                     let name = || Cow::Owned(table.name(index).as_bytes().to_vec());
                     if choose(score).is_some_and(|chosen| !each(name(), score, chosen)) {
@@ -355,11 +351,6 @@ impl<'p> Iterator for Pairs<'p> {
             Ok((name, f64::from_le_bytes(score)))
         }))
     }
-}
-
-/// Returns the rows of a table that have these ranks.
-fn rows_in(table: &Table<'_>, span: Range<u64>) -> Range<usize> {
-    span.start as usize..table.len().min(span.end as usize)
 }
 
 fn find_packed(packed: &Packed<'_>, name: &[u8]) -> Outcome<Option<(u64, f64)>> {
