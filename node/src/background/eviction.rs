@@ -50,7 +50,7 @@ pub async fn serve_requests(router: Arc<Router>, stats: Arc<Stats>) {
         let pending = || memory.node.ledger().pending_eviction(replica.shard());
         let mut client = ShardClient::new(&router, 0, &stats, &mut submission);
         loop {
-            if replica.paging.is_on() {
+            if replica.paging.is_on() && pending().is_some() {
                 // Without queued victims, the selection would read its samples under the lock.
                 replica.queue_victims(1).await;
             }

@@ -398,7 +398,6 @@ fn build_shared(
         waits: Default::default(),
         scrubbing: Arc::clone(&base.host.scrubbing),
         shard_manager: ends.shard_manager,
-        reply_copy_budget: Default::default(),
         input_backlog_bytes: Default::default(),
         certificate: ends.certificate,
         io_threads: Default::default(),

@@ -81,11 +81,6 @@ impl PendingReplies {
         !self.0.lock().remainders.is_empty()
     }
 
-    /// Returns the size of the finished bytes of all replies.
-    pub fn held_bytes(&self) -> u64 {
-        self.0.lock().bytes as u64
-    }
-
     /// Drops idle replies, whose node or client is gone.
     pub fn forget_old(&self, now: Instant) {
         let old = self.0.lock().take_old(now);

@@ -28,7 +28,8 @@ use crate::shard::batch::codec::ReadProgress;
 use crate::shard::batch::forwarded_reply::{Answer, Part, ready_bytes, split_ready};
 use crate::shard::batch::oversized::{staged_in, with_staged};
 use crate::shard::batch::{Batch, Submission, WatchGuard};
-use crate::shard::pinned_read::{DiskWait, MAX_PIN_TIME, PinnedRead};
+use crate::shard::paging::disk_wait::DiskWait;
+use crate::shard::pinned_read::{MAX_PIN_TIME, PinnedRead};
 use crate::shard::replica::{Replica, Role};
 use crate::transport::refused;
 
@@ -60,17 +61,24 @@ impl Router {
         if read.silent {
             return Some(Part::Ready(Bytes::new()));
         }
-        let (old, pinned) = (Arc::clone(read), self.replica.pin(stats));
-        if let Some(fresh) = self.replica.executor().offload(move || old.repinned(pinned)).await? {
-            return Some(Part::Read(Arc::new(fresh), self.now()));
-        }
-        // One copy at a time, so that each sees the space that the others took.
-        let (_copying, old) = (self.copying.lock().await, Arc::clone(read));
+        let (old, pinned) = (Arc::clone(read), read.is_brief().then(|| self.replica.pin(stats)));
         let bytes_max = self.replica.paging.limit_copies(HELD_BYTES_MAX as u64);
-        let free_bytes = bytes_max.saturating_sub(self.pending.held_bytes());
-        let copied = self.replica.executor().offload(move || old.run_part(free_bytes)).await?;
-        let (reply, remainder) = copied.ok()?;
-        remainder.is_none().then(|| Part::Ready(reply.into()))
+        // With enough RAM, the limit on pending replies suffices, and local clients keep their budget.
+        let budget = self.replica.paging.is_on().then(|| self.copy_budget.clone());
+        let (budget, now) = (budget.unwrap_or_default(), self.now());
+        let unpin = move || {
+            let (reply, _, lent) = old.run();
+            if let Some((pinned, lent)) = pinned.zip(lent.as_ref())
+                && let Some(fresh) = old.renewed(pinned, &reply, lent)
+            {
+                return Some(Part::Read(Arc::new(fresh), now));
+            }
+            let lent_bytes = lent.as_ref().map_or(0, |lent| lent.range.end - lent.range.start);
+            let reservation = budget.reserve(reply.len() as u64 + lent_bytes, bytes_max)?;
+            let (copy, _) = old.copy_part(reply, lent, u64::MAX).ok()?;
+            Some(Part::Ready(reservation.attach(copy)))
+        };
+        self.replica.executor().offload(unpin).await?
     }
 
     /// Returns the number of remote clients that watch keys here.
@@ -381,9 +389,9 @@ impl Router {
                 continue;
             }
             let (silent, _permit, bytes) = (read.silent, read.turn().await, limit - chunk.len());
-            let run = move || DiskWait::of(&read, |read| read.run_part(bytes as u64));
+            let run = move || DiskWait::of(read.is_paged(), || read.run_part(bytes as u64));
             let (part, wait) = self.replica.executor().offload(run).await.ok_or_else(failed)?;
-            wait.count(stats);
+            wait.count_lookup(stats);
             let (reply, remainder) =
                 part.map_err(|corruption| refused(RefusedCode::Failed, corruption.to_string()))?;
             if !silent {

@@ -371,7 +371,7 @@ impl Shards {
 
     /// Registers a new local replica.
     pub fn add(&self, replica: Arc<Replica>) -> Arc<Router> {
-        let router = Router::new(replica);
+        let router = Router::with_budget(replica, self.first().copy_budget.clone());
         self.put_back(Arc::clone(&router));
         router
     }

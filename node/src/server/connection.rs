@@ -83,7 +83,6 @@ use tenant_limits::SLICE_REQUESTS;
 use thread::Thread;
 pub use thread_handoff::DetachedConnection;
 use watch::LeaderWatch;
-pub use zero_copy::CopyBudget;
 
 /// Buffer size for one socket read.
 pub(super) const READ_BYTES: usize = 32 << 10;

@@ -118,8 +118,6 @@ pub struct Shared {
     pub waits: stats::readiness::WriteStalls,
     /// Scrubbing progress.
     pub scrubbing: Arc<ScrubStats>,
-    /// The budget for replies copied out of the pool for slow clients.
-    pub reply_copy_budget: connection::CopyBudget,
     /// Bytes of requests buffered while their clients are not reading replies.
     pub input_backlog_bytes: connection::TotalBacklogBytes,
     /// The TLS server certificate; `None` if TLS is disabled.

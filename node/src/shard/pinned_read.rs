@@ -15,14 +15,12 @@ use cairn_protocol::fuel::{self, FuelLimits};
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_protocol::{WireError, database};
-use cairn_store::media::ThreadReads;
 use cairn_store::{Db, Pin, StoreError, Value, View};
 
 use super::batch::tenant_limits::STEPS_PER_CLOCK_READ;
 use super::paging::reader;
 use super::tenant_scheduler::TenantPermit;
 use crate::ops::clock;
-use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
 
 /// Multiplier of a tenant's time limit for a pinned read, which delays no other client.
 const TIME_LIMIT_FACTOR: u64 = 10;
@@ -287,7 +285,17 @@ impl PinnedRead {
         &self,
         bytes_max: u64,
     ) -> Result<(Vec<u8>, Option<PinnedRead>), StoreError> {
-        let (mut out, _, lent) = self.run();
+        let (out, _, lent) = self.run();
+        self.copy_part(out, lent, bytes_max)
+    }
+
+    /// Like [`Self::run_part`], given the result of [`Self::run`].
+    pub(crate) fn copy_part(
+        &self,
+        mut out: Vec<u8>,
+        lent: Option<ZeroCopyReply>,
+        bytes_max: u64,
+    ) -> Result<(Vec<u8>, Option<PinnedRead>), StoreError> {
         let Some(mut lent) = lent else { return Ok((out, None)) };
         let has_begun = out.is_empty();
         let part = lent.range.start..lent.range.end.min(lent.range.start.saturating_add(bytes_max));
@@ -337,8 +345,13 @@ impl PinnedRead {
     }
 
     /// Moves the read to the newer root `pinned` if that has the identical bytes, so that the old
-    /// pin can be released.
-    pub fn renewed(&self, pinned: PinnedRoot, lent: &ZeroCopyReply) -> Option<PinnedRead> {
+    /// pin can be released. `header` is the unsent part of the reply before `lent`.
+    pub fn renewed(
+        &self,
+        pinned: PinnedRoot,
+        header: &[u8],
+        lent: &ZeroCopyReply,
+    ) -> Option<PinnedRead> {
         // A full sync may have replaced the pool meanwhile.
         if !pinned.pin.is_same_pool(&self.pinned.pin) {
             return None;
@@ -349,49 +362,13 @@ impl PinnedRead {
         if record.value().as_large() != Some(lent.value) {
             return None;
         }
-        let (op, remainder) = (self.op.clone(), Some((Vec::new(), lent.clone())));
+        let (op, remainder) = (self.op.clone(), Some((header.to_vec(), lent.clone())));
         Some(PinnedRead { pinned: Arc::new(pinned), op, remainder, ..*self })
-    }
-
-    /// Like [`Self::renewed`], for a read that may not have run yet.
-    pub(crate) fn repinned(&self, pinned: PinnedRoot) -> Option<PinnedRead> {
-        let (header, _, Some(lent)) = self.is_brief().then(|| self.run())? else { return None };
-        let fresh = self.renewed(pinned, &lent)?;
-        Some(PinnedRead { remainder: Some((header, lent)), ..fresh })
     }
 }
 
 impl std::fmt::Debug for PinnedRead {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("LongRead").field("command", &self.spec().name).finish_non_exhaustive()
-    }
-}
-
-/// The disk bytes and the duration of a pinned read.
-#[derive(Default)]
-pub struct DiskWait {
-    bytes: u64,
-    nanos: u64,
-}
-
-impl DiskWait {
-    /// Runs a read on this thread, and measures it if the pool is larger than memory.
-    pub fn of<T>(read: &PinnedRead, run: impl FnOnce(&PinnedRead) -> T) -> (T, DiskWait) {
-        let before = read.is_paged().then(|| (ThreadReads::now().bytes, clock::now()));
-        let since = |(bytes, start): (u64, _)| DiskWait {
-            bytes: ThreadReads::now().bytes - bytes,
-            nanos: clock::nanos_since(start),
-        };
-        (run(read), before.map(since).unwrap_or_default())
-    }
-
-    /// Counts the read as a lookup, if it needed the disk.
-    pub fn count(self, stats: &Stats) {
-        if self.bytes > 0 {
-            stats.count(Counter::paged_lookups, 1);
-            stats.count(Counter::disk_lookups, 1);
-            stats.count(Counter::disk_read_bytes, self.bytes);
-            stats.record_disk_wait(self.nanos);
-        }
     }
 }

@@ -23,23 +23,24 @@ use crate::ops::clock;
 use crate::ops::metrics::Counter;
 use crate::routing::ShardRoute;
 use crate::shard::batch::{ExecutedCommand, Ticket};
-use crate::shard::pinned_read::{DiskWait, MAX_PIN_TIME, PinnedRead, PinnedReply};
+use crate::shard::paging::disk_wait::DiskWait;
+use crate::shard::pinned_read::{MAX_PIN_TIME, PinnedRead, PinnedReply};
 
 /// The reply when a command panics on a blocking thread.
 pub(super) const INTERNAL_ERROR_REPLY: &[u8] =
     b"-ERR the command failed with an internal error; see the server's log\r\n";
 
 /// A read deferred until the client has received the earlier replies.
-enum Deferred<'a> {
+enum Deferred {
     /// Yet to run, on a pinned root.
     Pinned(PinnedRead),
     /// Already executed; the reply no longer references the pool.
-    Copied(Copied<'a>),
+    Copied(Copied),
 }
 
-impl<'a> Deferred<'a> {
+impl Deferred {
     /// Executes the read into a copy and releases its pin.
-    async fn copy_out(&mut self, replies: LargeReplies<'a>) -> Result<(), Disconnected> {
+    async fn copy_out(&mut self, replies: LargeReplies<'_>) -> Result<(), Disconnected> {
         let pinned = std::mem::replace(self, Deferred::Copied(Copied::default()));
         *self = match pinned {
             Deferred::Pinned(read) => Deferred::Copied(replies.copy_out(read).await?),
@@ -105,7 +106,7 @@ impl<'a> LargeReplies<'a> {
         deferred: Vec<(usize, PinnedRead)>,
     ) -> Result<(), Disconnected> {
         let (mut from, until) = (0, clock::now() + MAX_PIN_TIME);
-        let mut waiting: VecDeque<(usize, Deferred<'_>)> =
+        let mut waiting: VecDeque<(usize, Deferred)> =
             deferred.into_iter().map(|(at, read)| (at, Deferred::Pinned(read))).collect();
         while let Some((at, next)) = waiting.pop_front() {
             scratch.out.extend_from_slice(&replies[from..at]);
@@ -178,7 +179,7 @@ impl<'a> LargeReplies<'a> {
     async fn answer_deferred(
         self,
         scratch: &mut Scratch,
-        deferred: Deferred<'_>,
+        deferred: Deferred,
     ) -> Result<(), Disconnected> {
         match deferred {
             Deferred::Pinned(read) => self.answer_pinned_read(scratch, read).await?,
@@ -194,7 +195,7 @@ impl<'a> LargeReplies<'a> {
     }
 
     /// Executes a deferred read and copies its whole reply.
-    async fn copy_out(self, read: PinnedRead) -> Result<Copied<'a>, Disconnected> {
+    async fn copy_out(self, read: PinnedRead) -> Result<Copied, Disconnected> {
         let (read, (reply, borrowed)) = self.run_deferred(read).await;
         if read.silent {
             return Ok(Copied::default());
@@ -255,10 +256,11 @@ async fn run_pinned_read(read: PinnedRead, thread: &Thread) -> (Arc<PinnedRead>,
         return (read, reply);
     }
     let reader = Arc::clone(&read);
-    let walk = tokio::task::spawn_blocking(move || DiskWait::of(&reader, PinnedRead::run));
+    let walk =
+        tokio::task::spawn_blocking(move || DiskWait::of(reader.is_paged(), || reader.run()));
     let failed =
         |_| ((INTERNAL_ERROR_REPLY.to_vec(), Effects::default(), None), DiskWait::default());
     let (reply, wait) = walk.await.unwrap_or_else(failed);
-    wait.count(&thread.stats);
+    wait.count_lookup(&thread.stats);
     (read, reply)
 }

@@ -3,11 +3,10 @@
 //! The kernel copies straight from the pool's pages into the socket; with TLS they are encrypted
 //! from there. A pin protects those bytes, but also prevents reuse of every block freed since, so
 //! it is renewed once a second. If the key's value has changed by then, the remainder is copied out
-//! of the pool within the [`CopyBudget`] budget. If that is exhausted, the client is closed.
+//! of the pool within the node's copy budget. If that is exhausted, the client is closed.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use cairn_engine::ZeroCopyReply;
@@ -17,6 +16,7 @@ use super::Disconnected;
 use super::socket::Socket;
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
+use crate::routing::copy_budget::CopyReservation;
 use crate::routing::router::Router;
 use crate::shard::pinned_read::{MAX_PIN_TIME, PinnedRead};
 
@@ -33,39 +33,15 @@ pub(super) const END: &[u8] = b"\r\n";
 /// Budget for copied replies across all connections: one maximum-size string.
 const COPIED_OUT_BYTES_MAX: u64 = 512 << 20;
 
-/// Tracks the reply bytes currently copied out of the pool for slow clients.
-#[derive(Debug, Default)]
-pub struct CopyBudget(AtomicU64);
-
-impl CopyBudget {
-    /// Reserves `bytes` until the result is dropped. Returns `None` if the budget is exhausted.
-    fn reserve(&self, bytes: u64, bytes_max: u64) -> Option<CopyReservation<'_>> {
-        let add = |held: u64| Some(held + bytes).filter(|held| *held <= bytes_max);
-        let taken = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
-        taken.is_ok().then(|| CopyReservation { all: self, bytes })
-    }
-}
-
-pub(super) struct CopyReservation<'a> {
-    all: &'a CopyBudget,
-    bytes: u64,
-}
-
-impl Drop for CopyReservation<'_> {
-    fn drop(&mut self) {
-        self.all.0.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
-}
-
 /// A copied reply, waiting for the client to read the earlier ones.
 #[derive(Default)]
-pub(super) struct Copied<'a> {
+pub(super) struct Copied {
     pub(super) bytes: Vec<u8>,
-    _reservation: Option<CopyReservation<'a>>,
+    _reservation: Option<CopyReservation>,
 }
 
-impl<'a> Copied<'a> {
-    pub(super) fn new(bytes: Vec<u8>, reservation: CopyReservation<'a>) -> Copied<'a> {
+impl Copied {
+    pub(super) fn new(bytes: Vec<u8>, reservation: CopyReservation) -> Copied {
         Copied { bytes, _reservation: Some(reservation) }
     }
 }
@@ -159,7 +135,7 @@ impl Socket {
             if now >= until && parts.left() > 0 {
                 let here = self.thread.shared.shards.local();
                 let renew = |shard: &Arc<Router>| {
-                    read.renewed(shard.replica().pin(&self.thread.stats), &parts.borrowed)
+                    read.renewed(shard.replica().pin(&self.thread.stats), &[], &parts.borrowed)
                 };
                 let Some(fresh) = here.iter().find_map(renew) else {
                     self.send_copied(parts, read).await?;
@@ -202,7 +178,7 @@ impl Socket {
         &self,
         parts: SharedReply,
         read: Arc<PinnedRead>,
-    ) -> Result<(Vec<u8>, CopyReservation<'_>), Disconnected> {
+    ) -> Result<(Vec<u8>, CopyReservation), Disconnected> {
         let left = parts.left();
         let reservation = self.reserve_copy(left)?;
         // A large copy is slow, so run it on a blocking thread.
@@ -220,10 +196,10 @@ impl Socket {
     }
 
     /// Reserves budget for copying a slow client's reply. Closes the client if none is left.
-    pub(super) fn reserve_copy(&self, bytes: u64) -> Result<CopyReservation<'_>, Disconnected> {
+    pub(super) fn reserve_copy(&self, bytes: u64) -> Result<CopyReservation, Disconnected> {
         let shared = &self.thread.shared;
         let bytes_max = shared.first_replica().paging.limit_copies(COPIED_OUT_BYTES_MAX);
-        shared.reply_copy_budget.reserve(bytes, bytes_max).ok_or_else(|| {
+        shared.shards.first().copy_budget.reserve(bytes, bytes_max).ok_or_else(|| {
             self.thread.stats.count(Counter::client_output_buffer_limit_disconnections, 1);
             tracing::warn!(
                 "closing client {}: it is slow to read replies of {bytes} bytes that must be \
@@ -238,23 +214,5 @@ impl Socket {
     fn report_corruption(&self, corruption: &cairn_store::StoreError) -> io::Error {
         tracing::error!("closing client {} inside a reply: {corruption}", self.client.address);
         io::ErrorKind::InvalidData.into()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn copies_are_bounded_together_and_given_back() {
-        let all = CopyBudget::default();
-        let reserve = |bytes| all.reserve(bytes, COPIED_OUT_BYTES_MAX);
-        let limit = reserve(COPIED_OUT_BYTES_MAX - 10).expect("nothing is held yet");
-        let rest = reserve(10).expect("10 bytes are left");
-        assert!(reserve(1).is_none());
-        drop(rest);
-        assert!(reserve(11).is_none());
-        drop(limit);
-        assert!(reserve(COPIED_OUT_BYTES_MAX).is_some());
     }
 }

@@ -3,7 +3,9 @@
 //! * [`prefetch`]: reads what commands will need, before they take the engine lock.
 //! * [`reader`]: the threads that wait for the disk.
 //! * [`hot_keys`]: finds the keys that are worth moving together.
+//! * [`disk_wait`]: measures the reads that prefetching did not foresee.
 
+pub mod disk_wait;
 mod hot_keys;
 pub mod prefetch;
 pub mod reader;

@@ -14,7 +14,6 @@ use cairn_engine::{
 use cairn_protocol::checksum::ChecksummedBytes;
 use cairn_protocol::op::{EntryHeader, EntryRef as Operations};
 use cairn_store::log::LogId;
-use cairn_store::media::ThreadReads;
 use cairn_store::{Imported, StoreError};
 use futures_util::future::BoxFuture;
 use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
@@ -23,7 +22,6 @@ pub(super) use self::abort_decision::OpStatus;
 pub(super) use self::entry_state::{EntryRun, EntrySource};
 use self::failed_operation::{Failure, Resumption, roll_back};
 pub(super) use self::failed_operation::{Failures, ask_status};
-use crate::ops::clock;
 use crate::ops::metrics::Counter;
 use crate::raft::proposal_responder::ProposalFailure;
 use crate::raft::snapshot::offer::Offer;
@@ -31,6 +29,7 @@ use crate::raft::state_machine::{Applier, CommittedEntry, GroupError, OffloadedA
 use crate::shard::batch::SubmissionOutcome;
 use crate::shard::capacity;
 use crate::shard::failed_operation_marker::StuckNote;
+use crate::shard::paging::disk_wait::DiskWait;
 use crate::shard::replica::in_flight::InFlight;
 use crate::shard::replica::pool::adjust_capacity_to_limit;
 use crate::shard::replica::{EpochSize, Replica};
@@ -349,16 +348,10 @@ impl EntryRun<'_> {
             guard.engine().hold_events(true);
         }
         guard.engine().set_checksums(self.source.checksums().cloned());
-        let before = replica.paging.is_on().then(|| (ThreadReads::now(), clock::now()));
-        let executed = catch_panic(|| self.execute(replica, &mut guard));
-        if let Some((before, start)) = before {
-            let after = ThreadReads::now();
-            replica.paging.note_faults(after.major_faults - before.major_faults);
-            if after.bytes > before.bytes {
-                replica.stats.count(Counter::disk_read_bytes, after.bytes - before.bytes);
-                replica.stats.record_disk_wait(clock::nanos_since(start));
-            }
-        }
+        let execute = || catch_panic(|| self.execute(replica, &mut guard));
+        let (executed, wait) = DiskWait::of(replica.paging.is_on(), execute);
+        replica.paging.note_faults(wait.major_faults);
+        wait.count(&replica.stats);
         guard.engine().set_checksums(None);
         if guard.has_read_snapshot {
             replica.pool.engine.withdraw_read_snapshot();
