@@ -2,7 +2,7 @@
 //! that allows the node to use.
 //!
 //! `cargo bench -p cairn-tests --bench cores`; `CAIRN_BENCH_SECONDS` (3) for each of four loads,
-//! `CAIRN_BENCH_CONNECTIONS` (24 per core).
+//! `CAIRN_BENCH_CONNECTIONS` (24 per core), `CAIRN_BENCH_WORKERS` (8, the default for 16 cores).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -41,6 +41,7 @@ fn main() {
     let mut cluster = Cluster::plan(scratches[1].path());
     cluster.set("memory", "1gb");
     cluster.set("shards", &shards);
+    cluster.set("raft-workers", &setting("CAIRN_BENCH_WORKERS").unwrap_or(8usize).to_string());
     (0..3).for_each(|at| cluster.set_for(at, "http-port", &(consoles + at as u16).to_string()));
     let cluster = cluster.started();
     let address = cluster.node(0).address();

@@ -26,8 +26,9 @@ use cairn_protocol::ids::{ClusterId, NodeId, ShardId};
 
 use crate::ops::clock;
 use crate::ops::config::{DIRECT_PORT_OFFSET, DerivedPort, PEER_PORT_OFFSET, Reads, Settings};
-use crate::ops::metrics::ThreadMetrics as Stats;
+use crate::ops::metrics::Metrics;
 use crate::ops::signals::Signals;
+use crate::ops::workers;
 use crate::raft::timeouts::Timeouts;
 use crate::routing::Shards;
 use crate::shard::convert_standalone;
@@ -75,7 +76,7 @@ impl Peers {
     pub fn join_cluster(
         settings: &Settings,
         capacity_bytes: u64,
-        stats: Arc<Stats>,
+        metrics: &Metrics,
     ) -> Result<JoinOutcome, String> {
         let dir = &settings.dir;
         let mut found = IdentityFile::find(dir)?;
@@ -108,6 +109,7 @@ impl Peers {
         {
             tracing::warn!("{}", certificates::warning(certificate, &own, now));
         }
+        let workers = workers::count(settings.raft_workers);
         let options = Options {
             identity: own,
             listen,
@@ -117,7 +119,8 @@ impl Peers {
             prefers_follower: settings.prefers_follower,
             cluster: identity.cluster,
             boot_id: boot_id(),
-            limits: Limits::default().with_extra_rtt(timeouts.scale(Duration::ZERO, 1)),
+            limits: Limits { workers, ..Limits::default() }
+                .with_extra_rtt(timeouts.scale(Duration::ZERO, 1)),
         };
         let transport = QuicTransport::start(options).map_err(|error| error.to_string())?;
         if begins {
@@ -140,6 +143,7 @@ impl Peers {
             timeouts,
         };
         let bootstrap = Arc::new(Bootstrap::new(plan, file));
+        let stats = (0..workers).map(|_| metrics.register_thread()).collect();
         let service = Service::new(Arc::clone(&bootstrap), Arc::clone(&transport), stats);
         transport.serve(Arc::clone(&service) as _);
         let (keep_bytes, reads) = (settings.log_keep_bytes, settings.reads);

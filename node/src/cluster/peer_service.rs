@@ -19,6 +19,7 @@ use super::user_sync::{self, UserSync};
 use crate::artifacts::Artifacts;
 use crate::compat::removed_refusal;
 use crate::ops::metrics::ThreadMetrics as Stats;
+use crate::ops::workers;
 use crate::routing::Shards;
 use crate::routing::router::Router;
 use crate::shard::replica::{GroupMember, Replica, Role};
@@ -38,8 +39,8 @@ pub struct Service {
     user_follower: OnceLock<UserSync>,
     manager: OnceLock<Arc<ShardManager>>,
     artifacts: OnceLock<Arc<Artifacts>>,
-    /// Counters of the transport's threads.
-    stats: Arc<Stats>,
+    /// Counters of each worker's network thread.
+    stats: Vec<Arc<Stats>>,
 }
 
 impl Service {
@@ -47,7 +48,7 @@ impl Service {
     pub fn new(
         bootstrap: Arc<Bootstrap>,
         transport: SharedTransport,
-        stats: Arc<Stats>,
+        stats: Vec<Arc<Stats>>,
     ) -> Arc<Service> {
         let (shards, reporter, message_handler, manager, artifacts) = Default::default();
         Arc::new(Service {
@@ -298,7 +299,8 @@ impl Handler for Service {
                         ready(Err(removed_refusal()))
                     }
                     Ok(router) => {
-                        let served = router.serve(from, ask, Arc::clone(&self.stats));
+                        let served =
+                            router.serve(from, ask, Arc::clone(&self.stats[workers::current()]));
                         Box::pin(async move { served.await.map(Reply::Forward) })
                     }
                     Err(error) => ready(Err(error)),

@@ -25,8 +25,9 @@ use crate::ops::config::{Config, DerivedPort, Settings, read_secret_files};
 use crate::ops::lock_file::LockFile;
 use crate::ops::logging::LogControl;
 use crate::ops::metrics::{Metrics, ThreadMetrics as Stats};
+use crate::ops::workers;
 use crate::ops::{clock, entropy, systemd_cleanup};
-use crate::raft::runtime::{Alarm, Executor};
+use crate::raft::runtime::Executor;
 use crate::raft::state_machine::GroupError;
 use crate::restore::standby;
 use crate::routing::Shards;
@@ -88,15 +89,12 @@ impl Node {
         let (direct_port, sentinel_port) = (ports.direct_port(), ports.sentinel_port());
         // This may create a pool, so every check that rejects a new directory must come first.
         let takeover = take_over(&mut settings, load)?;
-        let (peers, signals) = match Peers::join_cluster(
-            &settings,
-            resources.capacity_bytes,
-            metrics.register_thread(),
-        )? {
-            JoinOutcome::Standalone => (None, takeover.signals),
-            JoinOutcome::Member(peers, signals) => (Some(peers), signals.or(takeover.signals)),
-            JoinOutcome::Stopped(signal) => return Err(NotStarted::Stopped(signal)),
-        };
+        let (peers, signals) =
+            match Peers::join_cluster(&settings, resources.capacity_bytes, &metrics)? {
+                JoinOutcome::Standalone => (None, takeover.signals),
+                JoinOutcome::Member(peers, signals) => (Some(peers), signals.or(takeover.signals)),
+                JoinOutcome::Stopped(signal) => return Err(NotStarted::Stopped(signal)),
+            };
         let base = Storage::recover(&mut settings, &resources, peers.as_ref(), &metrics)?;
         let late = LateShared::default();
         let manager = {
@@ -282,10 +280,10 @@ impl Storage {
             Arc::new(move |error: &GroupError| {
                 stop_handle.request(StopReason::Failed(error.to_string()))
             });
-        let (alarm, stop_callback) = (Arc::<Alarm>::default(), Arc::clone(&on_stop));
+        let stop_callback = Arc::clone(&on_stop);
         let (replica, checkpointer, found) = replicas::start(
             recovery,
-            Executor::with_alarm(Arc::clone(&alarm)),
+            Executor::new(),
             peers.map_or(ReplicaConfig::Standalone, Peers::replica_config),
             capacity_bytes,
             [metrics.register_thread(), metrics.register_thread()],
@@ -307,7 +305,7 @@ impl Storage {
                 .within(capacity_bytes, settings.is_log_keep_auto),
             scrub_rate: settings.scrub_mib << 20,
             log_medium,
-            alarm,
+            workers: workers::count(settings.raft_workers),
             new_stats: Box::new(move || counted.register_thread()),
             on_stop,
         };

@@ -25,3 +25,4 @@ pub mod text_file;
 pub mod threads;
 pub mod units;
 pub mod versions;
+pub mod workers;

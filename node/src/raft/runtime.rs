@@ -428,6 +428,11 @@ impl Executor {
         first.alarm.wait(|| first.now(), next, longest);
     }
 
+    /// Returns the alarm of the timer thread.
+    pub(crate) fn alarm(&self) -> &Arc<Alarm> {
+        &self.alarm
+    }
+
     /// Wakes the timer thread, or cancels its next wait.
     pub fn wake_timer_thread(&self) {
         self.alarm.signal();

@@ -1,5 +1,5 @@
-//! Hosts all replicas of this node on one log and three threads: checkpointer, background driver
-//! and scrubber. Replicas of all shards but the first are started and removed at runtime.
+//! Hosts all replicas of this node on one log, with a checkpointer, a scrubber and a driver thread
+//! for each worker. Replicas of all shards but the first are started and removed at runtime.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use super::threads::driver::DriverThread;
 use super::threads::scrubber::{ScrubStats, Scrubber};
 use crate::ops::config::{Durability, MIN_MEMORY_BYTES};
 use crate::ops::metrics::ThreadMetrics as Stats;
+use crate::ops::workers;
 use crate::raft::runtime::{Alarm, Executor};
 use crate::raft::state_machine::GroupError;
 
@@ -38,8 +39,8 @@ pub struct HostConfig {
     pub scrub_rate: u64,
     /// The log's storage type.
     pub log_medium: Medium,
-    /// Wakes the driver thread.
-    pub alarm: Arc<Alarm>,
+    /// The number of driver threads.
+    pub workers: usize,
     /// Creates the metrics for a new thread.
     pub new_stats: Box<dyn Fn() -> Arc<Stats> + Send + Sync>,
     /// Called when a replica fails.
@@ -49,7 +50,7 @@ pub struct HostConfig {
 /// The background threads shared by all replicas.
 struct Threads {
     checkpointer: CheckpointerThread,
-    driver: DriverThread,
+    drivers: Vec<DriverThread>,
     scrubber: Scrubber,
 }
 
@@ -57,6 +58,8 @@ struct Threads {
 pub struct Host {
     shared: HostConfig,
     log: Arc<Log>,
+    /// Each worker's alarm, which wakes its driver thread.
+    alarms: Vec<Arc<Alarm>>,
     /// Checkpoint statistics.
     pub commits: Arc<NodeCheckpointStats>,
     /// Number of log entries replayed for all shards but the first.
@@ -80,15 +83,30 @@ impl Host {
         let (replica, pace) = (|| Arc::clone(first), shared.pace);
         let checkpointer = CheckpointerThread::start(replica(), checkpointer, pace)
             .map_err(|error| format!("cannot start the checkpointer thread: {error}"))?;
-        let driver = DriverThread::start([replica()])
-            .map_err(|error| format!("cannot start the shard driver thread: {error}"))?;
+        let mut alarms = vec![Arc::clone(first.executor().alarm())];
+        alarms.resize_with(shared.workers, Arc::default);
+        let start_driver = |(worker, alarm)| {
+            DriverThread::of_worker(worker, alarm, Arc::default())
+                .map_err(|error| format!("cannot start a shard driver thread: {error}"))
+        };
+        let drivers: Vec<_> =
+            alarms.iter().cloned().enumerate().map(start_driver).collect::<Result<_, _>>()?;
+        drivers[0].add(replica());
         let scrubber = Scrubber::start(replica(), shared.scrub_rate)
             .map_err(|error| format!("cannot start the scrubber thread: {error}"))?;
         let log = Arc::clone(first.log());
         let (commits, scrubbing) = (Arc::<NodeCheckpointStats>::default(), scrubber.stats());
         commits.add(first.shard(), checkpointer.stats());
-        let threads = Mutex::new(Some(Threads { checkpointer, driver, scrubber }));
-        Ok(Host { shared, log, commits, replayed_entries: AtomicU64::new(0), scrubbing, threads })
+        let threads = Mutex::new(Some(Threads { checkpointer, drivers, scrubber }));
+        Ok(Host {
+            shared,
+            log,
+            alarms,
+            commits,
+            replayed_entries: AtomicU64::new(0),
+            scrubbing,
+            threads,
+        })
     }
 
     /// Whether a shard's pool file exists.
@@ -121,7 +139,8 @@ impl Host {
         let stats = [(self.shared.new_stats)(), (self.shared.new_stats)()];
         let told = Arc::clone(&self.shared.on_stop);
         let on_stop = Box::new(move |error: &GroupError| told(error));
-        let executor = Executor::with_alarm(Arc::clone(&self.shared.alarm));
+        let worker = workers::of_shard(shard, self.shared.workers);
+        let executor = Executor::with_alarm(Arc::clone(&self.alarms[worker]));
         let (replica, checkpointer, found) =
             start(recovery, executor, config, limit_bytes, stats, on_stop)?;
         tracing::info!(
@@ -134,7 +153,7 @@ impl Host {
             let stats =
                 threads.checkpointer.add(Arc::clone(&replica), checkpointer, self.shared.pace);
             self.commits.add(shard, stats);
-            threads.driver.add(Arc::clone(&replica));
+            threads.drivers[worker].add(Arc::clone(&replica));
             threads.scrubber.add(Arc::clone(&replica));
         }
         Ok(replica)
@@ -145,7 +164,7 @@ impl Host {
         let shard = replica.shard();
         replica.shut_down().await;
         if let Some(threads) = &*self.threads.lock() {
-            threads.driver.remove(shard);
+            threads.drivers[workers::of_shard(shard, self.shared.workers)].remove(shard);
             threads.scrubber.remove(shard);
             threads.checkpointer.remove(shard);
         }
@@ -201,8 +220,8 @@ impl Host {
         let Some(threads) = self.threads.lock().take() else { return Ok(()) };
         threads.scrubber.stop();
         let committed = threads.checkpointer.stop();
-        // Stopped last, because it purges the log after the final checkpoint.
-        threads.driver.stop();
+        // Stopped last, because they purge the log after the final checkpoint.
+        threads.drivers.into_iter().for_each(DriverThread::stop);
         committed
     }
 }

@@ -47,6 +47,7 @@ pub mod persist;
 pub mod pool;
 mod positional_access;
 mod resume;
+pub mod reuseport;
 mod rewind;
 mod shared_atomics;
 pub mod snapshot;

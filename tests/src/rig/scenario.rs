@@ -202,6 +202,7 @@ impl Scenario {
             .set("memory", "256mb")
             // All nodes share two CPUs.
             .set("io-threads", "1")
+            .set("raft-workers", ["4", "3", "1"][at % 3])
             .within(&["ip", "netns", "exec", &self.namespaces.node(at)])
             .reached_at(self.address(at))
     }

@@ -108,7 +108,7 @@ impl TestNode {
         };
         let bootstrap = Arc::new(Bootstrap::new(config, file));
         let transport: SharedTransport = Arc::new(network.join(id, &address(at), cluster));
-        let stats = Metrics::new(0).register_thread();
+        let stats = vec![Metrics::new(0).register_thread()];
         transport.serve(Service::new(Arc::clone(&bootstrap), Arc::clone(&transport), stats));
         let discoverer = Arc::clone(&bootstrap);
         let discovery_task = tokio::spawn(async move {

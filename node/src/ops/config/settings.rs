@@ -307,6 +307,8 @@ pub struct Settings {
     pub announce_role: AnnounceRole,
     /// Maximum round-trip time between two nodes.
     pub peer_rtt_ms: u64,
+    /// The number of workers; `None` follows the cores.
+    pub raft_workers: Option<usize>,
     pub log_keep_bytes: u64,
     /// Each shard retains at most its share of the node's memory.
     pub is_log_keep_auto: bool,
@@ -447,6 +449,7 @@ impl Settings {
             reads: Reads::default(),
             announce_role: AnnounceRole::default(),
             peer_rtt_ms: 100,
+            raft_workers: None,
             log_keep_bytes: 0,
             is_log_keep_auto: false,
             requirepass: String::new(),

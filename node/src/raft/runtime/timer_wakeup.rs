@@ -43,6 +43,11 @@ impl Alarm {
         }
     }
 
+    /// Waits until the alarm is signaled, for a thread without executors.
+    pub(crate) fn wait_for_signal(&self) {
+        self.wakeup.wait_while(&mut self.is_signaled.lock(), |is| !std::mem::take(is));
+    }
+
     /// Waits until the time returned by `next` or until the alarm is signaled, for at most
     /// `longest`.
     pub(super) fn wait(

@@ -19,7 +19,7 @@ use crate::server::Shared;
 use crate::server::connection::Connection;
 use crate::server::connection::thread::{Accepted, IncomingConnection, Thread};
 use crate::server::net::stream::Stream;
-use crate::transport::quic::enable_fast_path;
+use crate::transport::quic::enable_inline_transport;
 
 /// Maximum interval between an idle thread's wakeups.
 const WAKEUP_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,9 +46,9 @@ impl IoThread {
             // Cannot fail, since the spawning thread is waiting to receive.
             let _ = started_tx.send(host::thread_proc_dir());
             if number == 0 {
-                // Only thread 0 enables the fast path. The others are active only under load, and
+                // Only thread 0 sends inline. The others are active only under load, and
                 // may have no connections.
-                enable_fast_path();
+                enable_inline_transport();
             }
             LocalSet::new().block_on(&runtime, serve_all(receiver, Thread::new(number, shared)));
         };

@@ -1,4 +1,4 @@
-//! The driver thread runs the replicas' timers, and handles network and log wakeups while no
+//! A worker's driver thread runs its replicas' timers, and handles network and log wakeups while no
 //! connection is waiting for a reply.
 
 use std::sync::Arc;
@@ -9,7 +9,8 @@ use std::time::Duration;
 use cairn_protocol::ids::ShardId;
 use parking_lot::Mutex;
 
-use crate::raft::runtime::Executor;
+use crate::ops::{threads, workers};
+use crate::raft::runtime::{Alarm, Executor};
 use crate::shard::replica::Replica;
 
 /// Maximum sleep, which bounds the delay from a lost wakeup.
@@ -18,8 +19,9 @@ const MAX_SLEEP: Duration = Duration::from_millis(100);
 /// The replicas to drive. The list is replaced as a whole.
 type ReplicaList = Mutex<Arc<[Arc<Replica>]>>;
 
-/// The thread that drives all of a node's replicas.
+/// A thread that drives replicas.
 pub struct DriverThread {
+    alarm: Arc<Alarm>,
     driven: Arc<ReplicaList>,
     stop: Arc<AtomicBool>,
     handle: JoinHandle<()>,
@@ -31,28 +33,43 @@ impl DriverThread {
     /// # Errors
     /// The thread cannot be spawned.
     pub fn start(replicas: impl Into<Arc<[Arc<Replica>]>>) -> std::io::Result<DriverThread> {
-        let driven = Arc::new(Mutex::new(replicas.into()));
+        let replicas = replicas.into();
+        let alarm = replicas.first().map(|first| Arc::clone(first.executor().alarm()));
+        DriverThread::of_worker(0, alarm.unwrap_or_default(), replicas)
+    }
+
+    /// Like [`Self::start`], for a worker that may get its replicas later.
+    pub(crate) fn of_worker(
+        worker: usize,
+        alarm: Arc<Alarm>,
+        replicas: Arc<[Arc<Replica>]>,
+    ) -> std::io::Result<DriverThread> {
+        let (driven, awaited) = (Arc::new(Mutex::new(replicas)), Arc::clone(&alarm));
         let (known, stop) = (Arc::clone(&driven), Arc::<AtomicBool>::default());
         let asked = Arc::clone(&stop);
-        let thread = crate::ops::threads::named("cairn-raft");
+        let thread = threads::named(workers::thread_name("cairn-raft", worker));
         let handle = thread.spawn(move || {
             while !asked.load(Ordering::Acquire) {
                 let replicas = Arc::clone(&known.lock());
+                if replicas.is_empty() {
+                    awaited.wait_for_signal();
+                    continue;
+                }
                 Executor::wait_for_timers(replicas.iter().map(|one| one.executor()), MAX_SLEEP);
                 replicas.iter().for_each(Replica::run_due_work);
             }
             // Finish the work that arrived before the stop request.
             known.lock().iter().for_each(Replica::run_due_work);
         })?;
-        Ok(DriverThread { driven, stop, handle })
+        Ok(DriverThread { alarm, driven, stop, handle })
     }
 
     /// Adds a replica, whose executor must share the alarm.
     pub fn add(&self, replica: Arc<Replica>) {
         let mut driven = self.driven.lock();
-        *driven = driven.iter().cloned().chain([Arc::clone(&replica)]).collect();
+        *driven = driven.iter().cloned().chain([replica]).collect();
         drop(driven);
-        replica.executor().wake_timer_thread();
+        self.alarm.signal();
     }
 
     /// Stops driving a shard's replica.
@@ -64,9 +81,7 @@ impl DriverThread {
     /// Stops and joins the thread.
     pub fn stop(self) {
         self.stop.store(true, Ordering::Release);
-        if let Some(any) = self.driven.lock().first() {
-            any.executor().wake_timer_thread();
-        }
+        self.alarm.signal();
         // The thread panics only if a task's cleanup does, which leaves nothing to stop.
         let _ = self.handle.join();
     }

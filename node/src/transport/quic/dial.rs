@@ -13,6 +13,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use quinn::{Connection, ConnectionError, Endpoint};
 use tokio::time::{self, Instant};
 
+use super::connection_id::WorkerIds;
 use super::{CallError, Class, EncodedRequest, Net, Reply, Request, close_code, refused, tls};
 
 /// QUIC error codes of the TLS certificate alerts (RFC 8446, section 6.2): 256 plus the alert
@@ -57,14 +58,15 @@ pub(super) async fn dial(
     addresses: &[String],
     class: Option<Class>,
 ) -> Result<(Connection, Hello), DialError> {
-    let endpoint = class.map_or(&net.main, |class| net.runtime_for(class)).endpoint();
-    dial_from(net, endpoint, to, addresses, class).await
+    let endpoint = class.map_or(net.main(), |class| net.runtime_for(class)).endpoint();
+    dial_from(net, (endpoint, 0), to, addresses, class).await
 }
 
-/// Like `dial`, from the given endpoint and on its runtime. `endpoint` is `None` during shutdown.
+/// Like `dial`, from the given endpoint and on its runtime, to the peer's `worker`.
+/// `endpoint` is `None` during shutdown.
 pub(super) async fn dial_from(
     net: &Arc<Net>,
-    endpoint: Option<Endpoint>,
+    (endpoint, worker): (Option<Endpoint>, usize),
     to: Option<NodeId>,
     addresses: &[String],
     class: Option<Class>,
@@ -97,7 +99,7 @@ pub(super) async fn dial_from(
                     continue;
                 };
                 tried.push(socket);
-                connecting.push(connect(net, &endpoint, to, socket));
+                connecting.push(connect(net, &endpoint, to, (socket, worker)));
                 next = Instant::now() + STAGGER;
             }
             else => return Err(failure),
@@ -140,14 +142,15 @@ async fn connect(
     net: &Net,
     endpoint: &Endpoint,
     to: Option<NodeId>,
-    socket: SocketAddr,
+    (socket, worker): (SocketAddr, usize),
 ) -> Result<Connection, DialError> {
     if to.is_some() {
         // The peer may also connect from this address.
         net.gate.add_known(socket.ip());
     }
     let name = to.map_or_else(|| tls::ANY_NODE_NAME.to_owned(), tls::name_of);
-    let client = net.client.lock().clone();
+    let mut client = net.client.lock().clone();
+    client.initial_dst_cid_provider(Arc::new(move || WorkerIds(worker).generate()));
     let connecting = endpoint
         .connect_with(client, socket, &name)
         .map_err(|error| DialError::Failed(error.to_string()))?;

@@ -5,11 +5,14 @@
 //! first stream carries Hellos. Only the Hello reply proves that the peer has accepted this node,
 //! because the dialler's handshake completes before the peer has verified its certificate.
 //!
-//! The transport has two threads, each with a single-threaded runtime. `cairn-net` listens and
-//! carries general traffic. `cairn-beat` dials and answers heartbeats, so they never wait behind
-//! bulk data or a slow handler. Calls can be polled on any executor.
+//! Each thread has a single-threaded runtime. `cairn-net` listens and carries general traffic, and
+//! each further worker's `cairn-net-N` carries the replication calls of its shards. `cairn-beat`
+//! dials and answers heartbeats, so they never wait behind bulk data or a slow handler. Calls can be
+//! polled on any executor.
 //!
 //! - `socket`: sockets, buffers, tuning
+//! - `connection_id`: the IDs by which packets reach their worker
+//! - `io_runtime`: a network thread
 //! - `quinn_udp_adapter`: the UDP socket adapter for quinn
 //! - `message`: message framing on a stream
 //! - `link`: one class's connection to one peer: connecting, backoff, in-flight limits
@@ -17,19 +20,21 @@
 //! - `handshake_gate`: admission of incoming handshakes
 //! - `serve`: incoming connections and requests
 //! - `mux`: the stream shared by small calls
-//! - `fast_path`: small calls sent directly from the thread that serves clients
+//! - `worker`: each worker's own connections, and the inline transport
 //! - `heartbeats`: one heartbeat for all groups
 
+mod connection_id;
 mod dial;
-mod fast_path;
 mod handshake_gate;
 mod heartbeats;
+mod io_runtime;
 mod link;
 mod message;
 mod mux;
 mod quinn_udp_adapter;
 mod serve;
 mod socket;
+mod worker;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -37,7 +42,6 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -45,28 +49,29 @@ use cairn_protocol::cluster::message::{Hello, Refused, RefusedCode};
 use cairn_protocol::cluster::wire::{self, Addressing, WireError};
 use cairn_protocol::cluster::{Envelope, Kind, Reply, Request, envelope};
 use cairn_protocol::ids::{ClusterId, NodeId, ShardId};
-use parking_lot::Mutex;
-use quinn::{Connection, Endpoint, VarInt};
-use tokio::runtime::Handle;
-use tokio::sync::{oneshot, watch};
+use futures_util::future::join_all;
+use parking_lot::{Mutex, RwLock};
+use quinn::{Connection, VarInt};
 use tokio::task::AbortHandle;
 use tokio::time::{self, Instant};
 
 use self::dial::DialError;
-pub use self::fast_path::enable_fast_path;
-use self::fast_path::{FastPath, FastPathEndpoint};
 use self::handshake_gate::HandshakeGate;
 use self::heartbeats::HeartbeatQueue;
+use self::io_runtime::{IoRuntime, IoThread};
 use self::link::Link;
 use self::message::{MessageReader, MessageWriter, ReadMessageError};
 use self::mux::MuxStream;
 use self::socket::EndpointSetup;
+pub use self::worker::enable_inline_transport;
+use self::worker::{Worker, WorkerLink};
 use super::tls::{self, Identity, IdentityError};
 use super::{
     BoxFuture, CLASSES, Call, CallError, Class, Handler, Incoming, PeerStatus, RefusedCounts,
     Transport, refused,
 };
 use crate::ops::backoff::Backoff;
+use crate::ops::workers::{self, WORKERS_MAX};
 
 /// How long closing waits for peers to be notified.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -117,6 +122,8 @@ pub struct Options {
 /// Concurrency limits and timeouts.
 #[derive(Clone, Debug)]
 pub struct Limits {
+    /// The number of threads that divide the shards' traffic; at least one.
+    pub workers: usize,
     /// Maximum in-flight requests per peer, class and direction.
     pub calls_max: u32,
     /// Maximum total size of those requests.
@@ -153,6 +160,7 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Limits {
         Limits {
+            workers: 1,
             calls_max: 1024,
             calls_bytes_max: 64 << 20,
             connect_timeout: Duration::from_secs(1),
@@ -166,7 +174,7 @@ impl Default for Limits {
             handshakes_per_address: 8,
             trusts_loopback: true,
             address_validation_threshold: 32,
-            connections_max: 1024,
+            connections_max: 256 * (CLASSES + WORKERS_MAX),
             tries_jumbo_frames: true,
         }
     }
@@ -260,7 +268,7 @@ struct Peer {
     /// Number of calls that the peer has answered.
     answers: AtomicU64,
     heartbeats: HeartbeatQueue,
-    fast_path: Mutex<FastPath>,
+    worker_links: Box<[Mutex<WorkerLink>]>,
 }
 
 /// An incoming connection, from a node that may not be a registered peer yet.
@@ -277,7 +285,7 @@ impl Peer {
     /// Permanently closes all links to the peer.
     fn disconnect(&self) {
         self.links.iter().for_each(|link| link.close());
-        self.fast_path.lock().close();
+        self.worker_links.iter().for_each(|link| link.lock().close());
     }
 
     /// Returns the addresses to dial: the advertised one, then the configured one.
@@ -346,15 +354,15 @@ struct Net {
     prefers_follower: bool,
     boot_id: [u8; 16],
     limits: Limits,
-    cluster: Mutex<ClusterId>,
-    handler: Mutex<Option<Arc<dyn Handler>>>,
-    peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
+    cluster: RwLock<ClusterId>,
+    handler: RwLock<Option<Arc<dyn Handler>>>,
+    peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
     /// Cached DNS results for peers' HOST:PORT names.
     names: Mutex<HashMap<String, Vec<SocketAddr>>>,
     /// The latest inbound connection for each peer and traffic class.
     inbound_connections: Mutex<HashMap<(NodeId, Class), InboundConnection>>,
     /// Multiplexed streams, by connection id.
-    mux_streams: Mutex<BTreeMap<usize, Arc<MuxStream>>>,
+    mux_streams: RwLock<BTreeMap<usize, Arc<MuxStream>>>,
     refused: Mutex<RefusedCounts>,
     /// The refusal that was logged last.
     warned: Mutex<Option<LastWarning>>,
@@ -368,98 +376,9 @@ struct Net {
     client: Mutex<quinn::ClientConfig>,
     /// Days until this node's certificate expires, if it does.
     certificate_days: Mutex<Option<u64>>,
-    main: IoRuntime,
+    workers: Vec<Worker>,
     heartbeat_io: IoRuntime,
-    fast_path_endpoint: FastPathEndpoint,
-}
-
-/// A runtime and the endpoint it drives.
-struct IoRuntime {
-    runtime: Handle,
-    /// `None` once the endpoint is closed.
-    endpoint: Mutex<Option<Endpoint>>,
-    /// This channel closes once the thread has exited and released its socket.
-    ended: watch::Receiver<()>,
-    stop: Mutex<Option<oneshot::Sender<()>>>,
-}
-
-/// Joins an I/O runtime's thread on drop.
-struct IoThread {
-    name: &'static str,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl IoRuntime {
-    /// Starts the thread `name`, which drives an endpoint at `address`.
-    fn start(
-        name: &'static str,
-        address: SocketAddr,
-        setup: &EndpointSetup,
-        listens: bool,
-    ) -> Result<(IoRuntime, IoThread), NetError> {
-        let failed = |source| NetError::Thread { name, source };
-        let socket = socket::bind(address)?;
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
-        let endpoint = {
-            let _inside = runtime.enter();
-            setup.endpoint(socket, listens).map_err(failed)?
-        };
-        let (stop, stopped) = oneshot::channel();
-        let (ending, ended) = watch::channel(());
-        let handle = runtime.handle().clone();
-        let thread = crate::ops::threads::named(name)
-            .spawn(move || {
-                // An error means that the stop handle was dropped.
-                let _ = runtime.block_on(stopped);
-                runtime.shutdown_background();
-                drop(ending);
-            })
-            .map_err(failed)?;
-        let (endpoint, stop) = (Mutex::new(Some(endpoint)), Mutex::new(Some(stop)));
-        let lane = IoRuntime { runtime: handle, endpoint, ended, stop };
-        Ok((lane, IoThread { name, thread: Some(thread) }))
-    }
-
-    fn local_address(&self) -> io::Result<SocketAddr> {
-        self.endpoint().ok_or(io::ErrorKind::NotConnected)?.local_addr()
-    }
-
-    fn endpoint(&self) -> Option<Endpoint> {
-        self.endpoint.lock().clone()
-    }
-
-    fn stop(&self) {
-        *self.endpoint.lock() = None;
-        if let Some(stop) = self.stop.lock().take() {
-            // Fails only if the thread has already exited.
-            let _ = stop.send(());
-        }
-    }
-
-    /// Notifies the peers, waits up to [`CLOSE_TIMEOUT`] for the connections to drain, and stops
-    /// the thread.
-    async fn close(&self) {
-        if let Some(endpoint) = self.endpoint() {
-            let closing = self.runtime.spawn(async move {
-                endpoint.close(close_code::STOPPING, b"the node stops");
-                let _ = time::timeout(CLOSE_TIMEOUT, endpoint.wait_idle()).await;
-            });
-            let _ = closing.await;
-        }
-        self.stop();
-        while self.ended.clone().changed().await.is_ok() {}
-    }
-}
-
-impl Drop for IoThread {
-    fn drop(&mut self) {
-        let Some(thread) = self.thread.take() else { return };
-        // A handler may drop the last reference, and a thread cannot join itself.
-        if thread.thread().id() != std::thread::current().id() && thread.join().is_err() {
-            tracing::error!("thread {} panicked", self.name);
-        }
-    }
+    setup: EndpointSetup,
 }
 
 impl QuicTransport {
@@ -481,12 +400,20 @@ impl QuicTransport {
         } = options;
         limits.tries_jumbo_frames &= socket::has_jumbo_frames(listen);
         let setup = EndpointSetup::new(&identity, &limits)?;
-        let (main, main_thread) = IoRuntime::start("cairn-net", listen, &setup, true)?;
-        let any_port = SocketAddr::new(listen.ip(), 0);
-        let (heartbeat_io, heartbeat_thread) =
-            IoRuntime::start("cairn-beat", any_port, &setup, false)?;
-        let address =
-            main.local_address().map_err(|source| NetError::Bind { address: listen, source })?;
+        let (address, sockets) = socket::bind_shared(listen, limits.workers)?;
+        // After an error, the workers must be dropped before their threads are joined.
+        let mut threads = Vec::new();
+        let (mut sockets, mut workers) = (sockets.into_iter(), Vec::new());
+        let mut start = |name, worker, socket| {
+            let (io, thread) = IoRuntime::start(name, worker, socket, &setup)?;
+            threads.push(thread);
+            Ok::<_, NetError>(io)
+        };
+        for worker in 0..limits.workers {
+            workers.push(Worker::new(start("cairn-net", Some(worker), sockets.next())?));
+        }
+        let any_port = socket::bind(SocketAddr::new(listen.ip(), 0))?;
+        let heartbeat_io = start("cairn-beat", None, Some(any_port))?;
         let net = Arc::new(Net {
             node: identity.node(),
             address,
@@ -495,12 +422,12 @@ impl QuicTransport {
             prefers_follower,
             boot_id,
             limits,
-            cluster: Mutex::new(cluster),
-            handler: Mutex::default(),
-            peers: Mutex::default(),
+            cluster: RwLock::new(cluster),
+            handler: RwLock::default(),
+            peers: RwLock::default(),
             names: Mutex::default(),
             inbound_connections: Mutex::default(),
-            mux_streams: Mutex::default(),
+            mux_streams: RwLock::default(),
             refused: Mutex::default(),
             warned: Mutex::default(),
             request_ids: AtomicU64::new(0),
@@ -510,12 +437,16 @@ impl QuicTransport {
             is_closed: AtomicBool::new(false),
             client: Mutex::new(setup.client.clone()),
             certificate_days: Mutex::default(),
-            main,
+            workers,
             heartbeat_io,
-            fast_path_endpoint: FastPathEndpoint::new(setup),
+            setup,
         });
-        net.main.runtime.spawn(serve::accept(net.clone()));
-        Ok(QuicTransport { net, threads: vec![main_thread, heartbeat_thread] })
+        for Worker { io, .. } in &net.workers {
+            if let Some(endpoint) = io.endpoint() {
+                io.runtime.spawn(serve::accept(net.clone(), endpoint));
+            }
+        }
+        Ok(QuicTransport { net, threads })
     }
 
     /// Replaces this node's certificate and trusted CAs. Existing connections stay open.
@@ -524,8 +455,8 @@ impl QuicTransport {
     /// [`NetError`]: keys and certificates are inconsistent. Nothing has changed.
     pub fn renew(&self, identity: &Identity) -> Result<(), NetError> {
         let setup = EndpointSetup::new(identity, &self.net.limits)?;
-        if let Some(endpoint) = self.net.main.endpoint() {
-            endpoint.set_server_config(Some(setup.server));
+        for endpoint in self.net.workers.iter().filter_map(|worker| worker.io.endpoint()) {
+            endpoint.set_server_config(Some(setup.server.clone()));
         }
         *self.net.client.lock() = setup.client;
         Ok(())
@@ -550,8 +481,7 @@ impl QuicTransport {
 impl Drop for QuicTransport {
     fn drop(&mut self) {
         self.net.is_closed.store(true, Ordering::Relaxed);
-        self.net.main.stop();
-        self.net.heartbeat_io.stop();
+        self.net.runtimes().for_each(IoRuntime::stop);
         self.threads.clear();
         self.net.drop_connections();
     }
@@ -577,10 +507,19 @@ fn unreachable(to: NodeId, why: impl Into<String>) -> CallError {
 }
 
 impl Net {
+    /// Returns the runtime that has the links.
+    fn main(&self) -> &IoRuntime {
+        &self.workers[0].io
+    }
+
+    fn runtimes(&self) -> impl Iterator<Item = &IoRuntime> {
+        self.workers.iter().map(|worker| &worker.io).chain([&self.heartbeat_io])
+    }
+
     fn runtime_for(&self, class: Class) -> &IoRuntime {
         match class {
             Class::Heartbeat => &self.heartbeat_io,
-            Class::Replication | Class::Snapshot | Class::Messages => &self.main,
+            Class::Replication | Class::Snapshot | Class::Messages => self.main(),
         }
     }
 
@@ -598,8 +537,8 @@ impl Net {
     /// Drops all connections, which keep the sockets open.
     fn drop_connections(&self) {
         self.inbound_connections.lock().clear();
-        self.peers.lock().values().for_each(|peer| peer.disconnect());
-        self.fast_path_endpoint.close();
+        self.peers.read().values().for_each(|peer| peer.disconnect());
+        self.workers.iter().for_each(Worker::disconnect);
     }
 
     fn is_closed(&self) -> bool {
@@ -607,22 +546,27 @@ impl Net {
     }
 
     fn cluster(&self) -> ClusterId {
-        *self.cluster.lock()
+        *self.cluster.read()
     }
 
     fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
-        self.peers.lock().get(&node).cloned()
+        self.peers.read().get(&node).cloned()
     }
 
     fn mux_stream(&self, connection_id: usize) -> Option<Arc<MuxStream>> {
-        self.mux_streams.lock().get(&connection_id).cloned()
+        self.mux_streams.read().get(&connection_id).cloned()
     }
 
-    /// Returns the multiplexed stream for this thread's small calls of `class`, if any.
-    fn mux_stream_to(self: &Arc<Self>, peer: &Arc<Peer>, class: Class) -> Option<Arc<MuxStream>> {
+    /// Returns the multiplexed stream for a worker's calls of `class` from this thread, if any.
+    fn mux_stream_to(
+        self: &Arc<Self>,
+        peer: &Arc<Peer>,
+        class: Class,
+        worker: usize,
+    ) -> Option<Arc<MuxStream>> {
         let (connection_id, generation) = peer.links[class.index()].in_use()?;
         let of_link = self.mux_stream(connection_id)?;
-        fast_path::stream_to(self, peer, generation)
+        worker::stream_to(self, peer, worker, generation)
             .or_else(|| of_link.connection.close_reason().is_none().then_some(of_link))
     }
 
@@ -692,12 +636,18 @@ impl Net {
         let encoded = EncodedRequest::new(stamp, &request)?;
         let ticket = link.admit(&self.limits, encoded.len_bytes).ok_or(CallError::Full { to })?;
         let is_short = encoded.len_bytes <= mux::MAX_MESSAGE_BYTES;
-        let outcome = match is_short.then(|| self.mux_stream_to(peer, class)).flatten() {
-            Some(mux) => {
+        let worker = workers::of_shard(shard, self.workers.len());
+        // Large calls would delay the clients of the inline transport's thread.
+        let mux = (is_short || worker > 0).then(|| self.mux_stream_to(peer, class, worker));
+        let outcome = match mux.flatten() {
+            Some(mux) if is_short => {
                 let reply = mux.call(&encoded, deadline).await;
                 reply.and_then(|(envelope, body)| self.decode(&encoded, &envelope, body))
             }
-            None => self.call_on_new_stream(peer, class, encoded, deadline).await,
+            mux => {
+                let open = mux.map(|mux| (mux.connection.clone(), &self.workers[worker].io));
+                Box::pin(self.call_on_new_stream(peer, class, open, encoded, deadline)).await
+            }
         };
         ticket.finish(&outcome);
         if outcome.is_ok() {
@@ -706,19 +656,25 @@ impl Net {
         outcome.map(|(reply, _)| reply)
     }
 
-    /// Connects if needed and sends the request on a new stream, using the class's I/O runtime.
+    /// Sends the request on a new stream: with the given connection and runtime, or else with those
+    /// of the class, connecting if needed.
     async fn call_on_new_stream(
         self: &Arc<Self>,
         peer: &Arc<Peer>,
         class: Class,
+        open: Option<(Connection, &IoRuntime)>,
         request: EncodedRequest,
         deadline: Duration,
     ) -> Result<(Reply, usize), CallError> {
         let (to, due) = (peer.node(), Instant::now() + deadline);
         let (net, task_peer) = (self.clone(), peer.clone());
+        let (open, io) = open.unzip();
         let call_task = async move {
             let link = &task_peer.links[class.index()];
-            let waited = time::timeout_at(due, link::connection(&net, link)).await;
+            let waited = match open {
+                Some(connection) => Ok(Ok(connection)),
+                None => time::timeout_at(due, link::connection(&net, link)).await,
+            };
             let connection = waited.unwrap_or_else(|_| {
                 let why = format!("no connection within {} ms", deadline.as_millis());
                 Err(unreachable(to, why))
@@ -729,7 +685,7 @@ impl Net {
                 .await
                 .unwrap_or(Err(late))
         };
-        let task = self.runtime_for(class).runtime.spawn(call_task);
+        let task = io.unwrap_or(self.runtime_for(class)).runtime.spawn(call_task);
         let _guard = AbortOnDrop(task.abort_handle());
         let stopped =
             |_| Err(CallError::Broken { to, why: "this node is shutting down".to_owned() });
@@ -800,7 +756,7 @@ impl Net {
         }
         let due = Instant::now() + deadline;
         let net = self.clone();
-        let task = self.main.runtime.spawn(async move {
+        let task = self.main().runtime.spawn(async move {
             let addresses = std::slice::from_ref(&address);
             let dialled = time::timeout_at(due, dial::dial(&net, None, addresses, None)).await;
             let (connection, hello) = match dialled {
@@ -854,15 +810,15 @@ impl Transport for QuicTransport {
     }
 
     fn serve(&self, handler: Arc<dyn Handler>) {
-        *self.net.handler.lock() = Some(handler);
+        *self.net.handler.write() = Some(handler);
     }
 
     fn set_cluster(&self, cluster: ClusterId) {
-        *self.net.cluster.lock() = cluster;
+        *self.net.cluster.write() = cluster;
     }
 
     fn set_peer(&self, node: NodeId, address: &str) {
-        let mut peers = self.net.peers.lock();
+        let mut peers = self.net.peers.write();
         let peer = peers.entry(node).or_insert_with(|| {
             let link = |class| Arc::new(Link::new(node, class));
             let (address, hello) = Default::default();
@@ -872,7 +828,7 @@ impl Transport for QuicTransport {
                 links: Class::ALL.map(link),
                 answers: AtomicU64::new(0),
                 heartbeats: HeartbeatQueue::default(),
-                fast_path: Mutex::default(),
+                worker_links: self.net.workers.iter().map(|_| Mutex::default()).collect(),
             });
             serve::adopt_inbound_connections(&self.net, &peer);
             peer
@@ -888,7 +844,7 @@ impl Transport for QuicTransport {
     }
 
     fn remove_peer(&self, node: NodeId) {
-        let peer = self.net.peers.lock().remove(&node);
+        let peer = self.net.peers.write().remove(&node);
         if let Some(peer) = peer {
             peer.disconnect();
         }
@@ -914,7 +870,7 @@ impl Transport for QuicTransport {
     }
 
     fn peers(&self) -> Vec<PeerStatus> {
-        let peers = self.net.peers.lock();
+        let peers = self.net.peers.read();
         let status = |(node, peer): (&NodeId, &Arc<Peer>)| PeerStatus {
             node: *node,
             address: peer.addresses().remove(0),
@@ -948,7 +904,7 @@ impl Transport for QuicTransport {
 
     fn close(&self) -> BoxFuture<()> {
         self.net.is_closed.store(true, Ordering::Relaxed);
-        *self.net.handler.lock() = None;
+        *self.net.handler.write() = None;
         let net = self.net.clone();
         Box::pin(async move {
             // Run on the transport's runtime: the caller's executor may have no timers.
@@ -959,8 +915,9 @@ impl Transport for QuicTransport {
                 // peer would not learn its request's outcome.
                 time::sleep(LINGER).await;
             };
-            let _ = net.main.runtime.spawn(answered).await;
-            futures_util::join!(net.main.close(), net.heartbeat_io.close());
+            let _ = net.main().runtime.spawn(answered).await;
+            net.workers.iter().for_each(Worker::disconnect);
+            join_all(net.runtimes().map(IoRuntime::close)).await;
             net.drop_connections();
         })
     }

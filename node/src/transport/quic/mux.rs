@@ -80,7 +80,7 @@ impl MuxGuard {
             tokio::spawn(Arc::clone(&mux).write_loop(stream)),
             tokio::spawn(Arc::clone(&mux).deadline_loop(Arc::clone(net))),
         ];
-        net.mux_streams.lock().insert(mux.connection.stable_id(), Arc::clone(&mux));
+        net.mux_streams.write().insert(mux.connection.stable_id(), Arc::clone(&mux));
         let _tasks = tasks.map(|task| AbortOnDrop(task.abort_handle()));
         Some(MuxGuard { mux, net: Arc::clone(net), _tasks })
     }
@@ -88,7 +88,7 @@ impl MuxGuard {
 
 impl Drop for MuxGuard {
     fn drop(&mut self) {
-        self.net.mux_streams.lock().remove(&self.mux.connection.stable_id());
+        self.net.mux_streams.write().remove(&self.mux.connection.stable_id());
         let ended = State { has_ended: true, ..State::default() };
         let before = std::mem::replace(&mut *self.mux.state.lock(), ended);
         // Wake the callers outside the lock.

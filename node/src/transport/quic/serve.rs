@@ -8,7 +8,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use cairn_protocol::cluster::Envelope;
 use futures_util::FutureExt;
-use quinn::{Connection, ConnectionError, RecvStream, SendStream};
+use quinn::{Connection, ConnectionError, Endpoint, RecvStream, SendStream};
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time;
 
@@ -69,8 +70,7 @@ impl Drop for HandshakePermit {
 }
 
 /// Accepts connections until the endpoint is closed.
-pub(super) async fn accept(net: Arc<Net>) {
-    let Some(endpoint) = net.main.endpoint() else { return };
+pub(super) async fn accept(net: Arc<Net>, endpoint: Endpoint) {
     while let Some(incoming) = endpoint.accept().await {
         let from = incoming.remote_address().ip();
         let is_proven = incoming.remote_address_validated() || !incoming.may_retry();
@@ -232,7 +232,7 @@ fn record_hello(net: &Net, hello: &Hello) {
 fn register_inbound(net: &Net, node: NodeId, class: Class, inbound: InboundConnection) {
     // Lock the peers first, as `set_peer` does, so a link sees each incoming connection at least
     // once.
-    let peers = net.peers.lock();
+    let peers = net.peers.read();
     if let Some(peer) = peers.get(&node) {
         peer.links[class.index()].adopt_inbound(&inbound.connection);
     }
@@ -267,7 +267,8 @@ pub(super) async fn serve(
         calls: Arc::new(Semaphore::new(net.limits.calls_max as usize)),
         net: net.clone(),
     });
-    let runtime = &net.runtime_for(class.unwrap_or(Class::Replication)).runtime;
+    let runtime =
+        class.map_or_else(Handle::current, |class| net.runtime_for(class).runtime.clone());
     let has_mux = class.is_none_or(|class| class == Class::Replication);
     let open = has_mux.then(|| MuxGuard::new(&net, node, &connection)).flatten();
     let accept_calls = async {
@@ -456,7 +457,7 @@ impl Session {
     }
 
     async fn handle(&self, shard: ShardId, request: Request) -> Result<Reply, Refused> {
-        let handler = self.net.handler.lock().clone();
+        let handler = self.net.handler.read().clone();
         match (handler, request) {
             (Some(handler), Request::Heartbeat(heartbeat)) if heartbeat.groups.len() > 1 => {
                 Ok(heartbeats::handle_coalesced(&*handler, self.node, heartbeat).await)

@@ -2,19 +2,21 @@
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_store::reuseport;
 use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
-    AckFrequencyConfig, ClientConfig, ConnectionId, ConnectionIdGenerator, Endpoint,
-    EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig, TransportConfig, VarInt,
+    AckFrequencyConfig, ClientConfig, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig,
+    ServerConfig, TransportConfig, VarInt,
 };
 use ring::hmac;
-use ring::rand::{SecureRandom, SystemRandom};
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
+use super::connection_id::{WORKER_TAG, WorkerIds};
 use super::quinn_udp_adapter::UdpRuntime;
 use super::{Limits, NetError};
 use crate::transport::tls::Identity;
@@ -64,11 +66,12 @@ impl EndpointSetup {
         Ok(EndpointSetup { server, client, endpoint: endpoint_config(identity) })
     }
 
-    /// Creates an endpoint on `socket`, which accepts connections if `listens`. Call it on the
-    /// runtime that will drive it.
-    pub fn endpoint(&self, socket: UdpSocket, listens: bool) -> io::Result<Endpoint> {
-        let server = listens.then(|| self.server.clone());
-        Endpoint::new(self.endpoint.clone(), server, socket, Arc::new(UdpRuntime))
+    /// Creates an endpoint on `socket`, which accepts connections for `worker`, if given. Call it on
+    /// the runtime that will drive it.
+    pub fn endpoint(&self, socket: UdpSocket, worker: Option<usize>) -> io::Result<Endpoint> {
+        let (mut config, server) = (self.endpoint.clone(), worker.map(|_| self.server.clone()));
+        config.cid_generator(move || Box::new(WorkerIds(worker.unwrap_or_default())));
+        Endpoint::new(config, server, socket, Arc::new(UdpRuntime))
     }
 }
 
@@ -78,34 +81,7 @@ fn endpoint_config(identity: &Identity) -> EndpointConfig {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &identity.reset_seed());
     let mut config = EndpointConfig::new(Arc::new(key));
     config.max_udp_payload_size(PACKET_BYTES_MAX).expect("QUIC allows that size");
-    config.cid_generator(|| Box::new(RandomIdGenerator(SystemRandom::new())));
     config
-}
-
-/// Generates random 8-byte connection ids. quinn's default ids are validated with a per-process
-/// key, so a restarted node would silently drop packets for its old connections instead of
-/// resetting them.
-struct RandomIdGenerator(SystemRandom);
-
-impl ConnectionIdGenerator for RandomIdGenerator {
-    fn generate_cid(&mut self) -> ConnectionId {
-        let mut id = [0; Self::BYTES];
-        // If the system RNG failed, key generation would have failed already.
-        let _ = self.0.fill(&mut id);
-        ConnectionId::new(&id)
-    }
-
-    fn cid_len(&self) -> usize {
-        Self::BYTES
-    }
-
-    fn cid_lifetime(&self) -> Option<Duration> {
-        None
-    }
-}
-
-impl RandomIdGenerator {
-    const BYTES: usize = 8;
 }
 
 /// Builds the QUIC transport settings. Segmentation offload is left at quinn's default.
@@ -155,11 +131,45 @@ pub(super) fn bind(address: SocketAddr) -> Result<UdpSocket, NetError> {
     Ok(socket.into())
 }
 
+/// Binds a socket for each worker to one address, which it returns too. If the kernel cannot divide
+/// the packets, there is only one socket.
+pub(super) fn bind_shared(
+    address: SocketAddr,
+    workers: usize,
+) -> Result<(SocketAddr, Vec<UdpSocket>), NetError> {
+    // The first socket binds exclusively, so that another node on this port is still an error.
+    let first = bind(address)?;
+    let address = first.local_addr().map_err(|source| NetError::Bind { address, source })?;
+    let share = || -> io::Result<Vec<UdpSocket>> {
+        SockRef::from(&first).set_reuse_port(true)?;
+        let others = (1..workers).map(|_| open_with(address, true).map(Into::into));
+        let others = others.collect::<io::Result<_>>()?;
+        reuseport::select_by_connection_id(first.as_fd(), WORKER_TAG, workers as u32)?;
+        Ok(others)
+    };
+    let mut sockets = if workers > 1 { share() } else { Ok(Vec::new()) }.unwrap_or_else(|error| {
+        tracing::warn!(
+            "the workers cannot share UDP {address}, so one thread receives all requests from \
+             peers: {error}; allow SO_ATTACH_REUSEPORT_CBPF, or set --raft-workers 1"
+        );
+        Vec::new()
+    });
+    sockets.insert(0, first);
+    Ok((address, sockets))
+}
+
 /// Like `bind`, without the warning about small buffers.
 pub(super) fn open(address: SocketAddr) -> io::Result<Socket> {
+    open_with(address, false)
+}
+
+fn open_with(address: SocketAddr, shares_port: bool) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
     if address.is_ipv6() {
         socket.set_only_v6(false)?;
+    }
+    if shares_port {
+        socket.set_reuse_port(true)?;
     }
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;

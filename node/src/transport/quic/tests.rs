@@ -13,6 +13,9 @@ use cairn_protocol::cluster::message::{
 };
 use cairn_protocol::ids::{LogIndex, Term};
 
+use quinn::Endpoint;
+use tokio::sync::{oneshot, watch};
+
 use super::*;
 use crate::transport::LinkState;
 
@@ -317,20 +320,20 @@ fn the_fast_path_bypasses_the_io_thread_and_survives_a_peer_restart() {
         loop {
             let is_answered = append().await.is_ok();
             let link = peer.links[0].in_use().filter(|_| is_answered);
-            match link.and_then(|(_, generation)| fast_path::stream_to(&a.net, &peer, generation)) {
+            match link.and_then(|(_, generation)| worker::stream_to(&a.net, &peer, 0, generation)) {
                 Some(fast_path) => return fast_path.connection.clone(),
                 None => assert!(start.elapsed() < DEADLINE, "there is no shortcut"),
             }
             time::sleep(Duration::from_millis(5)).await;
         }
     };
-    enable_fast_path();
+    enable_inline_transport();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime").block_on(async {
         let first = fast_path().await;
         let (release, released) = std::sync::mpsc::channel::<()>();
         let (hold, held) = oneshot::channel();
-        a.net.main.runtime.spawn(async move { hold.send(()).map(|()| released.recv()) });
+        a.net.main().runtime.spawn(async move { hold.send(()).map(|()| released.recv()) });
         held.await.expect("the lane stands still");
         assert!(time::timeout(DEADLINE, append()).await.is_ok_and(|reply| reply.is_ok()));
         drop(release);
@@ -393,3 +396,4 @@ fn closing_tells_the_peers_and_frees_the_port() {
 mod faults;
 mod hostile;
 mod multiplexing;
+mod several_workers;

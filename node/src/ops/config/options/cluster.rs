@@ -8,6 +8,7 @@ use crate::ops::config::values::{
     integer, memory_value, one_of, or_auto, path_or_none, path_text, peer_addresses, show_yes_no,
     text_value, yes_no,
 };
+use crate::ops::workers::WORKERS_MAX;
 
 pub(super) const ROWS: &[OptionRow] = &[
     OptionRow {
@@ -281,6 +282,22 @@ pub(super) const ROWS: &[OptionRow] = &[
             Ok(())
         },
         get: |s| s.peer_rtt_ms.to_string(),
+    },
+    OptionRow {
+        name: "raft-workers",
+        config_name: "raft-workers",
+        group: Group::Cluster,
+        value_name: "N",
+        default: "auto",
+        help: "Workers that divide the shards' Raft and peer traffic, with two threads each. \
+               `auto` is one for every two cores, up to 32. Nodes may differ",
+        change: Mutability::AtStart,
+        several: false,
+        set: |s, text| {
+            s.raft_workers = or_auto(text, |text| integer(text, 1, WORKERS_MAX as _))?;
+            Ok(())
+        },
+        get: |s| s.raft_workers.map_or_else(|| "auto".into(), |count| count.to_string()),
     },
     OptionRow {
         name: "log-keep",

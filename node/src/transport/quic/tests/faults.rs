@@ -442,7 +442,7 @@ fn a_silent_address_does_not_block_the_next() {
     let addresses = [silent, address(&b)];
     let net = a.net.clone();
     let limit = net.limits.connect_timeout;
-    let dialled = a.net.main.runtime.spawn(async move {
+    let dialled = a.net.main().runtime.spawn(async move {
         let dialled = dial::dial(&net, Some(NodeId(2)), &addresses, Some(Class::Replication));
         time::timeout(limit, dialled).await.map(|dialled| dialled.map(|(_, hello)| hello.node))
     });

@@ -7,7 +7,7 @@ use super::*;
 
 fn mux_stream_of(a: &QuicTransport) -> Arc<MuxStream> {
     let peer = a.net.peer(NodeId(2)).expect("it was set");
-    let mux = || a.net.mux_stream_to(&peer, Class::Replication);
+    let mux = || a.net.mux_stream_to(&peer, Class::Replication, 0);
     eventually("there is a trunk", || wait(a.call(read_index_call())).is_ok() && mux().is_some());
     mux().expect("it exists")
 }
@@ -41,7 +41,7 @@ fn concurrent_calls_and_their_replies_are_coalesced() {
     eventually("one frame goes each way", || {
         let (before, calls) =
             (frames(), join_all((0..8).map(|shard| a.call(call_for_shard(shard)))));
-        for (shard, reply) in (0..).zip(wait(a.net.main.runtime.spawn(calls)).expect("ends")) {
+        for (shard, reply) in (0..).zip(wait(a.net.main().runtime.spawn(calls)).expect("ends")) {
             assert_eq!(reply, Ok(Reply::ReadIndex(ReadIndex::At(Some(log_id(shard))))));
         }
         frames() == before.map(|count| count + 1)
@@ -118,7 +118,7 @@ fn a_peer_without_multiplexing_gets_a_stream_per_call() {
     let mut as_released = quinn::TransportConfig::default();
     as_released.max_concurrent_uni_streams(VarInt::from_u32(0));
     server.transport_config(Arc::new(as_released));
-    b.net.main.endpoint().expect("it listens").set_server_config(Some(server));
+    b.net.main().endpoint().expect("it listens").set_server_config(Some(server));
     (0..3).for_each(|_| assert_eq!(wait(a.call(read_index_call())), read_index_reply()));
-    assert!(a.net.mux_streams.lock().is_empty());
+    assert!(a.net.mux_streams.read().is_empty());
 }
