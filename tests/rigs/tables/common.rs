@@ -1,4 +1,4 @@
-//! Request encoding and random numbers, shared with the client of `tests/rigs/ssd`.
+//! Request encoding and random numbers, shared with the clients of the `ssd` and `compare` rigs.
 
 use std::io::Write;
 
