@@ -89,6 +89,8 @@ counters! {
     disk_lookups,
     /// Bytes read from disk for them.
     disk_read_bytes,
+    /// Batches of small writes that ran merged with those of other clients.
+    merged_batches,
     /// Batches with an unknown outcome that were resolved by a retry.
     repeated_batches,
     /// Batches whose outcome stayed unknown; their clients were disconnected.

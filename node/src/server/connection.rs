@@ -35,6 +35,7 @@ mod interrupt;
 mod large_deletes;
 mod large_reads;
 mod local_reads;
+mod merged_writes;
 mod page_prefetch;
 mod pending_batches;
 mod restore_compat;

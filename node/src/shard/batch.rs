@@ -12,6 +12,7 @@ pub(crate) mod dedup_ids;
 pub(crate) mod dry_run;
 mod execute;
 pub mod forwarded_reply;
+pub mod merge;
 pub mod oversized;
 pub mod replies;
 pub(crate) mod tenant_limits;
@@ -118,6 +119,8 @@ pub struct Batch {
     staged: Option<StagedOps>,
     /// Set if this node assigned dedup ids, so that the batch can be retried.
     sender: Option<dedup_ids::Sender>,
+    /// Whether the client gave any operation a dedup id.
+    has_client_ids: bool,
     /// Whether any logged operation is a read.
     logs_reads: bool,
     /// Whether the batch was answered without a log entry, because it was rejected or its WATCH
@@ -621,6 +624,11 @@ impl Batch {
         } else {
             out.extend_from_slice(&self.replies);
         }
+        self.clear()
+    }
+
+    /// Like [`Self::take_replies`], but discards the replies.
+    pub fn clear(&mut self) -> Effects {
         let is_tried = self.trial.is_required || self.sent.is_some();
         if std::mem::take(&mut self.scripts) || is_tried || self.tenant.is_some() {
             self.undo_dry_run();
@@ -633,7 +641,7 @@ impl Batch {
         (self.located, self.staged, self.estimate) = (None, None, None);
         (self.guard, self.split, self.rest) = (None, None, None);
         (self.sender, self.logs_reads, self.is_unlogged) = (None, false, false);
-        (self.touch, self.origin) = (Touch::Use, 0);
+        (self.touch, self.origin, self.has_client_ids) = (Touch::Use, 0, false);
         (self.transaction_step, self.parked_at) = (None, None);
         self.commands.clear();
         self.failed.clear();

@@ -113,6 +113,34 @@ fn a_dead_deciding_shard_is_named_and_its_restart_frees_the_keys() {
 
 #[test]
 #[ignore = "slow"]
+fn a_locked_key_fails_no_write_that_was_merged_with_its_own() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut stuck = InDoubt::new(&scratch);
+    stuck.kill_decider();
+    for at in [stuck.participant, stuck.coordinator] {
+        let node = stuck.cluster.node(at);
+        call_ok(node.address(), &["DEL", "b"]);
+        let mut clients = Vec::from_iter((0..8).map(|_| node.connect()));
+        for _ in 0..20 {
+            // The node finds all requests at once.
+            process::pause(node.pid());
+            for (client, key) in clients.iter_mut().zip(["b", &stuck.keys[0]].iter().cycle()) {
+                client.queue(&["INCR", key]);
+                client.flush().expect("sent");
+            }
+            process::signal(node.pid(), "CONT");
+            for [free, locked] in clients.as_chunks_mut().0 {
+                let reply = free.receive().expect("a reply");
+                assert!(reply.int().is_some(), "{reply:?}");
+                assert_has(&locked.receive().expect("a reply").text(), "waits for shard 3");
+            }
+        }
+        assert_eq!(call_ok(node.address(), &["GET", "b"]).text(), "80");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn discarding_a_dead_deciding_shard_frees_the_keys() {
     let scratch = Scratch::new(Medium::Memory);
     let mut stuck = InDoubt::new(&scratch);

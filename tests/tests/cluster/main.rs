@@ -18,6 +18,7 @@ mod full_sync_space;
 mod healing;
 mod identity;
 mod layout_changes;
+mod merged_writes;
 mod ram;
 mod replica_crashes;
 mod sharded_databases;

@@ -55,6 +55,12 @@ impl Scratch {
         self.batches.clear();
     }
 
+    /// Whether the buffers have hardly grown.
+    pub(super) fn is_small(&self) -> bool {
+        self.input.capacity() + self.out.capacity() + self.batches.current().capacity_bytes()
+            <= 2 * READ_BYTES
+    }
+
     /// Appends a ready reply, preserving request order.
     pub(super) fn push_ready_reply(
         &mut self,

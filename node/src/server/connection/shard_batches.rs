@@ -3,6 +3,7 @@
 use futures_util::future::join_all;
 
 use super::command_stats::take_replies;
+use super::merged_writes::{Membership, may_merge};
 use super::pending_batches::Lane;
 use super::scratch_buffers::Scratch;
 use super::thread::Thread;
@@ -10,24 +11,48 @@ use super::{Connection, Disconnected};
 use crate::ops::clock;
 use crate::routing::multi_shard::{LaneReplies, take_lane};
 use crate::shard::batch::Batch;
+use crate::shard::group_commit::yield_to_ready_tasks;
 
 impl Connection {
     /// Executes all lanes and collects their replies in request order.
     pub(super) async fn submit_lanes(&mut self, scratch: &mut Scratch) -> Result<(), Disconnected> {
         let (mut lanes, order) = scratch.batches.take_lanes(&self.routes.current_route());
-        let (start, session, stats) =
-            (clock::now(), self.caller.session_id(), &self.caller.thread.stats);
+        let start = clock::now();
         self.caller.client.note_shard_wait(Some(start));
-        let each =
-            lanes.iter_mut().map(|lane| lane.route.run(&mut lane.submission, session, stats));
-        let ran = join_all(each).await;
+        let ran = self.run_lanes(&mut lanes).await;
         self.caller.client.note_shard_wait(None);
         self.caller.thread.stats.record_wait(clock::nanos_since(start));
         self.has_awaited_writes = true;
-        if ran.iter().any(Result::is_err) {
-            return Err(Disconnected);
-        }
+        ran?;
         self.assemble(scratch, lanes, order).await
+    }
+
+    /// Executes the lanes concurrently, merged with those of other clients where possible.
+    async fn run_lanes(&self, lanes: &mut [Lane]) -> Result<(), Disconnected> {
+        let (caller, merges) = (&self.caller, may_merge(&self.caller));
+        let join = |lane: &Lane| Membership::join(caller, &lane.route, &lane.submission);
+        let mut members: Vec<_> =
+            lanes.iter().map(|lane| merges.then(|| join(lane)).flatten()).collect();
+        if members.iter().any(Option::is_some) {
+            yield_to_ready_tasks().await;
+        }
+        for (member, lane) in members.iter_mut().zip(&*lanes) {
+            *member = member.take().and_then(|member| member.start(&lane.route));
+        }
+        let (session, stats) = (caller.session_id(), &caller.thread.stats);
+        let each = lanes.iter_mut().zip(&members).map(|(lane, member)| {
+            async move {
+                if let Some(member) = member
+                    && member.is_answered().await?
+                {
+                    return Ok(());
+                }
+                // Boxed because this future is large and most lanes are merged.
+                let alone = Box::pin(lane.route.run(&mut lane.submission, session, stats));
+                alone.await.map_err(|_| Disconnected)
+            }
+        });
+        join_all(each).await.into_iter().collect()
     }
 
     /// Collects the replies of a single executed batch one by one.

@@ -8,13 +8,15 @@ use cairn_protocol::command::{AnsweredBy, Spec};
 
 use super::command_stats::{note_call, take_replies};
 use super::large_reads::LargeReplies;
+use super::merged_writes::{Membership, may_merge};
 use super::routes::{Rerouting, migrating_error};
 use super::scratch_buffers::Scratch;
 use super::{Connection, Disconnected, Requests, large_deletes};
 use crate::ops::clock;
 use crate::routing::large_write_staging;
 use crate::server::stats::latency::Event;
-use crate::shard::batch::ExecutedCommand;
+use crate::shard::batch::{ExecutedCommand, Submission};
+use crate::shard::group_commit::yield_to_ready_tasks;
 
 impl Connection {
     /// Submits the pending batch, awaits it and collects the replies.
@@ -30,18 +32,17 @@ impl Connection {
         }
         let start = clock::now();
         self.has_awaited_writes = true;
-        let mut shard = self.routes.shard_client(&self.caller, scratch.batches.submission());
         self.caller.client.note_shard_wait(Some(start));
-        shard.run().await;
+        let ran = self.run_pending(scratch.batches.submission()).await;
         self.caller.client.note_shard_wait(None);
         let waited = clock::nanos_since(start);
         self.caller.thread.stats.record_wait(waited);
         if self.stats().exceeds_latency_threshold(waited) {
             // Execution time is reported separately, as command latency.
-            let executed = shard.batch().apply_nanos();
+            let executed = scratch.batches.current().apply_nanos();
             self.stats().note_latency(Event::LogCommit, waited.saturating_sub(executed));
         }
-        if shard.is_lost() {
+        if ran.is_err() {
             scratch.batches.finish();
             return Err(Disconnected);
         }
@@ -50,6 +51,24 @@ impl Connection {
         }
         self.stats().record_batch(&scratch.batches.current());
         self.collect_replies(scratch).await
+    }
+
+    /// Executes the current shard's batch, merged with those of other clients if possible.
+    async fn run_pending(&self, submission: &mut Arc<Submission>) -> Result<(), Disconnected> {
+        if may_merge(&self.caller)
+            && let route = self.routes.current_route()
+            && let Some(member) = Membership::join(&self.caller, &route, submission)
+        {
+            yield_to_ready_tasks().await;
+            if let Some(member) = member.start(&route)
+                && member.is_answered().await?
+            {
+                return Ok(());
+            }
+        }
+        let mut shard = self.routes.shard_client(&self.caller, submission);
+        shard.run().await;
+        if shard.is_lost() { Err(Disconnected) } else { Ok(()) }
     }
 
     /// Collects a finished batch's replies and serves its deferred reads.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use rustls::ServerConnection;
 
+use super::merged_writes::MergedWrites;
 use super::scratch_buffers::Scratch;
 use super::thread_handoff::DetachedConnection;
 use crate::ops::config::Settings;
@@ -16,8 +17,10 @@ use crate::server::clients::registry::Client;
 use crate::server::clients::wake_list::WakeList;
 use crate::server::net::buffer_cache::LargeBufferCache;
 
-/// Maximum number of idle buffer sets per thread.
+/// Maximum number of idle buffer sets per thread, and the same for small ones. Every client with a
+/// write in flight holds a set.
 const KEEP_SCRATCHES: usize = 64;
+const KEEP_SMALL_SCRATCHES: usize = 1024;
 
 /// An accepted connection, to be handed to an I/O thread.
 #[derive(Debug)]
@@ -53,8 +56,11 @@ pub(crate) struct Thread {
     scratches: RefCell<Vec<Box<Scratch>>>,
     /// Number of buffer sets currently borrowed.
     scratches_taken: Cell<usize>,
+    /// This many sets at the bottom of the stack have not been borrowed lately.
+    unused_scratches: Cell<usize>,
     /// Reusable buffers for large requests.
     pub large_buffers: LargeBufferCache,
+    pub(super) merged_writes: RefCell<MergedWrites>,
     seeds: RefCell<Seeds>,
     /// Subscribers to wake after this thread's connections have published.
     pub wake_list: WakeList,
@@ -71,7 +77,9 @@ impl Thread {
             settings_version: Cell::new(shared.config.version()),
             scratches: RefCell::default(),
             scratches_taken: Cell::new(0),
+            unused_scratches: Cell::new(0),
             large_buffers: LargeBufferCache::default(),
+            merged_writes: RefCell::default(),
             seeds: RefCell::default(),
             wake_list: WakeList::default(),
             placed: Cell::new(number),
@@ -103,13 +111,21 @@ impl Thread {
     /// Borrows a set of buffers.
     pub fn take_scratch(&self) -> Box<Scratch> {
         self.scratches_taken.set(self.scratches_taken.get() + 1);
-        self.scratches.borrow_mut().pop().unwrap_or_else(Scratch::fresh)
+        let mut scratches = self.scratches.borrow_mut();
+        let scratch = scratches.pop();
+        self.unused_scratches.update(|unused| unused.min(scratches.len()));
+        scratch.unwrap_or_else(Scratch::fresh)
     }
 
     /// Whether few enough buffer sets are in use for a connection to keep its set while yielding.
-    /// Sets beyond `KEEP_SCRATCHES` would be freed and reallocated each time.
+    /// More would not stay in the CPU cache.
     pub fn has_scratches_to_spare(&self) -> bool {
         self.scratches_taken.get() < KEEP_SCRATCHES
+    }
+
+    /// Whether several connections were recently in the middle of a request at once.
+    pub fn is_shared(&self) -> bool {
+        self.scratches.borrow().len() + self.scratches_taken.get() > 1
     }
 
     /// Drops buffers that must not be reused.
@@ -123,8 +139,18 @@ impl Thread {
         self.scratches_taken.set(self.scratches_taken.get() - 1);
         scratch.reset(&self.large_buffers);
         let mut scratches = self.scratches.borrow_mut();
-        if scratches.len() < KEEP_SCRATCHES {
+        if scratches.len() < KEEP_SCRATCHES
+            || scratches.len() < KEEP_SMALL_SCRATCHES && scratch.is_small()
+        {
             scratches.push(scratch);
         }
+    }
+
+    /// Frees the buffers that were not used since the last call.
+    pub fn drop_idle_buffers(&self) {
+        self.large_buffers.drop_idle();
+        let mut scratches = self.scratches.borrow_mut();
+        scratches.drain(..self.unused_scratches.get());
+        self.unused_scratches.set(scratches.len().saturating_sub(1));
     }
 }

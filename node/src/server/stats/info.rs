@@ -718,6 +718,7 @@ fn stats(s: &Snapshot, lines: &mut Lines) {
     count(lines, C::disk_read_bytes);
     lines.field("disk_wait_p50_usec", s.totals.disk_wait_usec(500));
     lines.field("disk_wait_p99_usec", s.totals.disk_wait_usec(990));
+    count(lines, C::merged_batches);
     count(lines, C::repeated_batches);
     count(lines, C::lost_batches);
     count(lines, C::cross_shard_transactions);

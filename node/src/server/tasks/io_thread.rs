@@ -82,7 +82,7 @@ impl IoThread {
 async fn keep_a_timer(thread: Rc<Thread>) {
     loop {
         tokio::time::sleep(WAKEUP_INTERVAL).await;
-        thread.large_buffers.drop_idle();
+        thread.drop_idle_buffers();
     }
 }
 

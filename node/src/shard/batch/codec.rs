@@ -23,6 +23,7 @@ use cairn_protocol::transaction;
 use super::dry_run::holds_scripts;
 use super::execute::{Located, lacks, read};
 use super::forwarded_reply::{Answer, Part};
+use super::merge::MERGED_SESSION;
 use crate::ops::clock;
 use crate::raft::runtime::Instant;
 use crate::shard::batch::{
@@ -140,6 +141,9 @@ impl Batch {
     ) -> Result<(), Unreadable> {
         self.set_proto(if commands.resp == 3 { Proto::Resp3 } else { Proto::Resp2 });
         let mut rest = &commands.steps[..];
+        if commands.session == MERGED_SESSION {
+            self.writes.reserve(rest.len());
+        }
         while !rest.is_empty() {
             let (head, tail) = rest
                 .split_first_chunk::<STEP_HEADER_BYTES>()

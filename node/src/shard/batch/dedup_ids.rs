@@ -58,6 +58,7 @@ impl Batch {
         let start = self.writes.len() - step.len as usize;
         set_dedup_id(&mut self.writes, start, Some(once));
         step.len += DEDUP_ID_BYTES as u32;
+        self.has_client_ids = true;
         self.logs_reads |=
             self.commands.last().is_some_and(|it| it.answered_by == AnsweredBy::Read);
     }

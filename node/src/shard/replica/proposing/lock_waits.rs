@@ -14,11 +14,9 @@ use parking_lot::MutexGuard;
 
 use super::Proposer;
 use crate::ops::metrics::Counter;
+use crate::shard::batch::merge::LOCKED;
 use crate::shard::batch::{Batch, Submission};
 use crate::shard::replica::{Replica, refuse};
-
-/// The answer to a step that may not wait for its locks.
-const LOCKED: &str = "TRYAGAIN the keys are locked by other transactions";
 
 /// The locks as they will be once the proposed steps are applied, and those that batches wait for.
 #[derive(Debug, Default)]
@@ -173,6 +171,9 @@ impl Proposer {
         }
         if holders.is_empty() && !(step.is_some_and(acquires) && waits.is_wanted(&waits.names)) {
             return None;
+        }
+        if batch.is_separable() {
+            return Some(LockConflict::Fails(LOCKED.to_owned()));
         }
         if let Some(shard) =
             replica.transactions.blocker_of(&holders).filter(|_| !batch.has_deliveries())
