@@ -100,7 +100,8 @@ impl XAddNewerOptions {
     #[must_use]
     pub fn of(argv: Argv<'_>) -> XAddNewerOptions {
         let (mut add, mut args) = (XAddNewerOptions::default(), Args::new(argv, 2));
-        while let Some(word) = args.peek() {
+        // An ID does not start with a letter.
+        while let Some(word @ [b'A'..=b'z', ..]) = args.peek() {
             let at = args.position();
             if is_one_of(word, &REFERENCES) {
                 add.has_ref_policy = true;

@@ -48,6 +48,17 @@ impl<const K: usize, const V: usize, P: Probe<K>> Descent<K, V> for ByKey<'_, P>
 /// that entry.
 pub(super) struct AtRank(pub u64);
 
+/// A descent that ends within an entry.
+pub(super) trait ToOffset {
+    fn offset(&self) -> u64;
+}
+
+impl ToOffset for AtRank {
+    fn offset(&self) -> u64 {
+        self.0
+    }
+}
+
 impl<const K: usize, const V: usize> Descent<K, V> for AtRank {
     fn child(&mut self, mem: &Mem, node: &Node) -> Result<usize> {
         Btree::<K, V>::child_at_rank(mem, node, &mut self.0, false)
@@ -56,6 +67,28 @@ impl<const K: usize, const V: usize> Descent<K, V> for AtRank {
     fn slot(&mut self, mem: &Mem, leaf: &Node) -> Result<(usize, bool)> {
         let index = Btree::<K, V>::at_rank(mem, leaf, &mut self.0, false)?;
         Ok((index, index < leaf.count))
+    }
+}
+
+/// Like [`AtRank`] with the last rank, without adding up all the weights before it.
+#[derive(Default)]
+pub(super) struct AtLast(u64);
+
+impl ToOffset for AtLast {
+    fn offset(&self) -> u64 {
+        self.0
+    }
+}
+
+impl<const K: usize, const V: usize> Descent<K, V> for AtLast {
+    fn child(&mut self, _: &Mem, node: &Node) -> Result<usize> {
+        Ok(node.count - 1)
+    }
+
+    fn slot(&mut self, mem: &Mem, leaf: &Node) -> Result<(usize, bool)> {
+        let Some(last) = leaf.count.checked_sub(1) else { return Ok((0, false)) };
+        self.0 = Btree::<K, V>::weight(mem, leaf, last)?.saturating_sub(1);
+        Ok((last, true))
     }
 }
 

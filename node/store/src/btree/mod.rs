@@ -253,6 +253,11 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Ok(found.map(|(key, value)| (key, value, descent.0)))
     }
 
+    /// Returns the value of the last entry.
+    pub(crate) fn last_value(mem: &Mem, root: Offset) -> Result<Option<[u64; V]>> {
+        Ok(Self::find(mem, root, &mut descent::AtLast::default())?.map(|(_, value)| value))
+    }
+
     fn find(
         mem: &Mem,
         root: Offset,

@@ -1,7 +1,7 @@
 //! Tree updates. Nodes are made writable (copy-on-write) on the way down, and their keys and
 //! weights are updated on the way back up.
 
-use super::descent::{AtRank, BeforeRank, ByKey, Descent};
+use super::descent::{AtLast, AtRank, BeforeRank, ByKey, Descent, ToOffset};
 use super::{Btree, LEVELS_MAX, Node, Probe, too_deep};
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset};
@@ -252,12 +252,21 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Self::update_at(heap, root, AtRank(rank), &mut change, 0).map(|(done, _)| done)
     }
 
+    /// Like [`Btree::update`], for the last rank.
+    pub(crate) fn update_last<T>(
+        heap: &mut Heap,
+        root: Cell,
+        mut change: impl FnMut(&mut Heap, Cell, u64) -> Result<T>,
+    ) -> Result<T> {
+        Self::update_at(heap, root, AtLast::default(), &mut change, 0).map(|(done, _)| done)
+    }
+
     /// The recursive step of `update`. Also returns the change in the entry's weight, as a wrapping
     /// difference.
     fn update_at<T>(
         heap: &mut Heap,
         cell: Cell,
-        mut descent: AtRank,
+        mut descent: impl Descent<K, V> + ToOffset,
         change: &mut Change<'_, T>,
         level: usize,
     ) -> Result<(T, u64)> {
@@ -269,7 +278,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
                 return Err(StoreError::corrupt("a tree that ends before its weight", at));
             }
             let before = Self::weight(&heap.mem, &node, index)?;
-            let done = change(heap, Cell { at: Self::word(&node, index, K) }, descent.0)?;
+            let done = change(heap, Cell { at: Self::word(&node, index, K) }, descent.offset())?;
             return Ok((done, Self::weight(&heap.mem, &node, index)?.wrapping_sub(before)));
         }
         if level > LEVELS_MAX {

@@ -59,7 +59,10 @@ impl<'a> Tree<'a> {
     /// # Errors
     /// [`crate::StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn element(&self, index: u64) -> Result<Option<Value<'a>>> {
-        list::element(self.mem(), self.roots.tree, index)
+        match self.roots.len.checked_sub(1) == Some(index) {
+            true => list::last(self.mem(), self.roots.tree),
+            false => list::element(self.mem(), self.roots.tree, index),
+        }
     }
 
     /// Returns the size that the list would have as a Redis listpack. Results above `limit` may be

@@ -148,6 +148,14 @@ pub(crate) fn element(mem: &Mem, root: Offset, index: u64) -> Result<Option<Valu
     value(mem, item).map(Some)
 }
 
+/// Returns the last element, if any.
+pub(crate) fn last(mem: &Mem, root: Offset) -> Result<Option<Value<'_>>> {
+    let Some([pointer]) = Sequence::last_value(mem, root)? else { return Ok(None) };
+    let chunk = Chunk::read(mem, pointer)?;
+    let bytes = chunk.bytes(mem)?;
+    value(mem, chunk.item_before(bytes, bytes.len())?.0).map(Some)
+}
+
 #[inline]
 pub(crate) fn value<'a>(mem: &'a Mem, item: Item<'a>) -> Result<Value<'a>> {
     match item {
@@ -372,7 +380,7 @@ impl<'h> List<'h> {
         sum: Sum,
     ) -> Result<InsertOutcome> {
         let is_compact = self.is_compact;
-        Sequence::update(self.heap, self.root, anchor, |heap, cell, within| {
+        let put = |heap: &mut Heap, cell, within: u64| {
             let chunk = Chunk::read(&heap.mem, heap.get(cell)?)?;
             let slot = within + u64::from(place == Place::After);
             let growing = if place == Place::BeforeLast { chunk.sum.count } else { slot };
@@ -393,7 +401,11 @@ impl<'h> List<'h> {
             let pointer = chunk.splice(heap, at..at, Sum::default(), new, sum)?;
             heap.set(cell, pointer)?;
             Ok(InsertOutcome::Done)
-        })
+        };
+        match place {
+            Place::BeforeLast => Sequence::update_last(self.heap, self.root, put),
+            Place::Before | Place::After => Sequence::update(self.heap, self.root, anchor, put),
+        }
     }
 
     /// Splits a chunk before element `index`, which must not be its first.
