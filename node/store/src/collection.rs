@@ -13,7 +13,7 @@ mod zset;
 
 pub(crate) use field_ttl::field_ttl_bytes;
 pub(crate) use list::{LIST_BYTES, ListPart};
-pub use stream::STREAM_WORDS;
+pub use stream::{NameCursor, STREAM_WORDS};
 pub(crate) use stream::{names_are_sorted, stream_accounted_bytes};
 pub(crate) use zset::RANK_BYTES;
 

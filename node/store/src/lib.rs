@@ -62,7 +62,7 @@ pub use alloc::space_check::{Demand, FreeSpace, SpaceReserve};
 pub use alloc::sparse::SPARSE_MARGIN_BYTES;
 pub use alloc::{Leaked, Usage};
 pub use blob::{Encoding, LargeValue, Meta, Record, Type, Value, ValueId};
-pub use collection::{Edit, PACKED_MAX_BYTES, STREAM_WORDS, Tree};
+pub use collection::{Edit, NameCursor, PACKED_MAX_BYTES, STREAM_WORDS, Tree};
 pub use compaction::{Compaction, CompactionProgress, CompactionStats};
 pub use cpu_ticks::ticks;
 pub use databases::{DbInfo, Relatives, Role, Rules, Schedule, TableSums};

@@ -46,6 +46,12 @@ impl Row<'_> {
         u32::from(u16::from_le_bytes(*length)).checked_sub(1)
     }
 
+    /// Returns a lower bound on the documents' word counts.
+    pub(crate) fn min_len(&self) -> u32 {
+        let lens = self.lengths.iter().map(|length| u16::from_le_bytes(*length).wrapping_sub(1));
+        lens.fold(u16::MAX, u16::min).into()
+    }
+
     pub(crate) fn documents(&self) -> impl Iterator<Item = DocId> {
         let all = (self.first..=self.first + (DOCS_PER_ROW - 1)).zip(self.lengths);
         all.filter(|(_, length)| **length != [0; 2]).map(|(number, _)| number)

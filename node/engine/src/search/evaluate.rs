@@ -335,7 +335,13 @@ impl<'a> Evaluation<'a> {
     fn all_of(&mut self, node: &Node, parts: &[Node]) -> Outcome<RoaringBitmap> {
         let is_needed =
             |part: &&Node| !matches!(part.kind, NodeKind::Not(_) | NodeKind::Optional(_));
-        let mut needed = Vec::new();
+        let (mut needed, mut terms) = (Vec::new(), Vec::new());
+        for part in parts {
+            if let NodeKind::Word { word, stem } = &part.kind {
+                terms.extend(terms_of(word, stem.as_deref()));
+            }
+        }
+        self.preload_blocks(&terms)?;
         for part in parts.iter().filter(is_needed) {
             needed.push((self.estimate_matches(part)?, part));
         }

@@ -20,6 +20,7 @@ mod tests;
 
 pub use descent::Probe;
 pub use walk::Comparator;
+pub(crate) use walk::MultiSearch;
 pub use write::{Cut, Side};
 
 use crate::error::{Result, StoreError};

@@ -9,6 +9,7 @@ use crate::error::{Result, StoreError};
 use crate::heap::Offset;
 use crate::layout::pool::OFFSET_MASK;
 use crate::persist::Mem;
+use std::collections::VecDeque;
 
 /// Prefetch distance, in entries.
 const PREFETCH_DISTANCE: usize = 8;
@@ -23,6 +24,15 @@ pub(crate) struct LeafAt<const V: usize> {
     pub(crate) entries: Vec<(u64, [u64; V])>,
     /// Starting rank of the next leaf.
     pub(crate) next: u64,
+}
+
+/// The targets of [`Btree::distribute`], by their indexes.
+pub(crate) trait MultiSearch<const V: usize> {
+    /// Returns the first of `targets` that is not before the entry with this value, or their end.
+    fn first_reached(&mut self, value: [u64; V], targets: Range<usize>) -> Result<usize>;
+
+    /// Reports the entry that `targets` fall into, and its rank.
+    fn found(&mut self, value: [u64; V], rank: u64, targets: Range<usize>) -> Result<()>;
 }
 
 impl<const K: usize, const V: usize> Btree<K, V> {
@@ -258,6 +268,57 @@ impl<const K: usize, const V: usize> Btree<K, V> {
             at = Self::child(mem, &node, index)?;
         }
         Err(too_deep(root))
+    }
+
+    /// Does [`Btree::last_where`] for many sorted targets in one descent, which reads no entry twice.
+    /// Targets before the first entry count as within it.
+    pub(crate) fn distribute(
+        mem: &Mem,
+        root: Offset,
+        targets: Range<usize>,
+        search: &mut impl MultiSearch<V>,
+    ) -> Result<()> {
+        if root & OFFSET_MASK == 0 {
+            return Ok(());
+        }
+        let node = Self::node(mem, root & OFFSET_MASK)?;
+        // A queue visits the branches in turn, so that their cache misses overlap.
+        let mut pending = VecDeque::with_capacity(targets.len() + 2);
+        pending.push_back((node, 0..node.count, 0u64, 0, targets));
+        while let Some((node, entries, rank, level, targets)) = pending.pop_front() {
+            let mut visit_later =
+                |node: Node, entries: Range<usize>, rank, level, targets: Range<usize>| {
+                    if !targets.is_empty() && !entries.is_empty() {
+                        Self::prefetch_target(
+                            mem,
+                            &node,
+                            entries.start.midpoint(entries.end),
+                            0,
+                            false,
+                        );
+                        pending.push_back((node, entries, rank, level, targets));
+                    }
+                };
+            if entries.len() > 1 {
+                let middle = entries.start.midpoint(entries.end);
+                let split = search
+                    .first_reached(Self::first_below(mem, &node, middle)?, targets.clone())?;
+                visit_later(node, entries.start..middle, rank, level, targets.start..split);
+                visit_later(node, middle..entries.end, rank, level, split..targets.end);
+            } else if level > LEVELS_MAX {
+                return Err(too_deep(root));
+            } else if !entries.is_empty() {
+                let rank =
+                    rank.wrapping_add(Self::total(mem, &Node { count: entries.start, ..node })?);
+                if node.leaf {
+                    search.found(Self::value(mem, &node, entries.start)?, rank, targets)?;
+                } else {
+                    let child = Self::node(mem, Self::child(mem, &node, entries.start)?)?;
+                    visit_later(child, 0..child.count, rank, level + 1, targets);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Returns the first value in the subtree at entry `index` of `node`.

@@ -22,6 +22,10 @@ pub const STREAM_WORDS: usize = fields::STREAM_WORDS;
 /// collection field.
 const SECOND_LIST_SIZE_WORD: usize = fields::ROOTS_FIELDS / 8;
 
+/// A position among the names of the [`Tree`] that returned it.
+#[derive(Clone, Copy, Debug)]
+pub struct NameCursor(ListCursor);
+
 /// A name and its value.
 type Named<'a> = (&'a [u8], &'a [u8]);
 
@@ -152,17 +156,42 @@ impl<'a> Tree<'a> {
         if reverse { spot.walk_back(mem, root, &mut show) } else { spot.walk(mem, root, &mut show) }
     }
 
-    /// Visits name-value pairs forwards, starting at the last name before `name`.
+    /// Returns the position of a name, which need not exist.
+    ///
+    /// # Errors
+    /// As [`Tree::words`].
+    pub fn seek_name(&self, name: &[u8]) -> Result<NameCursor> {
+        seek_name(self.mem(), self.roots.order, name).map(NameCursor)
+    }
+
+    /// Returns the positions of many names, from one descent.
+    ///
+    /// # Errors
+    /// As [`Tree::words`].
+    pub fn seek_names<'n>(&self, names: impl Iterator<Item = &'n [u8]>) -> Result<Vec<NameCursor>> {
+        let (root, mut sorted) = (self.roots.order, Vec::from_iter(names.zip(0..)));
+        sorted.sort();
+        let (names, places): (Vec<_>, Vec<usize>) = sorted.into_iter().unzip();
+        let name_of = |element| Ok(named(Value::Inline(element), root)?.0);
+        let mut cursors = vec![NameCursor(ListCursor::FIRST); names.len()];
+        for (at, cursor) in
+            places.into_iter().zip(list::seek_all(self.mem(), root, &names, name_of)?)
+        {
+            cursors[at] = NameCursor(cursor);
+        }
+        Ok(cursors)
+    }
+
+    /// Visits name-value pairs forwards, starting at the last one before a position.
     ///
     /// # Errors
     /// As [`Tree::named_from`].
     pub fn named_from_before(
         &self,
-        name: &[u8],
+        NameCursor(spot): &NameCursor,
         visit: &mut dyn FnMut(&'a [u8], &'a [u8]) -> Result<bool>,
     ) -> Result<()> {
         let (mem, root, mut should_continue) = (self.mem(), self.roots.order, true);
-        let spot = seek_name(mem, root, name)?;
         let mut show = |element| named(element, root).and_then(|(name, value)| visit(name, value));
         spot.walk_back(mem, root, &mut |element| {
             should_continue = show(element)?;

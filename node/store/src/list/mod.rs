@@ -17,7 +17,7 @@ pub use chunk::listpack_len;
 pub(crate) use chunk::{Chunk, Item, Sum};
 pub(crate) use paging::want;
 pub use seek::SeekResult;
-pub(crate) use seek::{ListCursor, overwrite_found, seek, seek_anywhere};
+pub(crate) use seek::{ListCursor, overwrite_found, seek, seek_all, seek_anywhere};
 
 use crate::blob::{Record, Value};
 use crate::btree::{Btree, Side};

@@ -2,10 +2,12 @@
 
 use super::{Chunk, Item, Sequence, chunk_of, len, listpack_len, value, walk, walk_prefetched};
 use crate::blob::{Record, Value};
+use crate::btree::MultiSearch;
 use crate::error::Result;
 use crate::heap::{Heap, Offset};
 use crate::persist::Mem;
 use std::cmp::Ordering;
+use std::ops::Range;
 
 /// Elements scanned linearly at the front of a chunk before the binary search.
 const LINEAR_SCAN_ELEMENTS: u64 = 2;
@@ -28,7 +30,7 @@ pub(crate) struct ListCursor {
 }
 
 impl ListCursor {
-    const FIRST: ListCursor =
+    pub const FIRST: ListCursor =
         ListCursor { sought: SeekResult { place: 0, is_there: false }, within: None };
 
     /// Returns the matching element, if any.
@@ -126,6 +128,45 @@ pub(crate) fn seek_anywhere<'a>(
         Ok(spot)
     } else {
         binary_search(mem, root, &mut compare)
+    }
+}
+
+/// Searches for all `keys`, which must be ascending. `key_of` returns an element's key.
+///
+/// # Errors
+/// As [`seek`].
+pub(crate) fn seek_all<'a>(
+    mem: &'a Mem,
+    root: Offset,
+    keys: &[&[u8]],
+    key_of: impl Fn(&'a [u8]) -> Result<&'a [u8]>,
+) -> Result<Vec<ListCursor>> {
+    let mut search = SortedKeys { mem, keys, key_of, cursors: vec![ListCursor::FIRST; keys.len()] };
+    Sequence::distribute(mem, root, 0..keys.len(), &mut search)?;
+    Ok(search.cursors)
+}
+
+struct SortedKeys<'a, 'k, F> {
+    mem: &'a Mem,
+    keys: &'k [&'k [u8]],
+    key_of: F,
+    cursors: Vec<ListCursor>,
+}
+
+impl<'a, F: Fn(&'a [u8]) -> Result<&'a [u8]>> MultiSearch<1> for SortedKeys<'a, '_, F> {
+    fn first_reached(&mut self, [pointer]: [u64; 1], targets: Range<usize>) -> Result<usize> {
+        let first = (self.key_of)(first_of(self.mem, &Chunk::read(self.mem, pointer)?)?)?;
+        Ok(targets.start + self.keys[targets].partition_point(|key| *key < first))
+    }
+
+    fn found(&mut self, [pointer]: [u64; 1], rank: u64, targets: Range<usize>) -> Result<()> {
+        Chunk::prefetch(self.mem, pointer);
+        let chunk = Chunk::read(self.mem, pointer)?;
+        for at in targets {
+            let mut compare = |element| Ok((self.key_of)(element)?.cmp(self.keys[at]));
+            self.cursors[at] = seek_in(self.mem, chunk, rank, &mut compare)?;
+        }
+        Ok(())
     }
 }
 

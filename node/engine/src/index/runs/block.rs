@@ -102,16 +102,24 @@ impl<'a> Block<'a> {
         frequencies
     }
 
-    /// Appends `count` positions, skipping the first `before`. The range must cover whole postings.
+    /// Returns an upper bound on the [frequencies](Self::frequencies), without decoding them.
     #[inline]
+    pub(crate) fn max_frequency(&self) -> u32 {
+        if self.count == 1 { self.bytes.len() as u32 } else { (1 << self.widths[1]) - 1 }
+    }
+
+    /// Appends `count` positions, skipping the first `before`. The range must cover whole postings.
+    #[inline(always)]
     pub(crate) fn positions(&self, before: u32, count: u32, out: &mut Vec<u32>) {
         if self.count == 1 {
             return read_positions(self.bytes, 0, out);
         }
         let [gap, frequency, width] = self.widths.map(usize::from);
         let (first, mask) = (self.len() * (gap + frequency), (1 << width) - 1);
-        let each = (before..before + count).map(|at| first + at as usize * width);
-        out.extend(each.map(|bit| (bits_at(self.bytes, bit) & mask) as u32));
+        // Most postings have one or two positions, for which a plain loop is fastest.
+        for at in before..before + count {
+            out.push((bits_at(self.bytes, first + at as usize * width) & mask) as u32);
+        }
     }
 }
 

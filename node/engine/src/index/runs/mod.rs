@@ -29,7 +29,7 @@ use super::postings::{
     split_posting, with_doc_id,
 };
 use block::Unpacked;
-use run::Run;
+use run::{RUN_BYTES, Run};
 use segments::Segments;
 
 /// A source of posting lists, sorted by name.
@@ -66,6 +66,47 @@ impl PostingLists {
             Some(_) => vec![ListSource::Run(Run::VALUES)],
             None => vec![ListSource::Elements],
         }
+    }
+
+    /// Visits the blocks whose lists start with one of the terms' `names`, each with the index of
+    /// that name, until `visit` returns `false`. One descent finds all of them in all segments.
+    pub(crate) fn walk_terms<'a>(
+        &self,
+        tree: &Tree<'a>,
+        names: &[Vec<u8>],
+        mut visit: impl FnMut(usize, &[u8], Block<'a>) -> bool,
+    ) -> Result<()> {
+        let mut continues = true;
+        let mut visit = |at: usize, list: &[u8], block| {
+            let is_own = list.starts_with(&names[at]);
+            continues = continues && (!is_own || visit(at, list, block));
+            continues && is_own
+        };
+        let Some(segments) = &self.0 else {
+            return names.iter().enumerate().try_for_each(|(at, name)| {
+                ListSource::Elements.walk(tree, (name, false), &mut |list, it| visit(at, list, it))
+            });
+        };
+        let pairs = || segments.runs().flat_map(|run| (0..names.len()).map(move |at| (run, at)));
+        let (mut sought, mut list) = (Vec::new(), Vec::with_capacity(32));
+        pairs().for_each(|(run, at)| sought.extend(run.prefix().iter().chain(&names[at])));
+        let mut rest = &sought[..];
+        let starts = tree.seek_names(
+            pairs().flat_map(|(_, at)| rest.split_off(..RUN_BYTES + names[at].len())),
+        )?;
+        pairs().zip(&starts).try_for_each(|((run, at), start)| {
+            run.walk_at(tree, (&names[at], start), &mut list, |list, it| visit(at, list, it))
+        })
+    }
+
+    /// Whether the positions of any term with this prefix overflowed their block, in a packed index.
+    pub(crate) fn has_overflow(tree: &Tree<'_>, prefix: &[u8]) -> Result<bool> {
+        let (name, mut exists) = ([&[OVERFLOW], prefix].concat(), false);
+        tree.named_from(&name, false, &mut |there, _| {
+            exists = there.starts_with(&name);
+            Ok(false)
+        })?;
+        Ok(exists)
     }
 
     /// Estimates the number of postings in the lists `from..to`.

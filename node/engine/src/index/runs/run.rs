@@ -1,6 +1,6 @@
 //! A run: posting lists sorted by name, in [pages](super::page) with a common name prefix.
 
-use cairn_store::{Edit, Result, Tree};
+use cairn_store::{Edit, NameCursor, Result, Tree};
 
 use super::block::{Block, POSTINGS_MAX, Unpacked};
 use super::page::{MergeInput, PAGE_BYTES, Page, PageWriter, merge};
@@ -22,7 +22,7 @@ impl Run {
     /// The run for all non-term postings.
     pub(super) const VALUES: Run = Run(0);
 
-    fn prefix(self) -> [u8; RUN_BYTES] {
+    pub(super) fn prefix(self) -> [u8; RUN_BYTES] {
         let [a, b, c, d] = self.0.to_be_bytes();
         [RUN, a, b, c, d]
     }
@@ -78,16 +78,28 @@ impl Run {
         from: &[u8],
         visit: &mut dyn FnMut(&[u8], Block<'a>) -> bool,
     ) -> Result<()> {
-        let (sought, mut list) = (self.name(from, &[]), Vec::with_capacity(32));
-        tree.named_from_before(&sought, &mut |name, bytes| {
+        let start = tree.seek_name(&self.name(from, &[]))?;
+        self.walk_at(tree, (from, &start), &mut Vec::with_capacity(32), visit)
+    }
+
+    /// Like [`Self::walk`], given the position of `from` in this run, and a buffer for list names.
+    #[inline]
+    pub(super) fn walk_at<'a>(
+        self,
+        tree: &Tree<'a>,
+        (from, start): (&[u8], &NameCursor),
+        list: &mut Vec<u8>,
+        mut visit: impl FnMut(&[u8], Block<'a>) -> bool,
+    ) -> Result<()> {
+        tree.named_from_before(start, &mut |name, bytes| {
             if name.first_chunk() != Some(&self.prefix()) {
-                return Ok(*name < *sought);
+                return Ok(*name < self.prefix()[..]);
             }
             let mut page = Page { name, bytes };
             page.skip_to(from)?;
             while let Some(next) = page.take()? {
-                let block = next.read(&mut list)?;
-                if !visit(&list, block) {
+                let block = next.read(list)?;
+                if !visit(list, block) {
                     return Ok(false);
                 }
             }

@@ -8,7 +8,7 @@ use crate::index::runs::{Block, Column, POSTINGS_MAX};
 /// Maximum blocks buffered before a flush.
 const WAITING_MAX: usize = 1 << 13;
 /// A bitmap beats sorting or searching if at least one in this many IDs is present.
-const SPREAD_MAX: usize = 256;
+const SPREAD_MAX: usize = 64;
 
 /// Accumulates a document set from unordered postings.
 #[derive(Default)]
@@ -53,8 +53,10 @@ impl<'a> Union<'a> {
             Some(_) => {
                 let mut numbers = Vec::with_capacity(count);
                 self.waiting.iter().for_each(|block| block.for_each_doc_id(|it| numbers.push(it)));
-                numbers.sort_unstable();
-                numbers.iter().collect()
+                // The stable sort merges the ascending runs of the lists.
+                numbers.sort();
+                numbers.dedup();
+                RoaringBitmap::from_sorted_iter(numbers).expect("they are sorted")
             }
         };
         self.all |= new;
@@ -117,6 +119,18 @@ impl Ranked {
         block.doc_ids(places);
         block.frequencies(frequencies);
         let first = self.numbers[0];
+        let overlap =
+            &self.numbers[from..self.numbers.partition_point(|it| *it <= block.last).max(from)];
+        if overlap.len() < block.len() / if self.eights.is_empty() { 1 } else { 8 } {
+            // Typically the few candidates for the best results.
+            for (place, number) in (from..).zip(overlap) {
+                if let Ok(posting) = places[len..block.len()].binary_search(number) {
+                    (places[len], frequencies[len]) = (place as u32, frequencies[len + posting]);
+                    len += 1;
+                }
+            }
+            return (&places[..len], &mut frequencies[..len]);
+        }
         for posting in 0..block.len().min(POSTINGS_MAX) {
             let at = places[posting].wrapping_sub(first) as usize;
             let (place, exists) = match self.eights.get(at / 8) {
@@ -124,10 +138,9 @@ impl Ranked {
                     before + u32::from(ONES[usize::from(bits) & !(0xff << (at % 8))]),
                     bits >> (at % 8) & 1 == 1,
                 ),
-                None => self
-                    .numbers
+                None => overlap
                     .binary_search(&places[posting])
-                    .map_or((0, false), |at| (at as u32, true)),
+                    .map_or((0, false), |at| ((from + at) as u32, true)),
             };
             // Branchless, since a branch here would often be mispredicted.
             (places[len % POSTINGS_MAX], frequencies[len % POSTINGS_MAX]) =

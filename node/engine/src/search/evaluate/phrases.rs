@@ -26,6 +26,7 @@ impl Evaluation<'_> {
     /// Returns the documents that contain these words consecutively.
     pub(super) fn phrase(&mut self, node: &Node, words: &[Vec<u8>]) -> Outcome<RoaringBitmap> {
         let (mut found, fields) = (None, self.fields_of(node));
+        self.preload_blocks(words)?;
         for word in words.iter().collect::<BTreeSet<_>>() {
             let with_word = self.with_terms(&[word], fields.as_deref())?;
             found =

@@ -6,12 +6,13 @@ use roaring::RoaringBitmap;
 
 use super::{Evaluation, LOOKUP_WORK};
 use crate::base::failure::Outcome;
-use crate::index::postings::{DocId, term_name, word_of};
+use crate::index::postings::{DocId, TERM, term_name, word_of};
 use crate::index::runs::{Block, Column, ListSource, POSTINGS_MAX};
 use crate::query::budget::Budget;
 
 /// Decoding this many packed postings costs one unit of the work budget.
 pub(crate) const POSTINGS_PER_ELEMENT: u64 = 8;
+const TERMS_PER_LOOKUP: usize = 16;
 /// Memory per cached block.
 pub(super) const BLOCK_BYTES: u64 = size_of::<(u8, Block<'_>)>() as u64;
 
@@ -67,24 +68,44 @@ impl<'a> Evaluation<'a> {
         if let Some(known) = self.known_blocks.get(term).cloned() {
             return self.charge(1).map(|()| known);
         }
-        let (name, mut all) = (term_name(term), Vec::new());
-        let sources = self.lists.sources(&name);
-        // Check that the budget also covers the stem and document lookups that follow, so that a
-        // slow query is deferred before it works under the lock.
-        self.budget.check_work(4 * LOOKUP_WORK * sources.len() as u64)?;
-        for source in sources {
-            self.walk_in(source, &name, |list, block, budget| {
-                let Some((_, field)) = word_of(list).filter(|_| list.starts_with(&name)) else {
-                    return Ok(false);
-                };
-                all.push((field, block));
-                // Charge per block, so that a query for a frequent term is deferred before it reads
-                // all blocks under the lock.
-                budget.charge(work_of(&block))?;
-                budget.reserve(BLOCK_BYTES).map(|()| true)
-            })?;
+        Ok(self.read_blocks(&[term])?.swap_remove(0))
+    }
+
+    /// Caches the blocks of several terms, which is faster than one by one.
+    pub(super) fn preload_blocks(&mut self, terms: &[impl AsRef<[u8]>]) -> Outcome {
+        for terms in terms.chunks(TERMS_PER_LOOKUP) {
+            let is_missing =
+                |term: &&[u8]| self.lists.are_packed() && !self.known_blocks.contains_key(*term);
+            let mut missing: Vec<_> = terms.iter().map(AsRef::as_ref).filter(is_missing).collect();
+            missing.sort_unstable();
+            missing.dedup();
+            if !missing.is_empty() {
+                self.read_blocks(&missing)?;
+            }
         }
-        Ok(self.cache_blocks(term, all))
+        Ok(())
+    }
+
+    fn read_blocks(&mut self, terms: &[&[u8]]) -> Outcome<Vec<Blocks<'a>>> {
+        let names: Vec<_> = terms.iter().map(|term| term_name(term)).collect();
+        let sources = self.lists.sources(&[TERM]).len() as u64;
+        // Check that the budget also covers the document lookups that follow, so that a slow query
+        // is deferred before it works under the lock.
+        self.budget.check_work(4 * LOOKUP_WORK * sources)?;
+        self.budget
+            .check_memory(sources * names.iter().map(|name| name.len() as u64).sum::<u64>())?;
+        self.charge(LOOKUP_WORK * sources * terms.len() as u64)?;
+        let (mut all, mut charged) = (vec![Vec::new(); terms.len()], Ok(()));
+        self.lists.walk_terms(&self.tree, &names, |at, list, block| {
+            all[at].extend(word_of(list).map(|(_, field)| (field, block)));
+            // Charge per block, so that a query for a frequent term is deferred before it reads all
+            // blocks under the lock.
+            charged =
+                self.budget.charge(work_of(&block)).and_then(|()| self.budget.reserve(BLOCK_BYTES));
+            charged.is_ok()
+        })?;
+        charged?;
+        Ok(terms.iter().zip(all).map(|(term, all)| self.cache_blocks(term, all)).collect())
     }
 
     /// Sorts a term's blocks by field, and caches them if packed. They must be in source order and
@@ -110,6 +131,7 @@ impl<'a> Evaluation<'a> {
         terms: &[impl AsRef<[u8]>],
         fields: Option<&[u8]>,
     ) -> Outcome<RoaringBitmap> {
+        self.preload_blocks(terms)?;
         let mut found = self.expired.hits();
         for term in terms {
             for (field, block) in self.blocks(term.as_ref())?.iter() {
@@ -163,7 +185,7 @@ impl<'a> Positions<'a> {
     }
 
     /// Appends a document's positions.
-    #[inline]
+    #[inline(always)]
     pub(super) fn read(
         &mut self,
         evaluation: &mut Evaluation<'_>,

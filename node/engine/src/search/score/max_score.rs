@@ -1,8 +1,10 @@
-//! Top-k pruning for BM25STD (MaxScore).
+//! Top-k pruning for BM25STD (block-max MaxScore).
 //!
 //! Scores are estimated one window of documents at a time, highest-weight term first. A block is
-//! not decoded if its term and all later ones cannot lift any of its documents into the top k. The
-//! remaining candidates are scored exactly, so no reply depends on an estimate.
+//! not decoded if it and all later terms cannot lift any of its documents into the top k. Its
+//! highest score follows from the frequency width in its header and the window's shortest document.
+//! A stored score would go stale when another field of a document changes. The remaining candidates
+//! are scored exactly, so no reply depends on an estimate.
 
 use roaring::RoaringBitmap;
 
@@ -10,11 +12,11 @@ use super::{CorpusStats, K1, Scorer, has_words, is_conjunction, is_in_one_field,
 use crate::base::failure::Outcome;
 use crate::index::document_lengths::{self, DOCS_PER_ROW, LENGTH_CAP, Row};
 use crate::index::postings::DocId;
-use crate::index::runs::{Block, POSTINGS_MAX};
+use crate::index::runs::{Block, Column, POSTINGS_MAX, PostingLists};
 use crate::query::syntax::ast::{Node, NodeKind};
-use crate::search::evaluate::Evaluation;
 use crate::search::evaluate::doc_sets::Union;
 use crate::search::evaluate::postings::{Blocks, work_of};
+use crate::search::evaluate::{Evaluation, LOOKUP_WORK};
 
 /// Documents per window, sized to fit the L1 cache.
 const WINDOW: usize = if cfg!(test) { 256 } else { 4096 };
@@ -28,10 +30,16 @@ const TERMS_MAX: usize = 64;
 const ROUNDING: f32 = 0.9999;
 /// Number of score estimates compared at once.
 const LANES: usize = 32;
+/// Frequencies below this have their own score bounds.
+const FREQUENCIES: usize = 9;
 
 struct Term<'a> {
     /// Upper bound on the term's score.
     weight: f32,
+    /// The same within the current window.
+    window_max: f32,
+    /// Whether the block headers bound its frequencies: it is in one field, and never overflowed.
+    is_bounded: bool,
     blocks: Blocks<'a>,
     lists: Vec<List>,
 }
@@ -40,6 +48,8 @@ struct Term<'a> {
 struct List {
     /// Indexes of the remaining blocks.
     left: std::ops::Range<usize>,
+    /// How many of them overlap the current window.
+    overlapping: usize,
     /// The weight of each occurrence.
     count: f32,
     is_selected: bool,
@@ -52,6 +62,8 @@ struct Window<'a> {
     rows: [Row<'a>; WINDOW / DOCS_PER_ROW as usize],
     /// BM25 length normalization per word.
     damping: f32,
+    /// The length of the shortest document.
+    min_len: f32,
     sums: [f32; WINDOW],
     /// For a term in several fields: its frequency per document, and the documents that have it in
     /// a searched field.
@@ -75,6 +87,7 @@ impl<'a> Evaluation<'a> {
         if !pays || average <= 0.0 || !self.add_terms((root, root.weight), shared, &mut terms)? {
             return Ok(None);
         }
+        terms.retain(|term| !term.lists.is_empty());
         terms.sort_by(|one, other| other.weight.total_cmp(&one.weight));
         let first = first - first % WINDOW as DocId;
         self.charge(u64::from(last - first) / SPREAD_MAX)?;
@@ -88,19 +101,27 @@ impl<'a> Evaluation<'a> {
             first,
             rows: Default::default(),
             damping: (0.75 * K1 / average) as f32,
+            min_len: 0.0,
             sums: [0.0; WINDOW],
             frequencies: Vec::new(),
             selected: Vec::new(),
         };
         let mut best = TopK { max, ..TopK::default() };
-        for rows in rows.chunks(window.rows.len()) {
+        for (rows, first) in
+            rows.chunks(window.rows.len()).zip((first..=DocId::MAX).step_by(WINDOW))
+        {
+            window.first = first;
             window.rows[..rows.len()].copy_from_slice(rows);
-            for at in 0..terms.len() {
-                let to_come: f32 = terms[at..].iter().map(|term| term.weight).sum();
-                self.charge(window.add(&mut terms[at], best.threshold - to_come))?;
+            window.min_len = rows.iter().map(Row::min_len).min().unwrap_or(0) as f32;
+            terms.iter_mut().for_each(|term| window.enter(term));
+            if terms.iter().map(|term| term.window_max).sum::<f32>() < best.threshold {
+                continue;
+            }
+            for (at, term) in terms.iter().enumerate() {
+                let to_come: f32 = terms[at + 1..].iter().map(|term| term.window_max).sum();
+                self.charge(window.add(term, best.threshold - to_come))?;
             }
             best.take(&mut window, found);
-            window.first = window.first.wrapping_add(WINDOW as DocId);
         }
         best.prune();
         let mut all = Union::default();
@@ -149,6 +170,7 @@ impl<'a> Evaluation<'a> {
             end += own.len();
             lists.extend(self.definition.fields.get(usize::from(own[0].0)).map(|field| List {
                 left: end - own.len()..end,
+                overlapping: 0,
                 count: term_weight(field.kind, name) as f32,
                 is_selected: fields.as_ref().is_none_or(|fields| fields.contains(&own[0].0)),
             }));
@@ -157,39 +179,85 @@ impl<'a> Evaluation<'a> {
             lists.clear();
         }
         let weight = if lists.is_empty() { 0.0 } else { weight * rarity * (K1 + 1.0) } as f32;
-        Ok(Term { weight, blocks, lists })
+        self.charge(LOOKUP_WORK)?;
+        let is_bounded = !lists.is_empty()
+            && is_in_one_field(&blocks)
+            && !PostingLists::has_overflow(&self.tree, &[name, &[0]].concat())?;
+        Ok(Term { weight, window_max: weight, is_bounded, blocks, lists })
     }
 }
 
 impl Window<'_> {
-    /// Adds a term's scores, possibly skipping documents whose estimate is below `needed`. Returns
-    /// the work done.
-    fn add(&mut self, term: &mut Term<'_>, needed: f32) -> u64 {
+    /// Advances a term to this window.
+    fn enter(&self, term: &mut Term<'_>) {
+        let (last, mut frequency) = (self.first + (WINDOW as DocId - 1), None);
+        for List { left, overlapping, .. } in &mut term.lists {
+            left.start +=
+                term.blocks[left.clone()].iter().take_while(|it| it.1.last < self.first).count();
+            let blocks = term.blocks[left.clone()].iter().take_while(|it| it.1.first <= last);
+            *overlapping = blocks.clone().count();
+            frequency = frequency.max(blocks.map(|(_, block)| block.max_frequency()).max());
+        }
+        term.window_max = frequency.map_or(0.0, |frequency| self.max_score(term, frequency));
+    }
+
+    /// Returns an upper bound on a term's score in a posting with at most this frequency.
+    #[inline]
+    fn max_score(&self, term: &Term<'_>, frequency: u32) -> f32 {
+        match term.is_bounded {
+            true => {
+                term.weight * self.tf_factor(frequency as f32 * term.lists[0].count, self.min_len)
+            }
+            false => term.weight,
+        }
+    }
+
+    #[inline]
+    fn tf_factor(&self, frequency: f32, len: f32) -> f32 {
+        frequency / (frequency + (0.25 * K1) as f32 + self.damping * len)
+    }
+
+    /// Adds a term's scores, possibly skipping documents whose estimate would stay below `needed`.
+    /// Returns the work done.
+    fn add(&mut self, term: &Term<'_>, needed: f32) -> u64 {
         let (first, last) = (self.first, self.first + (WINDOW as DocId - 1));
         let (is_whole, mut work) = (is_in_one_field(&term.blocks), term.lists.len() as u64);
         if !is_whole {
             self.frequencies.clear();
             self.frequencies.resize(WINDOW, 0.0);
         }
-        for List { left, count, is_selected } in &mut term.lists {
-            left.start +=
-                term.blocks[left.clone()].iter().take_while(|it| it.1.last < first).count();
-            for (_, block) in term.blocks[left.clone()].iter().take_while(|it| it.1.first <= last) {
+        // The estimate that a document needs before this term, by frequency. The last is for all
+        // higher frequencies.
+        let mut needed_before = [needed - term.window_max; FREQUENCIES];
+        for (needed_before, frequency) in needed_before[..FREQUENCIES - 1].iter_mut().zip(0..) {
+            *needed_before = needed - self.max_score(term, frequency);
+        }
+        let needed_for = |frequency: u32| needed_before[(frequency as usize).min(FREQUENCIES - 1)];
+        let [places, frequencies] = &mut [[0; POSTINGS_MAX]; 2];
+        for List { left, overlapping, count, is_selected } in &term.lists {
+            for (_, block) in &term.blocks[left.start..][..*overlapping] {
                 let [from, to] =
                     [block.first, block.last].map(|it| (it.clamp(first, last) - first) as usize);
-                if self.sums[from..=to].chunks(LANES).all(|sums| are_below(sums, needed)) {
+                let needed = needed_for(block.max_frequency());
+                // A sparse block is cheaper to decode than to rule out.
+                let is_dense = to - from < LANES * block.len();
+                if is_dense
+                    && self.sums[from..=to].chunks(LANES).all(|sums| are_below(sums, needed))
+                {
                     continue;
                 }
                 work += work_of(block);
-                if is_whole {
-                    each_posting(block, first, |at, frequency| {
-                        self.score(at, term.weight, frequency * *count)
-                    });
-                } else {
-                    each_posting(block, first, |at, frequency| {
-                        self.frequencies[at] += frequency * *count;
+                let len = self.promising(block, [places, frequencies], needed_for);
+                for (&at, &frequency) in places[..len].iter().zip(&*frequencies) {
+                    let at = at as usize % WINDOW;
+                    let frequency =
+                        if frequency == 0 { f32::NAN } else { frequency as f32 * count };
+                    if is_whole {
+                        self.score(at, term.weight, frequency);
+                    } else {
+                        self.frequencies[at] += frequency;
                         self.selected.extend(is_selected.then_some(at));
-                    });
+                    }
                 }
             }
         }
@@ -206,19 +274,30 @@ impl Window<'_> {
             Some(len @ ..LENGTH_CAP) => len as f32,
             _ => f32::NAN,
         };
-        self.sums[at] += weight * frequency / (frequency + (0.25 * K1) as f32 + self.damping * len);
+        self.sums[at] += weight * self.tf_factor(frequency, len);
     }
-}
 
-/// Visits a block's postings within a window, as offset and frequency.
-#[inline]
-fn each_posting(block: &Block<'_>, first: DocId, mut visit: impl FnMut(usize, f32)) {
-    let [numbers, frequencies] = &mut [[0; POSTINGS_MAX]; 2];
-    for (number, &frequency) in block.doc_ids(numbers).iter().zip(block.frequencies(frequencies)) {
-        let at = number.wrapping_sub(first) as usize;
-        if at < WINDOW {
-            visit(at, if frequency == 0 { f32::NAN } else { frequency as f32 });
+    /// Decodes the offsets and frequencies of the postings in this window whose documents have the
+    /// estimate that they need. Returns their number.
+    #[inline]
+    fn promising(
+        &self,
+        block: &Block<'_>,
+        [places, frequencies]: [&mut Column; 2],
+        needed_for: impl Fn(u32) -> f32,
+    ) -> usize {
+        block.doc_ids(places);
+        block.frequencies(frequencies);
+        let mut len = 0;
+        for posting in 0..block.len().min(POSTINGS_MAX) {
+            let (at, frequency) = (places[posting].wrapping_sub(self.first), frequencies[posting]);
+            // Branchless, since a branch here would often be mispredicted.
+            (places[len % POSTINGS_MAX], frequencies[len % POSTINGS_MAX]) = (at, frequency);
+            len += usize::from(
+                (at < WINDOW as u32) & (self.sums[at as usize % WINDOW] >= needed_for(frequency)),
+            );
         }
+        len
     }
 }
 

@@ -1,6 +1,7 @@
 //! Scores, highlights and summaries.
 
 use super::{check, run};
+use crate::base::seeded_rng::SeededRng;
 use crate::commands::test::TestEngine;
 
 fn with_texts() -> TestEngine {
@@ -114,4 +115,33 @@ fn a_score_that_overflows_is_the_best() {
         "((rare)=>{$weight:1e308})|common~SCORER~BM25STD.NORM~WITHSCORES~NOCONTENT~DIALECT~2";
     let reply = run(&mut fixture, &format!("FT.SEARCH~m~{query}"));
     assert!(reply.starts_with("*21|:10|$1|k|$1|1|"), "{reply}");
+}
+
+#[test]
+fn skipping_blocks_changes_no_result() {
+    let seed = 1;
+    println!("seed {seed}");
+    let (mut fixture, mut draws) = (TestEngine::new(), SeededRng::new(seed));
+    run(&mut fixture, "FT.CREATE~m~SCHEMA~t~TEXT~WEIGHT~2~other~TEXT");
+    for number in 0..1200 {
+        let mut text = String::new();
+        for word in ["fox ", "dog ", "owl "] {
+            let limit = [2, 2, 2, 2, 3, 4, 12][draws.below(7) as usize];
+            text += &word.repeat(draws.below(limit) as usize);
+        }
+        // The best matches come last: one by its overflowing frequency, the others by their length.
+        text += &"owl ".repeat(if number == 900 { 200 } else { 0 });
+        run(&mut fixture, &format!("HSET~k{number}~t~{text}~other~{}", "pad ".repeat(40)));
+    }
+    (1190..1200).for_each(|number| drop(run(&mut fixture, &format!("HDEL~k{number}~other"))));
+    for query in ["fox", "owl", "fox dog", "fox|dog|owl", "\"fox dog\"", "dog -fox"] {
+        let [best, all] = [5, 1200].map(|count| {
+            let reply = run(
+                &mut fixture,
+                &format!("FT.SEARCH~m~{query}~NOCONTENT~WITHSCORES~LIMIT~0~{count}"),
+            );
+            reply.split_once("|:").expect("a count").1.to_owned()
+        });
+        assert!(best.len() > 50 && all.starts_with(&best), "{query}: {best}");
+    }
 }
