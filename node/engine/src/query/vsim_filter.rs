@@ -2,7 +2,10 @@
 //!
 //! Its operators and conversions are those of Redis's vector sets, and differ from those of FT.AGGREGATE.
 
+mod member_scan;
+
 use std::borrow::Cow;
+use std::cell::Cell;
 
 use super::budget::Budget;
 use crate::base::failure::{Failure, Outcome};
@@ -102,16 +105,17 @@ enum Term<'a> {
 
 impl Term<'_> {
     /// Returns None if any referenced member is missing, even one in an `or` that is already true.
-    fn value<'v>(&'v self, object: Option<&Node<'v>>) -> Option<Cow<'v, Value<'v>>> {
+    fn value<'v>(
+        &'v self,
+        member: &impl Fn(&[u8]) -> Option<Value<'v>>,
+    ) -> Option<Cow<'v, Value<'v>>> {
         Some(Cow::Owned(match self {
             Term::Literal(value) => return Some(Cow::Borrowed(value)),
-            Term::Member(name) => {
-                Value::of(&object?.entries().map_while(Result::ok).find(|it| *it.0 == **name)?.1)?
-            }
-            Term::Not(term) => Value::Number((!term.value(object)?.holds()).into()),
+            Term::Member(name) => member(name)?,
+            Term::Not(term) => Value::Number((!term.value(member)?.holds()).into()),
             Term::Chain(first, rest) => {
-                return rest.iter().try_fold(first.value(object)?, |left, (operator, right)| {
-                    Some(Cow::Owned(Value::Number(operator(&left, &*right.value(object)?))))
+                return rest.iter().try_fold(first.value(member)?, |left, (operator, right)| {
+                    Some(Cow::Owned(Value::Number(operator(&left, &*right.value(member)?))))
                 });
             }
         }))
@@ -141,10 +145,29 @@ impl<'a> Condition<'a> {
     /// Evaluates the filter. Attributes that are not a JSON object have no members.
     pub(crate) fn holds(&self, attributes: &[u8], budget: &mut Budget) -> Outcome<bool> {
         budget.read(self.text_bytes + (self.members + 4) * attributes.len() as u64)?;
+        Ok(!self.rules_out(attributes) && self.holds_when_parsed(attributes)?)
+    }
+
+    /// Whether a scan of the text shows that the filter fails. It fails for invalid JSON anyway, so
+    /// the scan need not validate.
+    fn rules_out(&self, attributes: &[u8]) -> bool {
+        let is_unsure = Cell::new(false);
+        let member = |name: &[u8]| {
+            let found = member_scan::find(attributes, name);
+            is_unsure.set(found.is_none());
+            found.flatten()
+        };
+        self.root.value(&member).map_or(!is_unsure.get(), |value| !value.holds())
+    }
+
+    fn holds_when_parsed(&self, attributes: &[u8]) -> Outcome<bool> {
         let parsed = json::parse(attributes, None).ok();
         let document = parsed.as_ref().map(|parsed| Document::of(&parsed.bytes));
         let object = document.as_ref().map(Document::root).transpose()?;
-        let value = self.root.value(object.as_ref().filter(|it| it.kind() == JsonType::Object));
+        let object = object.as_ref().filter(|it| it.kind() == JsonType::Object);
+        let value = self.root.value(&|name| {
+            Value::of(&object?.entries().map_while(Result::ok).find(|it| *it.0 == *name)?.1)
+        });
         Ok(value.is_some_and(|value| value.holds()))
     }
 }

@@ -111,6 +111,7 @@ fn a_large_set_finds_the_nearest_after_changes_and_in_its_copies() {
             let line = format!("VSIM {key} ELE {name} FILTER .n%{}==0", [1, 50][at % 2]);
             let [near, exact] =
                 ["", " TRUTH"].map(|more| ask(&mut fixture, &format!("{line}{more}")));
+            assert!(at % 2 == 0 || near == exact, "a selective filter makes the search exact");
             shared += near
                 .as_array()
                 .unwrap()
