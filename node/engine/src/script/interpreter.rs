@@ -49,7 +49,7 @@ pub struct LuaVm {
     context: Arc<Context>,
     names: ReplyFieldNames,
     scripts: BTreeMap<Sha, LuaFunction>,
-    libraries: BTreeMap<Sha, Vec<RegisteredFunction>>,
+    libraries: BTreeMap<Sha, Arc<[RegisteredFunction]>>,
     buffers: RefCell<Buffers>,
     poll_rate: PollRate,
     /// Memory that `libraries` use outside the Lua heap.
@@ -209,8 +209,8 @@ impl LuaVm {
         let (name, _) = shebang::parse_library(library.body)?;
         let mut functions: Vec<_> = self
             .get_or_load(host, library)?
-            .into_iter()
-            .map(|registered| registered.function)
+            .iter()
+            .map(|registered| registered.function.clone())
             .collect();
         functions.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(Library { name, functions })
@@ -220,9 +220,9 @@ impl LuaVm {
         &mut self,
         host: &mut dyn Host,
         library: &Script<'_>,
-    ) -> Result<Vec<RegisteredFunction>, String> {
+    ) -> Result<Arc<[RegisteredFunction]>, String> {
         if let Some(registered) = self.libraries.get(&library.sha) {
-            return Ok(registered.clone());
+            return Ok(Arc::clone(registered));
         }
         let (_, source) = shebang::parse_library(library.body)?;
         self.trim_cache(source.len());
@@ -234,7 +234,7 @@ impl LuaVm {
         let mut out = Vec::new();
         let none = Argv::EMPTY;
         self.execute(host, Callee::Library(&code), b"", none, none, Proto::Resp2, &mut out);
-        let registered = self.context.take_registered();
+        let registered: Arc<[_]> = self.context.take_registered().into();
         self.clean_up(0, &mut out);
         if let [b'-', error @ .., b'\r', b'\n'] = &out[..] {
             let error = String::from_utf8_lossy(error);
@@ -245,7 +245,7 @@ impl LuaVm {
         }
         self.registered_bytes +=
             registered.iter().map(|it| it.function.heap_bytes()).sum::<usize>();
-        self.libraries.insert(library.sha, registered.clone());
+        self.libraries.insert(library.sha, Arc::clone(&registered));
         Ok(registered)
     }
 
