@@ -246,9 +246,9 @@ impl Connection {
             if self.caller.session.watching.is_none() {
                 self.watch.clear_remote(&self.caller);
             }
-            match self.rebalance() {
-                Some(stays) => self = stays,
-                None => return,
+            if self.needs_rebalancing() {
+                let Some(stays) = self.rebalance() else { return };
+                self = stays;
             }
             if is_full {
                 // Let the thread's other connections run first.

@@ -95,12 +95,18 @@ impl Thread {
 
     /// Returns this thread's copy of the settings, refreshed after a change. The copy avoids a
     /// contended reference count.
+    #[inline]
     pub fn settings(&self) -> Rc<Settings> {
-        let version = self.shared.config.version();
-        if self.settings_version.replace(version) != version {
-            self.settings.replace(Rc::new(Settings::clone(&self.shared.config.get())));
+        if self.settings_version.get() != self.shared.config.version() {
+            self.refresh_settings();
         }
         Rc::clone(&self.settings.borrow())
+    }
+
+    #[cold]
+    fn refresh_settings(&self) {
+        self.settings_version.set(self.shared.config.version());
+        self.settings.replace(Rc::new(Settings::clone(&self.shared.config.get())));
     }
 
     /// Returns a seed for randomized reads, which are not replicated.

@@ -52,17 +52,18 @@ impl DetachedConnection {
 }
 
 impl Connection {
-    /// Rebalances the connection if the set of I/O threads has changed. Returns `None` if it moved
-    /// to another thread.
+    /// Whether the set of I/O threads has changed, and the connection can move.
+    #[inline]
+    pub(super) fn needs_rebalancing(&mut self) -> bool {
+        self.placed_version != self.caller.thread.shared.io_threads.version()
+            && !self.watch.has_unwatch_task()
+            && self.socket.is_quiescent()
+    }
+
+    /// Returns `None` if the connection moved to another thread.
+    #[cold]
     pub(super) fn rebalance(mut self) -> Option<Connection> {
-        let version = self.caller.thread.shared.io_threads.version();
-        if self.placed_version == version
-            || self.watch.has_unwatch_task()
-            || !self.socket.is_quiescent()
-        {
-            return Some(self);
-        }
-        self.placed_version = version;
+        self.placed_version = self.caller.thread.shared.io_threads.version();
         let (thread, number) =
             (Rc::clone(&self.caller.thread), self.caller.thread.next_target_thread());
         if number == thread.number {
