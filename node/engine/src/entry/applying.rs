@@ -10,7 +10,7 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_protocol::op::{EntryHeader, EntryRef, OpError, OpRef};
 use cairn_protocol::resp::Writer;
-use cairn_store::{Key, StoreError};
+use cairn_store::{Db, Key, StoreError};
 
 use crate::base::compat::ENGINE_VERSION;
 use crate::base::effects::Effects;
@@ -19,6 +19,7 @@ use crate::base::seeded_rng::OpEnv;
 use crate::entry::abort::{AbortedOp, OpPosition};
 use crate::entry::engine::Engine;
 use crate::entry::transaction::ReplyParts;
+use crate::keyspace::prefetch::{PREFETCH_WINDOW, Prefetch, first_key};
 
 /// Progress through the entry being applied.
 #[derive(Clone, Copy, Debug)]
@@ -198,12 +199,17 @@ pub trait OpExecutor {
     /// Returns the engine, locked for writing.
     fn engine(&mut self) -> &mut Engine;
 
-    /// Executes the next operation.
+    /// Executes the next operation, whose first key may be hashed already.
     ///
     /// # Errors
     /// As [`EntryApplier::next`].
-    fn execute(&mut self, op: &OpRef<'_>, applying: &mut EntryApplier) -> Result<(), ApplyError> {
-        applying.next(self.engine(), op, None, &mut Writer::suppressed()).map(drop)
+    fn execute(
+        &mut self,
+        op: &OpRef<'_>,
+        key: Option<Key<'_>>,
+        applying: &mut EntryApplier,
+    ) -> Result<(), ApplyError> {
+        applying.next(self.engine(), op, key, &mut Writer::suppressed()).map(drop)
     }
 }
 
@@ -259,11 +265,28 @@ pub fn apply_entry(
     applying: &mut EntryApplier,
     until: Option<OpPosition>,
 ) -> Result<(), ApplyError> {
-    for op in entry.ops().skip(applying.position.op as usize) {
+    let mut ops = entry.ops().skip(applying.position.op as usize).peekable();
+    while ops.peek().is_some() {
+        // Prefetch a window of keys, so that their cache misses overlap.
+        let (mut window, mut keys, engine) =
+            ([None; PREFETCH_WINDOW], Prefetch::default(), to.engine());
+        for place in &mut window {
+            let Some(Ok(op)) = ops.next_if(Result::is_ok) else { break };
+            let key = first_key(op.command.spec(), op.argv()).map(|key| engine.hash(key));
+            keys.extend(key.map(|key| (Db(op.db), key)));
+            *place = Some((op, key));
+        }
+        keys.fetch(engine.store().view(), engine.recency());
+        for (op, key) in window.iter().map_while(Option::as_ref) {
+            if until == Some(applying.position) {
+                return Ok(());
+            }
+            to.execute(op, *key, applying)?;
+        }
         if until == Some(applying.position) {
             break;
         }
-        to.execute(&op.map_err(ApplyError::Corrupt)?, applying)?;
+        ops.next_if(Result::is_err).transpose().map_err(ApplyError::Corrupt)?;
     }
     Ok(())
 }

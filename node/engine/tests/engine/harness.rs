@@ -175,8 +175,13 @@ impl OpExecutor for CollectingExecutor<'_, '_> {
         self.engine
     }
 
-    fn execute(&mut self, op: &OpRef<'_>, applying: &mut EntryApplier) -> Result<(), ApplyError> {
-        self.effects += applying.next(self.engine, op, None, self.w)?;
+    fn execute(
+        &mut self,
+        op: &OpRef<'_>,
+        key: Option<cairn_store::Key<'_>>,
+        applying: &mut EntryApplier,
+    ) -> Result<(), ApplyError> {
+        self.effects += applying.next(self.engine, op, key, self.w)?;
         Ok(())
     }
 }

@@ -10,6 +10,7 @@ use cairn_engine::{
 use cairn_protocol::checksum::{ChecksummedBytes, Checksums};
 use cairn_protocol::op::{EntryRef as Operations, OpRef};
 use cairn_protocol::resp::{Proto, Writer};
+use cairn_store::Key;
 
 use crate::ops::metrics::Counter;
 use crate::shard::batch::{BatchProgress, Submission};
@@ -185,7 +186,12 @@ impl OpExecutor for RemoteApplier<'_, '_> {
         self.guard.engine()
     }
 
-    fn execute(&mut self, op: &OpRef<'_>, applying: &mut EntryApplier) -> Result<(), ApplyError> {
+    fn execute(
+        &mut self,
+        op: &OpRef<'_>,
+        key: Option<Key<'_>>,
+        applying: &mut EntryApplier,
+    ) -> Result<(), ApplyError> {
         let engine = self.guard.engine();
         match self.next_for.and_then(|to| Some((to, to.kept?))) {
             Some((to, kept)) => {
@@ -193,7 +199,7 @@ impl OpExecutor for RemoteApplier<'_, '_> {
                     delivery_attempt::execute(engine, op, to.is_first, kept.proto, applying)?;
                 self.waiters.retain_foreign_delivery(engine, op, &to, found);
             }
-            None => drop(applying.next(engine, op, None, &mut Writer::suppressed())?),
+            None => drop(applying.next(engine, op, key, &mut Writer::suppressed())?),
         }
         *self.next_for = DeliveryHeader::decode(op);
         self.guard.after_operation(op.command.spec(), self.each_bytes);
