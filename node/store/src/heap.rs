@@ -95,6 +95,8 @@ pub struct Heap {
     pub(crate) undo: Undo,
     /// Precomputed checksums for the large values in the log entry being applied.
     pub(crate) checksums: Option<Arc<Checksums>>,
+    /// Reused for encoding each new list element.
+    pub(crate) element_buffer: Vec<u8>,
 }
 
 impl Heap {
@@ -112,6 +114,7 @@ impl Heap {
             resume: None,
             undo,
             checksums: None,
+            element_buffer: Vec::new(),
         }
     }
 

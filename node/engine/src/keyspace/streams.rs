@@ -51,11 +51,7 @@ impl WriteContext<'_> {
     ) -> Outcome<T> {
         let mut buf = stream::empty();
         let (meta, bytes) = match self.load_packed(key, Type::Stream, &mut buf)? {
-            Some((_, _, true)) => {
-                self.grow(growth, 0)?;
-                let done = self.edit(key, |edit| change(&mut StreamEdit::Tree(edit)));
-                return done.map_err(EditError::into_failure);
-            }
+            Some((_, _, true)) => return self.change_stream_tree(key, growth, change),
             Some((meta, bytes, false)) => (meta, bytes),
             None => (NEW_STREAM_META, 0),
         };
@@ -73,6 +69,17 @@ impl WriteContext<'_> {
             Err(EditError::Outgrown) => self.promote_stream(key, growth, change),
             Err(EditError::Failure(failure)) => Err(failure),
         }
+    }
+
+    /// Like [`Self::change_stream`], for a key that is known to hold a stream in tree form.
+    pub(crate) fn change_stream_tree<T>(
+        &mut self,
+        key: &Key<'_>,
+        growth: Growth,
+        mut change: impl FnMut(&mut StreamEdit<'_, '_>) -> Result<(T, bool), EditError>,
+    ) -> Outcome<T> {
+        self.grow(growth, 0)?;
+        self.edit(key, |edit| change(&mut StreamEdit::Tree(edit))).map_err(EditError::into_failure)
     }
 
     /// Converts a packed stream to trees and reruns the change.

@@ -99,8 +99,10 @@ impl Edit<'_> {
     /// # Errors
     /// As [`Edit::list_push_back`].
     pub fn list_insert(&mut self, index: u64, element: &[u8]) -> Result<()> {
-        let index = index.min(self.len);
-        self.with_element(ListPart::Elements, element, |list, item| list.insert(index, item))?;
+        let len = self.len;
+        self.with_element(ListPart::Elements, element, |list, item| {
+            if index < len { list.insert(index, item) } else { list.push(len, item) }
+        })?;
         self.len += 1;
         Ok(())
     }

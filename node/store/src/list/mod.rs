@@ -264,6 +264,7 @@ enum Place {
     After,
     /// Before the list's last element, which counts as a push at the end.
     BeforeLast,
+    AfterLast,
 }
 
 /// Outcome of inserting into a chunk.
@@ -319,40 +320,62 @@ impl<'h> List<'h> {
 
     /// Inserts an element before element `index`, or at the end.
     pub fn insert(&mut self, index: u64, item: Item<'_>) -> Result<()> {
-        let mut new = Vec::new();
+        self.add(item, |list, new, sum| list.insert_encoded(index, Place::After, new, sum))
+    }
+
+    /// Appends an element to a list of `len` elements.
+    pub fn push(&mut self, len: u64, item: Item<'_>) -> Result<()> {
+        self.add(item, |list, new, sum| list.insert_encoded(len, Place::AfterLast, new, sum))
+    }
+
+    /// Encodes an element, and has `insert` place it.
+    #[inline]
+    fn add(
+        &mut self,
+        item: Item<'_>,
+        insert: impl FnOnce(&mut Self, &[u8], Sum) -> Result<()>,
+    ) -> Result<()> {
+        let mut new = std::mem::take(&mut self.heap.element_buffer);
+        new.clear();
         let sum = encode(&self.heap.mem, item, &mut new)?;
         self.bytes += content_bytes(sum);
+        let inserted = insert(self, &new, sum);
+        self.heap.element_buffer = new;
+        inserted
+    }
+
+    fn insert_encoded(&mut self, index: u64, after: Place, new: &[u8], sum: Sum) -> Result<()> {
         if self.heap.get(self.root)? & OFFSET_MASK == 0 {
             if !self.is_compact {
-                return self.insert_chunk(0, &new, sum, false);
+                return self.insert_chunk(0, new, sum, false);
             }
-            let pointer = Chunk::make_small(self.heap, &new, sum)?;
+            let pointer = Chunk::make_small(self.heap, new, sum)?;
             return Sequence::create_small(self.heap, self.root, &[pointer]);
         }
         // Try the preceding element's chunk, or the first chunk when inserting at the front.
         let put = match index.checked_sub(1) {
-            Some(before) => self.put_beside(before, Place::After, &new, sum)?,
-            None => self.put_beside(0, Place::Before, &new, sum)?,
+            Some(before) => self.put_beside(before, after, new, sum)?,
+            None => self.put_beside(0, Place::Before, new, sum)?,
         };
         match put {
             InsertOutcome::Done => Ok(()),
-            InsertOutcome::Start => self.insert_chunk(0, &new, sum, true),
+            InsertOutcome::Start => self.insert_chunk(0, new, sum, true),
             InsertOutcome::End => {
                 if index < self.len()?
-                    && self.put_beside(index, Place::Before, &new, sum)? == InsertOutcome::Done
+                    && self.put_beside(index, Place::Before, new, sum)? == InsertOutcome::Done
                 {
                     return Ok(());
                 }
-                self.insert_chunk(index, &new, sum, false)
+                self.insert_chunk(index, new, sum, false)
             }
             InsertOutcome::Within => {
                 self.split(index)?;
                 for (anchor, place) in [(index - 1, Place::After), (index, Place::Before)] {
-                    if self.put_beside(anchor, place, &new, sum)? == InsertOutcome::Done {
+                    if self.put_beside(anchor, place, new, sum)? == InsertOutcome::Done {
                         return Ok(());
                     }
                 }
-                self.insert_chunk(index, &new, sum, false)
+                self.insert_chunk(index, new, sum, false)
             }
         }
     }
@@ -360,15 +383,18 @@ impl<'h> List<'h> {
     /// Inserts an element before the last one, whose index is `last`. Unlike [`List::insert`], this
     /// fills chunks as appending does.
     pub fn insert_before_last(&mut self, last: u64, item: Item<'_>) -> Result<()> {
-        let mut new = Vec::new();
-        let sum = encode(&self.heap.mem, item, &mut new)?;
-        self.bytes += content_bytes(sum);
-        let mut put = self.put_beside(last, Place::BeforeLast, &new, sum)?;
-        if put == InsertOutcome::Within {
-            self.split(last)?;
-            put = self.put_beside(last, Place::BeforeLast, &new, sum)?;
-        }
-        if put == InsertOutcome::Done { Ok(()) } else { self.insert_chunk(last, &new, sum, false) }
+        self.add(item, |list, new, sum| {
+            let mut put = list.put_beside(last, Place::BeforeLast, new, sum)?;
+            if put == InsertOutcome::Within {
+                list.split(last)?;
+                put = list.put_beside(last, Place::BeforeLast, new, sum)?;
+            }
+            if put == InsertOutcome::Done {
+                Ok(())
+            } else {
+                list.insert_chunk(last, new, sum, false)
+            }
+        })
     }
 
     /// Inserts elements next to the element at index `anchor`, if they fit in its chunk.
@@ -382,7 +408,7 @@ impl<'h> List<'h> {
         let is_compact = self.is_compact;
         let put = |heap: &mut Heap, cell, within: u64| {
             let chunk = Chunk::read(&heap.mem, heap.get(cell)?)?;
-            let slot = within + u64::from(place == Place::After);
+            let slot = within + u64::from(matches!(place, Place::After | Place::AfterLast));
             let growing = if place == Place::BeforeLast { chunk.sum.count } else { slot };
             let has_space = chunk.has_space(growing, sum.bytes);
             if !has_space && chunk.len == layout::LEN {
@@ -403,7 +429,9 @@ impl<'h> List<'h> {
             Ok(InsertOutcome::Done)
         };
         match place {
-            Place::BeforeLast => Sequence::update_last(self.heap, self.root, put),
+            Place::BeforeLast | Place::AfterLast => {
+                Sequence::update_last(self.heap, self.root, put)
+            }
             Place::Before | Place::After => Sequence::update(self.heap, self.root, anchor, put),
         }
     }

@@ -10,9 +10,9 @@ use super::remove::{Options, trim};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, WriteContext};
 use crate::observe::events::EventName;
-use crate::values::stream::entry;
 use crate::values::stream::id::{IdArg, StreamId};
 use crate::values::stream::idempotent_producers::{IdempotencyKey, Producers, cost_of_id};
+use crate::values::stream::{Stream, StreamEdit, entry};
 
 const NOT_GREATER: &str =
     "ERR The ID specified in XADD is equal or smaller than the target stream top item";
@@ -31,12 +31,14 @@ pub(crate) fn xadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
         return Err(Failure::reply("ERR The ID specified in XADD must be greater than 0-0"));
     }
     let key = cx.key(&argv[1]);
-    let last = cx.read_stream(&key, |stream| Ok(stream.metadata()?.last))?;
-    if last.is_none() && options.no_mkstream {
+    let found =
+        cx.read_stream(&key, |it| Ok((it.metadata()?, matches!(it, Stream::Tree { .. }))))?;
+    if found.is_none() && options.no_mkstream {
         w.null();
         return Ok(());
     }
-    let id = next_id(last.unwrap_or_default(), options.id, cx.now_ms)?;
+    let (before, is_tree) = found.unwrap_or_default();
+    let id = next_id(before.last, options.id, cx.now_ms)?;
     let strings = argv.slice_from(first);
     let mut cost = Store::element_cost(entry::encoded_len(id, strings.iter()));
     let sent = options.producer.map(|(producer, has_id)| match has_id {
@@ -47,20 +49,24 @@ pub(crate) fn xadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
         cost += cost_of_id();
     }
     let now_ms = cx.now_ms;
-    let (id, trimmed) = cx.change_stream(&key, Growth::Reserved(cost), |edit| {
+    let append = |edit: &mut StreamEdit<'_, '_>| {
         if let Some(sent) = &sent
             && let Some(known) = Producers::deduplicate(edit, sent, id, now_ms)?
         {
             return Ok(((known, 0), false));
         }
-        let mut totals = edit.stream()?.metadata()?;
+        let mut totals = before;
         edit.push(id, strings.iter())?;
         totals.last = id;
         totals.added = totals.added.wrapping_add(1);
         let trimmed = trim(edit, &totals, options.trim)?;
         edit.set_metadata(totals)?;
         Ok(((id, trimmed), true))
-    })?;
+    };
+    let (id, trimmed) = match is_tree {
+        true => cx.change_stream_tree(&key, Growth::Reserved(cost), append)?,
+        false => cx.change_stream(&key, Growth::Reserved(cost), append)?,
+    };
     id.reply(w);
     if trimmed > 0 {
         cx.emit_event(&EventName::XTRIM, &key);
