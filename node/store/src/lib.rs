@@ -6,8 +6,8 @@
 //! Layers, bottom up: `layout` (on-disk formats) < `media` < `persist` < `alloc` < `heap` <
 //! `btree`, `trie`, `value_types` < `blob` < `zset_order`, `list` < `keyspace`, `databases`, `pool`,
 //! `speculation` < `artifacts`, `memory_limit`, `patch`, `snapshot`, `compaction`, `check` < `transfer`. `log` and
-//! `shared_atomics` build on `layout` and `media`; `binary_dot_product` and `dot_product` are independent;
-//! `fuzzing` is on top.
+//! `shared_atomics` build on `layout` and `media`; `binary_dot_product`, `bit_unpacking` and
+//! `dot_product` are independent; `fuzzing` is on top.
 
 #[cfg(test)]
 extern crate self as cairn_store;
@@ -15,6 +15,7 @@ extern crate self as cairn_store;
 pub mod alloc;
 pub mod artifacts;
 pub mod binary_dot_product;
+pub mod bit_unpacking;
 pub mod blob;
 pub mod btree;
 pub mod check;

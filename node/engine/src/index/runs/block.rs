@@ -8,6 +8,8 @@
 //!
 //! Numbers outside the columns are varints. A search reads only the columns that it needs.
 
+use cairn_store::bit_unpacking::{bits_at, unpack};
+
 use crate::index::postings::{DocId, frequency, push_positions, read_positions};
 use crate::values::stream::varint::{push_varint, take_varint};
 
@@ -69,25 +71,11 @@ impl<'a> Block<'a> {
     /// Decodes the document IDs.
     #[inline]
     pub(crate) fn doc_ids<'c>(&self, column: &'c mut Column) -> &'c [DocId] {
-        let (numbers, mut number) = (&mut column[..self.len()], self.first);
-        unpack(self.bytes, 0, self.widths[0], numbers, |gap| {
-            number = number.wrapping_add(gap);
-            number
-        });
-        numbers
-    }
-
-    /// Calls `visit` with each document ID.
-    #[inline]
-    pub(crate) fn for_each_doc_id(&self, mut visit: impl FnMut(DocId)) {
-        if self.count == 1 {
-            return visit(self.first);
+        match &mut column[..self.len()] {
+            [only] => *only = self.first,
+            numbers => unpack(self.bytes, 0, self.widths[0], Some(self.first), numbers),
         }
-        let mut number = self.first;
-        unpack(self.bytes, 0, self.widths[0], &mut [(); POSTINGS_MAX][..self.len()], |gap| {
-            number = number.wrapping_add(gap);
-            visit(number);
-        });
+        &column[..self.len()]
     }
 
     /// Decodes each document's position count. For a term, 0 means that the positions
@@ -97,7 +85,7 @@ impl<'a> Block<'a> {
         let (frequencies, [gap, width, _]) = (&mut column[..self.len()], self.widths);
         match frequencies {
             [only] => *only = frequency(self.bytes),
-            _ => unpack(self.bytes, self.len() * usize::from(gap), width, frequencies, |it| it),
+            _ => unpack(self.bytes, self.len() * usize::from(gap), width, None, frequencies),
         }
         frequencies
     }
@@ -120,42 +108,6 @@ impl<'a> Block<'a> {
         for at in before..before + count {
             out.push((bits_at(self.bytes, first + at as usize * width) & mask) as u32);
         }
-    }
-}
-
-/// Loads at least 57 bits starting at `bit`, zero-padded past the end.
-#[inline]
-fn bits_at(bytes: &[u8], bit: usize) -> u64 {
-    let rest = bytes.get(bit / 8..).unwrap_or_default();
-    let word = match rest.first_chunk() {
-        Some(word) => u64::from_le_bytes(*word),
-        None => rest.iter().rev().fold(0, |word, &byte| word << 8 | u64::from(byte)),
-    };
-    word >> (bit % 8)
-}
-
-#[inline]
-fn unpack<T>(
-    bytes: &[u8],
-    mut bit: usize,
-    width: u8,
-    out: &mut [T],
-    mut map: impl FnMut(u32) -> T,
-) {
-    let (width, mask) = (usize::from(width), (1u64 << width) - 1);
-    // One load covers four narrow values.
-    let (fours, rest) = if width <= 14 { out.as_chunks_mut::<4>() } else { (&mut [][..], out) };
-    for four in fours {
-        let mut word = bits_at(bytes, bit);
-        for value in four {
-            *value = map((word & mask) as u32);
-            word >>= width;
-        }
-        bit += 4 * width;
-    }
-    for value in rest {
-        *value = map((bits_at(bytes, bit) & mask) as u32);
-        bit += width;
     }
 }
 

@@ -10,6 +10,9 @@ const WAITING_MAX: usize = 1 << 13;
 /// A bitmap beats sorting or searching if at least one in this many IDs is present.
 const SPREAD_MAX: usize = 64;
 
+/// A load is faster than a shift by a variable.
+const BITS: [u8; 8] = [1, 2, 4, 8, 16, 32, 64, 128];
+
 /// Accumulates a document set from unordered postings.
 #[derive(Default)]
 pub(crate) struct Union<'a> {
@@ -37,22 +40,30 @@ impl<'a> Union<'a> {
             (first, last, count) =
                 (first.min(block.first) & !7, last.max(block.last), count + block.len());
         }
+        let column = &mut [0; POSTINGS_MAX];
         let new = match last.checked_sub(first) {
             None => return,
             Some(span) if span as usize / SPREAD_MAX < count => {
                 let mut bits = vec![0u8; span as usize / 8 + 1];
+                let mut set = |number: DocId| {
+                    if let Some(byte) = bits.get_mut(number.wrapping_sub(first) as usize / 8) {
+                        *byte |= BITS[number as usize % 8];
+                    }
+                };
                 for block in &self.waiting {
-                    block.for_each_doc_id(|number| {
-                        if let Some(byte) = bits.get_mut(number.wrapping_sub(first) as usize / 8) {
-                            *byte |= 1 << (number % 8);
-                        }
-                    });
+                    // Alternate between the halves, since updates of one byte wait for each other.
+                    let (low, high) = block.doc_ids(column).split_at(block.len() / 2);
+                    for (low, high) in low.iter().zip(high) {
+                        set(*low);
+                        set(*high);
+                    }
+                    set(block.last);
                 }
                 RoaringBitmap::from_lsb0_bytes(first, &bits)
             }
             Some(_) => {
                 let mut numbers = Vec::with_capacity(count);
-                self.waiting.iter().for_each(|block| block.for_each_doc_id(|it| numbers.push(it)));
+                self.waiting.iter().for_each(|block| numbers.extend(block.doc_ids(column)));
                 // The stable sort merges the ascending runs of the lists.
                 numbers.sort();
                 numbers.dedup();
