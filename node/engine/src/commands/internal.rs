@@ -69,22 +69,22 @@ const BATCH_NAME_BYTES_MAX: usize = 64 << 10;
 
 /// Splits keys into batches that each fit one operation: one database, at most `max` names, and at
 /// most 64 KiB unless a single name is longer.
-pub(crate) fn batch_key_names(
-    names: &[(Db, Vec<u8>)],
+pub(crate) fn batch_key_names<N: AsRef<[u8]>>(
+    names: &[(Db, N)],
     max: usize,
 ) -> impl Iterator<Item = (Db, impl Iterator<Item = &[u8]> + Clone)> {
     let mut rest = names;
     std::iter::from_fn(move || {
         let (db, _) = rest.first()?;
         let mut bytes = 0;
-        let fits = |(other, name): &&(Db, Vec<u8>)| {
-            bytes += name.len();
+        let fits = |(other, name): &&(Db, N)| {
+            bytes += name.as_ref().len();
             other == db && bytes <= BATCH_NAME_BYTES_MAX
         };
         let count = rest.iter().take(max).take_while(fits).count().max(1);
         let (now, later) = rest.split_at(count);
         rest = later;
-        Some((*db, now.iter().map(|(_, name)| name.as_slice())))
+        Some((*db, now.iter().map(|(_, name)| name.as_ref())))
     })
 }
 

@@ -497,6 +497,7 @@ impl<'e> VictimSelector<'e, '_> {
             (hand.least, hand.sampled_ms) = (min.score, self.now_ms);
             hand.keys_left = keys / SAMPLES_PER_SWEEP;
         }
+        self.victims.reserve(wanted as usize);
         while !self.is_enough() {
             // Cold keys may be much smaller than average, so more may be needed.
             if swept >= (wanted + self.victims.len() as u64).min(KEYS_MAX as u64) * each {
@@ -525,14 +526,16 @@ impl<'e> VictimSelector<'e, '_> {
             };
             swept += seen.len().max(1) as u64;
             hand.keys_left = hand.keys_left.saturating_sub(seen.len() as u64);
-            for (hash, record) in seen.drain(..) {
-                let score = self.score(db_scoped_hash(db, hash), &record, hand.sampled_ms);
-                let candidate = Candidate { db, hash, record, score };
-                let is_cold = score >= hand.least || score.0 == EXPIRED;
-                if is_cold && !self.is_enough() && self.is_evictable(&candidate) {
-                    self.take(&candidate);
+            for (hash, record) in &seen {
+                let score = self.score(db_scoped_hash(db, *hash), record, hand.sampled_ms);
+                if score >= hand.least || score.0 == EXPIRED {
+                    let candidate = Candidate { db, hash: *hash, record: *record, score };
+                    if !self.is_enough() && self.is_evictable(&candidate) {
+                        self.take(&candidate);
+                    }
                 }
             }
+            seen.clear();
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ fn choose(fixture: &TestEngine, policy: EvictionPolicy, bytes: u64, seed: u64) -
 }
 
 fn names(victims: &Victims) -> Vec<String> {
-    victims.names.iter().map(|(_, name)| String::from_utf8(name.clone()).unwrap()).collect()
+    victims.names().iter().map(|(_, name)| String::from_utf8(name.to_vec()).unwrap()).collect()
 }
 
 fn evict(fixture: &mut TestEngine, victims: &Victims) -> u32 {
@@ -55,7 +55,7 @@ fn evicts_the_requested_bytes() {
         let before = fixture.engine.store.content_bytes();
         let victims = choose(&fixture, policy, 5_000, 3);
         assert!((5_000..5_200).contains(&victims.bytes()), "{name}: {}", victims.bytes());
-        assert_eq!(evict(&mut fixture, &victims) as usize, victims.names.len(), "{name}");
+        assert_eq!(evict(&mut fixture, &victims) as usize, victims.len(), "{name}");
         let freed = before - fixture.engine.store.content_bytes();
         assert_eq!(freed, victims.bytes(), "{name}");
     }
@@ -85,10 +85,10 @@ fn halving_updates_the_totals() {
         fixture.check(&[(&format!("SET other:{n} {}", "x".repeat(n as usize)), "+OK")]);
     }
     let mut victims = choose(&fixture, EvictionPolicy::AllKeysRandom, 40_000, 3);
-    let all = victims.names.len();
+    let all = victims.len();
     victims.halve();
-    assert_eq!((victims.names.len(), victims.hashes().len()), (all / 2, all / 2));
-    for (db, name) in &victims.names {
+    assert_eq!((victims.len(), victims.hashes().len()), (all / 2, all / 2));
+    for (db, name) in &victims.names() {
         assert!(victims.hashes().contains(&(*db, fixture.engine.store.key(name).hash)));
     }
     let before = fixture.engine.store.content_bytes();

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::hash::{BuildHasherDefault, Hasher};
+use std::ops::Range;
 
 use cairn_store::{Db, Record};
 
@@ -33,15 +34,23 @@ impl Hasher for PrehashedHasher {
 pub struct Victims {
     /// The databases in which keys without a TTL may be evicted too.
     allkeys_dbs: BTreeSet<Db>,
-    pub(super) names: Vec<(Db, Vec<u8>)>,
-    /// Each victim's database, hash and size, parallel to `names`.
-    counted: Vec<(Db, u64, u64)>,
+    keys: Vec<Victim>,
+    /// The victims' names, concatenated.
+    names: Vec<u8>,
     /// Each victim's database and key hash.
     hashes: EvictingKeys,
     /// Total bytes freed.
     bytes: u64,
     /// Sum and count of the sampled idle times.
     pub(super) idle: (u64, u64),
+}
+
+#[derive(Debug)]
+struct Victim {
+    db: Db,
+    hash: u64,
+    bytes: u64,
+    name: Range<usize>,
 }
 
 /// Maximum number of keys per eviction operation. Deleting this many holds the lock for a few
@@ -51,12 +60,12 @@ const KEYS_PER_OP: usize = 64;
 impl Victims {
     /// Whether there are no victims.
     pub fn is_empty(&self) -> bool {
-        self.names.is_empty()
+        self.keys.is_empty()
     }
 
     /// Returns the number of victims.
     pub fn len(&self) -> usize {
-        self.names.len()
+        self.keys.len()
     }
 
     /// Returns the bytes that eviction frees.
@@ -87,60 +96,60 @@ impl Victims {
         }
         self.idle = (self.idle.0 + others.idle.0, self.idle.1 + others.idle.1);
         self.allkeys_dbs.extend(others.allkeys_dbs);
-        for (name, (db, hash, bytes)) in others.names.into_iter().zip(others.counted) {
-            if self.hashes.insert((db, hash)) {
-                self.names.push(name);
-                self.counted.push((db, hash, bytes));
-                self.bytes += bytes;
-            }
+        for Victim { db, hash, bytes, name } in others.keys {
+            self.push(db, hash, &others.names[name], bytes);
         }
-        self.sort();
+        self.keys.sort_by_key(|key| key.db);
     }
 
     /// Finishes a selection. With `only_expiring`, victims that lose their TTL before apply are
     /// spared.
     pub(super) fn close(&mut self, only_expiring: bool) {
-        self.sort();
+        self.keys.sort_by_key(|key| key.db);
         if !only_expiring {
-            let runs = self.names.chunk_by(|one, next| one.0 == next.0);
-            self.allkeys_dbs = runs.map(|run| run[0].0).collect();
+            let runs = self.keys.chunk_by(|one, next| one.db == next.db);
+            self.allkeys_dbs = runs.map(|run| run[0].db).collect();
         }
-    }
-
-    fn sort(&mut self) {
-        // Both sorts are stable, so the lists stay parallel.
-        self.names.sort_by_key(|(db, _)| *db);
-        self.counted.sort_by_key(|(db, ..)| *db);
     }
 
     /// Removes every second victim from the selection.
     pub fn halve(&mut self) {
-        for (db, hash, bytes) in self.counted.iter().step_by(2) {
-            self.hashes.remove(&(*db, *hash));
-            self.bytes -= bytes;
+        for key in self.keys.iter().step_by(2) {
+            self.hashes.remove(&(key.db, key.hash));
+            self.bytes -= key.bytes;
         }
-        self.names = every_second(std::mem::take(&mut self.names));
-        self.counted = every_second(std::mem::take(&mut self.counted));
+        self.keys = self.keys.drain(..).skip(1).step_by(2).collect();
+    }
+
+    pub(super) fn names(&self) -> Vec<(Db, &[u8])> {
+        self.keys.iter().map(|key| (key.db, &self.names[key.name.clone()])).collect()
     }
 
     /// Splits the victims into eviction operations and calls `push` with an encoder for each.
     pub fn encode(&self, mut push: impl FnMut(&dyn Fn(&mut Vec<u8>))) {
-        for (db, names) in batch_key_names(&self.names, KEYS_PER_OP) {
+        for (db, names) in batch_key_names(&self.names(), KEYS_PER_OP) {
             push(&|out| encode_evict(out, db, !self.allkeys_dbs.contains(&db), names.clone()));
         }
     }
 
     pub(super) fn add(&mut self, db: Db, hash: u64, record: &Record<'_>, bytes: u64) {
         // An unreadable key cannot be named in an operation.
-        let Ok(name) = record.key() else { return };
-        if self.hashes.insert((db, hash)) {
-            self.bytes += bytes;
-            self.counted.push((db, hash, bytes));
-            self.names.push((db, name.into_owned()));
+        if let Ok(name) = record.key() {
+            self.push(db, hash, &name, bytes);
         }
     }
-}
 
-fn every_second<T>(all: Vec<T>) -> Vec<T> {
-    all.into_iter().skip(1).step_by(2).collect()
+    pub(super) fn reserve(&mut self, keys: usize) {
+        self.keys.reserve(keys);
+        self.hashes.reserve(keys);
+    }
+
+    fn push(&mut self, db: Db, hash: u64, name: &[u8], bytes: u64) {
+        if self.hashes.insert((db, hash)) {
+            let start = self.names.len();
+            self.names.extend_from_slice(name);
+            self.keys.push(Victim { db, hash, bytes, name: start..self.names.len() });
+            self.bytes += bytes;
+        }
+    }
 }
