@@ -152,7 +152,9 @@ impl RaftStatus<'_> {
 
     /// Whether this node is the only voter.
     pub fn is_sole_voter(&self) -> bool {
-        self.membership().voter_ids().eq([self.0.id])
+        // `voter_ids` allocates, and this runs several times per entry.
+        let mut voters = self.membership().get_joint_config().iter().flatten().peekable();
+        voters.peek().is_some() && voters.all(|voter| *voter == self.0.id)
     }
 
     /// The voters common to both configurations during joint consensus.

@@ -1,5 +1,6 @@
 //! Prefetching, so that the cache misses of several commands overlap.
 
+use arrayvec::ArrayVec;
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::spec::Begin;
 use cairn_protocol::resp::Argv;
@@ -13,18 +14,14 @@ pub const PREFETCH_WINDOW: usize = 16;
 /// A batch of keys to prefetch. Keys beyond [`PREFETCH_WINDOW`] are ignored.
 #[derive(Debug, Default)]
 pub struct Prefetch<'k> {
-    keys: Option<[(Db, Key<'k>); PREFETCH_WINDOW]>,
-    len: usize,
+    keys: ArrayVec<(Db, Key<'k>), PREFETCH_WINDOW>,
 }
 
 impl<'k> Extend<(Db, Key<'k>)> for Prefetch<'k> {
     #[inline(always)]
     fn extend<I: IntoIterator<Item = (Db, Key<'k>)>>(&mut self, keys: I) {
-        for key in keys.into_iter().take(PREFETCH_WINDOW - self.len) {
-            #[expect(clippy::unnecessary_lazy_evaluations, reason = "the array is large")]
-            let window = self.keys.get_or_insert_with(|| [key; PREFETCH_WINDOW]);
-            window[self.len] = key;
-            self.len += 1;
+        for key in keys.into_iter().take(self.keys.remaining_capacity()) {
+            self.keys.push(key);
         }
     }
 }
@@ -33,7 +30,7 @@ impl<'k> Prefetch<'k> {
     /// Prefetches the keys. A single key is skipped, since it has nothing to overlap with.
     #[inline]
     pub fn fetch(&self, view: View<'_>, recency: &Recency) {
-        if self.len > 1 {
+        if self.keys.len() > 1 {
             fetch(self.keys(), view, recency);
         }
     }
@@ -41,7 +38,7 @@ impl<'k> Prefetch<'k> {
     /// Returns the keys collected so far.
     #[inline]
     pub(crate) fn keys(&self) -> &[(Db, Key<'k>)] {
-        self.keys.as_ref().map_or(&[], |keys| &keys[..self.len])
+        &self.keys
     }
 }
 

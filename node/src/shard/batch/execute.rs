@@ -1,5 +1,6 @@
 //! Applies a committed batch: runs its steps in order, prefetching their keys.
 
+use arrayvec::ArrayVec;
 use cairn_engine::{
     ApplyError, Effects, Engine, EntryApplier, Fatal, Member, OpEnv, PREFETCH_WINDOW, Prefetch,
     ReplyParts, Touch, fetch_members, member_of,
@@ -95,21 +96,24 @@ impl Batch {
         self.apply_deliveries(turn, applying, done)?;
         while done.steps < self.steps.len() {
             let steps = &self.steps[done.steps..self.steps.len().min(done.steps + PREFETCH_WINDOW)];
-            let (mut located, count) = ([Located::Raw(&[]); PREFETCH_WINDOW], steps.len());
+            let mut located = ArrayVec::<_, PREFETCH_WINDOW>::new();
             let mut keys = Prefetch::default();
-            for (step, at) in steps.iter().zip(&mut located) {
+            for step in steps {
                 let (engine, bytes) = (turn.engine(), left.take(step));
-                *at = match step.source {
+                let at = match step.source {
                     Source::Raw => Located::Raw(bytes),
                     Source::DryRun if bytes.is_empty() || self.told.is_kept => Located::Raw(bytes),
                     _ => Located::operation_at(engine, bytes, self.located.take()),
                 };
                 keys.extend(at.key());
+                located.push(at);
             }
-            let engine = turn.engine();
-            keys.fetch(engine.store().view(), engine.recency());
-            fetch_members(engine.store().view(), located.iter().filter_map(Located::member));
-            for located in &located[..count] {
+            if located.len() > 1 {
+                let engine = turn.engine();
+                keys.fetch(engine.store().view(), engine.recency());
+                fetch_members(engine.store().view(), located.iter().filter_map(Located::member));
+            }
+            for located in &located {
                 let (step, start) = (self.steps[done.steps], self.replies.len());
                 match located {
                     _ if step.source == Source::DryRun => {
