@@ -48,8 +48,9 @@ impl Row<'_> {
 
     /// Returns a lower bound on the documents' word counts.
     pub(crate) fn min_len(&self) -> u32 {
-        let lens = self.lengths.iter().map(|length| u16::from_le_bytes(*length).wrapping_sub(1));
-        lens.fold(u16::MAX, u16::min).into()
+        // Flip the top bit, because SSE2 has a minimum only for signed 16-bit lanes.
+        let lens = self.lengths.iter().map(|it| i16::from_le_bytes(*it).wrapping_sub(1) ^ i16::MIN);
+        (lens.fold(i16::MAX, i16::min) ^ i16::MIN).cast_unsigned().into()
     }
 
     pub(crate) fn documents(&self) -> impl Iterator<Item = DocId> {

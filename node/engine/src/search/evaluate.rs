@@ -3,6 +3,7 @@
 //! Each query node evaluates to a document set. An intersection starts with its most selective
 //! child, and probes the remaining documents individually where other children have many matches.
 
+mod adjacency;
 pub(super) mod doc_sets;
 mod expand;
 mod nearest;

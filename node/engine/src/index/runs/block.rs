@@ -17,6 +17,7 @@ use crate::values::stream::varint::{push_varint, take_varint};
 pub(crate) const POSTINGS_MAX: usize = 128;
 /// Blocks with more positions are split, since each update rewrites the block.
 const POSITIONS_MAX: usize = 512;
+const VECTORIZED_POSITIONS_MIN: u32 = 16;
 
 /// A buffer for one column of a block.
 pub(crate) type Column = [u32; POSTINGS_MAX];
@@ -104,6 +105,11 @@ impl<'a> Block<'a> {
         }
         let [gap, frequency, width] = self.widths.map(usize::from);
         let (first, mask) = (self.len() * (gap + frequency), (1 << width) - 1);
+        if count >= VECTORIZED_POSITIONS_MIN {
+            let (start, bit) = (out.len(), first + before as usize * width);
+            out.resize(start + count as usize, 0);
+            return unpack(self.bytes, bit, width as u8, None, &mut out[start..]);
+        }
         // Most postings have one or two positions, for which a plain loop is fastest.
         for at in before..before + count {
             out.push((bits_at(self.bytes, first + at as usize * width) & mask) as u32);

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use roaring::RoaringBitmap;
 
 use super::Evaluation;
+use super::adjacency::{self, PhraseWord};
 use super::doc_sets::Union;
-use super::postings::{BLOCK_BYTES, Positions, work_of};
+use super::postings::{BLOCK_BYTES, Blocks, Positions, in_field, work_of};
 use super::proximity::{match_ordered, match_unordered};
 use crate::base::failure::Outcome;
 use crate::index::postings::DocId;
@@ -22,18 +23,50 @@ type FieldPositions = BTreeMap<u8, Vec<u32>>;
 /// A query word: its terms and the fields to search.
 type Word = (Vec<Vec<u8>>, Option<Vec<u8>>);
 
-impl Evaluation<'_> {
+impl<'a> Evaluation<'a> {
     /// Returns the documents that contain these words consecutively.
     pub(super) fn phrase(&mut self, node: &Node, words: &[Vec<u8>]) -> Outcome<RoaringBitmap> {
-        let (mut found, fields) = (None, self.fields_of(node));
+        let fields = self.fields_of(node);
+        if words.len() < 2 {
+            return self.with_terms(words, fields.as_deref());
+        }
         self.preload_blocks(words)?;
-        for word in words.iter().collect::<BTreeSet<_>>() {
-            let with_word = self.with_terms(&[word], fields.as_deref())?;
-            found =
-                Some(found.into_iter().fold(with_word, |one, other: RoaringBitmap| one & other));
+        let words_after: BTreeMap<_, u32> = words.iter().rev().zip(0..).collect();
+        let (blocks, held_bytes) = self.hold_blocks(words_after.keys().copied())?;
+        let (mut found, mut undecided) = (RoaringBitmap::new(), RoaringBitmap::new());
+        for field in fields.unwrap_or_else(|| (0..self.definition.fields.len() as u8).collect()) {
+            self.budget.step(blocks.len() as u64)?;
+            let mut own = Vec::from_iter(blocks.values().zip(words_after.values()).map(
+                |(all, &words_after)| PhraseWord { blocks: in_field(all, field), words_after },
+            ));
+            let [adjacent, overflowed] = adjacency::find(&mut own, &mut self.budget)?;
+            found |= &adjacent - self.expired_in(field, &adjacent)?;
+            undecided |= overflowed;
+        }
+        drop(blocks);
+        self.budget.release(held_bytes);
+        // Intersecting once for each repetition of a word would take quadratic time.
+        if words_after.len() < words.len() {
+            undecided |= std::mem::take(&mut found);
         }
         let words = self.words_of(node, [node].into_iter())?;
-        self.with_words_near(found.unwrap_or_default(), &words, Some(0), true)
+        Ok(self.with_words_near(undecided - &found, &words, Some(0), true)? | found)
+    }
+
+    /// Returns each term's blocks, and the bytes to release when they are dropped.
+    fn hold_blocks<'t>(
+        &mut self,
+        terms: impl Iterator<Item = &'t Vec<u8>>,
+    ) -> Outcome<(BTreeMap<&'t Vec<u8>, Blocks<'a>>, u64)> {
+        let (mut blocks, mut held_bytes) = (BTreeMap::new(), 0);
+        for term in terms {
+            let own = self.blocks(term)?;
+            let bytes = size_of::<Positions<'_>>() as u64 + own.len() as u64 * BLOCK_BYTES;
+            self.budget.reserve(bytes)?;
+            held_bytes += bytes;
+            blocks.insert(term, own);
+        }
+        Ok((blocks, held_bytes))
     }
 
     /// Filters `found` by the proximity of the words in `parts`.
@@ -66,14 +99,8 @@ impl Evaluation<'_> {
         let different = Vec::from_iter(words.iter().collect::<BTreeSet<&Word>>());
         let order: Vec<usize> =
             words.iter().map(|word| different.partition_point(|other| *other < word)).collect();
-        let (mut blocks, mut held_bytes) = (BTreeMap::new(), 0);
-        for term in different.iter().flat_map(|(terms, _)| terms) {
-            let own = self.blocks(term)?;
-            let bytes = size_of::<Positions<'_>>() as u64 + own.len() as u64 * BLOCK_BYTES;
-            self.budget.reserve(bytes)?;
-            held_bytes += bytes;
-            blocks.insert(term, own);
-        }
+        let (blocks, held_bytes) =
+            self.hold_blocks(different.iter().flat_map(|(terms, _)| terms))?;
         let mut kept = RoaringBitmap::new();
         for field in 0..self.definition.fields.len() as u8 {
             self.budget.step(blocks.len() as u64)?;

@@ -24,6 +24,11 @@ pub(crate) fn work_of(block: &Block<'_>) -> u64 {
     (block.len() as u64).div_ceil(POSTINGS_PER_ELEMENT)
 }
 
+/// Returns those of a term's blocks that belong to `field`.
+pub(super) fn in_field<'b>(all: &'b [(u8, Block<'b>)], field: u8) -> &'b [(u8, Block<'b>)] {
+    &all[all.partition_point(|it| it.0 < field)..all.partition_point(|it| it.0 <= field)]
+}
+
 impl<'a> Evaluation<'a> {
     /// Visits blocks from the list `from` onward, until `visit` returns `false`.
     pub(super) fn walk_in(
@@ -178,8 +183,7 @@ impl<'a> Positions<'a> {
         all: &'a [(u8, Block<'a>)],
         field: u8,
     ) -> Option<Positions<'a>> {
-        let blocks =
-            &all[all.partition_point(|it| it.0 < field)..all.partition_point(|it| it.0 <= field)];
+        let blocks = in_field(all, field);
         let [numbers, ends] = [[0; POSTINGS_MAX]; 2];
         (!blocks.is_empty()).then_some(Positions { term, blocks, next: None, numbers, ends })
     }

@@ -146,3 +146,38 @@ fn a_document_that_is_too_long_for_the_row_of_lengths_scores_alike() {
         .map(|it| run(&mut fixture, &format!("FT.SEARCH~{it}~x z~NOCONTENT~WITHSCORES")));
     assert!(old.starts_with("*7|:3") && old == new, "{old}\n{new}");
 }
+
+#[test]
+fn phrases_match_the_documents_that_contain_them() {
+    let words = |draws: &mut SeededRng, count: u64| -> String {
+        (0..count)
+            .map(|_| ["v ", "v ", "v ", "w ", "w ", "x ", "y ", "z "][draws.below(8) as usize])
+            .collect()
+    };
+    for seed in seeds(2).step_by(10) {
+        println!("seed {seed}");
+        let (mut draws, mut fixture) = (SeededRng::new(seed), with_both());
+        let documents = Vec::from_iter((0..400).map(|key| {
+            // The positions of a word that is repeated this often overflow their block.
+            let padding = words(&mut draws, 1).repeat(if key % 20 == 0 { 600 } else { 0 });
+            let [title, text] = [words(&mut draws, 3), padding + &words(&mut draws, 12)];
+            run(&mut fixture, &format!("HSET~{key}~title~{title}~text~{text}"));
+            [title, text]
+        }));
+        for round in 0..60 {
+            let phrase = words(&mut draws, 1 + round % 4);
+            let (prefix, fields) =
+                [("", 0..2), ("@title:", 0..1), ("@text:", 1..2)][round as usize % 3].clone();
+            let has_it =
+                |key: &usize| documents[*key][fields.clone()].iter().any(|it| it.contains(&phrase));
+            let wanted = Vec::from_iter((0..documents.len()).filter(has_it));
+            for index in ["old", "new"] {
+                let query = format!("FT.SEARCH~{index}~{prefix}\"{phrase}\"~NOCONTENT~LIMIT~0~400");
+                let reply = run(&mut fixture, &query);
+                let mut found: Vec<usize> = reply.split('|').flat_map(str::parse).collect();
+                found.sort_unstable();
+                assert_eq!(found, wanted, "{query}");
+            }
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Finds words at fixed distances by intersecting their occurrences, a block at a time. For phrases
+//! this is several times as fast as reading each document's positions.
+
+use roaring::RoaringBitmap;
+
+use super::doc_sets::Union;
+use super::postings::work_of;
+use crate::base::failure::Outcome;
+use crate::index::postings::DocId;
+use crate::index::runs::{Block, Column, POSTINGS_MAX};
+use crate::query::budget::Budget;
+
+/// Blocks of the rarest word that are decoded at once, which bounds the memory.
+const BLOCKS_PER_ROUND: usize = if cfg!(test) { 2 } else { 16 };
+
+/// A word's postings in one field.
+pub(super) struct PhraseWord<'b> {
+    pub(super) blocks: &'b [(u8, Block<'b>)],
+    /// The number of words that follow it in the phrase.
+    pub(super) words_after: u32,
+}
+
+/// A document ID above the position at which the phrase would end.
+type Occurrence = u64;
+
+fn document_of(occurrence: &Occurrence) -> DocId {
+    (occurrence >> u32::BITS) as DocId
+}
+
+/// Returns the documents that have the words at these distances, and those that remain undecided
+/// because their positions overflowed a block.
+pub(super) fn find(
+    words: &mut [PhraseWord<'_>],
+    budget: &mut Budget,
+) -> Outcome<[RoaringBitmap; 2]> {
+    words.sort_by_cached_key(|word| word.blocks.iter().map(|it| it.1.len()).sum::<usize>());
+    let Some((rarest, others)) = words.split_first() else { return Ok(Default::default()) };
+    let (mut found, mut undecided) = (Vec::new(), Union::default());
+    let (mut decoder, mut candidates, mut occurrences) = (Decoder::new(), Vec::new(), Vec::new());
+    for round in rarest.blocks.chunks(BLOCKS_PER_ROUND) {
+        candidates.clear();
+        for (_, block) in round {
+            budget.charge(work_of(block))?;
+            decoder.append(block, rarest.words_after, &mut candidates, |it| undecided.extend([it]));
+        }
+        for PhraseWord { blocks, words_after } in others {
+            let (mut blocks, mut next, mut kept) = (*blocks, 0, 0);
+            while let Some(first) = candidates.get(next).map(document_of)
+                && let [(_, block), later @ ..] =
+                    &blocks[blocks.partition_point(|it| it.1.last < first)..]
+            {
+                let end =
+                    next + candidates[next..].partition_point(|it| document_of(it) <= block.last);
+                let within = &candidates[next..end];
+                occurrences.clear();
+                decoder.append(block, *words_after, &mut occurrences, |number| {
+                    let is_candidate = within.binary_search_by_key(&number, document_of).is_ok();
+                    undecided.extend(is_candidate.then_some(number));
+                });
+                budget.charge(1)?;
+                budget.step((occurrences.len() + within.len()) as u64)?;
+                kept += intersect(&mut candidates[kept..end], next - kept, &occurrences);
+                (blocks, next) = (later, end);
+            }
+            candidates.truncate(kept);
+            if kept == 0 {
+                break;
+            }
+        }
+        candidates.dedup_by_key(|it| document_of(it));
+        found.extend(candidates.iter().map(document_of));
+    }
+    Ok([RoaringBitmap::from_iter(found), undecided.finish()])
+}
+
+/// Moves those of `candidates[next..]` that are among `others` to the front, and counts them.
+fn intersect(candidates: &mut [Occurrence], mut next: usize, others: &[Occurrence]) -> usize {
+    let (mut kept, mut other_at) = (0, 0);
+    // Branchless, since each comparison would be mispredicted half of the time.
+    while let (Some(&own), Some(&other)) = (candidates.get(next), others.get(other_at)) {
+        candidates[kept] = own;
+        kept += usize::from(own == other);
+        next += usize::from(own <= other);
+        other_at += usize::from(own >= other);
+    }
+    kept
+}
+
+/// Buffers for decoding blocks.
+struct Decoder {
+    columns: [Column; 2],
+    positions: Vec<u32>,
+}
+
+impl Decoder {
+    fn new() -> Decoder {
+        Decoder { columns: [[0; POSTINGS_MAX]; 2], positions: Vec::new() }
+    }
+
+    /// Appends a block's occurrences in order, and reports the documents that have theirs elsewhere.
+    fn append(
+        &mut self,
+        block: &Block<'_>,
+        words_after: u32,
+        out: &mut Vec<Occurrence>,
+        mut on_overflow: impl FnMut(DocId),
+    ) {
+        let [numbers, frequencies] = &mut self.columns;
+        let (numbers, frequencies) = (block.doc_ids(numbers), block.frequencies(frequencies));
+        self.positions.clear();
+        block.positions(0, frequencies.iter().sum(), &mut self.positions);
+        let start = out.len();
+        out.resize(start + self.positions.len(), 0);
+        // Mark each document's first occurrence and fill in the rest, since a loop for each document
+        // would mispredict its end.
+        let (out, mut at, mut document) = (&mut out[start..], 0, 0);
+        for (&number, &frequency) in numbers.iter().zip(frequencies) {
+            match frequency {
+                0 => on_overflow(number),
+                _ => out[at] = u64::from(number) << u32::BITS,
+            }
+            at += frequency as usize;
+        }
+        for (occurrence, position) in out.iter_mut().zip(&self.positions) {
+            document = document.max(*occurrence);
+            *occurrence = document | u64::from(position.wrapping_add(words_after));
+        }
+    }
+}
