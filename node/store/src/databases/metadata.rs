@@ -364,6 +364,9 @@ impl<'a> View<'a> {
 
     /// Returns the table's totals. Corruption reads as 0; other table accesses report it.
     pub fn totals(&self) -> TableSums {
+        if self.table_pointer() & OFFSET_MASK == 0 {
+            return TableSums::default();
+        }
         TableSums::of_words(TableSums::WORDS.map(|word| self.table_word(word).unwrap_or(0)))
     }
 

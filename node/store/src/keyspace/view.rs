@@ -245,8 +245,10 @@ impl<'a> View<'a> {
         // Called for each write of a script, so look up each block once for all its rows.
         let rows = |first: Db, count: usize| -> u64 {
             let Ok(Some(first)) = self.verified_row(first) else { return 0 };
-            let rows = (0..count).map(|at| word_of(first, at * root::ROW_WORDS));
-            rows.map(|row| self.bytes_in(row)).sum()
+            let bytes = self.mem.bytes(first.at, count * root::ROW_WORDS * 8).unwrap_or_default();
+            let rows = bytes.as_chunks::<8>().0.as_chunks::<{ root::ROW_WORDS }>().0;
+            let used = rows.iter().enumerate().filter(|(_, row)| row[root::SLOTS] != [0; 8]);
+            used.map(|(at, _)| self.bytes_in(word_of(first, at * root::ROW_WORDS))).sum()
         };
         let classic = Db::CLASSIC as usize;
         // The staging database's row follows those of the user databases.

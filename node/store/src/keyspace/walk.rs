@@ -205,16 +205,17 @@ impl<'a> View<'a> {
             let fanout = slots::FANOUT as u64;
             self.mem.verify(high, slots::HIGH_LEN)?;
             let low = self.mem.word(Cell::new(high, HEADER / 8 + (slot / fanout) as usize).at)?;
-            if low == 0 {
-                slot = (slot / fanout + 1) * fanout;
-                continue;
+            let end = (slot / fanout + 1) * fanout;
+            if low != 0 {
+                self.mem.verify(low, slots::LOW_LEN)?;
+                for slot in slot..end {
+                    let trie = self.mem.word(super::low_cell(low, (slot % fanout) as usize).at)?;
+                    if trie != 0 {
+                        return Ok(Some((slot, trie)));
+                    }
+                }
             }
-            self.mem.verify(low, slots::LOW_LEN)?;
-            let trie = self.mem.word(super::low_cell(low, (slot % fanout) as usize).at)?;
-            if trie != 0 {
-                return Ok(Some((slot, trie)));
-            }
-            slot += 1;
+            slot = end;
         }
         Ok(None)
     }
