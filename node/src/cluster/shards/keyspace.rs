@@ -40,7 +40,7 @@ impl ShardManager {
         }
         let (routers, mut means_ms) = (self.shards.local(), BTreeMap::new());
         for replica in routers.iter().map(|router| router.replica()).filter(|it| it.leads()) {
-            let engine = replica.read();
+            let engine = replica.read_data();
             let store = engine.store();
             let (view, now_ms) = (store.view(), replica.wall_ms().max(store.clock_ms()));
             let mean_ms = |db: Db| match view.expires(db) {

@@ -105,12 +105,12 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
-    /// Returns this node's status.
+    /// Returns this node's status. It must not wait for a slow write, since the network thread calls it.
     pub fn of(shards: &Shards, settings: &Settings, healthy: Vec<ShardId>) -> NodeStatus {
         let (routers, map) = (shards.local(), shards.is_sharded().then(|| shards.table()));
         let map = map.as_ref().map(|table| &table.map);
         let bytes = |replica: &Arc<Replica>| {
-            let engine = replica.read();
+            let engine = replica.read_data();
             engine.store().content_bytes().saturating_sub(engine.bytes_in_transit())
         };
         let leads = routers.iter().map(|router| router.replica()).filter(|replica| replica.leads());
@@ -260,7 +260,7 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
     let is_changing =
         !replica.raft.is_membership_committed() || is_joint_consensus(replica, &members);
     let voters = members.iter().filter(|member| member.is_voter).map(|member| member.node);
-    let engine = replica.read();
+    let engine = replica.read_data();
     // The map names a sharded database before the shard has divided it.
     let units = engine.units().with_sharded(map.map(ShardMap::sharded).unwrap_or_default());
     let store = engine.store();
@@ -483,6 +483,14 @@ mod tests {
         assert!(has_removed(requested_at));
         statuses.record(own, leads(&[2]), later);
         assert!(!has_removed(requested_at), "it leads itself");
+    }
+
+    #[test]
+    fn a_status_does_not_wait_for_a_slow_write() {
+        let status = crate::shard::replica::tests::beside_a_slow_write(|replica| {
+            NodeStatus::of(&Shards::one(Arc::clone(replica)), &Settings::default(), Vec::new())
+        });
+        assert_eq!(status.map(|it| it.leads.len()), Some(1));
     }
 
     #[test]

@@ -29,6 +29,18 @@ fn group(dir: &std::path::Path) -> Arc<Replica> {
     group_and_checkpointer(dir).0
 }
 
+/// Returns the result of `work`, or `None` if it waits for a slow write.
+pub(crate) fn beside_a_slow_write<T: Send>(work: impl Fn(&Arc<Replica>) -> T + Sync) -> Option<T> {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (replica, (sender, result)) = (group(dir.path()), std::sync::mpsc::channel());
+    std::thread::scope(|scope| {
+        let mut engine = replica.pool.engine.write();
+        replica.pool.engine.publish_read_snapshot(&mut engine);
+        scope.spawn(|| sender.send(work(&replica)));
+        result.recv_timeout(Duration::from_secs(20)).ok()
+    })
+}
+
 /// Returns the encoded header of an entry with `count` operations.
 pub(crate) fn entry_with_header(count: u32, now_ms: u64) -> Vec<u8> {
     let mut entry = Vec::new();
