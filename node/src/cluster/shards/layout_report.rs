@@ -114,7 +114,7 @@ impl ShardManager {
             "capacity_bytes": status.capacity_bytes,
             "used_bytes": status.used_bytes,
             "replicas": status.replicas,
-            "leads": status.leads.len(),
+            "leads": if answers { status.leads.len() } else { 0 },
             "answers": answers,
             "is_draining": map.draining.contains(&member.node),
         })
