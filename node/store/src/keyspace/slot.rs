@@ -4,11 +4,12 @@ use std::collections::HashSet;
 
 use cairn_protocol::slot::SlotId;
 
+use super::walk::cursor_at;
 use super::{Db, Delta, Key, Record, Store, View};
 use crate::error::Result;
 use crate::heap::{Cell, Offset};
 use crate::keyspace::DropList;
-use crate::layout::pool::dropped;
+use crate::layout::pool::{dropped, root};
 use crate::trie::earliest_expiry::{EarliestExpiry, ExpiryChange};
 use crate::trie::visit_from;
 
@@ -60,8 +61,13 @@ impl<'a> View<'a> {
                 Ok(true)
             })?;
         }
+        if trie_before == 0 && self.is_paged() {
+            let count = self.slot_len(db, slot)? as usize;
+            self.read_keys_ahead(db, cursor_at(slot.get().into(), 0), count);
+        }
         if trie != 0 {
             visit_from(self.mem, trie, 0, &mut |_, entries| {
+                self.mem.read_blocks_ahead(entries.iter().copied().filter(|it| !gone.contains(it)));
                 for &entry in entries {
                     if !gone.remove(&entry) {
                         each(Change::Put(&Record::read(self.mem, entry)?))?;
@@ -97,17 +103,22 @@ impl Store {
         if trie == 0 {
             return Ok(());
         }
-        let mut deadlines = Vec::new();
-        visit_from(self.mem(), trie, 0, &mut |_, entries| {
-            for &entry in entries {
-                let record = Record::read(self.mem(), entry)?;
-                let of_key = self.expiries_of(&record)?;
-                if of_key != [None; 2] {
+        let (view, mut deadlines) = (self.view(), Vec::new());
+        // The keys may be on disk, so read them only if the expiry tree may list one.
+        let may_be_listed = view.row_word(db, root::EXPIRY)? != 0
+            || view.row_word(db, root::EXPIRES)? & root::UNLISTED == 0
+                && view.slot_load(db, slot)?.0 > 0;
+        if may_be_listed {
+            view.changes_in_slot(None, db, slot, &mut |change| {
+                if let Change::Put(record) = change
+                    && let of_key = self.expiries_of(record)?
+                    && of_key != [None; 2]
+                {
                     deadlines.push((of_key, record.key_hash(&self.hash_key)));
                 }
-            }
-            Ok(true)
-        })?;
+                Ok(())
+            })?;
+        }
         let entry = self.own_slot(db, slot)?;
         for ([deadline_ms, of_fields], hash) in deadlines {
             let key = Key { bytes: &[], slot, hash };

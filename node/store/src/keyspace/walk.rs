@@ -9,7 +9,7 @@ use crate::error::{Result, StoreError};
 use crate::heap::Offset;
 use crate::layout::pool::trie::LEAF_ENTRIES;
 use crate::layout::pool::{HEADER, root, slots};
-use crate::trie::{Position, prefetch_leaves, prefetch_node, visit_from};
+use crate::trie::{Position, entries, leaf_at, prefetch_leaves, prefetch_node, visit_from};
 
 /// Callback for each key or member; `false` stops the walk.
 pub type Visit<'v, 'a> = dyn FnMut(&Record<'a>) -> Result<bool> + 'v;
@@ -20,6 +20,9 @@ const COUNTED_KEYS_MAX: u64 = 1024;
 /// Target number of keys per sweep step. The last leaf is always finished, so a step may gather
 /// more.
 const SWEPT_KEYS: usize = 48;
+/// A scan of a paged pool reads as many keys ahead as it has visited, within these bounds.
+const AHEAD_KEYS_MIN: usize = 32;
+const AHEAD_KEYS_MAX: usize = 256;
 /// Hash bits in a cursor. The bits above them hold the slot.
 pub const CURSOR_HASH_BITS: u32 = 48;
 
@@ -43,7 +46,7 @@ impl<'a> View<'a> {
     /// [`StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn scan(&self, db: Db, cursor: u64, visit: &mut Visit<'_, 'a>) -> Result<u64> {
         let (mut slot, mut from) = split_cursor(cursor);
-        let mut go_on = true;
+        let (mut go_on, mut visited, mut covered) = (true, 0, AHEAD_KEYS_MIN);
         while let Some((found, trie)) = self.next_slot(db, slot)? {
             if found != slot {
                 (slot, from) = (found, 0);
@@ -53,6 +56,11 @@ impl<'a> View<'a> {
             }
             let position = visit_from(self.mem, trie, from, &mut |end, entries| {
                 go_on &= self.visit_leaf(entries, from, &mut *visit)?;
+                visited += entries.len();
+                if go_on && visited >= covered {
+                    covered = visited + visited.min(AHEAD_KEYS_MAX);
+                    self.read_keys_ahead(db, cursor_at(slot + u64::from(end == 0), end), visited);
+                }
                 // A cursor holds only the upper hash bits. Keep going if this leaf's end needs
                 // more, since the scan could not resume there.
                 Ok(go_on || end << CURSOR_HASH_BITS != 0)
@@ -65,6 +73,38 @@ impl<'a> View<'a> {
             }
         }
         Ok(0)
+    }
+
+    /// Reads about `count` keys from `cursor` ahead, in a few round trips to the disk.
+    pub(super) fn read_keys_ahead(&self, db: Db, cursor: u64, count: usize) {
+        self.mem.read_ahead(|| {
+            let ((mut slot, mut from), mut seen) = (split_cursor(cursor), 0);
+            // Continue past missing blocks, so that the next ones are read with them.
+            while seen < count.min(AHEAD_KEYS_MAX) && slot < SLOTS {
+                let Ok(next) = self.next_slot(db, slot) else {
+                    slot = (slot + 1).next_multiple_of(slots::FANOUT as u64);
+                    seen += self.len(db) as usize / slots::FANOUT;
+                    continue;
+                };
+                let Some((found, trie)) = next else { return };
+                let (leaf, next) =
+                    leaf_at(self.mem, trie, from, |_| {}).unwrap_or((None, Position::End));
+                seen += match leaf.map(|leaf| entries(self.mem, leaf)) {
+                    Some(Ok((blobs, len))) => {
+                        blobs[..len].iter().for_each(|blob| drop(Record::read(self.mem, *blob)));
+                        len
+                    }
+                    _ => {
+                        let len = slot_id(found).and_then(|slot| self.slot_len(db, slot));
+                        (len.unwrap_or(1) as usize).min(LEAF_ENTRIES / 2)
+                    }
+                };
+                (slot, from) = match next {
+                    Position::At(next) => (found, next),
+                    Position::End => (found + 1, 0),
+                };
+            }
+        });
     }
 
     /// Cheaply samples one key from the leaf at or after `cursor`.

@@ -202,3 +202,44 @@ fn residency_is_checked_again_only_after_a_period_without_use() {
     };
     assert_eq!([1, 1, 1, 2].map(is_assumed_resident), [true, true, true, false]);
 }
+
+/// Returns a cold pool with 2,000 keys that have a TTL, whose names start with `prefix`.
+fn with_cold_keys(dir: &Path, prefix: &str) -> Paged {
+    let mut pool = Paged::open(&dir.join("pool"));
+    pool.store.enable_engine_v4();
+    for number in 0..2000 {
+        let (name, meta) = (format!("{prefix}{number}"), Meta { deadline_ms: Some(9), ..STRING });
+        pool.store.put(DB, &pool.store.key(name.as_bytes()), meta, &[7; 3000]).unwrap();
+    }
+    pool.evict_pages();
+    pool
+}
+
+#[cairn_needs::needs(disk)]
+#[test]
+fn a_long_scan_reads_ahead_across_leaves() {
+    for prefix in ["", "{one slot}"] {
+        let dir = tempfile::tempdir().unwrap();
+        let pool = with_cold_keys(dir.path(), prefix);
+        let view = pool.store.view();
+        let scan = |cursor, count| {
+            let mut left = 1..count;
+            view.scan(DB, cursor, &mut |_| Ok(left.next().is_some())).unwrap()
+        };
+        let cursor = scan(0, 400);
+        assert!(view.if_resident(|| scan(cursor, 40)).is_some(), "{prefix}");
+        assert!(view.if_resident(|| scan(cursor, 600)).is_none(), "{prefix}");
+    }
+}
+
+#[cairn_needs::needs(disk)]
+#[test]
+fn a_slot_is_dropped_without_reading_its_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut pool = with_cold_keys(dir.path(), "{a}");
+    pool.store.drop_slot(DB, pool.store.key(b"a").slot).unwrap();
+    let (mem, mut missing) = (pool.store.mem_arc(), Vec::new());
+    let (cache, pages) = (mem.media().page_cache().unwrap(), 0..mem.media().len() / PAGE);
+    let resident = pages.filter(|page| cache.is_resident(page * PAGE, 1, &mut missing)).count();
+    assert!(pool.store.len(DB) == 0 && resident < 500, "{resident} pages");
+}
