@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_engine::{DatabaseChange, database_names};
+use cairn_engine::{DatabaseChange, Engine, database_names};
 use cairn_protocol::command::CommandId;
 use cairn_store::Db;
 
@@ -62,18 +62,17 @@ pub(super) async fn maintain(
         let replica = client.replica();
         let (draw, samples) =
             ((replica.wall_ms(), entropy::random_u64()), replica.eviction().samples);
-        let (due, expired, slice, victims) = {
-            let engine = replica.read();
+        let select = move |engine: &Engine| {
             let now_ms = draw.0.max(engine.store().clock_ms());
             let due = engine.due_databases(now_ms, DATABASES_PER_BATCH);
             let expired =
                 engine.expired_in(if expires { &due } else { &[] }, now_ms, KEYS_PER_BATCH);
-            let mut slices = due.iter().filter_map(|db| engine.next_to_index_in(*db));
-            let slice = slices.find(|slice| indexer.may_run(slice));
             let mut victims = due.iter().map(|db| engine.victims_of_family(*db, samples, draw));
             let victims = victims.find(|victims| !victims.is_empty());
-            (due, expired, slice, victims)
+            (due, expired, victims)
         };
+        let Some((due, expired, victims)) = replica.read_cold(select).await else { return };
+        let slice = indexer.next_slice(replica, due.clone()).await;
         // Stop if no progress is possible. A database stays due for as long as its expired keys are
         // unreadable or active expiry is off.
         let has_work = !expired.is_empty() || slice.is_some() || victims.is_some();

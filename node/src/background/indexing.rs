@@ -2,12 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use cairn_engine::BackfillBatch;
+use cairn_engine::{BackfillBatch, Engine};
 use cairn_protocol::command::CommandId;
+use cairn_store::Db;
 
 use super::expiry::INTERVAL;
 use crate::ops::clock;
 use crate::routing::shard_client::ShardClient;
+use crate::shard::replica::Replica;
 
 /// Time budget per [`INTERVAL`].
 const TIME_BUDGET: Duration = INTERVAL.checked_div(4).expect("four is not zero");
@@ -27,8 +29,10 @@ impl Indexer {
     pub(super) async fn backfill(&mut self, client: &mut ShardClient<'_>) {
         let start = clock::now();
         while start.elapsed() < TIME_BUDGET {
-            let slice = client.replica().read().next_to_index();
-            let Some(slice) = slice.filter(|slice| self.may_run(slice)) else { return };
+            let Some(slice) = self.next_slice(client.replica(), Db::classic().collect()).await
+            else {
+                return;
+            };
             if !self.run(client, &slice).await {
                 // Out of space, or no longer the leader: a later tick retries.
                 return;
@@ -36,9 +40,29 @@ impl Indexer {
         }
     }
 
+    /// Returns the first slice in these databases that may run now.
+    pub(super) async fn next_slice(
+        &self,
+        replica: &Replica,
+        databases: Vec<Db>,
+    ) -> Option<BackfillBatch> {
+        let pending = move |engine: &Engine| {
+            Vec::from_iter(databases.iter().copied().filter(|db| engine.needs_backfill(*db)))
+        };
+        for db in replica.read_cold(pending).await? {
+            if let Some(slice) = replica.read_cold(move |engine| engine.scan_to_index(db)).await? {
+                let slice = replica.read().fit_to_pool(slice);
+                if self.may_run(&slice) {
+                    return Some(slice);
+                }
+            }
+        }
+        None
+    }
+
     /// Whether a slice may run now. One that needs speculative execution must wait for
     /// [`SPECULATION_BACKOFF`] after the last rejection.
-    pub(super) fn may_run(&self, slice: &BackfillBatch) -> bool {
+    fn may_run(&self, slice: &BackfillBatch) -> bool {
         !slice.needs_speculation
             || self.refused_at.is_none_or(|at| at.elapsed() > SPECULATION_BACKOFF)
     }

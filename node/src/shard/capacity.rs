@@ -231,7 +231,8 @@ pub(crate) fn may_wait_for_disk(engine: &Engine, entry: &Entry<'_>) -> bool {
     /// About a millisecond of reading.
     const COLD_BYTES: u64 = 64 << 10;
     leaf_operations(entry.ops()).any(|op| {
-        op.command == CommandId::InternalUnits || engine.traversed_bytes(&op) >= COLD_BYTES
+        matches!(op.command, CommandId::InternalUnits | CommandId::InternalIndex)
+            || engine.traversed_bytes(&op) >= COLD_BYTES
     })
 }
 

@@ -259,6 +259,27 @@ impl Replica {
         })
     }
 
+    /// Runs `work` under the read lock or, if it needs the disk, again on another thread with a read
+    /// snapshot. Returns `None` if that thread fails.
+    pub(crate) async fn read_cold<T: Send + 'static>(
+        &self,
+        work: impl Fn(&Engine) -> T + Send + 'static,
+    ) -> Option<T> {
+        if !self.paging.is_on() {
+            return Some(work(&self.read()));
+        }
+        self.wait_for_engine().await;
+        let resident = {
+            let engine = self.read();
+            engine.store().view().if_resident(|| work(&engine))
+        };
+        if resident.is_some() {
+            return resident;
+        }
+        let (snapshot, pin) = self.pool.engine.pin(Engine::read_snapshot);
+        self.executor.offload(move || (work(&snapshot), pin).0).await
+    }
+
     /// Returns the shard's id.
     pub fn shard(&self) -> ShardId {
         self.shard

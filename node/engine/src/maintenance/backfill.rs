@@ -79,15 +79,23 @@ impl Engine {
     /// Returns the next batch in `db`. Databases 16 and up stay due for maintenance while an index
     /// is backfilling.
     pub fn next_to_index_in(&self, db: Db) -> Option<BackfillBatch> {
+        self.scan_to_index(db).map(|slice| self.fit_to_pool(slice))
+    }
+
+    /// Finds the keys of the next batch. This step also works on a read snapshot.
+    pub fn scan_to_index(&self, db: Db) -> Option<BackfillBatch> {
         if !self.needs_backfill(db) || !has_capacity(&self.store, db) {
             return None;
         }
         let view = self.store.view().with_cached_db(db);
-        let mut slice = self.derived.indexes.with(&view, db, |set| {
+        self.derived.indexes.with(&view, db, |set| {
             set.backfilling().find_map(|index| next_batch(&view, index).ok().flatten())
-        })?;
-        // Halve the batch until it fits. Each term copies an index chunk, so a whole batch could
-        // exhaust a nearly full pool.
+        })
+    }
+
+    /// Halves a batch until it fits. Each term copies an index chunk, so a whole batch could exhaust a
+    /// nearly full pool.
+    pub fn fit_to_pool(&self, mut slice: BackfillBatch) -> BackfillBatch {
         while self.store.supports(Rule::BoundedBackfill) {
             let mut op = Vec::new();
             slice.encode(&mut op);
@@ -101,7 +109,7 @@ impl Engine {
             }
             slice.keys.truncate(slice.keys.len() / 2);
         }
-        Some(slice)
+        slice
     }
 
     /// Whether an index in `db` needs backfill.
