@@ -159,6 +159,7 @@ impl Router {
                 if is_first {
                     self.watches.take((from, session));
                 }
+                Box::pin(self.replica.prefetch_operations(&keys, &stats)).await;
                 self.replica.wait_for_engine().await;
                 let client = (from, session);
                 self.watches.watch(&self.replica, client, &keys, is_first).map(|()| done())

@@ -86,6 +86,17 @@ fn restarted_cold(node: Node, page_cache: &str) -> Node {
 }
 
 fn cold_cluster(scratch: &Scratch) -> Cluster {
+    cold_cluster_with(scratch, load)
+}
+
+fn load_strings(conn: &mut Conn) {
+    for first in (0..2 * ROWS).step_by(500) {
+        let set = |row| vec![b"SET".to_vec(), name(row), vector(row)];
+        conn.call_all(&Vec::from_iter((first..first + 500).map(set))).expect("replies");
+    }
+}
+
+fn cold_cluster_with(scratch: &Scratch, load: fn(&mut Conn)) -> Cluster {
     let mut cluster = Cluster::start(scratch.path());
     load(&mut cluster.node(cluster.leader()).connect());
     for at in 0..3 {
@@ -342,11 +353,7 @@ fn a_large_value_finds_its_cold_victims_on_other_threads() {
     let scratch = on_a_disk();
     let options = NodeOptions::new(scratch.path()).set("memory", "64mb").set("scrub-rate", "0");
     let node = options.set("maxmemory-policy", "allkeys-lru").start();
-    let mut conn = node.connect();
-    for first in (0..2 * ROWS).step_by(500) {
-        let set = |row| vec![b"SET".to_vec(), name(row), vector(row)];
-        conn.call_all(&Vec::from_iter((first..first + 500).map(set))).expect("replies");
-    }
+    load_strings(&mut node.connect());
     let node = restarted_cold(node, LITTLE_MEMORY);
     let before = foreground_bytes(&node);
     call_ok(node.address(), &["SET", "large", &"x".repeat(4 << 20)]);
@@ -460,4 +467,63 @@ fn a_sharded_cache_samples_ttls_and_scores_without_waiting_under_the_lock() {
     // This thread also applies evictions. Sampling on it would read about 20 MB.
     let bytes = bytes_read_by(&node, &["cairn-shards"]) - before;
     assert!(bytes < 6 << 20, "{bytes} bytes");
+}
+
+#[needs(disk)]
+#[test]
+#[ignore = "slow"]
+fn transactions_and_watched_keys_are_prefetched_and_counted_once() {
+    // One prefetch reads at most an eighth of the RAM.
+    const KEYS: u64 = 400;
+    let rows = || scattered(0).take(KEYS as usize);
+    let scratch = on_a_disk();
+    let mut node = loaded(&scratch).start();
+    let words = |text: &str| vec![Vec::from_iter(text.split(' ').map(Vec::from))];
+    let read = |row| vec![b"HGET".to_vec(), name(row), b"vector".to_vec()];
+    let reads = || Vec::from_iter(rows().map(read));
+    let cases = [
+        ("a transaction", [words("MULTI"), reads(), words("EXEC")].concat()),
+        ("after EXEC", [words("MULTI"), words("EXEC"), reads()].concat()),
+        ("after HELLO", [words("HELLO 2"), reads()].concat()),
+        ("after a write", [words("SET a 1"), reads()].concat()),
+        ("WATCH", vec![[b"WATCH".to_vec()].into_iter().chain(rows().map(name)).collect()]),
+    ];
+    for (case, requests) in cases {
+        node = restarted_cold(node, LITTLE_MEMORY);
+        let faults = faults_during(&node, || {
+            let replies = node.connect().call_all(&requests).expect("replies");
+            assert!(replies.iter().all(|reply| !reply.is_error()), "{case}");
+        });
+        assert!(faults < KEYS / 4, "{case}: {faults} faults");
+        let lookups = node.number("paged_lookups");
+        assert!(lookups.abs_diff(KEYS) < KEYS / 5, "{case}: {lookups} lookups");
+    }
+}
+
+#[needs(disk)]
+#[test]
+#[ignore = "slow"]
+fn index_backfill_reads_cold_keys_in_batches_on_other_threads() {
+    let scratch = on_a_disk();
+    let cluster = cold_cluster_with(&scratch, load_strings);
+    let leader = cluster.node(cluster.leader());
+    let costs = |at| {
+        let node = cluster.node(at);
+        (foreground_bytes(node) + bytes_read_by(node, &["cairn-shards"]), faults(node))
+    };
+    let before = [0, 1, 2].map(costs);
+    call_ok(leader.address(), &["FT.CREATE", "i", "PREFIX", "1", "none:", "SCHEMA", "t", "TAG"]);
+    let is_done = || {
+        let info = call_ok(leader.address(), &["FT.INFO", "i"]);
+        let applied = |at| cluster.node(at).number("raft_applied_index");
+        info.items().chunks(2).any(|it| it[0].text() == "indexing" && it[1].text() == "0")
+            && (1..3).all(|at| applied(at) == applied(0))
+    };
+    assert!(process::eventually(Duration::from_secs(120), is_done));
+    for (at, before) in before.into_iter().enumerate() {
+        let (bytes, faults) = (costs(at).0 - before.0, costs(at).1 - before.1);
+        println!("node {at}: {bytes} bytes, {faults} faults");
+        assert!(bytes < 4 << 20 && faults < ROWS / 20);
+    }
+    cluster.assert_equal();
 }

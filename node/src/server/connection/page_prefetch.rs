@@ -18,7 +18,7 @@ use crate::shard::replica::Replica;
 impl Connection {
     /// Loads the pages that these requests will read on this node.
     pub(super) async fn fetch_pages(&mut self, requests: Requests<'_>) {
-        if !self.caller.session.authenticated || self.caller.session.queue.is_some() {
+        if !self.caller.session.authenticated {
             return;
         }
         self.routes.refresh_table();
@@ -26,18 +26,25 @@ impl Connection {
         let is_unverified = !self.caller.thread.shared.scrubbing.trusted.load(Ordering::Relaxed);
         let (mut selected, mut all) =
             (Some(self.caller.session.db), Vec::<(Arc<Replica>, Vec<Lookup<'_>>)>::new());
+        // A transaction is prefetched at EXEC. A read that follows a batched command joins its batch, and
+        // is counted there.
+        let (mut is_queued, mut is_batched, mut count) =
+            (self.caller.session.queue.is_some(), false, 0);
         for at in 0..requests.len() {
             let argv = requests.argv(at);
             let Ok(spec) = resolve(argv) else { continue };
             match spec.id {
                 CommandId::Select => selected = self.known_database(&argv[1], (requests, at)),
-                CommandId::Multi | CommandId::Auth | CommandId::Hello | CommandId::Reset => break,
+                CommandId::Multi => is_queued = true,
+                CommandId::Exec | CommandId::Discard => is_queued = false,
+                CommandId::Reset => break,
                 _ => {}
             }
-            let is_checked =
-                is_unverified && matches!(spec.answered_by, AnsweredBy::Write | AnsweredBy::Script);
+            let is_write = matches!(spec.answered_by, AnsweredBy::Write | AnsweredBy::Script);
+            let is_checked = is_unverified && is_write;
+            is_batched |= is_write;
             let db = match requests.in_database(at) {
-                _ if spec.answered_by != AnsweredBy::Read && !is_checked => None,
+                _ if is_queued || spec.answered_by != AnsweredBy::Read && !is_checked => None,
                 Some(whole) => self.known_database(&whole[1], (requests, at)),
                 None => selected,
             };
@@ -51,6 +58,7 @@ impl Connection {
                 is_checked || session.readonly || it.leads() || it.leader_to_ask().is_some()
             };
             let Some(replica) = self.routes.replica_for(spec, db, argv).filter(serves) else {
+                is_batched = true;
                 continue;
             };
             let place =
@@ -58,11 +66,12 @@ impl Connection {
                     all.push((Arc::clone(replica), Vec::new()));
                     all.len() - 1
                 });
+            let before = all[place].1.len();
             add_lookups(spec, Db(db), argv, &mut all[place].1);
+            count += if is_batched { 0 } else { all[place].1.len() - before };
         }
-        // Writes are counted with their batch.
-        let (stats, lookups) = (&self.caller.thread.stats, all.iter().flat_map(|it| &it.1));
-        stats.count(Counter::paged_lookups, lookups.filter(|it| !it.is_write).count() as u64);
+        let stats = &self.caller.thread.stats;
+        stats.count(Counter::paged_lookups, count as u64);
         if let [(replica, lookups)] = &mut all[..] {
             return replica.prefetch(std::mem::take(lookups), stats).await;
         }

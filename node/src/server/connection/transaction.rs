@@ -236,6 +236,9 @@ impl<'a> TransactionRunner<'a> {
     /// Executes a read-only transaction. Returns `None` if this node cannot serve it locally.
     async fn exec_reads(self, queue: &Queue, watching: Option<&Watching>) -> Option<ExecOutcome> {
         let replica = self.routes.replica()?;
+        if replica.paging.is_on() {
+            Box::pin(replica.prefetch_operations(queue.ops(), &self.caller.thread.stats)).await;
+        }
         // EXEC has already taken the watch from the session, so rule out stale reads here.
         let authority = match watching {
             Some(_) => replica.raft.lease().map(ReadAuthority::Lease),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::ShardId;
+use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::Argv;
 use tokio::task::JoinHandle;
 
@@ -111,6 +112,11 @@ impl LeaderWatch {
         out: &mut Vec<u8>,
     ) {
         if let Some(replica) = route.replica() {
+            if replica.paging.is_on() {
+                let mut op = Vec::new();
+                encode_op(&mut op, CommandId::Watch, caller.session.db, argv);
+                Box::pin(replica.prefetch_operations(&op, &caller.thread.stats)).await;
+            }
             replica.await_entry().await;
         }
         let (session_id, db, shard) = (caller.session_id(), caller.session.db, route.shard());

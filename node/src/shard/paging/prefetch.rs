@@ -5,6 +5,7 @@
 //! root, and a write faults it in.
 
 use cairn_engine::{Engine, add_lookups_of_ops};
+use cairn_protocol::command::CommandId;
 use cairn_protocol::op::operations;
 use cairn_store::{Lookup, MissingPages};
 
@@ -12,6 +13,7 @@ use super::reader;
 use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
 use crate::ops::{clock, entropy};
 use crate::shard::batch::Submission;
+use crate::shard::capacity::leaf_operations;
 use crate::shard::group_commit::yield_to_ready_tasks;
 use crate::shard::replica::Replica;
 
@@ -19,6 +21,8 @@ use crate::shard::replica::Replica;
 const NAMES_PER_LOCK: usize = 128;
 /// One prefetch reads at most 1/N of the RAM. More would push its first pages out again.
 const CACHE_DIVISOR: u64 = 8;
+/// A smaller `--page-cache` would turn prefetching off.
+const CACHE_BYTES_MIN: u64 = 8 << 20;
 const PAGE_BYTES: u64 = 4096;
 /// Enough to descend a key's and a member's trie with nothing resident.
 const ROUNDS_MAX: usize = 16;
@@ -31,12 +35,25 @@ impl Replica {
     /// Prefetches for a batch that this replica is about to execute.
     pub(crate) async fn prefetch_batch(&self, submission: &Submission, stats: &Stats) {
         // The batch cannot stay locked meanwhile.
-        let (ops, mut lookups) = (submission.batch().copy_operations(), Vec::new());
+        let ops = submission.batch().copy_operations();
         if ops.len() >= SEARCH_BYTES && self.is_filled_by(ops.len() as u64).await {
             self.queue_victims(ops.len() / SEARCH_BYTES).await;
         }
-        add_lookups_of_ops(operations(&ops), &mut lookups);
-        stats.count(Counter::paged_lookups, lookups.len() as u64);
+        self.prefetch_operations(&ops, stats).await;
+    }
+
+    /// Prefetches for encoded operations if the pool is paged, and counts their lookups.
+    pub(crate) async fn prefetch_operations(&self, ops: &[u8], stats: &Stats) {
+        if !self.paging.is_on() {
+            return;
+        }
+        let mut lookups = Vec::new();
+        add_lookups_of_ops(operations(ops), &mut lookups);
+        // A read across shards names its keys twice more, to validate them.
+        let validations =
+            leaf_operations(operations(ops)).filter(|op| op.command == CommandId::InternalVersion);
+        let repeated = validations.map(|op| op.argv().len().saturating_sub(1)).sum();
+        stats.count(Counter::paged_lookups, lookups.len().saturating_sub(repeated) as u64);
         self.prefetch(lookups, stats).await;
     }
 
@@ -83,7 +100,8 @@ impl Replica {
 
     /// Loads the pages that `lookups` need into memory. The caller counts the lookups.
     pub(crate) async fn prefetch(&self, mut lookups: Vec<Lookup<'_>>, stats: &Stats) {
-        let mut pages_left = self.paging.cache_bytes().unwrap_or(0) / CACHE_DIVISOR / PAGE_BYTES;
+        let cache_bytes = self.paging.cache_bytes().map_or(0, |bytes| bytes.max(CACHE_BYTES_MIN));
+        let mut pages_left = cache_bytes / CACHE_DIVISOR / PAGE_BYTES;
         let mut start = None;
         for round in 0..ROUNDS_MAX {
             let mut missing = Vec::new();
