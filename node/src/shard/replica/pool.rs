@@ -329,8 +329,9 @@ impl Pool {
 
     /// Returns the out-of-space error of the pool's or the log's disk, if any.
     pub(super) fn disk_full_error(&self) -> Option<String> {
-        let refusal =
-            self.engine.read().store().storage_full_error().map(|refusal| refusal.to_string());
+        // Status reports call this, so it must not wait for a slow write while there is space.
+        let refusal = self.is_disk_full().then(|| self.engine.read().store().storage_full_error());
+        let refusal = refusal.flatten().map(|refusal| refusal.to_string());
         refusal.or_else(|| self.log.disk_full_error().map(|refusal| refusal.to_string()))
     }
 }

@@ -89,6 +89,11 @@ fn group_and_checkpointer(dir: &std::path::Path) -> (Arc<Replica>, Checkpointer)
 }
 
 #[test]
+fn checking_for_a_full_disk_does_not_wait_for_a_slow_write() {
+    assert_eq!(beside_a_slow_write(|replica| replica.pool.disk_full_error()), Some(None));
+}
+
+#[test]
 fn no_epoch_ends_inside_an_entry() {
     let dir = tempfile::tempdir().expect("a directory");
     let group = group(dir.path());
