@@ -16,7 +16,7 @@ use cairn_protocol::cluster::forward::PeerRequest;
 use cairn_protocol::cluster::message::{
     AppendEntries, AppendReply, Entry, EntryKind, GroupHeartbeat, GroupHeartbeatReply, Heartbeat,
     HeartbeatReply, Hello, LogId as WireId, RefusedCode, SnapshotBegin, SnapshotChunk, SnapshotEnd,
-    SnapshotId, TransferReply, Vote as WireVote, VoteReply, VoteRequest,
+    SnapshotId, TransferLeader, TransferReply, Vote as WireVote, VoteReply, VoteRequest,
 };
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::command::CommandId;
@@ -42,6 +42,7 @@ use crate::raft::types;
 use crate::raft::vote::Vote;
 use crate::shard::batch::Submission;
 use crate::shard::batch::WatchGuard;
+use crate::shard::paging::{self, Resources};
 use crate::shard::recovery;
 use crate::shard::recovery::Options;
 use crate::shard::replica::proposing::internal_entries::{
@@ -994,6 +995,30 @@ fn leadership_is_not_transferred_to_a_lagging_member() {
     assert!(scene.eventually(SOON, is_in_step));
     hand_over();
     assert!(scene.peer_behaviour().transfer_targets.contains(&behind));
+}
+
+#[cairn_needs::needs(disk)]
+#[test]
+fn a_paged_member_accepts_leadership_while_it_applies_on_another_thread() {
+    let scene = Scenario::new();
+    scene.lead();
+    let submission = Submission::new();
+    let set = [&b"SET"[..], b"key", b"value"];
+    submission.batch().push_write(CommandId::Set.spec(), 0, Argv::from(&set), false);
+    scene.reply_to(submission);
+    scene.replica.progress.set_offloaded(true);
+    let is_refused = || {
+        let from = WireVote { term: Term(9), node: Some(OTHERS[0]), committed: true };
+        let transfer = TransferLeader { from, to: scene.replica.status().node, last: None };
+        scene
+            .wait(SOON, scene.replica.answer(Request::TransferLeader(transfer)))
+            .expect("answered")
+            .is_err()
+    };
+    assert!(is_refused());
+    let resources = Resources { cache_bytes: 1, limit_bytes: 64 << 20, free_bytes: 0 };
+    paging::review(&[Arc::clone(&scene.replica)], resources);
+    assert!(scene.replica.paging.is_on() && !is_refused());
 }
 
 /// A standalone node serves what it can of a corrupt pool. A cluster member refuses to start

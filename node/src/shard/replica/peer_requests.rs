@@ -62,7 +62,9 @@ impl Replica {
         }
         let is_refused = match request {
             Request::TransferLeader(_) => {
-                self.progress.is_offloaded()
+                // A refusal forces an election, and a paged pool offloads entries all the time.
+                let is_routine = self.paging.is_on() && !self.pool.is_disk_full();
+                self.progress.is_offloaded() && !is_routine
                     || self.raft.lacks_pool()
                     || self.failures.stuck().is_some()
             }
