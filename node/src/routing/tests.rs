@@ -624,11 +624,6 @@ fn a_member_keeps_answering_during_a_slow_apply() {
 #[cairn_needs::needs(disk)]
 #[test]
 fn heartbeats_do_not_wait_for_the_disk() {
-    // The disk can finish first if this thread is preempted. A heartbeat that waited would never win.
-    assert!((0..10).any(|_| heartbeat_overtakes_an_append()));
-}
-
-fn heartbeat_overtakes_an_append() -> bool {
     let scene = Scenario::new();
     assert!(!scene.replica.log().is_immediate(), "temporary files lie in memory");
     scene.follow(5, Some(id(0, 0)), 0, vec![blank(5, 1)]);
@@ -642,10 +637,8 @@ fn heartbeat_overtakes_an_append() -> bool {
     let Some(Ok(Reply::Heartbeat(reply))) = beaten else { panic!("{beaten:?}") };
     assert_eq!(reply.groups[0].outcome, Some(AppendReply::Success));
     let polled = appended.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-    if polled.is_pending() {
-        assert!(scene.wait(SOON, appended).expect("the disk takes it").is_ok());
-    }
-    polled.is_pending()
+    assert!(polled.is_pending(), "the disk had all of it by then");
+    assert!(scene.wait(SOON, appended).expect("the disk takes it").is_ok());
 }
 
 /// Returns the disk of a killed member, with a vote and two entries.
