@@ -1,5 +1,4 @@
-//! Finds words at fixed distances by intersecting their occurrences, a block at a time. For phrases
-//! this is several times as fast as reading each document's positions.
+//! Finds words at fixed distances by intersecting their occurrences, a block at a time.
 
 use roaring::RoaringBitmap;
 
