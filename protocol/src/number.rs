@@ -32,7 +32,7 @@ impl IntText {
     #[inline]
     pub fn unsigned(value: u64) -> Self {
         let (mut buf, upper) = ([0; MAX_INT_TEXT], value / EIGHT_DIGITS);
-        let text = |value| (eight_digits(value % EIGHT_DIGITS) | ZEROS).to_le_bytes();
+        let text = |value| eight_digits(value % EIGHT_DIGITS).to_le_bytes();
         buf[12..].copy_from_slice(&text(value));
         if upper > 0 {
             buf[4..12].copy_from_slice(&text(upper));
@@ -53,43 +53,72 @@ const EIGHT_DIGITS: u64 = 100_000_000;
 const ZEROS: u64 = u64::from_le_bytes([b'0'; 8]);
 
 /// Returns the number of decimal digits in `value`.
-#[must_use]
 #[inline]
-pub fn decimal_len(value: u64) -> usize {
+fn decimal_len(value: u64) -> usize {
     (value | 1).ilog10() as usize + 1
 }
 
-/// Returns the digits of a number below [`EIGHT_DIGITS`], one per byte, with the first in the low
-/// byte. Each step halves the groups of digits, and divides all of them with one multiplication.
-#[inline]
+/// The zero-padded text of each number below 10,000.
+pub(crate) static FOUR_DIGITS: [[u8; 4]; 10_000] = {
+    let (mut table, mut value) = ([[0; 4]; 10_000], 0);
+    while value < table.len() {
+        let digits = [value / 1000, value / 100 % 10, value / 10 % 10, value % 10];
+        let word = digits[0] | digits[1] << 8 | digits[2] << 16 | digits[3] << 24;
+        table[value] = (word as u32 | ZEROS as u32).to_le_bytes();
+        value += 1;
+    }
+    table
+};
+
+/// Returns the zero-padded text of a number below [`EIGHT_DIGITS`] as a little-endian word.
+#[inline(always)]
 fn eight_digits(value: u64) -> u64 {
-    let fours = (value / 10_000) | ((value % 10_000) << 32);
-    let hundreds = ((fours * 10_486) >> 20) & 0x7f_0000_007f;
-    let pairs = hundreds | ((fours - 100 * hundreds) << 16);
-    let tens = ((pairs * 103) >> 10) & 0x000f_000f_000f_000f;
-    tens | ((pairs - 10 * tens) << 8)
+    let four = |value: u32| u64::from(u32::from_le_bytes(FOUR_DIGITS[value as usize]));
+    four(value as u32 / 10_000) | four(value as u32 % 10_000) << 32
 }
 
-/// Returns the text of a number with up to eight digits as a little-endian word, and its length.
-#[inline]
-pub(crate) fn short_decimal(value: u64) -> Option<(u64, usize)> {
-    let digits = (value < EIGHT_DIGITS).then(|| eight_digits(value))?;
-    let leading_zeros = (digits | 1 << 56).trailing_zeros() as usize / 8;
-    Some(((digits | ZEROS) >> (8 * leading_zeros), 8 - leading_zeros))
+/// Like [`eight_digits`], without the padding. Also returns the length.
+#[inline(always)]
+fn short_decimal(value: u64) -> (u64, usize) {
+    let digits = eight_digits(value);
+    let leading_zeros = ((digits ^ ZEROS) | 1 << 56).trailing_zeros() as usize / 8;
+    (digits >> (8 * leading_zeros), 8 - leading_zeros)
 }
 
-/// Appends a number in decimal. It stores whole words, which needs no call to `memcpy`.
-#[inline]
-pub(crate) fn push_decimal(out: &mut Vec<u8>, value: u64) {
-    let Some((digits, len)) = short_decimal(value) else { return push_long_decimal(out, value) };
-    let end = out.len() + len;
-    out.extend_from_slice(&digits.to_le_bytes());
-    out.truncate(end);
+/// The decimal text of a number in little-endian words, which can be stored without `memcpy`.
+#[derive(Clone, Copy)]
+pub(crate) struct Decimal {
+    /// The first one to eight digits.
+    pub(crate) head: u64,
+    pub(crate) head_len: usize,
+    /// The other 0, 8 or 16 digits.
+    pub(crate) tail: [u64; 2],
+    pub(crate) tail_len: usize,
 }
 
-fn push_long_decimal(out: &mut Vec<u8>, value: u64) {
-    push_decimal(out, value / EIGHT_DIGITS);
-    out.extend_from_slice(&(eight_digits(value % EIGHT_DIGITS) | ZEROS).to_le_bytes());
+impl Decimal {
+    #[inline(always)]
+    pub(crate) fn of(value: u64) -> Decimal {
+        let last_eight = |value| eight_digits(value % EIGHT_DIGITS);
+        let upper = value / EIGHT_DIGITS;
+        let ((head, head_len), tail, tail_len) = match value {
+            ..EIGHT_DIGITS => (short_decimal(value), [0; 2], 0),
+            _ if upper < EIGHT_DIGITS => (short_decimal(upper), [last_eight(value), 0], 8),
+            _ => (short_decimal(upper / EIGHT_DIGITS), [last_eight(upper), last_eight(value)], 16),
+        };
+        Decimal { head, head_len, tail, tail_len }
+    }
+
+    /// Like [`Decimal::of`], if the number has no tail.
+    #[inline(always)]
+    pub(crate) fn short(value: u64) -> Option<Decimal> {
+        if value < EIGHT_DIGITS { Some(Decimal::of(value)) } else { None }
+    }
+
+    #[inline(always)]
+    pub(crate) fn len(self) -> usize {
+        self.head_len + self.tail_len
+    }
 }
 
 /// Parses an `i64` like Redis's `string2ll`: an optional `-` and digits, with no `+`, spaces,

@@ -4,9 +4,10 @@
 //! sets become arrays, doubles become bulk strings, and booleans become 0 and 1.
 
 use super::Proto;
+use super::window::{SHORT_BYTES_MAX, Window};
 use crate::error::WireError;
 use crate::fuel;
-use crate::number::{MAX_INT_TEXT, decimal_len, push_decimal, push_f64, short_decimal};
+use crate::number::{Decimal, FOUR_DIGITS, push_f64};
 
 /// A double holds every integer below this.
 const EXACT_INTEGERS: i64 = 1 << f64::MANTISSA_DIGITS;
@@ -99,8 +100,21 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a bulk string.
-    #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
+        if bytes.len() > SHORT_BYTES_MAX {
+            return self.long_bulk(bytes);
+        }
+        self.short_line::<40>(
+            #[inline(always)]
+            |line| {
+                line.bulk_header(bytes.len());
+                line.short_bytes(bytes);
+            },
+        );
+    }
+
+    #[inline(never)]
+    fn long_bulk(&mut self, bytes: &[u8]) {
         if let Some(out) = &mut self.out {
             // Reserve once for the header, data and CRLF, so that the later capacity checks are
             // cheap.
@@ -122,15 +136,6 @@ impl<'a> Writer<'a> {
     #[inline]
     pub fn raw(&mut self, bytes: &[u8]) {
         self.put(bytes);
-    }
-
-    /// The [`decimal_len`] digits of a number, as a chunk of a bulk string.
-    #[inline]
-    pub fn raw_decimal(&mut self, value: u64) {
-        if let Some(out) = &mut self.out {
-            reserve(out, MAX_INT_TEXT);
-            push_decimal(out, value);
-        }
     }
 
     /// Ends a bulk string.
@@ -238,27 +243,53 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes an integer as a bulk string, as in the replies of INCRBYFLOAT and CONFIG GET.
-    #[inline]
+    #[inline(always)]
     pub fn bulk_int(&mut self, value: i64) {
-        let (Some(out), Some((digits, len))) = (&mut self.out, short_decimal(value as u64)) else {
-            return self.long_bulk_int(value);
-        };
-        // The whole string fits in one store.
-        let header = u32::from_le_bytes([b'$', b'0' + len as u8, b'\r', b'\n']);
-        let line = u128::from(digits) | u128::from(u16::from_le_bytes(*b"\r\n")) << (8 * len);
-        let end = out.len() + len + 6;
-        reserve(out, size_of::<u128>());
-        out.extend_from_slice(&(line << 32 | u128::from(header)).to_le_bytes());
-        out.truncate(end);
+        let Some(number) = Decimal::short(value as u64) else { return self.long_bulk_int(value) };
+        self.short_line::<16>(
+            #[inline(always)]
+            |line| {
+                line.bulk_header(number.len());
+                line.decimal(number);
+            },
+        );
     }
 
+    #[inline(never)]
     fn long_bulk_int(&mut self, value: i64) {
-        self.bulk_header(usize::from(value < 0) + decimal_len(value.unsigned_abs()));
-        if value < 0 {
-            self.put(b"-");
+        self.short_line::<32>(
+            #[inline(always)]
+            |line| {
+                let (sign_len, number) =
+                    (usize::from(value < 0), Decimal::of(value.unsigned_abs()));
+                line.bulk_header(sign_len + number.len());
+                line.store(*b"-", sign_len);
+                line.decimal(number);
+            },
+        );
+    }
+
+    /// Writes a stream entry's ID as a bulk string.
+    pub fn stream_id(&mut self, ms: u64, seq: u64) {
+        self.short_line::<64>(
+            #[inline(always)]
+            |line| {
+                let (ms, seq) = (Decimal::of(ms), Decimal::of(seq));
+                line.bulk_header(ms.len() + 1 + seq.len());
+                line.decimal(ms);
+                line.store(*b"-", 1);
+                line.decimal(seq);
+            },
+        );
+    }
+
+    /// Writes the text from `fill` and CRLF, in at most `N` bytes.
+    #[inline(always)]
+    fn short_line<const N: usize>(&mut self, fill: impl FnOnce(&mut Window<'_, N>)) {
+        if let Some(out) = &mut self.out {
+            reserve(out, N);
+            Window::append(out, fill);
         }
-        self.raw_decimal(value.unsigned_abs());
-        self.end_bulk();
     }
 
     #[inline]
@@ -276,12 +307,22 @@ impl<'a> Writer<'a> {
     }
 
     fn long_header(&mut self, kind: u8, number: u64) {
-        if let Ok(small @ ..100) = u8::try_from(number) {
-            return self.put(&[kind, b'0' + small / 10, b'0' + small % 10, b'\r', b'\n']);
+        match usize::try_from(number).ok().and_then(|number| FOUR_DIGITS.get(number)) {
+            Some(&[b'0', b'0', a, b]) => self.put(&[kind, a, b, b'\r', b'\n']),
+            Some(&[b'0', a, b, c]) => self.put(&[kind, a, b, c, b'\r', b'\n']),
+            _ => self.any_header(kind, number),
         }
-        self.put(&[kind]);
-        self.raw_decimal(number);
-        self.put(b"\r\n");
+    }
+
+    #[inline(never)]
+    fn any_header(&mut self, kind: u8, number: u64) {
+        self.short_line::<32>(
+            #[inline(always)]
+            |line| {
+                line.store([kind], 1);
+                line.decimal(Decimal::of(number));
+            },
+        );
     }
 
     /// Writes a line of text, replacing CR and LF with spaces as Redis does.
@@ -423,6 +464,18 @@ mod tests {
             assert_eq!(both(|w| w.int(value))[0], format!(":{text}|"));
             assert_eq!(both(|w| w.bulk_int(value))[0], format!("${}|{text}|", text.len()));
         }
-        assert_eq!(both(|w| w.raw_decimal(u64::MAX))[0], u64::MAX.to_string());
+    }
+
+    #[test]
+    fn strings_and_stream_ids_of_every_length_are_written_whole() {
+        let bulk = |text: &str| format!("${}|{text}|", text.len());
+        let letters: String = ('!'..='z').collect();
+        for text in (0..=letters.len()).map(|len| &letters[..len]) {
+            assert_eq!(both(|w| w.bulk(text.as_bytes()))[0], bulk(text));
+        }
+        let parts = || (0..64).map(|shift| u64::MAX >> shift).chain([0]);
+        for (ms, seq) in parts().flat_map(|ms| parts().map(move |seq| (ms, seq))) {
+            assert_eq!(both(|w| w.stream_id(ms, seq))[0], bulk(&format!("{ms}-{seq}")));
+        }
     }
 }

@@ -9,6 +9,7 @@ pub mod frame;
 mod inline;
 pub mod limits;
 pub mod value;
+mod window;
 
 pub use argv::Argv;
 pub(crate) use argv::STAGED_BIT;

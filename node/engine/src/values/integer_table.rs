@@ -18,6 +18,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use cairn_protocol::number::{IntText, parse_i64};
+use cairn_protocol::resp::Writer;
 use cairn_store::layout::pool::blob::TABLE_MAX;
 use cairn_store::{Edit, Record, Store, Type};
 
@@ -133,6 +134,13 @@ impl<'a> Table<'a> {
     pub(crate) fn member(&self, index: usize) -> i64 {
         let width = self.widths.member;
         integer_before(self.bytes, self.widths.row_offset(index) + width, width)
+    }
+
+    /// Writes the members of the existing rows in `span` as bulk strings.
+    pub(crate) fn reply_members(self, span: Range<u64>, reverse: bool, w: &mut Writer<'_>) {
+        for index in self.rows(span, reverse) {
+            w.bulk_int(self.member(index));
+        }
     }
 
     /// Iterates over the indexes of the existing rows in `span`.

@@ -46,7 +46,7 @@ pub(crate) fn smembers(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<
     cx.check_element_budget(set.len())?;
     w.set(set.len() as usize);
     if let Members::Table(table) = set {
-        (0..table.len()).for_each(|index| w.bulk_int(table.member(index)));
+        table.reply_members(0..u64::MAX, false, w);
         return Ok(());
     }
     set.for_each(&mut |member, _| {

@@ -105,9 +105,11 @@ fn reply_span(
 ) -> Outcome {
     begin_members(span.end - span.start, with_scores, w);
     if let ZSet::Table(table) = set {
-        for index in table.rows(span, reverse) {
-            let score = if with_scores { table.score(index) } else { 0.0 };
-            reply_named(|w| w.bulk_int(table.member(index)), score, with_scores, w);
+        match with_scores {
+            false => table.reply_members(span, reverse, w),
+            true => table.rows(span, reverse).for_each(|index| {
+                reply_named(|w| w.bulk_int(table.member(index)), table.score(index), true, w);
+            }),
         }
         return Ok(());
     }

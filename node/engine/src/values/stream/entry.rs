@@ -109,7 +109,7 @@ pub(super) fn corrupt_entry() -> StoreError {
 }
 
 /// Decodes an entry's ID, and the number of its list of names if it is compact.
-#[inline]
+#[inline(always)]
 fn take_id(entry: &mut &[u8]) -> Option<(StreamId, Option<u8>)> {
     let Some(number) = entry.first()?.checked_sub(COMPACT) else {
         return Some((StreamId::take_from(entry)?, None));

@@ -37,9 +37,14 @@ impl<'a> FieldNames<'a> {
     }
 
     /// Returns the field count and the encoded names of a list.
-    #[inline]
+    #[inline(always)]
     pub(super) fn get(self, number: u8) -> Option<(u64, &'a [u8])> {
-        self.lists().nth(usize::from(number))
+        let mut rest = self.0;
+        for _ in 0..number {
+            take_string(&mut rest)?;
+        }
+        let mut list = take_string(&mut rest)?;
+        Some((take_varint(&mut list)?, list))
     }
 
     /// Returns the number of the list with exactly these names.

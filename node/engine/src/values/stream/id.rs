@@ -1,7 +1,6 @@
 //! Stream entry IDs: a time in milliseconds and a sequence number.
 
 use cairn_protocol::WireError;
-use cairn_protocol::number::decimal_len;
 use cairn_protocol::resp::Writer;
 
 use super::varint::{ordered_len, push_ordered, take_ordered};
@@ -68,11 +67,7 @@ impl StreamId {
 
     /// Writes the ID as a bulk string.
     pub(crate) fn reply(self, w: &mut Writer<'_>) {
-        w.bulk_header(decimal_len(self.ms) + 1 + decimal_len(self.seq));
-        w.raw_decimal(self.ms);
-        w.raw(b"-");
-        w.raw_decimal(self.seq);
-        w.end_bulk();
+        w.stream_id(self.ms, self.seq);
     }
 
     /// Appends an order-preserving encoding.

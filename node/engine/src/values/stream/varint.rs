@@ -32,22 +32,30 @@ pub(crate) fn push_varint(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-#[inline]
+#[inline(always)]
 pub(crate) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     if let [small @ ..0x80, rest @ ..] = *bytes {
         *bytes = rest;
         return Some((*small).into());
     }
+    let (number, len) = long_varint(bytes);
+    *bytes = bytes.get(len..)?;
+    Some(number)
+}
+
+/// Returns a varint and its length, which exceeds that of `bytes` if it is malformed. Values in and
+/// out keep the caller's cursor in registers.
+#[inline(never)]
+fn long_varint(bytes: &[u8]) -> (u64, usize) {
     let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let (&byte, rest) = bytes.split_first()?;
-        *bytes = rest;
-        number |= u64::from(byte & 0x7f) << shift;
+    for index in 0..10 {
+        let Some(&byte) = bytes.get(index) else { break };
+        number |= u64::from(byte & 0x7f) << (7 * index);
         if byte < 0x80 {
-            return Some(number);
+            return (number, index + 1);
         }
     }
-    None
+    (0, usize::MAX)
 }
 
 /// Encodes a sequence of varints.
@@ -75,7 +83,7 @@ pub(super) fn push_string(out: &mut Vec<u8>, string: &[u8]) {
     out.extend_from_slice(string);
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn take_string<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let len = usize::try_from(take_varint(bytes)?).ok()?;
     let (string, rest) = bytes.split_at_checked(len)?;
