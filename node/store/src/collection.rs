@@ -296,6 +296,38 @@ fn hash_range(window: u64, bits: u32) -> (u64, u64) {
     }
 }
 
+/// The decoded blob of a tree-backed collection. It is also valid for a copy of the blob.
+struct BlobHeader {
+    len_bytes: usize,
+    /// The position of the tree fields within the blob.
+    fields_offset: u64,
+    roots: Roots,
+    meta: Meta,
+    next_number: u16,
+}
+
+impl BlobHeader {
+    #[inline(always)]
+    fn of(mem: &Mem, record: &Record<'_>) -> Option<BlobHeader> {
+        let Value::Tree(roots) = record.value() else { return None };
+        Some(BlobHeader {
+            len_bytes: record.len(),
+            fields_offset: record.fields_at() - record.at,
+            roots,
+            meta: record.meta,
+            next_number: field_order::next_number(mem, record),
+        })
+    }
+
+    /// Starts to edit the owned blob at `at`.
+    #[inline]
+    fn edit<'s>(&self, store: &'s mut Store, at: Offset) -> Edit<'s> {
+        let (Roots { len, bytes, .. }, Meta { ty, encoding, .. }) = (self.roots, self.meta);
+        let fields = Cell { at: at + self.fields_offset };
+        Edit { store, fields, len, bytes, ty, encoding, now_ms: 0, next_number: self.next_number }
+    }
+}
+
 /// Write access to a tree-backed collection.
 pub struct Edit<'s> {
     pub(crate) store: &'s mut Store,
@@ -340,6 +372,7 @@ impl Edit<'_> {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when its fields are outside the pool.
+    #[inline]
     pub fn tree(&self) -> Result<Tree<'_>> {
         let heap = &self.store.heap;
         let roots = Roots {
@@ -488,8 +521,8 @@ impl Edit<'_> {
         Ok(Some(old))
     }
 
-    /// Writes the final counts into the blob at `at`. Returns its accounted size.
-    fn finish(&mut self, at: Offset) -> Result<u64> {
+    /// Writes the final counts into the blob at `at`.
+    fn finish(&mut self, at: Offset, len_bytes: usize) -> Result<()> {
         let heap = &mut self.store.heap;
         for (index, word) in [(1, self.len), (2, self.bytes)] {
             heap.set(Cell { at: self.fields.at + index * 8 }, word)?;
@@ -499,10 +532,7 @@ impl Edit<'_> {
             at,
             count & 0xff00 | self.encoding as u32 | u32::from(self.next_number) << 16,
         )?;
-        let record = Record::read(&heap.mem, at)?;
-        let (len, bytes) = (record.len(), record.bytes());
-        heap.seal(at, len)?;
-        Ok(bytes)
+        heap.seal(at, len_bytes)
     }
 }
 
@@ -543,9 +573,11 @@ impl Store {
         self.mark_type_used(meta.ty);
         let body = Body::Tree(Roots::default(), StreamFields::default());
         let at = self.write_blob(key, meta, &body)?;
-        let mut edit = self.edit_blob(at)?;
+        let blob = BlobHeader::of(&self.heap.mem, &Record::read(&self.heap.mem, at)?)
+            .ok_or_else(|| StoreError::corrupt("a packed value where trees should be", at))?;
+        let mut edit = blob.edit(self, at);
         let done = fill(&mut edit);
-        edit.finish(at)?;
+        edit.finish(at, blob.len_bytes)?;
         let empty = edit.should_delete();
         if done.is_err() || empty {
             self.free_blob(at)?;
@@ -578,19 +610,17 @@ impl Store {
         key: &Key<'_>,
         change: impl FnOnce(&mut Edit<'_>) -> Outcome<T, E>,
     ) -> Outcome<Option<T>, E> {
-        let found = match self.get(db, key)? {
-            Some(record) if matches!(record.value(), Value::Tree(_)) => record.at,
-            _ => return Ok(None),
-        };
+        let Some(record) = self.get(db, key)? else { return Ok(None) };
+        let Some(blob) = BlobHeader::of(&self.heap.mem, &record) else { return Ok(None) };
+        let (found, expires) = (record.at, first_field_expiry(&self.heap.mem, &record)?);
         self.recycle(16);
         let (entry, at) = self.own_blob_at(db, key, found)?;
-        let record = Record::read(&self.heap.mem, at)?;
-        let (before, expires) = (record.bytes(), first_field_expiry(&self.heap.mem, &record)?);
-        let mut edit = self.edit_blob(at)?;
+        let mut edit = blob.edit(self, at);
         let done = change(&mut edit);
-        let after = edit.finish(at)?;
+        edit.finish(at, blob.len_bytes)?;
         let (empty, deadlines) = (edit.should_delete(), edit.expiry_tree()?);
-        self.count_bytes(db, entry, after.wrapping_sub(before) as i64)?;
+        let growth_bytes = edit.bytes.wrapping_sub(blob.roots.bytes) as i64;
+        self.count_bytes(db, entry, growth_bytes)?;
         if deadlines != 0 || expires.is_some() {
             self.refresh_field_expiry(db, key, expires, at)?;
         }
@@ -598,16 +628,6 @@ impl Store {
             self.remove(db, key)?;
         }
         done.map(Some)
-    }
-
-    fn edit_blob(&mut self, at: Offset) -> Result<Edit<'_>> {
-        let record = Record::read(&self.heap.mem, at)?;
-        let Value::Tree(Roots { len, bytes, .. }) = record.value() else {
-            return Err(StoreError::corrupt("a packed value where trees should be", at));
-        };
-        let (fields, Meta { ty, encoding, .. }) = (Cell { at: record.fields_at() }, record.meta);
-        let next_number = field_order::next_number(&self.heap.mem, &record);
-        Ok(Edit { store: self, fields, len, bytes, ty, encoding, now_ms: 0, next_number })
     }
 
     /// Copies a tree-backed collection element by element.

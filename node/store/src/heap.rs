@@ -150,7 +150,7 @@ impl Heap {
         if self.undo.is_on {
             // A collection's blob is resealed after each change, so a rollback must also restore
             // its CRC.
-            self.save_undo(block + BLOCK_CRC as u64, 4)?;
+            self.save_field::<4>(block + BLOCK_CRC as u64)?;
         }
         self.mem.seal_block(block, Alloc::block_bytes(len))
     }
@@ -169,7 +169,7 @@ impl Heap {
 
     /// Saves bytes about to be overwritten to the savepoint and speculation undo logs. Not needed
     /// for a newly allocated block.
-    #[inline]
+    #[inline(always)]
     fn save_undo(&mut self, at: Offset, len: usize) -> Result<()> {
         if self.undo.is_on {
             self.undo.save(&self.mem, at, len)?;
@@ -178,6 +178,12 @@ impl Heap {
             Some(resume) if !self.alloc.is_on_branch => resume.save(&self.mem, at, len),
             _ => Ok(()),
         }
+    }
+
+    /// Like `save_undo`, compiled for one length.
+    #[inline(never)]
+    fn save_field<const LEN: usize>(&mut self, at: Offset) -> Result<()> {
+        self.save_undo(at, LEN)
     }
 
     /// Writes bytes into an owned block.
@@ -228,7 +234,7 @@ impl Heap {
         if self.mem.half(block + 8)? == count {
             return Ok(());
         }
-        self.save_undo(block + 8, 4)?;
+        self.save_field::<4>(block + 8)?;
         self.mem.store_half(block + 8, count)
     }
 
@@ -394,7 +400,7 @@ impl Heap {
         if self.mem.word(cell.at)? == pointer {
             return Ok(());
         }
-        self.save_undo(cell.at, 8)?;
+        self.save_field::<8>(cell.at)?;
         self.mem.store_word(cell.at, pointer)
     }
 }

@@ -208,7 +208,7 @@ impl Resume {
     ///
     /// # Errors
     /// [`crate::StoreError::Corrupt`] when that is outside of the pool.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn save(&mut self, mem: &Mem, at: Offset, len: usize) -> Result<()> {
         let needs = 8 + (len as u64).next_multiple_of(8);
         if self.undo_bytes + needs > self.undo_backed && !self.grow_undo(needs) {

@@ -86,6 +86,14 @@ impl Edit<'_> {
         self.store.supports(Rule::CompactEncodings)
     }
 
+    /// Returns the last element, if any.
+    ///
+    /// # Errors
+    /// [`crate::StoreError::Corrupt`] when a block on the path is corrupt.
+    pub fn list_last(&self) -> Result<Option<Value<'_>>> {
+        list::last(&self.store.heap.mem, self.store.heap.get(self.tree_cell())?)
+    }
+
     /// Appends an element.
     ///
     /// # Errors

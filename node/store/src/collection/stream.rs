@@ -214,6 +214,16 @@ impl Edit<'_> {
         self.store.heap.set(self.word(0), bytes)
     }
 
+    /// Like [`Tree::word`].
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`].
+    #[inline]
+    pub fn metadata_word(&self, index: usize) -> Result<u64> {
+        debug_assert!(index < STREAM_WORDS);
+        self.store.heap.get(self.word(1 + index))
+    }
+
     /// Sets the stream-wide metadata words.
     ///
     /// # Errors

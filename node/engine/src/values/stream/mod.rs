@@ -112,12 +112,7 @@ impl<'a> Stream<'a> {
     /// Returns the field names that compact entries refer to.
     fn names(&self) -> cairn_store::Result<FieldNames<'a>> {
         let Stream::Tree { tree, has_names: true } = self else { return Ok(FieldNames::default()) };
-        let element = tree.element(self.len())?.and_then(|element| element.as_inline());
-        element.and_then(FieldNames::of).ok_or_else(entry::corrupt_entry)
-    }
-
-    fn has_names(&self) -> bool {
-        matches!(self, Stream::Tree { has_names: true, .. })
+        names_in(tree.element(self.len())?)
     }
 
     /// Returns the number of entries.
@@ -268,7 +263,7 @@ impl StreamEdit<'_, '_> {
                 Ok(buf.remove(spot, count as usize)?)
             }
             StreamEdit::Tree(edit) => {
-                let len = Stream::of_tree(edit.tree()?)?.len();
+                let len = edit.len().saturating_sub(has_names(edit)?.into());
                 edit.list_remove(from, count.min(len.saturating_sub(from)))?;
                 Ok(remove_unused_names(edit)?)
             }
@@ -292,7 +287,7 @@ impl StreamEdit<'_, '_> {
             StreamEdit::Packed(buf) => buf,
             StreamEdit::Tree(edit) => {
                 let mut words = totals.words();
-                words[GROUPS_WORD] |= edit.tree()?.word(GROUPS_WORD)? & HAS_NAMES;
+                words[GROUPS_WORD] |= edit.metadata_word(GROUPS_WORD)? & HAS_NAMES;
                 return Ok(edit.set_words(words)?);
             }
         };
@@ -370,14 +365,14 @@ fn push_to_tree<'t>(
     if !edit.is_compact() {
         return edit.list_push_back(&entry::encode(id, strings));
     }
-    let stream = Stream::of_tree(edit.tree()?)?;
-    let (names, len, has_names) = (stream.names()?, stream.len(), stream.has_names());
+    let has_names = has_names(edit)?;
+    let names = if has_names { names_in(edit.list_last()?)? } else { FieldNames::default() };
     let fields = strings.clone().step_by(2);
     let number = if let Some(number) = names.find(fields.clone()) {
         number
     } else if let Some((number, element)) = names.with(fields) {
         if has_names {
-            edit.list_set(len, &element)?;
+            edit.list_set(edit.len().saturating_sub(1), &element)?;
         } else {
             edit.list_push_back(&element)?;
             set_has_names(edit, true)?;
@@ -393,11 +388,21 @@ fn push_to_tree<'t>(
 
 /// Removes the field names if no entry is left, so that an empty stream holds no chunk.
 fn remove_unused_names(edit: &mut Edit<'_>) -> cairn_store::Result<()> {
-    if edit.len() == 1 && Stream::of_tree(edit.tree()?)?.has_names() {
+    if edit.len() == 1 && has_names(edit)? {
         edit.list_remove(0, 1)?;
         set_has_names(edit, false)?;
     }
     Ok(())
+}
+
+#[inline]
+fn names_in(last: Option<Value<'_>>) -> cairn_store::Result<FieldNames<'_>> {
+    last.and_then(|last| FieldNames::of(last.as_inline()?)).ok_or_else(entry::corrupt_entry)
+}
+
+#[inline]
+fn has_names(edit: &Edit<'_>) -> cairn_store::Result<bool> {
+    Ok(edit.metadata_word(GROUPS_WORD)? & HAS_NAMES != 0)
 }
 
 fn set_has_names(edit: &mut Edit<'_>, has_names: bool) -> cairn_store::Result<()> {
