@@ -11,6 +11,45 @@ const EMPTY: u16 = u16::MAX;
 /// Open addressing by [`hash`] of parent and short name; entries are row indexes.
 static INDEX: [u16; BUCKETS] = index();
 
+/// Each row's short name, prepared for comparison.
+static NAMES: [Name; TABLE.len()] = {
+    let (mut names, mut row) = ([Name::of(b""); TABLE.len()], 0);
+    while row < names.len() {
+        names[row] = Name::of(TABLE[row].short_name().as_bytes());
+        row += 1;
+    }
+    names
+};
+
+/// A lowercase name.
+#[derive(Clone, Copy)]
+struct Name {
+    text: &'static [u8],
+    /// Its [`ends`], and the case bits of the letters in them.
+    ends: (u64, u64),
+    case_bits: (u64, u64),
+}
+
+impl Name {
+    const fn of(text: &'static [u8]) -> Name {
+        const fn case_bits(word: u64) -> u64 {
+            let mut upper = word.to_le_bytes();
+            upper.make_ascii_uppercase();
+            word ^ u64::from_le_bytes(upper)
+        }
+        let ends = ends(text);
+        Name { text, ends, case_bits: (case_bits(ends.0), case_bits(ends.1)) }
+    }
+
+    /// Compares with `name`, ignoring case. The ends cover all of a name of up to 16 bytes.
+    #[inline(always)]
+    fn matches(&self, name: &[u8], (front, back): (u64, u64)) -> bool {
+        self.text.len() == name.len()
+            && (front | self.case_bits.0, back | self.case_bits.1) == self.ends
+            && (name.len() <= 16 || self.text.eq_ignore_ascii_case(name))
+    }
+}
+
 /// Looks up a top-level command by name. Finds containers, but not their subcommands.
 #[must_use]
 #[inline(always)]
@@ -37,41 +76,33 @@ pub fn lookup_full(name: &[u8]) -> Option<&'static Spec> {
 
 #[inline(always)]
 fn find(parent: Option<CommandId>, name: &[u8]) -> Option<&'static Spec> {
-    let mut bucket = hash(parent, name);
+    let ends = ends(name);
+    let mut bucket = hash(parent, name.len(), ends);
     loop {
         let entry = INDEX[bucket % BUCKETS];
         if entry == EMPTY {
             return None;
         }
         let spec = &TABLE[usize::from(entry)];
-        if spec.parent == parent && same(spec.short_name().as_bytes(), name) {
+        if spec.parent == parent && NAMES[usize::from(entry)].matches(name, ends) {
             return Some(spec);
         }
         bucket += 1;
     }
 }
 
-/// Returns whether `name` equals `lower`, ignoring case. Names are short, so a loop beats the
-/// general comparison.
-#[inline]
-fn same(lower: &[u8], name: &[u8]) -> bool {
-    lower.len() == name.len()
-        && lower.iter().zip(name).all(|(lower, b)| *lower == b.to_ascii_lowercase())
-}
-
 /// Hashes the parent, the length, and the first and last bytes with the case bit set. This
 /// distinguishes the table's names and takes constant time.
 #[inline]
-const fn hash(parent: Option<CommandId>, name: &[u8]) -> usize {
+const fn hash(parent: Option<CommandId>, len: usize, (front, back): (u64, u64)) -> usize {
     let seed = match parent {
         None => 0,
         Some(id) => id.number() as u64,
     };
-    let (front, back) = ends(name);
     const CASE_BITS: u64 = 0x2020_2020_2020_2020;
     let mixed = ((front | CASE_BITS) ^ seed.rotate_left(48))
         .wrapping_add((back | CASE_BITS).rotate_left(29))
-        .wrapping_add(name.len() as u64)
+        .wrapping_add(len as u64)
         .wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (mixed >> (u64::BITS - BUCKETS.ilog2())) as usize
 }
@@ -98,7 +129,7 @@ const fn index() -> [u16; BUCKETS] {
     let mut i = 0;
     while i < TABLE.len() {
         if !TABLE[i].is_internal() {
-            let mut bucket = hash(TABLE[i].parent, TABLE[i].short_name().as_bytes());
+            let mut bucket = hash(TABLE[i].parent, NAMES[i].text.len(), NAMES[i].ends);
             while index[bucket % BUCKETS] != EMPTY {
                 bucket += 1;
             }
@@ -112,6 +143,23 @@ const fn index() -> [u16; BUCKETS] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_flipped_bit_matches_only_if_it_changes_a_letters_case() {
+        for name in &NAMES {
+            for bit in 0..8 * name.text.len() {
+                let mut other = name.text.to_vec();
+                other[bit / 8] ^= 1 << (bit % 8);
+                let is_equal = name.text.eq_ignore_ascii_case(&other);
+                assert_eq!(
+                    name.matches(&other, ends(&other)),
+                    is_equal,
+                    "{}",
+                    other.escape_ascii()
+                );
+            }
+        }
+    }
 
     #[test]
     fn every_public_name_is_found_in_any_case() {
@@ -151,7 +199,8 @@ mod tests {
             .iter()
             .filter(|s| !s.is_internal())
             .map(|s| {
-                let start = hash(s.parent, s.short_name().as_bytes());
+                let name = s.short_name().as_bytes();
+                let start = hash(s.parent, name.len(), ends(name));
                 let entry = |n: usize| INDEX[(start + n) % BUCKETS];
                 (0..).take_while(|&n| TABLE[usize::from(entry(n))].id != s.id).count()
             })

@@ -125,9 +125,10 @@ impl<'a> Argv<'a> {
     #[must_use]
     #[inline]
     pub fn total_bytes(self) -> usize {
-        let mut total = 0;
-        self.for_each(|arg| total += arg.len());
-        total
+        let Repr::Spans { spans, .. } = self.repr else {
+            return self.iter().map(<[u8]>::len).sum();
+        };
+        spans[self.first..].iter().map(|span| span.end.saturating_sub(span.start) as usize).sum()
     }
 
     /// Like `iter().for_each`, but avoids a per-argument `match` for client requests.

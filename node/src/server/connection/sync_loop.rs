@@ -67,6 +67,7 @@ impl Connection {
         while next.is_none() && *at < requests.len() {
             let known = pass.ahead.spec(*at);
             let taken = self.classify(scratch, (requests, *at), known, has_hooks).and_then(
+                #[inline(always)]
                 |(spec, other_shard)| {
                     if let (Some(route), Some(table)) = (other_shard, &table) {
                         pass.run.finish(&self.caller, scratch, requests);

@@ -102,10 +102,12 @@ impl Table {
         let cells = &self.bucket(place).0;
         let words = cells.each_ref().map(|cell| cell.load(Relaxed));
         // Cells are filled in order and never freed.
-        let is_first = |word: &u64| (word >> STAMP_BITS == place & TAG_MASK) | (*word == 0);
+        let first_free = || words.iter().position(|word| *word == 0);
         // No early exit, since the cell's position is unpredictable.
-        let hits = words.iter().rfold(0u8, |hits, word| hits << 1 | u8::from(is_first(word)));
-        match (hits != 0).then(|| hits.trailing_zeros() as usize) {
+        let own = (0..words.len()).rfold(usize::MAX, |later, at| {
+            std::hint::select_unpredictable(words[at] >> STAMP_BITS == place & TAG_MASK, at, later)
+        });
+        match (own < words.len()).then_some(own).or_else(first_free) {
             Some(at) if words[at] == 0 => (&cells[at], StampLookup::NeverAccessed),
             Some(at) => (&cells[at], StampLookup::Tracked(stamp_of(words[at]))),
             None => {
