@@ -25,6 +25,7 @@ use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process;
 use cairn_tests::redis_process::Peer;
 use cairn_tests::resp::Conn;
+use cairn_tests::rng::Rng;
 use cairn_tests::scratch::{Medium, Scratch, disk_bytes};
 
 /// Number of times that each key is overwritten.
@@ -78,20 +79,21 @@ enum Small {
     SortedSet { digits: u32, units_per_second: u64 },
     /// Entries with the same three numeric fields.
     Stream { entries: u64 },
-    /// Twelve messages.
-    List { message_bytes: usize },
+    /// Twelve messages of random lengths.
+    List { min_bytes: u64, max_bytes: u64 },
 }
 
-const SMALL: [Small; 9] = [
+const SMALL: [Small; 10] = [
     Small::Set { digits: 6 },
     Small::Set { digits: 18 },
     Small::SortedSet { digits: 6, units_per_second: 1 },
     Small::SortedSet { digits: 18, units_per_second: 1000 },
     Small::Stream { entries: 100 },
     Small::Stream { entries: 1000 },
-    Small::List { message_bytes: 900 },
-    Small::List { message_bytes: 1000 },
-    Small::List { message_bytes: 1100 },
+    Small::List { min_bytes: 900, max_bytes: 900 },
+    Small::List { min_bytes: 1000, max_bytes: 1000 },
+    Small::List { min_bytes: 1100, max_bytes: 1100 },
+    Small::List { min_bytes: 900, max_bytes: 1100 },
 ];
 
 impl Small {
@@ -136,8 +138,10 @@ impl Small {
                     request("XADD", entry.split(' ').map(str::to_owned).collect())
                 })
                 .collect(),
-            Small::List { message_bytes } => {
-                vec![request("RPUSH", vec!["x".repeat(message_bytes)]); 12]
+            Small::List { min_bytes, max_bytes } => {
+                let mut rng = Rng::new(number);
+                let mut len = || (min_bytes + rng.below(max_bytes - min_bytes + 1)) as usize;
+                (0..12).map(|_| request("RPUSH", vec!["x".repeat(len())])).collect()
             }
         }
     }

@@ -103,6 +103,13 @@ fn the_four_shapes_have_fixed_sizes() {
 }
 
 #[test]
+fn a_short_list_ends_in_half_a_chunk() {
+    let bytes = Shape::List(200, 200).live_bytes(&mut Replica::new(NOW_MS), false);
+    // The blob, the root and two chunks.
+    assert_eq!(bytes, 64 + 80 + 2048 + 1040);
+}
+
+#[test]
 #[ignore = "slow"]
 fn no_variation_is_larger_than_in_engine_4() {
     let mut shapes =

@@ -633,7 +633,7 @@ pub mod btree {
 pub mod list {
     #![allow(missing_docs)]
     pub const LEN: usize = 2048;
-    /// Chunk sizes. From engine version 5, a list's only chunk can be smaller than `LEN`. These
+    /// Chunk sizes. From engine version 5, a short list's chunks can be smaller than `LEN`. These
     /// size classes hold other nodes too, so a write needs no further slabs in reserve.
     pub const LENS: [usize; 5] = [LEN, 1040, 528, 272, 128];
     pub const PLACE: usize = super::HEADER;

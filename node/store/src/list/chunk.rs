@@ -176,15 +176,16 @@ impl Chunk {
         (self.start - layout::BODY as u64, self.len as u64 - self.start - self.sum.bytes)
     }
 
-    /// Creates a chunk of these elements and returns its pointer. With `grows_down` they go at the
-    /// block's end, leaving space to prepend.
-    pub fn make(heap: &mut Heap, bytes: &[u8], sum: Sum, grows_down: bool) -> Result<u64> {
-        Chunk::allocate(heap, layout::CAPACITY as u64, sum, grows_down)?.fill(heap, bytes)
-    }
-
-    /// Like [`Chunk::make`], in the smallest block that holds the elements.
-    pub fn make_small(heap: &mut Heap, bytes: &[u8], sum: Sum) -> Result<u64> {
-        Chunk::allocate(heap, sum.bytes, sum, false)?.fill(heap, bytes)
+    /// Creates a chunk of these elements, with space for at least `capacity` bytes, and returns its
+    /// pointer. With `grows_down` they go at the block's end, leaving space to prepend.
+    pub fn make(
+        heap: &mut Heap,
+        capacity: usize,
+        bytes: &[u8],
+        sum: Sum,
+        grows_down: bool,
+    ) -> Result<u64> {
+        Chunk::allocate(heap, sum.bytes.max(capacity as u64), sum, grows_down)?.fill(heap, bytes)
     }
 
     /// Allocates the smallest chunk with this capacity, for elements that the caller writes.

@@ -4,7 +4,8 @@
 //! are merged to limit fragmentation. A trim detaches whole subtrees, which are freed later.
 //!
 //! From engine version 5, a list starts with a small root and a small chunk. The chunk grows to the
-//! full size before the list gets a second one.
+//! full size before the list gets a second one. While the list is short, new chunks start at half
+//! the size.
 
 mod chunk;
 mod paging;
@@ -33,6 +34,8 @@ pub(crate) type Sequence = Btree<0, 1>;
 
 /// Per-element tree overhead, in bytes.
 const ELEMENT_BYTES: u64 = 8;
+/// Up to this accounted size, the free space in a new chunk is a significant part of a list.
+const SHORT_LIST_BYTES: u64 = 16 << 10;
 
 /// A list being modified. Detached blocks are collected in `gone`.
 pub(crate) struct List<'h> {
@@ -314,7 +317,9 @@ impl<'h> List<'h> {
 
     /// Inserts a new chunk before element `index`, which must be at a chunk boundary.
     fn insert_chunk(&mut self, index: u64, new: &[u8], sum: Sum, grows_down: bool) -> Result<()> {
-        let pointer = Chunk::make(self.heap, new, sum, grows_down)?;
+        let is_short = self.is_compact && self.bytes <= SHORT_LIST_BYTES;
+        let capacity = if is_short { layout::CAPACITY / 2 } else { layout::CAPACITY };
+        let pointer = Chunk::make(self.heap, capacity, new, sum, grows_down)?;
         Sequence::insert_before(self.heap, self.root, index, &[], &[pointer])
     }
 
@@ -349,7 +354,7 @@ impl<'h> List<'h> {
             if !self.is_compact {
                 return self.insert_chunk(0, new, sum, false);
             }
-            let pointer = Chunk::make_small(self.heap, new, sum)?;
+            let pointer = Chunk::make(self.heap, 0, new, sum, false)?;
             return Sequence::create_small(self.heap, self.root, &[pointer]);
         }
         // Try the preceding element's chunk, or the first chunk when inserting at the front.
@@ -444,7 +449,7 @@ impl<'h> List<'h> {
         let right = chunk.bytes(mem)?[at..].to_vec();
         let range = at..at + right.len();
         let sum = chunk.sum_of(mem, range.clone())?;
-        let pointer = Chunk::make(self.heap, &right, sum, false)?;
+        let pointer = Chunk::make(self.heap, layout::CAPACITY, &right, sum, false)?;
         self.splice(index, range, sum, &[], Sum::default())?;
         Sequence::insert_before(self.heap, self.root, index, &[], &[pointer])
     }
