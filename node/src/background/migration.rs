@@ -70,6 +70,9 @@ const BATCH_BYTES: usize = 256 << 10;
 /// Cost of writing or deleting an index byte, relative to a key byte.
 const INDEX_COST_FACTOR: u64 = 8;
 const WEIGHT_MAX: u64 = 32;
+/// A chunk of indexed keys is this much smaller in a paged pool, where removing it from the indexes
+/// waits for the disk.
+const PAGED_CHUNK_DIVISOR: u64 = 8;
 /// Cutover, which blocks clients, starts once a pass copies at most this many changes.
 const CUTOVER_CHANGES: usize = 64;
 /// Sleep this multiple of each batch's duration, to leave time for clients. Applies from `BUSY_OPS`
@@ -333,6 +336,10 @@ impl Migrator {
     fn first_chunk(&self, range: UnitRange, max_bytes: u64) -> UnitRange {
         let (weight, engine) = (self.weight(), self.replica().read());
         let (view, mut bytes) = (engine.store().view(), 0);
+        let max_bytes = match view.is_paged() && engine.index_bytes() > 0 {
+            true => max_bytes.min(CHUNK_BYTES / PAGED_CHUNK_DIVISOR),
+            false => max_bytes,
+        };
         let slots = range.units().take(usize::from(CHUNK_UNITS)).filter(|unit| unit.is_slot());
         let fitting = slots.take_while(|&unit| {
             bytes +=
