@@ -178,7 +178,9 @@ fn prefault(engine: &Engine, entries: &[OwnedEntry]) {
         for entry in normal.flat_map(|entry| Operations::decode(&entry.payload)) {
             add_lookups_of_ops(entry.ops(), &mut lookups);
         }
-        return lookups.chunks(FETCHED_KEYS).for_each(|some| engine.store().view().fetch(some));
+        return lookups
+            .chunks(FETCHED_KEYS)
+            .for_each(|some| engine.store().view().fetch(some.iter().cloned()));
     }
     let mut keys: Vec<(Db, &[u8])> = Vec::new();
     for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Normal) {

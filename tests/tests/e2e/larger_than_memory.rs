@@ -500,6 +500,11 @@ fn transactions_and_watched_keys_are_prefetched_and_counted_once() {
     }
 }
 
+fn is_indexed(node: &Node) -> bool {
+    let info = call_ok(node.address(), &["FT.INFO", "i"]);
+    info.items().chunks(2).any(|it| it[0].text() == "indexing" && it[1].text() == "0")
+}
+
 #[needs(disk)]
 #[test]
 #[ignore = "slow"]
@@ -514,10 +519,8 @@ fn index_backfill_reads_cold_keys_in_batches_on_other_threads() {
     let before = [0, 1, 2].map(costs);
     call_ok(leader.address(), &["FT.CREATE", "i", "PREFIX", "1", "none:", "SCHEMA", "t", "TAG"]);
     let is_done = || {
-        let info = call_ok(leader.address(), &["FT.INFO", "i"]);
         let applied = |at| cluster.node(at).number("raft_applied_index");
-        info.items().chunks(2).any(|it| it[0].text() == "indexing" && it[1].text() == "0")
-            && (1..3).all(|at| applied(at) == applied(0))
+        is_indexed(leader) && (1..3).all(|at| applied(at) == applied(0))
     };
     assert!(process::eventually(Duration::from_secs(120), is_done));
     for (at, before) in before.into_iter().enumerate() {
@@ -526,4 +529,38 @@ fn index_backfill_reads_cold_keys_in_batches_on_other_threads() {
         assert!(bytes < 4 << 20 && faults < ROWS / 20);
     }
     cluster.assert_equal();
+}
+
+#[needs(disk)]
+#[test]
+#[ignore = "slow"]
+fn documents_found_in_an_index_are_read_in_batches() {
+    let scratch = on_a_disk();
+    let mut node = loaded(&scratch).start();
+    let mut conn = node.connect();
+    call_ok(node.address(), &["FT.CREATE", "i", "PREFIX", "1", "doc:", "SCHEMA", "t", "TAG"]);
+    let text = "x".repeat(12_000);
+    for row in 0..LOOKED_UP {
+        let reply = conn.call(&["HSET", &format!("doc:{row}"), "t", "a", "text", &text]);
+        assert_eq!(reply.expect("the node takes it").text(), "2");
+    }
+    assert!(process::eventually(Duration::from_secs(120), || is_indexed(&node)));
+    for (command, items, needs_text) in [
+        ("FT.SEARCH i @t:{a} LIMIT 0 1000", 2 * LOOKED_UP + 1, true),
+        ("FT.AGGREGATE i @t:{a} LOAD 1 text", LOOKED_UP + 1, true),
+        ("FT.AGGREGATE i @t:{a} LOAD 1 t", LOOKED_UP + 1, false),
+    ] {
+        node = restarted_cold(node, LITTLE_MEMORY);
+        let faults = faults_during(&node, || {
+            let reply = call_ok(node.address(), &command.split(' ').collect::<Vec<_>>());
+            assert_eq!(reply.items().len() as u64, items);
+        });
+        let bytes = node.number("disk_read_bytes");
+        println!("{command}: {faults} faults, {bytes} bytes");
+        assert!(faults < LOOKED_UP / 2);
+        assert_eq!(bytes > LOOKED_UP * text.len() as u64 / 2, needs_text);
+    }
+    node = restarted_cold(node, LITTLE_MEMORY);
+    call_ok(node.address(), &["FT.DROPINDEX", "i", "DD"]);
+    assert_eq!(call_ok(node.address(), &["EXISTS", "doc:0", "doc:999"]).text(), "0");
 }

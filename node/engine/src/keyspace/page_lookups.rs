@@ -12,11 +12,13 @@ use cairn_store::{Db, Lookup, Reach};
 /// Members per lookup, which is probed under one acquisition of the engine lock.
 const MEMBERS_MAX: usize = 128;
 /// The largest value that is read whole for a command that may need only a part of it.
-const PART_BYTES: u64 = 32 << 10;
+pub(crate) const PART_BYTES: u64 = 32 << 10;
 /// The same for a command that probably needs all. Beyond this, writes use a read snapshot.
 const WHOLE_BYTES: u64 = 512 << 10;
 /// The same for a string that is sent to the client. A larger one is read as it is sent.
 const STRING_BYTES: u64 = 8 << 20;
+/// Documents that are read together by a command that finds them in an index.
+pub(crate) const DOCUMENTS_AHEAD: usize = 128;
 /// The deepest nesting of operations: a user's script in a transaction.
 const DEPTH_MAX: u32 = 2;
 

@@ -84,9 +84,10 @@ impl<'a> View<'a> {
         self.mem.probe(|| self.want(lookup)).err().unwrap_or_default()
     }
 
-    /// Reads the data of many lookups together, blocking until it is in memory.
-    pub fn fetch(&self, lookups: &[Lookup<'_>]) {
-        self.mem.read_ahead(|| lookups.iter().for_each(|lookup| drop(self.want(lookup))));
+    /// Reads the data of many lookups together, blocking until it is in memory. The iterator runs
+    /// within the probes, so its own reads are batched too.
+    pub fn fetch<'k>(&self, lookups: impl Iterator<Item = Lookup<'k>> + Clone) {
+        self.mem.read_ahead(|| lookups.clone().for_each(|lookup| drop(self.want(&lookup))));
     }
 
     fn want(&self, lookup: &Lookup<'_>) -> Result<()> {

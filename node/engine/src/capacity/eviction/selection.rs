@@ -418,7 +418,7 @@ impl<'e> VictimSelector<'e, '_> {
             let lookup =
                 |db, key| Lookup { db, key, members: vec![], reach: Reach::Key, is_write: true };
             // Their pages are gone if they have waited for long.
-            view.fetch(&next.iter().map(|it| lookup(it.db, &it.name[..])).collect::<Vec<_>>());
+            view.fetch(next.iter().map(|it| lookup(it.db, &it.name[..])));
             for QueuedVictim { db, name, coldness, .. } in &next {
                 let key = view.key(name);
                 let Ok(Some(record)) = view.get(*db, &key) else { continue };

@@ -5,7 +5,7 @@ use cairn_protocol::command::Args;
 use cairn_protocol::compat::Rule;
 use cairn_protocol::compat::newer_syntax::CREATE_ASCII;
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{Store, Tree};
+use cairn_store::{Lookup, Reach, Store, Tree};
 
 use crate::base::failure::{Failure, Outcome};
 use crate::index::catalogue;
@@ -13,6 +13,7 @@ use crate::index::definition::{Definition, encode, push, push_separated};
 use crate::index::incremental_update::IndexState;
 use crate::index::postings::DOCUMENT;
 use crate::keyspace::WriteContext;
+use crate::keyspace::page_lookups::DOCUMENTS_AHEAD;
 use crate::query::text::tokenizer::TextVersion;
 
 /// Maximum number of keys that one `FT.DROPINDEX ... DD` deletes.
@@ -124,9 +125,13 @@ pub(crate) fn drop_index(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
         let names: Vec<_> = aliases.iter().chain([&name]).collect();
         cx.change_indexes(&names, |store| catalogue::remove(store, db, &name, &aliases))?;
     }
-    for key in &keys {
-        let key = cx.key(key);
-        cx.remove(&key)?;
+    for keys in keys.chunks(DOCUMENTS_AHEAD) {
+        let lookup = |key| Lookup { db, key, members: vec![], reach: Reach::Key, is_write: true };
+        cx.store.view().fetch(keys.iter().map(Vec::as_slice).map(lookup));
+        for key in keys {
+            let key = cx.key(key);
+            cx.remove(&key)?;
+        }
     }
     if !is_done {
         let message = format!("{} keys of the index are deleted, and {left} are left", keys.len());

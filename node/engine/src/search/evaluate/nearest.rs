@@ -316,7 +316,7 @@ impl<'a> Evaluation<'a> {
         self.charge(DISK_WORK)?;
         let (members, reach) = (vec![(&field.path[..], None)], cairn_store::Reach::Key);
         let lookup = |key| Lookup { db, key, members: members.clone(), reach, is_write: false };
-        view.fetch(&keys.map(lookup).collect::<Vec<_>>());
+        view.fetch(keys.collect::<Vec<_>>().iter().copied().map(lookup));
         Ok(())
     }
 

@@ -55,7 +55,9 @@ impl ShardSearch<'_> {
             true => Some(self.evaluation.terms_in(&self.query.root)?.into_iter().collect()),
             false => None,
         };
-        for (number, distance) in first {
+        let mut upcoming = first.iter().copied();
+        for (position, &(number, distance)) in first.iter().enumerate() {
+            self.read_ahead(position, &mut upcoming, &columns);
             let Some(mut hit) = self.hit(number, &columns)? else { continue };
             (hit.score, hit.distance) = (scores.of(number), distance);
             if let Some(by) = &sorted_by {

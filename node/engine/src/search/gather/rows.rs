@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use cairn_store::Record;
+use cairn_store::{Db, Lookup, Reach, Record};
 
 use super::{Matches, ShardSearch};
 use crate::base::failure::{Failure, Outcome};
 use crate::index::definition::{Definition, FieldType, Source};
 use crate::index::field_values::{Locator, RenderStyle, load_all_values, load_value};
+use crate::index::incremental_update::document;
 use crate::index::postings::DocId;
+use crate::keyspace::page_lookups::{DOCUMENTS_AHEAD, PART_BYTES};
 use crate::query::arguments::Load;
 use crate::query::expression::Value;
 use crate::query::pipeline::{
@@ -16,7 +18,7 @@ use crate::query::pipeline::{
 };
 use crate::query::text::lowercase::lower_case;
 use crate::query::text::tokenizer::TextVersion;
-use crate::search::evaluate::FIELD_WORK;
+use crate::search::evaluate::{Evaluation, FIELD_WORK};
 use crate::search::part::{Hit, SearchHits};
 use crate::search::request::Aggregation;
 use crate::search::score::Scores;
@@ -70,6 +72,18 @@ pub(super) struct Columns {
     folded: Vec<Vec<u8>>,
 }
 
+impl Columns {
+    /// Describes the parts of a document that a row needs.
+    fn lookup<'a>(&'a self, db: Db, key: &'a [u8]) -> Lookup<'a> {
+        let members = self.named.iter().filter_map(|(_, origin)| match origin {
+            Origin::Locator(Locator::Member(name)) => Some((&name[..], None)),
+            _ => None,
+        });
+        let reach = if self.has_all { Reach::Whole(PART_BYTES) } else { Reach::Key };
+        Lookup { db, key, members: members.collect(), reach, is_write: false }
+    }
+}
+
 impl ShardSearch<'_> {
     /// Resolves a reply's columns. Call after matching, which produces the distances.
     pub(super) fn columns(
@@ -99,6 +113,22 @@ impl ShardSearch<'_> {
     /// Returns an implicit load for each distance that the query yields.
     pub(super) fn yielded(&self) -> impl Iterator<Item = Load> {
         self.evaluation.distances.iter().map(|(name, _)| Load::of(name))
+    }
+
+    /// Call before loading each hit, with its `position`. At intervals it takes a batch from
+    /// `upcoming`, which iterates over the same documents, and reads them from disk together.
+    pub(super) fn read_ahead(
+        &self,
+        position: usize,
+        upcoming: &mut impl Iterator<Item = (DocId, f64)>,
+        columns: &Columns,
+    ) {
+        let Evaluation { view, db, tree, .. } = &self.evaluation;
+        if position.is_multiple_of(DOCUMENTS_AHEAD) && view.is_paged() {
+            let batch: Vec<_> = upcoming.take(DOCUMENTS_AHEAD).collect();
+            let keys = batch.iter().filter_map(|it| Some(document(tree, it.0).ok()??.0));
+            view.fetch(keys.map(|key| columns.lookup(*db, key)));
+        }
     }
 
     /// Loads a document's key and properties. Returns `None` if the key no longer exists.
@@ -198,7 +228,8 @@ impl ShardSearch<'_> {
         };
         let mut found = self.found(&matches, &scores);
         let columns = self.aggregated(aggregation, &[], &mut found)?;
-        for (number, distance) in matches.in_order() {
+        let mut upcoming = matches.in_order();
+        for (position, (number, distance)) in matches.in_order().enumerate() {
             self.evaluation.charge(2)?;
             let hit = match columns.named.is_empty() && !columns.has_all {
                 // Rows that are only counted need no key lookup.
@@ -207,7 +238,10 @@ impl ShardSearch<'_> {
                     .budget
                     .reserve(size_of::<Hit>() as u64)
                     .map(|()| Some(Hit::default()))?,
-                false => self.hit(number, &columns)?,
+                false => {
+                    self.read_ahead(position, &mut upcoming, &columns);
+                    self.hit(number, &columns)?
+                }
             };
             let score = scores.of(number);
             found.hits.extend(hit.map(|hit| Hit { key: Vec::new(), score, distance, ..hit }));
