@@ -621,14 +621,13 @@ fn a_member_keeps_answering_during_a_slow_apply() {
 /// Heartbeats are answered while a slow disk writes earlier entries; otherwise the leader would be
 /// deposed.
 // Promise: reference/failure-modes.md#slow-disks-commands-and-networks
-#[cairn_needs::needs(disk)]
 #[test]
 fn heartbeats_do_not_wait_for_the_disk() {
-    let scene = Scenario::new();
-    assert!(!scene.replica.log().is_immediate(), "temporary files lie in memory");
-    scene.follow(5, Some(id(0, 0)), 0, vec![blank(5, 1)]);
+    let scene = Scenario::with(|_| manual_log(&left_by_a_kill()));
+    let write_log = || while scene.replica.log().write_next() {};
+    write_log();
     let vote = WireVote { term: Term(5), node: Some(OTHERS[0]), committed: true };
-    let (entries, prev) = (vec![set(5, 2, &"v".repeat(4 << 20))], Some(id(5, 1)));
+    let (entries, prev) = (vec![set(5, 2, "v")], Some(id(5, 1)));
     let append = Request::Append(AppendEntries { vote, prev, commit: None, entries });
     let mut appended = scene.replica.answer(append);
     let replica = GroupHeartbeat { shard: ShardId(0), vote, prev, commit: None };
@@ -637,8 +636,9 @@ fn heartbeats_do_not_wait_for_the_disk() {
     let Some(Ok(Reply::Heartbeat(reply))) = beaten else { panic!("{beaten:?}") };
     assert_eq!(reply.groups[0].outcome, Some(AppendReply::Success));
     let polled = appended.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-    assert!(polled.is_pending(), "the disk had all of it by then");
-    assert!(scene.wait(SOON, appended).expect("the disk takes it").is_ok());
+    assert!(polled.is_pending(), "the entry is not durable yet");
+    write_log();
+    assert_eq!(scene.poll_frozen(appended), Some(Ok(Reply::Append(AppendReply::Success))));
 }
 
 /// Returns the disk of a killed member, with a vote and two entries.
