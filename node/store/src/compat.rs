@@ -5,6 +5,7 @@
 
 use cairn_protocol::compat::Rule;
 
+use crate::collection::Edit;
 use crate::layout::pool::{ARTIFACTS, DATABASES, DERIVED, ENGINE_V4, ENGINE_V5, FULL_LIMIT, JSON};
 use crate::pool::Store;
 
@@ -52,5 +53,13 @@ impl Store {
     pub fn enable_engine_v5(&mut self) {
         self.enable_engine_v4();
         self.features |= ENGINE_V5;
+    }
+}
+
+impl Edit<'_> {
+    /// See [`Store::supports`].
+    #[inline(always)]
+    pub fn supports(&self, rule: Rule) -> bool {
+        self.store.supports(rule)
     }
 }

@@ -98,6 +98,8 @@ pub enum Rule {
     WriteAdmission,
 
     // Version 5.
+    /// New vector sets also store their attributes in columns.
+    AttributeColumns,
     /// Small sets and sorted sets of integers are stored as tables, streams store repeated field
     /// names once, and short lists use small blocks.
     CompactEncodings,
@@ -167,7 +169,8 @@ impl Rule {
             | Rule::UnicodeText
             | Rule::UniqueMemberNumbers
             | Rule::WriteAdmission => 4,
-            Rule::CompactEncodings
+            Rule::AttributeColumns
+            | Rule::CompactEncodings
             | Rule::CrossShardTransactions
             | Rule::ElasticShards
             | Rule::ExtendedNames

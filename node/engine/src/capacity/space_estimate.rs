@@ -25,6 +25,7 @@ use crate::index::catalogue;
 use crate::index::derived::Derived;
 use crate::keyspace::admission::limit_of;
 use crate::keyspace::{database_names, tenant_databases, tenants};
+use crate::values::module::attribute_columns;
 use crate::values::string;
 
 /// Bytes of tree nodes copied on write to reach one key or member, when many are written together.
@@ -333,7 +334,8 @@ impl Estimate {
             // Double the argument size: element names are stored twice, and a stored number may be
             // larger than its text. Splits are rare, so the pool's reserve covers them.
             _ if spec.value_type == ValueType::VectorSet => {
-                (2 * own_bytes + UNPACKED_BYTES, 2 * EDIT_COPY_BYTES)
+                let column_bytes = 2 * attribute_columns::COLUMNS_MAX as u64 * KEY_PATH_BYTES;
+                (2 * own_bytes + UNPACKED_BYTES, 2 * EDIT_COPY_BYTES + column_bytes)
             }
             _ if spec.value_type == ValueType::Suggestions => (2 * own_bytes, 0),
             Elements if is_in_order => (0, scattered()),

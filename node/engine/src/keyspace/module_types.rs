@@ -35,7 +35,7 @@ impl WriteContext<'_> {
     ) -> Outcome<bool> {
         shape.check(name, body)?;
         let key_bytes = if self.exists(key)? { 0 } else { shape.key_cost(key.bytes.len()) };
-        self.reserve(key_bytes + shape.cost(name, body))?;
+        self.reserve(key_bytes + shape.cost_in(&self.store, name, body))?;
         self.write_entry(key, shape, name, body)
     }
 

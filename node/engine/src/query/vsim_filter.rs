@@ -2,6 +2,7 @@
 //!
 //! Its operators and conversions are those of Redis's vector sets, and differ from those of FT.AGGREGATE.
 
+mod column_scan;
 mod member_scan;
 
 use std::borrow::Cow;
@@ -9,88 +10,70 @@ use std::cell::Cell;
 
 use super::budget::Budget;
 use crate::base::failure::{Failure, Outcome};
-use crate::values::json::{self, Document, JsonType, Node};
+use crate::values::json::{self, Document, JsonType};
+use crate::values::module::attribute::{Value, number};
 
 const TEXT_BYTES_MAX: usize = 1 << 20;
 const DEPTH_MAX: usize = 100;
 /// Precedence of `**`, the only right-associative operator.
 const POWER: u8 = 5;
 
-type Binary = fn(&Value<'_>, &Value<'_>) -> f64;
+#[derive(Clone, Copy)]
+enum Operator {
+    Or,
+    And,
+    Equal,
+    NotEqual,
+    LessOrEqual,
+    GreaterOrEqual,
+    Less,
+    Greater,
+    In,
+    Add,
+    Subtract,
+    Power,
+    Multiply,
+    Divide,
+    Remainder,
+}
 
 /// Operators and their precedence. Longer tokens precede their prefixes.
-const OPERATORS: [(&[&str], u8, Binary); 15] = [
-    (&["or", "||"], 0, |a, b| (a.holds() || b.holds()).into()),
-    (&["and", "&&"], 1, |a, b| (a.holds() && b.holds()).into()),
-    (&["=="], 2, |a, b| a.equals(b).into()),
-    (&["!="], 2, |a, b| (!a.equals(b)).into()),
-    (&["<="], 2, |a, b| (a.number() <= b.number()).into()),
-    (&[">="], 2, |a, b| (a.number() >= b.number()).into()),
-    (&["<"], 2, |a, b| (a.number() < b.number()).into()),
-    (&[">"], 2, |a, b| (a.number() > b.number()).into()),
-    (&["in"], 2, |a, b| b.contains(a).into()),
-    (&["+"], 3, |a, b| a.number() + b.number()),
-    (&["-"], 3, |a, b| a.number() - b.number()),
-    (&["**"], POWER, |a, b| libm::pow(a.number(), b.number())),
-    (&["*"], 4, |a, b| a.number() * b.number()),
-    (&["/"], 4, |a, b| a.number() / b.number()),
-    (&["%"], 4, |a, b| a.number() % b.number()),
+const OPERATORS: [(&[&str], u8, Operator); 15] = [
+    (&["or", "||"], 0, Operator::Or),
+    (&["and", "&&"], 1, Operator::And),
+    (&["=="], 2, Operator::Equal),
+    (&["!="], 2, Operator::NotEqual),
+    (&["<="], 2, Operator::LessOrEqual),
+    (&[">="], 2, Operator::GreaterOrEqual),
+    (&["<"], 2, Operator::Less),
+    (&[">"], 2, Operator::Greater),
+    (&["in"], 2, Operator::In),
+    (&["+"], 3, Operator::Add),
+    (&["-"], 3, Operator::Subtract),
+    (&["**"], POWER, Operator::Power),
+    (&["*"], 4, Operator::Multiply),
+    (&["/"], 4, Operator::Divide),
+    (&["%"], 4, Operator::Remainder),
 ];
 
-#[derive(Clone)]
-enum Value<'a> {
-    Null,
-    Number(f64),
-    Text(Cow<'a, [u8]>),
-    List(Vec<Value<'a>>),
-}
-
-fn number(text: &[u8]) -> Option<f64> {
-    str::from_utf8(text).ok()?.trim_ascii_start().parse().ok()
-}
-
-impl<'a> Value<'a> {
-    /// Returns None for an object, or an array containing one.
-    fn of(node: &Node<'a>) -> Option<Value<'a>> {
-        Some(match node.kind() {
-            JsonType::Null => Value::Null,
-            JsonType::String => Value::Text(node.string().ok()??),
-            JsonType::Array => {
-                Value::List(node.children().map(|it| Value::of(&it.ok()?)).collect::<Option<_>>()?)
-            }
-            _ => Value::Number(node.as_f64().or(node.as_bool().map(f64::from))?),
-        })
-    }
-
-    fn number(&self) -> f64 {
+impl Operator {
+    fn apply(self, a: &Value<'_>, b: &Value<'_>) -> f64 {
         match self {
-            Value::Number(number) => *number,
-            Value::Text(text) if text.len() < 256 => number(text).unwrap_or(0.0),
-            _ => 0.0,
-        }
-    }
-
-    fn holds(&self) -> bool {
-        match self {
-            Value::Text(text) => !text.is_empty(),
-            Value::List(_) => true,
-            other => other.number() != 0.0,
-        }
-    }
-
-    fn equals(&self, other: &Value<'_>) -> bool {
-        match (self, other) {
-            (Value::Text(one), Value::Text(other)) => one == other,
-            (Value::Null, other) | (other, Value::Null) => matches!(other, Value::Null),
-            _ => self.number() == other.number(),
-        }
-    }
-
-    fn contains(&self, part: &Value<'_>) -> bool {
-        match (self, part) {
-            (Value::List(values), _) => values.iter().any(|value| value.equals(part)),
-            (Value::Text(text), Value::Text(part)) => memchr::memmem::find(text, part).is_some(),
-            _ => false,
+            Operator::Or => (a.holds() || b.holds()).into(),
+            Operator::And => (a.holds() && b.holds()).into(),
+            Operator::Equal => a.equals(b).into(),
+            Operator::NotEqual => (!a.equals(b)).into(),
+            Operator::LessOrEqual => (a.number() <= b.number()).into(),
+            Operator::GreaterOrEqual => (a.number() >= b.number()).into(),
+            Operator::Less => (a.number() < b.number()).into(),
+            Operator::Greater => (a.number() > b.number()).into(),
+            Operator::In => b.contains(a).into(),
+            Operator::Add => a.number() + b.number(),
+            Operator::Subtract => a.number() - b.number(),
+            Operator::Power => libm::pow(a.number(), b.number()),
+            Operator::Multiply => a.number() * b.number(),
+            Operator::Divide => a.number() / b.number(),
+            Operator::Remainder => a.number() % b.number(),
         }
     }
 }
@@ -100,7 +83,7 @@ enum Term<'a> {
     Member(&'a [u8]),
     Not(Box<Term<'a>>),
     /// Operators applied left to right.
-    Chain(Box<Term<'a>>, Vec<(Binary, Term<'a>)>),
+    Chain(Box<Term<'a>>, Vec<(Operator, Term<'a>)>),
 }
 
 impl Term<'_> {
@@ -115,7 +98,7 @@ impl Term<'_> {
             Term::Not(term) => Value::Number((!term.value(member)?.holds()).into()),
             Term::Chain(first, rest) => {
                 return rest.iter().try_fold(first.value(member)?, |left, (operator, right)| {
-                    Some(Cow::Owned(Value::Number(operator(&left, &*right.value(member)?))))
+                    Some(Cow::Owned(Value::Number(operator.apply(&left, &*right.value(member)?))))
                 });
             }
         }))

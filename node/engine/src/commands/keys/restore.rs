@@ -168,7 +168,7 @@ impl PayloadSummary {
             if let Part::Element(element) = part {
                 listpack_bytes += listpack_len(element);
             }
-            survey.add(part, limits)?;
+            survey.add(part, limits, store)?;
             if survey.bytes > max { Err(WireError::OutOfMemory.into()) } else { Ok(()) }
         })?;
         let limit = limits.list();
@@ -179,7 +179,7 @@ impl PayloadSummary {
         Ok(survey)
     }
 
-    fn add(&mut self, part: Part<'_>, limits: &Limits) -> Outcome {
+    fn add(&mut self, part: Part<'_>, limits: &Limits, store: &Store) -> Outcome {
         self.len += 1;
         let (ty, name, beside, cost) = match part {
             Part::Stream(part) => return self.add_to_stream(part),
@@ -197,8 +197,10 @@ impl PayloadSummary {
                 shape.check(name, body)?;
                 (self.ty, self.encoding, self.packed_bytes) =
                     (Type::Module, shape.encoding(), usize::MAX);
-                self.bytes =
-                    self.bytes.max(shape.key_cost(0)).saturating_add(shape.cost(name, body));
+                self.bytes = self
+                    .bytes
+                    .max(shape.key_cost(0))
+                    .saturating_add(shape.cost_in(store, name, body));
                 return Ok(());
             }
             Part::Element(element) => {

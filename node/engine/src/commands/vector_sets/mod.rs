@@ -1,5 +1,7 @@
 //! Vector set commands.
 
+#[cfg(test)]
+mod column_tests;
 mod edit;
 mod get;
 mod similar;

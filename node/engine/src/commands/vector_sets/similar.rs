@@ -3,6 +3,7 @@
 use cairn_protocol::command::Args;
 use cairn_protocol::number::parse_f64;
 use cairn_protocol::resp::{Argv, Proto, Writer};
+use cairn_store::Tree;
 
 use super::{
     EF_RANGE, element_at, encode, parse_bounded_option, parse_vector, set_at, wrong_arity,
@@ -11,9 +12,26 @@ use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, RootHold};
 use crate::query::budget::Budget;
 use crate::query::vsim_filter::Condition;
-use crate::values::module::vector_search::Filter;
+use crate::values::module::vector_search::{Candidates, Filter};
 use crate::values::module::vector_set::{Element, VectorSet};
 use crate::values::vectors::DEFAULT_EFFORT;
+
+struct AttributeFilter<'a> {
+    condition: &'a Condition<'a>,
+    budget: Budget,
+}
+
+impl Filter for AttributeFilter<'_> {
+    fn takes(&mut self, element: &Element<'_>) -> Outcome<bool> {
+        element
+            .attributes()?
+            .map_or(Ok(false), |json| self.condition.holds(&json, &mut self.budget))
+    }
+
+    fn candidates(&self, set: &Tree<'_>) -> cairn_store::Result<Option<Candidates>> {
+        self.condition.candidates(set)
+    }
+}
 
 #[derive(Default)]
 struct Options<'a> {
@@ -63,14 +81,11 @@ impl<'a> Options<'a> {
     ) -> Outcome<Vec<(f32, u32)>> {
         cx.check_element_budget(set.len())?;
         cx.check_scan_budget(set.len().saturating_mul(vector.len() as u64))?;
-        let mut budget = Budget::new(cx.hold == RootHold::Lock);
-        let mut filter = self.condition.as_ref().map(|condition| {
-            move |it: &Element<'_>| {
-                it.attributes()?.map_or(Ok(false), |json| condition.holds(&json, &mut budget))
-            }
-        });
+        let budget = Budget::new(cx.hold == RootHold::Lock);
+        let mut filter =
+            self.condition.as_ref().map(|condition| AttributeFilter { condition, budget });
         let effort = (!self.is_exact).then_some(self.effort.unwrap_or(DEFAULT_EFFORT));
-        let filter = filter.as_mut().map(|it| it as &mut Filter<'_>);
+        let filter = filter.as_mut().map(|it| it as &mut dyn Filter);
         let mut found = set.nearest(vector, self.count.unwrap_or(10), effort, filter)?;
         found.retain(|(distance, _)| self.epsilon.is_none_or(|max| distance / 2.0 <= max as f32));
         Ok(found)

@@ -4,6 +4,8 @@
 //! This file dispatches on the type. Dumps, diffs and merges see an entry only as a name and an
 //! opaque body.
 
+pub(crate) mod attribute;
+pub(crate) mod attribute_columns;
 pub(crate) mod quantized;
 pub(crate) mod suggestions;
 pub(crate) mod vector_search;
@@ -13,6 +15,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use cairn_protocol::WireError;
+use cairn_protocol::compat::Rule;
 use cairn_store::{Edit, Encoding, Record, Result, Store, StoreError, Tree, Type, Value, View};
 
 use crate::base::failure::Outcome;
@@ -63,6 +66,17 @@ impl ModuleType {
         };
         let [name, body] = [name, body].map(|bytes| bytes.len() as u64);
         Store::element_cost(name + body + 8) + Store::element_cost(name + 8) + index_bytes
+    }
+
+    /// Like [`ModuleType::cost`], including what the pool's engine version derives from the entry.
+    pub(crate) fn cost_in(self, store: &Store, name: &[u8], body: &[u8]) -> u64 {
+        let column_bytes = match self {
+            ModuleType::Vectors(format) if store.supports(Rule::AttributeColumns) => {
+                attribute_columns::cost(vector_set::split(format, body).1.unwrap_or_default())
+            }
+            _ => 0,
+        };
+        self.cost(name, body) + column_bytes
     }
 
     /// Adds or replaces an entry, and returns whether it is new.

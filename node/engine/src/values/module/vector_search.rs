@@ -2,23 +2,112 @@
 
 use std::collections::BinaryHeap;
 
-use cairn_store::{Result, StoreError};
+use cairn_store::{Result, StoreError, Tree};
 
 use super::vector_set::{Element, VectorSet, partitions};
-use crate::base::failure::Outcome;
+use crate::base::failure::{Failure, Outcome};
 use crate::values::vectors::Query;
 
 /// Sets up to this size are searched exactly, since all their partitions would be read anyway.
 const EXACT_SEARCH_MAX: u64 = 1000;
 
-/// A probe tests about three matches for each result, and a test by number costs as much as
-/// filtering four elements in order.
-const PROBE_COST: u64 = 12;
+/// A probe tests about this many matches for each result.
+const MATCHES_PER_RESULT: u64 = 3;
+/// Reading an element by number costs as much as reading this many in order.
+const LOOKUP_ELEMENTS: u64 = 4;
+/// It also costs as much as scanning this many partition codes, or this many attribute cells.
+const LOOKUP_CODES: u64 = 64;
+const LOOKUP_CELLS: u64 = 256;
 /// The tests that a probe makes before it estimates how selective its filter is.
 const TESTS_MIN: u64 = 64;
 
-/// Returns whether an element may be in the results.
-pub(crate) type Filter<'f> = dyn FnMut(&Element<'_>) -> Outcome<bool> + 'f;
+/// Restricts a search to some elements.
+pub(crate) trait Filter {
+    fn takes(&mut self, element: &Element<'_>) -> Outcome<bool>;
+
+    /// Returns a superset of the elements that it takes, if it can tell without reading them.
+    fn candidates(&self, _set: &Tree<'_>) -> Result<Option<Candidates>> {
+        Ok(None)
+    }
+}
+
+impl<F: FnMut(&Element<'_>) -> Outcome<bool>> Filter for F {
+    fn takes(&mut self, element: &Element<'_>) -> Outcome<bool> {
+        self(element)
+    }
+}
+
+/// A bit for each element number.
+pub(crate) struct Candidates(pub(crate) Vec<u64>);
+
+impl Candidates {
+    pub(crate) fn len(&self) -> u64 {
+        self.0.iter().map(|bits| u64::from(bits.count_ones())).sum()
+    }
+
+    pub(crate) fn contains(&self, number: u32) -> bool {
+        self.0.get(number as usize / 64).is_some_and(|bits| bits >> (number % 64) & 1 == 1)
+    }
+
+    /// Whether reading them by number beats both a probe and a pass over the set, even on disk.
+    fn are_few(&self) -> bool {
+        self.len() * LOOKUP_CODES <= 64 * self.0.len() as u64
+    }
+
+    fn iter(&self) -> impl Iterator<Item = u32> {
+        let words = (0..).zip(&self.0).filter(|(_, bits)| **bits != 0);
+        words.flat_map(|(at, bits)| {
+            (0..64).filter(move |bit| bits >> bit & 1 == 1).map(move |bit| 64 * at + bit)
+        })
+    }
+}
+
+/// A search's filter, and what the search has learned about its selectivity.
+#[derive(Default)]
+struct Selection<'f> {
+    filter: Option<&'f mut dyn Filter>,
+    failure: Option<Failure>,
+    tested: u64,
+    taken: u64,
+    has_read_columns: bool,
+    candidates: Option<Candidates>,
+    /// The probe was stopped, because an exact search is cheaper.
+    is_selective: bool,
+}
+
+impl Selection<'_> {
+    fn takes(&mut self, element: &Element<'_>) -> Result<bool> {
+        let Some(filter) = &mut self.filter else { return Ok(true) };
+        filter.takes(element).map_err(|failure| {
+            self.failure = Some(failure);
+            StoreError::Stopped("filtering".into())
+        })
+    }
+
+    /// Tests an element for a probe that wants `count` results, or stops the probe.
+    fn takes_number(&mut self, set: &VectorSet<'_>, count: u64, number: u32) -> Result<bool> {
+        let Some(filter) = &self.filter else { return Ok(true) };
+        if self.candidates.as_ref().is_some_and(|all| !all.contains(number)) {
+            return Ok(false);
+        }
+        if self.tested >= TESTS_MIN {
+            let lookups =
+                (self.tested / (self.taken + 1)).saturating_mul(MATCHES_PER_RESULT * count);
+            self.is_selective = lookups > set.len() / LOOKUP_ELEMENTS;
+            if !self.has_read_columns && lookups > set.len() / LOOKUP_CELLS {
+                (self.candidates, self.has_read_columns) = (filter.candidates(&set.tree)?, true);
+                self.is_selective |= self.candidates.as_ref().is_some_and(Candidates::are_few);
+            }
+            if self.is_selective {
+                return Err(StoreError::Stopped("probing".into()));
+            }
+        }
+        let is_taken = self.takes(&set.at(number)?)?;
+        self.tested += 1;
+        self.taken += u64::from(is_taken);
+        Ok(is_taken)
+    }
+}
 
 /// A max-heap of the nearest elements so far. Distances are non-negative, so their bits sort
 /// numerically.
@@ -50,39 +139,18 @@ impl VectorSet<'_> {
         vector: &[u8],
         count: u64,
         effort: Option<u64>,
-        mut filter: Option<&mut Filter<'_>>,
+        filter: Option<&mut dyn Filter>,
     ) -> Outcome<Vec<(f32, u32)>> {
-        let (mut nearest, mut failed) = (Nearest { heap: BinaryHeap::new(), count }, None);
-        let has_filter = filter.is_some();
-        let mut takes = |element: &Element<'_>| {
-            let Some(filter) = &mut filter else { return Ok(true) };
-            filter(element).map_err(|failure| {
-                failed = Some(failure);
-                StoreError::Stopped("filtering".into())
-            })
-        };
-        let (mut tested, mut taken, mut is_selective) = (0, 0, false);
-        let mut takes_number = |number| {
-            if !has_filter {
-                return Ok(true);
-            }
-            is_selective = tested >= TESTS_MIN
-                && tested / (taken + 1) > self.len() / PROBE_COST / count.max(1);
-            if is_selective {
-                return Err(StoreError::Stopped("probing".into()));
-            }
-            let is_taken = takes(&self.at(number)?)?;
-            (tested, taken) = (tested + 1, taken + u64::from(is_taken));
-            Ok(is_taken)
-        };
+        let mut nearest = Nearest { heap: BinaryHeap::new(), count };
+        let mut selection = Selection { filter, ..Selection::default() };
+        let mut takes = |number| selection.takes_number(self, count, number);
         let effort = effort.filter(|_| self.len() > EXACT_SEARCH_MAX.max(count));
-        let probed =
-            effort.map(|effort| self.probe(vector, effort, &mut takes_number, &mut nearest));
-        let searched = match probed {
-            Some(probed) if !is_selective => probed,
-            _ => self.scan(vector, is_selective, &mut takes, &mut nearest),
-        };
-        searched.map_err(|error| failed.unwrap_or(error.into()))?;
+        let searched =
+            match effort.map(|effort| self.probe(vector, effort, &mut takes, &mut nearest)) {
+                Some(probed) if !selection.is_selective => probed,
+                _ => self.scan(vector, &mut selection, &mut nearest),
+            };
+        searched.map_err(|error| selection.failure.unwrap_or(error.into()))?;
         let sorted = nearest.heap.into_sorted_vec().into_iter();
         Ok(sorted.map(|(bits, number)| (f32::from_bits(bits), number)).collect())
     }
@@ -91,18 +159,28 @@ impl VectorSet<'_> {
     fn scan(
         &self,
         vector: &[u8],
-        is_selective: bool,
-        takes: &mut impl FnMut(&Element<'_>) -> Result<bool>,
+        selection: &mut Selection<'_>,
         nearest: &mut Nearest,
     ) -> Result<()> {
+        let candidates = selection.candidates.take();
+        let few = candidates.as_ref().filter(|all| all.are_few());
+        let filters_first = selection.is_selective && few.is_none();
+        let mut consider = |element: Element<'_>| {
+            if !filters_first || selection.takes(&element)? {
+                let distance = self.format.distance(vector, &element.vector()?);
+                if distance < nearest.limit() && (filters_first || selection.takes(&element)?) {
+                    nearest.push(distance, element.number);
+                }
+            }
+            Ok(())
+        };
+        if let Some(few) = few {
+            return few.iter().try_for_each(|number| consider(self.at(number)?));
+        }
         let mut number = 0;
         self.tree.elements_prefetched(0, &mut |value| {
-            let element = Element::read(self.format, number, value)?;
-            if !is_selective || takes(&element)? {
-                let distance = self.format.distance(vector, &element.vector()?);
-                if distance < nearest.limit() && (is_selective || takes(&element)?) {
-                    nearest.push(distance, number);
-                }
+            if candidates.as_ref().is_none_or(|all| all.contains(number)) {
+                consider(Element::read(self.format, number, value)?)?;
             }
             number += 1;
             Ok(true)

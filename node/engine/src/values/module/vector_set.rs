@@ -4,7 +4,7 @@
 //! ```text
 //! element:     name length u16 | name | body
 //! body:        vector | 1 and the attributes, if any
-//! second list: `n` name -> number u32, and the partitions under `ix`
+//! second list: `n` name -> number u32, the partitions under `ix`, attribute columns under `v`
 //! words:       format (4 words) | number of elements with attributes
 //! ```
 
@@ -13,7 +13,7 @@ use std::borrow::Cow;
 use cairn_store::{Edit, Result, Store, Tree, Value};
 
 use super::quantized::VectorFormat;
-use super::{bytes, corrupt_value};
+use super::{attribute_columns, bytes, corrupt_value};
 use crate::base::failure::{Failure, Outcome};
 use crate::values::vectors::{Metric, Partitions, VectorId};
 
@@ -193,6 +193,10 @@ pub(super) fn put(
         edit.list_push_back(&element)?;
         edit.put_named(&name_key(name), &number.to_le_bytes())?;
         set_words(edit, format, with_attributes)?;
+        if number == 0 {
+            attribute_columns::create(edit)?;
+        }
+        attribute_columns::put(edit, number, attributes, true)?;
         return index(edit, format, number).map(|()| true);
     };
     let (number, moves, had_attributes) =
@@ -201,6 +205,7 @@ pub(super) fn put(
         unindex(edit, format, number)?;
     }
     edit.list_set(number.into(), &element)?;
+    attribute_columns::put(edit, number, attributes, false)?;
     if moves {
         index(edit, format, number)?;
     }
@@ -224,5 +229,6 @@ pub(super) fn remove(edit: &mut Edit<'_>, format: VectorFormat, name: &[u8]) -> 
         index(edit, format, gap)?;
     }
     edit.list_remove(last.into(), 1)?;
+    attribute_columns::swap_remove(edit, gap, last)?;
     set_words(edit, format, with_attributes)
 }
