@@ -11,7 +11,7 @@ use std::cell::Cell;
 use super::budget::Budget;
 use crate::base::failure::{Failure, Outcome};
 use crate::values::json::{self, Document, JsonType};
-use crate::values::module::attribute::{Value, number};
+use crate::values::module::attribute::{Value, is_name_byte, number};
 
 const TEXT_BYTES_MAX: usize = 1 << 20;
 const DEPTH_MAX: usize = 100;
@@ -87,6 +87,18 @@ enum Term<'a> {
 }
 
 impl Term<'_> {
+    /// Counts the operands, including the items of lists.
+    fn operands(&self) -> u64 {
+        match self {
+            Term::Literal(Value::List(items)) => items.len().max(1) as u64,
+            Term::Literal(_) | Term::Member(_) => 1,
+            Term::Not(term) => 1 + term.operands(),
+            Term::Chain(first, rest) => {
+                rest.iter().fold(first.operands(), |sum, it| sum + it.1.operands())
+            }
+        }
+    }
+
     /// Returns None if any referenced member is missing, even one in an `or` that is already true.
     fn value<'v>(
         &'v self,
@@ -110,6 +122,7 @@ pub(crate) struct Condition<'a> {
     root: Term<'a>,
     text_bytes: u64,
     members: u64,
+    pub(crate) operands: u64,
 }
 
 impl<'a> Condition<'a> {
@@ -122,7 +135,12 @@ impl<'a> Condition<'a> {
             let near = parser.rest[..parser.rest.len().min(64)].escape_ascii();
             Failure::text(format!("ERR syntax error in FILTER expression near: {near}"))
         })?;
-        Ok(Condition { root, text_bytes: text.len() as u64, members: parser.members })
+        Ok(Condition {
+            operands: root.operands(),
+            root,
+            text_bytes: text.len() as u64,
+            members: parser.members,
+        })
     }
 
     /// Evaluates the filter. Attributes that are not a JSON object have no members.
@@ -192,8 +210,7 @@ impl<'a> Parser<'a> {
             self.chain(0, depth + 1).filter(|_| self.eat(")"))
         } else if self.eat(".") {
             self.members += 1;
-            let name =
-                self.take_while(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
+            let name = self.take_while(is_name_byte);
             (!name.is_empty()).then_some(Term::Member(name))
         } else if self.eat("[") {
             let mut values = Vec::new();

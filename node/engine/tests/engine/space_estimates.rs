@@ -307,6 +307,28 @@ fn operations_stay_within_their_estimate() {
     }
 }
 
+#[test]
+#[ignore = "slow"]
+fn estimates_cover_the_attribute_columns_of_a_vector_set() {
+    let mut node = Node::new(32 << 20);
+    node.engine.store_mut().enable_engine_v5();
+    let op =
+        |line: &str| encoded(&Vec::from_iter(line.split(' ').map(|it| it.as_bytes().to_vec())));
+    for n in 0..1000 {
+        let members = Vec::from_iter((0..30).map(|name| format!(r#""{name}":{n}"#))).join(",");
+        node.apply(&op(&format!("VADD v VALUES 2 1 {n} {n} SETATTR {{{members}}}")), 1).unwrap();
+    }
+    for op in ["VREM v 500", "VSETATTR v 7 {}"].map(op) {
+        node.checkpoint();
+        let (demand, _) = node.demand(&op);
+        assert_eq!(node.apply(&op, 1).unwrap(), b":1\r\n");
+        let taken = node.engine.store().epoch_load().1;
+        assert!((48 << 10..=demand.bytes).contains(&taken), "{taken} of {demand:?}");
+        let has_quick_bound = !is_amplifying(&OpRef::decode(&op).unwrap());
+        assert!(!has_quick_bound || taken <= demand_at_most(op.len() as u64, 1).bytes, "{taken}");
+    }
+}
+
 // Promise: reference/guarantees.md#when-the-pool-is-out-of-space
 #[test]
 fn estimated_headroom_suffices_for_admission() {

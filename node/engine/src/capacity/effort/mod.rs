@@ -68,6 +68,8 @@ pub fn is_amplifying_command(spec: &Spec, argv: Argv<'_>) -> bool {
     use Effort::*;
     let is_wide = match spec.effort {
         Short if is_group_aware_trim(spec, argv) => true,
+        // It changes a block in each attribute column.
+        Short if spec.value_type == ValueType::VectorSet => true,
         Short | ZeroCopy | Long | Operations => false,
         Count => argv.len() > 2,
         LastCount => argv.get(argv.len() - 1).and_then(parse_u64).is_some_and(|count| count > 1),

@@ -1,7 +1,7 @@
 //! Rates whether an operation may be slow or have a large reply. Only its arguments are considered,
 //! because earlier operations may change the stored data before it runs.
 
-use cairn_protocol::command::spec::{Effort, KeyFlags, Reply, Space};
+use cairn_protocol::command::spec::{Effort, KeyFlags, Reply, Space, ValueType};
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::op::{OpRef, operations};
@@ -60,6 +60,7 @@ impl Risk {
             (AnsweredBy::Read, _) => Risk::LONG,
             // Each element can be popped only once, so replies cannot repeat a value.
             (_, Effort::Count | Effort::LastCount) if is_few() => Risk(0),
+            _ if spec.value_type == ValueType::VectorSet => Risk::of_reply(op),
             _ if is_amplifying_command(spec, argv) && spec.id != CommandId::XAck => Risk::LONG,
             _ => Risk::of_reply(op),
         }

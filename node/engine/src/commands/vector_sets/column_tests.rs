@@ -2,6 +2,7 @@
 
 use cairn_store::Db;
 
+use super::similar::AttributeFilter;
 use crate::base::seeded_rng::SeededRng;
 use crate::commands::test::TestEngine;
 use crate::query::budget::Budget;
@@ -136,4 +137,25 @@ fn a_set_from_engine_4_gets_columns_only_when_restored() {
     assert_eq!(candidates(&fixture, "v", ".n == 1"), None);
     fixture.dump_and_restore("v", "restored");
     assert_eq!(candidates(&fixture, "restored", ".n == 1"), Some(1));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_selective_search_reads_the_columns_and_reports_their_corruption() {
+    let mut fixture = TestEngine::new();
+    (0..1100).for_each(|n| add(&mut fixture, n, &format!(r#"{{"n":{n}}}"#)));
+    fixture.check(&[("VSIM v ELE 0 FILTER .n==700", "*1|$3|700")]);
+    let store = fixture.engine.store_mut();
+    let key = store.view().key(b"v");
+    store.edit(Db(0), &key, |edit| edit.put_named(b"v\0\0\0\0\0", b"")).unwrap();
+    let view = store.view();
+    let record = view.get(Db(0), &key).unwrap().unwrap();
+    let set = ModuleValue::of(&view, &record).unwrap().vectors().unwrap();
+    let condition = &Condition::parse(b".n == 700").unwrap();
+    for count in [1, 200] {
+        let filter = &mut AttributeFilter { condition, budget: Budget::default() };
+        let found =
+            set.nearest(&set.at(0).unwrap().vector().unwrap(), count, Some(100), Some(filter));
+        assert!(format!("{found:?}").contains("Corrupt"), "{found:?}");
+    }
 }

@@ -16,9 +16,9 @@ use crate::values::module::vector_search::{Candidates, Filter};
 use crate::values::module::vector_set::{Element, VectorSet};
 use crate::values::vectors::DEFAULT_EFFORT;
 
-struct AttributeFilter<'a> {
-    condition: &'a Condition<'a>,
-    budget: Budget,
+pub(super) struct AttributeFilter<'a> {
+    pub(super) condition: &'a Condition<'a>,
+    pub(super) budget: Budget,
 }
 
 impl Filter for AttributeFilter<'_> {
@@ -30,6 +30,10 @@ impl Filter for AttributeFilter<'_> {
 
     fn candidates(&self, set: &Tree<'_>) -> cairn_store::Result<Option<Candidates>> {
         self.condition.candidates(set)
+    }
+
+    fn operands(&self) -> u64 {
+        self.condition.operands
     }
 }
 

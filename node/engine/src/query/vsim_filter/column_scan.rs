@@ -10,9 +10,6 @@ use super::{Condition, Operator, Term, Value};
 use crate::values::module::attribute_columns::{self, BLOCK_LEN, Block, Cell};
 use crate::values::module::vector_search::Candidates;
 
-/// A longer filter can cost more on the columns than reading the elements does.
-const TEXT_BYTES_MAX: u64 = 1024;
-
 type Cells = [Cell; BLOCK_LEN];
 type Columns<'a> = BTreeMap<u8, Vec<Block<'a>>>;
 
@@ -29,13 +26,10 @@ enum Plan {
 impl Condition<'_> {
     /// Returns a superset of the matching elements, or `None` if no column helps.
     pub(crate) fn candidates(&self, tree: &Tree<'_>) -> Result<Option<Candidates>> {
-        if self.text_bytes > TEXT_BYTES_MAX {
-            return Ok(None);
-        }
         let mut columns = Columns::new();
         let plan = Plan::of(&self.root, tree, &mut columns)?;
         let bits = |block: usize| {
-            cairn_protocol::fuel::burn(self.text_bytes as usize);
+            cairn_protocol::fuel::burn(self.operands as usize);
             match columns.values().fold(u64::MAX, |all, column| all & column[block].present) {
                 0 => 0,
                 present => {

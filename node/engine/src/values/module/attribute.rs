@@ -12,6 +12,11 @@ pub(crate) enum Value<'a> {
     List(Vec<Value<'a>>),
 }
 
+/// Whether a filter can use this byte in an attribute's name.
+pub(crate) fn is_name_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"_-".contains(&byte)
+}
+
 pub(crate) fn number(text: &[u8]) -> Option<f64> {
     str::from_utf8(text).ok()?.trim_ascii_start().parse().ok()
 }

@@ -12,7 +12,7 @@ use cairn_protocol::checksum;
 use cairn_protocol::compat::Rule;
 use cairn_store::{Edit, Result, Tree};
 
-use super::attribute::Value;
+use super::attribute::{Value, is_name_byte};
 use super::corrupt_value;
 use crate::values::json::{self, Document, JsonType};
 
@@ -216,6 +216,7 @@ fn cells_of(text: &[u8], directory: &mut Vec<u8>) -> Option<[Option<Cell>; COLUM
     for (name, node) in object.entries().map_while(|entry| entry.ok()) {
         let column = names(directory).take_while(|it| **it != *name).count();
         if name.len() <= NAME_BYTES_MAX
+            && name.iter().copied().all(is_name_byte)
             && let Some(cell @ None) = cells.get_mut(column)
             && let Some(value) = Value::of(&node)
         {

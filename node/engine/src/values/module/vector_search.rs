@@ -17,7 +17,7 @@ const MATCHES_PER_RESULT: u64 = 3;
 const LOOKUP_ELEMENTS: u64 = 4;
 /// It also costs as much as scanning this many partition codes, or this many attribute cells.
 const LOOKUP_CODES: u64 = 64;
-const LOOKUP_CELLS: u64 = 256;
+const LOOKUP_CELLS: u64 = 512;
 /// The tests that a probe makes before it estimates how selective its filter is.
 const TESTS_MIN: u64 = 64;
 
@@ -28,6 +28,11 @@ pub(crate) trait Filter {
     /// Returns a superset of the elements that it takes, if it can tell without reading them.
     fn candidates(&self, _set: &Tree<'_>) -> Result<Option<Candidates>> {
         Ok(None)
+    }
+
+    /// Returns the cells per element that [`Filter::candidates`] processes.
+    fn operands(&self) -> u64 {
+        0
     }
 }
 
@@ -93,11 +98,13 @@ impl Selection<'_> {
         if self.tested >= TESTS_MIN {
             let lookups =
                 (self.tested / (self.taken + 1)).saturating_mul(MATCHES_PER_RESULT * count);
-            self.is_selective = lookups > set.len() / LOOKUP_ELEMENTS;
-            if !self.has_read_columns && lookups > set.len() / LOOKUP_CELLS {
+            let pass_lookups = set.len() / LOOKUP_ELEMENTS;
+            let column_lookups = set.len() * filter.operands() / LOOKUP_CELLS;
+            if !self.has_read_columns && column_lookups < lookups.min(pass_lookups) {
                 (self.candidates, self.has_read_columns) = (filter.candidates(&set.tree)?, true);
-                self.is_selective |= self.candidates.as_ref().is_some_and(Candidates::are_few);
+                self.is_selective = self.candidates.as_ref().is_some_and(Candidates::are_few);
             }
+            self.is_selective |= lookups > pass_lookups;
             if self.is_selective {
                 return Err(StoreError::Stopped("probing".into()));
             }
