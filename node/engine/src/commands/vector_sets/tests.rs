@@ -108,10 +108,12 @@ fn a_large_set_finds_the_nearest_after_changes_and_in_its_copies() {
         let mut shared = 0;
         for (at, (name, vector)) in model.iter().take(20).enumerate() {
             assert_eq!(ask(&mut fixture, &format!("VSIM {key} {vector} COUNT 1")), json!([name]));
-            let line = format!("VSIM {key} ELE {name} FILTER .n%{}==0", [1, 50, 1, 200][at % 4]);
+            let line = format!("VSIM {key} ELE {name} FILTER .n%{}==0", [1, 50][at % 2]);
             let [near, exact] =
                 ["", " TRUTH"].map(|more| ask(&mut fixture, &format!("{line}{more}")));
             assert!(at % 2 == 0 || near == exact, "a selective filter makes the search exact");
+            let few = format!("VSIM {key} ELE {name} FILTER .n%200==0");
+            assert_eq!(ask(&mut fixture, &few), ask(&mut fixture, &format!("{few} TRUTH")));
             shared += near
                 .as_array()
                 .unwrap()
