@@ -74,6 +74,16 @@ impl MemoryBudget {
         }
     }
 
+    /// Returns the budget as it applies to one pool. An idle pool gets the smallest share, because all
+    /// pools may become busy at once.
+    pub(crate) fn for_pool(self, is_busy: bool) -> MemoryBudget {
+        MemoryBudget { busy_pools: if is_busy { self.busy_pools } else { self.pools }, ..self }
+    }
+
+    pub(crate) fn pools(&self) -> u64 {
+        self.pools
+    }
+
     /// Returns how tightly the pools must be compacted.
     pub(crate) fn memory_sharing(&self) -> MemorySharing {
         match self.pools {
@@ -128,12 +138,12 @@ impl MemoryBudget {
     }
 
     /// Returns the log bytes that the node retains for a continuous backup, and the number of shares.
-    pub(crate) fn backup_log(&self, is_busy: bool) -> (u64, u64) {
+    pub(crate) fn backup_log(&self) -> (u64, u64) {
         let bytes = match self.is_tmpfs {
             true => (self.memory_bytes / 8).max(8 << 20),
             false => (self.memory_bytes / 4).max(64 << 20),
         };
-        (bytes.min(1 << 30), if is_busy { self.busy_pools } else { self.pools })
+        (bytes.min(1 << 30), self.busy_pools)
     }
 
     /// Returns the size of the applied entries that a busy replica may cache.
@@ -176,6 +186,13 @@ mod tests {
     fn idle_shards_do_not_shorten_the_epochs_of_a_busy_one() {
         let epoch = |it: MemoryBudget| (it.epoch_log_bytes(), it.epoch_dead_bytes());
         assert_eq!(epoch(full_node(128 << 20, 16, 1)), epoch(full_node(128 << 20, 1, 1)));
+    }
+
+    #[test]
+    fn idle_shards_fit_the_budget_if_all_become_busy_at_once() {
+        let epoch = |it: MemoryBudget| (it.epoch_log_bytes(), it.epoch_dead_bytes());
+        let idle = full_node(128 << 20, 16, 0).for_pool(false);
+        assert_eq!(epoch(idle), epoch(full_node(128 << 20, 16, 16)));
     }
 
     #[test]

@@ -52,7 +52,7 @@ impl Replica {
             consensus.limit_entry_cache(if is_busy { budget.entry_cache_bytes() } else { 0 });
         }
         let mut backup = self.retention.backup.lock();
-        (backup.budget_bytes, backup.shares) = budget.backup_log(is_busy);
+        (backup.budget_bytes, backup.shares) = budget.backup_log();
     }
 
     /// Returns the log that `--log-keep auto` allows this shard, or `u64::MAX` for a numeric value.

@@ -552,13 +552,30 @@ impl Worker {
         self.working_bytes > 0 || self.replica.pool.pace.applied_ops() != self.since.1
     }
 
+    fn apply_budget(&self) {
+        let is_busy = self.is_busy();
+        let share = self.budget.for_pool(is_busy);
+        self.replica.apply_budget(&share, is_busy, self.pace.is_log_keep_auto);
+    }
+
+    fn resize_epoch(&self) {
+        let size = epoch_size(&self.replica, self.pace, &self.budget.for_pool(self.is_busy()));
+        self.replica.pool.pace.set_epoch_size(size);
+    }
+
     /// Runs a step, unless the thread has woken only for other pools. Returns how long to sleep.
     fn step_if_due(&mut self, budget: MemoryBudget) -> Result<Duration, StoreError> {
+        let has_more_pools = budget.pools() > self.budget.pools();
+        self.budget = budget;
+        if has_more_pools && !self.replica.raft.lacks_pool() {
+            // The old shares would last until the next checkpoint.
+            self.apply_budget();
+            self.resize_epoch();
+        }
         let rest = self.next_step_at.saturating_duration_since(clock::now());
         if !rest.is_zero() && !self.is_requested.load(Ordering::Acquire) {
             return Ok(rest);
         }
-        self.budget = budget;
         let rest = self.step()?;
         self.next_step_at = clock::now() + rest;
         let engine = self.replica.read();
@@ -743,7 +760,7 @@ impl Worker {
         let (events, allocated_bytes) = self.replica.read().store().epoch_load();
         self.working_bytes =
             if events == 0 { 0 } else { allocated_bytes.max(self.working_bytes / 8 * 7) };
-        self.replica.apply_budget(&self.budget, self.is_busy(), self.pace.is_log_keep_auto);
+        self.apply_budget();
         self.commits.checkpoint()?;
         if events < QUIET_EVENTS {
             self.recycle();
@@ -756,7 +773,7 @@ impl Worker {
             let _ = log.flush();
             self.replica.pool.retry_disk_reservation();
         }
-        self.replica.pool.pace.set_epoch_size(epoch_size(&self.replica, self.pace, &self.budget));
+        self.resize_epoch();
         self.replica.resume();
         while self.reclaim_some() {
             std::thread::yield_now();

@@ -35,9 +35,9 @@ const SMALL_SPARES_MAX: usize = 2;
 /// Spares kept once the storage has been full.
 const SPARES_MAX_WHEN_FULL: usize = 1;
 
-/// Surplus files are deleted only after no segment has been recycled for this long. Under heavy
-/// writes, each checkpoint frees many files that are needed again immediately, and creating a file
-/// costs more than filling it.
+/// Surplus files are deleted once they have been unused for this long. Under heavy writes, each
+/// checkpoint frees many files that are needed again immediately, and creating a file costs more
+/// than filling it.
 const LINGER: Duration = Duration::from_millis(300);
 
 /// Retry interval for creating a file on full storage.
@@ -47,6 +47,8 @@ struct SpareState {
     files: Vec<SegmentFile>,
     /// Files beyond the limit. The background thread removes them, since that is slow too.
     surplus: Vec<SegmentFile>,
+    /// This many at the start of `surplus` have been there for the whole current wait.
+    unused: usize,
     keep: usize,
     next_number: u32,
     /// The background thread is creating a file.
@@ -83,7 +85,17 @@ impl Spares {
         let has_no_spare = AtomicBool::new(files.is_empty());
         let is_small = segment_bytes == crate::layout::log::SMALL_SEGMENT_BYTES;
         let (keep, refusal) = (if is_small { SMALL_SPARES_MAX } else { SPARES_MAX }, None);
-        let state = SpareState { files, surplus, keep, next_number, making, wanted, refusal, stop };
+        let state = SpareState {
+            files,
+            surplus,
+            unused: 0,
+            keep,
+            next_number,
+            making,
+            wanted,
+            refusal,
+            stop,
+        };
         let (state, changed) = (Mutex::new(state), Condvar::new());
         Self { medium, uuid, segment_bytes, ahead, state, has_no_spare, changed }
     }
@@ -95,6 +107,7 @@ impl Spares {
             if let Some(file) = state.files.pop() {
                 let next = state.surplus.pop();
                 state.files.extend(next);
+                state.unused = state.unused.min(state.surplus.len());
                 self.has_no_spare.store(state.files.is_empty(), Ordering::Release);
                 state.wanted = self.ahead && state.files.is_empty();
                 if state.wanted {
@@ -152,6 +165,7 @@ impl Spares {
         let more = state.files.len().saturating_sub(SPARES_MAX_WHEN_FULL);
         let mut files: Vec<_> = state.files.drain(..more).collect();
         files.append(&mut state.surplus);
+        state.unused = 0;
         drop(state);
         files.iter().for_each(|file| self.remove(&file.name));
     }
@@ -203,11 +217,12 @@ impl Spares {
         let mut state = self.state.lock();
         while !state.stop {
             if !state.surplus.is_empty() {
-                if self.changed.wait_for(&mut state, LINGER).timed_out() {
-                    let surplus = std::mem::take(&mut state.surplus);
-                    let remove = || surplus.iter().for_each(|file| self.remove(&file.name));
-                    MutexGuard::unlocked(&mut state, remove);
-                }
+                state.unused = state.surplus.len();
+                self.changed.wait_while_for(&mut state, |it| !it.stop && it.unused > 0, LINGER);
+                let count = state.unused;
+                let unused: Vec<_> = state.surplus.drain(..count).collect();
+                let remove = || unused.iter().for_each(|file| self.remove(&file.name));
+                MutexGuard::unlocked(&mut state, remove);
                 continue;
             }
             if !std::mem::take(&mut state.wanted) {

@@ -105,3 +105,23 @@ fn log_reports_a_full_disk_early_and_recovers() {
     }
     log.close().expect("closes");
 }
+
+// Promise: operations/sizing.md#what-the-headroom-covers
+#[test]
+fn surplus_segments_are_deleted_while_others_are_recycled() {
+    let base = std::env::temp_dir();
+    let dir = Dir::new(base.to_str().unwrap_or("/tmp"), "surplus");
+    let medium = Arc::new(DirMedium::new(&dir.0, Access::PageCache).expect("a directory"));
+    let options =
+        LogOptions { segment_bytes: 64 << 10, ..LogOptions::new(&dir.0, LogKind::Memory) };
+    let (inner, _) = Inner::open(medium, &options, true).expect("opens");
+    let mut log = Log { inner: Arc::new(inner), threads: Vec::new() };
+    log.start("maker", |inner| inner.spares.run()).expect("a thread");
+    let spares = &log.inner.spares;
+    let burst = [(); 10].map(|()| spares.take().expect("a file"));
+    burst.into_iter().for_each(|file| spares.put(file));
+    assert!(eventually(|| {
+        spares.put(spares.take().expect("a file"));
+        spares.count() <= 4
+    }));
+}
