@@ -71,7 +71,7 @@ impl<'a> Page<'a> {
     }
 
     /// Consumes the first block.
-    #[inline]
+    #[inline(always)]
     pub(super) fn take(&mut self) -> Result<Option<PageEntry<'a>>> {
         match self.bytes.is_empty() {
             true => Ok(None),
@@ -79,7 +79,7 @@ impl<'a> Page<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn parse_entry(&mut self) -> Option<PageEntry<'a>> {
         let [shared, rest, block] = match self.bytes.split_first_chunk() {
             Some((&[a, b, c], behind)) if a | b | c < 0x80 => {

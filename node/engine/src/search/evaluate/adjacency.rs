@@ -11,6 +11,7 @@ use crate::query::budget::Budget;
 
 /// Blocks of the rarest word that are decoded at once, which bounds the memory.
 const BLOCKS_PER_ROUND: usize = if cfg!(test) { 2 } else { 16 };
+const TABLE_SLOTS: usize = if cfg!(test) { 64 } else { 4096 };
 
 /// A word's postings in one field.
 pub(super) struct PhraseWord<'b> {
@@ -36,6 +37,7 @@ pub(super) fn find(
     let Some((rarest, others)) = words.split_first() else { return Ok(Default::default()) };
     let (mut found, mut undecided) = (Vec::new(), Union::default());
     let (mut decoder, mut candidates, mut occurrences) = (Decoder::new(), Vec::new(), Vec::new());
+    let mut table = OccurrenceTable([0; TABLE_SLOTS]);
     for round in rarest.blocks.chunks(BLOCKS_PER_ROUND) {
         candidates.clear();
         for (_, block) in round {
@@ -58,7 +60,7 @@ pub(super) fn find(
                 });
                 budget.charge(1)?;
                 budget.step((occurrences.len() + within.len()) as u64)?;
-                kept += intersect(&mut candidates[kept..end], next - kept, &occurrences);
+                kept += table.intersect(&mut candidates[kept..end], next - kept, &occurrences);
                 (blocks, next) = (later, end);
             }
             candidates.truncate(kept);
@@ -69,20 +71,43 @@ pub(super) fn find(
         candidates.dedup_by_key(|it| document_of(it));
         found.extend(candidates.iter().map(document_of));
     }
-    Ok([RoaringBitmap::from_iter(found), undecided.finish()])
+    let found = RoaringBitmap::from_sorted_iter(found.iter().copied())
+        .unwrap_or_else(|_| RoaringBitmap::from_iter(found));
+    Ok([found, undecided.finish()])
 }
 
-/// Moves those of `candidates[next..]` that are among `others` to the front, and counts them.
-fn intersect(candidates: &mut [Occurrence], mut next: usize, others: &[Occurrence]) -> usize {
-    let (mut kept, mut other_at) = (0, 0);
-    // Branchless, since each comparison would be mispredicted half of the time.
-    while let (Some(&own), Some(&other)) = (candidates.get(next), others.get(other_at)) {
-        candidates[kept] = own;
-        kept += usize::from(own == other);
-        next += usize::from(own <= other);
-        other_at += usize::from(own >= other);
+/// A hash table of indexes into a block's occurrences. Its lookups overlap in the CPU, whereas each
+/// step of a merge would wait for the last. Hits are verified, so it is never cleared.
+struct OccurrenceTable([u32; TABLE_SLOTS]);
+
+impl OccurrenceTable {
+    /// Moves those of `candidates[next..]` that are among `others` to the front, and counts them.
+    fn intersect(
+        &mut self,
+        candidates: &mut [Occurrence],
+        next: usize,
+        others: &[Occurrence],
+    ) -> usize {
+        let slot_of = |it: Occurrence| {
+            (it.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - TABLE_SLOTS.ilog2())) as usize
+        };
+        let Some(last) = others.len().checked_sub(1) else { return 0 };
+        for (&other, at) in others.iter().zip(0..) {
+            self.0[slot_of(other)] = at;
+        }
+        let mut kept = 0;
+        for at in next..candidates.len() {
+            let own = candidates[at];
+            let other = others[last.min(self.0[slot_of(own)] as usize)];
+            candidates[kept] = own;
+            kept += usize::from(own == other);
+            // A later occurrence may have taken the slot. One test, since a hit is unpredictable.
+            if (slot_of(other) ^ slot_of(own)) | usize::from(other <= own) == 0 {
+                kept += usize::from(others.binary_search(&own).is_ok());
+            }
+        }
+        kept
     }
-    kept
 }
 
 /// Buffers for decoding blocks.
