@@ -25,16 +25,25 @@ impl Random {
     }
 }
 
-/// Returns incompressible bytes that depend only on the key and version.
-pub fn value(key: &str, version: u32, len_bytes: usize) -> Vec<u8> {
+/// Returns incompressible words that depend only on the key and version.
+fn words(key: &str, version: u32) -> impl Iterator<Item = [u8; 8]> {
     let mix = |state: u64, byte: u8| next_random(&mut (state ^ u64::from(byte)));
     let mut state = key.bytes().fold(u64::from(version) << 8, mix);
-    let mut bytes = vec![0; len_bytes.next_multiple_of(8)];
-    for word in bytes.chunks_exact_mut(8) {
-        word.copy_from_slice(&next_random(&mut state).to_le_bytes());
-    }
+    std::iter::repeat_with(move || next_random(&mut state).to_le_bytes())
+}
+
+pub fn value(key: &str, version: u32, len_bytes: usize) -> Vec<u8> {
+    let words: Vec<_> = words(key, version).take(len_bytes.div_ceil(8)).collect();
+    let mut bytes = words.into_flattened();
     bytes.truncate(len_bytes);
     bytes
+}
+
+/// Whether `bytes` is a prefix of a [`value`]. Building a large one would delay the next request.
+pub fn is_value(key: &str, version: u32, bytes: &[u8]) -> bool {
+    let ((whole, rest), mut words) = (bytes.as_chunks::<8>(), words(key, version));
+    whole.iter().zip(&mut words).all(|(a, b)| *a == b)
+        && words.next().is_some_and(|word| word.starts_with(rest))
 }
 
 /// Permutes `0..count` so that consecutive ranks are far apart, and thus on different pages.

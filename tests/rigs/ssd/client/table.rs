@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::data::{self, LOADERS, Random, scatter, value};
+use crate::data::{self, LOADERS, Random, is_value, scatter, value};
 use crate::fail;
 use crate::measure::{Bench, HEADER, Outcome, Workload};
 use crate::options::{MB, Options};
@@ -34,7 +34,7 @@ fn set_request(key: &str, version: u32, len_bytes: usize) -> Request {
 fn check_string(key: &str, version: u32, len_bytes: usize, reply: Reply) -> Result<bool> {
     match reply {
         Reply::Nil => Ok(false),
-        Reply::Text(bytes) if bytes == value(key, version, len_bytes) => Ok(true),
+        Reply::Text(bytes) if bytes.len() == len_bytes && is_value(key, version, &bytes) => Ok(true),
         reply => fail(format!("GET {key} returned {reply:?}, not version {version}")),
     }
 }
