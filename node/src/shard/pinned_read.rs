@@ -15,7 +15,7 @@ use cairn_protocol::fuel::{self, FuelLimits};
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_protocol::{WireError, database};
-use cairn_store::{Db, Pin, StoreError, Value, View};
+use cairn_store::{Db, Pin, StoreError, View};
 
 use super::batch::tenant_limits::STEPS_PER_CLOCK_READ;
 use super::paging::reader;
@@ -301,7 +301,7 @@ impl PinnedRead {
         let part = lent.range.start..lent.range.end.min(lent.range.start.saturating_add(bytes_max));
         lent.range.start = part.end;
         out.reserve_exact((part.end - part.start) as usize + 2);
-        match self.zero_copy_value(&lent).read(part, &mut |bytes| out.extend_from_slice(bytes)) {
+        match lent.read(self.pin(), part, |bytes| out.extend_from_slice(bytes)) {
             Err(error) if !has_begun => {
                 return Ok((self.corrupt_reply(&error), None));
             }
@@ -321,9 +321,9 @@ impl PinnedRead {
         out
     }
 
-    /// Returns the value behind a zero-copy reference.
-    pub fn zero_copy_value(&self, lent: &ZeroCopyReply) -> Value<'_> {
-        self.pinned.pin.large_value(lent.value)
+    /// Returns the pin that holds its zero-copy value.
+    pub fn pin(&self) -> &Pin {
+        &self.pinned.pin
     }
 
     /// Whether the pool is larger than memory.
@@ -336,7 +336,7 @@ impl PinnedRead {
         /// Enough for the value's tree and its chunks.
         const ROUNDS_MAX: usize = 8;
         for _ in 0..ROUNDS_MAX {
-            let missing = self.zero_copy_value(lent).missing_pages(range.clone());
+            let missing = lent.missing_pages(self.pin(), range.clone());
             if missing.is_empty() {
                 return;
             }

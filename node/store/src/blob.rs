@@ -81,7 +81,7 @@ pub struct Roots {
 /// A value in chunks of 16,368 bytes. Missing chunks and the tails of short chunks read as zeros.
 #[derive(Clone, Copy)]
 pub struct Chunked<'a> {
-    mem: &'a Mem,
+    pub(crate) mem: &'a Mem,
     pub(crate) tree: Offset,
     len: u64,
 }

@@ -10,6 +10,7 @@
 use crate::error::{Result, StoreError};
 use crate::layout::pool::{BIRTH_MASK, BLOCK_CRC, CLASS_BY_WORDS, CLASS_BYTES, HEADER};
 use crate::media::{Media, Medium, non_temporal_copy};
+use crate::paging::RecentReads;
 use cairn_protocol::checksum::{Checksums, update};
 use std::panic::Location;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -28,8 +29,9 @@ pub struct Mem {
     verified_below: AtomicU64,
     /// Blocks below this offset need no check at all: `verified_below`, or 0 while the pool is paged.
     trusted_below: AtomicU64,
-    /// Whether the pool is larger than memory.
-    is_paged: AtomicBool,
+    /// The size of the page cache if the pool exceeds it, and otherwise 0.
+    cache_bytes: AtomicU64,
+    pub(crate) recent_reads: RecentReads,
     /// A paged pool's extra capacity, in eighths of its limit.
     pub(crate) spare_eighths: AtomicU64,
     /// Held while `trusted_below` is derived.
@@ -63,7 +65,8 @@ impl Mem {
             failed,
             verified_below: AtomicU64::new(u64::MAX),
             trusted_below: AtomicU64::new(u64::MAX),
-            is_paged: AtomicBool::new(false),
+            cache_bytes: AtomicU64::new(0),
+            recent_reads: RecentReads::default(),
             spare_eighths: AtomicU64::new(0),
             trust_update: parking_lot::Mutex::new(()),
             before: AtomicU64::new(0),
@@ -316,7 +319,7 @@ impl Mem {
     pub fn set_paged(&self, cache_bytes: Option<u64>) {
         let Some(cache) = self.media.page_cache() else { return };
         cache.start_period(cache_bytes.unwrap_or(u64::MAX));
-        self.is_paged.store(cache_bytes.is_some(), Ordering::Relaxed);
+        self.cache_bytes.store(cache_bytes.map_or(0, |bytes| bytes.max(1)), Ordering::Relaxed);
         self.update_trust();
     }
 
@@ -329,7 +332,13 @@ impl Mem {
     /// Whether the pool is larger than memory.
     #[inline]
     pub fn is_paged(&self) -> bool {
-        self.is_paged.load(Ordering::Relaxed)
+        self.cache_bytes().is_some()
+    }
+
+    /// Returns the size of the page cache, if the pool exceeds it.
+    #[inline]
+    pub(crate) fn cache_bytes(&self) -> Option<u64> {
+        Some(self.cache_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
     /// Whether the block at `offset` can be read without checking its checksum or its residency.

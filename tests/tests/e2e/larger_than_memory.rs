@@ -408,6 +408,32 @@ fn slow_readers_of_a_forwarded_value_take_little_memory() {
 #[needs(disk)]
 #[test]
 #[ignore = "slow"]
+fn a_large_string_is_cached_by_its_second_read_at_any_node() {
+    fn value() -> String {
+        String::from_iter((0..400_000).map(|number| format!("{number:8}")))
+    }
+    let scratch = on_a_disk();
+    let cluster = cold_cluster_with(&scratch, |conn| {
+        load(conn);
+        for key in ["0", "1"] {
+            assert!(!conn.call(&["SET", key, &value()]).expect("a reply").is_error());
+        }
+    });
+    let (leader, value) = (cluster.node(cluster.leader()), value());
+    for next in [0, 1] {
+        let address = cluster.node((cluster.leader() + next) % 3).address();
+        let reads_the_disk = [(); 3].map(|()| {
+            let before = leader.number("disk_read_bytes");
+            assert!(call_ok(address, &["GET", &next.to_string()]).text() == value);
+            leader.number("disk_read_bytes") - before > value.len() as u64 / 2
+        });
+        assert_eq!(reads_the_disk, [true, true, false], "through node {next} after the leader");
+    }
+}
+
+#[needs(disk)]
+#[test]
+#[ignore = "slow"]
 fn the_log_is_retained_only_while_a_member_is_absent() {
     const WRITTEN_BYTES: u64 = 8 << 20;
     let scratch = on_a_disk();

@@ -52,12 +52,13 @@ pub(crate) use zsets::{Missing, ZSetPlan};
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Arc;
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::compat::Rule;
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Writer;
-use cairn_store::{Db, Key, LargeValue, Record, Type, View};
+use cairn_store::{Db, DirectCopy, Key, LargeValue, MissingPages, Pin, Record, Type, View};
 
 use crate::base::effects::Effects;
 use crate::base::expiry::{exists_at, has_passed};
@@ -122,12 +123,45 @@ pub(crate) enum RootHold {
 }
 
 /// The payload of a zero-copy bulk reply, excluding its header and final CRLF.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct ZeroCopyReply {
     /// The string value in the pool.
     pub value: LargeValue,
     /// The bytes to send, within the string's bounds.
     pub range: Range<u64>,
+    /// The first of those bytes, if they were read past the page cache.
+    copy: Option<Arc<DirectCopy>>,
+}
+
+impl ZeroCopyReply {
+    /// Passes a part of the reply's range to `sink`. `pin` must hold the value.
+    ///
+    /// # Errors
+    /// The pool is corrupt.
+    pub fn read<'a>(
+        &'a self,
+        pin: &'a Pin,
+        part: Range<u64>,
+        sink: impl FnMut(&'a [u8]),
+    ) -> cairn_store::Result<()> {
+        match &self.copy {
+            Some(copy) => copy.read(pin.large_value(self.value), part, sink),
+            None => pin.large_value(self.value).read(part, sink),
+        }
+    }
+
+    /// Returns the pages that must be fetched next before `part` can be read without blocking.
+    pub fn missing_pages(&self, pin: &Pin, part: Range<u64>) -> MissingPages {
+        let mapped = self.mapped_part(part);
+        match mapped.is_empty() {
+            true => MissingPages::new(),
+            false => pin.large_value(self.value).missing_pages(mapped),
+        }
+    }
+
+    fn mapped_part(&self, part: Range<u64>) -> Range<u64> {
+        self.copy.as_ref().map_or(part.clone(), |copy| copy.rest_of(part))
+    }
 }
 
 /// Maximum string size copied under the lock, about 30 us. A pin costs more: it takes the write
@@ -209,10 +243,12 @@ impl<'a> ReadContext<'a> {
         match (self.hold, record.value().as_large()) {
             (RootHold::Lock, Some(_)) if len_bytes > COPIED_BYTES_MAX => Err(Failure::Deferred),
             (RootHold::Pin, Some(value)) if len_bytes > COPIED_BYTES_MAX => {
+                let copy = record.value().read_direct(range.clone()).map(Arc::new);
+                let reply = ZeroCopyReply { value, range, copy };
                 // Detect corruption while an error reply is still possible.
-                record.value().read(range.clone(), |_| {})?;
+                record.value().read(reply.mapped_part(reply.range.clone()), |_| {})?;
                 w.bulk_header(len_bytes as usize);
-                self.zero_copy = Some(ZeroCopyReply { value, range });
+                self.zero_copy = Some(reply);
                 Ok(())
             }
             _ => string::reply_range(record, range, w),

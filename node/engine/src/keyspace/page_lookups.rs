@@ -7,7 +7,7 @@ use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::op::{Ops, operations};
 use cairn_protocol::resp::Argv;
-use cairn_store::{Db, Lookup, Reach};
+use cairn_store::{DIRECT_READ_BYTES_MIN, Db, Lookup, Reach};
 
 /// Members per lookup, which is probed under one acquisition of the engine lock.
 const MEMBERS_MAX: usize = 128;
@@ -15,8 +15,8 @@ const MEMBERS_MAX: usize = 128;
 pub(crate) const PART_BYTES: u64 = 32 << 10;
 /// The same for a command that probably needs all. Beyond this, writes use a read snapshot.
 const WHOLE_BYTES: u64 = 512 << 10;
-/// The same for a string that is sent to the client. A larger one is read as it is sent.
-const STRING_BYTES: u64 = 8 << 20;
+/// The same for a string that a transaction copies into its reply.
+const COPIED_STRING_BYTES: u64 = 8 << 20;
 /// Documents that are read together by a command that finds them in an index.
 pub(crate) const DOCUMENTS_AHEAD: usize = 128;
 /// The deepest nesting of operations: a user's script in a transaction.
@@ -37,6 +37,7 @@ fn add_nested<'a>(ops: Ops<'a>, depth: u32, out: &mut Vec<Lookup<'a>>) {
         };
         match body {
             Some(body) if depth < DEPTH_MAX => add_nested(operations(body), depth + 1, out),
+            _ if depth > 0 => add_lookups_with(COPIED_STRING_BYTES, (spec, Db(op.db), argv), out),
             _ => add_lookups(spec, Db(op.db), argv, out),
         }
     }
@@ -44,7 +45,18 @@ fn add_nested<'a>(ops: Ops<'a>, depth: u32, out: &mut Vec<Lookup<'a>>) {
 
 /// Appends the lookups of a command whose arity has been checked.
 pub fn add_lookups<'a>(spec: &'static Spec, db: Db, argv: Argv<'a>, out: &mut Vec<Lookup<'a>>) {
-    let (reach, is_write) = (reach_of(spec, argv), spec.answered_by != AnsweredBy::Read);
+    // A larger string is left to its reply, which may bypass the page cache.
+    add_lookups_with(DIRECT_READ_BYTES_MIN, (spec, db, argv), out);
+}
+
+/// `string_bytes` is the largest string that is read whole for a reply.
+fn add_lookups_with<'a>(
+    string_bytes: u64,
+    (spec, db, argv): (&'static Spec, Db, Argv<'a>),
+    out: &mut Vec<Lookup<'a>>,
+) {
+    let (reach, is_write) =
+        (reach_of(spec, argv, string_bytes), spec.answered_by != AnsweredBy::Read);
     let unlisted = match spec.id {
         CommandId::InternalExpire => 1..argv.len(),
         CommandId::InternalEvict => 2..argv.len(),
@@ -64,7 +76,7 @@ pub fn add_lookups<'a>(spec: &'static Spec, db: Db, argv: Argv<'a>, out: &mut Ve
     }
 }
 
-fn reach_of(spec: &Spec, argv: Argv<'_>) -> Reach {
+fn reach_of(spec: &Spec, argv: Argv<'_>, string_bytes: u64) -> Reach {
     let integer = |position| argv.get(position).and_then(parse_i64);
     let range =
         |last| integer(2).zip(integer(last)).map_or(Reach::Key, |(a, b)| Reach::Range(a, b));
@@ -89,7 +101,7 @@ fn reach_of(spec: &Spec, argv: Argv<'_>) -> Reach {
         (_, Effort::Count | Effort::LastCount | Effort::Moved, _) if is_ordered => {
             Reach::Ends(integer(argv.len() - 1).map_or(1, i64::unsigned_abs))
         }
-        (_, Effort::ZeroCopy, _) => Reach::Whole(STRING_BYTES),
+        (_, Effort::ZeroCopy, _) => Reach::Whole(string_bytes),
         (_, Effort::Keys, Space::Nothing) if is_ordered => Reach::Whole(PART_BYTES),
         (_, Effort::Keys | Effort::Paths, _) => Reach::Whole(WHOLE_BYTES),
         _ => Reach::Whole(PART_BYTES),

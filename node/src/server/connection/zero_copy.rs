@@ -86,7 +86,7 @@ impl SharedReply {
             sink(&self.before[self.sent as usize..]);
         }
         let range = self.next_range(limit);
-        read.zero_copy_value(&self.borrowed).read(range.clone(), &mut sink)?;
+        self.borrowed.read(read.pin(), range.clone(), &mut sink)?;
         if range.end == self.borrowed.range.end {
             sink(&END[self.sent.saturating_sub(end) as usize..]);
         }
@@ -112,8 +112,11 @@ impl Socket {
             if read.is_paged() {
                 // Let the thread's other connections run between parts.
                 tokio::task::yield_now().await;
-                let value = read.zero_copy_value(&parts.borrowed);
-                if !value.missing_pages(parts.next_range(part_bytes)).is_empty() {
+                if !parts
+                    .borrowed
+                    .missing_pages(read.pin(), parts.next_range(part_bytes))
+                    .is_empty()
+                {
                     Box::pin(read.fetch(&parts.borrowed, parts.next_range(FETCH_BYTES))).await;
                 }
             }

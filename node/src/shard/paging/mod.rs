@@ -145,6 +145,7 @@ pub fn review(replicas: &[Arc<Replica>], resources: Resources) {
         replica.paging.hot_keys.resize(cache_bytes.unwrap_or(0) / replicas.len() as u64);
         mem.set_paged(cache_bytes);
     }
+    cairn_store::release_idle_buffers();
 }
 
 #[cfg(test)]

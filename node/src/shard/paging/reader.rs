@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use cairn_store::MissingPages;
+use cairn_store::media::PageCache;
 use cairn_store::persist::Mem;
 use parking_lot::{Condvar, Mutex};
 use rustix::process::{getpid, getpriority_process, setpriority_process};
@@ -74,7 +75,7 @@ fn serve() {
     if let Ok(base) = getpriority_process(Some(getpid())) {
         let _ = setpriority_process(None, base + NICENESS);
     }
-    let mut batch = Vec::new();
+    let (mut batch, mut pools) = (Vec::new(), Vec::new());
     loop {
         let mut queue = QUEUE.lock();
         queue.is_claimed = false;
@@ -98,7 +99,13 @@ fn serve() {
         for Request { mem, pages, .. } in batch.iter().rev() {
             mem.media().page_cache().inspect(|cache| cache.wait(pages));
         }
-        // The task may be gone.
-        batch.drain(..).for_each(|request| _ = request.done.send(()));
+        for Request { mem, done, .. } in batch.drain(..) {
+            // The task may be gone.
+            let _ = done.send(());
+            pools.push(mem);
+        }
+        for mem in pools.drain(..) {
+            mem.media().page_cache().inspect(PageCache::report_reuse);
+        }
     }
 }

@@ -3,7 +3,8 @@
 use super::cache_lines::{self, PersistOp, WriteBack};
 use super::huge_pages::{self, HUGE_PAGE_BYTES};
 use super::mmap::{Map, Sharing, grants_map_sync};
-use super::page_cache::{PageCache, ResidencyCache};
+use super::page_cache::PageCache;
+use super::page_usage::PageUsage;
 use super::syscalls::{allocate, exists, uninterrupted};
 use super::{Dax, Holes, Media, Medium};
 use crate::error::{Corrupt, Result, StoreError};
@@ -12,6 +13,7 @@ use std::fs::{File, OpenOptions};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// A file mapped into a reserved address range, so that it grows in place.
@@ -27,7 +29,8 @@ pub struct FileMedia {
     /// Number of truncations by this process.
     cuts: AtomicU64,
     kind: FileKind,
-    seen: ResidencyCache,
+    usage: PageUsage,
+    direct_file: OnceLock<Option<File>>,
     /// Free slabs are holes, which even a read would fill.
     is_sparse: AtomicBool,
 }
@@ -118,7 +121,7 @@ impl FileMedia {
             .map_err(|e| reservation_error(path, reserved, e))?;
         let path = path.to_path_buf();
         let (len_now, mapped, cuts) = <(AtomicU64, AtomicU64, AtomicU64)>::default();
-        let (seen, is_sparse) = Default::default();
+        let (direct_file, is_sparse) = Default::default();
         let media = FileMedia {
             file,
             path,
@@ -128,7 +131,8 @@ impl FileMedia {
             mapped,
             cuts,
             kind,
-            seen,
+            usage: PageUsage::new(reserved as u64),
+            direct_file,
             is_sparse,
         };
         // Map only whole pages. The pool itself rejects a truncated file.
@@ -372,9 +376,9 @@ unsafe impl Media for FileMedia {
     }
 
     fn page_cache(&self) -> Option<PageCache<'_>> {
-        let FileMedia { file, map, seen, .. } = self;
+        let FileMedia { file, map, usage, direct_file, .. } = self;
         let is_cached = self.kind == FileKind::File && self.sharing == Sharing::Shared;
-        is_cached.then(|| PageCache { file, map, seen, len_bytes: self.len() })
+        is_cached.then(|| PageCache { file, map, usage, direct_file, len_bytes: self.len() })
     }
 
     fn request_huge_pages(&self, offset: u64, len: u64) {

@@ -11,8 +11,10 @@
 //! * `mmap`: address reservations and mappings.
 //! * `cache_lines`: cache-line write-back.
 //! * `non_temporal_copy`: non-temporal copies.
+//! * `direct_io`: reads that bypass the page cache.
 //! * `syscalls`: system calls that retry on `EINTR`.
 //! * [`PageCache`]: page residency of a file on disk.
+//! * `page_usage`: its recently used pages.
 
 pub(crate) mod cache_lines;
 #[cfg(any(test, feature = "testing"))]
@@ -20,6 +22,7 @@ mod crash_simulation;
 #[cfg(any(test, feature = "testing"))]
 mod crash_trace;
 mod devdax;
+pub(crate) mod direct_io;
 mod file;
 mod heap;
 mod holes;
@@ -27,6 +30,7 @@ pub(crate) mod huge_pages;
 pub(crate) mod mmap;
 pub(crate) mod non_temporal_copy;
 mod page_cache;
+mod page_usage;
 mod residency;
 mod sigbus;
 mod syscalls;

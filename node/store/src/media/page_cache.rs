@@ -4,55 +4,41 @@
 //! data.
 
 use super::mmap::Map;
+use super::page_usage::PageUsage;
 use crate::layout::pool::{PAGE, SLAB};
 use std::fs::File;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Maximum pages per advice call. The kernel caps each at its read-ahead size, 128 KiB on most
 /// disks.
 const RUN_PAGES_MAX: usize = 32;
-/// A period ends early once 1/N of the page cache has been replaced.
-const STALE_DIVISOR: u64 = 12;
-/// A word's low half has a bit per page for this period, and its high half for the previous one.
-const PAGES_PER_WORD: u64 = 32;
-
-/// A lazily allocated bitmap of the pages used in this period and the previous one. The kernel keeps
-/// pages that are in use, so hot pages need no system call.
-#[derive(Default)]
-pub(super) struct ResidencyCache {
-    words: OnceLock<Box<[AtomicU64]>>,
-    /// Pages fetched in this period, and the number that ends it.
-    fetched: AtomicU64,
-    fetched_max: AtomicU64,
-}
+/// Reused pages are reported in batches of this size.
+const REPORTED_PAGES_MAX: usize = 1024;
 
 /// A handle to the page cache of a shared file mapping. Pages are identified by number.
 #[derive(Clone, Copy)]
 pub struct PageCache<'a> {
     pub(super) file: &'a File,
     pub(super) map: &'a Map,
-    pub(super) seen: &'a ResidencyCache,
+    pub(super) usage: &'a PageUsage,
+    pub(super) direct_file: &'a OnceLock<Option<File>>,
     pub(super) len_bytes: u64,
 }
 
-impl PageCache<'_> {
+impl<'a> PageCache<'a> {
+    /// Returns the file as opened for direct reads, if its file system supports them.
+    pub(crate) fn direct_file(&self) -> Option<&'a File> {
+        self.direct_file.get_or_init(|| super::direct_io::reopen(self.file).ok()).as_ref()
+    }
+
     /// Whether a byte range can be read without disk I/O. Appends its non-resident pages to
     /// `missing`.
     pub(crate) fn is_resident(&self, offset: u64, len_bytes: u64, missing: &mut Vec<u64>) -> bool {
         let pages = self.pages_of(offset, len_bytes);
-        let is_seen = |page| {
-            let (word, bit) = self.bit_of(page);
-            let seen = word.load(Ordering::Relaxed) & (bit | bit << PAGES_PER_WORD);
-            if seen == bit << PAGES_PER_WORD {
-                word.fetch_or(bit, Ordering::Relaxed);
-            }
-            seen != 0
-        };
-        pages.clone().all(is_seen) || self.query(pages, missing)
+        pages.clone().all(|page| self.usage.is_recent(page)) || self.query(pages, missing)
     }
 
     fn query(&self, pages: Range<u64>, missing: &mut Vec<u64>) -> bool {
@@ -63,15 +49,14 @@ impl PageCache<'_> {
             let states = &mut states[..(pages.end - first).min(PAGES_PER_CALL) as usize];
             let _ = self.map.query_resident(first * PAGE, states);
             for (page, state) in (first..).zip(states) {
-                if *state & 1 == 1 { self.mark_seen(page) } else { missing.push(page) }
+                if *state & 1 == 0 {
+                    missing.push(page);
+                } else if !self.usage.is_recent(page) {
+                    self.usage.note_reuse(page);
+                }
             }
         }
         missing.len() == before
-    }
-
-    fn mark_seen(&self, page: u64) {
-        let (word, bit) = self.bit_of(page);
-        word.fetch_or(bit, Ordering::Relaxed);
     }
 
     /// Returns the non-resident pages of a byte range.
@@ -96,10 +81,7 @@ impl PageCache<'_> {
         for run in runs(pages) {
             self.map.advise(run.start, run.end - run.start, libc::MADV_WILLNEED);
         }
-        let fetched = self.seen.fetched.fetch_add(pages.len() as u64, Ordering::Relaxed);
-        if fetched > self.seen.fetched_max.load(Ordering::Relaxed) {
-            self.age_seen();
-        }
+        self.usage.note_turnover(pages.len() as u64, self.len_bytes / PAGE);
     }
 
     /// Waits for [requested](Self::request) pages, and maps them.
@@ -109,7 +91,19 @@ impl PageCache<'_> {
         for run in runs(pages).rev() {
             self.map.advise(run.start, run.end - run.start, libc::MADV_POPULATE_READ);
         }
-        pages.iter().for_each(|page| self.mark_seen(*page));
+        pages.iter().for_each(|page| self.usage.note_use(*page));
+    }
+
+    /// Tells the kernel which pages have been reused, if enough others have been read since the last
+    /// time. Can take long, and wait for the disk.
+    pub fn report_reuse(&self) {
+        let mut reused = self.usage.take_reused(self.len_bytes / PAGE).peekable();
+        while reused.peek().is_some() {
+            for run in runs(&Vec::from_iter(reused.by_ref().take(REPORTED_PAGES_MAX))) {
+                // Unlike a load, this counts as an access.
+                self.map.advise(run.start, run.end - run.start, libc::MADV_POPULATE_READ);
+            }
+        }
     }
 
     /// Gives a free slab pages in memory without reading its obsolete contents, as a store would.
@@ -119,6 +113,7 @@ impl PageCache<'_> {
         if self.file.write_all_at(&ZEROS, offset).is_ok() {
             self.map.advise(offset, SLAB, libc::MADV_POPULATE_WRITE);
         }
+        self.usage.note_turnover(SLAB / PAGE, self.len_bytes / PAGE);
     }
 
     /// Evicts pages, given in ascending order. The kernel keeps dirty ones.
@@ -137,31 +132,14 @@ impl PageCache<'_> {
         };
     }
 
-    /// Starts a period of the [`ResidencyCache`], for a page cache of `cache_bytes`.
+    /// Starts a period of [`PageUsage`], for a page cache of `cache_bytes`.
     pub(crate) fn start_period(&self, cache_bytes: u64) {
-        self.seen.fetched_max.store(cache_bytes / PAGE / STALE_DIVISOR, Ordering::Relaxed);
-        self.age_seen();
-    }
-
-    fn age_seen(&self) {
-        self.seen.fetched.store(0, Ordering::Relaxed);
-        let Some(words) = self.seen.words.get() else { return };
-        let used = (self.len_bytes / PAGE).div_ceil(PAGES_PER_WORD) as usize;
-        for word in words.iter().take(used) {
-            // Losing a concurrent mark costs only a system call.
-            word.store(word.load(Ordering::Relaxed) << PAGES_PER_WORD, Ordering::Relaxed);
-        }
+        self.usage.start_period(cache_bytes, self.len_bytes / PAGE);
     }
 
     /// Returns the page numbers of a byte range, clamped to the file's length.
     fn pages_of(&self, offset: u64, len_bytes: u64) -> Range<u64> {
         offset / PAGE..offset.saturating_add(len_bytes).min(self.len_bytes).div_ceil(PAGE)
-    }
-
-    fn bit_of(&self, page: u64) -> (&AtomicU64, u64) {
-        let count = (self.map.bytes() as u64 / PAGE).div_ceil(PAGES_PER_WORD);
-        let words = self.seen.words.get_or_init(|| (0..count).map(|_| AtomicU64::new(0)).collect());
-        (&words[(page / PAGES_PER_WORD) as usize], 1 << (page % PAGES_PER_WORD))
     }
 }
 

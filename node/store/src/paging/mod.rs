@@ -8,10 +8,13 @@
 //! Probes hook into [`Mem::verify`], which precedes the use of every block. A pool in memory pays
 //! nothing for them.
 
+mod direct_reads;
 mod read_ahead;
 #[cfg(all(test, not(miri)))]
 mod tests;
 
+pub(crate) use direct_reads::RecentReads;
+pub use direct_reads::{DIRECT_READ_BYTES_MIN, DirectCopy, release_idle_buffers};
 pub(crate) use read_ahead::Window;
 
 use std::cell::RefCell;

@@ -85,6 +85,59 @@ fn a_cold_list_or_large_string_takes_two_round_trips_below_its_key() {
     assert!(view.if_resident(|| tree.elements(0, false, &mut visit).unwrap()).is_some());
 }
 
+/// Returns a range of a string if it is read past the page cache, and the pages that it still lacks.
+fn read_direct(pool: &Paged, name: &[u8], range: std::ops::Range<u64>) -> Option<(Vec<u8>, usize)> {
+    let view = pool.store.view();
+    let value = view.get(DB, &view.key(name)).unwrap().unwrap().value();
+    let (copy, mut bytes) = (value.read_direct(range.clone())?, Vec::new());
+    for start in range.clone().step_by(300_001) {
+        let part = start..range.end.min(start + 300_001);
+        copy.read(value, part, |piece| bytes.extend_from_slice(piece)).unwrap();
+    }
+    Some((bytes, value.missing_pages(range).len()))
+}
+
+#[cairn_needs::needs(disk)]
+#[test]
+fn a_large_cold_string_bypasses_the_page_cache_unless_it_was_read_recently() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut pool = Paged::open(&dir.path().join("pool"));
+    let string: Vec<u8> = (0..1_100_000u32).flat_map(u32::to_le_bytes).collect();
+    let len = string.len() as u64;
+    pool.put(b"string", &string);
+    assert!(read_direct(&pool, b"string", 0..len).is_none(), "it is in memory");
+    for range in [0..len, 16_368..2_111_472, 1_234_567..len - 1, 5..1_000_006] {
+        pool.evict_pages();
+        let (bytes, missing) = read_direct(&pool, b"string", range.clone()).expect("a direct read");
+        assert!(bytes == string[range.start as usize..range.end as usize], "{range:?}");
+        assert!(missing as u64 + 16 > (range.end - range.start) / PAGE, "{range:?} was cached");
+        assert!(read_direct(&pool, b"string", range).is_none(), "it was read recently");
+    }
+    assert!(read_direct(&pool, b"string", 7..900_000).is_none(), "it is too small");
+    pool.store.mem_arc().set_paged(Some(16 << 20));
+    assert!(read_direct(&pool, b"string", 9..len).is_none(), "it exceeds the budget");
+}
+
+#[cairn_needs::needs(disk)]
+#[test]
+fn a_direct_read_rejects_a_corrupt_chunk() {
+    use std::os::unix::fs::FileExt;
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("pool");
+    let mut pool = Paged::open(&path);
+    pool.put(b"string", &vec![8; 2_000_000]);
+    let (view, mut last) = (pool.store.view(), &[][..]);
+    let value = view.get(DB, &view.key(b"string")).unwrap().unwrap().value();
+    value.read(0..1_500_000, |piece| last = piece).unwrap();
+    let offset = last.as_ptr().addr() - pool.store.mem_arc().media().base().addr();
+    let file = std::fs::File::options().write(true).open(&path).unwrap();
+    file.write_all_at(&[9], offset as u64).unwrap();
+    file.sync_all().unwrap();
+    pool.evict_pages();
+    assert!(read_direct(&pool, b"string", 0..2_000_000).is_none());
+    assert!(read_direct(&pool, b"string", 1..1_400_000).is_some());
+}
+
 #[cairn_needs::needs(disk)]
 #[test]
 fn a_long_range_takes_one_round_trip_per_level() {
