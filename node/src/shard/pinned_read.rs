@@ -362,7 +362,7 @@ impl PinnedRead {
         if record.value().as_large() != Some(lent.value) {
             return None;
         }
-        let (op, remainder) = (self.op.clone(), Some((header.to_vec(), lent.clone())));
+        let (op, remainder) = (self.op.clone(), Some((header.to_vec(), lent.without_copy())));
         Some(PinnedRead { pinned: Arc::new(pinned), op, remainder, ..*self })
     }
 }

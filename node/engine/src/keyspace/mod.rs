@@ -159,6 +159,12 @@ impl ZeroCopyReply {
         }
     }
 
+    /// Returns the same reply without its buffers, which a slow client must not hold.
+    #[must_use]
+    pub fn without_copy(&self) -> ZeroCopyReply {
+        ZeroCopyReply { value: self.value, range: self.range.clone(), copy: None }
+    }
+
     fn mapped_part(&self, part: Range<u64>) -> Range<u64> {
         self.copy.as_ref().map_or(part.clone(), |copy| copy.rest_of(part))
     }

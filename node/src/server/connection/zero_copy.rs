@@ -146,6 +146,7 @@ impl Socket {
                     return Ok(());
                 };
                 (read, until) = (Arc::new(fresh), now + MAX_PIN_TIME);
+                parts.borrowed = parts.borrowed.without_copy();
             }
         }
         self.client.note_output(clock::now(), 0);

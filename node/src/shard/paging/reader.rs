@@ -39,6 +39,8 @@ struct Queue {
 static QUEUE: Mutex<Queue> =
     Mutex::new(Queue { requests: VecDeque::new(), threads: 0, idle: 0, is_claimed: false });
 static WAKEUP: Condvar = Condvar::new();
+/// Held by the one thread that reports reused pages, so that the others keep reading.
+static REPORTER: Mutex<()> = Mutex::new(());
 
 /// Reads `pages` into memory. Works on any executor.
 pub async fn fetch(mem: &Arc<Mem>, mut pages: MissingPages) {
@@ -104,7 +106,8 @@ fn serve() {
             let _ = done.send(());
             pools.push(mem);
         }
-        for mem in pools.drain(..) {
+        let turn = REPORTER.try_lock();
+        for mem in pools.drain(..).filter(|_| turn.is_some()) {
             mem.media().page_cache().inspect(PageCache::report_reuse);
         }
     }

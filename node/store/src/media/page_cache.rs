@@ -81,11 +81,12 @@ impl<'a> PageCache<'a> {
         for run in runs(pages) {
             self.map.advise(run.start, run.end - run.start, libc::MADV_WILLNEED);
         }
-        self.usage.note_turnover(pages.len() as u64, self.len_bytes / PAGE);
+        self.usage.note_turnover(pages.len() as u64);
     }
 
     /// Waits for [requested](Self::request) pages, and maps them.
     pub fn wait(&self, pages: &[u64]) {
+        self.usage.expire_period(self.len_bytes / PAGE);
         // Wait in reverse order: the last request usually completes last, so this thread sleeps
         // only once.
         for run in runs(pages).rev() {
@@ -113,7 +114,7 @@ impl<'a> PageCache<'a> {
         if self.file.write_all_at(&ZEROS, offset).is_ok() {
             self.map.advise(offset, SLAB, libc::MADV_POPULATE_WRITE);
         }
-        self.usage.note_turnover(SLAB / PAGE, self.len_bytes / PAGE);
+        self.usage.note_turnover(SLAB / PAGE);
     }
 
     /// Evicts pages, given in ascending order. The kernel keeps dirty ones.

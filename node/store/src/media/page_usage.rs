@@ -70,8 +70,12 @@ impl PageUsage {
     }
 
     /// Counts pages that enter the page cache, and so displace others.
-    pub(super) fn note_turnover(&self, pages: u64, len_pages: u64) {
+    pub(super) fn note_turnover(&self, pages: u64) {
         TURNOVER_PAGES.fetch_add(pages, Relaxed);
+    }
+
+    /// Starts a period early if much of the page cache has been replaced.
+    pub(super) fn expire_period(&self, len_pages: u64) {
         if self.is_due(&self.period_start, PERIOD_DIVISOR) {
             self.age(len_pages);
         }
