@@ -34,7 +34,9 @@ fn set_request(key: &str, version: u32, len_bytes: usize) -> Request {
 fn check_string(key: &str, version: u32, len_bytes: usize, reply: Reply) -> Result<bool> {
     match reply {
         Reply::Nil => Ok(false),
-        Reply::Text(bytes) if bytes.len() == len_bytes && is_value(key, version, &bytes) => Ok(true),
+        Reply::Text(bytes) if bytes.len() == len_bytes && is_value(key, version, &bytes) => {
+            Ok(true)
+        }
         reply => fail(format!("GET {key} returned {reply:?}, not version {version}")),
     }
 }
