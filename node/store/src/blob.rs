@@ -230,6 +230,9 @@ const READ_AHEAD_CHUNKS: u64 = 128;
 impl<'a> Chunked<'a> {
     /// Within a probe, records the missing pages of a range.
     pub(crate) fn want(&self, range: Range<u64>) {
+        if range.is_empty() {
+            return;
+        }
         let size = CHUNK_BYTES as u64;
         let _ = Chunks::visit(self.mem, self.tree, &[range.start / size], &mut |&[n], &[chunk]| {
             let is_wanted = n * size < range.end;

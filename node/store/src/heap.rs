@@ -42,19 +42,28 @@ pub struct BlockHeader {
     pub count: u32,
 }
 
+impl BlockHeader {
+    #[inline(always)]
+    fn decode(word: u64, count: u32) -> BlockHeader {
+        let (kind, aux) = ((word >> 48) as u8, (word >> 56) as u8);
+        BlockHeader { birth: word & BIRTH_MASK, kind, aux, count }
+    }
+
+    /// Decodes the header of a block that was copied out of the pool.
+    pub(crate) fn of_copy(block: &[u8]) -> Option<BlockHeader> {
+        let (word, rest) = block.split_first_chunk()?;
+        let count = u32::from_le_bytes(*rest.first_chunk()?);
+        Some(BlockHeader::decode(u64::from_le_bytes(*word), count))
+    }
+}
+
 /// Reads a block's header.
 ///
 /// # Errors
 /// [`StoreError::Corrupt`] when it is outside the pool.
 #[inline(always)]
 pub fn head(mem: &Mem, block: Offset) -> Result<BlockHeader> {
-    let word = mem.word(block)?;
-    Ok(BlockHeader {
-        birth: word & BIRTH_MASK,
-        kind: (word >> 48) as u8,
-        aux: (word >> 56) as u8,
-        count: mem.half(block + 8)?,
-    })
+    Ok(BlockHeader::decode(mem.word(block)?, mem.half(block + 8)?))
 }
 
 /// Reads a block's header and checks its kind.

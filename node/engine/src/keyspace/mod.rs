@@ -152,11 +152,7 @@ impl ZeroCopyReply {
 
     /// Returns the pages that must be fetched next before `part` can be read without blocking.
     pub fn missing_pages(&self, pin: &Pin, part: Range<u64>) -> MissingPages {
-        let mapped = self.mapped_part(part);
-        match mapped.is_empty() {
-            true => MissingPages::new(),
-            false => pin.large_value(self.value).missing_pages(mapped),
-        }
+        pin.large_value(self.value).missing_pages(self.mapped_part(part))
     }
 
     /// Returns the same reply without its buffers, which a slow client must not hold.

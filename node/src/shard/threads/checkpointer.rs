@@ -558,9 +558,12 @@ impl Worker {
         self.replica.apply_budget(&share, is_busy, self.pace.is_log_keep_auto);
     }
 
+    fn epoch_size(&self) -> EpochSize {
+        epoch_size(&self.replica, self.pace, &self.budget.for_pool(self.is_busy()))
+    }
+
     fn resize_epoch(&self) {
-        let size = epoch_size(&self.replica, self.pace, &self.budget.for_pool(self.is_busy()));
-        self.replica.pool.pace.set_epoch_size(size);
+        self.replica.pool.pace.set_epoch_size(self.epoch_size());
     }
 
     /// Runs a step, unless the thread has woken only for other pools. Returns how long to sleep.
@@ -640,7 +643,7 @@ impl Worker {
         // Dead blocks left by compaction do not trigger a checkpoint on their own.
         let dead_bytes = self.replica.read().store().epoch_dead_bytes();
         self.checkpoints_needed = if has_more { 0 } else { 2 };
-        if dead_bytes >= epoch_size(&self.replica, self.pace, &self.budget).dead_bytes {
+        if dead_bytes >= self.epoch_size().dead_bytes {
             self.is_requested.store(true, Ordering::Release);
         }
         true

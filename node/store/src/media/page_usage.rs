@@ -1,7 +1,7 @@
 //! Which pages of a pool have been used recently.
 //!
 //! This saves system calls, since a page that was just used is still in memory. But the kernel must
-//! learn of that use: since Linux 6.3 it ignores accesses through a mapping with `MADV_RANDOM`, and
+//! learn of that use: recent Linux ignores accesses through a mapping with `MADV_RANDOM`, and
 //! would evict hot and cold pages alike.
 
 use std::sync::OnceLock;

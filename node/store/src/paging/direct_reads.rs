@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::blob::{Chunks, Value};
 use crate::error::Result;
-use crate::heap::Offset;
+use crate::heap::{BlockHeader, Offset};
 use crate::layout::pool::{BLOCK_MAX, CHUNK_BYTES, HEADER, PAGE, kind};
 use crate::media::PageCache;
 use crate::media::direct_io::{BUFFER_BYTES, DirectBuffer, DirectQueue};
@@ -97,13 +97,15 @@ impl Value<'_> {
         let (mem, size) = (string.mem, CHUNK_BYTES as u64);
         let (cache_bytes, cache) = (mem.cache_bytes()?, mem.media().page_cache()?);
         let numbers = range.start / size..range.end.div_ceil(size).min(self.len() / size);
+        // The ends of the string have been prefetched.
+        let is_small = |len_bytes: u64| len_bytes + 2 * size < DIRECT_READ_BYTES_MIN;
+        if is_small(numbers.end.saturating_sub(numbers.start) * BLOCK_MAX as u64) {
+            return None;
+        }
         let mut chunks = leading_chunks(mem, string.tree, numbers.clone());
         chunks.truncate(count_cold(cache, &chunks));
         let (read, len_bytes) = ((string.tree, range.start), (chunks.len() * BLOCK_MAX) as u64);
-        // The ends of the string have been prefetched.
-        if len_bytes + 2 * size < DIRECT_READ_BYTES_MIN
-            || mem.recent_reads.is_repeated(read, len_bytes, cache_bytes)
-        {
+        if is_small(len_bytes) || mem.recent_reads.is_repeated(read, len_bytes, cache_bytes) {
             return None;
         }
         let mut copy = DirectCopy::allocate(numbers.start, chunks.len(), cache_bytes)?;
@@ -140,8 +142,8 @@ fn runs(chunks: &[Offset]) -> impl Iterator<Item = &[Offset]> {
 }
 
 fn is_full_chunk(at: Offset, block: &[u8]) -> bool {
-    let count = (CHUNK_BYTES as u32).to_le_bytes();
-    matches!(block, [_, _, _, _, _, _, kind::CHUNK, _, rest @ ..] if rest.starts_with(&count))
+    BlockHeader::of_copy(block)
+        .is_some_and(|head| head.kind == kind::CHUNK && head.count as usize == CHUNK_BYTES)
         && crc_matches(at, block)
 }
 
