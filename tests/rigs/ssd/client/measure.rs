@@ -1,6 +1,7 @@
 //! Drives a workload over unpipelined connections, and prints its row of the table.
 
 use std::io::Result;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -67,6 +68,7 @@ fn percentiles(sorted: &[Duration], percents: &[usize]) -> String {
 pub struct Bench<'a> {
     pub options: &'a Options,
     pub product: Product,
+    pub program: &'a Path,
     pub nodes: &'a [Node],
     pub is_cache: bool,
     /// The bytes that the first node had written when it last settled.
@@ -219,7 +221,8 @@ impl Bench<'_> {
             notes.extend((count > 0).then(|| format!("**{count} {what}**")));
         }
         let stall_ms = percentile_ms(&overruns, 99);
-        notes.extend((stall_ms > STALL_MS).then(|| format!("machine stalls: p99 {stall_ms:.0} ms")));
+        notes
+            .extend((stall_ms > STALL_MS).then(|| format!("machine stalls: p99 {stall_ms:.0} ms")));
         notes.extend((!has_settled).then(|| "**not settled**".into()));
         println!(
             "| {name} | {clients} | {:.0} | {} | {} | {} | {} | {} | {} | {} |",

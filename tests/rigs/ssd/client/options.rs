@@ -13,10 +13,11 @@ const TABLE_SECTIONS: [&str; 5] = ["get", "set", "skew", "list", "large"];
 const SHORT: &str = "--data-mb 2 --ram-mb 128 --page-cache-mb 1 --soak-seconds 14 \
     --kill-every-seconds 5 --down-seconds 1 --seed 1 soak";
 
+#[derive(Clone)]
 pub struct Options {
     pub cairn: Option<PathBuf>,
     pub kvrocks: Option<PathBuf>,
-    sections: Vec<String>,
+    pub sections: Vec<String>,
     pub data_bytes: u64,
     pub ram_bytes: u64,
     pub nodes: usize,

@@ -195,13 +195,6 @@ impl Node {
         number_in(self.cgroup.join("memory.stat"), if self.is_cgroup_v1 { "rss" } else { "anon" })
     }
 
-    pub fn set_ram(&self, ram_bytes: u64) -> Result<()> {
-        let limits = [format!("--memory={ram_bytes}"), format!("--memory-swap={ram_bytes}")];
-        // Cgroup v1 refuses a lower limit while too many pages are dirty.
-        let update = || docker(&["update", &limits[0], &limits[1], &self.container]);
-        retry("changing the memory limit", Duration::from_secs(1), update).map(drop)
-    }
-
     /// Reads all data files from inside the container, so that their pages count against its limit.
     pub fn cache_files(&self) -> Result<()> {
         // The server may delete a file meanwhile.

@@ -5,14 +5,14 @@ use std::io::{Result, Write};
 use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::data::{self, LOADERS, Random, is_value, scatter, value};
 use crate::fail;
 use crate::measure::{Bench, HEADER, Outcome, Workload};
 use crate::options::{MB, Options};
 use crate::resp::{self, Reply, Request, request};
-use crate::servers::{self, Product};
+use crate::servers::{self, Node, Product};
 
 const SMALL_BYTES: usize = 1000;
 const LARGE_BYTES: usize = 4 << 20;
@@ -22,6 +22,8 @@ const KEYS_PER_PIPELINE: u64 = 500;
 const LISTS_PER_PIPELINE: u64 = 100;
 const HOT_KEYS_PERCENT: u64 = 5;
 const HOT_REQUESTS_PERCENT: u64 = 95;
+const RATIO_ROUNDS: usize = 5;
+const AMPLE_PORT_OFFSET: u16 = 3;
 
 fn small_key(id: u64) -> String {
     format!("small:{id}")
@@ -212,30 +214,46 @@ fn load_strings(bench: &Bench) -> Result<Strings> {
     })
 }
 
+/// Compares with a second deployment that has ample RAM. They alternate, because a machine's speed
+/// can drift by more than they differ.
 fn skewed_rows(bench: &Bench, strings: &mut Strings) -> Result<()> {
-    let Options { clients, warm_up, row_time, ram_bytes, data_bytes, .. } = *bench.options;
-    let mut rows = |suffix: &str, warm_up: Duration, limited: &[Outcome]| {
-        let mut outcomes = Vec::new();
+    let Options { clients, warm_up, row_time, ram_bytes, data_bytes, port, .. } = *bench.options;
+    let options = Options {
+        ram_bytes: ram_bytes + 4 * data_bytes,
+        port: port + AMPLE_PORT_OFFSET,
+        turnovers: 0,
+        ..bench.options.clone()
+    };
+    with_bench(&options, bench.product, bench.program, |ample| {
+        let mut ample_strings = load_strings(ample)?;
+        ample.nodes.iter().try_for_each(Node::cache_files)?;
         // The second mix starts with warm keys, but its writes move them.
         let mixes = [("GET", 0, warm_up), ("80/20 GET/SET", 20, warm_up / 2)];
-        for (at, (name, set_percent, warm_up)) in mixes.into_iter().enumerate() {
-            bench.drive(strings.mix(true, set_percent), clients, warm_up)?;
-            bench.settle()?;
-            let ratio = |ample: &Outcome| {
-                let ratio = limited.get(at)?.ops_per_second() / ample.ops_per_second();
-                Some(format!("limited / ample = **{ratio:.2}**"))
+        for (name, set_percent, warm_up) in mixes {
+            let run = |bench: &Bench, strings: &mut Strings, time| {
+                let outcome = bench.drive(strings.mix(true, set_percent), clients, time)?;
+                // Otherwise the other deployment would compete with this one's checkpoint.
+                bench.settle()?;
+                Result::Ok(outcome.ops_per_second())
             };
-            outcomes.push(bench.row(&format!("skewed {name}{suffix}"), strings, clients, ratio)?);
+            run(ample, &mut ample_strings, warm_up.min(row_time / 2))?;
+            run(bench, strings, warm_up)?;
+            let (mut ratios, read_before) =
+                ([0.0; RATIO_ROUNDS], ample.nodes[0].usage()?.read_bytes);
+            for ratio in &mut ratios {
+                let ample_rate = run(ample, &mut ample_strings, row_time / 4)?;
+                *ratio = run(bench, strings, row_time / 4)? / ample_rate;
+            }
+            let read_mb = (ample.nodes[0].usage()?.read_bytes - read_before) / MB;
+            ratios.sort_unstable_by(f64::total_cmp);
+            let ([min, .., max], median) = (ratios, ratios[RATIO_ROUNDS / 2]);
+            bench.row(&format!("skewed {name}"), strings, clients, |_| {
+                let ratio = format!("**{median:.2}** ({min:.2} to {max:.2})");
+                Some(format!("limited / ample = {ratio}; ample read {read_mb} MB"))
+            })?;
         }
-        Result::Ok(outcomes)
-    };
-    let limited = rows("", warm_up, &[])?;
-    for node in bench.nodes {
-        node.set_ram(ram_bytes + 4 * data_bytes)?;
-        node.cache_files()?;
-    }
-    rows(", ample RAM", warm_up.min(row_time / 2), &limited)?;
-    bench.nodes.iter().try_for_each(|node| node.set_ram(ram_bytes))
+        Ok(())
+    })
 }
 
 /// Measures sequential reads with O_DIRECT, in requests as large as a large value.
@@ -340,21 +358,32 @@ fn all_rows(bench: &Bench) -> Result<()> {
     Ok(())
 }
 
-pub fn run(options: &Options, product: Product, program: &Path) -> Result<()> {
+fn with_bench(
+    options: &Options,
+    product: Product,
+    program: &Path,
+    body: impl FnOnce(&Bench) -> Result<()>,
+) -> Result<()> {
     let is_cache = options.is_full && product == Product::Cairn;
     // With free space, the limit is twice the strings, lists and large values together.
     let memory_bytes =
         if is_cache { options.data_bytes } else { (options.data_bytes * 10 / 3).max(64 * MB) };
     servers::with_nodes(options, product, program, memory_bytes, |nodes| {
+        body(&Bench { options, product, program, nodes, is_cache, settled_bytes: 0.into() })
+    })
+}
+
+pub fn run(options: &Options, product: Product, program: &Path) -> Result<()> {
+    with_bench(options, product, program, |bench| {
         println!(
             "### {product:?}, {} node(s), {}: {} MB in {} MB of RAM, {}, seed {}\n",
-            nodes.len(),
-            if is_cache { "full cache" } else { "free space" },
+            bench.nodes.len(),
+            if bench.is_cache { "full cache" } else { "free space" },
             options.data_bytes / MB,
             options.ram_bytes / MB,
             if options.syncs { "sync per write" } else { "no sync per write" },
             options.seed
         );
-        all_rows(&Bench { options, product, nodes, is_cache, settled_bytes: 0.into() })
+        all_rows(bench)
     })
 }
