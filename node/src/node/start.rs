@@ -2,7 +2,8 @@
 //! and accepts clients.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
@@ -115,7 +116,6 @@ impl Node {
         let certificate = ports.certificate.clone();
         let listening = ports.listen(&settings)?;
         let unix_socket = UnixSocket::listen(&mut settings)?;
-        let ready = base.ready_line(&settings, &listening, started);
         let identity = base.identity(
             &settings,
             &listening,
@@ -157,6 +157,8 @@ impl Node {
         if let Some(peers) = &peers {
             peers.set_message_handler(handler);
         }
+        shared.identity.ready_us.store(clock::nanos_since(started) / 1000, Ordering::Relaxed);
+        let ready = base.ready_line(&shared.identity.dir, &listening, started);
         let threads = shared.io_threads.start(&shared);
         threads.map_err(|error| format!("cannot start an io thread: {error}"))?;
         let handshakes = start_handshakes(&shared)?;
@@ -330,10 +332,10 @@ impl Storage {
         ))
     }
 
-    fn ready_line(&self, settings: &Settings, listening: &Listeners, started: Instant) -> String {
+    fn ready_line(&self, dir: &Path, listening: &Listeners, started: Instant) -> String {
         let medium = medium_text(self.medium, self.dax, self.log_medium);
         let [plain, tls] = &listening.addresses;
-        ready_line([plain, tls], &medium, &settings.dir, &self.found, started)
+        ready_line([plain, tls], &medium, dir, &self.found, started)
             + &console_text(&listening.http_addresses)
     }
 
@@ -361,7 +363,7 @@ impl Storage {
             durability: durability_on(self.log_medium, settings.durability),
             dir: settings.dir.clone(),
             found: self.found.clone(),
-            ready_us: clock::nanos_since(started) / 1000,
+            ready_us: AtomicU64::new(0),
         }
     }
 }

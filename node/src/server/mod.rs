@@ -61,7 +61,7 @@ use acl::Acl;
 use shutdown_signal::Stop;
 
 /// Properties of the node that are fixed for the life of the process.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Identity {
     /// A 40-digit hex id, regenerated at each startup.
     pub run_id: String,
@@ -91,8 +91,8 @@ pub struct Identity {
     pub dir: PathBuf,
     /// The result of recovery.
     pub found: RecoverySummary,
-    /// Microseconds from the start of `main` until the listeners were bound.
-    pub ready_us: u64,
+    /// Microseconds from the start of `main` until all replicas had started.
+    pub ready_us: AtomicU64,
 }
 
 /// State shared by all connections.

@@ -3,6 +3,7 @@
 //! Recovery time does not depend on the data size: the pool opens in place, and the log holds at
 //! most two epochs of writes.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::Instant;
@@ -17,7 +18,7 @@ use super::disk_budget::segment_bytes;
 use super::pool_file::{LEFT, PoolFile, PoolLocation};
 use super::replay::{Entries, IncompleteReplay, catch_up};
 use crate::ops::config::Durability;
-use crate::ops::{clock, entropy, host};
+use crate::ops::{clock, entropy, host, threads};
 use crate::raft::types::{encode_applied_membership, is_only_member, voters};
 use crate::raft::vote::Vote;
 use crate::shard::paging;
@@ -154,16 +155,17 @@ pub fn recover_early(options: Options<'_>) -> Result<Recovery, String> {
     recover_with(options, PoolFile::open_early)
 }
 
-/// Recovers a further shard on the node's already open log.
+/// Recovers a further shard on the node's already open log. `pool` is opened unless given.
 ///
 /// # Errors
 /// As [`recover`].
 pub fn recover_with_log(
     options: Options<'_>,
+    pool: Option<OpenPool>,
     log: &Arc<Log>,
     log_medium: Medium,
 ) -> Result<Recovery, String> {
-    let (location, pool) = open_pool(&options, |location, pool| location.open(pool))?;
+    let (location, pool) = pool.map_or_else(|| open_pool(&options, PoolFile::open), Ok)?;
     let shards = [(options.shard, log.shard(options.shard))].into();
     let recovered = Recovered { shards, ..Recovered::default() };
     resume(&options, PoolAndLog { location, pool, log: (Arc::clone(log), recovered), log_medium })
@@ -194,7 +196,7 @@ pub fn recover_all(
                 pool.display()
             ));
         }
-        all.push(recover_with_log(options(shard), &all[0].log, all[0].log_medium)?);
+        all.push(recover_with_log(options(shard), None, &all[0].log, all[0].log_medium)?);
     }
     Ok(all)
 }
@@ -218,7 +220,24 @@ fn recover_with(
 }
 
 /// A pool's location, the pool, its checkpointer and its state at opening.
-type OpenPool = (Arc<PoolFile>, (Store, Checkpointer, Opened));
+pub type OpenPool = (Arc<PoolFile>, (Store, Checkpointer, Opened));
+
+/// Opens pools concurrently, since each waits for three syncs. Omits those that fail: recovering
+/// them reports the error.
+pub fn open_pools(all: &[Options<'_>]) -> BTreeMap<ShardId, OpenPool> {
+    const THREADS_MAX: usize = 64;
+    let mut pools = BTreeMap::new();
+    for some in all.chunks(THREADS_MAX) {
+        std::thread::scope(|scope| {
+            let spawned = Vec::from_iter(some.iter().filter_map(|options| {
+                let open = move || Some((options.shard, open_pool(options, PoolFile::open).ok()?));
+                threads::named("cairn-open").spawn_scoped(scope, open).ok()
+            }));
+            pools.extend(spawned.into_iter().filter_map(|thread| thread.join().ok()?));
+        });
+    }
+    pools
+}
 
 fn open_pool(
     options: &Options<'_>,

@@ -1,6 +1,7 @@
 //! Hosts all replicas of this node on one log, with a checkpointer, a scrubber and a driver thread
 //! for each worker. Replicas of all shards but the first are started and removed at runtime.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +14,9 @@ use parking_lot::Mutex;
 
 use super::checkpoints::NodeCheckpointStats;
 use super::pool_file::PoolFile;
-use super::recovery::{Member, Options, left_pools, other_pools, pool_path, recover_with_log};
+use super::recovery::{
+    Member, OpenPool, Options, left_pools, open_pools, other_pools, pool_path, recover_with_log,
+};
 use super::replica::{Replica, ReplicaConfig};
 use super::start::start;
 use super::threads::checkpointer::{CheckpointPolicy, CheckpointerThread};
@@ -66,6 +69,8 @@ pub struct Host {
     pub replayed_entries: AtomicU64,
     /// Scrub progress.
     pub scrubbing: Arc<ScrubStats>,
+    /// The pools that [`Host::open_pools`] has opened, until their replicas start.
+    opened: Mutex<BTreeMap<ShardId, OpenPool>>,
     /// `None` once the threads have been stopped.
     threads: Mutex<Option<Threads>>,
 }
@@ -105,6 +110,7 @@ impl Host {
             commits,
             replayed_entries: AtomicU64::new(0),
             scrubbing,
+            opened: Mutex::default(),
             threads,
         })
     }
@@ -112,6 +118,18 @@ impl Host {
     /// Whether a shard's pool file exists.
     pub fn has_pool(&self, shard: ShardId) -> bool {
         pool_path(&self.shared.dir, shard).exists()
+    }
+
+    /// Opens the existing pools of shards whose replicas start next, so that their waits for the
+    /// disk overlap.
+    pub fn open_pools(&self, shards: &[ShardId], member: Option<Member>) {
+        let all = Vec::from_iter(shards.iter().map(|shard| self.options(*shard, member)));
+        *self.opened.lock() = open_pools(&all);
+    }
+
+    fn options(&self, shard: ShardId, member: Option<Member>) -> Options<'_> {
+        let HostConfig { ref dir, durability, capacity_bytes, .. } = self.shared;
+        Options { dir, shard, durability, capacity_bytes, member }
     }
 
     /// Starts a replica of a further shard, recovering any local data. `member` is `None` on a
@@ -126,13 +144,12 @@ impl Host {
         config: ReplicaConfig,
     ) -> Result<Arc<Replica>, String> {
         self.finish_removal(shard)?;
-        let HostConfig { dir, durability, capacity_bytes, .. } = &self.shared;
-        let (durability, capacity_bytes) = (*durability, *capacity_bytes);
+        let options = self.options(shard, member);
         if !self.has_pool(shard) && matches!(config, ReplicaConfig::Member { first: None, .. }) {
-            PoolFile::new(pool_path(dir, shard)).begin_initial_sync()?;
+            PoolFile::new(pool_path(options.dir, shard)).begin_initial_sync()?;
         }
-        let options = Options { dir, shard, durability, capacity_bytes, member };
-        let recovery = recover_with_log(options, &self.log, self.shared.log_medium)?;
+        let pool = self.opened.lock().remove(&shard);
+        let recovery = recover_with_log(options, pool, &self.log, self.shared.log_medium)?;
         recovery.found.notes.iter().for_each(|note| tracing::warn!("shard {shard}: {note}"));
         // This limit is only an initial value: per-shard limits are recomputed continuously.
         let limit_bytes = recovery.engine.store().limit_bytes().max(MIN_MEMORY_BYTES);

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
 use cairn_tests::cluster::open;
+use cairn_tests::external_programs;
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::NodeOptions;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -42,6 +43,36 @@ fn check_reads_during_stall(durability: &str) {
     drop(frozen);
     assert_eq!(answers, ["PONG", "199", "v", ""].map(|text| Some(text.to_owned())));
     assert_eq!(conn.receive().expect("answered").text(), "OK");
+}
+
+// Promise: reference/guarantees.md#restart
+#[needs(strace)]
+#[test]
+#[ignore = "slow"]
+fn the_pools_of_a_restart_wait_for_the_disk_together() {
+    const SYNC_US: u64 = 200_000;
+    let (scratch, traces) = (Scratch::new(Medium::File), Scratch::new(Medium::Memory));
+    let node = NodeOptions::new(scratch.path()).set("memory", "256mb").set("shards", "8").start();
+    let mut conn = node.connect();
+    (0..100).for_each(|key| drop(ok(&mut conn, &["SET", &key.to_string(), "v"])));
+
+    let strace = external_programs::program("strace").display().to_string();
+    let trace = traces.path().join("trace").display().to_string();
+    let inject = format!("inject=msync:delay_enter={SYNC_US}");
+    let within =
+        [&strace, "-D", "-f", "--seccomp-bpf", "-o", &trace, "-e", "trace=msync", "-e", &inject];
+    let node = node.stop().0.within(&within).start();
+    assert_eq!(ok(&mut node.connect(), &["GET", "99"]), "v");
+    // Three syncs for the first pool, and then three for the others.
+    assert!(node.number("ready_usec") >= 6 * SYNC_US, "it omits pools: {}", node.ready_line());
+
+    let trace = std::fs::read_to_string(trace).expect("strace has written it");
+    let pending = trace.lines().scan(0, |count, line| {
+        *count += i32::from(line.contains("<unfinished")) - i32::from(line.contains("resumed>"));
+        Some(*count)
+    });
+    assert!(pending.max() >= Some(4), "{trace}");
+    node.kill9();
 }
 
 // Promise: reference/guarantees.md#restart

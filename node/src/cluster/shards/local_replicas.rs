@@ -35,6 +35,8 @@ const START_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub trait ReplicaHost: Send + Sync {
     /// See [`Host::has_pool`].
     fn has_pool(&self, shard: ShardId) -> bool;
+    /// See [`Host::open_pools`]. It only saves time.
+    fn open_pools(&self, _shards: &[ShardId], _member: Option<Member>) {}
     /// See [`Host::start_replica`].
     ///
     /// # Errors
@@ -58,6 +60,10 @@ pub trait ReplicaHost: Send + Sync {
 impl ReplicaHost for Host {
     fn has_pool(&self, shard: ShardId) -> bool {
         Host::has_pool(self, shard)
+    }
+
+    fn open_pools(&self, shards: &[ShardId], member: Option<Member>) {
+        Host::open_pools(self, shards, member);
     }
 
     fn start_replica(
@@ -148,18 +154,23 @@ impl ShardManager {
         if !self.shards.is_sharded() {
             return Ok(());
         }
-        for (shard, placed) in &self.shards.table().map.shards {
-            if self.host.has_pool(*shard) {
-                // The previous process may have crashed before initializing the group.
-                self.start_replica(*shard, placed.seed == Some(self.shards.node()))?;
-            }
+        let table = self.shards.table();
+        let shards = table.map.shards.keys().copied();
+        let existing = Vec::from_iter(shards.filter(|shard| self.host.has_pool(*shard)));
+        self.host.open_pools(&existing, self.member());
+        for shard in existing {
+            // The previous process may have crashed before initializing the group.
+            self.start_replica(shard, table.map.shards[&shard].seed == Some(self.shards.node()))?;
         }
         Ok(())
     }
 
+    fn member(&self) -> Option<Member> {
+        self.peers.as_ref().map(|(_, member)| *member)
+    }
+
     fn start_replica(&self, shard: ShardId, is_seed: bool) -> Result<(), String> {
-        let member = self.peers.as_ref().map(|(_, member)| *member);
-        let replica = self.host.start_replica(shard, member, (self.configure)(is_seed))?;
+        let replica = self.host.start_replica(shard, self.member(), (self.configure)(is_seed))?;
         self.propagate_upgrade(&replica);
         (self.on_replica_start)(&replica);
         self.shards.add(replica);

@@ -287,7 +287,7 @@ pub fn gather(shared: &Shared, names: &ClientNames) -> Snapshot {
             + shared.shard_manager.replayed_entries(),
         recovered_scanned_bytes: identity.found.scanned_bytes,
         recovered_epoch: identity.found.epoch,
-        ready_us: identity.ready_us,
+        ready_us: identity.ready_us.load(Ordering::Relaxed),
         backup: shared.shard_manager.backup_status(),
         stopped: shared.first_replica().stop_reason().map(ToString::to_string).unwrap_or_default(),
         last_voided: shared
