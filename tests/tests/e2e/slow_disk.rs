@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
-use cairn_tests::cluster::open;
+use cairn_tests::cluster::{await_sharded, open};
 use cairn_tests::external_programs;
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::NodeOptions;
@@ -53,6 +53,7 @@ fn the_pools_of_a_restart_wait_for_the_disk_together() {
     const SYNC_US: u64 = 200_000;
     let (scratch, traces) = (Scratch::new(Medium::File), Scratch::new(Medium::Memory));
     let node = NodeOptions::new(scratch.path()).set("memory", "256mb").set("shards", "8").start();
+    await_sharded(node.address(), 8, Duration::from_secs(60));
     let mut conn = node.connect();
     (0..100).for_each(|key| drop(ok(&mut conn, &["SET", &key.to_string(), "v"])));
 
