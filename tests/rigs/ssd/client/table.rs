@@ -22,6 +22,8 @@ const KEYS_PER_PIPELINE: u64 = 500;
 const LISTS_PER_PIPELINE: u64 = 100;
 const HOT_KEYS_PERCENT: u64 = 5;
 const HOT_REQUESTS_PERCENT: u64 = 95;
+/// Per hot key. Then all but 0.2 % of them have been read four times.
+const WARM_UP_READS: u64 = 13;
 const RATIO_ROUNDS: usize = 5;
 const AMPLE_PORT_OFFSET: u16 = 3;
 
@@ -237,7 +239,15 @@ fn skewed_rows(bench: &Bench, strings: &mut Strings) -> Result<()> {
                 Result::Ok(outcome.ops_per_second())
             };
             run(ample, &mut ample_strings, warm_up.min(row_time / 2))?;
-            run(bench, strings, warm_up)?;
+            // Until hot keys have moved together, the row would measure their moves.
+            let requests = WARM_UP_READS * strings.keys.len() as u64 * HOT_KEYS_PERCENT / 100;
+            let mut sent = 0.0;
+            loop {
+                sent += run(bench, strings, warm_up)? * warm_up.as_secs_f64();
+                if set_percent > 0 || bench.product != Product::Cairn || sent >= requests as f64 {
+                    break;
+                }
+            }
             let (mut ratios, read_before) =
                 ([0.0; RATIO_ROUNDS], ample.nodes[0].usage()?.read_bytes);
             for ratio in &mut ratios {
