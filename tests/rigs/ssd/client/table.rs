@@ -241,10 +241,11 @@ fn skewed_rows(bench: &Bench, strings: &mut Strings) -> Result<()> {
             run(ample, &mut ample_strings, warm_up.min(row_time / 2))?;
             // Until hot keys have moved together, the row would measure their moves.
             let requests = WARM_UP_READS * strings.keys.len() as u64 * HOT_KEYS_PERCENT / 100;
+            let repeats = set_percent == 0 && bench.product == Product::Cairn && !warm_up.is_zero();
             let mut sent = 0.0;
             loop {
                 sent += run(bench, strings, warm_up)? * warm_up.as_secs_f64();
-                if set_percent > 0 || bench.product != Product::Cairn || sent >= requests as f64 {
+                if !repeats || sent >= requests as f64 {
                     break;
                 }
             }
