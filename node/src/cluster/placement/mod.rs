@@ -118,7 +118,11 @@ pub fn step(situation: &ClusterState) -> Vec<Action> {
     let mut leaders = Leaders::new(&ledger);
     let mut actions = leaders.leave_draining_nodes(&ledger, &mut throttle);
     let mut repairs = repair::plan(&mut ledger);
-    let moves = match situation.is_resharding {
+    // Until a restarted shard has a leader to report its size, its nodes look emptier than they are.
+    let is_up = |node| situation.nodes.get(node).is_some_and(|it| it.state == NodeState::Up);
+    let mut unmeasured = situation.shards.values().filter(|it| it.is_down && it.bytes == 0);
+    let is_restarting = unmeasured.any(|shard| shard.nodes.iter().all(is_up));
+    let moves = match situation.is_resharding || is_restarting {
         true => Vec::new(),
         false => balance::plan(&mut ledger, &mut repairs),
     };

@@ -151,6 +151,19 @@ fn an_empty_node_replaces_one_that_was_above_its_limit() {
 }
 
 #[test]
+fn balancing_waits_for_the_size_of_a_restarted_shard_but_not_of_a_lost_one() {
+    let mut situation = situation(1, &[("", Up), ("", Up), ("", Lost)]);
+    [1, 1, 3].into_iter().for_each(|node| add(&mut situation, &[node], 20));
+    let mut moves_with_unmeasured_shard_on = |node| {
+        let shard = situation.shards.get_mut(&ShardId(2)).expect("added");
+        (shard.nodes, shard.leader) = (vec![NodeId(node)], Some(NodeId(node)));
+        (shard.is_down, shard.bytes) = (true, 0);
+        step(&situation).len()
+    };
+    assert_eq!([2, 3].map(&mut moves_with_unmeasured_shard_on), [0, 1]);
+}
+
+#[test]
 fn the_forecast_of_a_drain_has_what_does_not_fit() {
     let mut situation = situation(1, &[("", Up), ("", Draining)]);
     (0..6).for_each(|shard| add(&mut situation, &[1 + shard % 2], 20));
