@@ -287,12 +287,25 @@ fn an_abandoned_backup_leaves_nothing_behind() {
 #[test]
 #[ignore = "slow"]
 fn a_backup_continues_when_its_shards_move() {
+    back_up_during_moves(true);
+}
+
+/// The map names only the targets, which have no data yet.
+#[test]
+#[ignore = "slow"]
+fn a_backup_begins_while_its_shards_move() {
+    back_up_during_moves(false);
+}
+
+fn back_up_during_moves(begins_first: bool) {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = sharded_cluster(&scratch);
     let address = cluster.node(0).address();
     add_sample_data(address);
     let mut taker = open(address, TIMEOUT).expect("it listens");
-    assert!(!taker.call(&["CAIRN.BACKUP", "BEGIN"]).expect("answered").is_error());
+    if begins_first {
+        ok(&mut taker, &["CAIRN.BACKUP", "BEGIN"]);
+    }
     let before = layout(address);
     let nodes: Vec<&str> =
         before["nodes"].as_array().expect("nodes").iter().filter_map(id).collect();
@@ -300,6 +313,9 @@ fn a_backup_continues_when_its_shards_move() {
         let from = shard["nodes"][0].as_str().expect("a node");
         let to = nodes.iter().find(|node| **node != from).expect("another");
         start_replica_move(address, &shard["shard"].to_string(), from, to);
+    }
+    if !begins_first {
+        ok(&mut taker, &["CAIRN.BACKUP", "BEGIN"]);
     }
     let has_moved = || {
         let now = layout(address);

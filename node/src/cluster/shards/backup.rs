@@ -20,6 +20,8 @@ use cairn_store::{BackupError, BackupHeader, FrameWriter};
 use futures_util::future::join_all;
 
 use super::ShardManager;
+use super::coordinator::STATUS_MAX_AGE;
+use super::operation::Failure;
 use crate::ops::backoff::Backoff;
 use crate::ops::{clock, entropy};
 use crate::shard::backup::{Backup, BackupPoint, SNAPSHOT_TIMEOUT, WRITTEN_BY};
@@ -184,7 +186,7 @@ impl ShardManager {
     }
 
     /// Pins one shard, locally if possible. Tries `nodes` in reverse, since the first is the
-    /// preferred leader.
+    /// preferred leader. During a move, only a departing voter may have the data yet.
     async fn begin_part(
         &self,
         shard: ShardId,
@@ -209,7 +211,10 @@ impl ShardManager {
             }
         }
         let Some((transport, _)) = &self.peers else { return Err(refusal) };
-        for node in nodes.iter().rev().filter(|node| **node != transport.node()) {
+        let led = self.statuses.shard_statuses(self.now(), STATUS_MAX_AGE).remove(&shard);
+        let mut departing = led.map(|led| led.voters).unwrap_or_default();
+        departing.retain(|node| !nodes.contains(node) && self.is_responsive(*node));
+        for node in nodes.iter().rev().chain(&departing).filter(|it| **it != transport.node()) {
             let source = BackupSource::Remote(Arc::clone(transport), *node);
             let answer = source.ask(shard, id, step).await;
             let metadata = answer.and_then(|metadata| {
@@ -246,14 +251,14 @@ where
         let Err(why) = execute(Action::Create(backup_snapshot_name(&id))).await else {
             return (id, Ok(()));
         };
-        let (Some(Cause::TryAgain), Some((_, later))) = (Cause::of(&why), why.split_once(' '))
-        else {
-            return (id, Err(why));
-        };
-        if start.elapsed() > MIGRATION_TIMEOUT {
-            return (id, Err(format!("{later}: take the backup when they have arrived")));
+        let is_late = start.elapsed() > MIGRATION_TIMEOUT;
+        match why.split_once(' ').filter(|_| Cause::of(&why) == Some(Cause::TryAgain)) {
+            Some((_, later)) if is_late => {
+                return (id, Err(format!("{later}: take the backup when they have arrived")));
+            }
+            None if is_late || why != Failure::Deposed.into_text() => return (id, Err(why)),
+            _ => backoff.wait().await,
         }
-        backoff.wait().await;
     }
 }
 
@@ -387,12 +392,13 @@ mod tests {
             actions.borrow_mut().push(action);
             std::future::ready(match actions.borrow().len() {
                 1 => Err("TRYAGAIN the shards had no common moment".to_owned()),
+                2 => Err(Failure::Deposed.into_text()),
                 _ => Ok(()),
             })
         })
         .await;
         let actions = actions.into_inner();
-        assert_eq!((taken, &actions[1]), (Ok(()), &Action::Create(backup_snapshot_name(&id))));
+        assert_eq!((taken, &actions[2]), (Ok(()), &Action::Create(backup_snapshot_name(&id))));
         assert_ne!(actions[0], actions[1]);
     }
 }

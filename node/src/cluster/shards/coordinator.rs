@@ -32,7 +32,7 @@ use crate::transport::{Call, CallError, Class};
 /// Interval between planning passes.
 const PLAN_INTERVAL: Duration = Duration::from_millis(100);
 /// A status report of this age is ignored.
-const STATUS_MAX_AGE: Duration = Duration::from_secs(3);
+pub(super) const STATUS_MAX_AGE: Duration = Duration::from_secs(3);
 /// Changes stop waiting for a node after this much silence, which covers most restarts.
 pub(super) const LOST_AFTER: Duration = Duration::from_secs(10);
 /// How long placement waits for status reports from all nodes.
