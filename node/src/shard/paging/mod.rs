@@ -129,7 +129,7 @@ pub fn review(replicas: &[Arc<Replica>], resources: Resources) {
     let cache_bytes = Some(resources.cache_bytes.max(1)).filter(|bytes| !fits(&usages, *bytes));
     if cache_bytes.is_some() && !replicas.iter().any(|replica| replica.paging.is_on()) {
         tracing::info!(
-            "the data takes {pools_bytes} bytes, and there are {} bytes of memory: commands will \
+            "the pools take {pools_bytes} bytes, and there are {} bytes of memory: commands will \
              read from the disk",
             resources.cache_bytes
         );
