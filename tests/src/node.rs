@@ -9,6 +9,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{OnceLock, mpsc};
 use std::time::Duration;
 
+use crate::external_programs;
 use crate::node_log::{Fault, NodeLog};
 use crate::process;
 use crate::resp::Conn;
@@ -164,6 +165,16 @@ impl NodeOptions {
     pub fn within(mut self, words: &[&str]) -> NodeOptions {
         self.around.within = words.iter().map(|word| (*word).to_owned()).collect();
         self
+    }
+
+    /// Runs under `strace`, which injects `fault` into each system call `call`, and lists them in
+    /// `trace`.
+    pub fn injecting(self, call: &str, fault: &str, trace: &Path) -> NodeOptions {
+        let [strace, trace] =
+            [&external_programs::program("strace"), trace].map(|path| path.display().to_string());
+        let (calls, inject) = (format!("trace={call}"), format!("inject={call}:{fault}"));
+        let flags = ["-Dfqq", "--seccomp-bpf", "-o", &trace, "-e", &calls, "-e", &inject];
+        self.within(&[&[&*strace][..], &flags].concat())
     }
 
     /// Sets an environment variable.

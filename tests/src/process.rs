@@ -1,5 +1,6 @@
 //! Process statistics and signals.
 
+use std::num::NonZeroU32;
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
@@ -32,6 +33,15 @@ pub fn cpu_seconds(pid: u32) -> f64 {
 /// Sends SIGTERM to a process.
 pub fn terminate(pid: u32) {
     signal(pid, "TERM");
+}
+
+/// Kills a process and then its tracer, which would keep it from exiting during an injected delay.
+pub fn kill_with_tracer(pid: u32) {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("a live process");
+    let tracer = status.lines().find_map(|line| line.strip_prefix("TracerPid:"));
+    let tracer = tracer.and_then(|text| text.trim().parse::<NonZeroU32>().ok());
+    signal(pid, "KILL");
+    signal(tracer.expect("a traced process").get(), "KILL");
 }
 
 /// Sends a signal by name. Uses the shell's `kill` builtin, which is always available and needs no

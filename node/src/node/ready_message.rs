@@ -2,11 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
-use std::time::Instant;
 
 use cairn_store::media::{Dax, Medium};
 
-use crate::ops::clock;
 use crate::ops::config::Durability;
 use crate::shard::recovery::RecoverySummary;
 
@@ -20,7 +18,7 @@ pub(super) fn ready_line(
     medium: &str,
     dir: &Path,
     found: &RecoverySummary,
-    started: Instant,
+    ready_us: u64,
 ) -> String {
     let plain = addresses[0].iter().map(ToString::to_string);
     let tls = addresses[1].iter().map(|address| format!("{address} (TLS)"));
@@ -35,7 +33,7 @@ pub(super) fn ready_line(
             found.keys, found.epoch, found.replayed_entries
         ),
     };
-    let ms = clock::nanos_since(started) as f64 / 1e6;
+    let ms = ready_us as f64 / 1e3;
     format!(
         "cairn {} ready on {}: {medium} {}, {what}, in {ms:.1} ms",
         env!("CARGO_PKG_VERSION"),

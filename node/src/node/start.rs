@@ -157,8 +157,9 @@ impl Node {
         if let Some(peers) = &peers {
             peers.set_message_handler(handler);
         }
-        shared.identity.ready_us.store(clock::nanos_since(started) / 1000, Ordering::Relaxed);
-        let ready = base.ready_line(&shared.identity.dir, &listening, started);
+        let ready_us = clock::nanos_since(started) / 1000;
+        shared.identity.ready_us.store(ready_us, Ordering::Relaxed);
+        let ready = base.ready_line(&shared.identity.dir, &listening, ready_us);
         let threads = shared.io_threads.start(&shared);
         threads.map_err(|error| format!("cannot start an io thread: {error}"))?;
         let handshakes = start_handshakes(&shared)?;
@@ -332,10 +333,13 @@ impl Storage {
         ))
     }
 
-    fn ready_line(&self, dir: &Path, listening: &Listeners, started: Instant) -> String {
+    fn ready_line(&self, dir: &Path, listening: &Listeners, ready_us: u64) -> String {
         let medium = medium_text(self.medium, self.dax, self.log_medium);
         let [plain, tls] = &listening.addresses;
-        ready_line([plain, tls], &medium, dir, &self.found, started)
+        let mut found = self.found.clone();
+        found.keys += self.host.recovered_keys.load(Ordering::Relaxed);
+        found.replayed_entries += self.host.replayed_entries.load(Ordering::Relaxed);
+        ready_line([plain, tls], &medium, dir, &found, ready_us)
             + &console_text(&listening.http_addresses)
     }
 

@@ -12,7 +12,7 @@ use cairn_engine::{Engine, read_shard_map};
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId, Term};
 use cairn_store::log::{Log, LogId, LogKind, LogOptions, Recovered};
 use cairn_store::media::{Medium, medium_in};
-use cairn_store::{Checkpointer, Db, MemorySharing, Opened, PoolOptions, Store, pool_bytes};
+use cairn_store::{Checkpointer, MemorySharing, Opened, PoolOptions, Store, pool_bytes};
 
 use super::disk_budget::segment_bytes;
 use super::pool_file::{LEFT, PoolFile, PoolLocation};
@@ -222,21 +222,17 @@ fn recover_with(
 /// A pool's location, the pool, its checkpointer and its state at opening.
 pub type OpenPool = (Arc<PoolFile>, (Store, Checkpointer, Opened));
 
-/// Opens pools concurrently, since each waits for three syncs. Omits those that fail: recovering
-/// them reports the error.
-pub fn open_pools(all: &[Options<'_>]) -> BTreeMap<ShardId, OpenPool> {
-    const THREADS_MAX: usize = 64;
-    let mut pools = BTreeMap::new();
-    for some in all.chunks(THREADS_MAX) {
-        std::thread::scope(|scope| {
-            let spawned = Vec::from_iter(some.iter().filter_map(|options| {
-                let open = move || Some((options.shard, open_pool(options, PoolFile::open).ok()?));
-                threads::named("cairn-open").spawn_scoped(scope, open).ok()
-            }));
-            pools.extend(spawned.into_iter().filter_map(|thread| thread.join().ok()?));
-        });
-    }
-    pools
+/// Opens existing pools concurrently. Each of a standalone node's waits for three syncs. A member's
+/// do not, and become writable later, as after [`recover_early`].
+///
+/// # Errors
+/// As [`recover`].
+pub fn open_pools(all: Vec<Options<'_>>) -> Result<BTreeMap<ShardId, OpenPool>, String> {
+    let opened = threads::map_concurrently("cairn-open", all, |options| {
+        let open = if options.member.is_some() { PoolFile::open_early } else { PoolFile::open };
+        Ok((options.shard, open_pool(&options, open)?))
+    });
+    opened.into_iter().collect()
 }
 
 fn open_pool(
@@ -317,7 +313,7 @@ pub fn resume(options: &Options<'_>, pair: PoolAndLog) -> Result<Recovery, Strin
         // The pool is read-only: replayed writes are visible to reads, but are never checkpointed.
         found.halted = Some(format!("{}: {reason}", location.describe()));
     }
-    found.keys = engine.store().view().all_keys() + engine.store().len(Db::STAGE);
+    found.keys = engine.store().view().all_keys();
     if found.halted.is_none() {
         watch.lap(&format!("{} operations replayed", found.replayed_ops));
         // Size the pool for its memory limit. A standalone node is about to adopt the configured

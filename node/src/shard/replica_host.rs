@@ -67,10 +67,10 @@ pub struct Host {
     pub commits: Arc<NodeCheckpointStats>,
     /// Number of log entries replayed for all shards but the first.
     pub replayed_entries: AtomicU64,
+    /// Keys that the further replicas had when they started.
+    pub recovered_keys: AtomicU64,
     /// Scrub progress.
     pub scrubbing: Arc<ScrubStats>,
-    /// The pools that [`Host::open_pools`] has opened, until their replicas start.
-    opened: Mutex<BTreeMap<ShardId, OpenPool>>,
     /// `None` once the threads have been stopped.
     threads: Mutex<Option<Threads>>,
 }
@@ -109,8 +109,8 @@ impl Host {
             alarms,
             commits,
             replayed_entries: AtomicU64::new(0),
+            recovered_keys: AtomicU64::new(0),
             scrubbing,
-            opened: Mutex::default(),
             threads,
         })
     }
@@ -120,11 +120,16 @@ impl Host {
         pool_path(&self.shared.dir, shard).exists()
     }
 
-    /// Opens the existing pools of shards whose replicas start next, so that their waits for the
-    /// disk overlap.
-    pub fn open_pools(&self, shards: &[ShardId], member: Option<Member>) {
-        let all = Vec::from_iter(shards.iter().map(|shard| self.options(*shard, member)));
-        *self.opened.lock() = open_pools(&all);
+    /// Opens the existing pools of further shards, for [`Host::start_replica`].
+    ///
+    /// # Errors
+    /// A message with the problem and its remedy.
+    pub fn open_pools(
+        &self,
+        shards: &[ShardId],
+        member: Option<Member>,
+    ) -> Result<BTreeMap<ShardId, OpenPool>, String> {
+        open_pools(shards.iter().map(|shard| self.options(*shard, member)).collect())
     }
 
     fn options(&self, shard: ShardId, member: Option<Member>) -> Options<'_> {
@@ -133,13 +138,14 @@ impl Host {
     }
 
     /// Starts a replica of a further shard, recovering any local data. `member` is `None` on a
-    /// standalone node.
+    /// standalone node. `pool` is opened or created unless given.
     ///
     /// # Errors
     /// A message with the problem and its remedy.
     pub fn start_replica(
         &self,
         shard: ShardId,
+        pool: Option<OpenPool>,
         member: Option<Member>,
         config: ReplicaConfig,
     ) -> Result<Arc<Replica>, String> {
@@ -148,7 +154,6 @@ impl Host {
         if !self.has_pool(shard) && matches!(config, ReplicaConfig::Member { first: None, .. }) {
             PoolFile::new(pool_path(options.dir, shard)).begin_initial_sync()?;
         }
-        let pool = self.opened.lock().remove(&shard);
         let recovery = recover_with_log(options, pool, &self.log, self.shared.log_medium)?;
         recovery.found.notes.iter().for_each(|note| tracing::warn!("shard {shard}: {note}"));
         // This limit is only an initial value: per-shard limits are recomputed continuously.
@@ -166,9 +171,12 @@ impl Host {
             found.replayed_entries
         );
         self.replayed_entries.fetch_add(found.replayed_entries, Ordering::Relaxed);
+        self.recovered_keys.fetch_add(found.keys, Ordering::Relaxed);
         if let Some(threads) = &*self.threads.lock() {
-            let stats =
-                threads.checkpointer.add(Arc::clone(&replica), checkpointer, self.shared.pace);
+            let stats = threads
+                .checkpointer
+                .add(Arc::clone(&replica), checkpointer, self.shared.pace)
+                .map_err(|error| format!("cannot start a thread for shard {shard}: {error}"))?;
             self.commits.add(shard, stats);
             threads.drivers[worker].add(Arc::clone(&replica));
             threads.scrubber.add(Arc::clone(&replica));

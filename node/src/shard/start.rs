@@ -51,7 +51,7 @@ pub fn start(
     let replica = Replica::start(parts, config, stats, on_stop)?;
     if !checkpointer.is_writable() {
         // Suspend applying until the pool is writable. Nothing has been applied so far, since no
-        // peer knows of this node yet.
+        // peer can reach this replica yet.
         replica.progress.set_offloaded(true);
     }
     if replica.is_standalone() && replica.read().store().limit_bytes() != capacity_bytes {

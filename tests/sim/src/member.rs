@@ -78,7 +78,7 @@ impl Member {
         let shared: SharedTransport = Arc::new(transport.clone());
         let own = recovery::Member { node: machine.id, hash_key: HASH_KEY };
         let own = (!world.plan().is_standalone()).then_some(own);
-        let group = host.start_replica(ShardId::FIRST, own, config(world, &shared, first))?;
+        let group = host.start_replica(ShardId::FIRST, None, own, config(world, &shared, first))?;
         if world.plan().bug == Some(Bug::LeaseForgotten) {
             machine.jump_clock(CLOCK_JUMP_NANOS);
         }

@@ -89,6 +89,7 @@ impl ReplicaHost for Host {
     fn start_replica(
         &self,
         shard: ShardId,
+        _pool: Option<recovery::OpenPool>,
         member: Option<recovery::Member>,
         config: ReplicaConfig,
     ) -> Result<Arc<Replica>, String> {

@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
 use cairn_tests::cluster::{await_sharded, open};
-use cairn_tests::external_programs;
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::NodeOptions;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -57,12 +56,9 @@ fn the_pools_of_a_restart_wait_for_the_disk_together() {
     let mut conn = node.connect();
     (0..100).for_each(|key| drop(ok(&mut conn, &["SET", &key.to_string(), "v"])));
 
-    let strace = external_programs::program("strace").display().to_string();
-    let trace = traces.path().join("trace").display().to_string();
-    let inject = format!("inject=msync:delay_enter={SYNC_US}");
-    let within =
-        [&strace, "-D", "-f", "--seccomp-bpf", "-o", &trace, "-e", "trace=msync", "-e", &inject];
-    let node = node.stop().0.within(&within).start();
+    let (delay, trace) = (format!("delay_enter={SYNC_US}"), traces.path().join("trace"));
+    let node = node.stop().0.injecting("msync", &delay, &trace).start();
+    assert!(node.ready_line().contains(", 100 keys "), "{}", node.ready_line());
     assert_eq!(ok(&mut node.connect(), &["GET", "99"]), "v");
     // Three syncs for the first pool, and then three for the others.
     assert!(node.number("ready_usec") >= 6 * SYNC_US, "it omits pools: {}", node.ready_line());

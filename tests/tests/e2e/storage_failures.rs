@@ -258,24 +258,11 @@ fn the_automatic_limit_fits_a_small_device_and_allows_restarts() {
 #[test]
 #[ignore = "slow"]
 fn a_file_system_without_fallocate_serves_and_keeps_its_data() {
-    let strace = external_programs::program("strace").display().to_string();
-    let inject = "inject=fallocate:error=EOPNOTSUPP";
-    let within = [
-        &strace,
-        "-D",
-        "-f",
-        "--seccomp-bpf",
-        "-qq",
-        "-o",
-        "/dev/null",
-        "-e",
-        "trace=fallocate",
-        "-e",
-        inject,
-    ];
     for medium in Medium::ALL {
         let scratch = Scratch::new(medium);
-        let node = NodeOptions::new(scratch.path()).within(&within).start();
+        let node = NodeOptions::new(scratch.path())
+            .injecting("fallocate", "error=EOPNOTSUPP", Path::new("/dev/null"))
+            .start();
         load(&node);
         let digest =
             |node: &Node| node.connect().call(&["DEBUG", "DIGEST"]).expect("a reply").text();

@@ -1,5 +1,6 @@
 //! Starts the replicas that the map places on this node, and removes the others.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::ops::backoff::Backoff;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::raft::runtime::Instant;
 use crate::routing::router::Router;
-use crate::shard::recovery::Member;
+use crate::shard::recovery::{Member, OpenPool};
 use crate::shard::replica::{Replica, ReplicaConfig};
 use crate::shard::replica_host::Host;
 
@@ -35,8 +36,17 @@ const START_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub trait ReplicaHost: Send + Sync {
     /// See [`Host::has_pool`].
     fn has_pool(&self, shard: ShardId) -> bool;
-    /// See [`Host::open_pools`]. It only saves time.
-    fn open_pools(&self, _shards: &[ShardId], _member: Option<Member>) {}
+    /// See [`Host::open_pools`]. It only saves time, and may omit pools.
+    ///
+    /// # Errors
+    /// A message with the problem and its remedy.
+    fn open_pools(
+        &self,
+        _shards: &[ShardId],
+        _member: Option<Member>,
+    ) -> Result<BTreeMap<ShardId, OpenPool>, String> {
+        Ok(BTreeMap::new())
+    }
     /// See [`Host::start_replica`].
     ///
     /// # Errors
@@ -44,6 +54,7 @@ pub trait ReplicaHost: Send + Sync {
     fn start_replica(
         &self,
         shard: ShardId,
+        pool: Option<OpenPool>,
         member: Option<Member>,
         config: ReplicaConfig,
     ) -> Result<Arc<Replica>, String>;
@@ -62,17 +73,22 @@ impl ReplicaHost for Host {
         Host::has_pool(self, shard)
     }
 
-    fn open_pools(&self, shards: &[ShardId], member: Option<Member>) {
-        Host::open_pools(self, shards, member);
+    fn open_pools(
+        &self,
+        shards: &[ShardId],
+        member: Option<Member>,
+    ) -> Result<BTreeMap<ShardId, OpenPool>, String> {
+        Host::open_pools(self, shards, member)
     }
 
     fn start_replica(
         &self,
         shard: ShardId,
+        pool: Option<OpenPool>,
         member: Option<Member>,
         config: ReplicaConfig,
     ) -> Result<Arc<Replica>, String> {
-        Host::start_replica(self, shard, member, config)
+        Host::start_replica(self, shard, pool, member, config)
     }
 
     fn remove_replica(&self, replica: Arc<Replica>) -> BoxFuture<'_, ()> {
@@ -157,10 +173,11 @@ impl ShardManager {
         let table = self.shards.table();
         let shards = table.map.shards.keys().copied();
         let existing = Vec::from_iter(shards.filter(|shard| self.host.has_pool(*shard)));
-        self.host.open_pools(&existing, self.member());
+        let mut pools = self.host.open_pools(&existing, self.member())?;
         for shard in existing {
             // The previous process may have crashed before initializing the group.
-            self.start_replica(shard, table.map.shards[&shard].seed == Some(self.shards.node()))?;
+            let is_seed = table.map.shards[&shard].seed == Some(self.shards.node());
+            self.start_replica(shard, pools.remove(&shard), is_seed)?;
         }
         Ok(())
     }
@@ -169,8 +186,14 @@ impl ShardManager {
         self.peers.as_ref().map(|(_, member)| *member)
     }
 
-    fn start_replica(&self, shard: ShardId, is_seed: bool) -> Result<(), String> {
-        let replica = self.host.start_replica(shard, self.member(), (self.configure)(is_seed))?;
+    fn start_replica(
+        &self,
+        shard: ShardId,
+        pool: Option<OpenPool>,
+        is_seed: bool,
+    ) -> Result<(), String> {
+        let replica =
+            self.host.start_replica(shard, pool, self.member(), (self.configure)(is_seed))?;
         self.propagate_upgrade(&replica);
         (self.on_replica_start)(&replica);
         self.shards.add(replica);
@@ -239,7 +262,7 @@ impl ShardManager {
     async fn start_new_replica(&self, shard: ShardId, placed: &ShardPlacement) {
         let is_seed = placed.seed == Some(self.shards.node());
         // Opening a pool blocks this thread's other tasks for a few milliseconds.
-        if let Err(why) = self.start_replica(shard, is_seed) {
+        if let Err(why) = self.start_replica(shard, None, is_seed) {
             tracing::error!("cannot host the assigned replica of shard {shard}: {why}");
             self.sleep(START_RETRY_INTERVAL).await;
         }

@@ -68,7 +68,7 @@ impl Replica {
             let Some(replica) = replica.upgrade() else { return };
             // A replica that cannot apply yet cannot lead.
             wait_for_engine(&*replica).await;
-            replica.raft.resume_elections();
+            replica.raft.end_restart();
             drop(replica);
             if votes_alone {
                 consensus.campaign().await;

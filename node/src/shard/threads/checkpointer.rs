@@ -15,7 +15,7 @@ use cairn_store::{
 };
 use parking_lot::{Condvar, Mutex};
 
-use crate::ops::clock;
+use crate::ops::{clock, threads};
 pub use crate::shard::checkpoints::CheckpointStats;
 use crate::shard::checkpoints::Checkpoints;
 use crate::shard::memory_budget::MemoryBudget;
@@ -162,8 +162,10 @@ impl CheckpointPolicy {
 /// Pending requests to the thread.
 #[derive(Default)]
 struct Requests {
-    /// Workers of newly added replicas.
-    joining: Vec<Worker>,
+    /// Workers of newly added replicas, with the outcome of [`Worker::begin`].
+    joining: Vec<(Worker, Result<(), StoreError>)>,
+    /// Workers that have yet to join. Removals and the stop wait for them.
+    beginning: usize,
     /// Replicas to remove. Each sender is notified once the pool is released.
     leaving: Vec<(ShardId, Sender<()>)>,
     /// A replica has requested a checkpoint.
@@ -181,6 +183,27 @@ impl Mailbox {
     fn post(&self, ask: impl FnOnce(&mut Requests)) {
         ask(&mut self.asked.lock());
         self.wakeup.notify_one();
+    }
+
+    /// Passes `worker` to the checkpointer thread. A pool that is not writable yet first waits for
+    /// three syncs on a thread of its own, so that it delays no other pool.
+    fn add(self: &Arc<Self>, mut worker: Worker) -> std::io::Result<()> {
+        let (mailbox, is_writable) = (Arc::clone(self), worker.commits.checkpointer.is_writable());
+        let join = move || {
+            let begun = worker.begin();
+            mailbox.post(|asked| {
+                asked.joining.push((worker, begun));
+                asked.beginning -= 1;
+            });
+        };
+        self.asked.lock().beginning += 1;
+        if is_writable {
+            join();
+        } else if let Err(error) = threads::named("cairn-open").spawn(join) {
+            self.post(|asked| asked.beginning -= 1);
+            return Err(error);
+        }
+        Ok(())
     }
 }
 
@@ -254,23 +277,26 @@ impl CheckpointerThread {
         let mailbox = Arc::<Mailbox>::default();
         let first = Worker::new(replica, checkpointer, pace, &mailbox);
         let stats = Arc::clone(&first.commits.stats);
+        mailbox.add(first)?;
         let asked = Arc::clone(&mailbox);
-        let thread = crate::ops::threads::named("cairn-epochs");
-        let handle = thread.spawn(move || run_all(vec![first], &asked))?;
+        let handle = threads::named("cairn-epochs").spawn(move || run_all(&asked))?;
         Ok(CheckpointerThread { mailbox, stats, handle })
     }
 
     /// Adds another replica and returns its checkpoint statistics.
+    ///
+    /// # Errors
+    /// A thread cannot be spawned.
     pub fn add(
         &self,
         replica: Arc<Replica>,
         checkpointer: Checkpointer,
         pace: CheckpointPolicy,
-    ) -> Arc<CheckpointStats> {
+    ) -> std::io::Result<Arc<CheckpointStats>> {
         let worker = Worker::new(replica, checkpointer, pace, &self.mailbox);
         let stats = Arc::clone(&worker.commits.stats);
-        self.mailbox.post(|asked| asked.joining.push(worker));
-        stats
+        self.mailbox.add(worker)?;
+        Ok(stats)
     }
 
     /// Removes a stopped replica without a final checkpoint. Blocks until its pool is released.
@@ -311,18 +337,20 @@ fn keep_first_error(first: &mut Result<(), StoreError>, outcome: Result<(), Stor
 }
 
 /// Checkpoints each pool when it is due, until asked to stop.
-fn run_all(mut workers: Vec<Worker>, mailbox: &Mailbox) -> Result<(), StoreError> {
-    let (mut failed, mut trimmed_at) = (Ok(()), clock::now());
-    workers.retain_mut(|worker| keep_first_error(&mut failed, worker.begin()));
+fn run_all(mailbox: &Mailbox) -> Result<(), StoreError> {
+    let (mut workers, mut failed, mut trimmed_at) = (Vec::new(), Ok(()), clock::now());
     loop {
         let (joining, leaving, is_last) = {
             let mut asked = mailbox.asked.lock();
             asked.commit = false;
             let joining = std::mem::take(&mut asked.joining);
-            (joining, std::mem::take(&mut asked.leaving), asked.stop)
+            match asked.beginning {
+                0 => (joining, std::mem::take(&mut asked.leaving), asked.stop),
+                _ => (joining, Vec::new(), false),
+            }
         };
-        for mut worker in joining {
-            if keep_first_error(&mut failed, worker.begin()) {
+        for (worker, begun) in joining {
+            if keep_first_error(&mut failed, begun) {
                 workers.push(worker);
             }
         }
@@ -359,8 +387,8 @@ fn run_all(mut workers: Vec<Worker>, mailbox: &Mailbox) -> Result<(), StoreError
             continue;
         }
         let mut asked = mailbox.asked.lock();
-        let is_awaited = asked.commit || asked.stop;
-        if !is_awaited && asked.joining.is_empty() && asked.leaving.is_empty() {
+        let is_awaited = asked.beginning == 0 && (asked.stop || !asked.leaving.is_empty());
+        if !is_awaited && !asked.commit && asked.joining.is_empty() {
             mailbox.wakeup.wait_for(&mut asked, pause);
         }
     }
@@ -659,11 +687,13 @@ impl Worker {
         })
     }
 
-    /// Marks the pool as cleanly shut down. If it has changed since the last checkpoint, it stays
-    /// unmarked and the next start replays the log, as after a crash.
+    /// Marks the pool as cleanly shut down. If it has changed since the last checkpoint, or committed
+    /// entries still may change it, it stays unmarked and the next start replays the log, as after a
+    /// crash.
     fn close(&mut self) -> Result<(), StoreError> {
+        let is_behind = self.replica.status().committed > Some(self.replica.applied());
         let (events, _) = self.replica.read().store().epoch_load();
-        if events == 0 { self.commits.checkpointer.close() } else { Ok(()) }
+        if events == 0 && !is_behind { self.commits.checkpointer.close() } else { Ok(()) }
     }
 
     /// Runs a compaction slice if worthwhile. Returns whether more can be done immediately.

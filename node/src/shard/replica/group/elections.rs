@@ -16,6 +16,8 @@ pub(super) struct Elections {
     /// No vote is granted before this time, since a leader may still hold a lease that this node
     /// granted before its restart.
     votes_from: OnceLock<Instant>,
+    /// Set after a restart, until that time has passed and the pool is writable.
+    is_restarting: AtomicBool,
     initial_sync: InitialSync,
     lacks_pool: AtomicBool,
 }
@@ -24,6 +26,7 @@ impl Elections {
     pub(super) fn new(is_in_initial_sync: bool) -> Elections {
         Elections {
             votes_from: OnceLock::new(),
+            is_restarting: AtomicBool::new(false),
             initial_sync: InitialSync::new(is_in_initial_sync),
             lacks_pool: AtomicBool::new(false),
         }
@@ -46,19 +49,24 @@ impl RaftGroup {
         self.resume_elections();
     }
 
-    /// Suspends voting for `delay`, and campaigning until [`Self::resume_elections`]. Call once.
+    /// Suspends voting for `delay`, and campaigning until [`Self::end_restart`]. Call once.
     pub(crate) fn suspend_elections(&self, delay: Duration) {
         let _ = self.elections.votes_from.set(self.executor.now() + delay);
-        if let Some(consensus) = self.consensus.get() {
-            consensus.enable_elections(false);
-        }
+        self.elections.is_restarting.store(true, Ordering::Release);
+        self.resume_elections();
     }
 
-    /// Enables elections, unless the startup delay or a sync still forbids them.
+    pub(crate) fn end_restart(&self) {
+        self.elections.is_restarting.store(false, Ordering::Release);
+        self.resume_elections();
+    }
+
+    /// Enables elections, or disables them while a restart or a sync forbids them.
     pub(crate) fn resume_elections(&self) {
         if let Some(consensus) = self.consensus.get() {
             let is_syncing = self.is_in_initial_sync() || self.lacks_pool();
-            consensus.enable_elections(!self.is_voting_suspended() && !is_syncing);
+            let is_restarting = self.elections.is_restarting.load(Ordering::Acquire);
+            consensus.enable_elections(!is_restarting && !is_syncing);
         }
     }
 
