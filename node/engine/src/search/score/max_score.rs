@@ -26,8 +26,6 @@ const MATCHES_MIN: u64 = if cfg!(test) { 2 } else { 64 };
 const SPREAD_MAX: u64 = 64;
 /// Maximum number of terms for pruning, since each term adds work to every window.
 const TERMS_MAX: usize = 64;
-/// With this many postings per match, marking the matches is cheaper than scoring the others.
-const POSTINGS_PER_MATCH_MIN: u64 = 3;
 /// An estimate is at least this fraction of the exact score.
 const ROUNDING: f32 = 0.9999;
 /// Number of score estimates compared at once.
@@ -108,8 +106,6 @@ impl<'a> Evaluation<'a> {
             frequencies: Vec::new(),
             selected: Vec::new(),
         };
-        let postings = terms.iter().flat_map(|term| term.blocks.iter().map(|it| it.1.len() as u64));
-        let is_selective = postings.sum::<u64>() >= POSTINGS_PER_MATCH_MIN * found.len();
         let mut best = TopK { max, ..TopK::default() };
         for (rows, first) in
             rows.chunks(window.rows.len()).zip((first..=DocId::MAX).step_by(WINDOW))
@@ -121,12 +117,11 @@ impl<'a> Evaluation<'a> {
             if terms.iter().map(|term| term.window_max).sum::<f32>() < best.threshold {
                 continue;
             }
-            window.reset(is_selective.then_some(found));
             for (at, term) in terms.iter().enumerate() {
                 let to_come: f32 = terms[at + 1..].iter().map(|term| term.window_max).sum();
                 self.charge(window.add(term, best.threshold - to_come))?;
             }
-            best.take(&window, found);
+            best.take(&mut window, found);
         }
         best.prune();
         let mut all = Union::default();
@@ -193,14 +188,6 @@ impl<'a> Evaluation<'a> {
 }
 
 impl Window<'_> {
-    /// Clears the estimates. Documents other than `matches` get one that no term can lift.
-    fn reset(&mut self, matches: Option<&RoaringBitmap>) {
-        let Some(matches) = matches else { return self.sums.fill(0.0) };
-        self.sums.fill(f32::NEG_INFINITY);
-        let within = matches.range(self.first..=self.first + (WINDOW as DocId - 1));
-        within.for_each(|number| self.sums[number as usize % WINDOW] = 0.0);
-    }
-
     /// Advances a term to this window.
     fn enter(&self, term: &mut Term<'_>) {
         let (last, mut frequency) = (self.first + (WINDOW as DocId - 1), None);
@@ -333,8 +320,8 @@ struct TopK {
 }
 
 impl TopK {
-    /// Collects a window's candidates.
-    fn take(&mut self, window: &Window<'_>, found: &RoaringBitmap) {
+    /// Collects a window's candidates and resets it.
+    fn take(&mut self, window: &mut Window<'_>, found: &RoaringBitmap) {
         let firsts = (window.first..=DocId::MAX).step_by(LANES);
         for (sums, first) in window.sums.as_chunks::<LANES>().0.iter().zip(firsts) {
             if are_below(sums, self.threshold) {
@@ -351,6 +338,7 @@ impl TopK {
                 self.prune();
             }
         }
+        window.sums.fill(0.0);
     }
 
     fn prune(&mut self) {
