@@ -72,16 +72,23 @@ impl LogControl {
     }
 }
 
+/// The module of openraft that changes a group's membership.
+const MEMBERSHIP_CHANGES: &str = "openraft::raft::api::management";
+
 /// Returns the filter for `level`. Libraries' INFO and DEBUG events (a thousand lines per second on
 /// an idle member, plus some per commit) appear only at "debug". Their warnings start at "verbose":
 /// an unreachable member causes ten per second, and the transport already logs the first.
 fn filter(level: LogLevel) -> Targets {
-    let (libraries, ours) = match level {
-        LogLevel::Notice => (LevelFilter::ERROR, LevelFilter::INFO),
-        LogLevel::Verbose => (LevelFilter::WARN, LevelFilter::DEBUG),
-        level => return Targets::new().with_default(level.filter()),
+    let with_levels =
+        |libraries, ours| Targets::new().with_default(libraries).with_target("cairn", ours);
+    let targets = match level {
+        LogLevel::Debug => return Targets::new().with_default(level.filter()),
+        LogLevel::Verbose => with_levels(LevelFilter::WARN, LevelFilter::DEBUG),
+        LogLevel::Notice => with_levels(LevelFilter::ERROR, LevelFilter::INFO),
+        level => Targets::new().with_default(level.filter()),
     };
-    Targets::new().with_default(libraries).with_target("cairn", ours)
+    // It logs an error whenever an election interrupts a membership change, and also returns it.
+    targets.with_target(MEMBERSHIP_CHANGES, LevelFilter::OFF)
 }
 
 /// Starts logging to standard error. Later calls leave the first subscriber installed.
@@ -143,5 +150,14 @@ mod tests {
         assert!(verbose.contains("cairn=debug") && verbose.contains("warn"), "{verbose}");
         let notice = text(LogLevel::Notice);
         assert!(notice.contains("cairn=info") && notice.contains("error"), "{notice}");
+    }
+
+    #[test]
+    fn an_interrupted_membership_change_is_not_logged_as_an_error() {
+        let logs = |level, target| filter(level).would_enable(target, &tracing::Level::ERROR);
+        for level in [LogLevel::Verbose, LogLevel::Notice, LogLevel::Warning] {
+            assert!(!logs(level, MEMBERSHIP_CHANGES) && logs(level, "openraft::core"));
+        }
+        assert!(logs(LogLevel::Debug, MEMBERSHIP_CHANGES));
     }
 }
