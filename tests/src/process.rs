@@ -1,6 +1,5 @@
 //! Process statistics and signals.
 
-use std::num::NonZeroU32;
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
@@ -12,10 +11,13 @@ const TICKS_PER_SECOND: f64 = 100.0;
 /// Returns a field of `/proc/PID/status`, such as `VmRSS` or `RssAnon`, in bytes, or 0 if it is
 /// absent.
 pub fn status_bytes(pid: u32, field: &str) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-    let kib = line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
-    kib.unwrap_or(0) * 1024
+    status_number(pid, field).unwrap_or(0) * 1024
+}
+
+fn status_number(pid: u32, field: &str) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let rest = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))?;
+    rest.split_whitespace().next()?.parse().ok()
 }
 
 /// Returns a process's user and system CPU time so far, in seconds.
@@ -37,11 +39,9 @@ pub fn terminate(pid: u32) {
 
 /// Kills a process and then its tracer, which would keep it from exiting during an injected delay.
 pub fn kill_with_tracer(pid: u32) {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("a live process");
-    let tracer = status.lines().find_map(|line| line.strip_prefix("TracerPid:"));
-    let tracer = tracer.and_then(|text| text.trim().parse::<NonZeroU32>().ok());
+    let tracer = status_number(pid, "TracerPid").filter(|tracer| *tracer > 0);
     signal(pid, "KILL");
-    signal(tracer.expect("a traced process").get(), "KILL");
+    signal(tracer.expect("a traced process") as u32, "KILL");
 }
 
 /// Sends a signal by name. Uses the shell's `kill` builtin, which is always available and needs no
