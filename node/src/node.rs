@@ -20,6 +20,7 @@ use futures_util::future::{join, join_all};
 use tokio::net::UnixListener;
 use tokio::task::spawn_local;
 
+use crate::background::access_metadata;
 use crate::cluster::Peers;
 use crate::cluster::shards::ShardManagerThread;
 use crate::cluster::unsynced_entries::RunMarkers;
@@ -277,6 +278,8 @@ impl Node {
         closed.map_err(|error| format!("the log could not be closed: {error}"))?;
         let ended = self.kept.map_or(Ok(()), |kept| kept.end(log));
         ended.map_err(|error| format!("cannot record the clean shutdown: {error}"))?;
+        // Last, because it can take long and is the least important.
+        access_metadata::save_at_stop(&self.shared.shards);
         saved
     }
 }

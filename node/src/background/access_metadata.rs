@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 use cairn_engine::{Engine, Recency};
 use cairn_protocol::ids::ShardId;
 use cairn_store::layout::log::SEGMENT_BYTES;
-use cairn_store::{Cells, SPARSE_MARGIN_BYTES};
+use cairn_store::{Bucket, Cells, SPARSE_MARGIN_BYTES, Usage};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::ops::clock;
+use crate::routing::Shards;
 use crate::routing::router::Router;
 use crate::shard::access_metadata_file::RecencyFile;
 use crate::shard::replica::Replica;
@@ -26,23 +27,39 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval between syncs (or saves) is at least this multiple of the last one's duration.
 const SYNC_BACKOFF_FACTOR: u32 = 20;
 const SAVE_BACKOFF_FACTOR: u32 = 100;
+/// A save rewrites the whole file, even after one access. This limits a node's wear on its disk.
+const SAVE_BYTES_PER_SECOND: u64 = 512 << 10;
 /// An access may be recorded this long after its timestamp.
 const LATE_MS: u64 = 50;
 
 /// Maintains the access metadata until the replica stops.
-pub async fn run(router: Arc<Router>) {
+pub async fn run(router: Arc<Router>, shards: Shards) {
     let report = async {
         while !router.replica().is_standalone() && router.replica().stop_reason().is_none() {
             sleep(clock::until_tick(REPORT_INTERVAL)).await;
             router.report_accesses().await;
         }
     };
-    tokio::join!(maintain_metadata(&router), report);
+    tokio::join!(maintain_metadata(&router, shards), report);
 }
 
-async fn maintain_metadata(router: &Router) {
+/// Saves the access metadata of a stopped node's pools on disk.
+pub fn save_at_stop(shards: &Shards) {
+    for router in shards.local() {
+        let (replica, engine) = (router.replica(), router.replica().read());
+        let cells = engine.recency().cells();
+        // With another size, the previous process's file may not have been loaded yet.
+        let is_current = engine.needs_recency() && engine.recency_len() == cells.len();
+        let file = replica.location().recency();
+        if let Some(file) = file.filter(|_| is_current && !engine.store().is_in_memory()) {
+            log_save_error(file.save(cells, spare_bytes(replica, &engine.store().usage())));
+        }
+    }
+}
+
+async fn maintain_metadata(router: &Router, shards: Shards) {
     let replica = router.replica();
-    let mut manager = RecencyManager::new(Arc::clone(replica));
+    let mut manager = RecencyManager::new(Arc::clone(replica), shards);
     let (mut synced_ms, mut next_sync) = (0, clock::now());
     while replica.stop_reason().is_none() {
         if manager.has_work() {
@@ -69,6 +86,7 @@ async fn maintain_metadata(router: &Router) {
 /// Manages the size and the file of the access metadata.
 struct RecencyManager {
     replica: Arc<Replica>,
+    shards: Shards,
     file: Option<RecencyFile>,
     has_started: bool,
     /// Whether the metadata's backing storage has been chosen. It then changes only on a resize.
@@ -80,10 +98,11 @@ struct RecencyManager {
 }
 
 impl RecencyManager {
-    fn new(replica: Arc<Replica>) -> RecencyManager {
+    fn new(replica: Arc<Replica>, shards: Shards) -> RecencyManager {
         let (file, next_save) = (replica.location().recency(), clock::now() + SAVE_INTERVAL);
         RecencyManager {
             replica,
+            shards,
             file,
             has_started: false,
             is_placed: false,
@@ -108,13 +127,7 @@ impl RecencyManager {
         let (len, usage) = (engine.recency_len(), engine.store().usage());
         let (old, is_in_memory) = (Arc::clone(engine.recency()), engine.store().is_in_memory());
         drop(engine);
-        // The pool and the log have priority for space.
-        let spare_bytes = SEGMENT_BYTES
-            + match self.replica.shard() {
-                ShardId::FIRST => usage.capacity_bytes.saturating_sub(usage.extents_bytes),
-                // The capacity of a data shard is overcommitted.
-                _ => SPARSE_MARGIN_BYTES,
-            };
+        let spare_bytes = spare_bytes(&self.replica, &usage);
         let file = self.file.as_ref();
         if !std::mem::replace(&mut self.has_started, true) {
             let left = file.and_then(|file| file.open(is_in_memory, usage.capacity_bytes));
@@ -143,8 +156,8 @@ impl RecencyManager {
             file.map(|file| file.save(old.cells(), spare_bytes))
                 .into_iter()
                 .for_each(log_save_error);
-            self.next_save =
-                clock::now() + SAVE_INTERVAL.max(start.elapsed() * SAVE_BACKOFF_FACTOR);
+            let (file_bytes, files) = (len * size_of::<Bucket>(), self.shards.local().len());
+            self.next_save = clock::now() + save_interval(file_bytes, files, start.elapsed());
         }
     }
 
@@ -160,8 +173,37 @@ impl RecencyManager {
     }
 }
 
+/// Returns the space that the file must leave free, since the pool and the log have priority.
+fn spare_bytes(replica: &Replica, usage: &Usage) -> u64 {
+    SEGMENT_BYTES
+        + match replica.shard() {
+            ShardId::FIRST => usage.capacity_bytes.saturating_sub(usage.extents_bytes),
+            // The capacity of a data shard is overcommitted.
+            _ => SPARSE_MARGIN_BYTES,
+        }
+}
+
+/// Returns the time until the next save of one of the node's `files`, which share the write rate.
+fn save_interval(file_bytes: usize, files: usize, last_duration: Duration) -> Duration {
+    let paced = Duration::from_secs(file_bytes as u64 * files as u64 / SAVE_BYTES_PER_SECOND);
+    SAVE_INTERVAL.max(paced).max(last_duration * SAVE_BACKOFF_FACTOR)
+}
+
 fn log_save_error(kept: std::io::Result<()>) {
     if let Err(error) = kept {
         tracing::debug!("cannot save access metadata for the next start: {error}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn saves_are_paced_by_the_size_of_all_files_and_by_their_duration() {
+        let seconds =
+            |mib: usize, files, ms| save_interval(mib << 20, files, Duration::from_millis(ms));
+        let intervals = [seconds(0, 1, 1), seconds(16, 1, 1), seconds(1, 16, 1), seconds(1, 1, 90)];
+        assert_eq!(intervals.map(|interval| interval.as_secs()), [2, 32, 32, 9]);
     }
 }

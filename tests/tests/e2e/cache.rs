@@ -81,6 +81,18 @@ fn a_cache_is_warm_after_a_kill() {
 // Promise: guides/cache.md#restarts-and-failovers
 #[test]
 #[ignore = "slow"]
+fn a_cache_on_disk_is_warm_after_a_shutdown() {
+    let (scratch, node) = start(Medium::File, "16mb", "allkeys-lru");
+    warm_up(node.address());
+    // Otherwise a periodic save could pass the test.
+    let _ = std::fs::remove_file(scratch.path().join("shard-0.pool.recency"));
+    let node = node.stop().0.start();
+    assert_warm(node.address());
+}
+
+// Promise: guides/cache.md#restarts-and-failovers
+#[test]
+#[ignore = "slow"]
 fn a_cache_is_warm_at_a_new_leader() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());

@@ -76,7 +76,7 @@ pub fn spawn_replica_tasks(shared: &Arc<Shared>, router: Arc<Router>, tasks: &mu
         tasks.spawn(acl::tenant_store::resume_deletions(Arc::clone(shared)));
         tasks.spawn(super::tenant_usage::run(Arc::clone(shared)));
     }
-    tasks.spawn(access_metadata::run(Arc::clone(&router)));
+    tasks.spawn(access_metadata::run(Arc::clone(&router), shared.shards.clone()));
     let metrics = Arc::clone(&shared.metrics);
     let migrator = Migrator::new(Arc::clone(&router), shared.shards.clone(), metrics);
     tasks.spawn(migrator.run());
