@@ -309,7 +309,7 @@ fn close_transport(peers: &Peers) {
 /// # Errors
 /// A startup failure, or the cause of an unrequested stop.
 pub fn serve(settings: Settings, started: Instant, load: Loader) -> Result<(), String> {
-    let log = logging::start(settings.log_level);
+    let log = logging::start(settings.log_level, crate::raft::MEMBERSHIP_LOG_TARGET);
     signals::ignore_sighup_and_sigxfsz()?;
     for name in unknown_variables(std::env::vars_os()) {
         tracing::warn!(

@@ -72,13 +72,10 @@ impl LogControl {
     }
 }
 
-/// The module of openraft that changes a group's membership.
-const MEMBERSHIP_CHANGES: &str = "openraft::raft::api::management";
-
 /// Returns the filter for `level`. Libraries' INFO and DEBUG events (a thousand lines per second on
 /// an idle member, plus some per commit) appear only at "debug". Their warnings start at "verbose":
 /// an unreachable member causes ten per second, and the transport already logs the first.
-fn filter(level: LogLevel) -> Targets {
+fn filter(level: LogLevel, debug_only: &str) -> Targets {
     let with_levels =
         |libraries, ours| Targets::new().with_default(libraries).with_target("cairn", ours);
     let targets = match level {
@@ -87,13 +84,13 @@ fn filter(level: LogLevel) -> Targets {
         LogLevel::Notice => with_levels(LevelFilter::ERROR, LevelFilter::INFO),
         level => Targets::new().with_default(level.filter()),
     };
-    // It logs an error whenever an election interrupts a membership change, and also returns it.
-    targets.with_target(MEMBERSHIP_CHANGES, LevelFilter::OFF)
+    targets.with_target(debug_only, LevelFilter::OFF)
 }
 
 /// Starts logging to standard error. Later calls leave the first subscriber installed.
-pub fn start(level: LogLevel) -> LogControl {
-    let (filter_layer, handle) = reload::Layer::new(filter(level));
+/// Events of the module `debug_only` appear only at "debug".
+pub fn start(level: LogLevel, debug_only: &'static str) -> LogControl {
+    let (filter_layer, handle) = reload::Layer::new(filter(level, debug_only));
     let lines = fmt::layer()
         .with_writer(Output::stderr)
         .with_ansi(std::io::stderr().is_terminal())
@@ -126,7 +123,7 @@ pub fn start(level: LogLevel) -> LogControl {
     LogControl {
         reload: Box::new(move |level| {
             // Fails only if the subscriber is gone, in which case nothing can be logged.
-            let _ = handle.reload(filter(level));
+            let _ = handle.reload(filter(level, debug_only));
         }),
     }
 }
@@ -142,9 +139,11 @@ pub fn print_exit_reason(why: &str) {
 mod tests {
     use super::*;
 
+    const NOISY: &str = "library::noisy";
+
     #[test]
     fn library_logs_need_a_more_verbose_level() {
-        let text = |level| filter(level).to_string();
+        let text = |level| filter(level, NOISY).to_string();
         assert_eq!(text(LogLevel::Debug), "trace");
         let verbose = text(LogLevel::Verbose);
         assert!(verbose.contains("cairn=debug") && verbose.contains("warn"), "{verbose}");
@@ -153,11 +152,12 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_membership_change_is_not_logged_as_an_error() {
-        let logs = |level, target| filter(level).would_enable(target, &tracing::Level::ERROR);
+    fn a_muted_module_logs_only_at_debug() {
+        let logs =
+            |level, target| filter(level, NOISY).would_enable(target, &tracing::Level::ERROR);
         for level in [LogLevel::Verbose, LogLevel::Notice, LogLevel::Warning] {
-            assert!(!logs(level, MEMBERSHIP_CHANGES) && logs(level, "openraft::core"));
+            assert!(!logs(level, NOISY) && logs(level, "library::other"));
         }
-        assert!(logs(LogLevel::Debug, MEMBERSHIP_CHANGES));
+        assert!(logs(LogLevel::Debug, NOISY));
     }
 }

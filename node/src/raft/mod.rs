@@ -27,3 +27,7 @@ pub mod state_machine;
 pub mod timeouts;
 pub mod types;
 pub mod vote;
+
+/// The module of openraft that changes a group's membership. It logs an error whenever an election
+/// interrupts a change, and also returns it.
+pub(crate) const MEMBERSHIP_LOG_TARGET: &str = "openraft::raft::api::management";
