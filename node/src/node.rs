@@ -168,7 +168,7 @@ impl Node {
         self.shut_down(why)
     }
 
-    /// Starts the accept thread, which first waits until the ACL is loaded.
+    /// Starts the accept thread, which first waits for the ACL and the access metadata.
     fn start_accepting(&mut self) -> io::Result<PortThread> {
         let (plain, tls) =
             (std::mem::take(&mut self.listeners), std::mem::take(&mut self.tls_listeners));
@@ -193,6 +193,7 @@ impl Node {
         };
         PortThread::start("cairn-accept", register_all, |(ports, local)| {
             spawn_local(async move {
+                access_metadata::wait_until_loaded(&shared.shards).await;
                 shared.acl.wait_until_loaded().await;
                 for (listener, next) in ports {
                     spawn_local(accept_all(listener, next));

@@ -9,7 +9,7 @@ use cairn_protocol::ids::ShardId;
 use cairn_store::layout::log::SEGMENT_BYTES;
 use cairn_store::{Bucket, Cells, SPARSE_MARGIN_BYTES, Usage};
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::ops::clock;
 use crate::routing::Shards;
@@ -29,6 +29,9 @@ const SYNC_BACKOFF_FACTOR: u32 = 20;
 const SAVE_BACKOFF_FACTOR: u32 = 100;
 /// A save rewrites the whole file, even after one access. This limits a node's wear on its disk.
 const SAVE_BYTES_PER_SECOND: u64 = 512 << 10;
+/// The longest that clients wait for the saved metadata. A cache that needs longer is so large that
+/// its first evictions matter little.
+const LOAD_TIMEOUT: Duration = Duration::from_millis(100);
 /// An access may be recorded this long after its timestamp.
 const LATE_MS: u64 = 50;
 
@@ -43,13 +46,23 @@ pub async fn run(router: Arc<Router>, shards: Shards) {
     tokio::join!(maintain_metadata(&router, shards), report);
 }
 
+/// Waits briefly for the saved access metadata, without which writes would evict hot keys.
+pub async fn wait_until_loaded(shards: &Shards) {
+    let all = async {
+        for router in shards.local() {
+            router.replica().access_metadata_loaded.wait().await;
+        }
+    };
+    let _ = timeout(LOAD_TIMEOUT, all).await;
+}
+
 /// Saves the access metadata of a stopped node's pools on disk.
 pub fn save_at_stop(shards: &Shards) {
     for router in shards.local() {
         let (replica, engine) = (router.replica(), router.replica().read());
         let cells = engine.recency().cells();
-        // With another size, the previous process's file may not have been loaded yet.
-        let is_current = engine.needs_recency() && engine.recency_len() == cells.len();
+        // A table that lacks the previous process's file must not replace it.
+        let is_current = engine.needs_recency() && replica.access_metadata_loaded.initialized();
         let file = replica.location().recency();
         if let Some(file) = file.filter(|_| is_current && !engine.store().is_in_memory()) {
             log_save_error(file.save(cells, spare_bytes(replica, &engine.store().usage())));
@@ -88,7 +101,6 @@ struct RecencyManager {
     replica: Arc<Replica>,
     shards: Shards,
     file: Option<RecencyFile>,
-    has_started: bool,
     /// Whether the metadata's backing storage has been chosen. It then changes only on a resize.
     is_placed: bool,
     /// Time of the last change included in the file.
@@ -100,22 +112,18 @@ struct RecencyManager {
 impl RecencyManager {
     fn new(replica: Arc<Replica>, shards: Shards) -> RecencyManager {
         let (file, next_save) = (replica.location().recency(), clock::now() + SAVE_INTERVAL);
-        RecencyManager {
-            replica,
-            shards,
-            file,
-            has_started: false,
-            is_placed: false,
-            saved_ms: 0,
-            next_save,
-        }
+        RecencyManager { replica, shards, file, is_placed: false, saved_ms: 0, next_save }
+    }
+
+    fn has_started(&self) -> bool {
+        self.replica.access_metadata_loaded.initialized()
     }
 
     fn has_work(&self) -> bool {
         let engine = self.replica.read();
         let is_usable = || self.is_placed && engine.recency_len() == engine.recency().cells().len();
         let is_unsaved = !engine.store().is_in_memory() && self.is_due(engine.recency());
-        !self.has_started || engine.needs_recency() && (is_unsaved || !is_usable())
+        !self.has_started() || engine.needs_recency() && (is_unsaved || !is_usable())
     }
 
     fn is_due(&self, recency: &Recency) -> bool {
@@ -129,7 +137,7 @@ impl RecencyManager {
         drop(engine);
         let spare_bytes = spare_bytes(&self.replica, &usage);
         let file = self.file.as_ref();
-        if !std::mem::replace(&mut self.has_started, true) {
+        if !self.has_started() {
             let left = file.and_then(|file| file.open(is_in_memory, usage.capacity_bytes));
             self.is_placed = left.is_some_and(|cells| self.replace(&old, cells));
             if self.is_placed && !self.replica.eviction().is_on() {
@@ -138,6 +146,8 @@ impl RecencyManager {
                 // write.
                 old.mark_db_eviction();
             }
+            // Cannot fail: it is set only here.
+            let _ = self.replica.access_metadata_loaded.set(());
         } else if !self.is_placed || len != old.cells().len() {
             let mapped = file.filter(|_| is_in_memory).and_then(|file| {
                 // An old file would give the next process stale access times.

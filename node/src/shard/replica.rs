@@ -114,6 +114,8 @@ pub struct Replica {
     /// State for pools larger than memory.
     pub(crate) paging: Paging,
     eviction: Mutex<Eviction>,
+    /// Set once the previous process's access metadata, if any, is in use.
+    pub(crate) access_metadata_loaded: tokio::sync::SetOnce<()>,
 
     /// Assigns dedup ids to the batches that this node forwards.
     senders: Senders,

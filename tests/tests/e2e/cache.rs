@@ -93,6 +93,25 @@ fn a_cache_on_disk_is_warm_after_a_shutdown() {
 // Promise: guides/cache.md#restarts-and-failovers
 #[test]
 #[ignore = "slow"]
+fn the_first_command_after_a_restart_sees_the_access_history() {
+    let (_scratch, mut node) = start(Medium::File, "96mb", "allkeys-lfu");
+    // These make the history slower to load than a client is to connect.
+    HotKeys { hot: 0, new: 400_000 }.write(node.address(), 0);
+    call_ok(node.address(), &["SET", "key", "value"]);
+    (0..200).for_each(|_| drop(call_ok(node.address(), &["GET", "key"])));
+    let mut in_time = 0;
+    for _ in 0..12 {
+        node = node.stop().0.start();
+        // A new key's frequency is 5.
+        in_time += u32::from(call_ok(node.address(), &["OBJECT", "FREQ", "key"]).int() > Some(5));
+    }
+    // On a busy machine, the node's wait may time out.
+    assert!(in_time >= 8, "the history was loaded in time in {in_time} of 12 starts");
+}
+
+// Promise: guides/cache.md#restarts-and-failovers
+#[test]
+#[ignore = "slow"]
 fn a_cache_is_warm_at_a_new_leader() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());

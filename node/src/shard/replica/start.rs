@@ -223,6 +223,7 @@ impl Replica {
             has_large_entry: AtomicBool::new(false),
             has_left: AtomicBool::new(false),
             paging: Default::default(),
+            access_metadata_loaded: Default::default(),
             eviction: Default::default(),
             senders: Default::default(),
             tenant_scheduler: Default::default(),
