@@ -104,7 +104,7 @@ impl MemoryBudget {
     /// Returns the log bytes that end a pool's epoch. The log holds two epochs of each pool.
     pub(crate) fn epoch_log_bytes(&self) -> u64 {
         match self.is_tmpfs {
-            true => self.epoch_share((self.memory_bytes / 64).max(1 << 20)),
+            true => self.epoch_share((self.memory_bytes / 64).max(2 << 20)),
             // A checkpoint on disk needs syncs.
             false => self.epoch_share((self.memory_bytes / 8).max(16 << 20)),
         }

@@ -473,6 +473,8 @@ fn epoch_size(replica: &Replica, pace: CheckpointPolicy, budget: &MemoryBudget) 
     let store = engine.store();
     let mut size = pace.epoch_size(store.usage().extents_bytes, store.is_resumable());
     size.bytes = size.bytes.min(budget.epoch_log_bytes());
+    // Each epoch copies the index paths again, so give a small pool the dead bytes that its log takes.
+    size.dead_bytes = size.dead_bytes.max(size.bytes);
     if let Some(cache_bytes) = replica.paging.cache_bytes() {
         size.bytes = size.bytes.min((cache_bytes / PAGED_EPOCH_DIVISOR).max(1 << 20));
     }
