@@ -297,6 +297,12 @@ impl<'a> Record<'a> {
     /// [`StoreError::Corrupt`] if the block is not a valid blob.
     #[inline]
     pub(crate) fn read(mem: &'a Mem, at: Offset) -> Result<Record<'a>> {
+        Record::read_inlined(mem, at)
+    }
+
+    /// [`Record::read`] for hot paths: the record stays in registers, and unused fields are not decoded.
+    #[inline(always)]
+    pub(crate) fn read_inlined(mem: &'a Mem, at: Offset) -> Result<Record<'a>> {
         Record::read_as::<false>(mem, at)
     }
 

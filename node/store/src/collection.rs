@@ -307,6 +307,13 @@ struct BlobHeader {
 }
 
 impl BlobHeader {
+    /// Reads the blob at `at` and its earliest field expiry, or returns `None` if it has no trees.
+    fn read(mem: &Mem, at: Offset) -> Result<Option<(BlobHeader, Option<u64>)>> {
+        let record = Record::read_inlined(mem, at)?;
+        let Some(header) = BlobHeader::of(mem, &record) else { return Ok(None) };
+        Ok(Some((header, first_field_expiry(mem, &record)?)))
+    }
+
     #[inline(always)]
     fn of(mem: &Mem, record: &Record<'_>) -> Option<BlobHeader> {
         let Value::Tree(roots) = record.value() else { return None };
@@ -601,18 +608,36 @@ impl Store {
         key: &Key<'_>,
         change: impl FnOnce(&mut Edit<'_>) -> Outcome<T, E>,
     ) -> Outcome<Option<T>, E> {
-        self.within(db, |store| store.edit_within(db, key, change))
+        let Some(record) = self.get(db, key)? else { return Ok(None) };
+        self.edit_at(db, key, record.at, change)
+    }
+
+    /// Like [`Store::edit`], without the lookup. `found` is the key's current [`Record::offset`].
+    ///
+    /// # Errors
+    /// As [`Store::edit`].
+    #[inline]
+    pub fn edit_at<T, E: From<StoreError>>(
+        &mut self,
+        db: Db,
+        key: &Key<'_>,
+        found: u64,
+        change: impl FnOnce(&mut Edit<'_>) -> Outcome<T, E>,
+    ) -> Outcome<Option<T>, E> {
+        self.within(db, |store| store.edit_within(db, key, found, change))
     }
 
     fn edit_within<T, E: From<StoreError>>(
         &mut self,
         db: Db,
         key: &Key<'_>,
+        found: Offset,
         change: impl FnOnce(&mut Edit<'_>) -> Outcome<T, E>,
     ) -> Outcome<Option<T>, E> {
-        let Some(record) = self.get(db, key)? else { return Ok(None) };
-        let Some(blob) = BlobHeader::of(&self.heap.mem, &record) else { return Ok(None) };
-        let (found, expires) = (record.at, first_field_expiry(&self.heap.mem, &record)?);
+        debug_assert_eq!(self.get(db, key)?.map(|it| it.at), Some(found), "the key has moved");
+        let Some((blob, expires)) = BlobHeader::read(&self.heap.mem, found)? else {
+            return Ok(None);
+        };
         self.recycle(16);
         let (entry, at) = self.own_blob_at(db, key, found)?;
         let mut edit = blob.edit(self, at);

@@ -140,7 +140,7 @@ impl Store {
     }
 
     /// Computes a key's slot and hash.
-    #[inline]
+    #[inline(always)]
     pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
         self.view().key(bytes)
     }

@@ -4,7 +4,8 @@ use crate::layout::pool::{ARTIFACTS, JSON, STREAMS};
 
 /// The type of a value. The discriminants are part of the storage format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[repr(u8)]
+// Stored as a byte. Wider in memory, so that `Meta` has no padding, which is slow to copy.
+#[repr(u32)]
 #[allow(missing_docs)]
 pub enum Type {
     String = 0,
@@ -86,7 +87,7 @@ impl Type {
 /// The encoding that OBJECT ENCODING reports. It is stored with the value, independently of the
 /// actual representation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[repr(u8)]
+#[repr(u32)]
 #[allow(missing_docs)]
 pub enum Encoding {
     Raw = 0,

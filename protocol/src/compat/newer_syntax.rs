@@ -99,26 +99,26 @@ impl XAddNewerOptions {
     /// Parses the options of XADD.
     #[must_use]
     pub fn of(argv: Argv<'_>) -> XAddNewerOptions {
-        let (mut add, mut args) = (XAddNewerOptions::default(), Args::new(argv, 2));
+        let mut add = XAddNewerOptions { id: 2, ..XAddNewerOptions::default() };
         // An ID does not start with a letter.
-        while let Some(word @ [b'A'..=b'z', ..]) = args.peek() {
-            let at = args.position();
-            if is_one_of(word, &REFERENCES) {
-                add.has_ref_policy = true;
-                let _ = args.take();
-            } else if args.keyword("MAXLEN") || args.keyword("MINID") {
-                let _ = args.keyword("~") || args.keyword("=");
-                let _ = args.take();
-            } else if args.keyword_with_value("IDMPAUTO").is_some() {
-                add.producer = Some((at, args.position()));
-            } else if args.keyword_with_value("IDMP").is_some() {
-                let _ = args.take();
-                add.producer = Some((at, args.position()));
-            } else if !args.keyword("NOMKSTREAM") && args.keyword_with_value("LIMIT").is_none() {
-                break;
-            }
+        while let Some(word @ [b'A'..=b'z', ..]) = argv.get(add.id) {
+            let (at, is) = (add.id, |name: &str| word.eq_ignore_ascii_case(name.as_bytes()));
+            let after = |values: usize| argv.len().min(at + 1 + values);
+            add.id = match argv.get(at + 1) {
+                next if is("MAXLEN") || is("MINID") => {
+                    after(1 + usize::from(matches!(next, Some(b"~" | b"="))))
+                }
+                Some(_) if is("LIMIT") => after(1),
+                Some(_) if is("IDMPAUTO") => add.producer.insert((at, after(1))).1,
+                Some(_) if is("IDMP") => add.producer.insert((at, after(2))).1,
+                _ if is("NOMKSTREAM") => after(0),
+                _ if is_one_of(word, &REFERENCES) => {
+                    add.has_ref_policy = true;
+                    after(0)
+                }
+                _ => break,
+            };
         }
-        add.id = args.position();
         add
     }
 }

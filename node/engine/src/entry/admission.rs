@@ -85,7 +85,7 @@ impl Engine {
 
     /// Returns the error for the first exhausted limit, excluding `own_bytes` from the shard's
     /// usage.
-    #[inline]
+    #[inline(always)]
     pub(super) fn check_memory_limits(
         &mut self,
         adds: ChargedLimits,
@@ -93,6 +93,7 @@ impl Engine {
     ) -> Result<Option<WireError>, StoreError> {
         // Migrated keys already passed their family's quota on the source shard.
         if let Some(db) = adds.to_family.filter(|_| self.puts.is_none())
+            && self.store.view().may_have_block(db)
             && let Some(family) =
                 MemoryGauge::of_family(&self.store, db)?.filter(MemoryGauge::is_full)
         {

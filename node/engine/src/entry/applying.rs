@@ -138,7 +138,7 @@ impl EntryApplier {
         Ok(effects)
     }
 
-    #[inline]
+    #[inline(always)]
     fn execute(
         &self,
         engine: &mut Engine,

@@ -409,28 +409,32 @@ impl Engine {
         let fatal = |source| Fatal { command: spec.name, source };
         let (db, now_ms) = (Db(op.db), self.now_ms(at));
         let may_have_block = self.store.view().may_have_block(db);
-        let mut rejection = self.check_cross_shard(spec, db, argv);
+        // Boxed, since copying an unused error would cost every write a store-forwarding stall.
+        let mut rejection = self.check_cross_shard(spec, db, argv).map(Box::new);
         if may_have_block && rejection.is_none() {
-            rejection = self.before_write(op).map_err(fatal)?;
+            rejection = self.before_write(op).map_err(fatal)?.map(Box::new);
         }
         if rejection.is_none() {
-            rejection = self.admit(op).map_err(fatal)?;
+            match self.admit(op) {
+                Ok(None) => {}
+                Ok(Some(refusal)) => rejection = Some(Box::new(refusal)),
+                Err(source) => return Err(fatal(source)),
+            }
         }
         let is_executed = !is_wrong_shard && rejection.is_none() && !is_denied;
         let (start, evicts) = (w.position(), self.evicts());
         let owns_unit = !may_have_block || self.owns(db, b"");
-        let tenant = db
-            .belongs_to_tenant()
-            .then(|| self.before_tenant_write(op))
-            .transpose()
-            .map_err(fatal)?;
+        let mut tenant = None;
+        if db.belongs_to_tenant() {
+            tenant = Some(self.before_tenant_write(op).map_err(fatal)?);
+        }
         let mut cx = self.context(op.command, db, OpEnv { now_ms, ..*at });
-        (cx.owns_unit, cx.hashed, cx.op) = (owns_unit, key, Some(*op));
-        cx.staged = (op.has_staged() && spec.space.adopts_values()).then_some(*op);
+        (cx.owns_unit, cx.hashed, cx.op) = (owns_unit, key, Some(op));
+        cx.staged = (op.has_staged() && spec.space.adopts_values()).then_some(op);
         let outcome = if is_wrong_shard {
             drop_stages(&mut cx, op).and(Err(WireError::WrongShard.into()))
         } else if let Some(rejection) = rejection {
-            drop_stages(&mut cx, op).and(Err(rejection.into()))
+            drop_stages(&mut cx, op).and(Err((*rejection).into()))
         } else if is_denied {
             drop_stages(&mut cx, op).and(Err(oom_error(&cx.store, evicts).into()))
         } else if op.has_staged() {
@@ -441,7 +445,7 @@ impl Engine {
         #[cfg(debug_assertions)]
         crate::base::failpoint::check(argv, cx.store.is_speculating());
         cx.update_derived().map_err(fatal)?;
-        let mut effects = cx.effects;
+        let effects = cx.effects;
         if may_have_block && is_executed {
             if let Some(before) = tenant {
                 self.after_tenant_write(op, before, &effects, now_ms).map_err(fatal)?;
@@ -459,13 +463,7 @@ impl Engine {
         }
         match outcome {
             Ok(()) => Ok(effects),
-            Err(failure) => {
-                w.truncate_to(start);
-                let error = write_error(failure).map_err(fatal)?;
-                effects.misrouted = u32::from(error.is_wrong_shard());
-                w.error(&error);
-                Ok(effects)
-            }
+            Err(failure) => reply_with_failure(failure, effects, (w, start)).map_err(fatal),
         }
     }
 
@@ -558,6 +556,20 @@ impl Engine {
     pub fn prefetch(&self, keys: &[(Db, Key<'_>)]) {
         prefetch::fetch(keys, self.store.view(), &self.recency);
     }
+}
+
+/// Replaces a write's partial reply, which begins at `start`, with its error.
+#[cold]
+#[inline(never)]
+fn reply_with_failure(
+    failure: Failure,
+    effects: Effects,
+    (w, start): (&mut Writer<'_>, usize),
+) -> Result<Effects, StoreError> {
+    w.truncate_to(start);
+    let error = write_error(failure)?;
+    w.error(&error);
+    Ok(Effects { misrouted: error.is_wrong_shard().into(), ..effects })
 }
 
 /// Returns an OOM error that names the cause: storage, snapshots or data. The text may differ

@@ -30,7 +30,8 @@ struct StoredMembers<T> {
 enum Form<T> {
     /// A packed collection or a table.
     Inline,
-    Tree,
+    /// A tree, with its record's offset.
+    Tree(u64),
     /// The change is a no-op on this tree, with the given result.
     Unchanged(T),
 }
@@ -66,9 +67,9 @@ impl WriteContext<'_> {
                 None => self.change_packed(key, plan, meta, bytes, buf, change),
             },
             Form::Unchanged(answer) => Ok(answer),
-            Form::Tree => {
+            Form::Tree(found) => {
                 self.reserve_unless_free(plan.cost, plan.cost)?;
-                let done = self.edit(key, |edit| change(&mut MembersEdit::Tree(edit)));
+                let done = self.edit_at(key, found, |edit| change(&mut MembersEdit::Tree(edit)));
                 done.map_err(EditError::into_failure)
             }
         }
@@ -287,7 +288,7 @@ fn load_members<'v, T>(
     let form = match view.tree(record) {
         Some(tree) => match settled(&Members::Tree(tree))? {
             Some(answer) => Form::Unchanged(answer),
-            None => Form::Tree,
+            None => Form::Tree(record.offset()),
         },
         None => {
             match Table::of(record)? {

@@ -52,12 +52,13 @@ impl WriteContext<'_> {
         let mut buf = PackedBuf::new();
         let held = self.load_packed(key, Type::List, &mut buf)?;
         let (mut meta, bytes) = match held {
-            Some((_, _, true)) => {
+            Some((_, _, Some(found))) => {
                 self.reserve_unless_free(cost, cost)?;
-                let done = self.edit(key, |edit| Ok((change(&mut ListEdit::Tree(edit))?, true)));
+                let done =
+                    self.edit_at(key, found, |edit| Ok((change(&mut ListEdit::Tree(edit))?, true)));
                 return done.map_err(EditError::into_failure);
             }
-            Some((meta, bytes, false)) => (meta, bytes),
+            Some((meta, bytes, None)) => (meta, bytes),
             None => (NEW_LIST_META, 0),
         };
         let encoding = &mut meta.encoding;
@@ -71,22 +72,22 @@ impl WriteContext<'_> {
         }
     }
 
-    /// Loads a list or stream into `buf` if it is packed. Returns its metadata, its size, and
-    /// whether it is a tree.
+    /// Loads a list or stream into `buf` if it is packed. Returns its metadata, and its size if
+    /// it is packed, or else its record's offset.
     #[inline]
     pub(super) fn load_packed(
         &mut self,
         key: &Key<'_>,
         ty: Type,
         buf: &mut PackedBuf,
-    ) -> Outcome<Option<(Meta, u64, bool)>> {
-        self.find_in(self.db, key, |view, record| {
+    ) -> Outcome<Option<(Meta, u64, Option<u64>)>> {
+        self.find(key, |record| {
             require(record, ty)?;
-            let is_tree = view.tree(record).is_some();
-            if !is_tree {
-                buf.load(&Packed::of(record)?);
+            if record.value().is_tree() {
+                return Ok((record.meta, 0, Some(record.offset())));
             }
-            Ok((record.meta, record.bytes(), is_tree))
+            buf.load(&Packed::of(record)?);
+            Ok((record.meta, record.bytes(), None))
         })
     }
 

@@ -350,9 +350,9 @@ pub(crate) struct WriteContext<'a> {
     /// Seed for the operation's random choices.
     pub(crate) seed: u64,
     /// The logged operation; None when it is being skipped.
-    pub(crate) op: Option<OpRef<'a>>,
+    pub(crate) op: Option<&'a OpRef<'a>>,
     /// The operation, if it adopts staged arguments as values.
-    pub(crate) staged: Option<OpRef<'a>>,
+    pub(crate) staged: Option<&'a OpRef<'a>>,
     /// A prehashed key, reused to avoid hashing it again.
     pub(crate) hashed: Option<Key<'a>>,
     pub(crate) effects: Effects,

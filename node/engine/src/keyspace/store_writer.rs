@@ -25,6 +25,11 @@ pub(crate) struct StoreWriter<'a> {
     pub(super) pending: Option<PendingDerived>,
 }
 
+#[cold]
+fn missing_trees() -> StoreError {
+    StoreError::corrupt("a collection whose trees are missing", 0)
+}
+
 #[inline]
 fn ordered<'e, 's>(edit: &'e mut Edit<'s>, engine_version: u16) -> &'e mut Edit<'s> {
     if Rule::OrderedFields.is_in(engine_version) {
@@ -120,13 +125,23 @@ impl WriteContext<'_> {
         key: &Key<'_>,
         change: impl FnOnce(&mut Edit<'_>) -> Result<(T, bool), E>,
     ) -> Result<T, E> {
+        let found = self.store.get(self.db, key)?.ok_or_else(missing_trees)?.offset();
+        self.edit_at(key, found, change)
+    }
+
+    /// Like [`Self::edit`], for a key that has just been read. `found` is its record's offset.
+    #[inline]
+    pub(crate) fn edit_at<T, E: From<StoreError>>(
+        &mut self,
+        key: &Key<'_>,
+        found: u64,
+        change: impl FnOnce(&mut Edit<'_>) -> Result<(T, bool), E>,
+    ) -> Result<T, E> {
         self.track_derived(self.db, key)?;
         let (now_ms, version) = (self.now_ms, self.version);
         let change = |edit: &mut Edit<'_>| change(ordered(edit, version).at(now_ms));
-        let done = self.store.inner.edit(self.db, key, change)?;
-        let Some((done, has_changed)) = done else {
-            return Err(StoreError::corrupt("a collection whose trees are missing", 0).into());
-        };
+        let done = self.store.inner.edit_at(self.db, key, found, change)?;
+        let (done, has_changed) = done.ok_or_else(missing_trees)?;
         if has_changed {
             self.record_change(self.db, key);
         }

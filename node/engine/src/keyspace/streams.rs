@@ -51,8 +51,10 @@ impl WriteContext<'_> {
     ) -> Outcome<T> {
         let mut buf = stream::empty();
         let (meta, bytes) = match self.load_packed(key, Type::Stream, &mut buf)? {
-            Some((_, _, true)) => return self.change_stream_tree(key, growth, change),
-            Some((meta, bytes, false)) => (meta, bytes),
+            Some((_, _, Some(found))) => {
+                return self.change_stream_tree(key, found, growth, change);
+            }
+            Some((meta, bytes, None)) => (meta, bytes),
             None => (NEW_STREAM_META, 0),
         };
         match change(&mut StreamEdit::Packed(&mut buf)) {
@@ -71,15 +73,17 @@ impl WriteContext<'_> {
         }
     }
 
-    /// Like [`Self::change_stream`], for a key that is known to hold a stream in tree form.
+    /// Like [`Self::change_stream`], for a stream in tree form that has just been read at `found`.
     pub(crate) fn change_stream_tree<T>(
         &mut self,
         key: &Key<'_>,
+        found: u64,
         growth: Growth,
         mut change: impl FnMut(&mut StreamEdit<'_, '_>) -> Result<(T, bool), EditError>,
     ) -> Outcome<T> {
         self.grow(growth, 0)?;
-        self.edit(key, |edit| change(&mut StreamEdit::Tree(edit))).map_err(EditError::into_failure)
+        self.edit_at(key, found, |edit| change(&mut StreamEdit::Tree(edit)))
+            .map_err(EditError::into_failure)
     }
 
     /// Converts a packed stream to trees and reruns the change.

@@ -48,7 +48,8 @@ struct Stored<T> {
 enum StoredForm<T> {
     /// A packed sorted set or a table.
     Inline,
-    Tree,
+    /// A tree, with its record's offset.
+    Tree(u64),
     /// The edit is a no-op on this tree, with the given result.
     Unchanged(T),
 }
@@ -103,10 +104,10 @@ impl WriteContext<'_> {
         };
         let done = match form {
             StoredForm::Unchanged(done) => Ok(done),
-            StoredForm::Tree => {
+            StoredForm::Tree(found) => {
                 plan.reserve(self, plan.cost)?;
                 let limit = self.limits.zset();
-                self.edit(key, |edit| change_tree(edit, limit, &mut change))
+                self.edit_at(key, found, |edit| change_tree(edit, limit, &mut change))
             }
             StoredForm::Inline => {
                 let done = match &mut table {
@@ -258,7 +259,7 @@ fn stored<'v, T>(
         }
         tree @ ZSet::Tree(_) => match settled(&tree)? {
             Some(done) => StoredForm::Unchanged(done),
-            None => StoredForm::Tree,
+            None => StoredForm::Tree(record.offset()),
         },
     };
     Ok(Stored { meta: record.meta, bytes: record.bytes(), form })

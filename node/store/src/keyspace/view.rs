@@ -48,9 +48,15 @@ impl<'a> View<'a> {
     }
 
     /// Computes a key's slot and hash.
-    #[inline]
+    #[inline(always)]
     pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
-        Key { bytes, slot: slot_of(bytes), hash: siphash13(&self.hash_key, bytes) }
+        // A pair is returned in registers. Copying a `Key` just written to memory stalls the CPU.
+        #[inline(never)]
+        fn locate(hash_key: [u64; 2], bytes: &[u8]) -> (SlotId, u64) {
+            (slot_of(bytes), siphash13(&hash_key, bytes))
+        }
+        let (slot, hash) = locate(self.hash_key, bytes);
+        Key { bytes, slot, hash }
     }
 
     pub(crate) fn by_key<'k>(&self, key: &Key<'k>) -> ByKey<'k> {
@@ -143,7 +149,7 @@ impl<'a> View<'a> {
     pub fn get(&self, db: Db, key: &Key<'_>) -> Result<Option<Record<'a>>> {
         let root = self.trie_of(db, key.slot)?;
         match trie::find(self.mem, root, key.hash, &self.by_key(key))? {
-            Some(at) => Record::read(self.mem, at).map(Some),
+            Some(at) => Record::read_inlined(self.mem, at).map(Some),
             None => Ok(None),
         }
     }

@@ -147,7 +147,7 @@ impl<'a> View<'a> {
         })?;
         self.mem.read_blocks_ahead(blobs[..count].iter().copied());
         for &blob in &blobs[..count] {
-            let record = Record::read(self.mem, blob)?;
+            let record = Record::read_inlined(self.mem, blob)?;
             visit(record.key_hash(&self.hash_key), record);
         }
         Ok(next)

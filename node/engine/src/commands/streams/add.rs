@@ -31,13 +31,15 @@ pub(crate) fn xadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
         return Err(Failure::reply("ERR The ID specified in XADD must be greater than 0-0"));
     }
     let key = cx.key(&argv[1]);
-    let found =
-        cx.read_stream(&key, |it| Ok((it.metadata()?, matches!(it, Stream::Tree { .. }))))?;
+    let found = cx.find_in(cx.db, &key, |view, record| {
+        let tree_at = record.value().is_tree().then_some(record.offset());
+        Ok((Stream::of(view, record)?.metadata()?, tree_at))
+    })?;
     if found.is_none() && options.no_mkstream {
         w.null();
         return Ok(());
     }
-    let (before, is_tree) = found.unwrap_or_default();
+    let (before, tree_at) = found.unwrap_or_default();
     let id = next_id(before.last, options.id, cx.now_ms)?;
     let strings = argv.slice_from(first);
     let mut cost = Store::element_cost(entry::encoded_len(id, strings.iter()));
@@ -63,9 +65,9 @@ pub(crate) fn xadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
         edit.set_metadata(totals)?;
         Ok(((id, trimmed), true))
     };
-    let (id, trimmed) = match is_tree {
-        true => cx.change_stream_tree(&key, Growth::Reserved(cost), append)?,
-        false => cx.change_stream(&key, Growth::Reserved(cost), append)?,
+    let (id, trimmed) = match tree_at {
+        Some(found) => cx.change_stream_tree(&key, found, Growth::Reserved(cost), append)?,
+        None => cx.change_stream(&key, Growth::Reserved(cost), append)?,
     };
     id.reply(w);
     if trimmed > 0 {
