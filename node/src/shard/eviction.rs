@@ -8,7 +8,7 @@ use cairn_protocol::command::{AnsweredBy, CommandId};
 use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::Epoch;
 use cairn_protocol::op::{OpRef, operations};
-use cairn_store::{Demand, SpaceReserve, Store, pool_bytes};
+use cairn_store::{Db, Demand, SpaceReserve, Store, pool_bytes};
 
 use super::batch::{Batch, Submission};
 use crate::shard::capacity;
@@ -17,6 +17,10 @@ use crate::shard::replica::node_memory::Budget;
 /// Extra bytes evicted, so that not every entry evicts and underestimated writes still fit. Kept
 /// small because writers wait: choosing a few hundred keys takes a millisecond.
 const AHEAD_BYTES: u64 = 64 << 10;
+/// Among large keys the margin is this many keys, up to 1/N of the limit. A selection has a fixed
+/// cost, and sweeps only if it needs many victims.
+const AHEAD_KEYS: u64 = 32;
+const AHEAD_DIVISOR: u64 = 128;
 /// Approximate overhead of a new key beyond its operation's size.
 const KEY_OVERHEAD_BYTES: u64 = 64;
 /// Up to this many keys may be evicted even if the estimated space for updating their indexes is
@@ -160,7 +164,7 @@ pub(crate) fn choose<'a>(
         return wanted;
     }
     let mut but: EvictingKeys = in_flight.flat_map(|entry| entry.victims.iter().copied()).collect();
-    let mut bytes = if wanted.short > 0 { wanted.short + AHEAD_BYTES } else { 0 };
+    let mut bytes = if wanted.short > 0 { wanted.short + margin_bytes(store) } else { 0 };
     // Corruption errors are ignored here. The next write that hits the corruption reports it.
     if space_bytes > 0 {
         let victims = engine.choose_for_space(rules, space_bytes, (now_ms, seed), &but);
@@ -185,6 +189,13 @@ pub(crate) fn choose<'a>(
         wanted.victims.join(victims.unwrap_or_default());
     }
     wanted
+}
+
+/// Returns the bytes to evict beyond a shortfall.
+fn margin_bytes(store: &Store) -> u64 {
+    let keys = Db::classic().map(|db| store.len(db)).sum::<u64>() + store.view().totals().keys;
+    let mean_bytes = store.content_bytes() / keys.max(1);
+    (mean_bytes * AHEAD_KEYS).min(store.limit_bytes() / AHEAD_DIVISOR).max(AHEAD_BYTES)
 }
 
 /// Chooses victims to free `short_bytes` of physical pool space, plus a margin because freeing

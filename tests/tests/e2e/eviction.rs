@@ -776,3 +776,27 @@ fn lrm_keeps_the_keys_that_are_written_and_not_those_that_are_read() {
         assert_eq!(lasting == 100, policy == "volatile-lrm", "{policy}: {lasting} without a TTL");
     }
 }
+
+/// A cache of few large keys estimates coldness from a small sample, and evicts further ahead.
+#[test]
+fn a_cache_of_large_values_stays_full_and_keeps_its_hot_keys() {
+    let (_scratch, node) = node(Medium::Memory, "allkeys-lfu");
+    let (mut conn, value) = (node.connect(), "x".repeat(30_000));
+    let set = |name: &str, n: usize| vec!["SET".to_owned(), format!("{name}:{n}"), value.clone()];
+    let hot: Vec<String> = (0..30).map(|n| format!("hot:{n}")).collect();
+    let command = |name| [name].into_iter().chain(hot.iter().map(String::as_str)).collect();
+    let [touch, exists]: [Vec<&str>; 2] = ["TOUCH", "EXISTS"].map(command);
+    assert_eq!(count_refused(&mut conn, &Vec::from_iter((0..30).map(|n| set("hot", n)))), 0);
+    let number = |field| node.info(field).parse::<u64>().expect("a number");
+    for round in 0..120 {
+        int(&mut conn, &touch);
+        let cold = Vec::from_iter((0..16).map(|n| set("cold", round * 16 + n)));
+        assert_eq!(count_refused(&mut conn, &cold), 0);
+        if round >= 60 {
+            let percent = number("used_memory") * 100 / number("maxmemory");
+            assert!(percent >= 96, "round {round} left {percent} % of the limit in use");
+        }
+    }
+    assert!(number("evicted_keys") > 1000);
+    assert_eq!(int(&mut conn, &exists), 30);
+}
