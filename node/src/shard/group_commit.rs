@@ -10,6 +10,10 @@ use parking_lot::Mutex;
 use super::batch::Submission;
 use super::replica::Replica;
 
+/// Where an entry is committed at once, a batch this large does not wait for others. They would
+/// push its bytes out of the CPU's cache before those are copied to the log and the pool.
+const ALONE_BYTES: usize = 64 << 10;
+
 /// The batches submitted by a thread's tasks in the current event loop turn.
 #[derive(Default)]
 struct Turn(Mutex<Vec<Submitted>>);
@@ -42,10 +46,15 @@ impl Submission {
     /// Executes the batch, after letting this thread's other ready tasks add theirs.
     pub async fn execute(self: &Arc<Self>, replica: &Arc<Replica>) {
         self.start();
+        let is_alone = self.batch().write_bytes() >= ALONE_BYTES
+            && replica.is_standalone()
+            && replica.log().is_immediate();
         let end = FlushGuard { turn: TURN.with(Arc::clone), replica };
         let (to, submission) = (replica_address(replica), Arc::clone(self));
         end.turn.0.lock().push(Submitted { to, submission });
-        yield_to_ready_tasks().await;
+        if !is_alone {
+            yield_to_ready_tasks().await;
+        }
         drop(end);
         self.drive_until_done(replica).await;
     }
