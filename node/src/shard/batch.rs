@@ -41,7 +41,7 @@ use cairn_store::{Db, Key};
 use parking_lot::{Mutex, MutexGuard};
 
 pub use self::dry_run::ReadHook;
-use self::dry_run::{BatchBody, RecordedReplies, SpeculationState};
+use self::dry_run::{BatchBody, DryRunBuffers, RecordedReplies, SpeculationState};
 pub(crate) use self::execute::BatchProgress;
 pub use self::replies::ExecutedCommand;
 use self::tenant_limits::TenantState;
@@ -134,6 +134,7 @@ pub struct Batch {
     sent: Option<BatchBody>,
     /// The replies recorded in the scripts' dry run.
     told: RecordedReplies,
+    spare: DryRunBuffers,
     /// Total time of its speculative executions, including discarded ones.
     speculation_nanos: u64,
     /// The tenant that sent it, if any.

@@ -167,8 +167,20 @@ pub(super) struct StepReply<'t> {
     known: &'t RecordedStep,
 }
 
-/// Initial buffer size for a typical script's operations.
-const OPERATIONS_BYTES: usize = 512;
+/// Empty buffers for the batch's next dry run.
+#[derive(Debug, Default)]
+pub(super) struct DryRunBuffers {
+    steps: Vec<Step>,
+    writes: Vec<u8>,
+    operations: Vec<u8>,
+}
+
+/// Clears a buffer for reuse, or frees it if it is large.
+fn emptied<T>(mut buffer: Vec<T>) -> Vec<T> {
+    buffer.clear();
+    if buffer.capacity() * size_of::<T>() > KEEP_BYTES { Vec::new() } else { buffer }
+}
+
 /// Large script replies are logged only while the batch's logged bytes stay within this.
 const LOGGED_REPLY_BYTES_MAX: usize = 3 << 20;
 
@@ -301,13 +313,9 @@ impl Batch {
         at: &OpEnv,
     ) -> Result<DryRunEnd, Fatal> {
         let mut meter = self.meter(with.hold);
-        let mut made = BatchBody {
-            steps: Vec::with_capacity(self.steps.len()),
-            writes: Vec::with_capacity(self.writes.len().min(KEEP_BYTES)),
-            ..BatchBody::default()
-        };
+        let DryRunBuffers { steps, writes, operations: mut buffer } = mem::take(&mut self.spare);
+        let mut made = BatchBody { steps, writes, ..BatchBody::default() };
         let mut told = RecordedReplies { is_final: true, ..mem::take(&mut self.told) };
-        let mut buffer = Vec::with_capacity(OPERATIONS_BYTES);
         let (mut writes, mut needed) = (&self.writes[..], self.engine_version);
         let mut needs_entry = false;
         for (number, step) in self.steps.iter().enumerate() {
@@ -436,6 +444,7 @@ impl Batch {
         self.engine_version = needed;
         self.told = told;
         self.sent = Some(made);
+        self.spare.operations = emptied(buffer);
         Ok(DryRunEnd::Complete)
     }
 
@@ -568,7 +577,8 @@ impl Batch {
     /// Restores the client's original commands.
     pub(crate) fn undo_dry_run(&mut self) {
         let Some(sent) = self.sent.take() else { return };
-        (self.steps, self.writes) = (sent.steps, sent.writes);
+        self.spare.steps = emptied(mem::replace(&mut self.steps, sent.steps));
+        self.spare.writes = emptied(mem::replace(&mut self.writes, sent.writes));
         (self.write_count, self.inner_count) = (sent.write_count, sent.inner_count);
         (self.staged, self.estimate) = (sent.staged, None);
         self.told.clear();

@@ -46,6 +46,7 @@ pub(super) struct MuxStream {
 #[derive(Default)]
 struct State {
     unsent: Vec<u8>,
+    last_write_bytes: usize,
     /// The pending calls, keyed by request id.
     calls: BTreeMap<u64, PendingCall>,
     /// The time of the next deadline check; `None` while no call is pending.
@@ -180,6 +181,9 @@ impl MuxStream {
             drop(state);
             return self.connection.close(close_code::REFUSED, b"the peer does not read");
         }
+        // Usually about as much follows as the last write took, so allocate once.
+        let expected_bytes = state.last_write_bytes.min(MAX_MESSAGE_BYTES);
+        state.unsent.reserve(expected_bytes.saturating_sub(before_bytes));
         chunks.iter().for_each(|chunk| state.unsent.extend_from_slice(chunk));
         drop(state);
         if before_bytes == 0 {
@@ -193,7 +197,11 @@ impl MuxStream {
             // A reply often wakes a chain of tasks that each send a message. Yield to let them run,
             // so that their messages share one write.
             tokio::task::yield_now().await;
-            let unsent = std::mem::take(&mut self.state.lock().unsent);
+            let unsent = {
+                let mut state = self.state.lock();
+                state.last_write_bytes = state.unsent.len();
+                std::mem::take(&mut state.unsent)
+            };
             if stream.write_chunk(unsent.into()).await.is_err() {
                 break;
             }
