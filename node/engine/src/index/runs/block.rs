@@ -91,6 +91,16 @@ impl<'a> Block<'a> {
         frequencies
     }
 
+    /// Decodes one of the [frequencies](Self::frequencies).
+    #[inline]
+    pub(crate) fn frequency(&self, posting: usize) -> u32 {
+        if self.count == 1 {
+            return frequency(self.bytes);
+        }
+        let [gap, width, _] = self.widths.map(usize::from);
+        (bits_at(self.bytes, self.len() * gap + posting * width) & ((1 << width) - 1)) as u32
+    }
+
     /// Returns an upper bound on the [frequencies](Self::frequencies), without decoding them.
     #[inline]
     pub(crate) fn max_frequency(&self) -> u32 {

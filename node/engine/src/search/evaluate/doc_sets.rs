@@ -128,20 +128,22 @@ impl Ranked {
             return (&[], &mut []);
         }
         block.doc_ids(places);
-        block.frequencies(frequencies);
         let first = self.numbers[0];
         let overlap =
             &self.numbers[from..self.numbers.partition_point(|it| *it <= block.last).max(from)];
         if overlap.len() < block.len() / if self.eights.is_empty() { 1 } else { 8 } {
-            // Typically the few candidates for the best results.
+            // Typically the few candidates for the best results. No search depends on the previous
+            // one, so the CPU overlaps them.
+            let (numbers, mut ranks) = (&places[..block.len()], [0; POSTINGS_MAX]);
             for (place, number) in (from..).zip(overlap) {
-                if let Ok(posting) = places[len..block.len()].binary_search(number) {
-                    (places[len], frequencies[len]) = (place as u32, frequencies[len + posting]);
-                    len += 1;
-                }
+                let posting = numbers.partition_point(|it| it < number);
+                (ranks[len], frequencies[len]) = (place as u32, block.frequency(posting));
+                len += usize::from(numbers.get(posting) == Some(number));
             }
+            places[..len].copy_from_slice(&ranks[..len]);
             return (&places[..len], &mut frequencies[..len]);
         }
+        block.frequencies(frequencies);
         for posting in 0..block.len().min(POSTINGS_MAX) {
             let at = places[posting].wrapping_sub(first) as usize;
             let (place, exists) = match self.eights.get(at / 8) {
