@@ -177,8 +177,9 @@ pub(super) struct DryRunBuffers {
 
 /// Clears a buffer for reuse, or frees it if it is large.
 fn emptied<T>(mut buffer: Vec<T>) -> Vec<T> {
+    const SPARE_BYTES_MAX: usize = 16 << 10;
     buffer.clear();
-    if buffer.capacity() * size_of::<T>() > KEEP_BYTES { Vec::new() } else { buffer }
+    if buffer.capacity() * size_of::<T>() > SPARE_BYTES_MAX { Vec::new() } else { buffer }
 }
 
 /// Large script replies are logged only while the batch's logged bytes stay within this.
