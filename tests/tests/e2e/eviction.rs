@@ -777,7 +777,7 @@ fn lrm_keeps_the_keys_that_are_written_and_not_those_that_are_read() {
     }
 }
 
-/// A cache of few large keys estimates coldness from a small sample, and evicts further ahead.
+/// Among large keys, a cache evicts further ahead.
 #[test]
 fn a_cache_of_large_values_stays_full_and_keeps_its_hot_keys() {
     let (_scratch, node) = node(Medium::Memory, "allkeys-lfu");

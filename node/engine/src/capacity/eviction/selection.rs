@@ -47,11 +47,8 @@ const DRAW_KEYS: u64 = 8;
 const ROUND_KEYS_MIN: u64 = 8;
 /// Minimum victim count for using the sweep.
 const SWEEP_KEYS_MIN: u64 = 16;
-/// Bounds on the number of sampled keys at or above the sweep's threshold.
-const COLD_KEYS: (usize, usize) = (8, 32);
-/// Within those bounds, the sample is 1/N of the keys. Among few keys it would otherwise cost more
-/// than the sweep.
-const SAMPLE_DIVISOR: usize = 32;
+/// Number of sampled keys at or above the sweep's threshold.
+const COLD_KEYS: usize = 32;
 /// The sweep's threshold is resampled this many times per pass over the keys, and whenever it is
 /// older than `SAMPLE_TTL_MS`.
 const SAMPLES_PER_SWEEP: u64 = 4;
@@ -493,11 +490,10 @@ impl<'e> VictimSelector<'e, '_> {
             // are absent just behind the clock hand, and so twice as dense as average just ahead of
             // it.
             let part = 2 * self.samples();
-            let keys: u64 = self.databases.iter().map(|it| it.population).sum();
-            let cold = (keys as usize / SAMPLE_DIVISOR / part).clamp(COLD_KEYS.0, COLD_KEYS.1);
-            let (sample, is_all) = self.candidates((cold * part) as u64)?;
+            let (sample, is_all) = self.candidates((COLD_KEYS * part) as u64)?;
             let cold = sample.len() / part;
             let Some(min) = best(sample, cold).pop().filter(|_| !is_all) else { return Ok(()) };
+            let keys: u64 = self.databases.iter().map(|it| it.population).sum();
             (hand.least, hand.sampled_ms) = (min.score, self.now_ms);
             hand.keys_left = keys / SAMPLES_PER_SWEEP;
         }
