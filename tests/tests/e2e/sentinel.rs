@@ -274,8 +274,13 @@ impl Pool {
     }
 
     fn switch(&self, events: &mut Conn) {
-        let event = words(&events.receive().expect("an event"));
-        let port = event.rsplit(' ').next().and_then(|port| port.parse().ok()).expect("a port");
+        // As go-redis does, ignore a late announcement of the current master.
+        let current = self.state.lock().expect("no panic").0.port();
+        let mut port = current;
+        while port == current {
+            let event = words(&events.receive().expect("an event"));
+            port = event.rsplit(' ').next().and_then(|port| port.parse().ok()).expect("a port");
+        }
         let mut state = self.state.lock().expect("no panic");
         state.0.set_port(port);
         // The server may already have closed the connection.
