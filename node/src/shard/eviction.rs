@@ -8,7 +8,7 @@ use cairn_protocol::command::{AnsweredBy, CommandId};
 use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::Epoch;
 use cairn_protocol::op::{OpRef, operations};
-use cairn_store::{Db, Demand, SpaceReserve, Store, pool_bytes};
+use cairn_store::{Demand, SpaceReserve, Store, pool_bytes};
 
 use super::batch::{Batch, Submission};
 use crate::shard::capacity;
@@ -193,8 +193,7 @@ pub(crate) fn choose<'a>(
 
 /// Returns the bytes to evict beyond a shortfall.
 fn margin_bytes(store: &Store) -> u64 {
-    let keys = Db::classic().map(|db| store.len(db)).sum::<u64>() + store.view().totals().keys;
-    let mean_bytes = store.content_bytes() / keys.max(1);
+    let mean_bytes = store.content_bytes() / store.view().all_keys().max(1);
     (mean_bytes * AHEAD_KEYS).min(store.limit_bytes() / AHEAD_DIVISOR).max(AHEAD_BYTES)
 }
 

@@ -66,7 +66,7 @@ impl Engine {
     /// current key count.
     pub fn recency_len(&self) -> usize {
         let view = self.store.view();
-        let keys = Db::classic().map(|db| view.len(db)).sum::<u64>() + view.totals().keys;
+        let keys = view.all_keys();
         self.recency.len_for(keys, self.store.limit_bytes(), self.store.content_bytes())
     }
 }
