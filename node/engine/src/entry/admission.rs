@@ -93,7 +93,6 @@ impl Engine {
     ) -> Result<Option<WireError>, StoreError> {
         // Migrated keys already passed their family's quota on the source shard.
         if let Some(db) = adds.to_family.filter(|_| self.puts.is_none())
-            && self.store.view().may_have_block(db)
             && let Some(family) =
                 MemoryGauge::of_family(&self.store, db)?.filter(MemoryGauge::is_full)
         {

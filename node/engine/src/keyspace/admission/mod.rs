@@ -67,10 +67,13 @@ impl MemoryGauge {
     }
 
     /// Returns the gauge of a database's family, or None without a limit.
+    #[inline]
     pub(crate) fn of_family(store: &Store, db: Db) -> Result<Option<MemoryGauge>, StoreError> {
-        if !store.view().may_have_block(db) {
-            return Ok(None);
-        }
+        if store.view().may_have_block(db) { Self::of_root_block(store, db) } else { Ok(None) }
+    }
+
+    #[inline(never)]
+    fn of_root_block(store: &Store, db: Db) -> Result<Option<MemoryGauge>, StoreError> {
         let view = store.view().with_cached_db(db.family());
         let Some((limit_bytes, policy)) = limit_of(&view, db)? else { return Ok(None) };
         let evicts = match policy {
