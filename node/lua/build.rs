@@ -19,7 +19,7 @@ enum Edit {
     Replace { from: &'static str, until: &'static str, text: &'static str },
 }
 
-const EDITS: [(&str, Edit); 6] = [
+const EDITS: [(&str, Edit); 8] = [
     ("lstring.c", Edit::Insert { before: "TString *luaS_newlstr", text: "#include \"hash.h\"\n" }),
     (
         "lstring.c",
@@ -33,6 +33,17 @@ const EDITS: [(&str, Edit); 6] = [
     ("lstring.c", Edit::Insert { before: "ts->tsv.len == l", text: "ts->tsv.hash == h && " }),
     ("llex.c", Edit::Insert { before: "void luaX_next", text: "#include \"count_token.h\"\n" }),
     ("llex.c", Edit::Insert { before: "ls->lastline = ls->", text: "cairn_count_token(ls);\n" }),
+    (
+        "lobject.c",
+        Edit::Insert { before: "int luaO_str2d", text: "#include \"parse_integer.h\"\n" },
+    ),
+    (
+        "lobject.c",
+        Edit::Insert {
+            before: "*result = lua_str2number",
+            text: "if (cairn_parse_integer(s, result)) return 1;\n",
+        },
+    ),
     (
         "lvm.c",
         Edit::Replace {

@@ -8,9 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use cairn_protocol::fuel;
 use cairn_protocol::resp::{Argv, Proto};
-use mlua::{
-    Function as LuaFunction, HookTriggers, Lua, LuaString, MultiValue, Table, Value, VmState,
-};
+use mlua::{Either, Function as LuaFunction, HookTriggers, Lua, LuaString, Table, Value, VmState};
 
 use super::context::{Context, RegisteredFunction};
 use super::errors::Thrown;
@@ -37,8 +35,9 @@ const STRICT_POLL_RATE: PollRate =
 const HOOKS_PER_POLL: u32 = 8;
 /// Maximum number of cached scripts and libraries. The cache is cleared when it is full.
 const CACHED_SCRIPTS_MAX: usize = 1024;
-/// Above this count, keys and arguments are passed in tables. Lua's stack holds about 8000 values.
-const STACK_ARGS_MAX: usize = 250;
+/// Arguments up to this size are checked for UTF-8, because mlua passes only text without creating a
+/// reference.
+const TEXT_BYTES_MAX: usize = 256;
 
 /// A reusable Lua state that isolates each script from earlier ones.
 ///
@@ -335,11 +334,12 @@ impl LuaVm {
         context.begin(matches!(callee, Callee::Library(_)));
         let (ok, value): (bool, Value) = match callee {
             Callee::Script(script) => {
-                sandbox.start_script.call((script, self.lua_arguments(keys, args)?))?
+                let (keys, args) = self.lua_arguments(keys, args)?;
+                sandbox.start_script.call((script, keys, args))?
             }
             Callee::Function(function) => {
-                let given = self.lua_arguments(keys, args)?;
-                self.in_library(|_| sandbox.start_function.call((function, given)))?
+                let (keys, args) = self.lua_arguments(keys, args)?;
+                self.in_library(|_| sandbox.start_function.call((function, keys, args)))?
             }
             Callee::Library(code) => {
                 sandbox.set_loading(true)?;
@@ -355,21 +355,12 @@ impl LuaVm {
         ReplyEncoder { names, context, proto, out, start, values_since_poll: 0 }.write(&value, 0)
     }
 
-    /// Converts keys and arguments for the prelude's entry points.
-    fn lua_arguments(&self, keys: Argv<'_>, args: Argv<'_>) -> mlua::Result<MultiValue> {
+    /// Converts keys and arguments to tables.
+    fn lua_arguments(&self, keys: Argv<'_>, args: Argv<'_>) -> mlua::Result<(Table, Table)> {
         let lua = &self.lua;
         let (bytes, count) = (keys.total_bytes() + args.total_bytes(), keys.len() + args.len());
         self.context.without_memory_limit(lua, 2 * bytes + 128 * count + 4096, || {
-            if count > STACK_ARGS_MAX {
-                let lists = [list(lua, keys)?, list(lua, args)?];
-                return Ok(lists.into_iter().map(Value::Table).collect());
-            }
-            let mut given = MultiValue::with_capacity(count + 1);
-            given.push_back(Value::Integer(keys.len() as i64));
-            for string in keys.iter().chain(args.iter()) {
-                given.push_back(Value::String(lua.create_string(string)?));
-            }
-            Ok(given)
+            Ok((list(lua, keys)?, list(lua, args)?))
         })
     }
 
@@ -403,7 +394,10 @@ fn thrown(lua: &Lua, value: &Value) -> mlua::Result<mlua::Error> {
 }
 
 fn list(lua: &Lua, strings: Argv<'_>) -> mlua::Result<Table> {
-    lua.create_sequence_from(strings.iter().map(LuaString::wrap))
+    lua.create_sequence_from(strings.iter().map(|bytes| {
+        let text = (bytes.len() <= TEXT_BYTES_MAX).then(|| str::from_utf8(bytes).ok()).flatten();
+        text.map_or(Either::Right(LuaString::wrap(bytes)), Either::Left)
+    }))
 }
 
 /// Installs the instruction hook that polls the host. Coroutines inherit it.

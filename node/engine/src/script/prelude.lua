@@ -317,26 +317,14 @@ end
 
 -- Runs ---------------------------------------------------------------------------------------------
 
--- What starts a script, and what starts a function of a library. Both get whom to call, then how many
--- of the strings that follow are keys; or, where there are too many strings for Lua's stack, the two lists.
+-- Returns the entry points for a script and for a library function.
 local function starters(globals, handler)
-  local function with_one_key(key, ...) return {key}, {...} end
-
-  local function lists(keys, ...)
-    if keys == 1 then return with_one_key(...) end
-    if type(keys) == 'table' then return keys, ... end
-    local all = {...}
-    for i = select('#', ...), keys + 1, -1 do all[i] = nil end
-    return all, {select(keys + 1, ...)}
-  end
-
-  local function start_script(script, ...)
-    globals.KEYS, globals.ARGV = lists(...)
+  local function start_script(script, keys, args)
+    globals.KEYS, globals.ARGV = keys, args
     return raw_xpcall(script, handler)
   end
 
-  local function start_function(callback, ...)
-    local keys, args = lists(...)
+  local function start_function(callback, keys, args)
     return raw_xpcall(function() return callback(keys, args) end, handler)
   end
 

@@ -142,6 +142,26 @@ fn compare_with_recorded_replies() {
 }
 
 #[test]
+fn integers_parse_like_other_numbers() {
+    // A leading space bypasses the parser for short integers.
+    let script = "for _, text in ipairs{'', '0', '007', '-0', '12x', '0x1f', '1e3', '1.5', '9 ', \
+        '999999999999999', '9007199254740993', '99999999999999999999'} do \
+        if tonumber(text) ~= tonumber(' ' .. text) then return text end end return tonumber('0420')";
+    assert_eq!(eval_fresh(script), ":420\\r\\n");
+}
+
+#[test]
+fn text_and_binary_arguments_arrive_unchanged() {
+    let long = "é".repeat(200);
+    let words = [&b""[..], b"a\0b", b"\xff\xfe", long.as_bytes(), "é".as_bytes()];
+    let script = Script::new(b"return table.concat(KEYS, '|') .. '|' .. table.concat(ARGV, '|')");
+    let (keys, args, mut out) = (Argv::from(&words[..2]), Argv::from(&words[2..]), Vec::new());
+    let mut machine = LuaVm::new(MEMORY_LIMIT_BYTES);
+    machine.run(&mut TestHost::new(), &script, keys, args, Proto::Resp2, &mut out);
+    assert_eq!(out, [b"$411\r\n", &words.join(&b'|')[..], b"\r\n"].concat());
+}
+
+#[test]
 fn interpreter_is_send() {
     let mut machine = LuaVm::new(MEMORY_LIMIT_BYTES);
     let reply = std::thread::spawn(move || {
