@@ -4,7 +4,7 @@ import time
 from dataclasses import dataclass, replace
 
 from measure import SET, Bench, Load, Results
-from open_loop import ALWAYS, DEFAULT, WAIT
+from open_loop import ALWAYS, DEFAULT, EVERYSEC, WAIT
 from report import EFFICIENCY, P99, THROUGHPUT, Section, comparison, table
 from servers import TIMEOUT_S, Deployment, Setup, call, info
 
@@ -54,16 +54,42 @@ CACHES = {
 }
 
 
+def _with_aof(setups: list[Setup]) -> list[Setup]:
+    """Adds an AOF variant of each peer that has none."""
+    plain = [it for it in setups if not it.program.is_cairn and it.mode == DEFAULT]
+    return setups + [replace(it, mode=EVERYSEC) for it in plain]
+
+
+def _tables(rows: dict[Load, Results]) -> list[str]:
+    """Compares Cairn with the peers in their first mode, and then with their AOF variants."""
+    plain = {
+        load: {it: samples for it, samples in results.items() if it.mode != EVERYSEC}
+        for load, results in rows.items()
+    }
+    logged = {
+        load: {it: own for it, own in results.items() if it.program.is_cairn or it.mode == EVERYSEC}
+        for load, results in rows.items()
+        if results.keys() != plain[load].keys()
+    }
+    description = (
+        "At equal durability, the peers also log each write before they reply, to an AOF in "
+        "memory. Cairn's figures are the same."
+    )
+    equal = [description, comparison(EFFICIENCY, logged)] if logged else []
+    return [comparison(EFFICIENCY, plain), *equal]
+
+
 def standalone(bench: Bench, names: list[str]) -> Section:
     rows: dict[Load, Results] = {}
     for load in (COMMANDS[name] for name in names):
         pipelined = replace(load, name=f"{load.name}, pipelined", pipeline=PIPELINE)
-        with bench.start([Setup(it, memory_mb=1024) for it in bench.programs]) as servers:
+        setups = [Setup(it, memory_mb=1024) for it in bench.programs]
+        with bench.start(_with_aof(setups)) as servers:
             for server in servers:
                 bench.sample(server, replace(pipelined, max_commands=bench.preload))
             rows |= bench.alternate(servers, [load, pipelined])
     description = "Closed loop, in memory. Cairn logs each write; the peers have no AOF."
-    return Section("Standalone writes", [description, comparison(EFFICIENCY, rows)])
+    return Section("Standalone writes", [description, *_tables(rows)])
 
 
 def _one_capacity(bench: Bench, load: Load) -> Load:
@@ -93,7 +119,7 @@ def full_cache(bench: Bench, names: list[str]) -> Section:
         setups = [
             Setup(it, mode, memory_mb=bench.cache_mb, policy=cache.policy) for it in bench.programs
         ]
-        with bench.start(setups, cache.on_disk) as servers:
+        with bench.start(_with_aof(setups), cache.on_disk) as servers:
             for server in servers:
                 _fill(bench, server, load)
             rows |= bench.alternate(servers, phases or [load])
@@ -104,7 +130,7 @@ def full_cache(bench: Bench, names: list[str]) -> Section:
         "On disk, all servers sync before replying; otherwise the peers have no AOF. Writes "
         "rejected with `OOM` are shown, and do not count as operations."
     )
-    return Section("Full cache", [description, comparison(EFFICIENCY, rows)])
+    return Section("Full cache", [description, *_tables(rows)])
 
 
 def replicated(bench: Bench) -> Section:
