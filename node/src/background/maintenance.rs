@@ -1,6 +1,6 @@
-//! Periodic maintenance of a replica. The leader expires and evicts keys, backfills indexes, drops
-//! abandoned stages and backup snapshots, and delivers claimable pending stream entries to blocked
-//! consumers.
+//! Periodic maintenance of a replica. The leader expires and evicts keys, backfills and
+//! consolidates indexes, drops abandoned stages and backup snapshots, and delivers claimable pending
+//! stream entries to blocked consumers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use tokio::time::{MissedTickBehavior, interval_at};
 
 use super::abandoned_snapshots::drop_backup_snapshots;
 use super::abandoned_staged_arguments::{self, AbandonedStages, drop_abandoned};
+use super::consolidation::Consolidator;
 use super::home_databases::Homes;
 use super::{databases, eviction, expiry, indexing, stale_database_names};
 use crate::ops::clock;
@@ -31,6 +32,7 @@ struct Maintenance {
     submission: Arc<Submission>,
     reclaimer: expiry::Reclaimer,
     indexer: indexing::Indexer,
+    consolidator: Consolidator,
     abandoned: AbandonedStages,
     dedup_sweep: super::dedup_record_expiry::Sweep,
     /// Databases whose reads are not in the log yet.
@@ -39,7 +41,7 @@ struct Maintenance {
 
 impl Maintenance {
     /// Runs the work due at `tick`; ticks are [`expiry::INTERVAL`] apart. `expires` enables active
-    /// expiry.
+    /// expiry and consolidation, which change the data of an idle shard.
     async fn tick(
         &mut self,
         router: &Arc<Router>,
@@ -66,6 +68,9 @@ impl Maintenance {
             }
             eviction::evict_excess(&mut client).await;
             self.indexer.backfill(&mut client).await;
+            if expires {
+                self.consolidator.run(&mut client, tick).await;
+            }
             stale_database_names::sweep(&mut client, tick).await;
             self.dedup_sweep.step(&mut client, tick).await;
             if replica.has_due_claims() {

@@ -4,6 +4,7 @@ pub mod abandoned_snapshots;
 pub mod abandoned_staged_arguments;
 pub mod access_metadata;
 pub mod apply_lag;
+mod consolidation;
 mod databases;
 mod dedup_record_expiry;
 pub mod eviction;

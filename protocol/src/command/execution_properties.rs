@@ -84,6 +84,8 @@ pub enum Space {
     Index,
     /// Stores index data for the keys listed from the fourth argument on.
     Indexed,
+    /// Rewrites some pages of an index.
+    Pages,
 
     /// Frees the keys listed from the first argument on.
     Deleted,

@@ -165,7 +165,7 @@ pub(super) const DEBUG: &[&str] = &[
     "QUICKLIST-PACKED-THRESHOLD <size>",
     "    Accepted, and without effect.",
     "SET-ACTIVE-EXPIRE <0|1>",
-    "    Turn the background removal of expired keys off or on.",
+    "    Turn the background removal of expired keys, and index consolidation, off or on.",
     "SLEEP <seconds>",
     "    Reply after <seconds>, which may be fractional. Other connections are served",
     "    meanwhile.",

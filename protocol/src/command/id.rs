@@ -1196,6 +1196,8 @@ command_ids! {
     InternalExport = 65315,
     /// Stores the result of a command that spans shards. Arguments: `key expiry payload command`.
     InternalImport = 65316,
+    /// Performs one step of merging the given index's segments.
+    InternalConsolidate = 65317,
 }
 
 impl CommandId {

@@ -111,6 +111,8 @@ pub enum Rule {
     ExtendedNames,
     /// The steps of a cluster operation require a fencing token.
     Fencing,
+    /// The leader merges an idle index's segments, in any number.
+    SegmentConsolidation,
     /// The margin and the size bounds of writes follow the node's memory instead of the shard's
     /// limit. Imports bypass the limit, and can carry access metadata.
     SharedLimit,
@@ -175,6 +177,7 @@ impl Rule {
             | Rule::ElasticShards
             | Rule::ExtendedNames
             | Rule::Fencing
+            | Rule::SegmentConsolidation
             | Rule::SharedLimit
             | Rule::TenantDatabases
             | Rule::TenantDeleteByNumber

@@ -33,6 +33,7 @@ mod graceful_shutdown;
 mod http;
 mod idle_queues;
 mod import_export;
+mod index_consolidation;
 mod index_growth;
 mod io_threads;
 mod json;

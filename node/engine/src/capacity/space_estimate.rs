@@ -24,7 +24,7 @@ use crate::entry::engine::Engine;
 use crate::index::catalogue;
 use crate::index::derived::Derived;
 use crate::keyspace::admission::limit_of;
-use crate::keyspace::{database_names, tenant_databases, tenants};
+use crate::keyspace::{consolidation, database_names, tenant_databases, tenants};
 use crate::values::module::attribute_columns;
 use crate::values::string;
 
@@ -205,6 +205,7 @@ impl Estimate {
                 self.write(engine, op, 1);
                 return add(&mut self.uncertain_bytes, engine.content_bytes(Db::STAGE, &record));
             }
+            Pages => add(&mut self.index_copied_bytes, consolidation::STEP_COPY_BYTES),
             Units | Index => add(&mut self.copied_bytes, EDIT_COPY_BYTES + engine.effort(op)),
             Stage | Definition | Part | Extended | OtherDatabase | Elements | Moved | FieldTtls
             | RemovedElements | Groups | Document | Copy | Computed | Restored => {

@@ -443,6 +443,7 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::InternalLong => Write(internal::long),
         Id::InternalSlots => Read(keys::slots),
         Id::InternalSearch => Read(crate::search::distributed::answer_part),
+        Id::InternalConsolidate => Write(crate::keyspace::consolidation::apply_step),
         Id::InternalIndex => Write(crate::keyspace::backfill::apply_backfill),
 
         _ => Server,

@@ -2,5 +2,6 @@
 
 pub(crate) mod active_expiry;
 pub(crate) mod backfill;
+mod consolidation;
 mod dedup;
 pub(crate) mod ttl_extension;

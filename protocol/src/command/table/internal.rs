@@ -137,4 +137,14 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])
         .for_client()
         .engine_version(5),
+    Spec::write(
+        Id::InternalConsolidate,
+        "_consolidate",
+        2,
+        Space::Pages,
+        Effort::Short,
+        Shards::One,
+    )
+    .changes(ChangedKeys::Nothing)
+    .engine_version(5),
 ];

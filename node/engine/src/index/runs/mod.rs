@@ -134,8 +134,7 @@ impl PostingLists {
         let Some(segments) = &self.0 else { return Ok(count) };
         for run in segments.runs().chain([Run::VALUES]) {
             // A page of an unknown run is not subtracted, so it shows up as an extra element.
-            count -= tree.names_before(&run.name(&[0xff], &[]))?
-                - tree.names_before(&run.name(&[], &[]))?;
+            count -= run.page_count(tree)?;
             run.walk(tree, &[], &mut |_, block| {
                 count += block.len() as u64;
                 true
@@ -209,6 +208,18 @@ impl PostingLists {
             segments.change(edit, number, &words)?;
         }
         segments.postings = segments.postings.saturating_add_signed(more);
+        segments.write(edit)
+    }
+
+    /// Whether merging segments would speed up searches.
+    pub(crate) fn need_consolidation(&self, tree: &Tree<'_>) -> Result<bool> {
+        self.0.as_ref().map_or(Ok(false), |segments| segments.needs_consolidation(tree))
+    }
+
+    /// Merges segments for about a millisecond.
+    pub(crate) fn consolidate(&mut self, edit: &mut Edit<'_>) -> Result<()> {
+        let Some(segments) = &mut self.0 else { return Ok(()) };
+        segments.consolidate(edit)?;
         segments.write(edit)
     }
 }

@@ -71,6 +71,11 @@ impl Run {
         Ok(pages)
     }
 
+    pub(super) fn page_count(self, tree: &Tree<'_>) -> Result<u64> {
+        let end = tree.names_before(&self.name(END, &[]))?;
+        Ok(end.saturating_sub(tree.names_before(&self.prefix())?))
+    }
+
     /// Visits blocks from the list `from` onward, until `visit` returns `false`.
     pub(super) fn walk<'a>(
         self,

@@ -5,13 +5,20 @@
 //! level. Writes that add terms advance the merges in small steps. A merge moves the lowest
 //! postings out of its inputs, so each posting is always in exactly one place.
 //!
+//! That leaves about twenty segments, and a search looks up each term in all of them. So when writes
+//! pause, the leader *consolidates* them into a few, with merges across levels.
+//!
 //! An older document is updated within its segment, so deletions free space immediately and counts
 //! are exact.
 //!
 //! ```text
 //! last run ID, last document, bytes merged in advance: 3 * u32; total postings u64
-//! per segment: run u32, first document u32, level u8, whether the next eight merge into it u8
+//! per segment: run u32, first document u32, level u8, inputs u8
 //! ```
+//!
+//! `inputs` is the number of following segments that are merging into this one, with 1 for eight.
+
+use std::ops::RangeInclusive;
 
 use cairn_store::{Edit, Result, Tree};
 
@@ -20,8 +27,12 @@ use super::page::{MergeInput, PAGE_BYTES, Page, PageWriter, corrupt_postings, me
 use super::run::{Run, put_all};
 use crate::index::postings::{DocId, SEGMENTS};
 
-/// Number of segments per merge.
+/// Number of segments per merge that a write starts.
 const MERGE_FAN_IN: usize = 8;
+/// Number of segments per consolidation. Each step rewrites a page of every input.
+const CONSOLIDATION_INPUTS: RangeInclusive<usize> = 3..=32;
+/// Consolidation leaves a segment alone if it is this many times as large as all newer ones.
+const CONSOLIDATION_RATIO: u64 = 16;
 /// At this many segments, new documents go into the last segment. Merging falls that far behind
 /// only after a series of huge documents.
 const SEGMENTS_MAX: usize = 80;
@@ -32,6 +43,7 @@ const MERGE_RATIO: usize = 8;
 /// Bytes per merge step, about 0.2 ms. A large document causes a larger step.
 const STEP_BYTES: usize = if cfg!(test) { 4 << 10 } else { 24 << 10 };
 const STEP_BYTES_MAX: usize = 512 << 10;
+const CONSOLIDATION_STEP_BYTES: usize = 4 * STEP_BYTES;
 
 /// A list and a document's new positions in it.
 pub(super) type PostingUpdate<'a> = (&'a [u8], Option<&'a [u8]>);
@@ -41,7 +53,14 @@ struct Segment {
     run: Run,
     first: DocId,
     level: u8,
-    is_merging: bool,
+    /// Number of following segments that are merging into this one.
+    inputs: usize,
+}
+
+impl Segment {
+    fn is_merging(&self) -> bool {
+        self.inputs > 0
+    }
 }
 
 /// An index's segments, in document order.
@@ -65,9 +84,9 @@ impl Segments {
             run: Run(word(it, 0)),
             first: word(it, 1),
             level: it[8],
-            is_merging: it[9] != 0,
+            inputs: if it[9] == 1 { MERGE_FAN_IN } else { it[9].into() },
         }));
-        if all.iter().rev().take(MERGE_FAN_IN).any(|segment| segment.is_merging) {
+        if all.iter().rev().enumerate().any(|(newer, segment)| segment.inputs > newer) {
             return Err(corrupt_postings());
         }
         let [last_run, last_document, advance_bytes] = [0, 1, 2].map(|at| word(head, at));
@@ -80,9 +99,10 @@ impl Segments {
         let head = [self.last_run, self.last_document, self.advance_bytes];
         bytes.extend_from_slice(head.map(u32::to_le_bytes).as_flattened());
         bytes.extend_from_slice(&self.postings.to_le_bytes());
-        for Segment { run, first, level, is_merging } in &self.all {
-            bytes.extend_from_slice([run.0, *first].map(u32::to_le_bytes).as_flattened());
-            bytes.extend_from_slice(&[*level, u8::from(*is_merging)]);
+        for &Segment { run, first, level, inputs } in &self.all {
+            bytes.extend_from_slice([run.0, first].map(u32::to_le_bytes).as_flattened());
+            bytes
+                .extend_from_slice(&[level, if inputs == MERGE_FAN_IN { 1 } else { inputs as u8 }]);
         }
         edit.put_named(&[SEGMENTS], &bytes).map(drop)
     }
@@ -94,16 +114,14 @@ impl Segments {
 
     /// Returns the index of a document's segment.
     fn segment_of(&self, number: DocId) -> Option<usize> {
-        let first = || self.all.iter().position(|it| !it.is_merging);
-        self.all.iter().rposition(|it| !it.is_merging && it.first <= number).or_else(first)
+        let first = || self.all.iter().position(|it| !it.is_merging());
+        self.all.iter().rposition(|it| !it.is_merging() && it.first <= number).or_else(first)
     }
 
     /// Returns the run that segment `at` is being merged into, if any.
     fn output_of(&self, at: usize) -> Option<Run> {
-        self.all[at.saturating_sub(MERGE_FAN_IN)..at]
-            .iter()
-            .find(|it| it.is_merging)
-            .map(|it| it.run)
+        let output = self.all[..at].iter().rposition(Segment::is_merging)?;
+        (at <= output + self.all[output].inputs).then_some(self.all[output].run)
     }
 
     /// Returns the runs that may hold a document's term postings.
@@ -187,7 +205,7 @@ impl Segments {
             last.run.trim(edit, None)?;
             return put_all(edit, &both);
         }
-        self.all.push(Segment { run, first: number, level: 0, is_merging: false });
+        self.all.push(Segment { run, first: number, level: 0, inputs: 0 });
         put_all(edit, &new)
     }
 
@@ -208,27 +226,64 @@ impl Segments {
     /// smallest.
     fn next_merge(&mut self) -> Option<usize> {
         let is_due = |&at: &usize| {
-            let is_same_level = |it: &Segment| it.level == self.all[at].level && !it.is_merging;
+            let is_same_level = |it: &Segment| it.level == self.all[at].level && !it.is_merging();
             self.all[at..at + MERGE_FAN_IN].iter().rev().all(is_same_level)
                 && self.output_of(at).is_none()
         };
         // Leave the last segment out of merges, since it may still grow.
         if let Some(at) = (0..self.all.len().saturating_sub(MERGE_FAN_IN)).find(is_due) {
-            let (run, Segment { first, level, .. }) = (self.new_run(), self.all[at]);
-            self.all.insert(
-                at,
-                Segment { run, first, level: level.saturating_add(1), is_merging: true },
-            );
+            self.start_merge(at, MERGE_FAN_IN, self.all[at].level.saturating_add(1));
         }
         // Within a level, finish the oldest merge first. Otherwise a newer segment could move up a
         // level early and never be merged with the older ones.
-        let level = self.all.iter().rfind(|it| it.is_merging)?.level;
-        self.all.iter().position(|it| it.is_merging && it.level == level)
+        let level = self.all.iter().rfind(|it| it.is_merging())?.level;
+        self.all.iter().position(|it| it.is_merging() && it.level == level)
+    }
+
+    fn start_merge(&mut self, at: usize, inputs: usize, level: u8) {
+        let (run, first) = (self.new_run(), self.all[at].first);
+        self.all.insert(at, Segment { run, first, level, inputs });
+    }
+
+    /// Whether [`Self::consolidate`] has work to do.
+    pub(super) fn needs_consolidation(&self, tree: &Tree<'_>) -> Result<bool> {
+        Ok(self.all.iter().any(Segment::is_merging) || self.next_consolidation(tree)?.is_some())
+    }
+
+    /// Performs one step of a merge in progress, or else of a new consolidation.
+    pub(super) fn consolidate(&mut self, edit: &mut Edit<'_>) -> Result<()> {
+        if !self.all.iter().any(Segment::is_merging)
+            && let Some((at, pages)) = self.next_consolidation(&edit.tree()?)?
+        {
+            // Raise the level with the size. Otherwise writes would soon merge a large segment with
+            // seven small ones, and that would hold up the other merges of their level.
+            let level =
+                (pages / (YOUNG_BYTES / PAGE_BYTES) as u64).max(1).ilog(MERGE_FAN_IN as u64);
+            self.start_merge(at, self.all.len() - at, self.all[at].level.max(level as u8));
+        }
+        match self.all.iter().rposition(Segment::is_merging) {
+            Some(at) => self.step(edit, at, CONSOLIDATION_STEP_BYTES).map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the index from which on the segments are worth consolidating, and their page count.
+    fn next_consolidation(&self, tree: &Tree<'_>) -> Result<Option<(usize, u64)>> {
+        let (mut found, mut newer_pages) = (None, 0);
+        for (at, segment) in self.all.iter().enumerate().rev().take(*CONSOLIDATION_INPUTS.end()) {
+            let pages = segment.run.page_count(tree)?;
+            let is_worthwhile = pages <= CONSOLIDATION_RATIO * newer_pages;
+            newer_pages += pages;
+            if is_worthwhile && CONSOLIDATION_INPUTS.contains(&(self.all.len() - at)) {
+                found = Some((at, newer_pages));
+            }
+        }
+        Ok(found)
     }
 
     /// Moves about `bytes` from a merge's inputs to its output. Returns the bytes written.
     fn step(&mut self, edit: &mut Edit<'_>, at: usize, bytes: usize) -> Result<usize> {
-        let (tree, places) = (edit.tree()?, at + 1..=at + MERGE_FAN_IN);
+        let (tree, places) = (edit.tree()?, at + 1..=at + self.all[at].inputs);
         let read = |it: &Segment| MergeInput::new(it.run.first_pages(&tree, bytes)?);
         let mut inputs = self.all[places.clone()].iter().map(read).collect::<Result<Vec<_>>>()?;
         let pages = merge(&mut inputs, self.all[at].run, bytes)?;
@@ -240,7 +295,7 @@ impl Segments {
         put_all(edit, &pages)?;
         if left.iter().all(Option::is_none) {
             self.all.drain(places);
-            self.all[at].is_merging = false;
+            self.all[at].inputs = 0;
         }
         Ok(pages.len_bytes())
     }

@@ -22,6 +22,22 @@ fn with_both() -> TestEngine {
     fixture
 }
 
+/// Applies up to `steps_max` consolidation steps to the index `new`, as a leader would.
+fn consolidate(fixture: &mut TestEngine, steps_max: usize) -> usize {
+    fixture.engine.store_mut().enable_engine_v5();
+    let step = |_: &usize| {
+        let op = fixture.engine.next_consolidation_step(Db(0), b"new");
+        op.inspect(|op| assert_eq!(fixture.internal(|out| out.extend(op)), b"+OK\r\n")).is_some()
+    };
+    (0..steps_max).take_while(step).count()
+}
+
+fn assert_same_answer(fixture: &mut TestEngine, draws: &mut SeededRng) {
+    let query = query(draws);
+    let [old, new] = ["old", "new"].map(|it| run(fixture, &format!("FT.SEARCH~{it}~{query}")));
+    assert!(old.starts_with('*') && old == new, "{query}\n{old}\n{new}");
+}
+
 /// Returns a random word from a skewed distribution: a few are frequent, most are rare.
 fn word(draws: &mut SeededRng) -> String {
     let end = 1 << draws.below(12);
@@ -115,11 +131,12 @@ fn both_forms_answer_alike_while_segments_are_merged_and_changed() {
                 }
             };
             assert!(run(&mut fixture, &command).starts_with(':'), "{command}");
+            // Single steps leave consolidations unfinished while documents change.
+            if step > 1000 && draws.below(25) == 0 {
+                consolidate(&mut fixture, 1);
+            }
             if step % 7 == 0 {
-                let query = query(&mut draws);
-                let [old, new] =
-                    ["old", "new"].map(|it| run(&mut fixture, &format!("FT.SEARCH~{it}~{query}")));
-                assert!(old.starts_with('*') && old == new, "{step}: {query}\n{old}\n{new}");
+                assert_same_answer(&mut fixture, &mut draws);
             }
         }
         assert_eq!(index_errors(&fixture), [""; 0]);
@@ -133,6 +150,40 @@ fn both_forms_answer_alike_while_segments_are_merged_and_changed() {
         assert_eq!(index_errors(&fixture), [""; 0]);
         // Only the segments of unfinished merges are still listed.
         assert!(size(&fixture, b"new").0 < empty.0 + 500);
+    }
+}
+
+fn add_texts(fixture: &mut TestEngine, draws: &mut SeededRng, keys: std::ops::Range<u32>) {
+    keys.for_each(|key| drop(run(fixture, &format!("HSET~k{key}~text~{}", text(draws, 40)))));
+}
+
+#[test]
+fn consolidation_leaves_one_segment_and_does_not_rewrite_it_for_a_few_documents() {
+    let (mut draws, mut fixture) = (SeededRng::new(1), with_both());
+    add_texts(&mut fixture, &mut draws, 0..700);
+    let (bytes, runs) = size(&fixture, b"new");
+    assert!(runs > 8, "{runs} runs");
+    while consolidate(&mut fixture, 1) > 0 {
+        (0..3).for_each(|_| assert_same_answer(&mut fixture, &mut draws));
+    }
+    assert!(matches!(size(&fixture, b"new"), (after, 1) if after < bytes));
+    assert_eq!(index_errors(&fixture), [""; 0]);
+    add_texts(&mut fixture, &mut draws, 700..710);
+    assert_eq!(consolidate(&mut fixture, 1), 0);
+}
+
+#[test]
+fn indexes_are_consolidated_only_from_version_5_and_while_their_pages_are_verified_and_unshared() {
+    assert!(!with_both().engine.may_consolidate(Db(0)));
+    let unverified = TestEngine::new();
+    unverified.engine.store().verify_on_access();
+    assert!(!unverified.engine.may_consolidate(Db(0)));
+    for fork in ["CAIRN.DB~SNAPSHOT~s", "CAIRN.DB~BRANCH", "CAIRN.SNAPSHOT~CREATE~s"] {
+        let mut fixture = TestEngine::new();
+        assert_eq!(run(&mut fixture, &format!("FT.CREATE~new~{SCHEMA}")), "+OK|");
+        assert!(fixture.engine.may_consolidate(Db(0)));
+        assert!(!run(&mut fixture, fork).starts_with('-'));
+        assert!(!fixture.engine.may_consolidate(Db(0)), "{fork}");
     }
 }
 
