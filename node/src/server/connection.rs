@@ -30,7 +30,6 @@ mod exactly_once;
 mod exec;
 mod fan_out;
 mod follower_reads;
-mod inline_reads;
 mod input_backlog;
 mod interrupt;
 mod large_deletes;
@@ -326,7 +325,6 @@ impl Connection {
             if !frames.is_empty() {
                 frames.hide_prefixes(rest, prefix_len);
                 let requests = Requests { frames, input: rest };
-                self.caller.thread.inline_reads.note_requests(self.caller.client.id, frames.len());
                 if self.caller.thread.shared.first_replica().paging.is_on() {
                     Box::pin(self.fetch_pages(requests)).await;
                 }

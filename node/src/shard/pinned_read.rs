@@ -254,11 +254,6 @@ impl PinnedRead {
         self.spec().effort == Effort::ZeroCopy
     }
 
-    /// Whether it reads a tenant's database.
-    pub fn is_tenants(&self) -> bool {
-        database::tenant(self.operation().db).is_some()
-    }
-
     /// Acquires a tenant permit, if this is a tenant's slow read.
     pub async fn turn(&self) -> Option<TenantPermit> {
         TenantPermit::for_read(database::tenant(self.operation().db).filter(|_| !self.is_brief()))

@@ -1,4 +1,4 @@
-//! Active connections move between I/O threads and keep their state, and slow reads leave them.
+//! Active connections move between I/O threads and keep their state.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,20 +26,6 @@ fn serve_with(node: &Node, count: &str) {
 
 fn id(conn: &mut Conn) -> i64 {
     conn.call(&["CLIENT", "ID"]).expect("a reply").int().expect("a number")
-}
-
-/// A thread's only client runs slow reads on that thread, until one takes too long.
-#[test]
-fn a_read_that_times_out_on_its_io_thread_is_answered_in_full() {
-    let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
-    let mut conn = node.connect();
-    let mut call = |words: &[&str]| conn.call(words).expect("a reply");
-    assert_eq!(call(&["MSET", "short", "ab", "long", &"ab".repeat(1000)]).text(), "OK");
-    for _ in 0..5 {
-        (0..100).for_each(|_| assert_eq!(call(&["LCS", "short", "short"]).text(), "ab"));
-        assert_eq!(call(&["LCS", "long", "long", "LEN"]).int(), Some(2000));
-    }
 }
 
 /// A client keeps its database, name, queued commands, watched keys and any partial request.

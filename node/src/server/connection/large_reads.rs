@@ -16,6 +16,7 @@ use super::command_stats::{CommandStats, note_call, note_failure};
 use super::local_reads::ReadAuthority;
 use super::scratch_buffers::Scratch;
 use super::socket::Socket;
+use super::thread::Thread;
 use super::zero_copy::{Copied, END, SharedReply};
 use super::{Connection, Disconnected, FLUSH_BYTES, Requests};
 use crate::ops::clock;
@@ -158,7 +159,7 @@ impl<'a> LargeReplies<'a> {
         read: PinnedRead,
     ) -> (Arc<PinnedRead>, (Vec<u8>, Option<ZeroCopyReply>)) {
         let (_permit, start) = (read.turn().await, clock::now());
-        let (read, (reply, effects, borrowed)) = run_pinned_read(read, self.caller).await;
+        let (read, (reply, effects, borrowed)) = run_pinned_read(read, &self.caller.thread).await;
         self.caller.thread.stats.count_effects(&effects);
         note_failure(&self.caller.thread, read.spec(), &reply);
         let borrowed_bytes = |borrowed: &ZeroCopyReply| {
@@ -245,23 +246,13 @@ impl<'a> LargeReplies<'a> {
     }
 }
 
-/// Runs a read: inline if it is a simple lookup or [delays nobody](super::inline_reads), otherwise
-/// on a blocking thread.
-async fn run_pinned_read(read: PinnedRead, caller: &Caller) -> (Arc<PinnedRead>, PinnedReply) {
-    let (read, thread) = (Arc::new(read), &caller.thread);
+/// Runs a read: inline if it is a simple lookup, otherwise on a blocking thread.
+async fn run_pinned_read(read: PinnedRead, thread: &Thread) -> (Arc<PinnedRead>, PinnedReply) {
+    let read = Arc::new(read);
     // Until the pool is verified, every read validates its data, which is slower.
-    let is_predictable = !thread.shared.first_replica().paging.is_on()
-        && thread.shared.scrubbing.trusted.load(Ordering::Relaxed);
-    if read.is_brief() && is_predictable {
+    let is_paged = thread.shared.first_replica().paging.is_on();
+    if read.is_brief() && !is_paged && thread.shared.scrubbing.trusted.load(Ordering::Relaxed) {
         let reply = read.run();
-        return (read, reply);
-    }
-    let start = clock::now();
-    // A tenant's own time limit would replace that of an inline read.
-    if is_predictable
-        && !read.is_tenants()
-        && let Some(reply) = thread.inline_reads.try_run(caller.client.id, || read.run())
-    {
         return (read, reply);
     }
     let reader = Arc::clone(&read);
@@ -270,7 +261,6 @@ async fn run_pinned_read(read: PinnedRead, caller: &Caller) -> (Arc<PinnedRead>,
     let failed =
         |_| ((INTERNAL_ERROR_REPLY.to_vec(), Effects::default(), None), DiskWait::default());
     let (reply, wait) = walk.await.unwrap_or_else(failed);
-    thread.inline_reads.note_duration(clock::nanos_since(start));
     wait.count_lookup(&thread.stats);
     (read, reply)
 }

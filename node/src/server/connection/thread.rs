@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use rustls::ServerConnection;
 
-use super::inline_reads::InlineReads;
 use super::merged_writes::MergedWrites;
 use super::scratch_buffers::Scratch;
 use super::thread_handoff::DetachedConnection;
@@ -62,7 +61,6 @@ pub(crate) struct Thread {
     /// Reusable buffers for large requests.
     pub large_buffers: LargeBufferCache,
     pub(super) merged_writes: RefCell<MergedWrites>,
-    pub(super) inline_reads: InlineReads,
     seeds: RefCell<Seeds>,
     /// Subscribers to wake after this thread's connections have published.
     pub wake_list: WakeList,
@@ -82,7 +80,6 @@ impl Thread {
             unused_scratches: Cell::new(0),
             large_buffers: LargeBufferCache::default(),
             merged_writes: RefCell::default(),
-            inline_reads: InlineReads::default(),
             seeds: RefCell::default(),
             wake_list: WakeList::default(),
             placed: Cell::new(number),
