@@ -1,4 +1,4 @@
-//! Merges the segments of the search indexes in databases 0 to 15 while their writes pause.
+//! Merges the segments of the search indexes in databases 0 to 15 while few documents are added.
 
 use std::time::Duration;
 
@@ -11,10 +11,11 @@ use crate::routing::shard_client::ShardClient;
 
 /// Time budget per [`INTERVAL`].
 const TIME_BUDGET: Duration = INTERVAL.checked_div(4).expect("four is not zero");
-/// Ticks between checks of the indexes' sizes.
+/// Ticks between checks of the indexes.
 const CHECK_TICKS: u64 = 10;
-/// A database's indexes are idle if they have grown by less than this since the last check.
-const IDLE_GROWTH_BYTES: u64 = 64 << 10;
+/// A database's indexes are idle if at most this many documents were added since the last check.
+/// Their size would not tell, since a full cache evicts as many.
+const IDLE_DOCUMENTS_MAX: u64 = 100;
 
 /// The consolidation state of one replica.
 #[derive(Default)]
@@ -22,9 +23,9 @@ pub(super) struct Consolidator([DatabaseState; Db::CLASSIC as usize]);
 
 #[derive(Default)]
 struct DatabaseState {
-    /// The size of its indexes at the last check.
-    bytes: u64,
-    /// Their size when `pending` was last filled.
+    /// The documents ever added to its indexes, as of the last check.
+    added: u64,
+    /// The size of its indexes when `pending` was last filled.
     listed_bytes: u64,
     /// The indexes that may need consolidation.
     pending: Vec<Vec<u8>>,
@@ -53,13 +54,15 @@ impl DatabaseState {
     fn check(&mut self, client: &ShardClient<'_>, db: Db) {
         let engine = client.replica().read();
         let bytes = engine.store().view().content_bytes(db.derived());
-        if bytes > std::mem::replace(&mut self.bytes, bytes) + IDLE_GROWTH_BYTES {
+        // A paged pool would read each index's state from disk.
+        if bytes == self.listed_bytes || !engine.may_consolidate(db) {
+            return;
+        }
+        let (names, added) = engine.indexes_and_added_documents(db);
+        if added > std::mem::replace(&mut self.added, added).saturating_add(IDLE_DOCUMENTS_MAX) {
             self.pending.clear();
-        } else if bytes != self.listed_bytes
-            && self.pending.is_empty()
-            && engine.may_consolidate(db)
-        {
-            (self.listed_bytes, self.pending) = (bytes, engine.index_names(db));
+        } else if self.pending.is_empty() {
+            (self.listed_bytes, self.pending) = (bytes, names);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairn_tests::bench::send_pipelined;
 use cairn_tests::cluster::{Cluster, await_sharded, call_ok};
@@ -13,12 +13,17 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Adds documents whose words are rare enough to have a small block in each segment.
+/// Returns words that are rare enough to have a small block in each segment.
+fn text(n: u64) -> String {
+    let words = (1..10 + n % 40).map(|at| format!("w{} ", (n * n + 7919 * n * at) % 1999));
+    words.chain(["all".to_owned()]).collect()
+}
+
 fn add(address: SocketAddr, documents: Range<u64>) {
-    let request = |n: u64| {
-        let words = (1..10 + n % 40).map(|at| format!("w{} ", (n * n + 7919 * n * at) % 1999));
-        let text = words.chain(["all".to_owned()]).collect();
-        ["HSET".to_owned(), format!("k{n}"), "text".to_owned(), text].map(String::into_bytes).into()
+    let request = |n| {
+        ["HSET".to_owned(), format!("k{n}"), "text".to_owned(), text(n)]
+            .map(String::into_bytes)
+            .into()
     };
     send_pipelined(address, documents.map(request)).expect("written");
 }
@@ -57,6 +62,30 @@ fn an_idle_index_shrinks_once_no_snapshot_shares_it() {
     call_ok(address, &["CAIRN.SNAPSHOT", "DROP", "s"]);
     assert!(eventually(TIMEOUT, || size_mb(address) < 0.9 * written_mb));
     assert_eq!(answers(address), wanted);
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_index_of_constant_size_is_not_idle_while_documents_are_added() {
+    let (_scratch, node) = standalone_node();
+    let (address, start) = (node.address(), Instant::now());
+    create(address);
+    let (mut conn, mut written) = (node.connect(), 0);
+    let applied = || node.info("raft_applied_index").parse::<u64>().expect("a number");
+    let before = applied();
+    // Each transaction is one log entry, and adds more documents than an idle index gets.
+    while start.elapsed() < Duration::from_secs(5) {
+        let key = |n: u64| format!("k{}", n % 1500);
+        let mut commands = vec![vec!["MULTI".to_owned()]];
+        for n in 150 * written..150 * (written + 1) {
+            commands.push(vec!["DEL".to_owned(), key(n)]);
+            commands.push(vec!["HSET".to_owned(), key(n), "text".to_owned(), text(n)]);
+        }
+        commands.push(vec!["EXEC".to_owned()]);
+        assert!(!conn.call_all(&commands).expect("answered").iter().any(Reply::is_error));
+        written += 1;
+    }
+    assert_eq!(applied() - before, written);
 }
 
 // Promise: reference/search.md#index-consolidation

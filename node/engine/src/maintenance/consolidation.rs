@@ -1,4 +1,4 @@
-//! Selects the indexes whose [segments](crate::index::runs) to merge while writes pause.
+//! Selects the indexes whose [segments](crate::index::runs) to merge while they are idle.
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::compat::Rule;
@@ -16,9 +16,14 @@ use crate::keyspace::consolidation::STEP_COPY_BYTES;
 const FREE_DIVISOR: u64 = 16;
 
 impl Engine {
-    /// Returns the names of a database's indexes. Corruption is left for commands to report.
-    pub fn index_names(&self, db: Db) -> Vec<Vec<u8>> {
-        catalogue::indexes(&self.store.view(), db).unwrap_or_default()
+    /// Returns the names of a database's indexes, and the number of documents ever added to them.
+    /// Corruption is left for commands to report.
+    pub fn indexes_and_added_documents(&self, db: Db) -> (Vec<Vec<u8>>, u64) {
+        let view = self.store.view();
+        let names = catalogue::indexes(&view, db).unwrap_or_default();
+        let states = names.iter().filter_map(|name| catalogue::state(&view, db, name).ok()?);
+        let added = states.map(|state| state.last).fold(0, u64::saturating_add);
+        (names, added)
     }
 
     /// Whether the indexes of `db` can be consolidated without harm to clients.
@@ -39,7 +44,7 @@ impl Engine {
     /// Returns the operation for the next step of consolidating an index, if it needs one.
     pub fn next_consolidation_step(&self, db: Db, index: &[u8]) -> Option<Vec<u8>> {
         let (_, tree) = catalogue::find(&self.store.view(), db, index).ok()?;
-        PostingLists::of(&tree).ok()?.need_consolidation(&tree).ok()?.then(|| {
+        PostingLists::of(&tree).ok()?.needs_consolidation(&tree).ok()?.then(|| {
             let (mut op, words) = (Vec::new(), [&b"_consolidate"[..], index]);
             encode_op(&mut op, CommandId::InternalConsolidate, db.0, Argv::from(&words));
             op

@@ -212,7 +212,7 @@ impl PostingLists {
     }
 
     /// Whether merging segments would speed up searches.
-    pub(crate) fn need_consolidation(&self, tree: &Tree<'_>) -> Result<bool> {
+    pub(crate) fn needs_consolidation(&self, tree: &Tree<'_>) -> Result<bool> {
         self.0.as_ref().map_or(Ok(false), |segments| segments.needs_consolidation(tree))
     }
 

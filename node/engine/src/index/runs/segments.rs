@@ -5,8 +5,8 @@
 //! level. Writes that add terms advance the merges in small steps. A merge moves the lowest
 //! postings out of its inputs, so each posting is always in exactly one place.
 //!
-//! That leaves about twenty segments, and a search looks up each term in all of them. So when writes
-//! pause, the leader *consolidates* them into a few, with merges across levels.
+//! That leaves about twenty segments, and a search looks up each term in all of them. So when few
+//! documents are added, the leader *consolidates* them into a few, with merges across levels.
 //!
 //! An older document is updated within its segment, so deletions free space immediately and counts
 //! are exact.
@@ -31,7 +31,9 @@ use crate::index::postings::{DocId, SEGMENTS};
 const MERGE_FAN_IN: usize = 8;
 /// Number of segments per consolidation. Each step rewrites a page of every input.
 const CONSOLIDATION_INPUTS: RangeInclusive<usize> = 3..=32;
-/// Consolidation leaves a segment alone if it is this many times as large as all newer ones.
+// The stored value 1 stands for eight inputs.
+const _: () = assert!(*CONSOLIDATION_INPUTS.start() > 1);
+/// Consolidation leaves a segment alone if it exceeds this multiple of all newer ones together.
 const CONSOLIDATION_RATIO: u64 = 16;
 /// At this many segments, new documents go into the last segment. Merging falls that far behind
 /// only after a series of huge documents.
