@@ -1,16 +1,12 @@
 //! Merges the segments of the search indexes in databases 0 to 15 while few documents are added.
 
-use std::time::Duration;
-
 use cairn_protocol::command::CommandId;
 use cairn_store::Db;
 
-use super::expiry::INTERVAL;
+use super::indexing::{TIME_BUDGET, run_step};
 use crate::ops::clock;
 use crate::routing::shard_client::ShardClient;
 
-/// Time budget per [`INTERVAL`].
-const TIME_BUDGET: Duration = INTERVAL.checked_div(4).expect("four is not zero");
 /// Ticks between checks of the indexes.
 const CHECK_TICKS: u64 = 10;
 /// A database's indexes are idle if at most this many documents were added since the last check.
@@ -75,9 +71,6 @@ impl DatabaseState {
         let Some(op) = next else { return self.pending.pop().map(drop) };
         let spec = CommandId::InternalConsolidate.spec();
         client.batch().push_encoded(spec, |out| out.extend_from_slice(&op));
-        client.run().await;
-        let mut replies = Vec::new();
-        client.batch().take_replies(&mut replies);
-        replies.starts_with(b"+").then_some(())
+        run_step(client).await.then_some(())
     }
 }

@@ -12,7 +12,7 @@ use crate::routing::shard_client::ShardClient;
 use crate::shard::replica::Replica;
 
 /// Time budget per [`INTERVAL`].
-const TIME_BUDGET: Duration = INTERVAL.checked_div(4).expect("four is not zero");
+pub(super) const TIME_BUDGET: Duration = INTERVAL.checked_div(4).expect("four is not zero");
 /// Delay before retrying a slice (a batch of keys to index) that did not fit in the pool. Each
 /// attempt runs speculatively, which blocks writers.
 const SPECULATION_BACKOFF: Duration = Duration::from_secs(10);
@@ -77,13 +77,18 @@ impl Indexer {
         if slice.needs_speculation {
             client.batch().require_speculation();
         }
-        client.run().await;
-        let mut replies = Vec::new();
-        client.batch().take_replies(&mut replies);
-        let is_done = replies.starts_with(b"+");
+        let is_done = run_step(client).await;
         if slice.needs_speculation && !is_done {
             self.refused_at = Some(clock::now());
         }
         is_done
     }
+}
+
+/// Executes the batch's one operation. Returns false if it is rejected.
+pub(super) async fn run_step(client: &mut ShardClient<'_>) -> bool {
+    client.run().await;
+    let mut replies = Vec::new();
+    client.batch().take_replies(&mut replies);
+    replies.starts_with(b"+")
 }

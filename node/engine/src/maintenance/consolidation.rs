@@ -43,6 +43,7 @@ impl Engine {
 
     /// Returns the operation for the next step of consolidating an index, if it needs one.
     pub fn next_consolidation_step(&self, db: Db, index: &[u8]) -> Option<Vec<u8>> {
+        // A step skips an index whose definition is unreadable, so it would be proposed forever.
         let (_, tree) = catalogue::find(&self.store.view(), db, index).ok()?;
         PostingLists::of(&tree).ok()?.needs_consolidation(&tree).ok()?.then(|| {
             let (mut op, words) = (Vec::new(), [&b"_consolidate"[..], index]);

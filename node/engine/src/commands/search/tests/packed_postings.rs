@@ -22,14 +22,12 @@ fn with_both() -> TestEngine {
     fixture
 }
 
-/// Applies up to `steps_max` consolidation steps to the index `new`, as a leader would.
-fn consolidate(fixture: &mut TestEngine, steps_max: usize) -> usize {
+/// Applies the next consolidation step of the index `new`. Returns false if none is due.
+fn consolidate(fixture: &mut TestEngine) -> bool {
     fixture.engine.store_mut().enable_engine_v5();
-    let step = |_: &usize| {
-        let op = fixture.engine.next_consolidation_step(Db(0), b"new");
-        op.inspect(|op| assert_eq!(fixture.internal(|out| out.extend(op)), b"+OK\r\n")).is_some()
-    };
-    (0..steps_max).take_while(step).count()
+    let Some(op) = fixture.engine.next_consolidation_step(Db(0), b"new") else { return false };
+    assert_eq!(fixture.internal(|out| out.extend(&op)), b"+OK\r\n");
+    true
 }
 
 fn assert_same_answer(fixture: &mut TestEngine, draws: &mut SeededRng) {
@@ -133,7 +131,7 @@ fn both_forms_answer_alike_while_segments_are_merged_and_changed() {
             assert!(run(&mut fixture, &command).starts_with(':'), "{command}");
             // Single steps leave consolidations unfinished while documents change.
             if step > 1000 && draws.below(25) == 0 {
-                consolidate(&mut fixture, 1);
+                consolidate(&mut fixture);
             }
             if step % 7 == 0 {
                 assert_same_answer(&mut fixture, &mut draws);
@@ -163,13 +161,13 @@ fn consolidation_leaves_one_segment_and_does_not_rewrite_it_for_a_few_documents(
     add_texts(&mut fixture, &mut draws, 0..700);
     let (bytes, runs) = size(&fixture, b"new");
     assert!(runs > 8, "{runs} runs");
-    while consolidate(&mut fixture, 1) > 0 {
+    while consolidate(&mut fixture) {
         (0..3).for_each(|_| assert_same_answer(&mut fixture, &mut draws));
     }
     assert!(matches!(size(&fixture, b"new"), (after, 1) if after < bytes));
     assert_eq!(index_errors(&fixture), [""; 0]);
     add_texts(&mut fixture, &mut draws, 700..710);
-    assert_eq!(consolidate(&mut fixture, 1), 0);
+    assert!(!consolidate(&mut fixture));
 }
 
 #[test]
