@@ -15,6 +15,10 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+/// Size of the writes that fill a new segment. Linux may cache each as one unit (a large folio), all of
+/// whose blocks it then visits on every append and sync.
+const ZERO_FILL_BYTES: usize = 32 << 10;
+
 /// A directory of segment files.
 pub trait LogMedium: Send + Sync {
     /// The directory's path, for messages.
@@ -190,7 +194,7 @@ impl LogMedium for DirMedium {
         // Zeros are written, not merely allocated: a write into an unwritten extent would have to
         // sync metadata too, which costs more than the data.
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).open(&path)?;
-        let zeros = vec![0u8; 1 << 20];
+        let zeros = vec![0u8; ZERO_FILL_BYTES];
         let mut left = bytes;
         while left > 0 {
             let n = usize::try_from(left).unwrap_or(usize::MAX).min(zeros.len());
