@@ -67,7 +67,7 @@ impl Store {
         if self.supports(Rule::FullLimit) { pool_bytes(limit_bytes) } else { limit_bytes }
     }
 
-    /// Returns the extra capacity of a pool that is larger than memory.
+    /// Returns the extra capacity that makes writes to a pool on disk cheaper.
     #[inline]
     pub fn spare_bytes(&self) -> u64 {
         self.limit_bytes / 8

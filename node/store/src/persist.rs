@@ -32,7 +32,7 @@ pub struct Mem {
     /// The size of the page cache if the pool exceeds it, and otherwise 0.
     cache_bytes: AtomicU64,
     pub(crate) recent_reads: RecentReads,
-    /// A paged pool's extra capacity, in eighths of its limit.
+    /// The extra capacity of a pool on disk, in eighths of its limit.
     pub(crate) spare_eighths: AtomicU64,
     /// Held while `trusted_below` is derived.
     trust_update: parking_lot::Mutex<()>,

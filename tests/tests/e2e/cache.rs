@@ -382,3 +382,30 @@ fn a_snapshot_does_not_carry_a_transaction_past_its_limit() {
         check(&mut conn, &[("DBSIZE", keys)]);
     }
 }
+
+// Promise: operations/sizing.md#what-the-headroom-covers
+#[test]
+#[ignore = "slow"]
+fn a_full_cache_on_disk_takes_spare_space_only_while_ram_is_plentiful() {
+    let (limit_bytes, scratch) = (32 << 20, Scratch::new(Medium::File));
+    let options = NodeOptions::new(scratch.path()).set("memory", "32mb").set("page-cache", "1gb");
+    let node = options.set("maxmemory-policy", "allkeys-lru").start();
+    let (least_bytes, mut round) = (cairn_store::pool_bytes(limit_bytes), 0);
+    // Compaction may temporarily add two extents.
+    let slack_bytes = 4 << 20;
+    assert!(eventually(TIMEOUT, || {
+        round += 1;
+        LOAD.write(node.address(), round);
+        node.number("pool_bytes") > least_bytes + slack_bytes
+    }));
+    (1..10).for_each(|more| LOAD.write(node.address(), round + more));
+    assert!(node.number("pool_bytes") <= least_bytes + limit_bytes / 8 * 3 + slack_bytes);
+    let keys = call_ok(node.address(), &["DBSIZE"]).int();
+    let node = node.kill9().start();
+    assert_eq!(call_ok(node.address(), &["DBSIZE"]).int(), keys);
+    call_ok(node.address(), &["CONFIG", "SET", "page-cache", "56mb"]);
+    assert!(eventually(TIMEOUT, || {
+        call_ok(node.address(), &["SET", "alive", "1"]);
+        node.number("pool_bytes") <= least_bytes + slack_bytes
+    }));
+}

@@ -99,7 +99,11 @@ pub struct Resources {
 /// once they are compacted. Paging keeps their holes, so it must not depend on those alone.
 pub fn fits(pools: &[Usage], cache_bytes: u64) -> bool {
     let file_bytes: u64 = pools.iter().map(|usage| usage.extents_bytes).sum();
-    file_bytes.min(compacted_bytes(pools)) <= cache_bytes / 4 * 3
+    file_bytes.min(compacted_bytes(pools)) <= pools_share(cache_bytes)
+}
+
+fn pools_share(cache_bytes: u64) -> u64 {
+    cache_bytes / 4 * 3
 }
 
 fn compacted_bytes(pools: &[Usage]) -> u64 {
@@ -107,12 +111,25 @@ fn compacted_bytes(pools: &[Usage]) -> u64 {
 }
 
 impl Resources {
-    /// Returns the pools' extra capacity, which takes at most half of the disk space that would
-    /// otherwise remain.
+    /// Returns the extra capacity of pools that exceed RAM. It takes at most half of the disk space
+    /// that would otherwise remain.
     fn spare_eighths(&self, pools_bytes: u64) -> u64 {
-        let available_bytes = self.free_bytes.saturating_add(pools_bytes);
-        let remaining_bytes = available_bytes.saturating_sub(pool_bytes(self.limit_bytes));
-        (remaining_bytes / 2 / (self.limit_bytes / 8).max(1)).min(SPARE_EIGHTHS_MAX)
+        self.eighths_in(self.remaining_disk_bytes(pools_bytes) / 2)
+    }
+
+    /// Returns the extra capacity of pools that fit in RAM. It lengthens epochs, each of which writes
+    /// pages all over the pool, but must neither push data out of RAM nor crowd the disk.
+    fn cached_spare_eighths(&self, pools_bytes: u64) -> u64 {
+        let ram_bytes = pools_share(self.cache_bytes).saturating_sub(pool_bytes(self.limit_bytes));
+        self.eighths_in((ram_bytes / 2).min(self.remaining_disk_bytes(pools_bytes) / 8))
+    }
+
+    fn remaining_disk_bytes(&self, pools_bytes: u64) -> u64 {
+        self.free_bytes.saturating_add(pools_bytes).saturating_sub(pool_bytes(self.limit_bytes))
+    }
+
+    fn eighths_in(&self, bytes: u64) -> u64 {
+        (bytes / (self.limit_bytes / 8).max(1)).min(SPARE_EIGHTHS_MAX)
     }
 }
 
@@ -136,8 +153,9 @@ pub fn review(replicas: &[Arc<Replica>], resources: Resources) {
     }
     let spare_eighths = match compacted_bytes(&usages) > resources.cache_bytes {
         true => resources.spare_eighths(pools_bytes),
-        // Holes would push data out of RAM.
-        false => 0,
+        // A member's pool must also fit on its peers, whose storage is unknown.
+        false if usages.is_empty() || !replicas.iter().all(|it| it.is_standalone()) => 0,
+        false => resources.cached_spare_eighths(pools_bytes),
     };
     for (replica, (mem, _)) in replicas.iter().zip(pools) {
         replica.paging.cache_bytes.store(cache_bytes.unwrap_or(0), Ordering::Relaxed);
@@ -167,5 +185,15 @@ mod tests {
         };
         assert_eq!([900, 1000, 1200, 1600, 9000].map(|disk| eighths(disk, 500)), [0, 0, 1, 3, 3]);
         assert_eq!(eighths(1200, 1000), 1, "using it does not change it");
+    }
+
+    #[test]
+    fn a_pool_that_fits_in_ram_takes_only_space_that_is_plentiful() {
+        let eighths = |ram_gib: u64, disk_gib: u64| {
+            let (cache_bytes, free_bytes) = (ram_gib << 30, disk_gib << 30);
+            Resources { cache_bytes, limit_bytes: 8 << 30, free_bytes }.cached_spare_eighths(0)
+        };
+        assert_eq!([8, 12, 16, 24].map(|ram| eighths(ram, 1000)), [0, 0, 1, 3]);
+        assert_eq!([16, 20, 40].map(|disk| eighths(64, disk)), [0, 1, 3]);
     }
 }

@@ -51,11 +51,11 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "BYTES",
         default: "auto",
         help: "Memory limit for all data and indexes, such as 512mb or 8gb; the pool uses up to \
-               an eighth plus 8 MiB more. `auto` is half of the smallest of RAM, the container's \
-               or service's limit and the storage capacity, capped at what fits beside the log; \
-               on a devdax device, as much as fits. CONFIG SET maxmemory changes it: until \
-               restart on a standalone node, permanently for all nodes in a cluster. A new \
-               cluster starts with its first leader's value",
+               an eighth plus 8 MiB more, or half more on a disk with space to spare. `auto` is \
+               half of the smallest of RAM, the container's or service's limit and the storage \
+               capacity, capped at what fits beside the log; on a devdax device, as much as fits. \
+               CONFIG SET maxmemory changes it: until restart on a standalone node, permanently \
+               for all nodes in a cluster. A new cluster starts with its first leader's value",
         change: Mutability::AtStart,
         several: false,
         set: |s, text| {
