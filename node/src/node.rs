@@ -101,8 +101,6 @@ pub struct Node {
     capacity_bytes: u64,
     /// `--memory` was set explicitly.
     memory_given: bool,
-    /// Signal handlers, if already installed while waiting for the cluster.
-    signals: Option<Signals>,
     _lock: LockFile,
 }
 
@@ -127,15 +125,12 @@ impl Node {
     ///
     /// # Errors
     /// The cause of an unrequested stop, or a failure during shutdown.
-    pub fn run(mut self) -> Result<(), String> {
+    pub fn run(mut self, signals: Signals) -> Result<(), String> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(|error| format!("cannot start a runtime: {error}"))?;
         self.shared.artifacts.run_on(runtime.handle());
-        // Install the signal handlers before the first reply is sent.
-        let signals =
-            runtime.block_on(async { self.signals.take().map_or_else(Signals::install, Ok) })?;
         let dispatcher =
             ClientDispatcher::new(Arc::clone(&self.shared), self.shared.metrics.register_thread());
         let accept = Box::new(move |stream, address| dispatcher.accept(stream, address));
@@ -325,8 +320,8 @@ pub fn serve(settings: Settings, started: Instant, load: Loader) -> Result<(), S
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         tracing::warn!("ignored, because {reason}: {}", names.join(", "));
     }
-    let node = match Node::start(settings, started, log, load) {
-        Ok(node) => node,
+    let (node, signals) = match Node::start(settings, started, log, load) {
+        Ok(started) => started,
         Err(NotStarted::Stopped(signal)) => {
             tracing::info!("{signal}: stopping; this node belongs to no cluster yet");
             return Ok(());
@@ -334,7 +329,7 @@ pub fn serve(settings: Settings, started: Instant, load: Loader) -> Result<(), S
         Err(NotStarted::Failed(why)) => return Err(why),
     };
     Output::stdout().enqueue(format!("{}\n", node.ready_line()).as_bytes());
-    let outcome = node.run();
+    let outcome = node.run(signals);
     Output::stderr().finish();
     outcome
 }
@@ -358,7 +353,7 @@ mod tests {
         else {
             panic!("these words start a node");
         };
-        let node = Node::start(
+        let (node, signals) = Node::start(
             *settings,
             clock::now(),
             logging::LogControl::none(),
@@ -372,7 +367,7 @@ mod tests {
             stream.write_all(b"PING\r\n")?;
             stream.read_exact(&mut reply).map(|()| reply)
         };
-        let running = std::thread::spawn(|| node.run());
+        let running = std::thread::spawn(|| node.run(signals));
         ping().unwrap();
         let reply = std::thread::scope(|scope| {
             // A waiting writer blocks all new readers.

@@ -33,12 +33,12 @@ fn settings(dir: &Path, flags: &[&str]) -> Settings {
 }
 
 fn start(dir: &Path, flags: &[&str]) -> Running {
-    let node =
+    let (node, signals) =
         Node::start(settings(dir, flags), Instant::now(), LogControl::none(), load_redis_files)
             .unwrap_or_else(|error| panic!("{error}"));
     let (address, stop) = (node.addresses()[0], node.stop_handle());
     let ready = node.ready_line().to_owned();
-    let thread = std::thread::spawn(move || node.run());
+    let thread = std::thread::spawn(move || node.run(signals));
     Running { address, ready, stop, thread }
 }
 

@@ -49,8 +49,8 @@ use status_report::Reporter;
 pub enum JoinOutcome {
     /// Standalone: the node has no seeds and no stored identity.
     Standalone,
-    /// This node belongs to a cluster. Includes the signal handlers if it had to wait.
-    Member(Peers, Option<Signals>),
+    /// This node belongs to a cluster.
+    Member(Peers),
     /// The named signal arrived first.
     Stopped(&'static str),
 }
@@ -77,6 +77,7 @@ impl Peers {
         settings: &Settings,
         capacity_bytes: u64,
         metrics: &Metrics,
+        signals: &mut Signals,
     ) -> Result<JoinOutcome, String> {
         let dir = &settings.dir;
         let mut found = IdentityFile::find(dir)?;
@@ -160,18 +161,17 @@ impl Peers {
         }
         quic.set_advertise(&advertise);
         match is_member {
-            true => Ok(JoinOutcome::Member(peers, None)),
-            false => runtime.block_on(peers.discover()),
+            true => Ok(JoinOutcome::Member(peers)),
+            false => runtime.block_on(peers.discover(signals)),
         }
     }
 
-    async fn discover(self) -> Result<JoinOutcome, String> {
-        let mut signals = Signals::install()?;
+    async fn discover(self, signals: &mut Signals) -> Result<JoinOutcome, String> {
         tokio::select! {
             sought = self.bootstrap.discover(&self.transport) => sought.map(drop)?,
             name = signals.recv() => return Ok(JoinOutcome::Stopped(name)),
         }
-        Ok(JoinOutcome::Member(self, Some(signals)))
+        Ok(JoinOutcome::Member(self))
     }
 
     /// Returns the configuration of the first shard's replica.

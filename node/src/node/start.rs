@@ -26,6 +26,7 @@ use crate::ops::config::{Config, DerivedPort, Settings, read_secret_files};
 use crate::ops::lock_file::LockFile;
 use crate::ops::logging::LogControl;
 use crate::ops::metrics::{Metrics, ThreadMetrics as Stats};
+use crate::ops::signals::{self, Signals};
 use crate::ops::workers;
 use crate::ops::{clock, entropy, systemd_cleanup};
 use crate::raft::runtime::Executor;
@@ -63,7 +64,7 @@ type LateShared = Arc<OnceLock<Weak<Shared>>>;
 
 impl Node {
     /// Recovers the data in `--dir` and binds the listeners. `started` is when `main` began; `load`
-    /// loads Redis's files.
+    /// loads Redis's files. Also returns the signal handlers for [`Node::run`].
     ///
     /// # Errors
     /// Startup failed or was interrupted by a signal.
@@ -72,7 +73,7 @@ impl Node {
         started: Instant,
         log: LogControl,
         load: Loader,
-    ) -> Result<Node, NotStarted> {
+    ) -> Result<(Node, Signals), NotStarted> {
         read_secret_files(&mut settings)?;
         let users_of_file = users_of_file(&settings)?;
         // A takeover is final, so a busy port must fail before it.
@@ -90,12 +91,17 @@ impl Node {
         let (direct_port, sentinel_port) = (ports.direct_port(), ports.sentinel_port());
         // This may create a pool, so every check that rejects a new directory must come first.
         let takeover = take_over(&mut settings, load)?;
-        let (peers, signals) =
-            match Peers::join_cluster(&settings, resources.capacity_bytes, &metrics)? {
-                JoinOutcome::Standalone => (None, takeover.signals),
-                JoinOutcome::Member(peers, signals) => (Some(peers), signals.or(takeover.signals)),
-                JoinOutcome::Stopped(signal) => return Err(NotStarted::Stopped(signal)),
-            };
+        // From here, a stop signal ends the wait for a cluster, or else takes effect after startup.
+        // Without a handler it would kill the process, or be ignored by a container's first one.
+        let mut signals =
+            takeover.signals.map_or_else(|| signals::in_runtime(Signals::install), Ok)?;
+        let joined =
+            Peers::join_cluster(&settings, resources.capacity_bytes, &metrics, &mut signals);
+        let peers = match joined? {
+            JoinOutcome::Standalone => None,
+            JoinOutcome::Member(peers) => Some(peers),
+            JoinOutcome::Stopped(signal) => return Err(NotStarted::Stopped(signal)),
+        };
         let base = Storage::recover(&mut settings, &resources, peers.as_ref(), &metrics)?;
         let late = LateShared::default();
         let manager = {
@@ -171,7 +177,7 @@ impl Node {
             .map_err(|error| format!("cannot start the shard management thread: {error}"))?;
         takeover.undo.cancel();
         let Listeners { plain, tls, http, sentinel, addresses: [addresses, _], .. } = listening;
-        Ok(Node {
+        let node = Node {
             shared,
             host: base.host,
             manager_thread,
@@ -189,9 +195,9 @@ impl Node {
             ready,
             capacity_bytes: base.capacity_bytes,
             memory_given: resources.memory_given,
-            signals,
             _lock: resources.lock,
-        })
+        };
+        Ok((node, signals))
     }
 }
 

@@ -78,12 +78,22 @@ pub fn on_stop(stop: impl FnOnce() + Send + 'static) {
 /// # Errors
 /// A handler cannot be installed.
 pub fn ignore_sighup_and_sigxfsz() -> Result<(), String> {
+    in_runtime(|| {
+        // tokio's handler stays installed after the listener is dropped.
+        drop(install(SignalKind::hangup())?);
+        install(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw())).map(drop)
+    })
+}
+
+/// Installs handlers on a thread that has no runtime.
+///
+/// # Errors
+/// No runtime can be started, or `install` fails.
+pub fn in_runtime<T>(install: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
     let runtime = runtime.map_err(|error| format!("cannot start a runtime: {error}"))?;
     let _within = runtime.enter();
-    // tokio's handler stays installed after the listener is dropped.
-    drop(install(SignalKind::hangup())?);
-    install(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw())).map(drop)
+    install()
 }
 
 /// Whether a process's status shows SIGHUP, the lowest bit of the signal mask, as ignored.

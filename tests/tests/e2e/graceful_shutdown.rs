@@ -47,6 +47,18 @@ fn sigint_stops_gracefully() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn sigterm_during_startup_stops_gracefully() {
+    let (scratch, traces) = (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory));
+    let trace = traces.path().join("trace");
+    // The node listens between its recovery and its first reply.
+    let options =
+        NodeOptions::new(scratch.path()).injecting("listen", "signal=TERM:when=1", &trace);
+    let status = options.try_start().map_or_else(|refusal| refusal.status, |node| node.wait().1);
+    assert!(status.success(), "{status}");
+}
+
+#[test]
 fn shutdown_stops_gracefully() {
     let (_scratch, mut node) = standalone_node();
     let mut conn = node.connect();
