@@ -26,6 +26,8 @@ use super::{
 
 /// Maximum size of a multiplexed message. A larger one would delay the others.
 pub(super) const MAX_MESSAGE_BYTES: usize = 32 << 10;
+/// Once so many messages have had a write to themselves, waiting for others only adds a system call.
+const LONE_MESSAGES_MAX: u32 = 64;
 /// The connection is closed if the peer leaves this much unread.
 const UNSENT_BYTES_MAX: usize = 64 << 20;
 
@@ -47,6 +49,8 @@ pub(super) struct MuxStream {
 struct State {
     unsent: Vec<u8>,
     last_write_bytes: usize,
+    /// Messages since two last shared a write.
+    lone_messages: u32,
     /// The pending calls, keyed by request id.
     calls: BTreeMap<u64, PendingCall>,
     /// The time of the next deadline check; `None` while no call is pending.
@@ -185,6 +189,8 @@ impl MuxStream {
         let expected_bytes = state.last_write_bytes.min(MAX_MESSAGE_BYTES);
         state.unsent.reserve(expected_bytes.saturating_sub(before_bytes));
         chunks.iter().for_each(|chunk| state.unsent.extend_from_slice(chunk));
+        state.lone_messages =
+            if before_bytes == 0 { state.lone_messages.saturating_add(1) } else { 0 };
         drop(state);
         if before_bytes == 0 {
             self.has_unsent.notify_one();
@@ -196,7 +202,9 @@ impl MuxStream {
             self.has_unsent.notified().await;
             // A reply often wakes a chain of tasks that each send a message. Yield to let them run,
             // so that their messages share one write.
-            tokio::task::yield_now().await;
+            if self.state.lock().lone_messages < LONE_MESSAGES_MAX {
+                tokio::task::yield_now().await;
+            }
             let unsent = {
                 let mut state = self.state.lock();
                 state.last_write_bytes = state.unsent.len();
