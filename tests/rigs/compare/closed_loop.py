@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 
 from measure import SET, Bench, Load, Results
 from open_loop import ALWAYS, DEFAULT, EVERYSEC, WAIT
-from report import EFFICIENCY, P99, THROUGHPUT, Section, comparison, table
+from report import EFFICIENCY, P99, THROUGHPUT, Metric, Section, comparison, table
 from servers import TIMEOUT_S, Deployment, Setup, call, info
 
 PIPELINE = 16
@@ -56,18 +56,22 @@ CACHES = {
 
 def _with_aof(setups: list[Setup]) -> list[Setup]:
     """Adds an AOF variant of each peer that has none."""
-    plain = [it for it in setups if not it.program.is_cairn and it.mode == DEFAULT]
-    return setups + [replace(it, mode=EVERYSEC) for it in plain]
+    plain = [it for it in setups if not it.program.is_cairn and not it.mode.sync]
+    return setups + [replace(it, mode=replace(it.mode, sync=EVERYSEC.sync)) for it in plain]
 
 
-def _tables(rows: dict[Load, Results]) -> list[str]:
+def _tables(rows: dict[Load, Results], metrics: tuple[Metric, ...] = (EFFICIENCY,)) -> list[str]:
     """Compares Cairn with the peers in their first mode, and then with their AOF variants."""
+
+    def is_variant(setup: Setup) -> bool:
+        return setup.mode.sync == EVERYSEC.sync
+
     plain = {
-        load: {it: samples for it, samples in results.items() if it.mode != EVERYSEC}
+        load: {it: samples for it, samples in results.items() if not is_variant(it)}
         for load, results in rows.items()
     }
     logged = {
-        load: {it: own for it, own in results.items() if it.program.is_cairn or it.mode == EVERYSEC}
+        load: {it: own for it, own in results.items() if it.program.is_cairn or is_variant(it)}
         for load, results in rows.items()
         if results.keys() != plain[load].keys()
     }
@@ -75,8 +79,8 @@ def _tables(rows: dict[Load, Results]) -> list[str]:
         "At equal durability, the peers also log each write before they reply, to an AOF in "
         "memory. Cairn's figures are the same."
     )
-    equal = [description, comparison(EFFICIENCY, logged)] if logged else []
-    return [comparison(EFFICIENCY, plain), *equal]
+    equal = [description, comparison(metrics[0], logged)] if logged else []
+    return [*(comparison(metric, plain) for metric in metrics), *equal]
 
 
 def standalone(bench: Bench, names: list[str]) -> Section:
@@ -137,14 +141,14 @@ def replicated(bench: Bench) -> Section:
     setups = [Setup(it, DEFAULT if it.is_cairn else WAIT, nodes=3) for it in bench.programs]
     names = {1: "1 client", 50: "50 clients", 256: "256 clients"}
     loads = [replace(SET, name=name, clients=clients) for clients, name in names.items()]
-    with bench.start(setups) as servers:
+    with bench.start(_with_aof(setups)) as servers:
         bench.preload_keys(servers)
         rows = bench.alternate(servers, loads)
     description = (
         "Closed loop: `SET` on three nodes in memory. The peers use `WAIT 1` and have no AOF. "
         "For latency, a ratio below 1 favors Cairn."
     )
-    tables = [comparison(metric, rows) for metric in (THROUGHPUT, P99, EFFICIENCY)]
+    tables = _tables(rows, (THROUGHPUT, P99, EFFICIENCY))
     return Section("Replicated writes", [description, *tables])
 
 
