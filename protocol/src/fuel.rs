@@ -12,13 +12,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 /// Bytes copied or compared per step of fuel.
 const BYTES_PER_STEP: usize = 64;
+/// The shortest time that a step is expected to take.
+const STEP_NANOS_MIN: u64 = 10;
 
 /// The time and size limits of a unit of work.
 #[derive(Clone, Copy, Debug)]
 pub struct FuelLimits {
     /// Steps between clock checks. A step takes tens of nanoseconds.
     pub steps: isize,
-    /// Reads the clock.
+    /// Reads the clock, in nanoseconds.
     pub now: fn() -> u64,
     /// The deadline, on that clock.
     pub deadline: u64,
@@ -98,6 +100,15 @@ pub fn burn(steps: usize) {
 #[inline]
 pub fn burn_bytes(bytes: usize) {
     burn(1 + bytes / BYTES_PER_STEP);
+}
+
+/// Call before `steps` that cannot be interrupted. Aborts the work if they would pass its deadline.
+#[inline]
+pub fn check_ahead(steps: usize) {
+    let is_long = steps > BOUND.get().steps.unsigned_abs();
+    if is_long && (steps as u64).saturating_mul(STEP_NANOS_MIN) > time_left() {
+        abort_work(LimitExceeded::Time);
+    }
 }
 
 #[cold]
@@ -180,6 +191,14 @@ mod tests {
         assert_eq!(within(LATE, || catch_unwind(|| burn(11)).is_err()), Err(LimitExceeded::Time));
         assert_eq!(within(LATE, || within(FuelLimits::NONE, || burn(99))), Ok(Ok(())));
         assert_eq!(check(), Ok(()));
+    }
+
+    #[test]
+    fn work_that_cannot_be_interrupted_starts_only_if_it_can_finish() {
+        let limits = FuelLimits { deadline: 1000, ..LATE };
+        assert_eq!(within(limits, || check_ahead(100)), Ok(()));
+        assert_eq!(within(limits, || check_ahead(101)), Err(LimitExceeded::Time));
+        check_ahead(usize::MAX);
     }
 
     #[test]

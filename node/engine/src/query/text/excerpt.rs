@@ -40,6 +40,8 @@ impl<'a> Marked<'a> {
         version: TextVersion,
     ) -> Self {
         let words = spans(text, version).map(|span| {
+            // Stemming a word takes several steps.
+            cairn_protocol::fuel::burn(8);
             let word = word_at(text, span.clone());
             let has_stem = |it: Language| terms.contains(&stem_term(&it.stem(&word, version)));
             (span, terms.contains(&word) || stems.is_some_and(has_stem))

@@ -40,6 +40,7 @@ fn container(head: Header, mut body: &[u8], depth: usize, out: &mut Vec<u8>) -> 
     let is_object = matches!(head, Header::Object { .. });
     out.push(if is_object { b'{' } else { b'[' });
     while !body.is_empty() {
+        cairn_protocol::fuel::burn(1);
         if let Header::Packed { pack, .. } = head {
             let number;
             (number, body) = body.split_at_checked(pack.width()).ok_or_else(corrupt_document)?;
@@ -121,6 +122,7 @@ impl Layout<'_> {
         out.push(opening);
         let mut is_empty = true;
         for item in items {
+            cairn_protocol::fuel::burn(1);
             if !std::mem::take(&mut is_empty) {
                 out.push(b',');
             }

@@ -68,7 +68,9 @@ impl Pattern {
         if node.kind() != JsonType::String {
             return Ok(false);
         }
-        work.spend(1 + node.range().len().saturating_mul(1 + self.states / 8))?;
+        let cost = node.range().len().saturating_mul(1 + self.states / 8);
+        work.spend(1 + cost)?;
+        cairn_protocol::fuel::check_ahead(cost);
         let text = node.string()?.unwrap_or_default();
         Ok(str::from_utf8(&text).is_ok_and(|text| self.regex.is_match(text)))
     }
