@@ -50,6 +50,7 @@ mod tenant_limits;
 pub mod thread;
 mod thread_handoff;
 mod transaction;
+mod uncontended_searches;
 mod watch;
 mod zero_copy;
 
@@ -325,6 +326,7 @@ impl Connection {
             if !frames.is_empty() {
                 frames.hide_prefixes(rest, prefix_len);
                 let requests = Requests { frames, input: rest };
+                self.caller.thread.searches.note_requests(self.caller.client.id, frames.len());
                 if self.caller.thread.shared.first_replica().paging.is_on() {
                     Box::pin(self.fetch_pages(requests)).await;
                 }

@@ -112,6 +112,17 @@ impl TestEngine {
         effects.deferred
     }
 
+    /// Returns the reply to a space-separated search under a lock that nobody else needs, or `None`
+    /// if it is deferred.
+    pub(crate) fn search_uncontended(&mut self, command: &str) -> Option<Vec<u8>> {
+        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        let (argv, at, mut reply) = (Argv::from(&words[..]), self.at(), Vec::new());
+        let (command, w) =
+            ((resolve(argv).unwrap(), self.db, argv), &mut Writer::new(&mut reply, self.proto));
+        let effects = self.engine.search_uncontended(command, Touch::Use, &at, w).unwrap();
+        (!effects.deferred).then_some(reply)
+    }
+
     /// Runs a command as the server would: as a read or an operation, according to the command
     /// table.
     pub(crate) fn run(&mut self, words: &[&[u8]]) -> Vec<u8> {

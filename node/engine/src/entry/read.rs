@@ -54,7 +54,7 @@ impl Engine {
         at: &OpEnv,
         w: &mut Writer<'_>,
     ) -> Result<Effects, Fatal> {
-        self.read_with((RootHold::Call, Touch::Use), spec, db, argv, key, at, w)
+        self.read_with((RootHold::Call, false, Touch::Use), spec, db, argv, key, at, w)
     }
 
     /// Like [`read_hashed`](Self::read_hashed), for callers that block others: a slow read writes
@@ -74,14 +74,30 @@ impl Engine {
         at: &OpEnv,
         w: &mut Writer<'_>,
     ) -> Result<Effects, Fatal> {
-        self.read_with((RootHold::Lock, touch), spec, db, argv, key, at, w)
+        self.read_with((RootHold::Lock, false, touch), spec, db, argv, key, at, w)
+    }
+
+    /// Like [`read_or_defer`](Self::read_or_defer), for a search while no other client needs the
+    /// lock. It is deferred only after about a millisecond of work.
+    ///
+    /// # Errors
+    /// As [`read`](Self::read).
+    #[inline(never)]
+    pub fn search_uncontended(
+        &self,
+        (spec, db, argv): (&Spec, Db, Argv<'_>),
+        touch: Touch,
+        at: &OpEnv,
+        w: &mut Writer<'_>,
+    ) -> Result<Effects, Fatal> {
+        self.read_with((RootHold::Lock, true, touch), spec, db, argv, None, at, w)
     }
 
     #[allow(clippy::too_many_arguments)]
     #[inline(always)]
     fn read_with(
         &self,
-        (hold, touch): (RootHold, Touch),
+        (hold, is_uncontended, touch): (RootHold, bool, Touch),
         spec: &Spec,
         db: Db,
         argv: Argv<'_>,
@@ -107,6 +123,7 @@ impl Engine {
             seed: at.seed,
             hashed: key,
             hold,
+            is_uncontended,
             touch,
             running: Some(&self.running),
             versions: Some(&self.versions),

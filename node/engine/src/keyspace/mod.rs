@@ -72,6 +72,7 @@ use crate::observe::key_versions::KeyVersions;
 use crate::observe::recency::{Recency, db_scoped_hash};
 use crate::observe::running_script::RunningScript;
 use crate::observe::watch::Watches;
+use crate::query::budget::Budget;
 use crate::values::encoding_limits::Limits;
 use crate::values::hashes_and_sets::Members;
 use crate::values::string;
@@ -100,6 +101,8 @@ pub(crate) struct ReadContext<'a> {
     /// A prehashed key, reused to avoid hashing it again.
     pub(crate) hashed: Option<Key<'a>>,
     pub(crate) hold: RootHold,
+    /// Whether no other client needs the lock, so that a search may hold it longer.
+    pub(crate) is_uncontended: bool,
     /// Whether lookups update access metadata.
     pub(crate) touch: Touch,
     /// The running script's state, if available.
@@ -198,11 +201,20 @@ impl<'a> ReadContext<'a> {
             seed,
             hashed: None,
             hold,
+            is_uncontended: false,
             touch,
             running: None,
             versions: None,
             zero_copy: None,
             effects: Effects::default(),
+        }
+    }
+
+    /// Returns the budget of a query, which defers a slow one if the shard is locked.
+    pub(crate) fn query_budget(&self) -> Budget {
+        match self.hold {
+            RootHold::Lock if self.is_uncontended => Budget::uncontended(),
+            hold => Budget::new(hold == RootHold::Lock),
         }
     }
 
@@ -377,6 +389,7 @@ impl WriteContext<'_> {
             seed: self.seed,
             hashed: None,
             hold: RootHold::Call,
+            is_uncontended: false,
             touch: Touch::Use,
             running: None,
             versions: None,

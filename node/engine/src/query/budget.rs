@@ -9,6 +9,8 @@ use crate::values::json::{Node, Path, PathBudget};
 const WORK_MAX: u64 = 100_000_000;
 /// Maximum elements visited under the shard's lock: about 50 us.
 const WORK_UNDER_LOCK: u64 = 1000;
+/// The same if no other client needs the lock: about a millisecond.
+const WORK_UNCONTENDED: u64 = 32_000;
 /// Maximum size of a query's rows.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
 /// Copying this many bytes costs as much as visiting one index element, the unit of work.
@@ -23,9 +25,8 @@ const STEPS_PER_ELEMENT: u64 = 8;
 /// The work and memory that a query has used.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Budget {
-    /// Whether the query holds the shard's lock. If so, a slow query is deferred and rerun without
-    /// the lock.
-    is_brief: bool,
+    /// The work after which a query that holds the shard's lock is deferred and rerun without it.
+    defers_after: Option<u64>,
     pub(crate) work: u64,
     bytes: u64,
     /// Bytes read that do not yet add up to one unit of work.
@@ -34,7 +35,12 @@ pub(crate) struct Budget {
 
 impl Budget {
     pub(crate) fn new(is_brief: bool) -> Budget {
-        Budget { is_brief, ..Budget::default() }
+        Budget { defers_after: is_brief.then_some(WORK_UNDER_LOCK), ..Budget::default() }
+    }
+
+    /// Creates the budget of a query that holds a lock which no other client needs.
+    pub(crate) fn uncontended() -> Budget {
+        Budget { defers_after: Some(WORK_UNCONTENDED), ..Budget::default() }
     }
 
     /// Creates a budget limited to `elements`.
@@ -47,9 +53,7 @@ impl Budget {
     pub(crate) fn charge(&mut self, elements: u64) -> Outcome {
         cairn_protocol::fuel::burn(elements.min(1 << 10) as usize);
         self.work = self.work.saturating_add(elements);
-        if self.is_brief && self.work > WORK_UNDER_LOCK {
-            return Err(Failure::Deferred);
-        }
+        self.check_deferral(0)?;
         match self.work <= WORK_MAX {
             true => Ok(()),
             false => Err(Failure::text(format!(
@@ -75,16 +79,22 @@ impl Budget {
 
     /// Returns a path's matches, charging for the values visited.
     pub(crate) fn find<'d>(&mut self, path: &Path, root: Node<'d>) -> Outcome<Vec<Node<'d>>> {
-        let mut work =
-            if self.is_brief { PathBudget::under_lock() } else { PathBudget::for_document(&root) };
+        let mut work = match self.defers_after {
+            Some(_) => PathBudget::under_lock(),
+            None => PathBudget::for_document(&root),
+        };
         let allowed = work.left();
         let matches = path.find_within(root, &mut work)?;
         self.charge((allowed - work.left()) / VISITS_PER_ELEMENT).map(|()| matches)
     }
 
-    /// Checks that this work would fit, without charging it.
-    pub(crate) fn check_work(mut self, elements: u64) -> Outcome {
-        self.charge(elements)
+    /// Defers the query now if this further work would defer it.
+    #[inline]
+    pub(crate) fn check_deferral(&self, elements: u64) -> Outcome {
+        match self.defers_after {
+            Some(max) if self.work.saturating_add(elements) > max => Err(Failure::Deferred),
+            _ => Ok(()),
+        }
     }
 
     /// Checks that this allocation would fit, without charging it.
@@ -111,7 +121,7 @@ impl Budget {
     pub(crate) fn reserve(&mut self, bytes: u64) -> Outcome {
         self.bytes = self.bytes.saturating_add(bytes);
         cairn_protocol::fuel::check_size(self.bytes as usize);
-        match self.bytes <= MEMORY_BYTES_MAX || self.is_brief {
+        match self.bytes <= MEMORY_BYTES_MAX || self.defers_after.is_some() {
             true => self.charge(bytes / BYTES_PER_ELEMENT),
             false => Err(Failure::reply(
                 "ERR the rows of this query take more than 1 GiB, so it was aborted: request \
@@ -128,6 +138,8 @@ mod tests {
     #[test]
     fn a_query_past_its_budget_is_an_error() {
         assert!(matches!(Budget::new(true).charge(1001), Err(Failure::Deferred)));
+        assert!(Budget::uncontended().charge(WORK_UNCONTENDED).is_ok());
+        assert!(matches!(Budget::uncontended().charge(32_001), Err(Failure::Deferred)));
         let mut budget = Budget::new(false);
         assert!(budget.charge(WORK_MAX).is_ok());
         assert!(matches!(budget.charge(1), Err(Failure::Reply(_))));

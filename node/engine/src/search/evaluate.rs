@@ -31,7 +31,7 @@ use crate::index::postings::{
     tag_name, term_name, with_doc_id, word_of,
 };
 use crate::index::runs::PostingLists;
-use crate::keyspace::{ReadContext, RootHold};
+use crate::keyspace::ReadContext;
 use crate::query::budget::Budget;
 use crate::query::syntax::ast::{Bound, Node, NodeKind, TagValue};
 use crate::query::text::terms::stem_term;
@@ -79,7 +79,7 @@ impl<'a> Evaluation<'a> {
             known_counts: BTreeMap::new(),
             definition,
             expired: ExpiredFields::of(&cx.view, cx.db, definition, cx.now_ms)?,
-            budget: Budget::new(cx.hold == RootHold::Lock),
+            budget: cx.query_budget(),
             slop: None,
             in_order: false,
             distances: Vec::new(),

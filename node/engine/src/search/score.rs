@@ -405,7 +405,9 @@ impl Evaluation<'_> {
     ) -> Outcome {
         let mut columns = [[0; POSTINGS_MAX]; 2];
         let (is_whole, mut parts) = (is_in_one_field(blocks), Vec::new());
-        for (field, block) in blocks.iter() {
+        let mut overlaps = ranked.overlap_test();
+        self.budget.step(blocks.len() as u64)?;
+        for (field, block) in blocks.iter().filter(|(_, block)| overlaps(block)) {
             self.charge(work_of(block))?;
             let Some(own) = self.definition.fields.get(usize::from(*field)) else { continue };
             let (count, (places, frequencies)) =

@@ -10,6 +10,7 @@ use cairn_engine::{
     Engine, OpEnv, Prefetch, Touch, fetch_members, member_of, prefetch_across_shards,
 };
 use cairn_protocol::WireError;
+use cairn_protocol::command::spec::Group;
 use cairn_protocol::command::{AnsweredBy, Spec, resolve};
 use cairn_protocol::resp::frame::reply_end;
 use cairn_protocol::resp::{Argv, Writer};
@@ -247,18 +248,26 @@ impl<'g> ReadRun<'g> {
     #[inline(always)]
     pub(super) fn read(
         &self,
-        session: &Session,
+        caller: &Caller,
         spec: &'static Spec,
         argv: Argv<'_>,
         key: Option<Key<'_>>,
         out: &mut Vec<u8>,
     ) -> bool {
-        let Some(reading) = &self.reading else { return false };
+        let (Some(reading), session) = (&self.reading, &caller.session) else { return false };
         let from = out.len();
         let db = Db(session.db);
         let mut writer = Writer::new(out, session.proto);
         let Reading { engine, at, authority, .. } = reading;
-        match engine.read_or_defer(spec, db, argv, key, authority.touch(session), at, &mut writer) {
+        let (searches, touch) = (&self.thread.searches, authority.touch(session));
+        let read = if spec.group == Group::Search
+            && searches.admit(caller.client.id, engine.store().applied().1)
+        {
+            searches.run(&mut writer, |w| engine.search_uncontended((spec, db, argv), touch, at, w))
+        } else {
+            engine.read_or_defer(spec, db, argv, key, touch, at, &mut writer)
+        };
+        match read {
             Ok(effects) if effects.deferred => return false,
             Ok(effects) if effects.misrouted > 0 => {
                 // Another shard owns the key. Leave the read to the slow path, which reroutes it.

@@ -207,7 +207,7 @@ impl Connection {
             }
         }
         let from = scratch.out.len();
-        if !pass.run.read(&self.caller.session, spec, argv, pass.ahead.key(at), &mut scratch.out) {
+        if !pass.run.read(&self.caller, spec, argv, pass.ahead.key(at), &mut scratch.out) {
             return Err(NextStep::PinnedRead(spec).into());
         }
         let reply = from..scratch.out.len();

@@ -9,6 +9,7 @@ use rustls::ServerConnection;
 use super::merged_writes::MergedWrites;
 use super::scratch_buffers::Scratch;
 use super::thread_handoff::DetachedConnection;
+use super::uncontended_searches::UncontendedSearches;
 use crate::ops::config::Settings;
 use crate::ops::entropy::Seeds;
 use crate::ops::metrics::ThreadMetrics as Stats;
@@ -61,6 +62,7 @@ pub(crate) struct Thread {
     /// Reusable buffers for large requests.
     pub large_buffers: LargeBufferCache,
     pub(super) merged_writes: RefCell<MergedWrites>,
+    pub(super) searches: UncontendedSearches,
     seeds: RefCell<Seeds>,
     /// Subscribers to wake after this thread's connections have published.
     pub wake_list: WakeList,
@@ -80,6 +82,7 @@ impl Thread {
             unused_scratches: Cell::new(0),
             large_buffers: LargeBufferCache::default(),
             merged_writes: RefCell::default(),
+            searches: UncontendedSearches::default(),
             seeds: RefCell::default(),
             wake_list: WakeList::default(),
             placed: Cell::new(number),

@@ -6,8 +6,7 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use crate::base::failure::Outcome;
 use crate::index::catalogue;
-use crate::keyspace::{ReadContext, RootHold};
-use crate::query::budget::Budget;
+use crate::keyspace::ReadContext;
 use crate::search::answer::{ReplyContext, answer};
 use crate::search::gather::gather;
 use crate::search::part::ShardRequest;
@@ -51,11 +50,7 @@ fn run_query(
 ) -> Outcome {
     let request = Request::parse(command, argv)?;
     let (definition, body) = gather(cx, &request, &ShardRequest::default())?;
-    let context = ReplyContext {
-        budget: Budget::new(cx.hold == RootHold::Lock),
-        seed: cx.seed,
-        elapsed_ms: 0.0,
-    };
+    let context = ReplyContext { budget: cx.query_budget(), seed: cx.seed, elapsed_ms: 0.0 };
     // Return all rows in the first page. Cursors live in the server layer, which a transaction or
     // script cannot reach.
     if let Some(mut pages) = answer(&request, (&definition, vec![body]), context, w)? {

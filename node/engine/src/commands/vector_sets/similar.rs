@@ -9,7 +9,7 @@ use super::{
     EF_RANGE, element_at, encode, parse_bounded_option, parse_vector, set_at, wrong_arity,
 };
 use crate::base::failure::{Failure, Outcome};
-use crate::keyspace::{ReadContext, RootHold};
+use crate::keyspace::ReadContext;
 use crate::query::budget::Budget;
 use crate::query::vsim_filter::Condition;
 use crate::values::module::vector_search::{Candidates, Filter};
@@ -85,7 +85,7 @@ impl<'a> Options<'a> {
     ) -> Outcome<Vec<(f32, u32)>> {
         cx.check_element_budget(set.len())?;
         cx.check_scan_budget(set.len().saturating_mul(vector.len() as u64))?;
-        let budget = Budget::new(cx.hold == RootHold::Lock);
+        let budget = cx.query_budget();
         let mut filter =
             self.condition.as_ref().map(|condition| AttributeFilter { condition, budget });
         let effort = (!self.is_exact).then_some(self.effort.unwrap_or(DEFAULT_EFFORT));

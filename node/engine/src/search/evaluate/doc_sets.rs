@@ -115,8 +115,23 @@ impl Ranked {
         Ranked { numbers, eights }
     }
 
-    /// Intersects a block with this set, returning each match's rank and frequency. Blocks without
-    /// overlap are not decoded.
+    /// Returns a test of whether a block's range has any of these documents. It is fastest for
+    /// ascending blocks.
+    pub(crate) fn overlap_test(&self) -> impl FnMut(&Block<'_>) -> bool {
+        // No document lies in `from..next`.
+        let (mut from, mut next) = (0, 0);
+        move |block| {
+            if !(from..=next).contains(&u64::from(block.first)) || next == 0 {
+                let at = self.numbers.partition_point(|number| *number < block.first);
+                from = block.first.into();
+                next = self.numbers.get(at).map_or(u64::MAX, |number| (*number).into());
+            }
+            next <= block.last.into()
+        }
+    }
+
+    /// Intersects a block with this set, returning each match's rank and frequency. The block must
+    /// [overlap](Self::overlap_test) it.
     #[inline]
     pub(crate) fn intersect<'c>(
         &self,
@@ -124,9 +139,6 @@ impl Ranked {
         [places, frequencies]: &'c mut [Column; 2],
     ) -> (&'c [u32], &'c mut [u32]) {
         let (mut len, from) = (0, self.numbers.partition_point(|number| *number < block.first));
-        if self.numbers.get(from).is_none_or(|number| *number > block.last) {
-            return (&[], &mut []);
-        }
         block.doc_ids(places);
         let first = self.numbers[0];
         let overlap =

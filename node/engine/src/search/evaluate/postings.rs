@@ -96,17 +96,19 @@ impl<'a> Evaluation<'a> {
         let sources = self.lists.sources(&[TERM]).len() as u64;
         // Check that the budget also covers the document lookups that follow, so that a slow query
         // is deferred before it works under the lock.
-        self.budget.check_work(4 * LOOKUP_WORK * sources)?;
+        self.budget.check_deferral(4 * LOOKUP_WORK * sources)?;
         self.budget
             .check_memory(sources * names.iter().map(|name| name.len() as u64).sum::<u64>())?;
         self.charge(LOOKUP_WORK * sources * terms.len() as u64)?;
-        let (mut all, mut charged) = (vec![Vec::new(); terms.len()], Ok(()));
+        let (mut all, mut charged, mut ahead) = (vec![Vec::new(); terms.len()], Ok(()), 0);
         self.lists.walk_terms(&self.tree, &names, |at, list, block| {
             all[at].extend(word_of(list).map(|(_, field)| (field, block)));
-            // Charge per block, so that a query for a frequent term is deferred before it reads all
-            // blocks under the lock.
-            charged =
-                self.budget.charge(work_of(&block)).and_then(|()| self.budget.reserve(BLOCK_BYTES));
+            // Expect to decode each block for matching and for scoring, so that a query for a frequent
+            // term is deferred before it has found them all.
+            ahead += 2 * work_of(&block);
+            charged = (self.budget.charge(1))
+                .and_then(|()| self.budget.check_deferral(ahead))
+                .and_then(|()| self.budget.reserve(BLOCK_BYTES));
             charged.is_ok()
         })?;
         charged?;

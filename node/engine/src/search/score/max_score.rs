@@ -24,6 +24,8 @@ const WINDOW: usize = if cfg!(test) { 256 } else { 4096 };
 /// match per `SPREAD_MAX` document IDs.
 const MATCHES_MIN: u64 = if cfg!(test) { 2 } else { 64 };
 const SPREAD_MAX: u64 = 64;
+/// With this many postings per match, it pays to rule out the other documents first.
+const SELECTIVITY_MIN: u64 = 4;
 /// Maximum number of terms for pruning, since each term adds work to every window.
 const TERMS_MAX: usize = 64;
 /// An estimate is at least this fraction of the exact score.
@@ -107,6 +109,9 @@ impl<'a> Evaluation<'a> {
             selected: Vec::new(),
         };
         let mut best = TopK { max, ..TopK::default() };
+        let blocks = terms.iter().flat_map(|term| term.blocks.iter());
+        let postings: u64 = blocks.map(|(_, block)| block.len() as u64).sum();
+        let selective = Some(found).filter(|found| found.len() < postings / SELECTIVITY_MIN);
         for (rows, first) in
             rows.chunks(window.rows.len()).zip((first..=DocId::MAX).step_by(WINDOW))
         {
@@ -117,11 +122,12 @@ impl<'a> Evaluation<'a> {
             if terms.iter().map(|term| term.window_max).sum::<f32>() < best.threshold {
                 continue;
             }
+            window.reset(selective);
             for (at, term) in terms.iter().enumerate() {
                 let to_come: f32 = terms[at + 1..].iter().map(|term| term.window_max).sum();
                 self.charge(window.add(term, best.threshold - to_come))?;
             }
-            best.take(&mut window, found);
+            best.take(&window, found);
         }
         best.prune();
         let mut all = Union::default();
@@ -188,6 +194,14 @@ impl<'a> Evaluation<'a> {
 }
 
 impl Window<'_> {
+    /// Clears the estimates. Documents that are not among `matches` will not be scored.
+    fn reset(&mut self, matches: Option<&RoaringBitmap>) {
+        let Some(matches) = matches else { return self.sums.fill(0.0) };
+        self.sums.fill(f32::NEG_INFINITY);
+        let own = matches.range(self.first..=self.first + (WINDOW as DocId - 1));
+        own.for_each(|number| self.sums[number as usize % WINDOW] = 0.0);
+    }
+
     /// Advances a term to this window.
     fn enter(&self, term: &mut Term<'_>) {
         let (last, mut frequency) = (self.first + (WINDOW as DocId - 1), None);
@@ -320,8 +334,8 @@ struct TopK {
 }
 
 impl TopK {
-    /// Collects a window's candidates and resets it.
-    fn take(&mut self, window: &mut Window<'_>, found: &RoaringBitmap) {
+    /// Collects a window's candidates.
+    fn take(&mut self, window: &Window<'_>, found: &RoaringBitmap) {
         let firsts = (window.first..=DocId::MAX).step_by(LANES);
         for (sums, first) in window.sums.as_chunks::<LANES>().0.iter().zip(firsts) {
             if are_below(sums, self.threshold) {
@@ -338,7 +352,6 @@ impl TopK {
                 self.prune();
             }
         }
-        window.sums.fill(0.0);
     }
 
     fn prune(&mut self) {

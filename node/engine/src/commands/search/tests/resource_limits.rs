@@ -1,6 +1,7 @@
 //! Small requests that could use disproportionate memory or time.
 
 use cairn_protocol::command::CommandId;
+use cairn_protocol::fuel::{self, FuelLimits};
 use cairn_protocol::op::{encode_op, operations};
 use cairn_protocol::resp::Argv;
 
@@ -123,4 +124,39 @@ fn a_pattern_reads_each_tag_once() {
         fixture
             .defers(&format!("FT.SEARCH i @t:{{w'{}99*'}} LIMIT 0 0 DIALECT 2", "a".repeat(4000)))
     );
+}
+
+fn with_texts(count: usize, text: &str) -> TestEngine {
+    let mut fixture = TestEngine::new();
+    check(&mut fixture, &[("FT.CREATE~i~SCHEMA~t~TEXT", "+OK")]);
+    (0..count).for_each(|at| check(&mut fixture, &[(&format!("HSET~h{at}~t~{text}"), ":1")]));
+    fixture
+}
+
+#[test]
+fn an_uncontended_search_is_deferred_later_but_before_work_that_cannot_be_interrupted() {
+    let (mut fixture, query) = (with_texts(100, "word"), "FT.SEARCH i word LIMIT 0 100");
+    assert!(fixture.defers(query));
+    assert_eq!(fixture.search_uncontended(query), Some(fixture.run_line(query)));
+    let mut fixture = with_texts(1, &"word ".repeat(10_000));
+    assert!(fixture.search_uncontended("FT.SEARCH i word").is_some());
+    assert!(fixture.search_uncontended("FT.SEARCH i word HIGHLIGHT").is_none());
+}
+
+#[test]
+fn highlighting_printing_and_regular_expressions_observe_a_time_limit() {
+    let mut fixture = with_texts(1, &"word ".repeat(2000));
+    let document = format!(r#"{{"a":[1{}],"s":["{}"]}}"#, ",1".repeat(9000), "a".repeat(9000));
+    fixture.run_line(&format!("JSON.SET j $ {document}"));
+    let mut ends = |deadline, line: &str| {
+        let limits = FuelLimits { steps: 5000, deadline, ..FuelLimits::NONE };
+        fuel::within(limits, || fixture.run_line(line)).is_ok()
+    };
+    assert!(ends(0, "FT.SEARCH i word") && ends(0, "JSON.GET j $.s"));
+    for line in ["FT.SEARCH i word HIGHLIGHT", "JSON.GET j $.a", "JSON.GET j INDENT - $.a"] {
+        assert!(!ends(0, line), "{line}");
+    }
+    // The clock stands still, so only an estimate can exceed the deadline.
+    let matching = r#"JSON.GET j $.s[?(@=~"b")]"#;
+    assert_eq!([10_000, 1_000_000].map(|deadline| ends(deadline, matching)), [false, true]);
 }
