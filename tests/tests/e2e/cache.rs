@@ -389,17 +389,18 @@ fn a_snapshot_does_not_carry_a_transaction_past_its_limit() {
 fn a_full_cache_on_disk_takes_spare_space_only_while_ram_is_plentiful() {
     let (limit_bytes, scratch) = (32 << 20, Scratch::new(Medium::File));
     let options = NodeOptions::new(scratch.path()).set("memory", "32mb").set("page-cache", "1gb");
-    let node = options.set("maxmemory-policy", "allkeys-lru").start();
-    let (least_bytes, mut round) = (cairn_store::pool_bytes(limit_bytes), 0);
+    // Otherwise time would end the epochs of a slow build before they need the space.
+    let node = options.set("maxmemory-policy", "allkeys-lru").set("epoch-ms", "5000").start();
     // Compaction may temporarily add two extents.
-    let slack_bytes = 4 << 20;
-    assert!(eventually(TIMEOUT, || {
-        round += 1;
-        LOAD.write(node.address(), round);
-        node.number("pool_bytes") > least_bytes + slack_bytes
-    }));
-    (1..10).for_each(|more| LOAD.write(node.address(), round + more));
-    assert!(node.number("pool_bytes") <= least_bytes + limit_bytes / 8 * 3 + slack_bytes);
+    let (least_bytes, slack_bytes) = (cairn_store::pool_bytes(limit_bytes), 4 << 20);
+    let mut numbers = 0_u64..;
+    let mut write = || {
+        let set = |n: u64| vec![b"SET".to_vec(), n.to_string().into_bytes(), vec![b'v'; 4000]];
+        send_pipelined(node.address(), numbers.by_ref().take(5000).map(set)).expect("replies");
+        node.number("pool_bytes")
+    };
+    assert!(eventually(TIMEOUT, || write() > least_bytes + slack_bytes));
+    (0..5).for_each(|_| assert!(write() <= least_bytes + limit_bytes / 8 * 3 + slack_bytes));
     let keys = call_ok(node.address(), &["DBSIZE"]).int();
     let node = node.kill9().start();
     assert_eq!(call_ok(node.address(), &["DBSIZE"]).int(), keys);

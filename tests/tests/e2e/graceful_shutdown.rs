@@ -5,6 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use cairn_tests::external_programs;
 use cairn_tests::node::{Node, NodeOptions, binary, is_healthy, standalone_node};
 use cairn_tests::process;
 use cairn_tests::resp::Conn;
@@ -49,11 +50,11 @@ fn sigint_stops_gracefully() {
 #[test]
 #[ignore = "slow"]
 fn sigterm_during_startup_stops_gracefully() {
-    let (scratch, traces) = (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory));
-    let trace = traces.path().join("trace");
+    let (scratch, strace) = (Scratch::new(Medium::Memory), external_programs::program("strace"));
     // The node listens between its recovery and its first reply.
-    let options =
-        NodeOptions::new(scratch.path()).injecting("listen", "signal=TERM:when=1", &trace);
+    let words =
+        [&strace.display().to_string(), "-Dqq", "-etrace=listen", "-einject=listen:signal=TERM"];
+    let options = NodeOptions::new(scratch.path()).within(&words);
     let status = options.try_start().map_or_else(|refusal| refusal.status, |node| node.wait().1);
     assert!(status.success(), "{status}");
 }
