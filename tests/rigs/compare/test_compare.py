@@ -59,7 +59,7 @@ class Runs(unittest.TestCase):
             assert {*os.listdir(own)} == {"comparison.md", *plots}
             for plot in plots:
                 assert ElementTree.parse(Path(own, plot)).findall(".//{*}polyline")
-        assert (len(plots), page.count("\n## "), page.count("÷ better peer")) == (4, 9, 7), page
+        assert (len(plots), page.count("\n## "), page.count("÷ better peer")) == (4, 9, 8), page
         # No round trip is short enough for the second rate.
         assert "| not sustained" in page
         for table in re.findall(r"(?:^\|.*\n)+", page, re.MULTILINE):
