@@ -97,6 +97,11 @@ impl Budget {
         }
     }
 
+    /// Defers the query if it holds the shard's lock. Call before waiting for the disk.
+    pub(crate) fn defer_if_locked(&self) -> Outcome {
+        self.check_deferral(u64::MAX)
+    }
+
     /// Checks that this allocation would fit, without charging it.
     pub(crate) fn check_memory(mut self, bytes: u64) -> Outcome {
         self.reserve(bytes)
@@ -134,6 +139,12 @@ impl Budget {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_query_waits_for_the_disk_under_the_lock() {
+        let budgets = [Budget::new(true), Budget::uncontended(), Budget::new(false)];
+        assert_eq!(budgets.map(|it| it.defer_if_locked().is_err()), [true, true, false]);
+    }
 
     #[test]
     fn a_query_past_its_budget_is_an_error() {

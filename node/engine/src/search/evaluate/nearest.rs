@@ -22,8 +22,7 @@ const BATCH: usize = 4096;
 /// Number of keys to prefetch at once from memory and from disk, respectively.
 const PREFETCH_KEYS: usize = 8;
 const DISK_PREFETCH_KEYS: usize = 64;
-/// Work budget charged for a disk read. It exceeds what is allowed under the shard's lock, so the
-/// query is deferred.
+/// Work budget charged for a disk read.
 const DISK_WORK: u64 = 1024;
 /// Looking up one quantized vector costs as much as scanning this many.
 const SEEK_COST: u64 = 64;
@@ -313,6 +312,7 @@ impl<'a> Evaluation<'a> {
             view.prefetch(&keys.map(|key| (db, view.key(key))).collect::<Vec<_>>());
             return Ok(());
         }
+        self.budget.defer_if_locked()?;
         self.charge(DISK_WORK)?;
         let (members, reach) = (vec![(&field.path[..], None)], cairn_store::Reach::Key);
         let lookup = |key| Lookup { db, key, members: members.clone(), reach, is_write: false };
