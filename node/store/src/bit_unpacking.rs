@@ -71,8 +71,10 @@ fn unpack_avx2(bytes: &[u8], bit: usize, width: u8, base: Option<u32>, out: &mut
             values = add(values, _mm256_slli_si256::<4>(values));
             values = add(values, _mm256_slli_si256::<8>(values));
             let totals = _mm256_shuffle_epi32::<0xff>(values);
-            values = add(add(values, _mm256_permute2x128_si256::<0x08>(totals, totals)), last);
-            last = _mm256_permutevar8x32_epi32(values, splat(7));
+            let sums = add(values, _mm256_permute2x128_si256::<0x08>(totals, totals));
+            values = add(sums, last);
+            // From `sums`, so that the next group waits for one addition and not for a permutation.
+            last = add(last, _mm256_permutevar8x32_epi32(sums, splat(7)));
         }
         // SAFETY: the array has the 32 bytes that are written, and this store needs no alignment.
         unsafe { _mm256_storeu_si256(eight.as_mut_ptr().cast(), values) };

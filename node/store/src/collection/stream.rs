@@ -182,6 +182,19 @@ impl<'a> Tree<'a> {
         Ok(cursors)
     }
 
+    /// Returns the first name-value pair at or after a position.
+    ///
+    /// # Errors
+    /// As [`Tree::words`].
+    pub fn first_named_from(&self, NameCursor(spot): &NameCursor) -> Result<Option<Named<'a>>> {
+        let (root, mut first) = (self.roots.order, None);
+        spot.walk(self.mem(), root, &mut |element| {
+            first = Some(named(element, root)?);
+            Ok(false)
+        })?;
+        Ok(first)
+    }
+
     /// Visits name-value pairs forwards, starting at the last one before a position.
     ///
     /// # Errors
