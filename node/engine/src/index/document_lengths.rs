@@ -59,6 +59,18 @@ impl Row<'_> {
     }
 }
 
+/// Returns the rows from the one containing `first` to the one containing `last`, with empty ones
+/// for unused IDs.
+pub(crate) fn rows<'a>(tree: &Tree<'a>, first: DocId, last: DocId) -> Result<Vec<Row<'a>>> {
+    let [first_row, last_row] = [first, last].map(|it| (it / DOCS_PER_ROW) as usize);
+    let mut rows = vec![Row::default(); last_row - first_row + 1];
+    walk(tree, first, |row| {
+        let at = (row.first / DOCS_PER_ROW) as usize;
+        rows.get_mut(at.wrapping_sub(first_row)).map(|it| *it = row).is_some() && at < last_row
+    })?;
+    Ok(rows)
+}
+
 /// Visits rows, starting with the one containing `from`, until `visit` returns `false`.
 pub(crate) fn walk<'a>(
     tree: &Tree<'a>,

@@ -110,6 +110,19 @@ pub(crate) fn document<'a>(
     Ok(found)
 }
 
+/// Returns the keys of several documents, from one descent.
+pub(crate) fn keys_of<'a>(
+    tree: &Tree<'a>,
+    numbers: impl Iterator<Item = DocId>,
+) -> cairn_store::Result<Vec<Option<&'a [u8]>>> {
+    let names = numbers.map(DocId::to_be_bytes).map(|[a, b, c, d]| [DOCUMENT, a, b, c, d]);
+    let names = Vec::from_iter(names);
+    let starts = tree.seek_names(names.iter().map(|name| &name[..]))?;
+    let key =
+        |(name, start)| Ok(tree.first_named_from(start)?.and_then(|it| it.0.strip_prefix(name)));
+    names.iter().zip(&starts).map(key).collect()
+}
+
 /// An index of a database.
 pub(crate) struct Index {
     pub(crate) db: Db,

@@ -6,6 +6,7 @@
 mod adjacency;
 pub(super) mod doc_sets;
 mod expand;
+mod intersection;
 mod nearest;
 mod per_document;
 mod phrases;
@@ -20,6 +21,7 @@ use roaring::RoaringBitmap;
 pub(crate) use nearest::{DocFilter, KnnLimits, Neighbour};
 
 use self::doc_sets::Union;
+use self::intersection::Intersection;
 use self::postings::{Blocks, POSTINGS_PER_ELEMENT};
 use super::expired_fields::ExpiredFields;
 use crate::base::failure::Outcome;
@@ -53,6 +55,8 @@ pub(crate) struct Evaluation<'a> {
     known_blocks: BTreeMap<Vec<u8>, Blocks<'a>>,
     /// Cached document frequencies of terms that occur in several fields.
     pub(super) known_counts: BTreeMap<Vec<u8>, u64>,
+    /// The latest intersection of words, which is usually the query's result.
+    pub(super) intersection: Option<Intersection>,
     pub(crate) definition: &'a Definition,
     pub(super) expired: ExpiredFields,
     pub(crate) budget: Budget,
@@ -77,6 +81,7 @@ impl<'a> Evaluation<'a> {
             lists: PostingLists::of(&tree)?,
             known_blocks: BTreeMap::new(),
             known_counts: BTreeMap::new(),
+            intersection: None,
             definition,
             expired: ExpiredFields::of(&cx.view, cx.db, definition, cx.now_ms)?,
             budget: cx.query_budget(),
@@ -348,10 +353,14 @@ impl<'a> Evaluation<'a> {
         }
         // Vectors are compared last, when the fewest documents are left.
         needed.sort_by_key(|(max, part)| (matches!(part.kind, NodeKind::VectorRange { .. }), *max));
-        let mut needed = needed.into_iter();
-        let mut found = match needed.next() {
-            Some((_, part)) => self.matches(part)?,
-            None => self.all()?,
+        let is_word = |(_, part): &(u64, &Node)| matches!(part.kind, NodeKind::Word { .. });
+        let (words, others): (Vec<_>, Vec<_>) = needed.iter().copied().partition(is_word);
+        let is_word_first = needed.first().is_some_and(is_word);
+        let common = if is_word_first { self.intersect(&words)? } else { None };
+        let (mut found, needed) = match (common, &needed[..]) {
+            (Some(common), _) => (common, &others[..]),
+            (None, [(_, first), rest @ ..]) => (self.matches(first)?, rest),
+            (None, []) => (self.all()?, &[][..]),
         };
         for (_, part) in needed {
             found = self.narrow(&found, part)?;

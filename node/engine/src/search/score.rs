@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use roaring::RoaringBitmap;
 
-use super::evaluate::doc_sets::Ranked;
+use super::evaluate::doc_sets::{Ranked, RankedPostings};
 use super::evaluate::postings::{Blocks, POSTINGS_PER_ELEMENT, work_of};
 use super::evaluate::{Evaluation, FIELD_WORK, LOOKUP_WORK};
 use crate::base::failure::{Failure, Outcome};
 use crate::index::definition::FieldType as FieldKind;
-use crate::index::document_lengths;
+use crate::index::document_lengths::{self, DOCS_PER_ROW};
 use crate::index::field_values::{Value, decode_values, values_of};
 use crate::index::incremental_update::{IndexState, document};
 use crate::index::postings::{DocId, occurrence_weight};
@@ -78,17 +78,26 @@ impl Scorer {
         }
     }
 
-    /// Returns the term frequency factor for a document of `len` words, given the `average` length.
-    #[inline]
-    fn tf_factor(self, frequency: f64, len: f64, average: f64) -> f64 {
+    /// Returns the factors `[a, b]` in a term's score, `a * frequency / (b * frequency + norm)`.
+    fn frequency_factors(self) -> [f64; 2] {
+        match self {
+            Scorer::Bm25Std | Scorer::Bm25StdNorm | Scorer::Bm25StdTanh => [K1 + 1.0, 1.0],
+            Scorer::Bm25 => [1.0, 1.0],
+            _ => [1.0, 0.0],
+        }
+    }
+
+    /// Returns that `norm` for documents with these word counts, given the `average` count.
+    fn norms(self, lens: &[u32], average: f64) -> Vec<f64> {
+        let lens = lens.iter().map(|len| f64::from(*len));
         match self {
             Scorer::Bm25Std | Scorer::Bm25StdNorm | Scorer::Bm25StdTanh => {
-                let fullness = if average > 0.0 { len / average } else { 1.0 };
-                frequency * (K1 + 1.0) / (frequency + K1 * (0.25 + 0.75 * fullness))
+                let fullness = |len| if average > 0.0 { len / average } else { 1.0 };
+                lens.map(|len| K1 * (0.25 + 0.75 * fullness(len))).collect()
             }
-            Scorer::Bm25 => frequency / (frequency + K1 * (0.5 + 0.5 * average)),
-            Scorer::TfIdfDocNorm => frequency / len.max(1.0),
-            Scorer::TfIdf | Scorer::DisMax | Scorer::DocScore => frequency,
+            Scorer::Bm25 => vec![K1 * (0.5 + 0.5 * average); lens.len()],
+            Scorer::TfIdfDocNorm => lens.map(|len| len.max(1.0)).collect(),
+            Scorer::TfIdf | Scorer::DisMax | Scorer::DocScore => vec![1.0; lens.len()],
         }
     }
 }
@@ -176,16 +185,19 @@ struct Scoring<'s> {
     scorer: Scorer,
     /// Global statistics, if there are several shards.
     shared: Option<&'s CorpusStats>,
-    average: f64,
     ranked: &'s Ranked,
-    /// The length of each document in `ranked`.
-    lens: Vec<u32>,
+    /// The length normalization of each document in `ranked`.
+    norms: Vec<f64>,
 }
 
 impl Scoring<'_> {
-    /// Returns a term's score for the document at index `at`.
-    fn score(&self, at: usize, weight: f64, frequency: f64) -> f64 {
-        weight * self.scorer.tf_factor(frequency, self.lens[at].into(), self.average)
+    /// Returns a function from a document's rank and term frequency to the term's score.
+    fn of_term(&self, weight: f64) -> impl Fn(usize, u32) -> f64 {
+        let ([a, b], norms) = (self.scorer.frequency_factors(), &self.norms[..]);
+        move |at, frequency| {
+            let frequency = f64::from(frequency);
+            weight * (a * frequency / (b * frequency + norms[at]))
+        }
     }
 }
 
@@ -233,18 +245,21 @@ impl Evaluation<'_> {
         let is_plain_sum = matches!(scorer, Scorer::Bm25Std | Scorer::Bm25StdNorm)
             && self.definition.score == 1.0
             && self.definition.score_field.is_none();
-        let contenders =
-            if is_plain_sum { self.top_k_candidates((root, found), max, shared)? } else { None };
+        let known = self.intersection.take().filter(|it| it.all == *found).map(|it| it.ranked);
+        let contenders = match is_plain_sum && known.is_none() {
+            true => self.top_k_candidates((root, found), max, shared)?,
+            false => None,
+        };
         let found = contenders.as_ref().unwrap_or(found);
         self.charge(2 * found.len() / POSTINGS_PER_ELEMENT)?;
-        let ranked = Ranked::of(found);
+        let ranked = known.unwrap_or_else(|| Ranked::of(found));
         if scorer == Scorer::DocScore {
             let values = found.iter().map(|it| self.document_score(it)).collect::<Outcome<_>>()?;
             return Ok(Scores { numbers: ranked.numbers, values });
         }
         let lens = self.lens(&ranked.numbers, IndexState::of(&self.tree)?.documents)?;
-        let scoring =
-            Scoring { scorer, shared, average: self.totals(shared)?.1, ranked: &ranked, lens };
+        let norms = scorer.norms(&lens, self.totals(shared)?.1);
+        let scoring = Scoring { scorer, shared, ranked: &ranked, norms };
         let mut values = vec![0.0; ranked.numbers.len()];
         self.add_scores(&scoring, (root, root.weight), found, &mut values)?;
         let numbers = ranked.numbers;
@@ -270,27 +285,17 @@ impl Evaluation<'_> {
     /// Returns each document's word count.
     fn lens(&mut self, numbers: &[DocId], documents: u64) -> Outcome<Vec<u32>> {
         let mut lens = Vec::with_capacity(numbers.len());
-        while self.lists.are_packed()
-            && let Some(&from) = numbers.get(lens.len())
-        {
-            self.charge(LOOKUP_WORK)?;
-            let before = lens.len();
-            document_lengths::walk(&self.tree, from, |row| {
-                let (rest, last) =
-                    (&numbers[lens.len()..], row.first + (document_lengths::DOCS_PER_ROW - 1));
-                let count = rest[..rest.len().min(document_lengths::DOCS_PER_ROW as usize)]
-                    .partition_point(|it| *it <= last);
-                lens.extend(rest[..count].iter().map(|number| row.of(*number).unwrap_or(0)));
-                rest.get(count).is_some_and(|next| {
-                    u64::from(next.wrapping_sub(last) / document_lengths::DOCS_PER_ROW)
-                        < LOOKUP_WORK
-                })
-            })?;
-            if lens.len() == before {
-                break;
+        if self.lists.are_packed() {
+            // Within such a run, walking the rows is cheaper than looking each one up.
+            let is_near =
+                |one: &DocId, next: &DocId| u64::from((next - one) / DOCS_PER_ROW) < LOOKUP_WORK;
+            for run in numbers.chunk_by(is_near) {
+                self.charge(LOOKUP_WORK)?;
+                let rows = document_lengths::rows(&self.tree, run[0], run[run.len() - 1])?;
+                let row_of = |it| &rows[(it / DOCS_PER_ROW - run[0] / DOCS_PER_ROW) as usize];
+                lens.extend(run.iter().map(|&it| row_of(it).of(it).unwrap_or(0)));
             }
-        }
-        if lens.is_empty() && numbers.len() as u64 * LOOKUP_WORK > documents {
+        } else if numbers.len() as u64 * LOOKUP_WORK > documents {
             self.each_document(documents, |known| {
                 lens.extend(
                     (numbers.get(lens.len()) == Some(&known.number)).then_some(known.words),
@@ -341,7 +346,7 @@ impl Evaluation<'_> {
                     .iter()
                     .filter_map(|number| scoring.ranked.numbers.binary_search(&number).ok())
                 {
-                    values[at] += scoring.score(at, weight, 1.0);
+                    values[at] += scoring.of_term(weight)(at, 1);
                 }
                 return Ok(());
             }
@@ -355,10 +360,14 @@ impl Evaluation<'_> {
                     // A pattern may have many terms, so each touches only its own documents.
                     let add = |places: &[u32], frequencies: &[u32]| {
                         let all = places.iter().map(|at| *at as usize).zip(frequencies);
+                        let score = scoring.of_term(weight);
+                        if has_all && best.is_none() {
+                            return all.for_each(|(at, count)| values[at] += score(at, *count));
+                        }
                         for (at, &frequency) in
                             all.filter(|(at, _)| has_all || found.contains(numbers[*at]))
                         {
-                            let score = scoring.score(at, weight, frequency.into());
+                            let score = score(at, frequency);
                             values[at] = match &best {
                                 Some(before) => values[at].max(before[at] + score),
                                 None => values[at] + score,
@@ -403,33 +412,44 @@ impl Evaluation<'_> {
         ranked: &Ranked,
         mut visit: impl FnMut(&[u32], &[u32]),
     ) -> Outcome {
-        let mut columns = [[0; POSTINGS_MAX]; 2];
         let (is_whole, mut parts) = (is_in_one_field(blocks), Vec::new());
-        let mut overlaps = ranked.overlap_test();
-        self.budget.step(blocks.len() as u64)?;
-        for (field, block) in blocks.iter().filter(|(_, block)| overlaps(block)) {
-            self.charge(work_of(block))?;
-            let Some(own) = self.definition.fields.get(usize::from(*field)) else { continue };
-            let (count, (places, frequencies)) =
-                (term_weight(own.kind, term), ranked.intersect(block, &mut columns));
+        let is_selected = |field: u8| fields.is_none_or(|fields| fields.contains(&field));
+        if is_whole && !blocks.first().is_some_and(|(field, _)| is_selected(*field)) {
+            return Ok(());
+        }
+        let mut add = |this: &mut Self, field: u8, places: &[u32], frequencies: &mut [u32]| {
+            let Some(own) = this.definition.fields.get(usize::from(field)) else { return Ok(()) };
+            let count = term_weight(own.kind, term);
             if count > 1 || frequencies.contains(&0) {
                 for (&at, frequency) in places.iter().zip(&mut *frequencies) {
                     let mut apart = Vec::new();
                     if *frequency == 0 {
-                        self.overflow_positions(
-                            (term, *field),
-                            ranked.numbers[at as usize],
-                            &mut apart,
-                        )?;
+                        let number = ranked.numbers[at as usize];
+                        this.overflow_positions((term, field), number, &mut apart)?;
                     }
                     *frequency = (*frequency + apart.len() as u32).saturating_mul(count);
                 }
             }
-            match (is_whole, fields.is_none_or(|fields| fields.contains(field))) {
-                (true, true) => visit(places, frequencies),
-                (true, false) => break,
-                (false, is_selected) => parts
+            let is_selected = is_selected(field);
+            match is_whole {
+                true => visit(places, frequencies),
+                false => parts
                     .extend(places.iter().zip(frequencies).map(|it| (*it.0, *it.1, is_selected))),
+            }
+            Outcome::Ok(())
+        };
+        if let Some(known) = ranked.known.get(term) {
+            for RankedPostings { field, ranks, frequencies } in known {
+                self.budget.step(ranks.len() as u64)?;
+                add(self, *field, ranks, &mut frequencies.clone())?;
+            }
+        } else {
+            let (mut columns, mut overlaps) = ([[0; POSTINGS_MAX]; 2], ranked.overlap_test());
+            self.budget.step(blocks.len() as u64)?;
+            for (field, block) in blocks.iter().filter(|(_, block)| overlaps(block)) {
+                self.charge(work_of(block))?;
+                let (places, frequencies) = ranked.intersect(block, &mut columns);
+                add(self, *field, places, frequencies)?;
             }
         }
         parts.sort_by_key(|(at, ..)| *at);

@@ -72,9 +72,9 @@ impl<'a> Block<'a> {
     /// Decodes the document IDs.
     #[inline]
     pub(crate) fn doc_ids<'c>(&self, column: &'c mut Column) -> &'c [DocId] {
-        match &mut column[..self.len()] {
-            [only] => *only = self.first,
-            numbers => unpack(self.bytes, 0, self.widths[0], Some(self.first), numbers),
+        match self.count {
+            1 => column[0] = self.first,
+            _ => unpack(self.bytes, 0, self.widths[0], Some(self.first), self.padded(column)),
         }
         &column[..self.len()]
     }
@@ -83,12 +83,21 @@ impl<'a> Block<'a> {
     /// [overflowed](super::PostingLists::overflow_positions).
     #[inline]
     pub(crate) fn frequencies<'c>(&self, column: &'c mut Column) -> &'c [u32] {
-        let (frequencies, [gap, width, _]) = (&mut column[..self.len()], self.widths);
-        match frequencies {
-            [only] => *only = frequency(self.bytes),
-            _ => unpack(self.bytes, self.len() * usize::from(gap), width, None, frequencies),
+        let [gap, width, _] = self.widths;
+        match self.count {
+            1 => column[0] = frequency(self.bytes),
+            _ => {
+                unpack(self.bytes, self.len() * usize::from(gap), width, None, self.padded(column))
+            }
         }
-        frequencies
+        &column[..self.len()]
+    }
+
+    /// Returns the part of a column to decode. Whole groups of eight are fastest, and the values
+    /// past the last posting are ignored.
+    #[inline]
+    fn padded<'c>(&self, column: &'c mut Column) -> &'c mut [u32] {
+        &mut column[..if self.len() < 8 { self.len() } else { self.len().next_multiple_of(8) }]
     }
 
     /// Decodes one of the [frequencies](Self::frequencies).

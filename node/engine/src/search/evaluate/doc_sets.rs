@@ -1,5 +1,8 @@
 //! Document sets: building them from postings, and rank lookup.
 
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+
 use roaring::RoaringBitmap;
 
 use crate::index::postings::DocId;
@@ -85,7 +88,17 @@ pub(crate) struct Ranked {
     pub(crate) numbers: Vec<DocId>,
     /// One entry per eight consecutive IDs: the rank at which they start, and a bitmap of those
     /// present. Empty for a sparse set.
-    eights: Vec<(u32, u8)>,
+    eights: OnceCell<Vec<(u32, u8)>>,
+    /// The postings that matching has already found for these documents, by term.
+    pub(crate) known: BTreeMap<Vec<u8>, Vec<RankedPostings>>,
+}
+
+/// A term's postings in one field, for the documents of a [`Ranked`].
+#[derive(Clone, Default)]
+pub(crate) struct RankedPostings {
+    pub(crate) field: u8,
+    pub(crate) ranks: Vec<u32>,
+    pub(crate) frequencies: Vec<u32>,
 }
 
 /// Population count per byte, since the CPU instruction may be unavailable.
@@ -102,7 +115,18 @@ impl Ranked {
     pub(crate) fn of(set: &RoaringBitmap) -> Ranked {
         let mut numbers = vec![0; set.len() as usize];
         let _ = set.iter().next_many(&mut numbers);
-        let mut eights = Vec::new();
+        Ranked::with_postings(numbers, BTreeMap::new())
+    }
+
+    pub(super) fn with_postings(
+        numbers: Vec<DocId>,
+        known: BTreeMap<Vec<u8>, Vec<RankedPostings>>,
+    ) -> Ranked {
+        Ranked { numbers, eights: OnceCell::new(), known }
+    }
+
+    fn build_eights(&self) -> Vec<(u32, u8)> {
+        let (numbers, mut eights) = (&self.numbers, Vec::new());
         if let [first, .., last] = numbers[..]
             && (last - first) as usize / SPREAD_MAX < numbers.len()
         {
@@ -112,7 +136,7 @@ impl Ranked {
                 (*before, *bits) = (place as u32, *bits | 1 << ((number - first) % 8));
             }
         }
-        Ranked { numbers, eights }
+        eights
     }
 
     /// Returns a test of whether a block's range has any of these documents. It is fastest for
@@ -140,10 +164,10 @@ impl Ranked {
     ) -> (&'c [u32], &'c mut [u32]) {
         let (mut len, from) = (0, self.numbers.partition_point(|number| *number < block.first));
         block.doc_ids(places);
-        let first = self.numbers[0];
+        let (first, eights) = (self.numbers[0], self.eights.get_or_init(|| self.build_eights()));
         let overlap =
             &self.numbers[from..self.numbers.partition_point(|it| *it <= block.last).max(from)];
-        if overlap.len() < block.len() / if self.eights.is_empty() { 1 } else { 8 } {
+        if overlap.len() < block.len() / if eights.is_empty() { 1 } else { 8 } {
             // Typically the few candidates for the best results. No search depends on the previous
             // one, so the CPU overlaps them.
             let (numbers, mut ranks) = (&places[..block.len()], [0; POSTINGS_MAX]);
@@ -156,9 +180,14 @@ impl Ranked {
             return (&places[..len], &mut frequencies[..len]);
         }
         block.frequencies(frequencies);
+        if *overlap == places[..block.len()] {
+            // Typically a query for one word.
+            places.iter_mut().zip(from..).for_each(|(place, rank)| *place = rank as u32);
+            return (&places[..block.len()], &mut frequencies[..block.len()]);
+        }
         for posting in 0..block.len().min(POSTINGS_MAX) {
             let at = places[posting].wrapping_sub(first) as usize;
-            let (place, exists) = match self.eights.get(at / 8) {
+            let (place, exists) = match eights.get(at / 8) {
                 Some(&(before, bits)) => (
                     before + u32::from(ONES[usize::from(bits) & !(0xff << (at % 8))]),
                     bits >> (at % 8) & 1 == 1,

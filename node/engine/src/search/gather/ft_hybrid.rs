@@ -4,7 +4,7 @@ use super::ShardSearch;
 use crate::base::failure::{Failure, Outcome};
 use crate::index::definition::FieldType as FieldKind;
 use crate::query::syntax::ast::{AnnOptions, Node, NodeKind};
-use crate::search::evaluate::{KnnLimits, Neighbour};
+use crate::search::evaluate::KnnLimits;
 use crate::search::part::{Hit, SearchHits};
 use crate::search::request::{Aggregation, Fusion};
 
@@ -38,21 +38,20 @@ impl ShardSearch<'_> {
         let yielded = [fusion.text_score_as, fusion.vector_score_as, fusion.score_as];
         let yielded: Vec<&[u8]> = yielded.into_iter().flatten().collect();
         let columns = self.aggregated(aggregation, &yielded, &mut found)?;
-        for number in scores.best(fusion.window) {
-            let score = scores.of(number);
-            found.hits.extend(self.hit(number, &columns)?.map(|hit| Hit { score, ..hit }));
-        }
+        let best = scores.best(fusion.window).into_iter().map(|number| (number, 0.0));
+        self.load_hits(best, &columns, |_, hit| {
+            found.hits.push(Hit { score: scores.of(hit.number), ..hit });
+            Ok(())
+        })?;
         if let Some(FieldKind::Vector(space)) =
             definition.field(&fusion.field).map(|(_, field)| field.kind)
         {
-            for Neighbour { distance, number } in nearest {
+            let nearest = nearest.iter().map(|near| (near.number, near.distance));
+            self.load_hits(nearest, &columns, |_, hit @ Hit { distance, .. }| {
                 let score = if distance.is_nan() { 0.0 } else { space.metric.similarity(distance) };
-                found.neighbours.extend(self.hit(number, &columns)?.map(|hit| Hit {
-                    score,
-                    distance,
-                    ..hit
-                }));
-            }
+                found.neighbours.push(Hit { score, ..hit });
+                Ok(())
+            })?;
         }
         Ok(found)
     }

@@ -55,19 +55,17 @@ impl ShardSearch<'_> {
             true => Some(self.evaluation.terms_in(&self.query.root)?.into_iter().collect()),
             false => None,
         };
-        let mut upcoming = first.iter().copied();
-        for (position, &(number, distance)) in first.iter().enumerate() {
-            self.read_ahead(position, &mut upcoming, &columns);
-            let Some(mut hit) = self.hit(number, &columns)? else { continue };
-            (hit.score, hit.distance) = (scores.of(number), distance);
+        self.load_hits(first.into_iter(), &columns, |this, mut hit| {
+            hit.score = scores.of(hit.number);
             if let Some(by) = &sorted_by {
-                hit.sort_key = self.sort_key(number, by)?;
+                hit.sort_key = this.sort_key(hit.number, by)?;
             }
             if let Some(terms) = &terms {
-                self.excerpt(&mut hit, listing, terms)?;
+                this.excerpt(&mut hit, listing, terms)?;
             }
             found.hits.push(hit);
-        }
+            Ok(())
+        })?;
         found.marks_numbers = listing.returned.is_some()
             || self.evaluation.definition.source == Source::Json
             || !matches!(sorted_by, Some(SortedBy::Field(Field { sortable: false, .. })));

@@ -8,7 +8,7 @@ use super::{Matches, ShardSearch};
 use crate::base::failure::{Failure, Outcome};
 use crate::index::definition::{Definition, FieldType, Source};
 use crate::index::field_values::{Locator, RenderStyle, load_all_values, load_value};
-use crate::index::incremental_update::document;
+use crate::index::incremental_update::keys_of;
 use crate::index::postings::DocId;
 use crate::keyspace::page_lookups::{DOCUMENTS_AHEAD, PART_BYTES};
 use crate::query::arguments::Load;
@@ -18,7 +18,7 @@ use crate::query::pipeline::{
 };
 use crate::query::text::lowercase::lower_case;
 use crate::query::text::tokenizer::TextVersion;
-use crate::search::evaluate::{Evaluation, FIELD_WORK};
+use crate::search::evaluate::{Evaluation, FIELD_WORK, LOOKUP_WORK};
 use crate::search::part::{Hit, SearchHits};
 use crate::search::request::Aggregation;
 use crate::search::score::Scores;
@@ -115,28 +115,37 @@ impl ShardSearch<'_> {
         self.evaluation.distances.iter().map(|(name, _)| Load::of(name))
     }
 
-    /// Call before loading each hit, with its `position`. At intervals it takes a batch from
-    /// `upcoming`, which iterates over the same documents, and reads them from disk together.
-    pub(super) fn read_ahead(
-        &self,
-        position: usize,
-        upcoming: &mut impl Iterator<Item = (DocId, f64)>,
+    /// Loads the keys and properties of documents, given with their distances, and visits those
+    /// whose keys still exist. Keys are looked up in batches, so that their cache misses or disk
+    /// reads overlap.
+    pub(super) fn load_hits(
+        &mut self,
+        mut documents: impl Iterator<Item = (DocId, f64)>,
         columns: &Columns,
-    ) {
-        let Evaluation { view, db, tree, .. } = &self.evaluation;
-        if position.is_multiple_of(DOCUMENTS_AHEAD) && view.is_paged() {
-            let batch: Vec<_> = upcoming.take(DOCUMENTS_AHEAD).collect();
-            let keys = batch.iter().filter_map(|it| Some(document(tree, it.0).ok()??.0));
-            view.fetch(keys.map(|key| columns.lookup(*db, key)));
+        mut visit: impl FnMut(&mut Self, Hit) -> Outcome,
+    ) -> Outcome {
+        let Evaluation { view, db, tree, .. } = self.evaluation;
+        loop {
+            let batch = Vec::from_iter(documents.by_ref().take(DOCUMENTS_AHEAD));
+            if batch.is_empty() {
+                return Ok(());
+            }
+            self.evaluation.charge(LOOKUP_WORK * batch.len() as u64)?;
+            let names = keys_of(&tree, batch.iter().map(|(number, _)| *number))?;
+            let keys = Vec::from_iter(names.iter().flatten().map(|name| (db, view.key(name))));
+            match view.is_paged() {
+                true => view.fetch(names.iter().flatten().map(|name| columns.lookup(db, name))),
+                false => view.prefetch(&keys),
+            }
+            let named = batch.into_iter().zip(&names).filter_map(|(it, name)| Some((it, (*name)?)));
+            for (((number, distance), name), (_, key)) in named.zip(&keys) {
+                let Some(record) = view.get(db, key)? else { continue };
+                let properties = self.properties((number, name, &record), columns)?;
+                self.evaluation.budget.reserve((size_of::<Hit>() + name.len()) as u64)?;
+                let key = name.to_vec();
+                visit(self, Hit { key, number, distance, properties, ..Hit::default() })?;
+            }
         }
-    }
-
-    /// Loads a document's key and properties. Returns `None` if the key no longer exists.
-    pub(super) fn hit(&mut self, number: DocId, columns: &Columns) -> Outcome<Option<Hit>> {
-        let Some((key, record)) = self.evaluation.key_of(number)? else { return Ok(None) };
-        let properties = self.properties((number, key, &record), columns)?;
-        self.evaluation.budget.reserve((size_of::<Hit>() + key.len()) as u64)?;
-        Ok(Some(Hit { key: key.to_vec(), number, properties, ..Hit::default() }))
     }
 
     fn properties(
@@ -228,23 +237,19 @@ impl ShardSearch<'_> {
         };
         let mut found = self.found(&matches, &scores);
         let columns = self.aggregated(aggregation, &[], &mut found)?;
-        let mut upcoming = matches.in_order();
-        for (position, (number, distance)) in matches.in_order().enumerate() {
-            self.evaluation.charge(2)?;
-            let hit = match columns.named.is_empty() && !columns.has_all {
-                // Rows that are only counted need no key lookup.
-                true => self
-                    .evaluation
-                    .budget
-                    .reserve(size_of::<Hit>() as u64)
-                    .map(|()| Some(Hit::default()))?,
-                false => {
-                    self.read_ahead(position, &mut upcoming, &columns);
-                    self.hit(number, &columns)?
-                }
-            };
-            let score = scores.of(number);
-            found.hits.extend(hit.map(|hit| Hit { key: Vec::new(), score, distance, ..hit }));
+        self.evaluation.charge(2 * matches.all.len())?;
+        let mut add = |hit: Hit| {
+            found.hits.push(Hit { key: Vec::new(), score: scores.of(hit.number), ..hit });
+            Ok(())
+        };
+        if columns.named.is_empty() && !columns.has_all {
+            // Rows that are only counted need no key lookup.
+            for (number, distance) in matches.in_order() {
+                self.evaluation.budget.reserve(size_of::<Hit>() as u64)?;
+                add(Hit { number, distance, ..Hit::default() })?;
+            }
+        } else {
+            self.load_hits(matches.in_order(), &columns, |_, hit| add(hit))?;
         }
         Ok(found)
     }

@@ -93,12 +93,7 @@ impl<'a> Evaluation<'a> {
         terms.sort_by(|one, other| other.weight.total_cmp(&one.weight));
         let first = first - first % WINDOW as DocId;
         self.charge(u64::from(last - first) / SPREAD_MAX)?;
-        let mut rows = vec![Row::default(); ((last - first) / DOCS_PER_ROW) as usize + 1];
-        document_lengths::walk(&self.tree, first, |row| {
-            rows.get_mut((row.first.wrapping_sub(first) / DOCS_PER_ROW) as usize)
-                .map(|it| *it = row)
-                .is_some()
-        })?;
+        let rows = document_lengths::rows(&self.tree, first, last)?;
         let mut window = Window {
             first,
             rows: Default::default(),

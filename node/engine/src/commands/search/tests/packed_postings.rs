@@ -151,6 +151,46 @@ fn both_forms_answer_alike_while_segments_are_merged_and_changed() {
     }
 }
 
+#[test]
+fn words_intersected_in_one_pass_match_and_score_alike() {
+    let seed = 1;
+    println!("seed {seed}");
+    let (mut draws, mut fixture) = (SeededRng::new(seed), with_both());
+    for key in 0..600 {
+        let mut some = |words: &[&str], one_in| -> String {
+            let mut count = || (draws.below(one_in) == 0).then(|| 1 + draws.below(3) as usize);
+            words.iter().filter_map(|word| Some(format!("{word} ").repeat(count()?))).collect()
+        };
+        let title = some(&["fox", "dogs", "owl"], 12);
+        let mut text = some(&["fox", "foxes", "dog", "dogs"], 12) + &some(&["owl", "pad"], 2);
+        // Frequencies that overflow their blocks, and a word that most windows lack.
+        text += &"fox dog ".repeat(if key % 199 == 0 { 200 } else { 0 });
+        text += if (300..330).contains(&key) { "yak" } else { "" };
+        run(&mut fixture, &format!("HSET~k{key}~title~{title}~text~{text}~n~{key}"));
+    }
+    (0..600).step_by(13).for_each(|key| drop(run(&mut fixture, &format!("DEL~k{key}"))));
+    let queries = [
+        "fox dog",
+        "foxes owl pad",
+        "fox foxes",
+        "yak owl",
+        "@title:fox @text:owl",
+        "@text:(dogs owl) (fox=>{$weight: 3})",
+        "fox owl @n:[100 inf]",
+        "fox owl -dog",
+        "(fox owl) | (dog pad)",
+        "(fox owl)=>{$slop: 1}",
+    ];
+    for (query, scorer) in
+        queries.iter().zip(["BM25STD", "DISMAX", "BM25STD", "BM25"].iter().cycle())
+    {
+        let rest = format!("{query}~NOCONTENT~WITHSCORES~SCORER~{scorer}~LIMIT~0~600~DIALECT~2");
+        let [old, new] =
+            ["old", "new"].map(|it| run(&mut fixture, &format!("FT.SEARCH~{it}~{rest}")));
+        assert!(old.len() > 100 && old == new, "{query}\n{old}\n{new}");
+    }
+}
+
 fn add_texts(fixture: &mut TestEngine, draws: &mut SeededRng, keys: std::ops::Range<u32>) {
     keys.for_each(|key| drop(run(fixture, &format!("HSET~k{key}~text~{}", text(draws, 40)))));
 }
