@@ -20,6 +20,7 @@ mod blocking_fast_path;
 mod caller;
 mod classify;
 mod cluster_redirects;
+mod cluster_wide;
 mod command_hooks;
 mod command_stats;
 mod cpu_usage;

@@ -6,9 +6,9 @@ use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::Argv;
 
 use super::Disconnected;
-use super::async_commands::cluster_wide::run_operation;
 use super::caller::Caller;
 use super::classify::needs_confirmed_map;
+use super::cluster_wide::run_operation;
 use super::command_stats::{CommandStats, note_call, note_failure};
 use super::routes::for_client;
 use super::scratch_buffers::Scratch;

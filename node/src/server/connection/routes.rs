@@ -17,6 +17,7 @@ use cairn_store::Db;
 
 use super::Disconnected;
 use super::caller::Caller;
+use super::cluster_wide::run_operation;
 use super::pending_batches::ShardBatches;
 use crate::ops::backoff::Backoff;
 use crate::ops::clock;
@@ -418,11 +419,13 @@ impl Routes {
         }
     }
 
-    /// Retries a command on the shards that now own its keys, and returns the reply.
+    /// Retries a command on the shards that now own its keys, and returns the reply. `is_last` says
+    /// that no later command of this connection has run.
     pub(super) async fn retry_on_owner(
         &mut self,
         caller: &Caller,
         sent: &SentCommand,
+        is_last: bool,
     ) -> Result<Vec<u8>, Disconnected> {
         let refuse = |error: &WireError| Ok(caller.encode_reply(|w| w.error(error)));
         let (op, mut rerouting) = (sent.operation(), Rerouting::begin());
@@ -456,6 +459,16 @@ impl Routes {
                     let merged = Box::pin(fanout.execute(op.command.spec(), op.argv(), target));
                     let merged = merged.await.map_err(|_| Disconnected)?;
                     return Ok(for_client(caller.encode_reply(|w| merged.write(w))));
+                }
+                // A flush that an old map routed. It must not remove what later commands wrote.
+                Ok(Target::All(Merge::Ok) | Target::Database(Merge::Ok))
+                    if is_last && once.is_none() =>
+                {
+                    let flush = run_operation(&self.shared, op.command.spec(), op.db, op.argv());
+                    return match Box::pin(flush).await {
+                        Some(done) => Ok(for_client(caller.encode_reply(|w| done.write(w)))),
+                        None => refuse(&migrating_error()),
+                    };
                 }
                 Ok(_) => return refuse(&migrating_error()),
                 Err(error) => return refuse(&error),

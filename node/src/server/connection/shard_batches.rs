@@ -77,13 +77,17 @@ impl Connection {
             self.stats().record_batch(&lane.submission.batch());
             answers.push((lane_replies(&self.caller.thread, lane).await?, 0));
         }
-        for (lane, upto) in order {
+        let mut order = order.into_iter().peekable();
+        while let Some((lane, upto)) = order.next() {
             let muted = lanes.get(lane).map_or(&[][..], |lane| &lane.muted);
             let Some((answer, taken)) = answers.get_mut(lane) else { return Err(Disconnected) };
             for at in *taken..upto {
                 let from = at.checked_sub(1).map_or(0, |before| answer.ends[before]);
+                let is_last = at + 1 == upto && order.peek().is_none();
                 let asked = match answer.again.get_mut(at).and_then(Option::take) {
-                    Some(sent) => Some(self.routes.retry_on_owner(&self.caller, &sent).await?),
+                    Some(sent) => {
+                        Some(self.routes.retry_on_owner(&self.caller, &sent, is_last).await?)
+                    }
                     None => None,
                 };
                 if !muted.contains(&at) {

@@ -3,7 +3,6 @@
 
 mod artifacts;
 mod backup;
-pub(super) mod cluster_wide;
 mod key_ops;
 mod migrate;
 mod mmap_value;

@@ -11,7 +11,7 @@ use crate::server::Shared;
 
 /// Runs a command through the coordinator. Returns `None` if it is not a cluster-wide
 /// operation.
-pub(in crate::server::connection) async fn run_operation(
+pub(super) async fn run_operation(
     shared: &Shared,
     spec: &'static Spec,
     db: u64,
