@@ -115,6 +115,8 @@ fn resharding_a_full_cache_evicts_nothing_and_remembers_the_hot_keys() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = start(&scratch, 1, "allkeys-lru");
     let (node, mut conn) = (cluster.node(0), cluster.node(0).connect());
+    // With the default of five, a sample sometimes has too few cold keys.
+    ask(&mut conn, &["CONFIG", "SET", "maxmemory-samples", "20"]);
     write(&mut conn, "cold", 0..FULL);
     write(&mut conn, "hot", 0..500);
     let before = key_count(&mut conn);
