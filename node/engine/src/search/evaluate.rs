@@ -2,6 +2,7 @@
 //!
 //! Each query node evaluates to a document set. An intersection starts with its most selective
 //! child, and probes the remaining documents individually where other children have many matches.
+//! Its plain words are usually [intersected in one pass](intersection).
 
 mod adjacency;
 pub(super) mod doc_sets;

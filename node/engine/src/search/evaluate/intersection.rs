@@ -158,7 +158,10 @@ impl List<'_> {
             };
             let frequencies = block.frequencies(frequencies);
             let postings = numbers[own.clone()].iter().zip(&frequencies[own]);
-            self.candidates.extend(postings.map(|(it, count)| count << 16 | it % WINDOW as DocId));
+            let pack = |(&number, &frequency): (&u32, &u32)| {
+                (frequency << 16) | (number % WINDOW as DocId)
+            };
+            self.candidates.extend(postings.map(pack));
         }
         if word > 0 {
             self.retain_marked(marks, word);
