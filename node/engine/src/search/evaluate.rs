@@ -2,7 +2,7 @@
 //!
 //! Each query node evaluates to a document set. An intersection starts with its most selective
 //! child, and probes the remaining documents individually where other children have many matches.
-//! Its plain words are usually [intersected in one pass](intersection).
+//! One of plain words usually takes [a single pass](intersection).
 
 mod adjacency;
 pub(super) mod doc_sets;
@@ -354,12 +354,10 @@ impl<'a> Evaluation<'a> {
         }
         // Vectors are compared last, when the fewest documents are left.
         needed.sort_by_key(|(max, part)| (matches!(part.kind, NodeKind::VectorRange { .. }), *max));
-        let is_word = |(_, part): &(u64, &Node)| matches!(part.kind, NodeKind::Word { .. });
-        let (words, others): (Vec<_>, Vec<_>) = needed.iter().copied().partition(is_word);
-        let is_word_first = needed.first().is_some_and(is_word);
-        let common = if is_word_first { self.intersect(&words)? } else { None };
+        let are_words = parts.iter().all(|part| matches!(part.kind, NodeKind::Word { .. }));
+        let common = if are_words { self.intersect(&needed)? } else { None };
         let (mut found, needed) = match (common, &needed[..]) {
-            (Some(common), _) => (common, &others[..]),
+            (Some(common), _) => (common, &[][..]),
             (None, [(_, first), rest @ ..]) => (self.matches(first)?, rest),
             (None, []) => (self.all()?, &[][..]),
         };

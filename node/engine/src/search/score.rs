@@ -453,11 +453,12 @@ impl Evaluation<'_> {
             }
         }
         parts.sort_by_key(|(at, ..)| *at);
-        for own in
-            parts.chunk_by(|one, other| one.0 == other.0).filter(|own| own.iter().any(|it| it.2))
-        {
-            visit(&[own[0].0], &[own.iter().fold(0u32, |sum, it| sum.saturating_add(it.1))]);
-        }
+        let documents = parts.chunk_by(|one, other| one.0 == other.0);
+        let (places, frequencies): (Vec<_>, Vec<_>) = documents
+            .filter(|own| own.iter().any(|it| it.2))
+            .map(|own| (own[0].0, own.iter().fold(0u32, |sum, it| sum.saturating_add(it.1))))
+            .unzip();
+        visit(&places, &frequencies);
         Ok(())
     }
 

@@ -23,9 +23,11 @@ const WINDOW: usize = if cfg!(test) { 256 } else { 8192 };
 /// The rarest word must be in at least one of this many document IDs, since each window has a
 /// fixed cost.
 const SPREAD_MAX: u64 = 512;
-/// The rarest word must be in at most one of this many documents. With more matches, pruning beats
-/// scoring all of them.
+/// The rarest word must be in at most one of this many documents, or most of its postings are
+/// likely to match.
 const SPREAD_MIN: u64 = if cfg!(test) { 2 } else { 4 };
+/// The pass is abandoned with fewer postings per match. Bitmaps and top-k pruning are then faster.
+const SELECTIVITY_MIN: u64 = if cfg!(test) { 3 } else { 10 };
 /// Maximum number of words, and of their posting lists.
 const LISTS_MAX: usize = 64;
 /// Maximum postings kept for scoring. Their 32 MiB are not charged to the query.
@@ -88,7 +90,7 @@ impl Evaluation<'_> {
         if is_too_large || rarest < u64::from(last) / SPREAD_MAX {
             return Ok(None);
         }
-        let numbers = self.match_lists(&mut lists, words.len() as u16, last)?;
+        let Some(numbers) = self.match_lists(&mut lists, words, last)? else { return Ok(None) };
         let mut kept = vec![Vec::new(); terms.len()];
         lists.into_iter().for_each(|list| kept[list.term].push(list.kept));
         let known = BTreeMap::from_iter(terms.into_iter().map(|(.., name)| name).zip(kept));
@@ -97,16 +99,20 @@ impl Evaluation<'_> {
         Ok(Some(self.intersection.insert(Intersection { all, ranked }).all.clone()))
     }
 
-    /// Returns the documents up to `last` that are in a searched list of every word.
+    /// Returns the documents up to `last` that are in a searched list of every word, or `None` as
+    /// soon as they turn out to be too many.
     fn match_lists(
         &mut self,
         lists: &mut [List<'_>],
-        words: u16,
+        words: &[(u64, &Node)],
         last: DocId,
-    ) -> Outcome<Vec<DocId>> {
+    ) -> Outcome<Option<Vec<DocId>>> {
+        let postings: u64 = words.iter().map(|(postings, _)| postings).sum();
+        let windows = u64::from(last) / WINDOW as u64 + 1;
+        let matches_per_window = postings.div_ceil(windows * SELECTIVITY_MIN) as usize;
         let (mut marks, mut columns) = ([0; WINDOW], [[0; POSTINGS_MAX]; 2]);
         let (mut numbers, mut offsets) = (Vec::new(), Vec::<u16>::new());
-        for first in (0..=last).step_by(WINDOW) {
+        for (window, first) in (0..=last).step_by(WINDOW).enumerate() {
             marks.fill(0);
             offsets.clear();
             for own in lists.chunk_by_mut(|one, other| one.word == other.word) {
@@ -115,7 +121,7 @@ impl Evaluation<'_> {
                 }
                 for list in own.iter().filter(|list| list.is_searched) {
                     let (found, mark) = (list.candidates.iter(), list.word + 1);
-                    match mark == words {
+                    match usize::from(mark) == words.len() {
                         true => offsets.extend(found.map(|it| *it as u16)),
                         false => found.for_each(|it| marks[*it as usize % WINDOW] = mark),
                     }
@@ -124,13 +130,19 @@ impl Evaluation<'_> {
             // The stable sort merges the ascending runs of the lists.
             offsets.sort();
             offsets.dedup();
+            // One window of slack, for matches that are not spread evenly.
+            if numbers.len() + offsets.len()
+                > matches_per_window * (window + 2).min(windows as usize)
+            {
+                return Ok(None);
+            }
             for (offset, rank) in offsets.iter().zip(MATCHED..) {
                 marks[usize::from(*offset) % WINDOW] = rank;
             }
             lists.iter_mut().for_each(|list| list.keep_matches(&marks, numbers.len() as u32));
             numbers.extend(offsets.iter().map(|offset| first + DocId::from(*offset)));
         }
-        Ok(numbers)
+        Ok(Some(numbers))
     }
 }
 

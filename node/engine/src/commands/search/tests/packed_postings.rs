@@ -176,8 +176,8 @@ fn words_intersected_in_one_pass_match_and_score_alike() {
         "yak owl",
         "@title:fox @text:owl",
         "@text:(dogs owl) (fox=>{$weight: 3})",
-        "fox owl @n:[100 inf]",
-        "fox owl -dog",
+        "(fox owl) -dog",
+        "(@text:(fox owl)) @n:[100 inf]",
         "(fox owl) | (dog pad)",
         "(fox owl)=>{$slop: 1}",
     ];
