@@ -498,7 +498,8 @@ fn a_running_server_is_imported_under_writes() {
 #[ignore = "slow"]
 fn a_live_import_resumes_after_a_disconnect() {
     let diskless = ["--repl-diskless-sync", "yes", "--repl-diskless-sync-delay", "0"];
-    import_live(&diskless, true);
+    // On a busy machine, the import can lag by more than the default backlog of 1 MB.
+    import_live(&[&diskless[..], &["--repl-backlog-size", "256mb"]].concat(), true);
 }
 
 #[needs(redis)]
