@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
-use cairn_tests::cluster::{Cluster, await_sharded, call_ok, layout, open};
+use cairn_tests::cluster::{Cluster, await_sharded, call_ok, call_retrying, layout, open};
 use cairn_tests::node::NodeOptions;
 use cairn_tests::process::{self, eventually};
 use cairn_tests::resp::{Conn, Reply};
@@ -105,6 +105,41 @@ fn a_node_that_missed_new_shards_flushes_all_of_them() {
         assert_eq!(ask_after_a_pause(&cluster, shards, &[&[command]]), ["OK"], "{shards} shards");
         assert_eq!(call_ok(leader, &["DBSIZE"]).int(), Some(0), "{shards} shards");
     }
+}
+
+// Promise: reference/sharding.md#cluster-wide-operations
+#[test]
+#[ignore = "slow"]
+fn a_flush_that_an_old_map_routed_reaches_all_shards() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = Cluster::start(scratch.path());
+    let first = cluster.leader();
+    let (leader, follower) = (cluster.node(first), cluster.node((first + 1) % 3));
+    call_ok(leader.address(), &["SET", "key:0", "v"]);
+    fill(&mut open(leader.address(), TIMEOUT).expect("it listens"));
+    let mut conn = open(follower.address(), TIMEOUT).expect("it listens");
+    assert_eq!(conn.call(&["GET", "key:0"]).expect("answered").text(), "v");
+
+    // CLIENT PAUSE begins while the flush reads the map, and so holds it back after that read.
+    let (step, write_pause) = (Duration::from_millis(100), Duration::from_secs(2));
+    process::pause(leader.pid());
+    conn.queue(&["FLUSHALL"]);
+    conn.flush().expect("sent");
+    std::thread::sleep(step);
+    let write_pause_ms = write_pause.as_millis().to_string();
+    call_ok(follower.address(), &["CLIENT", "PAUSE", &write_pause_ms, "WRITE"]);
+    process::signal(leader.pid(), "CONT");
+    std::thread::sleep(5 * step);
+
+    // The follower misses the new map, and routes the flush as soon as it resumes.
+    process::pause(follower.pid());
+    call_retrying(leader.address(), &["CLUSTERDOWN"], &["CAIRN.CLUSTER", "SHARDS", "2"]);
+    await_sharded(leader.address(), 2, TIMEOUT);
+    std::thread::sleep(write_pause);
+    process::signal(follower.pid(), "CONT");
+
+    assert_eq!(conn.receive().expect("answered").text(), "OK");
+    assert_eq!(call_ok(leader.address(), &["DBSIZE"]).int(), Some(0));
 }
 
 #[test]
