@@ -9,6 +9,8 @@ mod password_check;
 mod ready_message;
 mod redis_takeover;
 mod resources;
+#[cfg(test)]
+mod running_node_tests;
 mod start;
 
 use std::io;

@@ -244,6 +244,8 @@ struct ShardsInner {
     first_remote: Arc<RemoteShard>,
     /// The local replicas of all shards but the first.
     others: RwLock<BTreeMap<ShardId, Arc<Router>>>,
+    /// The replicas that [`Shards::withdraw`] took out of `others`. Locked after `others`.
+    withdrawn: RwLock<BTreeMap<ShardId, Arc<Router>>>,
     /// The data is sharded according to `table`.
     is_sharded: AtomicBool,
     table: RwLock<Arc<RoutingTable>>,
@@ -272,6 +274,7 @@ impl Shards {
             first,
             first_remote: Arc::new(first_remote),
             others: RwLock::default(),
+            withdrawn: RwLock::default(),
             is_sharded: AtomicBool::new(false),
             table: RwLock::new(Arc::new(table)),
             version: AtomicU64::new(0),
@@ -359,6 +362,19 @@ impl Shards {
         [&self.0.first].into_iter().chain(others.values()).cloned().collect()
     }
 
+    /// Like [`local`](Self::local), but includes withdrawn replicas. They may be put back, so they
+    /// must keep following the node's settings and delivering events.
+    pub fn running(&self) -> Vec<Arc<Router>> {
+        let (others, withdrawn) = (self.0.others.read(), self.0.withdrawn.read());
+        let others = others.values().chain(withdrawn.values());
+        [&self.0.first].into_iter().chain(others).cloned().collect()
+    }
+
+    /// Whether the shard's local replica is withdrawn.
+    pub fn is_withdrawn(&self, shard: ShardId) -> bool {
+        self.0.withdrawn.read().contains_key(&shard)
+    }
+
     /// Returns the local replicas that hold data. The first shard counts only while unsharded or
     /// during a migration.
     pub fn with_data(&self) -> Vec<Arc<Router>> {
@@ -372,20 +388,32 @@ impl Shards {
     /// Registers a new local replica.
     pub fn add(&self, replica: Arc<Replica>) -> Arc<Router> {
         let router = Router::with_budget(replica, self.first().copy_budget.clone());
-        self.put_back(Arc::clone(&router));
+        self.0.others.write().insert(router.replica().shard(), Arc::clone(&router));
+        self.rebuild_table(None);
         router
     }
 
-    /// Undoes [`remove`](Self::remove).
-    pub fn put_back(&self, router: Arc<Router>) {
-        self.0.others.write().insert(router.replica().shard(), router);
+    /// Stops routing clients and peers to a local replica, until it is put back or removed.
+    pub fn withdraw(&self, shard: ShardId) {
+        let mut others = self.0.others.write();
+        self.0.withdrawn.write().extend(others.remove_entry(&shard));
+        drop(others);
         self.rebuild_table(None);
     }
 
-    /// Unregisters a local replica.
-    pub fn remove(&self, shard: ShardId) {
-        self.0.others.write().remove(&shard);
+    /// Undoes [`withdraw`](Self::withdraw).
+    pub fn put_back(&self, shard: ShardId) {
+        let mut others = self.0.others.write();
+        others.extend(self.0.withdrawn.write().remove_entry(&shard));
+        drop(others);
         self.rebuild_table(None);
+    }
+
+    /// Unregisters a withdrawn replica.
+    pub fn remove(&self, shard: ShardId) {
+        self.0.withdrawn.write().remove(&shard);
+        // The routes stay as they are, but the users of `running` must look again.
+        self.0.changes.send_modify(|_| {});
     }
 
     /// Whether this node has a replica of every shard.

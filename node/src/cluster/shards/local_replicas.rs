@@ -237,8 +237,9 @@ impl ShardManager {
                 // restart could recreate a replica that has since moved away, and reinitialize an
                 // existing group.
                 for (shard, placed) in &table.map.shards {
-                    let local = self.shards.by_id(*shard);
-                    if is_current && local.is_none() && placed.nodes.contains(&self.shards.node()) {
+                    let runs =
+                        self.shards.by_id(*shard).is_some() || self.shards.is_withdrawn(*shard);
+                    if is_current && !runs && placed.nodes.contains(&self.shards.node()) {
                         self.start_new_replica(*shard, placed).await;
                     }
                 }
@@ -297,11 +298,12 @@ impl ShardManager {
         let shard = replica.shard();
         // Disconnect the replica from its group, then check again: since the last report, the group
         // may have re-added it and relied on its acknowledgements.
-        self.shards.remove(shard);
+        self.shards.withdraw(shard);
         self.refresh_statuses().await;
         if !self.is_removable(&replica, Some(start)) {
-            return self.shards.put_back(router);
+            return self.shards.put_back(shard);
         }
+        self.shards.remove(shard);
         self.tasks.lock().remove(&shard);
         (self.on_replica_drop)();
         // Drain in-flight commands, however busy the machine is. Their outcome would otherwise be

@@ -123,7 +123,7 @@ pub(super) fn set(
     let changed = changed.map_err(|refusal| WireError::Custom(refusal.text()))?;
     cx.shared.log.set(changed.log_level);
     notifications::update_interest(cx.shared);
-    for router in cx.shared.shards.local() {
+    for router in cx.shared.shards.running() {
         router.replica().set_eviction(changed.eviction());
         router.replica().scripting.set_busy_after_ms(changed.busy_reply_threshold_ms);
     }

@@ -50,7 +50,7 @@ fn needed_classes(shared: &Shared) -> EventClasses {
 pub fn update_interest(shared: &Shared) {
     // Serialize updates, so that the latest state wins.
     let _guard = shared.listening.lock();
-    for router in shared.shards.local() {
+    for router in shared.shards.running() {
         update_replica_interest(shared, router.replica());
     }
     shared.feeds.notify_interest_changed();
@@ -77,7 +77,8 @@ pub async fn dispatch_all(shared: &Arc<Shared>, started: Sender<()>) {
         (shared.shards.changes(), Vec::<(Arc<Replica>, JoinSet<()>)>::new());
     loop {
         changes.borrow_and_update();
-        let routers = shared.shards.local();
+        // A replica accepts only one waker, so it must keep its dispatcher while it is withdrawn.
+        let routers = shared.shards.running();
         let is =
             |replica: &Arc<Replica>, other: &Arc<Router>| Arc::ptr_eq(replica, other.replica());
         dispatchers.retain(|(replica, _)| routers.iter().any(|router| is(replica, router)));

@@ -1,0 +1,84 @@
+//! Tests that need the inside of a running node. `tests/serve.rs` has those that do not.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::thread::sleep;
+
+use cairn_protocol::ids::ShardId;
+
+use super::*;
+use crate::ops::config::{Invocation, parse_command_line};
+use crate::ops::logging::LogControl;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+struct Client(BufReader<TcpStream>);
+
+impl Client {
+    fn connect(address: SocketAddr) -> Client {
+        let stream = TcpStream::connect(address).expect("the node listens");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+        Client(BufReader::new(stream))
+    }
+
+    /// Sends a request, and reads up to the line `last`.
+    fn call(&mut self, request: &str, last: &str) {
+        self.0.get_mut().write_all(format!("{request}\r\n").as_bytes()).expect("sent");
+        self.read_until(last);
+    }
+
+    fn read_until(&mut self, last: &str) {
+        let mut lines = self.0.by_ref().lines().map_while(Result::ok);
+        assert!(lines.any(|line| line == last), "{last} did not arrive");
+    }
+}
+
+// Promise: reference/guarantees.md#pubsub-and-notifications
+#[test]
+fn a_replica_that_is_put_back_has_the_current_settings_and_delivers_events() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dir = dir.path().display().to_string();
+    let args = ["cairn", "--dir", &dir, "--port", "0", "--memory", "256mb", "--shards", "2"];
+    let Ok(Invocation::Server(settings)) = parse_command_line(args.map(Into::into)) else {
+        panic!("{args:?} are refused");
+    };
+    let (node, signals) =
+        Node::start(*settings, Instant::now(), LogControl::none(), |_, _, _| unreachable!())
+            .expect("it starts");
+    let (address, shared) = (node.addresses()[0], Arc::clone(&node.shared));
+    let running = std::thread::spawn(move || node.run(signals));
+    let (shards, start) = (&shared.shards, Instant::now());
+    let is_sharded = || {
+        let table = shards.table();
+        shards.is_sharded() && !table.is_moving && !table.map.shards_of(0).contains(&ShardId::FIRST)
+    };
+    while !is_sharded() {
+        assert!(start.elapsed() < TIMEOUT, "the data is not sharded");
+        sleep(Duration::from_millis(10));
+    }
+    let (mut writer, mut subscriber) = (Client::connect(address), Client::connect(address));
+    subscriber.call("PSUBSCRIBE __keyevent@0__:*", ":1");
+    let mut assert_notifies = |writer: &mut Client, command: &str, reply: &str| {
+        for key in (0..20).map(|number| format!("{command}:{number}")) {
+            writer.call(&format!("{command} {key} 1"), reply);
+            subscriber.read_until(&key);
+        }
+    };
+    writer.call("CONFIG SET notify-keyspace-events E$", "+OK");
+    assert_notifies(&mut writer, "SET", "+OK");
+
+    let routers = shards.with_data();
+    assert_eq!(routers.len(), 2);
+    routers.iter().for_each(|router| shards.withdraw(router.replica().shard()));
+    writer.call("CONFIG SET notify-keyspace-events El maxmemory-policy volatile-ttl", "+OK");
+    // Let the messages thread see that the replicas are withdrawn.
+    sleep(Duration::from_millis(100));
+    routers.iter().for_each(|router| shards.put_back(router.replica().shard()));
+
+    for router in &routers {
+        assert_eq!(router.replica().eviction().policy, shared.config.get().eviction().policy);
+    }
+    assert_notifies(&mut writer, "LPUSH", ":1");
+    shared.stop.request(StopReason::Command);
+    assert_eq!(running.join().expect("the node does not panic"), Ok(()));
+}
