@@ -9,9 +9,9 @@ mod password_check;
 mod ready_message;
 mod redis_takeover;
 mod resources;
-#[cfg(test)]
-mod running_node_tests;
 mod start;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::net::SocketAddr;
@@ -334,52 +334,4 @@ pub fn serve(settings: Settings, started: Instant, load: Loader) -> Result<(), S
     let outcome = node.run(signals);
     Output::stderr().finish();
     outcome
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::{Read, Write};
-
-    use super::*;
-    use crate::background::expiry;
-    use crate::ops::config::{Invocation, parse_command_line};
-
-    /// Housekeeping can block on the engine if a slow write takes the lock just after it was seen
-    /// free. New connections must still be accepted.
-    #[test]
-    fn a_client_gets_in_while_the_periodic_work_waits_for_the_engine() {
-        let dir = tempfile::tempdir().unwrap();
-        let words =
-            ["cairn", "--dir", dir.path().to_str().unwrap(), "--port", "0", "--memory", "64mb"];
-        let Ok(Invocation::Server(settings)) = parse_command_line(words.iter().map(Into::into))
-        else {
-            panic!("these words start a node");
-        };
-        let (node, signals) = Node::start(
-            *settings,
-            clock::now(),
-            logging::LogControl::none(),
-            crate::tools::load_redis_files,
-        )
-        .unwrap();
-        let (address, shared) = (node.addresses()[0], Arc::clone(&node.shared));
-        let ping = || {
-            let (mut stream, mut reply) = (std::net::TcpStream::connect(address)?, [0; 7]);
-            stream.set_read_timeout(Some(Duration::from_secs(10)))?;
-            stream.write_all(b"PING\r\n")?;
-            stream.read_exact(&mut reply).map(|()| reply)
-        };
-        let running = std::thread::spawn(|| node.run(signals));
-        ping().unwrap();
-        let reply = std::thread::scope(|scope| {
-            // A waiting writer blocks all new readers.
-            let _reading = shared.first_replica().read();
-            scope.spawn(|| shared.first_replica().pool.requested_space());
-            std::thread::sleep(5 * expiry::INTERVAL);
-            ping()
-        });
-        shared.stop.request(StopReason::Command);
-        assert_eq!(running.join().unwrap(), Ok(()));
-        assert_eq!(&reply.unwrap(), b"+PONG\r\n");
-    }
 }

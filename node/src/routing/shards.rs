@@ -370,9 +370,12 @@ impl Shards {
         [&self.0.first].into_iter().chain(others).cloned().collect()
     }
 
-    /// Whether the shard's local replica is withdrawn.
-    pub fn is_withdrawn(&self, shard: ShardId) -> bool {
-        self.0.withdrawn.read().contains_key(&shard)
+    /// Whether [`running`](Self::running) has a replica of the shard.
+    pub fn is_running(&self, shard: ShardId) -> bool {
+        let (others, withdrawn) = (self.0.others.read(), self.0.withdrawn.read());
+        shard == self.0.first.replica().shard()
+            || others.contains_key(&shard)
+            || withdrawn.contains_key(&shard)
     }
 
     /// Returns the local replicas that hold data. The first shard counts only while unsharded or

@@ -237,8 +237,7 @@ impl ShardManager {
                 // restart could recreate a replica that has since moved away, and reinitialize an
                 // existing group.
                 for (shard, placed) in &table.map.shards {
-                    let runs =
-                        self.shards.by_id(*shard).is_some() || self.shards.is_withdrawn(*shard);
+                    let runs = self.shards.is_running(*shard);
                     if is_current && !runs && placed.nodes.contains(&self.shards.node()) {
                         self.start_new_replica(*shard, placed).await;
                     }

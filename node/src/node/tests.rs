@@ -2,15 +2,29 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::thread::sleep;
+use std::path::Path;
+use std::thread::{JoinHandle, sleep};
 
 use cairn_protocol::ids::ShardId;
 
 use super::*;
+use crate::background::expiry;
 use crate::ops::config::{Invocation, parse_command_line};
 use crate::ops::logging::LogControl;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
+
+fn start(dir: &Path, flags: &[&str]) -> (SocketAddr, Arc<Shared>, JoinHandle<Result<(), String>>) {
+    let fixed = ["cairn", "--dir", dir.to_str().expect("UTF-8"), "--port", "0"];
+    let args = fixed.iter().chain(flags).map(Into::into);
+    let Ok(Invocation::Server(settings)) = parse_command_line(args) else {
+        panic!("{flags:?} are refused");
+    };
+    let (node, signals) =
+        Node::start(*settings, clock::now(), LogControl::none(), crate::tools::load_redis_files)
+            .expect("it starts");
+    (node.addresses()[0], Arc::clone(&node.shared), std::thread::spawn(|| node.run(signals)))
+}
 
 struct Client(BufReader<TcpStream>);
 
@@ -37,23 +51,14 @@ impl Client {
 #[test]
 fn a_replica_that_is_put_back_has_the_current_settings_and_delivers_events() {
     let dir = tempfile::tempdir().expect("a directory");
-    let dir = dir.path().display().to_string();
-    let args = ["cairn", "--dir", &dir, "--port", "0", "--memory", "256mb", "--shards", "2"];
-    let Ok(Invocation::Server(settings)) = parse_command_line(args.map(Into::into)) else {
-        panic!("{args:?} are refused");
-    };
-    let (node, signals) =
-        Node::start(*settings, Instant::now(), LogControl::none(), |_, _, _| unreachable!())
-            .expect("it starts");
-    let (address, shared) = (node.addresses()[0], Arc::clone(&node.shared));
-    let running = std::thread::spawn(move || node.run(signals));
-    let (shards, start) = (&shared.shards, Instant::now());
+    let (address, shared, running) = start(dir.path(), &["--memory", "256mb", "--shards", "2"]);
+    let (shards, since) = (&shared.shards, Instant::now());
     let is_sharded = || {
         let table = shards.table();
         shards.is_sharded() && !table.is_moving && !table.map.shards_of(0).contains(&ShardId::FIRST)
     };
     while !is_sharded() {
-        assert!(start.elapsed() < TIMEOUT, "the data is not sharded");
+        assert!(since.elapsed() < TIMEOUT, "the data is not sharded");
         sleep(Duration::from_millis(10));
     }
     let (mut writer, mut subscriber) = (Client::connect(address), Client::connect(address));
@@ -81,4 +86,29 @@ fn a_replica_that_is_put_back_has_the_current_settings_and_delivers_events() {
     assert_notifies(&mut writer, "LPUSH", ":1");
     shared.stop.request(StopReason::Command);
     assert_eq!(running.join().expect("the node does not panic"), Ok(()));
+}
+
+/// Housekeeping can block on the engine if a slow write takes the lock just after it was seen
+/// free. New connections must still be accepted.
+#[test]
+fn a_client_gets_in_while_the_periodic_work_waits_for_the_engine() {
+    let dir = tempfile::tempdir().unwrap();
+    let (address, shared, running) = start(dir.path(), &["--memory", "64mb"]);
+    let ping = || {
+        let (mut stream, mut reply) = (TcpStream::connect(address)?, [0; 7]);
+        stream.set_read_timeout(Some(Duration::from_secs(10)))?;
+        stream.write_all(b"PING\r\n")?;
+        stream.read_exact(&mut reply).map(|()| reply)
+    };
+    ping().unwrap();
+    let reply = std::thread::scope(|scope| {
+        // A waiting writer blocks all new readers.
+        let _reading = shared.first_replica().read();
+        scope.spawn(|| shared.first_replica().pool.requested_space());
+        std::thread::sleep(5 * expiry::INTERVAL);
+        ping()
+    });
+    shared.stop.request(StopReason::Command);
+    assert_eq!(running.join().unwrap(), Ok(()));
+    assert_eq!(&reply.unwrap(), b"+PONG\r\n");
 }
