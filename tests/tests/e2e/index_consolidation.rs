@@ -107,6 +107,8 @@ fn shards_finish_consolidating_after_a_leader_dies() {
         assert_eq!(answers(address), wanted);
         size_mb(address) < 0.9 * written_mb
     }));
+    // Searches need no coordinator. Until one is elected, SHARDS would go to the killed one.
+    cluster.leader();
     cluster.up(leader);
     call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "3"]);
     await_sharded(address, 3, TIMEOUT);
