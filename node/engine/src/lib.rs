@@ -27,7 +27,7 @@ mod search;
 mod transfer;
 mod values;
 
-pub use base::compat::{ENGINE_V4, ENGINE_V5, ENGINE_VERSION, ENGINE_VERSION_BASE};
+pub use base::compat::{ENGINE_V4, ENGINE_V5, ENGINE_V6, ENGINE_VERSION, ENGINE_VERSION_BASE};
 pub use base::effects::Effects;
 pub use base::expiry::{exists_at, has_passed};
 #[cfg(debug_assertions)]
@@ -49,6 +49,7 @@ pub use commands::internal::{
     StageChunk, denied_by, encode_clock, encode_deny, encode_drop_stages, encode_evict,
     encode_expire, encode_expire_fields, encode_fill_limit, encode_limits, encode_memory,
     encode_reclaim, encode_shared_limit, encode_stage, encode_upgrade, encode_upgrade_5,
+    encode_upgrade_6,
 };
 pub use commands::keys::parse_slots_reply;
 pub use commands::snapshots::{check_create, check_rollback};

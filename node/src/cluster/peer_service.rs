@@ -3,8 +3,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use cairn_engine::ENGINE_V5;
-use cairn_protocol::cluster::envelope::{ENGINE_4, ENGINE_5};
+use cairn_engine::{ENGINE_V5, ENGINE_V6};
+use cairn_protocol::cluster::envelope::{ENGINE_4, ENGINE_5, ENGINE_6};
 use cairn_protocol::cluster::forward::PeerRequest;
 use cairn_protocol::cluster::message::{
     Join, Joined, Member, Messages, MessagesAck, Refused, RefusedCode,
@@ -201,7 +201,11 @@ async fn is_older(
     Member { node, address }: &Member,
     engine_version: u16,
 ) -> Result<bool, Refused> {
-    let feature = if engine_version >= ENGINE_V5 { ENGINE_5 } else { ENGINE_4 };
+    let feature = match engine_version {
+        ENGINE_V6.. => ENGINE_6,
+        ENGINE_V5 => ENGINE_5,
+        _ => ENGINE_4,
+    };
     // The transport stores the Hello only of registered peers.
     transport.set_peer(*node, address);
     let found = bootstrap.probe(transport, *node, address).await;

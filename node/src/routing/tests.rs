@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_engine::Watch;
 use cairn_protocol::checksum::ChecksummedBytes;
-use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_3, ENGINE_4, ENGINE_5};
+use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_3, ENGINE_4, ENGINE_5, ENGINE_6};
 use cairn_protocol::cluster::forward::PeerRequest;
 use cairn_protocol::cluster::message::{
     AppendEntries, AppendReply, Entry, EntryKind, GroupHeartbeat, GroupHeartbeatReply, Heartbeat,
@@ -536,6 +536,15 @@ fn the_switch_is_logged_without_a_write_once_every_member_knows_it() {
     );
     scene.peer_behaviour().features.insert(other, newest | ENGINE_5);
     assert!(scene.eventually(SOON, has_fifth) && scene.replica.accepts_version(5));
+    let (fifth, sixth) = (newest | ENGINE_5, newest | ENGINE_5 | ENGINE_6);
+    let has_sixth = || scene.replica.switched_version() == Some(6);
+    scene.peer_behaviour().features = [(one, sixth), (other, fifth)].into();
+    assert!(
+        !scene.eventually(5 * UPGRADE_CHECK_INTERVAL, has_sixth)
+            && !scene.replica.accepts_version(6)
+    );
+    scene.peer_behaviour().features.insert(other, sixth);
+    assert!(scene.eventually(SOON, has_sixth) && scene.replica.accepts_version(6));
 }
 
 /// Other shards switch engine version when the first shard has. Checking their own members would

@@ -6,7 +6,9 @@
 use cairn_protocol::compat::Rule;
 
 use crate::collection::Edit;
-use crate::layout::pool::{ARTIFACTS, DATABASES, DERIVED, ENGINE_V4, ENGINE_V5, FULL_LIMIT, JSON};
+use crate::layout::pool::{
+    ARTIFACTS, DATABASES, DERIVED, ENGINE_V4, ENGINE_V5, ENGINE_V6, FULL_LIMIT, JSON,
+};
 use crate::pool::Store;
 
 impl Store {
@@ -18,6 +20,7 @@ impl Store {
             2 => FULL_LIMIT,
             3 | 4 => ENGINE_V4,
             5 => ENGINE_V5,
+            6 => ENGINE_V6,
             _ => unreachable!("a new engine version needs a feature bit"),
         };
         self.features & upgrade != 0
@@ -26,10 +29,9 @@ impl Store {
     /// Returns the engine version of the last upgrade; None before version 4.
     #[inline]
     pub fn upgraded_version(&self) -> Option<u16> {
-        match self.features & ENGINE_V5 != 0 {
-            true => Some(5),
-            false => (self.features & ENGINE_V4 != 0).then_some(4),
-        }
+        [(ENGINE_V6, 6), (ENGINE_V5, 5), (ENGINE_V4, 4)]
+            .into_iter()
+            .find_map(|(feature, version)| (self.features & feature != 0).then_some(version))
     }
 
     /// Whether the pool has ever held data that requires engine version 3.
@@ -53,6 +55,12 @@ impl Store {
     pub fn enable_engine_v5(&mut self) {
         self.enable_engine_v4();
         self.features |= ENGINE_V5;
+    }
+
+    /// Switches to engine version 6, which implies version 5.
+    pub fn enable_engine_v6(&mut self) {
+        self.enable_engine_v5();
+        self.features |= ENGINE_V6;
     }
 }
 

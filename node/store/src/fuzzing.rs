@@ -96,7 +96,7 @@ fn fill(mem: &Arc<Mem>) -> Result<()> {
             })?;
         }
         // Later rounds use small list blocks, beside the earlier ones in the first snapshot.
-        store.enable_engine_v5();
+        store.enable_engine_v6();
         store.build(Db(1), &store.key(b"short"), meta(Type::List), |edit| {
             (0..3).try_for_each(|n| edit.list_insert_before_last(&vec![round; 300 * n]))
         })?;

@@ -473,6 +473,7 @@ impl Store {
         self.record_events();
         let words = self.resume_words();
         let version = match self.upgraded_version() {
+            Some(6) => layout::VERSION_WITH_ENGINE_V6,
             Some(5) => layout::VERSION_WITH_ENGINE_V5,
             Some(4) => layout::VERSION_WITH_ENGINE_V4,
             _ => layout::VERSION_WITH_NEW_FEATURES,
@@ -591,7 +592,7 @@ impl Store {
         let mark = self.heap.mem.word(layout::MARK_AT).ok()?;
         let sequence = file.get(header::SEQUENCE);
         let fits = file.get(header::MAGIC) == layout::MAGIC
-            && (layout::VERSION..=layout::VERSION_WITH_ENGINE_V5)
+            && (layout::VERSION..=layout::VERSION_WITH_ENGINE_V6)
                 .contains(&file.get(header::VERSION))
             && file.bytes(header::UUID, 16) == self.uuid()
             && file.bytes(header::BOOT_ID, 16) == boot_id

@@ -40,6 +40,7 @@ pub const FEATURES: u64 = ENGINE_2
     | ENGINE_3
     | ENGINE_4
     | ENGINE_5
+    | ENGINE_6
     | FEATURE_READ_INDEX;
 /// The engine can apply entries of version 2. A leader proposes none until every member advertises
 /// this.
@@ -50,6 +51,8 @@ pub const ENGINE_3: u64 = 64;
 pub const ENGINE_4: u64 = 128;
 /// The engine can apply entries of version 5.
 pub const ENGINE_5: u64 = 2048;
+/// The engine can apply entries of version 6.
+pub const ENGINE_6: u64 = 8192;
 /// The node supports [`PeerRequest::ReadIndex`](super::forward::PeerRequest::ReadIndex) and
 /// [`PeerRequest::KeyAccesses`](super::forward::PeerRequest::KeyAccesses).
 pub const FEATURE_READ_INDEX: u64 = 1024;

@@ -1198,6 +1198,8 @@ command_ids! {
     InternalImport = 65316,
     /// Performs one step of merging the given index's segments.
     InternalConsolidate = 65317,
+    /// Switches all later entries to engine version 6
+    InternalUpgrade6 = 65318,
 }
 
 impl CommandId {

@@ -723,8 +723,8 @@ fn the_released_build_is_not_taken_in_after_the_switch() {
     // The new node logs the reason for its wait every ten seconds.
     let newcomer = cluster.options(at).program(&released).within(&["timeout", "15"]);
     let told = newcomer.try_start().expect_err("it is not let in").text;
-    assert!(told.contains("switched to engine version 5"), "{told}");
-    assert!(cluster.node(leader).eventually_logs("switched to engine version 5"));
+    assert!(told.contains("switched to engine version 6"), "{told}");
+    assert!(cluster.node(leader).eventually_logs("switched to engine version 6"));
     cluster.up(at);
     assert!(catches_up(&cluster, at), "{}", cluster.node(at).log());
     cluster.assert_equal();

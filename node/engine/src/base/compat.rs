@@ -11,7 +11,7 @@
 
 /// The newest version this build supports. Each entry names the version it requires
 /// ([`EntryHeader::engine_version`](cairn_protocol::op::EntryHeader)).
-pub const ENGINE_VERSION: u16 = ENGINE_V5;
+pub const ENGINE_VERSION: u16 = ENGINE_V6;
 
 /// The version activated by an upgrade operation in the log
 /// ([`encode_upgrade`](crate::encode_upgrade)). Later entries follow its rules, listed in
@@ -21,6 +21,10 @@ pub const ENGINE_V4: u16 = 4;
 /// The version that fences cluster operations. Its upgrade operation
 /// ([`encode_upgrade_5`](crate::encode_upgrade_5)) also activates version 4's rules.
 pub const ENGINE_V5: u16 = 5;
+
+/// The version that [`encode_upgrade_6`](crate::encode_upgrade_6) activates, with the rules of all
+/// earlier ones.
+pub const ENGINE_V6: u16 = 6;
 
 /// The version of entries that use no newer feature, so that older builds can apply them.
 pub const ENGINE_VERSION_BASE: u16 = 1;

@@ -157,6 +157,11 @@ pub fn encode_upgrade_5(out: &mut Vec<u8>) {
     encode_op(out, CommandId::InternalUpgrade5, 0, Argv::from(&[&b"_upgrade5"[..]]));
 }
 
+/// Like [`encode_upgrade`], for [`ENGINE_V6`](crate::ENGINE_V6).
+pub fn encode_upgrade_6(out: &mut Vec<u8>) {
+    encode_op(out, CommandId::InternalUpgrade6, 0, Argv::from(&[&b"_upgrade6"[..]]));
+}
+
 /// Appends an operation that evicts the keys `names` from `db`. With `only_expiring`, it skips keys
 /// that no longer have a TTL. The reply and [`Effects::evicted`](crate::Effects::evicted) count the
 /// evicted keys.
@@ -249,6 +254,13 @@ pub(super) fn upgrade(cx: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<'_>
 /// `_UPGRADE5`: switches the shard to engine version 5.
 pub(super) fn upgrade_5(cx: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     cx.store.enable_engine_v5();
+    w.ok();
+    Ok(())
+}
+
+/// `_UPGRADE6`: switches the shard to engine version 6.
+pub(super) fn upgrade_6(cx: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    cx.store.enable_engine_v6();
     w.ok();
     Ok(())
 }

@@ -438,6 +438,7 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::InternalFillLimit => Write(internal::fill_limit),
         Id::InternalUpgrade => Write(internal::upgrade),
         Id::InternalUpgrade5 => Write(internal::upgrade_5),
+        Id::InternalUpgrade6 => Write(internal::upgrade_6),
         Id::InternalVoid => Write(internal::void),
         Id::InternalExpireFields => Write(internal::expire_fields),
         Id::InternalLong => Write(internal::long),

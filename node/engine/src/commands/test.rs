@@ -28,7 +28,7 @@ pub(crate) struct TestEngine {
 impl TestEngine {
     pub(crate) fn new() -> TestEngine {
         let mut fixture = TestEngine::legacy();
-        fixture.engine.store_mut().enable_engine_v5();
+        fixture.engine.store_mut().enable_engine_v6();
         fixture
     }
 

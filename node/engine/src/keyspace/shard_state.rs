@@ -54,6 +54,11 @@ impl StoreWriter<'_> {
         self.inner.enable_engine_v5();
     }
 
+    /// Enables engine version 6 for later entries.
+    pub(crate) fn enable_engine_v6(&mut self) {
+        self.inner.enable_engine_v6();
+    }
+
     /// Stores a replicated setting; None restores its default.
     pub(crate) fn set_setting(&mut self, number: usize, value: Option<u64>) -> Result<()> {
         self.inner.set_setting(number, value)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cairn_engine::{
     ApplyError, ENGINE_VERSION, Effects, Engine, EntryApplier, OpEnv, OpExecutor, apply_entry,
-    encode_upgrade_5,
+    encode_upgrade_6,
 };
 use cairn_protocol::command::{AnsweredBy, resolve};
 use cairn_protocol::ids::{LogIndex, Term};
@@ -35,9 +35,9 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Creates a replica on engine version 5, to which a new cluster's leader switches first.
+    /// Creates a replica on engine version 6, to which a new cluster's leader switches first.
     pub fn new(now_ms: u64) -> Replica {
-        Replica::upgraded_by(now_ms, encode_upgrade_5)
+        Replica::upgraded_by(now_ms, encode_upgrade_6)
     }
 
     pub fn upgraded_by(now_ms: u64, encode_upgrade: fn(&mut Vec<u8>)) -> Replica {

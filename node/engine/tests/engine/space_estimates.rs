@@ -311,7 +311,7 @@ fn operations_stay_within_their_estimate() {
 #[ignore = "slow"]
 fn estimates_cover_the_attribute_columns_of_a_vector_set() {
     let mut node = Node::new(32 << 20);
-    node.engine.store_mut().enable_engine_v5();
+    node.engine.store_mut().enable_engine_v6();
     let op =
         |line: &str| encoded(&Vec::from_iter(line.split(' ').map(|it| it.as_bytes().to_vec())));
     for n in 0..1000 {

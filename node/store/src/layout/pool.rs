@@ -50,7 +50,8 @@ pub const INCOMPAT: u32 = FULL_LIMIT
     | ARTIFACTS
     | ENGINE_V4
     | ENGINE_V5
-    | PLACEHOLDER;
+    | PLACEHOLDER
+    | ENGINE_V6;
 /// Content may use the full memory limit. An older build would refuse writes that other replicas
 /// accept.
 pub const FULL_LIMIT: u32 = 1;
@@ -83,6 +84,8 @@ pub const ENGINE_V5: u32 = 8192;
 /// The data was discarded to make space for a full sync. An older build would serve the pool as
 /// empty.
 pub const PLACEHOLDER: u32 = 16384;
+/// Entries follow the rules of engine version 6.
+pub const ENGINE_V6: u32 = 32768;
 /// Features that a build must support to write to the pool.
 pub const RO_COMPAT: u32 = 0;
 

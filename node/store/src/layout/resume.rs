@@ -27,6 +27,8 @@ pub const VERSION_WITH_NEW_FEATURES: u64 = 3;
 pub const VERSION_WITH_ENGINE_V4: u64 = 4;
 /// The version from engine version 5 on.
 pub const VERSION_WITH_ENGINE_V5: u64 = 5;
+/// The version from engine version 6 on.
+pub const VERSION_WITH_ENGINE_V6: u64 = 6;
 /// The pool features known to builds that support only the base [`VERSION`].
 pub const FEATURES: u32 = FULL_LIMIT | STREAMS | OVERFLOWING_KEYS | FIELD_TTLS | SHARDED;
 

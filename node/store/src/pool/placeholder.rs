@@ -6,7 +6,9 @@ use std::path::Path;
 use super::{PoolOptions, Store, rename_durably};
 use crate::error::{Result, StoreError};
 use crate::keyspace::Db;
-use crate::layout::pool::{ENGINE_V4, ENGINE_V5, EXTENT, FULL_LIMIT, PLACEHOLDER, SHARDED};
+use crate::layout::pool::{
+    ENGINE_V4, ENGINE_V5, ENGINE_V6, EXTENT, FULL_LIMIT, PLACEHOLDER, SHARDED,
+};
 use crate::resume::resume_path;
 
 impl Store {
@@ -30,7 +32,8 @@ impl Store {
         let capacity_bytes = self.usage().capacity_bytes;
         let options = PoolOptions { capacity_bytes, new_hash_key: self.hash_key, new_uuid };
         let (mut new, mut checkpointer, _) = Store::open_file(draft, &options)?;
-        new.features = PLACEHOLDER | self.features & (FULL_LIMIT | SHARDED | ENGINE_V4 | ENGINE_V5);
+        new.features = PLACEHOLDER
+            | self.features & (FULL_LIMIT | SHARDED | ENGINE_V4 | ENGINE_V5 | ENGINE_V6);
         (new.applied, new.clock_ms) = (self.applied, self.clock_ms);
         (new.membership, new.limit_bytes) = (self.membership.clone(), self.limit_bytes);
         self.view().scan(Db::STAGE, 0, &mut |record| {

@@ -147,4 +147,7 @@ pub(super) const ROWS: &[Spec] = &[
     )
     .changes(ChangedKeys::Nothing)
     .engine_version(5),
+    Spec::write(Id::InternalUpgrade6, "_upgrade6", 1, Space::Root, Effort::Short, Shards::One)
+        .changes(ChangedKeys::Nothing)
+        .engine_version(6),
 ];

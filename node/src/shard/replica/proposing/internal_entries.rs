@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_engine::{
-    ENGINE_V4, ENGINE_V5, ENGINE_VERSION, encode_clock, encode_fill_limit, encode_upgrade,
-    encode_upgrade_5,
+    ENGINE_V4, ENGINE_V5, ENGINE_V6, ENGINE_VERSION, encode_clock, encode_fill_limit,
+    encode_upgrade, encode_upgrade_5, encode_upgrade_6,
 };
-use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_4, ENGINE_5};
+use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_4, ENGINE_5, ENGINE_6};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::ShardId;
@@ -96,7 +96,9 @@ impl Proposer {
                 // Checking the group's members is not enough: any cluster node may join it.
                 false => replica.cluster_version() >= version,
             };
-        let (command, encode): (_, fn(&mut Vec<u8>)) = if all_have(ENGINE_V5, ENGINE_5) {
+        let (command, encode): (_, fn(&mut Vec<u8>)) = if all_have(ENGINE_V6, ENGINE_6) {
+            (CommandId::InternalUpgrade6, encode_upgrade_6)
+        } else if common < ENGINE_V5 && all_have(ENGINE_V5, ENGINE_5) {
             (CommandId::InternalUpgrade5, encode_upgrade_5)
         } else if common < ENGINE_V4 && all_have(ENGINE_V4, ENGINE_4) {
             (CommandId::InternalUpgrade, encode_upgrade)
