@@ -33,7 +33,7 @@ const OPTIONAL_CHECKSUM_VERSION: u16 = 15;
 pub const VALKEY: u16 = 80;
 
 /// Valkey's hash with field TTLs.
-pub(super) const VALKEY_HASH: u8 = 22;
+pub(crate) const VALKEY_HASH: u8 = 22;
 /// A stream with idempotent producer state.
 pub(super) const STREAM_WITH_PRODUCERS: u8 = 26;
 /// A stream that can also have NACKed entries.

@@ -462,12 +462,16 @@ impl FileWriter {
         FileWriter::begin_version(payload::VERSION, about, out)
     }
 
-    /// Writes the file header with the given RDB version.
+    /// Writes the file header with the given RDB version, which may be [Valkey's](downgrade::VALKEY).
     pub fn begin_version(version: u16, about: &[(&str, &str)], out: &mut Vec<u8>) -> FileWriter {
         let mut writer = FileWriter::default();
         writer.put(out, |out| {
-            out.extend_from_slice(MAGIC);
-            out.extend_from_slice(format!("{version:04}").as_bytes());
+            if version == downgrade::VALKEY {
+                out.extend_from_slice(VALKEY);
+            } else {
+                out.extend_from_slice(MAGIC);
+                out.extend_from_slice(format!("{version:04}").as_bytes());
+            }
             for (name, value) in about {
                 out.push(AUX);
                 write::push_string(out, name.as_bytes());
