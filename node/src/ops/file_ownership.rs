@@ -36,10 +36,18 @@ impl Owner {
             let entry = entry?;
             match entry.file_type()?.is_dir() {
                 true => self.chown_recursive(&entry.path())?,
-                false => lchown(entry.path(), Some(self.user), Some(self.group))?,
+                false => self.chown(&entry.path())?,
             }
         }
-        lchown(dir, Some(self.user), Some(self.group))
+        self.chown(dir)
+    }
+
+    /// Changes the owner of one file, without following a symlink.
+    ///
+    /// # Errors
+    /// This user may not do so, or the file is missing.
+    pub fn chown(self, path: &Path) -> io::Result<()> {
+        lchown(path, Some(self.user), Some(self.group))
     }
 }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use cairn_engine::{ExportOptions, ExportStats, export};
 
 use super::point_in_time::{CANCELLED, PointInTime};
+use crate::ops::file_ownership::{Owner, is_running_as_root};
 use crate::ops::redis_files::{CAIRN_FIELD, TIME_FIELD};
 use crate::server::Shared;
 
@@ -38,6 +39,10 @@ pub(super) fn write(
     let path = work_dir.join("rdb");
     let failed = |error| format!("cannot write {}: {error}", path.display());
     let mut file = File::create_new(&path).map_err(failed)?;
+    // Only its owner can read the file, and Redis runs as the directory's. A container may deny this.
+    if let Some(owner) = Owner::of(&shared.identity.dir).filter(|_| is_running_as_root()) {
+        let _ = owner.chown(&path);
+    }
     let snapshot = PointInTime::capture(shared, work_dir, on_capture, is_cancelled)?;
     let time_seconds = snapshot.now_ms / 1000;
     let time = time_seconds.to_string();
