@@ -124,6 +124,10 @@ pub enum Rule {
     UserIds,
     /// Large values migrate as patches, and do not expire on the target until it owns them.
     ValuePatches,
+
+    // Version 6.
+    /// A tenant's KEEP limit rejects a snapshot instead of dropping the oldest.
+    TenantSnapshotQuota,
 }
 
 impl Rule {
@@ -183,6 +187,7 @@ impl Rule {
             | Rule::TenantDeleteByNumber
             | Rule::UserIds
             | Rule::ValuePatches => 5,
+            Rule::TenantSnapshotQuota => 6,
         }
     }
 
