@@ -157,6 +157,14 @@ impl RaftStatus<'_> {
         voters.peek().is_some() && voters.all(|voter| *voter == self.0.id)
     }
 
+    /// Whether `nodes` include a majority of the voters: of both configurations during joint
+    /// consensus.
+    pub fn is_quorum(&self, nodes: &[NodeId]) -> bool {
+        self.membership().get_joint_config().iter().all(|voters| {
+            voters.iter().filter(|voter| nodes.contains(voter)).count() > voters.len() / 2
+        })
+    }
+
     /// The voters common to both configurations during joint consensus.
     pub fn lasting_voters(&self) -> BTreeSet<NodeId> {
         lasting_voters(self.membership())
@@ -228,6 +236,11 @@ impl Consensus {
     /// Returns the latest metrics. Holding the result blocks their updates.
     pub fn status(&self) -> RaftStatus<'_> {
         RaftStatus(self.metrics.borrow_watched())
+    }
+
+    /// Returns this node's vote. Unlike [`Self::status`], it changes before openraft acts on it.
+    pub fn vote(&self) -> Option<m::Vote> {
+        self.steady.vote()
     }
 
     /// Returns why openraft has stopped, if it has. Any log or pool error stops it.

@@ -99,6 +99,11 @@ impl FastAppend {
         Some(!std::mem::replace(&mut state.has_timer, true))
     }
 
+    /// Returns the last vote that openraft read or began to save.
+    pub(super) fn vote(&self) -> Option<Vote> {
+        self.state.lock().vote
+    }
+
     /// Handles a tick: takes the pending append to pass to openraft.
     pub(super) fn tick(&self) -> Option<AppendEntries> {
         let mut state = self.state.lock();

@@ -96,16 +96,21 @@ impl LeaderView {
         self.leads.store(true, Ordering::Release);
     }
 
-    /// Enables or disables leases. Call before the first [`LeaderView::update`].
+    /// Enables or disables leases that depend on the clock. Call before the first
+    /// [`LeaderView::update`].
     pub fn allow_lease(&self, allowed: bool) {
         self.without_lease.store(!allowed, Ordering::Release);
+    }
+
+    /// Whether a lease may depend on the clock.
+    pub fn allows_lease(&self) -> bool {
+        !self.without_lease.load(Ordering::Acquire)
     }
 
     /// Records the leader, the term and this node's lease expiry.
     pub fn update(&self, leads: bool, leader: Option<NodeId>, term: u64, until: Option<Instant>) {
         let transfer_term = self.transfer_term.lock();
-        let allowed = *transfer_term != Some(term) && !self.without_lease.load(Ordering::Acquire);
-        let until = until.filter(|_| allowed);
+        let until = until.filter(|_| *transfer_term != Some(term));
         // Clear the old lease before changing the term, and set the new one afterwards.
         if self.term.load(Ordering::Relaxed) != term || until.is_none() {
             self.lease_until.store(0, Ordering::SeqCst);
@@ -332,13 +337,5 @@ mod tests {
         assert_eq!(view.leaderless_for(at(50)), Duration::from_nanos(40));
         view.set_has_leader(true, at(30));
         assert_eq!(view.leaderless_for(at(50)), Duration::ZERO);
-    }
-
-    #[test]
-    fn no_lease_is_granted_when_leases_are_disabled() {
-        let view = LeaderView::default();
-        view.allow_lease(false);
-        view.update(true, Some(NodeId(3)), 7, Some(Instant::from_nanos(100)));
-        assert_eq!((view.lease(at(1)), view.leads()), (None, true));
     }
 }

@@ -112,8 +112,11 @@ async fn await_read_index(
             waited = replica.executor().now() - start;
         }
     }
+    // The leader may have counted this node towards its majority.
     let answer = answer.filter(|answer| {
-        replica.applied() >= answer.applied.index && replica.is_covered_by_leader()
+        replica.raft.is_voting_in(answer.applied.term)
+            && replica.applied() >= answer.applied.index
+            && replica.is_covered_by_leader()
     });
     match answer {
         None => replica.follower_reads.record_miss(round_trip + waited),
@@ -147,9 +150,8 @@ impl ReadIndexes {
         self.0.is_empty()
     }
 
-    /// Sends the requests at the end of this turn and awaits the replies.
-    pub async fn ask(&self) {
-        yield_to_ready_tasks().await;
+    /// Sends the requests and awaits the replies. Yield first, so that other clients can join them.
+    pub async fn send(&self) {
         match &self.0[..] {
             [only] => drop(only.send().await),
             all => drop(join_all(all.iter().map(|request| request.send())).await),
@@ -205,7 +207,8 @@ impl Router {
         let Some(leader) = leader else { return false };
         let mut indexes = ReadIndexes::default();
         indexes.add(replica, leader);
-        indexes.ask().await;
+        yield_to_ready_tasks().await;
+        indexes.send().await;
         let Some(now_ms) = indexes.now_ms(replica).filter(may_read) else { return false };
         replica.executor().may_pause(PausePoint::BeforeRead).await;
         let touch = submission.batch().touch();
@@ -238,7 +241,7 @@ impl Shards {
             let within = router.replica.timeouts().scale(READ_INDEX_TIMEOUT, 1);
             tokio::select! {
                 biased;
-                index = router.replica.read_index() => index,
+                index = router.replica.read_index(from) => index,
                 () = router.sleep(within), if shards.len() > 1 => None,
             }
         });

@@ -251,7 +251,11 @@ impl Router {
         stats: &Stats,
     ) -> Result<(), AttemptError> {
         let (lease, term) = (self.replica.raft.lease(), self.replica.view().term());
-        if lease.is_none() && !self.replica.confirm_leadership().await {
+        // A round fails at once on a new leader. openraft waits for the term's first entry instead.
+        if lease.is_none()
+            && self.replica.confirm_reads().await.is_none()
+            && !self.replica.confirm_leadership().await
+        {
             return Err(AttemptError::NoLeader);
         }
         self.replica.executor().may_pause(PausePoint::BeforeRead).await;
@@ -262,8 +266,8 @@ impl Router {
             .await;
         // Recheck leadership after reading. A node deposed meanwhile may have applied entries that
         // the new leader has not, so a later read there could return older data.
-        if lease.map_or_else(|| self.replica.term() <= term, |it| self.replica.raft.still_holds(it))
-        {
+        let raft = &self.replica.raft;
+        if lease.map_or_else(|| raft.is_voting_in(term), |lease| raft.still_holds(lease)) {
             return Ok(());
         }
         // Discard the replies, so that the retry does not append to them.

@@ -35,6 +35,7 @@ mod input_backlog;
 mod interrupt;
 mod large_deletes;
 mod large_reads;
+mod leader_reads;
 mod local_reads;
 mod merged_writes;
 mod page_prefetch;

@@ -38,6 +38,7 @@ pub(crate) mod proposing;
 mod queue;
 mod quorum_reads;
 mod read_index;
+mod read_rounds;
 mod readiness;
 mod replicated_index;
 pub(crate) mod scripting;
@@ -79,6 +80,8 @@ use self::transaction_state::TransactionState;
 use self::quorum_reads::Confirmations;
 use self::read_index::FollowerReads;
 pub(crate) use self::read_index::ReadIndexGuard;
+use self::read_rounds::ReadRounds;
+pub use self::read_rounds::Round;
 pub use self::readiness::Unready;
 use self::scripting::{MAX_LOCK_HOLD, Scripting};
 pub use self::slow_write_tracker::LongWork;
@@ -143,6 +146,7 @@ pub struct Replica {
     pub raft: RaftGroup,
     pub(crate) membership_change: MembershipChange,
     confirmations: Mutex<Confirmations>,
+    read_rounds: ReadRounds,
     pub(crate) follower_reads: FollowerReads,
     /// Receives a peer's pool in a full sync.
     receiver: Receiver,
@@ -462,6 +466,7 @@ impl Replica {
         self.pool.pace.resume();
         self.in_flight.abandon(|submission| self.abandon_submission(submission));
         self.queue.reject(|submission| self.refuse(submission));
+        self.settle_unconfirmed(usize::MAX, None);
         let why = self.raft.stop_reason().map_or("", |error| &error.reason);
         self.waiters.dismiss(&match self.has_left.load(Ordering::Acquire) {
             // Other replicas will serve these clients.

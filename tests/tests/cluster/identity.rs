@@ -266,7 +266,9 @@ fn a_removed_member_reports_its_removal() {
 #[ignore = "slow"]
 fn a_leader_removes_itself() {
     let scratch = Scratch::new(Medium::Memory);
-    let mut cluster = Cluster::start(scratch.path());
+    let mut plan = Cluster::plan(scratch.path());
+    plan.set("reads", "lease");
+    let mut cluster = plan.started();
     call_ok(cluster.node(0).address(), &["SET", "key", "1"]);
     let leader = cluster.leader();
     let other = (leader + 1) % 3;

@@ -18,6 +18,7 @@ mod full_sync_space;
 mod healing;
 mod identity;
 mod layout_changes;
+mod leader_reads;
 mod merged_writes;
 mod ram;
 mod replica_crashes;
@@ -77,29 +78,6 @@ fn three_equal_command_lines_make_one_cluster_once() {
     cluster.up(0);
     assert_eq!(call_ok(addresses[0], &["GET", "key1"]).text(), "value");
     cluster.assert_equal();
-}
-
-/// `--reads index` does not rely on clocks: every read costs a round trip to the peers, and sees
-/// all earlier writes made through any node.
-// Promise: reference/guarantees.md#reads
-#[test]
-#[ignore = "slow"]
-fn reads_by_index_need_no_lease() {
-    let scratch = Scratch::new(Medium::Memory);
-    let mut plan = Cluster::plan(scratch.path());
-    plan.set("reads", "index");
-    let cluster = plan.started();
-    let addresses = cluster.addresses();
-    for round in 0..30 {
-        let value = round.to_string();
-        call_ok(addresses[round % 3], &["SET", "key", &value]);
-        for address in &addresses {
-            assert_eq!(call_ok(*address, &["GET", "key"]).text(), value);
-        }
-    }
-    let status = call_ok(addresses[cluster.leader()], &["CAIRN.RAFT", "STATUS"]);
-    let lease = status.items().chunks(2).find(|pair| pair[0].text() == "lease_ms");
-    assert_eq!(lease.and_then(|pair| pair[1].int()), Some(0));
 }
 
 /// Any node can return replies of any size, mixed with others in one pipeline.

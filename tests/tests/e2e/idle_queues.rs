@@ -65,7 +65,7 @@ fn assert_unlogged(conn: &mut Conn, leader: &Node) {
             }
             leader.number("raft_applied_index") - before
         };
-        // Retry, since a leader on a busy machine may briefly lose its lease.
+        // Retry, since background work or an election may log an entry too.
         !(0..5).any(|_| entries() == 0)
     });
     assert_eq!(logged.map(|(lines, _)| *lines).collect::<Vec<_>>(), [""; 0]);

@@ -103,9 +103,9 @@ impl Durability {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reads {
     /// Rely on the leader lease.
-    #[default]
     Lease,
     /// Confirm with a majority (Raft's read index).
+    #[default]
     Index,
 }
 

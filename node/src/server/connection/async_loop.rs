@@ -62,6 +62,11 @@ impl Connection {
             if scratch.batches.is_busy() || !matches!(next, NextStep::PinnedRead(_)) {
                 scratch.read_indexes.clear();
             }
+            if scratch.batches.is_busy()
+                || !matches!(next, NextStep::Confirm | NextStep::Flush | NextStep::PinnedRead(_))
+            {
+                scratch.confirmations.clear();
+            }
             match next {
                 NextStep::Done => {
                     self.submit_pending(scratch).await?;
@@ -76,6 +81,10 @@ impl Connection {
                     at += 1;
                 }
                 NextStep::Flush => self.socket.flush(&mut scratch.out).await?,
+                NextStep::Confirm => {
+                    let db = self.caller.session.db;
+                    scratch.confirmations.confirm(&self.routes, db, requests, at).await;
+                }
                 NextStep::LogAccess => {
                     Box::pin(self.db_access.log(&self.caller, &self.routes, requests, at)).await
                 }

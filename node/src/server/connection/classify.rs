@@ -53,6 +53,8 @@ pub(super) enum NextStep {
     PinnedRead(&'static Spec),
     /// A command suspended by CLIENT PAUSE.
     Pause(&'static Spec),
+    /// Have a majority confirm this leader, then continue.
+    Confirm,
     /// Log the current request's database access, then continue.
     LogAccess,
     /// RESTORE with a payload from a newer server, which must first be converted to an older

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use cairn_protocol::command::resolve;
 use cairn_protocol::slot_map::Unit;
 use cairn_store::Db;
+use futures_util::future::join;
 
 use super::Requests;
 use super::caller::Caller;
@@ -15,10 +16,11 @@ use super::scratch_buffers::Scratch;
 use crate::routing::follower_reads::is_use_due;
 use crate::server::commands::session::Session;
 use crate::shard::batch::is_long;
+use crate::shard::group_commit::yield_to_ready_tasks;
 use crate::shard::replica::Replica;
 
 /// Whether read indexes would let this node serve all requests from `from` on. If so, queues
-/// the read index requests in `scratch`.
+/// the read index requests in `scratch`, and rounds for the shards that this node leads.
 #[inline]
 pub(super) fn needs_read_indexes(
     caller: &Caller,
@@ -44,7 +46,7 @@ pub(super) fn needs_read_indexes(
     {
         scratch.read_indexes.clear();
     }
-    !scratch.read_indexes.is_empty()
+    !scratch.read_indexes.is_empty() || scratch.confirmations.has_pending()
 }
 
 /// Obtains the read indexes for one client's pipeline.
@@ -69,8 +71,13 @@ impl<'a> FollowerReads<'a> {
         let mut last = None;
         for at in from..requests.len() {
             let replica = self.reader_of(requests, at)?;
-            if last.replace(replica.shard()) != Some(replica.shard()) && !replica.leads() {
+            if last.replace(replica.shard()) == Some(replica.shard()) {
+                continue;
+            }
+            if !replica.leads() {
                 scratch.read_indexes.add(replica, replica.leader_to_ask()?);
+            } else if replica.raft.lease().is_none() {
+                scratch.confirmations.add(replica);
             }
         }
         (!self.leader_must_log_access(|replica| Some(replica.wall_ms()))).then_some(())
@@ -98,7 +105,9 @@ impl<'a> FollowerReads<'a> {
 
     /// Fetches the queued read indexes.
     pub(super) async fn fetch_read_indexes(self, scratch: &mut Scratch) {
-        scratch.read_indexes.ask().await;
+        let Scratch { read_indexes, confirmations, .. } = scratch;
+        yield_to_ready_tasks().await;
+        join(read_indexes.send(), confirmations.finish()).await;
         if self.leader_must_log_access(|replica| scratch.read_indexes.now_ms(replica)) {
             scratch.read_indexes.clear();
         }

@@ -12,6 +12,7 @@ use cairn_engine::{
 use cairn_protocol::WireError;
 use cairn_protocol::command::spec::Group;
 use cairn_protocol::command::{AnsweredBy, Spec, resolve};
+use cairn_protocol::ids::Term;
 use cairn_protocol::resp::frame::reply_end;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot_map::Unit;
@@ -48,6 +49,8 @@ struct Reading<'g> {
 pub(super) enum ReadAuthority {
     /// The node is the leader and holds a lease.
     Lease(Lease),
+    /// The node is the leader of this term, which a majority confirmed after the reads arrived.
+    Confirmed(Term),
     /// The node is a follower and has reached the leader's read index, taken at this time.
     Index { now_ms: u64 },
     /// The client accepts stale reads.
@@ -63,7 +66,7 @@ impl ReadAuthority {
         }
     }
 
-    /// Like `of`, but also uses read indexes fetched for the current requests.
+    /// Like `of`, but also uses the confirmations and read indexes fetched for the current requests.
     pub(super) fn with_read_index(
         replica: &Replica,
         session: &Session,
@@ -71,7 +74,8 @@ impl ReadAuthority {
     ) -> Option<ReadAuthority> {
         let by_index =
             || Some(ReadAuthority::Index { now_ms: scratch.read_indexes.now_ms(replica)? });
-        ReadAuthority::of(replica, session).or_else(by_index)
+        let by_round = || scratch.confirmations.term(replica).map(ReadAuthority::Confirmed);
+        ReadAuthority::of(replica, session).or_else(by_round).or_else(by_index)
     }
 
     /// Returns the time against which TTLs are evaluated.
@@ -92,6 +96,7 @@ impl ReadAuthority {
     pub(super) fn holds(self, replica: &Replica) -> bool {
         match self {
             ReadAuthority::Lease(lease) => replica.raft.still_holds(lease),
+            ReadAuthority::Confirmed(term) => replica.raft.is_voting_in(term),
             ReadAuthority::Index { .. } => is_confirmed(replica),
             ReadAuthority::Readonly => !replica.raft.lacks_pool(),
         }
@@ -336,8 +341,11 @@ impl<'g> ReadRun<'g> {
 }
 
 /// Whether this node may serve reads locally.
-pub(super) fn can_read_locally(session: &Session, routes: &Routes) -> bool {
-    routes.replica().is_some_and(|replica| ReadAuthority::of(replica, session).is_some())
+pub(super) fn can_read_locally(session: &Session, routes: &Routes, scratch: &Scratch) -> bool {
+    routes.replica().is_some_and(|replica| {
+        ReadAuthority::of(replica, session).is_some()
+            || scratch.confirmations.term(replica).is_some()
+    })
 }
 
 /// Requeues a run's reads for the leader after this node lost the right to serve them. Their

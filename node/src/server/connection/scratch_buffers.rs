@@ -6,6 +6,7 @@ use cairn_protocol::resp::{Frames, Writer};
 
 use super::READ_BYTES;
 use super::caller::Caller;
+use super::leader_reads::Confirmations;
 use super::local_reads::CompletedRead;
 use super::pending_batches::ShardBatches;
 use crate::ops::metrics::Counter;
@@ -29,6 +30,8 @@ pub(crate) struct Scratch {
     pub(super) batches: ShardBatches,
     /// Read indexes for the current requests.
     pub read_indexes: ReadIndexes,
+    /// The local leaders' confirmations for the current requests.
+    pub(super) confirmations: Confirmations,
     /// The completed reads of the current run.
     pub(super) run: Vec<CompletedRead>,
 }
@@ -52,6 +55,7 @@ impl Scratch {
         self.frames.clear();
         self.run.clear();
         self.read_indexes.clear();
+        self.confirmations.clear();
         self.batches.clear();
     }
 

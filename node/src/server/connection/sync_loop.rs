@@ -177,10 +177,15 @@ impl Connection {
                 false => self.dispatch_write(pass, scratch, spec, at),
             };
         }
-        if is_long(spec) && can_read_locally(&self.caller.session, &self.routes) {
+        if is_long(spec) && can_read_locally(&self.caller.session, &self.routes, scratch) {
             return Err(NextStep::PinnedRead(spec).into());
         }
         if scratch.batches.is_busy() || !pass.run.open(&self.caller.session, scratch) {
+            if !scratch.batches.is_busy()
+                && self.routes.replica().is_some_and(|it| scratch.confirmations.is_due(it))
+            {
+                return Err(NextStep::Confirm.into());
+            }
             // This read may be too large to forward. Submit the pending batch first, so that a
             // rejection affects only this read.
             if scratch.batches.is_busy() && large_write_staging::is_needed(argv) {

@@ -18,7 +18,7 @@ use super::caller::Caller;
 use super::command_hooks::Hooks;
 use super::command_stats::{note_call, note_failure, take_replies};
 use super::large_reads::INTERNAL_ERROR_REPLY;
-use super::local_reads::{ReadAuthority, can_read_locally};
+use super::local_reads::ReadAuthority;
 use super::routes::Routes;
 use super::scratch_buffers::Scratch;
 use super::socket::Socket;
@@ -122,7 +122,6 @@ impl<'a> TransactionRunner<'a> {
         let session = &self.caller.session;
         if !queue.writes()
             && session.once.is_none()
-            && can_read_locally(session, self.routes)
             && let Some(executed) = self.exec_reads(queue, watching).await
         {
             return executed;
@@ -236,14 +235,18 @@ impl<'a> TransactionRunner<'a> {
     /// Executes a read-only transaction. Returns `None` if this node cannot serve it locally.
     async fn exec_reads(self, queue: &Queue, watching: Option<&Watching>) -> Option<ExecOutcome> {
         let replica = self.routes.replica()?;
-        if replica.paging.is_on() {
-            Box::pin(replica.prefetch_operations(queue.ops(), &self.caller.thread.stats)).await;
-        }
         // EXEC has already taken the watch from the session, so rule out stale reads here.
         let authority = match watching {
             Some(_) => replica.raft.lease().map(ReadAuthority::Lease),
             None => ReadAuthority::of(replica, &self.caller.session),
-        }?;
+        };
+        let authority = match authority {
+            None if replica.leads() => ReadAuthority::Confirmed(replica.confirm_reads().await?),
+            authority => authority?,
+        };
+        if replica.paging.is_on() {
+            Box::pin(replica.prefetch_operations(queue.ops(), &self.caller.thread.stats)).await;
+        }
         let at = OpEnv { now_ms: replica.wall_ms(), seed: self.caller.thread.next_seed() };
         let touch = self.caller.session.touch;
         let is_broken =

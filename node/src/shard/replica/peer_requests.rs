@@ -60,6 +60,9 @@ impl Replica {
             self.raft.record_leader_hint(&request);
             return unavailable(&stopped.reason);
         }
+        if self.confirms_leader(&request) {
+            return Box::pin(std::future::ready(Ok(Reply::Append(AppendReply::Success))));
+        }
         let is_refused = match request {
             Request::TransferLeader(_) => {
                 // A refusal forces an election, and a paged pool offloads entries all the time.

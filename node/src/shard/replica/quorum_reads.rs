@@ -1,4 +1,5 @@
-//! Confirms leadership with a quorum, for reads without a lease.
+//! Confirms leadership through openraft, which also waits until the commit index is applied. Clients'
+//! reads try the cheaper [rounds](super::read_rounds) first.
 
 use std::future::Future;
 use std::pin::pin;

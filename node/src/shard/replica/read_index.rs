@@ -14,6 +14,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_protocol::cluster::Request;
+use cairn_protocol::cluster::envelope::ENGINE_6;
 use cairn_protocol::cluster::message::{LogId, Vote};
 use cairn_protocol::cluster::read_index::ReadIndex;
 use cairn_protocol::ids::{NodeId, ShardId};
@@ -177,14 +178,13 @@ impl FollowerReads {
 }
 
 impl Replica {
-    /// On the leader: returns a read index that covers all earlier replies, or `None` if that is
-    /// not possible promptly.
-    pub(crate) async fn read_index(self: &Arc<Self>) -> Option<ReadIndex> {
+    /// On the leader: returns a read index for `follower` that covers all earlier replies, or
+    /// `None` if that is not possible promptly.
+    pub(crate) async fn read_index(self: &Arc<Self>, follower: NodeId) -> Option<ReadIndex> {
         self.raft.pause_append_batching();
-        let (term, lease) = (self.term(), self.raft.lease());
-        let may_lead = || self.leads() && self.is_in_term() && !self.raft.has_lost_quorum();
-        if lease.is_none() && !(may_lead() && self.confirm_leadership().await) {
-            return None;
+        let (term, lease) = (self.established_term()?, self.raft.lease());
+        if lease.is_none() && !self.is_majority_with(follower) {
+            self.confirm_reads().await.filter(|confirmed| *confirmed == term)?;
         }
         if !self.progress.applies_within(self.progress.visible(), APPLY_WAIT).await {
             return None;
@@ -193,6 +193,15 @@ impl Replica {
         // An entry's term is stored before its index, so an unchanged term is that of `index`.
         let holds = self.term() == term && lease.is_none_or(|lease| self.raft.still_holds(lease));
         holds.then_some(ReadIndex { applied: LogId { term, index }, now_ms })
+    }
+
+    /// Whether this leader and `follower` confirm a read index without a round: they are a
+    /// majority, and the follower's build checks its own vote before it uses the index.
+    fn is_majority_with(&self, follower: NodeId) -> bool {
+        self.raft.consensus().zip(self.transport()).is_some_and(|(consensus, transport)| {
+            transport.has_feature(follower, ENGINE_6)
+                && consensus.status().is_quorum(&[transport.node(), follower])
+        })
     }
 
     /// The leader to ask for a read index, unless forwarding a read is likely to be faster.

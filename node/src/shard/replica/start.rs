@@ -233,6 +233,7 @@ impl Replica {
             in_flight: Default::default(),
             feed: Default::default(),
             confirmations: Default::default(),
+            read_rounds: Default::default(),
             receiver: Default::default(),
             executor,
             log,

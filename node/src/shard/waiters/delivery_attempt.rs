@@ -36,6 +36,8 @@ pub struct DeliveryAttempt {
     pub waiter: Arc<Waiter>,
     /// Whether this is the first attempt, which covers all keys.
     pub is_first: bool,
+    /// The term whose leader a majority confirmed after this attempt was made.
+    pub confirmed_in: Option<Term>,
 }
 
 /// The keys that an attempt covers.
@@ -70,7 +72,7 @@ impl DeliveryAttempt {
             AttemptScope::All | AttemptScope::AllAtFirst => ops.extend_from_slice(waiter.op()),
         }
         let (waiters, count) = (Arc::clone(waiters), 1 + u32::from(is_shared));
-        DeliveryAttempt { waiters, behind, ops, count, waiter, is_first }
+        DeliveryAttempt { waiters, behind, ops, count, waiter, is_first, confirmed_in: None }
     }
 
     /// Executes the attempt as the entry's next operations and records the result. `done` counts

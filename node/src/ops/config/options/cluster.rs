@@ -254,10 +254,10 @@ pub(super) const ROWS: &[OptionRow] = &[
         config_name: "reads",
         group: Group::Cluster,
         value_name: "HOW",
-        default: "lease",
-        help: "lease: the leader serves reads locally while its lease is valid by its own clock. \
-               index: it confirms each read with a majority (ReadIndex) and does not depend on \
-               clocks",
+        default: "index",
+        help: "index: a majority confirms the leader before it answers a read (ReadIndex). lease: \
+               the leader saves that round trip and trusts its own clock, so it can serve stale \
+               data after a pause that a hypervisor hides",
         change: Mutability::AtStart,
         several: false,
         set: |s, text| {

@@ -115,6 +115,19 @@ impl Batch {
         }
     }
 
+    /// Records that a majority confirmed the leader of `term` after [`Self::first_attempt`]
+    /// arrived. Returns false if the batch is something else.
+    pub(crate) fn confirm_first_attempt(&mut self, term: Term) -> bool {
+        let is_attempt = self.first_attempt().is_some();
+        self.delivery_attempts.iter_mut().for_each(|attempt| attempt.confirmed_in = Some(term));
+        is_attempt
+    }
+
+    /// Whether [`Self::confirm_first_attempt`] was called for `term`.
+    pub(crate) fn is_first_attempt_confirmed(&self, term: Term) -> bool {
+        self.first_attempt().is_some_and(|attempt| attempt.confirmed_in == Some(term))
+    }
+
     /// Speculatively executes [`Self::first_attempt`]. Returns true if it found no data and changed
     /// nothing.
     pub(crate) fn dry_run_attempt(&self, engine: &mut Engine, at: OpEnv, version: u16) -> bool {

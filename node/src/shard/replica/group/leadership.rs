@@ -10,7 +10,7 @@ use cairn_store::StoreError;
 use parking_lot::Mutex;
 
 use super::{GroupMember, RaftGroup};
-use crate::raft::consensus::{self, RaftStatus};
+use crate::raft::consensus::{self, Consensus, RaftStatus};
 use crate::raft::lease::Lease;
 use crate::raft::runtime::Instant;
 use crate::shard::replica::apply_progress::Progress;
@@ -100,6 +100,14 @@ impl RaftGroup {
     #[inline]
     pub fn still_holds(&self, lease: Lease) -> bool {
         self.view.lease(|| self.executor.now()) == Some(lease)
+    }
+
+    /// Whether this node's vote is in `term`. If so, it has not helped to elect a later leader, nor
+    /// applied any entry of one.
+    #[inline]
+    pub fn is_voting_in(&self, term: Term) -> bool {
+        let vote = self.consensus.get().and_then(Consensus::vote);
+        vote.is_some_and(|vote| vote.term == term) && !self.is_stopped()
     }
 
     /// Pauses append batching, because a client waits for more than a majority.
@@ -264,7 +272,9 @@ impl RaftGroup {
         if is_armed {
             self.view.mark_caught_up();
         }
-        let until = acked.filter(|_| is_armed).map(|at| at + consensus::LEASE);
+        // Nobody can be elected in place of a sole voter, so its lease depends on no clock.
+        let has_lease = is_armed && (self.view.allows_lease() || status.is_sole_voter());
+        let until = acked.filter(|_| has_lease).map(|at| at + consensus::LEASE);
         // A deposed leader must not forward to itself.
         let leader = status.leader().filter(|leader| leads || Some(*leader) != own);
         if leader.is_some() && (leader, term) != (self.view.leader(), self.view.term()) {

@@ -1,7 +1,8 @@
 //! Answers no-op writes without a log entry, so that workers polling an idle queue cause no I/O.
 //!
 //! The batch is executed speculatively while nothing is in flight, then rolled back. If it changed
-//! nothing it was a read, and the lease makes it linearizable. Otherwise it is proposed as usual.
+//! nothing it was a read, which a [round](crate::shard::replica::read_rounds) or the lease makes
+//! linearizable. Otherwise it is proposed as usual.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,10 +31,14 @@ impl Proposer {
         is_likely && replica.in_flight.is_empty() && replica.pool.pace.has_begun()
     }
 
-    /// Completes the submission if it changes nothing. Otherwise leaves it untouched and returns
+    /// Takes over the submission if it changes nothing. Otherwise leaves it untouched and returns
     /// false.
     pub(super) fn skip_log(&mut self, replica: &Replica, submission: &Arc<Submission>) -> bool {
-        let Some(lease) = replica.raft.lease() else { return false };
+        let lease = replica.raft.lease();
+        if lease.is_none() && replica.established_term().is_none() {
+            return false;
+        }
+        let has_lease = || lease.is_some_and(|lease| replica.raft.still_holds(lease));
         let (start, term) = (replica.executor.now(), replica.term());
         let (at, version) =
             (OpEnv { now_ms: self.now_ms, seed: self.seeds.next_seed() }, replica.engine_version());
@@ -52,22 +57,25 @@ impl Proposer {
             is_unchanged = false;
         }
         if is_attempt {
-            let is_queued = is_unchanged
-                && replica.raft.still_holds(lease)
-                && batch.enqueue_unlogged(&engine, term);
+            let is_confirmed = has_lease() || batch.is_first_attempt_confirmed(term);
+            let is_queued = is_unchanged && is_confirmed && batch.enqueue_unlogged(&engine, term);
             drop((batch, engine));
             if is_queued {
                 submission.finish();
+            } else if is_unchanged && !is_confirmed {
+                replica.await_round(term, Arc::clone(submission));
+                return true;
             }
             return is_queued;
         }
         drop((batch, engine));
         if is_unchanged {
             reply_without_entry(replica, std::slice::from_ref(submission), at);
-            if replica.raft.still_holds(lease) {
-                submission.finish();
-                return true;
+            match has_lease() {
+                true => submission.finish(),
+                false => replica.await_round(term, Arc::clone(submission)),
             }
+            return true;
         }
         submission.batch().undo_polls();
         let now = replica.executor.now();

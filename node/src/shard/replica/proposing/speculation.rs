@@ -124,7 +124,7 @@ impl Proposer {
     }
 
     /// Builds an entry from a dry run. The data must not have changed since. Scripts that wrote
-    /// nothing need no entry if this node still holds its lease.
+    /// nothing need no entry.
     fn finish_speculation(
         &mut self,
         replica: &Replica,
@@ -144,15 +144,14 @@ impl Proposer {
             return (InFlight { projected, ..entry(submissions) }, count);
         }
         drop(engine);
-        let lease = replica.raft.lease();
+        let (term, lease) = (replica.term(), replica.raft.lease());
         reply_without_entry(replica, &submissions, at);
         if lease.is_some_and(|lease| replica.raft.still_holds(lease)) {
             submissions.iter().for_each(|submission| submission.finish());
-            return (entry(Vec::new()), 0);
+        } else {
+            submissions.into_iter().for_each(|submission| replica.await_round(term, submission));
         }
-        // Without a lease, confirm leadership by committing an empty entry, and reply after that.
-        submissions.iter().for_each(|submission| submission.batch().discard_replies());
-        (entry(submissions), 0)
+        (entry(Vec::new()), 0)
     }
 
     /// Executes scripts in sequence, within a speculation that the caller ends.
