@@ -278,6 +278,8 @@ pub struct Settings {
     /// Whether the console can show and change databases. `None` allows only callers that could use
     /// the client port.
     pub http_data: Option<bool>,
+    /// The password that reads only `/metrics`; empty if there is none.
+    pub metrics_password: String,
     pub tls: TlsSettings,
     /// The Unix socket's path. `None` puts it in the data directory, and an empty path disables it.
     pub unixsocket: Option<PathBuf>,
@@ -425,6 +427,7 @@ impl Settings {
             http_bind: Vec::new(),
             optional_http_bind: Vec::new(),
             http_data: None,
+            metrics_password: String::new(),
             tls: TlsSettings::default(),
             unixsocket: None,
             unixsocketperm: 0,
