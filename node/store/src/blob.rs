@@ -617,7 +617,9 @@ pub(crate) fn overwrite(
     heap.set_head(at, kind::BLOB, aux, count)?;
     let deadline = meta.deadline_ms.is_some();
     meta.deadline_ms.map_or(Ok(()), |ms| heap.set(Cell::new(at, HEADER / 8), ms))?;
-    heap.store(at + blob_len(key_len, 0, deadline, 0) as u64, value)?;
+    let value_at = at + blob_len(key_len, 0, deadline, 0) as u64;
+    heap.store(value_at, value)?;
+    heap.clear(value_at + value.len() as u64..value_at + u64::from(head.count >> 16))?;
     heap.seal(at, blob_len(key_len, value.len(), deadline, 0))
 }
 

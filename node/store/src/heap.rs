@@ -2,6 +2,9 @@
 //!
 //! A block born (written) in the current epoch is *owned*, and is modified in place. An older block
 //! is copied first, as is its path up to the root.
+//!
+//! The unused bytes of a block are zeros. Otherwise they would carry deleted data into copies and
+//! backups, beyond the reach of a [wipe](crate::pool::Store::wipe_slab).
 
 use crate::alloc::{Alloc, event};
 use crate::error::{Result, StoreError};
@@ -10,6 +13,7 @@ use crate::persist::Mem;
 use crate::resume::Resume;
 use crate::undo::Undo;
 use cairn_protocol::checksum::Checksums;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// A block's offset in the pool file, or 0 for null.
@@ -127,7 +131,7 @@ impl Heap {
         }
     }
 
-    /// Allocates a block of `len` bytes, leaving its body for the caller to write.
+    /// Allocates a block of `len` bytes with a zeroed body.
     ///
     /// # Errors
     /// [`StoreError::Full`].
@@ -135,6 +139,19 @@ impl Heap {
     pub fn make(&mut self, kind: u8, aux: u8, count: u32, len: usize) -> Result<Offset> {
         let block = self.alloc.alloc(len, event::ALLOC)?;
         self.write_head(block, kind, aux, count)?;
+        self.mem.zero(block + HEADER as u64, Alloc::block_bytes(len) - HEADER)?;
+        Ok(block)
+    }
+
+    /// Allocates a block whose first `len` bytes the caller writes, and zeroes the padding.
+    #[inline(always)]
+    fn alloc_padded(&mut self, len: usize, tag: u64) -> Result<Offset> {
+        let (block, end) = (self.alloc.alloc(len, tag)?, Alloc::block_bytes(len));
+        // Small size classes are a word apart, so one store does without a call.
+        match end - len {
+            ..=8 => self.mem.store_word(block + end as u64 - 8, 0)?,
+            padding => self.mem.zero(block + len as u64, padding)?,
+        }
         Ok(block)
     }
 
@@ -145,7 +162,7 @@ impl Heap {
     /// [`StoreError::Full`].
     #[inline(always)]
     pub fn make_sealed(&mut self, kind: u8, aux: u8, count: u32, len: usize) -> Result<Offset> {
-        let block = self.alloc.alloc(len, event::ALLOC_SEALED)?;
+        let block = self.alloc_padded(len, event::ALLOC_SEALED)?;
         self.write_head(block, kind, aux, count)?;
         Ok(block)
     }
@@ -162,18 +179,6 @@ impl Heap {
             self.save_field::<4>(block + BLOCK_CRC as u64)?;
         }
         self.mem.seal_block(block, Alloc::block_bytes(len))
-    }
-
-    /// Allocates a block with a zeroed body.
-    ///
-    /// # Errors
-    /// [`StoreError::Full`].
-    pub fn make_zeroed(&mut self, kind: u8, aux: u8, count: u32, len: usize) -> Result<Offset> {
-        let block = self.make(kind, aux, count, len)?;
-        for word in (HEADER..len.next_multiple_of(8)).step_by(8) {
-            self.mem.store_word(block + word as u64, 0)?;
-        }
-        Ok(block)
     }
 
     /// Saves bytes about to be overwritten to the savepoint and speculation undo logs. Not needed
@@ -203,6 +208,20 @@ impl Heap {
     pub(crate) fn store(&mut self, at: Offset, bytes: &[u8]) -> Result<()> {
         self.save_undo(at, bytes.len())?;
         self.mem.store(at, bytes)
+    }
+
+    /// Zeroes a range of an owned block that is no longer in use. The range may be empty.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] when it is outside the pool.
+    #[inline]
+    pub(crate) fn clear(&mut self, range: Range<Offset>) -> Result<()> {
+        if range.is_empty() {
+            return Ok(());
+        }
+        let len = (range.end - range.start) as usize;
+        self.save_undo(range.start, len)?;
+        self.mem.zero(range.start, len)
     }
 
     /// Moves bytes within owned blocks; ranges may overlap.
@@ -284,7 +303,8 @@ impl Heap {
         // Verify the source first, or the copy's new checksum would hide existing corruption.
         self.mem.verify(block, len)?;
         let old = head(&self.mem, block)?;
-        let copy = self.make(old.kind, old.aux, old.count, len)?;
+        let copy = self.alloc_padded(len, event::ALLOC)?;
+        self.write_head(copy, old.kind, old.aux, old.count)?;
         self.mem.copy_body(block, copy, len)?;
         Ok(copy)
     }

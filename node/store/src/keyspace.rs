@@ -241,7 +241,7 @@ impl Store {
     #[inline(always)]
     pub(crate) fn own_root(&mut self) -> Result<Offset> {
         self.root = match self.root {
-            0 => self.heap.make_zeroed(kind::ROOT, 0, 0, root::LEN)?,
+            0 => self.heap.make(kind::ROOT, 0, 0, root::LEN)?,
             at => self.heap.own(at, root::LEN)?,
         };
         Ok(self.root)
@@ -287,7 +287,7 @@ impl Store {
         if self.heap.get(cell)? != 0 {
             return self.heap.own_at(cell, len);
         }
-        let made = self.heap.make_zeroed(kind, 0, 0, len)?;
+        let made = self.heap.make(kind, 0, 0, len)?;
         self.heap.set(cell, made)?;
         Ok(made)
     }

@@ -207,6 +207,20 @@ impl Mem {
         Ok(())
     }
 
+    /// Stores `len` zeros, as [`Mem::store`].
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] when the range is out of bounds.
+    #[inline]
+    pub(crate) fn zero(&self, offset: u64, len: usize) -> Result<()> {
+        #[cfg(debug_assertions)]
+        crate::kill_points::before_store();
+        let at = self.checked_ptr(offset, len)?;
+        // SAFETY: as for `store`.
+        unsafe { at.write_bytes(0, len) };
+        Ok(())
+    }
+
     /// Moves bytes inside a block of the current epoch; ranges may overlap.
     ///
     /// # Errors

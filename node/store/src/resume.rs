@@ -224,6 +224,12 @@ impl Resume {
         Ok(())
     }
 
+    /// Zeroes the undo records of earlier savepoints.
+    pub(crate) fn wipe(&self) {
+        let stale = vec![0u8; (self.undo_backed - self.undo_bytes) as usize];
+        self.file().write(layout::UNDO_AT + self.undo_bytes, &stale);
+    }
+
     /// Grows the undo log. On failure, invalidates the savepoint and returns false.
     #[cold]
     fn grow_undo(&mut self, needs: u64) -> bool {

@@ -369,7 +369,7 @@ impl Store {
 
     fn own_catalog(&mut self) -> Result<Offset> {
         self.catalogue = match self.catalogue {
-            0 => self.heap.make_zeroed(kind::CATALOG, 0, 0, CATALOG_LEN)?,
+            0 => self.heap.make(kind::CATALOG, 0, 0, CATALOG_LEN)?,
             at => self.heap.own_unshared(at, CATALOG_LEN)?,
         };
         let kept_bytes = self.heap.alloc.usage().kept_bytes;

@@ -233,7 +233,7 @@ mod tests {
     fn random_orders_agree_with_a_map() {
         for seed in seeds(30) {
             let (mut heap, mut rng) = (heap(), Rng(seed));
-            let mut root = Cell::new(heap.make_zeroed(kind::ROOT, 0, 0, 64).unwrap(), 2);
+            let mut root = Cell::new(heap.make(kind::ROOT, 0, 0, 64).unwrap(), 2);
             let mut scores: BTreeMap<Vec<u8>, (usize, Offset)> = BTreeMap::new();
             let mut model: BTreeMap<(usize, Vec<u8>), Offset> = BTreeMap::new();
             let (growing, names) = (3 + rng.below(7), 1 + rng.below(600));

@@ -11,6 +11,7 @@ mod preallocation;
 pub mod slab_record;
 pub(crate) mod space_check;
 pub(crate) mod sparse;
+mod wipe;
 
 use crate::error::{Result, StoreError};
 use crate::layout::pool::{

@@ -40,6 +40,11 @@ impl FreePages {
         self.unknown.remove(&slab);
     }
 
+    /// Whether a free slab is known to have pages.
+    pub(super) fn is_allocated(&self, slab: u64) -> bool {
+        self.allocated.contains(&slab)
+    }
+
     /// Takes the next slab to punch. The lowest are allocated first, so they keep their pages.
     fn pop_surplus(&mut self, keep_slabs: usize) -> Option<u64> {
         match self.allocated.len() > keep_slabs {

@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 fn new_root(heap: &mut Heap) -> Cell {
-    Cell::new(heap.make_zeroed(kind::ROOT, 0, 0, 64).unwrap(), 2)
+    Cell::new(heap.make(kind::ROOT, 0, 0, 64).unwrap(), 2)
 }
 
 /// Starts a new epoch, so that every block is copied before its next change.

@@ -166,7 +166,7 @@ impl Store {
         let counter = self.own_table(table::FORKS)?;
         self.add_to(counter, 1)?;
         let place = self.heap.get(counter)?;
-        let at = self.heap.make_zeroed(kind::FORK, 0, 0, state::FORK_LEN)?;
+        let at = self.heap.make(kind::FORK, 0, 0, state::FORK_LEN)?;
         self.put_in_table(place, at, state::FORK_LEN)?;
         Ok(StateHolder::of_block(place, at))
     }

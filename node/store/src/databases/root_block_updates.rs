@@ -113,7 +113,7 @@ impl Store {
         let cell = Cell::new(self.own_root()?, root::TABLE);
         if self.heap.get(cell)? == 0 {
             self.features |= pool::DATABASES;
-            let made = self.heap.make_zeroed(kind::TABLE, 0, 0, table::LEN)?;
+            let made = self.heap.make(kind::TABLE, 0, 0, table::LEN)?;
             self.heap.set(cell, made)?;
         }
         Ok(Cell::new(self.heap.own_at(cell, table::LEN)?, word))
@@ -166,8 +166,7 @@ impl Store {
 
     fn make_block(&mut self, db: Db, role: Role, name: &[u8]) -> Result<Offset> {
         let len = fixed_len(db) + name.len();
-        let at =
-            self.heap.make_zeroed(kind::DATABASE, role as u8, (len - state::LEN) as u32, len)?;
+        let at = self.heap.make(kind::DATABASE, role as u8, (len - state::LEN) as u32, len)?;
         self.heap.set(Cell::new(at, state::NUMBER), db.0)?;
         self.heap.mem.store(at + fixed_len(db) as u64, name)?;
         self.put_in_table(table_key(db), at, len)?;

@@ -223,7 +223,16 @@ impl Chunk {
             self.start -= before;
         }
         heap.shift(from, self.at + self.start, self.sum.bytes as usize)?;
+        self.clear_vacated(heap, from..from + self.sum.bytes)?;
         Ok(self)
+    }
+
+    /// Zeroes what the elements no longer cover of the range that they had `before`.
+    #[inline]
+    fn clear_vacated(&self, heap: &mut Heap, before: Range<Offset>) -> Result<()> {
+        let start = self.at + self.start;
+        heap.clear(before.start..before.end.min(start))?;
+        heap.clear(before.start.max(start + self.sum.bytes)..before.end)
     }
 
     fn write(&self, heap: &mut Heap) -> Result<u64> {
@@ -457,6 +466,7 @@ impl Chunk {
         heap.store(to_head + head, new)?;
         self.sum = self.sum.less(old);
         self.sum.add(sum);
+        self.clear_vacated(heap, self.at + start..self.at + end)?;
         self.write(heap)
     }
 

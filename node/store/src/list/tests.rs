@@ -74,7 +74,7 @@ impl Lists {
 
 fn new() -> Lists {
     let mut heap = heap();
-    let root = Cell::new(heap.make_zeroed(kind::ROOT, 0, 0, 64).unwrap(), 2);
+    let root = Cell::new(heap.make(kind::ROOT, 0, 0, 64).unwrap(), 2);
     Lists { heap, root, bytes: 0, is_compact: false }
 }
 

@@ -594,6 +594,32 @@ impl Log {
         self.inner.spares.release_surplus();
     }
 
+    /// Starts to get rid of the purged entries, which remain in segment files and spares. The caller
+    /// must then purge the entries that are held now, and call [`finish_wipe`](Self::finish_wipe).
+    ///
+    /// # Errors
+    /// As [`append`](Self::append), or a new segment cannot be created.
+    pub fn begin_wipe(&self) -> Result<()> {
+        let blank = self.inner.spares.make_blank()?;
+        let mut state = self.inner.state.lock();
+        state.check_usable()?;
+        state.begin_wipe(blank, &self.inner.spares);
+        self.inner.dispatch(&mut state)
+    }
+
+    /// Returns true once no file is left that existed when the wipe began.
+    ///
+    /// # Errors
+    /// [`LogError::Io`].
+    pub fn finish_wipe(&self) -> Result<bool> {
+        self.flush()?;
+        let mut state = self.inner.state.lock();
+        state.recycle(&self.inner.spares);
+        let is_wiped = state.is_wiped();
+        drop(state);
+        self.inner.spares.remove_discarded().map(|()| is_wiped)
+    }
+
     /// Returns the log's storage usage.
     #[must_use]
     pub fn usage(&self) -> LogUsage {

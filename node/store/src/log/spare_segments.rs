@@ -47,6 +47,8 @@ struct SpareState {
     files: Vec<SegmentFile>,
     /// Files beyond the limit. The background thread removes them, since that is slow too.
     surplus: Vec<SegmentFile>,
+    /// Files that a wipe keeps from being reused.
+    discarded: Vec<SegmentFile>,
     /// This many at the start of `surplus` have been there for the whole current wait.
     unused: usize,
     keep: usize,
@@ -70,6 +72,8 @@ pub(crate) struct Spares {
     /// No spare is ready. Readable without the lock.
     has_no_spare: AtomicBool,
     changed: Condvar,
+    /// Held while discarded files are deleted. Taken before `state`.
+    removing: Mutex<()>,
 }
 
 impl Spares {
@@ -88,6 +92,7 @@ impl Spares {
         let state = SpareState {
             files,
             surplus,
+            discarded: Vec::new(),
             unused: 0,
             keep,
             next_number,
@@ -97,7 +102,8 @@ impl Spares {
             stop,
         };
         let (state, changed) = (Mutex::new(state), Condvar::new());
-        Self { medium, uuid, segment_bytes, ahead, state, has_no_spare, changed }
+        let removing = Mutex::new(());
+        Self { medium, uuid, segment_bytes, ahead, state, has_no_spare, changed, removing }
     }
 
     /// Takes a spare, waits for the one being created, or creates one now.
@@ -170,6 +176,39 @@ impl Spares {
         files.iter().for_each(|file| self.remove(&file.name));
     }
 
+    /// Creates a file that holds no old records.
+    pub(crate) fn make_blank(&self) -> Result<SegmentFile> {
+        let number = self.state.lock().number();
+        self.make(number)
+    }
+
+    /// Makes `blank` the only spare, and leaves the others to [`remove_discarded`](Self::remove_discarded).
+    pub(crate) fn replace_all(&self, blank: SegmentFile) {
+        let state = &mut *self.state.lock();
+        state.discarded.append(&mut state.files);
+        state.discarded.append(&mut state.surplus);
+        state.unused = 0;
+        state.files.push(blank);
+        self.notify_ready(state);
+    }
+
+    /// Sets aside the file of a segment whose records must not outlive it.
+    pub(crate) fn discard(&self, file: SegmentFile) {
+        self.state.lock().discarded.push(file);
+        self.changed.notify_all();
+    }
+
+    /// Durably deletes the discarded files.
+    pub(crate) fn remove_discarded(&self) -> Result<()> {
+        let _removing = self.removing.lock();
+        let mut removed = Ok(());
+        let mut files = std::mem::take(&mut self.state.lock().discarded);
+        files.retain(|file| self.medium.remove(&file.name).map_err(|e| removed = Err(e)).is_err());
+        self.state.lock().discarded.append(&mut files);
+        let synced = removed.and_then(|()| self.medium.sync_dir());
+        synced.map_err(|e| LogError::io("removing segments from", self.medium.location(), 0, &e))
+    }
+
     /// Deletes a file, ignoring errors. If the file survives, the next open finds it again.
     fn remove(&self, name: &str) {
         let _ = self.medium.remove(name);
@@ -216,6 +255,12 @@ impl Spares {
     pub(crate) fn run(&self) {
         let mut state = self.state.lock();
         while !state.stop {
+            // After a failure the files stay, and the end of the wipe reports it.
+            if !state.discarded.is_empty()
+                && MutexGuard::unlocked(&mut state, || self.remove_discarded()).is_ok()
+            {
+                continue;
+            }
             if !state.surplus.is_empty() {
                 state.unused = state.surplus.len();
                 self.changed.wait_while_for(&mut state, |it| !it.stop && it.unused > 0, LINGER);

@@ -173,6 +173,8 @@ pub(crate) struct State {
     pub inflight: Option<Arc<Chunk>>,
     /// Empty segments, each with the position that must be durable before it is reused.
     retired: VecDeque<(Position, Arc<Segment>)>,
+    /// The files of the segments before this one are deleted instead of reused.
+    wiped_below: u32,
     /// Data from earlier runs that may not be durable yet.
     pub inherited: Option<Arc<Inherited>>,
     /// The end of the data inherited from earlier runs.
@@ -224,6 +226,7 @@ impl State {
             queue: VecDeque::new(),
             inflight: None,
             retired: VecDeque::new(),
+            wiped_below: 0,
             buf: Vec::new(),
             poison: None,
             closed: false,
@@ -656,10 +659,26 @@ impl State {
         };
         while self.retired.front().is_some_and(free) {
             let segment = self.retired.pop_front().and_then(|(_, s)| Arc::into_inner(s));
-            if let Some(file) = segment.and_then(|s| s.file.into_inner()) {
-                spares.put(file);
+            match segment.and_then(|s| Some((s.seq, s.file.into_inner()?))) {
+                Some((seq, file)) if seq < self.wiped_below => spares.discard(file),
+                Some((_, file)) => spares.put(file),
+                None => {}
             }
         }
+    }
+
+    /// Continues the log in a `blank` file, and bars all other files from reuse.
+    pub(crate) fn begin_wipe(&mut self, blank: SegmentFile, spares: &Spares) {
+        spares.replace_all(blank);
+        self.rotate();
+        self.wiped_below = self.head.0;
+    }
+
+    /// Whether no segment from before the last wipe began is in use.
+    pub(crate) fn is_wiped(&self) -> bool {
+        let retired = self.retired.iter().map(|(_, segment)| segment);
+        let mut all = retired.chain(self.segments.iter().map(|live| &live.segment));
+        all.next().is_none_or(|oldest| oldest.seq >= self.wiped_below)
     }
 
     fn hold(&mut self, loc: Loc) {

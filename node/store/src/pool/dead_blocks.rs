@@ -113,6 +113,12 @@ impl DeadBlocks {
         NextDead::Nothing
     }
 
+    /// Returns all blocks, in no order.
+    pub(super) fn all(&self) -> Vec<u64> {
+        let held = self.dying.iter().chain(&self.stuck).map(|(_, blocks)| blocks);
+        held.chain(&self.free).flatten().copied().collect()
+    }
+
     /// Whether any block may be reusable now.
     pub(super) fn has_reusable(&self) -> bool {
         !self.free.is_empty() || self.at.is_some()

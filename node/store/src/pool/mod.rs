@@ -13,6 +13,7 @@ mod space;
 mod superblock;
 #[cfg(test)]
 mod tests;
+mod wipe;
 
 pub use checkpoint::{Checkpointer, DurableEpoch, SealedEpoch};
 pub use shared_memory::MemorySharing;
@@ -131,6 +132,8 @@ pub struct Store {
     pub(crate) is_garbage_stuck: bool,
     /// Corruption has stopped fork cleanup.
     pub(crate) are_forks_stuck: bool,
+    /// Checkpoints are due, even without changes, until the fallback has reached this epoch.
+    checkpoints_due_upto: u64,
     /// A writer is waiting for space.
     space_wanted: bool,
     pub(crate) memory_sharing: MemorySharing,
@@ -356,6 +359,7 @@ impl Store {
             draining: false,
             is_garbage_stuck: false,
             are_forks_stuck: false,
+            checkpoints_due_upto: 0,
             space_wanted: false,
             memory_sharing: MemorySharing::Exclusive,
             reclaim_waits: false,
@@ -529,6 +533,7 @@ impl Store {
         let is_log_awaited = is_wanted && self.fallback_applied != self.committed.applied;
         let is_due = is_new
             || self.awaits_truncation()
+            || self.fallback_epoch < self.checkpoints_due_upto
             || is_log_awaited
             || self.dead.is_held() && is_dead_awaited
             || self.would_checkpoint_free_space();
@@ -617,6 +622,12 @@ impl Store {
     pub(crate) fn pin_checkpoint(&self) -> (Pin, &Superblock) {
         let Superblock { epoch, root, snapshots, .. } = self.committed;
         (self.pin_at(epoch, root, snapshots), &self.committed)
+    }
+
+    /// Returns the blocks that are still allocated, but that the last released checkpoint no longer
+    /// references.
+    pub(crate) fn dead_blocks(&self) -> Vec<u64> {
+        self.dead.all()
     }
 
     fn pin_at(&self, epoch: u64, root: u64, catalogue: u64) -> Pin {

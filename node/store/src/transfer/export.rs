@@ -10,7 +10,7 @@ use crate::layout::pool::{BIRTH_MASK, CLASS_BYTES, SLAB, SLABS_PER_EXTENT};
 use crate::layout::transfer::SLABS_PER_CHUNK;
 use crate::persist::Mem;
 use crate::pool::{Pin, Store};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// A pool's last checkpoint, pinned for sending. Its blocks are not reused while this lives, so a
 /// slow transfer retains the blocks that die meanwhile.
@@ -19,6 +19,9 @@ pub struct Export {
     head: Head,
     head_crc: u32,
     space_bytes: u64,
+    /// The blocks that had died by the checkpoint, which hold deleted data. Sorted at first use,
+    /// outside the store's lock.
+    dead: LazyLock<Vec<u64>, Box<dyn FnOnce() -> Vec<u64> + Send>>,
 }
 
 /// A chunk that is being gathered, slab by slab.
@@ -29,13 +32,24 @@ pub struct Chunk {
 }
 
 impl Store {
-    /// Pins the last checkpoint for a snapshot transfer, in O(1).
+    /// Pins the last checkpoint for a snapshot transfer.
     pub fn export(&self) -> Export {
         let (pin, state) = self.pin_checkpoint();
         let head = Head::of(state);
         let slabs = self.heap.alloc.sparse_slabs();
         let space_bytes = slabs.map_or(head.pool_bytes(), |slabs| head.bytes_with(slabs));
-        Export { pin, head_crc: head.crc(), head, space_bytes }
+        let mut dead = self.dead_blocks();
+        let sorted = move || {
+            dead.sort_unstable();
+            dead
+        };
+        Export {
+            pin,
+            head_crc: head.crc(),
+            head,
+            space_bytes,
+            dead: LazyLock::new(Box::new(sorted)),
+        }
     }
 }
 
@@ -62,6 +76,7 @@ impl Export {
             return None;
         }
         let slabs = chunk::slabs_of(number);
+        LazyLock::force(&self.dead);
         self.mem().media().warm(slab_at(slabs.start), SLABS_PER_CHUNK * SLAB);
         Some(Chunk { next_slab: slabs.start, end: slabs.end, builder: Builder::new(number) })
     }
@@ -118,18 +133,20 @@ impl Export {
         self.pin.mem()
     }
 
-    /// Copies the next slab's blocks into the chunk, except those allocated after the exported
-    /// checkpoint. This may include dead blocks, which the receiver frees.
+    /// Copies the next slab's blocks into the chunk, as of the exported checkpoint.
     fn gather_slab(&self, store: &Store, chunk: &mut Chunk) -> Result<()> {
         let slab = chunk.next_slab;
         let Some((class, mut bits)) = store.heap.alloc.slab_in_use(slab)? else { return Ok(()) };
         let bytes = u64::from(CLASS_BYTES[class as usize]);
-        self.keep_older(slab, bytes, &mut bits)?;
+        self.keep_checkpointed(slab, bytes, &mut bits)?;
         chunk.builder.add(slab, class, &bits, |at| self.mem().bytes(at, bytes as usize))
     }
 
-    /// Clears the bits of blocks born after the checkpoint.
-    fn keep_older(&self, slab: u64, bytes: u64, bits: &mut Bits) -> Result<()> {
+    /// Clears the bits of blocks that died before the checkpoint, or were born after it.
+    fn keep_checkpointed(&self, slab: u64, bytes: u64, bits: &mut Bits) -> Result<()> {
+        let [first, end] = [slab_at(slab), slab_at(slab) + SLAB]
+            .map(|bound| self.dead.partition_point(|at| *at < bound));
+        let dead = &self.dead[first..end];
         for (index, word) in bits.iter_mut().enumerate() {
             let mut left = *word;
             while left != 0 {
@@ -137,7 +154,7 @@ impl Export {
                 left &= left - 1;
                 let at = slab_at(slab) + (index as u64 * 64 + u64::from(bit)) * bytes;
                 let birth = self.mem().word(at)? & BIRTH_MASK;
-                if birth > self.head.epoch().0 || birth == 0 {
+                if birth > self.head.epoch().0 || birth == 0 || dead.binary_search(&at).is_ok() {
                     *word &= !(1 << bit);
                 }
             }

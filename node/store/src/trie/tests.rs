@@ -43,7 +43,7 @@ fn all(heap: &Heap, root: Cell) -> Vec<u64> {
 fn random_tries_agree_with_a_map() {
     for seed in seeds(60) {
         let (mut heap, mut rng) = (heap(), Rng(seed));
-        let mut root = Cell::new(heap.make_zeroed(kind::ROOT, 0, 0, 64).unwrap(), 2);
+        let mut root = Cell::new(heap.make(kind::ROOT, 0, 0, 64).unwrap(), 2);
         let mut model: BTreeMap<u64, Offset> = BTreeMap::new();
         let growing = 1 + rng.below(9);
         for _ in 0..rng.below(1200) {
