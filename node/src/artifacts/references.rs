@@ -1,7 +1,7 @@
 //! The artifacts that this node needs: those its pools reference, and those being fetched or backed
 //! up.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use cairn_store::artifacts::{ArtifactSearch, Reference};
 use futures_util::future::join_all;
 
 use super::{Artifacts, run_blocking};
+use crate::ops::clock;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::routing::router::Router;
 use crate::shard::replica::Replica;
@@ -58,6 +59,18 @@ impl ReferenceCache {
 }
 
 impl Artifacts {
+    /// Returns the files that this node no longer needs, and has yet to remove.
+    ///
+    /// # Errors
+    /// A pool cannot be scanned.
+    pub async fn garbage(self: &Arc<Self>) -> Result<Vec<ArtifactId>, String> {
+        let needs = self.needs(false).await?.artifacts;
+        let needed: HashSet<_> = needs.iter().map(|need| need.artifact.id).collect();
+        // Readers postpone the removal, but do not make the file needed.
+        let (store, later) = (Arc::clone(&self.artifact_store), clock::now() + CATCH_UP_TIMEOUT);
+        run_blocking(move || Ok(store.idle(later, |id| !needed.contains(&id)))).await
+    }
+
     /// Returns the artifacts that this node needs. With `is_linearizable`, a shard is listed only if its
     /// replica has first applied all acknowledged writes.
     pub(super) async fn needs(

@@ -241,6 +241,11 @@ impl Peers {
         self.service.set_user_sync(follower);
     }
 
+    /// Starts taking part in erasures.
+    pub fn set_erasure_handler(&self, handler: peer_service::ErasureHandler) {
+        self.service.set_erasure_handler(handler);
+    }
+
     /// Returns the cluster id.
     pub fn cluster(&self) -> ClusterId {
         self.bootstrap.identity().cluster

@@ -3,6 +3,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use cairn_engine::{ENGINE_V5, ENGINE_V6};
 use cairn_protocol::cluster::envelope::{ENGINE_4, ENGINE_5, ENGINE_6};
 use cairn_protocol::cluster::forward::PeerRequest;
@@ -11,6 +12,7 @@ use cairn_protocol::cluster::message::{
 };
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{NodeId, ShardId};
+use futures_util::FutureExt;
 
 use super::bootstrap::Bootstrap;
 use super::shards::ShardManager;
@@ -29,6 +31,9 @@ use crate::transport::{BoxFuture, Handler, Incoming, SharedTransport, refused};
 pub type MessageHandler =
     Arc<dyn Fn(NodeId, Messages) -> BoxFuture<Option<MessagesAck>> + Send + Sync>;
 
+/// Answers another member's encoded erasure request.
+pub type ErasureHandler = Box<dyn Fn(Bytes) -> BoxFuture<Reply> + Send + Sync>;
+
 /// The handler of all peer requests.
 pub struct Service {
     bootstrap: Arc<Bootstrap>,
@@ -37,6 +42,7 @@ pub struct Service {
     reporter: OnceLock<Reporter>,
     message_handler: OnceLock<MessageHandler>,
     user_follower: OnceLock<UserSync>,
+    erasure_handler: OnceLock<ErasureHandler>,
     manager: OnceLock<Arc<ShardManager>>,
     artifacts: OnceLock<Arc<Artifacts>>,
     /// Counters of each worker's network thread.
@@ -58,6 +64,7 @@ impl Service {
             reporter,
             message_handler,
             user_follower: OnceLock::new(),
+            erasure_handler: OnceLock::new(),
             manager,
             artifacts,
             stats,
@@ -91,6 +98,12 @@ impl Service {
     pub fn set_user_sync(&self, follower: UserSync) {
         // Ignore a second call: the first value stays.
         let _ = self.user_follower.set(follower);
+    }
+
+    /// Starts taking part in erasures.
+    pub fn set_erasure_handler(&self, handler: ErasureHandler) {
+        // Ignore a second call: the first value stays.
+        let _ = self.erasure_handler.set(handler);
     }
 
     /// Starts serving status requests and, on the coordinator, admin commands.
@@ -275,6 +288,14 @@ impl Handler for Service {
                 if let PeerRequest::Users { changes } = ask {
                     let follower = self.user_follower.get().filter(|_| is_member()).cloned();
                     return Box::pin(async move { Ok(user_sync::answer(follower, changes).await) });
+                }
+                if let PeerRequest::Erasure(request) = ask {
+                    return match self.erasure_handler.get().filter(|_| is_member()) {
+                        Some(handler) => Box::pin(handler(request).map(Ok)),
+                        None => {
+                            ready(Err(refused(RefusedCode::Unavailable, "it is not ready yet")))
+                        }
+                    };
                 }
                 if let PeerRequest::ContinuousBackup(request) = ask {
                     let manager = self.manager.get().filter(|_| is_member()).cloned();

@@ -23,6 +23,7 @@ impl Node {
     pub(super) async fn load_users(&self) {
         if let Some(peers) = &self.peers {
             peers.set_user_sync(acl::catch_up_handler(&self.shared));
+            peers.set_erasure_handler(crate::server::erasure::peer_handler(&self.shared));
         }
         if !self.shared.first_replica().is_standalone() {
             acl::initial_sync::sync_users(&self.shared, &self.stats).await;

@@ -427,6 +427,7 @@ fn build_shared(
         mapped: Default::default(),
         artifacts: ends.artifacts,
         saves: ends.saves,
+        wipes: Default::default(),
         latency: LatencyMonitor::default(),
         memory_peak: AtomicU64::default(),
         http_reported_ms: AtomicU64::default(),

@@ -181,6 +181,7 @@ impl Router {
             | PeerRequest::Admin(_)
             | PeerRequest::Artifacts(_)
             | PeerRequest::ContinuousBackup(_)
+            | PeerRequest::Erasure(_)
             | PeerRequest::Feed { .. } => Ok(done()),
             PeerRequest::Deliveries { .. }
             | PeerRequest::Withdraw { .. }

@@ -12,6 +12,7 @@ pub mod acl;
 pub mod clients;
 pub mod commands;
 pub mod connection;
+pub mod erasure;
 pub mod http;
 pub mod messages;
 pub mod net;
@@ -158,6 +159,8 @@ pub struct Shared {
     pub artifacts: Arc<Artifacts>,
     /// The state of RDB saves.
     pub saves: rdb::Saves,
+    /// The wipes of deleted data that are in progress.
+    pub wipes: erasure::Wipes,
     /// Latency spikes by event type.
     pub latency: LatencyMonitor,
     /// The highest sampled memory usage since startup, in bytes.

@@ -33,4 +33,5 @@ pub mod start;
 pub mod tenant_scheduler;
 pub mod threads;
 pub mod waiters;
+pub mod wipe;
 pub(crate) mod write_guard;

@@ -54,6 +54,8 @@ pub const ORDER: u32 = 1 << 23;
 pub const BACKUP: u32 = 1 << 24;
 /// The backup step that denotes [`PeerRequest::ContinuousBackup`]. Older builds refuse it.
 const CONTINUOUS_BACKUP: u64 = 6;
+/// The backup step that denotes [`PeerRequest::Erasure`].
+const ERASURE: u64 = 7;
 
 /// [`PeerRequest::Feed`]. Echoed if supported.
 pub const FEED: u32 = 1 << 25;
@@ -238,6 +240,8 @@ pub enum PeerRequest {
     /// Take part in a continuous backup. Served by any node. The format is in
     /// `node/src/cluster/shards/continuous_backup/messages.rs`.
     ContinuousBackup(Bytes),
+    /// Take part in an erasure. Served by any node. The format is in `node/src/server/erasure`.
+    Erasure(Bytes),
     /// Long-poll the change feed: the reply is a [`FeedPage`](super::feed::FeedPage), sent when there are
     /// items or after a short timeout. Its `count` is 1 if it starts at the current position
     /// instead of the requested one. A follower records the subscription, in case it becomes
@@ -411,6 +415,7 @@ impl From<PeerRequest> for Forward {
             PeerRequest::ContinuousBackup(request) => {
                 Forward { count: 0, ..note(CONTINUOUS_BACKUP, BACKUP, request) }
             }
+            PeerRequest::Erasure(request) => Forward { count: 0, ..note(ERASURE, BACKUP, request) },
             PeerRequest::Report => {
                 Forward { kind: ForwardKind::Read, count: 0, ..note(0, REPORT, Bytes::new()) }
             }
@@ -469,6 +474,7 @@ impl From<Forward> for PeerRequest {
             () if has(BACKUP) && session == CONTINUOUS_BACKUP => {
                 PeerRequest::ContinuousBackup(payload)
             }
+            () if has(BACKUP) && session == ERASURE => PeerRequest::Erasure(payload),
             () if has(BACKUP) => PeerRequest::Backup {
                 id: payload.first_chunk().copied().unwrap_or_default(),
                 step: BackupStep::of(session),

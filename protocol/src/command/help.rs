@@ -48,6 +48,14 @@ pub(super) const ACL: &[&str] = &[
     "    Name the user that this connection is logged in as.",
 ];
 
+pub(super) const ERASE: &[&str] = &[
+    "HOLDERS <db> [<key> ...]",
+    "    List the snapshots, branches and databases that hold the database's data, or these keys.",
+    "WIPE <id>",
+    "    Advance the wipe of deleted data on all nodes, and list what it still waits for.",
+    "    `cairn db erase` runs these subcommands for you.",
+];
+
 pub(super) const BACKUP: &[&str] = &[
     "BEGIN",
     "    Start a point-in-time backup on this connection, and describe it.",

@@ -910,6 +910,14 @@ command_ids! {
     BackupCall = 725,
     /// `CAIRN.BACKUP FORGET`
     BackupForget = 726,
+    /// `CAIRN.ERASE`
+    Erase = 790,
+    /// `CAIRN.ERASE HOLDERS`
+    EraseHolders = 791,
+    /// `CAIRN.ERASE WIPE`
+    EraseWipe = 792,
+    /// `CAIRN.ERASE HELP`
+    EraseHelp = 793,
     /// `CAIRN.MAP`
     Map = 740,
     /// `CAIRN.CREATE`

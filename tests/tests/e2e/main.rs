@@ -26,6 +26,7 @@ mod databases;
 mod diagnostics;
 mod differential;
 mod direct_port;
+mod erasure;
 mod eviction;
 mod exactly_once;
 mod expired_fields;

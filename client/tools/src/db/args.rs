@@ -84,6 +84,29 @@ pub enum DbCommand {
         #[arg(long)]
         yes: bool,
     },
+    /// Delete a database or keys, also from snapshots and from the files of all nodes
+    Erase(EraseArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub struct EraseArgs {
+    #[arg(value_parser = database)]
+    pub database: String,
+    /// Erase only this key, also in branches. Can be repeated
+    #[arg(long = "key", value_name = "KEY")]
+    pub keys: Vec<String>,
+    /// Drop the snapshots that hold the data, and the branches whose merge base holds it
+    #[arg(long)]
+    pub drop_snapshots: bool,
+    /// Accept data that is already deleted, and wipe what is left of it
+    #[arg(long)]
+    pub deleted: bool,
+    /// Confirm the erasure
+    #[arg(long)]
+    pub yes: bool,
+    /// Give up on the wipe after this long
+    #[arg(long, default_value_t = 3600, value_name = "SECONDS")]
+    pub timeout: u64,
 }
 
 #[derive(Debug, clap::Args)]

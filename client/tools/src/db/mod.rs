@@ -2,6 +2,7 @@
 
 mod args;
 mod diff;
+mod erase;
 mod existence;
 mod report_format;
 
@@ -28,6 +29,7 @@ pub async fn run(args: Args, options: Options) -> Outcome {
             report_format::log(history::log(&existing(&client, &database).await?).await?)
         }
         DbCommand::Diff(given) => diff::diff(&client, given, args.json).await?,
+        DbCommand::Erase(given) => erase::erase(&client, given).await?,
         DbCommand::Merge(given) => return merge(&client, given, args.json).await,
         DbCommand::Snapshot { database, name, replace } => {
             let handle = client.database(&*database);

@@ -191,6 +191,15 @@ fn operations(dedup_record: &[u8]) -> impl Iterator<Item = ((u8, u16), SavedOutc
     })
 }
 
+/// Whether a dedup record has a reply with a string, which can be a copy of stored data.
+pub(crate) fn has_saved_string(dedup_record: &[u8]) -> bool {
+    operations(dedup_record).any(|(_, outcome)| outcome.encode().1.windows(2).any(is_string_start))
+}
+
+fn is_string_start(bytes: &[u8]) -> bool {
+    matches!(bytes, [b'$' | b'=', b'1'..=b'9'])
+}
+
 /// Buffers the open dedup record, so that a pipeline's consecutive operations load and store it
 /// only once.
 #[derive(Debug, Default)]

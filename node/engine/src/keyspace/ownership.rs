@@ -258,7 +258,7 @@ impl Units {
     }
 
     /// Whether the shard may store keys that clients must not see.
-    pub(crate) fn hides_keys(&self) -> bool {
+    pub fn hides_keys(&self) -> bool {
         self.runs.iter().any(|(_, state)| state.is_hidden())
     }
 

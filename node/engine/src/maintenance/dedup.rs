@@ -1,13 +1,16 @@
 //! Finds expired dedup records.
 
+use std::collections::BTreeSet;
+
 use cairn_protocol::command::CommandId;
 use cairn_protocol::once::{SenderKind, WINDOW_US};
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::Argv;
+use cairn_protocol::slot::slot_of;
 use cairn_store::{Db, StoreError, cursor_at};
 
 use crate::entry::engine::Engine;
-use crate::keyspace::dedup::{Closed, Horizon, budget_bytes, sender_in, time_of};
+use crate::keyspace::dedup::{Closed, Horizon, budget_bytes, has_saved_string, sender_in, time_of};
 
 /// How long dedup records are kept. This is two retry windows, since a request may arrive at the
 /// end of its window and its node may keep retrying it afterwards.
@@ -16,6 +19,27 @@ const RETENTION_US: u64 = 2 * WINDOW_US;
 const SWEEP_BATCH: usize = 1024;
 
 impl Engine {
+    /// Returns the name and time of each dedup record whose saved replies can hold stored data.
+    ///
+    /// # Errors
+    /// The store is corrupt.
+    pub fn requests_with_saved_data(&self) -> Result<BTreeSet<(Vec<u8>, u64)>, StoreError> {
+        let (view, mut requests) = (self.store.view(), BTreeSet::new());
+        for kind in [SenderKind::Node, SenderKind::Client] {
+            let slot = kind.slot();
+            view.scan(Db::STAGE, cursor_at(slot.get().into(), 0), &mut |record| {
+                let name = record.key()?;
+                if sender_in(kind, &name).is_some() {
+                    let value = record.value().to_vec()?;
+                    requests
+                        .extend(has_saved_string(&value).then(|| (name.to_vec(), time_of(&value))));
+                }
+                Ok(slot_of(&name) == slot)
+            })?;
+        }
+        Ok(requests)
+    }
+
     /// Returns an operation that deletes some expired dedup records, or changes whether the shard
     /// accepts new records from clients. Resumes at `cursor`, which becomes `None` when the sweep
     /// is complete.

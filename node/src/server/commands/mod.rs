@@ -113,6 +113,8 @@ pub(super) enum FollowUp {
     Sync,
     /// Executes a subcommand of CAIRN.BACKUP.
     Backup,
+    /// Executes a subcommand of CAIRN.ERASE.
+    Erase,
     /// Sends keys to another server.
     Migrate(Box<MigrateArgs>),
     /// Passes a descriptor of the string or artifact at the command's key.
@@ -269,6 +271,7 @@ fn run(
         Id::BackupBegin | Id::BackupNext | Id::BackupCall | Id::BackupForget => {
             return Ok(FollowUp::Backup);
         }
+        Id::EraseHolders | Id::EraseWipe => return Ok(FollowUp::Erase),
         Id::BackupEnd => {
             cx.session.backup = None;
             w.ok();

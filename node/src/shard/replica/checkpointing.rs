@@ -107,7 +107,35 @@ impl Replica {
             }
             upto = self.retention.advance(applied_bytes, pool_bytes, true, None).or(upto);
         }
-        let Some(upto) = upto else { return };
+        if let Some(upto) = upto {
+            self.purge_log(upto);
+        }
+    }
+
+    /// Works towards purging the log up to `index`, without retention for absent members. Returns
+    /// what it still waits for.
+    pub(crate) fn purge_for_wipe(&self, index: LogIndex) -> Option<&'static str> {
+        if self.log.shard(self.shard).first.is_none_or(|first| first > index) {
+            return None;
+        }
+        let (term, purgeable) = self.read().store().purgeable_upto();
+        if purgeable < index {
+            self.pool.wipe_step(|store| store.request_checkpoints());
+            return Some("a checkpoint");
+        }
+        if self.leads() && self.has_member_before(purgeable) {
+            return Some("a member that lags");
+        }
+        if self.retention.backup.lock().from.is_some_and(|from| from <= purgeable) {
+            return Some("the continuous backup, which has yet to upload the log");
+        }
+        let upto = LogId::new(term, purgeable);
+        self.retention.release_upto(upto);
+        self.purge_log(upto);
+        Some("the log to be purged")
+    }
+
+    fn purge_log(&self, upto: LogId) {
         if let Some(standalone) = self.raft.standalone() {
             standalone.purge(upto);
         } else if let Some(consensus) = self.raft.consensus() {

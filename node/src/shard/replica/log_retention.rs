@@ -142,6 +142,16 @@ impl LogRetention {
         *self.purge_upto.lock() = Some(upto);
     }
 
+    /// Gives up the retention for absent members up to `upto`, which the pool no longer needs.
+    pub(super) fn release_upto(&self, upto: LogId) {
+        self.marks.lock().retain(|(mark, _)| mark.index > upto.index);
+        let mut purge_upto = self.purge_upto.lock();
+        if purge_upto.is_none_or(|before| before.index < upto.index) {
+            *purge_upto = Some(upto);
+            self.positions.set_purged(upto.index);
+        }
+    }
+
     /// Returns the offered snapshot, creating it with `export` if needed.
     pub(super) fn offer(&self, applied_bytes: u64, export: impl FnOnce() -> Export) -> Arc<Offer> {
         self.offers.offer(applied_bytes, self.keep_bytes(), export)

@@ -178,6 +178,11 @@ impl Pool {
         self.engine.try_read().is_none_or(|engine| engine.store().has_artifacts())
     }
 
+    /// Runs a step of a wipe under the writer's lock.
+    pub(crate) fn wipe_step<T>(&self, step: impl FnOnce(&mut Store) -> T) -> T {
+        step(self.engine.write().store_mut())
+    }
+
     /// Frees part of the dropped trees. Returns whether more remain.
     pub(crate) fn reclaim(&self) -> Result<bool, StoreError> {
         let mut engine = self.engine.write();

@@ -247,6 +247,37 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Cairn, SINCE)
         .summary("Makes all nodes stop reporting the age of past backups.")
         .complexity("O(N) where N is the number of nodes"),
+    Spec::server(Id::Erase, "cairn.erase", -2, Timing::InOrder, Shards::Node)
+        .about(Group::Cairn, SINCE)
+        .summary("Groups the commands that `cairn db erase` uses.")
+        .complexity("See each subcommand.")
+        .help(help::ERASE),
+    Spec::server(Id::EraseHolders, "cairn.erase|holders", -3, Timing::InOrder, Shards::Node)
+        .within(Id::Erase)
+        .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
+        .reply(Reply::Array)
+        .about(Group::Cairn, SINCE)
+        .summary("Lists the snapshots, branches and databases that hold a database's data, or some of its keys.")
+        .complexity("O(N) where N is the number of snapshots times the number of keys")
+        .args(&[
+            Arg::value("db", ArgType::Integer),
+            Arg::value("key", ArgType::String).optional().multiple(),
+        ]),
+    Spec::server(Id::EraseWipe, "cairn.erase|wipe", 3, Timing::InOrder, Shards::Node)
+        .within(Id::Erase)
+        .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
+        .reply(Reply::Array)
+        .about(Group::Cairn, SINCE)
+        .summary("Advances the wipe of deleted data from all nodes' files, and lists what it still waits for.")
+        .complexity("O(N) where N is the number of nodes")
+        .args(&[Arg::value("id", ArgType::Integer)]),
+    Spec::server(Id::EraseHelp, "cairn.erase|help", 2, Timing::InOrder, Shards::Node)
+        .within(Id::Erase)
+        .flags(Flags::LOADING.or(Flags::STALE))
+        .reply(Reply::Array)
+        .about(Group::Cairn, SINCE)
+        .summary("Explains the subcommands.")
+        .complexity("O(1)"),
     Spec::server(Id::Map, "cairn.map", 2, Timing::InOrder, Shards::One)
         .flags(Flags::READONLY.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .acl(Categories::STRING)

@@ -95,6 +95,7 @@ impl Connection {
         if let FollowUp::Wait(_)
         | FollowUp::Populate(_)
         | FollowUp::Backup
+        | FollowUp::Erase
         | FollowUp::Sync
         | FollowUp::Migrate(_)
         | FollowUp::Map
@@ -152,6 +153,11 @@ impl Connection {
             FollowUp::Backup => {
                 let mut command = BackupCommand::new(shared, &mut caller.session);
                 Box::pin(command.run(spec.id, argv, &mut scratch.out)).await;
+                Ok(())
+            }
+            FollowUp::Erase => {
+                let reply = caller.writer(&mut scratch.out);
+                Box::pin(crate::server::erasure::run_command(shared, spec.id, argv, reply)).await;
                 Ok(())
             }
             FollowUp::Migrate(migration) => {

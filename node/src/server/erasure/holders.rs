@@ -1,0 +1,113 @@
+//! Finds the snapshots, branches and databases that hold data which is to be erased.
+
+use cairn_protocol::resp::Writer;
+use cairn_store::{Db, DbInfo, Result as StoreResult, Role, View};
+use serde::{Deserialize, Serialize};
+
+use crate::server::Shared;
+use crate::shard::replica::Replica;
+
+/// A place that holds the data.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Holder {
+    kind: Kind,
+    name: Vec<u8>,
+    /// The database in which a command can remove the data.
+    db: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum Kind {
+    /// A snapshot of all databases.
+    Global,
+    Snapshot,
+    /// A branch whose merge base, which is a snapshot too, holds the data.
+    Base,
+    /// A database or branch whose current state holds the data.
+    Live,
+}
+
+impl Holder {
+    pub(super) fn write(&self, w: &mut Writer<'_>) {
+        w.array(2);
+        w.bulk(match self.kind {
+            Kind::Global => b"global",
+            Kind::Snapshot => b"snapshot",
+            Kind::Base => b"base",
+            Kind::Live => b"live",
+        });
+        w.array(2);
+        w.bulk(&self.name);
+        w.int(self.db as i64);
+    }
+}
+
+/// Returns the holders in this node's pools of `keys`, or of any key of `db` if there are none.
+pub(super) fn find(shared: &Shared, db: Db, keys: &[Vec<u8>]) -> Result<Vec<Holder>, String> {
+    if db.is_derived() || db == Db::STAGE {
+        return Err("DB index is out of range".into());
+    }
+    let mut holders = Vec::new();
+    for router in shared.shards.local() {
+        holders.extend(in_pool(router.replica(), db, keys).map_err(|error| error.to_string())?);
+    }
+    Ok(holders)
+}
+
+fn in_pool(replica: &Replica, db: Db, keys: &[Vec<u8>]) -> StoreResult<Vec<Holder>> {
+    let mut holders = in_root(&replica.read().store().view(), db, keys)?;
+    let snapshots = replica.read().store().snapshots()?;
+    for name in snapshots.into_iter().map(|snapshot| snapshot.name) {
+        let Some(pin) = replica.read().store().pin_snapshot(&name)? else { continue };
+        if !in_root(&pin.view(), db, keys)?.is_empty() {
+            holders.push(Holder { kind: Kind::Global, name, db: 0 });
+        }
+    }
+    Ok(holders)
+}
+
+fn in_root(view: &View<'_>, db: Db, keys: &[Vec<u8>]) -> StoreResult<Vec<Holder>> {
+    // CAIRN.DB FORGET in a family's first database deletes all of the family.
+    let is_whole_family = keys.is_empty() && db == db.family();
+    let mut members = view.family(db)?;
+    members.retain(|(member, _)| *member != db);
+    let mut holders = Vec::new();
+    for (member, info) in members.into_iter().chain([(db, DbInfo::default())]) {
+        let mut holds = keys.is_empty() && !view.is_empty(member);
+        for key in keys {
+            holds = holds || view.get(member, &view.key(key))?.is_some();
+        }
+        if !holds || !is_whole_family && !descends_from(view, member, db)? {
+            continue;
+        }
+        holders.push(match info.role {
+            Role::Snapshot => {
+                Holder { kind: Kind::Snapshot, name: info.name, db: db.relative(info.origin).0 }
+            }
+            Role::Base => {
+                let branch = db.relative(member.member() - 1);
+                let name = view.db_info(branch)?.unwrap_or_default().name;
+                Holder { kind: Kind::Base, name, db: branch.0 }
+            }
+            _ => Holder { kind: Kind::Live, name: info.name, db: member.0 },
+        });
+    }
+    Ok(holders)
+}
+
+/// Whether `member` is `db`, or a snapshot or branch that may stem from it.
+fn descends_from(view: &View<'_>, mut member: Db, db: Db) -> StoreResult<bool> {
+    if view.owner(member)? != view.owner(db)? {
+        return Ok(false);
+    }
+    while member != db {
+        match view.db_info(member)? {
+            Some(info) if info.role == Role::Plain => return Ok(false),
+            // An origin is older than its descendants, except among numbers from before engine version 4.
+            Some(info) if info.origin < member.member() => member = db.relative(info.origin),
+            // The origin is gone. Only a home's private databases exist without a root block.
+            _ => return Ok(member.member() >= Db::CLASSIC),
+        }
+    }
+    Ok(true)
+}

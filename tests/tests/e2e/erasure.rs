@@ -1,0 +1,199 @@
+//! `cairn db erase`, judged by searching the bytes of the nodes' files and of new backups.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use cairn_tests::artifacts;
+use cairn_tests::cluster::{Cluster, call_ok, open};
+use cairn_tests::node::{NodeOptions, binary, standalone_node};
+use cairn_tests::resp::{Conn, ask};
+use cairn_tests::scratch::{Medium, Scratch};
+
+/// Part of every value that is to be erased.
+const SECRET: &str = "zqsecretxj";
+
+/// Runs `cairn` with these arguments. Returns its output, or its error message.
+fn cairn(address: SocketAddr, line: &str) -> Result<String, String> {
+    let mut command = Command::new(binary());
+    command.env_clear().args(line.split(' ')).arg(format!("--port={}", address.port()));
+    let output = command.arg(format!("--host={}", address.ip())).output().expect("it runs");
+    let text = |bytes| String::from_utf8(bytes).expect("text");
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+/// Returns the files at or below `path` that contain the secret.
+fn files_with_secret(path: &Path) -> Vec<PathBuf> {
+    let mut grep = Command::new("grep");
+    let found = grep.env("LC_ALL", "C").args(["-rlaF", SECRET]).arg(path).output();
+    String::from_utf8(found.expect("grep runs").stdout)
+        .expect("paths")
+        .lines()
+        .map(Into::into)
+        .collect()
+}
+
+#[track_caller]
+fn assert_gone(dir: &Path, address: SocketAddr) {
+    assert_eq!(files_with_secret(dir), [] as [PathBuf; 0]);
+    assert!(!backup_has_secret(address));
+}
+
+fn backup_has_secret(address: SocketAddr) -> bool {
+    let backups = Scratch::new(Medium::Memory);
+    cairn(address, &format!("backup --to {}", backups.path().display())).expect("a backup");
+    !files_with_secret(backups.path()).is_empty()
+}
+
+fn connect(address: SocketAddr, db: &str) -> Conn {
+    let mut conn = open(address, Duration::from_secs(20)).expect("a connection");
+    ask(&mut conn, &["SELECT", db]);
+    conn
+}
+
+/// Writes values of every type and many sizes that consist of `word`, and replaces some, so that
+/// later writes reuse their blocks.
+fn write_all_types(conn: &mut Conn, word: &str) {
+    for round in 0..40 {
+        let text = format!("{word} ").repeat([1, 5, 9, 40, 150, 1400, 4000][round % 7]);
+        let (name, json) = (format!("{word}{round}"), format!("{{\"a\":\"{text}\"}}"));
+        let requests = [
+            vec!["SET", "string", &text],
+            vec!["HSET", "hash", &name, &text],
+            vec!["HSET", "doc:1", "text", &text],
+            vec!["RPUSH", "list", &name, &text],
+            vec!["SADD", "set", &text],
+            vec!["ZADD", "zset", "1", &text],
+            vec!["JSON.SET", "json", "$", &json],
+            vec!["LTRIM", "list", "1", "-1"],
+        ];
+        requests.iter().for_each(|request| conn.queue(request));
+        conn.settle(requests.len() as u64);
+    }
+}
+
+// Promise: reference/guarantees.md#erasure
+#[test]
+fn an_erased_database_is_in_no_snapshot_backup_or_file() {
+    let (scratch, node) = standalone_node();
+    let address = node.address();
+    ask(&mut connect(address, "bob"), &["SET", "tea", "green"]);
+    call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "before-ada"]);
+    let mut ada = connect(address, "ada");
+    write_all_types(&mut ada, SECRET);
+    ask(&mut ada, &["XADD", "stream", "*", "text", SECRET]);
+    artifacts::put(&mut ada, "file", SECRET.repeat(500).as_bytes()).expect("stored");
+    write_all_types(&mut connect(address, "bob"), "plain");
+    ask(&mut ada, &["CAIRN.DB", "SNAPSHOT", "monday"]);
+    call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "nightly"]);
+
+    let refusal = cairn(address, "db erase ada --yes").expect_err("snapshots hold the data");
+    assert!(refusal.contains("monday") && refusal.contains("nightly"), "{refusal}");
+    assert!(!refusal.contains("before-ada"), "{refusal}");
+    let unconfirmed = cairn(address, "db erase ada --drop-snapshots").expect_err("unconfirmed");
+    assert!(unconfirmed.contains("--yes"), "{unconfirmed}");
+    let mistyped = cairn(address, "db erase adda --yes").expect_err("no such name");
+    assert!(mistyped.contains("no such database"), "{mistyped}");
+    assert_eq!(ask(&mut ada, &["HLEN", "hash"]).int(), Some(40));
+    assert!(backup_has_secret(address) && files_with_secret(scratch.path()).len() >= 3);
+
+    cairn(address, "db erase ada --drop-snapshots --yes").expect("erased");
+    assert_gone(scratch.path(), address);
+    assert_eq!(call_ok(address, &["CAIRN.SNAPSHOT", "LIST"]).items().len(), 1);
+    let node = node.kill9().start();
+    assert_eq!(ask(&mut connect(node.address(), "bob"), &["HLEN", "hash"]).int(), Some(40));
+    assert_eq!(ask(&mut connect(node.address(), "ada"), &["DBSIZE"]).int(), Some(0));
+}
+
+// Promise: reference/guarantees.md#erasure
+#[test]
+#[ignore = "slow"]
+fn erased_keys_leave_indexes_branches_and_the_rdb_file_on_disk() {
+    let scratch = Scratch::new(Medium::File);
+    let node = NodeOptions::new(scratch.path()).set("save-rdb", "yes").start();
+    let (address, mut conn) = (node.address(), connect(node.address(), "3"));
+    let schema = "FT.CREATE docs PREFIX 1 doc: SCHEMA text TEXT tag TAG";
+    ask(&mut conn, &schema.split(' ').collect::<Vec<_>>());
+    for number in 2..60 {
+        ask(&mut conn, &["HSET", &format!("doc:{number}"), "text", "plain zebra", "tag", "plain"]);
+    }
+    ask(&mut conn, &["CAIRN.DB", "SNAPSHOT", "early"]);
+    ask(&mut conn, &["CAIRN.DB", "BRANCH", "NAME", "old"]);
+    write_all_types(&mut conn, SECRET);
+    ask(&mut conn, &["HSET", "doc:1", "tag", SECRET]);
+    ask(&mut connect(address, "3/old"), &["SET", "string", SECRET]);
+    ask(&mut conn, &["CAIRN.DB", "BRANCH", "NAME", "new"]);
+    ask(&mut conn, &["SAVE"]);
+    assert!(files_with_secret(scratch.path()).iter().any(|path| path.ends_with("dump.rdb")));
+
+    let keys = ["string", "hash", "doc:1", "list", "set", "zset", "json"];
+    let erase = format!("db erase 3 --yes --key {}", keys.join(" --key "));
+    let refusal = cairn(address, &erase).expect_err("a merge base holds the data");
+    assert!(refusal.contains("branch new") && !refusal.contains("early"), "{refusal}");
+    let mistyped = cairn(address, "db erase 3 --yes --key strung").expect_err("no such key");
+    assert!(mistyped.contains("no key strung"), "{mistyped}");
+
+    let originals = scratch.path().join("redis-original");
+    fs::create_dir(&originals).expect("created");
+    let incomplete = cairn(address, &format!("{erase} --drop-snapshots")).expect_err("old files");
+    assert!(incomplete.contains("redis-original"), "{incomplete}");
+    fs::remove_dir(&originals).expect("removed");
+    cairn(address, &format!("{erase} --deleted")).expect("erased");
+    assert_gone(scratch.path(), address);
+    assert_eq!(ask(&mut connect(address, "3/old"), &["DBSIZE"]).int(), Some(58));
+    let found = ask(&mut conn, &["FT.SEARCH", "docs", "zebra", "LIMIT", "0", "0"]);
+    assert_eq!(found.items()[0].int(), Some(58));
+}
+
+// Promise: reference/guarantees.md#erasure
+#[test]
+#[ignore = "slow"]
+fn an_erasure_reaches_every_node_of_a_busy_sharded_cluster_or_fails() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = Cluster::start_sharded(scratch.path(), 3, 4, "3");
+    let address = cluster.node(0).address();
+    write_all_types(&mut connect(address, "ada"), SECRET);
+    call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "nightly"]);
+    cluster.stop(3);
+    let down = cairn(address, "db erase ada --drop-snapshots --yes").expect_err("a node is down");
+    assert!(down.contains("node 4"), "{down}");
+    cluster.up(3);
+    let stop = AtomicBool::new(false);
+    let erased = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut conn = connect(address, "0");
+            while !stop.load(Ordering::Relaxed) {
+                write_all_types(&mut conn, "plain");
+                std::thread::sleep(Duration::from_millis(100));
+            }
+        });
+        let erased = cairn(address, "db erase ada --drop-snapshots --yes --timeout 90");
+        stop.store(true, Ordering::Relaxed);
+        erased
+    });
+    erased.expect("erased");
+    assert_gone(scratch.path(), address);
+    cluster.assert_equal();
+}
+
+// Promise: reference/guarantees.md#snapshots-and-backups
+#[test]
+fn a_backup_holds_no_deleted_value() {
+    let (_scratch, node) = standalone_node();
+    let mut conn = node.connect();
+    for number in 0..300 {
+        let field = number.to_string();
+        conn.queue(&["HSET", "hash", &field, &SECRET.repeat(10)]);
+        conn.queue(&["RPUSH", "list", SECRET, "plain"]);
+    }
+    conn.settle(600);
+    assert!(backup_has_secret(node.address()));
+    ask(&mut conn, &["HSET", "hash", "other", "plain"]);
+    (0..300).for_each(|number| conn.queue(&["HDEL", "hash", &number.to_string()]));
+    conn.settle(300);
+    ask(&mut conn, &["LREM", "list", "0", SECRET]);
+    assert!(!backup_has_secret(node.address()));
+}
