@@ -126,6 +126,10 @@ pub enum Rule {
     ValuePatches,
 
     // Version 6.
+    /// The winner of a merge conflict supplies all keys of a LangGraph thread, item or file.
+    MergeUnits,
+    /// A rollback restores the merge bases of the database's branches.
+    RollbackRestoresBases,
     /// A tenant's KEEP limit rejects a snapshot instead of dropping the oldest.
     TenantSnapshotQuota,
 }
@@ -187,7 +191,7 @@ impl Rule {
             | Rule::TenantDeleteByNumber
             | Rule::UserIds
             | Rule::ValuePatches => 5,
-            Rule::TenantSnapshotQuota => 6,
+            Rule::MergeUnits | Rule::RollbackRestoresBases | Rule::TenantSnapshotQuota => 6,
         }
     }
 
