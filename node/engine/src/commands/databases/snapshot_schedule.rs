@@ -8,7 +8,7 @@ use crate::keyspace::WriteContext;
 use crate::query::expression::calendar::{self, UtcTime};
 
 /// Name prefix of scheduled snapshots. A timestamp follows it.
-const PREFIX: &[u8] = b"auto-";
+pub(super) const PREFIX: &[u8] = b"auto-";
 
 /// Takes this period's snapshot, unless nothing has changed since the last one.
 pub(super) fn take_if_due(cx: &mut WriteContext<'_>) -> Outcome {

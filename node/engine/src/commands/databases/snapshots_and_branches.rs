@@ -12,7 +12,7 @@ use cairn_store::layout::pool::state::NAME_MAX;
 use cairn_store::{Db, DbInfo, Role, Rules};
 
 use super::compare::{base_between, has_changed_since, require_exists};
-use super::{custom_error, parse_unsigned, snapshot_named, snapshots_of};
+use super::{custom_error, parse_unsigned, snapshot_named, snapshot_schedule, snapshots_of};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
 use crate::keyspace::database_names::branch_named;
@@ -41,17 +41,43 @@ pub(crate) fn snapshot(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
             name.escape_ascii()
         )));
     }
+    if same.is_empty() && is_keep_a_quota(cx) {
+        check_snapshot_quota(cx)?;
+    }
     w.int(take_snapshot(cx, name, same.into_iter().map(|(db, _)| db).collect())?.0 as i64);
     Ok(())
 }
 
-/// Takes a snapshot, then drops those in `going` and the oldest ones beyond the KEEP limit.
+/// Whether KEEP rejects a snapshot instead of dropping the oldest. A tenant did not choose its
+/// limit, and may not know it.
+fn is_keep_a_quota(cx: &WriteContext<'_>) -> bool {
+    cx.db.belongs_to_tenant() && cx.supports(Rule::TenantSnapshotQuota)
+}
+
+/// Rejects a snapshot beyond KEEP. Those that the schedule retains do not count.
+fn check_snapshot_quota(cx: &mut WriteContext<'_>) -> Outcome {
+    let (max, schedule) =
+        (cx.db_meta(cx.db.family())?.rules.keep, cx.db_meta(cx.db)?.rules.schedule);
+    let all = snapshots_of(&cx.store.view(), cx.db)?;
+    let scheduled = all.iter().filter(|(_, it)| it.name.starts_with(snapshot_schedule::PREFIX));
+    if max > 0 && all.len() - scheduled.take(schedule.keep.into()).count() >= usize::from(max) {
+        return Err(custom_error(format!(
+            "SNAPSHOTLIMIT this database is limited to {max} snapshots: drop one first (CAIRN.DB \
+             DROP), or replace one"
+        )));
+    }
+    Ok(())
+}
+
+/// Takes a snapshot, then drops those in `going` and the oldest ones beyond a KEEP that rotates.
 pub(super) fn take_snapshot(
     cx: &mut WriteContext<'_>,
     name: &[u8],
     mut going: Vec<Db>,
 ) -> Outcome<Db> {
-    if let Some(kept) = cx.db_meta(cx.db.family())?.rules.keep.checked_sub(1) {
+    if let Some(kept) = cx.db_meta(cx.db.family())?.rules.keep.checked_sub(1)
+        && !is_keep_a_quota(cx)
+    {
         let mut others = snapshots_of(&cx.store.view(), cx.db)?;
         others.retain(|(db, _)| !going.contains(db));
         going.extend(others.into_iter().skip(kept.into()).map(|(db, _)| db));
