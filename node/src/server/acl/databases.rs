@@ -135,10 +135,18 @@ impl Databases {
             CommandId::Monitor | CommandId::ClientTracking | CommandId::DbList => {
                 database::tenant(home.db).is_some()
             }
+            id if changes_scripts(id) => database::tenant(home.db).is_some(),
             id => id == CommandId::FlushAll,
         };
         if needs_all_databases(spec, argv) && !home.is_some_and(is_at_home) {
             return Err(Denied::Database(None));
+        }
+        // Channels are shared, so a forged event would reach the users of other databases.
+        if spec.id == CommandId::Publish
+            && argv.get(1).is_some_and(is_event_channel)
+            && home.is_none_or(|home| database::tenant(home.db).is_none())
+        {
+            return Err(Denied::Channel(1));
         }
         let (whole_home, home) = (home, home.map(|home| home.db));
         for (at, name) in databases::names(spec.id, argv) {
@@ -195,13 +203,33 @@ fn uses_selected(spec: &Spec) -> bool {
     }
 }
 
-/// Whether a command modifies or reveals keys of all databases, or of database 0 regardless of the
-/// selected one.
+/// Whether the server publishes keyspace events or invalidations on a channel.
+pub fn is_event_channel(name: &[u8]) -> bool {
+    [&b"__keyspace@"[..], b"__keyevent@", b"__redis__:"].iter().any(|it| name.starts_with(it))
+}
+
+/// Whether a command changes functions or drops scripts, which all users but tenants share. A
+/// function runs with its caller's permissions, so its author can reach any caller's data.
+fn changes_scripts(id: CommandId) -> bool {
+    use CommandId as Id;
+    matches!(
+        id,
+        Id::FunctionLoad
+            | Id::FunctionRestore
+            | Id::FunctionDelete
+            | Id::FunctionFlush
+            | Id::ScriptFlush
+    )
+}
+
+/// Whether a command affects or reveals all databases, or database 0 regardless of the selected
+/// one.
 fn needs_all_databases(spec: &Spec, argv: Argv<'_>) -> bool {
     use CommandId as Id;
     match spec.id {
         Id::FlushAll | Id::DbList | Id::Monitor | Id::BackupBegin | Id::Sync => true,
-        Id::ClusterGetKeysInSlot | Id::ClusterCountKeysInSlot => true,
+        Id::ClusterGetKeysInSlot | Id::ClusterCountKeysInSlot | Id::ClusterSlotStats => true,
+        id if changes_scripts(id) => true,
         // Invalidation messages name keys without their database.
         Id::ClientTracking => argv.iter().any(|word| word.eq_ignore_ascii_case(b"bcast")),
         _ => spec.shards == Shards::AllAtomically,

@@ -7,6 +7,7 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::scriptable::Caller;
 use super::{Context, lossy};
+use crate::server::acl::databases::is_event_channel;
 use crate::server::messages::pubsub::subscriber::Subscriber;
 
 /// Work budget, a few milliseconds, for matching a tenant's pattern against all its channels.
@@ -142,10 +143,12 @@ fn names(
     all.into_iter().filter(|name| is_visible_to(caller, subject, name)).collect()
 }
 
-/// A user restricted to certain databases sees only names that it may subscribe to. Other users see
-/// all, as in Redis.
+/// A user restricted to certain databases sees only names that it may subscribe to, and no shared
+/// event channels, whose names contain other users' keys. Other users see all, as in Redis.
 fn is_visible_to(caller: &Caller<'_>, subject: SubscriptionKind, name: &[u8]) -> bool {
     caller.user.is_none_or(|user| {
-        !user.is_db_restricted() || user.may_subscribe(name, subject == SubscriptionKind::Pattern)
+        !user.is_db_restricted()
+            || user.may_subscribe(name, subject == SubscriptionKind::Pattern)
+                && (caller.tenant.is_some() || !is_event_channel(name))
     })
 }
