@@ -3,9 +3,8 @@
 
 use std::process::ExitCode;
 
-use cairn_node::ops::clock;
 use cairn_node::ops::config::{CommandLineError, Invocation, parse_command_line};
-use cairn_node::ops::logging;
+use cairn_node::ops::{clock, logging, private_files};
 use cairn_node::tools::Verdict;
 use cairn_node::{node, tools};
 
@@ -14,7 +13,12 @@ const USAGE_EXIT_CODE: u8 = 2;
 
 fn main() -> ExitCode {
     let started = clock::now();
-    let outcome = match parse_command_line(std::env::args_os()) {
+    let invocation = parse_command_line(std::env::args_os());
+    // The client tools write only what the user asks for, such as a model's files, as `cp` does.
+    if !matches!(invocation, Ok(Invocation::ClientTool(_))) {
+        private_files::restrict_umask();
+    }
+    let outcome = match invocation {
         Ok(Invocation::Server(settings)) => tools::exit_with_dev_parent()
             .and_then(|()| node::serve(*settings, started, tools::load_redis_files)),
         Ok(Invocation::Check(args)) => return verdict_exit_code(tools::check(&args)),

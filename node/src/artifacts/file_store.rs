@@ -448,7 +448,7 @@ fn list_quarantined(tier: &Path) -> impl Iterator<Item = ArtifactId> + use<> {
     corrupt.filter_map(|path| ArtifactId::parse(path.file_stem()?.to_str()?))
 }
 
-/// Durably creates a tier's directory if it is missing.
+/// Durably creates a tier's directory if it is missing. Its mode alone protects the files.
 ///
 /// # Errors
 /// I/O errors.
@@ -457,6 +457,7 @@ pub fn make_tier(tier: &Path) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(tier)?;
         File::open(tier.join(".."))?.sync_all()?;
     }
+    crate::ops::private_files::narrow(tier);
     Ok(())
 }
 

@@ -16,6 +16,7 @@ pub mod lock_file;
 pub mod logging;
 pub mod metrics;
 pub mod nonblocking_output;
+pub mod private_files;
 pub mod redis_files;
 pub mod signals;
 pub mod steady_clock;

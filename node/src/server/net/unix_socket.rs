@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::ops::config::Settings;
+use crate::ops::private_files;
 
 /// The socket's name in `--dir`, unless `--unixsocket` gives a path.
 const NAME: &str = "cairn.sock";
@@ -67,9 +68,8 @@ impl UnixSocket {
         let bound = UnixSocket { listener: socket.try_clone()?.into(), path };
         // Set the mode before listening, so that no client can connect under the wider initial
         // mode.
-        if settings.unixsocketperm != 0 {
-            fs::set_permissions(&bound.path, Permissions::from_mode(settings.unixsocketperm))?;
-        }
+        let mode = private_files::socket_mode(settings.unixsocketperm);
+        fs::set_permissions(&bound.path, Permissions::from_mode(mode))?;
         socket.listen(i32::try_from(settings.tcp_backlog).unwrap_or(i32::MAX))?;
         socket.set_nonblocking(true)?;
         Ok(bound)

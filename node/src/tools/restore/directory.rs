@@ -5,17 +5,22 @@ use std::path::Path;
 use std::{fs, io};
 
 use crate::cluster::identity;
-use crate::ops::config::RestoreArgs;
+use crate::ops::config::{RedisFiles, RestoreArgs};
 use crate::ops::file_ownership::{Owner, is_running_as_root};
 use crate::ops::lock_file::{LOCK_FILE, LockFile};
+use crate::ops::private_files;
 use crate::ops::units::human_bytes;
 use crate::restore::standby;
 use crate::tools::eprint_line;
 
 /// Creates the directory if necessary, and locks it.
 pub(super) fn lock(dir: &Path) -> Result<LockFile, String> {
-    fs::create_dir_all(dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
-    LockFile::acquire(dir).map_err(|refusal| refusal.to_string())
+    private_files::create_dir(dir, 0)
+        .map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
+    let lock = LockFile::acquire(dir).map_err(|refusal| refusal.to_string())?;
+    // An earlier release may have left a standby here.
+    private_files::narrow_data_files(dir, &RedisFiles::default());
+    Ok(lock)
 }
 
 /// Claims `--dir` for `fill`, and empties it again if that fails.
