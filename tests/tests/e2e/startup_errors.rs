@@ -52,8 +52,11 @@ fn an_empty_variable_counts_as_unset() {
     let help = Command::new(binary()).arg("--help").output().expect("cairn runs");
     let help = String::from_utf8_lossy(&help.stdout);
     let words = help.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    let names = words.filter(|word| word.starts_with("CAIRN_")).chain(["CAIRN_CONFIG"]);
+    let names = words.filter(|word| word.starts_with("CAIRN_"));
     assert!(names.clone().any(|name| name == "CAIRN_MAXMEMORY_POLICY"), "{help}");
+    // These must not be empty: see `protections`.
+    let protecting = ["REQUIREPASS", "ACLFILE", "CONFIG", "TLS_PORT"];
+    let names = names.filter(|name| !protecting.iter().any(|part| name.contains(part)));
     let options = names.fold(NodeOptions::new(scratch.path()), |node, name| node.env(name, ""));
     let node = options.without("memory").start();
     assert_eq!(node.info("maxmemory_policy"), "noeviction");

@@ -8,6 +8,7 @@ use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command};
 
 use super::cli::{CommandLineError, EnvIfSet};
 use super::connect_args::{ConnectArgs, health_args};
+use super::protections::misnamed_backup_key;
 use super::time_values::{duration_ms, time_ms};
 use super::values::{self, memory_value, or_auto};
 use crate::ops::clock;
@@ -288,8 +289,12 @@ fn key_file() -> Arg {
         "FILE",
         "File with the encryption key; CAIRN_BACKUP_KEY can hold the key itself",
     )
-    .env_if_set("CAIRN_BACKUP_KEY_FILE")
-    .value_parser(values::path)
+    // An empty variable must not disable encryption.
+    .env("CAIRN_BACKUP_KEY_FILE")
+    .value_parser(|text: &str| match values::text_value(text) {
+        "" => Err("it is empty: name the key's file, or unset CAIRN_BACKUP_KEY_FILE".to_owned()),
+        _ => values::path(text),
+    })
 }
 
 fn backups(text: &str) -> Result<Backups, String> {
@@ -353,8 +358,14 @@ fn first_given<'a>(matches: &ArgMatches, names: &[&'a str]) -> Option<&'a str> {
 }
 
 pub(super) fn backup_args(matches: &ArgMatches) -> Result<BackupArgs, CommandLineError> {
-    let needs_repository =
-        key().is_some() || first_given(matches, &["follow", "list", "keep", "key-file"]).is_some();
+    let has_key = key().is_some() || matches.contains_id("key-file");
+    if !has_key && let Some(name) = misnamed_backup_key(&Vec::from_iter(std::env::vars_os())) {
+        return Err(conflict(&format!(
+            "Cairn does not read {name}, so the backup would not be encrypted: use {KEY_VARIABLE} \
+             or {KEY_VARIABLE}_FILE, or unset it"
+        )));
+    }
+    let needs_repository = has_key || first_given(matches, &["follow", "list", "keep"]).is_some();
     let args = BackupArgs {
         node: health_args(matches)?,
         to: place(matches, "to", |_| needs_repository),
@@ -371,9 +382,8 @@ pub(super) fn backup_args(matches: &ArgMatches) -> Result<BackupArgs, CommandLin
         (Backups::File(_), _) if needs_repository => {
             Err(conflict("a key, --follow, --list and --keep need a directory or a bucket in --to"))
         }
-        (Backups::Repository(_), _)
-            if args.node.tls.is_none()
-                && matches.value_source("key") == Some(ValueSource::CommandLine) =>
+        _ if args.node.tls.is_none()
+            && matches.value_source("key") == Some(ValueSource::CommandLine) =>
         {
             Err(conflict("--key is for TLS: give the encryption key with --key-file"))
         }

@@ -20,12 +20,12 @@ use super::import::{
 };
 use super::load::{ConfigError, FileValues, SourcedValue, settings_from};
 use super::options::{OPTIONS, OptionRow};
-use super::password_hint::PasswordHint;
-use super::redis;
+use super::password_hint::{PasswordHint, gives_passwords};
 use super::redis::flags::{SplitCommandLine, is_invoked_as};
 use super::redis_cli::{CallArgs, call_args};
 use super::settings::Settings;
 use super::values::{memory_value, or_auto, path, text_value};
+use super::{protections, redis};
 use crate::ops::versions;
 
 /// The parsed subcommand and its arguments.
@@ -145,6 +145,16 @@ const CONFIG_VARIABLE: &str = "CAIRN_CONFIG";
 /// Environment variable that passes the pid of `cairn dev` to the nodes it starts.
 pub const DEV_VARIABLE: &str = "CAIRN_DEV_PID";
 
+/// The host address on which a container's ports are published, which a node cannot see itself.
+pub(super) const PUBLISHED_VARIABLE: &str = "CAIRN_PUBLISHED_HOST";
+/// The variables with which the container image opens a node. They must not override a TOML file
+/// that restricts it.
+const IMAGE_DEFAULTS: [(&str, &str); 3] = [
+    ("CAIRN_BIND", "0.0.0.0 -::"),
+    ("CAIRN_HTTP_BIND", "0.0.0.0 -::"),
+    ("CAIRN_PROTECTED_MODE", "no"),
+];
+
 const EXIT_CODES: &str = "\
 Exit codes, as fsck's: 0 clean; 1 no data lost, repaired at the next start; 4 corrupt; 8 could
 not be checked (no pool, a running node, a newer format); 2 usage error.
@@ -209,26 +219,54 @@ pub(super) fn server_settings(
     line: &SplitCommandLine,
 ) -> Result<Settings, ConfigError> {
     let (path, file) = config_file(matches)?;
-    let mut settings = settings_from(&[&|row| from_matches(matches, row), &|row| file.get(row)])?;
+    let outranks_file = |it: &SourcedValue| !IMAGE_DEFAULTS.contains(&(&it.source, &it.value));
+    let mut settings = settings_from(&[
+        &|row| from_matches(matches, row).filter(outranks_file),
+        &|row| file.get(row),
+        &|row| from_matches(matches, row),
+    ])?;
     let is_flag = |name: &str| {
         OPTIONS.iter().any(|row| row.name == name)
             && matches.value_source(name) == Some(ValueSource::CommandLine)
     };
-    settings.password_hint = password_hint(matches, &file);
-    redis::apply(&mut settings, &[&file.directives[..], &line.directives].concat(), is_flag)?;
+    let variables: Vec<_> = std::env::vars_os().collect();
+    settings.password_hint =
+        empty_password(matches, &file).or_else(|| PasswordHint::of_environment(&variables));
+    let directives = [&file.directives[..], &line.directives].concat();
+    redis::apply(&mut settings, &directives, is_flag)?;
+    let given = |name: &str| all_values(name, matches, &file, &directives);
+    protections::check_server(&settings, &given, &variables)?;
     let path = line.file.as_ref().or(path);
     settings.config_file = path.map(|path| std::path::absolute(path).unwrap_or(path.clone()));
     Ok(settings)
 }
 
-/// Detects an empty password in the flags or the TOML file, or else a hint in the environment.
-fn password_hint(matches: &ArgMatches, file: &FileValues) -> Option<PasswordHint> {
-    let mut rows = OPTIONS.iter().filter(|row| row.name.starts_with("requirepass"));
-    let empty = rows.find_map(|row| {
+/// Detects an empty password or password file in the flags or the TOML file.
+fn empty_password(matches: &ArgMatches, file: &FileValues) -> Option<PasswordHint> {
+    OPTIONS.iter().filter(|row| gives_passwords(row.name)).find_map(|row| {
         let given = from_matches(matches, row).or_else(|| file.get(row))?;
-        given.value.is_empty().then(|| PasswordHint::empty(&given.source, "the value"))
+        text_value(&given.value).is_empty().then(|| PasswordHint::empty(&given.source, "the value"))
+    })
+}
+
+/// Returns an option's values in all sources, including an empty variable.
+fn all_values(
+    name: &str,
+    matches: &ArgMatches,
+    file: &FileValues,
+    directives: &[redis::Directive],
+) -> Vec<SourcedValue> {
+    let Some(row) = redis::row_of(name) else { return Vec::new() };
+    let variable = || {
+        let value = std::env::var(row.env_name()).ok()?;
+        Some(SourcedValue { source: row.env_name(), value })
+    };
+    let directives = directives.iter().filter(|it| it.name == name).map(|it| SourcedValue {
+        source: format!("{}: {name}", it.source),
+        value: it.args.join(" "),
     });
-    empty.or_else(|| PasswordHint::of_environment(&std::env::vars_os().collect::<Vec<_>>()))
+    let own = from_matches(matches, row).or_else(variable).into_iter();
+    own.chain(file.get(row)).chain(directives).collect()
 }
 
 /// Returns the configuration file's path and values; empty if no file is given.
@@ -244,7 +282,9 @@ pub(super) fn config_file(
 fn from_matches(matches: &ArgMatches, row: &OptionRow) -> Option<SourcedValue> {
     let words: Vec<&str> = matches.get_many::<String>(row.name)?.map(String::as_str).collect();
     let source = match matches.value_source(row.name) {
-        Some(ValueSource::EnvVariable) if words.iter().any(|word| is_service_link(word)) => {
+        Some(ValueSource::EnvVariable)
+            if row.name.ends_with("port") && words.iter().any(|word| is_service_link(word)) =>
+        {
             return None;
         }
         Some(ValueSource::EnvVariable) => row.env_name(),
@@ -264,7 +304,7 @@ pub(super) fn is_service_link(value: &str) -> bool {
 pub fn unknown_variables(variables: impl Iterator<Item = (OsString, OsString)>) -> Vec<String> {
     let text = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value));
     let is_known = |name: &str| {
-        [CONFIG_VARIABLE, DEV_VARIABLE].contains(&name)
+        [CONFIG_VARIABLE, DEV_VARIABLE, PUBLISHED_VARIABLE].contains(&name)
             || cairn_tools::MCP_VARIABLES.contains(&name)
             || ["CAIRN_USER", "CAIRN_BACKUP_TO", "CAIRN_RESTORE_FROM", "CAIRN_IMPORT_FROM"]
                 .contains(&name)

@@ -40,7 +40,7 @@ pub(super) fn client_tool_args(
     let tool = Tool::from_arg_matches(all).map_err(CommandLineError::Usage)?;
     let (node, tls) = args_without_url(own)?;
     let (options, is_tls) = match own.get_one::<String>("url") {
-        Some(url) => parse_url(url, own.get_flag("tls")).map_err(|why| {
+        Some(url) => parse_url(url, tls.is_requested).map_err(|why| {
             CommandLineError::Usage(command().error(ErrorKind::ValueValidation, why))
         })?,
         None => (options_for(&node.host, node.port), node.tls.is_some()),

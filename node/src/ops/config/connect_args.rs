@@ -49,6 +49,8 @@ pub struct ConnectArgs {
 /// TLS options for a tool's connection to a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsArgs {
+    /// A flag asks for TLS, whatever a URL's scheme.
+    pub is_requested: bool,
     /// The CA certificates that verify the node.
     pub cacert: Option<PathBuf>,
     /// The client certificate.
@@ -109,7 +111,7 @@ pub(super) fn health_command() -> Command {
                 .env_if_set("CAIRN_TLS_PORT")
                 .default_value("0")
                 .value_parser(health_tls_port)
-                .help("TLS port to use if --port is 0"),
+                .help("Its TLS port. The variable applies only if --port is 0"),
         )
         .args(connection_args())
         .arg(
@@ -132,7 +134,7 @@ pub(super) fn connection_args() -> [Arg; 6] {
     let file = |name: &'static str| Arg::new(name).long(name).value_name("FILE").value_parser(path);
     let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
     [
-        flag("tls").help("Speak TLS"),
+        flag("tls").help("Speak TLS; --cacert, --cert and --insecure imply it"),
         file("cacert").help(
             "PEM file with the CA certificate that verifies the node; required unless it is local",
         ),
@@ -206,10 +208,13 @@ pub(super) fn args_without_url(
         true => matches.get_one::<u16>(name).copied().unwrap_or_default(),
         false => own,
     };
-    // Use TLS if the node has only a TLS port.
+    let tls = tls_args(matches, own.tls.clone());
+    let is_flag = |name| matches.value_source(name) == Some(ValueSource::CommandLine);
+    // Use the TLS port if the node has no other, or the flags name no other.
     let (port, is_tls) = match (port("port", own.port), port("tls-port", own.tls.port)) {
         (0, tls_port @ 1..) => (tls_port, true),
-        (port, _) => (port, matches.get_flag("tls")),
+        (_, tls_port @ 1..) if is_flag("tls-port") && !is_flag("port") => (tls_port, true),
+        (port, _) => (port, tls.is_requested),
     };
     let text = |name| matches.get_one::<String>(name).cloned();
     let host =
@@ -226,7 +231,6 @@ pub(super) fn args_without_url(
         DerivedPort::Given(port) => Some(port),
         DerivedPort::Off => None,
     };
-    let tls = tls_args(matches, own.tls);
     // Only the probe has these flags.
     let has_flag = |name| matches.try_get_one::<bool>(name).ok().flatten() == Some(&true);
     let args = ConnectArgs {
@@ -258,7 +262,8 @@ impl ConnectArgs {
     /// Applies a URL. The existing credentials are kept if it has none.
     pub(super) fn apply_url(&mut self, url: ServerUrl, tls: TlsArgs) {
         self.http_port = url.port.checked_add(HTTP_PORT_OFFSET);
-        (self.host, self.port, self.tls) = (url.host, url.port, url.is_tls.then_some(tls));
+        self.tls = (url.is_tls || tls.is_requested).then_some(tls);
+        (self.host, self.port) = (url.host, url.port);
         if !(url.user.is_empty() && url.password.is_empty()) {
             (self.user, self.password, self.password_file) = (url.user, url.password, None);
         }
@@ -322,7 +327,13 @@ pub(super) fn own_settings(matches: &ArgMatches) -> Result<Settings, ConfigError
 
 pub(super) fn tls_args(matches: &ArgMatches, own: TlsSettings) -> TlsArgs {
     let file = |name| matches.get_one::<PathBuf>(name).cloned();
+    let is_flag = |name| matches.value_source(name) == Some(ValueSource::CommandLine);
+    // The files may be meant for the source of an import instead.
+    let source = matches.try_get_one::<String>("source").ok().flatten();
+    let has_tls_source = source.is_some_and(|url| ServerUrl::parse(url).is_ok_and(|it| it.is_tls));
     TlsArgs {
+        is_requested: is_flag("tls")
+            || !has_tls_source && ["cacert", "cert", "insecure"].into_iter().any(is_flag),
         cacert: file("cacert"),
         cert: file("cert").or(own.cert_file),
         key: file("key").or(own.key_file),

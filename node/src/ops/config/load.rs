@@ -24,9 +24,9 @@ pub enum ConfigError {
         /// The location and cause.
         reason: String,
     },
-    /// An unsupported or invalid Redis directive.
+    /// An unsupported or invalid Redis directive, or a setting that would not protect.
     Directive {
-        /// The file and its line, or the command line.
+        /// The file and its line, the command line, or a variable.
         source: String,
         /// The cause and a remedy.
         reason: String,
@@ -127,6 +127,12 @@ impl FileValues {
                     "'{key}' is not an option{}",
                     suggest_option_name(key)
                 )));
+            }
+            // `requirepass = true` would set the password "yes".
+            let is_password =
+                OPTIONS.iter().any(|row| row.name == key && row.value_name == "PASSWORD");
+            if is_password && !value.is_str() && !value.is_integer() {
+                return Err(content(format!("'{key}' must be the password, as a string")));
             }
             if plain_text(value).is_none() {
                 return Err(content(format!("'{key}' must be a string, a number or a list")));

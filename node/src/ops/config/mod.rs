@@ -16,6 +16,7 @@ mod load;
 mod no_op_params;
 mod options;
 mod password_hint;
+mod protections;
 mod redis;
 mod redis_cli;
 mod redis_files;

@@ -1,8 +1,14 @@
 //! Detects signs that the operator intended a password although none is configured.
 
 use std::ffi::OsString;
+use std::net::IpAddr;
 
-use super::cli::unknown_variables;
+use super::cli::{PUBLISHED_VARIABLE, unknown_variables};
+use super::values::text_value;
+
+/// The variables that can lead to a password.
+const OWN_VARIABLES: [&str; 4] =
+    ["CAIRN_REQUIREPASS", "CAIRN_REQUIREPASS_FILE", "CAIRN_ACLFILE", "CAIRN_CONFIG"];
 
 /// A sign that a password was intended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,10 +32,13 @@ impl PasswordHint {
         let unknown = unknown_variables(variables.iter().cloned());
         let hints = variables.iter().filter_map(|(name, value)| {
             let (name, value) = (name.to_str()?, value.to_string_lossy());
-            let is_own = ["CAIRN_REQUIREPASS", "CAIRN_REQUIREPASS_FILE"].contains(&name);
+            let is_own = OWN_VARIABLES.contains(&name);
             let is_foreign = is_of_another_image(name) || unknown.iter().any(|it| it == name);
-            let text = match value.is_empty() {
+            let text = match text_value(&value).is_empty() {
                 true if is_own => format!("{name} is empty"),
+                false if name == PUBLISHED_VARIABLE && !is_loopback(&value) => {
+                    format!("the ports are published on {value}")
+                }
                 false if is_foreign && gives_password(name, &value) => {
                     format!("{name} is set, and Cairn does not read it")
                 }
@@ -41,7 +50,17 @@ impl PasswordHint {
     }
 }
 
-fn is_of_another_image(name: &str) -> bool {
+/// Whether an option holds the clients' password, or names a file with passwords.
+pub(super) fn gives_passwords(option: &str) -> bool {
+    option.starts_with("requirepass") || option == "aclfile"
+}
+
+fn is_loopback(host: &str) -> bool {
+    let host = host.trim_matches(['[', ']']);
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
+
+pub(super) fn is_of_another_image(name: &str) -> bool {
     ["REDIS_", "VALKEY_", "KEYDB_", "DFLY_"].iter().any(|prefix| name.starts_with(prefix))
         || ["REDISPASSWORD", "REQUIREPASS"].contains(&name)
 }
@@ -55,7 +74,9 @@ fn gives_password(name: &str, value: &str) -> bool {
     }
     let is_for_clients = !has(&["MASTER", "PRIMARY", "SENTINEL", "TLS", "EMPTY", "EXPORTER"]);
     is_for_clients
-        && (has(&["PASS", "ACLFILE"]) || name.ends_with("_AUTH") || name.ends_with("_PWD"))
+        && (has(&["PASS", "ACLFILE", "CAIRN_CONF"])
+            || name.ends_with("_AUTH")
+            || name.ends_with("_PWD"))
 }
 
 #[cfg(test)]

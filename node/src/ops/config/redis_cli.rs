@@ -83,7 +83,7 @@ pub(super) fn call_args(args: impl IntoIterator<Item = OsString>) -> Result<Call
     let mut node = ConnectArgs {
         host: socket.or_else(|| text("host")).unwrap_or_default(),
         port: matches.get_one("port").copied().unwrap_or_default(),
-        tls: matches.get_flag("tls").then(|| tls.clone()),
+        tls: tls.is_requested.then(|| tls.clone()),
         user: text("user").unwrap_or_default(),
         password: text("password").unwrap_or_default(),
         ..ConnectArgs::default()

@@ -22,7 +22,11 @@ impl ServerUrl {
             _ => return Err(format!("it begins with {scheme}://, and {form}")),
         };
         // Ignore the database in the path: the tools work on all databases.
-        let at = rest.split_once('/').map_or(rest, |(at, _)| at);
+        let (at, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let query = path.split_once('?').unwrap_or_default().1.to_ascii_lowercase();
+        if query.contains("ssl") || query.contains("tls") {
+            return Err("it cannot hold TLS options: use rediss://, --cacert and --cert".to_owned());
+        }
         let (login, at) = at.rsplit_once('@').unwrap_or(("", at));
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
         // The port is optional.

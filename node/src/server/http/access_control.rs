@@ -18,6 +18,7 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::Argv;
 use hyper::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, ORIGIN};
 use hyper::{Method, StatusCode};
+use ring::digest::{SHA256, digest};
 
 use crate::ops::config::Settings;
 use crate::server::acl::Acl;
@@ -31,7 +32,7 @@ pub const WRONG_PASSWORD_DELAY: Duration = Duration::from_millis(500);
 /// The category of an HTTP request, for access control.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
-    /// A health probe, which needs no authentication.
+    /// A health probe, or a scrape with the metrics password. It needs no user.
     Probe,
     /// Statistics that INFO also reports.
     Statistics,
@@ -174,6 +175,15 @@ pub fn check(
         Some(name) => Err(AccessDenial::Name(host_of(name).to_owned())),
         None => Ok(Some(user)),
     }
+}
+
+/// Whether a request has the password for `/metrics`, with any user name.
+pub fn has_metrics_password(headers: &HeaderMap, settings: &Settings) -> bool {
+    // Comparing hashes reveals nothing through timing.
+    let hash = |password: &[u8]| digest(&SHA256, password);
+    let wanted = settings.metrics_password.as_bytes();
+    let given = name_and_password(headers).filter(|_| !wanted.is_empty());
+    given.is_some_and(|(_, given)| hash(&given).as_ref() == hash(wanted).as_ref())
 }
 
 /// Whether a user may run a command, and hence see the same information here.

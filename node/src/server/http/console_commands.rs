@@ -3,7 +3,7 @@
 //!
 //! A request is a JSON array of commands, each an array of arguments. The response has `{"value":
 //! ...}` or `{"error": ...}` for each command. Keys and values are binary, so each character of a
-//! string represents one byte.
+//! string represents one byte. [`console_conditions`] describes conditional writes.
 
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
@@ -23,6 +23,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
+use super::console_conditions;
 use crate::server::acl::user::User;
 
 const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -49,7 +50,7 @@ const SERVER_COMMANDS: &[Id] = &[
 /// The write commands for which the console has buttons.
 #[rustfmt::skip]
 pub const BUTTONS: &[Id] = &[
-    Id::DbSnapshot, Id::DbBranch, Id::DbRollback, Id::DbDrop, Id::DbMerge, Id::DbForget,
+    Id::DbSnapshot, Id::DbBranch, Id::DbAdopt, Id::DbMerge, Id::DbForget,
     Id::Set, Id::Del, Id::RenameNx, Id::PExpire, Id::HSetEx, Id::HDel, Id::SAdd, Id::SRem,
     Id::ZAdd, Id::ZRem, Id::RPush, Id::LSet, Id::XAdd, Id::XDel, Id::JsonSet,
 ];
@@ -73,7 +74,8 @@ pub async fn execute(
     body: &mut Incoming,
 ) -> Result<Value, Failure> {
     let work = async {
-        let commands = read_commands(body).await?;
+        let mut commands = read_commands(body).await?;
+        let expected = console_conditions::take_expected(&mut commands);
         let hello: [&[u8]; 7] =
             [b"HELLO", b"3", b"AUTH", user.name(), password, b"SETNAME", b"console"];
         let mut checks = Vec::new();
@@ -94,13 +96,14 @@ pub async fn execute(
             return Err(unreadable());
         }
         let send = async |some: Vec<Command>| exchange(&mut stream, &some).await;
-        let replies =
-            cairn_tools::execute_for_console(commands, send).await?.into_iter().map(|reply| {
-                match reply {
-                    Reply::Error(why) => json!({ "error": why }),
-                    reply => Value::from_iter([("value", to_json(reply))]),
-                }
-            });
+        let replies = match expected.is_empty() {
+            true => cairn_tools::execute_for_console(commands, send).await?,
+            false => vec![console_conditions::write_if(&expected, &commands, send).await?],
+        };
+        let replies = replies.into_iter().map(|reply| match reply {
+            Reply::Error(why) => json!({ "error": why }),
+            reply => Value::from_iter([("value", to_json(reply))]),
+        });
         Ok(replies.collect())
     };
     tokio::time::timeout(TIMEOUT, work).await.map_err(|_| lost("it took too long"))?

@@ -20,6 +20,7 @@ mod access_control;
 mod cluster;
 mod console_assets;
 mod console_commands;
+mod console_conditions;
 mod data_access;
 mod largest_families;
 pub mod memory_breakdown;
@@ -101,7 +102,11 @@ impl Site {
     ) -> Response<Full<Bytes>> {
         let (head, mut body) = request.into_parts();
         let path = head.uri.path();
+        let settings = self.shared.config.get();
         let kind = match path {
+            "/metrics" if access_control::has_metrics_password(&head.headers, &settings) => {
+                RequestKind::Probe
+            }
             "/health" | "/ready" | "/safe-to-stop" => RequestKind::Probe,
             "/login" => RequestKind::Login,
             "/api/commands" if head.method == Method::POST => RequestKind::Commands,
@@ -112,7 +117,6 @@ impl Site {
         };
         let authority = head.uri.authority().map(|authority| authority.as_str());
         let caller = Caller { method: &head.method, authority, headers: &head.headers, peer, kind };
-        let settings = self.shared.config.get();
         let why_closed =
             |user: &User| data_access::data_denial_reason(caller, local.ip(), user, &settings);
         let mut response =
@@ -166,7 +170,7 @@ impl Site {
             "/metrics" => {
                 let mut seen = gather_status(&self.shared);
                 seen.totals = self.shared.metrics.totals_since_start();
-                if !user.is_some_and(access_control::may_see_tenants) {
+                if !user.is_none_or(access_control::may_see_tenants) {
                     seen.tenants.clear();
                 }
                 if let Some(user) = user {

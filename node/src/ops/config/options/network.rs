@@ -83,7 +83,10 @@ pub(super) const ROWS: &[OptionRow] = &[
         several: false,
         set: |s, text| {
             let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
-            s.unixsocketperm = mode.ok_or("give three octal digits, such as 770")?;
+            // TOML's 0o660 arrives as 432, which would admit everyone.
+            let mode = mode.filter(|mode| *mode == 0 || mode & 0o600 == 0o600);
+            s.unixsocketperm =
+                mode.ok_or("give three octal digits that start with 6 or 7, such as 770")?;
             Ok(())
         },
         get: |s| format!("{:o}", s.unixsocketperm),
@@ -137,6 +140,22 @@ pub(super) const ROWS: &[OptionRow] = &[
             Ok(())
         },
         get: |s| s.http_data.map_or("auto", |is_on| if is_on { "yes" } else { "no" }).into(),
+    },
+    OptionRow {
+        name: "metrics-password",
+        config_name: "metrics-password",
+        group: Group::Network,
+        value_name: "PASSWORD",
+        default: "",
+        help: "A password that reads /metrics and nothing else, so that a scraper need not send a \
+               user's over plain HTTP",
+        change: Mutability::AtStart,
+        several: false,
+        set: |s, text| {
+            s.metrics_password = text.trim().to_owned();
+            Ok(())
+        },
+        get: |s| if s.metrics_password.is_empty() { "" } else { "(hidden)" }.into(),
     },
     OptionRow {
         name: "maxclients",

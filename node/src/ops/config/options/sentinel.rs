@@ -47,8 +47,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Sentinel,
         value_name: "PASSWORD",
         default: "",
-        help: "Password of the Sentinel port; empty means none, even if the data port requires \
-               one. Prefer the environment or the file: flags show in the process list",
+        help: "Password of the Sentinel port, which otherwise has none, even if the data port \
+               does. Prefer the environment or the file: flags show in the process list",
         change: Mutability::AtStart,
         several: false,
         set: |s, text| {

@@ -18,7 +18,7 @@ use super::fixed_params::FIXED_PARAMS;
 use super::load::ConfigError;
 use super::no_op_params::{InertValues, LATENCY_PERCENTILES};
 use super::options::{OPTIONS, OptionRow};
-use super::password_hint::PasswordHint;
+use super::password_hint::{PasswordHint, gives_passwords};
 use super::settings::{DerivedPort, MIN_MEMORY_BYTES, Settings};
 use super::values::memory_value;
 
@@ -42,7 +42,7 @@ impl Directive {
     }
 
     fn is_empty_password(&self) -> bool {
-        self.name.starts_with("requirepass") && self.args == [""]
+        gives_passwords(&self.name) && matches!(&self.args[..], [arg] if arg.trim().is_empty())
     }
 
     /// Builds an error. It omits the arguments, which may hold a password.
@@ -108,7 +108,7 @@ fn default_of_limit(name: &str) -> Option<i64> {
         .map(|limit| limit.default)
 }
 
-fn is_known(name: &str) -> bool {
+pub(super) fn is_known(name: &str) -> bool {
     ["include", "user", "rename-command"].contains(&name)
         || row_of(name).is_some()
         || default_of_limit(name).is_some()
