@@ -398,3 +398,65 @@ fn a_browser_edits_values_in_a_tree_and_runs_commands() {
     find(browser, "#replies", "A quote is not closed");
     assert_eq!(browser.complaints, [""; 0]);
 }
+
+// Promise: operations/console.md#edit-values
+#[needs(chromium)]
+#[test]
+#[ignore = "slow"]
+fn a_browser_changes_only_what_it_has_shown() {
+    let (scratch, node) = start(&[]);
+    let in_ada = |line: &str| run(&node, &format!("CAIRN.IN ada {line}"));
+    let browser = &mut Browser::start(&scratch.path().join("browser"));
+    browser.open(&format!("http://{}/#/databases", node.console()));
+    // Another client's write arrives just before the page's own.
+    browser.evaluate(
+        "const plain = fetch; window.fetch = async (url, options) => {
+            if (window.other && url.endsWith('/api/session')) {
+                const [headers, body] = [{ 'X-Cairn-Console': '1' }, JSON.stringify([window.other])];
+                window.other = null;
+                await plain('/api/commands', { method: 'POST', headers, body });
+            }
+            return plain(url, options);
+        }; 0",
+    );
+    let (element, key) = (".editable button", ".actions button");
+    for (setup, selector, button, other, is_refused) in [
+        ("RPUSH k0 a b", element, "Edit", "LPOP k0", true),
+        ("RPUSH k1 a a b", element, "Edit", "LPOP k1", true),
+        ("RPUSH k2 a b", element, "Edit", "RPUSH k2 c", false),
+        ("HSET k3 f 1", element, "Edit", "HSET k3 f 2", true),
+        ("HSET k4 f 1", element, "Edit", "HSET k4 g 2", false),
+        ("HSET k5 f 1", element, "Delete", "HSET k5 f 2", true),
+        ("ZADD k6 0.1 m", element, "Edit", "ZINCRBY k6 1 m", true),
+        ("ZADD k7 1e21 m", element, "Edit", "ZADD k7 2e21 n", false),
+        ("ZADD k8 1 m", element, "Delete", "ZINCRBY k8 1 m", true),
+        ("JSON.SET k9 $ [1]", key, "Edit", "JSON.ARRAPPEND k9 $ 2", true),
+        ("SET ka old", key, "Delete key", "SET ka new", true),
+        ("SET kb old", key, "Delete key", "SET other 1", false),
+        ("RPUSH kc a", key, "Add", "DEL kc", true),
+    ] {
+        in_ada(setup);
+        let name = setup.split(' ').nth(1).expect("a key");
+        browser.evaluate(&format!("location.hash = '/keys?db=ada&key={name}'"));
+        find(browser, "#value h3", name);
+        click(browser, &format!("#value {selector}"), button);
+        find(browser, "dialog[open] button", "Cancel");
+        let words = Vec::from_iter(["CAIRN.IN", "ada"].into_iter().chain(other.split(' ')));
+        browser.evaluate(&format!(
+            "window.other = {}; for (const it of document.querySelectorAll('dialog :is(input, textarea)')) it.value = '7';
+             document.querySelector('dialog form').requestSubmit()",
+            json!(words)
+        ));
+        browser.until(
+            "!document.querySelector('dialog') || !!document.querySelector('dialog [role=alert]')",
+        );
+        let said =
+            browser.evaluate("document.querySelector('dialog')?.textContent ?? ''").to_string();
+        assert_eq!(said.contains("It has changed"), is_refused, "{setup}: {said}");
+        browser.evaluate("document.querySelector('dialog')?.close()");
+        browser.until("!document.querySelector('dialog')");
+    }
+    let left =
+        ["LINDEX k0 0", "LINDEX k2 0", "HGET k3 f", "HGET k4 f", "ZSCORE k7 m", "EXISTS ka kb kc"];
+    assert_eq!(left.map(|line| in_ada(line).text()), ["b", "7", "2", "7", "7", "1"]);
+}

@@ -19,15 +19,15 @@ export async function request(path, options) {
 export const session = {};
 export const may = (command) => session.commands.includes(command);
 
+/// CAIRN.IN requires permission for SELECT, so omit it for database 0.
+const inDatabase = ([db, ...words]) => [...(String(db) === '0' ? [] : ['CAIRN.IN', encode(String(db))]), ...words.map(String)];
+const post = (commands) => request('/api/commands', { method: 'POST', headers: { 'X-Cairn-Console': '1' }, body: JSON.stringify(commands) });
+
 /// Executes commands, each given as [database, ...arguments], with the database as text. Each result has a `value` or an `error`.
 export async function batch(commands) {
-  // CAIRN.IN requires permission for SELECT, so omit it for database 0.
-  const all = commands.map((words) => words.map(String)).map((words) => (words[0] === '0' ? words.slice(1) : ['CAIRN.IN', encode(words[0]), ...words.slice(1)]));
+  const all = commands.map(inDatabase);
   const results = [];
-  while (all.length) {
-    const body = JSON.stringify(all.splice(0, COMMANDS_MAX));
-    results.push(...await request('/api/commands', { method: 'POST', headers: { 'X-Cairn-Console': '1' }, body }));
-  }
+  while (all.length) results.push(...await post(all.splice(0, COMMANDS_MAX)));
   return results;
 }
 
@@ -39,11 +39,15 @@ export function valueOf({ value, error }) {
 export const call = async (...words) => valueOf((await batch([words]))[0]);
 
 /// Executes a write, after checking that the login is unchanged: database 0 depends on the user's home.
-export async function write(...words) {
+/// Each condition is [expected, database, ...read]. Unless all hold at the moment of the write, it fails with CHANGED.
+export async function writeIf(conditions, ...words) {
   const { user, home } = await request('/api/session');
   if (user !== session.user || home !== session.home) throw new Error('Your user or its home has changed, so nothing was modified. Reload the page.');
-  return call(...words);
+  const [result] = await post([...conditions.map(([expected, ...read]) => ['IF', String(expected), ...inDatabase(read)]), inDatabase(words)]);
+  return valueOf(result);
 }
+
+export const write = (...words) => writeIf([], ...words);
 
 /// Executes a SCAN-style command. The returned cursor is null at the end.
 export async function scan(...words) {

@@ -2,14 +2,18 @@
 
 import { el, put } from './dom.js';
 import { count, encode, plural, readable } from './words.js';
-import { call, may, write } from './api.js';
+import { may, session, write } from './api.js';
 import { button, code, confirm, go, later, quiet, some } from './widgets.js';
 
 const nameField = () => el('label', {}, 'Name', el('input', { name: 'name', required: true, autocomplete: 'off', autocapitalize: 'none' }));
 
+/// Tenants' families have the highest numbers. Their limit rejects a snapshot instead of dropping the oldest.
+const isOfTenant = (state) => session.is_tenant || state.db % 2 ** 32 >= 3 * 2 ** 30;
+const keepNote = (state) => (isOfTenant(state) ? ` There can be up to ${state.keep}.` : ` Only the newest ${state.keep} are kept.`);
+
 const snapshot = (state) => confirm({
   title: `Take a snapshot of ${state.title}?`,
-  body: [el('p', {}, 'You can compare with it, and roll back to it.', state.keep > 0 && ` Only the newest ${state.keep} are kept.`), nameField()],
+  body: [el('p', {}, 'You can compare with it, and roll back to it.', state.keep > 0 && keepNote(state)), nameField()],
   action: 'Take snapshot',
   async act({ name }) {
     await write(state.id, 'CAIRN.DB', 'SNAPSHOT', encode(name));
@@ -17,22 +21,19 @@ const snapshot = (state) => confirm({
   },
 });
 
-const branch = (state, origin) => confirm({
+/// Snapshots are addressed by number, since a name may have been reused after the page was loaded.
+const byNumber = (db, ...words) => write(db, 'CAIRN.DB', ...words).catch((error) => {
+  throw error.message.startsWith('NOSUCHDB') ? new Error('It was dropped or replaced meanwhile, so nothing was changed. Choose another in the history.') : error;
+});
+
+const branch = (state) => confirm({
   title: `Make a branch of ${state.title}?`,
   body: [el('p', {}, 'It begins with the same keys and indexes, and shares their memory.'), nameField()],
   action: 'Make branch',
   async act({ name }) {
-    const [db, ...from] = state.kind === 'snapshot' ? [origin.id, 'SNAPSHOT', state.name] : [state.id];
-    go('history', { db: await write(db, 'CAIRN.DB', 'BRANCH', 'NAME', encode(name), ...from) });
+    go('history', { db: await byNumber(state.id, 'BRANCH', 'NAME', encode(name)) });
   },
 });
-
-/// These commands take a snapshot name, which may have been reused since the page was loaded.
-async function onSnapshot(command, state, origin) {
-  const same = (await call(origin.id, 'CAIRN.DB', 'SNAPSHOTS')).find((one) => one.db === state.db);
-  if (!same) throw new Error('This snapshot was dropped or replaced meanwhile, so nothing was changed. Choose another in the history.');
-  await write(origin.id, 'CAIRN.DB', command, same.name);
-}
 
 const rollback = (state, origin) => confirm({
   title: `Roll ${origin.title} back to ${state.title}?`,
@@ -40,7 +41,7 @@ const rollback = (state, origin) => confirm({
   action: 'Roll back',
   isDangerous: true,
   async act() {
-    await onSnapshot('ROLLBACK', state, origin);
+    await byNumber(origin.id, 'ADOPT', state.id);
     go('keys', { db: origin.id });
   },
 });
@@ -51,7 +52,7 @@ const drop = (state, origin) => confirm({
   action: 'Drop',
   isDangerous: true,
   async act() {
-    await onSnapshot('DROP', state, origin);
+    await byNumber(state.id, 'FORGET');
     go('history', { db: origin.id });
   },
 });
@@ -102,8 +103,8 @@ export function changeButtons(state, origin) {
     ['branch', 'Branch…', branch, true],
     ['merge', 'Merge…', merge, isBranch && origin],
     ['forget', 'Forget…', forget, isBranch],
-    ['rollback', 'Roll back…', rollback, isSnapshot],
-    ['drop', 'Drop…', drop, isSnapshot],
+    ['adopt', 'Roll back…', rollback, isSnapshot],
+    ['forget', 'Drop…', drop, isSnapshot],
   ];
   return all.map(([command, title, ask, applies]) => applies && may(`cairn.db|${command}`) && button(title, () => ask(state, origin)));
 }

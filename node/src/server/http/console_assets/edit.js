@@ -3,7 +3,7 @@
 import { el } from './dom.js';
 import { bytes, decode, encode, readable } from './words.js';
 import { escapeBytes, isText, unescapeBytes } from './quoting.js';
-import { call, may, write } from './api.js';
+import { call, may, writeIf } from './api.js';
 import { button, confirm, go, refresh } from './widgets.js';
 
 /// A request carries both the old and the new value, and JSON can take six bytes for one.
@@ -48,9 +48,16 @@ const ADDING = {
 };
 const fieldsOf = (type) => ADDING[type][1].map((title) => field(title, '', title === 'Value' ? 6 : 1));
 
-async function add(db, key, type, values) {
+/// Writes to a key if each of the reads in `seen`, given as [reply, command, ...arguments after the key], still has its reply.
+const changeIf = (db, key, seen, [command, ...words], why = CHANGED) =>
+  writeIf(seen.map(([reply, read, ...rest]) => [reply, db, read, key, ...rest]), db, command, key, ...words).catch((error) => {
+    throw error.message.startsWith('CHANGED') ? new Error(why) : error;
+  });
+
+/// `shownType` is `none` for a new key.
+async function add(db, key, type, values, shownType, why) {
   const [command, , words] = ADDING[type];
-  ensure(await write(db, command, key, ...words(...values)), 'It exists already, so nothing was written.');
+  ensure(await changeIf(db, key, [[shownType, 'TYPE']], [command, ...words(...values)], why), 'It exists already, so nothing was written.');
 }
 
 /// A menu of types. Choosing one asks for a key of that type.
@@ -60,8 +67,7 @@ export function newKeyMenu(db, params) {
     const type = target.value;
     target.value = '';
     form(`New ${type}`, [field('Key'), ...fieldsOf(type)], async (key, ...values) => {
-      ensure(await call(db, 'TYPE', key) === 'none', 'This key exists already, so nothing was written.');
-      await add(db, key, type, values);
+      await add(db, key, type, values, 'none', 'This key exists already, so nothing was written.');
       go('keys', { ...params, key });
     });
   }
@@ -71,52 +77,66 @@ export function newKeyMenu(db, params) {
 /// Returns the makers of one key's buttons.
 export function editor(db, key) {
   const read = (command, ...words) => call(db, command, key, ...words);
-  const change = (command, ...words) => write(db, command, key, ...words);
+  const change = (seen, ...words) => changeIf(db, key, seen, words);
   const name = readable(key, 60);
 
-  /// Edits what `load` returns, unless that changes meanwhile or differs from what is `shown`.
+  /// Edits what the read `load` returns, unless that changes meanwhile or differs from what is `shown`.
   const edit = (command, title, load, save, shown) => offer('Edit', command, async () => {
     try {
-      const old = await load();
+      const old = (await read(...load))?.toString();
       ensure(old != null && (shown == null || old === shown));
       ensure(old.length <= EDIT_BYTES_MAX, `The console edits values of up to ${bytes(EDIT_BYTES_MAX)}. Use a client for this one.`);
-      form(`Edit ${name}`, [field(title, old, title === 'Value' ? 10 : 1)], async (value) => {
-        ensure(await load() === old);
-        ensure(value === old || await save(value, old));
-      });
+      form(`Edit ${name}`, [field(title, old, title === 'Value' ? 10 : 1)], async (value) => value === old || save([[old, ...load]], value));
     } catch (error) {
       confirm({ title: `Cannot edit ${name}`, body: el('p', {}, error.message), action: 'Reload', act: refresh });
     }
   });
-  const remove = (command, part) => offer('Delete', command, () =>
-    form(`Delete ${readable(part, 60)} from ${name}?`, [], async () => ensure(await change(command, part)), 'Delete'));
+  const remove = (command, part, ...seen) => offer('Delete', command, () =>
+    form(`Delete ${readable(part, 60)} from ${name}?`, [], async () => ensure(await change(seen, command, part)), 'Delete'));
 
-  const setTtl = (ttlMs) => form(`TTL of ${name}`, [field('Seconds, or empty for none', ttlMs > 0 ? String(Math.ceil(ttlMs / 1000)) : '')], async (seconds) => {
-    if (!seconds.trim()) return change('PERSIST');
+  const setTtl = (seen, ttlMs) => form(`TTL of ${name}`, [field('Seconds, or empty for none', ttlMs > 0 ? String(Math.ceil(ttlMs / 1000)) : '')], async (seconds) => {
+    if (!seconds.trim()) return change(seen, 'PERSIST');
     ensure(Number(seconds) > 0, 'Enter a positive number of seconds.');
-    return ensure(await change('PEXPIRE', Math.ceil(seconds * 1000)));
+    return ensure(await change(seen, 'PEXPIRE', Math.ceil(seconds * 1000)));
   });
-  const rename = () => form(`Rename ${name}`, [field('Key', key)], async (to) => {
-    ensure(await change('RENAMENX', to), 'That key exists already, so nothing was renamed.');
+  const rename = (seen) => form(`Rename ${name}`, [field('Key', key)], async (to) => {
+    ensure(await change(seen, 'RENAMENX', to), 'That key exists already, so nothing was renamed.');
     go('keys', { db, key: to });
   });
   const ofValue = {
-    string: () => edit('set', 'Value', () => read('GET'), (value, old) => change('SET', value, 'IFEQ', old, 'KEEPTTL')),
-    'ReJSON-RL': () => edit('json.set', 'Value', () => read('JSON.GET', 'INDENT', '  ', 'NEWLINE', '\n', 'SPACE', ' '), (value) => change('JSON.SET', '$', value, 'XX')),
+    string: () => edit('set', 'Value', ['GET'], async ([[old]], value) => ensure(await change([], 'SET', value, 'IFEQ', old, 'KEEPTTL'))),
+    'ReJSON-RL': () => edit('json.set', 'Value', ['JSON.GET', 'INDENT', '  ', 'NEWLINE', '\n', 'SPACE', ' '], (seen, value) => change(seen, 'JSON.SET', '$', value)),
   };
-  const adding = (type) => ADDING[type] && offer('Add', ADDING[type][0], () => form(`Add to ${name}`, fieldsOf(type), (...values) => add(db, key, type, values)));
+  const adding = (type) => ADDING[type] && offer('Add', ADDING[type][0], () => form(`Add to ${name}`, fieldsOf(type), (...values) => add(db, key, type, values, type)));
+
+  /// After a pop, an equal element could have taken this one's index. The list's length tells them apart.
+  async function setElement(seen, at, length, value) {
+    const isUnique = (await read('LPOS', seen[0][0], 'COUNT', 2)).length < 2;
+    return change(isUnique ? seen : [...seen, [length, 'LLEN']], 'LSET', at, value);
+  }
 
   return {
     key: (type, ttlMs) => [
       (ofValue[type] ?? adding)(type),
-      offer('Set TTL', 'pexpire', () => setTtl(ttlMs)),
-      offer('Rename', 'renamenx', rename),
-      offer('Delete key', 'del', () => form(`Delete ${name}?`, [], async () => ensure(await change('DEL')), 'Delete')),
+      offer('Set TTL', 'pexpire', () => setTtl([[type, 'TYPE']], ttlMs)),
+      offer('Rename', 'renamenx', () => rename([[type, 'TYPE']])),
+      offer('Delete key', 'del', async () => {
+        // The digest is of the value that is there as the dialog opens.
+        const seen = type === 'string' ? [await read('DIGEST').catch(() => null), 'DIGEST'] : [];
+        form(`Delete ${name}?`, [], () => change([seen[0] ? seen : [type, 'TYPE']], 'DEL'), 'Delete');
+      }),
     ],
-    field: (part) => [edit('hsetex', 'Value', () => read('HGET', part), (value) => change('HSETEX', 'FXX', 'KEEPTTL', 'FIELDS', 1, part, value)), remove('hdel', part)],
-    element: (at, shown) => [edit('lset', 'Value', () => read('LINDEX', at), (value) => change('LSET', at, value), shown)],
+    /// `shown` is the value, or the length of one that is too large to be loaded with the page.
+    field: (part, shown) => [
+      edit('hsetex', 'Value', ['HGET', part], (seen, value) => change(seen, 'HSETEX', 'KEEPTTL', 'FIELDS', 1, part, value)),
+      remove('hdel', part, [shown, typeof shown === 'number' ? 'HSTRLEN' : 'HGET', part]),
+    ],
+    element: (at, shown, length) => [edit('lset', 'Value', ['LINDEX', at], (seen, value) => setElement(seen, at, length, value), shown)],
     member: (member) => [remove('srem', member)],
-    scored: (member) => [edit('zadd', 'Score', async () => (await read('ZSCORE', member))?.toString(), async (score, old) => Number(score) === Number(old) || change('ZADD', 'XX', 'CH', score, member)), remove('zrem', member)],
+    scored: (member, score) => [
+      edit('zadd', 'Score', ['ZSCORE', member], (seen, value) => change(seen, 'ZADD', value, member)),
+      remove('zrem', member, [score, 'ZSCORE', member]),
+    ],
     entry: (id) => [remove('xdel', id)],
   };
 }

@@ -53,8 +53,11 @@ const hash = (db, key, _, edit) => rows({
     const lengths = await ask('HSTRLEN', fields);
     const short = await ask('HGET', fields.filter((_, at) => lengths[at] <= PIECE_BYTES));
     const long = (field) => later(async () => whole(await call(db, 'HGET', key, field) ?? ''));
-    const value = (field, at) => (lengths[at] <= PIECE_BYTES ? element(short.shift() ?? '') : fold(badge(bytes(lengths[at])), () => long(field), false));
-    return fields.map((field, at) => withButtons(pair(field, value(field, at)), edit?.field(field)));
+    return fields.map((field, at) => {
+      const raw = lengths[at] <= PIECE_BYTES ? short.shift() ?? '' : null;
+      const value = raw == null ? fold(badge(bytes(lengths[at])), () => long(field), false) : element(raw);
+      return withButtons(pair(field, value), edit?.field(field, raw ?? lengths[at]));
+    });
   },
 });
 
@@ -77,9 +80,9 @@ const ranked = (length, range, row) => rows({
 });
 
 const list = (db, key, length, edit) => ranked(length, (...range) => call(db, 'LRANGE', key, ...range),
-  (raw, at) => withButtons(pair(at, element(raw)), edit?.element(at, raw)));
+  (raw, at) => withButtons(pair(at, element(raw)), edit?.element(at, raw, length)));
 const zset = (db, key, length, edit) => ranked(length, (...range) => call(db, 'ZRANGE', key, ...range, 'WITHSCORES'),
-  ([raw, score]) => withButtons(pair(score, element(raw)), edit?.scored(raw)));
+  ([raw, score]) => withButtons(pair(score, element(raw)), edit?.scored(raw, score)));
 
 const stream = (db, key, _, edit) => rows({
   first: '+',
