@@ -13,12 +13,13 @@ x-environment: &environment
   CAIRN_EXPECT: 3
   CAIRN_CLUSTER_SECRET_FILE: /secret/cluster # generated once, by the first node to start
   CAIRN_MEMORY: ${CAIRN_MEMORY:-1gb}
-  CAIRN_REQUIREPASS: ${CAIRN_REQUIREPASS:-} # if empty, anyone on the network can connect
+  CAIRN_REQUIREPASS: # passed on only if set, since a node rejects an empty password
+  CAIRN_PUBLISHED_HOST: ${CAIRN_HOST:-127.0.0.1} # any but a loopback address requires the password
   CAIRN_ALLOW_UNAUTHENTICATED: ${CAIRN_ALLOW_UNAUTHENTICATED:-}
   CAIRN_HTTP_DATA: "yes" # the console is published at the same address as the client port
   CAIRN_SENTINEL_PORT: 26379
   CAIRN_SENTINEL_MASTER_NAME: ${CAIRN_SENTINEL_MASTER_NAME:-mymaster}
-  CAIRN_SENTINEL_PASSWORD: ${CAIRN_SENTINEL_PASSWORD:-}
+  CAIRN_SENTINEL_PASSWORD:
 services:
   node-1:
     <<: *node

@@ -30,7 +30,8 @@ auth:
   enabled: true
   # Default: a random password, preserved across upgrades.
   password: ""
-  # A Secret to use instead of the chart's, with the keys `password` and `cluster-secret`.
+  # A Secret to use instead of the chart's, with the keys `password` and `cluster-secret`, and
+  # `metrics-password` for monitoring.podMonitor.
   existingSecret: ""
 
 tls:

@@ -18,9 +18,10 @@ spec:
         # A pod's address changes with each restart.
         - { action: replace, targetLabel: instance, sourceLabels: [namespace, pod], separator: / }
       {{- if .Values.auth.enabled }}
+      # HTTP is not encrypted, so this password reads only the metrics.
       basicAuth:
         username: { name: {{ $name }}-monitor, key: username }
-        password: { name: {{ include "cairn.secret" . }}, key: password }
+        password: { name: {{ include "cairn.secret" . }}, key: metrics-password }
 ---
 # The Prometheus Operator reads the username only from a Secret.
 apiVersion: v1
@@ -29,7 +30,7 @@ metadata:
   name: {{ $name }}-monitor
   labels: {{ toJson $labels }}
 data:
-  username: {{ b64enc "default" }}
+  username: {{ b64enc "metrics" }}
       {{- end }}
 {{- end }}
 {{- if .Values.monitoring.alerts }}

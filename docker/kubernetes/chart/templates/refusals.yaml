@@ -15,6 +15,10 @@
 {{- if and .auth.existingSecret (or .auth.password .sentinel.password) }}
 {{- fail "auth.existingSecret holds the passwords: leave auth.password and sentinel.password out" }}
 {{- end }}
+{{- $existing := and .auth.existingSecret .auth.enabled .monitoring.podMonitor (lookup "v1" "Secret" $.Release.Namespace .auth.existingSecret) }}
+{{- if and $existing (not (dig "data" "metrics-password" "" $existing)) }}
+{{- fail "monitoring.podMonitor needs the key metrics-password in auth.existingSecret" }}
+{{- end }}
 {{- if and .auth.password (not .auth.enabled) }}
 {{- fail "auth.password needs auth.enabled" }}
 {{- end }}

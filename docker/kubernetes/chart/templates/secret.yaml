@@ -10,6 +10,7 @@ metadata:
 data:
   password: {{ b64enc .Values.auth.password | default $kept.password | default (randAlphaNum 32 | b64enc) | quote }}
   cluster-secret: {{ get $kept "cluster-secret" | default (randAlphaNum 64 | sha256sum | b64enc) | quote }}
+  metrics-password: {{ get $kept "metrics-password" | default (randAlphaNum 32 | b64enc) | quote }}
   {{- with .Values.sentinel.password }}
   sentinel-password: {{ b64enc . | quote }}
   {{- end }}

@@ -109,6 +109,10 @@ spec:
               valueFrom: { secretKeyRef: { name: {{ $secret }}, key: password } }
             # An empty password in the Secret must not allow unauthenticated access.
             - { name: CAIRN_PROTECTED_MODE, value: "yes" }
+            {{- if .Values.monitoring.podMonitor }}
+            - name: CAIRN_METRICS_PASSWORD
+              valueFrom: { secretKeyRef: { name: {{ $secret }}, key: metrics-password } }
+            {{- end }}
             {{- end }}
             {{- if .Values.tls.existingSecret }}
             - { name: CAIRN_PORT, value: "0" }
