@@ -42,7 +42,7 @@ pub use capacity::limit_forecast::{Forecast, ForecastContext, can_speculate, for
 pub use capacity::space_estimate::{Estimate, demand_at_most, required_reserve};
 pub use capacity::speculation::Shortage;
 pub use commands::artifacts::ArtifactStep;
-pub use commands::cross_shard::{Exported, check_export_size};
+pub use commands::cross_shard::{Exported, check_export_size, encode_reserve};
 pub use commands::databases::internal::DatabaseChange;
 pub use commands::databases::names::{NamesChange, UNKNOWN_NAME, VACANT_NAME};
 pub use commands::internal::{

@@ -1208,6 +1208,8 @@ command_ids! {
     InternalConsolidate = 65317,
     /// Switches all later entries to engine version 6
     InternalUpgrade6 = 65318,
+    /// Sets the memory that a prepare step later in the same log entry reserves for its commit.
+    InternalReserve = 65319,
 }
 
 impl CommandId {

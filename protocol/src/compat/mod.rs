@@ -126,6 +126,10 @@ pub enum Rule {
     ValuePatches,
 
     // Version 6.
+    /// A consumer group stops counting `entries-read` when it skips a deleted entry.
+    EntriesReadAfterGap,
+    /// RESTORE and merges keep a stream's producers, NACKed entries and consumers' active times.
+    FullStreamState,
     /// The winner of a merge conflict supplies all keys of a LangGraph thread, item or file.
     MergeUnits,
     /// A rollback restores the merge bases of the database's branches.
@@ -191,6 +195,7 @@ impl Rule {
             | Rule::TenantDeleteByNumber
             | Rule::UserIds
             | Rule::ValuePatches => 5,
+            Rule::EntriesReadAfterGap | Rule::FullStreamState => 6,
             Rule::MergeUnits | Rule::RollbackRestoresBases | Rule::TenantSnapshotQuota => 6,
         }
     }

@@ -5,6 +5,7 @@ use cairn_protocol::command::{CommandId, lookup_full};
 use cairn_protocol::number::IntText;
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::transaction::TransactionId;
 use cairn_store::{Record, Type};
 
 use super::keys::restore;
@@ -148,6 +149,22 @@ pub(super) fn version(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 pub(super) fn prepared(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let ids: Vec<u8> = cx.units.locks().parts().flat_map(|part| part.step.id.to_bytes()).collect();
     w.bulk(&ids);
+    Ok(())
+}
+
+/// Appends an operation that makes the entry's next prepare step of `id` reserve `growth_bytes`. Only
+/// the leader can measure or estimate what a part adds.
+pub fn encode_reserve(out: &mut Vec<u8>, id: TransactionId, growth_bytes: u64) {
+    let words = [&b"_reserve"[..], &id.to_bytes(), &growth_bytes.to_le_bytes()];
+    encode_op(out, CommandId::InternalReserve, 0, Argv::from(&words));
+}
+
+/// _RESERVE id bytes
+pub(super) fn reserve(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+    let id = TransactionId::decode_all(&argv[1]).next();
+    let growth_bytes = argv[2].first_chunk().copied().map(u64::from_le_bytes);
+    cx.admission.part_growth = Some(id.zip(growth_bytes).ok_or(WireError::Syntax)?);
+    w.ok();
     Ok(())
 }
 

@@ -434,6 +434,7 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::InternalMemory => Write(internal::memory),
         Id::InternalEvict => Write(internal::evict),
         Id::InternalDeny => Write(internal::deny),
+        Id::InternalReserve => Write(cross_shard::reserve),
         Id::InternalClock => Write(internal::clock),
         Id::InternalFillLimit => Write(internal::fill_limit),
         Id::InternalUpgrade => Write(internal::upgrade),

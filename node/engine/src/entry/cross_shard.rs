@@ -1,8 +1,9 @@
 //! Applies the [steps](cairn_protocol::transaction) of cross-shard transactions.
 //!
-//! Everything that can reject a part is checked when it is prepared. Until it is committed or
-//! aborted, its keys are not read, written, expired, evicted or migrated. The leader holds back
-//! commands on locked keys; one that is logged anyway is answered as misrouted.
+//! Everything that can reject a part is checked when it is prepared, and the memory that it will add
+//! is reserved. Until it is committed or aborted, its keys are not read, written, expired, evicted
+//! or migrated. The leader holds back commands on locked keys; one that is logged anyway is answered
+//! as misrouted.
 
 use std::sync::Arc;
 
@@ -195,9 +196,15 @@ impl Engine {
     fn prepare(&mut self, step: Step, body: &[u8], at: &OpEnv) -> Result<(), StoreError> {
         let time_ms = self.units.locks().part(step.id).map_or(self.now_ms(at), |part| part.time_ms);
         let part = describe_part(self.units.sharded(), step, body, time_ms);
-        let growth = operations(body).flatten().map(|op| self.growth_bytes(&op));
-        let max_bytes = PART_BYTES_MAX.saturating_sub(body.len()) as u64;
-        let reserved_bytes = growth.fold(0, u64::saturating_add).min(max_bytes);
+        let reserved_bytes = match self.admission.part_growth.take_if(|(id, _)| *id == step.id) {
+            // The commit frees the stored body.
+            Some((_, growth_bytes)) => growth_bytes.saturating_sub(body.len() as u64),
+            None => operations(body)
+                .flatten()
+                .map(|op| self.growth_bytes(&op))
+                .fold(0, u64::saturating_add),
+        };
+        let reserved_bytes = reserved_bytes.min(PART_BYTES_MAX.saturating_sub(body.len()) as u64);
         self.store_writer().put_part(&part, body, reserved_bytes)?;
         self.admission.ahead_bytes =
             self.admission.ahead_bytes.saturating_sub(body.len() as u64 + reserved_bytes);
@@ -205,7 +212,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Returns the memory that an operation needs beyond its own size. Replicas must agree on it.
+    /// Returns the memory that an operation reserves beyond its own size if the leader has not
+    /// [logged](crate::encode_reserve) an amount, as before engine version 6.
     fn growth_bytes(&self, op: &OpRef<'_>) -> u64 {
         let (spec, argv) = (op.command.spec(), op.argv());
         let bytes =

@@ -532,6 +532,7 @@ impl Engine {
         self.number = 0;
         self.version = ENGINE_VERSION_BASE;
         self.admission.evicts_afterwards = false;
+        self.admission.part_growth = None;
         self.denied.clear();
     }
 

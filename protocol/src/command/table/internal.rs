@@ -150,4 +150,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::InternalUpgrade6, "_upgrade6", 1, Space::Root, Effort::Short, Shards::One)
         .changes(ChangedKeys::Nothing)
         .engine_version(6),
+    Spec::write(Id::InternalReserve, "_reserve", 3, Space::Root, Effort::Short, Shards::One)
+        .changes(ChangedKeys::Nothing)
+        .engine_version(6),
 ];

@@ -24,6 +24,7 @@ use cairn_protocol::command::spec::Space;
 use cairn_protocol::command::{Flags, Spec, databases};
 use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::Argv;
+use cairn_protocol::transaction::TransactionId;
 use cairn_store::{Db, Store, StoreError, View};
 
 use crate::keyspace::eviction_policy::EvictionPolicy;
@@ -207,6 +208,8 @@ pub(crate) struct AdmissionState {
     pub(crate) speculation_may_exceed: bool,
     /// The bytes that a tenant's command has reserved so far.
     pub(crate) reserved_bytes: u64,
+    /// The bytes that a transaction's part adds, as the leader has logged in the current entry.
+    pub(crate) part_growth: Option<(TransactionId, u64)>,
     /// Number of import transactions since the engine was created.
     pub(crate) imports_applied: u64,
     pub(crate) tenants: parking_lot::Mutex<TenantTracker>,
