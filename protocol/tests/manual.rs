@@ -26,6 +26,7 @@ struct Section {
 
 const SECTIONS: &[Section] = &[
     Section { title: "Databases", guide: "databases.md", commands: &["in", "db"] },
+    Section { title: "Erasure", guide: "databases.md#erasing-data", commands: &["erase"] },
     Section { title: "Tenants", guide: "tenants.md", commands: &["tenant"] },
     Section {
         title: "Snapshots and backups of all data",

@@ -159,7 +159,7 @@ fn an_erasure_reaches_every_node_of_a_busy_sharded_cluster_or_fails() {
     call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "nightly"]);
     cluster.stop(3);
     let down = cairn(address, "db erase ada --drop-snapshots --yes").expect_err("a node is down");
-    assert!(down.contains("node 4"), "{down}");
+    assert!(down.contains("all nodes must take part"), "{down}");
     cluster.up(3);
     let stop = AtomicBool::new(false);
     let erased = std::thread::scope(|scope| {
