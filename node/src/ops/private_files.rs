@@ -19,8 +19,7 @@ const OTHERS: u32 = 0o007;
 const GROUP_AND_OTHERS: u32 = 0o077;
 
 /// Patterns of what earlier releases wrote in a data directory, which may hold foreign files too.
-/// Artifacts are protected by their directories: a reader must be able to reopen its descriptor.
-const OWN_NAMES: &str = "shard-* log log.damaged* log.repaired log.unfinished standby node.json* \
+const OWN_NAMES: &str = "artifacts shard-* log log.damaged* log.repaired log.unfinished standby node.json* \
     cairn.lock backup-status.json* redis-files.json* redis-original* artifacts.cold had-password \
     restored stopped running untouched";
 
@@ -77,10 +76,12 @@ pub fn narrow_data_files(dir: &Path, redis: &RedisFiles) {
 
 fn narrow_tree(path: &Path) {
     narrow(path);
+    // Only the directory protects artifacts, since a reader must be able to reopen its descriptor.
+    if path.ends_with("artifacts") {
+        return;
+    }
     for entry in fs::read_dir(path).into_iter().flatten().flatten() {
-        if entry.file_name() == "artifacts" {
-            narrow(&entry.path());
-        } else if !entry.path().is_symlink() {
+        if !entry.path().is_symlink() {
             narrow_tree(&entry.path());
         }
     }
