@@ -5,7 +5,6 @@
 
 mod housekeeping;
 mod listeners;
-mod password_check;
 mod ready_message;
 mod redis_takeover;
 mod resources;

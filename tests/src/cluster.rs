@@ -38,6 +38,7 @@ impl Cluster {
         replicas: &str,
     ) -> Cluster {
         let mut cluster = Cluster::plan_of(dir, nodes);
+        cluster.set("allow-unauthenticated", "yes");
         cluster.set("replicas", replicas);
         cluster.set("shards", &shards.to_string());
         let cluster = cluster.started();
@@ -76,9 +77,11 @@ impl Cluster {
         self.nodes.push(None);
     }
 
-    /// Starts three nodes concurrently.
+    /// Starts three nodes without a password, on which tenants can be created.
     pub fn start(dir: &std::path::Path) -> Cluster {
-        Cluster::plan(dir).started()
+        let mut cluster = Cluster::plan(dir);
+        cluster.set("allow-unauthenticated", "yes");
+        cluster.started()
     }
 
     /// Starts all nodes concurrently.

@@ -38,10 +38,11 @@ pub fn is_healthy(address: SocketAddr, flags: &[&str]) -> bool {
     asked.expect("cairn health runs").status.success()
 }
 
-/// Starts a default standalone node. Its in-memory directory must outlive it.
+/// Starts a standalone node without a password, on which tenants can be created. Its in-memory
+/// directory must outlive it.
 pub fn standalone_node() -> (Scratch, Node) {
     let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).start();
+    let node = NodeOptions::new(scratch.path()).unauthenticated().start();
     (scratch, node)
 }
 
@@ -132,6 +133,11 @@ impl NodeOptions {
         let mut options = self.without(name);
         options.args.extend([format!("--{name}"), value.to_owned()]);
         options
+    }
+
+    /// Lets the node have tenants although it has no password.
+    pub fn unauthenticated(self) -> NodeOptions {
+        self.set("allow-unauthenticated", "yes")
     }
 
     /// Removes an option.

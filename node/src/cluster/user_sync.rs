@@ -1,6 +1,4 @@
-//! Applies a tenant change on all nodes before its command is answered. Polling alone would take
-//! 100 ms, during which the leader of the tenant's shard would check its first scripts against the
-//! old rules.
+//! Applies a change of the users on all live nodes before its command is answered.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +14,7 @@ use crate::shard::replica::Replica;
 use crate::transport::{BoxFuture, Call, Class, LinkState, PeerStatus, SharedTransport};
 
 /// How long an unresponsive node can delay the command.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Completes once this node has applied the given number of user changes, or has given up.
 pub type UserSync = Arc<dyn Fn(u64) -> BoxFuture<()> + Send + Sync>;

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use cairn_protocol::compat::Rule;
 use cairn_store::media::Medium;
 
 use super::Node;
@@ -22,7 +21,7 @@ impl Node {
     /// Loads a cluster member's users. Never returns.
     pub(super) async fn load_users(&self) {
         if let Some(peers) = &self.peers {
-            peers.set_user_sync(acl::catch_up_handler(&self.shared));
+            peers.set_user_sync(acl::catch_up_handler(&self.shared, Arc::clone(&self.stats)));
             peers.set_erasure_handler(crate::server::erasure::peer_handler(&self.shared));
         }
         if !self.shared.first_replica().is_standalone() {
@@ -104,21 +103,14 @@ impl Node {
         }
     }
 
-    /// Restores the current users after a data rollback, and seeds them from this node's file if
-    /// there are none yet.
+    /// Restores the current users after a data rollback.
     async fn maintain_users(&self, client: &mut ShardClient<'_>) {
         let shared = &self.shared;
         let is_due = {
             let engine = client.replica().read();
             shared.acl.restore_after_rollback(engine.store().view(), &mut client.batch())
         };
-        let settings = shared.config.get();
-        let is_first = settings.defines_users()
-            && shared.acl.changes() == 0
-            && client.replica().supports(Rule::SharedSettings);
-        if is_first && let Ok(users) = acl::file::configured(&settings) {
-            acl::stored_users::push(&mut client.batch(), &acl::replace_users(shared, users));
-        } else if !is_due {
+        if !is_due {
             return;
         }
         client.run().await;

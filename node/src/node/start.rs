@@ -16,7 +16,7 @@ use super::listeners::{BoundPorts, Listeners};
 use super::ready_message::{console_text, durability_on, medium_text, ready_line};
 use super::redis_takeover::{Loader, take_over};
 use super::resources::{affordable_clients, artifacts_bounds, capacity_bytes, no_less_than_before};
-use super::{Node, NotStarted, password_check};
+use super::{Node, NotStarted};
 use crate::artifacts::Artifacts;
 use crate::artifacts::file_store::FileStore;
 use crate::cluster::shards::{self, ShardManager, ShardManagerThread};
@@ -33,10 +33,7 @@ use crate::raft::runtime::Executor;
 use crate::raft::state_machine::GroupError;
 use crate::restore::standby;
 use crate::routing::Shards;
-use crate::server::acl::initial_sync::UserSyncState;
-use crate::server::acl::stored_users::UserChange;
-use crate::server::acl::user::User;
-use crate::server::acl::{self, Acl};
+use crate::server::acl::{self, Acl, password_check};
 use crate::server::clients::registry::Registry;
 use crate::server::messages::delivery_thread::Messenger;
 use crate::server::messages::notifications;
@@ -49,7 +46,6 @@ use crate::server::tasks::listener::ClientDispatcher;
 use crate::server::tasks::replica_setup;
 use crate::server::tasks::tls_handshake::{HANDSHAKES_MAX, Handshakes};
 use crate::server::{Identity, Shared, http};
-use crate::shard::batch::Submission;
 use crate::shard::recovery::{self, RecoverySummary};
 use crate::shard::replica::ReplicaConfig;
 use crate::shard::replica_host::{self, Host};
@@ -75,16 +71,13 @@ impl Node {
         load: Loader,
     ) -> Result<(Node, Signals), NotStarted> {
         read_secret_files(&mut settings)?;
-        let users_of_file = users_of_file(&settings)?;
+        let users = acl::file::configured(&settings)?;
         // A takeover is final, so a busy port must fail before it.
         let ports = standby::is_in(&settings.dir)
             .then(|| BoundPorts::bind_configured(&mut settings))
             .transpose()?;
         standby::take_over(&settings.dir, !settings.join.is_empty())?;
-        password_check::before_first_start(
-            &settings,
-            users_of_file.as_deref().unwrap_or_default(),
-        )?;
+        password_check::before_first_start(&settings, &users)?;
         let resources = Resources::acquire(&mut settings)?;
         let metrics = Arc::new(Metrics::new(TABLE.len()));
         let ports = ports.map_or_else(|| BoundPorts::bind_configured(&mut settings), Ok)?;
@@ -153,7 +146,7 @@ impl Node {
         // Cannot fail: `late` is set only here.
         let _ = late.set(Arc::downgrade(&shared));
         replica_setup::configure_replica(&shared, shared.first_replica());
-        init_users(&shared, users_of_file)?;
+        acl::initial_sync::start(&shared, &stats, users)?;
         manager.watch_artifacts(&shared.artifacts);
         manager.start_existing_replicas()?;
         manager.load_backup_reports(&shared.identity.dir);
@@ -437,54 +430,6 @@ fn build_shared(
         departure: OnceLock::new(),
         active_expire: Arc::new(AtomicBool::new(true)),
     })
-}
-
-/// Loads the users defined by the configuration, if any.
-fn users_of_file(settings: &Settings) -> Result<Option<Vec<User>>, String> {
-    let users = acl::file::configured(settings)?;
-    // A restarted member uses the cluster's users, not the file.
-    if settings.join.is_empty() || !recovery::pool_path(&settings.dir, ShardId::FIRST).exists() {
-        acl::file::refuse_empty(settings, &users)?;
-    }
-    Ok(settings.defines_users().then_some(users))
-}
-
-/// Loads the stored users or, on a standalone node, those of its ACL file.
-fn init_users(shared: &Shared, of_file: Option<Vec<User>>) -> Result<(), String> {
-    acl::refresh_users(shared);
-    let (settings, is_standalone) = (shared.config.get(), shared.first_replica().is_standalone());
-    let configured = of_file.as_deref().unwrap_or_default();
-    shared.acl.set_configured(configured);
-    if is_standalone && of_file.is_some() {
-        store_configured_users(shared, configured.to_vec())?;
-    }
-    password_check::before_serving(&settings, configured, &shared.acl.default_user(&settings))?;
-    if is_standalone {
-        // A standalone node has applied all committed entries.
-        shared.acl.set_sync_state(UserSyncState::Current);
-        acl::warn_if_open(shared);
-    }
-    Ok(())
-}
-
-/// Replaces a standalone node's users with those of its ACL file, before clients are accepted.
-fn store_configured_users(shared: &Shared, users: Vec<User>) -> Result<(), String> {
-    let change = acl::replace_users(shared, users);
-    if change == UserChange::default() {
-        return Ok(());
-    }
-    let submission = Submission::new();
-    acl::stored_users::push(&mut submission.batch(), &change);
-    shared.first_replica().submit(&submission);
-    replicas::block_on(submission.wait(shared.first_replica()));
-    if let Some((spec, code)) = submission.batch().failed().first() {
-        return Err(format!(
-            "the users of --aclfile could not be stored: {} answers {code}",
-            spec.name
-        ));
-    }
-    acl::refresh_users(shared);
-    Ok(())
 }
 
 /// Starts the TLS handshake thread, if TLS is enabled.

@@ -54,8 +54,6 @@ pub const LOG_DIR: &str = "log";
 
 /// The node id of a standalone node.
 pub const STANDALONE_NODE: NodeId = NodeId(1);
-/// The file that marks a restored directory until a node first serves from it.
-pub const RESTORED: &str = "restored";
 
 /// A shard's recovered state, from which its replica is started.
 pub struct Recovery {

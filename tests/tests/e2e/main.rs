@@ -17,6 +17,7 @@ mod churn;
 mod client_tools;
 mod clients;
 mod clocks;
+mod configured_users;
 mod console;
 mod continuous_backup;
 mod corruption;

@@ -111,6 +111,32 @@ fn the_port_has_its_own_password_and_reaches_no_data() {
 
 // Promise: reference/sentinel.md#the-sentinel-port
 #[test]
+fn acl_users_log_in_at_the_port() {
+    let scratch = Scratch::new(Medium::Memory);
+    let options = NodeOptions::new(scratch.path()).set("sentinel-port", "0");
+    let node = options.set("sentinel-password", "own").start();
+    let (mut conn, mut data) = (sentinel(&node), node.connect());
+    for user in ["app on >pw -@all +sentinel|masters", "admin on >pw +@all", "guest on nopass"] {
+        assert_eq!(say(&mut data, &format!("ACL SETUSER {user}")).text(), "OK");
+    }
+    for (request, reply) in [
+        ("AUTH app own", "WRONGPASS"),
+        ("AUTH guest any", "WRONGPASS"),
+        ("AUTH admin pw", "OK"),
+        ("SENTINEL FAILOVER mymaster", "NOGOODSLAVE"),
+        ("AUTH app pw", "OK"),
+        ("SENTINEL FAILOVER mymaster", "NOPERM"),
+    ] {
+        let text = say(&mut conn, request).text();
+        assert!(text.starts_with(reply), "{request}: {text}");
+    }
+    assert_eq!(words(&ask(&mut conn, &ADDRESS)), host_and_port(&node));
+    ask(&mut data, &["ACL", "DELUSER", "app"]);
+    assert!(conn.call(&ADDRESS).is_err(), "a deleted user is disconnected");
+}
+
+// Promise: reference/sentinel.md#the-sentinel-port
+#[test]
 fn a_failover_at_a_follower_is_published_with_several_shards() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = start_cluster(&scratch, 2);

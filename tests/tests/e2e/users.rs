@@ -292,7 +292,6 @@ fn users_are_replicated() {
     let follower = addresses[(leader + 1) % 3];
     call_ok(addresses[leader], &["SET", "other", "x"]);
     call_ok(follower, &["ACL", "SETUSER", "app", "on", ">pw", "~app:*", "+@all"]);
-    // The change applies at once on the node that received it, and soon on all others.
     let mut app = logged_in(follower, "app", "pw");
     let get = "return redis.pcall('get', ARGV[1])";
     let text = app.call(&["EVAL", get, "0", "other"]).expect("answered").text();
@@ -301,13 +300,87 @@ fn users_are_replicated() {
         let reply = open(address, TIMEOUT).and_then(|mut conn| conn.call(&["AUTH", "app", "pw"]));
         reply.is_ok_and(|reply| reply.text() == "OK")
     };
-    assert!(eventually(TIMEOUT, || addresses.iter().all(|address| logs_in(*address))));
+    assert!(addresses.iter().all(|address| logs_in(*address)));
     cluster.kill9(leader);
     call_ok(follower, &["ACL", "DELUSER", "app"]);
     assert!(eventually(TIMEOUT, || app.call(&["PING"]).is_err()));
     cluster.up(leader);
     assert!(eventually(TIMEOUT, || !logs_in(addresses[leader])));
     cluster.assert_equal();
+}
+
+/// Sends each command on its own connection at the same time, and returns the replies.
+fn race<const N: usize>(conns: &mut [Conn; N], commands: [&str; N]) -> [String; N] {
+    for (conn, command) in conns.iter_mut().zip(commands) {
+        conn.queue(&command.split(' ').collect::<Vec<_>>());
+        conn.flush().expect("sent");
+    }
+    conns.each_mut().map(|conn| match conn.receive().expect("answered") {
+        reply if reply.is_error() => panic!("{commands:?}: {reply:?}"),
+        reply => reply.int().map_or_else(|| reply.text(), |count| count.to_string()),
+    })
+}
+
+/// Revokes a user at the first address while a client at the second grants it a command.
+fn assert_revocations_hold(addresses: [SocketAddr; 3], rounds: usize) {
+    let connect = |address| open(address, TIMEOUT).expect("it listens");
+    let (mut pair, mut all) = ([addresses[0], addresses[1]].map(connect), addresses.map(connect));
+    let mut clients = addresses.map(connect);
+    let token = call_ok(addresses[0], &["CAIRN.TENANT", "CREATE", "t"]).items()[3].text();
+    let tenant_login = format!("AUTH t {token}");
+    let user = "ACL SETUSER u reset on >pw";
+    for _ in 0..rounds {
+        for (grant, revoke, other, login) in [
+            (user, "ACL SETUSER u off", "ACL SETUSER u +get", "AUTH u pw"),
+            (user, "ACL DELUSER u", "ACL SETUSER u +get", "AUTH u pw"),
+            (
+                "ACL SETUSER t on -get",
+                "CAIRN.TENANT SUSPEND t",
+                "ACL SETUSER t +get",
+                &tenant_login,
+            ),
+        ] {
+            check(&mut pair[0], &[(grant, "OK")]);
+            race(&mut pair, [revoke, other]);
+            for client in &mut clients {
+                assert!(call_text(client, login).starts_with("WRONGPASS"), "{revoke}");
+            }
+        }
+        check(&mut pair[0], &[(user, "OK")]);
+        race(&mut all, ["ACL SETUSER u +get", "ACL SETUSER u +set", "ACL SETUSER u ~k"]);
+        check(&mut pair[1], &[("ACL DRYRUN u GET k", "OK"), ("ACL DRYRUN u SET k v", "OK")]);
+        let mut counts = race(&mut all, ["ACL DELUSER u"; 3]);
+        counts.sort();
+        assert_eq!(counts, ["0", "0", "1"]);
+    }
+}
+
+// Promise: reference/guarantees.md#users
+#[test]
+fn a_concurrent_grant_undoes_no_revocation() {
+    let (_scratch, node) = standalone_node();
+    assert_revocations_hold([node.address(); 3], 20);
+}
+
+// Promise: reference/guarantees.md#users
+#[test]
+#[ignore = "slow"]
+fn a_change_is_on_all_nodes_when_it_returns() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut plan = Cluster::plan(scratch.path());
+    plan.set("allow-unauthenticated", "yes");
+    let cluster = plan.started();
+    let addresses = [0, 1, 2].map(|at| cluster.addresses()[at]);
+    let mut conns = addresses.map(|address| open(address, TIMEOUT).expect("it listens"));
+    for at in 0..9 {
+        check(&mut conns[at % 3], &[("ACL SETUSER u reset on >pw", "OK")]);
+        logged_in(addresses[(at + 1) % 3], "u", "pw");
+        check(&mut conns[at % 3], &[("ACL SETUSER u off", "OK")]);
+        assert!(call_text(&mut conns[(at + 1) % 3], "AUTH u pw").starts_with("WRONGPASS"));
+        check(&mut conns[(at + 2) % 3], &[("ACL SETUSER u +get", "OK")]);
+        assert!(call_text(&mut conns[at % 3], "AUTH u pw").starts_with("WRONGPASS"));
+    }
+    assert_revocations_hold(addresses, 5);
 }
 
 /// Asserts that a node that has just started rejects unauthenticated requests and the stale

@@ -7,13 +7,29 @@ use cairn_protocol::resp::inline_split;
 
 use super::load::FileValues;
 use super::redis::file::is_redis_conf;
-use super::redis::row_of;
+use super::redis::{Directive, row_of};
+use super::settings::Settings;
 use crate::ops::{atomic_file, text_file};
 
 /// The lines that replace all existing lines for one parameter.
 struct Replacement {
     name: String,
     lines: Vec<String>,
+}
+
+impl Settings {
+    /// Returns the `user` flags, and the `user` lines that the configuration file has now, after
+    /// any edit or rewrite.
+    ///
+    /// # Errors
+    /// The file cannot be read or parsed.
+    pub fn current_user_lines(&self) -> Result<Vec<Directive>, String> {
+        let Some(path) = &self.config_file else { return Ok(self.users.clone()) };
+        let file = FileValues::read(path).map_err(|error| error.to_string())?;
+        // The source of a file's line is `PATH:NUMBER`.
+        let flags = self.users.iter().filter(|line| !line.source.contains(':')).cloned();
+        Ok(file.directives.into_iter().filter(|line| line.name == "user").chain(flags).collect())
+    }
 }
 
 /// Writes `parameters`, named as in CONFIG GET, to the file. If `users` is given, also replaces the

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use super::user::{User, merge_selectors};
-use crate::ops::config::Settings;
+use crate::ops::config::{Directive, Settings};
 use crate::ops::{atomic_file, text_file};
 
 /// Returns the users defined by the `aclfile` or by the `user` lines of a redis.conf.
@@ -12,29 +12,37 @@ use crate::ops::{atomic_file, text_file};
 /// # Errors
 /// Lists the invalid lines.
 pub fn configured(settings: &Settings) -> Result<Vec<User>, String> {
-    let all_channels = settings.default_all_channels;
-    if let Some(path) = &settings.aclfile {
-        return read(path, all_channels);
-    }
-    collect(settings.users.iter().map(|line| {
-        (line.source.clone(), user_with(line.args.iter().map(String::as_bytes), all_channels))
-    }))
+    defined(settings, &settings.users)
 }
 
-/// Rejects an `aclfile` without users unless `requirepass` is set. A failed copy or a missing
-/// secret leaves such a file.
+/// Like [`configured`], but also reads the redis.conf again.
 ///
 /// # Errors
-/// The cause and a remedy.
-pub fn refuse_empty(settings: &Settings, users: &[User]) -> Result<(), String> {
-    match &settings.aclfile {
-        Some(path) if users.is_empty() && settings.requirepass.is_empty() => Err(format!(
+/// As [`configured`].
+pub fn reread(settings: &Settings) -> Result<Vec<User>, String> {
+    match settings.aclfile {
+        Some(_) => configured(settings),
+        None => defined(settings, &settings.current_user_lines()?),
+    }
+}
+
+fn defined(settings: &Settings, lines: &[Directive]) -> Result<Vec<User>, String> {
+    let all_channels = settings.default_all_channels;
+    let Some(path) = &settings.aclfile else {
+        return collect(lines.iter().map(|line| {
+            (line.source.clone(), user_with(line.args.iter().map(String::as_bytes), all_channels))
+        }));
+    };
+    let users = read(path, all_channels)?;
+    // A failed copy or a missing secret leaves such a file.
+    if users.is_empty() && settings.requirepass.is_empty() {
+        return Err(format!(
             "{} has no users, which would let everybody in: restore it, set requirepass, or write \
              'user default on nopass ~* &* +@all' into it",
             path.display()
-        )),
-        _ => Ok(()),
+        ));
     }
+    Ok(users)
 }
 
 /// Reads the users from a file. With `all_channels`, they may use all channels by default.

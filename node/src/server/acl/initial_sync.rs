@@ -1,6 +1,6 @@
-//! Initial synchronization of users on a cluster member.
+//! Loads the users at startup, and applies the node's configuration to them.
 //!
-//! The member's pool has the users as of its last shutdown, or none if it is joining, so it asks
+//! A member's pool has the users as of its last shutdown, or none if it is joining, so it asks
 //! the leader before admitting clients. Without a leader it uses its local copy, and closes the
 //! affected clients if that turns out to be stale.
 //!
@@ -9,18 +9,23 @@
 //! until then.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::resp::Value;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
+use super::metadata::PasswordSource;
 use super::stored_users::{CHANGES, USER, Users};
-use super::{apply_users, refresh_users, warn_if_open};
+use super::user::{DEFAULT, User};
+use super::user_change::Preview;
+use super::user_store::UserStore;
+use super::{apply_users, password_check, refresh_users, warn_if_open};
 use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::ops::metrics::ThreadMetrics as Stats;
+use crate::routing::multi_shard::Fanout;
 use crate::routing::shard_client::ShardClient;
 use crate::server::Shared;
 use crate::shard::batch::Submission;
@@ -41,22 +46,74 @@ pub enum UserSyncState {
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a follower that has caught up keeps asking. An older leader may never answer.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
-/// Interval between checks while a missing password locks clients out.
-const LOCKED_OUT_INTERVAL: Duration = Duration::from_secs(5);
-/// How long to wait for the users of `--aclfile` to be committed.
-const ACL_FILE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval between the errors of a member that refuses all clients.
+const COMPLAINT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to wait for the engine switch, which a member that is down delays indefinitely.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The COUNT argument for scanning the leader's users.
 const SCAN_COUNT: &[u8] = b"500";
 
+/// Set for the child process of an import. Its password protects that process, not the data.
+pub const LOADER_VARIABLE: &str = "_CAIRN_LOADER";
+
+/// Reads the stored users. A standalone node then applies its configuration, which defines `users`,
+/// and admits clients. A member goes on with [`sync_users`].
+///
+/// # Errors
+/// A password is missing, or changed users cannot be stored.
+pub fn start(shared: &Shared, stats: &Stats, users: Vec<User>) -> Result<(), String> {
+    refresh_users(shared);
+    let users = shared.acl.configured.get_or_init(|| users);
+    let preview = Preview::new(shared, users);
+    password_check::before_serving(shared, users, &preview.default, preview.has_history)?;
+    if !shared.first_replica().is_standalone() {
+        return Ok(());
+    }
+    if std::env::var_os(LOADER_VARIABLE).is_none() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+        let runtime = runtime.map_err(|error| format!("cannot start a runtime: {error}"))?;
+        if let Err(why) = runtime.block_on(apply_configuration(shared, stats)) {
+            // A node on a full disk still serves reads.
+            check_stale(shared).map_err(|_| why.clone())?;
+            tracing::warn!("{why}");
+        }
+    }
+    admit(shared, UserSyncState::Current);
+    Ok(())
+}
+
+fn configured(shared: &Shared) -> &[User] {
+    shared.acl.configured.get().map_or(&[], Vec::as_slice)
+}
+
+async fn apply_configuration(shared: &Shared, stats: &Stats) -> Result<(), String> {
+    let store = UserStore::new(shared, Fanout::of_node(&shared.shards, stats));
+    store.apply_configuration(configured(shared)).await
+}
+
+/// Checks that the node may serve with its own copy of the users.
+fn check_stale(shared: &Shared) -> Result<(), String> {
+    let preview = Preview::new(shared, configured(shared));
+    if preview.changes_users {
+        return Err("its configuration changes the users, which needs a leader".to_owned());
+    }
+    password_check::before_serving(shared, configured(shared), &preview.default, false)
+}
+
+fn admit(shared: &Shared, sync_state: UserSyncState) {
+    if shared.acl.sync_state() == UserSyncState::NotLoaded {
+        warn_if_open(shared);
+    }
+    if sync_state == UserSyncState::Current {
+        password_check::update_marker(shared);
+    }
+    shared.acl.set_sync_state(sync_state);
+}
+
 /// Loads a member's users and then admits clients. Returns once the local replica is current.
 pub async fn sync_users(shared: &Shared, stats: &Stats) {
-    let (replica, start) = (shared.first_replica(), clock::now());
-    let has_file = shared.config.get().defines_users();
-    let awaits_file =
-        || has_file && shared.acl.changes() == 0 && clock::now() - start < ACL_FILE_TIMEOUT;
-    let (mut switch_deadline, mut caught_up_at) = (None, None);
+    let replica = shared.first_replica();
+    let (mut switch_deadline, mut caught_up_at, mut complained_at) = (None, None, None::<Instant>);
     // Retries are urgent only until clients are admitted.
     let (mut backoff, mut serving_backoff) = (Backoff::fast(), Backoff::request());
     loop {
@@ -67,26 +124,18 @@ pub async fn sync_users(shared: &Shared, stats: &Stats) {
                 || shared.acl.sync_state() == UserSyncState::Current
                 || caught_up_at.get_or_insert_with(clock::now).elapsed() >= CONFIRM_TIMEOUT);
         let has_fetched = !is_caught_up
-            && match timeout(LEADER_TIMEOUT, fetch_users(shared, stats)).await {
-                Ok(FetchOutcome::Users(found)) => {
-                    apply_users(shared, found);
-                    true
-                }
-                Ok(FetchOutcome::UpToDate) => true,
-                Ok(FetchOutcome::Unavailable) | Err(_) => false,
-            }
+            && fetch_users(shared, stats).await
             && timeout(LEADER_TIMEOUT, shared.shard_manager.refresh_map(stats)).await == Ok(true);
         refresh_users(shared);
         let before = shared.acl.sync_state();
-        let sync_state = match is_caught_up || has_fetched {
-            _ if awaits_file() => before,
+        let wanted = match is_caught_up || has_fetched {
             true => UserSyncState::Current,
             false if before == UserSyncState::NotLoaded && replica.raft.is_populated() => {
                 UserSyncState::Stale
             }
             false => before,
         };
-        if before == UserSyncState::NotLoaded && sync_state != before {
+        if before == UserSyncState::NotLoaded && wanted != before {
             let now = clock::now();
             if replica.expects_switch()
                 && now < *switch_deadline.get_or_insert(now + SWITCH_TIMEOUT)
@@ -94,72 +143,90 @@ pub async fn sync_users(shared: &Shared, stats: &Stats) {
                 backoff.wait().await;
                 continue;
             }
-            if !may_serve(shared, &mut backoff).await {
-                continue;
-            }
-            warn_if_open(shared);
-        }
-        if sync_state == UserSyncState::Stale && sync_state != before {
-            tracing::warn!(
-                "no leader is available to confirm the ACLs: using the rules from when this node \
-                 stopped"
-            );
         }
         shared.shard_manager.follow_map();
-        shared.acl.set_sync_state(sync_state);
+        if wanted != before
+            && let Err(why) = advance(shared, stats, wanted).await
+            && complained_at.is_none_or(|at| at.elapsed() >= COMPLAINT_INTERVAL)
+        {
+            complained_at = Some(clock::now());
+            match shared.acl.sync_state() {
+                UserSyncState::NotLoaded => tracing::error!("this node refuses all clients: {why}"),
+                _ => tracing::warn!("{why}"),
+            }
+        }
+        let sync_state = shared.acl.sync_state();
         if is_caught_up && sync_state == UserSyncState::Current {
             return;
         }
         match sync_state {
-            UserSyncState::NotLoaded => backoff.wait().await,
+            UserSyncState::NotLoaded if complained_at.is_none() => backoff.wait().await,
             _ => serving_backoff.wait().await,
         }
     }
 }
 
-/// Whether this member may admit clients. Sleeps and returns false if its password seems to be
-/// missing by mistake. A node with a new disk can detect that only by asking whether its peers have
-/// a password.
-async fn may_serve(shared: &Shared, backoff: &mut Backoff) -> bool {
-    let settings = shared.config.get();
-    if settings.allows_unauthenticated || !shared.acl.default_user(&settings).is_open_to_keys() {
-        return true;
+/// Moves a member to the `wanted` state, or at least to `Stale`, if it may serve in it.
+async fn advance(shared: &Shared, stats: &Stats, wanted: UserSyncState) -> Result<(), String> {
+    let mut outcome = Ok(());
+    if wanted == UserSyncState::Current {
+        check_peers(shared).await?;
+        outcome = apply_configuration(shared, stats).await;
+        if outcome.is_ok() {
+            admit(shared, wanted);
+        }
     }
-    let Some(hint) = &settings.password_hint else { return true };
-    if shared.first_replica().members().is_empty() {
+    if shared.acl.sync_state() == UserSyncState::NotLoaded
+        && shared.first_replica().raft.is_populated()
+    {
+        check_peers(shared).await?;
+        check_stale(shared).map_err(|why| outcome.clone().err().unwrap_or(why))?;
+        tracing::warn!(
+            "no leader is available to confirm the ACLs: using the rules from when this node stopped"
+        );
+        admit(shared, UserSyncState::Stale);
+    }
+    outcome
+}
+
+/// Checks that no other node has a password if this new node has none. That password may not be
+/// stored yet: the cluster is new, or those nodes run an older build.
+async fn check_peers(shared: &Shared) -> Result<(), String> {
+    let preview = Preview::new(shared, configured(shared));
+    let allows_open = preview.has_history || shared.config.get().allows_unauthenticated;
+    if allows_open || !preview.default.is_open_to_keys() {
+        return Ok(());
+    }
+    let stored = shared.acl.stored_user(DEFAULT, None);
+    if stored.is_some_and(|user| user.metadata().source == PasswordSource::Command) {
+        return Ok(());
+    }
+    let (start, mut backoff) = (clock::now(), Backoff::fast());
+    while shared.first_replica().members().is_empty() {
+        if start.elapsed() >= CONFIRM_TIMEOUT {
+            return Err("it does not know yet whether the other nodes have a password".to_owned());
+        }
         backoff.wait().await;
-        return false;
     }
-    let Some(node) = shared.shard_manager.node_with_password().await else { return true };
-    tracing::error!(
-        "{}, and node {node} has a password, so this node refuses all clients. Start it with the \
-         password, or with --allow-unauthenticated yes (CAIRN_ALLOW_UNAUTHENTICATED=yes)",
-        hint.text
-    );
-    sleep(LOCKED_OUT_INTERVAL).await;
-    false
+    match shared.shard_manager.node_with_password().await {
+        Some(node) => Err(password_check::refusal(&format!("only node {node} has a password"))),
+        None => Ok(()),
+    }
 }
 
-/// The result of fetching the users from the leader.
-enum FetchOutcome {
-    /// A newer set of users.
-    Users(Users),
-    /// This node's users are current.
-    UpToDate,
-    /// No reply, or the users changed during the read.
-    Unavailable,
-}
-
-async fn fetch_users(shared: &Shared, stats: &Stats) -> FetchOutcome {
-    let mut submission = Submission::new();
-    let mut client = ShardClient::new(shared.shards.first(), 0, stats, &mut submission);
-    match changes(&mut client).await {
-        Some(changes) if changes <= shared.acl.changes() => FetchOutcome::UpToDate,
-        Some(changes) => read_users(&mut client, changes)
-            .await
-            .map_or(FetchOutcome::Unavailable, FetchOutcome::Users),
-        None => FetchOutcome::Unavailable,
-    }
+/// Installs the leader's users, if they are newer. Returns false if there was no reply, or the
+/// users changed during the read.
+pub(super) async fn fetch_users(shared: &Shared, stats: &Stats) -> bool {
+    let fetch = async {
+        let mut submission = Submission::new();
+        let mut client = ShardClient::new(shared.shards.first(), 0, stats, &mut submission);
+        let changes = changes(&mut client).await?;
+        if changes > shared.acl.changes() {
+            apply_users(shared, read_users(&mut client, changes).await?);
+        }
+        Some(())
+    };
+    timeout(LEADER_TIMEOUT, fetch).await == Ok(Some(()))
 }
 
 /// Reads the leader's change count.

@@ -1,6 +1,6 @@
 //! Metadata stored alongside a user's rules.
 //!
-//! It is encoded as `~cairn-user:ID,SOURCE,CHANGE resetkeys`, after the tenant rule and before all
+//! It is encoded as `~cairn-user:ID,SOURCE,0 resetkeys`, after the tenant rule and before all
 //! others. An older build parses this as a key pattern that is immediately reset.
 
 use cairn_protocol::number::parse_u64;
@@ -16,10 +16,10 @@ pub enum PasswordSource {
     /// ACL SETUSER or CONFIG SET. Also assumed for users stored without metadata.
     #[default]
     Command = 0,
-    /// An `aclfile` or `user` line that defined the entire user.
+    /// An `aclfile` or `user` line.
     File = 1,
-    /// Copied from the node's options when ACL SETUSER changed another attribute.
-    Inherited = 2,
+    /// The option `requirepass`.
+    Option = 2,
 }
 
 /// A user's metadata.
@@ -30,16 +30,14 @@ pub struct Metadata {
     pub id: u64,
     /// Always `Command` except for the default user.
     pub source: PasswordSource,
-    /// A lower bound on the change count at which `source` was stored.
-    pub change: u64,
 }
 
 impl Metadata {
     /// Embeds the metadata in `rules`.
     pub(super) fn attach(self, mut rules: Vec<u8>) -> Vec<u8> {
         if self != Metadata::default() {
-            let (Metadata { id, source, change }, at) = (self, offset_in(&rules));
-            rules.splice(at..at, format!("{PREFIX}{id},{},{change}{SUFFIX}", source as u8).bytes());
+            let (Metadata { id, source }, at) = (self, offset_in(&rules));
+            rules.splice(at..at, format!("{PREFIX}{id},{},0{SUFFIX}", source as u8).bytes());
         }
         rules
     }
@@ -59,13 +57,13 @@ impl Metadata {
         let text = text.strip_prefix(PREFIX.as_bytes())?;
         let (fields, rest) = text.split_at(text.iter().position(|byte| *byte == b' ')?);
         let mut fields = fields.split(|byte| *byte == b',').map(parse_u64);
-        let (id, source, change) = (fields.next()??, fields.next()??, fields.next()??);
+        let (id, source) = (fields.next()??, fields.next()??);
         let source = match source {
             1 => PasswordSource::File,
-            2 => PasswordSource::Inherited,
+            2 => PasswordSource::Option,
             _ => PasswordSource::Command,
         };
-        Some((Metadata { id, source, change }, rest.strip_prefix(SUFFIX.as_bytes())?))
+        Some((Metadata { id, source }, rest.strip_prefix(SUFFIX.as_bytes())?))
     }
 }
 
@@ -82,7 +80,7 @@ mod tests {
 
     #[test]
     fn metadata_parsed_as_rules_changes_no_permission() {
-        let metadata = Metadata { id: u64::MAX, source: PasswordSource::File, change: 7 };
+        let metadata = Metadata { id: u64::MAX, source: PasswordSource::File };
         for rules in ["on nopass ~* &* +@all", "off ~app:* resetchannels -@all +get"] {
             let stored = metadata.attach(rules.into());
             assert_eq!(Metadata::detach(&stored), (metadata, rules.into()));

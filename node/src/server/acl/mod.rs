@@ -1,16 +1,19 @@
 //! Access control: users as defined by ACL SETUSER.
 //!
-//! Users are replicated: they are stored in the hidden database ([`stored_users`]), which every node
-//! polls ten times per second. A [`user`] has passwords and [`selector`]s. [`log`] records denials
-//! on this node, and [`file`] reads and writes Redis's `aclfile` format. [`initial_sync`] loads the
-//! users at startup; no client is admitted before that.
+//! Users are replicated: they are stored in the hidden database ([`stored_users`]), and changed
+//! through [`user_store`], which makes all nodes reload them. A [`user`] has passwords and
+//! [`selector`]s. [`log`] records denials on this node, and [`file`] reads and writes Redis's
+//! `aclfile` format. [`initial_sync`] loads the users at startup and applies the node's
+//! configuration to them; no client is admitted before that.
 
+mod config_history;
+mod configured;
 pub mod databases;
-mod default_user;
 pub mod file;
 pub mod initial_sync;
 pub mod log;
 pub mod metadata;
+pub mod password_check;
 pub mod selector;
 pub mod stored_users;
 pub mod tenant;
@@ -20,6 +23,8 @@ pub mod tenant_usage;
 mod tests;
 mod unsupported_commands;
 pub mod user;
+pub mod user_change;
+pub mod user_store;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,18 +42,18 @@ use cairn_store::{Db, View};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-use self::default_user::DefaultUser;
 use self::initial_sync::UserSyncState;
 use self::log::Log;
-use self::metadata::{Metadata, PasswordSource};
+use self::metadata::Metadata;
 use self::selector::{Denied, denied_text};
 use self::user::{DEFAULT, User};
 use super::Shared;
 use crate::cluster::user_sync::UserSync;
 use crate::ops::backoff::Backoff;
 use crate::ops::config::{AuthClients, Settings};
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::ops::{clock, entropy};
-use crate::server::acl::stored_users::{Rules, UserChange, Users};
+use crate::server::acl::stored_users::{Rules, Users};
 use crate::shard::batch::Batch;
 use crate::shard::replica::Replica;
 
@@ -60,7 +65,9 @@ const IN_MEMORY_MAX_MIXED_VERSIONS: u64 = 100_000;
 /// Capacity of the parsed-user cache, which is cleared when full.
 const PARSED_MAX: usize = 20_000;
 /// How long a node waits to see a committed change.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long it waits for its own replica before it fetches the users from the leader.
+const REPLICA_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A cached user lookup.
 #[derive(Debug)]
@@ -86,7 +93,8 @@ pub struct Acl {
     version: AtomicU64,
     /// The implicit default user, and the `requirepass` it was built from.
     implicit_default: Mutex<Option<(String, Arc<User>)>>,
-    default: DefaultUser,
+    /// The users in this node's configuration at startup.
+    configured: OnceLock<Vec<User>>,
     /// Commands disabled for all users on this node.
     disabled: Vec<CommandId>,
     /// The ACL LOG.
@@ -97,13 +105,6 @@ impl Acl {
     /// Creates the state with no stored users loaded.
     pub fn new(settings: &Settings) -> Acl {
         Acl { disabled: settings.disabled_commands.clone(), ..Acl::default() }
-    }
-
-    /// Records the users defined in this node's configuration.
-    pub fn set_configured(&self, users: &[User]) {
-        let default = users.iter().find(|user| user.name() == DEFAULT).cloned();
-        self.default.set_configured(default.map(|user| user.without_commands(&self.disabled)));
-        self.version.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Returns a counter that increases with each change.
@@ -123,12 +124,7 @@ impl Acl {
 
     /// Returns the user for clients that have not authenticated.
     pub fn default_user(&self, settings: &Settings) -> Arc<User> {
-        self.default_of(self.stored_user(DEFAULT, None), settings)
-    }
-
-    /// Derives the effective default user from the stored one and `requirepass`.
-    fn default_of(&self, stored: Option<Arc<User>>, settings: &Settings) -> Arc<User> {
-        self.default.choose(stored, self.implicit_default(settings), &settings.requirepass)
+        self.stored_user(DEFAULT, None).unwrap_or_else(|| self.implicit_default(settings))
     }
 
     /// Parses stored rules and removes this node's disabled commands.
@@ -211,21 +207,6 @@ impl Acl {
         rules
     }
 
-    /// Whether the cluster stores the default user.
-    pub fn has_stored_default(&self) -> bool {
-        self.stored_user(DEFAULT, None).is_some()
-    }
-
-    /// Returns the change that sets or clears the stored default user's password. It is empty if
-    /// that user is not stored, since `requirepass` then applies directly. `before` has the
-    /// previous password.
-    pub fn with_password(&self, password: &str, before: &Settings) -> UserChange {
-        let mut user = User::clone(&self.default_user(before)).with_password(password);
-        user.set_password_source(PasswordSource::Command, self.changes() + 1);
-        let put = if self.has_stored_default() { vec![user] } else { Vec::new() };
-        UserChange { put, remove: Vec::new() }
-    }
-
     /// Adds operations that restore the known users if a snapshot rollback reverted them, which can
     /// happen while the cluster has an older member. Returns whether it added any.
     pub fn restore_after_rollback(&self, view: View<'_>, batch: &mut Batch) -> bool {
@@ -253,9 +234,6 @@ impl Acl {
 
     /// Records how current this node's view of the users is.
     pub fn set_sync_state(&self, sync_state: UserSyncState) {
-        if sync_state == UserSyncState::Current {
-            self.default.set_changes_at_start(self.changes());
-        }
         self.sync_state
             .send_if_modified(|known| std::mem::replace(known, sync_state) != sync_state);
     }
@@ -281,34 +259,10 @@ impl Acl {
     }
 }
 
-/// Generates an id for a new user. Returns 0 until all members support user ids: the id is part of
-/// the dedup key, so a node that ignores it would execute a retried `CAIRN.ONCE` again.
-pub fn new_id(shared: &Shared) -> u64 {
-    let first = shared.first_replica();
-    if first.supports(Rule::UserIds) { entropy::random_u64() } else { 0 }
-}
-
-/// Returns the change that replaces all users with those from a file. A missing default user
-/// reverts to the implicit one. Tenants are unaffected.
-pub fn replace_users(shared: &Shared, users: Vec<User>) -> UserChange {
-    shared.acl.set_configured(&users);
-    let (mut stored, mut put) = (shared.acl.stored_rules(), Vec::new());
-    for mut user in users {
-        let known = stored.remove(user.name()).map(|stored| Metadata::detach(&stored));
-        if user.name() == DEFAULT {
-            user.set_password_source(PasswordSource::File, shared.acl.changes() + 1);
-        }
-        match known {
-            Some((_, rules)) if tenant::is_tenant(&rules) => {}
-            Some((old, rules))
-                if rules == user.describe() && old.source == user.metadata().source => {}
-            Some((old, _)) => put.push(user.with_id(old.id)),
-            None if user.name() == DEFAULT => put.push(user),
-            None => put.push(user.with_id(new_id(shared))),
-        }
-    }
-    stored.retain(|_, rules| !tenant::is_tenant(rules));
-    UserChange { put, remove: stored.into_keys().collect() }
+/// Returns the generator of new users' ids. They are 0 until all members support them: the id is part
+/// of the dedup key, so a node that ignores it would execute a retried `CAIRN.ONCE` again.
+fn id_generator(shared: &Shared) -> fn() -> u64 {
+    if shared.first_replica().supports(Rule::UserIds) { entropy::random_u64 } else { || 0 }
 }
 
 /// Reloads the users if they changed, and closes connections that are no longer permitted.
@@ -338,15 +292,18 @@ pub fn refresh_users(shared: &Shared) {
 }
 
 /// Waits, up to a timeout, until this node enforces change number `changes`.
-pub async fn catch_up(shared: &Shared, changes: u64) {
-    let until = clock::now() + CATCH_UP_TIMEOUT;
-    let mut backoff = Backoff::fast();
+pub async fn catch_up(shared: &Shared, stats: &Stats, changes: u64) {
+    let (start, mut backoff) = (clock::now(), Backoff::fast());
     loop {
         shared.first_replica().wait_for_data().await;
         refresh_users(shared);
+        if shared.acl.changes() < changes && start.elapsed() >= REPLICA_TIMEOUT {
+            initial_sync::fetch_users(shared, stats).await;
+        }
         // Also wait for blocked clients to recheck their permissions, so that the next write is not
         // delivered to a client that has lost access.
-        if shared.acl.changes() >= changes && !has_pending_rechecks(shared) || clock::now() >= until
+        if shared.acl.changes() >= changes && !has_pending_rechecks(shared)
+            || start.elapsed() >= CATCH_UP_TIMEOUT
         {
             return;
         }
@@ -356,13 +313,13 @@ pub async fn catch_up(shared: &Shared, changes: u64) {
 
 /// Returns the handler for other nodes' catch-up requests. It runs on the caller's runtime, since
 /// scanning all connections is too slow for the transport's threads.
-pub fn catch_up_handler(shared: &Arc<Shared>) -> UserSync {
+pub fn catch_up_handler(shared: &Arc<Shared>, stats: Arc<Stats>) -> UserSync {
     let (shared, runtime) = (Arc::downgrade(shared), tokio::runtime::Handle::current());
     Arc::new(move |changes| {
-        let shared = Weak::clone(&shared);
+        let (shared, stats) = (Weak::clone(&shared), Arc::clone(&stats));
         let task = runtime.spawn(async move {
             if let Some(shared) = shared.upgrade() {
-                catch_up(&shared, changes).await;
+                catch_up(&shared, &stats, changes).await;
             }
         });
         // The task fails only when the node stops.
@@ -374,6 +331,9 @@ pub fn catch_up_handler(shared: &Arc<Shared>) -> UserSync {
 fn apply_users(shared: &Shared, found: Users) {
     let settings = shared.config.get();
     shared.acl.install(found);
+    if shared.acl.sync_state() == UserSyncState::Current {
+        password_check::update_marker(shared);
+    }
     let was_stale = shared.acl.sync_state() == UserSyncState::Stale;
     for client in shared.clients.all() {
         // A client without a user yet will look it up after this change.
@@ -417,23 +377,30 @@ fn apply_users(shared: &Shared, found: Users) {
 }
 
 /// Warns about insecure setups, such as a remotely reachable node without a password.
-pub fn warn_if_open(shared: &Shared) {
+fn warn_if_open(shared: &Shared) {
     let settings = shared.config.get();
+    let (default, requirepass) = (shared.acl.default_user(&settings), &settings.requirepass);
     if settings.defines_users()
-        && shared.acl.default_user(&settings).is_open()
-        && !shared.acl.has_stored_default()
+        && shared.acl.stored_user(DEFAULT, None).is_none()
+        && default.is_open()
     {
         tracing::warn!(
             "'default' is not among the users, so a client that does not log in may do everything: add \
              'user default off'"
         );
     }
-    let (default, requirepass) = (shared.acl.default_user(&settings), &settings.requirepass);
     if !requirepass.is_empty() && !default.has_password(requirepass.as_bytes()) {
         tracing::warn!(
-            "requirepass has no effect, since the user 'default' has another password from a \
-             command or an ACL file: CONFIG SET requirepass changes that"
+            "requirepass has no effect, since the user 'default' has been given another password: a \
+             new value, or CONFIG SET requirepass, replaces that"
         );
+    }
+    for (option, secret) in
+        [("requirepass", requirepass), ("sentinel-password", &settings.sentinel.password)]
+    {
+        if secret.ends_with(['\n', '\r']) {
+            tracing::warn!("{option} ends in a line break, which clients must send too");
+        }
     }
     let is_reached = settings.bind.iter().any(|ip| !ip.to_canonical().is_loopback());
     let requires_certificate =
@@ -481,7 +448,7 @@ pub fn check_script_command(
     let newer = newer.map(|rules| shared.acl.parse(name, &rules));
     // Pass `view` only if it belongs to the first shard, the only one with a nonzero change count.
     let user = newer.or_else(|| shared.acl.stored_user(name, (changes > 0).then_some(view)));
-    let user = if name == DEFAULT { Some(shared.acl.default_of(user, &settings)) } else { user };
+    let user = user.or_else(|| (name == DEFAULT).then(|| shared.acl.implicit_default(&settings)));
     let user = user.unwrap_or_else(|| Arc::new(User::new(name)));
     let user = user.with_numbers(|name| database_names::number_of(&view, name).map(|db| db.0));
     if user.tenant().is_some() {

@@ -49,15 +49,6 @@ impl Default for Users {
     }
 }
 
-/// A change to the stored users.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct UserChange {
-    /// Users to create or replace.
-    pub put: Vec<User>,
-    /// Names of users to delete.
-    pub remove: Vec<Vec<u8>>,
-}
-
 /// Returns the users' change count.
 pub fn changes(view: View<'_>) -> u64 {
     // The scrubber reports corruption.
@@ -67,7 +58,12 @@ pub fn changes(view: View<'_>) -> u64 {
 
 /// Reads the stored rules of the user `name`.
 pub fn rules(view: View<'_>, name: &[u8]) -> Option<Vec<u8>> {
-    view.get(Db::STAGE, &view.key(&key(name))).ok()??.value().to_vec().ok()
+    record(view, &key(name))
+}
+
+/// Reads a key of the hidden database.
+pub(super) fn record(view: View<'_>, key: &[u8]) -> Option<Vec<u8>> {
+    view.get(Db::STAGE, &view.key(key)).ok()??.value().to_vec().ok()
 }
 
 /// Parses stored rules. If that fails, for example on a command from a newer build, the user has no
@@ -107,47 +103,35 @@ pub fn homes(view: View<'_>, cursor: u64) -> (Vec<Vec<u8>>, u64) {
     (words.filter_map(|word| word.strip_prefix(b"home=")).map(<[u8]>::to_vec).collect(), next)
 }
 
-/// Adds the operations that apply `change` and increment the change count.
-pub fn push(batch: &mut Batch, change: &UserChange) {
-    for user in &change.put {
-        write(batch, CommandId::Set, &[&key(user.name()), &user.encode()]);
-    }
-    for name in &change.remove {
-        write(batch, CommandId::Del, &[&key(name)]);
-    }
-    write(batch, CommandId::Incr, &[CHANGES]);
-}
-
 /// Returns the key that stores a user's rules.
-fn key(name: &[u8]) -> Vec<u8> {
+pub(super) fn key(name: &[u8]) -> Vec<u8> {
     [USER, name].concat()
 }
 
-/// Adds a compare-and-set of a user's rules against `before`. The first reply is nil on a mismatch;
-/// the second is the change count.
-pub fn push_if(batch: &mut Batch, user: &User, before: Option<&[u8]>) {
-    let (key, rules) = (key(user.name()), user.encode());
-    match before {
-        Some(before) => write(batch, CommandId::Set, &[&key, &rules, b"IFEQ", before]),
-        None => write(batch, CommandId::Set, &[&key, &rules, b"NX"]),
+/// Adds a compare-and-set, in which `None` means absent. The reply is nil or 0 on a mismatch.
+pub(super) fn push_replace(batch: &mut Batch, key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>) {
+    match (old, new) {
+        (Some(old), Some(new)) => write(batch, CommandId::Set, &[key, new, b"IFEQ", old]),
+        (None, Some(new)) => write(batch, CommandId::Set, &[key, new, b"NX"]),
+        (old, None) => write(batch, CommandId::DelEx, &[key, b"IFEQ", old.unwrap_or_default()]),
     }
-    write(batch, CommandId::Incr, &[CHANGES]);
 }
 
-/// Adds the operations that remove a user if its rules still equal `rules`. The first reply is 0 on
-/// a mismatch.
-pub(super) fn push_remove_if(batch: &mut Batch, name: &[u8], rules: &[u8]) {
-    write(batch, CommandId::DelEx, &[&key(name), b"IFEQ", rules]);
+/// Adds the increment of the change count, which makes all nodes reload the users.
+pub(super) fn push_count(batch: &mut Batch) {
     write(batch, CommandId::Incr, &[CHANGES]);
 }
 
 /// Adds the operations that restore `rules` after a snapshot rollback reverted the users to
 /// `existing`.
 pub fn push_restore(batch: &mut Batch, (rules, changes): (&Rules, u64), existing: &Rules) {
-    let gone = existing.keys().filter(|name| !rules.contains_key(*name)).cloned();
-    let put = rules.iter().map(|(name, rules)| parse_stored(name, rules)).collect();
-    write(batch, CommandId::Set, &[CHANGES, changes.to_string().as_bytes()]);
-    push(batch, &UserChange { put, remove: gone.collect() });
+    for (name, rules) in rules {
+        write(batch, CommandId::Set, &[&key(name), rules]);
+    }
+    for name in existing.keys().filter(|name| !rules.contains_key(*name)) {
+        write(batch, CommandId::Del, &[&key(name)]);
+    }
+    write(batch, CommandId::Set, &[CHANGES, (changes + 1).to_string().as_bytes()]);
 }
 
 /// Adds a read of a user's rules.

@@ -10,30 +10,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_protocol::command::CommandId;
-use cairn_protocol::resp::{Argv, Limits, Proto, Value, ValueDecoder};
-use cairn_protocol::slot_map::Unit;
+use cairn_protocol::resp::{Argv, Value};
 use cairn_protocol::{WireError, database_name};
-use cairn_store::Db;
 use futures_util::future::join_all;
 
+use super::password_check::check_new_tenant;
 use super::stored_users::{self, DELETIONS};
-use super::tenant::is_tenant;
+use super::tenant::{Tenant, is_tenant};
 use super::tenant_usage::StoredUsage;
-use super::user::User;
-use crate::cluster::user_sync;
-use crate::ops::backoff::Backoff;
-use crate::ops::clock;
-use crate::routing::ShardRoute;
-use crate::routing::multi_shard::{Fanout, MIGRATION_TIMEOUT};
+use super::user::{DEFAULT, User};
+use super::user_store::{IN_DOUBT, UserStore, count_in};
+use crate::routing::multi_shard::Fanout;
 use crate::server::Shared;
 use crate::shard::batch::Batch;
 
 /// Interval between checks for interrupted deletions.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The error returned when a shard does not respond.
-pub const IN_DOUBT: WireError =
-    WireError::Static("TRYAGAIN no shard has answered for this tenant: send the command again");
+const EXISTS: WireError = WireError::Static(
+    "TENANTEXISTS a tenant or a user has that name: choose another, or see CAIRN.TENANT RENEW",
+);
 /// The error returned for an unknown tenant name.
 pub const NO_SUCH_TENANT: WireError =
     WireError::Static("NOSUCHTENANT there is no tenant of that name");
@@ -60,17 +56,34 @@ impl Deletion {
     }
 }
 
-/// Accesses tenants through the shard leaders. All errors are replies for the client.
-pub struct TenantStore<'a> {
-    shared: &'a Shared,
-    fanout: Fanout<'a>,
-}
-
-impl<'a> TenantStore<'a> {
-    /// Creates a store that sends requests on behalf of `fanout`.
-    pub fn new(shared: &'a Shared, fanout: Fanout<'a>) -> TenantStore<'a> {
-        let fanout = Fanout { proto: Proto::Resp3, allows_stale: false, once: None, ..fanout };
-        TenantStore { shared, fanout }
+impl UserStore<'_> {
+    /// Creates a tenant whose family has `rules`.
+    pub async fn create_tenant(
+        &self,
+        name: &[u8],
+        tenant: Tenant,
+        rules: &[&[u8]],
+        token: &str,
+    ) -> Result<(), WireError> {
+        let settings = self.shared.config.get();
+        let found = self.read(&[name, DEFAULT]).await?;
+        if name == DEFAULT || found.get(name).is_some() {
+            return Err(EXISTS);
+        }
+        check_new_tenant(&settings, &found.default_user(&settings))?;
+        let tenant = Tenant { db: self.put_family(name, rules).await?, ..tenant };
+        let mut user = User::of_tenant(name, tenant).with_id(super::id_generator(self.shared)());
+        user.renew_password(token, 0);
+        if !self.replace_user(name, None, Some(&user)).await? {
+            return Err(EXISTS);
+        }
+        // Another client may have removed the password meanwhile.
+        let default = self.read(&[DEFAULT]).await?.default_user(&settings);
+        if let Err(refusal) = check_new_tenant(&settings, &default) {
+            self.delete_tenant(name).await?;
+            return Err(refusal);
+        }
+        Ok(())
     }
 
     /// Creates a tenant's family or changes its rules; returns its number.
@@ -97,14 +110,15 @@ impl<'a> TenantStore<'a> {
 
     /// Updates a tenant's user by compare-and-set, so that no concurrent change is lost: a tenant's
     /// own change must not undo its suspension.
-    pub async fn change(&self, name: &[u8], change: impl Fn(&mut User)) -> Result<(), WireError> {
+    pub async fn change_tenant(
+        &self,
+        name: &[u8],
+        change: impl Fn(&mut User),
+    ) -> Result<(), WireError> {
         loop {
             let (mut user, before) = self.read_tenant(name).await?;
             change(&mut user);
-            if user.encode() == before
-                || self
-                    .write_users(|batch| stored_users::push_if(batch, &user, Some(&before)))
-                    .await?
+            if user.encode() == before || self.replace_user(name, Some(before), Some(&user)).await?
             {
                 return Ok(());
             }
@@ -112,7 +126,7 @@ impl<'a> TenantStore<'a> {
     }
 
     /// Deletes a tenant and all its data. Returns false if the tenant does not exist.
-    pub async fn delete(&self, name: &[u8]) -> Result<bool, WireError> {
+    pub async fn delete_tenant(&self, name: &[u8]) -> Result<bool, WireError> {
         let Some((user, _)) = self.read_user(name).await? else { return Ok(false) };
         let deletion =
             Deletion { db: user.tenant().ok_or(NO_SUCH_TENANT)?.db, name: name.to_vec() };
@@ -134,10 +148,7 @@ impl<'a> TenantStore<'a> {
         while let Some((mut user, rules)) = self.read_user(name).await?.filter(is_match) {
             if user.is_on() {
                 user.set_on(false);
-                match self
-                    .write_users(|batch| stored_users::push_if(batch, &user, Some(&rules)))
-                    .await
-                {
+                match self.replace_user(name, Some(rules), Some(&user)).await {
                     // There is no space to disable the user, possibly because of the tenant's own
                     // data. Deleting the data first is safe, since the full shard already rejects
                     // the tenant's writes.
@@ -147,7 +158,7 @@ impl<'a> TenantStore<'a> {
                 continue;
             }
             self.delete_family(deletion).await?;
-            self.write_users(|batch| stored_users::push_remove_if(batch, name, &rules)).await?;
+            self.replace_user(name, Some(rules), None).await?;
         }
         self.shared.forget_tenant(*db);
         self.execute_on_shard(None, |batch| StoredUsage::push_delete(batch, *db)).await?;
@@ -169,17 +180,8 @@ impl<'a> TenantStore<'a> {
             }
             let others = all.iter().filter(|other| *other != deletion);
             let left: Vec<u8> = others.flat_map(Deletion::line).collect();
-            let replace = |batch: &mut Batch| match left.is_empty() {
-                true => {
-                    stored_users::write(batch, CommandId::DelEx, &[DELETIONS, b"IFEQ", &before])
-                }
-                false => stored_users::write(
-                    batch,
-                    CommandId::Set,
-                    &[DELETIONS, &left, b"IFEQ", &before],
-                ),
-            };
-            self.execute_on_shard(None, replace).await?;
+            let left = Some(left).filter(|left| !left.is_empty());
+            self.replace(&[(DELETIONS.to_vec(), Some(before), left)], false).await?;
         }
     }
 
@@ -201,55 +203,20 @@ impl<'a> TenantStore<'a> {
     }
 
     async fn read_user(&self, name: &[u8]) -> Result<Option<(User, Vec<u8>)>, WireError> {
-        let rules = self.read_rules(name).await?.filter(|rules| is_tenant(rules));
+        let rules = self.read_records(&[stored_users::key(name)]).await?.pop().flatten();
+        let rules = rules.filter(|rules| is_tenant(rules));
         Ok(rules.and_then(|rules| Some((User::read(name, &rules).ok()?, rules))))
     }
 
-    /// Reads the stored rules of a user, which need not be a tenant.
-    pub async fn read_rules(&self, name: &[u8]) -> Result<Option<Vec<u8>>, WireError> {
-        let replies =
-            self.execute_on_shard(None, |batch| stored_users::push_read(batch, name)).await?;
-        Ok(replies.first().and_then(Value::as_bytes).map(<[u8]>::to_vec))
-    }
-
-    /// Changes users and waits until all nodes have the change. Returns false if a precondition
-    /// failed.
-    pub async fn write_users(&self, fill: impl Fn(&mut Batch)) -> Result<bool, WireError> {
-        let replies = self.execute_on_shard(None, fill).await?;
-        self.announce_users(replies.last().map_or(0, count_in)).await;
-        Ok(!replies.contains(&Value::Null))
-    }
-
-    /// Waits until all reachable nodes enforce change number `changes`.
-    pub async fn announce_users(&self, changes: u64) {
-        let shared = self.shared;
-        super::catch_up(shared, changes).await;
-        if let Some(peers) = &shared.peers {
-            user_sync::announce(peers, shared.first_replica(), changes).await;
-        }
-    }
-
-    /// Sends a batch to the shard that owns `family`, or else the first shard, and returns the
-    /// replies.
-    pub async fn execute_on_shard(
+    /// Replaces or deletes a user. Returns false if its rules are no longer `old`.
+    async fn replace_user(
         &self,
-        family: Option<u64>,
-        fill: impl Fn(&mut Batch),
-    ) -> Result<Vec<Value>, WireError> {
-        let fanout = &self.fanout;
-        let (start, first) = (clock::now(), ShardRoute::Local(Arc::clone(fanout.shards.first())));
-        let mut backoff = Backoff::fast();
-        while start.elapsed() < MIGRATION_TIMEOUT {
-            let (table, unit) = (fanout.shards.table(), family.map(Unit::of_family));
-            let route = unit.and_then(|unit| table.route(table.holder(unit))).unwrap_or(&first);
-            let answer = fanout.ask(route, &fill).await.map_err(|_| IN_DOUBT)?;
-            let Some(unit) = unit.filter(|_| answer.is_wrong_shard) else {
-                return values_in(&answer.reply);
-            };
-            table.record_misroute(unit, route.shard());
-            backoff.wait().await;
-        }
-        Err(IN_DOUBT)
+        name: &[u8],
+        old: Option<Vec<u8>>,
+        new: Option<&User>,
+    ) -> Result<bool, WireError> {
+        let replacement = (stored_users::key(name), old, new.map(User::encode));
+        Ok(self.replace(&[replacement], true).await? == [true])
     }
 }
 
@@ -257,7 +224,7 @@ impl<'a> TenantStore<'a> {
 pub async fn resume_deletions(shared: Arc<Shared>) {
     let (stats, first) = (shared.metrics.register_thread(), shared.first_replica());
     let fanout = Fanout::of_node(&shared.shards, &stats);
-    let (store, mut earlier) = (TenantStore::new(&shared, fanout), Vec::new());
+    let (store, mut earlier) = (UserStore::new(&shared, fanout), Vec::new());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         if !first.leads() || first.is_engine_busy() {
@@ -265,9 +232,8 @@ pub async fn resume_deletions(shared: Arc<Shared>) {
         }
         let recorded = {
             let engine = first.read_data();
-            let view = engine.store().view();
-            let record = view.get(Db::STAGE, &view.key(DELETIONS)).ok().flatten();
-            Deletion::all_in(&record.and_then(|it| it.value().to_vec().ok()).unwrap_or_default())
+            let record = stored_users::record(engine.store().view(), DELETIONS);
+            Deletion::all_in(&record.unwrap_or_default())
         };
         // Take over only deletions that were also pending at the previous poll, since the
         // initiating node normally finishes within milliseconds. Failures are retried at the next
@@ -291,22 +257,4 @@ fn explain_late_oom(refusal: WireError) -> WireError {
         ),
         false => refusal,
     }
-}
-
-/// Decodes all replies, or returns the first error among them.
-fn values_in(mut replies: &[u8]) -> Result<Vec<Value>, WireError> {
-    let mut values = Vec::new();
-    while let Ok((len, Some(value))) = ValueDecoder::new(Limits::AUTHENTICATED).decode(replies) {
-        if let Value::Error(text) = value {
-            return Err(WireError::Custom(text));
-        }
-        values.push(value);
-        replies = &replies[len..];
-    }
-    Ok(values)
-}
-
-/// Returns the value of an integer reply, or 0 for any other type.
-pub fn count_in(value: &Value) -> u64 {
-    if let Value::Int(count) = value { count.cast_unsigned() } else { 0 }
 }

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use cairn_protocol::command::{CommandId, Spec, TABLE};
+use cairn_protocol::WireError;
+use cairn_protocol::command::{AnsweredBy, CommandId, Flags, Spec, TABLE};
 use cairn_protocol::resp::Argv;
 use ring::digest::{SHA256, digest};
 
@@ -76,7 +77,7 @@ impl User {
             is_open: password.is_empty(),
             passwords: passwords.into_iter().collect(),
             selectors: vec![Selector::all()],
-            metadata: Metadata { source: PasswordSource::Inherited, ..Metadata::default() },
+            metadata: Metadata { source: PasswordSource::Option, ..Metadata::default() },
             ..User::new(DEFAULT)
         }
     }
@@ -111,9 +112,11 @@ impl User {
         self
     }
 
-    /// Records the password's source and the change count at which it is stored.
-    pub fn set_password_source(&mut self, source: PasswordSource, change: u64) {
-        (self.metadata.source, self.metadata.change) = (source, change);
+    /// Records where the password was set.
+    #[must_use]
+    pub fn with_password_source(mut self, source: PasswordSource) -> User {
+        self.metadata.source = source;
+        self
     }
 
     /// Disables these commands, regardless of the rules.
@@ -124,11 +127,18 @@ impl User {
 
     /// Replaces all passwords with `password`, or sets `nopass` if it is empty.
     #[must_use]
-    pub fn with_password(mut self, password: &str) -> User {
+    pub fn with_password(mut self, password: &str, source: PasswordSource) -> User {
         self.is_open = password.is_empty();
         self.passwords =
             self.is_open.then(Vec::new).unwrap_or_else(|| vec![hash(password.as_bytes())]);
-        self
+        self.with_password_source(source)
+    }
+
+    /// Replaces all passwords with those of `other`.
+    #[must_use]
+    pub fn with_passwords_of(self, other: &User) -> User {
+        User { is_open: other.is_open, passwords: other.passwords.clone(), ..self }
+            .with_password_source(other.metadata.source)
     }
 
     /// Creates a new tenant's user, without a password.
@@ -222,6 +232,16 @@ impl User {
     pub fn is_open_to_keys(&self) -> bool {
         let is_on_keys = |spec: &&Spec| !spec.keys.is_empty() && !spec.is_internal();
         self.is_open() && TABLE.iter().filter(is_on_keys).any(|spec| self.has_command(spec))
+    }
+
+    /// Whether a client without a password could reach tenants' data, or grant itself the right to.
+    pub fn exposes_tenants(&self) -> bool {
+        let reaches = |spec: &&Spec| {
+            let is_on_data = spec.answered_by != AnsweredBy::Server || !spec.keys.is_empty();
+            !spec.is_internal()
+                && (spec.flags.contains(Flags::ADMIN) || is_on_data && !self.is_db_restricted())
+        };
+        self.is_open() && TABLE.iter().filter(reaches).any(|spec| self.has_command(spec))
     }
 
     /// Whether the user has all permissions, so that checks can be skipped.
@@ -468,6 +488,23 @@ impl User {
     }
 }
 
+/// Returns the error for a failed login. It explains a password that is right except for a final
+/// line break, which files and secret stores often add.
+pub fn login_error(user: Option<&User>, password: &[u8]) -> WireError {
+    let bare_len = password.iter().rposition(|byte| !b"\r\n".contains(byte)).map_or(0, |at| at + 1);
+    let accepts = |end: &str| {
+        user.is_some_and(|it| it.authenticates(&[&password[..bare_len], end.as_bytes()].concat()))
+    };
+    let hint = match ["", "\n", "\r\n", "\r"].map(accepts) {
+        [true, ..] => "The password that was sent ends in a line break: remove it.",
+        accepted if accepted.contains(&true) => {
+            "The server's password ends in a line break: remove it from the server's secret."
+        }
+        _ => return WireError::WrongPass,
+    };
+    WireError::Custom(format!("{} {hint}", WireError::WrongPass))
+}
+
 fn identity(name: &[u8], id: u64) -> u64 {
     cairn_store::hash::siphash13(&[id, 0], name)
 }
@@ -478,7 +515,7 @@ pub fn is_about_passwords(rule: &[u8]) -> bool {
         || [&b"nopass"[..], b"resetpass", b"reset"].iter().any(|it| rule.eq_ignore_ascii_case(it))
 }
 
-fn hash(password: &[u8]) -> String {
+pub(super) fn hash(password: &[u8]) -> String {
     digest(&SHA256, password).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

@@ -1,11 +1,7 @@
 //! ACL and its subcommands.
 
-use std::sync::Arc;
-
 use cairn_protocol::WireError;
 use cairn_protocol::command::{Categories, TABLE, resolve};
-use cairn_protocol::compat::Rule;
-use cairn_protocol::database_name;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 
@@ -13,11 +9,10 @@ use super::{Context, FollowUp, SharedSettings, lossy};
 use crate::ops::{clock, entropy};
 use crate::routing::database_name_cache::in_replica;
 use crate::server::acl::databases::Databases;
-use crate::server::acl::metadata::PasswordSource;
 use crate::server::acl::selector::{Selector, denied_text};
-use crate::server::acl::stored_users::UserChange;
-use crate::server::acl::user::{DEFAULT, User, is_about_passwords, merge_selectors};
-use crate::server::acl::{self, file, tenant};
+use crate::server::acl::user::{DEFAULT, merge_selectors};
+use crate::server::acl::user_change::UserChange;
+use crate::server::acl::{file, tenant};
 
 /// Default and maximum password bits for ACL GENPASS.
 const PASSWORD_BITS: i64 = 256;
@@ -224,11 +219,7 @@ pub(super) fn log(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Resul
 }
 
 /// ACL SETUSER username [rule ...]
-pub(super) fn set_user(
-    cx: &Context<'_>,
-    argv: Argv<'_>,
-    w: &mut Writer<'_>,
-) -> Result<FollowUp, WireError> {
+pub(super) fn set_user(argv: Argv<'_>, w: &mut Writer<'_>) -> Result<FollowUp, WireError> {
     let name = &argv[2];
     if name.iter().any(|byte| byte.is_ascii_whitespace() || *byte == 0) {
         return Err(WireError::Static("ERR Usernames can't contain spaces or null characters"));
@@ -237,68 +228,17 @@ pub(super) fn set_user(
         let text = "Unmatched parenthesis in acl selector starting at";
         WireError::Custom(format!("ERR {text} '{}'.", lossy(&word)))
     })?;
-    let settings = cx.shared.config.get();
-    let (known, all_channels) =
-        (cx.shared.acl.user(name, &settings), settings.default_all_channels);
-    let new = || User::with_channel_default(all_channels, name).with_id(acl::new_id(cx.shared));
-    let mut user = known.map_or_else(new, Arc::unwrap_or_clone);
-    if name == DEFAULT {
-        let change = cx.shared.acl.changes() + 1;
-        if rules.iter().any(|rule| is_about_passwords(rule)) {
-            user.set_password_source(PasswordSource::Command, change);
-        } else if user.metadata().source != PasswordSource::Command {
-            user.set_password_source(PasswordSource::Inherited, change);
-        }
-    }
-    for rule in rules {
-        user.apply_with_channel_default(all_channels, &rule).map_err(|why| {
-            let (rule, why) = (lossy(&rule), why.text());
-            WireError::Custom(format!("ERR Error in ACL SETUSER modifier '{rule}': {why}"))
-        })?;
-    }
-    check_names(cx, &user)?;
     w.ok();
-    Ok(change(UserChange { put: vec![user], remove: Vec::new() }))
+    Ok(change(UserChange::Set { name: name.to_vec(), rules }))
 }
 
-/// ACL DELUSER username [username ...]
-pub(super) fn del_user(
-    cx: &Context<'_>,
-    argv: Argv<'_>,
-    w: &mut Writer<'_>,
-) -> Result<FollowUp, WireError> {
-    let settings = cx.shared.config.get();
-    let mut remove: Vec<Vec<u8>> = argv.iter().skip(2).map(<[u8]>::to_vec).collect();
-    if remove.iter().any(|name| name == DEFAULT) {
+/// ACL DELUSER username [username ...]. The reply is written once the users are deleted.
+pub(super) fn del_user(argv: Argv<'_>) -> Result<FollowUp, WireError> {
+    let names: Vec<Vec<u8>> = argv.iter().skip(2).map(<[u8]>::to_vec).collect();
+    if names.iter().any(|name| name == DEFAULT) {
         return Err(WireError::Static("ERR The 'default' user cannot be removed"));
     }
-    if remove
-        .iter()
-        .filter_map(|name| cx.shared.acl.user(name, &settings))
-        .any(|user| user.tenant().is_some())
-    {
-        return Err(WireError::Static(
-            "ERR this user is a tenant: CAIRN.TENANT DELETE removes it with its data",
-        ));
-    }
-    remove.sort();
-    remove.dedup();
-    remove.retain(|name| cx.shared.acl.user(name, &settings).is_some());
-    w.int(remove.len() as i64);
-    Ok(match remove.is_empty() {
-        true => FollowUp::Continue,
-        false => change(UserChange { put: Vec::new(), remove }),
-    })
-}
-
-/// Rejects rules with database names until all members can parse them.
-fn check_names(cx: &Context<'_>, user: &User) -> Result<(), WireError> {
-    let first = cx.shared.first_replica();
-    user.named_databases().try_for_each(|(name, _)| match database_name::is_basic_name(name) {
-        _ if !first.supports(Rule::DatabaseNames) => Err(database_name::NOT_UPGRADED),
-        false if !first.supports(Rule::ExtendedNames) => Err(database_name::NAME_TOO_NEW),
-        _ => Ok(()),
-    })
+    Ok(change(UserChange::Delete(names)))
 }
 
 fn change(users: UserChange) -> FollowUp {
@@ -308,17 +248,16 @@ fn change(users: UserChange) -> FollowUp {
 /// ACL LOAD
 pub(super) fn load(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<FollowUp, WireError> {
     let settings = cx.shared.config.get();
-    settings.aclfile.as_ref().ok_or(NO_FILE)?;
-    let put = file::configured(&settings)
-        .and_then(|users| file::refuse_empty(&settings, &users).map(|()| users))
-        .map_err(|why| WireError::Custom(format!("ERR {why}")))?;
-    put.iter().try_for_each(|user| check_names(cx, user))?;
+    if !settings.defines_users() {
+        return Err(NO_FILE);
+    }
+    let users = file::reread(&settings).map_err(|why| WireError::Custom(format!("ERR {why}")))?;
     w.ok();
-    Ok(change(acl::replace_users(cx.shared, put)))
+    Ok(change(UserChange::Load(users)))
 }
 
 /// ACL SAVE
-pub(super) fn save(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<(), WireError> {
+pub(super) fn save(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<FollowUp, WireError> {
     let settings = cx.shared.config.get();
     let path = settings.aclfile.as_ref().ok_or(NO_FILE)?;
     let mut users = cx.shared.acl.users(&settings);
@@ -330,5 +269,5 @@ pub(super) fn save(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<(), WireError
         ))
     })?;
     w.ok();
-    Ok(())
+    Ok(change(UserChange::Saved(users)))
 }

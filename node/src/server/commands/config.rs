@@ -15,8 +15,12 @@ use super::{Context, FollowUp, SharedSettings};
 use crate::ops::config::{self, MIN_MEMORY_BYTES, SetError, Settings, TlsSettings};
 use crate::ops::host;
 use crate::server::acl;
+use crate::server::acl::metadata::PasswordSource;
+use crate::server::acl::password_check::check_tenants;
+use crate::server::acl::stored_users::Rules;
 use crate::server::acl::tenant::{Tenant, is_tenant};
-use crate::server::acl::user::DEFAULT;
+use crate::server::acl::user::{DEFAULT, User};
+use crate::server::acl::user_change::UserChange;
 use crate::server::messages::notifications;
 use crate::shard::recovery::pool_path;
 
@@ -119,6 +123,12 @@ pub(super) fn set(
         }
     }
     let before = cx.shared.config.get();
+    let password = own.iter().find(|(name, _)| name.eq_ignore_ascii_case(REQUIREPASS));
+    if password.is_some_and(|(_, password)| password.is_empty()) {
+        // Fail before any other parameter has changed.
+        let default = User::clone(&cx.shared.acl.default_user(&before));
+        check_tenants(cx.shared, &default.with_password("", PasswordSource::Command))?;
+    }
     let changed = cx.shared.config.set(&own, |changed| renew_certificate(cx, &own, &changed.tls));
     let changed = changed.map_err(|refusal| WireError::Custom(refusal.text()))?;
     cx.shared.log.set(changed.log_level);
@@ -127,9 +137,10 @@ pub(super) fn set(
         router.replica().set_eviction(changed.eviction());
         router.replica().scripting.set_busy_after_ms(changed.busy_reply_threshold_ms);
     }
-    if own.iter().any(|(name, _)| name.eq_ignore_ascii_case(REQUIREPASS)) {
-        shared.users = cx.shared.acl.with_password(&changed.requirepass, &before);
-    }
+    shared.users = password.map(|_| UserChange::Password {
+        new: changed.requirepass.clone(),
+        previous: before.requirepass.clone(),
+    });
     let stored = shared.limits.iter().map(|(number, _)| LIMITS[*number].name);
     stored.chain(shared.memory.map(|_| MAXMEMORY)).for_each(|name| cx.shared.config.note_set(name));
     w.ok();
@@ -241,7 +252,7 @@ fn limit_value(limit: &Limit, pair: &[&[u8]]) -> Result<i64, WireError> {
 }
 
 /// CONFIG REWRITE
-pub(super) fn rewrite(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<(), WireError> {
+pub(super) fn rewrite(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<FollowUp, WireError> {
     let no_file = WireError::Static("ERR The server is running without a config file");
     let path = cx.shared.config.get().config_file.clone().ok_or(no_file)?;
     let rewritten = cx.shared.config.with_set_names(|names| {
@@ -262,33 +273,39 @@ pub(super) fn rewrite(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<(), WireEr
         let found = parameters(cx, &names).into_iter();
         let found: Vec<_> =
             found.map(|(name, value)| (name.escape_ascii().to_string(), value)).collect();
-        config::rewrite(&path, &found, user_lines(cx, &settings, &path)?.as_deref())
+        let users = users_to_write(cx, &settings, &path)?;
+        let line = |(name, rules): (&Vec<u8>, &Vec<u8>)| [name, &b" "[..], rules].concat();
+        let lines = users.as_ref().map(|users| Vec::from_iter(users.iter().map(line)));
+        config::rewrite(&path, &found, lines.as_deref()).map(|()| users)
     });
-    rewritten.map_err(|why| {
+    let users = rewritten.map_err(|why| {
         WireError::Custom(format!("ERR Rewriting config file {}: {why}", path.display()))
     })?;
     w.ok();
-    Ok(())
+    Ok(users.map_or(FollowUp::Continue, |users| {
+        FollowUp::Change(SharedSettings::of_users(UserChange::Saved(users)))
+    }))
 }
 
-/// Returns the new `user` lines for CONFIG REWRITE, or `None` if the file has none. Such lines must
-/// be kept current, since they replace the stored users at the next startup.
-fn user_lines(
+/// Returns the users that CONFIG REWRITE writes, or `None` if the file has no `user` lines.
+fn users_to_write(
     cx: &Context<'_>,
     settings: &Settings,
     path: &Path,
-) -> Result<Option<Vec<Vec<u8>>>, String> {
+) -> Result<Option<Rules>, String> {
     if settings.users.is_empty() {
         return Ok(None);
     }
     let mut users = cx.shared.acl.users(settings);
+    // A line that only repeats `requirepass` would be left with the old password after a rotation.
+    let implicit = User::implicit_default(&settings.requirepass).describe();
+    let has_line =
+        settings.users.iter().any(|line| line.args.first().is_some_and(|it| it == "default"));
     users.retain(|name, rules| {
-        !is_tenant(rules) && (name != DEFAULT || cx.shared.acl.has_stored_default())
+        !is_tenant(rules) && (name != DEFAULT || has_line || *rules != implicit)
     });
     let Some(other) = settings.users.iter().find(|line| !line.is_in(path)) else {
-        return Ok(Some(
-            users.iter().map(|(name, rules)| [name, &b" "[..], rules].concat()).collect(),
-        ));
+        return Ok(Some(users));
     };
     let configured = acl::file::configured(settings)?;
     let configured = configured.iter().map(|user| (user.name().to_vec(), user.describe()));

@@ -13,7 +13,7 @@ use crate::ops::clock;
 use crate::ops::metrics::Counter;
 use crate::server::Shared;
 use crate::server::acl::log::{Entry, Reason};
-use crate::server::acl::user::DEFAULT;
+use crate::server::acl::user::{DEFAULT, login_error};
 use crate::server::commands::session::{ReplyMode, Session};
 use crate::server::stats::info::REDIS_VERSION;
 
@@ -130,12 +130,12 @@ fn log_in(
     {
         return Err(WireError::Static("WRONGPASS this tenant is suspended: ask its operator"));
     }
-    let Some(user) = user.filter(|user| user.authenticates(password)) else {
+    let Some(user) = user.clone().filter(|user| user.authenticates(password)) else {
         cx.stats.count(Counter::acl_access_denied_auth, 1);
         let denied =
             Entry::new(Reason::Auth, "toplevel", &argv[0], name, cx.client.line(clock::now()));
         cx.shared.acl.log.push(denied, clock::wall_ms(), settings.acllog_max_len);
-        return Err(WireError::WrongPass);
+        return Err(login_error(user.as_deref(), password));
     };
     if user.tenant().map(|it| it.db) != cx.session.account().map(|it| it.limits().db) {
         let admit =

@@ -40,7 +40,7 @@ pub(super) use self::migrate::MigrateArgs;
 pub(super) use self::persistence::Save;
 pub(super) use self::scriptable::answer_script;
 use super::Shared;
-use super::acl::stored_users::UserChange;
+use super::acl::user_change::UserChange;
 use super::clients::registry::Client;
 use super::clients::wake_list::WakeList;
 use super::commands::session::Session;
@@ -69,13 +69,13 @@ pub(super) struct SharedSettings {
     /// The memory limit in bytes.
     pub memory: Option<u64>,
     /// Changes to users.
-    pub users: UserChange,
+    pub users: Option<UserChange>,
 }
 
 impl SharedSettings {
     /// Creates a change that affects only users.
     fn of_users(users: UserChange) -> SharedSettings {
-        SharedSettings { users, ..SharedSettings::default() }
+        SharedSettings { users: Some(users), ..SharedSettings::default() }
     }
 }
 
@@ -228,15 +228,15 @@ fn run(
         Id::ClientReply => client::reply(cx, argv, w)?,
         Id::ClientUnblock => client::unblock(cx, argv, w)?,
         Id::AclCat => acl::cat(argv, w)?,
-        Id::AclDelUser => return acl::del_user(cx, argv, w),
+        Id::AclDelUser => return acl::del_user(argv),
         Id::AclDryRun => acl::dry_run(cx, argv, w)?,
         Id::AclGenPass => acl::gen_pass(argv, w)?,
         Id::AclGetUser => acl::get_user(cx, argv, w),
         Id::AclList => acl::list(cx, w),
         Id::AclLoad => return acl::load(cx, w),
         Id::AclLog => acl::log(cx, argv, w)?,
-        Id::AclSave => acl::save(cx, w)?,
-        Id::AclSetUser => return acl::set_user(cx, argv, w),
+        Id::AclSave => return acl::save(cx, w),
+        Id::AclSetUser => return acl::set_user(argv, w),
         Id::AclUsers => acl::users(cx, w),
         Id::AclWhoAmI => acl::who_am_i(cx, w),
         Id::ConfigGet => config::get(cx, argv, w),
@@ -250,7 +250,7 @@ fn run(
             cx.shared.slot_stats.reset();
             w.ok();
         }
-        Id::ConfigRewrite => config::rewrite(cx, w)?,
+        Id::ConfigRewrite => return config::rewrite(cx, w),
         Id::Shutdown => return admin::shutdown(cx, argv),
         Id::HotKeysStart => hot_keys::start(cx, argv, w)?,
         Id::HotKeysGet => hot_keys::get(cx, w),

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use cairn_protocol::WireError;
+use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::cluster_view::{self, Address, Deployment, Instance};
@@ -10,6 +11,7 @@ use super::monitor::Monitor;
 use crate::cluster::shards::{ADMIN_TIMEOUT, AdminCommand};
 use crate::server::Shared;
 use crate::server::acl::initial_sync::UserSyncState;
+use crate::server::acl::user::User;
 use crate::server::stats::info::REDIS_VERSION;
 use crate::server::tasks::listener::is_protected;
 
@@ -66,6 +68,7 @@ fn parse(argv: Argv<'_>) -> Result<Query, WireError> {
 pub(super) async fn sentinel(
     monitor: &Monitor,
     (local, peer): (SocketAddr, SocketAddr),
+    user: Option<&User>,
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) -> Result<(), WireError> {
@@ -97,7 +100,8 @@ pub(super) async fn sentinel(
         }
         (Query::CheckQuorum, Some(seen)) => w.simple(&check_quorum(seen)?),
         (Query::Failover, Some(seen)) => {
-            failover(shared, seen, peer).await?;
+            check_failover(shared, peer, user)?;
+            failover(shared, seen).await?;
             w.ok();
         }
     }
@@ -126,9 +130,17 @@ fn check_quorum(seen: &Deployment) -> Result<String, WireError> {
     }
 }
 
-async fn failover(shared: &Shared, seen: &Deployment, peer: SocketAddr) -> Result<(), WireError> {
-    // An open Sentinel port must not allow more than the data port does.
+/// Checks that a client may start a failover. `user` is `None` for the port's default user.
+fn check_failover(shared: &Shared, peer: SocketAddr, user: Option<&User>) -> Result<(), WireError> {
     let settings = shared.config.get();
+    if let Some(user) = user {
+        let is_let_in = !user.is_nopass() || !is_protected(&settings, peer);
+        return match is_let_in && user.has_command(CommandId::Failover.spec()) {
+            true => Ok(()),
+            false => Err(WireError::Static("NOPERM this user may not run the 'failover' command")),
+        };
+    }
+    // An open Sentinel port must not allow more than the data port does.
     let is_data_open = || {
         let user = shared.acl.default_user(&settings);
         let is_let_in =
@@ -141,6 +153,10 @@ async fn failover(shared: &Shared, seen: &Deployment, peer: SocketAddr) -> Resul
              --sentinel-password, or send FAILOVER to the master",
         ));
     }
+    Ok(())
+}
+
+async fn failover(shared: &Shared, seen: &Deployment) -> Result<(), WireError> {
     if !seen.master.is_up || !seen.others.iter().any(|other| other.is_voter) {
         return Err(WireError::Static("NOGOODSLAVE No suitable replica to promote"));
     }

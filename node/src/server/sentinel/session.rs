@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use cairn_protocol::cluster::pubsub::SubscriptionKind;
 use cairn_protocol::command::{CommandId as Id, Flags, is_http, lookup, resolve};
@@ -12,7 +13,8 @@ use cairn_protocol::{WireError, glob};
 use super::cluster_view::Event;
 use super::monitor::Monitor;
 use super::queries;
-use crate::server::acl::user::{DEFAULT, User};
+use crate::server::acl::initial_sync::UserSyncState;
+use crate::server::acl::user::{DEFAULT, User, login_error};
 use crate::server::commands::client::checked_name;
 use crate::server::commands::connection::{self, Hello};
 use crate::server::commands::pubsub::{confirm, verbs};
@@ -31,8 +33,10 @@ pub(super) struct Session {
     local: SocketAddr,
     peer: SocketAddr,
     proto: Proto,
-    /// The port's only user.
-    user: User,
+    /// The port's own default user, which has `--sentinel-password`.
+    default: User,
+    /// The ACL user that the client has logged in as, unless that is the default user.
+    user: Option<Arc<User>>,
     is_authenticated: bool,
     name: String,
     channels: BTreeSet<Vec<u8>>,
@@ -43,15 +47,16 @@ pub(super) struct Session {
 
 impl Session {
     pub fn new(monitor: Rc<Monitor>, local: SocketAddr, peer: SocketAddr) -> Session {
-        let user = User::implicit_default(&monitor.shared.config.get().sentinel.password);
+        let default = User::implicit_default(&monitor.shared.config.get().sentinel.password);
         Session {
             id: monitor.shared.clients.next_id(),
             monitor,
             local,
             peer,
             proto: Proto::Resp2,
-            is_authenticated: user.is_open(),
-            user,
+            is_authenticated: default.is_open(),
+            default,
+            user: None,
             name: String::new(),
             channels: BTreeSet::new(),
             patterns: BTreeSet::new(),
@@ -61,7 +66,7 @@ impl Session {
 
     /// Executes a request and appends its reply to `out`.
     pub async fn answer(&mut self, argv: Argv<'_>, out: &mut Vec<u8>) {
-        if is_http(argv) {
+        if is_http(argv) || self.is_revoked() {
             self.is_over = true;
         } else if let Err(error) = self.run(argv, out).await {
             Writer::new(out, self.proto).error(&error);
@@ -69,7 +74,11 @@ impl Session {
     }
 
     /// Appends an event, once for each subscription that it matches.
-    pub fn push_event(&self, (channel, text): &Event, out: &mut Vec<u8>) {
+    pub fn push_event(&mut self, (channel, text): &Event, out: &mut Vec<u8>) {
+        if self.is_revoked() {
+            self.is_over = true;
+            return;
+        }
         let (mut w, channel) = (Writer::new(out, self.proto), channel.as_bytes());
         let mut push = |words: &[&[u8]]| {
             w.push(words.len());
@@ -101,12 +110,13 @@ impl Session {
         }
         let w = &mut Writer::new(out, self.proto);
         let Some(spec) = spec else {
-            return queries::sentinel(&self.monitor, (self.local, self.peer), argv, w).await;
+            let (ends, user) = ((self.local, self.peer), self.user.as_deref());
+            return queries::sentinel(&self.monitor, ends, user, argv, w).await;
         };
         match spec.id {
             Id::Hello => self.hello(argv, out)?,
             Id::Auth => {
-                self.log_in(connection::credentials(argv, || self.user.is_open())?)?;
+                self.log_in(connection::credentials(argv, || self.default.is_open())?)?;
                 w.ok();
             }
             Id::Ping => connection::ping(only_listens, argv, w)?,
@@ -143,10 +153,32 @@ impl Session {
         Ok(())
     }
 
+    /// Reloads the session's ACL user, and returns whether the session must end.
+    fn is_revoked(&mut self) -> bool {
+        let (Some(user), shared) = (&mut self.user, &self.monitor.shared) else { return false };
+        let current = shared.acl.user(user.name(), &shared.config.get());
+        let current = current.filter(|current| !current.revokes_sessions_of(user));
+        current.map(|current| *user = current).is_none()
+    }
+
     fn log_in(&mut self, (name, password): (&[u8], &[u8])) -> Result<(), WireError> {
-        if name != DEFAULT || !self.user.authenticates(password) {
-            return Err(WireError::WrongPass);
+        let shared = &self.monitor.shared;
+        let user = match name {
+            DEFAULT => None,
+            _ if shared.acl.sync_state() == UserSyncState::NotLoaded => {
+                return Err(WireError::Static("LOADING this node has not loaded its users yet"));
+            }
+            // A user without a password must not get around the port's.
+            _ => shared
+                .acl
+                .user(name, &shared.config.get())
+                .filter(|user| !user.is_nopass() || self.default.is_open()),
+        };
+        let checked = if name == DEFAULT { Some(&self.default) } else { user.as_deref() };
+        if !checked.is_some_and(|user| user.authenticates(password)) {
+            return Err(login_error(checked, password));
         }
+        self.user = user;
         self.is_authenticated = true;
         Ok(())
     }

@@ -11,8 +11,8 @@ use crate::routing::multi_shard::Fanout;
 use crate::server::Shared;
 use crate::server::acl::stored_users;
 use crate::server::acl::tenant::Tenant;
-use crate::server::acl::tenant_store::TenantStore;
 use crate::server::acl::tenant_usage::StoredUsage;
+use crate::server::acl::user_store::UserStore;
 use crate::server::clients::tenant_account::Account;
 use crate::shard::batch::Batch;
 
@@ -54,7 +54,7 @@ fn unsaved(shared: &Shared) -> Vec<Arc<Account>> {
 }
 
 async fn save(shared: &Shared, stats: &Stats, accounts: &[Arc<Account>]) -> Result<(), WireError> {
-    let store = TenantStore::new(shared, Fanout::of_node(&shared.shards, stats));
+    let store = UserStore::new(shared, Fanout::of_node(&shared.shards, stats));
     let mut outcome = Ok(());
     for some in accounts.chunks(TENANTS_PER_BATCH) {
         outcome = save_batch(shared, &store, some).await.and(outcome);
@@ -64,7 +64,7 @@ async fn save(shared: &Shared, stats: &Stats, accounts: &[Arc<Account>]) -> Resu
 
 async fn save_batch(
     shared: &Shared,
-    store: &TenantStore<'_>,
+    store: &UserStore<'_>,
     accounts: &[Arc<Account>],
 ) -> Result<(), WireError> {
     let node = shared.first_replica().status().node;

@@ -14,6 +14,7 @@ use super::target::MEMORY_IS_FULL;
 use crate::ops::backoff::Backoff;
 use crate::ops::config::{ConnectArgs, DEV_VARIABLE, ImportArgs, ImportExisting, ImportFrom};
 use crate::ops::entropy;
+use crate::server::acl::initial_sync::LOADER_VARIABLE;
 use crate::tools::resp_client::Client;
 
 /// The node opens no other ports, never evicts, and syncs everything on shutdown.
@@ -49,6 +50,7 @@ impl PrivateNode {
             &databases.to_string(),
         ]);
         command.env_clear().envs(for_linker).env("CAIRN_REQUIREPASS", &password);
+        command.env(LOADER_VARIABLE, "1");
         command.env(DEV_VARIABLE, std::process::id().to_string()).process_group(0);
         command
             .stdin(Stdio::null())

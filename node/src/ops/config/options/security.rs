@@ -14,8 +14,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Security,
         value_name: "PASSWORD",
         default: "",
-        help: "Password that clients must AUTH with. Prefer the environment or \
-               the file: flags show in the process list",
+        help: "Password that clients must AUTH with. It is stored with the data, and a changed \
+               value replaces it on all nodes. Prefer the environment or the file: flags show in the process list",
         change: Mutability::Live,
         several: false,
         set: |s, text| {
@@ -45,8 +45,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Security,
         value_name: "yes|no",
         default: "no",
-        help: "Start without a password even if one seems intended: --requirepass is empty, or a \
-               variable such as REDIS_PASSWORD is set",
+        help: "Serve without a password even if one seems intended, the data has tenants, or \
+               --requirepass was set before",
         change: Mutability::AtStart,
         several: false,
         set: |s, text| {
@@ -76,9 +76,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Security,
         value_name: "FILE",
         default: "",
-        help: "ACL file with one user per line, in ACL LIST format. A standalone node loads it at \
-               startup, a cluster only if it has no users yet; ACL LOAD and ACL SAVE read and \
-               write it",
+        help: "ACL file with one user per line, in ACL LIST format. Users that were changed in it are \
+               applied at startup; ACL LOAD and ACL SAVE read and write it",
         change: Mutability::AtStart,
         several: false,
         set: |s, text| {

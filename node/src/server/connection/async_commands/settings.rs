@@ -8,8 +8,8 @@ use super::first_error;
 use super::tenants::TenantCommands;
 use crate::background::eviction;
 use crate::routing::shard_client::ShardClient;
-use crate::server::acl::stored_users::{self, UserChange};
-use crate::server::acl::{self};
+use crate::server::acl::user_change::UserChange;
+use crate::server::acl::user_store::IN_DOUBT;
 use crate::server::commands::SharedSettings;
 use crate::server::connection::caller::Caller;
 use crate::server::connection::scratch_buffers::Scratch;
@@ -53,13 +53,13 @@ pub(in crate::server::connection) async fn change_shared_settings(
     if shard.is_lost() {
         return socket.abort_output();
     }
-    if changes.users != UserChange::default() {
-        change_users(caller, socket, scratch, from, &changes.users).await;
+    if let Some(change) = &changes.users {
+        Box::pin(change_users(caller, socket, scratch, from, change)).await;
     }
 }
 
-/// Commits a change of the users and waits until this node enforces it. On failure, the error
-/// replaces the reply at `from`.
+/// Commits a change of the users and waits until the live nodes enforce it. An error, or the count
+/// of ACL DELUSER, replaces the reply at `from`.
 async fn change_users(
     caller: &Caller,
     socket: &Socket,
@@ -67,20 +67,17 @@ async fn change_users(
     from: usize,
     change: &UserChange,
 ) {
-    let before = caller.thread.shared.acl.changes();
-    let mut shard = caller.first_shard_client(scratch.batches.submission());
-    stored_users::push(&mut shard.batch(), change);
-    shard.run().await;
-    replace_by_error(&shard, &mut scratch.out, from);
-    if shard.is_lost() {
-        return socket.abort_output();
-    }
-    acl::catch_up(&caller.thread.shared, before + 1).await;
-    if change.put.iter().any(|user| user.tenant().is_some()) {
-        TenantCommands::new(caller)
-            .store()
-            .announce_users(caller.thread.shared.acl.changes())
-            .await;
+    let outcome = match TenantCommands::new(caller).store().apply(change).await {
+        Ok(None) => return,
+        Ok(Some(count)) => Ok(count),
+        Err(refusal) if refusal == IN_DOUBT => return socket.abort_output(),
+        Err(refusal) => Err(refusal),
+    };
+    scratch.out.truncate(from);
+    let mut w = caller.writer(&mut scratch.out);
+    match outcome {
+        Ok(count) => w.int(count as i64),
+        Err(refusal) => w.error(&refusal),
     }
 }
 

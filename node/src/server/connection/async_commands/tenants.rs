@@ -1,4 +1,4 @@
-//! CAIRN.TENANT: its arguments and replies. [`TenantStore`] makes the changes.
+//! CAIRN.TENANT: its arguments and replies. [`UserStore`] makes the changes.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -12,9 +12,10 @@ use cairn_protocol::{WireError, database_name};
 use crate::ops::config::NotifyFlags;
 use crate::server::acl::stored_users::{self, Rules};
 use crate::server::acl::tenant::{Tenant, is_tenant};
-use crate::server::acl::tenant_store::{IN_DOUBT, NO_SUCH_TENANT, TenantStore, count_in};
+use crate::server::acl::tenant_store::NO_SUCH_TENANT;
 use crate::server::acl::tenant_usage::StoredUsage;
-use crate::server::acl::user::{DEFAULT, User};
+use crate::server::acl::user::User;
+use crate::server::acl::user_store::{IN_DOUBT, UserStore, count_in};
 use crate::server::acl::{self};
 use crate::server::clients::tenant_account::UsageCounter;
 use crate::server::commands::random_password;
@@ -42,9 +43,6 @@ const COUNTERS: [(&str, &str, UsageCounter, u64); 6] = [
     ("throttled-ms", "total-throttled-ms", UsageCounter::ThrottledNs, 1_000_000),
 ];
 
-const EXISTS: WireError = WireError::Static(
-    "TENANTEXISTS a tenant or a user has that name: choose another, or see CAIRN.TENANT RENEW",
-);
 const NO_PASSWORD_WARNING: &str = "the user 'default' has no password, so any client can reach all tenants: set one with --requirepass";
 
 type Reply = Result<Value, WireError>;
@@ -78,7 +76,7 @@ impl<'a> TenantCommands<'a> {
             CommandId::TenantResume => self.change_tenant(name, |user| user.set_on(true)).await,
             CommandId::TenantRenew => self.renew_token(name, args).await,
             CommandId::TenantDelete => {
-                self.store().delete(name).await.map(|was_there| Value::Int(was_there.into()))
+                self.store().delete_tenant(name).await.map(|was_there| Value::Int(was_there.into()))
             }
             _ => self.configure_tenant(argv).await,
         };
@@ -105,18 +103,9 @@ impl<'a> TenantCommands<'a> {
         let defaults: Vec<&[u8]> = Tenant::DEFAULTS.split(' ').map(str::as_bytes).collect();
         let mut tenant = Tenant::new(0);
         let rules = [tenant.apply(Args::new(Argv::from(&defaults[..]), 0))?, tenant.apply(args)?];
-        if name == DEFAULT || self.store().read_rules(name).await?.is_some() {
-            return Err(EXISTS);
-        }
-        tenant.db = self.store().put_family(name, &rules.concat()).await?;
-        let mut user =
-            User::of_tenant(name, tenant).with_id(acl::new_id(&self.caller.thread.shared));
         let token = random_password(TOKEN_DIGITS)?;
-        user.renew_password(&token, 0);
-        match self.store().write_users(|batch| stored_users::push_if(batch, &user, None)).await? {
-            true => Ok(self.credentials(name, &token)),
-            false => Err(EXISTS),
-        }
+        self.store().create_tenant(name, tenant, &rules.concat(), &token).await?;
+        Ok(self.credentials(name, &token))
     }
 
     fn credentials(self, name: &[u8], token: &str) -> Value {
@@ -272,13 +261,13 @@ impl<'a> TenantCommands<'a> {
     }
 
     async fn change_tenant(self, name: &[u8], change: impl Fn(&mut User)) -> Reply {
-        self.store().change(name, change).await?;
+        self.store().change_tenant(name, change).await?;
         Ok(Value::Simple("OK".to_owned()))
     }
 
-    /// Returns a [`TenantStore`] that acts on this client's behalf.
-    pub(in crate::server::connection) fn store(self) -> TenantStore<'a> {
-        TenantStore::new(&self.caller.thread.shared, self.caller.multi_shard_executor())
+    /// Returns a [`UserStore`] that acts on this client's behalf.
+    pub(in crate::server::connection) fn store(self) -> UserStore<'a> {
+        UserStore::new(&self.caller.thread.shared, self.caller.multi_shard_executor())
     }
 
     /// Catches up on users before failing a login, in case the user was just created on another
@@ -294,7 +283,7 @@ impl<'a> TenantCommands<'a> {
         if let Some(changes) =
             changes.filter(|changes| *changes > self.caller.thread.shared.acl.changes())
         {
-            acl::catch_up(&self.caller.thread.shared, changes).await;
+            acl::catch_up(&self.caller.thread.shared, &self.caller.thread.stats, changes).await;
         }
     }
 }
