@@ -28,7 +28,7 @@ use crate::ops::logging::LogControl;
 use crate::ops::metrics::{Metrics, ThreadMetrics as Stats};
 use crate::ops::signals::{self, Signals};
 use crate::ops::workers;
-use crate::ops::{clock, entropy, systemd_cleanup};
+use crate::ops::{clock, entropy, private_files, systemd_cleanup};
 use crate::raft::runtime::Executor;
 use crate::raft::state_machine::GroupError;
 use crate::restore::standby;
@@ -84,6 +84,7 @@ impl Node {
         let (direct_port, sentinel_port) = (ports.direct_port(), ports.sentinel_port());
         // This may create a pool, so every check that rejects a new directory must come first.
         let takeover = take_over(&mut settings, load)?;
+        private_files::narrow_data_files(&settings.dir, &settings.redis_files);
         // From here, a stop signal ends the wait for a cluster, or else takes effect after startup.
         // Without a handler it would kill the process, or be ignored by a container's first one.
         let mut signals =
@@ -205,9 +206,16 @@ struct Resources {
 impl Resources {
     fn acquire(settings: &mut Settings) -> Result<Resources, String> {
         let dir = settings.dir.clone();
-        std::fs::create_dir_all(&dir).map_err(|error| {
-            format!("cannot create the directory {}: {error}; choose another --dir", dir.display())
-        })?;
+        let is_socket_inside = settings.unixsocket.as_ref().is_none_or(|it| it.starts_with(&dir));
+        let socket_mode = private_files::socket_mode(settings.unixsocketperm);
+        private_files::create_dir(&dir, if is_socket_inside { socket_mode } else { 0 }).map_err(
+            |error| {
+                format!(
+                    "cannot create the directory {}: {error}; choose another --dir",
+                    dir.display()
+                )
+            },
+        )?;
         let lock = LockFile::acquire(&dir).map_err(|refusal| refusal.to_string())?;
         systemd_cleanup::deletion_warning(&dir)
             .iter()

@@ -54,6 +54,7 @@ mod passwords;
 mod permissions;
 mod pipelines;
 mod planned_stops;
+mod protections;
 mod pubsub;
 mod redis_8_10;
 mod redis_conf;

@@ -15,22 +15,19 @@ const OWN_VARIABLES: [&str; 4] =
 pub struct PasswordHint {
     /// A description for messages. Never includes the value, which may be secret.
     pub text: String,
-    /// Whether the hint counts only if the node had a password before. An empty variable is weak
-    /// evidence, since Docker Compose sets undefined variables to empty.
-    pub is_weak: bool,
 }
 
 impl PasswordHint {
     /// Creates a hint for an option with an empty value, as after a failed `$(cat FILE)` or an
     /// unset `$PASSWORD`.
     pub(super) fn empty(source: &str, option: &str) -> PasswordHint {
-        PasswordHint { text: format!("{source}: {option} is empty"), is_weak: false }
+        PasswordHint { text: format!("{source}: {option} is empty") }
     }
 
-    /// Returns the strongest hint among the environment variables.
+    /// Returns a hint among the environment variables.
     pub(super) fn of_environment(variables: &[(OsString, OsString)]) -> Option<PasswordHint> {
         let unknown = unknown_variables(variables.iter().cloned());
-        let hints = variables.iter().filter_map(|(name, value)| {
+        variables.iter().find_map(|(name, value)| {
             let (name, value) = (name.to_str()?, value.to_string_lossy());
             let is_own = OWN_VARIABLES.contains(&name);
             let is_foreign = is_of_another_image(name) || unknown.iter().any(|it| it == name);
@@ -44,9 +41,8 @@ impl PasswordHint {
                 }
                 _ => return None,
             };
-            Some(PasswordHint { text, is_weak: is_own })
-        });
-        hints.min_by_key(|hint| hint.is_weak)
+            Some(PasswordHint { text })
+        })
     }
 }
 
@@ -85,23 +81,23 @@ mod tests {
 
     #[test]
     fn only_variables_with_the_clients_password_count() {
-        for (name, value, is_weak) in [
-            ("REDIS_PASSWORD", "x", Some(false)),
-            ("VALKEY_PASSWORD_FILE", "/run/secrets/x", Some(false)),
-            ("REDISPASSWORD", "x", Some(false)),
-            ("REDIS_ACLFILE", "/users", Some(false)),
-            ("REDIS_ARGS", "--save 60 1 --requirepass x", Some(false)),
-            ("CAIRN_PASSWORD", "x", Some(false)),
-            ("CAIRN_REQUIREPASS", "", Some(true)),
-            ("CAIRN_REQUIREPASS", "x", None),
-            ("CAIRN_SENTINEL_PASSWORD", "x", None),
-            ("REDIS_PASSWORD", "", None),
-            ("REDIS_ARGS", "--save 60 1", None),
-            ("REDIS_MASTER_PASSWORD", "x", None),
-            ("POSTGRES_PASSWORD", "x", None),
+        for (name, value, is_hint) in [
+            ("REDIS_PASSWORD", "x", true),
+            ("VALKEY_PASSWORD_FILE", "/run/secrets/x", true),
+            ("REDISPASSWORD", "x", true),
+            ("REDIS_ACLFILE", "/users", true),
+            ("REDIS_ARGS", "--save 60 1 --requirepass x", true),
+            ("CAIRN_PASSWORD", "x", true),
+            ("CAIRN_REQUIREPASS", "", true),
+            ("CAIRN_REQUIREPASS", "x", false),
+            ("CAIRN_SENTINEL_PASSWORD", "x", false),
+            ("REDIS_PASSWORD", "", false),
+            ("REDIS_ARGS", "--save 60 1", false),
+            ("REDIS_MASTER_PASSWORD", "x", false),
+            ("POSTGRES_PASSWORD", "x", false),
         ] {
             let hint = PasswordHint::of_environment(&[(name.into(), value.into())]);
-            assert_eq!(hint.map(|hint| hint.is_weak), is_weak, "{name}={value}");
+            assert_eq!(hint.is_some(), is_hint, "{name}={value}");
         }
     }
 }
