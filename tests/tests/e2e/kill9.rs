@@ -225,3 +225,36 @@ fn a_large_set_is_atomic() {
         options = node.kill9();
     }
 }
+
+/// fb6c0cc3 wrote the fixture, and was killed before its first checkpoint. The log has writes that
+/// engine version 6 would apply differently. The expected values are that build's replies.
+#[test]
+fn an_engine_5_log_replays_by_its_own_rules() {
+    let scratch = Scratch::new(Medium::File);
+    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/engine_5.tar.gz");
+    let mut tar = Command::new("tar");
+    let unpacked =
+        tar.args(["--no-same-owner", "-xzf", fixture, "-C"]).arg(scratch.path()).status();
+    assert!(unpacked.expect("tar runs").success());
+    let mut node = NodeOptions::new(scratch.path()).set("requirepass", "fixture-password").start();
+    for _ in ["replayed", "switched and restarted"] {
+        let mut conn = node.connect();
+        let mut call = |line: &str| ask(&mut conn, &line.split(' ').collect::<Vec<_>>());
+        call("AUTH reader reader-password");
+        assert_eq!(call("GET string").text(), "text");
+        call("AUTH default fixture-password");
+        assert_eq!(call("HEXPIRETIME hash FIELDS 1 field").items()[0].int(), Some(4_102_444_800));
+        let sizes = ["LLEN list", "SCARD set", "ZCARD zset", "XLEN stream", "CAIRN.IN ada DBSIZE"];
+        assert_eq!(sizes.map(|line| call(line).int()), [3, 3, 2, 2, 1].map(Some));
+        assert_eq!(call("JSON.GET json").text(), r#"{"a":[1,2]}"#);
+        assert_eq!(call("FT.SEARCH docs tea NOCONTENT").items()[1].text(), "doc:1");
+        let groups = call("XINFO GROUPS stream");
+        assert_eq!(groups.items()[0].field("entries-read").and_then(|it| it.int()), Some(2));
+        let snapshots = call("CAIRN.IN @acme CAIRN.DB SNAPSHOTS");
+        let names = snapshots.items().iter().filter_map(|it| Some(it.field("name")?.text()));
+        assert_eq!(names.collect::<Vec<_>>(), ["three", "two"]);
+        call("SET other value");
+        assert!(call("INFO").text().contains("engine_switched:1"));
+        node = node.kill9().start();
+    }
+}
