@@ -90,6 +90,13 @@ groups:
         annotations:
           summary: "The backup of {{ $labels.instance }} is failing"
           description: "See backup_last_error in INFO persistence, or the log of cairn backup."
+      - alert: CairnRdbSaveFailing
+        expr: cairn_rdb_save_failing == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot save its RDB file"
+          description: "Jobs that copy the file get old or partial data. The node's log gives the cause."
       - alert: CairnMemberSilent
         expr: cairn_raft_member_silence_seconds > 10
         for: 1m

@@ -105,7 +105,9 @@ pub use search::verify_indexes::{IndexReport, check_indexes};
 pub use transfer::migration::{
     Definitions, MigrationSink, encode_changes, encode_dedup_records, encode_families, encode_key,
 };
-pub use transfer::rdb_export::{ExportOptions, ExportStats, export};
+pub use transfer::rdb_export::{
+    ExportOptions, ExportStats, IMPORT_LEDGER, Omitted, Server, export,
+};
 pub use transfer::state_hash::{state_hash, value_hash};
 pub use transfer::temporary_pool::TemporaryPool;
 pub use values::encoding_limits::{FIRST_LATE_LIMIT, LIMITS, Limit, LimitKind, Limits};

@@ -24,7 +24,8 @@ use crate::ops::backoff::Backoff;
 use crate::ops::config::Settings;
 use crate::ops::lock_file::{LockError, LockFile};
 use crate::ops::redis_files::{
-    DetectedFiles, RECORD_FILE, RdbRecord, Source, is_written_by_cairn, move_aside, writer_of,
+    DetectedFiles, ORIGINALS_DIR, Origin, RECORD_FILE, RdbRecord, Source, is_written_by_cairn,
+    move_aside, writer_of,
 };
 use crate::ops::signals::Signals;
 use crate::ops::temp_dir::{self, TempDir};
@@ -99,8 +100,8 @@ impl Drop for Undo {
     }
 }
 
-/// Loads Redis's files if this node is new and standalone, and decides whether SAVE writes an RDB
-/// file. The caller must hold the directory lock.
+/// Loads Redis's files if this node is new and standalone, and decides when it writes an RDB file.
+/// Fails rather than ignore such files. The caller must hold the directory lock.
 pub(super) fn take_over(settings: &mut Settings, load: Loader) -> Result<Takeover, String> {
     let dir = settings.dir.clone();
     let (mut has_loaded, mut signals) = (recover_staging(settings)?, None);
@@ -108,6 +109,19 @@ pub(super) fn take_over(settings: &mut Settings, load: Loader) -> Result<Takeove
     let is_standalone = settings.join.is_empty() && !identity::is_in(&dir);
     let may_load = is_standalone && settings.redis_files.loads;
     let present = DetectedFiles::find(&dir, &settings.redis_files);
+    if let Some(path) = present.paths().next()
+        && settings.redis_files.loads
+        && !is_standalone
+        && !has_pool(&dir)
+    {
+        return Err(format!(
+            "{} holds data that a node cannot load while it joins a cluster. To start a new cluster \
+             with it, start this node with `--expect 1` and without --join, and let the others join \
+             it with empty directories. To ignore the data, start with `--load-redis-files no`; \
+             `cairn import` can load it later",
+            path.display()
+        ));
+    }
     if may_load
         && !has_pool(&dir)
         && let Some(source) = present.choose(settings.redis_files.appendonly)?
@@ -116,17 +130,23 @@ pub(super) fn take_over(settings: &mut Settings, load: Loader) -> Result<Takeove
         (has_loaded, signals) = (true, Some(load_signals));
         (undo.dir, undo.originals) = (dir.clone(), originals);
     }
-    let (present, record) =
+    let (present, mut record) =
         (DetectedFiles::find(&dir, &settings.redis_files), RdbRecord::read(&dir)?);
-    if let Some(record) = record {
-        if may_load && has_pool(&dir) {
-            check_pool_is_newest(&dir, &present, record)?;
-        }
-        resume(&dir, &present, record)?;
+    if may_load && has_pool(&dir) {
+        check_pool_is_newest(&dir, &present, record)?;
+    }
+    if let Some(record) = &mut record {
+        // Older builds did not record the origin.
+        record.origin = record.origin.or_else(|| {
+            let originals = DetectedFiles::find(&dir.join(ORIGINALS_DIR), &settings.redis_files);
+            originals.paths().find_map(Origin::of)
+        });
+        resume(&dir, &present, *record)?;
     }
     let files = &mut settings.redis_files;
-    let is_expected = record.is_some() || present.paths().next().is_some();
-    files.writes_rdb = files.save_rdb.unwrap_or(is_expected);
+    files.writes_rdb = files.save_rdb != Some(false);
+    let is_expected = record.is_some_and(|record| record.is_kept) || files.asks_for_rdb();
+    files.keeps_rdb = files.save_rdb.unwrap_or(is_expected);
     warn_of_unused(settings, record.is_some());
     Ok(Takeover { record, has_loaded, signals, undo })
 }
@@ -196,7 +216,9 @@ fn load_and_commit(
     tracing::info!("loading {name}; clients are accepted afterwards");
     let mut paths: Vec<&Path> = present.paths().collect();
     paths.sort_by_key(|path| *path == source.path);
-    let record = RdbRecord { had_aof: source.is_aof, ..RdbRecord::default() };
+    let origin = paths.iter().rev().find_map(|path| Origin::of(path));
+    let record =
+        RdbRecord { is_kept: true, origin, had_aof: source.is_aof, ..RdbRecord::default() };
     let staging = TempDir::create(dir.join(STAGING_DIR))?;
     let (own_settings, own_dir) = (settings.clone(), staging.path().to_owned());
     let signals = unless_signalled(move || load(&own_settings, &source, &own_dir));
@@ -274,14 +296,15 @@ fn install(staging: &Path, dir: &Path) -> Result<(), String> {
 fn check_pool_is_newest(
     dir: &Path,
     present: &DetectedFiles,
-    record: RdbRecord,
+    record: Option<RdbRecord>,
 ) -> Result<(), String> {
-    let unknown = present.rdb.as_deref().filter(|rdb| !record.is_own_file(rdb, dir));
+    let is_replaced = |rdb: &&Path| record.is_some_and(|record| !record.is_own_file(rdb, dir));
+    let unknown = present.rdb.as_deref().filter(is_replaced);
     let Some(path) = present.foreign().next().or(unknown) else { return Ok(()) };
-    let warning = match record.is_current {
+    let warning = match record.is_some_and(|record| record.is_current) {
         true => "",
         false => {
-            " This node's last run did not end with a save, so its pool may have data that no file has."
+            " This node's last run did not end with a complete save, so its pool may have data that no file has."
         }
     };
     Err(format!(
@@ -296,9 +319,11 @@ fn check_pool_is_newest(
 /// Invalidates the files that a clean shutdown left for Redis, since they are about to become
 /// stale.
 fn resume(dir: &Path, present: &DetectedFiles, record: RdbRecord) -> Result<(), String> {
-    if let Some(aof) = present.aof_file.as_ref().filter(|aof| is_written_by_cairn(aof)) {
-        fs::remove_file(aof)
-            .map_err(|error| format!("cannot remove {}: {error}", aof.display()))?;
+    for aof in [&present.aof_file, &present.aof_dir].into_iter().flatten() {
+        if is_written_by_cairn(aof) {
+            let removed = if aof.is_dir() { fs::remove_dir_all(aof) } else { fs::remove_file(aof) };
+            removed.map_err(|error| format!("cannot remove {}: {error}", aof.display()))?;
+        }
     }
     if let Some(rdb) = present.rdb.as_deref().filter(|_| !has_pool(dir)) {
         // The new pool lacks this file's data, so a save must not overwrite the file.
@@ -333,17 +358,17 @@ fn warn_of_unused(settings: &Settings, has_record: bool) {
             path.display()
         );
     }
-    if files.writes_rdb {
+    if files.keeps_rdb {
         return;
     }
-    if let Some(rdb) = present.rdb.filter(|_| has_record) {
+    if let Some(rdb) = present.rdb.filter(|_| has_record && !files.writes_rdb) {
         tracing::warn!("with `--save-rdb no`, {} is no longer updated", rdb.display());
     }
     if !files.given.is_empty() {
         let names: Vec<&str> = files.given.iter().map(String::as_str).collect();
         tracing::warn!(
-            "ignored, because every write is kept in the log and the pool, and only `--save-rdb \
-             yes` adds an RDB file: {}",
+            "ignored, because every write is kept in the log and the pool, and no RDB file is \
+             kept up to date (`--save-rdb yes` does that): {}",
             names.join(", ")
         );
     }

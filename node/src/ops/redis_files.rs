@@ -1,12 +1,14 @@
 //! RDB and AOF files in a node's directory: detecting them and their origin, choosing which to
 //! load, and archiving them after a takeover.
 
+use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use cairn_engine::Server;
 use cairn_engine::rdb::read_string;
 use serde_json::{Value, json};
 
@@ -14,11 +16,13 @@ use super::atomic_file;
 use super::config::RedisFiles;
 
 /// The subdirectory where Redis's original files are archived.
-const ORIGINALS_DIR: &str = "redis-original";
+pub const ORIGINALS_DIR: &str = "redis-original";
 /// The file name of the [`RdbRecord`].
 pub const RECORD_FILE: &str = "redis-files.json";
 /// The auxiliary field by which Cairn marks the RDB files that it writes.
 pub const CAIRN_FIELD: &str = "cairn-ver";
+/// The auxiliary field in which Cairn passes on the [`Origin`].
+pub const ORIGIN_FIELD: &str = "cairn-origin";
 /// The auxiliary field holding a save's start time, in Unix seconds.
 pub const TIME_FIELD: &str = "ctime";
 /// Length of the file prefix that contains the auxiliary fields written by Redis, Valkey or Cairn.
@@ -52,9 +56,68 @@ fn aux_field_of(path: &Path, name: &str) -> Option<Vec<u8>> {
     aux_field(&head, name)
 }
 
-/// Whether `path` is an RDB file that Cairn wrote.
+/// Whether `path` is an RDB file that Cairn wrote, or an AOF directory with no other part. A server
+/// moves a single AOF into such a directory before it reads it, and adds a part only if it starts.
 pub fn is_written_by_cairn(path: &Path) -> bool {
-    aux_field_of(path, CAIRN_FIELD).is_some()
+    match parts_of(path) {
+        Some(parts) => parts.iter().all(|part| aux_field_of(part, CAIRN_FIELD).is_some()),
+        None => aux_field_of(path, CAIRN_FIELD).is_some(),
+    }
+}
+
+/// Lists an AOF directory's files, except manifests. Returns `None` if it cannot be listed.
+fn parts_of(dir: &Path) -> Option<Vec<PathBuf>> {
+    let paths = fs::read_dir(dir).ok()?.flatten().map(|entry| entry.path());
+    Some(paths.filter(|path| !path.to_string_lossy().ends_with(MANIFEST_SUFFIX)).collect())
+}
+
+/// The server that wrote the files that a node has loaded, and that may take over again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Origin {
+    is_valkey: bool,
+    /// The major and minor version.
+    pub version: [u32; 2],
+}
+
+impl Origin {
+    /// Reads the header of an RDB file or an AOF, or of an AOF directory's base.
+    pub fn of(path: &Path) -> Option<Origin> {
+        if let Some(parts) = parts_of(path) {
+            return parts.iter().find_map(|part| Origin::of(part));
+        }
+        let fields = [(ORIGIN_FIELD, ""), ("valkey-ver", "Valkey "), ("redis-ver", "Redis ")];
+        fields.into_iter().find_map(|(field, product)| {
+            let value = String::from_utf8(aux_field_of(path, field)?).ok()?;
+            Origin::parse(&format!("{product}{value}"))
+        })
+    }
+
+    fn parse(text: &str) -> Option<Origin> {
+        let (product, version) = text.split_once(' ')?;
+        let mut numbers = version.split('.').map(|number| number.parse().ok());
+        Some(Origin {
+            is_valkey: product == "Valkey",
+            version: [numbers.next()??, numbers.next()??],
+        })
+    }
+
+    /// Returns the format to save in. For a server without field TTLs it is that of its first
+    /// successor with them, which differs only if a field has one.
+    pub fn server(self) -> Server {
+        match self.is_valkey {
+            true if self.version >= [9, 1] => Server::Valkey91,
+            true => Server::Valkey90,
+            false if self.version >= [8, 8] => Server::Redis88,
+            false => Server::Redis74,
+        }
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [major, minor] = self.version;
+        write!(f, "{} {major}.{minor}", if self.is_valkey { "Valkey" } else { "Redis" })
+    }
 }
 
 /// Returns the time at which an RDB file's save began, in Unix seconds.
@@ -115,7 +178,9 @@ impl DetectedFiles {
     pub fn choose(&self, appendonly: Option<bool>) -> Result<Option<Source>, String> {
         // Redis 7 converts a single AOF by writing a manifest first, and moving the file afterwards.
         let aof = match (&self.aof_dir, &self.aof_file) {
-            (Some(dir), Some(file)) if !has_part(dir) => Some(file),
+            (Some(dir), Some(file)) if parts_of(dir).is_some_and(|parts| parts.is_empty()) => {
+                Some(file)
+            }
             (dir, file) => dir.as_ref().or(file.as_ref()),
         };
         let (path, is_aof) = match (&self.rdb, aof, appendonly) {
@@ -150,13 +215,6 @@ fn has_file(dir: &Path, suffixes: &[&str]) -> bool {
     fs::read_dir(dir).map_or(true, |entries| {
         entries.flatten().any(|entry| is_match(&entry.file_name().to_string_lossy()))
     })
-}
-
-/// Whether an AOF directory contains anything other than manifests, or cannot be listed.
-fn has_part(dir: &Path) -> bool {
-    let is_part =
-        |entry: fs::DirEntry| !entry.file_name().to_string_lossy().ends_with(MANIFEST_SUFFIX);
-    fs::read_dir(dir).map_or(true, |entries| entries.flatten().any(is_part))
 }
 
 /// Whether an AOF was written to after the save of an RDB file began.
@@ -258,10 +316,13 @@ impl FileId {
     }
 }
 
-/// The persistent state of a node that has loaded Redis's files or written an RDB file. Such a node
-/// keeps its RDB file up to date.
+/// The persistent state of a node that has loaded Redis's files or written an RDB file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RdbRecord {
+    /// Whether the node keeps its RDB file up to date, whatever its directives say.
+    pub is_kept: bool,
+    /// The server whose files were loaded, if they tell.
+    pub origin: Option<Origin>,
     /// Whether the data came from an AOF, in which case a Redis that takes over will look for one.
     pub had_aof: bool,
     /// The [`save_time`] of the last file that the node wrote; 0 before the first.
@@ -299,6 +360,8 @@ impl RdbRecord {
         let parse = || {
             let fields: Value = serde_json::from_slice(&text).ok()?;
             Some(RdbRecord {
+                is_kept: fields["is_kept"].as_bool().unwrap_or(true),
+                origin: fields["origin"].as_str().and_then(Origin::parse),
                 had_aof: fields["had_aof"].as_bool()?,
                 saved_at: fields["saved_at"].as_u64()?,
                 is_current: fields["is_current"].as_bool()?,
@@ -317,6 +380,8 @@ impl RdbRecord {
     /// The record cannot be written.
     pub fn write(self, dir: &Path) -> Result<(), String> {
         let fields = json!({
+            "is_kept": self.is_kept,
+            "origin": self.origin.map(|origin| origin.to_string()),
             "had_aof": self.had_aof,
             "saved_at": self.saved_at,
             "is_current": self.is_current,

@@ -58,15 +58,25 @@ impl Signals {
 
 /// For a tool: the first SIGTERM or SIGINT calls `stop`, and a second exits immediately.
 pub fn on_stop(stop: impl FnOnce() + Send + 'static) {
+    on_signal(Signals::install, stop);
+}
+
+/// Like [`on_stop`], but also when the terminal closes.
+pub fn on_stop_or_hangup(stop: impl FnOnce() + Send + 'static) {
+    on_signal(Signals::install_with_hangup, stop);
+}
+
+fn on_signal(install: fn() -> Result<Signals, String>, stop: impl FnOnce() + Send + 'static) {
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         // Without handlers, a signal terminates the process as usual.
         let Ok(runtime) = runtime else { return };
         runtime.block_on(async {
-            let Ok(mut signals) = Signals::install() else { return };
+            let Ok(mut signals) = install() else { return };
             signals.recv().await;
             stop();
-            signals.recv().await;
+            // A terminal that closes can send several.
+            while signals.recv().await == "SIGHUP" {}
             std::process::exit(1);
         });
     });

@@ -9,11 +9,11 @@ mod home;
 use std::fs;
 use std::path::Path;
 
-use cairn_engine::rdb::Target;
-use cairn_engine::{ExportStats, Units, export as write_keys, read_shard_map};
+use cairn_engine::{ExportStats, Omitted, Units, export as write_keys, read_shard_map};
 use cairn_protocol::database;
 use cairn_protocol::ids::ShardId;
 use cairn_store::layout::backup::backup_snapshot_name;
+use cairn_store::log::Log;
 use cairn_store::{BackupReader, Pin, PoolOptions, Store, View};
 
 use super::backup::{BackupSession, PartialFile, Stream};
@@ -29,12 +29,14 @@ use crate::ops::{clock, entropy};
 use crate::shard::pool_file::PoolFile;
 use crate::shard::recovery::{other_pools, pool_path, recover_all};
 
-/// Describes a finished file.
+/// Describes a complete file that does not have its name yet.
 struct Written {
     stats: ExportStats,
     /// The time of the data, if it is a point-in-time copy.
     time_ms: Option<u64>,
     bytes: u64,
+    /// What the file lacks, besides the omissions in `stats`.
+    unread: Vec<String>,
 }
 
 /// Writes the RDB file.
@@ -47,12 +49,18 @@ pub fn export(args: &ExportArgs) -> Result<(), String> {
         return Err(format!("{} already exists: choose another name", file.display()));
     }
     let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let (out, start) = (PartialFile::create(dir)?, clock::now());
-    let Written { stats, time_ms, bytes } = match &args.dir {
-        Some(node) => export_stopped(args, node, out)?,
-        None => export_running(args, dir, out)?,
+    let (mut out, start) = (PartialFile::create(dir)?, clock::now());
+    let Written { stats, time_ms, bytes, unread } = match &args.dir {
+        Some(node) => export_stopped(args, node, &mut out)?,
+        None => export_running(args, dir, &mut out)?,
     };
-    warn(&stats, args.options.target);
+    let lost = [stats.omitted.list(), unread].concat();
+    if !lost.is_empty() && !args.accept_loss {
+        return Err(loss_message(&lost, &stats.omitted));
+    }
+    out.finish_as(file)?;
+    lost.iter().for_each(|what| eprint_line(&format!("left out: {what}")));
+    print_requirements(&stats);
     if !args.quiet {
         eprint_line(&format!(
             "{} keys and {} function libraries{}, {} in {:.1} s",
@@ -66,7 +74,7 @@ pub fn export(args: &ExportArgs) -> Result<(), String> {
     Ok(())
 }
 
-fn export_running(args: &ExportArgs, dir: &Path, out: PartialFile) -> Result<Written, String> {
+fn export_running(args: &ExportArgs, dir: &Path, out: &mut PartialFile) -> Result<Written, String> {
     let mut node = BackupSession::connect(&args.node)?;
     let scratch =
         TempDir::create(dir.join(format!(".cairn-export-{:016x}", entropy::random_u64())))?;
@@ -85,7 +93,7 @@ fn export_backup(
     args: &ExportArgs,
     mut node: BackupSession,
     scratch: &Path,
-    out: PartialFile,
+    out: &mut PartialFile,
 ) -> Result<Written, String> {
     let mut to = |_: &[u8]| Ok(());
     let mut stream = Stream::new(&mut node, &mut to)?;
@@ -120,7 +128,7 @@ fn export_backup(
     write(args, &shards, metadata.begun_ms.max(metadata.clock_ms), out)
 }
 
-fn export_stopped(args: &ExportArgs, dir: &Path, out: PartialFile) -> Result<Written, String> {
+fn export_stopped(args: &ExportArgs, dir: &Path, out: &mut PartialFile) -> Result<Written, String> {
     let files = Files::find(dir)?;
     let _lock = LockFile::acquire(dir).map_err(|refusal| refusal.to_string())?;
     if identity::is_in(dir) {
@@ -144,7 +152,17 @@ fn export_stopped(args: &ExportArgs, dir: &Path, out: PartialFile) -> Result<Wri
             ));
         }
         let now_ms = clock::wall_ms().max(store.clock_ms());
-        return write(args, &[(store.view(), &Units::default())], now_ms, out);
+        let mut written = write(args, &[(store.view(), &Units::default())], now_ms, out)?;
+        let (log, _) = Log::inspect(&files.log).map_err(|error| error.to_string())?;
+        let last = log.shards.get(&ShardId::FIRST).and_then(|shard| shard.last);
+        let later = last.map_or(0, |last| last.index.0).saturating_sub(store.applied().1.0);
+        if later > 0 {
+            written.unread.push(format!(
+                "{later} log entries after this member's checkpoint, which may be acknowledged \
+                 writes (a running node exports them)"
+            ));
+        }
+        return Ok(written);
     }
     let recovered = recover_all(dir, Durability::Always, 0)?;
     if let Some(reason) = recovered.iter().find_map(|shard| shard.found.halted.as_ref()) {
@@ -173,7 +191,7 @@ fn write(
     args: &ExportArgs,
     shards: &[(View<'_>, &Units)],
     now_ms: u64,
-    mut out: PartialFile,
+    out: &mut PartialFile,
 ) -> Result<Written, String> {
     let total = shards.iter().map(|(view, _)| view.all_keys());
     let total = total.sum();
@@ -187,57 +205,38 @@ fn write(
         out.write(chunk)
     });
     bar.finish_and_clear();
-    let stats = written?;
-    out.finish_as(&args.file)?;
-    Ok(Written { stats, time_ms: Some(now_ms), bytes })
+    Ok(Written { stats: written?, time_ms: Some(now_ms), bytes, unread: Vec::new() })
 }
 
-/// Warns about data omitted from the file, and about the server version needed to load it.
-fn warn(written: &ExportStats, target: Target) {
-    let backup = "are not in the file, since Redis has no such thing: `cairn backup` keeps them";
-    let loader = match target {
-        Target::Redis => {
-            "Only Redis 8.8 and later load the file. For others, export with --for valkey-9.1 or --for older"
-        }
-        Target::Valkey => "Servers before Valkey 9.1 and Redis 8.8 crash when they read them",
-        Target::Older => "Redis since 8.8 and Valkey since 9.1 crash when they read them",
+fn loss_message(lost: &[String], omitted: &Omitted) -> String {
+    let other_server = match omitted.field_ttls + omitted.redis_only_keys {
+        0 => "",
+        _ => " A file --for redis-8.8 holds field TTLs and all key types but artifacts.",
     };
-    for (count, text) in [
-        (written.artifacts, format!("artifacts {backup}")),
-        (written.left_out, format!("snapshots and branches of databases {backup}")),
-        (written.indexes, "indexes are not in the file: define them again with FT.CREATE".into()),
-        (
-            written.hashes_with_dropped_ttls,
-            "hashes have fields that expire. Redis 7.2 has no field TTLs: in the file they never \
-             expire"
-                .into(),
-        ),
-        (
-            written.tenant_libraries,
-            "function libraries belong to tenants: `cairn import` loads them, Redis skips them"
-                .into(),
-        ),
-        (written.documents, "keys are JSON documents: the server needs RedisJSON".into()),
-        (written.vector_sets, "keys are vector sets: the server must be Redis 8 or later".into()),
-        (written.suggestions, "keys are suggestions: the server needs RediSearch".into()),
-        (
-            written.specific_streams,
-            format!("streams have a string whose encoding differs between servers. {loader}"),
-        ),
-    ] {
-        if count > 0 {
-            eprint_line(&format!("{count} {text}"));
-        }
+    format!(
+        "no file was written, because it would lack {}.{other_server} `cairn backup` keeps \
+         everything. To export the rest, add --accept-loss",
+        lost.join(", ")
+    )
+}
+
+/// Prints what the server needs in order to load the file, unless any server does.
+fn print_requirements(stats: &ExportStats) {
+    let requirements = stats.requirements();
+    if requirements != ExportStats::default().requirements() {
+        eprint_line(&format!("the file needs {requirements}; --for chooses another server"));
     }
-    for (database, number) in &written.renumbered {
-        eprint_line(&format!("{database} is database {number} in Redis"));
+    if stats.databases > database::CLASSIC {
+        let classic = database::CLASSIC;
+        eprint_line(&format!("--databases {classic} renumbers the databases to fit the default"));
     }
-    if written.databases > database::CLASSIC {
+    if stats.tenant_libraries > 0 {
         eprint_line(&format!(
-            "the server loads the file only with `databases {}` or more in its configuration; \
-             --databases {} renumbers the databases to fit the default",
-            written.databases,
-            database::CLASSIC
+            "{} function libraries belong to tenants: `cairn import` loads them, Redis skips them",
+            stats.tenant_libraries
         ));
+    }
+    for (database, number) in &stats.renumbered {
+        eprint_line(&format!("{database} is database {number} in Redis"));
     }
 }

@@ -24,9 +24,11 @@ use cairn_tests::soak::now_ms;
 
 use crate::backup::text;
 
+mod export_losses;
 mod live_import;
 mod rdb_compatibility;
 mod redis_directory_takeover;
+mod repeated_import;
 mod saving;
 mod tenant_export;
 

@@ -59,11 +59,10 @@ fn debians_file_starts_a_node_and_flags_override_it() {
     }
     assert!(parameter(&node, "client-output-buffer-limit").starts_with("normal 9000000 "));
     assert_eq!(node.connect().call(&["AUTH", "app", "a b"]).expect("answered").text(), "OK");
-    assert!(
-        node.eventually_logs("other.rdb is not loaded") && node.eventually_logs("--save-rdb yes")
-    );
+    assert_eq!(parameter(&node, "save"), "60 1 1 9");
+    assert!(node.eventually_logs("other.rdb is not loaded"));
     let log = node.log();
-    for name in ["save", "daemonize", "logfile", "hz"] {
+    for name in ["daemonize", "logfile", "hz"] {
         assert_eq!(
             log.split([' ', ',', '\n']).filter(|word| *word == name).count(),
             1,

@@ -1,71 +1,46 @@
-//! Exports a point-in-time RDB file for Redis 7.0 or later. Hash field TTLs are optional and need
-//! the Redis 7.4 format.
+//! Exports a point-in-time RDB file, in the oldest format that holds what the chosen server can.
 //!
 //! Redis has no database names and allocates every database up to the highest number. So named and
 //! high-numbered databases are mapped to free small numbers. The originals are stored for `cairn
 //! import`, in fields that Redis skips.
 
+mod report;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_protocol::database;
-use cairn_store::{Db, Encoding, Record, Role, Type, View};
+use cairn_store::{Db, Encoding, Record, Role, Tree, Type, Value, View};
 
+pub use self::report::{ExportStats, Omitted, Server};
 use crate::base::expiry::exists_at;
-use crate::base::failure::Failure;
+use crate::base::failure::{Failure, Outcome};
 use crate::dry_run::library_codes;
 use crate::index::catalogue;
 use crate::keyspace::database_names::owner_name;
+use crate::keyspace::database_rules::with_family;
 use crate::keyspace::key_counts::KeyCounts;
 use crate::keyspace::ownership::Units;
-use crate::values::rdb::{FileWriter, Target, hash_field_ttls, payload, write};
+use crate::values::rdb::{FileWriter, downgrade, hash_field_ttls, payload, write};
 use crate::values::rdb_value::RdbValue;
-use crate::values::typed::{RdbChunk, TypedValue};
+use crate::values::stream::Stream;
+use crate::values::stream::idempotent_producers::Producers;
+use crate::values::typed::{ChunkVisitor, RdbChunk, TypedValue};
 
 /// Output chunk size.
 const OUTPUT_CHUNK_BYTES: usize = 1 << 20;
 /// Database numbers below this are preserved, unless the target's `databases` setting is known.
 const KEPT_NUMBERS: u64 = 1 << 16;
 
+/// The database in which `cairn import` records the keys that it has copied. It is not exported.
+pub const IMPORT_LEDGER: &str = "cairn-import";
+
 /// Describes the server that will load the exported file.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ExportOptions {
     /// The server's product and version.
-    pub target: Target,
+    pub server: Server,
     /// The server's `databases` setting, if it cannot be raised.
     pub databases: Option<u64>,
-    /// Whether the server supports hash field TTLs. If so, they are exported.
-    pub has_field_ttls: bool,
-}
-
-/// Statistics of an export.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ExportStats {
-    /// Keys exported, across all databases.
-    pub keys: u64,
-    /// Function libraries exported.
-    pub libraries: u64,
-    /// Hashes exported without their field TTLs.
-    pub hashes_with_dropped_ttls: u64,
-    /// Database snapshots and branches omitted.
-    pub left_out: u64,
-    /// Artifacts omitted.
-    pub artifacts: u64,
-    /// Indexes omitted.
-    pub indexes: u64,
-    /// Tenants' function libraries, which only Cairn loads.
-    pub tenant_libraries: u64,
-    /// JSON documents, which need RedisJSON.
-    pub documents: u64,
-    /// Vector sets, which need Redis 8.
-    pub vector_sets: u64,
-    /// Suggestion dictionaries, which need RediSearch.
-    pub suggestions: u64,
-    /// Streams that only the [`Target`] can load.
-    pub specific_streams: u64,
-    /// The minimum `databases` setting needed to load the file.
-    pub databases: u64,
-    /// A description of each renumbered database, with its number in the file.
-    pub renumbered: Vec<(String, u64)>,
 }
 
 /// Receives the file's chunks in order, with the key count so far. An error aborts the export.
@@ -83,15 +58,15 @@ pub fn export(
     options: ExportOptions,
     put: &mut ExportSink<'_>,
 ) -> Result<ExportStats, String> {
+    let mut done = ExportStats { server: options.server, ..ExportStats::default() };
+    let all = survey(shards, &mut done).map_err(|corruption| corruption.to_string())?;
+    let version = match done.has_field_ttls {
+        true if options.server.is_valkey() => downgrade::VALKEY,
+        true => hash_field_ttls::VERSION,
+        false => payload::VERSION,
+    };
     let mut out = Vec::new();
-    let mut version = payload::VERSION;
-    for (view, _) in shards.iter().filter(|_| options.has_field_ttls) {
-        if has_field_ttls(view).map_err(|corruption| corruption.to_string())? {
-            version = hash_field_ttls::VERSION;
-        }
-    }
     let mut writer = FileWriter::begin_version(version, about, &mut out);
-    let mut done = ExportStats::default();
     // Every shard has all libraries.
     let codes: BTreeSet<_> =
         shards.iter().flat_map(|(view, _)| library_codes(*view, Db::STAGE)).collect();
@@ -100,28 +75,6 @@ pub fn export(
         done.libraries += 1;
     }
     let mut last = None;
-    let mut all: Vec<_> =
-        Db::classic().flat_map(|db| shards.iter().map(move |s| (db, s))).collect();
-    for shard in shards {
-        let listed = shard.0.databases(0, &mut |db, view| {
-            match view.role(db)? {
-                _ if !db.is_in_table() || !shard.1.is_family_visible(db) => {}
-                Some(Role::Plain) => all.push((db, shard)),
-                Some(Role::Base) => {}
-                _ => done.left_out += 1,
-            }
-            Ok(true)
-        });
-        listed.map_err(|corruption| corruption.to_string())?;
-    }
-    all.sort_by_key(|(db, _)| *db);
-    let mut indexes = BTreeSet::new();
-    for (db, (view, _)) in all.iter().filter(|(db, _)| !database::is_hidden(db.0)) {
-        let names = catalogue::indexes(view, *db).unwrap_or_default();
-        indexes.extend(names.into_iter().map(|name| (*db, name)));
-    }
-    done.indexes = indexes.len() as u64;
-    all.retain(|(db, (view, _))| !view.is_empty(*db));
     let numbers = numbers(all.iter().map(|(db, _)| *db), options.databases)?;
     done.databases = numbers.values().max().map_or(1, |highest| highest + 1);
     for (db, (view, units)) in all {
@@ -158,14 +111,23 @@ pub fn export(
                 return Ok(true);
             }
             if record.ty() == Type::Artifact {
-                done.artifacts += 1;
+                done.omitted.artifacts += 1;
+                return Ok(true);
+            }
+            if record.ty() == Type::Module && options.server.is_valkey() {
+                done.omitted.redis_only_keys += 1;
                 return Ok(true);
             }
             let key = record.key()?;
             let mut write = || {
-                let value = value_of(view, record, options, &mut done)?;
-                writer.key(value.kind(), &key, record.deadline_ms(), &mut out);
-                value.for_each_chunk(&mut |chunk| {
+                let value = value_of(view, record, now_ms, &mut done)?;
+                let valkey_hash = match &value {
+                    RdbValue::Expiring(tree, _) if options.server.is_valkey() => Some(tree),
+                    _ => None,
+                };
+                let kind = valkey_hash.map_or(value.kind(), |_| downgrade::VALKEY_HASH);
+                writer.key(kind, &key, record.deadline_ms(), &mut out);
+                let each: &mut ChunkVisitor<'_> = &mut |chunk| {
                     match chunk {
                         RdbChunk::Short(bytes) => writer.value(bytes, &mut out),
                         RdbChunk::Long(value) => {
@@ -177,7 +139,11 @@ pub fn export(
                     }
                     flush(&mut out, done.keys, put, &mut failed);
                     Ok(())
-                })
+                };
+                match valkey_hash {
+                    Some(tree) => for_each_valkey_chunk(tree, each),
+                    None => value.for_each_chunk(each),
+                }
             };
             if let Err(failure) = write() {
                 failed.get_or_insert_with(|| unreadable(db, &key, failure));
@@ -193,6 +159,55 @@ pub fn export(
     writer.end(&mut out);
     put(&out, done.keys)?;
     Ok(done)
+}
+
+type Shard<'v, 'u> = (View<'v>, &'u Units);
+
+/// Lists the non-empty databases of each shard, in order. Counts what is omitted besides keys.
+fn survey<'s, 'v, 'u>(
+    shards: &'s [Shard<'v, 'u>],
+    done: &mut ExportStats,
+) -> cairn_store::Result<Vec<(Db, &'s Shard<'v, 'u>)>> {
+    let mut all: Vec<_> =
+        Db::classic().flat_map(|db| shards.iter().map(move |s| (db, s))).collect();
+    for shard in shards {
+        shard.0.databases(0, &mut |db, view| {
+            match view.role(db)? {
+                _ if !db.is_in_table() || !shard.1.is_family_visible(db) => {}
+                Some(Role::Plain) if owner_name(view, db)?.is_some_and(|it| is_ledger(&it)) => {}
+                Some(Role::Plain) => all.push((db, shard)),
+                Some(Role::Base) => {}
+                _ => done.omitted.history += 1,
+            }
+            Ok(true)
+        })?;
+    }
+    all.sort_by_key(|(db, _)| *db);
+    let (mut indexes, mut expiring) = (BTreeSet::new(), BTreeSet::new());
+    for (db, (view, _)) in all.iter().filter(|(db, _)| !database::is_hidden(db.0)) {
+        indexes.extend(catalogue::indexes(view, *db)?.into_iter().map(|name| (*db, name)));
+        if view.is_empty(*db) {
+            continue;
+        }
+        for owner in with_family(view, *db) {
+            if view.used_and_ttl_ms(owner)?.is_some_and(|(_, ttl_ms)| ttl_ms > 0) {
+                expiring.insert(*db);
+            }
+        }
+        done.has_field_ttls |=
+            done.server != Server::Older && view.field_expiry_entry(*db, 0)?.is_some();
+    }
+    done.omitted.indexes = indexes.len() as u64;
+    done.omitted.database_ttls = expiring.len() as u64;
+    all.retain(|(db, (view, _))| !view.is_empty(*db));
+    Ok(all)
+}
+
+/// Whether a database is the operator's or a tenant's [`IMPORT_LEDGER`].
+fn is_ledger(name: &[u8]) -> bool {
+    let of_tenant =
+        name.strip_prefix(b"@").and_then(|it| it.splitn(2, |byte| *byte == b':').nth(1));
+    of_tenant.unwrap_or(name) == IMPORT_LEDGER.as_bytes()
 }
 
 /// Assigns each non-empty database its number in the file.
@@ -229,18 +244,21 @@ fn described(db: Db, name: Option<&[u8]>) -> String {
 fn value_of<'a>(
     view: &View<'a>,
     record: &Record<'a>,
-    options: ExportOptions,
+    now_ms: u64,
     done: &mut ExportStats,
 ) -> Result<RdbValue<'a>, Failure> {
     done.documents += u64::from(record.ty() == Type::Json);
     done.vector_sets += u64::from(record.encoding() == Encoding::VectorSet);
     done.suggestions += u64::from(record.encoding() == Encoding::Suggestions);
-    let (value, is_specific) =
-        RdbValue::of(view, record)?.with_graph()?.for_target(options.target)?;
+    let value = RdbValue::of(view, record)?.with_graph()?;
+    if let RdbValue::Stored(_, TypedValue::Stream(stream)) = &value {
+        done.omitted.stream_states += u64::from(has_newer_state(stream, now_ms)?);
+    }
+    let (value, is_specific) = value.for_target(done.server.stream_encoding())?;
     done.specific_streams += u64::from(is_specific);
     match value {
-        RdbValue::Expiring(..) if !options.has_field_ttls => {
-            done.hashes_with_dropped_ttls += 1;
+        RdbValue::Expiring(..) if done.server == Server::Older => {
+            done.omitted.field_ttls += 1;
             Ok(RdbValue::Stored(write::HASH, TypedValue::of(view, record)?))
         }
         // The vector set could not be converted to Redis's HNSW format.
@@ -252,17 +270,30 @@ fn value_of<'a>(
     }
 }
 
-/// Whether any hash has a field with a TTL.
-fn has_field_ttls(view: &View<'_>) -> cairn_store::Result<bool> {
-    let mut found = false;
-    for db in Db::classic() {
-        found |= view.field_expiry_entry(db, 0)?.is_some();
-    }
-    view.databases(0, &mut |db, view| {
-        found |= view.field_expiry_entry(db, 0)?.is_some();
+/// Whether a stream has released entries, idempotency IDs, or its own limits for those.
+fn has_newer_state(stream: &Stream<'_>, now_ms: u64) -> cairn_store::Result<bool> {
+    let Some(groups) = stream.groups() else { return Ok(false) };
+    let producers = Producers::of(groups.0)?;
+    let mut found = producers.memory != Producers::default().memory
+        || producers.tracked(groups.0, now_ms)?.ids > 0;
+    groups.each_group(&mut |(_, group)| {
+        found |= group.returned > 0;
         Ok(!found)
     })?;
     Ok(found)
+}
+
+/// Calls `each` with the chunks of a hash with field TTLs, in [Valkey's format](downgrade).
+fn for_each_valkey_chunk(tree: &Tree<'_>, each: &mut ChunkVisitor<'_>) -> Outcome {
+    each(RdbChunk::Short(write::length(tree.len()).as_bytes()))?;
+    Ok(tree.for_each_ordered(&mut |field| {
+        for text in [Value::Inline(&field.key()?), field.value()] {
+            each(RdbChunk::Short(write::length(text.len()).as_bytes()))?;
+            each(RdbChunk::Long(text))?;
+        }
+        let expiry_ms = field.deadline_ms().map_or(-1, u64::cast_signed);
+        each(RdbChunk::Short(&expiry_ms.to_le_bytes())).map(|()| true)
+    })?)
 }
 
 /// Returns a database's key and TTL counts, as size hints for the loader.

@@ -2,8 +2,7 @@
 
 use std::path::PathBuf;
 
-use cairn_engine::ExportOptions;
-use cairn_engine::rdb::Target;
+use cairn_engine::{ExportOptions, Server};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::connect_args::{ConnectArgs, TlsArgs};
@@ -38,6 +37,10 @@ pub enum ImportFrom {
     File(Option<PathBuf>),
     /// A running server.
     Server(SourceServer),
+    /// Nowhere: only restore the TTLs that a live import has postponed.
+    RestoreTtls,
+    /// The same, once standard input is closed.
+    Guard,
 }
 
 /// The address and credentials of a Redis or Valkey server, parsed from a URL.
@@ -77,6 +80,8 @@ pub struct ExportArgs {
     pub file: PathBuf,
     /// Properties of the server that will load the file.
     pub options: ExportOptions,
+    /// Write the file even if it lacks some data.
+    pub accept_loss: bool,
     /// Print only errors.
     pub quiet: bool,
 }
@@ -96,9 +101,10 @@ const EXPORT_EXAMPLES: &str = "\
 Examples:
   cairn export dump.rdb                     from the node on 127.0.0.1:6379, or its cluster
   cairn export dump.rdb --dir ./cairn-data  from a stopped node
+  cairn export dump.rdb --for valkey-9.1    for Valkey, whose format of field TTLs differs
   cairn export acme.rdb --user acme         a tenant's own data; token in CAIRN_REQUIREPASS
 
-redis-server since 7.0 and Valkey load the file: put it where their `dir` and `dbfilename` say.
+Put the file where the server's `dir` and `dbfilename` say.
 Exit codes: 0 success; 1 no file written, the message says why; 2 usage error.";
 
 fn flag(name: &'static str, help: &'static str) -> Arg {
@@ -118,7 +124,7 @@ pub(super) fn import_command(node: impl IntoIterator<Item = Arg>) -> Command {
                 .value_name("SOURCE")
                 .env("CAIRN_IMPORT_FROM")
                 .hide_env_values(true)
-                .required(true)
+                .required_unless_present("restore-ttls")
                 .help(
                     "An RDB file or AOF, - for standard input, the directory of a multi-part AOF \
                      or of a Redis, or a running server: redis://[user:password@]host[:port], \
@@ -133,14 +139,27 @@ pub(super) fn import_command(node: impl IntoIterator<Item = Arg>) -> Command {
                 .help("Target node, instead of --host and --port; also accepts a URL, like SOURCE"),
         )
         .args(node)
-        .arg(flag("replace", "Overwrite keys that already exist"))
+        .arg(flag(
+            "replace",
+            "Overwrite keys that already exist. From a running server, also delete the keys of \
+             earlier imports that it no longer has",
+        ))
         .arg(flag("keep", "Keep keys that already exist; for files only").conflicts_with("replace"))
-        .arg(flag("skip-unsupported", "Skip and report unsupported data, such as module types"))
+        .arg(flag(
+            "skip-unsupported",
+            "Skip and report unsupported data, such as module types and indexes",
+        ))
         .arg(flag("check", "Verify a whole file without writing anything"))
         .arg(flag(
             "until-caught-up",
             "Exit once the source server receives no more writes and the target has caught up",
         ))
+        .arg(flag(
+            "restore-ttls",
+            "Import nothing; restore the target's TTLs after a live import's machine or container \
+             was killed",
+        ))
+        .arg(flag("guard", "Restore the TTLs once standard input is closed").hide(true))
         .arg(Arg::new("temp").long("temp").value_name("DIR").value_parser(values::path).help(
             "Directory for replaying an AOF and buffering a running server's data \
                      [default: the system's temporary directory]",
@@ -181,13 +200,18 @@ pub(super) fn export_command(node: impl IntoIterator<Item = Arg>) -> Command {
             Arg::new("for")
                 .long("for")
                 .value_name("SERVER")
-                .value_parser(["redis-8.8", "valkey-9.1", "older"])
-                .default_value("redis-8.8")
+                .value_parser(Server::ALL.map(Server::name))
+                .default_value(Server::default().name())
                 .help(
-                    "The server that loads the file, or a later one; `older` is any before these two. \
-                     It matters only for a few streams, and the export says if there are any",
+                    "The server that loads the file, or a later one; `older` is any before Redis \
+                     7.4 and Valkey 9.0. The export prints which servers can load the file",
                 ),
         )
+        .arg(flag(
+            "accept-loss",
+            "Write the file without the data that the server cannot hold, such as artifacts, \
+             indexes and snapshots",
+        ))
         .arg(quiet())
 }
 
@@ -208,7 +232,10 @@ pub(super) fn import_args(
         None => {}
     }
     let source = matches.get_one::<String>("source").map(String::as_str).unwrap_or_default();
-    let from = parse_source(source, &tls)?;
+    let from = match matches.get_flag("restore-ttls") {
+        true => ImportFrom::RestoreTtls,
+        false => parse_source(source, &tls)?,
+    };
     let existing = match (matches.get_flag("replace"), matches.get_flag("keep")) {
         (true, _) => ImportExisting::Replace,
         (_, true) => ImportExisting::Keep,
@@ -229,7 +256,7 @@ pub(super) fn import_args(
     }
     Ok(ImportArgs {
         node,
-        from,
+        from: if matches.get_flag("guard") { ImportFrom::Guard } else { from },
         existing,
         skip_unsupported: matches.get_flag("skip-unsupported"),
         check,
@@ -240,18 +267,14 @@ pub(super) fn import_args(
 }
 
 pub(super) fn export_args(node: ConnectArgs, matches: &ArgMatches) -> ExportArgs {
-    let target = match matches.get_one::<String>("for").map(String::as_str) {
-        Some("valkey-9.1") => Target::Valkey,
-        Some("older") => Target::Older,
-        _ => Target::Redis,
-    };
+    let server = matches.get_one::<String>("for").and_then(|name| Server::named(name));
     ExportArgs {
         node,
         options: ExportOptions {
-            target,
+            server: server.unwrap_or_default(),
             databases: matches.get_one("databases").copied(),
-            has_field_ttls: false,
         },
+        accept_loss: matches.get_flag("accept-loss"),
         dir: matches.get_one::<PathBuf>("dir").cloned(),
         file: matches.get_one::<PathBuf>("file").cloned().unwrap_or_default(),
         quiet: matches.get_flag("quiet"),

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use cairn_engine::Server;
+
 use super::values::yes_no;
 
 /// Redis's default save points.
@@ -30,8 +32,14 @@ pub struct RedisFiles {
     pub skips_unsupported: bool,
     /// `--save-rdb`; None is `auto`.
     pub save_rdb: Option<bool>,
-    /// Whether SAVE writes an RDB file. The node decides that when it starts.
+    /// `--save-rdb-for`; None is `auto`.
+    pub save_for: Option<Server>,
+    /// `--save-rdb-accept-loss`.
+    pub accepts_loss: bool,
+    /// Whether SAVE writes an RDB file. Set when the node starts.
     pub writes_rdb: bool,
+    /// Whether the node also saves unasked, as Redis does by default. Set when the node starts.
+    pub keeps_rdb: bool,
     /// The name of the RDB file.
     pub dbfilename: String,
     /// The name of a single AOF, and the prefix of the files of a multi-part AOF.
@@ -54,7 +62,10 @@ impl Default for RedisFiles {
             loads: true,
             skips_unsupported: false,
             save_rdb: None,
+            save_for: None,
+            accepts_loss: false,
             writes_rdb: false,
+            keeps_rdb: false,
             dbfilename: "dump.rdb".to_owned(),
             appendfilename: "appendonly.aof".to_owned(),
             appenddirname: "appendonlydir".to_owned(),
@@ -69,7 +80,22 @@ impl Default for RedisFiles {
 impl RedisFiles {
     /// Returns the rules that trigger a background RDB save.
     pub fn save_points(&self) -> &[SavePoint] {
-        self.save_points.as_deref().unwrap_or(&DEFAULT_SAVE_POINTS)
+        self.save_points.as_deref().unwrap_or(if self.keeps_rdb {
+            &DEFAULT_SAVE_POINTS
+        } else {
+            &[]
+        })
+    }
+
+    /// Whether the directives ask for an RDB file: by save points, or by a name and Redis's default
+    /// points.
+    pub fn asks_for_rdb(&self) -> bool {
+        self.save_points.as_ref().map_or(self.given.contains("dbfilename"), |all| !all.is_empty())
+    }
+
+    /// Whether the node saves at save points and at shutdown.
+    pub fn saves_automatically(&self) -> bool {
+        self.writes_rdb && (self.keeps_rdb || !self.save_points().is_empty())
     }
 
     /// Applies a directive. Returns false if it is unrelated to Redis's files.
@@ -147,7 +173,7 @@ mod tests {
 
     #[test]
     fn save_lines_add_up_and_config_set_replaces_them() {
-        let mut files = RedisFiles { writes_rdb: true, ..RedisFiles::default() };
+        let mut files = RedisFiles { writes_rdb: true, keeps_rdb: true, ..RedisFiles::default() };
         assert_eq!(files.get("save").as_deref(), Some("3600 1 300 100 60 10000"));
         for (line, wanted) in [("9 1", "9 1"), ("5 2 1 3", "9 1 5 2 1 3"), ("", ""), ("7 7", "7 7")]
         {

@@ -154,6 +154,13 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
     }
     memory(s, &mut report);
     backup(&s.backup, &mut report);
+    if s.saves().has_failed {
+        report(
+            Level::Warning,
+            "Its last RDB save failed: jobs that copy the file get old or partial data.".into(),
+            "See its log for the cause, or run SAVE.",
+        );
+    }
     if s.scrub_corrupt > 0 {
         report(
             Level::Bad,

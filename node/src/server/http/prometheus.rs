@@ -344,6 +344,9 @@ static FAMILIES: &[Family] = &[
     gauge("cairn_backup_failing", "1 if the backup uploader reports an error.", |s| {
         one(s.backup.error.is_some())
     }),
+    gauge("cairn_rdb_save_failing", "1 if the last save of the RDB file failed.", |s| {
+        one(s.saves().has_failed)
+    }),
     // Raft.
     gauge("cairn_raft_leader", "1 if this node is the leader.", |s| one(s.role == Role::Leader)),
     gauge(

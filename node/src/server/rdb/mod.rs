@@ -12,13 +12,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cairn_engine::ExportStats;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::{OwnedMutexGuard, oneshot};
 
 use self::write::Written;
 use super::Shared;
 use crate::ops::metrics::ThreadMetrics as Stats;
-use crate::ops::redis_files::{DetectedFiles, FileId, RdbRecord, move_aside};
+use crate::ops::redis_files::{DetectedFiles, FileId, Origin, RdbRecord, move_aside};
 use crate::ops::temp_dir::{self, TempDir};
 use crate::ops::{atomic_file, clock};
 use crate::routing::Shards;
@@ -51,6 +52,8 @@ struct State {
     /// precede it.
     saved: Position,
     earlier_changes: u64,
+    /// Describes the file, if the last save of this process succeeded.
+    contents: Option<ExportStats>,
     /// The SAVE or NOSAVE argument of SHUTDOWN.
     saves_at_stop: Option<bool>,
     status: Status,
@@ -115,6 +118,7 @@ impl Saves {
             ended: clock::now(),
             saved: Position::of(shards),
             earlier_changes: if last.is_some_and(|last| last.is_current) { 0 } else { keys.max(1) },
+            contents: None,
             saves_at_stop: None,
             status: Status { saved_at, ..Status::default() },
         };
@@ -146,11 +150,10 @@ impl Saves {
         self.state.lock().saves_at_stop = Some(saves);
     }
 
-    /// Whether the node saves automatically. With `--save-rdb auto`, a node that never loaded the
-    /// Redis files in its directory does not save until the first explicit SAVE.
-    fn is_automatic(&self, shared: &Shared) -> bool {
-        let files = &shared.config.get().redis_files;
-        files.writes_rdb && (files.save_rdb.is_some() || self.state.lock().record.is_some())
+    /// Whether this process has begun a save.
+    pub fn has_begun(&self) -> bool {
+        let state = self.state.lock();
+        state.started_at.is_some() || state.status.took.is_some()
     }
 }
 
@@ -180,7 +183,7 @@ pub fn begin_save(shared: &Arc<Shared>) -> Result<RunningSave, String> {
     let started = spawn(move || {
         // Ignore send errors: a client awaits at most one of the two channels.
         let on_capture = || on_capture.send(()).unwrap_or_default();
-        let _ = on_end.send(save(&own, on_capture, &|| own.stop.is_draining()));
+        let _ = on_end.send(save(&own, on_capture, &|| own.stop.is_draining()).map(drop));
     });
     started.inspect_err(|_| shared.saves.state.lock().started_at = None)?;
     Ok(RunningSave { captured, done })
@@ -188,7 +191,7 @@ pub fn begin_save(shared: &Arc<Shared>) -> Result<RunningSave, String> {
 
 /// Begins a save if a save point has been reached.
 pub fn save_if_due(shared: &Arc<Shared>) {
-    if !shared.saves.is_automatic(shared) {
+    if !shared.config.get().redis_files.saves_automatically() {
         return;
     }
     let Status { changes, running, has_failed, .. } = shared.saves.status(&shared.shards);
@@ -213,7 +216,7 @@ pub fn save_at_stop(shared: &Shared) -> Result<(), String> {
     let (dir, files) = (&settings.dir, &settings.redis_files);
     // A cluster member does not save by default: either the cluster keeps taking writes, which
     // makes the file stale, or it has already lost its majority.
-    let by_default = saves.is_automatic(shared) && shared.first_replica().is_standalone();
+    let by_default = files.saves_automatically() && shared.first_replica().is_standalone();
     let mut state = saves.state.lock();
     // Shutdown cancels a running save; wait for it to end.
     saves.ended.wait_while(&mut state, |state| state.started_at.is_some());
@@ -226,22 +229,38 @@ pub fn save_at_stop(shared: &Shared) -> Result<(), String> {
     let known = saves.state.lock().record;
     let is_intact = known.is_some_and(|record| record.is_own_file(&rdb, dir))
         && present.foreign().next().is_none();
-    if saves.status(&shared.shards).changes > 0 || !is_intact {
-        save(shared, || (), &|| false).map_err(|why| {
-            format!(
-                "{} is NOT up to date, so Redis must not take over: {why}. The pool has all data",
-                rdb.display()
-            )
-        })?;
-    }
+    let is_current = is_intact && saves.status(&shared.shards).changes == 0;
+    let contents =
+        saves.state.lock().contents.clone().filter(|stats| {
+            is_current && files.save_for.is_none_or(|server| server == stats.server)
+        });
+    let stats = contents.map_or_else(|| save(shared, || (), &|| false), Ok).map_err(|why| {
+        format!(
+            "{} is NOT up to date, so Redis must not take over: {why}. The pool has all data",
+            rdb.display()
+        )
+    })?;
     let record = saves.state.lock().record.unwrap_or_default();
     // With `appendonly yes` Redis ignores the RDB file, but loads it as the preamble of a
     // single-file AOF.
     if files.appendonly.unwrap_or(record.had_aof) {
         link_or_copy(&rdb, &aof, dir)?;
     }
-    RdbRecord { is_current: true, ..record }.write(dir)?;
-    tracing::info!("{} has all data: Redis can take over", rdb.display());
+    let omitted = stats.omitted.list();
+    RdbRecord { is_current: omitted.is_empty(), ..record }.write(dir)?;
+    let (name, needs) = (rdb.display(), stats.requirements());
+    let has = match omitted.is_empty() {
+        true => "all data".to_owned(),
+        false => format!("all data except {}", omitted.join(", ")),
+    };
+    // No file is for Redis before 7.0, so an operator who came from there upgrades anyway.
+    let is_too_old = |origin: &Origin| origin.version.max([7, 0]) < stats.min_version();
+    match record.origin.filter(|origin| files.save_for.is_none() && is_too_old(origin)) {
+        Some(origin) => {
+            tracing::warn!("{name} has {has}, but {origin} cannot load it: it needs {needs}")
+        }
+        None => tracing::info!("{name} has {has}: Redis can take over. The file needs {needs}"),
+    }
     Ok(())
 }
 
@@ -259,22 +278,29 @@ fn save(
     shared: &Shared,
     on_capture: impl FnOnce(),
     is_cancelled: &dyn Fn() -> bool,
-) -> Result<(), String> {
+) -> Result<ExportStats, String> {
     let (start, position) = (clock::now(), Position::of(&shared.shards));
-    let outcome = without_panic(|| {
+    let published = without_panic(|| {
         let work = TempDir::create(shared.identity.dir.join(SAVE_DIR))?;
-        publish(shared, &write::write(shared, work.path(), on_capture, is_cancelled)?)
+        let written = write::write(shared, work.path(), on_capture, is_cancelled)?;
+        publish(shared, &written).map(|()| written.stats)
     });
+    let is_published = published.is_ok();
+    // A file that lacks some keys is still better than the previous one, which lacks them too.
+    let outcome = published.and_then(|stats| write::check_complete(shared, &stats).map(|()| stats));
     let mut state = shared.saves.state.lock();
     (state.started_at, state.ended) = (None, clock::now());
     (state.status.has_failed, state.status.took) = (outcome.is_err(), Some(start.elapsed()));
+    state.contents = outcome.as_ref().ok().cloned();
+    if is_published {
+        (state.saved, state.earlier_changes) = (position, 0);
+    }
     match &outcome {
-        Ok(()) => {
-            (state.saved, state.earlier_changes) = (position, 0);
+        Ok(_) => {
             state.status.saved_at = clock::wall_ms() / 1000;
             state.status.count += 1;
         }
-        Err(why) => tracing::error!("the RDB file was not saved: {why}"),
+        Err(why) => tracing::error!("the save failed: {why}"),
     }
     shared.saves.ended.notify_all();
     outcome
@@ -303,15 +329,16 @@ fn publish(shared: &Shared, written: &Written) -> Result<(), String> {
     let file = FileId::of(&written.path, dir);
     // After a crash around the rename, both the old and the new file must be recognized as this
     // node's.
-    RdbRecord { had_aof, is_current: false, next: file, ..record.unwrap_or_default() }
-        .write(dir)?;
+    let record = record.unwrap_or_default();
+    let is_kept = record.is_kept || files.save_rdb == Some(true);
+    let record = RdbRecord { is_kept, had_aof, is_current: false, next: file, ..record };
+    record.write(dir)?;
     let renamed = atomic_file::rename(&written.path, &path);
     renamed.map_err(|error| format!("cannot replace {}: {error}", path.display()))?;
-    let record =
-        RdbRecord { had_aof, saved_at: written.time_seconds, saved: file, ..RdbRecord::default() };
+    let record = RdbRecord { saved_at: written.time_seconds, saved: file, next: None, ..record };
     record.write(dir)?;
     shared.saves.state.lock().record = Some(record);
-    tracing::info!("saved {} keys in {}", written.keys, path.display());
+    tracing::info!("saved {} keys in {}", written.stats.keys, path.display());
     Ok(())
 }
 
@@ -337,8 +364,9 @@ pub async fn snapshot(shared: &Arc<Shared>) -> Result<Snapshot, String> {
         let created = without_panic(|| {
             let work = TempDir::create(shared.identity.dir.join(SYNC_DIR))?;
             let is_cancelled = || shared.stop.is_draining() || sender.is_closed();
-            let Written { path, len_bytes, .. } =
+            let Written { path, len_bytes, stats, .. } =
                 write::write(&shared, work.path(), || (), &is_cancelled)?;
+            write::check_complete(&shared, &stats)?;
             let file = File::open(&path).map_err(|error| format!("{}: {error}", path.display()))?;
             Ok(Snapshot { file, len_bytes, _work: work, _sync_guard: sync_guard })
         });

@@ -1,4 +1,4 @@
-//! Writes a complete RDB file or fails, since a partial file could be mistaken for a backup.
+//! Writes an RDB file with all data that its server can hold.
 
 use std::fs::File;
 use std::io::Write;
@@ -8,7 +8,7 @@ use cairn_engine::{ExportOptions, ExportStats, export};
 
 use super::point_in_time::{CANCELLED, PointInTime};
 use crate::ops::file_ownership::{Owner, is_running_as_root};
-use crate::ops::redis_files::{CAIRN_FIELD, TIME_FIELD};
+use crate::ops::redis_files::{CAIRN_FIELD, ORIGIN_FIELD, Origin, TIME_FIELD};
 use crate::server::Shared;
 
 /// Bytes written between syncs of the file, so that log syncs never queue behind a large flush.
@@ -24,7 +24,7 @@ const BLOCKS_WRITERS: &str = "writers needed the space of the values that were o
 pub(super) struct Written {
     pub(super) path: PathBuf,
     pub(super) len_bytes: u64,
-    pub(super) keys: u64,
+    pub(super) stats: ExportStats,
     /// When the data was captured, in Unix seconds.
     pub(super) time_seconds: u64,
 }
@@ -46,7 +46,11 @@ pub(super) fn write(
     let snapshot = PointInTime::capture(shared, work_dir, on_capture, is_cancelled)?;
     let time_seconds = snapshot.now_ms / 1000;
     let time = time_seconds.to_string();
-    let aux_fields = [(CAIRN_FIELD, env!("CARGO_PKG_VERSION")), (TIME_FIELD, time.as_str())];
+    let origin = shared.saves.state.lock().record.and_then(|record| record.origin);
+    let origin_text = origin.map(|origin| origin.to_string());
+    let mut aux_fields =
+        vec![(CAIRN_FIELD, env!("CARGO_PKG_VERSION")), (TIME_FIELD, time.as_str())];
+    aux_fields.extend(origin_text.as_deref().map(|text| (ORIGIN_FIELD, text)));
     let (mut len_bytes, mut synced_bytes) = (0, 0);
     let mut put = |chunk: &[u8], _| {
         if is_cancelled() {
@@ -63,33 +67,29 @@ pub(super) fn write(
         }
         Ok(())
     };
-    let options = ExportOptions { has_field_ttls: true, ..ExportOptions::default() };
+    let server = shared.config.get().redis_files.save_for.or(origin.map(Origin::server));
+    let options = ExportOptions { server: server.unwrap_or_default(), databases: None };
     let exported = export(&snapshot.shards(), snapshot.now_ms, &aux_fields, options, &mut put)?;
     drop(snapshot);
-    check_complete(&exported)?;
-    if exported.indexes > 0 {
-        tracing::warn!(
-            "the RDB file has all keys, but not the definitions of {} indexes",
-            exported.indexes
-        );
+    for what in exported.omitted.list() {
+        tracing::warn!("the RDB file cannot hold {what}; `cairn backup` can");
     }
     for (database, number) in exported.renumbered.iter().take(RENUMBERED_LOGGED_MAX) {
         tracing::warn!("Redis loads {database} from the RDB file as database {number}");
     }
     file.sync_all().map_err(failed)?;
-    Ok(Written { path, len_bytes, keys: exported.keys, time_seconds })
+    Ok(Written { path, len_bytes, stats: exported, time_seconds })
 }
 
-fn check_complete(exported: &ExportStats) -> Result<(), String> {
-    let lacking = [
-        (exported.artifacts, "artifacts"),
-        (exported.left_out, "snapshots and branches of databases"),
-    ];
-    match lacking.into_iter().find(|(count, _)| *count > 0) {
-        None => Ok(()),
-        Some((count, what)) => Err(format!(
-            "an RDB file cannot hold {what}, and there are {count}: delete them, or use `cairn backup` and \
-             start the node with `--save-rdb no`"
-        )),
+/// Fails if the file lacks keys, since it could be mistaken for a backup of them all. Snapshots,
+/// branches and indexes are not part of the keyspace that Redis's tools expect in it.
+pub(super) fn check_complete(shared: &Shared, stats: &ExportStats) -> Result<(), String> {
+    if !stats.omitted.affects_keys() || shared.config.get().redis_files.accepts_loss {
+        return Ok(());
     }
+    Err(format!(
+        "the RDB file cannot hold {}: use `cairn backup`, and accept a file without them with \
+         `--save-rdb-accept-loss yes`",
+        stats.omitted.list().join(", ")
+    ))
 }

@@ -322,7 +322,8 @@ pub fn gather(shared: &Shared, names: &ClientNames) -> Snapshot {
     let commits = shared.commits.totals();
     snapshot.committed_index = shared.commits.checkpointed_index(shared.first_replica().shard());
     snapshot.commits = commits.count;
-    snapshot.rdb = settings.redis_files.writes_rdb.then(|| shared.saves.status(&shared.shards));
+    let has_rdb = settings.redis_files.saves_automatically() || shared.saves.has_begun();
+    snapshot.rdb = has_rdb.then(|| shared.saves.status(&shared.shards));
     snapshot.checkpointed_at_ms = match commits.at_ms {
         0 => clock::wall_ms().saturating_sub(clock::millis(identity.started.elapsed())),
         at_ms => at_ms,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_engine::ExportStats;
+use cairn_engine::{IMPORT_LEDGER, Omitted};
 use cairn_protocol::database::CLASSIC;
 use cairn_protocol::resp::Value;
 use cairn_protocol::resp::encode::push_request;
@@ -38,8 +38,12 @@ pub(super) struct Home<'a> {
     branches: Branches,
     /// A tenant's named databases, by number.
     named: BTreeMap<u64, Vec<u8>>,
-    /// Counts the keys to copy, and the artifacts, snapshots, branches and indexes to omit.
-    found: ExportStats,
+    /// The number of keys to copy.
+    keys: u64,
+    /// What the private node does not receive.
+    omitted: Omitted,
+    /// What the user may not read.
+    unread: Vec<String>,
 }
 
 impl<'a> Home<'a> {
@@ -50,12 +54,24 @@ impl<'a> Home<'a> {
         if number(&info, "db") == 0 {
             return Ok(None);
         }
-        let (branches, found) = (Branches::default(), ExportStats::default());
-        Ok(Some(Home { args, client, info, branches, named: BTreeMap::new(), found }))
+        Ok(Some(Home {
+            args,
+            client,
+            info,
+            branches: Branches::default(),
+            named: BTreeMap::new(),
+            keys: 0,
+            omitted: Omitted::default(),
+            unread: Vec::new(),
+        }))
     }
 
     /// Writes the file, by way of a pool in the empty directory `scratch`.
-    pub(super) fn export(mut self, scratch: &Path, out: PartialFile) -> Result<Written, String> {
+    pub(super) fn export(
+        mut self,
+        scratch: &Path,
+        out: &mut PartialFile,
+    ) -> Result<Written, String> {
         // The limit is generous, since the data can grow during a scan.
         let spare_bytes = (host::memory_bytes().unwrap_or(0) / 2).max(MIN_MEMORY_BYTES);
         let limit_bytes = number(&self.info, "family-bytes").saturating_mul(2).max(spare_bytes);
@@ -70,9 +86,11 @@ impl<'a> Home<'a> {
         self.branches.delete(&mut self.client);
         let time_ms = copied?;
         private.stop()?;
-        let Written { stats, bytes, .. } = export_stopped(self.args, scratch, out)?;
-        let ExportStats { artifacts, left_out, indexes, .. } = self.found;
-        Ok(Written { stats: ExportStats { artifacts, left_out, indexes, ..stats }, time_ms, bytes })
+        let mut written = export_stopped(self.args, scratch, out)?;
+        let Omitted { artifacts, history, indexes, database_ttls, .. } = self.omitted;
+        let of_values = written.stats.omitted;
+        written.stats.omitted = Omitted { artifacts, history, indexes, database_ttls, ..of_values };
+        Ok(Written { time_ms, unread: self.unread, ..written })
     }
 
     /// Copies libraries and keys. Returns the time of the keys, if the copy is point-in-time.
@@ -94,10 +112,10 @@ impl<'a> Home<'a> {
                 self.client.select(self.branches.of(db).unwrap_or(db))?;
                 let scanned = self.client.scan(&[], |from, keys| {
                     for keys in keys.chunks(PIPELINE_KEYS) {
-                        self.found.artifacts += copy_keys(from, to, keys)?;
+                        self.omitted.artifacts += copy_keys(from, to, keys)?;
                     }
                     done += keys.len() as u64;
-                    progress(done, self.found.keys);
+                    progress(done, self.keys);
                     self.branches.renew(from)
                 });
                 scanned.map_err(|why| format!("database {db}: {why}"))
@@ -120,10 +138,11 @@ impl<'a> Home<'a> {
             };
             for one in items(found) {
                 match field(one, "name").and_then(Value::as_bytes) {
+                    Some(name) if name == IMPORT_LEDGER.as_bytes() => {}
                     Some(name) if !name.contains(&b'/') => {
                         self.named.insert(number(one, "db"), name.to_vec());
                     }
-                    _ => self.found.left_out += 1,
+                    _ => self.omitted.history += 1,
                 }
             }
             if next == b"0" {
@@ -136,7 +155,7 @@ impl<'a> Home<'a> {
     /// Counts keys, snapshots, branches and indexes. Returns the databases that have keys.
     fn survey(&mut self) -> Result<Vec<u64>, String> {
         let mut used = Vec::new();
-        self.found.left_out =
+        self.omitted.history =
             field(&self.info, "branches").map_or(0, |all| items(all).len() as u64);
         if field(&self.info, "named-keys").is_some() {
             self.list_named()?;
@@ -145,9 +164,11 @@ impl<'a> Home<'a> {
             self.client.select(db)?;
             let info = self.client.call(&[b"CAIRN.DB", b"INFO"])?;
             let keys = number(&info, "keys");
-            self.found.keys = self.found.keys.saturating_add(keys);
-            self.found.left_out = self.found.left_out.saturating_add(number(&info, "snapshots"));
-            self.found.indexes += items(&self.client.call_raw(&[b"FT._LIST"])?).len() as u64;
+            self.keys = self.keys.saturating_add(keys);
+            self.omitted.history = self.omitted.history.saturating_add(number(&info, "snapshots"));
+            self.omitted.indexes += items(&self.client.call_raw(&[b"FT._LIST"])?).len() as u64;
+            let has_ttl = [&info, &self.info].iter().any(|info| number(info, "ttl-ms") > 0);
+            self.omitted.database_ttls += u64::from(keys > 0 && has_ttl);
             used.extend((keys > 0).then_some(db));
         }
         Ok(used)
@@ -182,7 +203,7 @@ impl<'a> Home<'a> {
     fn copy_libraries(&mut self, to: &mut Client) -> Result<(), String> {
         let libraries = match self.client.call_raw(&[b"FUNCTION", b"LIST", b"WITHCODE"])? {
             Value::Error(why) if why.starts_with("NOPERM") => {
-                eprint_line(&format!("function libraries are not in the file: {why}"));
+                self.unread.push(format!("any function libraries ({why})"));
                 return Ok(());
             }
             Value::Error(why) => return Err(self.client.error_message(&why)),

@@ -1,20 +1,27 @@
-//! The TTLs of hash fields while an AOF is replayed.
+//! The TTLs of hash fields while an AOF is replayed or a server is followed.
 //!
 //! A later command may extend or remove a TTL that has already passed. So all expiry times are
-//! postponed during the replay and restored afterwards, as [`key_ttls`](super::key_ttls) does for
+//! postponed meanwhile and restored afterwards, as [`key_ttls`](super::key_ttls) does for
 //! keys. Fields need a smaller offset.
 
 use cairn_engine::rdb::{Part, RdbError, downgrade, hash_field_ttls, payload, read_value, write};
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::{Argv, Value};
 
-use super::key_ttls::scan_keys;
+use super::key_ttls::{IsWanted, scan_keys};
 use crate::ops::config::ConnectArgs;
+use crate::tools::replies::{items, strings};
 use crate::tools::resp_client::Client;
 
 /// The offset added to expiry times: over a thousand years, and half the range of a field's expiry
 /// time.
 const OFFSET_MS: u64 = 1 << 45;
+
+/// Restores one field's expiry time, unless a client has set a new one.
+const RESTORE_SCRIPT: &[u8] = b"local offset = tonumber(ARGV[1]) \
+    local at = redis.call('HPEXPIRETIME', KEYS[1], 'FIELDS', 1, ARGV[2])[1] \
+    if at >= offset then \
+    redis.call('HPEXPIREAT', KEYS[1], string.format('%.0f', at - offset), 'FIELDS', 1, ARGV[2]) end";
 
 /// Times after the year 3084 are clamped.
 fn postponed_ms(expiry_ms: u64) -> u64 {
@@ -74,18 +81,17 @@ pub(super) fn postpone_in_payload(given: &[u8]) -> Option<Vec<u8>> {
     Some(payload::seal(content.concat(), hash_field_ttls::VERSION))
 }
 
-/// Restores the real expiry times of all fields. Assumes that the target has no other writers.
+/// Restores the real expiry times of all fields.
 ///
 /// # Errors
 /// The target does not reply, or returns an error.
-pub(super) fn restore(target: &ConnectArgs) -> Result<(), String> {
-    scan_keys(target, &[b"TYPE", b"hash"], |target, keys| {
-        let names = target.pipeline(keys.iter().map(|key| vec![&b"HKEYS"[..], key]))?;
+pub(super) fn restore(target: &ConnectArgs, is_wanted: &mut IsWanted<'_>) -> Result<(), String> {
+    scan_keys(target, &[b"TYPE", b"hash"], is_wanted, |target, keys| {
+        // Clients may have replaced a hash by another type since the scan.
+        let names = target.pipeline_raw(keys.iter().map(|key| vec![&b"HKEYS"[..], key]))?;
+        check_replies(target, &names)?;
         let hashes = keys.iter().zip(&names);
-        let fields = hashes.flat_map(|(key, names)| {
-            let names = if let Value::Array(names) = names { &names[..] } else { &[] };
-            names.iter().filter_map(Value::as_bytes).map(|name| (*key, name))
-        });
+        let fields = hashes.flat_map(|(key, names)| strings(names).map(|name| (*key, name)));
         fields
             .collect::<Vec<_>>()
             .chunks(1000)
@@ -96,25 +102,23 @@ pub(super) fn restore(target: &ConnectArgs) -> Result<(), String> {
 fn restore_fields(target: &mut Client, fields: &[(&[u8], &[u8])]) -> Result<(), String> {
     let requests =
         fields.iter().map(|&(key, name)| vec![b"HPEXPIRETIME", key, b"FIELDS", b"1", name]);
-    let times = target.pipeline(requests)?;
-    let real_time = |reply: &Value| match reply {
-        Value::Array(times) => match times[..] {
-            [Value::Int(ms)] => {
-                u64::try_from(ms).ok()?.checked_sub(OFFSET_MS).map(IntText::unsigned)
-            }
-            _ => None,
-        },
-        _ => None,
-    };
-    let expiring: Vec<_> = fields
-        .iter()
-        .zip(&times)
-        .filter_map(|(field, time)| Some((field, real_time(time)?)))
-        .collect();
-    let requests = expiring.iter().map(|((key, name), time)| {
-        vec![b"HPEXPIREAT", *key, time.as_bytes(), b"FIELDS", b"1", *name]
-    });
-    target.pipeline(requests).map(drop)
+    let times = target.pipeline_raw(requests)?;
+    check_replies(target, &times)?;
+    let is_postponed =
+        |time: &Value| matches!(items(time), [Value::Int(ms)] if *ms >= OFFSET_MS.cast_signed());
+    let offset = IntText::unsigned(OFFSET_MS);
+    let postponed = fields.iter().zip(&times).filter(|(_, time)| is_postponed(time));
+    let requests = postponed
+        .map(|(&(key, name), _)| vec![b"EVAL", RESTORE_SCRIPT, b"1", key, offset.as_bytes(), name]);
+    let replies = target.pipeline_raw(requests)?;
+    check_replies(target, &replies)
+}
+
+fn check_replies(target: &Client, replies: &[Value]) -> Result<(), String> {
+    replies.iter().try_for_each(|reply| match reply {
+        Value::Error(why) if !why.contains("WRONGTYPE") => Err(target.error_message(why)),
+        _ => Ok(()),
+    })
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //!
 //! Only the source may expire a key. A write still in transit may extend a TTL, and a target that
 //! used its own clock could already have dropped the key. So all expiry times are postponed into
-//! the far future during replication, and restored at the end.
+//! the far future during replication, and restored at the end or by the [`guard`](super::guard).
 
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::{Argv, Value};
@@ -56,12 +56,15 @@ pub(super) fn postpone(write: Argv<'_>) -> Option<(usize, IntText)> {
     Some((at, IntText::unsigned(postponed_ms(expiry.checked_mul(unit)?) / unit)))
 }
 
+/// Asked before each batch of keys whether to go on.
+pub(super) type IsWanted<'w> = dyn FnMut() -> Result<bool, String> + 'w;
+
 /// Restores the real expiry times of all keys in the target.
 ///
 /// # Errors
 /// The target does not reply, or returns an error.
-pub(super) fn restore(target: &ConnectArgs) -> Result<(), String> {
-    scan_keys(target, &[], restore_keys)
+pub(super) fn restore(target: &ConnectArgs, is_wanted: &mut IsWanted<'_>) -> Result<(), String> {
+    scan_keys(target, &[], is_wanted, restore_keys)
 }
 
 /// Calls `each` with batches of keys from all databases, with their database selected. `filter`
@@ -69,12 +72,14 @@ pub(super) fn restore(target: &ConnectArgs) -> Result<(), String> {
 pub(super) fn scan_keys(
     target: &ConnectArgs,
     filter: &[&[u8]],
+    is_wanted: &mut IsWanted<'_>,
     mut each: impl FnMut(&mut Client, Vec<&[u8]>) -> Result<(), String>,
 ) -> Result<(), String> {
     let mut target = Client::connect(target, REPLY_TIMEOUT)?;
     for db in databases_with_keys(&mut target)? {
         target.select(db)?;
-        target.scan(filter, &mut each)?;
+        target
+            .scan(filter, |target, keys| if is_wanted()? { each(target, keys) } else { Ok(()) })?;
     }
     Ok(())
 }

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 use cairn_engine::rdb::{FileReader, Source};
 use cairn_protocol::resp::{Frames, Limits, RequestDecoder, Value};
 
+use super::guard::Guard;
+use super::ledger::{Ledger, Pruned};
 use super::replication_link::{self, Link, MARK_BYTES, Progress};
 use super::report::ProgressReporter;
 use super::spool::{Spool, SpoolReader, WaitOutcome};
@@ -17,9 +19,9 @@ use super::stream::Stream;
 use super::target::rejection_message;
 use super::translate::{Databases, ScriptBodies, Translator};
 use super::writer::Writer;
-use super::{Load, Postponed, indexes, key_ttls, pluralize};
+use super::{Load, indexes, pluralize, restore_ttls};
 use crate::ops::clock;
-use crate::ops::config::{ImportArgs, SourceServer};
+use crate::ops::config::{ImportArgs, ImportExisting, SourceServer};
 use crate::ops::signals;
 use crate::ops::units::human_bytes;
 use crate::tools::eprint_line;
@@ -44,8 +46,8 @@ const BATCH_BYTES: usize = 1 << 20;
 pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), String> {
     let progress: Arc<Progress> = Arc::default();
     let stopped = Arc::clone(&progress);
-    signals::on_stop(move || stopped.is_stopping.store(true, Ordering::Relaxed));
-    let mut load = Load::begin(args, Postponed::Keys)?;
+    signals::on_stop_or_hangup(move || stopped.is_stopping.store(true, Ordering::Relaxed));
+    let mut load = Load::begin(args, true)?;
     let spool = Spool::create(&args.temp)?;
     let mut report = ProgressReporter::new(args.quiet, None);
     report.set_status(|| format!("{}:{} is preparing its snapshot", source.host, source.port));
@@ -54,6 +56,7 @@ pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), Str
         report.finish();
         report = ProgressReporter::new(args.quiet, Some(len));
     }
+    let (guard, mut has_field_ttls) = (Guard::start()?, false);
     let receiver = {
         let spool = Arc::clone(&spool);
         std::thread::spawn(move || link.receive(&spool))
@@ -64,6 +67,7 @@ pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), Str
         let mut file = FileReader::open(from).map_err(|error| format!("{name}: {error}"))?;
         let is_stopping = || progress.is_stopping.load(Ordering::Relaxed);
         let read = load.read_all(&mut file, &mut report, &is_stopping);
+        has_field_ttls = load.has_field_ttls;
         let mut done = load.finish();
         let scripts = std::mem::take(&mut done.scripts);
         let read = match &file.source().failed {
@@ -77,22 +81,41 @@ pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), Str
         if !args.quiet {
             done.print_summary(false, report.elapsed());
         }
+        let mut ledger = done.ledger.expect("a load from a server has a ledger");
+        if args.existing == ImportExisting::Replace {
+            print_pruned(&ledger.delete_stale()?, args.quiet);
+        }
         let mut from = file.into_source();
         if snapshot.len.is_none() {
             from.take(MARK_BYTES as u64).ok_or("the source's data ends before its end marker")?;
         }
         let (buffered, from) = from.into_parts();
-        Follower::new(args, source, &progress, &spool, scripts)?.run(buffered, from)
+        let mut follower = Follower::new(args, source, &progress, &spool, scripts, ledger)?;
+        let followed = follower.run(buffered, from);
+        has_field_ttls |= follower.translator.has_field_ttls;
+        followed
     })();
     progress.is_stopping.store(true, Ordering::Relaxed);
     // The join is quick: the receiver checks the stop flag several times a second.
     let _ = receiver.join();
-    let restored = key_ttls::restore(&args.node).map_err(|why| {
-        format!("{why}. Keys that should expire are kept in the target: start over with --replace")
+    let restored = restore_ttls(&args.node, has_field_ttls).map(|()| guard.dismiss());
+    let restored = restored.map_err(|why| {
+        format!("{why}. Keys in the target do not expire: run `cairn import --restore-ttls` for it")
     });
     match (migrated, restored) {
         (Err(why), Err(more)) => Err(format!("{why}. {more}")),
         (migrated, restored) => migrated.and(restored),
+    }
+}
+
+fn print_pruned(&Pruned { deleted, unknown }: &Pruned, quiet: bool) {
+    for (count, what) in [
+        (deleted, "of an earlier import deleted, as in the source"),
+        (unknown, "kept that the source lacks, and that no live import has written"),
+    ] {
+        if count > 0 && !quiet {
+            eprint_line(&format!("{} {what}", pluralize(count, "key", "keys")));
+        }
     }
 }
 
@@ -104,6 +127,7 @@ struct Follower<'a> {
     spool: &'a Spool,
     target: Writer,
     translator: Translator,
+    ledger: Ledger,
     /// Connection for querying the source's replication offset.
     offset_client: Option<Client>,
     report: ProgressReporter,
@@ -126,6 +150,7 @@ impl<'a> Follower<'a> {
         progress: &'a Progress,
         spool: &'a Spool,
         scripts: ScriptBodies,
+        ledger: Ledger,
     ) -> Result<Follower<'a>, String> {
         let node = Arc::new(args.node.clone());
         let target = Writer::connect(&node)?;
@@ -148,6 +173,7 @@ impl<'a> Follower<'a> {
             spool,
             target,
             translator,
+            ledger,
             offset_client: None,
             report,
             decoder,
@@ -160,7 +186,7 @@ impl<'a> Follower<'a> {
     }
 
     /// Runs until the user or the source stops the import. `buffered` is input already buffered.
-    fn run(mut self, mut buffered: Vec<u8>, mut from: SpoolReader) -> Result<(), String> {
+    fn run(&mut self, mut buffered: Vec<u8>, mut from: SpoolReader) -> Result<(), String> {
         let (mut queried_at, mut interval) = (clock::now(), Duration::ZERO);
         let ended = loop {
             if let Some(why) =
@@ -234,8 +260,8 @@ impl<'a> Follower<'a> {
     /// Forwards a batch of complete requests and waits for the replies. Returns the bytes consumed.
     fn forward(&mut self, buffered: &[u8]) -> Result<usize, String> {
         let (mut frames, mut consumed, mut requests) = (Frames::new(), 0, Vec::new());
-        let mut sent = Vec::new();
-        while sent.len() < BATCH_REQUESTS && requests.len() < BATCH_BYTES {
+        let (mut sent, mut has_flushed) = (Vec::new(), false);
+        while !has_flushed && sent.len() < BATCH_REQUESTS && requests.len() < BATCH_BYTES {
             frames.clear();
             let rest = &buffered[consumed..];
             let used = self.decoder.decode(rest, &mut frames, 1);
@@ -255,6 +281,10 @@ impl<'a> Follower<'a> {
                 self.progress.ack_requested.store(true, Ordering::Relaxed);
             } else if !is("PING") {
                 let count = self.translator.push(argv, &mut requests)?;
+                if count > 0 {
+                    self.ledger.note_write(self.translator.target_db, argv);
+                }
+                has_flushed = is("FLUSHALL");
                 let may_fail =
                     indexes::IndexChange::of(argv).is_some_and(|change| !change.deletes_keys);
                 sent.extend(std::iter::repeat_n((consumed - used..consumed, may_fail), count));
@@ -264,6 +294,7 @@ impl<'a> Follower<'a> {
             }
         }
         if !sent.is_empty() {
+            self.ledger.flush()?;
             self.target.write(&requests)?;
         }
         for (request, may_fail) in sent {
@@ -282,6 +313,9 @@ impl<'a> Follower<'a> {
                 self.report.announce(&message);
                 self.announced.insert(message);
             }
+        }
+        if has_flushed {
+            self.ledger.restart();
         }
         self.progress.applied.fetch_add(consumed as u64, Ordering::Relaxed);
         Ok(consumed)

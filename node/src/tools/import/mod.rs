@@ -3,9 +3,11 @@
 
 mod aof;
 mod field_ttls;
+mod guard;
 mod indexes;
 mod input;
 mod key_ttls;
+mod ledger;
 mod live_migration;
 mod private_node;
 mod replay;
@@ -30,6 +32,7 @@ use cairn_engine::rdb::{FileKey, FileReader, FileValue, Item, Source};
 use cairn_protocol::resp::Value;
 
 use self::input::{Input, Part, begins_commands, manifest_listing};
+use self::ledger::Ledger;
 use self::report::ProgressReporter;
 use self::stream::Stream;
 use self::target::{ImportCounters, Target, WriteOptions, databases_with_keys};
@@ -50,6 +53,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 pub fn import(args: &ImportArgs) -> Result<(), String> {
     let input = match &args.from {
         ImportFrom::Server(source) => return live_migration::follow(args, source),
+        ImportFrom::RestoreTtls => return restore_ttls(&args.node, true),
+        ImportFrom::Guard => return guard::run(&args.node),
         ImportFrom::File(None) => {
             Input::of(Part::new("standard input".to_owned(), io::stdin(), None)?)
         }
@@ -94,7 +99,7 @@ fn load_rdb(args: &ImportArgs, part: Part) -> Result<(Loaded, Result<(), String>
     let (name, mut report) = (part.name, ProgressReporter::new(args.quiet, part.len_bytes));
     let file = FileReader::open(Stream::new(part.bytes));
     let mut file = file.map_err(|error| format!("{name}: {error}"))?;
-    let mut load = Load::begin(args, Postponed::Nothing)?;
+    let mut load = Load::begin(args, false)?;
     let read = load.read_all(&mut file, &mut report, &|| false);
     let done = load.finish();
     report.finish();
@@ -109,13 +114,18 @@ fn load_rdb(args: &ImportArgs, part: Part) -> Result<(Loaded, Result<(), String>
     Ok((done, read.map_err(|why| format!("{name}: {why}"))))
 }
 
-/// Which expiry times a load postpones, because later writes may extend them.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Postponed {
-    /// No expiry time is postponed, and expired keys are skipped.
-    Nothing,
-    Keys,
-    KeysAndFields,
+/// Undoes the postponing of expiry times.
+fn restore_ttls(target: &ConnectArgs, has_field_ttls: bool) -> Result<(), String> {
+    key_ttls::restore(target, &mut || Ok(true))?;
+    if has_field_ttls { field_ttls::restore(target, &mut || Ok(true)) } else { Ok(()) }
+}
+
+fn describe_index(name: &str) -> String {
+    format!("the index '{name}' cannot be copied, and must be defined again with FT.CREATE")
+}
+
+fn unsupported_message(what: &str) -> String {
+    format!("{what}: skip unsupported data with --skip-unsupported")
 }
 
 /// An RDB load in progress.
@@ -127,7 +137,9 @@ struct Load {
     libraries: Libraries,
     scripts: ScriptBodies,
     skip_unsupported: bool,
-    postponed: Postponed,
+    /// Postpone expiry times, because later writes may extend them. Otherwise expired keys are
+    /// skipped.
+    postpones: bool,
     /// Whether the expiry time of a hash field was postponed.
     has_field_ttls: bool,
     now_ms: u64,
@@ -144,11 +156,12 @@ struct Loaded {
     libraries: u64,
     /// The scripts found in the file.
     scripts: ScriptBodies,
+    ledger: Option<Ledger>,
 }
 
 impl Load {
     /// Connects to the target and checks that it may receive keys.
-    fn begin(args: &ImportArgs, postponed: Postponed) -> Result<Load, String> {
+    fn begin(args: &ImportArgs, postpones: bool) -> Result<Load, String> {
         let node = Arc::new(args.node.clone());
         let options =
             WriteOptions { existing: args.existing, skip_unsupported: args.skip_unsupported };
@@ -159,7 +172,11 @@ impl Load {
                 let mut client = Client::connect(&node, REPLY_TIMEOUT)?;
                 check_empty(&mut client, args.existing)?;
                 libraries.node = Some(Arc::clone(&node));
-                Some(Target::connect(&node, options)?)
+                let mut target = Target::connect(&node, options)?;
+                if let ImportFrom::Server(source) = &args.from {
+                    target.ledger = Some(Ledger::open(&node, source)?);
+                }
+                Some(target)
             }
         };
         let counters = target.as_ref().map_or_else(Arc::default, |to| Arc::clone(to.counters()));
@@ -170,7 +187,7 @@ impl Load {
             libraries,
             scripts: ScriptBodies::default(),
             skip_unsupported: args.skip_unsupported,
-            postponed,
+            postpones,
             has_field_ttls: false,
             now_ms: clock::wall_ms(),
             keys: 0,
@@ -190,18 +207,23 @@ impl Load {
                 Item::Sizes { .. } => {}
                 Item::DatabaseName(_) if self.target.is_none() => {}
                 Item::DatabaseName(name) => self.databases.enter_named(&name)?,
-                Item::Library(code) => self.libraries.load(&code, self.databases.named)?,
+                Item::Library(code) => {
+                    if let Some(ledger) = self.ledger() {
+                        ledger.note(ledger::LIBRARIES, &code);
+                        ledger.flush()?;
+                    }
+                    self.libraries.load(&code, self.databases.named)?;
+                }
                 Item::Script(code) => self.scripts.add(&code),
                 Item::ModuleData(module) => {
                     let what = format!("data of the module {module} that belong to no key");
                     self.skip(what)?;
                 }
-                Item::Indexes(names) => names.iter().for_each(|name| {
-                    let name = name.escape_ascii();
-                    report.announce(&format!(
-                        "the index '{name}' is not copied: define it again with FT.CREATE"
-                    ));
-                }),
+                Item::Indexes(names) => {
+                    for name in names {
+                        self.skip(describe_index(&name.escape_ascii().to_string()))?;
+                    }
+                }
                 Item::Key(mut key) => {
                     key.db = self.databases.at_target(key.db);
                     self.keys += 1;
@@ -219,14 +241,17 @@ impl Load {
         Ok(())
     }
 
+    fn ledger(&mut self) -> Option<&mut Ledger> {
+        self.target.as_mut()?.ledger.as_mut()
+    }
+
     fn send(&mut self, key: &FileKey) -> Result<(), String> {
         let FileKey { db, name, deadline_ms, value } = key;
-        let postpones_keys = self.postponed != Postponed::Nothing;
-        if !postpones_keys && deadline_ms.is_some_and(|at| at <= self.now_ms) {
+        if !self.postpones && deadline_ms.is_some_and(|at| at <= self.now_ms) {
             self.expired += 1;
             return Ok(());
         }
-        let deadline_ms = match postpones_keys {
+        let deadline_ms = match self.postpones {
             true => deadline_ms.map(key_ttls::postponed_ms),
             false => *deadline_ms,
         };
@@ -242,11 +267,16 @@ impl Load {
         if !self.databases.has(*db)? {
             return self.skip(format!("{}: {}", named(), missing_database_message(*db)));
         }
+        if let (Some(ledger), FileValue::String(_) | FileValue::Payload(_)) =
+            (&mut target.ledger, value)
+        {
+            ledger.note(*db, name);
+        }
         match value {
             FileValue::String(value) => target.set(*db, name, value, deadline_ms),
             FileValue::Payload(payload) => {
-                let postpones = self.postponed == Postponed::KeysAndFields;
-                let later = postpones.then(|| field_ttls::postpone_in_payload(payload)).flatten();
+                let later =
+                    self.postpones.then(|| field_ttls::postpone_in_payload(payload)).flatten();
                 self.has_field_ttls |= later.is_some();
                 target.restore(*db, name, later.as_ref().unwrap_or(payload), deadline_ms)
             }
@@ -273,14 +303,15 @@ impl Load {
             self.counters.skip(what);
             return Ok(());
         }
-        Err(format!("{what}: skip unsupported data with --skip-unsupported"))
+        Err(unsupported_message(&what))
     }
 
     /// Waits until the target has acknowledged everything sent.
     fn finish(self) -> Loaded {
-        let Load { target, counters, libraries, scripts, keys: read, expired, .. } = self;
-        let failed = target.and_then(|target| target.finish().err());
-        Loaded { counters, failed, read, expired, libraries: libraries.count, scripts }
+        let Load { mut target, counters, libraries, scripts, keys: read, expired, .. } = self;
+        let failed = target.as_mut().and_then(|target| target.finish().err());
+        let ledger = target.and_then(|target| target.ledger);
+        Loaded { counters, failed, read, expired, libraries: libraries.count, scripts, ledger }
     }
 }
 

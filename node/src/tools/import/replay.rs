@@ -12,7 +12,7 @@ use super::report::ProgressReporter;
 use super::stream::Stream;
 use super::target::rejection_message;
 use super::translate::{Databases, Translator};
-use super::{Load, Postponed, field_ttls, indexes, key_ttls, pluralize};
+use super::{Load, indexes, pluralize, restore_ttls};
 use crate::ops::config::ImportArgs;
 use crate::tools::eprint_line;
 use crate::tools::resp_client::Client;
@@ -39,7 +39,6 @@ pub(super) fn replay(
         translator: Translator::new(databases, Default::default(), args.skip_unsupported),
         requests: Vec::new(),
         sent: Vec::new(),
-        has_field_ttls: false,
         refused: 0,
     };
     let count = parts.len();
@@ -66,10 +65,7 @@ pub(super) fn replay(
     if skipped_writes > 0 {
         eprint_line(&format!("left out: {}", pluralize(skipped_writes, "command", "commands")));
     }
-    if replay.has_field_ttls {
-        field_ttls::restore(&args.node)?;
-    }
-    key_ttls::restore(&args.node)
+    restore_ttls(&args.node, replay.translator.has_field_ttls)
 }
 
 struct Replay<'a> {
@@ -79,7 +75,6 @@ struct Replay<'a> {
     requests: Vec<u8>,
     /// For each request in flight: a prefix of its command, and whether it changes no keys.
     sent: Vec<(String, bool)>,
-    has_field_ttls: bool,
     /// Number of commands skipped because the target rejected them.
     refused: u64,
 }
@@ -119,9 +114,9 @@ impl Replay<'_> {
         report: &mut ProgressReporter,
     ) -> Result<(Box<dyn Read>, u64), String> {
         let mut file = FileReader::open(Stream::new(from)).map_err(|error| error.to_string())?;
-        let mut load = Load::begin(self.args, Postponed::KeysAndFields)?;
+        let mut load = Load::begin(self.args, true)?;
         let read = load.read_all(&mut file, report, &|| false);
-        self.has_field_ttls |= load.has_field_ttls;
+        self.translator.has_field_ttls |= load.has_field_ttls;
         let mut done = load.finish();
         if let Some(why) = done.failed.take().or(file.source().failed.clone()).or(read.err()) {
             return Err(why);
@@ -134,11 +129,7 @@ impl Replay<'_> {
     }
 
     fn push(&mut self, command: Command) -> Result<(), String> {
-        let mut words: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
-        let postponed = field_ttls::postpone(Argv::from(&words[..]));
-        if let Some((at, word)) = &postponed {
-            (words[*at], self.has_field_ttls) = (word, true);
-        }
+        let words: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
         let write = Argv::from(&words[..]);
         let count = self.translator.push(write, &mut self.requests)?;
         let may_fail = indexes::IndexChange::of(write).is_some_and(|change| !change.deletes_keys);

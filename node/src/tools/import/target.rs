@@ -9,15 +9,18 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use cairn_engine::IMPORT_LEDGER;
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::resp::{Frames, Limits, Proto, RequestDecoder, Value, Writer};
 use parking_lot::{Condvar, Mutex};
 
+use super::ledger::Ledger;
 use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::ops::config::{ConnectArgs, ImportExisting};
 use crate::tools::compat;
+use crate::tools::replies::field;
 use crate::tools::resp_client::Client;
 
 /// Several connections let execution overlap with transmission.
@@ -156,6 +159,8 @@ pub(super) struct Target {
     next: usize,
     workers: Vec<JoinHandle<()>>,
     counters: Arc<ImportCounters>,
+    /// A live import's record, which is flushed before each batch.
+    pub(super) ledger: Option<Ledger>,
 }
 
 impl Target {
@@ -179,7 +184,16 @@ impl Target {
             workers.push(std::thread::spawn(move || worker.serve(&batches)));
             queues.push(queue);
         }
-        Ok(Target { batch: Batch::new(), options, uses_mset, queues, next: 0, workers, counters })
+        Ok(Target {
+            batch: Batch::new(),
+            options,
+            uses_mset,
+            queues,
+            next: 0,
+            workers,
+            counters,
+            ledger: None,
+        })
     }
 
     /// Returns the import counters.
@@ -252,6 +266,7 @@ impl Target {
         if let Some(why) = &*self.counters.failed.lock() {
             return Err(why.clone());
         }
+        self.ledger.as_mut().map_or(Ok(()), Ledger::flush)?;
         self.batch.flush();
         let mut batch = std::mem::replace(&mut self.batch, Batch::new());
         if batch.count == 0 {
@@ -274,7 +289,7 @@ impl Target {
     ///
     /// # Errors
     /// As [`Target::set`].
-    pub(super) fn finish(mut self) -> Result<(), String> {
+    pub(super) fn finish(&mut self) -> Result<(), String> {
         let sent = self.send();
         self.queues.clear();
         for worker in std::mem::take(&mut self.workers) {
@@ -369,7 +384,8 @@ impl Worker {
     }
 }
 
-fn is_transient(text: &str) -> bool {
+/// Whether an error reply means that the request can be retried.
+pub(super) fn is_transient(text: &str) -> bool {
     TRANSIENT_ERRORS.iter().any(|code| text.starts_with(code))
 }
 
@@ -439,7 +455,7 @@ fn is_sharded(client: &mut Client) -> Result<bool, String> {
     Ok(status["shards"].as_array().is_some_and(|shards| shards.len() > 1))
 }
 
-/// Lists the target's non-empty databases.
+/// Lists the target's non-empty databases, except the ledger's.
 ///
 /// # Errors
 /// The target does not respond, or rejects INFO.
@@ -463,6 +479,7 @@ pub(super) fn databases_with_keys(client: &mut Client) -> Result<Vec<u64>, Strin
         for one in listed {
             if let Value::Array(fields) = one
                 && let [_, Value::Int(db), _, Value::Int(1..), ..] = fields[..]
+                && field(one, "name").and_then(Value::as_bytes) != Some(IMPORT_LEDGER.as_bytes())
             {
                 found.push(db.cast_unsigned());
             }

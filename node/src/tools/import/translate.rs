@@ -8,7 +8,7 @@
 //! | `XADD` with a producer | The entry without the producer, or dropped if the source found it to be a duplicate. |
 //! | `XIDMPRECORD`, in a rewritten AOF | Dropped: producer records are skipped, as in an RDB file. |
 //! | RediSearch's replication commands | The client commands, see [`indexes`](super::indexes). |
-//! | expiry times | Postponed, see [`key_ttls`](super::key_ttls). |
+//! | expiry times | Postponed, see [`key_ttls`](super::key_ttls) and [`field_ttls`](super::field_ttls). |
 //! | writes to a database that the target lacks | Dropped, with `--skip-unsupported`. |
 
 use std::collections::{BTreeMap, HashMap};
@@ -21,7 +21,7 @@ use cairn_protocol::number::parse_u64;
 use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::resp::{Argv, Value};
 
-use super::{indexes, key_ttls};
+use super::{field_ttls, indexes, key_ttls};
 use crate::ops::config::ConnectArgs;
 use crate::tools::compat;
 use crate::tools::resp_client::Client;
@@ -118,6 +118,8 @@ pub(super) struct Translator {
     pub(super) target_db: u64,
     /// Number of skipped writes per database.
     pub(super) skipped_writes: BTreeMap<u64, u64>,
+    /// Whether the expiry time of a hash field was postponed.
+    pub(super) has_field_ttls: bool,
 }
 
 impl Translator {
@@ -127,8 +129,15 @@ impl Translator {
         scripts: ScriptBodies,
         skip_unsupported: bool,
     ) -> Translator {
-        let skipped_writes = BTreeMap::new();
-        Translator { databases, scripts, skip_unsupported, db: 0, target_db: 0, skipped_writes }
+        Translator {
+            databases,
+            scripts,
+            skip_unsupported,
+            db: 0,
+            target_db: 0,
+            skipped_writes: BTreeMap::new(),
+            has_field_ttls: false,
+        }
     }
 
     /// Appends the requests for `write` to `out`, and returns their count.
@@ -185,14 +194,15 @@ impl Translator {
         if let Some(count) = compat::push_in_chunks(write, out) {
             return Ok(count);
         }
-        match key_ttls::postpone(write) {
-            Some((at, later)) => {
-                let words = write.iter().enumerate();
-                let put = |(i, word)| if i == at { later.as_bytes() } else { word };
-                push_request(out, words.map(put));
-            }
-            None => push_request(out, write.iter()),
-        }
+        // RESTORE can have both kinds of expiry time.
+        let (of_key, of_fields) = (key_ttls::postpone(write), field_ttls::postpone(write));
+        self.has_field_ttls |= of_fields.is_some();
+        let words = write.iter().enumerate().map(|(i, word)| match (&of_key, &of_fields) {
+            (Some((at, later)), _) if i == *at => later.as_bytes(),
+            (_, Some((at, later))) if i == *at => later.as_slice(),
+            _ => word,
+        });
+        push_request(out, words);
         Ok(1)
     }
 

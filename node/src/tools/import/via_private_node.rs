@@ -13,7 +13,9 @@ use cairn_protocol::resp::Value;
 use super::input::{Input, Part};
 use super::private_node::PrivateNode;
 use super::replay::replay;
-use super::{REPLY_TIMEOUT, check_empty, import_rdb, load_rdb};
+use super::{
+    REPLY_TIMEOUT, check_empty, describe_index, import_rdb, load_rdb, unsupported_message,
+};
 use crate::ops::config::{ImportArgs, MIN_MEMORY_BYTES, Settings};
 use crate::ops::redis_files::Source;
 use crate::ops::temp_dir::TempDir;
@@ -71,7 +73,7 @@ pub(super) fn import_aof(args: &ImportArgs, parts: Vec<Part>) -> Result<(), Stri
     let private_args = private.import_args(args.skip_unsupported, args.quiet);
     let result = replay(parts, &private_args, true).and_then(|()| {
         let mut client = Client::connect(&private_args.node, REPLY_TIMEOUT)?;
-        warn_about_indexes(&mut client)?;
+        check_indexes(&mut client, args.skip_unsupported)?;
         fetch_rdb::fetch(client)
     });
     let (bytes, len_bytes) = result.map_err(|why| {
@@ -85,16 +87,19 @@ pub(super) fn import_aof(args: &ImportArgs, parts: Vec<Part>) -> Result<(), Stri
     import_rdb(args, Part::new("the result of the replay".to_owned(), bytes, Some(len_bytes))?)
 }
 
-fn warn_about_indexes(private: &mut Client) -> Result<(), String> {
+/// Indexes that the AOF defined stay behind in the private node.
+fn check_indexes(private: &mut Client, skip_unsupported: bool) -> Result<(), String> {
     if let Value::Array(names) = private.call(&[b"FT._LIST"])? {
         for name in &names {
             let name = match name {
                 Value::Simple(name) => name.clone(),
                 other => other.as_bytes().unwrap_or_default().escape_ascii().to_string(),
             };
-            eprint_line(&format!(
-                "the index '{name}' is not copied: define it again with FT.CREATE"
-            ));
+            let what = describe_index(&name);
+            if !skip_unsupported {
+                return Err(unsupported_message(&what));
+            }
+            eprint_line(&format!("left out: {what}"));
         }
     }
     Ok(())

@@ -10,7 +10,7 @@ use cairn_tests::process;
 use super::*;
 
 /// Waits until `key` has `value` on the node.
-fn await_value(node: &Node, key: &str, value: &str) {
+pub(super) fn await_value(node: &Node, key: &str, value: &str) {
     let mut conn = node.connect();
     let has = || conn.call(&["GET", key]).is_ok_and(|reply| reply.text() == value);
     assert!(process::eventually(Duration::from_secs(20), has), "{key} does not arrive");
@@ -230,4 +230,19 @@ fn changes_to_indexes_are_followed_and_end_no_import() {
     let found = ask(&mut conn, &["FT.SEARCH", "shelf", "@year:[1815 1815]", "NOCONTENT"]);
     assert!(format!("{found:?}").contains("book:1"), "{found:?}");
     assert!(conn.call(&["FT.INFO", "brief"]).expect("an answer").is_error());
+}
+
+// Promise: reference/import-export.md#live-import
+#[test]
+#[ignore = "slow"]
+fn a_field_whose_ttl_is_extended_in_transit_does_not_expire() {
+    let (_data, node) = cairn_tests::node::standalone_node();
+    let writes =
+        ["HSETEX h PXAT 1000 FIELDS 2 kept 1 gone 1", "HPEXPIREAT h 4102444800000 FIELDS 1 kept"];
+    let writes = writes.map(|write| write.split(' ').collect::<Vec<_>>());
+    let (is_well, said) = import_from_mock(&node, &writes.each_ref().map(Vec::as_slice));
+    assert!(is_well, "{said}");
+    let times = ask(&mut node.connect(), &["HPEXPIRETIME", "h", "FIELDS", "2", "kept", "gone"]);
+    let times: Vec<_> = times.items().iter().map(Reply::int).collect();
+    assert_eq!(times, [Some(4_102_444_800_000), Some(-2)]);
 }

@@ -9,7 +9,7 @@ use cairn_tests::node::standalone_node;
 const LENGTHS: [usize; 9] =
     [125, 126, 4096, 16_377, 16_378, 16_379, 2_097_145, 2_097_146, 2_097_147];
 
-fn export(node: &Node, file: &Path, options: &[&str]) -> Result<String, String> {
+pub(super) fn export(node: &Node, file: &Path, options: &[&str]) -> Result<String, String> {
     let port = node.address().port().to_string();
     cairn(&[&["export", text(file), "--host", "127.0.0.1", "--port", &port], options].concat())
 }
@@ -91,7 +91,7 @@ fn a_server_loads_such_strings_or_refuses_them_and_never_crashes() {
         assert!(reply.is_error() || value(other, key, ty) == value(own, key, ty), "{name}");
     }
     let said = export(&scene.node, &dir.join("own.rdb"), &["--for", target]).expect("written");
-    assert!(said.contains("2 streams have a string whose encoding differs"), "{said}");
+    assert!(["Redis 8.8", "Valkey 9.1"].iter().any(|name| said.contains(name)), "{said}");
     assert_same(scene.node.address(), redis(dir, &["--dbfilename", "own.rdb"]).address());
 
     export(&scene.node, &dir.join("default.rdb"), &[]).expect("written");
@@ -152,7 +152,8 @@ fn named_databases_homes_and_tenants_get_numbers_that_redis_loads() {
         ask(conn, &["FUNCTION", "LOAD", "REPLACE", library]);
     }
     ask(conn, &["CAIRN.IN", "ada", "CAIRN.DB", "BRANCH"]);
-    let said = export(&node, &dir.join("dump.rdb"), &["--quiet"]).expect("written");
+    let said =
+        export(&node, &dir.join("dump.rdb"), &["--quiet", "--accept-loss"]).expect("written");
     let loaded = redis(dir, &[]);
     let other = &mut loaded.connect();
     for db in databases {

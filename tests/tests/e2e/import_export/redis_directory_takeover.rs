@@ -5,7 +5,7 @@
 use std::fs::OpenOptions;
 use std::io::Write;
 
-use cairn_tests::cluster::Cluster;
+use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::process::{self, eventually};
 use cairn_tests::resp::push_request;
 
@@ -339,26 +339,35 @@ fn a_takeover_that_ends_between_two_renames_is_completed_or_repeated() {
     }
 }
 
+// Promise: reference/import-export.md#loading-at-first-start
 #[test]
 #[ignore = "slow"]
-fn a_member_and_a_node_with_a_pool_load_nothing_and_overwrite_nothing() {
+fn a_cluster_does_not_start_empty_on_the_files_of_redis() {
     let scratch = Scratch::new(Medium::Memory);
-    let cluster = Cluster::plan(scratch.path());
-    let aof = cluster.options(0).dir().join("appendonly.aof");
-    fs::create_dir(cluster.options(0).dir()).expect("made");
-    fs::write(&aof, commands(&["SET old 1"])).expect("written");
-    let cluster = cluster.started();
-    assert_eq!(
-        cairn_tests::cluster::call_ok(cluster.node(0).address(), &["DBSIZE"]).int(),
-        Some(0)
-    );
-    assert!(cluster.node(0).eventually_logs("appendonly.aof is not loaded") && aof.exists());
+    let options = Cluster::plan_of(scratch.path(), 1).options(0);
+    fs::create_dir(options.dir()).expect("made");
+    fs::write(options.dir().join("appendonly.aof"), commands(&["SET old 1"])).expect("written");
+    let copy = copy_of(options.dir(), "-a");
+    assert_refused(&options, "`--expect 1` and without --join");
+    let first = options.clone().without("join").start();
+    assert_eq!(call_ok(first.address(), &["GET", "old"]).text(), "1");
+    drop(first);
 
+    let ignoring = options.in_dir(copy.path()).set("load-redis-files", "no").start();
+    assert_eq!(call_ok(ignoring.address(), &["DBSIZE"]).int(), Some(0));
+    assert!(copy.path().join("appendonly.aof").exists());
+}
+
+// Promise: reference/import-export.md#loading-at-first-start
+#[test]
+#[ignore = "slow"]
+fn a_node_with_a_pool_ignores_the_files_of_redis_only_if_told_to() {
     let scratch = Scratch::new(Medium::Memory);
     let (options, _) = NodeOptions::new(scratch.path()).start().stop();
     let dump = scratch.path().join("dump.rdb");
     fs::write(&dump, "of Redis").expect("written");
-    let node = options.start().stop().0.start();
+    assert_refused(&options, "a backup was put here");
+    let node = options.set("load-redis-files", "no").start().stop().0.start();
     assert!(node.eventually_logs("dump.rdb is not loaded"));
     assert_eq!(fs::read(&dump).expect("left alone"), b"of Redis");
     // SAVE must replace Redis's old dump.rdb, or a backup job would keep copying stale data.

@@ -3,10 +3,11 @@
 use cairn_tests::artifacts;
 use cairn_tests::cluster::Cluster;
 use cairn_tests::node::standalone_node;
-use cairn_tests::process::eventually;
+use cairn_tests::process::{self, eventually};
 
 use super::redis_directory_takeover::{check_redis_8, copy_of, names, recorded, with_aof};
 use super::*;
+use crate::databases::pipeline;
 use crate::shards::{call_text, check};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -54,45 +55,141 @@ fn save_and_bgsave_write_an_rdb_file_where_redis_had_its_files() {
     assert_eq!(node.info("rdb_bgsave_in_progress"), "0");
 }
 
+// Promise: reference/import-export.md#rdb-saves
 #[test]
-fn saves_write_no_file_by_default() {
+fn a_new_node_writes_a_file_only_when_asked() {
     let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).set("save", "1 1").start();
-    check(
-        &mut node.connect(),
-        &[("SET k 1", "OK"), ("SAVE", "OK"), ("BGSAVE", "Background saving started")],
-    );
-    assert!(node.stop().1.success());
-    let is_own = |name: &String| name == "log" || name.starts_with("shard-");
-    assert!(names(scratch.path()).iter().all(is_own), "{:?}", names(scratch.path()));
+    let (options, dump) = (NodeOptions::new(scratch.path()), scratch.path().join("dump.rdb"));
+    let node = options.start();
+    check(&mut node.connect(), &[("SET k 1", "OK")]);
+    let node = node.stop().0.start();
+    assert!(!dump.exists());
+    check(&mut node.connect(), &[("SAVE", "OK"), ("SET k 2", "OK")]);
+    let saved = fs::read(&dump).expect("saved");
+    assert!(node.stop().0.start().stop().1.success());
+    assert!(fs::read(&dump).expect("kept") == saved, "one SAVE starts no automatic saves");
 }
 
 // Promise: reference/import-export.md#rdb-saves
 #[test]
 #[ignore = "slow"]
-fn data_that_the_file_cannot_hold_fail_the_save_and_the_stop() {
+fn directives_ask_for_a_file_in_a_new_directory() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).set("save", "1 1").start();
+    check(&mut node.connect(), &[("SET k 1", "OK")]);
+    assert!(eventually(Duration::from_secs(10), || scratch.path().join("dump.rdb").exists()));
+
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).set("dbfilename", "my.rdb").start();
+    assert!(node.stop().1.success() && scratch.path().join("my.rdb").exists());
+}
+
+/// Returns the summary of `cairn import --check`.
+fn checked(file: &Path) -> String {
+    cairn(&["import", text(file), "--check"]).expect("it is whole")
+}
+
+// Promise: reference/import-export.md#rdb-saves
+#[test]
+#[ignore = "slow"]
+fn snapshots_and_branches_do_not_stop_saves() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("save-rdb", "yes").start();
     let (mut conn, dump) = (node.connect(), scratch.path().join("dump.rdb"));
-    check(&mut conn, &[("SELECT 100", "OK"), ("SET k 1", "OK"), ("SAVE", "OK")]);
-    let (saved, saved_at) = (fs::read(&dump).expect("saved"), call_text(&mut conn, "LASTSAVE"));
+    pipeline(&mut conn, ["SELECT 20", "SET a 1", "CAIRN.DB SNAPSHOT s", "CAIRN.DB BRANCH"]);
+    check(&mut conn, &[("SET b 1", "OK"), ("SAVE", "OK")]);
+    assert!(checked(&dump).contains("whole: 2 keys"));
+    check(&mut conn, &[("SET c 1", "OK")]);
+    process::terminate(node.pid());
+    let (options, status, log) = node.wait();
+    assert!(status.success() && log.contains("all data except 2 snapshots or branches"), "{log}");
+    assert!(checked(&dump).contains("whole: 3 keys"));
+    // Whoever is about to delete the pool learns that it has more than the file.
+    fs::write(&dump, "of Redis").expect("written");
+    assert!(options.try_start().expect_err("which one?").text.contains("no file has"));
+}
+
+// Promise: reference/import-export.md#rdb-saves
+#[test]
+#[ignore = "slow"]
+fn a_save_without_artifacts_renews_the_file_and_fails_visibly() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).set("save-rdb", "yes").start();
+    let (mut conn, dump) = (node.connect(), scratch.path().join("dump.rdb"));
+    check(&mut conn, &[("SET k 1", "OK"), ("SAVE", "OK")]);
+    let saved_at = call_text(&mut conn, "LASTSAVE");
     artifacts::put(&mut conn, "model", b"weights").expect("stored");
     std::thread::sleep(Duration::from_millis(1100));
-    check(&mut conn, &[("SAVE", "ERR an RDB file cannot hold artifacts*"), ("DEL model", "1")]);
-    assert!(!conn.call(&["CAIRN.DB", "SNAPSHOT", "s"]).expect("answered").is_error());
-    check(
-        &mut conn,
-        &[("SAVE", "ERR an RDB file cannot hold snapshots*"), ("BGSAVE", "Background*")],
-    );
-    assert!(eventually(TIMEOUT, || node.info("rdb_bgsave_in_progress") == "0"));
+    check(&mut conn, &[("SET new 1", "OK"), ("SAVE", "ERR the RDB file cannot hold 1 artifacts*")]);
+    assert!(checked(&dump).contains("whole: 2 keys"));
     assert_eq!((node.info("rdb_last_bgsave_status"), node.number("rdb_saves")), ("err".into(), 1));
     check(&mut conn, &[("LASTSAVE", &saved_at)]);
-    conn.queue(&["SHUTDOWN"]);
-    conn.flush().expect("sent");
+    process::terminate(node.pid());
     let (options, status, log) = node.wait();
     assert!(!status.success() && log.contains("is NOT up to date"), "{log}");
-    assert!(fs::read(&dump).expect("kept") == saved);
-    check(&mut options.start().connect(), &[("SELECT 100", "OK"), ("GET k", "1")]);
+    let node = options.set("save-rdb-accept-loss", "yes").start();
+    check(&mut node.connect(), &[("EXISTS model", "1"), ("SAVE", "OK")]);
+}
+
+/// Runs a node on the files in `dir`, gives a hash field a TTL, stops it, and returns its log.
+fn stop_with_field_ttl(options: &NodeOptions) -> String {
+    let node = options.start();
+    check(&mut node.connect(), &[("HSETEX h PXAT 4102444800000 FIELDS 1 f v", "1")]);
+    process::terminate(node.pid());
+    let (_, status, log) = node.wait();
+    assert!(status.success(), "{log}");
+    log
+}
+
+// Promise: reference/import-export.md#returning-the-directory-to-redis
+#[test]
+#[ignore = "slow"]
+fn the_file_has_the_format_of_the_server_whose_files_were_loaded() {
+    let scratch = Scratch::new(Medium::Memory);
+    let (options, dump) = (NodeOptions::new(scratch.path()), scratch.path().join("dump.rdb"));
+    fs::write(&dump, b"VALKEY080\xfa\x0avalkey-ver\x059.1.0\xff\0\0\0\0\0\0\0\0").expect("written");
+    for _ in 0..2 {
+        let log = stop_with_field_ttl(&options);
+        assert!(log.contains("can take over. The file needs Valkey 9.0"), "{log}");
+        assert!(fs::read(&dump).expect("saved").starts_with(b"VALKEY080"));
+        let _ = fs::remove_dir_all(scratch.path().join("redis-original"));
+    }
+    stop_with_field_ttl(&options.set("save-rdb-for", "redis-8.8"));
+    assert!(fs::read(&dump).expect("saved").starts_with(b"REDIS0012"));
+}
+
+/// Which half runs depends on the server in `PATH`. Redis 7.0 has no field TTLs.
+// Promise: reference/import-export.md#returning-the-directory-to-redis
+#[needs(redis)]
+#[test]
+#[ignore = "slow"]
+fn the_server_takes_over_with_field_ttls_or_cairn_says_so_and_starts_again() {
+    let scratch = Scratch::new(Medium::Memory);
+    let (dir, flags) = (scratch.path(), ["--appendonly", "yes", "--appendfsync", "always"]);
+    let has_field_ttls = {
+        let server = redis(dir, &flags);
+        check(&mut server.connect(), &[("SET k 1", "OK")]);
+        call_text(&mut server.connect(), "HSETEX old EX 900 FIELDS 1 f v") == "1"
+    };
+    let options = NodeOptions::new(dir).set("appendonly", "yes");
+    let log = stop_with_field_ttl(&options);
+    assert_eq!(log.contains("Redis can take over"), has_field_ttls, "{log}");
+    let assert_whole = |conn: &mut Conn| {
+        let time = ask(conn, &["HPEXPIRETIME", "h", "FIELDS", "1", "f"]);
+        assert_eq!(time.items()[0].int(), Some(4_102_444_800_000));
+        check(conn, &[("GET k", "1")]);
+    };
+    if has_field_ttls {
+        return assert_whole(&mut redis(dir, &flags).connect());
+    }
+    let mut server = Command::new(external_programs::program("redis-server"));
+    server.args(["--port", "0", "--unixsocket", "socket"]).args(flags);
+    let mut server = server.current_dir(dir).stdout(Stdio::null()).spawn().expect("it starts");
+    let status = process::wait(&mut server, TIMEOUT);
+    let _ = server.kill().and_then(|()| server.wait());
+    assert_eq!(status.and_then(|status| status.code()), Some(1), "it refuses the file");
+    assert_whole(&mut options.start().connect());
+    assert!(!dir.join("appendonlydir").exists());
 }
 
 #[needs(redis)]

@@ -25,10 +25,19 @@ fn tenant(node: &Node, name_and_quotas: &str) -> Login {
 
 /// Returns a directory with only `dump.rdb`, and the export's messages.
 fn export(address: SocketAddr, login: &Login) -> Result<(Scratch, String), String> {
+    export_with(address, login, &[])
+}
+
+fn export_with(
+    address: SocketAddr,
+    login: &Login,
+    more: &[&str],
+) -> Result<(Scratch, String), String> {
     let dir = Scratch::new(Medium::Memory);
     let credentials = login.0.trim_start_matches("AUTH ").replace(' ', ":");
     let url = format!("redis://{credentials}@{address}");
-    let said = cairn(&["export", text(&dir.path().join("dump.rdb")), "--url", &url]);
+    let said =
+        cairn(&[&["export", text(&dir.path().join("dump.rdb")), "--url", &url], more].concat());
     assert_eq!(fs::read_dir(dir.path()).expect("it exists").count(), usize::from(said.is_ok()));
     Ok((dir, said?))
 }
@@ -64,7 +73,10 @@ fn a_tenant_exports_only_its_own_data_and_keeps_its_snapshots() {
     pipeline(conn, ["CAIRN.CREATE a 1", "CAIRN.SEAL a", "FT.CREATE i SCHEMA f TAG"]);
     pipeline(conn, ["HEXPIRE h 9000 FIELDS 1 f", "CAIRN.DB SNAPSHOT mine"]);
 
-    let (dir, said) = export(node.address(), &login).expect("written");
+    let refused = export(node.address(), &login).map(|(_, said)| said).expect_err("it has more");
+    assert!(refused.contains("1 artifacts, 1 indexes, 1 snapshots"), "{refused}");
+    let lossy = ["--accept-loss", "--for", "older"];
+    let (dir, said) = export_with(node.address(), &login, &lossy).expect("written");
     for part in
         ["2 function libraries as of", "1 artifacts", "1 snapshots", "1 indexes", "1 hashes"]
     {
@@ -121,15 +133,16 @@ fn a_cache_or_a_tenant_with_too_few_branches_is_scanned() {
 fn a_user_needs_a_home_and_permission_to_read_it() {
     let (_data, node) = standalone_node();
     let login = Login("AUTH ada secret".to_owned());
-    let export_with = |rules: &str| {
+    let export_as = |rules: &str| {
         check(&mut node.connect(), &[(&format!("ACL SETUSER ada {rules}"), "OK")]);
         export(node.address(), &login).map(|(_, said)| said)
     };
     pipeline(&mut node.connect(), ["MSET a 1 b 2", "CAIRN.IN 4711 SET k v"]);
-    assert!(export_with("on >secret ~* +@all -@admin").expect_err("no home").contains("NOPERM"));
-    let said = export_with("home=4711 -function").expect("written");
+    assert!(export_as("on >secret ~* +@all -@admin").expect_err("no home").contains("NOPERM"));
+    assert!(export_as("home=4711 -function").expect_err("no FUNCTION").contains("libraries"));
+    let said = export_as("+function").expect("written");
     assert!(said.contains("1 keys and 0 function libraries as of"), "{said}");
-    assert!(export_with("-dump").expect_err("no DUMP").contains("the key 'k': NOPERM"));
+    assert!(export_as("-dump").expect_err("no DUMP").contains("the key 'k': NOPERM"));
     assert_eq!(branch_count(&mut login.at(&node)), 0);
 }
 

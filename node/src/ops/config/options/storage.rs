@@ -1,6 +1,6 @@
 //! Storage options: location, capacity and durability.
 
-use cairn_engine::EvictionPolicy;
+use cairn_engine::{EvictionPolicy, Server};
 
 use super::{Group, Mutability, OptionRow};
 use crate::ops::config::settings::Durability;
@@ -179,7 +179,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "yes|no",
         default: "yes",
         help: "Load Redis's RDB file or AOF from --dir before serving, if this node has no pool yet and joins no \
-               cluster. The node does not start if that fails",
+               cluster. The node does not start if that fails, or if it would ignore such files; `no` ignores them",
         change: Mutability::AtStart,
         several: false,
         set: |s, text| {
@@ -194,7 +194,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "yes|no",
         default: "no",
-        help: "When loading Redis's files, skip and log unsupported data, such as module types",
+        help: "When loading Redis's files, skip and log unsupported data, such as module types and indexes",
         change: Mutability::AtStart,
         several: false,
         set: |s, text| {
@@ -209,9 +209,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "yes|no",
         default: "auto",
-        help: "Also write an RDB file in --dir at SAVE, BGSAVE, the `save` points and a clean \
-               shutdown, for backup jobs and for Redis. `auto` does so once Redis's files were \
-               found there, or such a file was written",
+        help: "Keep an RDB file in --dir up to date, at the `save` points and a clean shutdown, for backup \
+               jobs and for Redis. `auto` does so if Redis's files were loaded, or `save` or `dbfilename` \
+               asks for it. SAVE and BGSAVE write the file unless this is `no`",
         change: Mutability::AtStart,
         several: false,
         set: |s, text| {
@@ -219,6 +219,38 @@ pub(super) const ROWS: &[OptionRow] = &[
             Ok(())
         },
         get: |s| s.redis_files.save_rdb.map_or("auto", |on| if on { "yes" } else { "no" }).into(),
+    },
+    OptionRow {
+        name: "save-rdb-for",
+        config_name: "save-rdb-for",
+        group: Group::Storage,
+        value_name: "SERVER",
+        default: "auto",
+        help: "The server that loads this node's RDB files: redis-8.8, redis-7.4, valkey-9.1, valkey-9.0 or \
+               older. `auto` is the server whose files were loaded, or else redis-8.8",
+        change: Mutability::Live,
+        several: false,
+        set: |s, text| {
+            let names = Server::ALL.map(|server| (server.name(), server));
+            s.redis_files.save_for = or_auto(text, |text| one_of(text, &names))?;
+            Ok(())
+        },
+        get: |s| s.redis_files.save_for.map_or("auto", Server::name).into(),
+    },
+    OptionRow {
+        name: "save-rdb-accept-loss",
+        config_name: "save-rdb-accept-loss",
+        group: Group::Storage,
+        value_name: "yes|no",
+        default: "no",
+        help: "Count a save as successful even if the RDB file cannot hold some keys, such as artifacts",
+        change: Mutability::Live,
+        several: false,
+        set: |s, text| {
+            s.redis_files.accepts_loss = yes_no(text)?;
+            Ok(())
+        },
+        get: |s| show_yes_no(s.redis_files.accepts_loss),
     },
     OptionRow {
         name: "epoch-ms",
