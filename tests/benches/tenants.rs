@@ -82,7 +82,11 @@ fn main() {
 }
 
 fn start(scratch: &Scratch) -> Node {
-    NodeOptions::new(scratch.path()).set("memory", "1gb").set("http-port", "0").start()
+    NodeOptions::new(scratch.path())
+        .unauthenticated()
+        .set("memory", "1gb")
+        .set("http-port", "0")
+        .start()
 }
 
 /// Sends the commands once for each number.

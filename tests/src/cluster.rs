@@ -37,8 +37,7 @@ impl Cluster {
         nodes: u16,
         replicas: &str,
     ) -> Cluster {
-        let mut cluster = Cluster::plan_of(dir, nodes);
-        cluster.set("allow-unauthenticated", "yes");
+        let mut cluster = Cluster::plan_of(dir, nodes).unauthenticated();
         cluster.set("replicas", replicas);
         cluster.set("shards", &shards.to_string());
         let cluster = cluster.started();
@@ -79,9 +78,13 @@ impl Cluster {
 
     /// Starts three nodes without a password, on which tenants can be created.
     pub fn start(dir: &std::path::Path) -> Cluster {
-        let mut cluster = Cluster::plan(dir);
-        cluster.set("allow-unauthenticated", "yes");
-        cluster.started()
+        Cluster::plan(dir).unauthenticated().started()
+    }
+
+    /// Lets the nodes have tenants although they have no password.
+    pub fn unauthenticated(mut self) -> Cluster {
+        self.options = self.options.into_iter().map(NodeOptions::unauthenticated).collect();
+        self
     }
 
     /// Starts all nodes concurrently.

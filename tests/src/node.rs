@@ -137,7 +137,8 @@ impl NodeOptions {
 
     /// Lets the node have tenants although it has no password.
     pub fn unauthenticated(self) -> NodeOptions {
-        self.set("allow-unauthenticated", "yes")
+        // A variable, because older builds reject an unknown flag.
+        self.env("CAIRN_ALLOW_UNAUTHENTICATED", "yes")
     }
 
     /// Removes an option.

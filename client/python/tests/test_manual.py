@@ -53,7 +53,8 @@ class Reader:
 def reader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Reader]:
     monkeypatch.chdir(tmp_path)
     direct = free_port()
-    with cairn_kv.server(options=["--memory", "256mb", "--direct-port", str(direct)]) as url:
+    options = ["--memory", "256mb", "--direct-port", str(direct), "--allow-unauthenticated", "yes"]
+    with cairn_kv.server(options=options) as url:
         yield Reader(url, direct)
 
 

@@ -32,7 +32,7 @@ SHOWN |= {"cpu_ms_max": 900, "time_limit_ms": 9000, "keep": 4, "branches_max": 3
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[str]:
-    with cairn_kv.server(options=["--memory", "256mb"]) as url:
+    with cairn_kv.server(options=["--memory", "256mb", "--allow-unauthenticated", "yes"]) as url:
         yield url
 
 

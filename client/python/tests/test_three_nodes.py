@@ -32,7 +32,8 @@ def nodes(tmp_path: Path) -> Iterator[list[str]]:
     # The nodes' other ports are up to 10000 above these.
     port = random.randrange(10_000, 20_000, 10)
     words = ["dev", "--port", str(port), "--dir", str(tmp_path), "--memory", "256mb"]
-    process = subprocess.Popen([os.environ.get("CAIRN_BIN", "cairn"), *words])
+    variables = {**os.environ, "CAIRN_ALLOW_UNAUTHENTICATED": "yes"}  # for a tenant
+    process = subprocess.Popen([os.environ.get("CAIRN_BIN", "cairn"), *words], env=variables)
     try:
         urls = [f"redis://127.0.0.1:{port + number}" for number in range(3)]
         for url in urls:

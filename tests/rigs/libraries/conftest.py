@@ -44,7 +44,7 @@ class Nodes:
 
     def _start(self, port: int) -> subprocess.Popen[bytes]:
         words = ["--dir", str(self._directory / str(port)), "--port", str(port), "--memory", "1gb"]
-        words += ["--http-port", "no"]
+        words += ["--http-port", "no", "--allow-unauthenticated", "yes"]
         if len(self._ports) > 1:
             peers = ",".join(f"127.0.0.1:{port + 10_000}" for port in self._ports)
             words += ["--join", peers, "--expect", str(len(self._ports)), "--shards", str(SHARDS)]

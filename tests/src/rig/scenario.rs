@@ -193,6 +193,7 @@ impl Scenario {
     pub fn options(&self, at: usize, expect: usize) -> NodeOptions {
         let join: Vec<String> = (0..expect).map(|other| peer_address(other).to_string()).collect();
         NodeOptions::new(&self.dir(at))
+            .unauthenticated()
             .set("port", &super::namespaces::CLIENT_PORT.to_string())
             .set("bind", &format!("{} {}", peer_ip(at), self.address(at).ip()))
             .set("protected-mode", "no")

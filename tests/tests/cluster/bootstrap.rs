@@ -226,7 +226,7 @@ fn the_last_member_can_become_standalone() {
 fn a_new_cluster_takes_the_newest_commands_from_its_first_clients() {
     for _ in 0..cairn_protocol::seeds::by_tier(1, 10) {
         let scratch = Scratch::new(Medium::Memory);
-        let plan = Cluster::plan(scratch.path());
+        let plan = Cluster::plan(scratch.path()).unauthenticated();
         let start_and_call = |at: usize| {
             let node = plan.options(at).start();
             call_ok(node.address(), &["CAIRN.ONCE"]);

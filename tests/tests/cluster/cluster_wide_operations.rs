@@ -238,7 +238,7 @@ fn a_flush_that_a_long_script_refuses_blocks_no_other_shard() {
 #[test]
 fn a_tenant_can_be_deleted_from_a_node_that_is_over_its_limit() {
     let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).set("memory", "64mb").start();
+    let node = NodeOptions::new(scratch.path()).unauthenticated().set("memory", "64mb").start();
     call_ok(node.address(), &["CAIRN.TENANT", "CREATE", "ada"]);
     let (mut conn, value) = (node.connect(), "v".repeat(200_000));
     for key in 0..120 {

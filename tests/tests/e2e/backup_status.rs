@@ -32,7 +32,7 @@ fn await_age(node: &Node, is_shown: bool) {
 #[test]
 fn the_age_of_a_backup_survives_restarts_until_it_is_cleared() {
     let (data, files) = (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory));
-    let node = NodeOptions::new(data.path()).set("http-port", "0").start();
+    let node = NodeOptions::new(data.path()).unauthenticated().set("http-port", "0").start();
     await_age(&node, false);
 
     let before_ms = now_ms();

@@ -20,7 +20,10 @@ const MARK: &str = "X-Cairn-Console: 1";
 
 fn start(lines: &[&str]) -> (Scratch, Node) {
     let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(&scratch.path().join("node")).set("http-port", "0").start();
+    let node = NodeOptions::new(&scratch.path().join("node"))
+        .unauthenticated()
+        .set("http-port", "0")
+        .start();
     for line in lines {
         run(&node, line);
     }

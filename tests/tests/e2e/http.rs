@@ -57,7 +57,7 @@ fn the_port_answers_this_machine_and_no_page_of_another_site() {
 #[test]
 fn tenants_and_other_databases_are_not_shown_to_a_user_with_a_home() {
     let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).set("http-port", "0").start();
+    let node = NodeOptions::new(scratch.path()).unauthenticated().set("http-port", "0").start();
     let (at, address) = (node.console(), node.address());
     let token = call_ok(address, &["CAIRN.TENANT", "CREATE", "acme"]).items()[3].text();
     let mut tenant = node.connect();

@@ -169,6 +169,11 @@ fn all_members_have_one_password() {
     assert_all(&cluster, "third");
     restart(&mut cluster, 1, "fourth", true);
     assert_all(&cluster, "fourth");
+    let set = |password| format!("ACL SETUSER default resetpass >{password}");
+    let rows = [("AUTH fourth", "OK"), (&set("revoked"), "OK"), (&set("second"), "OK")];
+    check(&mut cluster.node(1).connect(), &rows);
+    restart(&mut cluster, 0, "revoked", false);
+    assert_all(&cluster, "second");
 }
 
 #[test]
@@ -196,12 +201,11 @@ fn restored_data_has_the_password_of_its_backup_or_a_new_one() {
     let scratch = Scratch::new(Medium::Memory);
     let source =
         NodeOptions::new(&scratch.path().join("source")).set("requirepass", "sesame").start();
-    let file = scratch.path().join("data.backup");
-    let status = Command::new(binary())
-        .args(["backup", "--quiet", "--to", text(&file), "--requirepass", "sesame"])
+    let output = Command::new(binary())
+        .args(["backup", "--quiet", "--to", text(scratch.path()), "--requirepass", "sesame"])
         .args(["--port", &source.address().port().to_string()])
-        .status();
-    assert!(status.expect("it runs").success());
+        .output();
+    let file = String::from_utf8(output.expect("it runs").stdout).expect("the backup's path");
     type Change = fn(NodeOptions) -> NodeOptions;
     let rows: [(Change, &str); 3] = [
         (|it| it, "sesame"),
@@ -210,7 +214,7 @@ fn restored_data_has_the_password_of_its_backup_or_a_new_one() {
     ];
     for (change, wanted) in rows {
         let dir = scratch.path().join(format!("restored-{wanted}"));
-        restore(&["--from", text(&file), "--dir", text(&dir)], &[]).expect("it is restored");
+        restore(&["--from", file.trim_end(), "--dir", text(&dir)], &[]).expect("it is restored");
         assert_eq!(accepted_password(&change(NodeOptions::new(&dir)).start(), &ALL), Some(wanted));
     }
 }
@@ -265,6 +269,44 @@ fn tenants_and_an_open_default_user_exclude_each_other() {
     check(&mut node.connect(), &[("AUTH sesame", "OK"), ("ACL LOAD", "OK")]);
     node.stop();
     assert_refused(&options, "the data has tenants");
+}
+
+#[test]
+fn a_tenant_is_not_created_while_the_password_is_removed() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).start();
+    let mut conns = [node.connect(), node.connect()];
+    for _ in 0..20 {
+        check(&mut conns[0], &[("ACL SETUSER default >sesame", "OK")]);
+        conns[0].queue(&["CAIRN.TENANT", "CREATE", "acme"]);
+        conns[1].queue(&["ACL", "SETUSER", "default", "nopass"]);
+        conns.iter_mut().for_each(|conn| conn.flush().expect("sent"));
+        let [is_created, is_open] =
+            conns.each_mut().map(|it| !it.receive().expect("a reply").is_error());
+        assert!(!(is_created && is_open));
+        assert_eq!(accepted_password(&node, &[""]).is_some(), is_open);
+        check(&mut conns[0], &[("CAIRN.TENANT DELETE acme", if is_created { "1" } else { "0" })]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn without_a_leader_a_rotated_password_admits_no_client() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut plan = Cluster::plan(scratch.path());
+    plan.set("requirepass", "old");
+    let mut cluster = plan.started();
+    assert!((0..3).all(|at| accepted_password(cluster.node(at), &["old"]).is_some()));
+    (0..3).for_each(|at| cluster.stop(at));
+    cluster.set("requirepass", "new");
+    cluster.up(0);
+    assert!(cluster.node(0).eventually_logs("refuses all clients"), "{}", cluster.node(0).log());
+    let mut early = cluster.node(0).connect();
+    early.queue(&["AUTH", "old"]);
+    early.flush().expect("sent");
+    cluster.up(1);
+    assert!(early.receive().expect("answered").is_error());
+    assert_eq!(accepted_password(cluster.node(0), &["old", "new"]), Some("new"));
 }
 
 #[test]

@@ -160,5 +160,8 @@ fn an_empty_aclfile_does_not_disable_authentication() {
     assert!(call_text(&mut node.connect(), "PING").starts_with("NOAUTH"));
     node.stop();
     write(&scratch, "users", "user app on >secret ~* +@all");
-    assert!(options.start().eventually_logs("'default' is not among the users"));
+    let node = options.start();
+    assert!(call_text(&mut node.connect(), "PING").starts_with("NOAUTH"));
+    let new = options.in_dir(&scratch.path().join("new")).start();
+    assert!(new.eventually_logs("'default' is not among the users"));
 }

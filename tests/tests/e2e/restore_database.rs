@@ -27,7 +27,8 @@ impl Fixture {
     fn with(configure: impl FnOnce(NodeOptions) -> NodeOptions) -> Fixture {
         let scratch = Scratch::new(Medium::Memory);
         std::fs::create_dir(scratch.path().join("backups")).expect("a directory");
-        let node = configure(NodeOptions::new(&scratch.path().join("node"))).start();
+        let node =
+            configure(NodeOptions::new(&scratch.path().join("node")).unauthenticated()).start();
         Fixture { conn: node.connect(), node, scratch }
     }
 

@@ -154,7 +154,7 @@ fn engine_4_shards_open_intact_and_accept_fenced_operations() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/engine_4.cairn");
     let dir = scratch.path().join("node");
     restore(&["--from", file, "--dir", text(&dir)], &[]).expect("it is restored");
-    let node = NodeOptions::new(&dir).start();
+    let node = NodeOptions::new(&dir).unauthenticated().start();
     let mut conn = node.connect();
     let values = |conn: &mut Conn| ["a", "b"].map(|key| ok(conn, &["GET", key]));
     assert_eq!(values(&mut conn), ["new", "new"]);

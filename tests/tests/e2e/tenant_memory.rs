@@ -338,14 +338,14 @@ fn a_tenant_evicts_unless_its_snapshots_hold_half_its_limit() {
 #[ignore = "slow"]
 fn accounting_survives_a_restart_and_a_restore() {
     let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(&scratch.path().join("first")).start();
+    let node = NodeOptions::new(&scratch.path().join("first")).unauthenticated().start();
     let a = Tenant::new(node.address(), "a", "MAXMEMORY 1mb");
     make_history(&mut a.at(node.address()));
     let node = node.kill9().start();
     let (backup, restored) =
         (back_up(node.address(), scratch.path()), scratch.path().join("restored"));
     restore(&["--from", text(&backup), "--dir", text(&restored)], &[]).expect("restored");
-    for node in [node, NodeOptions::new(&restored).start()] {
+    for node in [node, NodeOptions::new(&restored).unauthenticated().start()] {
         assert_history_counts(&mut a.at(node.address()));
         cairn(&["check", "--deep", "--dir", text(node.stop().0.dir())]).expect("the pool is sound");
     }

@@ -188,7 +188,7 @@ fn scripts_count_against_the_limit_and_are_never_evicted() {
 #[ignore = "slow"]
 fn scripts_persist_until_their_tenant_is_deleted() {
     let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(&scratch.path().join("first")).start();
+    let node = NodeOptions::new(&scratch.path().join("first")).unauthenticated().start();
     let a = Tenant::new(node.address(), "a", "");
     let conn = &mut a.at(node.address());
     pipeline(conn, ["SET k v", "CAIRN.DB SNAPSHOT s"]);
@@ -208,7 +208,7 @@ fn scripts_persist_until_their_tenant_is_deleted() {
     let (backup, restored) =
         (back_up(node.address(), scratch.path()), scratch.path().join("restored"));
     restore(&["--from", text(&backup), "--dir", text(&restored)], &[]).expect("restored");
-    let restored = NodeOptions::new(&restored).start();
+    let restored = NodeOptions::new(&restored).unauthenticated().start();
     check(&mut a.at(restored.address()), &kept);
     let node = node.kill9().start();
     check(&mut a.at(node.address()), &kept);

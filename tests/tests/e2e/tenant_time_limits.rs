@@ -167,7 +167,10 @@ fn a_write_does_not_wait_for_all_scripts_of_another_tenant() {
 fn a_slow_write_blocks_no_reader_and_its_owner_is_reported() {
     let scratch = Scratch::new(Medium::Memory);
     for (user, named) in [("a", "ZINTERSTORE of tenant a"), ("", "ZINTERSTORE in database 0")] {
-        let node = NodeOptions::new(&scratch.path().join(named)).set("http-port", "0").start();
+        let node = NodeOptions::new(&scratch.path().join(named))
+            .unauthenticated()
+            .set("http-port", "0")
+            .start();
         let (mut writer, reader) = (node.connect(), &mut node.connect());
         if !user.is_empty() {
             writer = tenant(&node, user, "");

@@ -140,6 +140,7 @@ fn a_file_of_users_leaves_tenants_alone() {
     let file = scratch.path().join("users");
     std::fs::write(&file, "user default on nopass ~* &* +@all\n").expect("written");
     let node = NodeOptions::new(&scratch.path().join("node"))
+        .unauthenticated()
         .set("aclfile", &file.to_string_lossy())
         .start();
     let login = Login::of(&mut node.connect(), "CREATE acme");
@@ -399,7 +400,7 @@ fn maxmemory_clients_closes_the_largest() {
 #[ignore = "slow"]
 fn a_tenant_above_its_rate_limits_is_throttled_and_reported() {
     let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).set("http-port", "0").start();
+    let node = NodeOptions::new(scratch.path()).unauthenticated().set("http-port", "0").start();
     let op = &mut node.connect();
     let (conn, start) = (&mut Login::of(op, "CREATE a OPS 100").at(&node), Instant::now());
     assert!(pipeline(conn, ["PING"; 300]).iter().all(|reply| reply.text() == "PONG"));

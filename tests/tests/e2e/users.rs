@@ -367,9 +367,7 @@ fn a_concurrent_grant_undoes_no_revocation() {
 #[ignore = "slow"]
 fn a_change_is_on_all_nodes_when_it_returns() {
     let scratch = Scratch::new(Medium::Memory);
-    let mut plan = Cluster::plan(scratch.path());
-    plan.set("allow-unauthenticated", "yes");
-    let cluster = plan.started();
+    let cluster = Cluster::start(scratch.path());
     let addresses = [0, 1, 2].map(|at| cluster.addresses()[at]);
     let mut conns = addresses.map(|address| open(address, TIMEOUT).expect("it listens"));
     for at in 0..9 {

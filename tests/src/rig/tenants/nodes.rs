@@ -64,7 +64,7 @@ pub(super) fn members(layout: &Value) -> Vec<&str> {
 impl<'j> Nodes<'j> {
     pub(super) fn start(journal: &'j Journal) -> Nodes<'j> {
         let scratch = Scratch::new(Medium::Memory);
-        let mut cluster = Cluster::plan_of(scratch.path(), NODES as u16);
+        let mut cluster = Cluster::plan_of(scratch.path(), NODES as u16).unauthenticated();
         // All nodes share a few CPUs.
         cluster.set("io-threads", "1");
         let cluster = cluster.started();

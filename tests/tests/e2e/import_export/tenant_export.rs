@@ -97,7 +97,11 @@ fn a_tenant_exports_only_its_own_data_and_keeps_its_snapshots() {
 #[ignore = "slow"]
 fn an_export_under_writes_is_point_in_time_across_databases() {
     let data = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(data.path()).set("memory", "512mb").set("shards", "2").start();
+    let node = NodeOptions::new(data.path())
+        .unauthenticated()
+        .set("memory", "512mb")
+        .set("shards", "2")
+        .start();
     await_sharded(node.address(), 2, TIMEOUT);
     let (login, address) = (tenant(&node, "acme"), node.address());
     let conn = &mut login.at(&node);

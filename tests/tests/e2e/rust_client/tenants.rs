@@ -18,7 +18,7 @@ fn code<T>(outcome: Result<T, Error>) -> String {
 #[tokio::test]
 async fn an_operator_manages_a_tenant() -> Result<(), Error> {
     let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(&scratch.path().join("node")).start();
+    let node = NodeOptions::new(&scratch.path().join("node")).unauthenticated().start();
     let operator = Client::connect(format!("redis://{}/3", node.address())).await?;
     let limits = TenantLimits {
         max_bytes: Some(5 << 20),
@@ -67,7 +67,7 @@ async fn an_operator_manages_a_tenant() -> Result<(), Error> {
 #[ignore = "slow"]
 async fn a_tenant_has_routes_branches_artifacts_a_cache_and_failover() -> Result<(), Error> {
     let scratch = Scratch::new(Medium::Memory);
-    let (mut cluster, direct) = (Cluster::plan(scratch.path()), ports::claim(3));
+    let (mut cluster, direct) = (Cluster::plan(scratch.path()).unauthenticated(), ports::claim(3));
     for at in 0..3 {
         cluster.set_for(at.into(), "direct-port", &(direct + at).to_string());
     }
