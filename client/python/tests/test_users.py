@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
@@ -87,6 +88,39 @@ def test_a_graph_within_a_node_stays_in_the_branch(near: cairn_kv.Client, prefix
     with saver.branch(config(prefix)) as run:
         graph.invoke({"messages": "tea"}, run.config)
         assert str(run.diff()) == "added item ('notes',) 'tea'\nadded thread 't'\nadded thread 'u'"
+
+
+@pytest.mark.parametrize("has_saver", [False, True])
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_helper_graphs_stay_in_their_users_database(
+    near: cairn_kv.Client, prefix: str, has_saver: bool, is_async: bool
+) -> None:
+    saver = CairnSaver(near, prefix=prefix) if has_saver else None
+    store = CairnStore(near, prefix=prefix)
+
+    def calling(helper: Any, **more: str) -> Any:
+        own = {"configurable": {"thread_id": f"helper {id(helper)}", **more}}
+
+        async def node(state: MessagesState) -> None:
+            await helper.ainvoke(state, own)
+
+        return graph_of(node if is_async else lambda state: helper.invoke(state, own), saver, store)
+
+    async def run(graph: Any, text: str, config: Any) -> None:
+        if is_async:
+            await graph.ainvoke({"messages": text}, config)
+        else:
+            await asyncio.to_thread(graph.invoke, {"messages": text}, config)
+
+    users, common = [f"{prefix}:ada", f"{prefix}:bob"], f"{prefix}:common"
+    inner = calling(graph_of(note, saver, store))
+    await asyncio.gather(*(run(calling(inner), user, config(user)) for user in users))
+    assert near.keys(f"{prefix}*") == []
+    async with store.branch(config(users[0])) as branch:
+        await run(calling(inner, cairn_database=common), "shared", branch.config)
+    await run(calling(inner), "nobody", {"configurable": {"thread_id": "t"}})
+    found = [notes(store, database) for database in (*users, common, 0)]
+    assert found == [[users[0]], [users[1]], ["shared"], ["nobody"]]
 
 
 def test_a_view_is_shared_by_all_users_on_any_server(url: str, prefix: str) -> None:

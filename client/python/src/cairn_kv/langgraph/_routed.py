@@ -6,7 +6,6 @@ import copy
 from typing import Self, TypeVar
 
 from langchain_core.runnables import RunnableConfig
-from langchain_core.runnables.config import var_child_runnable_config
 from langgraph.checkpoint.serde.base import SerializerProtocol
 from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
 
@@ -14,7 +13,7 @@ from .._runners import Runner
 from .._steps import Steps
 from .._within import Database, within
 from ._branch import Branch
-from ._config import KEY, checked, named_by
+from ._config import KEY, checked, database_of
 from ._conflicts import Prefer, Resolve, Rules
 from ._diffs import Diff, diff
 from ._merging import merge
@@ -131,9 +130,8 @@ class Routed:
         """Resolve a call's database. None means the client's."""
         if self._fixed is not None:
             return self._fixed
-        for one in (config, var_child_runnable_config.get()):
-            if (database := named_by(one)) is not None:
-                return database
+        if (database := database_of(config)) is not None:
+            return database
         if self._requires_database:
             raise ValueError(
                 f'This call names no database. Pass config={{"configurable": {{"{KEY}": "..."}}}}, '
