@@ -12,7 +12,7 @@ from langgraph.store.base import BaseStore, IndexConfig
 from langgraph.store.memory import InMemoryStore
 
 from cairn_kv._steps import Local
-from cairn_kv.langgraph import AsyncCairnStore, CairnIndexConfig, CairnStore
+from cairn_kv.langgraph import AsyncCairnStore, CairnIndexConfig, CairnStore, ModelMismatchError
 from cairn_kv.langgraph._vectors import Vectors
 
 from .conftest import NOT_IN_REDIS, until
@@ -121,6 +121,61 @@ def test_a_model_with_other_dimensions_is_named(url: str, prefix: str) -> None:
         with pytest.raises(ValueError, match="vectors of 8 numbers"):
             store.put(("a",), "k", {"text": "tea"})
         assert store.get(("a",), "k") is None
+
+
+def _strip_stamps(url: str, prefix: str) -> None:
+    """Leave the vectors as the releases without stamps wrote them."""
+    with redis.Redis.from_url(url) as client:
+        for key in client.keys(f"{prefix}:vectors:*"):
+            client.execute_command("JSON.DEL", key, "$.stamp")
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+@pytest.mark.parametrize("dims", [8, 7])
+def test_vectors_of_another_model_are_not_ranked(
+    store: CairnStore, url: str, prefix: str, is_released: bool, dims: int
+) -> None:
+    def other(texts: Sequence[str]) -> list[list[float]]:
+        return [vector[:dims] for vector in embed([f"other {text}" for text in texts])]
+
+    store.put(("a",), "old", {"text": "tea"}, ttl=10)
+    store.put(("a", "b"), "title", {"title": "milk"}, index=["title"])
+    store.put(("a",), "plain", {"text": "tea"}, index=False)
+    if is_released:
+        _strip_stamps(url, prefix)
+    index: IndexConfig = {**INDEX, "dims": dims, "embed": other}
+    with CairnStore.from_conn_string(url, prefix=prefix, index=index) as new:
+        new.put(("a",), "new", {"text": "coffee"})
+        for limit in [10, 1] if dims == 8 else [10]:
+            with pytest.raises(ModelMismatchError, match="reembed"):
+                new.search(("a",), query="coffee", limit=limit)
+        assert new.reembed() == 3
+        for query, key in {"tea": "old", "milk": "title"}.items():
+            best, *_, last = new.search(("a",), query=query)
+            assert (best.key, best.score, last.score) == (key, pytest.approx(1), None)
+    with pytest.raises(ModelMismatchError):
+        store.search(("a",), query="tea")
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+def test_the_same_model_is_recognized_once(
+    store: CairnStore, url: str, prefix: str, is_released: bool
+) -> None:
+    asked: list[str] = []
+
+    def noisy(texts: Sequence[str]) -> list[list[float]]:
+        asked.extend(texts)
+        return [[x + 0.001 * len(asked) * x * x for x in vector] for vector in embed(texts)]
+
+    for text in "tea", "coffee":
+        store.put(("a",), text, {"text": text})
+    if is_released:
+        _strip_stamps(url, prefix)
+    with CairnStore.from_conn_string(url, prefix=prefix, index={"dims": 8, "embed": noisy}) as new:
+        for _ in range(2):
+            asked.clear()
+            assert [item.key for item in new.search(("a",), query="tea")] == ["tea", "coffee"]
+        assert asked == ["tea"]
 
 
 @pytest.mark.parametrize("protocol", [2, 3])

@@ -11,6 +11,7 @@ from ._branch import Branch
 from ._conflicts import MISSING, FieldConflict, MergeConflictError
 from ._diffs import Diff, FileChange, ItemChange, ThreadChange
 from ._messages import MessageChange
+from ._provenance import ModelMismatchError
 from ._saver import AsyncCairnSaver, CairnSaver
 from ._store import AsyncCairnStore, CairnStore
 from ._vectors import CairnIndexConfig
@@ -29,5 +30,6 @@ __all__ = [
     "ItemChange",
     "MergeConflictError",
     "MessageChange",
+    "ModelMismatchError",
     "ThreadChange",
 ]

@@ -1,21 +1,20 @@
-"""New embeddings for items whose fields a merge has combined.
+"""New embeddings for stored items: after a change of model, or a merge that combined their fields.
 
 The merge itself keeps both sides' vectors, so it never waits for a model or fails with one.
 """
 
 from __future__ import annotations
 
-import json
 import logging
 from contextvars import ContextVar
 
 from langgraph.store.base import PutOp
 
-from .._steps import Call, Pipeline, Steps, raise_errors
+from .._steps import Steps
 from .._within import Database
 from ._items import Root, Stored, parts_of
 from ._thread import script
-from ._vectors import Vectors
+from ._vectors import Vectors, read_embedded
 
 _REEMBED = script("reembed.lua")
 _LOG = logging.getLogger("cairn_kv")
@@ -43,20 +42,24 @@ def record_use(database: Database | None, used: Indexes) -> None:
             indexes.update(used)
 
 
+def embed_again(vectors: Vectors, root: Root, names: list[bytes]) -> Steps[int]:
+    """Replace these items' vectors, unless a put does so meanwhile. Return how many had any."""
+    found = yield from read_embedded(root.prefix, names)
+    puts = [
+        PutOp(*parts_of(name), Stored.unpack(packed).value, old.get("fields"))
+        for name, packed, old in found
+    ]
+    for (name, packed, _), new in zip(found, (yield from vectors.documents(puts)), strict=True):
+        yield from _REEMBED.call(root.keys(name), [packed, new])
+    return len(found)
+
+
 def reembed(indexes: Indexes, root: Root, name: bytes) -> Steps[None]:
     """Embed an item's current value, if it has vectors and its store's index is known."""
     if (vectors := indexes.get(root.prefix)) is None:
         return
-    keys = root.keys(name)
     try:
-        reads = [Call("GET", keys[0]), Call("JSON.GET", keys[1], "$.fields")]
-        packed, fields = raise_errors((yield Pipeline(reads)))
-        if packed is None or fields is None:
-            return
-        [index] = json.loads(fields) or [None]
-        put = PutOp(*parts_of(name), Stored.unpack(packed).value, index)
-        [document] = yield from vectors.elsewhere().documents([put])
-        yield from _REEMBED.call(keys, [packed, document])
+        yield from embed_again(vectors.elsewhere(), root, [name])
     except Exception as error:
         # The merge has succeeded, and an exception would make the caller repeat the run.
         _LOG.warning(

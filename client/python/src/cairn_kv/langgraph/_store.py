@@ -15,7 +15,7 @@ from .._steps import Steps, ping
 from ._deadlines import Deadlines
 from ._reembedding import Indexes, record_use
 from ._routed import Routed
-from ._store_steps import batch
+from ._store_steps import batch, reembed_all
 from ._vectors import Vectors
 
 
@@ -53,6 +53,17 @@ class _Store(Routed, BaseStore):
     async def abatch(self, ops: Iterable[Op]) -> list[Result]:
         """Execute a batch of operations: reads first, then writes."""
         return await self._arun(self._batch(ops))
+
+    def reembed(self, namespace_prefix: tuple[str, ...] = ()) -> int:
+        """Embed all items that have vectors with this store's model, and return their number."""
+        return self._run(self._reembed(namespace_prefix))
+
+    async def areembed(self, namespace_prefix: tuple[str, ...] = ()) -> int:
+        """Embed all items that have vectors with this store's model, and return their number."""
+        return await self._arun(self._reembed(namespace_prefix))
+
+    def _reembed(self, namespace: tuple[str, ...]) -> Steps[int]:
+        return reembed_all(self._prefix, self._vectors and self._own(self._vectors), namespace)
 
     def _setup(self) -> Steps[None]:
         if self._vectors is None or (self._requires_database and self._fixed is None):

@@ -36,6 +36,7 @@ from ._items import (
     parts_of,
     ranges,
 )
+from ._reembedding import embed_again
 from ._thread import script
 from ._vectors import Vectors
 
@@ -67,6 +68,20 @@ def batch(prefix: str, vectors: Vectors | None, ops: Iterable[Op]) -> Steps[list
         results.append(result)
     yield from _put(prefix, vectors, list(puts.values()))
     return results
+
+
+def reembed_all(prefix: str, vectors: Vectors | None, namespace: Namespace) -> Steps[int]:
+    """Embed the items in and below a namespace again, and return their number."""
+    if vectors is None:
+        raise ValueError(f"reembed {_NO_INDEX}")
+    count = 0
+    for root in (yield from _roots(prefix, namespace)):
+        for start, end in ranges(namespace):
+            while start:
+                names = yield from _names(root, start, end, _PAGE)
+                start = b"(" + names[-1] if len(names) == _PAGE else b""
+                count += yield from embed_again(vectors, root, names)
+    return count
 
 
 def _check_put(op: PutOp, vectors: Vectors | None) -> None:
@@ -133,7 +148,7 @@ def _nearest(prefix: str, vectors: Vectors, op: SearchOp, vector: bytes) -> Step
     end = count = op.offset + op.limit
     stored: dict[bytes, Stored] = {}
     while True:
-        near = dict((yield from vectors.nearest(op.namespace_prefix, vector, count)))
+        near = yield from vectors.nearest(op.namespace_prefix, vector, count)
         for root, names in _by_root(prefix, (name for name in near if name not in stored)):
             stored.update((yield from _items(root, names)))
         passed = [name for name in near if name in stored and _passes(stored[name], op)]
@@ -144,10 +159,14 @@ def _nearest(prefix: str, vectors: Vectors, op: SearchOp, vector: bytes) -> Step
     if op.refresh_ttl:
         for root, names in _by_root(prefix, chosen):
             yield from _touch(root, [(name, stored[name]) for name in names])
-    found = [_search_item(name, stored[name], near[name]) for name in chosen]
+    found = [_search_item(name, stored[name], near[name].similarity) for name in chosen]
     if len(found) < op.limit:
         rest = op._replace(offset=max(0, op.offset - len(passed)), limit=op.limit - len(found))
         found += yield from _list(prefix, rest, near)
+    # An item without a score may have vectors of another length.
+    names = [name_of(item.namespace, item.key) for item in found]
+    stamps = {name: near[name].stamp if name in near else None for name in names}
+    yield from vectors.check_model(op.namespace_prefix, stamps)
     return found
 
 

@@ -5,6 +5,7 @@ together. The document contains:
 
 - `within`: tags for the item's namespace and each of its ancestors;
 - `vectors`: one vector per text of the item. The nearest determines the score;
+- `stamp`: identifies the store that embedded it (`_provenance.py`);
 - `fields`: the `index` of the item's put, if it had one, so that a merge can embed it again.
 """
 
@@ -14,8 +15,8 @@ import copy
 import hashlib
 import json
 import struct
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Iterable, Sequence
+from typing import Any, NamedTuple
 
 from langgraph.store.base import IndexConfig, PutOp, ensure_embeddings, get_text_at_path
 from redis.exceptions import ResponseError
@@ -23,8 +24,9 @@ from redis.exceptions import ResponseError
 from .. import _compat
 from .._commands import Idempotent
 from .._names import glob
-from .._steps import Call, Keys, Local, Steps, Word, pause
-from ._items import Namespace, all_vectors, as_stored, name_of_vectors
+from .._steps import Call, Keys, Local, Pipeline, Steps, Word, pause, raise_errors
+from ._items import Namespace, Root, Stored, all_vectors, as_stored, name_of_vectors, parts_of
+from ._provenance import ModelMismatchError, Provenance, Sample, Vector
 
 _INDEXING_PAUSE_S = 0.02
 _STALLED_S = 30
@@ -35,6 +37,13 @@ class CairnIndexConfig(IndexConfig, total=False):
 
     approximate: bool
     """Use approximate search (HNSW): much faster on large stores, with slightly lower recall."""
+
+
+class Hit(NamedTuple):
+    """A result of a vector search."""
+
+    similarity: float
+    stamp: str | None
 
 
 class Vectors:
@@ -54,6 +63,7 @@ class Vectors:
         kind = ":approximate" if self._is_approximate else ""
         self._index = f"{all_vectors(prefix)}{self._dims}{kind}"
         self._is_created = False
+        self._provenance = Provenance()
 
     def elsewhere(self) -> Vectors:
         """Return a copy for another database, where the index may not exist yet."""
@@ -113,20 +123,47 @@ class Vectors:
     def documents(self, ops: Sequence[PutOp]) -> Steps[list[bytes]]:
         """The document for each of these writes; empty where the item gets no vectors."""
         texts = [self._texts(op) for op in ops]
-        different = list(dict.fromkeys(text for some in texts for text in some))
-        if not different:
-            return [b""] * len(ops)
-        if not self._is_created:
+        if any(texts) and not self._is_created:
             yield from self.create()
+        vectors = yield from self._embed_all(text for some in texts for text in some)
+        return [
+            _document(op, [vectors[text] for text in some], self._provenance.stamp(some[0]))
+            if some
+            else b""
+            for op, some in zip(ops, texts, strict=True)
+        ]
+
+    def _embed_all(self, texts: Iterable[str]) -> Steps[dict[str, Vector]]:
+        if not (different := list(dict.fromkeys(texts))):
+            return {}
         made = yield Local(
             lambda: self._model.embed_documents(different),
             lambda: self._model.aembed_documents(different),
         )
-        vectors = dict(zip(different, map(self._checked, made), strict=True))
-        return [
-            _document(op, [vectors[text] for text in some]) if some else b""
-            for op, some in zip(ops, texts, strict=True)
-        ]
+        return dict(zip(different, map(self._checked, made), strict=True))
+
+    def check_model(self, namespace: Namespace, stamps: dict[bytes, str | None]) -> Steps[None]:
+        """Raise unless this store's model has embedded the items that have these names and stamps.
+
+        Items of an earlier model may rank too low to be among them, so this adds the first one in
+        the index.
+        """
+        if self._is_created:
+            first = ("FT.SEARCH", self._index, _among(namespace), "RETURN", 1, "$.stamp")
+            rows = _rows((yield Call(*first, "LIMIT", 0, 1, "DIALECT", 2)))
+            stamps = stamps | {name_of_vectors(self._prefix, key): _stamp(row) for key, row in rows}
+        names = [name for name, stamp in stamps.items() if not self._provenance.is_known(stamp)]
+        samples = []
+        for name, packed, document in (yield from read_embedded(self._prefix, names)):
+            value, stamp = Stored.unpack(packed).value, document.get("stamp")
+            if not self._provenance.is_known(stamp):
+                texts = self._texts(PutOp(*parts_of(name), value, document.get("fields")))
+                samples.append(Sample(name, value, texts, stamp, document["vectors"]))
+        if foreign := (yield from self._provenance.first_foreign(samples, self._embed_all)):
+            raise ModelMismatchError(
+                f"The item {parts_of(foreign.name)} was embedded by another model, so it cannot be "
+                "ranked. Use that model, or call reembed() on this store to switch to its own."
+            )
 
     def embed(self, query: str) -> Steps[bytes]:
         """Embed a query as a little-endian float32 vector."""
@@ -135,31 +172,29 @@ class Vectors:
         )
         return struct.pack(f"<{self._dims}f", *self._checked(vector))
 
-    def nearest(
-        self, namespace: Namespace, vector: bytes, count: int
-    ) -> Steps[list[tuple[bytes, float]]]:
-        """Return the name and cosine similarity of the nearest items in or below a namespace."""
-        among = f"@within:{{{_tag(namespace)}}}" if namespace else "*"
+    def nearest(self, namespace: Namespace, vector: bytes, count: int) -> Steps[dict[bytes, Hit]]:
+        """Return the nearest items in or below a namespace, by name."""
+        query = f"{_among(namespace)}=>[KNN {count} @vectors $vector AS distance]"
         search = Call(
-            *("FT.SEARCH", self._index, f"{among}=>[KNN {count} @vectors $vector AS distance]"),
-            *("PARAMS", 2, "vector", vector, "SORTBY", "distance", "RETURN", 1, "distance"),
-            *("LIMIT", 0, count, "DIALECT", 2),
+            *("FT.SEARCH", self._index, query, "PARAMS", 2, "vector", vector, "SORTBY", "distance"),
+            *("RETURN", 2, "distance", "$.stamp", "LIMIT", 0, count, "DIALECT", 2),
         )
         if not (self._is_created or (yield from self._can_search())):
-            return []
+            return {}
         try:
             reply = yield search
         except ResponseError as error:
             if not _compat.is_missing_index(error):
                 raise
             # FLUSHDB drops the index, and so may a rollback.
+            self._is_created = False
             if not (yield from self._can_search()):
-                return []
+                return {}
             reply = yield search
-        return [
-            (name_of_vectors(self._prefix, key), _cosine(float(fields[b"distance"])))
-            for key, fields in _rows(reply)
-        ]
+        return {
+            name_of_vectors(self._prefix, key): Hit(_cosine(float(row[b"distance"])), _stamp(row))
+            for key, row in _rows(reply)
+        }
 
     def _texts(self, op: PutOp) -> list[str]:
         if op.value is None or op.index is False:
@@ -177,16 +212,35 @@ class Vectors:
         return [float(f"{number:.9g}") for number in vector]
 
 
+def read_embedded(prefix: str, names: list[bytes]) -> Steps[list[tuple[bytes, bytes, Any]]]:
+    """Return the name, stored form and document of those items that have vectors."""
+    reads = []
+    for name in names:
+        item, vectors = Root(prefix, parts_of(name)[0][0]).keys(name)
+        reads += [Call("GET", item), Call("JSON.GET", vectors)]
+    replies = raise_errors((yield Pipeline(reads))) if reads else []
+    found = zip(names, replies[::2], replies[1::2], strict=True)
+    return [(name, packed, json.loads(text)) for name, packed, text in found if packed and text]
+
+
+def _among(namespace: Namespace) -> str:
+    return f"@within:{{{_tag(namespace)}}}" if namespace else "*"
+
+
+def _stamp(row: dict[Word, Any]) -> str | None:
+    return str(row[b"$.stamp"].decode()) if b"$.stamp" in row else None
+
+
 def _tag(namespace: Namespace) -> str:
     """Hash a namespace to an alphanumeric tag that needs no escaping in queries."""
     path = ".".join(namespace).encode("utf-8", "surrogatepass")
     return hashlib.blake2b(path, digest_size=16).hexdigest()
 
 
-def _document(op: PutOp, vectors: list[list[float]]) -> bytes:
+def _document(op: PutOp, vectors: list[Vector], stamp: str) -> bytes:
     within = [_tag(op.namespace[: depth + 1]) for depth in range(len(op.namespace))]
     fields = {"fields": list(op.index)} if op.index else {}
-    document = {"within": within, "vectors": vectors, **fields}
+    document = {"within": within, "vectors": vectors, "stamp": stamp, **fields}
     return json.dumps(document, separators=(",", ":"), allow_nan=False).encode()
 
 
