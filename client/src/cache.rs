@@ -25,7 +25,7 @@ pub struct Cache {
 
 impl Client {
     /// Opens a cache of about `bytes_max` bytes for this handle's database, on a dedicated
-    /// connection.
+    /// connection. It reflects the writes of this client and its clones as soon as they return.
     ///
     /// # Errors
     /// See [`Client::open`]. The server must support RESP3 and allow CLIENT TRACKING.
@@ -37,7 +37,9 @@ impl Client {
             protocol: None,
             ..options
         };
-        Ok(Cache { client: Client::open(options).await? })
+        let client = Client::open(options).await?;
+        self.caches().add(client.link());
+        Ok(Cache { client })
     }
 }
 
@@ -63,8 +65,8 @@ impl Cache {
         }
     }
 
-    /// Evicts the key, so that the next read goes to the server. Useful because a write's reply may
-    /// arrive before its invalidation.
+    /// Evicts the key, so that the next read goes to the server. Useful after another client's write,
+    /// whose invalidation may still be on its way.
     pub async fn forget(&self, key: impl AsRef<[u8]>) {
         if let Ok(connection) = self.client.connection().await {
             connection.with_cache(|store| store.forget(key.as_ref()));

@@ -75,8 +75,12 @@ impl CacheStore {
             [_, Value::Array(keys)] => {
                 keys.iter().filter_map(Value::as_bytes).for_each(|key| self.forget(key))
             }
-            _ => *self = Self { last_ticket: self.last_ticket, ..Self::new(self.bytes_max) },
+            _ => self.clear(),
         }
+    }
+
+    pub(crate) fn clear(&mut self) {
+        *self = Self { last_ticket: self.last_ticket, ..Self::new(self.bytes_max) };
     }
 
     fn evict(&mut self) {

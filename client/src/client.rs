@@ -16,6 +16,7 @@ use crate::exactly_once::{Attempt, NextAction, Outcome};
 use crate::hosts::Hosts;
 use crate::leader_routing::Leaders;
 use crate::options::Options;
+use crate::own_writes::Caches;
 use crate::pipeline::Pipeline;
 use crate::reconnect::Link;
 use crate::reply::{FromValue, read};
@@ -47,11 +48,12 @@ pub struct Client {
 #[derive(Debug)]
 struct ClientInner {
     hosts: Arc<Hosts>,
-    link: Link,
+    link: Arc<Link>,
     leaders: Option<Leaders>,
     /// Idle dedicated connections, for blocking requests.
     idle: IdleConnections,
     stamps: StampPool,
+    caches: Caches,
 }
 
 impl Client {
@@ -75,7 +77,7 @@ impl Client {
     /// See [`Client::connect`]. A wrong password is an [`Error::Server`] with the code `WRONGPASS`.
     pub async fn open(options: Options) -> Result<Self, Error> {
         let hosts = Hosts::new(options);
-        let link = Link::open(hosts.clone()).await?;
+        let link = Arc::new(Link::open(hosts.clone()).await?);
         let leaders =
             if hosts.options.route_to_leaders { Some(Leaders::start(&hosts).await?) } else { None };
         Ok(Self {
@@ -86,6 +88,7 @@ impl Client {
                 leaders,
                 idle: IdleConnections::default(),
                 stamps: StampPool::default(),
+                caches: Caches::default(),
             }),
         })
     }
@@ -192,11 +195,16 @@ impl Client {
         request: Arc<Request>,
         stamp: Option<Stamp>,
     ) -> Outcome {
+        let writes = (request.effect != Effect::Read).then(|| request.clone());
         let replies = connection.send(request, stamp);
         let replies = match self.options().reply_timeout {
             None => replies.await,
             Some(limit) => timeout(limit, replies).await.unwrap_or(Err(Error::Timeout)),
-        }?;
+        };
+        if let Some(request) = writes {
+            self.caches().evict(request.user_cmds());
+        }
+        let replies = replies?;
         for reply in &replies {
             self.check_prefix(reply)?;
             self.fail_over_on_node_error(connection, reply);
@@ -221,6 +229,14 @@ impl Client {
 
     pub(crate) fn hosts(&self) -> &Arc<Hosts> {
         &self.shared.hosts
+    }
+
+    pub(crate) fn caches(&self) -> &Caches {
+        &self.shared.caches
+    }
+
+    pub(crate) fn link(&self) -> &Arc<Link> {
+        &self.shared.link
     }
 
     pub(crate) fn idle_connections(&self) -> &IdleConnections {

@@ -200,13 +200,14 @@ async fn request(
         Err(error) => return drop(answer.send(Err(error))),
     };
     let outcome = {
-        let mut reply = pin!(dedicated.connection.call_in(client.database.clone(), cmd));
+        let mut reply = pin!(dedicated.connection.call_in(client.database.clone(), cmd.clone()));
         tokio::select! {
             biased;
             outcome = &mut reply => outcome,
             () = answer.closed() => dedicated.unblock(&client, reply).await,
         }
     };
+    client.caches().evict(&[cmd]);
     if let Ok(reply) = &outcome {
         client.fail_over_on_node_error(&dedicated.connection, reply);
         client.idle_connections().put(dedicated);

@@ -34,6 +34,7 @@ mod leader_routing;
 #[cfg(all(feature = "mmap", target_os = "linux"))]
 mod mapping;
 mod options;
+mod own_writes;
 mod pipeline;
 mod pipeline_replies;
 mod reconnect;

@@ -42,7 +42,7 @@ impl Link {
         }
     }
 
-    fn usable(&self) -> Option<Connection> {
+    pub(crate) fn usable(&self) -> Option<Connection> {
         let current = self.current.read().unwrap_or_else(PoisonError::into_inner);
         current.is_usable().then(|| current.clone())
     }
