@@ -133,11 +133,15 @@ def test_a_wrong_name_is_noticed(db: Tool, near_url: str, prefix: str) -> None:
         "merge %/run",
         "info %/run",
         "forget %",
+        "forget % --yes",
+        "forget %/run",
     ):
         assert f"no such database: {prefix}" in db.refusal(*line.replace("%", prefix).split())
-    assert "forgot nothing" in db.text("forget", prefix, "--yes")
+    assert "no such database" in db.refusal("forget", 471_147, "--yes")
+    for name in prefix, f"{prefix}/run":
+        assert db("forget", name, "--yes", "--if-exists")["existed"] is False
     assert "no such database" in db.refusal("branch", f"{prefix}-new", "run", code=0)
     assert db("info", f"{prefix}-new")["keys"] == 0
     assert "had no keys" in db.text("snapshot", prefix, "s")
-    assert "had no keys" in db.text("forget", prefix, "--yes")
+    assert re.search("had no keys.*db erase", db.text("forget", prefix, "--yes"))
     assert "no such database" in db.refusal("info", prefix)

@@ -83,6 +83,9 @@ pub enum DbCommand {
         /// Confirm the deletion; required except for a branch
         #[arg(long)]
         yes: bool,
+        /// Succeed if there is no such database or branch
+        #[arg(long)]
+        if_exists: bool,
     },
     /// Delete a database or keys, also from snapshots and from the files of all nodes
     Erase(EraseArgs),

@@ -7,14 +7,19 @@ use crate::base::json::{Json, items};
 use crate::base::program_name::with_program_name;
 use crate::history;
 
-/// Whether `name` has no keys, history or settings. A number always names a database.
+/// Whether `name` is [unused](is_unused). A number always names a database.
 pub fn is_missing(name: &str, info: &Json) -> bool {
+    name.parse::<u64>().is_err() && is_unused(info)
+}
+
+/// Whether a database has no keys, history or settings.
+pub fn is_unused(info: &Json) -> bool {
     let counters = ["keys", "bytes", "snapshots", "ttl_ms"];
     // A tenant's named database reports the tenant's quotas, and outlives its data.
     let others: &[_] =
         if info["owner"].is_null() { &["used_ms", "maxmemory", "keep"] } else { &[] };
-    name.parse::<u64>().is_err()
-        && info["kind"] == "database"
+    info["kind"] == "database"
+        && info["named_keys"].is_null()
         && counters.iter().chain(others).all(|field| info[field] == 0)
         && items(&info["branches"]).is_empty()
 }

@@ -11,12 +11,16 @@ use cairn_client::{Client, Cmd, List, Options, Value};
 
 pub use args::Args;
 use args::{DbCommand, MergeArgs};
-use existence::{existing, is_missing, no_such_database};
+use existence::{existing, is_missing, is_unused, no_such_database};
 
 use crate::base::Outcome;
 use crate::base::json::{Json, json, reply_to_json};
+use crate::base::program_name::with_program_name;
 use crate::base::terminal::{Report, warn};
 use crate::history;
+
+const STILL_KEPT: &str = "Backups, CAIRN.SNAPSHOT snapshots and the nodes' files may still hold its \
+                          data: use `cairn db erase` for an erasure request";
 
 pub async fn run(args: Args, options: Options) -> Outcome {
     let client = Client::open(options).await?;
@@ -58,31 +62,35 @@ pub async fn run(args: Args, options: Options) -> Outcome {
             existing(&client, &database).await?.db_drop(&snapshot).await?;
             Report::line(format!("dropped the snapshot {snapshot}"), json!({"dropped": snapshot}))
         }
-        DbCommand::Forget { database, yes } => {
-            let handle = client.database(&*database);
-            let info = history::info(&handle).await?;
-            let is_missing = is_missing(&database, &info);
-            if !yes && is_missing {
-                return Err(no_such_database(&database).into());
-            }
-            if !yes && info["kind"] != "branch" {
-                let others = match info["named_keys"].is_null() {
-                    true => "",
-                    false => ", and all named databases of its tenant",
-                };
-                let why = format!("this deletes {database} with all of its history{others}");
-                return Err(format!("{why}: add --yes").into());
-            }
-            handle.db_forget().await?;
-            // A missing database is not an error, so that cleanup scripts can run twice.
-            let line = match is_missing {
-                true => format!("forgot nothing; {}", no_such_database(&database)),
-                false => format!("forgot {database}{}", note_if_empty(&info)),
-            };
-            Report::line(line, json!({"forgotten": database, "existed": !is_missing}))
+        DbCommand::Forget { database, yes, if_exists } => {
+            forget(&client, &database, yes, if_exists).await?
         }
     };
     report.print(args.json)
+}
+
+async fn forget(client: &Client, database: &str, yes: bool, if_exists: bool) -> Outcome<Report> {
+    let handle = client.database(database);
+    let info = match history::info(&handle).await {
+        Err(error) if error.code() == Some("NOSUCHDB") => None,
+        info => Some(info?).filter(|info| !is_unused(info)),
+    };
+    let result = json!({"forgotten": database, "existed": info.is_some()});
+    let Some(info) = info else {
+        let why = no_such_database(database);
+        return if if_exists { Ok(Report::line(why, result)) } else { Err(why.into()) };
+    };
+    if !yes && info["kind"] != "branch" {
+        let others = match info["named_keys"].is_null() {
+            true => "",
+            false => ", and all named databases of its tenant",
+        };
+        let why = format!("this deletes {database} with all of its history{others}");
+        return Err(format!("{why}: add --yes").into());
+    }
+    handle.db_forget().await?;
+    let (note, kept) = (note_if_empty(&info), with_program_name(STILL_KEPT));
+    Ok(Report::line(format!("forgot {database}{note}. {kept}"), result))
 }
 
 /// A snapshot or branch creates its database, whose name may be mistyped.
