@@ -66,6 +66,12 @@ impl Tls {
         Ok(config.into())
     }
 
+    /// Whether there is a client certificate.
+    #[must_use]
+    pub fn has_identity(&self) -> bool {
+        self.config.client_auth_cert_resolver.has_certs()
+    }
+
     /// Performs the TLS handshake. The server's certificate must match the host of `address`.
     pub(crate) async fn connect(
         &self,

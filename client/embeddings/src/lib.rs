@@ -11,10 +11,12 @@ mod hub;
 mod local;
 mod matrix;
 mod model;
+mod throttle;
 mod tokenizer;
 mod weights;
 
 pub use endpoint::Endpoint;
+pub use hub::HubModel;
 pub use model::{Model, Source};
 
 /// Errors are untyped, since they are only displayed.

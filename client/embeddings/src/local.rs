@@ -23,7 +23,7 @@ pub const OPTIONAL_FILES: [&str; 3] = [MODULES, POOLING, LIMITS];
 const TOKENS_MAX: u64 = 512;
 
 pub struct LocalModel {
-    tokenizer: Tokenizer,
+    pub tokenizer: Tokenizer,
     encoder: Bert,
     tokens_max: usize,
     pools_first_token: bool,
@@ -68,11 +68,21 @@ impl LocalModel {
         })
     }
 
+    pub fn fits(&self, text: &str) -> bool {
+        // Each byte is at most one token. The others are the start, the end and a leading space.
+        text.is_ascii() && text.len() + 3 <= self.tokens_max
+            || self.tokenizer.encode(text, self.tokens_max).len() == 1
+    }
+
+    /// Sums over all parts of the text, in proportion to their length.
     fn embed(&self, text: &str) -> Outcome<Vec<f32>> {
-        let states = self.encoder.encode(&self.tokenizer.encode(text, self.tokens_max))?;
-        let mut pooled = states[0].clone();
-        if !self.pools_first_token {
-            states[1..].iter().for_each(|it| add(&mut pooled, it));
+        let mut pooled = Vec::new();
+        for part in self.tokenizer.encode(text, self.tokens_max) {
+            let states = self.encoder.encode(&part)?;
+            pooled.resize(states[0].len(), 0.0);
+            for state in &states {
+                add(&mut pooled, if self.pools_first_token { &states[0] } else { state });
+            }
         }
         Ok(pooled)
     }

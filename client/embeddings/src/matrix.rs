@@ -8,6 +8,8 @@ use std::array;
 use fearless_simd::prelude::*;
 use fearless_simd::{Level, dispatch, f32x16};
 
+use crate::Outcome;
+
 const PANEL_COLUMNS: usize = 16;
 /// The sums of this many rows fit the registers of AVX2.
 const TILE_ROWS: usize = 6;
@@ -100,4 +102,13 @@ pub fn add(sums: &mut [f32], values: &[f32]) {
 
 pub fn dot(a: &[f32], b: &[f32]) -> f32 {
     a.iter().zip(b).map(|(a, b)| a * b).sum()
+}
+
+/// Scales a model's output to unit length.
+pub fn normalized(vector: Vec<f32>) -> Outcome<Vec<f32>> {
+    let norm = dot(&vector, &vector).sqrt();
+    if !norm.is_normal() {
+        return Err("the model returned a vector that is zero or not finite".into());
+    }
+    Ok(vector.into_iter().map(|it| it / norm).collect())
 }

@@ -1,14 +1,17 @@
 //! One interface for local and remote models.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use crate::endpoint::Endpoint;
+use crate::Outcome;
+use crate::endpoint::{Endpoint, SHORT_TEXT_BYTES};
+use crate::hub::HubModel;
 use crate::local::LocalModel;
-use crate::matrix::dot;
-use crate::{Outcome, hub};
+use crate::matrix::{dot, normalized};
 
 /// The limit of a vector index.
 const DIMENSIONS_MAX: usize = 32_768;
+const MULTILINGUAL_MODEL: &str = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2";
 const UNRELATED_TEXTS: [&str; 2] = ["The invoice is due on Friday", "Owls hunt mice in the forest"];
 
 /// Where a model comes from.
@@ -17,7 +20,7 @@ pub enum Source {
     /// A folder in the layout of sentence-transformers.
     Folder(PathBuf),
     /// `owner/name` on the Hugging Face hub.
-    Hub(String),
+    Hub(HubModel),
     /// A service.
     Endpoint(Endpoint),
 }
@@ -28,11 +31,11 @@ impl Source {
     /// # Errors
     /// It can be neither.
     pub fn local(name: &str) -> Outcome<Source> {
-        match PathBuf::from(name) {
-            folder if folder.is_dir() => Ok(Source::Folder(folder)),
-            _ if hub::is_model_name(name) => Ok(Source::Hub(name.to_owned())),
-            _ => Err(format!("{name} is neither a folder nor a Hugging Face OWNER/MODEL").into()),
+        if Path::new(name).is_dir() {
+            return Ok(Source::Folder(name.into()));
         }
+        let neither = || format!("{name} is neither a folder nor a Hugging Face OWNER/MODEL");
+        Ok(Source::Hub(HubModel::named(name).ok_or_else(neither)?))
     }
 }
 
@@ -46,8 +49,11 @@ impl Backend {
         let vectors = match self {
             Backend::Local(model) => model.embed_all(texts),
             Backend::Remote(endpoint) => endpoint.embed(texts),
-        };
-        vectors?.into_iter().map(normalized).collect()
+        }?;
+        if vectors.iter().any(|it| it.len() > DIMENSIONS_MAX) {
+            return Err("the model returned a vector that is too long".into());
+        }
+        vectors.into_iter().map(normalized).collect()
     }
 }
 
@@ -70,7 +76,7 @@ impl Model {
     pub fn open(source: &Source) -> Outcome<Model> {
         let backend = match source {
             Source::Folder(folder) => Backend::Local(LocalModel::load(folder)?.into()),
-            Source::Hub(name) => Backend::Local(LocalModel::load(&hub::fetch(name)?)?.into()),
+            Source::Hub(model) => Backend::Local(LocalModel::load(&model.fetch()?)?.into()),
             Source::Endpoint(endpoint) => Backend::Remote(endpoint.clone()),
         };
         let checksum = match &backend {
@@ -87,7 +93,8 @@ impl Model {
         })
     }
 
-    /// Returns a unit vector for each text. Text beyond the model's input limit is ignored.
+    /// Returns a unit vector for each text. A text beyond the model's input limit gets the mean of
+    /// its parts.
     ///
     /// # Errors
     /// The endpoint failed, or the model returned an invalid vector.
@@ -98,12 +105,39 @@ impl Model {
         }
         Ok(vectors)
     }
-}
 
-fn normalized(vector: Vec<f32>) -> Outcome<Vec<f32>> {
-    let norm = dot(&vector, &vector).sqrt();
-    if !norm.is_normal() || vector.len() > DIMENSIONS_MAX {
-        return Err("the model returned a vector that is zero, not finite or too long".into());
+    /// Whether the model surely takes `text` in one part.
+    pub fn fits(&self, text: &str) -> bool {
+        match &self.backend {
+            Backend::Local(model) => model.fits(text),
+            Backend::Remote(_) => text.len() <= SHORT_TEXT_BYTES,
+        }
     }
-    Ok(vector.into_iter().map(|it| it / norm).collect())
+
+    /// Returns the share of `text`, from 0 to 1, that is missing from the model's vocabulary. An
+    /// endpoint is assumed to read everything.
+    pub fn unread_share(&self, text: &str) -> f64 {
+        match &self.backend {
+            Backend::Local(model) => model.tokenizer.unread_share(text),
+            Backend::Remote(_) => 0.0,
+        }
+    }
+
+    /// Returns the options that select a model with a larger vocabulary.
+    pub fn alternative(&self) -> String {
+        match &self.backend {
+            Backend::Local(model) if !model.tokenizer.is_multilingual() => {
+                format!("--embeddings {MULTILINGUAL_MODEL}")
+            }
+            _ => "--embeddings text-embedding-3-small with --embeddings-url".to_owned(),
+        }
+    }
+
+    /// Returns how much longer the endpoint has asked to be left alone.
+    pub fn pause(&self) -> Duration {
+        match &self.backend {
+            Backend::Local(_) => Duration::ZERO,
+            Backend::Remote(endpoint) => endpoint.throttle.remaining(),
+        }
+    }
 }

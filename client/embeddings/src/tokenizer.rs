@@ -1,7 +1,7 @@
 //! The two tokenizers that BERT models use, configured by `tokenizer.json`. Text that spells a
 //! special token, such as `[SEP]`, stays ordinary text.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::Value as Json;
 use unicode_general_category::get_general_category;
@@ -13,6 +13,13 @@ const WORD_CHARS_MAX: usize = 100;
 const PIECE_CHARS_MAX: usize = 16;
 /// Lower than the log probability of any piece.
 const UNKNOWN_SCORE: f64 = -100.0;
+/// A vocabulary with fewer pieces in a script can only spell it. The English BERT has under 500
+/// with ideographs and under 200 in any other script, and multilingual models have thousands.
+const SCRIPT_PIECES_MIN: usize = 600;
+/// The Chinese BERT reads ideographs, and a multilingual model dozens of scripts.
+const MULTILINGUAL_SCRIPTS_MIN: usize = 8;
+/// A text is cut between words, or after this many tokens of one word.
+const UNCUT_TOKENS_MAX: usize = 16;
 
 enum Algorithm {
     WordPiece { lowercases: bool, strips_accents: bool },
@@ -22,6 +29,8 @@ enum Algorithm {
 pub struct Tokenizer {
     algorithm: Algorithm,
     vocabulary: HashMap<String, usize>,
+    /// The [scripts](script) that the vocabulary has words in.
+    scripts: HashSet<u32>,
     start: usize,
     end: usize,
     unknown: usize,
@@ -50,26 +59,73 @@ impl Tokenizer {
             _ => return None,
         };
         let [start, end, unknown] = special.map(|it| vocabulary.remove(it));
-        Some(Tokenizer { algorithm, vocabulary, start: start?, end: end?, unknown: unknown? })
+        let mut counts = HashMap::new();
+        for script in vocabulary.keys().filter_map(|piece| piece.chars().find_map(script)) {
+            *counts.entry(script).or_insert(0) += 1;
+        }
+        counts.retain(|_, count| *count >= SCRIPT_PIECES_MIN);
+        let (scripts, start, end, unknown) = (counts.into_keys().collect(), start?, end?, unknown?);
+        Some(Tokenizer { algorithm, vocabulary, scripts, start, end, unknown })
     }
 
-    pub fn encode(&self, text: &str, tokens_max: usize) -> Vec<usize> {
-        let mut tokens = vec![self.start];
-        match &self.algorithm {
-            Algorithm::WordPiece { lowercases, strips_accents } => {
-                for word in bert_words(text, *lowercases, *strips_accents).split_whitespace() {
-                    tokens.extend(self.longest_pieces(word).unwrap_or_else(|| vec![self.unknown]));
-                }
+    /// Returns the whole text as one or more inputs of similar length, each within `tokens_max`.
+    pub fn encode(&self, text: &str, tokens_max: usize) -> Vec<Vec<usize>> {
+        let words: Vec<_> =
+            self.normalize(text).split_whitespace().map(|it| self.word(it)).collect();
+        let (total, room) = (words.iter().map(Vec::len).sum::<usize>(), tokens_max.max(3) - 2);
+        let target = total.div_ceil(total.div_ceil(room).max(1));
+        let (mut inputs, mut tokens) = (Vec::new(), Vec::new());
+        let framed = |tokens: &[usize]| [&[self.start], tokens, &[self.end]].concat();
+        for run in words.iter().flat_map(|it| it.chunks(UNCUT_TOKENS_MAX.min(room))) {
+            if tokens.len() >= target || tokens.len() + run.len() > room {
+                inputs.push(framed(&tokens));
+                tokens.clear();
             }
-            Algorithm::Unigram { scores } => {
-                for word in sentencepiece_words(text).split_whitespace() {
-                    tokens.extend(self.likeliest_pieces(&format!("▁{word}"), scores));
-                }
-            }
+            tokens.extend(run);
         }
-        tokens.truncate(tokens_max.saturating_sub(1));
-        tokens.push(self.end);
-        tokens
+        inputs.push(framed(&tokens));
+        inputs
+    }
+
+    /// Returns the share of the text's bytes, without spaces, that are unknown to the vocabulary or
+    /// in a script that it can only spell.
+    pub fn unread_share(&self, text: &str) -> f64 {
+        let (mut unread, mut total) = (0, 0);
+        for word in self.normalize(text).split_whitespace() {
+            let has_unknown = self.word(word).contains(&self.unknown);
+            let is_unread = |letter: &char| match self.algorithm {
+                _ if script(*letter).is_some_and(|it| !self.scripts.contains(&it)) => true,
+                Algorithm::WordPiece { .. } => has_unknown,
+                Algorithm::Unigram { .. } => {
+                    has_unknown && !self.vocabulary.contains_key(&letter.to_string())
+                }
+            };
+            unread += word.chars().filter(is_unread).map(char::len_utf8).sum::<usize>();
+            total += word.len();
+        }
+        unread as f64 / total.max(1) as f64
+    }
+
+    pub fn is_multilingual(&self) -> bool {
+        self.scripts.len() >= MULTILINGUAL_SCRIPTS_MIN
+    }
+
+    fn normalize(&self, text: &str) -> String {
+        match self.algorithm {
+            Algorithm::WordPiece { lowercases, strips_accents } => {
+                bert_words(text, lowercases, strips_accents)
+            }
+            Algorithm::Unigram { .. } => sentencepiece_words(text),
+        }
+    }
+
+    fn word(&self, word: &str) -> Vec<usize> {
+        match &self.algorithm {
+            Algorithm::WordPiece { .. } => {
+                self.longest_pieces(word).unwrap_or_else(|| vec![self.unknown])
+            }
+            Algorithm::Unigram { scores } => self.likeliest_pieces(&format!("▁{word}"), scores),
+        }
     }
 
     fn longest_pieces(&self, mut word: &str) -> Option<Vec<usize>> {
@@ -113,22 +169,47 @@ impl Tokenizer {
     }
 }
 
+fn is_ideograph(letter: char) -> bool {
+    matches!(u32::from(letter), 0x3400..=0x4dbf | 0x4e00..=0x9fff | 0xf900..=0xfaff | 0x20000..=0x2fa1f)
+}
+
+/// Identifies the script of a letter that is not Latin, by a code point. Most scripts have one
+/// aligned block of 128.
+fn script(letter: char) -> Option<u32> {
+    Some(match u32::from(letter) {
+        _ if !letter.is_alphabetic() => return None,
+        _ if is_ideograph(letter) => 0x4e00,
+        // Latin, and letters that serve as symbols.
+        ..0x370 | 0x1d00..0x1f00 | 0x2000..0x2c00 => return None,
+        // Greek, Cyrillic, Armenian, Hebrew and Arabic.
+        0x370..0x400 | 0x1f00..0x2000 => 0x370,
+        0x400..0x530 => 0x400,
+        0x530..0x590 => 0x530,
+        0x590..0x600 => 0x590,
+        0x600..0x700 => 0x600,
+        // Hangul, Ethiopic and kana.
+        0x1100..0x1200 | 0xac00..0xd7b0 => 0x1100,
+        0x1200..0x1380 => 0x1200,
+        0x3000..0x3100 => 0x3000,
+        code => code & !0x7f,
+    })
+}
+
 /// Normalizes a text, and puts spaces around punctuation and ideographs.
 fn bert_words(text: &str, lowercases: bool, strips_accents: bool) -> String {
     let text = if strips_accents { text.nfd().collect() } else { text.to_owned() };
     let mut words = String::new();
     for letter in text.chars() {
         let category = get_general_category(letter).abbreviation();
-        let is_ideograph = matches!(
-            u32::from(letter),
-            0x3400..=0x4dbf | 0x4e00..=0x9fff | 0xf900..=0xfaff | 0x20000..=0x2fa1f
-        );
         match category {
             _ if letter.is_whitespace() => words.push(' '),
             _ if letter == char::REPLACEMENT_CHARACTER => {}
             "Cc" | "Cf" | "Co" => {}
             "Mn" if strips_accents => {}
-            _ if is_ideograph || letter.is_ascii_punctuation() || category.starts_with('P') => {
+            _ if is_ideograph(letter)
+                || letter.is_ascii_punctuation()
+                || category.starts_with('P') =>
+            {
                 words.extend([' ', letter, ' ']);
             }
             _ if lowercases => words.extend(letter.to_lowercase()),

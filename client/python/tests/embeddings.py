@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import threading
+import time
 import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -31,6 +32,12 @@ class Service(ThreadingHTTPServer):
         self.key: str | None = None
         self.embedded: list[str] = []
         self.files: dict[str, bytes] = {}
+        # The time and the Authorization header of each request.
+        self.requests: list[tuple[float, str | None]] = []
+        self.retry_after: str | None = None
+        self.text_bytes_max = 1000
+        # Where downloads are redirected. By default, to another path of this server.
+        self.storage_url = ""
         self.responsive = threading.Event()
         self.responsive.set()
 
@@ -43,7 +50,9 @@ class Service(ThreadingHTTPServer):
             return self.failure
         if self.key and authorization != f"Bearer {self.key}":
             return 401, f"wrong key: {authorization}"
-        if len(texts) > 10 or any(len(text) > 1000 or "forbidden" in text for text in texts):
+        if len(texts) > 10 or any(
+            len(text) > self.text_bytes_max or "forbidden" in text for text in texts
+        ):
             return 400, "rejected input"
         self.embedded += texts
         rows = [{"index": at, "embedding": vector(model, text)} for at, text in enumerate(texts)]
@@ -56,17 +65,28 @@ class Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         assert self.path == "/v1/embeddings"
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        self.server.requests.append((time.monotonic(), self.headers["Authorization"]))
         status, reply = self.server.embed(
             body["model"], body["input"], self.headers["Authorization"]
         )
         self.answer(status, json.dumps(reply).encode())
 
     def do_GET(self) -> None:
-        content = self.server.files.get(self.path.removeprefix("/owner/model/resolve/main/"), b"")
-        self.answer(200 if content else 404, content)
+        self.server.requests.append((time.monotonic(), self.headers["Authorization"]))
+        if self.server.failure:
+            return self.answer(self.server.failure[0], b"")
+        if self.path.startswith(start := "/owner/model/resolve/main/"):
+            moved = f"{self.server.storage_url}/stored/{self.path.removeprefix(start)}"
+            return self.answer(307, b"", Location=moved)
+        content = self.server.files.get(self.path.removeprefix("/stored/"), b"")
+        return self.answer(200 if content else 404, content)
 
-    def answer(self, status: int, body: bytes) -> None:
+    def answer(self, status: int, body: bytes, **headers: str) -> None:
         self.send_response(status)
+        if status >= 400 and self.server.retry_after:
+            headers["Retry-After"] = self.server.retry_after
+        for name, value in headers.items():
+            self.send_header(name, value)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)

@@ -293,6 +293,40 @@ async def test_http_refuses_pages_and_strangers(own: str, tmp_path: Path) -> Non
                 assert await Agent(client).recall() == []
 
 
+def test_http_does_not_open_a_protected_database(
+    near_url: str, near: Client, prefix: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    near.execute_command(*f"ACL SETUSER {prefix} on >pw ~* +@all".split())
+    url, tool = near_url.replace("//", f"//{prefix}:pw@"), Tool("mcp", "--db", prefix, "--http")
+    for way in (
+        f"--url {url}",
+        f"--url {near_url} --user {prefix} --requirepass pw",
+        f"--url unix://{tmp_path}/socket",
+    ):
+        assert "any local user" in tool.refusal("127.0.0.1:0", *way.split())
+    monkeypatch.setenv("CAIRN_MCP_TOKEN", "")
+    assert "a token needs" in tool.refusal("127.0.0.1:0", "--url", near_url)
+    monkeypatch.setenv("CAIRN_MCP_TOKEN", "0123456789abcdef")
+    with listening(url, "--db", prefix) as address:
+        assert httpx2.post(address, trust_env=False).status_code == 401
+
+
+async def test_delete_names_what_keeps_a_copy(own: str) -> None:
+    async with over_stdio(own) as agent:
+        await agent("snapshot", name="earlier")
+        name = (await agent("remember", text="tea"))["id"]
+        await agent("snapshot", name="s")
+        await agent("branch", name="b")
+        await agent("snapshot", name="t", branch="b")
+        kept = [{"snapshot": "s"}, {"branch": "b", "snapshot": "t"}]
+        result = await agent("delete", kind="memory", name=name, branch="b")
+        assert result["still_in"] == [{"state": "main"}, *kept]
+        assert "db erase" in result["note"]
+        await agent("write_file", path="f", text="tea")
+        await agent("branch", name="c")
+        assert (await agent("delete", kind="file", name="f"))["still_in"] == [{"branch": "c"}]
+
+
 async def test_the_slips_of_models_mislead_nobody(own: str) -> None:
     async with over_stdio(own) as agent:
         await agent("snapshot", name="start")

@@ -6,6 +6,7 @@ import asyncio
 import json
 import time
 from collections.abc import AsyncIterator, Iterator
+from email.utils import formatdate
 from pathlib import Path
 from typing import Any
 
@@ -284,3 +285,82 @@ async def test_unusable_models_are_explained(own: str, service: Service, tmp_pat
         service.files = {name: json.dumps(content).encode() for name, content in files.items()}
         async with over_stdio(own, "--embeddings", "owner/model", **hub) as agent:
             await notes(agent, "dog", why)
+
+
+async def test_a_text_beyond_the_limit_is_embedded_whole(own: str, service: Service) -> None:
+    async with over_stdio(own, *service.options()) as agent:
+        service.text_bytes_max = 300
+        await agent("remember", text=(text := "and " * 70 + f"{CELLO} " * 15))
+        assert await agent.recall("instrument", by="meaning") == [text]
+
+
+async def test_a_passing_error_is_not_taken_for_a_limit(own: str, service: Service) -> None:
+    async with over_stdio(own, *service.options()) as agent:
+        await finds(agent, "dog")
+        embed, failures = service.embed, [(500, "try later")]
+        service.embed = lambda *request: failures.pop() if failures else embed(*request)
+        await agent("remember", text=(text := "filler " * 70 + DOG))
+        until(lambda: any("filler" in one for one in service.embedded))
+        assert {one for one in service.embedded if "filler" in one} == {text}
+
+
+async def test_vectors_that_may_be_cut_are_replaced(own: str, db: Client, service: Service) -> None:
+    store_as_released(db, DOG, long := "filler " * 70)
+    async with over_stdio(own, *service.options()):
+        until(lambda: entries(db) == 2)
+    for key in db.keys("mcp:search:*"):
+        db.rename(key, key.replace(b":memory:w", b":memory:"))
+    service.embedded.clear()
+    async with over_stdio(own, *service.options()):
+        until(lambda: len(db.keys("mcp:search:*:memory:w*")) == 1 and entries(db) == 2)
+    assert (long.strip() in service.embedded, DOG in service.embedded) == (True, False)
+
+
+@pytest.mark.parametrize(("status", "form"), [(429, "seconds"), (503, "date"), (429, None)])
+async def test_a_rate_limit_is_respected(
+    own: str, db: Client, service: Service, status: int, form: str | None
+) -> None:
+    async with over_stdio(own, *service.options()) as agent:
+        await finds(agent, "dog")
+        service.retry_after = form and (
+            "2" if form == "seconds" else formatdate(time.time() + 4, usegmt=True)
+        )
+        service.failure = status, "slow down"
+        service.requests.clear()
+        for number in range(20):
+            await agent("remember", text=f"fact {number}")
+        assert str(status) in (await agent("recall", query="fact"))["note"]
+        service.failure = None
+        until(lambda: entries(db) == 20)
+    assert service.requests[1][0] - service.requests[0][0] >= (2 if form else 1)
+
+
+async def test_the_hub_is_left_alone_when_it_asks(
+    own: str, service: Service, tmp_path: Path
+) -> None:
+    service.failure, service.retry_after = (429, ""), "2"
+    hub = {"HF_ENDPOINT": service.url, "XDG_CACHE_HOME": str(tmp_path)}
+    async with over_stdio(own, "--embeddings", "owner/model", **hub):
+        until(lambda: len(service.requests) > 1)
+    assert service.requests[1][0] - service.requests[0][0] >= 2
+
+
+async def test_a_local_endpoint_gets_no_proxy(own: str, service: Service) -> None:
+    with serving() as proxy:
+        variables = dict.fromkeys(["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"], proxy.url)
+        async with over_stdio(own, *service.options(), **variables) as agent:
+            assert (await agent("recall", query="dog"))["by"] == "both"
+
+
+@pytest.mark.parametrize("is_elsewhere", [False, True])
+async def test_the_token_goes_only_to_the_hub(
+    own: str, service: Service, tmp_path: Path, is_elsewhere: bool
+) -> None:
+    hub = {"HF_ENDPOINT": service.url, "XDG_CACHE_HOME": str(tmp_path), "HF_TOKEN": "secret"}
+    with serving() as storage:
+        service.files = storage.files = {"config.json": b'{"model_type": "t5"}'}
+        service.storage_url = storage.url if is_elsewhere else ""
+        async with over_stdio(own, "--embeddings", "owner/model", **hub) as agent:
+            await notes(agent, "dog", "through an endpoint")
+    assert {header for _, header in service.requests} == {"Bearer secret"}
+    assert {header for _, header in storage.requests} == ({None} if is_elsewhere else set())

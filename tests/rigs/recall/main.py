@@ -22,6 +22,11 @@ READY_TIMEOUT_S = 600
 # Vectors are stored with half precision.
 TOLERANCE = 2e-4
 REFERENCE_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
+UNREADABLE = [
+    ("ฉันชอบดื่มชาเขียวตอนเช้า", "พรุ่งนี้รถไฟออกเวลาเก้าโมง"),
+    ("Я люблю зелёный чай", "Поезд уходит завтра утром"),
+    ("The user wrote: 喜欢绿茶", "The user wrote: 讨厌咖啡"),
+]
 
 
 def read_rows(name: str) -> list[list[str]]:
@@ -55,7 +60,7 @@ class Agent:
 
     def await_ready(self) -> None:
         deadline = time.monotonic() + READY_TIMEOUT_S
-        while note := self("recall", query="ready").get("note"):
+        while (note := self("recall", query="ready").get("note")) and "cannot read" not in note:
             assert time.monotonic() < deadline, note
             time.sleep(1)
 
@@ -77,6 +82,38 @@ def check_embeddings(agent: Agent, db: cairn_kv.Client) -> None:
         np.testing.assert_allclose(vector[: len(wanted)], wanted, atol=TOLERANCE, err_msg=text)
         agent("delete", kind="memory", name=name)
     print("The embeddings match the reference.")
+
+
+def check_long_texts(agent: Agent) -> None:
+    """The end of a passage counts, though it lies beyond the model's input limit."""
+    rows = json.dumps([{"id": number, "ok": True} for number in range(22)])
+    ends = {
+        "Which pet is there?": "Our beagle puppy barks at the postman and chews on bones",
+        "What music is played?": "The orchestra rehearses a cello concerto and a violin sonata",
+        "How is the weather?": "Thunderstorms with heavy rain and hail are forecast for tonight",
+    }
+    for end in ends.values():
+        agent("remember", text=f"{rows} {end}")
+    for query, end in ends.items():
+        best, *others = agent("recall", query=query, by="meaning")["memories"]
+        assert best["text"].endswith(end), (query, best)
+        assert all(one["similarity"] < best["similarity"] for one in others), (query, others)
+    print("The ends of long passages are found.")
+
+
+def check_unreadable_texts(agent: Agent) -> None:
+    """Unrelated texts in scripts that the model lacks are neither duplicates nor results."""
+    for texts in UNREADABLE:
+        for text in texts:
+            result = agent("remember", text=text)
+            assert "near_duplicate" not in result, result
+            assert "paraphrase-multilingual" in result["note"], result
+        result = agent("recall", query=texts[0])
+        assert result["memories"][0]["text"] == texts[0], result
+        assert "cannot read" in result["note"], result
+    assert "cannot read" in agent("write_file", path="f", text=UNREADABLE[0][0])["note"]
+    assert "note" not in agent("remember", text="Zoë's café in Łódź serves a flat white for €3 ☕")
+    print("Unreadable texts are pointed out.")
 
 
 def measure(agent: Agent, by: str, rows: list[list[str]] = ROWS) -> dict[int, float]:
@@ -143,6 +180,9 @@ def main() -> None:
             other = f"{url}/reference"
             with started(other, REFERENCE_MODEL) as checked, cairn_kv.connect(other) as its_db:
                 check_embeddings(checked, its_db)
+            with started(f"{url}/limits", None) as checked:
+                check_long_texts(checked)
+                check_unreadable_texts(checked)
         if not args.short:
             with started(f"{url}/held-out", args.model) as second:
                 measure_held_out(second)

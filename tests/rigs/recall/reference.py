@@ -15,12 +15,10 @@ TEXTS = [
     "她喜欢绿茶。 서울에서 ガラス ΟΔΟΣ नमस्ते",
     "tab\tnul\0 soft\xadhyphen zero\u200bwidth 🦀 a+b=c",
     "levothyroxine " + "x" * 101,
-    "1,2;" * 70 + " beyond the input limit",
 ]
 
 tokenizer = Tokenizer.from_file(hf_hub_download(MODEL, "tokenizer.json"))
 tokenizer.no_padding()
-tokenizer.enable_truncation(256)
 session = onnxruntime.InferenceSession(hf_hub_download(MODEL, "onnx/model.onnx"))
 vectors = {}
 for text in TEXTS:

@@ -100,9 +100,8 @@ impl Files<'_> {
         self.change(path, edit).await
     }
 
-    pub async fn delete(&self, path: &str) -> Outcome<u64> {
-        let key = key_of(path)?;
-        match self.store(Cmd::new("DEL").arg(&key)).await {
+    pub async fn delete(&self, key: &str) -> Outcome<u64> {
+        match self.store(Cmd::new("DEL").arg(key)).await {
             // A full database rejects the marker write, but deleting must still work.
             Err(error) if error.code() == Some("OOM") => Ok(self.scope.db.del([key]).await?),
             deleted => Ok(deleted?),
@@ -133,7 +132,11 @@ impl Files<'_> {
                 let file = |text| Document::file(relative(path), text);
                 let (new, old) = (file(new), old.map(file));
                 self.indexer.index(self.scope, &new, old.as_ref()).await;
-                return Ok(file_metadata(&new.text));
+                let mut result = file_metadata(&new.text);
+                if let Some(note) = self.indexer.legibility_note(&new.text, "this file").await {
+                    result["note"] = json!(note);
+                }
+                return Ok(result);
             }
         }
         Err("others keep changing this file, so nothing was written: try again".into())
@@ -168,7 +171,7 @@ fn is_path(path: &str) -> bool {
         && !path.split('/').any(|part| ["", ".", ".."].contains(&part))
 }
 
-fn key_of(path: &str) -> Outcome<String> {
+pub fn key_of(path: &str) -> Outcome<String> {
     match relative(path) {
         path if is_path(path) => Ok(format!("{KEY_PREFIX}{path}")),
         _ => Err(format!(

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_client::{Options, Tls};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
@@ -46,8 +47,33 @@ struct Endpoint {
     token: Option<Digest>,
 }
 
-pub async fn serve(server: Server, address: SocketAddr, token_file: Option<&Path>) -> Outcome {
-    let endpoint = Arc::new(Endpoint::new(server, address, token(token_file)?)?);
+/// Where to listen, and who may call.
+pub struct Access {
+    address: SocketAddr,
+    token: Option<Digest>,
+}
+
+impl Access {
+    /// Requires a token unless every caller could also reach the database directly.
+    pub fn new(address: SocketAddr, token_file: Option<&Path>, db: &Options) -> Outcome<Access> {
+        let token = token(token_file)?;
+        let is_protected = db.password.is_some()
+            || db.tls.as_ref().is_some_and(Tls::has_identity)
+            || db.other_addresses.iter().chain([&db.address]).any(|it| it.starts_with('/'));
+        let risk = match token {
+            None if !address.ip().is_loopback() => format!("other machines can reach {address}"),
+            None if is_protected => format!(
+                "any local user can reach {address}, and would get the access that the database's \
+                 password, client certificate or socket permissions restrict"
+            ),
+            _ => return Ok(Access { address, token }),
+        };
+        Err(format!("{risk}: give --token-file, or set {TOKEN_VARIABLE}").into())
+    }
+}
+
+pub async fn serve(server: Server, Access { address, token }: Access) -> Outcome {
+    let endpoint = Arc::new(Endpoint::new(server, address, token));
     let listener = TcpListener::bind(address).await;
     let listener = listener
         .map_err(|why| format!("cannot listen on {address}: {why}; give --http another address"))?;
@@ -72,7 +98,7 @@ pub async fn serve(server: Server, address: SocketAddr, token_file: Option<&Path
 }
 
 impl Endpoint {
-    fn new(server: Server, address: SocketAddr, token: Option<Digest>) -> Outcome<Endpoint> {
+    fn new(server: Server, address: SocketAddr, token: Option<Digest>) -> Endpoint {
         let mut config = StreamableHttpServerConfig::default()
             .with_legacy_session_mode(false)
             .with_json_response(true)
@@ -81,17 +107,12 @@ impl Endpoint {
         if token.is_some() {
             // The token already defeats DNS rebinding, and a proxy may forward any Host header.
             config = config.disable_allowed_hosts();
-        } else if address.ip().is_loopback() {
-            config.allowed_hosts.push(address.ip().to_string());
         } else {
-            return Err(format!(
-                "other machines can reach {address}: give --token-file, or set {TOKEN_VARIABLE}"
-            )
-            .into());
+            config.allowed_hosts.push(address.ip().to_string());
         }
         let service =
             StreamableHttpService::new(move || Ok(server.clone()), Arc::default(), config);
-        Ok(Endpoint { service, token })
+        Endpoint { service, token }
     }
 
     async fn answer(&self, mut request: Request<Incoming>) -> HttpResponse {
@@ -154,7 +175,7 @@ fn error_response(status: StatusCode, why: &'static str) -> HttpResponse {
 }
 
 fn token(file: Option<&Path>) -> Outcome<Option<Digest>> {
-    let bytes = match (file, std::env::var_os(TOKEN_VARIABLE).filter(|it| !it.is_empty())) {
+    let bytes = match (file, std::env::var_os(TOKEN_VARIABLE)) {
         (Some(file), _) => {
             std::fs::read(file).map_err(|why| format!("cannot read {}: {why}", file.display()))?
         }

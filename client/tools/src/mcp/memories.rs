@@ -38,9 +38,13 @@ pub async fn remember(indexer: &Indexer, scope: &Scope, text: String) -> Outcome
     let memory = Document { kind, name, text, words, made_us: Some(now_us) };
     let embedding = indexer.index(scope, &memory, None).await;
     let mut result = json!({"id": memory.name});
+    let mut notes = Vec::from_iter(indexer.legibility_note(&memory.text, "this text").await);
     if let Ok(Some(other)) = near_duplicate(db, &memory, embedding.as_ref()).await {
         result["near_duplicate"] = to_json(&other);
-        result["note"] = json!("both are stored: if one repeats or corrects the other, delete one");
+        notes.push("both are stored: if one repeats or corrects the other, delete one".into());
+    }
+    if !notes.is_empty() {
+        result["note"] = json!(notes.join("; "));
     }
     Ok(result)
 }
@@ -51,11 +55,14 @@ async fn near_duplicate(
     embedding: Option<&Embedding>,
 ) -> Outcome<Option<Found>> {
     let Document { kind, name, text, .. } = memory;
+    // Two texts may differ in just the words that the model cannot read.
+    let is_read = |text: &str| embedding.is_some_and(|it| it.model.unread_share(text) == 0.0);
+    let embedding = embedding.filter(|_| is_read(text));
     let found = query::find(db, *kind, text, embedding, DUPLICATE_CANDIDATES).await?.found;
     let baseline = embedding.map_or(0.0, |it| f64::from(it.model.baseline_similarity));
     let similarity_min = baseline + (1.0 - baseline) * DUPLICATE_SIMILARITY_MIN;
     Ok(found.into_iter().filter(|it| it.document.name != *name).find(|it| {
-        it.similarity.is_some_and(|it| it >= similarity_min)
+        it.similarity.is_some_and(|it| it >= similarity_min) && is_read(&it.document.text)
             || words::overlap(text, &it.document.text) >= DUPLICATE_OVERLAP_MIN
     }))
 }

@@ -4,6 +4,7 @@
 mod arguments;
 mod compare;
 mod connection;
+mod deletion;
 mod embedding_args;
 mod files;
 mod http;
@@ -50,7 +51,7 @@ pub struct Args {
     #[arg(long, value_name = "IP:PORT", num_args = 0..=1, default_missing_value = "127.0.0.1:9379")]
     http: Option<SocketAddr>,
     /// File with the bearer token that HTTP clients must send; required unless listening on
-    /// loopback. Or set CAIRN_MCP_TOKEN
+    /// loopback for a database that needs no credentials. Or set CAIRN_MCP_TOKEN
     #[arg(long, value_name = "FILE", requires = "http")]
     token_file: Option<PathBuf>,
     #[command(flatten)]
@@ -73,10 +74,12 @@ pub async fn run(args: Args, options: Options) -> Outcome {
         }
     };
     let source = args.embeddings.source()?;
+    let access = args.http.map(|it| http::Access::new(it, args.token_file.as_deref(), &options));
+    let access = access.transpose()?;
     let server = Server::start(Connection::open(options).await?, source.map(Embedder::start));
     let serving = async {
-        match args.http {
-            Some(address) => http::serve(server, address, args.token_file.as_deref()).await,
+        match access {
+            Some(access) => http::serve(server, access).await,
             None => {
                 server.serve((tokio::io::stdin(), tokio::io::stdout())).await?.waiting().await?;
                 Ok(())

@@ -9,7 +9,7 @@ use super::search::embedder::Embedding;
 use super::search::index::Index;
 use super::search::indexer::{Gaps, Indexer, Scope};
 use super::search::query::{self, Found};
-use super::search::words;
+use super::search::{legibility, words};
 use super::tools::Method;
 use crate::base::Outcome;
 use crate::base::json::{Json, json};
@@ -92,7 +92,11 @@ impl<'a> Recall<'a> {
             (None, _) => Err(NO_MODEL.into()),
             (Some(embedder), _) => embedder.embed_query(query).await,
         };
-        embedding.map_err(|why| self.notes.push(format!("searched by words only: {why}"))).ok()
+        let embedding = embedding
+            .map_err(|why| self.notes.push(format!("searched by words only: {why}")))
+            .ok()?;
+        self.notes.extend(legibility::note(&embedding.model, query, "the query"));
+        legibility::is_legible(&embedding.model, query).then_some(embedding)
     }
 
     async fn find(
@@ -104,6 +108,9 @@ impl<'a> Recall<'a> {
     ) -> Outcome<(Vec<Found>, u64)> {
         let results = query::find(&self.scope.db, kind, text, embedding, wanted).await?;
         self.note_if(results.is_building, BUILDING);
+        if let Some(Embedding { model, .. }) = embedding.filter(|_| results.has_illegible) {
+            self.notes.push(legibility::complaint(model, "some of the stored texts"));
+        }
         Ok((results.found, results.total))
     }
 

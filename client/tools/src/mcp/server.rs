@@ -20,7 +20,7 @@ use super::search::embedder::{Embedder, back_off};
 use super::search::index::Index;
 use super::search::indexer::{Indexer, Scope};
 use super::tools::{self, Call, Kind};
-use super::{arguments, compare, files, memories, merge};
+use super::{arguments, compare, deletion, files, memories, merge};
 use crate::base::Outcome;
 use crate::base::json::{Json, json, time_to_json};
 use crate::history;
@@ -148,18 +148,27 @@ impl Server {
 
     async fn delete(&self, files: &files::Files<'_>, kind: Kind, name: &str) -> Outcome<Json> {
         let db = &files.scope.db;
-        let deleted = match kind {
-            Kind::Memory => db.del([format!("{}{name}", memories::KEY_PREFIX)]).await?,
-            Kind::File => files.delete(name).await?,
-            Kind::Snapshot => db.db_drop(name).await.map(|()| 1)?,
-            Kind::Branch => self.branch(name).await?.db_forget().await.map(|()| 1)?,
+        let (deleted, key) = match kind {
+            Kind::Memory => {
+                let key = format!("{}{name}", memories::KEY_PREFIX);
+                (db.del([&key]).await?, Some(key))
+            }
+            Kind::File => {
+                let key = files::key_of(name)?;
+                (files.delete(&key).await?, Some(key))
+            }
+            Kind::Snapshot => db.db_drop(name).await.map(|()| (1, None))?,
+            Kind::Branch => self.branch(name).await?.db_forget().await.map(|()| (1, None))?,
         };
         if deleted == 0 {
             return Err(
                 "nothing has that name: recall gives the ids, and list_files the paths".into()
             );
         }
-        Ok(json!({"deleted": name}))
+        Ok(match key {
+            Some(key) => deletion::report(self.connection.client().await?, name, &key).await,
+            None => json!({"deleted": name}),
+        })
     }
 }
 
@@ -178,6 +187,10 @@ fn advice(error: &Error) -> Option<&'static str> {
             "there is no such branch: history lists them. Leave `branch` out for the main state"
         }
         "NOSUCHSNAPSHOT" => "there is no such snapshot: history lists them. A branch has its own",
+        "NOBASE" => {
+            "it is unknown which changes of this branch the main state lacks, so it was kept: \
+             copy what you need from it, then delete it"
+        }
         "SNAPSHOTEXISTS" | "BRANCHEXISTS" => "that name is taken: choose another",
         "SNAPSHOTLIMIT" | "BRANCHLIMIT" => "there are too many snapshots or branches: delete one",
         "OOM" => "the database is full (OOM): delete memories, files, snapshots or branches",

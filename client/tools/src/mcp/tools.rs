@@ -75,7 +75,8 @@ pub enum Call {
         /// The text to put in its place, or at the end. No line break is added.
         new_text: String,
     },
-    /// Delete a memory, a stored file, a snapshot, or a branch with all of its changes.
+    /// Delete a memory, a stored file, a snapshot, or a branch with all of its changes. Other snapshots and branches
+    /// keep their copies of a memory or file: `still_in` in the result names them.
     Delete {
         /// The kind of thing to delete.
         kind: Kind,

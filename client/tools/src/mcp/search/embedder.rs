@@ -77,6 +77,11 @@ impl Embedder {
         Ok(Embedding { model, vector })
     }
 
+    /// Returns how much longer the endpoint has asked to be left alone.
+    pub async fn pause(&self) -> Duration {
+        self.model().await.map_or(Duration::ZERO, |model| model.pause())
+    }
+
     /// Checks that the model answers, which tells an outage from a text that it rejects.
     pub async fn probe(&self) -> Outcome {
         self.embed_query("ping").await.map(drop)

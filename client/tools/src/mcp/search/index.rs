@@ -19,6 +19,9 @@ pub use crate::history::comparison::SEARCH_ENTRY_PREFIX as KEY_PREFIX;
 
 /// The space of full-text entries. Every other space is a model's id.
 pub const WORDS: &str = "words";
+/// Starts the random part of an entry that covers its whole passage. Older releases embedded only
+/// as much as fit the model.
+const WHOLE_MARK: char = 'w';
 /// Part of the definition of [`Index::Basic`], which must equal that of older releases to merge.
 const BASIC_STOP_WORDS: &str =
     "a an and are as at be by for in is of on or s t that the this to was with";
@@ -27,6 +30,7 @@ const BASIC_STOP_WORDS: &str =
 pub struct EntryKey<'a> {
     pub space: &'a str,
     pub kind: Kind,
+    pub is_whole: bool,
     pub digest: &'a str,
     pub name: &'a str,
 }
@@ -36,7 +40,8 @@ impl EntryKey<'_> {
         let mut parts = key.strip_prefix(KEY_PREFIX)?.splitn(5, ':');
         let (space, kind) = (parts.next()?, parts.next()?);
         let kind = Kind::ALL.into_iter().find(|it| it.name() == kind)?;
-        Some(EntryKey { space, kind, digest: parts.nth(1)?, name: parts.next()? })
+        let is_whole = parts.next()?.starts_with(WHOLE_MARK);
+        Some(EntryKey { space, kind, is_whole, digest: parts.next()?, name: parts.next()? })
     }
 }
 
@@ -148,7 +153,8 @@ impl Index<'_> {
             return Ok(());
         }
         self.ensure(db).await?;
-        let (prefix, mut writes) = (format!("{}:{}", self.name(), random_id()?), db.pipeline());
+        let prefix = format!("{}:{WHOLE_MARK}{}", self.name(), random_id()?);
+        let mut writes = db.pipeline();
         for (Input { name, digest, .. }, value) in inputs.iter().zip(values) {
             let key = format!("{prefix}:{digest}:{name}");
             writes = writes.cmd(Cmd::new("HSET").arg(key).arg(field).arg(value));

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::documents::Document;
 use super::embedder::{Embedder, Embedding, back_off};
 use super::index::{self, Index, WORDS};
+use super::legibility;
 pub use super::reconcile::Gaps;
 use super::reconcile::Pass;
 use crate::base::Outcome;
@@ -119,6 +120,11 @@ impl Indexer {
         Ok(vectors.pop().filter(|_| vectors.is_empty()).map(|vector| Embedding { model, vector }))
     }
 
+    /// Says that the model cannot read some of a text, if that is so. `what` describes the text.
+    pub async fn legibility_note(&self, text: &str, what: &str) -> Option<String> {
+        legibility::note(&*self.embedder.as_ref()?.model().await.ok()?, text, what)
+    }
+
     pub async fn request_pass(&self, scope: &Scope) {
         self.enqueue(scope).await;
     }
@@ -162,6 +168,7 @@ impl Worker {
         let mut failures = 0;
         loop {
             let request = requests.borrow().requested;
+            let missing_before = requests.borrow().gaps.vectors;
             let pause = self.reconcile().await;
             self.progress.send_modify(|it| {
                 it.served = request;
@@ -169,7 +176,12 @@ impl Worker {
                     it.gaps.problem = Some(why.to_string());
                 }
             });
-            failures = if requests.borrow().gaps.problem.is_some() { failures + 1 } else { 0 };
+            failures = match &requests.borrow().gaps {
+                Gaps { problem: None, .. } => 0,
+                // A rate limit interrupts a backfill any number of times.
+                Gaps { vectors, .. } if *vectors < missing_before => 1,
+                _ => failures + 1,
+            };
             if let Ok(Some(pause)) = pause {
                 sleep(pause).await;
             }
@@ -184,6 +196,13 @@ impl Worker {
 
     /// Backs off until the model works, without touching the database.
     async fn await_retry(&self, failures: u32) {
+        if let Some(embedder) = self.embedder.as_ref().filter(|_| failures == 1)
+            && let pause = embedder.pause().await
+            && !pause.is_zero()
+        {
+            // A probe could use up the only request that the endpoint allows.
+            return sleep(pause).await;
+        }
         for failures in failures.. {
             back_off(failures).await;
             match &self.embedder {

@@ -7,6 +7,7 @@ pub mod documents;
 pub mod embedder;
 pub mod index;
 pub mod indexer;
+pub mod legibility;
 mod passages;
 pub mod query;
 mod ranking;

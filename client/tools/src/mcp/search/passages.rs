@@ -8,7 +8,7 @@ use crate::base::hex;
 
 /// Keeps a heading together with its paragraph.
 const BYTES_MIN: usize = 80;
-/// About 128 tokens of English, the input limit of the smallest models.
+/// About 128 tokens of English. The smallest models embed denser text in several parts.
 const BYTES_MAX: usize = 600;
 
 #[derive(Clone, Copy)]

@@ -1,12 +1,13 @@
 //! Searches the indexes, and resolves hits to the current documents.
 
 use cairn_client::{Client, Cmd, Error, Value};
+use cairn_embeddings::Model;
 
 use super::documents::{self, Document, Kind};
 use super::embedder::Embedding;
 use super::index::{EntryKey, Index, Status, encode_vector};
 use super::ranking::{self, FUSED_MATCHES, Hit, RARE_NAME_MATCHES_MAX, Scores};
-use super::{passages, words};
+use super::{legibility, passages, words};
 use crate::base::json::{Json, items, reply_to_json};
 
 /// How many terms of a query are also searched alone, to weigh them.
@@ -29,6 +30,8 @@ pub struct Results {
     /// A lower bound if vectors were searched too.
     pub total: u64,
     pub is_building: bool,
+    /// Whether the model could not read one of the hits.
+    pub has_illegible: bool,
 }
 
 /// A memory, or a file whose `text` is only the passage at `offset`.
@@ -50,7 +53,7 @@ pub async fn find(
         by_words(db, kind, text, wanted, embedding.is_some()),
         by_meaning(db, kind, embedding)
     )?;
-    resolve(db, kind, &matches, &neighbors, wanted).await
+    resolve(db, kind, &matches, &neighbors, embedding.map(|it| &*it.model), wanted).await
 }
 
 async fn by_words(
@@ -110,7 +113,7 @@ pub async fn newest(db: &Client, offset: usize, limit: usize) -> Result<Results,
     let cmd =
         command(Index::Basic, "*", offset, limit).args(["NOCONTENT", "SORTBY", "made_us", "DESC"]);
     let page = search(db, Index::Basic, cmd, |_| Some(0.0)).await?;
-    resolve(db, Kind::Memory, &page, &Candidates::default(), limit).await
+    resolve(db, Kind::Memory, &page, &Candidates::default(), None, limit).await
 }
 
 fn command(index: Index<'_>, query: &str, offset: usize, limit: usize) -> Cmd {
@@ -152,22 +155,30 @@ async fn resolve(
     kind: Kind,
     matches: &Candidates,
     neighbors: &Candidates,
+    model: Option<&Model>,
     wanted: usize,
 ) -> Result<Results, Error> {
     let hits = ranking::fuse(&matches.scores, &neighbors.scores);
-    let (mut found, mut rest) = (Vec::new(), &hits[..]);
+    let (mut found, mut rest, mut has_illegible) = (Vec::new(), &hits[..], false);
     while found.len() < wanted && !rest.is_empty() {
         let (batch, others) = rest.split_at(rest.len().min(wanted - found.len()));
         let names: Vec<_> = batch.iter().map(|it| it.name.as_str()).collect();
         for (document, hit) in documents::load(db, kind, &names).await?.into_iter().zip(batch) {
-            let similarity = neighbors.scores.get(hit).copied();
-            let located = document.and_then(|it| locate(it, hit));
-            found.extend(located.map(|(document, offset)| Found { document, offset, similarity }));
+            let Some((document, offset)) = document.and_then(|it| locate(it, hit)) else {
+                continue;
+            };
+            let is_legible = model.is_none_or(|it| legibility::is_legible(it, &document.text));
+            has_illegible |= !is_legible;
+            if is_legible || matches.scores.contains_key(hit) {
+                let similarity = neighbors.scores.get(hit).copied().filter(|_| is_legible);
+                found.push(Found { document, offset, similarity });
+            }
         }
         rest = others;
     }
     let total = matches.total.unwrap_or(0).max((found.len() + rest.len()) as u64);
-    Ok(Results { found, total, is_building: matches.is_building || neighbors.is_building })
+    let is_building = matches.is_building || neighbors.is_building;
+    Ok(Results { found, total, is_building, has_illegible })
 }
 
 fn locate(document: Document, hit: &Hit) -> Option<(Document, usize)> {

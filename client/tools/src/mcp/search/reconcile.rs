@@ -89,7 +89,7 @@ impl<'a> Pass<'a> {
                 stale.extend(keys);
                 continue;
             };
-            let model = self.model.as_ref().map(|it| it.id.as_str());
+            let model = self.model.as_deref();
             let [words, vectors] = missing_entries(&document, keys, model, &mut stale);
             unindexed.extend(words);
             self.gaps.vectors += vectors.len();
@@ -166,7 +166,7 @@ async fn inventories(db: &Client) -> Outcome<[Inventory; 2]> {
 fn missing_entries(
     document: &Document,
     mut keys: Vec<String>,
-    model: Option<&str>,
+    model: Option<&Model>,
     stale: &mut Vec<String>,
 ) -> [Vec<Input>; 2] {
     // All processes must keep the same one of two duplicates. A scan may also repeat a key.
@@ -174,15 +174,16 @@ fn missing_entries(
     keys.dedup();
     let mut missing = HashMap::new();
     for key in &keys {
-        let Some(EntryKey { space, digest, .. }) = EntryKey::parse(key) else { continue };
+        let Some(EntryKey { space, is_whole, digest, .. }) = EntryKey::parse(key) else { continue };
         let inputs = missing.entry(space).or_insert_with(|| index::inputs(document, space));
-        match inputs.iter().position(|it| it.digest == digest) {
+        let is_cut = |text| !is_whole && model.is_some_and(|it| it.id == space && !it.fits(text));
+        match inputs.iter().position(|it| it.digest == digest && !is_cut(&it.text)) {
             Some(at) => drop(inputs.swap_remove(at)),
             None => stale.push(key.clone()),
         }
     }
     let mut take = |space| missing.remove(space).unwrap_or_else(|| index::inputs(document, space));
-    [take(WORDS), model.map(take).unwrap_or_default()]
+    [take(WORDS), model.map(|it| take(&it.id)).unwrap_or_default()]
 }
 
 async fn check_headroom(db: &Client) -> Outcome {
