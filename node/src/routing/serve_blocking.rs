@@ -27,7 +27,7 @@ use crate::transport::refused;
 /// How long another node's long poll waits for a result for one of its blocked clients before
 /// returning empty.
 pub(super) const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(500);
-/// A node's clients get no more deliveries after this much silence from it.
+/// A node's clients are dropped after this much silence from it.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between checks for silent nodes.
 const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -98,6 +98,13 @@ impl Router {
         }
     }
 
+    /// Records that the node that owns `wait` is alive, and proposes the writes that waited for it.
+    fn answer_roll_call(&self, from: NodeId, wait: u64) {
+        if self.replica.waiters.answer_roll_call(from, wait, self.now()) {
+            self.replica.drive_briefly();
+        }
+    }
+
     /// Returns the wait queue for the node that owns `wait`, or `None` if this node does not lead.
     async fn queue_of(&self, from: NodeId, wait: u64) -> Option<WaitQueueId> {
         let (replica, start, mut backoff) = (&self.replica, self.now(), Backoff::fast());
@@ -124,6 +131,7 @@ impl Router {
         let who = Recipient { node: from, wait: commands.session };
         let (op, batch) = unpack(&commands)?;
         waiters.deliveries().acknowledge(from, who.wait, received);
+        self.answer_roll_call(from, who.wait);
         let Some(queue) = self.queue_of(from, who.wait).await else { return Ok(self.not_leader()) };
         if waiters.was_withdrawn_early(who) {
             return Err(refused(RefusedCode::Malformed, "this wait has ended"));
@@ -166,6 +174,8 @@ impl Router {
         let known = waiters.client(who);
         if let Some(waiter) = &known {
             waiters.leave(waiter);
+            // If this was the node's last client, the node stops polling.
+            self.answer_roll_call(who.node, who.wait);
             match self.with_timeout(waiter.end()).await {
                 Ok(WaitEnd::Cancelled) => {}
                 Ok(WaitEnd::Served(delivery)) => return self.answer_delivery(who.node, &delivery),
@@ -207,6 +217,7 @@ impl Router {
     ) -> Result<Forwarded, Refused> {
         let (replica, waiters) = (&self.replica, &self.replica.waiters);
         waiters.deliveries().acknowledge(from, wait, received);
+        self.answer_roll_call(from, wait);
         let (until, mut backoff) = (self.now() + LONG_POLL_TIMEOUT, Backoff::fast());
         loop {
             let changed = waiters.changed();
@@ -222,7 +233,7 @@ impl Router {
                     (deliveries.page(from, received.upto, applied), deliveries.since(from))
                 };
                 let is_due = self.now() >= until || queue.number == 0 || queue != known;
-                if is_due || !found.is_empty() {
+                if is_due || !found.is_empty() || waiters.is_called(from) {
                     let leader = match replica.raft.role() {
                         Role::Leader => Some(replica.status().node),
                         Role::Follower(leader) => leader,

@@ -148,6 +148,8 @@ pub struct Batch {
     transaction_step: Option<transaction::Step>,
     /// Since when it waits for locks.
     pub(crate) parked_at: Option<Instant>,
+    /// Since when it waits for a [roll call](super::waiters::roll_call).
+    pub(crate) called_at: Option<Instant>,
     /// The end offset of each reply of the transaction, if the caller wants the replies separately
     /// instead of as an array.
     split: Option<Vec<usize>>,
@@ -643,7 +645,7 @@ impl Batch {
         (self.guard, self.split, self.rest) = (None, None, None);
         (self.sender, self.logs_reads, self.is_unlogged) = (None, false, false);
         (self.touch, self.origin, self.has_client_ids) = (Touch::Use, 0, false);
-        (self.transaction_step, self.parked_at) = (None, None);
+        (self.transaction_step, self.parked_at, self.called_at) = (None, None, None);
         self.commands.clear();
         self.failed.clear();
         self.is_answered_remotely = false;

@@ -11,7 +11,7 @@
 //! Only the leader has wait queues, for the clients of all nodes. In a cluster the log records each
 //! attempt's client, and every replica keeps the result until that client's node has it
 //! ([`unacknowledged_results`]). So deliveries survive any node's failure, and the client's node needs no
-//! replica of the shard.
+//! replica of the shard. Nothing is taken for a client whose node has failed ([`roll_call`]).
 //!
 //! Stream readers consume nothing: a new entry goes to all plain readers and to the first of each
 //! group. `$` is resolved at the first attempt and reported to the client's node, so a requeued
@@ -23,6 +23,7 @@ pub mod delivery_attempt;
 pub mod queues;
 mod quotas;
 pub mod ready_keys;
+pub mod roll_call;
 pub mod unacknowledged_results;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -54,6 +55,7 @@ use self::delivery_attempt::{AttemptScope, DeliveryAttempt, DeliveryHeader, Reci
 use self::queues::{Queues, WaiterSeq};
 use self::quotas::{DeliveryQuotas, MAX_ATTEMPTS_PER_TENANT};
 use self::ready_keys::{ReadyKey, WrittenKeys, collect_ready_keys};
+use self::roll_call::RollCall;
 use super::batch::{Batch, Submission, SubmissionOutcome};
 use crate::raft::runtime::Instant;
 use crate::shard::waiters::unacknowledged_results::Deliveries;
@@ -83,7 +85,9 @@ pub struct Waiters {
     deliveries: Mutex<Deliveries>,
     /// The entry being applied has deliveries that cannot be reported yet.
     has_unreported_deliveries: AtomicBool,
-    /// Wakes long polls on new deliveries and on a leader change.
+    /// When the current roll call times out, in executor nanoseconds; 0 without one.
+    roll_call_end: AtomicU64,
+    /// Wakes long polls on new deliveries, a roll call and a leader change.
     news: Notify,
 }
 
@@ -101,6 +105,8 @@ struct WaitQueue {
     readers: BTreeSet<(KeyId, WaiterSeq)>,
     /// Keys that can serve blocked clients.
     news: Vec<KeyId>,
+    /// When their deliveries began to wait for a roll call.
+    news_called_at: Option<Instant>,
     /// Other nodes with clients queued here.
     nodes: BTreeMap<NodeId, RemoteNode>,
     /// The last queue id assigned to a remote node.
@@ -117,7 +123,12 @@ struct WaitQueue {
 struct RemoteNode {
     incarnation: u64,
     list: u64,
+    /// When it last had a request in progress.
     heard: Instant,
+    /// When its last request arrived.
+    answered: Instant,
+    /// A roll call waits for its next request.
+    is_called: bool,
 }
 
 /// Maximum number of remembered cancellations that arrived before their request.
@@ -473,6 +484,7 @@ impl Waiters {
             wait_queue: Mutex::new(WaitQueue { term, ..WaitQueue::default() }),
             deliveries: Mutex::new(Deliveries::starting_after(applied)),
             has_unreported_deliveries: AtomicBool::new(false),
+            roll_call_end: AtomicU64::new(0),
             news: Notify::new(),
         }
     }
@@ -592,16 +604,18 @@ impl Waiters {
     }
 
     /// Inserts delivery attempts after the batch's writes that may serve blocked clients.
-    /// `is_up_to_date`: the batch is the next thing that `engine` executes.
+    /// `is_up_to_date`: the batch is the next thing that `engine` executes. Returns false if the
+    /// batch must wait for a roll call first.
     pub fn add_deliveries(
         self: &Arc<Self>,
         engine: &Engine,
         batch: &mut Batch,
         is_up_to_date: bool,
-    ) {
+        roll_call: RollCall,
+    ) -> bool {
         let (mut wait_queue, mut given) = (self.wait_queue.lock(), Vec::new());
         if wait_queue.waiters.is_empty() || batch.has_deliveries() {
-            return;
+            return true;
         }
         let mut written =
             if is_up_to_date { WrittenKeys::nothing() } else { WrittenKeys::anything() };
@@ -616,7 +630,11 @@ impl Waiters {
                 behind,
             ));
         }
-        batch.set_deliveries(given);
+        let are_present = self.are_present(&mut wait_queue, &given, roll_call);
+        if are_present {
+            batch.set_deliveries(given);
+        }
+        are_present
     }
 
     /// Whether a write may serve a blocked client. The writer's next command must follow all
@@ -683,15 +701,25 @@ impl Waiters {
     }
 
     /// Builds the delivery attempts for keys that were found to be ready only after a write was
-    /// applied.
-    pub fn follow_up(self: &Arc<Self>, engine: &Engine, now_ms: u64) -> Option<Arc<Submission>> {
+    /// applied. Returns `None` if there are none, or they must wait for a roll call.
+    pub fn follow_up(
+        self: &Arc<Self>,
+        engine: &Engine,
+        now_ms: u64,
+        roll_call: RollCall,
+    ) -> Option<Arc<Submission>> {
         let mut wait_queue = self.wait_queue.lock();
-        self.any_key_ready.store(false, Ordering::Relaxed);
-        let news = std::mem::take(&mut wait_queue.news);
+        let news = wait_queue.news.iter();
         let ready_keys =
-            news.iter().filter_map(|place| wait_queue.ready_key(engine, *place, now_ms)).collect();
+            news.filter_map(|place| wait_queue.ready_key(engine, *place, now_ms)).collect();
         let given =
             wait_queue.plan_deliveries(self, engine, ready_keys, &mut WrittenKeys::anything(), 0);
+        let since = *wait_queue.news_called_at.get_or_insert(roll_call.since);
+        if !self.are_present(&mut wait_queue, &given, RollCall { since, ..roll_call }) {
+            return None;
+        }
+        self.any_key_ready.store(false, Ordering::Relaxed);
+        (wait_queue.news, wait_queue.news_called_at) = (Vec::new(), None);
         (!given.is_empty()).then(|| {
             let submission = Submission::new();
             submission.batch().set_deliveries(given);
@@ -978,20 +1006,20 @@ impl Waiters {
         if wait_queue.term != term {
             return None;
         }
-        let known = wait_queue.nodes.get(&node).filter(|known| known.incarnation == incarnation);
-        let list = match known.map(|known| known.list) {
-            Some(list) => list,
-            None => {
-                self.forget_node(&mut wait_queue, node);
-                let is_tried = wait_queue.clients.range(clients_of(node)).next().is_some();
-                if is_tried || self.has_unreported_deliveries.load(Ordering::Acquire) {
-                    return None;
-                }
-                wait_queue.lists += 1;
-                wait_queue.lists
-            }
-        };
-        wait_queue.nodes.insert(node, RemoteNode { incarnation, list, heard: now });
+        let known = wait_queue.nodes.get_mut(&node);
+        if let Some(known) = known.filter(|known| known.incarnation == incarnation) {
+            known.heard = now;
+            return Some(WaitQueueId { term, number: known.list });
+        }
+        self.forget_node(&mut wait_queue, node);
+        let is_tried = wait_queue.clients.range(clients_of(node)).next().is_some();
+        if is_tried || self.has_unreported_deliveries.load(Ordering::Acquire) {
+            return None;
+        }
+        wait_queue.lists += 1;
+        let list = wait_queue.lists;
+        let new = RemoteNode { incarnation, list, heard: now, answered: now, is_called: false };
+        wait_queue.nodes.insert(node, new);
         Some(WaitQueueId { term, number: list })
     }
 
@@ -1000,8 +1028,7 @@ impl Waiters {
         WaitQueueId { term: self.wait_queue.lock().term, number: 0 }
     }
 
-    /// Drops the clients of nodes that have been silent for `silence`, since deliveries to them
-    /// could be lost.
+    /// Drops the clients of nodes that have been silent for `silence`.
     pub fn forget_silent(&self, now: Instant, silence: Duration) {
         if self.is_idle() {
             return;

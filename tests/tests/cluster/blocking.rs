@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_tests::cluster::{Cluster, blocked, call_ok, open};
-use cairn_tests::process::eventually;
+use cairn_tests::process::{eventually, pause, signal};
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
@@ -56,6 +56,84 @@ fn blocked_clients_are_served_in_order_through_any_node() {
     let timed = open(follower, TIMEOUT).and_then(|mut c| c.call(&["BLPOP", "none", "0.05"]));
     assert!(timed.expect("answered").is_null());
     cluster.assert_equal();
+}
+
+/// A blocking command, a write that would serve it, and a count of what is left for other clients.
+/// `#` stands for the case's key.
+const DELIVERIES: [(&str, &str, &str); 8] = [
+    ("BLPOP # 0", "RPUSH # job", "LLEN #"),
+    ("BRPOP {#}none # 0", "EVAL redis.call('RPUSH',KEYS[1],'job') 1 #", "LLEN #"),
+    ("BLMPOP 0 1 # LEFT COUNT 5", "LPUSH # job", "LLEN #"),
+    ("BLMOVE # {#}active LEFT LEFT 0", "RPUSH # job", "LLEN #"),
+    ("BRPOPLPUSH # {#}active 0", "RPUSH # job", "LLEN #"),
+    ("BZPOPMIN # 0", "ZADD # 1 job", "ZCARD #"),
+    ("BZMPOP 0 1 # MAX", "ZADD # 1 job", "ZCARD #"),
+    (
+        "XREADGROUP GROUP g c BLOCK 0 NOACK STREAMS # >",
+        "XADD # * job 1",
+        "EVAL return(redis.call('XREADGROUP','GROUP','g','d','STREAMS',KEYS[1],'>'))and(1)or(0) 1 #",
+    ),
+];
+
+/// Calls `run` with the words of `line` for the case `at`.
+fn with_words<T>(line: &str, at: usize, run: impl FnOnce(&[&str]) -> T) -> T {
+    run(&line.replace('#', &format!("jobs{at}")).split(' ').collect::<Vec<_>>())
+}
+
+/// Blocks clients at `doomed`, lets it `fail`, and checks that no job is taken for them.
+fn assert_jobs_stay(doomed: SocketAddr, survivor: SocketAddr, fail: impl FnOnce()) {
+    let call = |line, at| with_words(line, at, |words| call_ok(survivor, words));
+    call("XGROUP CREATE # g $ MKSTREAM", DELIVERIES.len() - 1);
+    let cases = || DELIVERIES.into_iter().enumerate();
+    let block = |line, at| with_words(line, at, |words| blocked(TIMEOUT, doomed, words));
+    let _waiting: Vec<Conn> = cases().map(|(at, (line, ..))| block(line, at)).collect();
+    let _first = blocked(TIMEOUT, doomed, &["BLPOP", "shared", "0"]);
+    let mut next = blocked(TIMEOUT, survivor, &["BLPOP", "shared", "0"]);
+    fail();
+    std::thread::scope(|scope| {
+        scope.spawn(|| call_ok(survivor, &["RPUSH", "shared", "job"]));
+        cases().for_each(|(at, (_, push, _))| drop(scope.spawn(move || call(push, at))));
+    });
+    let lost = cases().filter(|(at, (.., count))| call(count, *at).int() != Some(1));
+    assert_eq!(lost.map(|(_, (line, ..))| line).collect::<Vec<_>>(), [""; 0]);
+    assert_eq!(second(&mut next), "job");
+}
+
+// Promise: reference/guarantees.md#blocking-commands
+#[test]
+#[ignore = "slow"]
+fn no_job_is_taken_for_the_clients_of_a_killed_node() {
+    for is_sharded in [false, true] {
+        let scratch = Scratch::new(Medium::Memory);
+        let mut cluster = match is_sharded {
+            true => Cluster::start_sharded(scratch.path(), 4, 3, "3"),
+            false => Cluster::start(scratch.path()),
+        };
+        let (leader, addresses) = (cluster.leader(), cluster.addresses());
+        let doomed = (leader + 1) % 3;
+        assert_jobs_stay(addresses[doomed], addresses[leader], || cluster.kill9(doomed));
+    }
+}
+
+// Promise: reference/guarantees.md#blocking-commands
+#[test]
+#[ignore = "slow"]
+fn jobs_wait_in_their_list_while_their_clients_node_is_paused() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = Cluster::start(scratch.path());
+    let (leader, addresses) = (cluster.leader(), cluster.addresses());
+    let [paused, other] = [1, 2].map(|step| (leader + step) % 3);
+    let mut waiting = [0; 2].map(|_| blocked(TIMEOUT, addresses[paused], &["BLPOP", "jobs", "0"]));
+    pause(cluster.node(paused).pid());
+    // A script's deliveries follow in a later entry.
+    call_ok(addresses[other], &["EVAL", "redis.call('RPUSH', 'jobs', 'a', 'b', 'c')", "0"]);
+    let first = call_ok(addresses[other], &["LPOP", "jobs"]);
+    signal(cluster.node(paused).pid(), "CONT");
+    assert_eq!(first.text(), "a");
+    let mut received = waiting.each_mut().map(second);
+    received.sort();
+    assert_eq!(received, ["b", "c"]);
+    assert_eq!(call_ok(addresses[leader], &["LLEN", "jobs"]).int(), Some(0));
 }
 
 /// The jobs that a worker received.

@@ -111,8 +111,18 @@ impl Proposer {
                 let is_up_to_date = submissions.is_empty() && replica.in_flight.is_empty();
                 // Nothing may follow staged operations. Blocked clients are served after they are
                 // applied.
-                if batch.staged().is_none() && !batch.acquires_locks() {
-                    replica.waiters.add_deliveries(engine, &mut batch, is_up_to_date);
+                let roll_call = replica.roll_call(batch.called_at);
+                if batch.staged().is_none()
+                    && !batch.acquires_locks()
+                    && !replica.waiters.add_deliveries(engine, &mut batch, is_up_to_date, roll_call)
+                {
+                    drop((batch, held.take()));
+                    self.taken.push_front(submission);
+                    // The answers are valid for all batches that have arrived.
+                    for waiting in &self.taken {
+                        waiting.batch().called_at.get_or_insert(roll_call.now);
+                    }
+                    break;
                 }
             }
             let is_full = risk == Some(LimitRisk::IsFull);

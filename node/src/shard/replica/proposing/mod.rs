@@ -124,14 +124,16 @@ impl Proposer {
         }
         replica.queue.swap(&mut self.taken);
         self.refresh_locks(replica);
+        replica.waiters.end_roll_call();
         if replica.waiters.has_ready_keys() {
             // Serve blocked clients before other writes can take their data.
-            let now_ms = replica.executor.wall_ms();
-            let follow_up = replica.waiters.follow_up(&replica.pool.engine.read(), now_ms);
+            let (now_ms, roll_call) = (replica.executor.wall_ms(), replica.roll_call(None));
+            let follow_up =
+                replica.waiters.follow_up(&replica.pool.engine.read(), now_ms, roll_call);
             follow_up.into_iter().for_each(|first| self.taken.push_front(first));
         }
         while !self.taken.is_empty() {
-            if replica.scripting.is_running() {
+            if replica.scripting.is_running() || replica.is_calling_roll() {
                 return self.requeue(replica);
             }
             if replica.raft.is_stopped() {

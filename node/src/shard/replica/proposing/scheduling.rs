@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crate::raft::runtime::Instant;
 use crate::shard::batch::Submission;
 use crate::shard::replica::Replica;
+use crate::shard::waiters::roll_call::{ROLL_CALL_TIMEOUT, RollCall};
 
 /// Maximum time that batches accumulate behind an uncommitted entry. After that, the leader may be
 /// partitioned.
@@ -99,11 +101,12 @@ impl Replica {
             && (has_more || self.queue.is_unpark_due() || !self.queue.is_empty())
     }
 
-    /// Returns whether proposing is paused, for a checkpoint or a backup, or until earlier entries are
+    /// Returns whether proposing is paused, for a checkpoint, a backup or a roll call, or until earlier entries are
     /// applied: those in flight, on a worker thread, or from earlier terms.
     pub(super) fn is_proposing_paused(&self) -> bool {
         let waits = self.pool.pace.is_paused()
             || self.is_paused_for_backup()
+            || self.is_calling_roll()
             || self.is_throttled()
             || self.in_flight.is_saturated() && (self.is_standalone() || self.leads())
             || self.progress.is_offloaded()
@@ -113,6 +116,17 @@ impl Replica {
             || self.is_accumulating();
         // After a stop nothing would end the wait, so let submissions through to be rejected.
         waits && !self.raft.is_stopped()
+    }
+
+    /// Returns the roll call for deliveries that have waited `since`, or else are new.
+    pub(super) fn roll_call(&self, since: Option<Instant>) -> RollCall {
+        let (now, timeout) = (self.executor.now(), self.timeouts().scale(ROLL_CALL_TIMEOUT, 2));
+        RollCall { since: since.unwrap_or(now), now, timeout }
+    }
+
+    /// Whether writes wait for a roll call. If it times out, the next heartbeat resumes them.
+    pub(super) fn is_calling_roll(&self) -> bool {
+        self.waiters.is_calling_roll(|| self.executor.now())
     }
 
     /// Returns whether to accumulate batches while an entry is being replicated. Followers get one
