@@ -1,5 +1,6 @@
 //! Value storage: one interface per type, which hides the encodings from the handlers.
 
+pub(crate) mod any_of;
 pub(crate) mod bitfield;
 pub(crate) mod bits;
 pub(crate) mod collection_views;

@@ -8,6 +8,7 @@ use cairn_store::{Encoding, Meta, Type};
 
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, WriteContext};
+use crate::values::any_of::{AnyOf, Operand};
 use crate::values::encoding_limits::SetLimits;
 use crate::values::hashes_and_sets::{Members, require};
 use crate::values::set;
@@ -75,7 +76,10 @@ fn count(
     let limit = parse_limit(Args::new(argv, 2 + keys), operation)?;
     let sources = Sources::read(cx, argv.iter().skip(2).take(keys))?;
     // A difference may scan all members before it counts one.
-    let max_steps = if operation == SetOp::Difference { u64::MAX } else { limit };
+    let max_steps = match operation {
+        SetOp::Difference => u64::MAX,
+        _ => limit.saturating_mul(keys.max(2) as u64 - 1),
+    };
     cx.check_element_budget(sources.steps(operation).min(max_steps))?;
     let mut count = 0;
     sources.walk(operation, &mut |_| {
@@ -169,17 +173,13 @@ impl<'a> Sources<'a> {
         names.map(set).collect::<Outcome<_>>().map(Sources)
     }
 
-    fn len_of(set: &Option<Members<'_>>) -> u64 {
-        set.as_ref().map_or(0, Members::len)
-    }
-
-    /// Estimates the number of members to scan.
+    /// Estimates the number of members to scan or look up.
     fn steps(&self, operation: SetOp) -> u64 {
-        let lens = self.0.iter().map(Self::len_of);
+        let (lens, others) = (self.0.iter().map(Operand::len), (self.0.len() as u64 - 1).max(1));
         match operation {
-            SetOp::Intersection => lens.min().unwrap_or(0),
+            SetOp::Intersection => lens.min().unwrap_or(0) * others,
             SetOp::Union => lens.sum(),
-            SetOp::Difference => lens.take(1).sum(),
+            SetOp::Difference => (self.0[0].len() * others).min(lens.sum()),
         }
     }
 
@@ -197,14 +197,19 @@ impl<'a> Sources<'a> {
         match operation {
             SetOp::Intersection => self.intersection(visit),
             SetOp::Union => {
+                let mut all = AnyOf::new(&self.0);
                 for (index, set) in self.0.iter().enumerate() {
-                    if !visit_difference(&self.0[..index], set, visit)? {
+                    if !visit_difference(set, |member| all.contains(index, member), visit)? {
                         break;
                     }
                 }
                 Ok(())
             }
-            SetOp::Difference => visit_difference(&self.0[1..], &self.0[0], visit).map(drop),
+            SetOp::Difference => {
+                let (mut others, count) = (AnyOf::new(&self.0[1..]), self.0.len() - 1);
+                visit_difference(&self.0[0], |member| others.contains(count, member), visit)
+                    .map(drop)
+            }
         }
     }
 
@@ -253,9 +258,9 @@ impl<'a> Sources<'a> {
     /// Whether Redis's cost model would iterate over the subtracted sets rather than the first set.
     fn subtracts_in_place(&self) -> bool {
         let sets = self.0.iter().flatten().count() as u64;
-        let first = Self::len_of(&self.0[0]);
+        let first = self.0[0].len();
         let asking_each = (sets * first) / 2;
-        let removing_all: u64 = self.0.iter().map(Self::len_of).sum();
+        let removing_all: u64 = self.0.iter().map(Operand::len).sum();
         asking_each > removing_all
     }
 }
@@ -269,20 +274,17 @@ fn in_all(sets: &[&Members<'_>], member: &[u8]) -> Outcome<bool> {
     Ok(true)
 }
 
-/// Calls `visit` for each member of `set` that is in none of `others`. Returns `false` if `visit`
-/// stopped early.
+/// Calls `visit` for each member of `set` that is not excluded. Returns `false` if `visit` stopped
+/// early.
 fn visit_difference(
-    others: &[Option<Members<'_>>],
     set: &Option<Members<'_>>,
+    mut is_excluded: impl FnMut(&[u8]) -> Outcome<bool>,
     visit: &mut dyn FnMut(&[u8]) -> bool,
 ) -> Outcome<bool> {
     let Some(set) = set else { return Ok(true) };
     let mut proceed: Outcome<bool> = Ok(true);
     set.for_each(&mut |member, _| {
-        let mut others = others.iter().flatten();
-        let found: Outcome<bool> =
-            others.try_fold(false, |found, set| Ok(found || set.contains(member)?));
-        proceed = found.map(|found| found || visit(member));
+        proceed = is_excluded(member).map(|is_excluded| is_excluded || visit(member));
         Ok(matches!(proceed, Ok(true)))
     })?;
     proceed

@@ -9,6 +9,7 @@ use cairn_store::{Key, Record, Type, View};
 use super::{begin_members, reply_member};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch, WriteContext};
+use crate::values::any_of::{AnyOf, Operand};
 use crate::values::hashes_and_sets::Members;
 use crate::values::zset::{self, Member, ZSet};
 
@@ -67,7 +68,7 @@ pub(crate) fn zintercard(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Write
     }
     let limit = if limit == 0 { u64::MAX } else { limit };
     sort_by_len(&mut inputs);
-    cx.check_element_budget(inputs[0].len())?;
+    cx.check_element_budget(inputs[0].len() * (inputs.len().max(2) as u64 - 1))?;
     let mut count = 0;
     intersect(&inputs, Aggregate::Sum, &mut |_, _| {
         count += 1;
@@ -151,11 +152,7 @@ impl<'a> Source<'a> {
     }
 }
 
-impl<'a> Input<'a> {
-    fn new(source: Source<'a>) -> Input<'a> {
-        Input { source, weight: 1.0, is_counted: false }
-    }
-
+impl Operand for Input<'_> {
     fn len(&self) -> u64 {
         match &self.source {
             Source::Nothing => 0,
@@ -166,6 +163,19 @@ impl<'a> Input<'a> {
 
     fn contains(&self, name: &[u8]) -> Outcome<bool> {
         Ok(self.weighted(name)?.is_some())
+    }
+
+    fn for_each_member(&self, visit: &mut dyn FnMut(&[u8])) -> Outcome {
+        self.for_each(&mut |name, _| {
+            visit(name);
+            Ok(true)
+        })
+    }
+}
+
+impl<'a> Input<'a> {
+    fn new(source: Source<'a>) -> Input<'a> {
+        Input { source, weight: 1.0, is_counted: false }
     }
 
     /// Returns the member's weighted score, if it is present.
@@ -408,13 +418,11 @@ fn intersect(
 fn subtract(inputs: &[Input<'_>]) -> Outcome<Vec<Member>> {
     let mut left = Vec::new();
     let Some((first, others)) = inputs.split_first() else { return Ok(left) };
+    let mut subtracted = AnyOf::new(others);
     first.for_each(&mut |name, score| {
-        for other in others {
-            if other.contains(name)? {
-                return Ok(true);
-            }
+        if !subtracted.contains(others.len(), name)? {
+            left.push((name.to_vec(), score));
         }
-        left.push((name.to_vec(), score));
         Ok(true)
     })?;
     Ok(left)
