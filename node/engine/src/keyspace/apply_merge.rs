@@ -1,5 +1,6 @@
 //! Applies merge results to keys. The merge was admitted as a whole, so nothing here is rejected.
 
+use cairn_protocol::compat::Rule;
 use cairn_store::{Db, Encoding, Key, Type};
 
 use super::{Growth, MembersPlan, Missing, WriteContext, ZSetPlan};
@@ -8,6 +9,7 @@ use crate::values::collection_views::ElementValue;
 use crate::values::hashes_and_sets::{EditError, MembersEdit};
 use crate::values::list::End;
 use crate::values::merging::{MergeEdit, MergedKey};
+use crate::values::stream::idempotent_producers::Producers;
 use crate::values::zset::ZSetEdit;
 use crate::values::{hash, set};
 
@@ -44,13 +46,20 @@ impl WriteContext<'_> {
                     elements.iter().try_for_each(|element| list.push(End::Right, element))
                 })?;
             }
-            MergeEdit::Entries { from, entries, totals } => {
+            MergeEdit::Entries { from, entries, totals, producer_ids } => {
+                let (now_ms, keeps_ids) = (self.now_ms, self.supports(Rule::FullStreamState));
                 self.change_stream(key, Growth::Unchecked, |edit| {
                     let later = edit.stream()?.len() - from;
                     if later > 0 {
                         edit.remove(*from, later)?;
                     }
                     entries.iter().try_for_each(|entry| edit.push_plain(entry))?;
+                    for id in producer_ids.iter().filter(|_| keeps_ids) {
+                        if !Producers::of(edit.groups()?.0)?.memory.is_expired(id.came_ms, now_ms) {
+                            // A producer's arrival times must not decrease.
+                            Producers::deduplicate(edit, &id.key, id.entry, now_ms)?;
+                        }
+                    }
                     edit.set_metadata(*totals).map(|()| ((), true))
                 })?;
             }

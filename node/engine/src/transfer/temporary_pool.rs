@@ -9,6 +9,7 @@ use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
 use cairn_store::{PoolOptions, Store};
 
+use crate::base::compat::ENGINE_V6;
 use crate::base::failure::Fatal;
 use crate::base::seeded_rng::{OpEnv, mix};
 use crate::entry::engine::Engine;
@@ -38,6 +39,13 @@ impl TemporaryPool {
             Store::open(memory, &options).map_err(|source| Fatal { command: "_import", source })?;
         store.enable_engine_v5();
         Ok(TemporaryPool { engine: Engine::temporary(store), seed })
+    }
+
+    /// Makes later operations follow the rules of the cluster's engine version.
+    pub fn follow(&mut self, engine_version: u16) {
+        if engine_version >= ENGINE_V6 {
+            self.engine.store_mut().enable_engine_v6();
+        }
     }
 
     /// Applies the concatenated operations `ops`, and returns their concatenated replies.

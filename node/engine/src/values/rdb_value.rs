@@ -69,12 +69,21 @@ impl<'a> RdbValue<'a> {
         Ok(hnsw_graph::serialize(&set)?.map_or(self, |bytes| RdbValue::Ready(kind, bytes)))
     }
 
-    /// Serializes a stream for `target`. Also returns whether only that target can read it.
+    /// Like [`Self::materialize`], for a client's DUMP.
+    pub(crate) fn for_dump(self) -> Outcome<RdbValue<'a>> {
+        let RdbValue::Stored(_, TypedValue::Stream(stream)) = &self else {
+            return self.materialize();
+        };
+        let stream = rdb_format::serialize_stream(stream, Target::Redis)?;
+        Ok(RdbValue::Ready(stream.kind, stream.with_appendix()))
+    }
+
+    /// Serializes a stream for a file of `target`. Also returns whether only that target can read it.
     pub(crate) fn for_target(self, target: Target) -> Outcome<(RdbValue<'a>, bool)> {
         let RdbValue::Stored(_, TypedValue::Stream(stream)) = &self else {
             return Ok((self, false));
         };
-        let SerializedStream { kind, bytes, is_specific } =
+        let SerializedStream { kind, bytes, is_specific, .. } =
             rdb_format::serialize_stream(stream, target)?;
         Ok((RdbValue::Ready(kind, bytes), is_specific))
     }

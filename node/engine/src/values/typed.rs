@@ -92,7 +92,7 @@ impl<'a> TypedValue<'a> {
     pub(super) fn serialize_whole(&self) -> Outcome<Option<Vec<u8>>> {
         Ok(match self {
             TypedValue::Stream(stream) => {
-                Some(rdb_format::serialize_stream(stream, Target::Older)?.bytes)
+                Some(rdb_format::serialize_stream(stream, Target::Older)?.with_appendix())
             }
             TypedValue::Json(document) => Some(modules::json(&document.text()?)),
             _ => None,

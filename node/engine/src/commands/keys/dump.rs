@@ -1,11 +1,12 @@
 //! DUMP. The payload can be restored here or on Redis 7.0 and later. Hashes with field TTLs need
-//! Redis 7.4, and [some streams](Target) need 8.8.
+//! Redis 7.4, and [some streams](crate::rdb::Target), and those with producers or NACKed entries,
+//! need 8.8.
 
 use cairn_protocol::resp::{Argv, Writer};
 
 use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, Touch};
-use crate::values::rdb::{Crc64, Target, payload};
+use crate::values::rdb::{Crc64, payload};
 use crate::values::rdb_value::RdbValue;
 use crate::values::typed::RdbChunk;
 
@@ -29,7 +30,7 @@ pub(crate) fn dump(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
             )?;
             value.with_graph()?
         }
-        None => value.for_target(Target::Redis)?.0.materialize()?,
+        None => value.for_dump()?,
     };
     // First pass: compute the length for the bulk header.
     let mut bytes = 1;

@@ -23,6 +23,7 @@ use crate::values::rdb::{
     self, Part, RdbError, StreamPart, hash_field_ttls, modules, payload, read_value,
     vector_sets_and_suggestions,
 };
+use crate::values::stream::idempotent_producers::cost_of_id;
 use crate::values::stream::rdb_format::StreamBuilder;
 use crate::values::stream::{self, STREAM_META_BYTES, StreamEdit, entry};
 use crate::values::zset::{self, stored_score};
@@ -164,7 +165,8 @@ impl PayloadSummary {
             encoding: Encoding::Listpack,
         };
         let mut listpack_bytes = LISTPACK_EMPTY_BYTES;
-        read(content, &mut |part| {
+        let has_appendix = store.supports(Rule::FullStreamState);
+        read_with_appendix(content, has_appendix, &mut |part| {
             if let Part::Element(element) = part {
                 listpack_bytes += listpack_len(element);
             }
@@ -273,6 +275,9 @@ impl PayloadSummary {
                 (usize::MAX, cost_of_name(name))
             }
             StreamPart::Pending { .. } => (usize::MAX, cost_of_name(b"")),
+            StreamPart::ProducerLimits { .. } => (usize::MAX, cost_of_id()),
+            StreamPart::ProducerId { .. } => (usize::MAX, cost_of_id() - Store::list_cost()),
+            StreamPart::ProducerTotals { .. } | StreamPart::ActiveTime { .. } => (usize::MAX, 0),
         };
         self.packed_bytes = self.packed_bytes.saturating_add(packed_bytes);
         self.bytes = self.bytes.saturating_add(cost);
@@ -299,10 +304,22 @@ impl PayloadSummary {
     }
 }
 
-fn read(mut content: &[u8], each: &mut rdb::PartVisitor<'_, Failure>) -> Outcome {
-    let (kind, value) = content.split_first().ok_or(RdbError::Malformed)?;
-    content = value;
-    read_value(*kind, &mut content, each)
+fn read(content: &[u8], each: &mut rdb::PartVisitor<'_, Failure>) -> Outcome {
+    read_with_appendix(content, false, each)
+}
+
+/// If `has_appendix`, also reads what follows a stream.
+fn read_with_appendix(
+    content: &[u8],
+    has_appendix: bool,
+    each: &mut rdb::PartVisitor<'_, Failure>,
+) -> Outcome {
+    let (kind, mut rest) = content.split_first().ok_or(RdbError::Malformed)?;
+    read_value(*kind, &mut rest, each)?;
+    match has_appendix && rdb::stream::is_kind(*kind) {
+        true => rdb::stream::read_appendix(rest, each),
+        false => Ok(()),
+    }
 }
 
 /// Stores the payload's value at `key`, replacing any old one. Fails without a change if a member
@@ -359,10 +376,10 @@ fn put_stream(
     survey: &PayloadSummary,
     meta: Meta,
 ) -> Outcome {
-    let version = cx.version;
+    let (version, has_appendix) = (cx.version, cx.supports(Rule::FullStreamState));
     let fill = |edit: &mut StreamEdit<'_, '_>| {
         let mut maker = StreamBuilder::new(version);
-        read(content, &mut |part| match part {
+        read_with_appendix(content, has_appendix, &mut |part| match part {
             Part::Stream(part) => maker.add(edit, part).map_err(EditError::into_failure),
             _ => Err(Failure::reply(BAD_FORMAT)),
         })?;

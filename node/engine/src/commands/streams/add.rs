@@ -11,7 +11,9 @@ use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, WriteContext};
 use crate::observe::events::EventName;
 use crate::values::stream::id::{IdArg, StreamId};
-use crate::values::stream::idempotent_producers::{IdempotencyKey, Producers, cost_of_id};
+use crate::values::stream::idempotent_producers::{
+    DedupLimits, IdempotencyKey, Producers, cost_of_id,
+};
 use crate::values::stream::{Stream, StreamEdit, entry};
 
 const NOT_GREATER: &str =
@@ -106,10 +108,10 @@ pub(crate) fn xcfgset(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
         let (into, text, max, error) =
             if let Some(seconds) = args.keyword_with_value("IDMP-DURATION") {
                 let error = "ERR IDMP-DURATION must be between 1 and 86400 seconds";
-                (&mut duration_s, seconds, 86_400, error)
+                (&mut duration_s, seconds, DedupLimits::MAX.duration_s, error)
             } else if let Some(ids) = args.keyword_with_value("IDMP-MAXSIZE") {
                 let error = "ERR IDMP-MAXSIZE must be between 1 and 10000 entries";
-                (&mut ids_max, ids, 10_000, error)
+                (&mut ids_max, ids, DedupLimits::MAX.ids_max, error)
             } else {
                 return Err(WireError::Syntax.into());
             };

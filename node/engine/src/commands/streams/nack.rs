@@ -123,6 +123,7 @@ pub(crate) fn xnack(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
 #[cfg(test)]
 mod tests {
     use crate::commands::test::TestEngine;
+    use crate::values::rdb::downgrade::downgrade_payload;
 
     #[test]
     fn nacked_entries_have_no_owner() {
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn nacked_entries_are_dumped_under_a_placeholder_consumer() {
+    fn nacked_entries_keep_a_placeholder_consumer_only_before_engine_version_6() {
         let mut fixture = TestEngine::new();
         fixture.check(&[
             ("XADD s 1 f v", "$3|1-0"),
@@ -140,12 +141,16 @@ mod tests {
         ]);
         let dumped = fixture.run(&[b"DUMP", b"s"]);
         let start = dumped.iter().position(|byte| *byte == b'\n').unwrap() + 1;
-        let payload = &dumped[start..dumped.len() - 2];
-        assert_eq!(fixture.run(&[b"RESTORE", b"t", b"0", payload]), b"+OK\r\n");
-        fixture.check(&[
-            ("XPENDING t g", "*4|:1|$3|1-0|$3|1-0|*1|*2|$7|nobody_|$1|1"),
-            ("XAUTOCLAIM t g c 1000 - JUSTID", "*3|$3|0-0|*1|$3|1-0|*0"),
-        ]);
+        let payload = downgrade_payload(&dumped[start..dumped.len() - 2]).unwrap();
+        let mut older = TestEngine::legacy();
+        older.engine.store_mut().enable_engine_v5();
+        for (mut fixture, consumers) in [(fixture, "*0"), (older, "*1|*2|$7|nobody_|$1|1")] {
+            assert_eq!(fixture.run(&[b"RESTORE", b"t", b"0", &payload]), b"+OK\r\n");
+            fixture.check(&[
+                ("XPENDING t g", &format!("*4|:1|$3|1-0|$3|1-0|{consumers}")),
+                ("XAUTOCLAIM t g c 1000 - JUSTID", "*3|$3|0-0|*1|$3|1-0|*0"),
+            ]);
+        }
     }
 
     #[test]

@@ -16,6 +16,7 @@ use super::collection_views::{ElementValue, KeyedCollection};
 use super::json::DocumentChange;
 use super::module::{ModuleType, ModuleValue};
 use super::stream::StreamMeta;
+use super::stream::idempotent_producers::TrackedId;
 use super::typed::same_value;
 use crate::base::failure::Outcome;
 
@@ -37,6 +38,8 @@ pub(crate) enum MergeEdit {
         from: u64,
         entries: Vec<Vec<u8>>,
         totals: StreamMeta,
+        /// The idempotency IDs of the branch's new entries.
+        producer_ids: Vec<TrackedId>,
     },
     Document(DocumentChange),
 }

@@ -7,6 +7,7 @@ use crate::base::failure::Outcome;
 use crate::values::collection_views::Sequence;
 use crate::values::equal::same_consumer_groups;
 use crate::values::stream::id::StreamId;
+use crate::values::stream::idempotent_producers::Producers;
 use crate::values::stream::{Stream, StreamMeta};
 
 /// Appends the branch's new elements to the origin's. Returns `None` if there are none, or if that
@@ -25,7 +26,11 @@ pub(super) fn merge<'a>(view: &View<'a>, sides: Sides<'_, 'a>) -> Outcome<Option
         return Ok(None);
     };
     entries.extend(ours.copies(from)?);
-    Ok(Some(MergeEdit::Entries { from, entries, totals }))
+    let tracked = their_stream.groups().map(|groups| Producers::ids(groups.0)).transpose()?;
+    let (mut producer_ids, first_new) =
+        (tracked.unwrap_or_default(), their_stream.id_at(base.len())?);
+    producer_ids.retain(|id| Some(id.entry) >= first_new);
+    Ok(Some(MergeEdit::Entries { from, entries, totals, producer_ids }))
 }
 
 /// Returns whether `base` is a subsequence of `list`. It need not be a prefix, since an earlier

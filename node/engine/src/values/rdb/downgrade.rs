@@ -12,12 +12,13 @@
 //! Hashes with [templates](super::hash_templates) become plain hashes, and CBOR documents become text.
 //! Module metadata on keys is dropped. All values are [normalized](super::normalize).
 //!
-//! Producers' idempotency IDs are dropped. NACKed entries become pending for a placeholder
-//! consumer, so that the next XAUTOCLAIM claims them.
+//! A stream's producers go to its [appendix](super::stream), and its NACKed entries to a placeholder
+//! consumer, which RESTORE recognizes.
 
 use super::modules::{self, ModuleId};
 use super::normalize::{may_apply, normalized};
 use super::skip::{skip, skip_counted, skip_lengths, skip_strings};
+use super::stream::{APPENDIX_MAGIC, NO_PRODUCERS};
 use super::{
     RdbError, Source, hash_field_ttls, hash_templates, payload, read_length, read_string,
     skip_string, write,
@@ -202,6 +203,11 @@ fn stream(kind: u8, value: &[u8]) -> Result<Vec<u8>, RdbError> {
             out.extend_from_slice(ids);
         }
     }
+    if rest != NO_PRODUCERS {
+        out.extend_from_slice(APPENDIX_MAGIC);
+        out.extend_from_slice(rest);
+        out.extend_from_slice(write::length(0).as_bytes());
+    }
     skip_producers(&mut rest)?;
     if rest.is_empty() { Ok(out) } else { Err(RdbError::Malformed) }
 }
@@ -269,6 +275,7 @@ mod tests {
              060100018176020401ff0281000001a2a03ffac20081000001a2a03ffabc000000020040644064010270310202693181000001\
              a2a03ffabc00106e95729ee727f0814aedffba5573007981000001a2a03ffac20002000e007791a0823f505c5a",
             &[
+                ("XADD k IDMP p1 i1 * f v", "$15|1797984877244-0"),
                 ("XLEN k", ":2"),
                 (
                     "XADD k 1 f v",
@@ -285,7 +292,7 @@ mod tests {
              40a0a20100000200000000000000020000000000000001000000000000000400000000000000010200000000000000010000\
              00000000000100000000000000030000000000000001406440640000000e00560fbdb24a9fc30e",
             &[
-                ("XPENDING k g1", "*4|:4|$3|1-1|$3|4-1|*2|*2|$2|c1|$1|2|*2|$6|nobody|$1|2"),
+                ("XPENDING k g1", "*4|:4|$3|1-1|$3|4-1|*1|*2|$2|c1|$1|2"),
                 ("XAUTOCLAIM k g1 c2 1 0 JUSTID", "*3|$3|0-0|*4|$3|1-1|$3|2-1|$3|3-1|$3|4-1|*0"),
             ],
         ),

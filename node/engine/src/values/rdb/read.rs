@@ -76,7 +76,7 @@ pub fn read_value<E: From<RdbError>>(
             }
         }
         kind if hash_field_ttls::is_kind(kind) => hash_field_ttls::read(kind, source, &mut each)?,
-        15 | 19 | 21 => stream::read(kind, source, &mut each)?,
+        kind if stream::is_kind(kind) => stream::read(kind, source, &mut each)?,
         _ => return Err(RdbError::Malformed.into()),
     }
     if is_empty { Err(RdbError::Malformed.into()) } else { Ok(()) }

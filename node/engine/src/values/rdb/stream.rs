@@ -13,6 +13,14 @@
 //!     | number of preceding listpack items in this entry
 //! ```
 //!
+//! A payload can continue with an *appendix*, for the state that these types lack. Redis, Valkey and
+//! engine versions before 6 ignore it.
+//!
+//! ```text
+//! magic | producers, as in [type 26](super::downgrade)
+//! consumer count, for each: group name | name | active time i64
+//! ```
+//!
 //! Unless noted otherwise, numbers use the RDB length encoding and times are little-endian.
 
 use std::collections::BTreeMap;
@@ -35,6 +43,9 @@ const DELETED: i64 = 1;
 /// Entry flag: same fields as the node's master entry.
 const SAME_FIELDS: i64 = 2;
 const ID_BYTES: usize = 16;
+pub(crate) const APPENDIX_MAGIC: &[u8] = b"\xffcairn1";
+/// The encoded producers of a stream that never had any, with the default limits.
+pub(crate) const NO_PRODUCERS: &[u8] = b"\x40\x64\x40\x64\0\0\0";
 /// Redis's default `stream-node-max-entries`.
 pub(crate) const NODE_ENTRIES: u8 = 100;
 /// Redis's default `stream-node-max-bytes`.
@@ -44,7 +55,7 @@ const NODE_BYTES: usize = 4096;
 pub type EntryId = (u64, u64);
 
 /// One decoded part of a stream. The order is: entries by ID, the metadata, then each group
-/// followed by its consumers, each followed by its pending entries.
+/// followed by its consumers, each followed by its pending entries, then the appendix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamPart<'p> {
     /// An entry, with alternating fields and values.
@@ -85,6 +96,38 @@ pub enum StreamPart<'p> {
         /// Delivery count.
         deliveries: u64,
     },
+    /// How many idempotency IDs are retained.
+    ProducerLimits {
+        /// The retention time.
+        duration_s: u64,
+        /// Maximum IDs per producer.
+        ids_max: u64,
+    },
+    /// An idempotency ID. A producer's come in the order of their entries.
+    ProducerId {
+        /// The producer name.
+        producer: &'p [u8],
+        /// The ID that the producer gave the entry.
+        id: &'p [u8],
+        /// The entry's ID in the stream.
+        entry: EntryId,
+    },
+    /// The counters of all producers.
+    ProducerTotals {
+        /// Total number of IDs ever added.
+        added: u64,
+        /// Number of duplicates detected.
+        repeated: u64,
+    },
+    /// Corrects the active time of an earlier consumer.
+    ActiveTime {
+        /// The group name.
+        group: &'p [u8],
+        /// The consumer name.
+        consumer: &'p [u8],
+        /// Time of the last successful interaction.
+        active_ms: Option<u64>,
+    },
 }
 
 /// How many entries a group has read.
@@ -94,6 +137,11 @@ pub enum EntriesRead {
     Known(Option<u64>),
     /// Not stored before Redis 7. Derived from the last delivered ID where possible.
     NotStored,
+}
+
+/// Whether [`read`] decodes this RDB type.
+pub(crate) fn is_kind(kind: u8) -> bool {
+    matches!(kind, STREAM_V1 | write::STREAM | STREAM_V3)
 }
 
 /// Decodes a stream of RDB type 15, 19 or 21.
@@ -126,6 +174,33 @@ pub(super) fn read<E: From<RdbError>>(
     each(Part::Stream(StreamPart::Totals { last, added, deleted }))?;
     for _ in 0..read_length(source)? {
         read_group(kind, source, each)?;
+    }
+    Ok(())
+}
+
+/// Decodes the appendix, if `rest`, which follows a stream in its payload, is one.
+pub(crate) fn read_appendix<E: From<RdbError>>(
+    rest: &[u8],
+    each: &mut PartVisitor<'_, E>,
+) -> Result<(), E> {
+    let Some(mut rest) = rest.strip_prefix(APPENDIX_MAGIC) else { return Ok(()) };
+    let (source, mut scratch) = (&mut rest, Vec::new());
+    let (duration_s, ids_max) = (read_length(source)?, read_length(source)?);
+    each(Part::Stream(StreamPart::ProducerLimits { duration_s, ids_max }))?;
+    for _ in 0..read_length(source)? {
+        let producer = read_string(source, &mut scratch)?.to_vec();
+        for _ in 0..read_length(source)? {
+            let (id, entry) = (read_string(source, &mut scratch)?.to_vec(), read_id(source)?);
+            each(Part::Stream(StreamPart::ProducerId { producer: &producer, id: &id, entry }))?;
+        }
+    }
+    let (added, repeated) = (read_length(source)?, read_length(source)?);
+    each(Part::Stream(StreamPart::ProducerTotals { added, repeated }))?;
+    for _ in 0..read_length(source)? {
+        let group = &read_string(source, &mut scratch)?.to_vec();
+        let consumer = &read_string(source, &mut scratch)?.to_vec();
+        let active_ms = read_time(source)?;
+        each(Part::Stream(StreamPart::ActiveTime { group, consumer, active_ms }))?;
     }
     Ok(())
 }

@@ -204,6 +204,7 @@ fn render_stream_part(part: StreamPart<'_>) -> String {
             format!("@@{}({})", text(name), active_ms.is_some())
         }
         StreamPart::Pending { id: at, deliveries, .. } => format!("{}x{deliveries}", id(at)),
+        appended => format!("{appended:?}"),
     }
 }
 

@@ -66,8 +66,12 @@ impl Progress {
     ) -> Option<u64> {
         // If unread entries were trimmed, the counter must be recomputed rather than incremented.
         let has_passed_some = Rule::EntriesReadCap.is_in(engine_version) && group.last < self.first;
+        // A deleted entry between the last one read and this one was added too.
+        let from = if Rule::EntriesReadAfterGap.is_in(engine_version) { group.last } else { id };
         match group.entries_read {
-            Some(read) if !self.has_gap_from(id) && !has_passed_some => Some(read.wrapping_add(1)),
+            Some(read) if !self.has_gap_from(from) && !has_passed_some => {
+                Some(read.wrapping_add(1))
+            }
             known if self.totals.added == 0 => known,
             _ => self.entries_up_to(id),
         }

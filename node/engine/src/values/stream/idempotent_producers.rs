@@ -11,7 +11,7 @@
 //! Long producer names and idempotency IDs are stored as digests.
 
 use cairn_store::{Store, StoreError, Tree};
-use ring::digest::{Context, Digest, SHA256};
+use ring::digest::{Context, SHA256};
 
 use super::StreamEdit;
 use super::id::StreamId;
@@ -27,6 +27,9 @@ const BY_AGE: u8 = 2;
 
 /// Longer names are replaced by their digest.
 const NAME_BYTES: usize = 32;
+/// Precedes a digest that stands for a name outside the pool. The two together are too long to be
+/// a stored name.
+const DIGEST_PREFIX: &[u8] = b"sha256:";
 /// Maximum size of an element.
 const ELEMENT_BYTES: u64 = 96;
 /// Elements written for a new ID: the header, the producer, and two for the ID.
@@ -45,6 +48,14 @@ pub(crate) fn cost_of_id() -> u64 {
 pub(crate) struct DedupLimits {
     pub(crate) duration_s: u64,
     pub(crate) ids_max: u64,
+}
+
+impl DedupLimits {
+    pub(crate) const MAX: DedupLimits = DedupLimits { duration_s: 86_400, ids_max: 10_000 };
+
+    pub(crate) fn is_expired(self, came_ms: u64, now_ms: u64) -> bool {
+        now_ms.saturating_sub(came_ms) >= self.duration_s * 1000
+    }
 }
 
 /// Redis's defaults.
@@ -83,7 +94,32 @@ pub(crate) struct IdempotencyKey {
     id: Vec<u8>,
 }
 
+/// A stored idempotency ID.
+#[derive(Debug)]
+pub(crate) struct TrackedId {
+    pub(crate) key: IdempotencyKey,
+    pub(crate) came_ms: u64,
+    pub(crate) entry: StreamId,
+}
+
 impl IdempotencyKey {
+    /// Returns the producer and the ID for an RDB value.
+    pub(crate) fn exported(&self) -> [Vec<u8>; 2] {
+        [&self.producer, &self.id].map(|stored| match stored.as_slice() {
+            [0, name @ ..] => name.to_vec(),
+            digest => [DIGEST_PREFIX, digest.get(1..).unwrap_or_default()].concat(),
+        })
+    }
+
+    /// The inverse of [`Self::exported`].
+    pub(crate) fn imported(producer: &[u8], id: &[u8]) -> IdempotencyKey {
+        let [producer, id] = [producer, id].map(|name| match name.strip_prefix(DIGEST_PREFIX) {
+            Some(digest) if digest.len() == SHA256.output_len() => by_digest(digest),
+            _ => stored_name(name),
+        });
+        IdempotencyKey { producer, id }
+    }
+
     pub(crate) fn new(producer: &[u8], id: &[u8]) -> IdempotencyKey {
         IdempotencyKey { producer: stored_name(producer), id: stored_name(id) }
     }
@@ -101,7 +137,7 @@ impl IdempotencyKey {
             context.update(&(text.len() as u64).to_le_bytes());
             context.update(text);
         }
-        IdempotencyKey { producer: stored_name(producer), id: by_digest(context.finish()) }
+        IdempotencyKey { producer: stored_name(producer), id: by_digest(context.finish().as_ref()) }
     }
 }
 
@@ -109,12 +145,12 @@ impl IdempotencyKey {
 fn stored_name(name: &[u8]) -> Vec<u8> {
     match name.len() <= NAME_BYTES {
         true => [&[0], name].concat(),
-        false => by_digest(ring::digest::digest(&SHA256, name)),
+        false => by_digest(ring::digest::digest(&SHA256, name).as_ref()),
     }
 }
 
-fn by_digest(digest: Digest) -> Vec<u8> {
-    [&[1], digest.as_ref()].concat()
+fn by_digest(digest: &[u8]) -> Vec<u8> {
+    [&[1], digest].concat()
 }
 
 fn producer_name(name: &[u8]) -> Vec<u8> {
@@ -144,25 +180,19 @@ fn read<const N: usize>(bytes: &mut &[u8]) -> cairn_store::Result<[u64; N]> {
     take_varints(bytes).ok_or_else(|| StoreError::corrupt("a malformed stream producer", 0))
 }
 
-/// Calls `visit` for each producer.
+/// Calls `visit` for each producer, with its stored name.
 fn for_each_producer(
     tree: Tree<'_>,
-    visit: &mut dyn FnMut(Producer) -> cairn_store::Result<()>,
+    visit: &mut dyn FnMut(&[u8], Producer) -> cairn_store::Result<()>,
 ) -> cairn_store::Result<()> {
     let names = producer_name(&[]);
     tree.named_from(&names, false, &mut |name, value| {
         let is_one = name.starts_with(&names);
         if is_one {
-            visit(Producer::decode(value)?)?;
+            visit(&name[names.len()..], Producer::decode(value)?)?;
         }
         Ok(is_one)
     })
-}
-
-impl DedupLimits {
-    fn is_expired(self, came_ms: u64, now_ms: u64) -> bool {
-        now_ms.saturating_sub(came_ms) >= self.duration_s * 1000
-    }
 }
 
 impl Producer {
@@ -253,7 +283,7 @@ impl Producers {
         now_ms: u64,
     ) -> cairn_store::Result<TrackedCounts> {
         let mut tracked = TrackedCounts::default();
-        for_each_producer(tree, &mut |producer| {
+        for_each_producer(tree, &mut |_, producer| {
             let ids = producer.behind - producer.first_unexpired(tree, self.memory, now_ms)?;
             tracked.producers += u64::from(ids > 0);
             tracked.ids += ids;
@@ -265,11 +295,39 @@ impl Producers {
     /// Counts the stored IDs, including expired ones.
     pub(crate) fn stored(tree: Tree<'_>) -> cairn_store::Result<u64> {
         let mut ids = 0;
-        for_each_producer(tree, &mut |producer| {
+        for_each_producer(tree, &mut |_, producer| {
             ids += producer.behind - producer.first;
             Ok(())
         })?;
         Ok(ids)
+    }
+
+    /// Returns the stored IDs, by producer and then by age.
+    pub(crate) fn ids(tree: Tree<'_>) -> cairn_store::Result<Vec<TrackedId>> {
+        let mut all = Vec::new();
+        for_each_producer(tree, &mut |name, producer| {
+            for place in producer.first..producer.behind {
+                let Some((_, id)) = producer.id_at(tree, place)? else { continue };
+                let Some(mut value) = tree.named(&id_name(producer.number, id))? else { continue };
+                let [latest, came_ms, ms, seq] = read(&mut value)?;
+                if latest == place {
+                    let key = IdempotencyKey { producer: name.to_vec(), id: id.to_vec() };
+                    all.push(TrackedId { key, came_ms, entry: StreamId { ms, seq } });
+                }
+            }
+            Ok(())
+        })?;
+        Ok(all)
+    }
+
+    /// Sets the counters of a restored stream.
+    pub(crate) fn set_totals(
+        edit: &mut StreamEdit<'_, '_>,
+        added: u64,
+        repeated: u64,
+    ) -> Result<(), EditError> {
+        let all = Producers::of(edit.groups()?.0)?;
+        Producers { added, repeated, ..all }.put(edit)
     }
 
     /// Records an entry from a producer. For a duplicate, returns the ID of the original entry.
