@@ -45,6 +45,8 @@ pub(crate) struct MemoryBudget {
     /// Size of all data and snapshots, and of the slabs in use.
     data_bytes: u64,
     slab_bytes: u64,
+    /// Size of the blocks that wait for checkpoints or pins.
+    dead_bytes: u64,
     /// Total capacity of the pools, counting the node's memory only once.
     capacity_bytes: u64,
 }
@@ -70,6 +72,7 @@ impl MemoryBudget {
             busy_pools: pools.clone().filter(|(_, is_busy)| *is_busy).count().max(1) as u64,
             data_bytes,
             slab_bytes: sum(|usage| usage.used_bytes),
+            dead_bytes: sum(|usage| usage.dead_bytes),
             capacity_bytes,
         }
     }
@@ -99,6 +102,12 @@ impl MemoryBudget {
         let is_full = self.memory_sharing() == MemorySharing::Low;
         let full_bytes = cache_bytes.or(is_full.then_some(self.memory_bytes));
         full_bytes.is_some_and(|bytes| bytes <= TRIMMED_MEMORY_BYTES)
+    }
+
+    /// Whether backups must release their pins because only `free_ram_bytes` are left. A single pool
+    /// is bounded by its capacity, but each of several could grow to the node's whole memory.
+    pub(crate) fn must_unpin(&self, free_ram_bytes: u64) -> bool {
+        self.pools > 1 && self.dead_bytes / 2 > free_ram_bytes
     }
 
     /// Returns the log bytes that end a pool's epoch. The log holds two epochs of each pool.
@@ -193,6 +202,16 @@ mod tests {
         let epoch = |it: MemoryBudget| (it.epoch_log_bytes(), it.epoch_dead_bytes());
         let idle = full_node(128 << 20, 16, 0).for_pool(false);
         assert_eq!(epoch(idle), epoch(full_node(128 << 20, 16, 16)));
+    }
+
+    #[test]
+    fn the_pins_of_several_pools_leave_a_third_of_the_free_ram() {
+        let budget = |pools| {
+            let usage = Usage { dead_bytes: (12 << 20) / pools, ..Usage::default() };
+            MemoryBudget::new(64 << 20, true, (0..pools).map(|_| (usage, true)))
+        };
+        assert_eq!([5 << 20, 7 << 20].map(|bytes| budget(4).must_unpin(bytes)), [true, false]);
+        assert!(!budget(1).must_unpin(0));
     }
 
     #[test]

@@ -2,6 +2,8 @@
 //! `b`, `c` and `d` are each on a different shard.
 
 mod differential;
+mod reservations;
+mod stream_state;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

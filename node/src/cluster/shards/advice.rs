@@ -137,6 +137,17 @@ impl ShardManager {
                 add(true, what, "It resumes automatically once that is resolved.");
             }
             for awaited in seen.working(*shard).into_iter().flat_map(|led| &led.awaited_shards) {
+                if seen.working(ShardId(*awaited)).is_some() {
+                    let what = format!(
+                        "Shard {shard} is slow to finish transactions, whose keys stay locked."
+                    );
+                    add(
+                        false,
+                        what,
+                        "They resume automatically. Check its nodes' free space and logs.",
+                    );
+                    continue;
+                }
                 let what = format!(
                     "Shard {awaited} blocks shard {shard}: transactions keep keys locked until it decides them."
                 );

@@ -1,7 +1,7 @@
 //! A batch's relation to cross-shard transactions. A step of one is always alone in its batch.
 
 use cairn_protocol::op::{OpRef, operations};
-use cairn_protocol::transaction::Step;
+use cairn_protocol::transaction::{Step, StepKind};
 
 use super::Batch;
 use crate::shard::waiters::delivery_attempt::DeliveryAttempt;
@@ -23,6 +23,11 @@ impl Batch {
     #[inline]
     pub(crate) fn acquires_locks(&self) -> bool {
         self.transaction_step().is_some_and(|step| step.kind.acquires_locks())
+    }
+
+    #[inline]
+    pub(crate) fn prepares(&self) -> bool {
+        self.transaction_step().is_some_and(|step| step.kind == StepKind::Prepare)
     }
 
     /// Whether one of its reads found a locked key.

@@ -68,6 +68,10 @@ impl DryRunContext<'_> {
         }
     }
 
+    fn content_bytes(&mut self) -> Result<u64, Fatal> {
+        Ok(self.stage.engine()?.store().content_bytes())
+    }
+
     /// Drops the staged arguments of a rejected command.
     fn drop_stages(&mut self, dry_run: &mut DryRun, op: &OpRef<'_>) -> Result<(), Fatal> {
         if !op.has_staged() {
@@ -120,6 +124,8 @@ pub(super) struct SpeculationState {
     cut_off: Vec<usize>,
     /// The time spent on writes in the batch's last dry run on a worker thread.
     write_nanos: u64,
+    /// The bytes that the part of its prepare step added in the last run.
+    growth_bytes: Option<u64>,
 }
 
 impl SpeculationState {
@@ -240,6 +246,11 @@ impl Batch {
         self.speculation_nanos += undo_nanos;
     }
 
+    /// Returns what the part of its prepare step added when it was executed speculatively.
+    pub(crate) fn measured_growth_bytes(&self) -> Option<u64> {
+        self.trial.growth_bytes
+    }
+
     /// Whether speculative execution showed that it is slow to apply.
     pub(crate) fn was_slow(&self) -> bool {
         self.trial.write_nanos >= SLOW_NANOS
@@ -318,7 +329,8 @@ impl Batch {
         let mut made = BatchBody { steps, writes, ..BatchBody::default() };
         let mut told = RecordedReplies { is_final: true, ..mem::take(&mut self.told) };
         let (mut writes, mut needed) = (&self.writes[..], self.engine_version);
-        let mut needs_entry = false;
+        let (mut needs_entry, prepares) = (false, self.prepares());
+        self.trial.growth_bytes = None;
         for (number, step) in self.steps.iter().enumerate() {
             if step.source != Source::Write {
                 // A read must see the state between the writes around it, so the dry run is not
@@ -343,6 +355,7 @@ impl Batch {
                     with.stage
                         .speculate(&OpRef::new(spec.id, Db::STAGE.0, Argv::from(&words)), &at)?;
                 }
+                let before_bytes = prepares.then(|| with.content_bytes()).transpose()?;
                 let shortage = match meter.run(counts, || with.stage.speculate(&op, &at)) {
                     Ok(shortage) => shortage?,
                     Err(why) => return Ok(self.end_at(why, with)),
@@ -350,6 +363,10 @@ impl Batch {
                 if let Some(refusal) = with.refusal_for(shortage)? {
                     self.refuse_last_step(refusal);
                     return Ok(DryRunEnd::Retry);
+                }
+                if let Some(before_bytes) = before_bytes {
+                    self.trial.growth_bytes =
+                        Some(with.content_bytes()?.saturating_sub(before_bytes));
                 }
                 (told.is_final, needs_entry) = (false, true);
                 made.writes.extend_from_slice(bytes);

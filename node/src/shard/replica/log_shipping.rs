@@ -106,6 +106,11 @@ impl Replica {
         (backup.from, backup.free_bytes) = (from, node_bytes);
     }
 
+    /// Returns the RAM that the node can still get, if its files are in RAM. Reads system files.
+    pub(crate) fn free_ram_bytes(&self) -> Option<u64> {
+        self.pool.location().free_ram_bytes()
+    }
+
     /// Whether the log ends at `position`.
     pub(crate) fn log_ends_at(&self, position: LogPosition) -> bool {
         position.is(self.log.last(self.shard))

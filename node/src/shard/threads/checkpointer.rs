@@ -738,14 +738,14 @@ impl Worker {
     /// Compacts while writers are stalled, until the `wanted` space or free slabs are available or
     /// compaction cannot help. Writers that still have space wait for only one time slice.
     fn compact_now(&mut self, wanted: Option<&Demand>) -> Result<(), StoreError> {
-        let (mut waits, start, passes) = (0, clock::now(), self.pass.stats().passes);
+        let (mut waits, mut passes, start) = (0, 0, clock::now());
         while !self.has_space(wanted)
             && (wanted.is_some() || start.elapsed() < COMPACTION_TIME_SLICE)
             && waits < MAX_COMPACTION_WAITS
             && self.replica.stop_reason().is_none()
         {
             let can_help = self.pass.is_running()
-                || self.pass.stats().passes < passes + MAX_COMPACTION_PASSES
+                || passes < MAX_COMPACTION_PASSES
                     && self.replica.read().store().should_compact(true);
             if !can_help {
                 return Ok(());
@@ -756,7 +756,10 @@ impl Worker {
                     self.commits.checkpoint()?;
                     self.recycle();
                 }
-                _ => waits = 0,
+                CompactionProgress::More => waits = 0,
+                // Count the passes that move nothing too. In a pool beyond its capacity, each one
+                // truncates the extent that the search for space has just added.
+                CompactionProgress::Done => (waits, passes) = (0, passes + 1),
             }
         }
         if waits == MAX_COMPACTION_WAITS {
@@ -801,6 +804,11 @@ impl Worker {
             self.recycle();
         }
         self.relieve_space_pressure()?;
+        if self.replica.backups.is_running()
+            && self.replica.free_ram_bytes().is_some_and(|bytes| self.budget.must_unpin(bytes))
+        {
+            self.replica.backups.abort_for_space();
+        }
         let log = self.replica.log();
         if self.replica.pool.is_disk_full() || log.disk_full_error().is_some() {
             // Writers may be waiting for purged log space, which is free once the purge is flushed.

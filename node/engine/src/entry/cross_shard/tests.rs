@@ -237,3 +237,22 @@ fn a_stored_part_is_committed_once() {
     assert_eq!(step(shard, Commit, ID, &part), REFUSED);
     shard.check(&[("LLEN b", ":2")]);
 }
+
+#[test]
+fn a_part_reserves_what_the_leader_has_logged_for_it_in_the_same_entry() {
+    let shard = &mut TestEngine::full_at(4 << 20);
+    let reserve = |shard: &mut TestEngine| {
+        assert_eq!(shard.internal(|out| crate::encode_reserve(out, ID, 2 << 20)), b"+OK\r\n");
+    };
+    let is_reserved = |shard: &TestEngine| !shard.engine.store().fits_limit(3 << 20);
+    reserve(shard);
+    assert_eq!(step(shard, Prepare, OTHER, &["INCR b"]), DONE);
+    shard.engine.reset_entry_state();
+    assert_eq!(step(shard, Prepare, ID, &["INCR a"]), DONE);
+    assert!(!is_reserved(shard));
+    reserve(shard);
+    assert_eq!(step(shard, Prepare, ID, &["INCR a"]), DONE);
+    assert!(is_reserved(shard));
+    assert_eq!(commit_stored(shard), "*2|$0||:1");
+    assert!(!is_reserved(shard));
+}

@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use cairn_engine::{Engine, Forecast, ForecastContext, can_speculate};
+use cairn_engine::{Engine, Forecast, ForecastContext, can_speculate, encode_reserve};
+use cairn_protocol::command::CommandId;
 use cairn_protocol::op::operations;
 use cairn_store::log::LogError;
 use cairn_store::{Demand, SpaceReserve};
@@ -16,6 +17,9 @@ use crate::shard::eviction::ProjectedUsage;
 use crate::shard::replica::in_flight::InFlight;
 use crate::shard::replica::{Replica, refuse};
 use crate::shard::{capacity, eviction};
+
+/// A prepared part may add this much beyond its own size without a reservation.
+const UNRESERVED_BYTES_MAX: u64 = 1 << 10;
 
 /// The admission decision for a submission.
 pub(super) enum Admission {
@@ -209,6 +213,55 @@ impl Proposer {
     }
 }
 
+/// Returns the largest estimate that a prepare step reserves without measuring its part. Estimates
+/// can be far too high, and a reservation rejects other writes or evicts keys.
+fn unmeasured_bytes_max(batch: &Batch) -> u64 {
+    2 * batch.write_bytes() as u64 + (64 << 10)
+}
+
+/// Precedes each prepare step of an entry with the amount that it must reserve for its commit.
+/// Returns the number of operations added.
+pub(super) fn add_reservations(replica: &Replica, entry: &mut InFlight) -> u32 {
+    if replica.memory().is_none() {
+        // The data is unsharded.
+        return 0;
+    }
+    let (spec, mut added) = (CommandId::InternalReserve.spec(), 0);
+    // A denial names the operations of the next batch by their positions.
+    let is_denial = |first: &Arc<Submission>| {
+        first.batch().commands().first().is_some_and(|spec| spec.id == CommandId::InternalDeny)
+    };
+    for at in (0..entry.submissions.len()).rev() {
+        let batch = entry.submissions[at].batch();
+        let Some(id) = batch.transaction_step().filter(|_| batch.prepares()).map(|it| it.id) else {
+            continue;
+        };
+        if replica.read().upgraded_version() < Some(spec.engine_version) {
+            return 0;
+        }
+        let growth_bytes = batch.measured_growth_bytes().or_else(|| {
+            let estimate = capacity::estimate(&replica.read(), &batch);
+            let bytes = estimate
+                .added_bytes()
+                .min(unmeasured_bytes_max(&batch))
+                .max(estimate.requested_bytes);
+            // The stored part takes as much as a small one adds.
+            Some(bytes).filter(|bytes| *bytes > batch.write_bytes() as u64 + UNRESERVED_BYTES_MAX)
+        });
+        drop(batch);
+        let Some(bytes) = growth_bytes.filter(|_| at != 1 || !is_denial(&entry.submissions[0]))
+        else {
+            continue;
+        };
+        let submission = Submission::new();
+        submission.batch().push_encoded(spec, |out| encode_reserve(out, id, bytes));
+        entry.submissions.insert(at, submission);
+        entry.engine_version = entry.engine_version.max(spec.engine_version);
+        added += 1;
+    }
+    added
+}
+
 /// Checks whether a batch may exceed the margins of its memory limits, given the in-flight entries
 /// and the operations `ahead` of it in its entry, which may add `ahead_bytes`.
 pub(super) fn check_limit_risk(
@@ -241,6 +294,13 @@ pub(super) fn check_limit_risk(
     }
     let ops = operations(batch.writes());
     match engine.forecast(ops.clone(), &outlook) {
+        Forecast::Fits
+            if batch.prepares()
+                && capacity::estimate(engine, batch).added_bytes()
+                    > unmeasured_bytes_max(batch) =>
+        {
+            can_speculate(ops).then_some(LimitRisk::NeedsSpeculation)
+        }
         Forecast::Fits => None,
         _ if can_speculate(ops) => Some(LimitRisk::NeedsSpeculation),
         Forecast::Unknown if !batch.has_forks() => None,

@@ -47,6 +47,11 @@ impl Proposer {
         let store = engine.store();
         let stores_node_bytes = store.supports(Rule::SharedLimit) && !store.is_storage_full();
         let (limit_bytes, node_bytes) = (store.limit_bytes(), store.shared_limit_bytes());
+        // Parts that were prepared without a reservation can need more than a pool may exceed its
+        // capacity by. They must still commit, so the capacity follows the content.
+        let has_outgrown = !engine.units().locks().is_empty()
+            && store.content_bytes() > store.capacity_under(limit_bytes);
+        let min_bytes = if has_outgrown { store.content_bytes() } else { 0 };
         drop(engine);
         self.proposed_limits.take_if(|it| is_idle || it.term != term);
         let old = self.proposed_limits.unwrap_or(ProposedLimits { term, limit_bytes, node_bytes });
@@ -57,7 +62,8 @@ impl Proposer {
                 encode_shared_limit(out, budget.node_bytes);
             });
         }
-        if let Some(bytes) = budget.new_limit(old.limit_bytes) {
+        let bytes = budget.new_limit(old.limit_bytes).unwrap_or(old.limit_bytes).max(min_bytes);
+        if bytes != old.limit_bytes {
             new.limit_bytes = bytes;
             self.propose_internal(replica, CommandId::InternalMemory, |out| {
                 encode_memory(out, bytes)

@@ -10,6 +10,7 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::compat::Rule;
 use cairn_protocol::op::{OpRef, op_chunks, operations};
 
+use super::admission::add_reservations;
 use super::{Proposer, propose};
 use crate::shard::batch::oversized::stage_id;
 use crate::shard::batch::{Batch, Submission};
@@ -44,7 +45,8 @@ pub(super) fn drop_stage_submission(staged: StagedOps) -> Arc<Submission> {
 impl Proposer {
     /// Proposes an entry, in chunks if it is too large for one record.
     pub(super) fn send(&mut self, replica: &Arc<Replica>, entry: InFlight, count: u32) {
-        let entry = InFlight { evicts_afterwards: self.evicts_afterwards, ..entry };
+        let mut entry = InFlight { evicts_afterwards: self.evicts_afterwards, ..entry };
+        let count = count + add_reservations(replica, &mut entry);
         let is_long = entry.submissions.last().is_some_and(|last| {
             let batch = last.batch();
             batch.has_dry_run() && batch.staged().is_none() && batch.write_bytes() > RECORD_BYTES
