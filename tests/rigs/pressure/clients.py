@@ -142,7 +142,12 @@ def multi_key(rng: random.Random) -> list[Command]:
     """Returns one command, or a transaction of different or of repeated ones."""
     template, shape = rng.choice(_LINES), rng.random()
     if template[0] == "WATCH":
-        return [_command(rng, template), ["MULTI"], _command(rng, rng.choice(_LINES[:-1])), ["EXEC"]]
+        return [
+            _command(rng, template),
+            ["MULTI"],
+            _command(rng, rng.choice(_LINES[:-1])),
+            ["EXEC"],
+        ]
     if shape < 0.85:
         return [_command(rng, template)]
     templates = [template] * 20 if shape < 0.9 else rng.choices(_LINES[:-1], k=4)

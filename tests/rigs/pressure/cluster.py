@@ -138,7 +138,9 @@ class Cluster:
 
 
 @contextmanager
-def started(image: str, port: int, memory_bytes: int, shards: int, policy: str) -> Iterator[Cluster]:
+def started(
+    image: str, port: int, memory_bytes: int, shards: int, policy: str
+) -> Iterator[Cluster]:
     ports = range(port, port + NODES)
     peers = ",".join(f"127.0.0.1:{port + _PEER_PORT_OFFSET}" for port in ports)
     options = f"""

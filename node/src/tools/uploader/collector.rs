@@ -26,8 +26,9 @@ const POINT_INTERVAL: Duration = Duration::from_secs(1);
 /// Without writes, a point only shows that the backup is current.
 const IDLE_POINT_INTERVAL_MS: u64 = 4500;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// A poll that yields this much is repeated at once, since nodes retain little log.
-const BUSY_POLL_BYTES: u64 = 1 << 20;
+/// A poll that yields this much is repeated at once, since nodes retain little log. It is well below
+/// the smallest page, which ends before an entry that does not fit.
+const BUSY_POLL_BYTES: u64 = 64 << 10;
 /// The bounds of the longest pause that a cut may cause. It doubles whenever it was too short.
 const PAUSE_MS_MIN: u64 = 50;
 const PAUSE_MS_MAX: u64 = 1600;

@@ -10,15 +10,20 @@ use super::ShardManager;
 use super::messages::{LogRange, MemberRequest, Page};
 use crate::artifacts::run_blocking;
 
-/// Bytes of entries in a shard's page.
-const PAGE_BYTES: usize = 1 << 20;
-/// No further shards are read once a reply has this size.
-const REPLY_BYTES: usize = 4 << 20;
+/// A reply is copied several times on its way out, so it ends at this fraction of the node's memory,
+/// within the bounds below.
+const REPLY_DIVISOR: u64 = 128;
+const REPLY_BYTES: (u64, u64) = (512 << 10, 4 << 20);
 const CONCURRENT_READS: usize = 4;
 /// How long a follower may take to apply the requested entries.
 const APPLY_TIMEOUT: Duration = Duration::from_millis(50);
 
 impl ShardManager {
+    /// Returns the size from which a reply takes no further shards.
+    fn reply_bytes(&self) -> usize {
+        (self.settings.capacity_bytes / REPLY_DIVISOR).clamp(REPLY_BYTES.0, REPLY_BYTES.1) as usize
+    }
+
     /// Reads a page from each of the first ranges. Returns the outcomes and all records.
     pub async fn read_logs(&self, ranges: &[LogRange]) -> (Vec<Page>, Vec<u8>) {
         let (mut pages, mut records) = (Vec::new(), Vec::new());
@@ -27,7 +32,7 @@ impl ShardManager {
                 records.extend_from_slice(read.as_deref().unwrap_or_default());
                 pages.push(read.err().unwrap_or(Page::Read));
             }
-            if records.len() >= REPLY_BYTES {
+            if records.len() >= self.reply_bytes() {
                 break;
             }
         }
@@ -62,6 +67,7 @@ impl ShardManager {
         if replica.log_ends_at(after) && replica.applied().0 <= after.index {
             return Ok(Some(Vec::new()));
         }
-        run_blocking(move || replica.read_committed(after, upto, PAGE_BYTES)).await
+        let page_bytes = self.reply_bytes() / 2;
+        run_blocking(move || replica.read_committed(after, upto, page_bytes)).await
     }
 }

@@ -24,6 +24,10 @@ const RETENTION_MS: u64 = 600_000;
 const ARTIFACT_DELAY_MS_MAX: u64 = 60_000;
 /// An uploader that is silent for longer counts as failed.
 const SILENCE_MS_MAX: u64 = 60_000;
+/// RAM that retention leaves for the next segments and for clients.
+const RAM_MARGIN_BYTES: u64 = 32 << 20;
+/// This much log, and the two epochs that can follow it until a purge, needs no further segment.
+const FREE_LOG_BYTES: u64 = 4 << 20;
 const DESTINATIONS_MAX: usize = 16;
 const ERROR_CHARS_MAX: usize = 400;
 
@@ -55,8 +59,8 @@ pub(in crate::cluster::shards) struct Reports {
     received: Received,
     saved: Received,
     saved_ms: u64,
-    /// Free space beside the log.
-    free_bytes: u64,
+    /// The log that the node's free space allows it to retain.
+    spare_bytes: u64,
 }
 
 impl Received {
@@ -182,7 +186,7 @@ impl ShardManager {
             let shard = router.replica().shard().0;
             let latest = reports.received.recent(self.wall_ms());
             let from = latest.map(|it| it.uploaded.get(&shard).copied().unwrap_or(0)).min();
-            router.replica().retain_for_backup(from.map(LogIndex), reports.free_bytes / 2);
+            router.replica().retain_for_backup(from.map(LogIndex), reports.spare_bytes);
         }
     }
 
@@ -190,17 +194,17 @@ impl ShardManager {
     pub fn load_backup_reports(&self, dir: &Path) {
         let saved = std::fs::read(dir.join(FILE)).ok().and_then(|json| from_json(&json).ok());
         let saved: Received = saved.unwrap_or_default();
-        let free_bytes = free_bytes(dir);
-        let reports = Reports { received: saved.clone(), saved, saved_ms: 0, free_bytes };
+        let spare_bytes = self.spare_log_bytes(dir);
+        let reports = Reports { received: saved.clone(), saved, saved_ms: 0, spare_bytes };
         self.retain_logs(&reports);
         *self.backup_reports.lock() = reports;
     }
 
     /// Expires reports and saves them in `dir`, at once if `is_final`. Blocks; call it every second.
     pub fn maintain_backup_reports(&self, dir: &Path, is_final: bool) {
-        let (now_ms, free_bytes) = (self.wall_ms(), free_bytes(dir));
+        let (now_ms, spare_bytes) = (self.wall_ms(), self.spare_log_bytes(dir));
         let mut reports = self.backup_reports.lock();
-        reports.free_bytes = free_bytes;
+        reports.spare_bytes = spare_bytes;
         reports
             .received
             .latest
@@ -225,10 +229,14 @@ impl ShardManager {
         let lag_ms = oldest_ms.map_or(0, |at_ms| now_ms.saturating_sub(at_ms.unwrap_or(0)));
         Duration::from_millis(lag_ms.min(ARTIFACT_DELAY_MS_MAX))
     }
-}
 
-fn free_bytes(dir: &Path) -> u64 {
-    host::disk_space(dir).map_or(u64::MAX, |space| space.free_bytes)
+    /// Returns half of the free space. The log grows by whole segments, and on all nodes at once, so
+    /// without ample RAM it must stay within those that it has.
+    fn spare_log_bytes(&self, dir: &Path) -> u64 {
+        let ram_bytes = self.shards.first().replica().free_ram_bytes().unwrap_or(u64::MAX);
+        let in_ram_bytes = (ram_bytes.saturating_sub(RAM_MARGIN_BYTES) / 2).max(FREE_LOG_BYTES);
+        in_ram_bytes.min(host::free_bytes(dir).unwrap_or(u64::MAX) / 2)
+    }
 }
 
 #[cfg(test)]
