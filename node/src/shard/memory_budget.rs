@@ -27,10 +27,17 @@ pub fn limit_in_ram(ram_bytes: u64) -> u64 {
 /// Fits the freed memory that malloc retains to the node's memory, or its RAM if that is less. An
 /// idle thread's arena is never trimmed, so a small node has only one for each core.
 pub fn limit_malloc(memory_bytes: u64) {
-    let memory_bytes = memory_bytes.min(host::memory_bytes().unwrap_or(u64::MAX));
+    let ram_bytes = host::memory_bytes().unwrap_or(u64::MAX);
+    // A small node in a container of the minimum size must return its large buffers at once.
+    let spare_bytes = match memory_bytes <= TRIMMED_MEMORY_BYTES && memory_bytes < ram_bytes {
+        true => ram_bytes.saturating_sub(pool_bytes(memory_bytes) + OVERHEAD_BYTES),
+        false => u64::MAX,
+    };
+    let memory_bytes = memory_bytes.min(ram_bytes);
     let cores = host::cores() as u64;
     let arenas = (memory_bytes / MEMORY_PER_ARENA_BYTES).clamp(cores, 8 * cores);
-    cairn_store::reuse_long_buffers(arenas, (memory_bytes / 16).clamp(1 << 20, 48 << 20));
+    let retained_bytes = (memory_bytes / 16).min(spare_bytes / 16 / arenas);
+    cairn_store::reuse_long_buffers(arenas, retained_bytes.clamp(1 << 20, 48 << 20));
 }
 
 /// A node's memory, and the pools that use it.
