@@ -4,10 +4,12 @@
 //! deadline is aborted by unwinding to [`within`]. Nothing is aborted outside that call, so
 //! applying a log entry always runs to completion.
 //!
-//! Intermediate code may catch the unwind like a panic. [`within`] still reports the work as
-//! aborted.
+//! Independently, [`with_memory`] and [`with_growing_memory`] abort work before it allocates more
+//! than its caller can provide.
+//!
+//! Intermediate code may catch the unwind like a panic. The work is still reported as aborted.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 /// Bytes copied or compared per step of fuel.
@@ -43,7 +45,30 @@ pub enum LimitExceeded {
     Bytes,
 }
 
+/// The memory that work may use without asking.
+#[derive(Clone, Copy)]
+struct Memory {
+    /// The capacity of its reply buffer.
+    reply_bytes: usize,
+    /// Its other memory, such as query rows.
+    other_bytes: usize,
+    can_grow: bool,
+    /// The total that it was denied, or 0.
+    denied_bytes: usize,
+}
+
+impl Memory {
+    const fn fixed(reply_bytes: usize, other_bytes: usize) -> Memory {
+        Memory { reply_bytes, other_bytes, can_grow: false, denied_bytes: 0 }
+    }
+}
+
+/// Tries to raise the work's memory to a total, in bytes.
+pub type Grow = Box<dyn Fn(usize) -> bool>;
+
 thread_local! {
+    static MEMORY: Cell<Memory> = const { Cell::new(Memory::fixed(usize::MAX, usize::MAX)) };
+    static GROW: RefCell<Option<Grow>> = const { RefCell::new(None) };
     static STEPS_LEFT: Cell<isize> = const { Cell::new(isize::MAX) };
     static BOUND: Cell<FuelLimits> = const { Cell::new(FuelLimits::NONE) };
     static CUT_OFF: Cell<Option<LimitExceeded>> = const { Cell::new(None) };
@@ -62,6 +87,81 @@ pub fn within<T>(bound: FuelLimits, work: impl FnOnce() -> T) -> Result<T, Limit
         Some(cut_off) => Err(cut_off),
         None => Ok(ended.unwrap_or_else(|panic| resume_unwind(panic))),
     }
+}
+
+/// Runs `work`, whose reply buffer may grow to `reply_bytes` and which may
+/// [need](need_memory) `other_bytes`.
+///
+/// # Errors
+/// The work was aborted, and needs at least this many bytes.
+#[inline]
+pub fn with_memory<T>(
+    reply_bytes: usize,
+    other_bytes: usize,
+    work: impl FnOnce() -> T,
+) -> Result<T, usize> {
+    run_in(Memory::fixed(reply_bytes, other_bytes), work)
+}
+
+/// Runs `work`, which calls `grow` before it uses more than a few pages.
+///
+/// # Errors
+/// As [`with_memory`].
+pub fn with_growing_memory<T>(grow: Grow, work: impl FnOnce() -> T) -> Result<T, usize> {
+    const FREE_BYTES: usize = 16 << 10;
+    let outer = GROW.replace(Some(grow));
+    let memory = Memory { can_grow: true, ..Memory::fixed(FREE_BYTES, FREE_BYTES) };
+    let ended = catch_unwind(AssertUnwindSafe(|| run_in(memory, work)));
+    GROW.set(outer);
+    ended.unwrap_or_else(|panic| resume_unwind(panic))
+}
+
+#[inline]
+fn run_in<T>(memory: Memory, work: impl FnOnce() -> T) -> Result<T, usize> {
+    let outer = MEMORY.replace(memory);
+    let ended = catch_unwind(AssertUnwindSafe(work));
+    match MEMORY.replace(outer).denied_bytes {
+        0 => Ok(ended.unwrap_or_else(|panic| resume_unwind(panic))),
+        denied_bytes => Err(denied_bytes),
+    }
+}
+
+/// Call before the work's memory, other than its reply, grows to `bytes`. Unwinds if it may not.
+#[inline]
+pub fn need_memory(bytes: usize) {
+    let Memory { reply_bytes, other_bytes, .. } = MEMORY.get();
+    if bytes > other_bytes {
+        let other_bytes = acquire(reply_bytes, bytes, bytes.saturating_add(bytes / 4));
+        MEMORY.set(Memory { other_bytes, ..MEMORY.get() });
+    }
+}
+
+/// Returns the capacity for a reply buffer that must grow to `len_bytes`, at most `wanted_bytes`.
+/// Unwinds if it may not grow.
+pub(crate) fn reply_capacity(len_bytes: usize, wanted_bytes: usize) -> usize {
+    if len_bytes > bytes_left() {
+        abort_work(LimitExceeded::Bytes);
+    }
+    let (memory, wanted_bytes) = (MEMORY.get(), wanted_bytes.min(bytes_left()));
+    if len_bytes > memory.reply_bytes {
+        let reply_bytes = acquire(memory.other_bytes, len_bytes, wanted_bytes);
+        MEMORY.set(Memory { reply_bytes, ..memory });
+    }
+    wanted_bytes.min(MEMORY.get().reply_bytes)
+}
+
+/// Acquires `wanted_bytes` beside `kept_bytes`, or else little more than `needed_bytes`.
+#[cold]
+fn acquire(kept_bytes: usize, needed_bytes: usize, wanted_bytes: usize) -> usize {
+    let (memory, least_bytes) = (MEMORY.get(), needed_bytes.saturating_add(needed_bytes / 64));
+    let total = |bytes: usize| kept_bytes.saturating_add(bytes).min(isize::MAX as usize / 4);
+    let grow = |bytes: &usize| GROW.with_borrow(|grow| grow.iter().any(|it| it(total(*bytes))));
+    [wanted_bytes, least_bytes].into_iter().filter(|_| memory.can_grow).find(grow).unwrap_or_else(
+        || {
+            MEMORY.set(Memory { denied_bytes: total(least_bytes), ..memory });
+            resume_unwind(Box::new(LimitExceeded::Bytes))
+        },
+    )
 }
 
 /// Runs part of the work without unwinding through the caller.
@@ -152,12 +252,13 @@ pub fn bytes_left() -> usize {
     BOUND.get().bytes
 }
 
-/// Aborts the work if a buffer of this size would exceed the limit.
+/// Aborts the work if a buffer of this size would exceed the limit, or the available memory.
 #[inline]
 pub fn check_size(bytes: usize) {
     if bytes > bytes_left() {
         abort_work(LimitExceeded::Bytes);
     }
+    need_memory(bytes);
 }
 
 /// Deducts `bytes` from the remaining size limit, aborting the work if they exceed it. Used for
@@ -199,6 +300,23 @@ mod tests {
         assert_eq!(within(limits, || check_ahead(100)), Ok(()));
         assert_eq!(within(limits, || check_ahead(101)), Err(LimitExceeded::Time));
         check_ahead(usize::MAX);
+    }
+
+    #[test]
+    fn a_reply_and_other_memory_are_acquired_together_before_they_are_allocated() {
+        let mut out = Vec::new();
+        let mut work = |other_bytes| {
+            out = Vec::new();
+            with_growing_memory(Box::new(|total_bytes| total_bytes <= 1 << 20), || {
+                need_memory(other_bytes);
+                (0..900).for_each(|_| Writer::new(&mut out, Proto::Resp2).bulk(&[0; 1000]));
+            })
+        };
+        assert_eq!(work(1000), Ok(()));
+        assert!(work(400_000).is_err_and(|needed_bytes| needed_bytes > 1 << 20));
+        assert!(out.capacity() + 400_000 <= 1 << 20);
+        assert!(with_memory(0, 9, || catch_unwind(|| need_memory(10)).is_err()).is_err());
+        need_memory(usize::MAX);
     }
 
     #[test]

@@ -409,7 +409,6 @@ fn build_shared(
         waits: Default::default(),
         scrubbing: Arc::clone(&base.host.scrubbing),
         shard_manager: ends.shard_manager,
-        input_backlog_bytes: Default::default(),
         certificate: ends.certificate,
         io_threads: Default::default(),
         clients: Registry::new(entropy::random_u64() as u32),

@@ -5,6 +5,7 @@
 
 pub mod atomic_file;
 pub mod backoff;
+pub mod buffer_budget;
 pub mod cgroup;
 pub mod clock;
 pub mod config;

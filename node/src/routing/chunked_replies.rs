@@ -14,6 +14,7 @@ use cairn_protocol::cluster::message::{Forwarded, Refused, RefusedCode};
 use cairn_protocol::ids::NodeId;
 use parking_lot::Mutex;
 
+use crate::ops::buffer_budget::BUFFERS;
 use crate::raft::runtime::Instant;
 use crate::shard::batch::forwarded_reply::{Answer, Part, is_ready, ready_bytes, split_ready};
 use crate::shard::pinned_read::{MAX_PIN_TIME, PinnedRead};
@@ -21,12 +22,8 @@ use crate::transport::refused;
 
 /// Size of the first chunk.
 const FIRST_CHUNK_BYTES: usize = 1 << 20;
-/// Size of later chunks.
-pub const REPLY_CHUNK_BYTES: usize = 8 << 20;
-/// The same on a node with less RAM than data.
+/// Size of later chunks on a node with less RAM than data.
 pub const PAGED_CHUNK_BYTES: usize = 1 << 20;
-/// Limit on the bytes held for all nodes together.
-pub const HELD_BYTES_MAX: usize = 1 << 30;
 /// A reply is dropped after this long without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size of the ticket that prefixes every chunk but the last.
@@ -40,7 +37,6 @@ pub struct PendingReplies(Mutex<PendingState>);
 struct PendingState {
     /// The most recently issued ticket number.
     last: u64,
-    bytes: usize,
     remainders: BTreeMap<(NodeId, u64), Remainder>,
 }
 
@@ -54,7 +50,8 @@ impl PendingReplies {
     /// Returns the whole answer, or its first chunk while holding the rest for `to`.
     ///
     /// # Errors
-    /// The limit is exceeded. The answer is dropped, although its commands were executed.
+    /// Other replies that wait here already exceed the buffer budget. The answer is dropped, although
+    /// its commands were executed.
     pub fn first_chunk(
         &self,
         to: NodeId,
@@ -69,9 +66,16 @@ impl PendingReplies {
         }
         self.forget_old(now);
         let mut held = self.0.lock();
+        // The replies to writes are produced without a reservation.
+        let held_bytes = || held.remainders.values().map(|rest| ready_bytes(&rest.parts) as u64);
+        if ready_bytes(&parts) > FIRST_CHUNK_BYTES
+            && held_bytes().sum::<u64>() > BUFFERS.limit_bytes()
+        {
+            return Err(refused(RefusedCode::Failed, "too many large replies are in flight"));
+        }
         held.last += 1;
         let ticket = held.last;
-        let payload = held.keep((to, ticket), &chunk, parts, now)?;
+        let payload = held.keep((to, ticket), &chunk, parts, now);
         Ok(Forwarded::Done { count, flags: flags | MORE, payload })
     }
 
@@ -83,9 +87,19 @@ impl PendingReplies {
 
     /// Drops idle replies, whose node or client is gone.
     pub fn forget_old(&self, now: Instant) {
-        let old = self.0.lock().take_old(now);
+        self.forget(|rest| now - rest.last_request >= IDLE_TIMEOUT);
+    }
+
+    /// Drops the replies that hold buffers and were not requested for `grace`.
+    pub fn forget_stalled(&self, grace: Duration, now: Instant) {
+        self.forget(|rest| now - rest.last_request >= grace && ready_bytes(&rest.parts) > 0);
+    }
+
+    fn forget(&self, is_dropped: impl Fn(&Remainder) -> bool) {
+        let dropped: Vec<_> =
+            self.0.lock().remainders.extract_if(.., |_, rest| is_dropped(rest)).collect();
         // Freed outside the lock, since that can be slow.
-        drop(old);
+        drop(dropped);
     }
 
     /// Renews a reply's idle timeout.
@@ -106,28 +120,26 @@ impl PendingReplies {
     }
 
     /// Replaces a deferred read with `part`, unless it was fetched meanwhile. Drops the rest of the
-    /// reply if `part` is `None` or exceeds the limit.
+    /// reply if `part` is `None`.
     pub fn replace_read(&self, read: &Arc<PinnedRead>, part: Option<Part>) {
         let mut held = self.0.lock();
         let holds = |rest: &Remainder| rest.parts.iter().any(|part| part.is(read));
         let Some(key) = held.remainders.iter().find(|(_, rest)| holds(rest)).map(|at| *at.0) else {
             return;
         };
-        let more = part.as_ref().map_or(0, Part::ready_bytes);
-        match part.filter(|_| held.bytes + more <= HELD_BYTES_MAX) {
+        match part {
             Some(part) => {
-                held.bytes += more;
                 let rest = held.remainders.get_mut(&key).expect("found above");
                 let there = rest.parts.iter_mut().find(|part| part.is(read));
                 *there.expect("found above") = part;
             }
             None => {
-                let dropped = held.take(key);
+                let dropped = held.remainders.remove(&key);
                 drop(held);
                 drop(dropped);
                 tracing::warn!(
-                    "aborting a reply to a slow client at node {}: copying it would exceed the \
-                     limit for all slow clients",
+                    "aborting a reply to a slow client at node {}: copying it would exceed \
+                     buffer-memory",
                     key.0,
                 );
             }
@@ -139,27 +151,24 @@ impl PendingReplies {
     /// # Errors
     /// The ticket is unknown or has expired.
     pub fn take(&self, to: NodeId, ticket: u64) -> Result<VecDeque<Part>, Refused> {
-        let taken = self.0.lock().take((to, ticket));
+        let taken = self.0.lock().remainders.remove(&(to, ticket)).map(|rest| rest.parts);
         let gone = || refused(RefusedCode::Failed, "the rest of that reply is no longer available");
         taken.ok_or_else(gone)
     }
 
     /// Builds the message for the next chunk, and holds `left` under the same ticket.
-    ///
-    /// # Errors
-    /// The limit is exceeded.
     pub fn next_chunk(
         &self,
         (to, ticket): (NodeId, u64),
         chunk: Bytes,
         left: VecDeque<Part>,
         now: Instant,
-    ) -> Result<Forwarded, Refused> {
+    ) -> Forwarded {
         if left.is_empty() {
-            return Ok(Forwarded::Done { count: 0, flags: 0, payload: chunk });
+            return Forwarded::Done { count: 0, flags: 0, payload: chunk };
         }
-        let payload = self.0.lock().keep((to, ticket), &chunk, left, now)?;
-        Ok(Forwarded::Done { count: 0, flags: MORE, payload })
+        let payload = self.0.lock().keep((to, ticket), &chunk, left, now);
+        Forwarded::Done { count: 0, flags: MORE, payload }
     }
 }
 
@@ -171,30 +180,9 @@ impl PendingState {
         chunk: &[u8],
         parts: VecDeque<Part>,
         now: Instant,
-    ) -> Result<Bytes, Refused> {
-        let bytes = ready_bytes(&parts);
-        if self.bytes + bytes > HELD_BYTES_MAX {
-            return Err(refused(RefusedCode::Failed, "too many large replies are in flight"));
-        }
-        self.bytes += bytes;
+    ) -> Bytes {
         self.remainders.insert(key, Remainder { parts, last_request: now });
-        Ok(Bytes::from([&key.1.to_le_bytes()[..], chunk].concat()))
-    }
-
-    fn take(&mut self, key: (NodeId, u64)) -> Option<VecDeque<Part>> {
-        let rest = self.remainders.remove(&key)?;
-        self.bytes -= ready_bytes(&rest.parts);
-        Some(rest.parts)
-    }
-
-    fn take_old(&mut self, now: Instant) -> Vec<Remainder> {
-        let old: Vec<_> = self
-            .remainders
-            .extract_if(.., |_, rest| now - rest.last_request >= IDLE_TIMEOUT)
-            .map(|at| at.1)
-            .collect();
-        self.bytes -= old.iter().map(|rest| ready_bytes(&rest.parts)).sum::<usize>();
-        old
+        Bytes::from([&key.1.to_le_bytes()[..], chunk].concat())
     }
 }
 
@@ -209,6 +197,7 @@ mod tests {
     use super::*;
 
     const TO: NodeId = NodeId(3);
+    const REPLY_CHUNK_BYTES: usize = 8 << 20;
 
     fn start() -> Instant {
         Instant::from_nanos(1)
@@ -230,7 +219,7 @@ mod tests {
     ) -> Result<Forwarded, Refused> {
         let mut left = remainders.take(to, ticket)?;
         let chunk = split_ready(&mut left, REPLY_CHUNK_BYTES);
-        remainders.next_chunk((to, ticket), chunk, left, now)
+        Ok(remainders.next_chunk((to, ticket), chunk, left, now))
     }
 
     /// Fetches and concatenates all chunks of an answer.
@@ -266,8 +255,7 @@ mod tests {
             assert_eq!((flags & 1, flags & MORE != 0), (1, len > FIRST_CHUNK_BYTES));
             assert_eq!(fetched(&remainders, first), bytes(len), "{len}");
         }
-        let held = remainders.0.lock();
-        assert_eq!((held.bytes, held.remainders.len()), (0, 0));
+        assert!(!remainders.has_pending(start()));
     }
 
     #[test]
@@ -304,15 +292,11 @@ mod tests {
     }
 
     #[test]
-    fn pending_replies_are_bounded() {
-        let remainders = PendingReplies::default();
-        let payload = Bytes::from(vec![0; 64 << 20]);
-        let cut = |_| {
-            let parts = [Part::Ready(payload.clone())].into();
-            let answer = Answer { count: 1, flags: 0, parts };
-            remainders.first_chunk(TO, answer, start()).is_ok()
-        };
-        let kept = (0..40).filter(|at| cut(*at)).count();
-        assert!(kept < 40 && remainders.0.lock().bytes <= HELD_BYTES_MAX, "{kept}");
+    fn only_replies_that_are_not_being_fetched_count_as_stalled() {
+        let (remainders, grace) = (PendingReplies::default(), Duration::from_secs(2));
+        remainders.first_chunk(TO, answer(2 << 20), start()).expect("cut");
+        remainders.first_chunk(TO, answer(2 << 20), start() + grace).expect("cut");
+        remainders.forget_stalled(grace, start() + grace);
+        assert_eq!(Vec::from_iter(remainders.0.lock().remainders.keys()), [&(TO, 2)]);
     }
 }

@@ -12,6 +12,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::chunked_replies::split_ticket;
 use crate::compat::{NODE_REMOVED, refusal_code};
+use crate::ops::buffer_budget::BUFFERS;
 use crate::raft::runtime::Instant;
 use crate::shard::batch::{Submission, Ticket};
 use crate::shard::replica::Replica;
@@ -30,7 +31,7 @@ const CLIENT_COMMAND_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Interval between keepalives for the unread rest of a reply.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(8);
-/// Bytes of a large reply that are fetched before any is sent to the client.
+/// Bytes of a large reply that are fetched before any is sent to the client, RAM permitting.
 const PREFETCH_BYTES: u64 = 64 << 20;
 /// Permits for batches in flight to the leader. The total is slightly below the transport's limit,
 /// so that control messages always get through. A batch takes one permit per `PERMIT_BYTES`,
@@ -213,7 +214,10 @@ impl Forwarder<'_> {
         // before any is sent.
         let max_bytes = match is_transaction {
             true => usize::MAX,
-            false => self.any_replica.paging.limit_prefetched(PREFETCH_BYTES) as usize,
+            false => {
+                let fitting_bytes = (BUFFERS.limit_bytes() / 32).min(PREFETCH_BYTES);
+                self.any_replica.paging.limit_prefetched(PREFETCH_BYTES).min(fitting_bytes) as usize
+            }
         };
         let (payload, rest) = match flags & MORE {
             0 => (payload, None),

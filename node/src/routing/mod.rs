@@ -18,7 +18,6 @@ mod blocked_clients;
 pub mod blocking;
 mod chunked_replies;
 mod coalesce;
-pub(crate) mod copy_budget;
 pub mod database_name_cache;
 mod database_ttl_refresh;
 mod dispatch;

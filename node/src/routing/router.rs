@@ -10,7 +10,6 @@ use cairn_protocol::ids::{LogIndex, NodeId};
 use parking_lot::{Mutex, RwLock};
 
 use super::chunked_replies::PendingReplies;
-use super::copy_budget::CopyBudget;
 use super::forwarder::{AttemptError, ForwardLimit, Forwarder};
 use super::leader_locator::Locator;
 use super::remote_shard::RemoteShard;
@@ -48,8 +47,6 @@ pub struct Router {
     /// Number of forwarded requests in progress.
     pub(super) serving: AtomicUsize,
     pub(super) pending: PendingReplies,
-    /// Shared by all routers of the node.
-    pub(crate) copy_budget: CopyBudget,
     /// The last submission of database accesses that was not logged in time.
     pub(super) late_accesses: Mutex<Option<Arc<Submission>>>,
     /// Held while a key access report is in flight to the leader.
@@ -57,12 +54,8 @@ pub struct Router {
 }
 
 impl Router {
-    /// Creates the router for a node's first replica.
+    /// Creates the router for a replica.
     pub fn new(replica: Arc<Replica>) -> Arc<Router> {
-        Router::with_budget(replica, CopyBudget::default())
-    }
-
-    pub(super) fn with_budget(replica: Arc<Replica>, copy_budget: CopyBudget) -> Arc<Router> {
         Arc::new(Router {
             replica,
             fallback: RwLock::default(),
@@ -70,7 +63,6 @@ impl Router {
             watches: RemoteWatches::default(),
             serving: AtomicUsize::new(0),
             pending: PendingReplies::default(),
-            copy_budget,
             late_accesses: Mutex::default(),
             reporting: Default::default(),
         })

@@ -14,16 +14,18 @@ use cairn_protocol::cluster::forward::{
 use cairn_protocol::cluster::message::{Forwarded, Refused, RefusedCode};
 use cairn_protocol::cluster::multi_batch;
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId};
+use cairn_protocol::resp::{Proto, Writer};
 use futures_util::future::join_all;
 use tokio::task::yield_now;
 
-use super::chunked_replies::{HELD_BYTES_MAX, PAGED_CHUNK_BYTES, REPLY_CHUNK_BYTES};
+use super::chunked_replies::PAGED_CHUNK_BYTES;
 use super::forwarder::AttemptError;
 use super::router::Router;
 use crate::compat::removed_refusal;
-use crate::ops::entropy;
+use crate::ops::buffer_budget::BUFFERS;
 use crate::ops::in_progress_guard::CountGuard;
 use crate::ops::metrics::ThreadMetrics as Stats;
+use crate::ops::{clock, entropy};
 use crate::shard::batch::codec::ReadProgress;
 use crate::shard::batch::forwarded_reply::{Answer, Part, ready_bytes, split_ready};
 use crate::shard::batch::oversized::{staged_in, with_staged};
@@ -35,6 +37,8 @@ use crate::transport::refused;
 
 /// Interval between sweeps of pending replies.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
+/// While requests wait for buffers, a reply that holds some is dropped unless it is being fetched.
+const STALL_GRACE: Duration = Duration::from_secs(2);
 
 impl Router {
     /// Whether any forwarded request or reply remainder is pending.
@@ -48,6 +52,10 @@ impl Router {
             self.sleep(SWEEP_INTERVAL).await;
             let now = self.now();
             self.pending.forget_old(now);
+            let pressure = BUFFERS.pressure(clock::now());
+            if pressure.stuck >= STALL_GRACE / 2 || pressure.used_bytes > BUFFERS.limit_bytes() {
+                self.pending.forget_stalled(STALL_GRACE, now);
+            }
             while let Some(read) = self.pending.held_too_long(now) {
                 let part = self.unpin_read(&read, stats).await;
                 self.pending.replace_read(&read, part);
@@ -62,21 +70,21 @@ impl Router {
             return Some(Part::Ready(Bytes::new()));
         }
         let (old, pinned) = (Arc::clone(read), read.is_brief().then(|| self.replica.pin(stats)));
-        let bytes_max = self.replica.paging.limit_copies(HELD_BYTES_MAX as u64);
-        // With enough RAM, the limit on pending replies suffices, and local clients keep their budget.
-        let budget = self.replica.paging.is_on().then(|| self.copy_budget.clone());
-        let (budget, now) = (budget.unwrap_or_default(), self.now());
+        let now = self.now();
         let unpin = move || {
-            let (reply, _, lent) = old.run();
-            if let Some((pinned, lent)) = pinned.zip(lent.as_ref())
-                && let Some(fresh) = old.renewed(pinned, &reply, lent)
-            {
-                return Some(Part::Read(Arc::new(fresh), now));
-            }
-            let lent_bytes = lent.as_ref().map_or(0, |lent| lent.range.end - lent.range.start);
-            let reservation = budget.reserve(reply.len() as u64 + lent_bytes, bytes_max)?;
-            let (copy, _) = old.copy_part(reply, lent, u64::MAX).ok()?;
-            Some(Part::Ready(reservation.attach(copy)))
+            let copied = BUFFERS.account().reservation().cover(|| {
+                let (reply, _, lent) = old.run();
+                let renew = |(pinned, lent)| old.renewed(pinned, &reply, lent);
+                match pinned.zip(lent.as_ref()).and_then(renew) {
+                    Some(fresh) => Ok((Vec::new(), Some(fresh))),
+                    None => old.copy_part(reply, lent, u64::MAX),
+                }
+            });
+            let (copied, reservation) = copied.ok()?;
+            Some(match copied.ok()? {
+                (_, Some(fresh)) => Part::Read(Arc::new(fresh), now),
+                (copy, None) => Part::Ready(reservation.attach(copy)),
+            })
         };
         self.replica.executor().offload(unpin).await?
     }
@@ -233,19 +241,45 @@ impl Router {
         let mut bytes = ready_bytes(&answer.parts);
         for part in &mut answer.parts {
             let read = match part {
-                Part::Read(read, _) if !read.is_brief() && bytes < REPLY_CHUNK_BYTES => {
+                Part::Read(read, _) if !read.is_brief() && bytes < BUFFERS.chunk_bytes() => {
                     Arc::clone(read)
                 }
                 _ => continue,
             };
             let (_permit, start, silent) = (read.turn().await, self.now(), read.silent);
-            let Some(reply) = self.replica.executor().offload(move || read.run_whole()).await
-            else {
-                return;
-            };
+            let Ok((reply, _)) = self.run_part(read, u64::MAX, None).await else { return };
             answer.count = answer.count.saturating_add((self.now() - start).as_micros() as u32);
             bytes += reply.len();
-            *part = Part::Ready(if silent { Bytes::new() } else { reply.into() });
+            *part = Part::Ready(if silent { Bytes::new() } else { reply });
+        }
+    }
+
+    /// Runs a deferred read within the buffer budget. Returns its reply, with at most `bytes_max` of
+    /// a large string, and a read for the remainder.
+    async fn run_part(
+        &self,
+        read: Arc<PinnedRead>,
+        bytes_max: u64,
+        stats: Option<&Stats>,
+    ) -> Result<(Bytes, Option<PinnedRead>), Refused> {
+        let (account, executor, has_begun) =
+            (BUFFERS.account(), self.replica.executor(), read.has_begun());
+        let run = move || DiskWait::of(read.is_paged(), || read.run_part(bytes_max));
+        match account.run_with(run, |job| executor.offload(job)).await {
+            Ok(((part, wait), reservation)) => {
+                if let Some(stats) = stats {
+                    wait.count_lookup(stats);
+                }
+                let (reply, remainder) = part
+                    .map_err(|corruption| refused(RefusedCode::Failed, corruption.to_string()))?;
+                Ok((reservation.attach(reply), remainder))
+            }
+            Err(error) if has_begun => Err(refused(RefusedCode::Failed, error.text())),
+            Err(error) => {
+                let mut reply = Vec::new();
+                Writer::new(&mut reply, Proto::Resp2).error(&error);
+                Ok((reply.into(), None))
+            }
         }
     }
 
@@ -375,8 +409,8 @@ impl Router {
     /// Returns the next chunk of a large reply, running any deferred reads in it.
     async fn next_chunk(&self, place: (NodeId, u64), stats: &Stats) -> Result<Forwarded, Refused> {
         let mut left = self.pending.take(place.0, place.1)?;
-        let limit = if self.replica.paging.is_on() { PAGED_CHUNK_BYTES } else { REPLY_CHUNK_BYTES };
-        let failed = || refused(RefusedCode::Failed, "a read failed with an internal error");
+        let paged_limit = if self.replica.paging.is_on() { PAGED_CHUNK_BYTES } else { usize::MAX };
+        let limit = BUFFERS.chunk_bytes().min(paged_limit);
         let mut chunk = Vec::new();
         loop {
             chunk.extend_from_slice(&split_ready(&mut left, limit - chunk.len()));
@@ -391,19 +425,15 @@ impl Router {
                 continue;
             }
             let (silent, _permit, bytes) = (read.silent, read.turn().await, limit - chunk.len());
-            let run = move || DiskWait::of(read.is_paged(), || read.run_part(bytes as u64));
-            let (part, wait) = self.replica.executor().offload(run).await.ok_or_else(failed)?;
-            wait.count_lookup(stats);
-            let (reply, remainder) =
-                part.map_err(|corruption| refused(RefusedCode::Failed, corruption.to_string()))?;
+            let (reply, remainder) = self.run_part(read, bytes as u64, Some(stats)).await?;
             if !silent {
                 if let Some(read) = remainder {
                     left.push_front(Part::Read(Arc::new(read), since));
                 }
-                left.push_front(Part::Ready(reply.into()));
+                left.push_front(Part::Ready(reply));
             }
         }
-        self.pending.next_chunk(place, chunk.into(), left, self.now())
+        Ok(self.pending.next_chunk(place, chunk.into(), left, self.now()))
     }
 
     /// Counts the other members that have the entry `upto`, which defaults to the last entry that

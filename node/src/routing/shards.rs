@@ -390,7 +390,7 @@ impl Shards {
 
     /// Registers a new local replica.
     pub fn add(&self, replica: Arc<Replica>) -> Arc<Router> {
-        let router = Router::with_budget(replica, self.first().copy_budget.clone());
+        let router = Router::new(replica);
         self.0.others.write().insert(router.replica().shard(), Arc::clone(&router));
         self.rebuild_table(None);
         router

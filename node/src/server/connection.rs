@@ -14,6 +14,7 @@
 mod admission;
 mod async_commands;
 mod async_loop;
+mod backpressure;
 mod batch_limits;
 mod blocking;
 mod blocking_fast_path;
@@ -40,6 +41,7 @@ mod local_reads;
 mod merged_writes;
 mod page_prefetch;
 mod pending_batches;
+mod reply_forecast;
 mod restore_compat;
 mod routes;
 mod scratch_buffers;
@@ -73,13 +75,13 @@ use crate::server::clients::registry::Client;
 use crate::server::commands::session::Session;
 use crate::server::net::stream::Stream;
 use crate::shard::group_commit::yield_to_ready_tasks;
+use backpressure::ReadWindow;
 use blocking::Blocked;
 use caller::Caller;
 use command_hooks::Hooks;
 use command_stats::CommandStats;
 use database_names::BranchCache;
 use database_ttl_refresh::AccessLogger;
-pub use input_backlog::TotalBacklogBytes;
 use routes::Routes;
 use scratch_buffers::Scratch;
 use socket::Socket;
@@ -96,8 +98,6 @@ const READ_REQUESTS: usize = 8;
 const READ_BYTES_MAX: usize = 128 << 10;
 /// Maximum number of requests decoded per batch.
 const BATCH_REQUESTS: usize = 512;
-/// Replies are flushed at this size even if more requests are pending.
-const FLUSH_BYTES: usize = 1 << 20;
 
 /// The connection is closed; nothing more can be sent.
 struct Disconnected;
@@ -165,6 +165,7 @@ pub(super) struct Connection {
     watch: LeaderWatch,
     branch_cache: BranchCache,
     db_access: AccessLogger,
+    read_window: ReadWindow,
     /// The blocking command that must finish before later requests are served.
     blocked: Option<Blocked>,
     /// The connection has awaited writes since it last sent replies.
@@ -194,6 +195,7 @@ impl Connection {
             watch: LeaderWatch::default(),
             branch_cache: BranchCache::default(),
             db_access: AccessLogger::default(),
+            read_window: ReadWindow::default(),
             blocked: None,
             has_awaited_writes: false,
             placed_version,
@@ -260,6 +262,7 @@ impl Connection {
         }
         self.watch.clear_remote(&self.caller);
         self.socket.stream.close();
+        self.caller.client.buffers.release();
         self.caller.client.clear_task();
         self.caller.thread.shared.clients.remove(self.caller.client.id);
         if self.caller.client.outbox.has_overflowed() {

@@ -119,8 +119,6 @@ pub struct Shared {
     pub waits: stats::readiness::WriteStalls,
     /// Scrubbing progress.
     pub scrubbing: Arc<ScrubStats>,
-    /// Bytes of requests buffered while their clients are not reading replies.
-    pub input_backlog_bytes: connection::TotalBacklogBytes,
     /// The TLS server certificate; `None` if TLS is disabled.
     pub certificate: Option<Arc<Certificate>>,
     /// The threads that serve connections.

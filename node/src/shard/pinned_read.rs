@@ -244,6 +244,11 @@ impl PinnedRead {
         self.operation().argv()
     }
 
+    /// Whether a part of its reply has been copied.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.remainder.is_some()
+    }
+
     /// Whether the read must be rerouted to another shard.
     pub(crate) fn is_wrong_shard(&self) -> bool {
         self.pinned.lacks(self.spec(), Db(self.operation().db), self.argv())
@@ -300,6 +305,7 @@ impl PinnedRead {
         let has_begun = out.is_empty();
         let part = lent.range.start..lent.range.end.min(lent.range.start.saturating_add(bytes_max));
         lent.range.start = part.end;
+        fuel::need_memory((part.end - part.start) as usize);
         out.reserve_exact((part.end - part.start) as usize + 2);
         match lent.read(self.pin(), part, |bytes| out.extend_from_slice(bytes)) {
             Err(error) if !has_begun => {

@@ -355,8 +355,7 @@ impl<'a> Writer<'a> {
 fn reserve(out: &mut Vec<u8>, more_bytes: usize) {
     #[cold]
     fn grow(out: &mut Vec<u8>, len_bytes: usize) {
-        fuel::check_size(len_bytes);
-        let capacity = len_bytes.max(2 * out.capacity()).min(fuel::bytes_left());
+        let capacity = fuel::reply_capacity(len_bytes, len_bytes.max(2 * out.capacity()));
         out.reserve_exact(capacity - out.len());
     }
     if more_bytes > out.capacity() - out.len() {

@@ -296,18 +296,7 @@ pub(crate) async fn submit(
     fill: impl Fn(&mut Batch) + Sync,
 ) -> Answer {
     let (shards, stats) = (&member.shards, &*member.stats);
-    let (proto, touch) = (Proto::Resp2, Touch::Use);
-    let asker = Fanout {
-        shards,
-        stats,
-        session,
-        db: 0,
-        proto,
-        touch,
-        allows_stale: false,
-        only_locally_led: false,
-        once: None,
-    };
+    let asker = Fanout { session, touch: Touch::Use, ..Fanout::of_node(shards, stats) };
     let ask = async {
         loop {
             let (table, first) = (shards.table(), ShardRoute::Local(Arc::clone(shards.first())));

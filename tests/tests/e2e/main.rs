@@ -11,6 +11,7 @@ mod bad_input;
 mod blocking;
 mod blocks;
 mod boundary_values;
+mod buffer_budget;
 mod cache;
 mod check_inspect_repair;
 mod churn;

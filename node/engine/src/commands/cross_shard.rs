@@ -84,6 +84,7 @@ pub(super) fn export(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     let bytes = records.iter().flatten().map(Record::bytes).sum();
     check_export_size(bytes)?;
     cx.check_copy_budget(bytes)?;
+    cairn_protocol::fuel::need_memory(bytes as usize);
     w.array(records.len());
     for record in records {
         match record {

@@ -2,7 +2,7 @@
 
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::keys::keys_of;
-use cairn_protocol::command::spec::Effort;
+use cairn_protocol::command::spec::{Effort, Group};
 use cairn_protocol::fuel::{self, FuelLimits};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::{WireError, database};
@@ -15,7 +15,9 @@ use crate::base::seeded_rng::OpEnv;
 use crate::commands::{Handler, handler};
 use crate::entry::engine::Engine;
 use crate::keyspace::ownership::Units;
-use crate::keyspace::{ReadContext, RootHold, Touch, ZeroCopyReply, database_rules};
+use crate::keyspace::{
+    COPIED_BYTES_MAX, ReadContext, RootHold, Touch, ZeroCopyReply, database_rules,
+};
 use crate::observe::events::{EventClasses, EventName};
 use crate::observe::recency::Recency;
 
@@ -241,14 +243,34 @@ fn run(
             return read_bounded(w.position(), &mut || read(cx, argv, w));
         }
     }
-    let answered = read(cx, argv, w);
+    // A search has its own budget, and a single string is checked by its length.
+    let is_limited = cx.hold == RootHold::Lock
+        && spec.effort != Effort::ZeroCopy
+        && spec.group != Group::Search
+        && can_run_on_pinned_root(spec);
+    let answered = match is_limited {
+        true => {
+            let bytes = COPIED_BYTES_MAX as usize;
+            fuel::with_memory(w.position() + bytes, bytes, || read(cx, argv, w))
+                .unwrap_or(Err(Failure::Deferred))
+        }
+        false => read(cx, argv, w),
+    };
     #[cfg(debug_assertions)]
     crate::base::failpoint::check(argv, false);
     answered
 }
 
+/// Whether a read may be deferred at any point. Commands about the shard itself may need more than a
+/// pinned root.
+#[inline]
+fn can_run_on_pinned_root(spec: &Spec) -> bool {
+    !spec.is_internal()
+        && (!spec.keys.is_empty() || spec.lists_keys() || spec.effort != Effort::Short)
+}
+
 /// Runs a read under the lock of a pool that is larger than memory, and defers it as soon as it needs
-/// the disk. Commands about the shard itself may need more than a pinned root.
+/// the disk.
 #[cold]
 #[inline(never)]
 fn run_if_resident(
@@ -258,10 +280,9 @@ fn run_if_resident(
     w: &mut Writer<'_>,
 ) -> Result<(), Failure> {
     let (view, mut work) = (cx.view, || run(cx, (spec, read), argv, w));
-    let reads_keys = !spec.keys.is_empty() || spec.lists_keys() || spec.effort != Effort::Short;
-    match spec.is_internal() || !reads_keys {
-        true => work(),
-        false => view.if_resident(work).unwrap_or(Err(Failure::Deferred)),
+    match can_run_on_pinned_root(spec) {
+        true => view.if_resident(work).unwrap_or(Err(Failure::Deferred)),
+        false => work(),
     }
 }
 
@@ -272,8 +293,12 @@ fn read_bounded(
     start: usize,
     read: &mut dyn FnMut() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let bound =
-        FuelLimits { steps: 20_000, deadline: 0, bytes: 2 * start + (1 << 20), ..FuelLimits::NONE };
+    let bound = FuelLimits {
+        steps: 20_000,
+        deadline: 0,
+        bytes: start + COPIED_BYTES_MAX as usize,
+        ..FuelLimits::NONE
+    };
     fuel::within(bound, read).unwrap_or(Err(Failure::Deferred))
 }
 

@@ -172,7 +172,7 @@ impl ZeroCopyReply {
 
 /// Maximum string size copied under the lock, about 30 us. A pin costs more: it takes the write
 /// lock and forces writers to copy the blocks they touch next.
-const COPIED_BYTES_MAX: u64 = 256 << 10;
+pub(crate) const COPIED_BYTES_MAX: u64 = 256 << 10;
 
 /// Maximum string bytes scanned under the shard's lock, about 50 us.
 pub(crate) const READ_BYTES_MAX: u64 = 256 << 10;

@@ -34,6 +34,7 @@ pub(crate) fn length(a: &[u8], b: &[u8]) -> usize {
 
 /// Fills the table row by row. Calls `skip_a(i, j)` where backtracking skips `a[i]`.
 fn solve(a: &[u8], b: &[u8], mut skip_a: impl FnMut(usize, usize)) -> usize {
+    cairn_protocol::fuel::need_memory(a.len() + 5 * b.len());
     let mut row = vec![0u32; b.len()];
     for (i, &x) in a.iter().enumerate() {
         cairn_protocol::fuel::burn(1 + b.len() / 16);
@@ -58,6 +59,7 @@ impl<'a> Lcs<'a> {
     /// Computes the table in O(`a.len() * b.len()`) time and bits. The caller must bound the
     /// lengths.
     pub(crate) fn new(a: &'a [u8], b: &'a [u8]) -> Lcs<'a> {
+        cairn_protocol::fuel::need_memory(a.len() * b.len() / 8 + a.len() + 5 * b.len());
         let mut skips_a = vec![0u64; (a.len() * b.len()).div_ceil(64)];
         let len = solve(a, b, |i, j| {
             let bit = i * b.len() + j;

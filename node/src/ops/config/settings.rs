@@ -332,6 +332,8 @@ pub struct Settings {
     pub query_buffer_limit: u64,
     /// The memory limit for all connections combined.
     pub maxmemory_clients: ClientMemory,
+    /// The buffer budget; `None` follows the free RAM.
+    pub buffer_bytes: Option<u64>,
     pub output_limits: OutputLimits,
     pub output_stall_seconds: u64,
     pub proto_max_bulk_len: u64,
@@ -468,6 +470,7 @@ impl Settings {
             protected_mode: true,
             query_buffer_limit: 0,
             maxmemory_clients: ClientMemory::Bytes(0),
+            buffer_bytes: None,
             output_limits: OutputLimits::default(),
             output_stall_seconds: 0,
             proto_max_bulk_len: 0,

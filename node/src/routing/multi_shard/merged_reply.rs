@@ -1,7 +1,7 @@
 //! The merged reply of several shards.
 
 use cairn_protocol::WireError;
-use cairn_protocol::resp::Writer;
+use cairn_protocol::resp::{Proto, Writer};
 
 use super::snapshots::{SnapshotDescriptions, write_fields};
 
@@ -27,6 +27,16 @@ pub enum MergedReply {
 }
 
 impl MergedReply {
+    /// Returns the RESP reply.
+    pub fn encode(self, proto: Proto) -> Vec<u8> {
+        if let MergedReply::One(reply) = self {
+            return reply;
+        }
+        let mut reply = Vec::new();
+        self.write(&mut Writer::new(&mut reply, proto));
+        reply
+    }
+
     /// Writes the RESP reply.
     pub fn write(&self, w: &mut Writer<'_>) {
         match self {

@@ -34,6 +34,7 @@ pub use shard_reply::{LaneReplies, ShardReply, take_lane};
 use super::router::UnknownOutcome;
 use super::target_shards::Target;
 use super::{ShardRoute, Shards};
+use crate::ops::buffer_budget::Reservation;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::shard::batch::{Batch, Submission};
 
@@ -62,6 +63,8 @@ pub struct Fanout<'a> {
     pub only_locally_led: bool,
     /// The client's dedup id.
     pub once: Option<DedupId>,
+    /// Grows with the shards' replies. Its owner releases it once the reply is sent.
+    pub memory: &'a Reservation,
 }
 
 /// One shard's part of a command.
@@ -92,6 +95,7 @@ impl<'a> Fanout<'a> {
             allows_stale: false,
             only_locally_led: false,
             once: None,
+            memory: Reservation::uncounted(),
         }
     }
 
@@ -156,7 +160,7 @@ impl<'a> Fanout<'a> {
         let take = |batch: &mut Batch, replies: &mut Vec<u8>| {
             self.stats.count_effects(&batch.take_replies(replies));
         };
-        take_lane(route, &submission, take).await
+        take_lane(route, &submission, self.memory, take).await
     }
 
     /// Executes all parts concurrently and returns the replies in order.

@@ -1,8 +1,11 @@
 //! Search in an index that may span shards. Each shard searches its own documents.
 
+use std::sync::Arc;
+
 use cairn_engine::{DistributedSearch, Pages, SearchProgress};
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::resp::Argv;
+use parking_lot::Mutex;
 
 use super::super::ShardRoute;
 use super::super::router::UnknownOutcome;
@@ -45,30 +48,36 @@ impl Fanout<'_> {
         argv: Argv<'_>,
         readable: Option<Vec<Vec<u8>>>,
     ) -> Result<SearchOutcome, UnknownOutcome> {
-        let (mut search, start) =
-            (DistributedSearch::new(spec, self.db, argv, readable), clock::now());
-        let mut backoff = Backoff::fast();
+        let search = Arc::new(Mutex::new(DistributedSearch::new(spec, self.db, argv, readable)));
+        let (start, mut backoff, account) = (clock::now(), Backoff::fast(), self.memory.account());
         loop {
+            let round = account.reservation();
             let routes = self.database_routes();
-            let words = search.shard_args(routes.len());
+            let words = search.lock().shard_args(routes.len());
             let parts: Vec<CommandPart> =
                 routes.iter().map(|route| CommandPart::of(route, &words)).collect();
-            let replies = self.ask_all(CommandId::InternalSearch.spec(), &parts).await?;
+            let fanout = Fanout { memory: &round, ..*self };
+            let replies = fanout.ask_all(CommandId::InternalSearch.spec(), &parts).await?;
             let replies: Vec<Vec<u8>> =
                 replies.into_iter().map(|answered| answered.reply).collect();
             let is_large = replies.iter().map(Vec::len).sum::<usize>() > OFFLOAD_MERGE_BYTES;
             let (proto, elapsed_ms) = (self.proto, clock::nanos_since(start) as f64 / 1e6);
+            let search = Arc::clone(&search);
             let take = move || {
-                let progress =
-                    search.process_replies(&replies, proto, entropy::random_u64(), elapsed_ms);
-                (search, progress)
+                search.lock().process_replies(&replies, proto, entropy::random_u64(), elapsed_ms)
             };
-            let progress;
             // Aggregation steps can be expensive even for few rows.
-            (search, progress) = match is_large || spec.id != CommandId::FtSearch {
-                true => tokio::task::spawn_blocking(take).await.map_err(|_| UnknownOutcome)?,
+            let progress = match is_large || spec.id != CommandId::FtSearch {
+                true => match account.run(take).await {
+                    Ok((progress, reserved)) => {
+                        self.memory.absorb(reserved);
+                        progress
+                    }
+                    Err(error) => return Ok(SearchOutcome::Answered(MergedReply::Refused(error))),
+                },
                 false => take(),
             };
+            drop(round);
             match progress {
                 SearchProgress::Again => {}
                 SearchProgress::Unsettled(_) if start.elapsed() < MIGRATION_TIMEOUT => {

@@ -1,6 +1,8 @@
 //! Rewrites a command that passes data between shards: first into reads, and then, given their
 //! replies, into writes that need no other shard.
 
+use std::collections::BTreeSet;
+
 use cairn_engine::Exported;
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_and_flags;
@@ -11,7 +13,7 @@ use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::resp::frame::{bulk, reply_end};
 
-use super::copies::{Copies, exported};
+use super::copies::{Inputs, Key, exported};
 use super::error_reply;
 use crate::routing::multi_shard::{Fanout, args_per_key};
 
@@ -28,6 +30,16 @@ pub(super) fn inputs<'a>(op: &OpRef<'a>) -> impl Iterator<Item = &'a [u8]> + use
     let read = keys_and_flags(spec, argv)
         .filter(move |(_, it)| !(overwrites && it.contains(KeyFlags::OW)));
     read.filter_map(move |(at, _)| argv.get(at))
+}
+
+/// Returns the keys whose values a command needs.
+pub(super) fn copied_keys<'a>(op: &OpRef<'a>, flow: DataFlow) -> BTreeSet<Key<'a>> {
+    let count = match flow {
+        DataFlow::Compute | DataFlow::Store | DataFlow::Validity => usize::MAX,
+        DataFlow::Value => 1,
+        DataFlow::Absence | DataFlow::Member | DataFlow::Element => 0,
+    };
+    inputs(op).take(count).map(|key| (op.db, key)).collect()
 }
 
 pub(super) fn push<'a>(
@@ -49,19 +61,14 @@ fn list_ends(argv: Argv<'_>) -> Option<(bool, bool)> {
     argv.get(3).map_or(Some((false, true)), |from| is_left(from).zip(is_left(argv.get(4)?)))
 }
 
-/// Returns the reads for a command.
+/// Returns the reads for a command, besides the exports of its [`copied_keys`].
 pub(super) fn reads(op: &OpRef<'_>, flow: DataFlow) -> Vec<u8> {
-    use CommandId::{Exists, InternalExport, LIndex, LLen, SCard, SIsMember};
+    use CommandId::{Exists, LIndex, LLen, SCard, SIsMember};
     let (mut out, argv, db) = (Vec::new(), op.argv(), op.db);
     match flow {
-        DataFlow::Compute | DataFlow::Store | DataFlow::Validity => {
-            push(&mut out, InternalExport, db, inputs(op))
-        }
+        DataFlow::Compute | DataFlow::Store | DataFlow::Validity => {}
         DataFlow::Absence => push(&mut out, Exists, db, inputs(op)),
-        DataFlow::Value => {
-            push(&mut out, InternalExport, db, [&argv[1]]);
-            push(&mut out, Exists, db, [&argv[2]]);
-        }
+        DataFlow::Value => push(&mut out, Exists, db, [&argv[2]]),
         DataFlow::Member => {
             push(&mut out, SCard, db, [&argv[1]]);
             push(&mut out, SCard, db, [&argv[2]]);
@@ -108,12 +115,18 @@ fn has_replace(op: &OpRef<'_>) -> Result<bool, WireError> {
     Ok(replaces)
 }
 
-fn move_value(op: &OpRef<'_>, [source, exists]: [&[u8]; 2], writes: &mut Vec<u8>) -> Reply {
+fn move_value<'r>(
+    op: &OpRef<'r>,
+    values: &Inputs<'r>,
+    exists: &[u8],
+    writes: &mut Vec<u8>,
+) -> Reply {
     let (is_copy, is_rename) = (op.command == CommandId::Copy, op.command == CommandId::Rename);
     let replaces = has_replace(op).map_err(|error| error_reply(&error))? || is_rename;
-    let Some(value) = exported(source)?.pop().filter(Exported::exists) else {
+    let value = values.value((op.db, op.argv().get(1).unwrap_or_default()))?;
+    if !value.exists() {
         return Ok(if is_copy { ZERO.into() } else { error_reply(&WireError::NoSuchKey) });
-    };
+    }
     if checked(exists)? != ZERO && !replaces {
         return Ok(ZERO.into());
     }
@@ -155,18 +168,19 @@ impl Fanout<'_> {
     /// Takes the replies to a command's [`reads`]. Returns the command's writes and its reply.
     pub(super) async fn rewrite<'r>(
         &self,
-        op: &OpRef<'_>,
+        op: &OpRef<'r>,
         flow: DataFlow,
+        values: &mut Inputs<'r>,
         read: &mut impl Iterator<Item = &'r [u8]>,
     ) -> (Vec<u8>, Vec<u8>) {
         let (mut writes, mut next) = (Vec::new(), || read.next().unwrap_or_default());
         let (Ok(reply) | Err(reply)) = match flow {
             DataFlow::Compute | DataFlow::Store => {
-                self.compute(op, flow, next(), &mut writes).await
+                self.compute(op, flow, values, &mut writes).await
             }
-            DataFlow::Validity => self.validate(op, next(), &mut writes).await,
+            DataFlow::Validity => self.validate(op, values, &mut writes).await,
             DataFlow::Absence => set_if_absent(op, next(), &mut writes),
-            DataFlow::Value => move_value(op, [next(), next()], &mut writes),
+            DataFlow::Value => move_value(op, values, next(), &mut writes),
             DataFlow::Member => move_member(op, [next(), next(), next()], &mut writes),
             DataFlow::Element => move_element(op, [next(), next()], &mut writes),
         };
@@ -175,7 +189,12 @@ impl Fanout<'_> {
 
     /// Tries a command on copies of its values, and keeps it if that succeeds. Values that cannot be
     /// copied are checked only by their own shards.
-    async fn validate(&self, op: &OpRef<'_>, values: &[u8], writes: &mut Vec<u8>) -> Reply {
+    async fn validate<'r>(
+        &self,
+        op: &OpRef<'r>,
+        values: &mut Inputs<'r>,
+        writes: &mut Vec<u8>,
+    ) -> Reply {
         if !(op.argv().len() - 1).is_multiple_of(args_per_key(op.command.spec())) {
             return Err(error_reply(&WireError::WrongArity(op.command.spec().name)));
         }
@@ -186,26 +205,30 @@ impl Fanout<'_> {
         Ok(b"+OK\r\n".into())
     }
 
-    async fn compute(
+    async fn compute<'r>(
         &self,
-        op: &OpRef<'_>,
+        op: &OpRef<'r>,
         flow: DataFlow,
-        values: &[u8],
+        values: &mut Inputs<'r>,
         writes: &mut Vec<u8>,
     ) -> Reply {
         let (argv, mut ops) = (op.argv(), Vec::new());
         encode_op(&mut ops, op.command, op.db, argv);
         let first = keys_and_flags(op.command.spec(), argv).next();
-        let target = first.filter(|_| flow == DataFlow::Store).map(|(at, _)| &argv[at]);
+        let target = first.filter(|_| flow == DataFlow::Store).and_then(|(at, _)| argv.get(at));
         if target.is_some() {
             push(&mut ops, CommandId::InternalExport, op.db, target);
         }
-        let mut copies = Copies::new(inputs(op).map(|key| (op.db, key)), values, 0)?;
-        let mut reply = copies.run(self, ops).await?;
+        let read = copied_keys(op, flow);
+        let written = match flow {
+            DataFlow::Validity => read.clone(),
+            _ => target.map(|key| (op.db, key)).into_iter().collect(),
+        };
+        let mut reply = values.run(self, ops, (read, written)).await?;
         if let Some(target) = target {
             let result = reply.split_off(reply_end(&reply).unwrap_or(0));
             checked(&reply)?;
-            exported(&result)?.pop().unwrap_or_default().encode_import(writes, op, target);
+            exported(&result)?.encode_import(writes, op, target);
         }
         Ok(reply)
     }

@@ -3,12 +3,13 @@
 //! Each attempt divides the commands by shard ([`plan`]), runs them with [`two_phase_commit`] or as
 //! [`validated_reads`], and merges the replies ([`recipe`]). [`data_flow`] rewrites commands that
 //! pass data between shards, with the help of [`dependencies`] and [`copies`]. [`steps`] talks to one
-//! shard, and [`exactly_once`] answers retries.
+//! shard, [`memory`] reserves buffers, and [`exactly_once`] answers retries.
 
 mod copies;
 mod data_flow;
 mod dependencies;
 mod exactly_once;
+mod memory;
 mod migrating_keys;
 mod node_state;
 mod plan;
@@ -165,7 +166,8 @@ impl Fanout<'_> {
         ops: &[u8],
         watched: &[WatchedKeys<'_>],
     ) -> Result<Vec<u8>, Failure> {
-        let executor = self.any_replica().executor();
+        let mut reserved = Box::pin(self.reserve_ahead(ops)).await?;
+        let (executor, account) = (self.any_replica().executor(), self.memory.account());
         let mut timeout = self.any_replica().timeouts().scale(PREPARED_TIMEOUT, 8)
             + Duration::from_millis((ops.len() / BYTES_PER_MS) as u64);
         let (start, mut backoff, mut conflicts, mut misroutes) =
@@ -174,17 +176,22 @@ impl Fanout<'_> {
             let (began, mut plan) = (executor.now(), Plan::new(self.shards.table(), ops, watched)?);
             let needs_log =
                 self.once.is_some() || !watched.is_empty() || conflicts >= READ_ATTEMPTS;
+            account.forget_refusal();
+            let memory = account.reservation();
+            let attempt = Fanout { memory: &memory, ..*self };
             let attempted = match !needs_log && plan.can_validate() {
-                true => self.read_validated(&mut plan).await,
+                true => attempt.read_validated(&mut plan).await,
                 false => {
                     // A failed attempt would use up the watches.
                     let is_optimistic = conflicts < OPTIMISTIC_ATTEMPTS && watched.is_empty();
                     if is_optimistic && conflicts > 0 {
                         Box::pin(self.await_unlocked(&mut plan)).await;
                     }
-                    self.commit(&mut plan, is_optimistic, timeout).await
+                    attempt.commit(&mut plan, is_optimistic, timeout).await
                 }
             };
+            memory.set(attempted.as_ref().map_or(0, Vec::len).min(memory.bytes()));
+            self.memory.absorb(memory);
             let took = executor.now() - began - plan.queued_for;
             match attempted {
                 Err(Failure::Conflict)
@@ -201,6 +208,16 @@ impl Fanout<'_> {
                     }
                     executor.sleep(backoff.next_delay()).await;
                     Box::pin(self.locate_migrating(&plan)).await;
+                }
+                // Attempts can block each other by each holding a part of the budget. Wait for all
+                // that this one needs, holding none of it.
+                Err(Failure::Rejected(_))
+                    if watched.is_empty() && account.refused_bytes().is_some() =>
+                {
+                    let needed = account.refused_bytes().unwrap_or(0);
+                    let total = (needed + needed / 2).min(account.budget().limit_bytes());
+                    reserved.prepaid = None;
+                    reserved.prepaid = Some(account.prepay(total.max(needed)).await?);
                 }
                 ended => return ended,
             }

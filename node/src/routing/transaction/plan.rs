@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_engine::PART_BYTES_MAX;
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::spec::{DataFlow, Merge};
@@ -14,7 +15,7 @@ use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::{ShardedDatabases, Unit};
 
 use super::recipe::{Merging, Recipe};
-use super::{Failure, WatchedKeys, check_commands, error_reply};
+use super::{Failure, WatchedKeys, check_commands, error_reply, too_large_error};
 use crate::routing::large_write_staging::OPERATION_BYTES;
 use crate::routing::multi_shard::{args_per_key, shared_args};
 use crate::routing::target_shards::{self, Target, first_unit, for_each_key};
@@ -77,6 +78,11 @@ pub(super) fn encode_keys(out: &mut Vec<u8>, keys: &[(u64, &[u8])]) {
     }
 }
 
+/// Fails if a shard would get too much.
+pub(super) fn check_part_sizes(mut sizes: impl Iterator<Item = usize>) -> Result<(), Failure> {
+    if sizes.any(|bytes| bytes > PART_BYTES_MAX) { Err(too_large_error().into()) } else { Ok(()) }
+}
+
 impl<'a> Plan<'a> {
     pub(super) fn new(
         table: Arc<RoutingTable>,
@@ -104,7 +110,28 @@ impl<'a> Plan<'a> {
             part.guards.extend_from_slice(keys);
             part.watch = Some(guard.clone());
         }
+        if ops.len() > PART_BYTES_MAX {
+            check_part_sizes(plan.argument_bytes().into_values())?;
+        }
         Ok(plan)
+    }
+
+    /// Returns the size of each part's arguments, without copying them.
+    fn argument_bytes(&mut self) -> BTreeMap<u16, usize> {
+        let mut bytes = BTreeMap::new();
+        for at in 0..self.commands.len() {
+            let (op, placement) = self.commands[at];
+            let (spec, argv) = (op.command.spec(), op.argv());
+            if let Placement::Part(part) = placement {
+                *bytes.entry(part).or_default() += argv.total_bytes();
+                continue;
+            }
+            for (key, part) in keys_of(spec, argv).zip(self.parts_of(&op)) {
+                let own = argv.slice_from(key).iter().take(args_per_key(spec));
+                *bytes.entry(part).or_default() += own.map(<[u8]>::len).sum::<usize>();
+            }
+        }
+        bytes
     }
 
     fn sharded(&self) -> ShardedDatabases {
@@ -129,7 +156,7 @@ impl<'a> Plan<'a> {
         }) as u16
     }
 
-    fn part_of(&mut self, unit: Unit) -> u16 {
+    pub(super) fn part_of(&mut self, unit: Unit) -> u16 {
         if let Some(known) = self.migrating.get(&unit) {
             return *known;
         }

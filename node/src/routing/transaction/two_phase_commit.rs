@@ -9,21 +9,21 @@
 //! The deciding part holds no lock in an optimistic attempt. So the shard of the last conflict
 //! decides, and a single hot key is soon not locked at all.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_protocol::command::CommandId;
+use cairn_protocol::command::spec::DataFlow;
 use cairn_protocol::once::{DedupId, SenderKind};
-use cairn_protocol::op::encode_op;
+use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::frame::replies;
 use cairn_protocol::transaction::{Decision, Step, StepKind};
 use futures_util::future::join_all;
 
-use super::copies::Copies;
+use super::copies::{Copies, Inputs, push_exports};
 use super::dependencies::Dependencies;
 use super::exactly_once::{Manifest, part_id};
+use super::memory::{COPIES_PER_REPLY, COPIES_PER_WRITE};
 use super::migrating_keys::push_probe;
-use super::plan::{Division, Placement, Plan};
+use super::plan::{Division, Placement, Plan, check_part_sizes};
 use super::steps::{REPLY_LOST, StepFailure, StepReplies, is_dedup_error};
 use super::{Failure, RETRY_TIMEOUT, data_flow};
 use crate::ops::backoff::Backoff;
@@ -92,6 +92,28 @@ impl Fanout<'_> {
         Attempt { fanout: self, is_locked: vec![false; plan.parts.len()], plan, template, decider }
             .run()
             .await
+    }
+
+    /// Like [`Self::rewrite`], for a command that reads what earlier ones have written to `copies`.
+    async fn rewrite_predicted(
+        &self,
+        op: &OpRef<'_>,
+        flow: DataFlow,
+        copies: &mut Copies,
+    ) -> Result<(Vec<u8>, Vec<u8>), Failure> {
+        let mut ops = Vec::new();
+        if flow == DataFlow::Compute {
+            encode_op(&mut ops, op.command, op.db, op.argv());
+            return Ok((Vec::new(), copies.run(self, ops).await.map_err(Failure::Rejected)?));
+        }
+        let keys = data_flow::copied_keys(op, flow);
+        push_exports(&mut ops, &keys);
+        ops.extend(data_flow::reads(op, flow));
+        let predicted = copies.run(self, ops).await.map_err(Failure::Rejected)?;
+        let _predicted = self.memory.account().reserve(predicted.len()).await?;
+        let mut predicted = replies(&predicted);
+        let mut values = Inputs::new(keys, &mut predicted);
+        Ok(self.rewrite(op, flow, &mut values, &mut predicted).await)
     }
 }
 
@@ -210,26 +232,25 @@ impl Attempt<'_, '_> {
         let passing_data = commands.iter().map(|(op, placement)| (*op, placement.passes_data()));
         let Dependencies { readers, writers, keys } =
             Dependencies::find(&passing_data.collect::<Vec<_>>())?;
-        let (keys, mut reads) = (Vec::from_iter(keys), Vec::new());
-        let by_database = || keys.chunk_by(|one, next| one.0 == next.0);
-        for keys in by_database() {
-            let names = keys.iter().map(|(_, key)| *key);
-            data_flow::push(&mut reads, CommandId::InternalExport, keys[0].0, names);
-        }
+        let (fanout, mut copied, mut reads) = (self.fanout, keys.clone(), Vec::new());
         for (at, (op, placement)) in commands.iter().enumerate() {
             if let (Placement::Across(flow), false) = (placement, readers.contains(&at)) {
+                copied.extend(data_flow::copied_keys(op, *flow));
                 reads.extend(data_flow::reads(op, *flow));
             }
         }
-        let stored = self.lock_all(&reads).await?;
-        let now_ms = self.fanout.any_replica().wall_ms();
-        let (mut stored, mut copies) = (replies(&stored), BTreeMap::new());
-        for (keys, reply) in by_database().zip(&mut stored) {
-            let of_database = Copies::new(keys.iter().copied(), reply, now_ms);
-            copies.insert(keys[0].0, of_database.map_err(Failure::Rejected)?);
+        let mut exports = Vec::new();
+        push_exports(&mut exports, &copied);
+        let stored = self.lock_all(&[exports, reads].concat()).await?;
+        let _stored = fanout.memory.account().reserve(stored.len()).await?;
+        let mut stored = replies(&stored);
+        let mut values = Inputs::new(copied, &mut stored);
+        let mut copies = Copies::at(fanout.any_replica().wall_ms());
+        for key in keys {
+            let value = values.value(key).map_err(Failure::Rejected)?;
+            copies.import(fanout, key, value).await.map_err(Failure::Rejected)?;
         }
         for (at, (op, placement)) in commands.iter().enumerate() {
-            let copies = copies.entry(op.db).or_insert_with(|| Copies::empty(now_ms));
             let Placement::Across(flow) = *placement else {
                 self.plan.divide(division, op, *placement);
                 if writers.contains(&at) {
@@ -237,14 +258,15 @@ impl Attempt<'_, '_> {
                 }
                 continue;
             };
-            let (writes, reply) = if readers.contains(&at) {
-                let predicted = copies.run(self.fanout, data_flow::reads(op, flow)).await;
-                let predicted = predicted.map_err(Failure::Rejected)?;
-                self.fanout.rewrite(op, flow, &mut replies(&predicted)).await
-            } else {
-                self.fanout.rewrite(op, flow, &mut stored).await
+            let (writes, reply) = match readers.contains(&at) {
+                true => fanout.rewrite_predicted(op, flow, &mut copies).await?,
+                false => fanout.rewrite(op, flow, &mut values, &mut stored).await,
             };
+            fanout.check_memory()?;
+            let bytes = COPIES_PER_WRITE * writes.len() + COPIES_PER_REPLY * reply.len();
+            fanout.memory.grow(bytes).await?;
             self.plan.divide_writes(division, &writes, &reply);
+            check_part_sizes(division.ops.iter().map(Vec::len))?;
             if writers.contains(&at) {
                 copies.writes.extend(writes);
             }

@@ -4,10 +4,14 @@
 //! no version has changed, the values were current between the two rounds. Both rounds wait for
 //! locked keys, so they never see a transaction on only some shards.
 
+use std::collections::BTreeSet;
+
 use cairn_protocol::op::operations;
 use cairn_protocol::resp::frame::replies;
 use futures_util::future::join_all;
 
+use super::copies::{Inputs, push_exports};
+use super::memory::COPIES_PER_REPLY;
 use super::plan::{Placement, Plan};
 use super::{Failure, data_flow};
 use crate::ops::metrics::Counter;
@@ -17,6 +21,14 @@ use crate::routing::multi_shard::Fanout;
 impl Fanout<'_> {
     pub(super) async fn read_validated(&self, plan: &mut Plan<'_>) -> Result<Vec<u8>, Failure> {
         let (mut division, keys) = (plan.new_division(), plan.keys());
+        let (mut copied, mut exports) = (BTreeSet::new(), Vec::new());
+        for (op, placement) in &plan.commands {
+            if let Placement::Across(flow) = placement {
+                copied.extend(data_flow::copied_keys(op, *flow));
+            }
+        }
+        push_exports(&mut exports, &copied);
+        plan.divide_all(&mut division, &exports);
         for at in 0..plan.commands.len() {
             match plan.commands[at] {
                 (op, Placement::Across(flow)) => {
@@ -28,8 +40,9 @@ impl Fanout<'_> {
         let parts = || plan.parts.iter().map(|part| &part.route).zip(&keys);
         let reads =
             parts().zip(&division.ops).map(|((route, keys), ops)| self.read_part(route, keys, ops));
-        let (versions, read): (Vec<_>, Vec<_>) =
-            join_all(reads).await.into_iter().collect::<Result<_, _>>()?;
+        let answers = join_all(reads).await;
+        self.check_memory()?;
+        let (versions, read): (Vec<_>, Vec<_>) = answers.into_iter().collect::<Result<_, _>>()?;
         if !self.allows_stale && (plan.parts.len(), plan.commands.len()) != (1, 1) {
             let again =
                 join_all(parts().map(|(route, keys)| self.read_part(route, keys, &[]))).await;
@@ -44,14 +57,22 @@ impl Fanout<'_> {
         if !plan.passes_data() {
             return Ok(merged);
         }
+        drop(read);
+        self.memory.set(merged.len());
         let (mut read, mut all) = (replies(&merged), Vec::new());
+        let mut values = Inputs::new(copied, &mut read);
         for (op, placement) in &plan.commands {
-            match placement {
+            let computed;
+            let reply = match placement {
                 Placement::Across(flow) => {
-                    all.extend(Box::pin(self.rewrite(op, *flow, &mut read)).await.1)
+                    computed = Box::pin(self.rewrite(op, *flow, &mut values, &mut read)).await.1;
+                    &computed[..]
                 }
-                _ => all.extend_from_slice(read.next().unwrap_or_default()),
-            }
+                _ => read.next().unwrap_or_default(),
+            };
+            self.check_memory()?;
+            self.memory.grow(COPIES_PER_REPLY * reply.len()).await?;
+            all.extend_from_slice(reply);
         }
         Ok(all)
     }

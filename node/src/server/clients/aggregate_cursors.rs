@@ -11,10 +11,9 @@ use cairn_protocol::resp::Writer;
 use parking_lot::Mutex;
 
 use super::tenant_account::{Account, CursorReservation, NAME_OVERHEAD_BYTES};
+use crate::ops::buffer_budget::{BUFFERS, Reservation};
 use crate::ops::entropy;
 
-/// Memory limit for all cursors of a node, excluding those of tenants.
-const BYTES_MAX: u64 = 1 << 30;
 /// The low bits of an id are random, and the high bits identify its node. The id fits in a double,
 /// for JavaScript clients.
 const RANDOM_BITS: u32 = 42;
@@ -35,9 +34,9 @@ pub struct Cursor {
     id: u64,
     pages: Pages,
     owner: Owner,
-    bytes: u64,
+    _memory: Reservation,
     /// The charge against the tenant's quota.
-    held: Option<CursorReservation>,
+    _held: Option<CursorReservation>,
     used: Instant,
 }
 
@@ -75,11 +74,11 @@ impl Cursors {
         let (bytes, mut all) = (pages.bytes(), self.0.lock());
         let own_bytes = (NAME_OVERHEAD_BYTES + owner.index.len()) as u64;
         let held = account.map(|account| account.reserve_cursor(bytes + own_bytes)).transpose()?;
-        let others = all.values().filter(|cursor| cursor.held.is_none());
-        if held.is_none() && others.map(|cursor| cursor.bytes).sum::<u64>() + bytes > BYTES_MAX {
+        let memory = BUFFERS.lasting();
+        if !memory.try_grow((bytes + own_bytes) as usize) {
             return Err(WireError::Static(
-                "ERR the open cursors of this node would hold more than 1 GiB: read them to their end, drop them by \
-                 FT.CURSOR DEL, or wait until they are idle for their MAXIDLE",
+                "OOM this node's buffer-memory cannot hold another cursor: read the open ones to \
+                 their end, drop them by FT.CURSOR DEL, or request fewer rows",
             ));
         }
         let mut ids = std::iter::repeat_with(|| {
@@ -87,7 +86,7 @@ impl Cursors {
         });
         let id = ids.find(|id| !all.contains_key(id)).unwrap_or_default();
         pages.write_page(None, id as i64, w);
-        all.insert(id, Cursor { id, pages, owner, bytes, held, used: now });
+        all.insert(id, Cursor { id, pages, owner, _memory: memory, _held: held, used: now });
         Ok(())
     }
 

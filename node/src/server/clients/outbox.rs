@@ -110,6 +110,8 @@ impl Encoded {
 pub struct Outbox {
     /// Queued bytes, including those being sent. The connection checks this before reading.
     waiting_bytes: AtomicU64,
+    /// The bytes allocated for this queue since it was last empty.
+    allocated_bytes: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -153,6 +155,7 @@ impl Outbox {
         if state.is_closed {
             return PutOutcome::Closed;
         }
+        let is_first = message.resp2.is_none() && message.resp3.is_none();
         let message = message.in_proto(state.proto);
         let bytes = message.len() as u64;
         if bytes == 0 {
@@ -166,6 +169,10 @@ impl Outbox {
             state.messages = VecDeque::new();
             return PutOutcome::OverLimit;
         }
+        // A shared message counts for its first recipient.
+        let own = if is_first || matches!(message, Encoded::Short(_)) { bytes } else { 0 };
+        let earlier = self.allocated_bytes.load(Ordering::Relaxed).min(before);
+        self.allocated_bytes.store(earlier + own, Ordering::Relaxed);
         message.append_to(&mut state.messages);
         match before {
             0 => PutOutcome::First,
@@ -179,6 +186,11 @@ impl Outbox {
     /// Returns the number of unsent bytes.
     pub fn waiting_bytes(&self) -> u64 {
         self.waiting_bytes.load(Ordering::Acquire)
+    }
+
+    /// Returns about how many of the unsent bytes are not counted for another client.
+    pub fn own_bytes(&self) -> u64 {
+        self.allocated_bytes.load(Ordering::Relaxed).min(self.waiting_bytes())
     }
 
     /// Whether there is something to send.

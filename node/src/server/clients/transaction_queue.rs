@@ -29,6 +29,8 @@ pub struct Queue {
     /// The database for the next command, taking any queued SELECT into account.
     db: u64,
     failed: bool,
+    /// Its commands did not fit in memory, so further ones are not kept either.
+    pub is_discarded: bool,
     /// Blocking commands by position: the reply shape for their non-blocking form, or their parse
     /// error.
     attempts: BTreeMap<usize, Result<ReplyShape, WireError>>,
@@ -59,6 +61,9 @@ impl Queue {
         let checked = check(spec, argv);
         self.failed |= checked.is_err();
         checked?;
+        if self.is_discarded {
+            return Ok(());
+        }
         if spec.answered_by == AnsweredBy::Server {
             encode_op(&mut self.server, spec.id, 0, argv);
         } else if let Some(attempt) = blocking::parse_blocking(spec, db, argv) {
@@ -84,6 +89,16 @@ impl Queue {
     /// Records that a command was rejected, so that EXEC aborts.
     pub fn fail(&mut self) {
         self.failed = true;
+    }
+
+    /// Like [`Queue::fail`], and frees the commands.
+    pub fn discard(&mut self) {
+        *self = Queue { failed: true, is_discarded: true, ..Queue::new(self.db) };
+    }
+
+    /// Whether its commands were [discarded](Queue::discard).
+    pub fn is_discarded(&self) -> bool {
+        self.is_discarded
     }
 
     /// Whether a command was rejected while queuing, so that EXEC will abort.

@@ -18,6 +18,7 @@ use super::restore_compat::convert_payloads;
 use super::scratch_buffers::Scratch;
 use super::tenant_limits::RateLimiter;
 use super::{Connection, Disconnected, Requests};
+use crate::ops::buffer_budget::BUFFERS;
 use crate::server::clients::tenant_account::Account;
 
 /// On drop, refunds the CPU time that the tenant was charged in advance but did not use, even if
@@ -70,17 +71,36 @@ impl Connection {
             match next {
                 NextStep::Done => {
                     self.submit_pending(scratch).await?;
+                    if scratch.out.len() >= BUFFERS.flush_bytes() {
+                        self.socket.flush(&mut scratch.out).await?;
+                    }
+                    self.release_finished(scratch);
                     return Ok(());
                 }
                 NextStep::Submit => self.submit_pending(scratch).await?,
                 NextStep::FanOut(spec, target) => {
                     self.submit_pending(scratch).await?;
                     self.hooks().feed_monitors(spec, requests.argv(at));
-                    fan_out(&mut self.caller, scratch, requests.argv(at), spec, target).await?;
+                    fan_out(
+                        &mut self.caller,
+                        &self.socket,
+                        scratch,
+                        requests.argv(at),
+                        spec,
+                        target,
+                    )
+                    .await?;
                     self.caller.session.end_command();
                     at += 1;
                 }
-                NextStep::Flush => self.socket.flush(&mut scratch.out).await?,
+                NextStep::Flush => Box::pin(self.flush_and_pace(scratch)).await?,
+                NextStep::Reserve(spec) => {
+                    self.submit_pending(scratch).await?;
+                    if !Box::pin(self.reserve_queued(scratch, spec, requests.argv(at))).await? {
+                        self.caller.session.end_command();
+                        at += 1;
+                    }
+                }
                 NextStep::Confirm => {
                     let db = self.caller.session.db;
                     scratch.confirmations.confirm(&self.routes, db, requests, at).await;
@@ -185,6 +205,10 @@ impl Connection {
                     at += 1;
                 }
             }
+            if scratch.out.len() >= BUFFERS.flush_bytes() {
+                Box::pin(self.flush_and_pace(scratch)).await?;
+            }
+            self.release_finished(scratch);
         }
     }
 

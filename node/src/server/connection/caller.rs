@@ -129,6 +129,7 @@ impl Caller {
             allows_stale: self.session.allows_stale_reads(),
             only_locally_led: self.session.is_direct,
             once: self.session.once,
+            memory: &self.client.buffers.replies,
         }
     }
 

@@ -39,6 +39,8 @@ pub(super) enum NextStep {
     Submit,
     /// A multi-shard command.
     FanOut(&'static Spec, Target),
+    /// Wait for the memory to queue this command, then continue.
+    Reserve(&'static Spec),
     /// Flush replies, then continue.
     Flush,
     /// A server command that needs all earlier requests to finish first.

@@ -12,6 +12,7 @@ use super::Connection;
 use super::async_commands::saving::save_and_reply;
 use super::async_commands::settings::change_shared_settings;
 use super::async_commands::wait_replicas::answer_wait_now;
+use super::backpressure::append_reply;
 use super::batch_limits::{SUBMIT_BYTES, weight_bytes};
 use super::classify::fail_transaction;
 use super::command_stats::{note_call, note_failure};
@@ -129,7 +130,7 @@ impl Connection {
         };
         match executed {
             ExecOutcome::Done(parts) => {
-                return self.write_exec_reply(scratch, &queue, &parts).await;
+                return self.write_exec_reply(scratch, &queue, parts).await;
             }
             ExecOutcome::WatchConflict => return self.answer_watch_conflict(scratch, &queue).await,
             ExecOutcome::Refused(reply) => scratch.out.extend_from_slice(&reply),
@@ -175,7 +176,7 @@ impl Connection {
         &mut self,
         scratch: &mut Scratch,
         queue: &Queue,
-        parts: &EngineReplies,
+        parts: EngineReplies,
     ) -> FollowUp {
         // With CAIRN.ONCE, count the replies rather than the queued commands: they may come from an
         // earlier attempt that queued different commands.
@@ -196,11 +197,11 @@ impl Connection {
         if is_one_run {
             self.stats().record_execution(parts.nanos(), parts.bytes().len(), ran);
         }
-        let mut one_by_one = (!is_one_run).then(ran).into_iter().flatten();
         if queue.is_all_engine() {
-            scratch.out.extend_from_slice(parts.bytes());
+            append_reply(&mut scratch.out, parts.into_bytes());
             return FollowUp::Continue;
         }
+        let mut one_by_one = (!is_one_run).then(ran).into_iter().flatten();
         let (mut parts, mut requests) = (parts.iter(), queue.server_commands());
         let mut after = FollowUp::Continue;
         for (at, &spec) in queue.commands().iter().enumerate() {

@@ -6,6 +6,7 @@ use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::Argv;
 
 use super::Disconnected;
+use super::backpressure::append_reply;
 use super::caller::Caller;
 use super::classify::needs_confirmed_map;
 use super::cluster_wide::run_operation;
@@ -13,6 +14,7 @@ use super::command_stats::{CommandStats, note_call, note_failure};
 use super::routes::for_client;
 use super::scratch_buffers::Scratch;
 use super::search::search;
+use super::socket::Socket;
 use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::routing::multi_shard::MIGRATION_TIMEOUT;
@@ -24,6 +26,7 @@ use crate::shard::batch::ExecutedCommand;
 /// Executes a multi-shard command.
 pub(super) async fn fan_out(
     caller: &mut Caller,
+    socket: &Socket,
     scratch: &mut Scratch,
     argv: Argv<'_>,
     spec: &'static Spec,
@@ -35,7 +38,9 @@ pub(super) async fn fan_out(
         Target::AllAtomically | Target::All(Merge::Ok) | Target::Database(Merge::Ok) => {
             run_operation(&caller.thread.shared, spec, caller.session.db, argv).await
         }
-        Target::Database(Merge::Documents) => Some(search(caller, spec, argv).await?),
+        Target::Database(Merge::Documents) => {
+            Some(socket.unless_gone(false, search(caller, spec, argv)).await??)
+        }
         _ if makes_approximate(&caller.thread.shared, spec) => {
             let words = cairn_engine::with_approximation(argv);
             let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
@@ -51,22 +56,22 @@ pub(super) async fn fan_out(
     };
     let outcome = match ordered {
         Some(outcome) => outcome,
-        None => caller
-            .multi_shard_executor()
-            .execute(spec, argv, target)
-            .await
-            .map_err(|_| Disconnected)?,
+        None => {
+            let (fanout, is_read) = (caller.multi_shard_executor(), !spec.is_write());
+            let executed = fanout.execute(spec, argv, target);
+            let is_discardable = is_read && target == Target::Atomic;
+            socket.unless_gone(is_discardable, executed).await?.map_err(|_| Disconnected)?
+        }
     };
-    let reply = for_client(caller.encode_reply(|w| outcome.write(w)));
+    let reply = for_client(outcome.encode(caller.session.proto));
     note_failure(&caller.thread, spec, &reply);
-    if !caller.session.is_silent() {
-        scratch.out.extend_from_slice(&reply);
-    }
-    let nanos = clock::nanos_since(start);
+    let (nanos, reply_bytes) = (clock::nanos_since(start), reply.len());
     note_call(&caller.thread, spec, nanos);
-    let reply_bytes = reply.len();
     CommandStats::new(caller)
         .record_execution(nanos, reply_bytes, || [ExecutedCommand { spec, argv, reply_bytes }]);
+    if !caller.session.is_silent() {
+        append_reply(&mut scratch.out, reply);
+    }
     Ok(())
 }
 

@@ -7,18 +7,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use cairn_engine::{Effects, OpEnv, ZeroCopyReply};
+use cairn_protocol::WireError;
 use cairn_protocol::command::Spec;
 use cairn_store::Db;
 use tokio::time::timeout_at;
 
+use super::backpressure::append_reply;
 use super::caller::Caller;
 use super::command_stats::{CommandStats, note_call, note_failure};
 use super::local_reads::ReadAuthority;
 use super::scratch_buffers::Scratch;
 use super::socket::Socket;
-use super::thread::Thread;
 use super::zero_copy::{Copied, END, SharedReply};
-use super::{Connection, Disconnected, FLUSH_BYTES, Requests};
+use super::{Connection, Disconnected, Requests};
+use crate::ops::buffer_budget::{BUFFERS, Reservation};
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
 use crate::routing::ShardRoute;
@@ -26,9 +28,14 @@ use crate::shard::batch::{ExecutedCommand, Ticket};
 use crate::shard::paging::disk_wait::DiskWait;
 use crate::shard::pinned_read::{MAX_PIN_TIME, PinnedRead, PinnedReply};
 
-/// The reply when a command panics on a blocking thread.
-pub(super) const INTERNAL_ERROR_REPLY: &[u8] =
-    b"-ERR the command failed with an internal error; see the server's log\r\n";
+/// An executed read.
+struct Executed {
+    read: Arc<PinnedRead>,
+    reply: Vec<u8>,
+    borrowed: Option<ZeroCopyReply>,
+    /// Covers `reply`.
+    reservation: Reservation,
+}
 
 /// A read deferred until the client has received the earlier replies.
 enum Deferred {
@@ -133,33 +140,30 @@ impl<'a> LargeReplies<'a> {
         scratch: &mut Scratch,
         read: PinnedRead,
     ) -> Result<(), Disconnected> {
-        let (read, (mut reply, borrowed)) = self.run_deferred(read).await;
+        let read = Arc::new(read);
+        let ran = self.socket.unless_gone(false, run_pinned_read(read, self.caller)).await?;
+        let Executed { read, reply, borrowed, reservation } = self.record(ran);
         if read.silent {
             return Ok(());
         }
-        if reply.len() < FLUSH_BYTES {
+        if let Some(borrowed) = borrowed {
             scratch.out.extend_from_slice(&reply);
-            return match borrowed {
-                Some(borrowed) => {
-                    self.socket.send_zero_copy(&mut scratch.out, read, borrowed).await
-                }
-                None => Ok(()),
-            };
+            return self.socket.send_zero_copy(&mut scratch.out, read, borrowed).await;
         }
         // Release the pin first, since the client may be slow.
         drop(read);
-        // Flush the earlier replies, then send this one without copying it.
-        self.socket.flush(&mut scratch.out).await?;
-        self.socket.flush(&mut reply).await
+        self.caller.client.buffers.replies.absorb(reservation);
+        append_reply(&mut scratch.out, reply);
+        Ok(())
     }
 
-    /// Runs a slow read and records its statistics.
-    async fn run_deferred(
-        self,
-        read: PinnedRead,
-    ) -> (Arc<PinnedRead>, (Vec<u8>, Option<ZeroCopyReply>)) {
-        let (_permit, start) = (read.turn().await, clock::now());
-        let (read, (reply, effects, borrowed)) = run_pinned_read(read, &self.caller.thread).await;
+    /// Records the statistics of a slow read, and turns its failure into a reply.
+    fn record(self, Ran { read, outcome, nanos }: Ran) -> Executed {
+        let ((reply, effects, borrowed), reservation) = outcome.unwrap_or_else(|error| {
+            let reply = self.caller.encode_reply(|w| w.error(&error));
+            ((reply, Effects::default(), None), self.caller.client.buffers.account().reservation())
+        });
+        reservation.set(reply.len().min(reservation.bytes()));
         self.caller.thread.stats.count_effects(&effects);
         note_failure(&self.caller.thread, read.spec(), &reply);
         let borrowed_bytes = |borrowed: &ZeroCopyReply| {
@@ -167,12 +171,8 @@ impl<'a> LargeReplies<'a> {
         };
         let reply_bytes = reply.len() + borrowed.as_ref().map_or(0, borrowed_bytes);
         let ran = || [ExecutedCommand { spec: read.spec(), argv: read.argv(), reply_bytes }];
-        CommandStats::new(self.caller).record_execution(
-            clock::nanos_since(start),
-            reply_bytes,
-            ran,
-        );
-        (read, (reply, borrowed))
+        CommandStats::new(self.caller).record_execution(nanos, reply_bytes, ran);
+        Executed { read, reply, borrowed, reservation }
     }
 
     /// Serves a deferred read and flushes if enough output has accumulated.
@@ -183,31 +183,39 @@ impl<'a> LargeReplies<'a> {
     ) -> Result<(), Disconnected> {
         match deferred {
             Deferred::Pinned(read) => self.answer_pinned_read(scratch, read).await?,
-            Deferred::Copied(mut copied) => {
-                self.socket.flush(&mut scratch.out).await?;
-                self.socket.flush(&mut copied.bytes).await?;
+            Deferred::Copied(Copied { bytes, reservation }) => {
+                reservation
+                    .into_iter()
+                    .for_each(|it| self.caller.client.buffers.replies.absorb(it));
+                append_reply(&mut scratch.out, bytes);
             }
         }
-        if scratch.out.len() >= FLUSH_BYTES {
+        if scratch.out.len() >= BUFFERS.flush_bytes() {
             self.socket.flush(&mut scratch.out).await?;
         }
+        self.caller.client.buffers.replies.set(0);
         Ok(())
     }
 
     /// Executes a deferred read and copies its whole reply.
     async fn copy_out(self, read: PinnedRead) -> Result<Copied, Disconnected> {
-        let (read, (reply, borrowed)) = self.run_deferred(read).await;
+        // The reply that is being sent stalls meanwhile, so this must not wait for memory.
+        let (account, start) = (self.caller.client.buffers.account(), clock::now());
+        let read = Arc::new(read);
+        let (_permit, reader) = (read.turn().await, Arc::clone(&read));
+        let job = account.reservation();
+        let ran = tokio::task::spawn_blocking(move || job.cover(|| reader.run())).await;
+        let outcome = ran.map_err(|_| Disconnected)?.map_err(|_| self.socket.close_for_copies())?;
+        let ran = Ran { read, outcome: Ok(outcome), nanos: clock::nanos_since(start) };
+        let Executed { read, reply, borrowed, reservation } = self.record(ran);
         if read.silent {
             return Ok(Copied::default());
         }
         let (bytes, reservation) = match borrowed {
             Some(borrowed) => self.socket.copy(SharedReply::new(reply, borrowed), read).await?,
-            None => {
-                let reservation = self.socket.reserve_copy(reply.len() as u64)?;
-                (reply, reservation)
-            }
+            None => (reply, reservation),
         };
-        Ok(Copied::new(bytes, reservation))
+        Ok(Copied { bytes, reservation: Some(reservation) })
     }
 
     /// Streams the remainder of a reply from another node, chunk by chunk as the client reads.
@@ -246,21 +254,30 @@ impl<'a> LargeReplies<'a> {
     }
 }
 
-/// Runs a read: inline if it is a simple lookup, otherwise on a blocking thread.
-async fn run_pinned_read(read: PinnedRead, thread: &Thread) -> (Arc<PinnedRead>, PinnedReply) {
-    let read = Arc::new(read);
+/// The result of running a read.
+struct Ran {
+    read: Arc<PinnedRead>,
+    outcome: Result<(PinnedReply, Reservation), WireError>,
+    nanos: u64,
+}
+
+/// Runs a read: inline if it is a simple lookup, otherwise on a blocking thread and within the
+/// buffer budget.
+async fn run_pinned_read(read: Arc<PinnedRead>, caller: &Caller) -> Ran {
+    let (_permit, start) = (read.turn().await, clock::now());
+    let (thread, account) = (&caller.thread, caller.client.buffers.account());
     // Until the pool is verified, every read validates its data, which is slower.
     let is_paged = thread.shared.first_replica().paging.is_on();
-    if read.is_brief() && !is_paged && thread.shared.scrubbing.trusted.load(Ordering::Relaxed) {
-        let reply = read.run();
-        return (read, reply);
-    }
-    let reader = Arc::clone(&read);
-    let walk =
-        tokio::task::spawn_blocking(move || DiskWait::of(reader.is_paged(), || reader.run()));
-    let failed =
-        |_| ((INTERNAL_ERROR_REPLY.to_vec(), Effects::default(), None), DiskWait::default());
-    let (reply, wait) = walk.await.unwrap_or_else(failed);
-    wait.count_lookup(&thread.stats);
-    (read, reply)
+    let is_trusted = thread.shared.scrubbing.trusted.load(Ordering::Relaxed);
+    let outcome = if read.is_brief() && !is_paged && is_trusted {
+        Ok((read.run(), account.reservation()))
+    } else {
+        let reader = Arc::clone(&read);
+        let ran = account.run(move || DiskWait::of(reader.is_paged(), || reader.run())).await;
+        ran.map(|((reply, wait), reservation)| {
+            wait.count_lookup(&thread.stats);
+            (reply, reservation)
+        })
+    };
+    Ran { read, outcome, nanos: clock::nanos_since(start) }
 }

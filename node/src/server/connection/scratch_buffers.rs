@@ -9,12 +9,13 @@ use super::caller::Caller;
 use super::leader_reads::Confirmations;
 use super::local_reads::CompletedRead;
 use super::pending_batches::ShardBatches;
+use crate::ops::buffer_budget::BUFFERS;
 use crate::ops::metrics::Counter;
 use crate::routing::follower_reads::ReadIndexes;
 use crate::server::net::buffer_cache::LargeBufferCache;
 use crate::server::row;
 
-/// Buffers with more capacity than this are not pooled with their set.
+/// Buffers with more capacity than this are not pooled with their set. A small budget lowers it.
 const KEEP_BYTES: usize = 1 << 20;
 
 /// Buffers that a connection borrows while it processes a batch.
@@ -43,10 +44,11 @@ impl Scratch {
 
     #[inline]
     pub(super) fn reset(&mut self, large_buffers: &LargeBufferCache) {
-        if self.input.capacity() > KEEP_BYTES {
+        let keep_bytes = KEEP_BYTES.min(2 * BUFFERS.flush_bytes());
+        if self.input.capacity() > keep_bytes {
             large_buffers.keep(std::mem::take(&mut self.input));
         }
-        if self.out.capacity() > KEEP_BYTES {
+        if self.out.capacity() > keep_bytes {
             self.out = Vec::new();
         }
         self.input.clear();

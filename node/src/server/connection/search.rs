@@ -45,6 +45,8 @@ pub(super) async fn search(
             }
             SearchOutcome::Pages(pages) => {
                 let owner = Owner { user: user.name().to_vec(), index: argv[1].to_vec() };
+                // The cursor has its own reservation.
+                caller.client.buffers.replies.set(0);
                 let node = shared.first_replica().status().node;
                 MergedReply::One(caller.encode_reply(|w| {
                     if let Err(error) = shared.cursors.open(

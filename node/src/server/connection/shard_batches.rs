@@ -2,11 +2,11 @@
 
 use futures_util::future::join_all;
 
+use super::caller::Caller;
 use super::command_stats::take_replies;
 use super::merged_writes::{Membership, may_merge};
 use super::pending_batches::Lane;
 use super::scratch_buffers::Scratch;
-use super::thread::Thread;
 use super::{Connection, Disconnected};
 use crate::ops::clock;
 use crate::routing::multi_shard::{LaneReplies, take_lane};
@@ -75,7 +75,7 @@ impl Connection {
         let mut answers = Vec::with_capacity(lanes.len());
         for lane in &lanes {
             self.stats().record_batch(&lane.submission.batch());
-            answers.push((lane_replies(&self.caller.thread, lane).await?, 0));
+            answers.push((lane_replies(&self.caller, lane).await?, 0));
         }
         let mut order = order.into_iter().peekable();
         while let Some((lane, upto)) = order.next() {
@@ -103,9 +103,10 @@ impl Connection {
 }
 
 /// Returns a lane's replies, their boundaries and the commands to reroute.
-async fn lane_replies(thread: &Thread, lane: &Lane) -> Result<LaneReplies, Disconnected> {
+async fn lane_replies(caller: &Caller, lane: &Lane) -> Result<LaneReplies, Disconnected> {
     let take = |batch: &mut Batch, replies: &mut Vec<u8>| {
-        take_replies(thread, batch, replies);
+        take_replies(&caller.thread, batch, replies);
     };
-    take_lane(&lane.route, &lane.submission, take).await.map_err(|_| Disconnected)
+    let memory = &caller.client.buffers.replies;
+    take_lane(&lane.route, &lane.submission, memory, take).await.map_err(|_| Disconnected)
 }

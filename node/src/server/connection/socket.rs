@@ -19,6 +19,7 @@ use super::input_backlog::Backlog;
 use super::scratch_buffers::Scratch;
 use super::thread::Thread;
 use super::{Disconnected, READ_BYTES, READ_BYTES_MAX, READ_REQUESTS};
+use crate::ops::buffer_budget::{BUFFERS, SMALL_BYTES};
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
 use crate::server::clients::outbox::OutboxChunk;
@@ -61,6 +62,8 @@ pub(super) struct Socket {
     backlog: RefCell<Backlog>,
     /// Size limit for one request, and for the backlog.
     request_bytes_max: Cell<usize>,
+    /// The total size of the output so far.
+    pub(super) sent_bytes: Cell<u64>,
     /// Nothing more may be sent, because a write's outcome is unknown.
     broken: Cell<bool>,
 }
@@ -74,7 +77,8 @@ impl Socket {
             account: None,
             partial: Vec::new(),
             request_bytes: 0,
-            backlog: RefCell::new(Backlog::new(&thread.shared.input_backlog_bytes)),
+            backlog: RefCell::default(),
+            sent_bytes: Cell::new(0),
             request_bytes_max: Cell::new(0),
             broken: Cell::new(false),
         }
@@ -99,6 +103,9 @@ impl Socket {
     /// meanwhile. Returns `None` if the peer closed, the connection was killed, or the node is
     /// shutting down and no input is left.
     pub(super) async fn receive(&mut self, decoder: &RequestDecoder) -> Option<Box<Scratch>> {
+        if !self.partial.is_empty() && !self.try_reserve_request(decoder) {
+            Box::pin(self.reserve_request(decoder)).await.ok()?;
+        }
         for turn in 0u32.. {
             self.send_messages().await.ok()?;
             // Messages published before a request precede its reply, but a steady stream of them
@@ -197,6 +204,9 @@ impl Socket {
     /// Saves the input after the first `consumed` bytes for the next read.
     pub(super) fn keep_partial(&mut self, input: &mut Vec<u8>, consumed: usize) {
         let left = input.len() - consumed;
+        if consumed > 0 {
+            self.client.buffers.request.set(0);
+        }
         if left > SWAP_BYTES {
             input.drain(..consumed);
             std::mem::swap(&mut self.partial, input);
@@ -208,13 +218,17 @@ impl Socket {
     }
 
     /// Reads available input into the backlog and registers for more. Stops at the request size
-    /// limit, which applies backpressure.
+    /// limit or the end of the buffer budget, which applies backpressure.
     pub(super) fn fill_backlog(&self, cx: &mut Context<'_>) {
         let mut backlog = self.backlog.borrow_mut();
         let before = backlog.len();
         let max_bytes = self.request_bytes_max.get();
-        while backlog.has_capacity(max_bytes) && self.stream.poll_read_ready(cx).is_ready() {
-            match backlog.fill(|bytes| self.stream.try_read(bytes)) {
+        while backlog.len() < max_bytes && self.stream.poll_read_ready(cx).is_ready() {
+            let memory = &self.client.buffers.backlog;
+            let Some(read) = backlog.fill(memory, |bytes| self.stream.try_read(bytes)) else {
+                break;
+            };
+            match read {
                 Ok(1..) => self.thread.stats.count(Counter::total_reads_processed, 1),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 // EOF or an error is noticed again after the backlog has been served.
@@ -234,7 +248,7 @@ impl Socket {
 
     /// Moves as much of the backlog as fits into `input`. Returns false if it is empty.
     fn take_backlog(&mut self, input: &mut Vec<u8>) -> bool {
-        self.backlog.get_mut().take(input)
+        self.backlog.get_mut().take(&self.client.buffers.backlog, input)
     }
 
     /// Returns the size of the backlog.
@@ -242,22 +256,30 @@ impl Socket {
         self.backlog.get_mut().len()
     }
 
-    /// Sends all of `out`, waiting for the socket to become writable as needed.
+    /// Sends all of `out`, waiting for the socket to become writable as needed. Releases the memory
+    /// that was reserved for replies.
     pub(super) async fn flush(&self, out: &mut Vec<u8>) -> Result<(), Disconnected> {
         if out.is_empty() && !self.broken.get() {
             return Ok(());
         }
         self.check_output(out.len() as u64)?;
+        let reserved = &self.client.buffers.replies;
+        reserved.set(if out.len() > SMALL_BYTES { out.len() } else { 0 });
         let sent = self.send(out).await;
         self.count_sent(out.len() as u64);
         self.thread.stats.count(Counter::total_writes_processed, 1);
         out.clear();
+        if reserved.bytes() > 0 {
+            out.shrink_to(4 * BUFFERS.flush_bytes());
+            reserved.set(0);
+        }
         sent
     }
 
     #[inline]
     pub(super) fn count_sent(&self, bytes: u64) {
         self.thread.stats.count(Counter::total_net_output_bytes, bytes);
+        self.sent_bytes.update(|sent| sent + bytes);
         if let Some(account) = &self.account {
             account.add(UsageCounter::BytesOut, bytes);
         }

@@ -24,6 +24,7 @@ impl Connection {
         &mut self,
         scratch: &mut Scratch,
     ) -> Result<(), Disconnected> {
+        self.read_window.submit();
         if scratch.batches.has_lanes() {
             return self.submit_lanes(scratch).await;
         }

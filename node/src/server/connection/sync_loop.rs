@@ -7,6 +7,7 @@ use cairn_protocol::command::blocking::may_block;
 use cairn_protocol::command::spec::{Merge, Shards};
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
 
+use super::backpressure::{may_return_stored_value, values_read};
 use super::batch_limits::{
     SUBMIT_BYTES, exceeds_low_space_limit, may_add_indexes, may_unblock_clients, weight_bytes,
 };
@@ -17,13 +18,16 @@ use super::exec::exec_is_plain;
 use super::local_reads::{
     CompletedRead, Lookahead, ReadRun, can_read_locally, prefetch_from_shards,
 };
+use super::reply_forecast::may_reply_much;
 use super::scratch_buffers::Scratch;
 use super::search::needs_search_coordination;
-use super::{Connection, FLUSH_BYTES, Requests, large_deletes};
+use super::{Connection, Requests, large_deletes};
+use crate::ops::buffer_budget::BUFFERS;
 use crate::ops::clock;
 use crate::routing::target_shards::Target;
 use crate::routing::{ShardRoute, large_write_staging};
 use crate::server::acl::selector::is_search;
+use crate::server::clients::transaction_queue::Queue;
 use crate::server::commands;
 use crate::shard::batch::{ExecutedCommand, READS_PER_LOCK, is_brief, is_long};
 
@@ -37,6 +41,7 @@ struct Pass<'g, 'r> {
     /// Whether each command is timed individually.
     times_each: bool,
     reply_larger_than: u64,
+    flush_bytes: usize,
 }
 
 impl Connection {
@@ -61,6 +66,7 @@ impl Connection {
             requests,
             times_each: self.stats().times_each_command(),
             reply_larger_than: thread.settings().reply_larger_than,
+            flush_bytes: BUFFERS.flush_bytes(),
         };
         let (has_hooks, mut checked_db, mut next) = (self.hooks().are_active(), 0, None);
         self.caller.session.refresh_user(&thread.shared.acl, &thread.settings());
@@ -100,6 +106,9 @@ impl Connection {
                     Detour::Stop(next) => {
                         return claim_before(&self.caller.session, next, requests.argv(*at));
                     }
+                    Detour::Queue(spec) if !self.try_reserve_queued(requests.argv(*at)) => {
+                        return NextStep::Reserve(spec);
+                    }
                     Detour::Queue(spec) => self.enqueue(scratch, spec, requests.argv(*at)),
                     Detour::Refuse(spec, refusal) => scratch.refuse(&self.caller, spec, &refusal),
                 }
@@ -129,13 +138,18 @@ impl Connection {
                 if spec.id == CommandId::Exec && exec_is_plain(&self.caller.session) =>
             {
                 pass.run.finish(&self.caller, scratch, pass.requests);
-                let queued =
-                    self.caller.session.queue.as_ref().map_or(&[][..], |queue| queue.commands());
+                let queue = self.caller.session.queue.as_deref();
+                if queue.is_some_and(|queue| may_reply_much(&self.routes, queue)) {
+                    return Err(NextStep::Server(spec).into());
+                }
+                let queued = queue.map_or(&[][..], Queue::commands);
                 if scratch.batches.is_closed_to(queued) {
                     return Err(NextStep::Submit.into());
                 }
+                let reads = queued.iter().filter(|it| may_return_stored_value(it)).count();
                 self.hooks().before_transaction(&self.routes);
-                let must_submit = self.queue_exec(scratch) >= SUBMIT_BYTES;
+                let must_submit = self.queue_exec(scratch) >= SUBMIT_BYTES
+                    || reads > 0 && self.fills_window(scratch, reads);
                 Ok((must_submit || pass.times_each).then_some(NextStep::Submit))
             }
             AnsweredBy::Server
@@ -152,7 +166,8 @@ impl Connection {
                         [ExecutedCommand { spec, argv, reply_bytes }]
                     });
                 }
-                Ok(self.caller.cpu().has_used_time_slice().then_some(NextStep::Submit))
+                let is_full = scratch.out.len() >= pass.flush_bytes;
+                Ok((is_full || self.caller.cpu().has_used_time_slice()).then_some(NextStep::Submit))
             }
             AnsweredBy::Server => Err(NextStep::Server(spec).into()),
             AnsweredBy::Attempt => Err(NextStep::Block(spec).into()),
@@ -194,8 +209,10 @@ impl Connection {
             let silent = scratch.batches.drops_reply(&self.caller.session, &self.routes);
             let mut batch = scratch.batches.open(&self.caller);
             batch.push_read(spec, self.caller.session.db, argv, silent);
-            return Ok((weight_bytes(&batch) >= SUBMIT_BYTES || pass.times_each)
-                .then_some(NextStep::Submit));
+            let is_full = weight_bytes(&batch) >= SUBMIT_BYTES;
+            drop(batch);
+            let is_full = self.fills_window(scratch, values_read(spec, argv)) || is_full;
+            return Ok((is_full || pass.times_each).then_some(NextStep::Submit));
         }
         let looks_ahead = !self.caller.session.is_restricted
             && self.caller.session.selected.is_none()
@@ -224,7 +241,7 @@ impl Connection {
                 return Ok(Some(NextStep::Flush));
             }
         }
-        Ok((scratch.out.len() >= FLUSH_BYTES).then_some(NextStep::Flush))
+        Ok((scratch.out.len() >= pass.flush_bytes).then_some(NextStep::Flush))
     }
 
     #[inline(always)]
@@ -257,6 +274,7 @@ impl Connection {
         }
         let held = self.queue_write(scratch, pass.requests, spec, at);
         let must_submit = held >= SUBMIT_BYTES
+            || may_return_stored_value(spec) && self.fills_window(scratch, 1)
             || exceeds_low_space_limit(&self.routes, &scratch.batches, held)
             || may_unblock_clients(&self.caller.session, &self.routes, spec, argv)
             || may_add_indexes(&self.routes, spec);

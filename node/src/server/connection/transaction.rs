@@ -13,17 +13,19 @@ use cairn_protocol::resp::frame::replies;
 use cairn_protocol::resp::{Proto, Writer};
 use cairn_store::Db;
 
+use super::Disconnected;
 use super::batch_limits::SUBMIT_BYTES;
 use super::caller::Caller;
 use super::command_hooks::Hooks;
 use super::command_stats::{note_call, note_failure, take_replies};
-use super::large_reads::INTERNAL_ERROR_REPLY;
 use super::local_reads::ReadAuthority;
+use super::reply_forecast::{may_reply_much, reserve_replies};
 use super::routes::Routes;
 use super::scratch_buffers::Scratch;
 use super::socket::Socket;
 use super::tenant_limits::record_limit_rejections;
 use super::watch::LeaderWatch;
+use crate::ops::buffer_budget::BUFFERS;
 use crate::ops::clock;
 use crate::ops::metrics::LockKind;
 use crate::routing::large_write_staging;
@@ -76,6 +78,10 @@ impl EngineReplies {
         &self.replies
     }
 
+    pub(super) fn into_bytes(self) -> Vec<u8> {
+        self.replies
+    }
+
     pub(super) fn nanos(&self) -> u64 {
         self.nanos
     }
@@ -122,11 +128,24 @@ impl<'a> TransactionRunner<'a> {
         let session = &self.caller.session;
         if !queue.writes()
             && session.once.is_none()
-            && let Some(executed) = self.exec_reads(queue, watching).await
+            && let Some(executed) = self.exec_reads(socket, queue, watching).await
         {
             return executed;
         }
+        if let Some(refused) = self.reserve_logged_replies(queue).await {
+            return refused;
+        }
         self.exec_writes(socket, watch, scratch, queue, watching).await
+    }
+
+    /// Returns the outcome if the replies of a transaction that will be logged cannot fit.
+    async fn reserve_logged_replies(self, queue: &Queue) -> Option<ExecOutcome> {
+        // A retry needs its original reply, whatever its reads would return now.
+        if self.caller.session.once.is_some() || !may_reply_much(self.routes, queue) {
+            return None;
+        }
+        let refusal = Box::pin(reserve_replies(self.caller, self.routes, queue)).await.err()?;
+        Some(ExecOutcome::Refused(self.caller.encode_reply(|w| w.error(&refusal))))
     }
 
     /// Executes a transaction whose keys or watched keys are in several slots.
@@ -140,9 +159,16 @@ impl<'a> TransactionRunner<'a> {
         if watching.is_some_and(|watching| watching.is_broken) {
             return ExecOutcome::WatchConflict;
         }
+        if (queue.writes() || watching.is_some())
+            && let Some(refused) = self.reserve_logged_replies(queue).await
+        {
+            return refused;
+        }
         let (watched, start) = (watching.map(Watching::by_shard).unwrap_or_default(), clock::now());
         self.caller.client.note_shard_wait(Some(start));
-        let outcome = self.caller.multi_shard_executor().transact(queue.ops(), &watched).await;
+        let fanout = self.caller.multi_shard_executor();
+        let outcome = socket.unless_gone(!queue.writes(), fanout.transact(queue.ops(), &watched));
+        let outcome = outcome.await.unwrap_or(Err(UnknownOutcome));
         self.caller.client.note_shard_wait(None);
         let all = match outcome {
             Ok(TransactionOutcome::Done(all)) => all,
@@ -233,7 +259,12 @@ impl<'a> TransactionRunner<'a> {
     }
 
     /// Executes a read-only transaction. Returns `None` if this node cannot serve it locally.
-    async fn exec_reads(self, queue: &Queue, watching: Option<&Watching>) -> Option<ExecOutcome> {
+    async fn exec_reads(
+        self,
+        socket: &Socket,
+        queue: &Queue,
+        watching: Option<&Watching>,
+    ) -> Option<ExecOutcome> {
         let replica = self.routes.replica()?;
         // EXEC has already taken the watch from the session, so rule out stale reads here.
         let authority = match watching {
@@ -264,7 +295,11 @@ impl<'a> TransactionRunner<'a> {
                 return Some(ExecOutcome::WatchConflict);
             }
             let read = EngineReplies::read(queue.ops(), how, |op, at, w| {
-                read_under_lock(&engine, op, touch, at, w)
+                // Large replies need a reservation, which a pinned root can wait for.
+                match w.position() < BUFFERS.flush_bytes() {
+                    true => read_under_lock(&engine, op, touch, at, w),
+                    false => Effects { deferred: true, ..Effects::default() },
+                }
             });
             if read.effects.misrouted > 0 {
                 return None;
@@ -289,15 +324,25 @@ impl<'a> TransactionRunner<'a> {
             let _permit =
                 TenantPermit::for_read(cairn_protocol::database::tenant(self.caller.session.db))
                     .await;
-            parts = tokio::task::spawn_blocking(read).await.ok();
-            if parts.as_ref().is_some_and(|parts| parts.effects.misrouted > 0) {
-                return None;
+            let read = socket.unless_gone(false, self.caller.client.buffers.account().run(read));
+            match read.await {
+                Ok(Ok((read, _))) if read.effects.misrouted > 0 => return None,
+                Ok(Ok((read, reserved))) => {
+                    self.caller.client.buffers.replies.absorb(reserved);
+                    parts = Some(read);
+                }
+                Ok(Err(error)) => {
+                    return Some(ExecOutcome::Refused(
+                        self.caller.encode_reply(|w| w.error(&error)),
+                    ));
+                }
+                Err(Disconnected) => {
+                    socket.abort_output();
+                    return Some(ExecOutcome::Refused(Vec::new()));
+                }
             }
         }
-        let Some(parts) = parts else {
-            return Some(ExecOutcome::Refused(INTERNAL_ERROR_REPLY.to_vec()));
-        };
-        Some(self.counted(queue, parts))
+        Some(self.counted(queue, parts?))
     }
 
     /// Records the statistics of commands that did not pass through the connection's batch.

@@ -3,7 +3,7 @@
 //! The kernel copies straight from the pool's pages into the socket; with TLS they are encrypted
 //! from there. A pin protects those bytes, but also prevents reuse of every block freed since, so
 //! it is renewed once a second. If the key's value has changed by then, the remainder is copied out
-//! of the pool within the node's copy budget. If that is exhausted, the client is closed.
+//! of the pool within the node's buffer budget. If that is exhausted, the client is closed.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use tokio::time::timeout_at;
 
 use super::Disconnected;
 use super::socket::Socket;
+use crate::ops::buffer_budget::Reservation;
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
-use crate::routing::copy_budget::CopyReservation;
 use crate::routing::router::Router;
 use crate::shard::pinned_read::{MAX_PIN_TIME, PinnedRead};
 
@@ -30,20 +30,12 @@ const FETCH_BYTES: u64 = 2 << 20;
 const MAX_IO_SLICES: usize = 72;
 /// The terminator of a bulk string reply.
 pub(super) const END: &[u8] = b"\r\n";
-/// Budget for copied replies across all connections: one maximum-size string.
-const COPIED_OUT_BYTES_MAX: u64 = 512 << 20;
 
 /// A copied reply, waiting for the client to read the earlier ones.
 #[derive(Default)]
 pub(super) struct Copied {
     pub(super) bytes: Vec<u8>,
-    _reservation: Option<CopyReservation>,
-}
-
-impl Copied {
-    pub(super) fn new(bytes: Vec<u8>, reservation: CopyReservation) -> Copied {
-        Copied { bytes, _reservation: Some(reservation) }
-    }
+    pub(super) reservation: Option<Reservation>,
 }
 
 /// A reply being sent: `before`, the borrowed bytes, then [`END`].
@@ -182,7 +174,7 @@ impl Socket {
         &self,
         parts: SharedReply,
         read: Arc<PinnedRead>,
-    ) -> Result<(Vec<u8>, CopyReservation), Disconnected> {
+    ) -> Result<(Vec<u8>, Reservation), Disconnected> {
         let left = parts.left();
         let reservation = self.reserve_copy(left)?;
         // A large copy is slow, so run it on a blocking thread.
@@ -200,18 +192,23 @@ impl Socket {
     }
 
     /// Reserves budget for copying a slow client's reply. Closes the client if none is left.
-    pub(super) fn reserve_copy(&self, bytes: u64) -> Result<CopyReservation, Disconnected> {
-        let shared = &self.thread.shared;
-        let bytes_max = shared.first_replica().paging.limit_copies(COPIED_OUT_BYTES_MAX);
-        shared.shards.first().copy_budget.reserve(bytes, bytes_max).ok_or_else(|| {
-            self.thread.stats.count(Counter::client_output_buffer_limit_disconnections, 1);
-            tracing::warn!(
-                "closing client {}: it is slow to read replies of {bytes} bytes that must be \
-                 copied for it, which would exceed the {bytes_max} bytes for all slow clients",
-                self.client.address,
-            );
-            Disconnected
-        })
+    fn reserve_copy(&self, bytes: u64) -> Result<Reservation, Disconnected> {
+        let reservation = self.client.buffers.account().reservation();
+        match reservation.try_grow(bytes as usize) {
+            true => Ok(reservation),
+            false => Err(self.close_for_copies()),
+        }
+    }
+
+    /// Reports that a slow client's replies cannot be copied.
+    pub(super) fn close_for_copies(&self) -> Disconnected {
+        self.thread.stats.count(Counter::client_output_buffer_limit_disconnections, 1);
+        tracing::warn!(
+            "closing client {}: it is slow to read replies that must be copied for it, and \
+             buffer-memory is used up",
+            self.client.address,
+        );
+        Disconnected
     }
 
     /// Reports corruption found in the middle of a reply, which cannot be completed.

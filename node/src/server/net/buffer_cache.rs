@@ -3,8 +3,11 @@
 
 use std::cell::RefCell;
 
-/// Maximum cached bytes per thread.
+use crate::ops::buffer_budget::BUFFERS;
+
+/// Maximum cached bytes per thread, and the same as a part of the buffer budget.
 const CACHED_BYTES_MAX: usize = 256 << 20;
+const BUDGET_DIVISOR: u64 = 16;
 /// A request gets a cached buffer only once 1/N of its announced size has arrived.
 const MIN_RECEIVED_DIVISOR: usize = 16;
 
@@ -17,7 +20,8 @@ impl LargeBufferCache {
     pub(crate) fn keep(&self, mut buffer: Vec<u8>) {
         let mut all = self.0.borrow_mut();
         let kept_bytes: usize = all.iter().map(|(buffer, _)| buffer.capacity()).sum();
-        if kept_bytes + buffer.capacity() <= CACHED_BYTES_MAX {
+        let bytes_max = CACHED_BYTES_MAX.min((BUFFERS.limit_bytes() / BUDGET_DIVISOR) as usize);
+        if kept_bytes + buffer.capacity() <= bytes_max {
             buffer.clear();
             all.push((buffer, true));
         }

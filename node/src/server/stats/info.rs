@@ -19,6 +19,7 @@ use cairn_store::{CompactionStats, Db, TableSums, View};
 use super::readiness;
 use crate::artifacts::file_store::Usage;
 use crate::cluster::shards::{BackupStatus, UnhealthyShards};
+use crate::ops::buffer_budget::BUFFERS;
 use crate::ops::metrics::{CommandTotals, Counter, Instantaneous, Totals};
 use crate::ops::units::human_bytes;
 use crate::ops::{clock, host};
@@ -644,6 +645,10 @@ fn memory(s: &Snapshot, lines: &mut Lines) {
     lines.field("mem_not_counted_for_evict", 0);
     lines.field("mem_replication_backlog", 0);
     lines.field("mem_clients_slaves", 0);
+    let pressure = BUFFERS.pressure(clock::now());
+    lines.bytes("buffer_memory", BUFFERS.limit_bytes());
+    lines.bytes("buffer_memory_used", pressure.used_bytes);
+    lines.field("buffer_memory_waiters", pressure.waiters);
     lines.field("mem_aof_buffer", 0);
     lines.field("mem_allocator", "cairn-pool");
     lines.field("active_defrag_running", u8::from(s.compacting));

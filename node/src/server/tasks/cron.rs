@@ -2,20 +2,28 @@
 //! metric samples.
 
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use crate::ops::buffer_budget::BUFFERS;
 use crate::ops::config::{ClientMemory, Settings};
 use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
+use crate::ops::{clock, host};
 use crate::server::Shared;
 use crate::server::acl::stored_users::{self, Rules};
 use crate::server::acl::tenant::Tenant;
-use crate::server::clients::registry::{Class, Client, close_largest};
+use crate::server::clients::registry::{Class, Client, close_largest, close_stalled};
 use crate::server::messages::notifications;
 use crate::server::stats::tenant_info;
 
 /// The minimum effective `maxmemory-clients`. A lower limit would close even a connection trying to
 /// raise it.
 const CLIENTS_BYTES_MIN: u64 = 128 << 10;
+/// While others wait for buffers, a client that holds some may make no progress for this long.
+const STALL_GRACE: Duration = Duration::from_secs(1);
+/// The same while more than the budget is allocated.
+const OVERDRAWN_GRACE: Duration = Duration::from_millis(100);
+/// After no waiter has been served for this long, slow progress does not protect a client.
+const STUCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Idle tenant accounts checked per second.
 const ACCOUNTS_PER_SWEEP: usize = 200;
 
@@ -60,6 +68,7 @@ pub fn enforce_client_memory(shared: &Shared, stats: &Stats) {
     shared.accounts.active().iter().for_each(|account| account.enforce_buffer_quota());
     notifications::update_tenant_interest(shared);
     let settings = shared.config.get();
+    review_buffers(shared, &settings, stats);
     let bytes_max = match settings.maxmemory_clients {
         ClientMemory::Bytes(bytes) => bytes,
         ClientMemory::Percent(percent) if shared.shards.is_sharded() => {
@@ -82,6 +91,37 @@ pub fn enforce_client_memory(shared: &Shared, stats: &Stats) {
                  maxmemory-clients"
             );
         }
+    }
+}
+
+/// Fits the buffer budget to the free RAM, and takes memory back from stalled clients if it is
+/// needed.
+fn review_buffers(shared: &Shared, settings: &Settings, stats: &Stats) {
+    let automatic = || Some(BUFFERS.automatic_limit(host::free_memory_bytes()?));
+    let limit_bytes = settings.buffer_bytes.or_else(automatic).unwrap_or(BUFFERS.limit_bytes());
+    let (now, clients) = (clock::now(), shared.clients.all());
+    BUFFERS.review(limit_bytes, now);
+    let (pressure, mut message_bytes) = (BUFFERS.pressure(now), 0);
+    for client in &clients {
+        // Publishers never wait, so messages are counted instead of reserved.
+        message_bytes += client.outbox.own_bytes();
+        if client.buffers.account().is_waiting() || client.buffers.backlog.bytes() > 0 {
+            // It checks whether its client has gone, and whether the backlog can grow.
+            client.wake();
+        }
+    }
+    let grace = match () {
+        () if pressure.stuck >= STUCK_TIMEOUT || message_bytes > limit_bytes => Duration::ZERO,
+        () if pressure.used_bytes + message_bytes > limit_bytes => OVERDRAWN_GRACE,
+        () if pressure.waited >= STALL_GRACE / 2 => STALL_GRACE,
+        () => return,
+    };
+    for client in close_stalled(&clients, (grace, limit_bytes / 4), now) {
+        stats.count(Counter::evicted_clients, 1);
+        tracing::warn!(
+            "closing client {}: it is slow to read or send, and buffer-memory is used up",
+            client.address
+        );
     }
 }
 
@@ -159,11 +199,9 @@ mod tests {
     use cairn_protocol::resp::Writer;
 
     use super::*;
-    use crate::ops::clock;
     use crate::ops::config::OutputLimit;
     use crate::server::clients::outbox::Message;
     use std::net::SocketAddr;
-    use std::time::Duration;
 
     #[test]
     fn idle_and_stalled_connections_are_told_apart() {

@@ -24,6 +24,7 @@ use super::dry_run::holds_scripts;
 use super::execute::{Located, lacks, read};
 use super::forwarded_reply::{Answer, Part};
 use super::merge::MERGED_SESSION;
+use crate::ops::buffer_budget::{BUFFERS, SMALL_BYTES};
 use crate::ops::clock;
 use crate::raft::runtime::Instant;
 use crate::shard::batch::{
@@ -264,7 +265,8 @@ impl Batch {
                         continue;
                     };
                     let mut writer = Writer::new(replies, self.proto);
-                    let comes_late = start >= super::REPLY_BYTES || !upto.deferred_reads.is_empty();
+                    let comes_late =
+                        start >= BUFFERS.chunk_bytes() || !upto.deferred_reads.is_empty();
                     let effects = match comes_late && !lacks(engine, &op) {
                         true => Effects { deferred: true, ..Effects::default() },
                         false => read(engine, &op, key, self.touch, &at, &mut writer)?,
@@ -352,7 +354,11 @@ impl Batch {
         }
         let mut replies = Vec::new();
         self.take_replies(&mut replies);
-        let (replies, mut from) = (Bytes::from(replies), 0);
+        let replies = match replies.len() > SMALL_BYTES {
+            true => BUFFERS.lasting().attach(replies),
+            false => Bytes::from(replies),
+        };
+        let mut from = 0;
         for (at, read) in deferred {
             parts.push_back(Part::Ready(replies.slice(from..at)));
             parts.push_back(Part::Read(Arc::new(read), now));

@@ -15,6 +15,7 @@ use cairn_store::{Db, Key};
 use super::{
     Batch, REPLY_BYTES, Source, Step, error_code, first_key, is_long, seed_of_read, split_off,
 };
+use crate::ops::buffer_budget::BUFFERS;
 use crate::shard::pinned_read::{PinnedRead, PinnedRoot};
 use crate::shard::write_guard::WriteGuard;
 
@@ -170,7 +171,9 @@ impl Batch {
         let at = OpEnv { seed: seed_of_read(at.seed, done.steps + 1), ..at };
         let mut writer = Writer::new(&mut self.replies, self.proto);
         let effects = match step.source {
-            Source::Read if start >= REPLY_BYTES && !lacks(engine, op) => {
+            Source::Read
+                if start >= REPLY_BYTES.min(BUFFERS.chunk_bytes()) && !lacks(engine, op) =>
+            {
                 Effects { deferred: true, ..Effects::default() }
             }
             Source::Read => read(engine, op, key, self.touch, &at, &mut writer)?,

@@ -57,11 +57,6 @@ impl Paging {
         self.cache_bytes().map_or(bytes_max, |bytes| (bytes / 128).clamp(1 << 20, bytes_max))
     }
 
-    /// Fits a limit on the copies for all slow clients to the node's RAM.
-    pub(crate) fn limit_copies(&self, bytes_max: u64) -> u64 {
-        self.cache_bytes().map_or(bytes_max, |bytes| (bytes / 4).clamp(32 << 20, bytes_max))
-    }
-
     /// Records the page faults of applying an entry.
     pub(crate) fn note_faults(&self, faults: u64) {
         if faults >= UNFORESEEN_FAULTS {

@@ -143,7 +143,9 @@ fn find_all<'d>(
 }
 
 fn check_print_budget(cx: &ReadContext<'_>, bytes: u64, layout: &Layout<'_>) -> Outcome {
-    cx.check_copy_budget(bytes.saturating_mul(1 + layout.bytes() as u64))
+    cx.check_copy_budget(bytes.saturating_mul(1 + layout.bytes() as u64))?;
+    cairn_protocol::fuel::need_memory(bytes as usize);
+    Ok(())
 }
 
 /// Serializes the matches as an array, or only the first match for a legacy path.

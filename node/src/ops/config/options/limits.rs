@@ -3,10 +3,27 @@
 use super::{Group, Mutability, OptionRow};
 use crate::ops::config::ClientMemory;
 use crate::ops::config::values::{
-    at_least, integer, memory_value, output_limits, output_limits_text,
+    at_least, integer, memory_value, or_auto, output_limits, output_limits_text,
 };
 
 pub(super) const ROWS: &[OptionRow] = &[
+    OptionRow {
+        name: "buffer-memory",
+        config_name: "buffer-memory",
+        group: Group::Limits,
+        value_name: "BYTES",
+        default: "auto",
+        help: "Total memory for requests, copies, query rows and replies. Requests wait for it, \
+               and one that cannot fit is rejected. `auto` is three quarters of the free RAM of \
+               the machine or container, and at least 12mb",
+        change: Mutability::Live,
+        several: false,
+        set: |s, text| {
+            s.buffer_bytes = or_auto(text, |text| at_least(memory_value(text)?, 4 << 20))?;
+            Ok(())
+        },
+        get: |s| s.buffer_bytes.map_or_else(|| "auto".into(), |bytes| bytes.to_string()),
+    },
     OptionRow {
         name: "client-query-buffer-limit",
         config_name: "client-query-buffer-limit",

@@ -22,7 +22,7 @@ use cairn_protocol::resp::Proto;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
-pub use self::memory::close_largest;
+pub use self::memory::{Buffers, close_largest, close_stalled};
 use super::outbox::Outbox;
 use crate::ops::clock;
 use crate::server::acl::user::{DEFAULT, User};
@@ -62,6 +62,8 @@ pub struct Client {
     pub since: Instant,
     /// Queued push messages.
     pub outbox: Outbox,
+    /// Its part of the node's buffer budget.
+    pub buffers: Buffers,
     /// Counts of channel, pattern and shard channel subscriptions, indexed by `SubscriptionKind`.
     subscriptions: [AtomicU32; 3],
     /// When the outbox exceeded the soft limit, in milliseconds after `since`; 0 while below it.
@@ -180,6 +182,7 @@ impl Client {
             io_thread: AtomicUsize::new(0),
             since: clock::now(),
             outbox: Outbox::default(),
+            buffers: Buffers::default(),
             subscriptions: Default::default(),
             over_soft_limit_since_ms: AtomicU64::new(0),
             shard_wait_since_ms: AtomicU64::new(0),
@@ -306,7 +309,7 @@ impl Client {
 
     /// Records the client's state after a batch that was read at `now`.
     pub fn note(&self, now: Instant, activity: Activity) {
-        self.active_ms.store(self.age_ms(now), Ordering::Relaxed);
+        self.note_active(now);
         self.db.store(activity.db, Ordering::Relaxed);
         self.resp3.store(activity.proto == Proto::Resp3, Ordering::Relaxed);
         self.last_command.store(activity.last as u16, Ordering::Relaxed);
@@ -315,6 +318,11 @@ impl Client {
         self.queued.store(queued, Ordering::Relaxed);
         self.queued_bytes.store(bytes as u64, Ordering::Relaxed);
         self.watched.store(activity.watched as u64, Ordering::Relaxed);
+    }
+
+    /// Restarts the idle time.
+    pub fn note_active(&self, now: Instant) {
+        self.active_ms.store(self.age_ms(now), Ordering::Relaxed);
     }
 
     /// Returns the number of watched keys.
