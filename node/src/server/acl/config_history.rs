@@ -26,7 +26,12 @@ const VALUES_MAX: usize = 256;
 
 /// Returns the digest of a password or of a user's rules.
 pub(super) fn digest(value: &[u8]) -> String {
-    hash(value)[..DIGEST_DIGITS].to_owned()
+    shorten(&hash(value)).to_owned()
+}
+
+/// Returns the digest of the password that has this hash.
+pub(super) fn shorten(hash: &str) -> &str {
+    &hash[..DIGEST_DIGITS]
 }
 
 /// Where a node's users are defined.

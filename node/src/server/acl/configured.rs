@@ -139,6 +139,9 @@ impl<'a> Configured<'a> {
         let kept_revision = match own {
             Some(own) if own.digest == digest => Some(own.revision),
             Some(own) => brought_at.filter(|revision| *revision > own.revision),
+            None if digest != ABSENT && history.is_some() => {
+                brought_at.filter(|revision| *revision > 0)
+            }
             None if digest != ABSENT => {
                 // A password that the data has never had cannot be a stale one.
                 brought_at.map(|_| self.first_revision(ledger, PASSWORD, brought_at))

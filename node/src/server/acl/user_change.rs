@@ -6,7 +6,7 @@ use cairn_protocol::WireError;
 use cairn_protocol::compat::Rule;
 use cairn_protocol::database_name;
 
-use super::config_history::{History, Ledger, PASSWORD, digest};
+use super::config_history::{History, Ledger, PASSWORD, shorten};
 use super::configured::Configured;
 use super::metadata::PasswordSource;
 use super::stored_users::{self, Rules};
@@ -56,10 +56,7 @@ impl UserStore<'_> {
                     // Cannot fail: the setting has had this value.
                     let _ = self.shared.config.set(&[pair], |_| Ok(()));
                 })?;
-                self.update_ledger(&[PASSWORD.to_owned()], |ledger| {
-                    ledger.remember(PASSWORD, &digest(new.as_bytes()));
-                })
-                .await?;
+                self.remember_passwords().await?;
             }
             UserChange::Load(users) => self.load(users).await?,
             UserChange::Saved(rules) => {
@@ -94,7 +91,8 @@ impl UserStore<'_> {
             draft.set(name, Some(user));
             Ok(())
         };
-        self.update(&[name], edit).await.map(drop)
+        self.update(&[name], edit).await?;
+        if name == DEFAULT { self.remember_passwords().await } else { Ok(()) }
     }
 
     async fn delete_users(&self, names: &[Vec<u8>]) -> Result<usize, WireError> {
@@ -120,6 +118,15 @@ impl UserStore<'_> {
             Ok(())
         };
         self.update(&[DEFAULT], edit).await.map(drop)
+    }
+
+    /// Records the default user's passwords, so that none is mistaken for a new `requirepass` later.
+    async fn remember_passwords(&self) -> Result<(), WireError> {
+        let user = self.shared.acl.default_user(&self.shared.config.get());
+        let remember = |ledger: &mut Ledger| {
+            user.passwords().iter().for_each(|hash| ledger.remember(PASSWORD, shorten(hash)));
+        };
+        self.update_ledger(&[PASSWORD.to_owned()], remember).await
     }
 
     async fn load(&self, users: &[User]) -> Result<(), WireError> {
