@@ -79,7 +79,8 @@ counters! {
     evicted_keys,
     /// Total idle time of evicted keys.
     evicted_keys_idle_ms,
-    /// Connections closed because total client memory exceeded `maxmemory-clients`.
+    /// Connections closed because total client memory exceeded `maxmemory-clients`, or because they
+    /// stalled while `buffer-memory` was used up.
     evicted_clients,
     /// Linearizable reads that this node served as a follower.
     follower_reads,
