@@ -101,7 +101,7 @@ fn the_port_has_its_own_password_and_reaches_no_data() {
     assert!(conn.drain().expect("closed").starts_with(b"-ERR Protocol error"));
     node.stop();
 
-    let node = options.start();
+    let node = options.in_dir(&scratch.path().join("other")).start();
     let mut conn = sentinel(&node);
     ask(&mut node.connect(), &["CONFIG", "SET", "requirepass", "data"]);
     let named = say(&mut conn, "SENTINEL GET-MASTER-ADDR-BY-NAME gitlab");
