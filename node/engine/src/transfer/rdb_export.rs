@@ -252,7 +252,7 @@ fn value_of<'a>(
     done.suggestions += u64::from(record.encoding() == Encoding::Suggestions);
     let value = RdbValue::of(view, record)?.with_graph()?;
     if let RdbValue::Stored(_, TypedValue::Stream(stream)) = &value {
-        done.omitted.stream_states += u64::from(has_newer_state(stream, now_ms)?);
+        done.omitted.stream_states += u64::from(loses_state(stream, done.server, now_ms)?);
     }
     let (value, is_specific) = value.for_target(done.server.stream_encoding())?;
     done.specific_streams += u64::from(is_specific);
@@ -270,10 +270,17 @@ fn value_of<'a>(
     }
 }
 
-/// Whether a stream has released entries, idempotency IDs, or its own limits for those.
-fn has_newer_state(stream: &Stream<'_>, now_ms: u64) -> cairn_store::Result<bool> {
+/// Whether `server` cannot hold a stream's released entries, idempotency IDs or limits for those.
+fn loses_state(stream: &Stream<'_>, server: Server, now_ms: u64) -> cairn_store::Result<bool> {
     let Some(groups) = stream.groups() else { return Ok(false) };
     let producers = Producers::of(groups.0)?;
+    if server == Server::Redis88 {
+        // Redis does not recognize an ID of which only a digest is stored.
+        let is_live = |came_ms| !producers.memory.is_expired(came_ms, now_ms);
+        return Ok(Producers::ids(groups.0)?
+            .iter()
+            .any(|id| is_live(id.came_ms) && id.key.has_digest()));
+    }
     let mut found = producers.memory != Producers::default().memory
         || producers.tracked(groups.0, now_ms)?.ids > 0;
     groups.each_group(&mut |(_, group)| {

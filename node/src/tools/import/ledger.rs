@@ -147,7 +147,19 @@ impl Ledger {
         }
     }
 
-    /// Forgets the keys after a FLUSHALL, which has deleted the lists too.
+    /// Deletes this import's keys from database `only`, or from all, because the source has flushed
+    /// them. Returns whether no other keys are there, so that the flush itself can be forwarded.
+    pub(super) fn delete_written(&self, only: Option<u64>) -> Result<bool, String> {
+        let (mut target, mut is_empty) = (Client::connect(&self.node, REPLY_TIMEOUT)?, true);
+        delete_keys(&mut target, only, |db, key| {
+            let is_written = self.written.contains(db, key);
+            is_empty &= is_written;
+            is_written
+        })?;
+        Ok(is_empty)
+    }
+
+    /// Forgets the keys after a FLUSHALL in the target, which has deleted the lists too.
     pub(super) fn restart(&mut self) {
         self.written.0.retain(|db, _| *db == LIBRARIES);
         self.pending = Names(self.written.0.clone());
@@ -194,17 +206,13 @@ impl Ledger {
                 earlier.contains(LIBRARIES, code) && !is_claimed(LIBRARIES, code)
             })?;
         }
-        for db in databases_with_keys(&mut target)? {
-            target.select(db)?;
-            target.scan(&[], |target, keys| {
-                let extra = keys.into_iter().filter(|key| !is_claimed(db, key));
-                let (stale, unknown): (Vec<_>, Vec<_>) =
-                    extra.partition(|key| earlier.contains(db, key));
-                pruned.deleted += stale.len() as u64;
-                pruned.unknown += unknown.len() as u64;
-                target.pipeline(stale.into_iter().map(|key| vec![&b"UNLINK"[..], key])).map(drop)
-            })?;
-        }
+        delete_keys(&mut target, None, |db, key| {
+            let is_extra = !is_claimed(db, key);
+            let is_stale = is_extra && earlier.contains(db, key);
+            pruned.deleted += u64::from(is_stale);
+            pruned.unknown += u64::from(is_extra && !is_stale);
+            is_stale
+        })?;
         if let (Some(why), unknown @ 1..) = (&self.refusal, pruned.unknown) {
             return Err(format!(
                 "{} has {unknown} keys that the source lacks. An earlier import may have copied \
@@ -289,6 +297,22 @@ pub(super) fn runs(target: &mut Client) -> Result<Option<u64>, String> {
 
 fn call_in_ledger(target: &mut Client, command: &[&[u8]]) -> Result<Value, String> {
     target.call_raw(&[&[b"CAIRN.IN", IMPORT_LEDGER.as_bytes()], command].concat())
+}
+
+/// Deletes the keys that `is_unwanted` selects from database `only`, or from all.
+fn delete_keys(
+    target: &mut Client,
+    only: Option<u64>,
+    mut is_unwanted: impl FnMut(u64, &[u8]) -> bool,
+) -> Result<(), String> {
+    for db in only.map_or_else(|| databases_with_keys(target), |db| Ok(vec![db]))? {
+        target.select(db)?;
+        target.scan(&[], |target, keys| {
+            let unwanted = keys.into_iter().filter(|key| is_unwanted(db, key));
+            target.pipeline(unwanted.map(|key| vec![&b"UNLINK"[..], key])).map(drop)
+        })?;
+    }
+    Ok(())
 }
 
 fn delete_libraries(target: &mut Client, is_stale: impl Fn(&[u8]) -> bool) -> Result<(), String> {

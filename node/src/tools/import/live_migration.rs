@@ -248,6 +248,7 @@ impl<'a> Follower<'a> {
             let writes = pluralize(*writes, "write", "writes");
             eprint_line(&format!("left out: {writes} to database {db}, which the target lacks"));
         }
+        self.translator.print_dropped_ids();
         if !self.args.quiet {
             eprint_line(&format!(
                 "0 bytes behind after {writes}: point the clients to {}",
@@ -260,8 +261,8 @@ impl<'a> Follower<'a> {
     /// Forwards a batch of complete requests and waits for the replies. Returns the bytes consumed.
     fn forward(&mut self, buffered: &[u8]) -> Result<usize, String> {
         let (mut frames, mut consumed, mut requests) = (Frames::new(), 0, Vec::new());
-        let (mut sent, mut has_flushed) = (Vec::new(), false);
-        while !has_flushed && sent.len() < BATCH_REQUESTS && requests.len() < BATCH_BYTES {
+        let (mut sent, mut flushed) = (Vec::new(), None);
+        while flushed.is_none() && sent.len() < BATCH_REQUESTS && requests.len() < BATCH_BYTES {
             frames.clear();
             let rest = &buffered[consumed..];
             let used = self.decoder.decode(rest, &mut frames, 1);
@@ -279,12 +280,17 @@ impl<'a> Follower<'a> {
             let is = |word: &str| argv[0].eq_ignore_ascii_case(word.as_bytes());
             if is("REPLCONF") {
                 self.progress.ack_requested.store(true, Ordering::Relaxed);
+            } else if is("FLUSHALL") || is("FLUSHDB") {
+                let mut request = Vec::new();
+                if self.translator.push(argv, &mut request)? > 0 {
+                    flushed = Some((is("FLUSHDB").then_some(self.translator.target_db), request));
+                }
+                (self.writes, self.written_at) = (self.writes + 1, clock::now());
             } else if !is("PING") {
                 let count = self.translator.push(argv, &mut requests)?;
                 if count > 0 {
                     self.ledger.note_write(self.translator.target_db, argv);
                 }
-                has_flushed = is("FLUSHALL");
                 let may_fail =
                     indexes::IndexChange::of(argv).is_some_and(|change| !change.deletes_keys);
                 sent.extend(std::iter::repeat_n((consumed - used..consumed, may_fail), count));
@@ -314,11 +320,32 @@ impl<'a> Follower<'a> {
                 self.announced.insert(message);
             }
         }
-        if has_flushed {
-            self.ledger.restart();
+        if let Some((db, request)) = flushed {
+            self.flush_database(db, &request)?;
         }
         self.progress.applied.fetch_add(consumed as u64, Ordering::Relaxed);
         Ok(consumed)
+    }
+
+    /// Applies the source's FLUSHDB of `db`, or its FLUSHALL, to the keys that came from it.
+    fn flush_database(&mut self, db: Option<u64>, request: &[u8]) -> Result<(), String> {
+        if !self.ledger.delete_written(db)? {
+            return Ok(());
+        }
+        // The flush also drops the indexes. The scan may have outlasted an idle timeout.
+        self.target.keep_alive(self.translator.target_db, &self.progress.is_stopping)?;
+        self.target.write(request)?;
+        if let Value::Error(text) = self.target.receive()? {
+            return Err(rejection_message(
+                self.target.address(),
+                &describe_request(request),
+                &text,
+            ));
+        }
+        if db.is_none() {
+            self.ledger.restart();
+        }
+        Ok(())
     }
 
     /// Queries the source's offset and reports the lag.

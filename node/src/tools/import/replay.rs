@@ -65,6 +65,7 @@ pub(super) fn replay(
     if skipped_writes > 0 {
         eprint_line(&format!("left out: {}", pluralize(skipped_writes, "command", "commands")));
     }
+    replay.translator.print_dropped_ids();
     restore_ttls(&args.node, replay.translator.has_field_ttls)
 }
 

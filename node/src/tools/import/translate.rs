@@ -6,7 +6,7 @@
 //! | a command with very many arguments | Split into several: older targets reject it. |
 //! | `EVALSHA` | `EVAL`: before Redis 7, replicas are expected to know all scripts, including those in the RDB file. |
 //! | `XADD` with a producer | The entry without the producer, or dropped if the source found it to be a duplicate. |
-//! | `XIDMPRECORD`, in a rewritten AOF | Dropped: producer records are skipped, as in an RDB file. |
+//! | `XIDMPRECORD`, in a rewritten AOF | Dropped: the target has no such command. |
 //! | RediSearch's replication commands | The client commands, see [`indexes`](super::indexes). |
 //! | expiry times | Postponed, see [`key_ttls`](super::key_ttls) and [`field_ttls`](super::field_ttls). |
 //! | writes to a database that the target lacks | Dropped, with `--skip-unsupported`. |
@@ -23,8 +23,8 @@ use cairn_protocol::resp::{Argv, Value};
 
 use super::{field_ttls, indexes, key_ttls};
 use crate::ops::config::ConnectArgs;
-use crate::tools::compat;
 use crate::tools::resp_client::Client;
+use crate::tools::{compat, eprint_line};
 
 /// Caches which databases exist on the target.
 pub(super) struct Databases {
@@ -120,6 +120,8 @@ pub(super) struct Translator {
     pub(super) skipped_writes: BTreeMap<u64, u64>,
     /// Whether the expiry time of a hash field was postponed.
     pub(super) has_field_ttls: bool,
+    /// Number of idempotency IDs that were dropped.
+    dropped_ids: u64,
 }
 
 impl Translator {
@@ -137,6 +139,7 @@ impl Translator {
             target_db: 0,
             skipped_writes: BTreeMap::new(),
             has_field_ttls: false,
+            dropped_ids: 0,
         }
     }
 
@@ -150,6 +153,7 @@ impl Translator {
             words.iter().any(|other| word.eq_ignore_ascii_case(other.as_bytes()))
         };
         if is(0, &["MULTI", "EXEC", "XIDMPRECORD"]) {
+            self.dropped_ids += u64::from(is(0, &["XIDMPRECORD"]));
             return Ok(0);
         }
         if is(0, &["SELECT"]) {
@@ -187,6 +191,7 @@ impl Translator {
             if write.get(id) == Some(b"*") {
                 return Ok(0);
             }
+            self.dropped_ids += 1;
             let words = write.iter().enumerate().filter(|(at, _)| !(from..to).contains(at));
             push_request(out, words.map(|(_, word)| word).collect::<Vec<_>>().into_iter());
             return Ok(1);
@@ -204,6 +209,16 @@ impl Translator {
         });
         push_request(out, words);
         Ok(1)
+    }
+
+    /// Reports the idempotency IDs that the target has not received, if any.
+    pub(super) fn print_dropped_ids(&self) {
+        if self.dropped_ids > 0 {
+            eprint_line(&format!(
+                "left out: the IDMP IDs of {} stream entries. A retry of one adds a duplicate",
+                self.dropped_ids
+            ));
+        }
     }
 
     /// Skips a write to a database that the target lacks, if allowed.

@@ -1,5 +1,6 @@
 //! `cairn export` keeps what the chosen server can hold, and fails on the rest.
 
+use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::node::standalone_node;
 
 use super::rdb_compatibility::export;
@@ -44,6 +45,7 @@ fn an_export_that_would_lose_data_fails_unless_that_is_accepted() {
         (&["HSETEX h EX 900 FIELDS 1 f v"], "older", "1 hashes' field TTLs"),
         (&["VADD v VALUES 1 1 e"], "valkey-9.1", "1 vector sets"),
         (&["XADD s IDMP p i * f v"], "valkey-9.1", "1 streams'"),
+        (&["XADD s IDMPAUTO p * f v"], "redis-8.8", "1 streams'"),
         (&[&group[..], &["XNACK s g FAIL IDS 1 1-1"]].concat(), "redis-7.4", "1 streams'"),
     ] {
         check(conn, &[("FLUSHALL", "OK"), ("SELECT 20", "OK"), ("SET k v", "OK")]);
@@ -59,20 +61,40 @@ fn an_export_that_would_lose_data_fails_unless_that_is_accepted() {
     }
 }
 
+// Promise: reference/import-export.md#export
+#[test]
+#[ignore = "slow"]
+fn the_state_of_a_stream_survives_an_export_for_redis_and_an_import() {
+    let ((scratch, node), (_data, imported)) = (standalone_node(), standalone_node());
+    let (conn, file) = (&mut node.connect(), scratch.path().join("out.rdb"));
+    pipeline(conn, ["XADD s 1-1 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >"]);
+    check(conn, &[("XNACK s g FAIL IDS 1 1-1", "1")]);
+    let id = ask(conn, &["XADD", "s", "IDMP", "p", "i", "*", "f", "v"]).text();
+    assert!(export(&node, &file, &[]).expect("written").contains("needs Redis 8.8"));
+    cairn(&["import", text(&file), "--to", &imported.address().to_string()]).expect("imported");
+    let conn = &mut imported.connect();
+    check(conn, &[("XADD s IDMP p i * f v", &id)]);
+    assert_eq!(ask(conn, &["XINFO", "CONSUMERS", "s", "g"]).items().len(), 1);
+}
+
+#[needs(disk)]
 #[test]
 #[ignore = "slow"]
 fn a_killed_members_directory_is_not_exported_without_its_last_writes() {
-    let scratch = Scratch::new(Medium::Memory);
-    let mut cluster = cairn_tests::cluster::Cluster::plan_of(scratch.path(), 1);
+    let scratch = Scratch::new(Medium::File);
+    let mut cluster = Cluster::plan_of(scratch.path(), 1);
     cluster.set("epoch-ms", "60000");
     let mut cluster = cluster.started();
     let (dir, file) = (cluster.node(0).dir().to_owned(), scratch.path().join("out.rdb"));
     check(&mut cluster.node(0).connect(), &[("SET k v", "OK")]);
     cluster.kill9(0);
-    match cairn(&["export", text(&file), "--dir", text(&dir)]) {
-        Ok(said) => assert!(said.contains("1 keys"), "{said}"),
-        Err(said) => assert!(said.contains("log entries after") && !file.exists(), "{said}"),
-    }
+    let refused = cairn(&["export", text(&file), "--dir", text(&dir)]).expect_err("it lacks k");
+    assert!(refused.contains("log entries after") && !file.exists(), "{refused}");
+    cluster.up(0);
+    assert_eq!(call_ok(cluster.node(0).address(), &["GET", "k"]).text(), "v");
+    cluster.stop(0);
+    let said = cairn(&["export", text(&file), "--dir", text(&dir)]).expect("written");
+    assert!(said.contains("1 keys"), "{said}");
 }
 
 #[test]

@@ -68,6 +68,14 @@ fn a_repeated_import_keeps_the_keys_of_other_sources_and_of_the_target() {
     let said = import(&one, &to);
     check(target, &[("EXISTS gone", "0"), ("EXISTS own a b moves", "4")]);
     assert!(said.contains("1 key kept that the source lacks"), "{said}");
+
+    let mut following = LiveImport::between(one.address(), &to, &["--replace"]);
+    following.wait_for("Now following writes");
+    pipeline(&mut one.connect(), ["FLUSHDB", "SET c 1", "FLUSHALL", "SET last 1"]);
+    await_value(&node, "last", "1");
+    check(target, &[("EXISTS a c", "0"), ("EXISTS own b moves", "3")]);
+    process::signal(following.child.id(), "INT");
+    following.end();
 }
 
 #[needs(redis)]

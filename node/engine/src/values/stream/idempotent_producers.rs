@@ -111,6 +111,11 @@ impl IdempotencyKey {
         })
     }
 
+    /// Whether the producer or the ID is known only by its digest.
+    pub(crate) fn has_digest(&self) -> bool {
+        !(self.producer.starts_with(&[0]) && self.id.starts_with(&[0]))
+    }
+
     /// The inverse of [`Self::exported`].
     pub(crate) fn imported(producer: &[u8], id: &[u8]) -> IdempotencyKey {
         let [producer, id] = [producer, id].map(|name| match name.strip_prefix(DIGEST_PREFIX) {
