@@ -212,6 +212,7 @@ impl Node {
             () = self.run_housekeeping() => StopReason::Command,
             () = self.shared.artifacts.run_maintenance() => StopReason::Command,
             () = crate::server::stats::readiness::monitor_stalls(&self.shared) => StopReason::Command,
+            () = crate::server::tasks::cron::maintain_buffers(&self.shared, &self.stats) => StopReason::Command,
             () = self.load_users() => StopReason::Command,
             () = crate::server::tasks::prefer_follower::run(&self.shared) => StopReason::Command,
             () = crate::server::tasks::database_name_keepalive::run(&self.shared, &self.stats) => StopReason::Command,

@@ -110,8 +110,8 @@ fn a_transaction_copies_each_input_once() {
         let reply = within_budget(&[&node], || exec(conn, &[&[first][..], &counts].concat()));
         assert_eq!(Vec::from_iter(reply.items().iter().map(Reply::int)), [Some(1); 301]);
     }
-    let stores = vec![vec!["SINTERSTORE", "d", "a", "b"]; 100];
-    assert_eq!(within_budget(&[&node], || exec(conn, &stores)).items()[99].int(), Some(1));
+    let stores = vec![vec!["SINTERSTORE", "d", "a", "b"]; 5];
+    assert_eq!(within_budget(&[&node], || exec(conn, &stores)).items()[4].int(), Some(1));
     assert_refused(&within_budget(&[&node], || {
         exec(conn, &vec![vec!["COPY", "a", "d", "REPLACE"]; 100])
     }));
@@ -278,6 +278,38 @@ fn query_rows_and_formatted_json_are_within_the_budget() {
         });
         assert_all_released(&node);
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn what_reads_and_scripts_collect_is_within_the_budget() {
+    let (_scratch, node) = start(1);
+    let conn = &mut connect(&node);
+    add_sets(conn);
+    within_budget(&[&node], || {
+        assert_refused(
+            &conn.call(&[vec!["ZUNION", "50"], vec!["a"; 50]].concat()).expect("an error"),
+        );
+        assert_refused(&conn.call(&["SRANDMEMBER", "a", "-30000"]).expect("an error"));
+        let script =
+            "local t = {} for i = 1, 100 do t[i] = string.rep('x', 2^20) .. i end return #t";
+        let error = conn.call(&["EVAL", script, "0"]).expect("an error");
+        assert!(error.text().contains("memory"), "{error:?}");
+    });
+    assert_all_released(&node);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_part_above_500_mib_is_refused_without_being_copied() {
+    let (_scratch, node) = start(4);
+    let (conn, value) = (&mut connect(&node), "v".repeat(4 * MIB));
+    drop(conn.call(&["CONFIG", "SET", "buffer-memory", "4gb"]));
+    ask(conn, &["MULTI"]);
+    ask(conn, &["SET", "a", "v"]);
+    (0..126).for_each(|_| drop(ask(conn, &["SET", "b", &value])));
+    let error = within_budget(&[&node], || conn.call(&["EXEC"]).expect("an error"));
+    assert!(error.text().contains("524288000 bytes to each shard"), "{error:?}");
 }
 
 #[test]

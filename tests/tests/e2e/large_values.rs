@@ -196,6 +196,10 @@ fn slow_clients_cost_bounded_memory() {
     let mut conn = node.connect();
     let old = value(1, LEN);
     set(&mut conn, "k", &old);
+    assert_eq!(
+        conn.call(&["CONFIG", "SET", "buffer-memory", "1gb"]).expect("a reply").text(),
+        "OK"
+    );
     let before = node.anonymous_bytes();
     let mut slow: Vec<TcpStream> = (0..CLIENTS).map(|_| ask(&node, "k")).collect();
     std::thread::sleep(Duration::from_millis(2500));

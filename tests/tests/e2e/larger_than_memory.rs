@@ -370,6 +370,7 @@ fn slow_readers_of_a_forwarded_value_take_little_memory() {
     let scratch = on_a_disk();
     let cluster = cold_cluster(&scratch);
     let [leader, follower] = [0, 1].map(|next| cluster.node((cluster.leader() + next) % 3));
+    call_ok(leader.address(), &["CONFIG", "SET", "buffer-memory", "40mb"]);
     let value = String::from_iter((0..VALUE_BYTES / 8).map(|number| format!("{number:8}")));
     for at in (0..VALUE_BYTES).step_by(PART_BYTES) {
         let part = &value[at..at + PART_BYTES];
@@ -397,7 +398,7 @@ fn slow_readers_of_a_forwarded_value_take_little_memory() {
     receive(fast, &expected[PART_BYTES..]);
     receive(slow, &expected[PART_BYTES..VALUE_BYTES / 2]);
     call_ok(leader.address(), &["SET", "large", "new"]);
-    // The limit on copies allows half of the old value.
+    // The buffer budget can hold half of the old value.
     assert!(leader.eventually_logs("aborting a reply to a slow client"), "{}", leader.log());
     receive(slow, &expected[VALUE_BYTES / 2..]);
     let mut rest = String::new();

@@ -80,6 +80,8 @@ impl<'s, S: Operand> AnyOf<'s, S> {
     }
 
     fn build_index(&self) -> Outcome<BTreeMap<u64, usize>> {
+        const ENTRY_BYTES: usize = 32;
+        fuel::need_memory(ENTRY_BYTES * self.sets.iter().map(S::len).sum::<u64>() as usize);
         let mut index = BTreeMap::new();
         for (number, set) in self.sets.iter().enumerate() {
             set.for_each_member(&mut |member| {

@@ -14,15 +14,21 @@ pub(crate) struct StringList {
 impl StringList {
     pub(crate) fn push(&mut self, text: &[u8]) {
         fuel::burn_bytes(text.len());
+        fuel::need_memory(self.memory_bytes() + text.len());
         self.bytes.extend_from_slice(text);
         self.ends.push(self.bytes.len());
     }
 
     /// Appends a value that may be stored in chunks.
     pub(crate) fn push_value(&mut self, value: Value<'_>) -> cairn_store::Result<()> {
+        fuel::need_memory(self.memory_bytes() + value.len() as usize);
         value.read(0..value.len(), |chunk| self.bytes.extend_from_slice(chunk))?;
         self.ends.push(self.bytes.len());
         Ok(())
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.bytes.len() + size_of_val(&self.ends[..])
     }
 
     pub(crate) fn len(&self) -> usize {

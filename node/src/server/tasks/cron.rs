@@ -18,6 +18,8 @@ use crate::server::stats::tenant_info;
 /// The minimum effective `maxmemory-clients`. A lower limit would close even a connection trying to
 /// raise it.
 const CLIENTS_BYTES_MIN: u64 = 128 << 10;
+/// How often the buffer budget is reviewed.
+const BUFFER_REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 /// While others wait for buffers, a client that holds some may make no progress for this long.
 const STALL_GRACE: Duration = Duration::from_secs(1);
 /// The same while more than the budget is allocated.
@@ -68,7 +70,6 @@ pub fn enforce_client_memory(shared: &Shared, stats: &Stats) {
     shared.accounts.active().iter().for_each(|account| account.enforce_buffer_quota());
     notifications::update_tenant_interest(shared);
     let settings = shared.config.get();
-    review_buffers(shared, &settings, stats);
     let bytes_max = match settings.maxmemory_clients {
         ClientMemory::Bytes(bytes) => bytes,
         ClientMemory::Percent(percent) if shared.shards.is_sharded() => {
@@ -91,6 +92,14 @@ pub fn enforce_client_memory(shared: &Shared, stats: &Stats) {
                  maxmemory-clients"
             );
         }
+    }
+}
+
+/// Maintains the buffer budget. Never returns, and never waits for a shard.
+pub async fn maintain_buffers(shared: &Shared, stats: &Stats) {
+    loop {
+        review_buffers(shared, &shared.config.get(), stats);
+        tokio::time::sleep(BUFFER_REVIEW_INTERVAL).await;
     }
 }
 

@@ -279,6 +279,8 @@ fn gather(
         }
         _ => return Err(WireError::WrongType.into()),
     }
+    // Each element also gets a place and a weight, and may be copied into the result.
+    cairn_protocol::fuel::need_memory(2 * into.memory_bytes() + 16 * into.len());
     Ok(Some(record.ty() == Type::Set))
 }
 

@@ -359,13 +359,29 @@ fn combine(
         }
         SetOp::Intersection => {
             sort_by_len(inputs);
-            let mut members = Vec::new();
+            let mut members = Collected::default();
             intersect(inputs, aggregate, &mut |name, score| {
-                members.push((name.to_vec(), score));
+                members.push(name, score);
                 true
             })?;
-            Ok(members)
+            Ok(members.all)
         }
+    }
+}
+
+/// Copies of members, within the memory that the command may use.
+#[derive(Default)]
+struct Collected {
+    all: Vec<Member>,
+    memory_bytes: usize,
+}
+
+impl Collected {
+    fn push(&mut self, name: &[u8], score: f64) {
+        // The allocator and a sort each need up to as much again as the entry.
+        self.memory_bytes += name.len() + 3 * size_of::<Member>();
+        cairn_protocol::fuel::need_memory(self.memory_bytes);
+        self.all.push((name.to_vec(), score));
     }
 }
 
@@ -375,13 +391,14 @@ fn sort_by_len(inputs: &mut [Input<'_>]) {
 }
 
 fn unite(inputs: &[Input<'_>], aggregate: Aggregate) -> Outcome<Vec<Member>> {
-    let mut members: Vec<Member> = Vec::new();
+    let mut members = Collected::default();
     for input in inputs {
         input.for_each(&mut |name, score| {
-            members.push((name.to_vec(), score));
+            members.push(name, score);
             Ok(true)
         })?;
     }
+    let mut members = members.all;
     // A stable sort keeps each member's scores in input order.
     members.sort_by(|a, b| {
         cairn_protocol::fuel::burn(1);
@@ -416,16 +433,16 @@ fn intersect(
 }
 
 fn subtract(inputs: &[Input<'_>]) -> Outcome<Vec<Member>> {
-    let mut left = Vec::new();
-    let Some((first, others)) = inputs.split_first() else { return Ok(left) };
+    let mut left = Collected::default();
+    let Some((first, others)) = inputs.split_first() else { return Ok(left.all) };
     let mut subtracted = AnyOf::new(others);
     first.for_each(&mut |name, score| {
         if !subtracted.contains(others.len(), name)? {
-            left.push((name.to_vec(), score));
+            left.push(name, score);
         }
         Ok(true)
     })?;
-    Ok(left)
+    Ok(left.all)
 }
 
 #[cfg(test)]

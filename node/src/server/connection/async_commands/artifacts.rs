@@ -253,12 +253,15 @@ impl<'a> ArtifactCommands<'a> {
         if wanted.is_some_and(|id| id != artifact.id.to_string().as_bytes()) {
             return Err(format!("CHANGED the key holds the artifact {} now", artifact.id).into());
         }
-        if count.min(artifact.len_bytes.saturating_sub(offset)) > READ_BYTES_MAX {
+        let len_bytes = count.min(artifact.len_bytes.saturating_sub(offset));
+        if len_bytes > READ_BYTES_MAX {
             return Err(format!(
                 "ERR one CAIRN.READ returns {READ_BYTES_MAX} bytes at most: read it in chunks"
             )
             .into());
         }
+        // The bytes are held as they were read, and as the reply.
+        self.caller.client.buffers.replies.grow(2 * len_bytes as usize).await?;
         let bytes =
             self.caller.thread.shared.artifacts.read(artifact, offset, count, offset == 0).await?;
         self.caller.writer(out).bulk(&bytes);

@@ -21,12 +21,15 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use self::log::ScriptLog;
 use self::long_running::LongScript;
 use self::monitor_buffer::{Monitor, Trace};
+use crate::ops::buffer_budget::BUFFERS;
 use crate::shard::replica::Replica;
 
 /// Maximum time that scripts may hold the engine lock.
 pub(super) const MAX_LOCK_HOLD: Duration = Duration::from_millis(1);
 /// Memory limit of the interpreter, including compiled scripts.
 pub(crate) const INTERPRETER_MEMORY_BYTES: usize = 256 << 20;
+/// The same on a node with the smallest buffer budget.
+const INTERPRETER_MEMORY_BYTES_MIN: u64 = 16 << 20;
 
 /// Counts the subscribers of a channel or shard channel.
 pub type CountReceivers = Box<dyn Fn(Db, bool, &[u8]) -> usize + Send + Sync>;
@@ -167,7 +170,7 @@ impl Scripting {
             // Another leader may have changed the stored scripts since the cache was loaded.
             machine.iter_mut().for_each(Scripts::invalidate);
             *scripts =
-                Some((term, machine.unwrap_or_else(|| Scripts::new(INTERPRETER_MEMORY_BYTES))));
+                Some((term, machine.unwrap_or_else(|| Scripts::new(interpreter_memory_bytes()))));
         }
         let mut scripts =
             MutexGuard::map(scripts, |scripts| &mut scripts.as_mut().expect("made above").1);
@@ -196,4 +199,10 @@ pub(super) fn script_error_reply(fatal: &Fatal) -> String {
         StoreError::Panicked(_) => PANICKED.to_owned(),
         _ => format!("CORRUPT {fatal}"),
     }
+}
+
+/// Returns the memory limit for a new interpreter.
+fn interpreter_memory_bytes() -> usize {
+    BUFFERS.limit_bytes().clamp(INTERPRETER_MEMORY_BYTES_MIN, INTERPRETER_MEMORY_BYTES as u64)
+        as usize
 }
