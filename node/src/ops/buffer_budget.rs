@@ -5,6 +5,9 @@
 //! share half of the budget, except the *senior*, which may use the rest and so can finish. Waiters
 //! become senior in order of arrival, and whatever fits in the shared half passes them.
 //!
+//! Reads for other nodes never wait for this node's clients, which may be waiting for those nodes in
+//! turn. They always get a part of the budget, even if that overdraws it.
+//!
 //! The budget knows no clients. The server closes those that hold memory without making progress.
 
 use std::collections::BTreeMap;
@@ -39,6 +42,8 @@ pub struct BufferBudget {
 #[derive(Debug)]
 struct State {
     used_bytes: u64,
+    /// The part of that which is held for other nodes.
+    peer_bytes: u64,
     senior: Option<Account>,
     /// The bytes that the senior is waiting for, which no other account may take.
     promised_bytes: u64,
@@ -101,6 +106,7 @@ impl BufferBudget {
             limit_bytes: AtomicU64::new(u64::MAX),
             state: Mutex::new(State {
                 used_bytes: 0,
+                peer_bytes: 0,
                 senior: None,
                 promised_bytes: 0,
                 waiters: BTreeMap::new(),
@@ -161,8 +167,18 @@ impl BufferBudget {
 
     /// Opens an account.
     pub fn account(&'static self) -> Account {
+        self.open(false)
+    }
+
+    /// Opens an account for a read that another node has forwarded.
+    pub fn peer_account(&'static self) -> Account {
+        self.open(true)
+    }
+
+    fn open(&'static self, is_peer: bool) -> Account {
         Account(Arc::new(Ledger {
             budget: self,
+            is_peer,
             reserved_bytes: AtomicU64::new(0),
             prepaid_bytes: AtomicU64::new(0),
             refused_bytes: AtomicU64::new(0),
@@ -212,6 +228,13 @@ impl State {
         if own > limit_bytes {
             return Verdict::Refuse;
         }
+        if account.0.is_peer {
+            let is_alone = self.peer_bytes == account.held_bytes();
+            let is_entitled = self.peer_bytes + cost <= limit_bytes / if is_alone { 2 } else { 4 };
+            if is_entitled || is_alone && all <= limit_bytes {
+                return Verdict::Shared;
+            }
+        }
         if self.is_senior(account) {
             return match all <= limit_bytes {
                 true => Verdict::Senior,
@@ -251,6 +274,9 @@ impl State {
         let (before, counter) = (account.held_bytes(), account.counter(kind));
         counter.store(change(counter.load(Relaxed)), Relaxed);
         self.used_bytes = self.used_bytes - before + account.held_bytes();
+        if account.0.is_peer {
+            self.peer_bytes = self.peer_bytes - before + account.held_bytes();
+        }
     }
 
     /// Appoints the senior, and wakes the waiters that have an answer.
@@ -285,6 +311,7 @@ pub struct Account(Arc<Ledger>);
 /// The byte counts of held memory change only under the budget's lock.
 struct Ledger {
     budget: &'static BufferBudget,
+    is_peer: bool,
     reserved_bytes: AtomicU64,
     prepaid_bytes: AtomicU64,
     /// The total that was last refused, or 0.
@@ -644,6 +671,16 @@ mod tests {
         assert_eq!(senior.account().refused_bytes(), Some(11 << 20));
         budget.review(16 << 20, clock::now() + WAIT_TIMEOUT);
         assert!(is_refused(waiting.now_or_never()));
+    }
+
+    #[test]
+    fn reads_for_other_nodes_wait_only_for_each_other() {
+        let budget = budget_of_16();
+        let _clients = [holding(budget, 8), holding(budget, 8)];
+        let [first, second] = [(); 2].map(|()| budget.peer_account().reservation());
+        assert!(first.try_grow(6 * MIB) && !second.try_grow(MIB));
+        drop(first);
+        assert!(second.try_grow(MIB));
     }
 
     #[test]

@@ -263,7 +263,7 @@ impl Router {
         stats: Option<&Stats>,
     ) -> Result<(Bytes, Option<PinnedRead>), Refused> {
         let (account, executor, has_begun) =
-            (BUFFERS.account(), self.replica.executor(), read.has_begun());
+            (BUFFERS.peer_account(), self.replica.executor(), read.has_begun());
         let run = move || DiskWait::of(read.is_paged(), || read.run_part(bytes_max));
         match account.run_with(run, |job| executor.offload(job)).await {
             Ok(((part, wait), reservation)) => {

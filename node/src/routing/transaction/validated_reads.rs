@@ -89,7 +89,9 @@ impl Fanout<'_> {
                 batch.push_read(op.command.spec(), op.db, op.argv(), false);
             }
         });
-        let (mut answer, count) = (answer.await?, operations(keys).count());
+        // A leader drops a large reply that waits too long. Reads can be repeated.
+        let mut answer = answer.await.map_err(|_| Failure::Misrouted)?;
+        let count = operations(keys).count();
         if answer.again.iter().any(Option::is_some) {
             return Err(Failure::Misrouted);
         }
