@@ -215,6 +215,11 @@ impl LogFile for VoteFile {
         if is_vote { Ok(()) } else { self.0.persist() }
     }
 
+    fn write_unsynced(&self, _offset: u64, _bytes: &[u8]) -> io::Result<()> {
+        // A sync marker would expose the lost vote as corruption.
+        Ok(())
+    }
+
     fn persist(&self) -> io::Result<()> {
         Ok(())
     }

@@ -59,6 +59,15 @@
 //! | 6 purge | the last entry purged | | `first_live` u64 once it is applied |
 //! | 7 mark | 0 | | the shard's state, below; only in the opening batch |
 //!
+//! ## Sync marker, 16 bytes
+//! Follows the last batch after each sync, until the next batch overwrites it. It is not synced
+//! itself. Recovery thus knows that a defect before `durable_to` is no torn write.
+//! ```text
+//!   0  check u32        of `durable_to`, seeded like a record's checksum
+//!   4  durable_to u32   bytes of this segment that are durable
+//!   8  generation u64   of its segment
+//! ```
+//!
 //! ## Payload of a mark
 //! ```text
 //!   0  present u8: bit 0 vote, bit 1 purged, bit 2 last | 1 reserved [7]
@@ -88,6 +97,8 @@ pub const SECTOR_BYTES: usize = 512;
 pub const HEADER_BYTES: usize = 512;
 /// Length of a record header.
 pub const RECORD_BYTES: usize = 56;
+/// Length of a sync marker.
+pub const SYNC_MARKER_BYTES: usize = 16;
 /// Record alignment, in bytes.
 pub const ALIGN: usize = 8;
 /// Default segment length.

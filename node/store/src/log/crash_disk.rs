@@ -626,6 +626,11 @@ impl LogFile for DiskFile {
         }
     }
 
+    fn write_unsynced(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let unit = self.disk.0.unit;
+        self.disk.0.inner.lock().inodes[self.at].write(offset as usize, bytes, unit)
+    }
+
     fn replace_front(&self, bytes: &[u8]) -> io::Result<()> {
         match self.disk.0.unit {
             Unit::Word => replace_front_by_words(self, bytes),

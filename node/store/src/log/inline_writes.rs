@@ -66,7 +66,10 @@ impl Inner {
             // empty append to request that.
             self.sync_inherited_locked(state)?;
         }
-        while state.poison.is_none() && state.written < upto {
+        let is_marker = |chunk: &Chunk| chunk.buf.is_empty();
+        while state.poison.is_none()
+            && (state.written < upto || state.queue.front().is_some_and(is_marker))
+        {
             let is_ready = state.queue.front().is_some_and(|next| next.filling.is_none());
             match (is_ready && state.inflight.is_none()).then(|| state.close_next()).flatten() {
                 Some(chunk) => self.write_chunk(state, chunk).map_err(|e| self.poison(state, e))?,

@@ -3,11 +3,13 @@
 //! The log writes a range, then asks the medium to persist it. On DAX a write also writes back its
 //! cache lines, and [`LogFile::persist`] is the fence, which the writing thread must issue.
 
+use super::spare_segments::TEMP_SUFFIX;
 use crate::layout::log as layout;
 use crate::layout::pool::PAGE;
 use crate::media::cache_lines::{self, PersistOp, WriteBack};
 use crate::media::mmap::{Map, Sharing};
 use crate::media::{allocate, non_temporal_copy, uninterrupted};
+use parking_lot::Mutex;
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, Write};
 use std::os::fd::AsRawFd;
@@ -82,6 +84,11 @@ pub trait LogFile: Send + Sync {
     fn append_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.write_at(offset, bytes)
     }
+    /// Like [`write_at`](Self::write_at), for bytes that may be lost. Never waits for the device.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    fn write_unsynced(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     /// Makes this thread's earlier writes durable. Promises nothing about writes by other threads
     /// or earlier processes.
     ///
@@ -142,7 +149,12 @@ pub(crate) enum Access {
 pub(crate) struct DirMedium {
     dir: PathBuf,
     access: Access,
+    unsynced: Arc<UnsyncedDescriptor>,
 }
+
+/// A descriptor without `O_DSYNC` for the segment that was last written, and its path. All files of
+/// a directory share one, since a log can have hundreds of segments.
+type UnsyncedDescriptor = Mutex<Option<(PathBuf, File)>>;
 
 impl DirMedium {
     /// The directory `dir`, made when it is missing.
@@ -151,12 +163,19 @@ impl DirMedium {
     /// Any I/O error.
     pub(crate) fn new(dir: &Path, access: Access) -> io::Result<Self> {
         std::fs::create_dir_all(dir)?;
-        Ok(Self { dir: dir.to_owned(), access })
+        Ok(Self { dir: dir.to_owned(), access, unsynced: Arc::default() })
     }
 
     /// Opens a directory read-only.
     pub(crate) fn read_only(dir: &Path) -> Self {
-        Self { dir: dir.to_owned(), access: Access::ReadOnly }
+        Self { dir: dir.to_owned(), access: Access::ReadOnly, unsynced: Arc::default() }
+    }
+
+    /// Returns the path that a segment has while in use. A new one is opened under a temporary name.
+    fn final_path(&self, path: &Path) -> PathBuf {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        name.strip_suffix(TEMP_SUFFIX)
+            .map_or_else(|| path.to_owned(), |stem| self.dir.join(format!("{stem}seg")))
     }
 
     fn adopt(&self, path: &Path) -> io::Result<Arc<dyn LogFile>> {
@@ -167,8 +186,11 @@ impl DirMedium {
             Access::Dax(write_back, sharing) => {
                 mapped(options.open(path)?, Some(write_back), sharing)?
             }
-            Access::WriteThrough => plain(options.custom_flags(libc::O_DSYNC).open(path)?, true)?,
-            Access::PageCache | Access::ReadOnly => plain(options.open(path)?, false)?,
+            Access::WriteThrough => {
+                let unsynced = (self.final_path(path), Arc::clone(&self.unsynced));
+                plain(options.custom_flags(libc::O_DSYNC).open(path)?, Some(unsynced))?
+            }
+            Access::PageCache | Access::ReadOnly => plain(options.open(path)?, None)?,
         })
     }
 }
@@ -242,10 +264,13 @@ impl LogMedium for DirMedium {
 struct PlainFile {
     file: File,
     len: u64,
-    write_through: bool,
+    /// If the file has `O_DSYNC`: its final path, and where to keep a descriptor without that flag.
+    write_through: Option<WriteThrough>,
 }
 
-fn plain(file: File, write_through: bool) -> io::Result<Arc<dyn LogFile>> {
+type WriteThrough = (PathBuf, Arc<UnsyncedDescriptor>);
+
+fn plain(file: File, write_through: Option<WriteThrough>) -> io::Result<Arc<dyn LogFile>> {
     let len = uninterrupted(|| file.metadata())?.len();
     Ok(Arc::new(PlainFile { file, len, write_through }))
 }
@@ -260,7 +285,7 @@ impl LogFile for PlainFile {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        if self.write_through {
+        if self.write_through.is_some() {
             cache_lines::asked(PersistOp::Sync);
         }
         self.file.write_all_at(bytes, offset)
@@ -274,7 +299,7 @@ impl LogFile for PlainFile {
         if end <= offset.next_multiple_of(PAGE) {
             return self.write_at(offset, bytes);
         }
-        if self.write_through {
+        if self.write_through.is_some() {
             cache_lines::asked(PersistOp::Sync);
         }
         let padding = end.next_multiple_of(PAGE).min(self.len).saturating_sub(end);
@@ -294,8 +319,18 @@ impl LogFile for PlainFile {
         self.file.write_all_at(bytes.get(written..).unwrap_or_default(), offset + written as u64)
     }
 
+    fn write_unsynced(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let Some((path, shared)) = &self.write_through else { return self.write_at(offset, bytes) };
+        let mut last = shared.lock();
+        let (_, file) = match &mut *last {
+            Some(open) if open.0 == *path => open,
+            last => last.insert((path.clone(), OpenOptions::new().write(true).open(path)?)),
+        };
+        file.write_all_at(bytes, offset)
+    }
+
     fn persist(&self) -> io::Result<()> {
-        if self.write_through {
+        if self.write_through.is_some() {
             return Ok(());
         }
         self.persist_all()
@@ -351,6 +386,10 @@ impl LogFile for MappedFile {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.mapping(false)?.write(offset, bytes, self.write_back)
+    }
+
+    fn write_unsynced(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.mapping(false)?.write(offset, bytes, None)
     }
 
     fn persist(&self) -> io::Result<()> {

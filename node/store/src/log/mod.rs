@@ -950,7 +950,13 @@ impl Inner {
         let mut state = self.state.lock();
         let mut failed = Vec::new();
         match &synced {
-            Ok(()) => state.mark_synced(position, &self.spares),
+            Ok(()) if position > state.durable => {
+                state.mark_synced(position, &self.spares);
+                state.queue_sync_marker();
+                // An error poisons the log.
+                let _ = self.dispatch(&mut state);
+            }
+            Ok(()) => state.recycle(&self.spares),
             Err(e) => failed = state.fail(e),
         }
         self.progress.notify_all();

@@ -1,5 +1,6 @@
 //! Encoding and decoding of record and segment headers. No other module serializes them.
 
+use crate::hash::mix;
 use crate::layout::log::{self as layout, header, record};
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
 
@@ -180,6 +181,29 @@ pub(crate) fn seal(
         at += layout::record_bytes(get_u32(rec, record::PAYLOAD_LEN) as usize);
     }
     prev_crc
+}
+
+/// Encodes the marker that declares the first `durable_to` bytes of a segment durable.
+pub(crate) fn sync_marker(
+    generation: u64,
+    salt: u32,
+    durable_to: u32,
+) -> [u8; layout::SYNC_MARKER_BYTES] {
+    let check = mix(u64::from(salt) << 32 | u64::from(durable_to)) as u32;
+    let mut b = [0; layout::SYNC_MARKER_BYTES];
+    put(&mut b, 0, check.to_le_bytes());
+    put(&mut b, SYNC_MARKER_DURABLE_TO, durable_to.to_le_bytes());
+    // Where a record has it, so that one search finds both.
+    put(&mut b, record::GENERATION, generation.to_le_bytes());
+    b
+}
+
+const SYNC_MARKER_DURABLE_TO: usize = 4;
+
+/// Returns the durable length that `b` declares, if it is a sync marker of this segment.
+pub(crate) fn decode_sync_marker(b: &[u8], generation: u64, salt: u32) -> Option<u32> {
+    let durable_to = get_u32(b, SYNC_MARKER_DURABLE_TO);
+    (b == sync_marker(generation, salt, durable_to)).then_some(durable_to)
 }
 
 /// A segment's header.

@@ -2,13 +2,13 @@
 //!
 //! The newest segment is scanned first, because it says which older ones are needed; those are then
 //! replayed in order. Everything before the last batch was durable when that batch was written, so
-//! any defect there is corruption and an error. An incomplete last batch was never acknowledged,
-//! and is dropped.
+//! any defect there is corruption and an error. So is a defect in a last batch that a sync marker
+//! declares durable. Any other incomplete batch is a torn write, and is dropped.
 
 use super::error::{LogError, Result};
 use super::index::{Loc, ShardLog};
 use super::medium::{LogFile, LogMedium};
-use super::record::{BadHeader, EntryKind, Header, Record, get_u64, salt};
+use super::record::{BadHeader, EntryKind, Header, Record, decode_sync_marker, get_u64, salt};
 use super::replay::Replayed;
 use super::spare_segments::{SegmentFile, TEMP_SUFFIX, file_name};
 use super::state::{Resume, Segment};
@@ -577,8 +577,8 @@ pub(crate) fn is_known_kind(code: u8) -> bool {
 }
 
 /// Whether records of this generation exist at or after `end`, the end of the last complete batch.
-/// If any of them says that the invalid record was already durable, that record is corrupt rather
-/// than torn, and this fails.
+/// If any of them or a sync marker says that the invalid record was already durable, that record is
+/// corrupt rather than torn, and this fails.
 fn scan_past_end(
     at: &Candidate,
     salt: u32,
@@ -591,7 +591,7 @@ fn scan_past_end(
     let limit = at.header.segment_bytes as u32;
     let mut leftovers = false;
     let mut from = end;
-    while limit - from >= layout::RECORD_BYTES as u32 {
+    while limit - from >= layout::ALIGN as u32 {
         let len = ((limit - from) as usize).min(STEP);
         let mut candidates = Vec::new();
         let bytes = window.get(at, from, len)?;
@@ -605,17 +605,20 @@ fn scan_past_end(
             let Some(start) = found.checked_sub(layout::record::GENERATION as u32) else {
                 continue;
             };
-            if start < end || limit - start < layout::RECORD_BYTES as u32 {
+            if start < end {
                 continue;
             }
-            let Some(record) = Record::decode(window.get(at, start, layout::RECORD_BYTES)?, salt)
-            else {
-                continue;
-            };
-            if record.durable_to > bad.offset {
+            let bytes =
+                window.get(at, start, layout::RECORD_BYTES.min((limit - start) as usize))?;
+            let record = (bytes.len() == layout::RECORD_BYTES).then(|| Record::decode(bytes, salt));
+            let record = record.flatten();
+            let durable_to = record.map(|record| record.durable_to).or_else(|| {
+                decode_sync_marker(&bytes[..layout::SYNC_MARKER_BYTES], at.header.generation, salt)
+            });
+            if durable_to > Some(bad.offset) {
                 return Err(LogError::corrupt(&at.path, u64::from(bad.offset), bad.what));
             }
-            leftovers = true;
+            leftovers |= record.is_some();
         }
         from += len as u32;
     }

@@ -6,7 +6,7 @@
 
 use super::error::{LogError, Result};
 use super::medium::{DirMedium, LogMedium};
-use super::record::{EntryKind, LogId, Record, get_u64, salt};
+use super::record::{EntryKind, LogId, Record, decode_sync_marker, get_u64, salt};
 use super::recovery::{Candidate, Window, candidate, is_known_kind};
 use super::spare_segments::file_name;
 use super::{Entry, EntryRef, Log, LogOptions};
@@ -245,6 +245,10 @@ fn each_record(
     let (mut offset, mut bad_from, mut holes) = (layout::HEADER_BYTES as u32, None, Vec::new());
     while limit.saturating_sub(offset) >= layout::RECORD_BYTES as u32 {
         let Some(record) = valid_record(at, salt, offset, limit, window)? else {
+            let bytes = window.get(at, offset, layout::SYNC_MARKER_BYTES)?;
+            if let Some(to) = decode_sync_marker(bytes, at.header.generation, salt) {
+                holes.extend(bad_from.take_if(|from| *from < to).map(|from| hole(from, to)));
+            }
             bad_from.get_or_insert(offset);
             offset += layout::ALIGN as u32;
             continue;

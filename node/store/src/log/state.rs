@@ -11,6 +11,8 @@
 //!
 //! Crash behavior:
 //! * During a chunk write, any of its sectors may persist. Recovery drops the whole batch.
+//! * After a sync, and before it is reported, a marker at the log's end says so. If a crash loses the
+//!   marker, recovery finds the batch intact and does not need it.
 //! * While a segment is opened, it may have its old header, the new one with or without marks, or
 //!   one marked as being replaced. Until header and marks are complete, the previous segment is the
 //!   newest, and it is fully durable.
@@ -21,7 +23,7 @@ use super::error::{LogError, Result};
 
 use super::index::{Loc, ShardLog, sequence_error};
 use super::medium::LogFile;
-use super::record::{EntryKind, Header, LogId, Record, salt, seal};
+use super::record::{EntryKind, Header, LogId, Record, salt, seal, sync_marker};
 use super::spare_segments::{SegmentFile, Spares};
 use super::sync_after_recovery::Inherited;
 use super::{Done, Entry};
@@ -101,6 +103,8 @@ pub(crate) struct Chunk {
     opening: Option<Box<Opening>>,
     /// Sync after writing. Always set unless the log syncs lazily.
     pub sync: bool,
+    /// The durable length that a sync marker declares after this chunk; 0 for no marker.
+    marks_durable_to: u32,
     pub dones: Callbacks,
 }
 
@@ -344,7 +348,9 @@ impl State {
     fn admit_shard(&self) -> Result<()> {
         let mark = layout::record_bytes(layout::MARK_BYTES + layout::MAX_VOTE_BYTES);
         let segment = self.fixed.segment_bytes as usize;
-        let longest = layout::HEADER_BYTES + layout::record_bytes(self.fixed.max_payload);
+        let longest = layout::HEADER_BYTES
+            + layout::record_bytes(self.fixed.max_payload)
+            + layout::SYNC_MARKER_BYTES;
         let (len, max) = ((self.shards.len() + 1) * mark, (segment / 4).min(segment - longest));
         if len > max { Err(too_large("the set of shards", len, max)) } else { Ok(()) }
     }
@@ -546,7 +552,8 @@ impl State {
     /// the record's length.
     fn rotate_if_needed(&mut self, len: usize) -> u32 {
         let bytes = layout::record_bytes(len) as u32;
-        if self.must_rotate || self.head.1 + bytes > self.fixed.segment_bytes {
+        let end = self.head.1 + bytes + layout::SYNC_MARKER_BYTES as u32;
+        if self.must_rotate || end > self.fixed.segment_bytes {
             self.rotate();
         }
         bytes
@@ -580,6 +587,7 @@ impl State {
             filling: None,
             opening,
             sync: false,
+            marks_durable_to: 0,
             dones,
         };
         self.queue.push_back(chunk);
@@ -629,6 +637,7 @@ impl State {
             filling: None,
             opening,
             sync: true,
+            marks_durable_to: 0,
             dones,
         };
         self.queue.push_back(chunk);
@@ -705,6 +714,15 @@ impl State {
         None
     }
 
+    /// Queues a sync marker after a lazy log's sync, unless records are queued, which say the same.
+    pub(crate) fn queue_sync_marker(&mut self) {
+        let (seq, durable_to) = self.durable;
+        let fits = self.head.1 + layout::SYNC_MARKER_BYTES as u32 <= self.fixed.segment_bytes;
+        if self.queue.is_empty() && seq == self.head.0 && fits && self.check_usable().is_ok() {
+            self.new_chunk().marks_durable_to = durable_to;
+        }
+    }
+
     /// Dequeues the oldest chunk and fills in its records' batch fields.
     pub(crate) fn close_next(&mut self) -> Option<Chunk> {
         let mut chunk = self.queue.pop_front()?;
@@ -721,6 +739,7 @@ impl State {
             durable_to = if self.durable.0 == seq { self.durable.1 } else { 0 };
         }
         chunk.sync |= !self.fixed.lazy;
+        chunk.marks_durable_to = if chunk.sync { end } else { 0 };
         let salt = chunk.segment.salt;
         self.chain = seal(&mut chunk.buf[records..], end, durable_to, self.chain, salt);
         self.chain_end = end;
@@ -841,8 +860,19 @@ pub(crate) fn write_ahead(segment: &Segment, offset: u32, payload: &[&[u8]]) -> 
     Ok(())
 }
 
-/// Writes a closed chunk, and syncs it if required.
+/// Writes a closed chunk, syncs it if required, and adds its sync marker.
 pub(crate) fn write(chunk: &Chunk, spares: &Spares) -> Result<()> {
+    write_records(chunk, spares)?;
+    if chunk.marks_durable_to > 0 {
+        let Segment { generation, salt, .. } = *chunk.segment;
+        let marker = sync_marker(generation, salt, chunk.marks_durable_to);
+        // The records are durable regardless, and a failing device also fails the next batch.
+        let _ = chunk.segment.log_file()?.write_unsynced(chunk.end().into(), &marker);
+    }
+    Ok(())
+}
+
+fn write_records(chunk: &Chunk, spares: &Spares) -> Result<()> {
     if chunk.buf.is_empty() {
         return Ok(());
     }

@@ -56,6 +56,9 @@ impl LogFile for Gated<Arc<dyn LogFile>> {
         }
         self.0.write_at(offset, bytes)
     }
+    fn write_unsynced(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_unsynced(offset, bytes)
+    }
     fn persist(&self) -> io::Result<()> {
         self.0.persist()
     }

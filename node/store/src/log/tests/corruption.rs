@@ -1,5 +1,5 @@
-//! Corruption must produce an error with file and offset, except in the last batch, which is
-//! dropped.
+//! Corruption must produce an error with file and offset, except in a last batch that is not
+//! known to have been synced, which is dropped.
 
 use super::basic::id;
 use super::model::{Model, Rig, SHARDS, open};
@@ -117,12 +117,54 @@ fn any_bit_before_the_last_batch_is_an_error_that_says_where() {
     }
 }
 
+/// Removes the last sync marker, which a crash during the last batch's write would have prevented.
+fn unmarked(sample: &Sample, disk: CrashDisk) -> CrashDisk {
+    let (name, end) = &sample.live[sample.live.len() - 1];
+    disk.tamper(name, |bytes| bytes[*end..*end + layout::SYNC_MARKER_BYTES].fill(0));
+    disk
+}
+
+// Promise: reference/failure-modes.md#at-startup
 #[test]
-fn corrupt_last_batch_is_dropped_entirely() {
+fn any_bit_of_a_synced_last_batch_is_an_error() {
+    let sample = sample();
+    let (name, end) = &sample.live[sample.live.len() - 1];
+    let start = sample.last_batch as u64;
+    for at in sample.last_batch..*end {
+        let error = reopen(flipped(&sample, name, at, at % 8)).expect_err("a flipped bit");
+        assert!(matches!(error, LogError::Corrupt { offset, .. } if offset == start), "{error}");
+    }
+    let salvage = salvaged(&flipped(&sample, name, end - 20, 0), 50);
+    let holes: Vec<_> =
+        salvage.holes.iter().map(|it| it.offset..it.offset + it.len_bytes).collect();
+    assert_eq!((salvage.last(), holes.first()), (id(1, 74), Some(&(start..*end as u64))));
+}
+
+// Promise: reference/failure-modes.md#at-startup
+#[test]
+fn a_lazy_log_tells_corruption_from_a_torn_write_once_it_has_synced() {
+    let kind = LogKind::FileEverySec;
+    let mut rig =
+        Rig::open(CrashDisk::new(None, Unit::Sector), kind, &[Model::new()]).expect("opens");
+    rig.append(&[Entry { shard: ShardId(0), ..super::basic::entry(1, 1, &[&[7; 100]]) }]);
+    let (_, end) = rig.log.inner.state.lock().head();
+    let damaged = |rig: &Rig| {
+        let disk = rig.disk.snapshot_now().after_kill();
+        disk.tamper("000001.seg", |bytes| bytes[end as usize - 20] ^= 1);
+        reopen(disk)
+    };
+    assert!(damaged(&rig).expect("a power loss explains it").1.cut.is_some());
+    rig.log.flush().expect("synced");
+    assert!(matches!(damaged(&rig), Err(LogError::Corrupt { .. })));
+}
+
+#[test]
+fn a_torn_last_batch_is_dropped_entirely() {
     let sample = sample();
     let (name, end) = &sample.live[sample.live.len() - 1];
     for at in sample.last_batch..*end {
-        let (model, recovered) = reopen(flipped(&sample, name, at, at % 8)).expect("opens");
+        let disk = unmarked(&sample, flipped(&sample, name, at, at % 8));
+        let (model, recovered) = reopen(disk).expect("opens");
         assert_eq!(model, sample.before_last, "byte {at}");
         if at >= sample.last_batch + layout::RECORD_BYTES {
             let cut = recovered.cut.expect("says so");
@@ -216,7 +258,7 @@ fn a_broken_chain_is_seen() {
             let (end, durable_to) = (old.batch_end, old.durable_to);
             record::seal(&mut bytes[at..end as usize], end, durable_to, old.prev_crc ^ 1, salt);
         });
-        reopen(disk)
+        reopen(unmarked(&sample, disk))
     };
     let (model, _) = unchain(sample.last_batch).expect("opens");
     assert_eq!(model, sample.before_last);
