@@ -248,8 +248,8 @@ pub(crate) enum IncompleteReplay {
     Halted(String),
 }
 
-/// Replays a standalone node's whole log. A failing operation is aborted if the cause is the
-/// operation itself rather than the storage.
+/// Replays a standalone node's whole log. A failing operation may have been acknowledged, so it is
+/// aborted only if it can never have fit in the pool, or if an operator accepts the loss.
 pub(crate) fn catch_up(
     engine: &mut Engine,
     entries: Entries<'_>,
@@ -290,7 +290,6 @@ fn get_past(
         // An entry of a later term proves that this operation was once applied, because a node
         // starts a new term only after applying its entire log.
         let was_applied = ahead.terms.iter().any(|later| later > term);
-        let mut cause = abort_cause(fatal, engine.store(), true).filter(|_| !was_applied);
         if matches!(fatal.source, StoreError::Full) && widened.is_none_or(|(last, _)| last != *at) {
             let has_room = engine.rewind(|engine| {
                 let replayed = entries.replay(engine, Some(*at), &mut Replayed::default());
@@ -299,8 +298,9 @@ fn get_past(
             *widened = Some((*at, has_room.map_err(|why| refused(&why))?));
             return engine.rewind(|_| ()).map_err(|why| refused(&why));
         }
-        cause =
-            cause.filter(|cause| *cause != AbortCause::NoSpace || *widened == Some((*at, true)));
+        let cause = abort_cause(fatal, engine.store(), true).filter(|cause| {
+            *cause == AbortCause::NoSpace && !was_applied && *widened == Some((*at, true))
+        });
         let is_loss_accepted =
             location.stuck().is_some_and(|note| note.at == *at && note.is_loss_accepted);
         let cause = cause.or(is_loss_accepted.then_some(AbortCause::Operator));
@@ -312,7 +312,8 @@ fn get_past(
                     refused(&format_args!("{stopped}; free space there and start the node again"))
                 }
                 false => IncompleteReplay::Halted(format!(
-                    "{stopped}; this shard no longer accepts writes"
+                    "{stopped}; this shard no longer accepts writes. Start a build that can apply \
+                     the entry, or give it up with `cairn repair --accept-loss`"
                 )),
             });
         };

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
 use cairn_tests::cluster::{Cluster, await_sharded, blocked, call_ok, open};
@@ -174,23 +175,44 @@ fn run(command: &[&str], dir: &Path) -> (bool, String) {
     (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Simulates a build that crashed on the panic: the entry is in the log, but is not marked as
-/// aborted.
+/// The write was acknowledged by a build without the bug.
 // Promise: reference/failure-modes.md#aborted-operations
 #[test]
 #[ignore = "slow"]
-fn a_node_starts_with_a_panicking_entry_in_its_log() {
+fn a_standalone_replay_does_not_abort_an_acknowledged_write() {
     let scratch = Scratch::new(Medium::File);
     let options = NodeOptions::new(scratch.path()).set("epoch-ms", "60000");
     let node = options.start();
     check(&mut node.connect(), &[("RPUSH l a", "1"), ("RPUSH l poison", "2"), ("RPUSH l b", "3")]);
     node.kill9();
-    let mut options = with_panic_trigger(options);
-    for _ in 0..2 {
-        let node = options.start();
-        assert_eq!(texts(&call_ok(node.address(), &words("LRANGE l 0 -1"))), ["a", "b"]);
-        options = node.kill9();
-    }
+    let node = with_panic_trigger(options.clone()).start();
+    let refusal = node.connect().call(&words("RPUSH l c")).expect("answered").text();
+    assert!(refusal.starts_with("MISCONF") && refusal.contains("--accept-loss"), "{refusal}");
+    node.kill9();
+    let node = options.start();
+    assert_eq!(texts(&call_ok(node.address(), &words("LRANGE l 0 -1"))), ["a", "poison", "b"]);
+}
+
+/// All members fail at the write now, but they did not when it was acknowledged.
+// Promise: reference/failure-modes.md#aborted-operations
+#[test]
+#[ignore = "slow"]
+fn a_restarted_cluster_does_not_abort_an_acknowledged_write() {
+    let scratch = Scratch::new(Medium::File);
+    let mut plan = Cluster::plan(scratch.path());
+    plan.set("epoch-ms", "60000");
+    let options: Vec<_> = (0..3).map(|at| plan.options(at)).collect();
+    let cluster = plan.started();
+    call_ok(cluster.node(0).address(), &words("RPUSH l poison"));
+    await_equal(&cluster);
+    drop(cluster);
+    let mut cluster = Cluster::of(options.iter().cloned().map(with_panic_trigger).collect());
+    cluster.up_all(0..3);
+    let is_stuck = |at| cluster.node(at).log().contains("see `cairn repair`");
+    assert!(eventually(TIMEOUT, || (0..3).all(is_stuck)), "{}", cluster.node(0).log());
+    drop(cluster);
+    let cluster = Cluster::of(options).started();
+    assert_eq!(texts(&call_ok(cluster.node(0).address(), &words("LRANGE l 0 -1"))), ["poison"]);
 }
 
 /// An operation that panics during replay is not aborted automatically if an earlier run applied
@@ -366,8 +388,9 @@ fn push_among_panics(
             continue;
         };
         for (value, reply) in values.iter().zip(&replies) {
+            let is_aborted = has_failed(reply) || reply.text().contains("an operator aborted");
             assert!(
-                has_failed(reply) == (value == "poison") || is_failover_error(reply),
+                is_aborted == (value == "poison") || is_failover_error(reply),
                 "{value}: {reply:?}"
             );
             acknowledged.extend(value.parse::<u64>().ok().filter(|_| !reply.is_error()));
@@ -379,7 +402,9 @@ fn push_among_panics(
 }
 
 fn is_failover_error(reply: &Reply) -> bool {
-    ["CLUSTERDOWN", "TRYAGAIN", "LOADING"].iter().any(|code| reply.text().starts_with(code))
+    ["CLUSTERDOWN", "TRYAGAIN", "LOADING", "MISCONF"]
+        .iter()
+        .any(|code| reply.text().starts_with(code))
 }
 
 /// Calls `kill` repeatedly while clients write and cause panics, then checks that no acknowledged
@@ -439,7 +464,14 @@ fn panics_and_kills_lose_nothing_on_a_standalone_node() {
         let mut node = Some(first);
         storm(&[address], |_| {
             let options = node.take().expect("it runs").kill9();
-            node = Some(options.set("port", &address.port().to_string()).start());
+            let mut started = options.set("port", &address.port().to_string()).start();
+            // A kill before the abort was logged leaves the decision to the operator.
+            while !started.info("stopped").is_empty() {
+                let options = started.kill9();
+                assert!(run(&["repair", "--accept-loss"], scratch.path()).0);
+                started = options.start();
+            }
+            node = Some(started);
         });
         node.expect("it runs").stop();
         assert!(run(&["check", "--deep"], scratch.path()).0);
@@ -452,6 +484,16 @@ fn panics_and_kills_lose_nothing_on_a_standalone_node() {
 fn panics_and_kills_lose_nothing_over_shards() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = cluster(scratch.path(), &[0, 1, 2], 3);
+    let dirs: Vec<_> = (0..3).map(|at| cluster.options(at).dir().to_owned()).collect();
+    let (is_running, stopped) = std::sync::mpsc::channel::<()>();
+    // A kill before the abort was committed can leave the decision to the operator.
+    let operator = std::thread::spawn(move || {
+        while stopped.recv_timeout(Duration::from_millis(500)) == Err(RecvTimeoutError::Timeout) {
+            for dir in dirs.iter().filter(|dir| is_stuck(dir)) {
+                run(&["repair", "--accept-loss"], dir);
+            }
+        }
+    });
     storm(&cluster.addresses(), |rng| {
         let at = rng.below(3) as usize;
         cluster.kill9(at);
@@ -459,6 +501,14 @@ fn panics_and_kills_lose_nothing_over_shards() {
         cluster.up(at);
     });
     await_equal(&cluster);
+    drop(is_running);
+    operator.join().expect("it ends");
+}
+
+/// Whether a replica in `dir` waits for the operator.
+fn is_stuck(dir: &Path) -> bool {
+    let notes = (0..4).map(|shard| dir.join(format!("shard-{shard}.pool.stuck")));
+    notes.filter_map(|note| std::fs::read_to_string(note).ok()).any(|it| !it.contains("given up"))
 }
 
 /// The leader starts a snapshot transfer from a member that applied the operation, and that member

@@ -175,7 +175,8 @@ impl Failures {
             _ => return None,
         };
         let had_all_space = *self.widened.lock() == Some((at, true));
-        cause = cause.filter(|cause| *cause != AbortCause::NoSpace || !is_replay || had_all_space);
+        // An earlier run may have applied and acknowledged the operation, unless it cannot have fit.
+        cause = cause.filter(|cause| !is_replay || *cause == AbortCause::NoSpace && had_all_space);
         let reason = why.to_string();
         tracing::error!("{at}{} could not be applied: {reason}", shard_suffix(replica.shard));
         let failure = Failure { at, term, cause, executed, may_have_scripts, reason };
