@@ -3,7 +3,7 @@
 mod overflow_keys;
 
 use crate::alloc::Alloc;
-use crate::btree::{Btree, chunk_len};
+use crate::btree::{Btree, chunk_len, verified_chunk_len};
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset};
 use crate::keyspace::View;
@@ -18,7 +18,7 @@ use std::ops::Range;
 pub const VALUE_MAX_BYTES: u64 = 512 << 20;
 
 /// Maps chunk numbers to chunk offsets.
-pub(crate) type Chunks = Btree<1, 1>;
+pub(crate) type Chunks = Btree<1, 1, true>;
 
 /// A value's metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,10 +84,12 @@ pub struct Chunked<'a> {
     pub(crate) mem: &'a Mem,
     pub(crate) tree: Offset,
     len: u64,
+    /// The reader has already verified the chunks that it will read.
+    is_verified: bool,
 }
 
 /// A handle to a chunked value that does not borrow the pool. Read it with
-/// [`crate::Pin::large_value`].
+/// [`crate::Pin::large_value`], which does not verify it: read the range once before taking a handle.
 ///
 /// While the pin under which it was found is held, equal handles from other roots of that pool
 /// denote the same value: a pinned block is never modified or reused.
@@ -100,7 +102,7 @@ pub struct LargeValue {
 impl LargeValue {
     /// Resolves the handle in the pool that it came from.
     pub(crate) fn resolve(self, mem: &Mem) -> Value<'_> {
-        Value::Chunked(Chunked { mem, tree: self.tree, len: self.len })
+        Value::Chunked(Chunked { mem, tree: self.tree, len: self.len, is_verified: true })
     }
 }
 
@@ -257,7 +259,11 @@ impl<'a> Chunked<'a> {
                 self.mem.read_ahead(|| self.want(number * size..range.end.min(ahead * size)));
             }
             emit_zeros(&mut at, number * size, sink);
-            let bytes = self.mem.bytes(chunk + HEADER as u64, chunk_len(self.mem, chunk)?)?;
+            let len = match self.is_verified {
+                true => verified_chunk_len(self.mem, chunk)?,
+                false => chunk_len(self.mem, chunk)?,
+            };
+            let bytes = self.mem.bytes(chunk + HEADER as u64, len)?;
             let from = (at - number * size) as usize;
             let to = (range.end - number * size).min(bytes.len() as u64) as usize;
             if from < to {
@@ -291,7 +297,7 @@ fn optional_word(mem: &Mem, next: &mut Offset, is_present: bool) -> Result<Optio
 }
 
 impl<'a> Record<'a> {
-    /// Reads the blob at `at`.
+    /// Reads and verifies the blob at `at`.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] if the block is not a valid blob.
@@ -303,18 +309,28 @@ impl<'a> Record<'a> {
     /// [`Record::read`] for hot paths: the record stays in registers, and unused fields are not decoded.
     #[inline(always)]
     pub(crate) fn read_inlined(mem: &'a Mem, at: Offset) -> Result<Record<'a>> {
-        Record::read_as::<false>(mem, at)
+        Record::read_as::<false, true>(mem, at)
+    }
+
+    /// Reads a blob that was just written or is being replaced, and whose value is not needed. A
+    /// trusted blob is not verified.
+    #[inline(always)]
+    pub(crate) fn read_metadata(mem: &'a Mem, at: Offset) -> Result<Record<'a>> {
+        Record::read_as::<false, false>(mem, at)
     }
 
     #[cold]
     fn read_overflowing(mem: &'a Mem, at: Offset) -> Result<Record<'a>> {
-        Record::read_as::<true>(mem, at)
+        Record::read_as::<true, true>(mem, at)
     }
 
     /// Decodes the blob at `at`. `OVERFLOWING` selects the variant for keys stored outside the
     /// blob, so that the common path tests for them only once.
     #[inline(always)]
-    fn read_as<const OVERFLOWING: bool>(mem: &'a Mem, at: Offset) -> Result<Record<'a>> {
+    fn read_as<const OVERFLOWING: bool, const IS_DATA: bool>(
+        mem: &'a Mem,
+        at: Offset,
+    ) -> Result<Record<'a>> {
         mem.enter(at, None)?;
         let word = mem.word(at)?;
         let mut count = mem.half(at + 8)?;
@@ -359,14 +375,16 @@ impl<'a> Record<'a> {
             ));
         }
         cairn_protocol::fuel::burn_bytes(len);
-        mem.verify(at, len)?;
+        if IS_DATA { mem.verify_data(at, len) } else { mem.verify(at, len) }?;
         let key = mem.bytes(next, key_len as usize)?;
         let name = if OVERFLOWING { StoredKey::Overflowing(mem) } else { StoredKey::Inline(key) };
         let value = match (tree, nested_len, bytes, order) {
             (Some(tree), Some(len), Some(bytes), Some(order)) => {
                 Value::Tree(Roots { tree, len, bytes, order })
             }
-            (Some(tree), Some(len), ..) => Value::Chunked(Chunked { mem, tree, len }),
+            (Some(tree), Some(len), ..) => {
+                Value::Chunked(Chunked { mem, tree, len, is_verified: false })
+            }
             _ => Value::Inline(mem.bytes(next + key_len, (count >> 16) as usize)?),
         };
         Ok(Record { at, meta: Meta { ty, encoding, deadline_ms }, name, value })
@@ -638,22 +656,20 @@ pub(crate) fn patch(
     }
     let (len, value_len) = (record.len(), record.value.len());
     debug_assert!(offset + bytes.len() as u64 <= value_len, "the value keeps its length");
-    heap.store(record.at + len as u64 - value_len + offset, bytes)?;
-    heap.seal(record.at, len).map(|()| true)
+    let at = record.at + len as u64 - value_len + offset;
+    heap.store_and_seal((record.at, len), at, bytes).map(|()| true)
 }
 
-/// Whether the blob at `at` has this key, reading no more than it must.
+/// Whether the blob at `at`, whose key has the same hash tag, has this key. A match is not
+/// verified. A mismatch is rare and is verified, since a corrupt key would look like a missing one.
 ///
 /// # Errors
 /// [`StoreError::Corrupt`] when it is not a blob.
 #[inline]
 pub(crate) fn has_key(mem: &Mem, at: Offset, key: &[u8]) -> Result<bool> {
     let aux = if mem.trusts(at) { (mem.word(at)? >> 56) as u8 } else { blob::LONG_KEY };
-    if aux & blob::LONG_KEY != 0 || key.len() > 0xff {
-        return Record::read(mem, at)?.has_key(key);
-    }
-    if (mem.half(at + 8)? >> 8 & 0xff) as usize != key.len() {
-        return Ok(false);
+    if aux & blob::LONG_KEY != 0 || (mem.half(at + 8)? >> 8 & 0xff) as usize != key.len() {
+        return verified_has_key(mem, at, key);
     }
     const STRING: u8 = Type::String as u8;
     const STREAM: u8 = Type::Stream as u8;
@@ -665,7 +681,13 @@ pub(crate) fn has_key(mem: &Mem, at: Offset, key: &[u8]) -> Result<bool> {
         (true, _) => blob::ROOTS_FIELDS as u64,
     };
     let fields = 8 * u64::from(aux & blob::DEADLINE != 0) + nested;
-    Ok(mem.bytes(at + HEADER as u64 + fields, key.len())? == key)
+    let is_equal = mem.bytes(at + HEADER as u64 + fields, key.len())? == key;
+    Ok(is_equal || verified_has_key(mem, at, key)?)
+}
+
+#[inline(never)]
+fn verified_has_key(mem: &Mem, at: Offset, key: &[u8]) -> Result<bool> {
+    Record::read(mem, at)?.has_key(key)
 }
 
 /// Offset of the fields for the value's trees inside a blob.

@@ -481,12 +481,12 @@ impl Edit<'_> {
         place.fill(&mut self.store.heap, at)?;
         self.assign_number(at, place.old)?;
         let mem = &self.store.heap.mem;
-        let (member, mut old_deadline) = (Record::read(mem, at)?, None);
+        let (member, mut old_deadline) = (Record::read_metadata(mem, at)?, None);
         let new_deadline = member.deadline_ms();
         self.bytes += member.bytes() + ENTRY_BYTES;
         match place.old {
             Some(old) => {
-                let old = Record::read(mem, old)?;
+                let old = Record::read_metadata(mem, old)?;
                 old_deadline = old.deadline_ms();
                 self.bytes -= old.bytes() + ENTRY_BYTES;
             }

@@ -9,7 +9,7 @@
 use crate::alloc::{Alloc, event};
 use crate::error::{Result, StoreError};
 use crate::layout::pool::{BIRTH_MASK, BLOCK_CRC, HEADER, OFFSET_BITS, OFFSET_MASK};
-use crate::persist::Mem;
+use crate::persist::{Mem, is_value_block};
 use crate::resume::Resume;
 use crate::undo::Undo;
 use cairn_protocol::checksum::Checksums;
@@ -181,6 +181,22 @@ impl Heap {
         self.mem.seal_block(block, Alloc::block_bytes(len))
     }
 
+    /// Writes bytes into an owned value block of `len` bytes, and updates its CRC.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] when it is outside the pool.
+    pub(crate) fn store_and_seal(
+        &mut self,
+        (block, len): (Offset, usize),
+        at: Offset,
+        bytes: &[u8],
+    ) -> Result<()> {
+        // The checkpointer does not recompute this CRC, so a resume must restore it.
+        self.save_field::<4>(block + BLOCK_CRC as u64)?;
+        self.store(at, bytes)?;
+        self.mem.seal_block(block, Alloc::block_bytes(len))
+    }
+
     /// Saves bytes about to be overwritten to the savepoint and speculation undo logs. Not needed
     /// for a newly allocated block.
     #[inline(always)]
@@ -301,11 +317,14 @@ impl Heap {
     #[inline]
     pub(crate) fn copy(&mut self, block: Offset, len: usize) -> Result<Offset> {
         // Verify the source first, or the copy's new checksum would hide existing corruption.
-        self.mem.verify(block, len)?;
+        self.mem.verify_data(block, len)?;
         let old = head(&self.mem, block)?;
         let copy = self.alloc_padded(len, event::ALLOC)?;
         self.write_head(copy, old.kind, old.aux, old.count)?;
         self.mem.copy_body(block, copy, len)?;
+        if is_value_block(self.mem.word(copy)?) {
+            self.seal(copy, len)?;
+        }
         Ok(copy)
     }
 

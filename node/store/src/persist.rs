@@ -6,9 +6,13 @@
 //! - A block of a sealed epoch is immutable, except for its four CRC bytes. The checkpointer fills
 //!   those in, and nothing else reads them until the block is loaded from storage.
 //! - Once the pool is open, only the checkpointer accesses slab records and superblocks.
+//!
+//! A block's checksum is verified whenever its data is read or the block is copied
+//! ([`Mem::verify_data`]). Blocks that a lookup only passes through are verified until a scrub has
+//! found them intact ([`Mem::verify`]).
 
 use crate::error::{Result, StoreError};
-use crate::layout::pool::{BIRTH_MASK, BLOCK_CRC, CLASS_BY_WORDS, CLASS_BYTES, HEADER};
+use crate::layout::pool::{BIRTH_MASK, BLOCK_CRC, CLASS_BY_WORDS, CLASS_BYTES, HEADER, blob, kind};
 use crate::media::{Media, Medium, non_temporal_copy};
 use crate::paging::RecentReads;
 use cairn_protocol::checksum::{Checksums, update};
@@ -24,10 +28,10 @@ pub struct Mem {
     /// Whether the medium needs explicit flushes. Other media track dirty pages themselves.
     needs_flushes: bool,
     failed: AtomicBool,
-    /// Blocks below this offset need no verification: they were verified, or written by this
-    /// process.
+    /// Lookups pass through blocks below this offset unverified: they were scrubbed, or written by
+    /// this process.
     verified_below: AtomicU64,
-    /// Blocks below this offset need no check at all: `verified_below`, or 0 while the pool is paged.
+    /// `verified_below`, or 0 while the pool is paged, since residency must then be checked.
     trusted_below: AtomicU64,
     /// The size of the page cache if the pool exceeds it, and otherwise 0.
     cache_bytes: AtomicU64,
@@ -38,6 +42,8 @@ pub struct Mem {
     trust_update: parking_lot::Mutex<()>,
     /// Blocks born up to this epoch have a checksum.
     before: AtomicU64,
+    /// From this epoch on, the writer keeps the checksums of value blocks current.
+    values_sealed_from: AtomicU64,
     /// The epoch that is being written.
     now: AtomicU64,
     /// Held while the writer reads or zeroes slab records, the checkpointer writes or zeroes them,
@@ -70,6 +76,7 @@ impl Mem {
             spare_eighths: AtomicU64::new(0),
             trust_update: parking_lot::Mutex::new(()),
             before: AtomicU64::new(0),
+            values_sealed_from: AtomicU64::new(u64::MAX),
             now: AtomicU64::new(u64::MAX),
             records: parking_lot::Mutex::new(()),
         }
@@ -279,6 +286,35 @@ impl Mem {
         self.store_half(offset + BLOCK_CRC as u64, crc)
     }
 
+    /// Like [`Mem::seal_block`], unless the writer has sealed the block. Readers may be verifying
+    /// such a block, and a new checksum would hide its corruption.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] when the range is out of bounds.
+    pub(crate) fn seal_for_checkpoint(&self, offset: u64, len: usize) -> Result<()> {
+        match self.is_sealed_by_writer(self.word(offset)?) {
+            true => Ok(()),
+            false => self.seal_block(offset, len),
+        }
+    }
+
+    /// Whether the block that starts with `word` has a valid checksum even before its checkpoint.
+    #[inline]
+    fn is_sealed_by_writer(&self, word: u64) -> bool {
+        is_value_block(word) && word & BIRTH_MASK >= self.values_sealed_from()
+    }
+
+    /// The first epoch whose value blocks have a checksum from the moment they are written.
+    #[inline]
+    pub(crate) fn values_sealed_from(&self) -> u64 {
+        self.values_sealed_from.load(Ordering::Relaxed)
+    }
+
+    /// Sets [`Mem::values_sealed_from`], while the pool is being opened.
+    pub(crate) fn set_values_sealed_from(&self, epoch: u64) {
+        self.values_sealed_from.store(epoch, Ordering::Relaxed);
+    }
+
     /// Writes the body of a new block of `len` bytes with non-temporal stores, and fills in its
     /// CRC.
     ///
@@ -305,6 +341,7 @@ impl Mem {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when the range is out of bounds.
+    #[inline]
     pub fn block_crc_matches(&self, offset: u64, len: usize) -> Result<bool> {
         Ok(crc_matches(offset, self.bytes(offset, len)?))
     }
@@ -319,7 +356,7 @@ impl Mem {
     /// Records that blocks born up to `epoch` have checksums, so they are verified like those from
     /// earlier runs.
     pub(crate) fn note_sealed(&self, epoch: u64) {
-        self.before.fetch_max(epoch, Ordering::Relaxed);
+        self.before.fetch_max(epoch, Ordering::Release);
     }
 
     /// Marks the blocks below `offset` as verified.
@@ -355,25 +392,22 @@ impl Mem {
         Some(self.cache_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
-    /// Whether the block at `offset` can be read without checking its checksum or its residency.
+    /// Whether a lookup can pass through the block at `offset` without checking its checksum or its
+    /// residency.
     #[inline]
     pub(crate) fn trusts(&self, offset: u64) -> bool {
         offset < self.trusted_below.load(Ordering::Relaxed)
     }
 
-    /// Whether the block at `offset` can be read without checking its checksum.
-    pub(crate) fn is_verified(&self, offset: u64) -> bool {
-        offset < self.verified_below.load(Ordering::Relaxed)
-    }
-
-    /// Whether all blocks are verified, so that none is verified on access.
+    /// Whether all blocks are known to have been intact, so that lookups verify only data.
     pub(crate) fn is_trusted(&self) -> bool {
         self.verified_below.load(Ordering::Relaxed) == u64::MAX
     }
 
     /// The last checkpointed epoch. All blocks born up to it have checksums.
+    #[inline]
     pub(crate) fn checksummed_epoch(&self) -> u64 {
-        self.before.load(Ordering::Relaxed)
+        self.before.load(Ordering::Acquire)
     }
 
     /// Sets the current epoch.
@@ -390,7 +424,19 @@ impl Mem {
         if self.trusts(block) {
             return Ok(());
         }
-        self.verify_block(block, len)
+        self.verify_untrusted(block, len, block >= self.verified_below.load(Ordering::Relaxed))
+    }
+
+    /// Verifies the checksum of a block of `len` bytes whose contents will be returned or rewritten.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] if verification fails.
+    #[inline]
+    pub(crate) fn verify_data(&self, block: u64, len: usize) -> Result<()> {
+        match self.trusts(block) {
+            true => self.check_checksum(block, len),
+            false => self.verify_untrusted(block, len, true),
+        }
     }
 
     /// Precedes reading the header of a block whose length is still unknown, but usually `len`.
@@ -403,31 +449,41 @@ impl Mem {
     }
 
     #[cold]
-    fn verify_block(&self, block: u64, len: usize) -> Result<()> {
-        if self.is_paged() {
-            // A checksum covers the padding too.
-            let is_verified = self.is_verified(block);
-            let padded = CLASS_BY_WORDS.get(len.div_ceil(8)).filter(|_| !is_verified);
-            let len = padded.map_or(len, |class| CLASS_BYTES[*class as usize].into());
-            if !self.check_resident(block, len)? || is_verified {
-                return Ok(());
+    fn verify_untrusted(&self, block: u64, len: usize, needs_checksum: bool) -> Result<()> {
+        // A checksum covers the padding too.
+        let read_bytes = class_bytes(len).filter(|_| needs_checksum).unwrap_or(len);
+        let is_only_probe = self.is_paged() && !self.check_resident(block, read_bytes)?;
+        if is_only_probe || !needs_checksum {
+            return Ok(());
+        }
+        self.check_checksum(block, len)
+    }
+
+    #[inline(always)]
+    fn check_checksum(&self, block: u64, len: usize) -> Result<()> {
+        match self.defect_of(block, len) {
+            None => Ok(()),
+            Some(defect) => Err(StoreError::corrupt(defect, block)),
+        }
+    }
+
+    /// Returns what is wrong with a block, if anything. Unlike an error, that fits in registers.
+    #[inline(never)]
+    fn defect_of(&self, block: u64, len: usize) -> Option<&'static str> {
+        const MISMATCH: Option<&str> = Some("a block whose checksum does not match");
+        let Ok(word) = self.word(block) else { return Some("a block beyond the end of the pool") };
+        let birth = word & BIRTH_MASK;
+        if birth > self.checksummed_epoch() {
+            if birth > self.now.load(Ordering::Relaxed) {
+                return Some("a block from a future epoch");
+            }
+            if !self.is_sealed_by_writer(word) {
+                // The block may still change, and gets its CRC at the checkpoint.
+                return None;
             }
         }
-        let birth = self.word(block)? & BIRTH_MASK;
-        if birth > self.now.load(Ordering::Relaxed) {
-            return Err(StoreError::corrupt("a block from a future epoch", block));
-        }
-        if birth > self.checksummed_epoch() {
-            // The block is still being written and may not have a CRC yet.
-            return Ok(());
-        }
-        let class = CLASS_BY_WORDS.get(len.div_ceil(8)).map(|&class| CLASS_BYTES[class as usize]);
-        if let Some(bytes) = class
-            && self.block_crc_matches(block, bytes as usize)?
-        {
-            return Ok(());
-        }
-        Err(StoreError::corrupt("a block whose checksum does not match", block))
+        let Some(bytes) = class_bytes(len) else { return MISMATCH };
+        if matches!(self.block_crc_matches(block, bytes), Ok(true)) { None } else { MISMATCH }
     }
 
     /// Whether the medium needs explicit flushes.
@@ -499,14 +555,46 @@ fn out_of_bounds(offset: u64, len: usize) -> StoreError {
     StoreError::corrupt(format!("a pointer to {len} bytes beyond the end of the pool"), offset)
 }
 
-/// Whether the CRC of `block`, which belongs at `offset`, matches its bytes.
+/// Returns the size of a block that holds `len` bytes, unless that is too large for one.
+#[inline]
+fn class_bytes(len: usize) -> Option<usize> {
+    CLASS_BY_WORDS.get(len.div_ceil(8)).map(|&class| CLASS_BYTES[usize::from(class)].into())
+}
+
+/// Whether the block that starts with `word` is a *value block*: a chunk, or a blob without
+/// pointers. Each change to one includes its checksum. Other blocks change in several steps.
+#[inline]
+pub(crate) fn is_value_block(word: u64) -> bool {
+    let [.., kind, aux] = word.to_le_bytes();
+    kind == kind::CHUNK || kind == kind::BLOB && aux & (blob::NESTED | blob::LONG_KEY) == 0
+}
+
+/// For each byte of a block's CRC field, the change of seed that has the same effect on a checksum
+/// as that byte. A CRC is linear, so the two cancel.
+static SEED_EQUIVALENTS: [[u32; 256]; 4] = {
+    const POLYNOMIAL: u32 = 0xedb8_8320;
+    let (mut table, mut at) = ([[0; 256]; 4], 0);
+    while at < 4 * 256 {
+        let (mut state, mut bits) = ((at as u32 % 256) << (at / 256 * 8), 0);
+        // Run the shift register backward over the bytes before the field.
+        while bits < 8 * BLOCK_CRC {
+            state = if state >> 31 == 1 { (state ^ POLYNOMIAL) << 1 | 1 } else { state << 1 };
+            bits += 1;
+        }
+        table[at / 256][at % 256] = state;
+        at += 1;
+    }
+    table
+};
+
+/// Whether the CRC of `block`, which belongs at `offset`, matches its bytes. Takes one pass, because
+/// the cost of a small block is mostly that of starting and ending one.
+#[inline]
 pub(crate) fn crc_matches(offset: u64, block: &[u8]) -> bool {
-    let mut header = [0; HEADER];
-    header[..BLOCK_CRC].copy_from_slice(&block[..BLOCK_CRC]);
-    let mut crc = crc32fast::Hasher::new_with_initial(offset as u32);
-    crc.update(&header);
-    crc.update(&block[HEADER..]);
-    crc.finalize().to_le_bytes() == block[BLOCK_CRC..HEADER]
+    let stored = &block[BLOCK_CRC..HEADER];
+    let changes = SEED_EQUIVALENTS.iter().zip(stored).map(|(row, byte)| row[usize::from(*byte)]);
+    let seed = changes.fold(offset as u32, |seed, change| seed ^ change);
+    update(seed, block).to_le_bytes() == stored
 }
 
 /// A block's CRC, seeded with its offset to detect misdirected writes.

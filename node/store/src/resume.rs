@@ -349,6 +349,7 @@ const TRUNCATED_EXTENTS_MAX: u64 = 64;
 struct SavedState {
     words: [u64; state::WORDS],
     membership: Vec<u8>,
+    values_sealed_from: u64,
     /// Undo records since the savepoint, newest first: offset and old bytes.
     undo: Vec<(Offset, Vec<u8>)>,
     /// Allocation events since the last checkpoint, by generation.
@@ -432,6 +433,7 @@ impl Store {
         file.write(header::UUID, &self.uuid());
         file.write(header::BOOT_ID, &boot_id);
         file.set(header::CEILING, self.ceiling);
+        file.set(header::VALUES_SEALED_FROM, self.heap.mem.values_sealed_from());
         file.set(header::VERSION, layout::VERSION);
         file.set(header::MAGIC, layout::MAGIC);
         self.heap.alloc.defer_frees(Some(Arc::clone(&resume.file)));
@@ -631,7 +633,12 @@ impl Store {
         let capacity = (layout::STATE_AT[1] - layout::STATE_AT[0]) as usize - 8 * state::WORDS;
         let membership = file.bytes(at + 8 * state::WORDS as u64, len.min(capacity)).to_vec();
         let generations = read_generations(&file, &words, committed)?;
-        Some(SavedState { words, membership, undo: read_undo(&file, sequence)?, generations })
+        let values_sealed_from = match file.get(header::VALUES_SEALED_FROM) {
+            0 => words[state::EPOCH] + 1,
+            epoch => epoch,
+        };
+        let undo = read_undo(&file, sequence)?;
+        Some(SavedState { words, membership, values_sealed_from, undo, generations })
     }
 
     /// Replays the saved events. Returns the slabs changed since the last checkpoint and their dead
@@ -673,7 +680,8 @@ impl Store {
         slabs: Slabs,
         dead_bytes: u64,
     ) -> Result<()> {
-        let SavedState { words, membership, generations, .. } = left;
+        let SavedState { words, membership, values_sealed_from, generations, .. } = left;
+        self.heap.mem.set_values_sealed_from(values_sealed_from);
         let word = |word: usize| words[word];
         (self.root, self.catalogue) = (word(state::ROOT), word(state::CATALOG));
         self.heap.alloc.resume(word(state::EXTENTS), [word(state::LIVE_BYTES), dead_bytes], slabs);
@@ -770,8 +778,8 @@ fn read_generations(
     all.is_sorted_by_key(|(epoch, _)| *epoch).then_some(all)
 }
 
-/// Changes an allocation event so that the next checkpoint recomputes the block's checksum. The
-/// stored checksum may cover changes that have since been undone.
+/// Changes an allocation event so that the next checkpoint recomputes the block's checksum, which
+/// may cover changes that have since been undone. The undo log restores those of value blocks.
 fn unsealed(what: u64) -> u64 {
     match what & event::TAG {
         event::ALLOC_SEALED => event::ALLOC | what & OFFSET_MASK,

@@ -13,7 +13,7 @@ use crate::persist::Mem;
 use std::cmp::Ordering;
 
 /// The order tree, keyed by (score word, member blob).
-pub type Order = Btree<2, 0>;
+pub type Order = Btree<2, 0, true>;
 
 /// A position between the members of a sorted set.
 #[derive(Debug, Clone, Copy)]
@@ -78,7 +78,7 @@ impl Probe<2> for Bound<'_> {
 pub fn insert(heap: &mut Heap, root: Cell, score: f64, at: Offset) -> Result<()> {
     let mem = heap.mem.clone();
     let word = score_word(score);
-    let name = Record::read(&mem, at)?.key()?;
+    let name = Record::read_metadata(&mem, at)?.key()?;
     let member = Member { word, name: &name };
     Order::insert_by(heap, root, &member, &[word, at], &[]).map(|_| ())
 }

@@ -1,6 +1,7 @@
 //! A pool with a corrupt block: accessing its data is an error, and everything else is served.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -15,11 +16,11 @@ const KEYS: usize = 20_000;
 
 /// Flips a bit of `text` in the first shard's pool.
 fn corrupt(dir: &Path, text: &str) {
-    assert!(corrupt_pool(&pool_inspection::path_of(dir, 0), text), "the value is in the pool");
+    assert!(corrupt_file(&pool_inspection::path_of(dir, 0), text), "the value is in the pool");
 }
 
-/// Flips a bit of `text` in the pool at `path`. Returns false if `text` is not found.
-fn corrupt_pool(path: &Path, text: &str) -> bool {
+/// Flips a bit of `text` in the file at `path`. Returns false if `text` is not found.
+fn corrupt_file(path: &Path, text: &str) -> bool {
     let mut bytes = fs::read(path).expect("a pool");
     let at = bytes.windows(text.len()).position(|window| window == text.as_bytes());
     let Some(at) = at else { return false };
@@ -47,8 +48,7 @@ fn text(conn: &mut Conn, request: &[&str]) -> String {
 #[test]
 #[ignore = "slow"]
 fn a_corrupt_value_is_an_error_and_the_rest_is_served() {
-    // Until a scrub finds the pool intact, every read is verified. The scrubber also reports the
-    // corruption.
+    // The scrubber also reports the corruption.
     for rate in ["0", "1000"] {
         let scratch = Scratch::new(Medium::Memory);
         let options =
@@ -83,6 +83,101 @@ fn a_corrupt_value_is_an_error_and_the_rest_is_served() {
             assert!(process::eventually(Duration::from_secs(10), found), "{}", node.log());
             assert_eq!(node.info("scrub_checks_reads"), "1");
         }
+    }
+}
+
+/// Flips a bit of each occurrence of `text` in the pool of a running node.
+fn corrupt_in_place(node: &Node, text: &[u8]) {
+    let path = pool_inspection::path_of(node.dir(), 0);
+    let (bytes, pool) =
+        (fs::read(&path).expect("a pool"), fs::File::options().write(true).open(path));
+    let (pool, mut count) = (pool.expect("the pool is writable"), 0);
+    for at in (0..bytes.len()).filter(|at| bytes[*at] == text[0] && bytes[*at..].starts_with(text))
+    {
+        pool.write_all_at(&[bytes[at + 3] ^ 4], at as u64 + 3).expect("written");
+        count += 1;
+    }
+    assert!(count > 0, "{text:?} is not in the pool");
+}
+
+/// Starts a node whose scrubber has found the pool intact, and is too slow to find new corruption.
+fn trusting_node(dir: &Path, epoch_ms: &str) -> Node {
+    let options = NodeOptions::new(dir).set("scrub-rate", "1").set("epoch-ms", epoch_ms);
+    let node = options.expecting(Fault::Corruption).start();
+    assert!(process::eventually(Duration::from_secs(20), || node.info("scrub_checks_reads") == "0"));
+    node
+}
+
+fn is_corrupt(conn: &mut Conn, command: &str) -> bool {
+    text(conn, &command.split(' ').collect::<Vec<_>>()).starts_with("CORRUPT")
+}
+
+// Promise: reference/failure-modes.md#at-run-time
+#[test]
+fn a_flipped_byte_is_neither_returned_nor_sealed() {
+    for is_read_first in [true, false] {
+        let scratch = Scratch::new(Medium::Memory);
+        // No checkpoint comes between the write and the flip.
+        let node = trusting_node(scratch.path(), "60000");
+        let mut conn = node.connect();
+        assert_eq!(text(&mut conn, &["SET", "balance", "1000-dollars"]), "OK");
+        corrupt_in_place(&node, b"1000-dollars");
+        if !is_read_first {
+            let reply = text(&mut conn, &["APPEND", "balance", "!"]);
+            assert!(reply.contains("checksum does not match"), "{reply}");
+            continue;
+        }
+        assert!(is_corrupt(&mut conn, "GET balance") && is_corrupt(&mut conn, "APPEND balance !"));
+        assert_eq!(text(&mut conn, &["SET", "other", "x"]), "OK");
+        node.stop();
+        let mut check = std::process::Command::new(cairn_tests::node::binary());
+        let output = check.args(["check", "--deep", "--dir"]).arg(scratch.path()).output();
+        assert_eq!(output.expect("it runs").status.code(), Some(4));
+    }
+}
+
+// Promise: reference/failure-modes.md#at-run-time
+#[test]
+#[ignore = "slow"]
+fn a_flipped_byte_in_any_type_is_an_error() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = trusting_node(scratch.path(), "50");
+    let mut conn = node.connect();
+    for i in 0..300 {
+        let name = |ty: &str| format!("#{ty}-{i}-element");
+        conn.queue(&["HSET", "hash", &i.to_string(), &name("hash")]);
+        conn.queue(&["SADD", "set", &name("set")]);
+        conn.queue(&["ZADD", "zset", &i.to_string(), &name("zset")]);
+        conn.queue(&["ZADD", "scores", &format!("{i}.123"), &name("scores")]);
+        conn.queue(&["RPUSH", "list", &name("list")]);
+        conn.queue(&["XADD", "stream", "*", "field", &name("stream")]);
+    }
+    let (long, pad) = (long_text().repeat(4), "p".repeat(30_000));
+    conn.queue(&["SET", "long", &long]);
+    conn.queue(&["HSET", "packed", "field", "#packed-value"]);
+    conn.queue(&["JSON.SET", "json", "$", &format!(r##"{{"a":"#json-value","b":"{pad}"}}"##)]);
+    conn.queue(&["SET", "#key-name", "value"]);
+    conn.settle(6 * 300 + 4);
+    let applied = node.number("raft_applied_index");
+    let is_checkpointed = || node.number("epoch_committed_index") >= applied;
+    assert!(process::eventually(Duration::from_secs(20), is_checkpointed));
+    // The tree that orders a sorted set holds the scores in this form.
+    let score = (77.123f64.to_bits() | 1 << 63).to_le_bytes();
+    let rows: [(&[u8], &[&str]); 10] = [
+        (b"#hash-77-", &["HGET hash 77", "HGETALL hash", "DUMP hash"]),
+        (b"#set-77-", &["SMEMBERS set", "SISMEMBER set #set-77-element"]),
+        (b"#zset-77-", &["ZRANGE zset 0 -1", "ZSCORE zset #zset-77-element"]),
+        (&score, &["ZRANGE scores 77 77 WITHSCORES"]),
+        (b"#list-77-", &["LINDEX list 77", "LRANGE list 0 -1", "SORT_RO list ALPHA"]),
+        (b"#stream-77-", &["XRANGE stream - +"]),
+        (b"part-777-", &["GET long", "BITCOUNT long"]),
+        (b"#packed-value", &["HGET packed field"]),
+        (b"#json-value", &["JSON.GET json"]),
+        (b"#key-name", &["GET #key-name", "EXISTS #key-name"]),
+    ];
+    for (bytes, commands) in rows {
+        corrupt_in_place(&node, bytes);
+        commands.iter().for_each(|command| assert!(is_corrupt(&mut conn, command), "{command}"));
     }
 }
 
@@ -131,7 +226,7 @@ fn node_statistics_cover_all_shards() {
     assert_eq!(node.info("snapshots"), "1");
     assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "DROP", "kept"]), "OK");
     let (options, _) = node.stop();
-    assert!(corrupt_pool(&pool_inspection::path_of(scratch.path(), 1), "content-777-"));
+    assert!(corrupt_file(&pool_inspection::path_of(scratch.path(), 1), "content-777-"));
 
     let node = options.start();
     let passes = || node.number("scrub_passes");
@@ -275,7 +370,7 @@ fn snapshots_that_cannot_be_read_leave_the_data_readable() {
     let options = node.kill9();
     corrupt(scratch.path(), "name-of-the-snapshot");
     // After a checkpoint, the first match can be a dead copy of the snapshot's record.
-    while corrupt_pool(&pool_inspection::path_of(scratch.path(), 0), "name-of-the-snapshot") {}
+    while corrupt_file(&pool_inspection::path_of(scratch.path(), 0), "name-of-the-snapshot") {}
     for _ in 0..2 {
         let node = options.start();
         let mut conn = node.connect();
@@ -288,5 +383,20 @@ fn snapshots_that_cannot_be_read_leave_the_data_readable() {
         let list = text(&mut conn, &["CAIRN.SNAPSHOT", "LIST"]);
         assert!(list.contains("checksum"), "{list}");
         node.kill9();
+    }
+}
+
+// Promise: reference/failure-modes.md#at-startup
+#[test]
+fn a_flipped_byte_in_the_last_acknowledged_record_is_refused() {
+    for medium in Medium::ALL {
+        let scratch = Scratch::new(medium);
+        let node = NodeOptions::new(scratch.path()).set("epoch-ms", "60000").start();
+        assert_eq!(text(&mut node.connect(), &["SET", "last", "the-last-value"]), "OK");
+        let options = node.kill9();
+        let segment = scratch.path().join("log/000001.seg");
+        assert!(corrupt_file(&segment, "the-last-value"));
+        let refusal = options.try_start().expect_err("the write was acknowledged").text;
+        assert!(refusal.contains("000001.seg") && refusal.contains("cairn repair"), "{refusal}");
     }
 }

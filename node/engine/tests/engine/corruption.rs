@@ -5,6 +5,7 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Db;
+use cairn_store::layout::pool::{BLOCK_CRC, CLASS_BYTES, HEADER};
 
 use crate::harness::Replica;
 
@@ -60,15 +61,25 @@ fn corrupt_collections() -> Replica {
     replica.run(&words("HSET hash field value other value"));
     replica.run(&words("SADD set member other"));
     replica.restart_corrupted(|bytes| {
-        for (value, length) in
-            [(&b"\x05field\x05value\x05other"[..], 12), (b"\x06member\x05other", 7)]
+        for (key, value, length) in
+            [("hash", &b"\x05field\x05value\x05other"[..], 12), ("set", b"\x06member\x05other", 7)]
         {
             let at = bytes.windows(value.len()).rposition(|window| window == value).unwrap();
+            // Keep the checksum valid, so that structural validation is what is tested.
+            let start = at - HEADER - key.len();
+            let stored = bytes[start + BLOCK_CRC..start + HEADER].to_vec();
+            bytes[start + BLOCK_CRC..start + HEADER].fill(0);
+            let crc = |bytes: &[u8], len: usize| {
+                cairn_protocol::checksum::update(start as u32, &bytes[start..start + len])
+                    .to_le_bytes()
+            };
+            let mut lens = CLASS_BYTES.into_iter().map(usize::from);
+            let len = lens.find(|len| crc(bytes, *len) == stored[..]).unwrap();
             bytes[at + length] = 200;
+            let crc = crc(bytes, len);
+            bytes[start + BLOCK_CRC..start + HEADER].copy_from_slice(&crc);
         }
     });
-    // Treat the pool as verified, so that structural validation is tested instead of the checksum.
-    replica.engine.store().trust_below(None);
     replica
 }
 

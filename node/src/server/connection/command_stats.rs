@@ -292,4 +292,7 @@ pub(super) fn count_failure(thread: &Thread, spec: &'static Spec, code: &str) {
     thread.stats.count(Counter::total_error_replies, 1);
     thread.stats.command_failed(row(spec));
     thread.shared.metrics.error(code);
+    if code == "CORRUPT" && !may_be_script_defined(spec, code) {
+        thread.shared.scrubbing.record_failed_command();
+    }
 }

@@ -1,8 +1,8 @@
 //! Scans the pool in the background, to warm it after a restart and to find corruption before
 //! readers do.
 //!
-//! Until the first pass completes, the store verifies data from earlier runs on every access, so a
-//! corrupt block is an error from the first read. Later passes look for new corruption at a
+//! The store verifies data on every access. Until the first pass completes it also verifies the paths
+//! to that data, and connections check the keys of a write before it is logged. Later passes look for new corruption at a
 //! fraction of the rate. A pool larger than memory is checked but not warmed.
 
 use std::collections::BTreeMap;
@@ -33,8 +33,10 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 pub struct ScrubStats {
     /// Number of passes over all pools since startup.
     pub passes: AtomicU64,
-    /// Whether reads may skip verification.
+    /// Whether all pools are presumed intact, so that writes are logged without a check.
     pub trusted: AtomicBool,
+    /// A command has met corruption since startup.
+    has_failed_command: AtomicBool,
     pools: Mutex<BTreeMap<ShardId, PoolScrub>>,
 }
 
@@ -52,6 +54,12 @@ pub struct PoolScrub {
 }
 
 impl ScrubStats {
+    /// Records that a command has met corruption, which the scrubber may not reach for a long time.
+    pub fn record_failed_command(&self) {
+        self.has_failed_command.store(true, Ordering::Relaxed);
+        self.trusted.store(false, Ordering::Relaxed);
+    }
+
     /// Returns the progress of a shard's pool.
     pub fn of(&self, shard: ShardId) -> PoolScrub {
         self.pools.lock().get(&shard).copied().unwrap_or_default()
@@ -149,7 +157,8 @@ fn run_all(first: Arc<Replica>, rate: u64, mailbox: &Arc<Mailbox>, stats: &Arc<S
     let mut workers = vec![worker(first)];
     loop {
         let is_trusted = |worker: &Worker| worker.replica.read().store().is_trusted();
-        let are_trusted = workers.iter().all(is_trusted);
+        let are_trusted =
+            workers.iter().all(is_trusted) && !stats.has_failed_command.load(Ordering::Relaxed);
         let asked = mailbox.asked.lock();
         // Set under the lock: a pool that is being added has not been scrubbed.
         stats.trusted.store(are_trusted && asked.joining.is_empty(), Ordering::Relaxed);

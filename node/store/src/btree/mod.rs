@@ -35,7 +35,9 @@ use std::array;
 const LEVELS_MAX: usize = 24;
 
 /// A B+tree with keys of `K` words and values of `V`.
-pub struct Btree<const K: usize, const V: usize>;
+///
+/// `IS_DATA`: the keys are part of a value, as scores are, so nodes are verified on every access.
+pub struct Btree<const K: usize, const V: usize, const IS_DATA: bool = false>;
 
 /// Callback for each entry; `false` stops the walk.
 pub type Visit<'a, const K: usize, const V: usize> =
@@ -62,7 +64,7 @@ fn too_deep(at: Offset) -> StoreError {
     StoreError::corrupt("a tree that exceeds the maximum depth", at & OFFSET_MASK)
 }
 
-impl<const K: usize, const V: usize> Btree<K, V> {
+impl<const K: usize, const V: usize, const IS_DATA: bool> Btree<K, V, IS_DATA> {
     const LEAF_MAX: usize = WORDS / (K + V);
     const INNER_MAX: usize = WORDS / (K + 2);
     const SMALL_LEAF_MAX: usize = (SMALL_LEN - HEADER) / 8 / (K + V);
@@ -83,7 +85,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     fn node(mem: &Mem, at: Offset) -> Result<Node> {
         cairn_protocol::fuel::burn(1);
         let len = Self::node_len(mem, at)?;
-        mem.verify(at, len)?;
+        if IS_DATA { mem.verify_data(at, len) } else { mem.verify(at, len) }?;
         let head = crate::heap::head(mem, at)?;
         let leaf = match head.kind {
             kind::TREE_LEAF => true,
@@ -364,12 +366,24 @@ impl<const K: usize, const V: usize> Btree<K, V> {
 /// # Errors
 /// [`StoreError::Corrupt`] when it is not.
 pub fn chunk_len(mem: &Mem, at: Offset) -> Result<usize> {
+    let len = stated_chunk_len(mem, at)?;
+    mem.verify_data(at, HEADER + len).map(|()| len)
+}
+
+/// Like [`chunk_len`], for a chunk that the caller has just verified. A trusted one is not verified
+/// again.
+pub(crate) fn verified_chunk_len(mem: &Mem, at: Offset) -> Result<usize> {
+    let len = stated_chunk_len(mem, at)?;
+    mem.verify(at, HEADER + len).map(|()| len)
+}
+
+#[inline]
+fn stated_chunk_len(mem: &Mem, at: Offset) -> Result<usize> {
     mem.enter(at, Some(HEADER + CHUNK_BYTES))?;
     let len = expect(mem, at, kind::CHUNK, "a chunk")?.count as usize;
     if len > CHUNK_BYTES {
         return Err(StoreError::corrupt("a chunk that exceeds the maximum length", at));
     }
     cairn_protocol::fuel::burn_bytes(len);
-    mem.verify(at, HEADER + len)?;
     Ok(len)
 }

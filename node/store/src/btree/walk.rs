@@ -35,7 +35,7 @@ pub(crate) trait MultiSearch<const V: usize> {
     fn found(&mut self, value: [u64; V], rank: u64, targets: Range<usize>) -> Result<()>;
 }
 
-impl<const K: usize, const V: usize> Btree<K, V> {
+impl<const K: usize, const V: usize, const IS_DATA: bool> Btree<K, V, IS_DATA> {
     /// Visits entries in order from the first at or above `from` until `visit` says to stop.
     ///
     /// # Errors

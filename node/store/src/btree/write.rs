@@ -29,7 +29,7 @@ pub enum Side {
 
 type Change<'a, T> = dyn FnMut(&mut Heap, Cell, u64) -> Result<T> + 'a;
 
-impl<const K: usize, const V: usize> Btree<K, V> {
+impl<const K: usize, const V: usize, const IS_DATA: bool> Btree<K, V, IS_DATA> {
     /// Inserts or replaces an entry, and returns the previous value. `root` must be in an owned
     /// block.
     ///

@@ -1,7 +1,7 @@
 //! Scrubbing: verifies every allocated block of a pool, one slab at a time.
 //!
-//! Until the first pass completes, blocks from earlier runs are verified on access
-//! ([`Mem::verify`](crate::persist::Mem)). After that, only scrub passes detect new corruption.
+//! Data is always verified on access. Until the first pass completes, so are the blocks that lookups
+//! pass through ([`crate::persist`]).
 
 use crate::alloc::slab_at;
 use crate::error::Result;
@@ -95,7 +95,7 @@ impl Store {
         self.heap.mem.verify_on_access(self.checkpointed_epoch().0);
     }
 
-    /// Whether verification on access is off for all blocks.
+    /// Whether lookups verify only data, because all blocks were found intact.
     pub fn is_trusted(&self) -> bool {
         self.heap.mem.is_trusted()
     }

@@ -128,7 +128,7 @@ impl Edit<'_> {
         if self.next_number == UNNUMBERED || !is_small {
             return Ok(());
         }
-        let field = Record::read(&self.store.heap.mem, at)?;
+        let field = Record::read_metadata(&self.store.heap.mem, at)?;
         let (len, is_short) = (field.len(), can_be_numbered(&field));
         let number = match old {
             _ if !is_short => None,

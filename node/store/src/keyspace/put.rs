@@ -157,11 +157,12 @@ impl Store {
     fn link_blob_within(&mut self, db: Db, key: &Key<'_>, at: Offset) -> Result<Option<Offset>> {
         let entry = self.own_slot(db, key.slot)?;
         let entries = self.by_key(key);
-        let [new_ms, of_new_fields] = self.expiries_of(&Record::read(&self.heap.mem, at)?)?;
+        let [new_ms, of_new_fields] =
+            self.expiries_of(&Record::read_metadata(&self.heap.mem, at)?)?;
         let place = trie::upsert(&mut self.heap, entry.trie, key.hash, &entries)?;
         place.fill(&mut self.heap, at)?;
         let mut delta = Delta::default();
-        delta.add(&Record::read(&self.heap.mem, at)?, 1);
+        delta.add(&Record::read_metadata(&self.heap.mem, at)?, 1);
         let mut old_deadlines = [None; 2];
         if let Some(old) = place.old {
             let record = Record::read(&self.heap.mem, old)?;

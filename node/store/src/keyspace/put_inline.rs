@@ -74,7 +74,7 @@ impl Store {
 
     #[inline]
     fn inspect_replaced(&self, at: Offset) -> Result<Replaced> {
-        let record = Record::read_inlined(&self.heap.mem, at)?;
+        let record = Record::read_metadata(&self.heap.mem, at)?;
         let [deadline_ms, of_fields] = self.expiries_of(&record)?;
         let mut delta = Delta::default();
         delta.add(&record, 1);

@@ -54,6 +54,8 @@ pub mod header {
     /// This file's ctime, in ns. Overwriting the file with a copy changes it, and it cannot be
     /// forged.
     pub const CTIME: u64 = 80;
+    /// The first epoch whose value blocks have valid checksums at every savepoint; 0 if unknown.
+    pub const VALUES_SEALED_FROM: u64 = 88;
     /// Incremented by a single store to publish each savepoint.
     pub const SEQUENCE: u64 = 128;
     /// The sequence number of the savepoint that the undo log restores.

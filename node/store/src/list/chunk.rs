@@ -134,13 +134,24 @@ pub(crate) struct Chunk {
 }
 
 impl Chunk {
-    /// Reads the chunk at `pointer`, whose tag is the element count.
+    /// Reads and verifies the chunk at `pointer`, whose tag is the element count.
     #[inline]
     pub fn read(mem: &Mem, pointer: u64) -> Result<Chunk> {
+        Chunk::read_as::<true>(mem, pointer)
+    }
+
+    /// Like [`Chunk::read`], for a chunk that only steers a search. A trusted chunk is not verified.
+    #[inline]
+    pub fn peek(mem: &Mem, pointer: u64) -> Result<Chunk> {
+        Chunk::read_as::<false>(mem, pointer)
+    }
+
+    #[inline(always)]
+    fn read_as<const IS_DATA: bool>(mem: &Mem, pointer: u64) -> Result<Chunk> {
         let (at, count) = (pointer & OFFSET_MASK, pointer >> OFFSET_BITS);
         cairn_protocol::fuel::burn(8);
         let len = Chunk::len_at(mem, pointer)?;
-        mem.verify(at, len)?;
+        if IS_DATA { mem.verify_data(at, len) } else { mem.verify(at, len) }?;
         let head = expect(mem, at, kind::LIST_CHUNK, "a chunk of a list")?;
         let word = mem.word(at + layout::PLACE as u64)?;
         let (start, end) = (word & 0xffff, word >> 16 & 0xffff);

@@ -155,7 +155,7 @@ struct SortedKeys<'a, 'k, F> {
 
 impl<'a, F: Fn(&'a [u8]) -> Result<&'a [u8]>> MultiSearch<1> for SortedKeys<'a, '_, F> {
     fn first_reached(&mut self, [pointer]: [u64; 1], targets: Range<usize>) -> Result<usize> {
-        let first = (self.key_of)(first_of(self.mem, &Chunk::read(self.mem, pointer)?)?)?;
+        let first = (self.key_of)(first_of(self.mem, &Chunk::peek(self.mem, pointer)?)?)?;
         Ok(targets.start + self.keys[targets].partition_point(|key| *key < first))
     }
 
@@ -176,7 +176,7 @@ fn binary_search<'a>(
     compare: &mut impl FnMut(&'a [u8]) -> Result<Ordering>,
 ) -> Result<ListCursor> {
     let reaches =
-        |&[pointer]: &[u64; 1]| Ok(compare(first_of(mem, &Chunk::read(mem, pointer)?)?)?.is_le());
+        |&[pointer]: &[u64; 1]| Ok(compare(first_of(mem, &Chunk::peek(mem, pointer)?)?)?.is_le());
     match Sequence::last_where(mem, root, reaches)? {
         Some(([pointer], place)) => {
             Chunk::prefetch(mem, pointer);

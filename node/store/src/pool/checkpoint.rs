@@ -308,7 +308,7 @@ impl Checkpointer {
                             && self.mem.word(offset)? & BIRTH_MASK >= first
                         {
                             let bytes = CLASS_BYTES[class as usize];
-                            self.mem.seal_block(offset, bytes.into())?;
+                            self.mem.seal_for_checkpoint(offset, bytes.into())?;
                         }
                     }
                     _ => *word &= !(1 << (index % 64)),
@@ -344,7 +344,7 @@ impl Checkpointer {
                 }
                 let bytes = usize::from(CLASS_BYTES[record.class as usize]);
                 if tag == event::ALLOC {
-                    self.mem.seal_block(offset, bytes)?;
+                    self.mem.seal_for_checkpoint(offset, bytes)?;
                 }
                 self.mem.flush(offset, bytes as u64);
             }

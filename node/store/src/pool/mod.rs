@@ -272,6 +272,7 @@ impl Store {
             mem.verify_on_access(superblock.epoch);
         }
         mem.set_current_epoch(superblock.ceiling + 1);
+        mem.set_values_sealed_from(superblock.epoch + 1);
         check_root(&mem, superblock.root & OFFSET_MASK)?;
         let mut store = Store::new(mem.clone(), &superblock, &committed, options);
         store.heap.alloc.detect_holes();

@@ -138,12 +138,20 @@ impl Export {
         let slab = chunk.next_slab;
         let Some((class, mut bits)) = store.heap.alloc.slab_in_use(slab)? else { return Ok(()) };
         let bytes = u64::from(CLASS_BYTES[class as usize]);
-        self.keep_checkpointed(slab, bytes, &mut bits)?;
+        self.keep_checkpointed(store, (slab, bytes), &mut bits)?;
         chunk.builder.add(slab, class, &bits, |at| self.mem().bytes(at, bytes as usize))
     }
 
-    /// Clears the bits of blocks that died before the checkpoint, or were born after it.
-    fn keep_checkpointed(&self, slab: u64, bytes: u64, bits: &mut Bits) -> Result<()> {
+    /// Clears the bits of blocks that died before the checkpoint, or were born after it. A block
+    /// with an impossible birth epoch stays, so that it fails verification instead of being left out.
+    fn keep_checkpointed(
+        &self,
+        store: &Store,
+        (slab, bytes): (u64, u64),
+        bits: &mut Bits,
+    ) -> Result<()> {
+        // Speculative blocks are one epoch ahead.
+        let later = self.head.epoch().0 + 1..=store.heap.epoch + 1;
         let [first, end] = [slab_at(slab), slab_at(slab) + SLAB]
             .map(|bound| self.dead.partition_point(|at| *at < bound));
         let dead = &self.dead[first..end];
@@ -154,7 +162,7 @@ impl Export {
                 left &= left - 1;
                 let at = slab_at(slab) + (index as u64 * 64 + u64::from(bit)) * bytes;
                 let birth = self.mem().word(at)? & BIRTH_MASK;
-                if birth > self.head.epoch().0 || birth == 0 || dead.binary_search(&at).is_ok() {
+                if later.contains(&birth) || birth == 0 || dead.binary_search(&at).is_ok() {
                     *word &= !(1 << bit);
                 }
             }

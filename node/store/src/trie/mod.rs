@@ -167,6 +167,10 @@ pub fn find<E: Entries>(mem: &Mem, root: u64, hash: u64, entries: &E) -> Result<
             Pointer::Nothing => return Ok(None),
             Pointer::Leaf(leaf, local) => {
                 let (found, _) = find_in_leaf(mem, leaf, depth - k + local, hash, entries)?;
+                if found.is_none() {
+                    // A corrupt entry would look like a missing one.
+                    mem.verify_data(leaf, LEAF_LEN)?;
+                }
                 return Ok(found.map(|(_, entry)| entry));
             }
             Pointer::Directory(directory, bits) => {
@@ -622,6 +626,7 @@ fn merge_leaves<E: Entries>(
     let mut words = [0; LEAF_ENTRIES * 2];
     let mut count = 0;
     for side in [leaf, sibling].into_iter().filter(|&side| side != 0) {
+        heap.mem.verify_data(side, LEAF_LEN)?;
         for index in 0..leaf_count(&heap.mem, side)? {
             words[count] = heap.get(leaf_word(side, index))?;
             count += 1;

@@ -3,9 +3,13 @@
 
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_store::check::check_file;
-use cairn_store::{Checkpointer, Db, Encoding, Meta, PoolOptions, Store, Type, resume_path};
+use cairn_store::layout::pool::HEADER;
+use cairn_store::{
+    Checkpointer, Db, Encoding, Meta, PoolOptions, Store, StoreError, Type, resume_path,
+};
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 const BOOT: [u8; 16] = [7; 16];
@@ -91,6 +95,37 @@ fn overwrite(from: &Path, to: &Path) {
 /// Restores a file like `mv`.
 fn replace(from: &Path, to: &Path) {
     fs::rename(from, to).unwrap();
+}
+
+/// A value from after the last checkpoint keeps its checksum across a resume, even if the killed
+/// process was changing it in place.
+// Promise: reference/failure-modes.md#at-run-time
+#[test]
+fn a_resume_neither_breaks_nor_renews_the_checksum_of_a_value() {
+    let dir = tempfile::tempdir_in("/dev/shm").expect("a directory in memory");
+    let pool = dir.path().join("pool");
+    let Process { mut store, checkpointer } = Process::start(&pool);
+    let [patched, flipped] = [b"patched", b"flipped"].map(|name| store.key(name));
+    store.begin_entry();
+    store.put(DB, &patched, TEXT, b"1000").unwrap();
+    store.put(DB, &flipped, TEXT, b"1000").unwrap();
+    store.set_applied(Term(2), LogIndex(1), 0);
+    store.end_entry();
+    store.begin_entry();
+    store.write_at(DB, &patched, Encoding::Raw, 0, b"2").unwrap();
+    let at = store.get(DB, &flipped).unwrap().unwrap().offset();
+    drop((store, checkpointer));
+    let value_at = at + (HEADER + flipped.bytes.len()) as u64;
+    OpenOptions::new().write(true).open(&pool).unwrap().write_all_at(b"9", value_at).unwrap();
+
+    let (mut store, mut checkpointer, _) = Store::open_file(&pool, &OPTIONS).unwrap();
+    assert!(store.resume(BOOT, (Term(2), LogIndex(2))).unwrap());
+    for _ in 0..2 {
+        let value = store.get(DB, &patched).unwrap().unwrap().value();
+        assert_eq!(value.as_inline(), Some(&b"1000"[..]));
+        assert!(matches!(store.get(DB, &flipped), Err(StoreError::Corrupt(_))));
+        checkpointer.checkpoint_now(&mut store).unwrap();
+    }
 }
 
 /// Restores the pool, resume file and log, separately and together, as `cp`, `rsync --inplace` and
