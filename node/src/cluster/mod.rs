@@ -4,6 +4,7 @@
 
 pub mod bootstrap;
 pub mod certificates;
+mod copy_detection;
 mod duplicate_node;
 pub mod identity;
 pub mod peer_addresses;
@@ -17,7 +18,7 @@ pub mod user_sync;
 
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,6 +63,7 @@ pub struct Peers {
     bootstrap: Arc<Bootstrap>,
     /// `None` if the cluster uses a shared secret.
     certificates: Option<Certificates>,
+    dir: PathBuf,
     keep_bytes: u64,
     reads: Reads,
     timeouts: Timeouts,
@@ -126,6 +128,7 @@ impl Peers {
         let transport = QuicTransport::start(options).map_err(|error| error.to_string())?;
         if begins {
             convert_standalone::prepare_pools(dir, settings.durability, capacity_bytes, None)?;
+            copy_detection::reset(dir)?;
             file.persist(identity.clone())?;
             tracing::info!(
                 "bootstrapping a cluster from the data in {}: add nodes with --join {advertise}",
@@ -148,8 +151,16 @@ impl Peers {
         let service = Service::new(Arc::clone(&bootstrap), Arc::clone(&transport), stats);
         transport.serve(Arc::clone(&service) as _);
         let (keep_bytes, reads) = (settings.log_keep_bytes, settings.reads);
-        let peers =
-            Peers { transport, service, bootstrap, certificates, keep_bytes, reads, timeouts };
+        let peers = Peers {
+            transport,
+            service,
+            bootstrap,
+            certificates,
+            dir: dir.clone(),
+            keep_bytes,
+            reads,
+            timeouts,
+        };
         let is_member = !peers.bootstrap.identity().cluster.is_none();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| format!("cannot start a runtime: {error}"))?;
@@ -158,6 +169,7 @@ impl Peers {
             let members =
                 members.map(|(node, address)| message::Member { node, address }).collect();
             runtime.block_on(duplicate_node::check(&peers.bootstrap, &peers.transport, members))?;
+            copy_detection::check(dir)?;
         }
         quic.set_advertise(&advertise);
         match is_member {
@@ -269,14 +281,14 @@ impl Peers {
     }
 
     /// Returns the lifelong membership task: joins `replica`'s group, keeps member addresses
-    /// current, warns about absent voters and reloads certificates.
+    /// current, warns about absent voters, stamps the directory and reloads certificates.
     pub fn maintain_membership(
         &self,
         replica: &Arc<Replica>,
     ) -> impl Future<Output = ()> + Send + use<> {
         let (node, bootstrap) = (self.bootstrap.identity().node, Arc::clone(&self.bootstrap));
         let (transport, replica) = (Arc::clone(&self.transport), Arc::clone(replica));
-        let certificates = self.certificates.clone();
+        let (certificates, dir) = (self.certificates.clone(), self.dir.clone());
         async move {
             // A joining node keeps asking until its promotion is committed, since the leader may
             // fail first.
@@ -287,6 +299,7 @@ impl Peers {
                 bootstrap.announce(&transport, is_member),
                 peer_addresses::run(&bootstrap, &transport, &replica),
                 unreachable_voters::run(&replica),
+                copy_detection::keep_current(&dir, replica.log()),
                 async {
                     if let Some(certificates) = certificates {
                         certificates.run().await;

@@ -62,6 +62,8 @@ fn config(timeouts: Timeouts) -> Result<Arc<Config>, String> {
         max_in_snapshot_log_to_keep: 0,
         // A restarted leader must win a new term.
         enable_leader_restore: Some(false),
+        // A member that was reverted to a copy is caught up like any other.
+        allow_log_reversion: Some(true),
         // A partitioned member rejoins without deposing the leader.
         enable_pre_vote: Some(true),
         // Snapshots can be any size; each chunk has its own timeout.

@@ -25,6 +25,9 @@ pub const LEFT: &str = "left";
 /// Extension of the [`StuckNote`] file.
 const STUCK: &str = "stuck";
 
+/// Extension of the marker of a replica that was started from a copy.
+const COPIED: &str = "copied";
+
 /// The term and index of the last entry applied to a pool.
 pub type Applied = (Term, LogIndex);
 
@@ -93,6 +96,19 @@ pub trait PoolLocation: Send + Sync {
 
     /// Durably records that the initial sync is complete.
     fn end_initial_sync(&self) {}
+
+    /// Whether the replica's files are a copy that may lack acknowledged entries.
+    fn is_copy(&self) -> bool {
+        false
+    }
+
+    /// Durably sets [`Self::is_copy`].
+    ///
+    /// # Errors
+    /// The storage failed.
+    fn set_copy(&self, _is_copy: bool) -> Result<(), String> {
+        Ok(())
+    }
 
     /// Returns the access metadata file, if this location supports one.
     fn recency(&self) -> Option<RecencyFile> {
@@ -204,6 +220,7 @@ impl PoolFile {
             self.incoming(),
             self.install_marker(),
             self.initial_sync_marker(),
+            self.sibling_path(COPIED),
             resume_path(&self.0),
         ] {
             // Ignore errors: these files usually do not exist.
@@ -334,6 +351,21 @@ impl PoolLocation for PoolFile {
             // its entry has been applied.
             None => drop(std::fs::remove_file(self.sibling_path(STUCK))),
         }
+    }
+
+    fn is_copy(&self) -> bool {
+        self.sibling_path(COPIED).exists()
+    }
+
+    fn set_copy(&self, is_copy: bool) -> Result<(), String> {
+        let path = self.sibling_path(COPIED);
+        let changed = match is_copy {
+            true => File::create(&path).and_then(|file| file.sync_all()),
+            false if self.is_copy() => std::fs::remove_file(&path),
+            false => return Ok(()),
+        };
+        let changed = changed.and_then(|()| self.sync_folder());
+        changed.map_err(|error| format!("{}: {error}", path.display()))
     }
 
     fn is_in_initial_sync(&self) -> bool {

@@ -321,6 +321,8 @@ pub(super) const RAFT: &[&str] = &[
 ];
 
 pub(super) const LAYOUT: &[&str] = &[
+    "ACCEPT-COPIES",
+    "    Let members vote that were started from copied directories.",
     "DISCARD <shard> [<shard> ...]",
     "    Give up the keys of lost shards, and serve their slots again.",
     "DRAIN <node>",

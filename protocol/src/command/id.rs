@@ -896,6 +896,8 @@ command_ids! {
     LayoutDiscard = 738,
     /// `CAIRN.CLUSTER SHARD-DB`
     LayoutShardDb = 739,
+    /// `CAIRN.CLUSTER ACCEPT-COPIES`
+    LayoutAcceptCopies = 729,
     /// `CAIRN.BACKUP`
     Backup = 720,
     /// `CAIRN.BACKUP BEGIN`

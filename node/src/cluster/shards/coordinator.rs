@@ -71,6 +71,8 @@ pub enum AdminCommand {
     TransferLeadership,
     /// Remove a member that no shard needs.
     Remove(NodeId),
+    /// Let replicas vote that were started from copies. Each node executes this itself.
+    AcceptCopies,
 }
 
 impl AdminCommand {
@@ -98,6 +100,7 @@ impl AdminCommand {
             AdminCommand::Move(shard, from, to) => format!("move {shard} {from} {to}"),
             AdminCommand::TransferLeadership => "hand-over".to_owned(),
             AdminCommand::Remove(node) => format!("remove {node}"),
+            AdminCommand::AcceptCopies => "accept-copies".to_owned(),
         }
     }
 
@@ -121,6 +124,7 @@ impl AdminCommand {
             ["move", shard, from, to] => {
                 AdminCommand::Move(ShardId(shard.parse().ok()?), node(from)?, node(to)?)
             }
+            ["accept-copies"] => AdminCommand::AcceptCopies,
             ["hand-over"] => AdminCommand::TransferLeadership,
             ["remove", id] => AdminCommand::Remove(node(id)?),
             _ => return None,
@@ -402,6 +406,9 @@ impl ShardManager {
     /// # Errors
     /// The command is rejected, or its outcome is unknown.
     pub async fn submit_admin(&self, command: AdminCommand) -> Result<String, String> {
+        if command == AdminCommand::AcceptCopies {
+            return self.accept_copies().await;
+        }
         let start = self.now();
         let mut backoff = Backoff::request();
         while self.now() - start < ADMIN_TIMEOUT {
@@ -452,11 +459,12 @@ impl ShardManager {
 
     /// Executes a forwarded command. Returns `None` if this node is not the coordinator.
     pub async fn serve_admin(&self, text: &[u8]) -> Option<Reply> {
-        if !self.is_coordinator() {
+        let text = std::str::from_utf8(text).unwrap_or_default();
+        let command = AdminCommand::decode(text);
+        if !self.is_coordinator() && command != Some(AdminCommand::AcceptCopies) {
             return None;
         }
-        let text = std::str::from_utf8(text).unwrap_or_default();
-        let done = if let Some(command) = AdminCommand::decode(text) {
+        let done = if let Some(command) = command {
             self.execute_admin(command).await
         } else if let Some(request) = OperationRequest::decode(text) {
             match self.coordinate(&request).await {
@@ -491,6 +499,7 @@ impl ShardManager {
                 self.shard_database(&running, db).await?;
                 Ok(format!("sharding database {db}"))
             }
+            AdminCommand::AcceptCopies => self.accept_own_copies(),
             AdminCommand::TransferLeadership => {
                 let _guard = self.map_lock.lock().await;
                 self.refresh_statuses().await;

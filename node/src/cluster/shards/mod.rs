@@ -15,6 +15,7 @@ mod backup;
 mod capacity_tests;
 mod continuous_backup;
 mod coordinator;
+mod copies;
 mod cross_slot;
 mod database_sharding;
 mod debounce;

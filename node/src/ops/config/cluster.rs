@@ -81,6 +81,10 @@ pub(super) fn cluster_command(node: impl IntoIterator<Item = Arg>) -> Command {
             sub("discard", "Give up the keys of lost shards, and serve their slots again")
                 .arg(value("shard", "The shards' numbers").num_args(1..).value_parser(id)),
         )
+        .subcommand(sub(
+            "accept-copies",
+            "Let members vote that were started from copied directories",
+        ))
         .subcommand(sub("rebalance", "Wait for automatic rebalancing to finish"))
         .subcommand(
             sub("move", "Move a shard's replica to another node")

@@ -50,6 +50,7 @@ pub(super) fn parse_layout_change(
         CommandId::LayoutDrain => AdminCommand::Drain(node(2)?, true),
         CommandId::LayoutUndrain => AdminCommand::Drain(node(2)?, false),
         CommandId::LayoutMove => AdminCommand::Move(shard(2)?, node(3)?, node(4)?),
+        CommandId::LayoutAcceptCopies => AdminCommand::AcceptCopies,
         CommandId::LayoutDiscard => {
             AdminCommand::Discard((2..argv.len()).map(shard).collect::<Result<_, _>>()?)
         }

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use cairn_protocol::cluster::envelope::ENGINE_6;
 use cairn_protocol::cluster::message::{AppendReply, Refused, RefusedCode};
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_store::log::LogError;
@@ -13,11 +14,9 @@ use crate::raft::consensus::Consensus;
 use crate::shard::replica::Replica;
 use crate::transport::{self, BoxFuture};
 
-/// The error of a member whose data was reverted to an earlier state.
+/// What a member reports when it finds that its data was reverted to an earlier state.
 const REVERTED: &str = "entries that this node had acknowledged to its leader are gone: the data \
-                        in its --dir is older than what it last ran with (a restored copy, or a \
-                        machine reverted to a snapshot?); start it with an empty --dir, and it \
-                        joins again as a new member";
+                        in its --dir is older than what it last ran with";
 
 /// Returns a request's commit index, or 0, and whether it is in the leader's own term.
 fn leader_commit(request: &Request) -> (u64, bool) {
@@ -69,6 +68,7 @@ impl Replica {
                 let is_routine = self.paging.is_on() && !self.pool.is_disk_full();
                 self.progress.is_offloaded() && !is_routine
                     || self.raft.lacks_pool()
+                    || self.raft.is_copy()
                     || self.failures.stuck().is_some()
             }
             // Reject snapshots while stuck: openraft would queue the installation behind the stuck
@@ -95,7 +95,7 @@ impl Replica {
             return unavailable(&refusal.to_string());
         }
         if self.raft.abstains(&request) {
-            return unavailable("just started: earlier leases may still be valid");
+            return unavailable("just started, or started from a copy: it does not vote yet");
         }
         let Some(consensus) = self.raft.consensus() else {
             return unavailable("the Raft group is starting");
@@ -135,10 +135,28 @@ impl Replica {
                 replica.raft.on_leader_contact(committed, is_in_term, replica.location());
             }
             if reply.as_ref().is_ok_and(has_lost) {
-                replica.stop(REVERTED.to_owned());
+                replica.on_reverted();
             }
             reply
         })
+    }
+
+    /// Treats this replica as a copy, because its leader knows of entries that it has lost.
+    fn on_reverted(&self) {
+        let peers = self.transport().map(|transport| transport.peers()).unwrap_or_default();
+        let mut hellos = peers.iter().filter_map(|peer| peer.hello.as_ref());
+        // A leader of the previous release never resends what was acknowledged.
+        if hellos.any(|hello| !hello.has_feature(ENGINE_6)) {
+            let remedy = "start it with an empty --dir, and it joins again as a new member";
+            return self.stop(format!("{REVERTED}; {remedy}"));
+        }
+        if !self.raft.is_copy() {
+            self.raft.set_copy(true);
+            tracing::warn!("{REVERTED}; it does not vote until it has caught up");
+            if let Err(error) = self.location().set_copy(true) {
+                self.stop(format!("{REVERTED}, and that cannot be recorded: {error}"));
+            }
+        }
     }
 
     /// Waits until the log read at startup is durable. openraft assumes that it is, and would

@@ -12,6 +12,11 @@ pub enum Unready {
 }
 
 impl Unready {
+    /// Why a copy is not ready, and the remedy.
+    pub(crate) const COPY: &str = "its data is a copy and may lack acknowledged writes, so it \
+        does not vote until a leader has caught it up. If a majority of the members are copies, as \
+        after moving all volumes, start all members and run `cairn cluster accept-copies`";
+
     /// Returns the human-readable reason.
     pub fn text(&self) -> &str {
         match self {
@@ -39,6 +44,9 @@ impl Replica {
         }
         if self.raft.is_removed() {
             return Some("it was taken out of its cluster".to_owned());
+        }
+        if self.raft.is_copy() {
+            return Some(Unready::COPY.to_owned());
         }
         if !self.raft.is_voter() {
             return Some("it is not a voter yet: it is still syncing".to_owned());

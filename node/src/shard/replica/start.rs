@@ -141,6 +141,7 @@ impl Replica {
                     transport, first, has_voted, keep_bytes, reads, ..
                 } => {
                     is_gone = has_voted && is_new;
+                    replica.raft.set_copy(replica.location().is_copy());
                     if has_voted {
                         replica.raft.set_has_voted();
                     }
@@ -166,10 +167,8 @@ impl Replica {
             }
             replica.raft.set_consensus(consensus);
             if has_voted {
-                replica.abstain(
-                    votes_alone && !replica.raft.is_in_initial_sync() && !replica.raft.lacks_pool(),
-                );
-            } else if replica.raft.is_in_initial_sync() {
+                replica.abstain(votes_alone && !replica.raft.is_syncing());
+            } else {
                 replica.raft.resume_elections();
             }
             replica.spawn_heartbeats();

@@ -190,6 +190,13 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Gives up the keys of lost shards, and replaces them with empty shards.")
         .complexity("O(N) where N is the number of shards")
         .args(&[Arg::value("shard", ArgType::Integer).multiple()]),
+    Spec::server(Id::LayoutAcceptCopies, "cairn.cluster|accept-copies", 2, Timing::InOrder, Shards::Node)
+        .within(Id::Layout)
+        .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
+        .reply(Reply::Simple)
+        .about(Group::Cairn, SINCE)
+        .summary("Lets members vote that were started from copied directories.")
+        .complexity("O(N) where N is the number of replicas"),
     Spec::server(Id::LayoutHelp, "cairn.cluster|help", 2, Timing::InOrder, Shards::Node)
         .within(Id::Layout)
         .flags(Flags::LOADING.or(Flags::STALE))

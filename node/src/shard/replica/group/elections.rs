@@ -7,6 +7,7 @@ use std::time::Duration;
 use cairn_protocol::cluster::Request;
 
 use super::RaftGroup;
+use super::copied_state::CopiedState;
 use super::initial_sync::InitialSync;
 use crate::raft::runtime::Instant;
 use crate::shard::pool_file::PoolLocation;
@@ -20,6 +21,7 @@ pub(super) struct Elections {
     is_restarting: AtomicBool,
     initial_sync: InitialSync,
     lacks_pool: AtomicBool,
+    copied: CopiedState,
 }
 
 impl Elections {
@@ -29,6 +31,7 @@ impl Elections {
             is_restarting: AtomicBool::new(false),
             initial_sync: InitialSync::new(is_in_initial_sync),
             lacks_pool: AtomicBool::new(false),
+            copied: CopiedState::default(),
         }
     }
 }
@@ -49,6 +52,31 @@ impl RaftGroup {
         self.resume_elections();
     }
 
+    /// Whether this member may have forgotten entries that it acknowledged, and so must not vote.
+    #[inline]
+    pub(crate) fn is_copy(&self) -> bool {
+        self.elections.copied.is_copy()
+    }
+
+    pub(crate) fn set_copy(&self, is_copy: bool) {
+        self.elections.copied.set(is_copy);
+        self.resume_elections();
+    }
+
+    /// Lets a copy vote, on an operator's authority.
+    ///
+    /// # Errors
+    /// The storage failed.
+    pub(crate) fn accept_copy(&self, location: &dyn PoolLocation) -> Result<(), String> {
+        if self.is_copy() {
+            location.set_copy(false)?;
+            self.elections.copied.accept(self.executor.now(), self.timeouts.election());
+            self.resume_elections();
+            tracing::warn!("an operator has accepted the copy {}", location.describe());
+        }
+        Ok(())
+    }
+
     /// Suspends voting for `delay`, and campaigning until [`Self::end_restart`]. Call once.
     pub(crate) fn suspend_elections(&self, delay: Duration) {
         let _ = self.elections.votes_from.set(self.executor.now() + delay);
@@ -61,27 +89,36 @@ impl RaftGroup {
         self.resume_elections();
     }
 
+    /// Whether this member needs data from a leader before it may campaign.
+    pub(crate) fn is_syncing(&self) -> bool {
+        self.is_in_initial_sync() || self.lacks_pool() || self.is_copy()
+    }
+
     /// Enables elections, or disables them while a restart or a sync forbids them.
     pub(crate) fn resume_elections(&self) {
         if let Some(consensus) = self.consensus.get() {
-            let is_syncing = self.is_in_initial_sync() || self.lacks_pool();
             let is_restarting = self.elections.is_restarting.load(Ordering::Acquire);
-            consensus.enable_elections(!is_restarting && !is_syncing);
+            consensus.enable_elections(!is_restarting && !self.is_syncing());
         }
     }
 
     /// Whether a vote request must be rejected for now.
     pub(crate) fn abstains(&self, request: &Request) -> bool {
         let (Request::Vote(vote) | Request::PreVote(vote)) = request else { return false };
-        !vote.leadership_transfer && self.is_voting_suspended()
+        // A new replica becomes a voter only after it has caught up. So if an empty one is asked, its
+        // node runs on a copy from before it had the replica.
+        let is_empty = || self.consensus.get().is_some_and(|it| it.status().last().is_none());
+        self.is_in_initial_sync() && is_empty()
+            || self.elections.copied.abstains(self.executor.now(), vote.last)
+            || !vote.leadership_transfer && self.is_voting_suspended()
     }
 
     fn is_voting_suspended(&self) -> bool {
         self.elections.votes_from.get().is_some_and(|from| self.executor.now() < *from)
     }
 
-    /// Records the leader's commit index, which may complete the initial sync. `is_in_term`: that
-    /// index is in the leader's own term, and so covers all earlier commits.
+    /// Records the leader's commit index, which may complete the initial sync or a copy's catching
+    /// up. `is_in_term`: that index is in the leader's own term, and so covers all earlier commits.
     pub(crate) fn on_leader_contact(
         &self,
         committed: u64,
@@ -95,6 +132,15 @@ impl RaftGroup {
                 location.end_initial_sync();
                 initial_sync.end();
                 self.resume_elections();
+            }
+        }
+        if self.is_copy() && is_in_term {
+            let own = self.consensus.get().and_then(|consensus| consensus.status().committed());
+            if self.elections.copied.has_caught_up(committed, own.map_or(0, |own| own.0)) {
+                // A leftover marker only repeats this after the next start.
+                let _ = location.set_copy(false);
+                self.set_copy(false);
+                tracing::info!("the copy {} has caught up, and votes again", location.describe());
             }
         }
         self.view.on_leader_message(

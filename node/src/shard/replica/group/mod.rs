@@ -1,6 +1,7 @@
 //! This node's part in a shard's Raft group. It knows nothing of the engine or of submissions, and
 //! never runs the executor's tasks.
 
+mod copied_state;
 mod elections;
 mod initial_sync;
 mod leadership;
