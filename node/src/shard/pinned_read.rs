@@ -259,6 +259,16 @@ impl PinnedRead {
         self.spec().effort == Effort::ZeroCopy
     }
 
+    /// Whether it is brief, and its value is small enough to verify without delaying other clients.
+    pub fn is_quick_to_verify(&self) -> bool {
+        const VERIFIED_BYTES_MAX: u64 = 4 << 20;
+        let key = first_key(self.spec(), self.argv());
+        let Some(key) = key.filter(|_| self.is_brief()) else { return false };
+        let view = self.pinned.view();
+        let record = view.get(Db(self.operation().db), &view.key(key)).ok().flatten();
+        record.is_none_or(|record| record.value().len() <= VERIFIED_BYTES_MAX)
+    }
+
     /// Acquires a tenant permit, if this is a tenant's slow read.
     pub async fn turn(&self) -> Option<TenantPermit> {
         TenantPermit::for_read(database::tenant(self.operation().db).filter(|_| !self.is_brief()))

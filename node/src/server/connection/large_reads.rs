@@ -266,10 +266,10 @@ struct Ran {
 async fn run_pinned_read(read: Arc<PinnedRead>, caller: &Caller) -> Ran {
     let (_permit, start) = (read.turn().await, clock::now());
     let (thread, account) = (&caller.thread, caller.client.buffers.account());
-    // Until the pool is verified, every read validates its data, which is slower.
+    // Until the pool is verified, a read checks every block on its way, twice.
     let is_paged = thread.shared.first_replica().paging.is_on();
     let is_trusted = thread.shared.scrubbing.trusted.load(Ordering::Relaxed);
-    let outcome = if read.is_brief() && !is_paged && is_trusted {
+    let outcome = if !is_paged && is_trusted && read.is_quick_to_verify() {
         Ok((read.run(), account.reservation()))
     } else {
         let reader = Arc::clone(&read);

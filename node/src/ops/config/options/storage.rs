@@ -293,8 +293,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "MIB",
         default: "200",
         help: "Rate of the background scrub after startup, in MiB per second; later passes take \
-               twenty times as long. Until the first pass completes, data is verified on access. \
-               0 disables scrubbing and always verifies on access",
+               twenty times as long. Values are always verified on access, and so are the paths to \
+               them until the first pass completes. 0 disables scrubbing",
         change: Mutability::AtStart,
         several: false,
         set: |s, text| {
