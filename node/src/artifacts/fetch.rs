@@ -89,6 +89,17 @@ impl Artifacts {
         Err(self.unavailable(&artifact, &refusals))
     }
 
+    /// Whether every other member has answered that it lacks an intact file.
+    pub(super) async fn is_lost(&self, artifact: Artifact) -> bool {
+        for node in self.other_members() {
+            let probe = ArtifactRequest::ReadChecked(artifact, artifact.len_bytes);
+            if !matches!(self.ask(node, probe).await, Ok(ArtifactReply::Failed(_))) {
+                return false;
+            }
+        }
+        true
+    }
+
     async fn fill_from(
         &self,
         node: NodeId,

@@ -22,8 +22,15 @@ const GC_GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// Delay before a failed fetch is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// The time of each artifact's last failed fetch.
-type Failures = HashMap<ArtifactId, Instant>;
+/// An artifact's last failed fetch.
+#[derive(Clone, Copy)]
+struct Failure {
+    at: Instant,
+    /// No node has the file, so waiting for it would keep this one unready forever.
+    is_lost: bool,
+}
+
+type Failures = HashMap<ArtifactId, Failure>;
 /// The voters of each shard.
 type VotersByShard = BTreeMap<ShardId, Vec<NodeId>>;
 
@@ -40,37 +47,46 @@ impl Artifacts {
     }
 
     async fn fetch_missing(self: &Arc<Self>) {
-        let mut failed = HashMap::new();
+        let mut failed = Failures::new();
         loop {
             let routers = self.shards.local();
-            let replicas = routers.iter().map(|router| router.replica());
-            let caught_up: HashSet<_> = replicas
-                .filter(|it| it.raft.is_caught_up_member() && it.raft.is_populated())
-                .map(|it| it.shard())
+            let replicas = || routers.iter().map(|router| router.replica());
+            // Only a replica that is current at the start shows all the files that it needs.
+            let current: HashMap<_, _> = replicas()
+                .filter(|it| it.raft.is_member() && it.raft.is_populated() && !it.raft.is_behind())
+                .map(|it| (it.shard(), it.executor().now()))
                 .collect();
-            let pause = if caught_up.len() < routers.len() { INTERVAL / 10 } else { INTERVAL };
+            let is_starting = current.len() < routers.len();
+            let is_awaited = replicas().any(|it| self.is_behind(it));
             drop(routers);
+            self.fetched_shards.lock().retain(|shard, _| current.contains_key(shard));
             // Ignore scan errors here: the garbage collection loop logs them.
             if let Ok(needs) = self.needs(false).await {
-                failed = self.fetch_missing_once(needs, failed).await;
+                failed = self.fetch_missing_once(needs, failed, is_awaited).await;
+                if failed.values().all(|failure| failure.is_lost) {
+                    *self.fetched_shards.lock() = current;
+                }
             }
-            *self.fetched_shards.lock() = caught_up;
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(if is_starting { INTERVAL / 10 } else { INTERVAL }).await;
         }
     }
 
-    /// Fetches missing files, skipping recent failures. Returns the updated failure times.
+    /// Fetches missing files, and returns those that are still missing. Skips recent failures,
+    /// unless the node's readiness `is_awaited` and depends on them.
     async fn fetch_missing_once(
         self: &Arc<Self>,
         needs: NeededArtifacts,
         before: Failures,
+        is_awaited: bool,
     ) -> Failures {
         let lacking = needs.artifacts.iter().filter(|need| need.has_key && !need.is_held);
         self.missing.store(lacking.clone().count() as u64, Ordering::Relaxed);
         let mut failed = Failures::new();
         for artifact in lacking.map(|need| need.artifact) {
             let last = before.get(&artifact.id).copied();
-            if let Some(last) = last.filter(|last| last.elapsed() < RETRY_DELAY) {
+            if let Some(last) = last.filter(|last| last.at.elapsed() < RETRY_DELAY)
+                && (last.is_lost || !is_awaited)
+            {
                 failed.insert(artifact.id, last);
                 continue;
             }
@@ -81,7 +97,8 @@ impl Artifacts {
             if last.is_none() {
                 tracing::warn!("an artifact is missing here: {}", strip_error_code(&why));
             }
-            failed.insert(artifact.id, clock::now());
+            let is_lost = self.is_lost(artifact).await;
+            failed.insert(artifact.id, Failure { at: clock::now(), is_lost });
         }
         failed
     }

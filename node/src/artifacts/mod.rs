@@ -37,7 +37,7 @@ mod scrub;
 mod tiers;
 mod unsealed_file;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -47,6 +47,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use crate::ops::metrics::ThreadMetrics as Stats;
+use crate::raft::runtime::Instant;
 use crate::routing::Shards;
 use crate::shard::replica::Replica;
 use crate::transport::SharedTransport;
@@ -74,8 +75,9 @@ pub struct Artifacts {
     backup_lag: Mutex<std::time::Duration>,
     /// Number of artifacts that local keys reference but whose files are missing here.
     missing: AtomicU64,
-    /// The shards that have had a full fetch pass since their replica caught up.
-    fetched_shards: Mutex<HashSet<ShardId>>,
+    /// The shards whose replica has all available files, each with the start of the pass that found
+    /// so.
+    fetched_shards: Mutex<HashMap<ShardId, Instant>>,
     /// Runs work for other nodes, which can outlive their requests.
     runtime: OnceLock<Handle>,
 }
@@ -118,12 +120,15 @@ impl Artifacts {
         self.missing.load(Ordering::Relaxed)
     }
 
-    /// Whether a new or restarted replica has yet to fetch its files. No other node should be
-    /// stopped meanwhile.
+    /// Whether a new, restarted or reconnected replica has yet to fetch its files. No other node
+    /// should be stopped meanwhile.
     pub fn is_behind(&self, replica: &Replica) -> bool {
-        !replica.is_standalone()
-            && !self.fetched_shards.lock().contains(&replica.shard())
-            && replica.pool.may_have_artifacts()
+        !replica.is_standalone() && !self.has_fetched(replica) && replica.pool.may_have_artifacts()
+    }
+
+    fn has_fetched(&self, replica: &Replica) -> bool {
+        let fetched_at = self.fetched_shards.lock().get(&replica.shard()).copied();
+        fetched_at > replica.view().reconnected_at()
     }
 
     /// The other members of the cluster.

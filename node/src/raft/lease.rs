@@ -191,6 +191,11 @@ impl LeaderView {
         }
     }
 
+    /// Returns when the leader's messages began, or last resumed after a long silence.
+    pub fn reconnected_at(&self) -> Option<Instant> {
+        self.leader_contact.lock().back
+    }
+
     /// Returns the time since the leader's last message, if any.
     pub fn heard_ago(&self, now: Instant) -> Option<Duration> {
         self.leader_contact.lock().last.map(|at| now - at)

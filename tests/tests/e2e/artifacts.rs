@@ -358,6 +358,66 @@ fn a_majority_has_the_bytes_at_the_reply_and_corruption_does_not_spread() {
     assert!(mapped(&mut Local::of(cluster.node(0)), "k").1 == content(7));
 }
 
+/// Seals twelve artifacts, then kills node 2 and empties its directory.
+fn lose_a_disk(cluster: &mut Cluster) {
+    call_ok(cluster.node(0).address(), &["SET", "a", "1"]);
+    for number in 1..=12 {
+        put(&mut cluster.node(0).connect(), &number.to_string(), &[7; 100_000]).expect("sealed");
+    }
+    (0..3).for_each(|at| await_file_count(cluster.node(at), 12));
+    cluster.kill9(2);
+    cluster.wipe(2);
+}
+
+// Promise: reference/artifacts.md#guarantees
+#[test]
+#[ignore = "slow"]
+fn a_replaced_node_is_ready_only_with_all_its_files() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = Cluster::start_sharded(scratch.path(), 4, 3, "3");
+    lose_a_disk(&mut cluster);
+    cluster.up(2);
+    assert!(eventually(TIMEOUT, || is_healthy(cluster.node(2).address(), &["--ready"])));
+    assert_eq!(cluster.node(2).info("artifacts_hot"), "12", "{}", cluster.node(2).log());
+}
+
+// Promise: reference/artifacts.md#guarantees
+#[test]
+#[ignore = "slow"]
+fn a_failed_fetch_keeps_a_node_unready_and_the_others_unsafe_to_stop() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = Cluster::start(scratch.path());
+    lose_a_disk(&mut cluster);
+    cluster.set_for(2, "artifacts-size", "1mb");
+    cluster.up(2);
+    let passes = |at: usize, check| is_healthy(cluster.node(at).address(), &[check]);
+    assert!(eventually(TIMEOUT, || cluster.node(2).log().contains("an artifact is missing")));
+    let is_trusted = || passes(2, "--ready") || passes(0, "--safe-to-stop");
+    assert!(!eventually(Duration::from_secs(2), is_trusted));
+    (1..=8).for_each(|key| drop(call_ok(cluster.node(0).address(), &["DEL", &key.to_string()])));
+    assert!(eventually(TIMEOUT, || passes(2, "--ready") && passes(0, "--safe-to-stop")));
+    assert_eq!(cluster.node(2).info("artifacts_missing"), "0");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_file_that_no_node_has_keeps_none_unready() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = Cluster::start(scratch.path());
+    call_ok(cluster.node(0).address(), &["SET", "a", "1"]);
+    put(&mut cluster.node(0).connect(), "k", b"bytes").expect("sealed");
+    (0..3).for_each(|at| await_file_count(cluster.node(at), 1));
+    for at in 0..3 {
+        cluster.kill9(at);
+        fs::remove_file(&files(cluster.options(at).dir())[0]).expect("removed");
+    }
+    cluster.up_all(0..3);
+    for node in (0..3).map(|at| cluster.node(at)) {
+        assert!(eventually(TIMEOUT, || is_healthy(node.address(), &["--ready"])));
+        assert_eq!(node.info("artifacts_missing"), "1");
+    }
+}
+
 // Promise: reference/artifacts.md#guarantees
 #[test]
 #[ignore = "slow"]

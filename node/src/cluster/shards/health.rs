@@ -60,15 +60,21 @@ impl ShardManager {
 
     /// Returns why this node's replicas are not ready for traffic, if so.
     pub fn unready(&self) -> Option<Unready> {
+        // A replica may be added or promoted between the first two checks, and escape both.
+        let why = self.unready_replicas().or_else(|| self.missing_replica());
+        let was_ready = self.health.was_ready.load(Ordering::Relaxed);
+        let why = why.or_else(|| if was_ready { None } else { self.unready_replicas() });
+        self.health.was_ready.fetch_or(why.is_none(), Ordering::Relaxed);
+        why
+    }
+
+    fn unready_replicas(&self) -> Option<Unready> {
         let routers = self.shards.local();
         let counted = routers.iter().map(|router| router.replica()).filter_map(|replica| {
             self.unready_replica(replica).filter(|why| self.counts_against_node(replica, why))
         });
         // A transient reason must not hide a persistent one.
-        let why =
-            counted.min_by_key(|why| *why == Unready::Behind).or_else(|| self.missing_replica());
-        self.health.was_ready.fetch_or(why.is_none(), Ordering::Relaxed);
-        why
+        counted.min_by_key(|why| *why == Unready::Behind)
     }
 
     /// Whether a replica's problem should make this node unready. False if the shard has no healthy
@@ -143,8 +149,11 @@ impl ShardManager {
     }
 
     fn unready_replica(&self, replica: &Replica) -> Option<Unready> {
-        let lacks_files = || self.health.artifacts.get().is_some_and(|it| it.is_behind(replica));
-        replica.unready().or_else(|| lacks_files().then_some(Unready::Behind))
+        replica.unready().or_else(|| self.lacks_files(replica).then_some(Unready::Behind))
+    }
+
+    fn lacks_files(&self, replica: &Replica) -> bool {
+        self.health.artifacts.get().is_some_and(|artifacts| artifacts.is_behind(replica))
     }
 
     fn counts_against_node(&self, replica: &Replica, why: &Unready) -> bool {
@@ -160,8 +169,11 @@ impl ShardManager {
             return false;
         }
         let is_recent = |(at, _)| self.now() - at < RECENT;
-        let is_newcomer = self.health.was_ready.load(Ordering::Relaxed)
-            && !self.health.were_healthy.lock().contains(&shard);
+        let was_ready = self.health.was_ready.load(Ordering::Relaxed);
+        if !was_ready && self.lacks_files(replica) && !self.is_unavailable(shard) {
+            return true;
+        }
+        let is_newcomer = was_ready && !self.health.were_healthy.lock().contains(&shard);
         match why {
             Unready::Other(_) => self.is_at_fault(replica),
             Unready::Behind if is_newcomer && replica.raft.has_caught_up() => false,
