@@ -176,6 +176,7 @@ mod tests {
             is_single_transaction,
             checks_watches,
             touches,
+            reports_reads: false,
             count: 1,
             steps,
         }

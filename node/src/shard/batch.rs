@@ -15,6 +15,7 @@ pub mod forwarded_reply;
 pub mod merge;
 pub mod oversized;
 pub mod replies;
+mod script_reads;
 pub(crate) mod tenant_limits;
 
 use std::borrow::Cow;
@@ -40,10 +41,10 @@ use cairn_protocol::transaction;
 use cairn_store::{Db, Key};
 use parking_lot::{Mutex, MutexGuard};
 
-pub use self::dry_run::ReadHook;
 use self::dry_run::{BatchBody, DryRunBuffers, RecordedReplies, SpeculationState};
 pub(crate) use self::execute::BatchProgress;
 pub use self::replies::ExecutedCommand;
+pub use self::script_reads::{ReadHook, ReadTracker};
 use self::tenant_limits::TenantState;
 use super::group_commit::yield_to_ready_tasks;
 use super::pinned_read::PinnedRead;
@@ -141,7 +142,7 @@ pub struct Batch {
     tenant: Option<TenantState>,
     /// The request for speculative execution, and its result.
     trial: SpeculationState,
-    /// The callback for keys that its scripts read.
+    /// Receives the keys that its scripts read.
     note_read: Option<ReadHook>,
     /// Its transaction's WATCH precondition.
     guard: Option<WatchGuard>,
@@ -469,6 +470,7 @@ impl Batch {
     /// Aborts the batch without proposing it, because its guard failed.
     pub(crate) fn abort(&mut self) {
         (self.split, self.is_unlogged) = (None, true);
+        self.note_read.iter().for_each(ReadHook::mark_complete);
         self.commands.clear();
     }
 
@@ -530,6 +532,7 @@ impl Batch {
     pub(crate) fn fail(&mut self, text: &str) {
         std::mem::take(&mut self.delivery_attempts).iter().for_each(|tried| tried.fail(text));
         self.is_unlogged = true;
+        self.note_read.iter().for_each(ReadHook::mark_complete);
         self.undo_dry_run();
         self.replies.clear();
         self.deferred.clear();

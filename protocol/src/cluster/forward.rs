@@ -28,6 +28,8 @@ pub const REMOVE: u32 = 256;
 /// Combined with `IN_STEP`, asks the receiver to confirm its leadership before replying. Older
 /// builds ignore this flag.
 const PROVEN: u32 = 512;
+/// Asks for the keys that the batch's scripts read. Older builds ignore this flag.
+const REPORT_READS: u32 = 1 << 10;
 /// A follower reports its progress, in `session`, because it lags in applying.
 const APPLY_LAG: u32 = 1 << 15;
 /// [`PeerRequest::Report`]. Echoed if supported.
@@ -90,6 +92,9 @@ pub const NUMBERED: u32 = 8;
 /// Reply flag: the batch was rejected before it was logged, so the outcome of an earlier attempt is
 /// still unknown.
 pub const UNLOGGED: u32 = 16;
+/// Reply flag: the payload starts with the keys that the batch's scripts read: their count (u32),
+/// their lengths (u32 each) and their bytes.
+pub const READ_KEYS: u32 = 32;
 /// Reply flag for a tenant's commands: `count` is their execution time in microseconds.
 pub const TIMED: u32 = 128;
 
@@ -108,6 +113,8 @@ pub struct ForwardedCommands {
     pub checks_watches: bool,
     /// Whether reads update their keys' access metadata.
     pub touches: bool,
+    /// The client caches replies, so its node needs the keys that the scripts read.
+    pub reports_reads: bool,
     /// Number of commands.
     pub count: u32,
     /// The commands, as encoded steps.
@@ -339,7 +346,8 @@ impl From<PeerRequest> for Forward {
                 resp: commands.resp,
                 flags: flag(commands.is_single_transaction, ALONE)
                     | flag(commands.checks_watches, GUARDED)
-                    | flag(!commands.touches, NO_TOUCH),
+                    | flag(!commands.touches, NO_TOUCH)
+                    | flag(commands.reports_reads, REPORT_READS),
                 count: commands.count,
                 payload: commands.steps,
             },
@@ -447,6 +455,7 @@ impl From<Forward> for PeerRequest {
                         is_single_transaction: false,
                         checks_watches: false,
                         touches: true,
+                        reports_reads: false,
                         count,
                         steps: payload,
                     },
@@ -511,6 +520,7 @@ impl From<Forward> for PeerRequest {
                 is_single_transaction: has(ALONE),
                 checks_watches: has(GUARDED),
                 touches: !has(NO_TOUCH),
+                reports_reads: has(REPORT_READS),
                 count,
                 steps: payload,
             }),
@@ -541,6 +551,7 @@ mod tests {
             is_single_transaction: true,
             checks_watches: true,
             touches: false,
+            reports_reads: true,
             count: 2,
             steps: Bytes::from_static(b"steps"),
         };
@@ -548,6 +559,7 @@ mod tests {
             is_single_transaction: false,
             checks_watches: false,
             touches: true,
+            reports_reads: false,
             ..commands.clone()
         };
         let waiting = plain.clone();
@@ -556,7 +568,7 @@ mod tests {
         let received = DeliveryAck { upto: LogIndex(5), below: 8 };
         let queue = WaitQueueId { term: Term(3), number: 4 };
         let rows = [
-            (PeerRequest::Commands(commands), 1 | 2 | 128, 7),
+            (PeerRequest::Commands(commands), 1 | 2 | 128 | 1024, 7),
             (PeerRequest::Commands(plain), 0, 7),
             (PeerRequest::Watch { session, keys: keys.clone(), is_first: false }, 4, 9),
             (PeerRequest::Watch { session, keys, is_first: true }, 4 | 8, 9),

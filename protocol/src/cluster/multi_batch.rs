@@ -155,6 +155,7 @@ mod tests {
             is_single_transaction,
             checks_watches,
             touches,
+            reports_reads: false,
             count: 2,
             steps,
         }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
 use cairn_tests::cluster::Cluster;
-use cairn_tests::node::{NodeOptions, standalone_node};
+use cairn_tests::node::{Node, NodeOptions, standalone_node};
 use cairn_tests::process::eventually;
 use cairn_tests::redis_process::Peer;
 use cairn_tests::resp::Conn;
@@ -424,8 +424,28 @@ type Row<'a> = (&'a str, &'a [&'a [&'a str]], &'a [&'a str]);
 /// Reads in scripts are tracked as in Redis 8.8.
 #[test]
 fn reads_in_scripts_are_tracked() {
-    const GET: &str = "return redis.call('get', KEYS[1])";
     let (_scratch, node) = standalone_node();
+    assert_script_reads_are_tracked(&node);
+}
+
+// Promise: reference/guarantees.md#pubsub-and-notifications
+#[test]
+#[ignore = "slow"]
+fn reads_in_scripts_are_tracked_through_a_follower() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = Cluster::start(scratch.path());
+    let follower = cluster.node((cluster.leader() + 1) % 3);
+    assert_script_reads_are_tracked(follower);
+
+    let mut conn = Conn::open_with(follower.address(), 3).expect("it listens");
+    assert_eq!(conn.call(&["CLIENT", "TRACKING", "ON"]).expect("answered").text(), "OK");
+    let too_many = "for i = 1, 300 do redis.call('get', string.rep('k', 1000) .. i) end return 1";
+    assert_eq!(conn.call(&["EVAL", too_many, "0"]).expect("answered").int(), Some(1));
+    assert_eq!(next_invalidation(&mut conn), None);
+}
+
+fn assert_script_reads_are_tracked(node: &Node) {
+    const GET: &str = "return redis.call('get', KEYS[1])";
     let mut writer = node.connect();
     let rows: &[Row<'_>] = &[
         ("", &[&["EVAL", GET, "2", "a", "b"]], &["a"]),
@@ -461,6 +481,12 @@ fn reads_in_scripts_are_tracked() {
         for key in ["a", "b", "c", "d"] {
             writer.call(&["SET", key, "1"]).expect("answered");
         }
+        // A follower may apply the writes after their replies.
+        let mut local = node.connect();
+        let marker = writer.call(&["INCR", "rows"]).expect("answered").text();
+        local.call(&["READONLY"]).expect("answered");
+        let has_applied = || local.call(&["GET", "rows"]).expect("answered").text() == marker;
+        assert!(eventually(Duration::from_secs(30), has_applied));
         assert_eq!(drain_invalidations(&mut conn), *wanted, "{requests:?}");
     }
 }

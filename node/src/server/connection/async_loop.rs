@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use cairn_protocol::command::CommandId;
 use cairn_protocol::command::databases::prefix_len;
+use cairn_protocol::command::{AnsweredBy, CommandId};
 use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::resp::{Frames, Limits, RequestDecoder};
 
@@ -154,7 +154,7 @@ impl Connection {
                 NextStep::Server(spec) => {
                     self.submit_pending(scratch).await?;
                     if spec.id == CommandId::Exec {
-                        self.hooks().before_transaction(&self.routes);
+                        self.hooks().before_transaction();
                     }
                     self.run_server_command(scratch, requests, spec, at).await?;
                     self.hooks().feed_monitors(spec, requests.argv(at));
@@ -200,6 +200,9 @@ impl Connection {
                 NextStep::Stage(spec) => {
                     self.submit_pending(scratch).await?;
                     self.hooks().feed_monitors(spec, requests.argv(at));
+                    // A staged script does not report its reads.
+                    let is_script = spec.answered_by == AnsweredBy::Script;
+                    let _unreported = is_script.then(|| self.hooks().script_read_hook());
                     self.stage(scratch, requests, spec, at).await?;
                     self.caller.session.end_command();
                     at += 1;

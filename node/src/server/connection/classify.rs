@@ -218,7 +218,7 @@ impl Connection {
                 NextStep::Server(spec).into()
             }
             Ok(target) => {
-                self.hooks().track_read_keys(&self.routes, spec, argv);
+                self.hooks().track_read_keys(spec, argv);
                 NextStep::FanOut(spec, target).into()
             }
             Err(refusal) => reject_misrouted(&mut self.caller.session, spec, refusal),

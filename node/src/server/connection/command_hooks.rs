@@ -9,10 +9,9 @@ use cairn_protocol::resp::Argv;
 
 use super::Disconnected;
 use super::caller::Caller;
-use super::routes::Routes;
 use super::socket::Socket;
 use crate::ops::clock;
-use crate::routing::large_write_staging;
+use crate::server::messages::script_tracker::ScriptTracker;
 use crate::server::messages::tracking::{Mode, Tracker};
 use crate::shard::batch::ReadHook;
 
@@ -50,33 +49,24 @@ impl<'a> Hooks<'a> {
 
     /// Tracks the keys that a command is about to read. Must be called before the command is sent
     /// to the leader, so that no later change is missed.
-    pub(super) fn track_read_keys(self, routes: &Routes, spec: &'static Spec, argv: Argv<'_>) {
+    pub(super) fn track_read_keys(self, spec: &'static Spec, argv: Argv<'_>) {
         let Some(tracker) = self.read_tracker() else { return };
-        let reads = match spec.answered_by {
-            AnsweredBy::Read => true,
-            // A forwarded or staged script does not report its reads, so track its declared keys.
-            AnsweredBy::Script => {
-                !routes.replica().is_some_and(|replica| replica.is_standalone())
-                    || large_write_staging::is_too_long(argv)
-            }
-            _ => matches!(
+        let reads = spec.answered_by == AnsweredBy::Read
+            || matches!(
                 spec.id,
                 CommandId::Map | CommandId::ArtifactRead | CommandId::ArtifactStat
-            ),
-        };
+            );
         if reads {
             let (shared, settings) = (&self.caller.thread.shared, self.caller.thread.settings());
             shared.tracking.track_keys(shared, &settings, tracker, (spec, argv));
         }
     }
 
-    /// Returns a callback that tracks the keys read by the next scripts, if tracking applies.
+    /// Returns the hook that tracks the keys read by the next scripts, if tracking applies. If no
+    /// batch gets it, dropping it invalidates the client's cache.
     pub(super) fn script_read_hook(self) -> Option<ReadHook> {
-        let (shared, tracker) =
-            (Arc::clone(&self.caller.thread.shared), Arc::clone(self.read_tracker()?));
-        Some(ReadHook(Arc::new(move |spec, argv| {
-            shared.tracking.track_keys(&shared, &shared.config.get(), &tracker, (spec, argv));
-        })))
+        let tracker = ScriptTracker::new(&self.caller.thread.shared, self.read_tracker()?);
+        Some(ReadHook::Tracker(Arc::new(tracker)))
     }
 
     /// Sends a tracking client the invalidations for all changes acknowledged before its current
@@ -112,7 +102,7 @@ impl<'a> Hooks<'a> {
     }
 
     /// Runs the tracking and MONITOR hooks for a transaction that is about to execute.
-    pub(super) fn before_transaction(self, routes: &Routes) {
+    pub(super) fn before_transaction(self) {
         let queue = self.caller.session.queue.as_deref().filter(|queue| !queue.has_failed());
         let Some(queue) = queue.filter(|_| self.are_active()) else { return };
         let (mut ops, mut requests) = (operations(queue.ops()).flatten(), queue.server_commands());
@@ -128,7 +118,7 @@ impl<'a> Hooks<'a> {
                 let within = op.argv().get(2).filter(|_| op.command == CommandId::InternalAs);
                 let op =
                     within.and_then(|script| operations(script).flatten().next()).unwrap_or(op);
-                self.track_read_keys(routes, spec, op.argv());
+                self.track_read_keys(spec, op.argv());
                 self.feed_monitors_in(op.db, spec, op.argv());
             }
         }

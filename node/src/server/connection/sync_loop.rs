@@ -89,7 +89,7 @@ impl Connection {
                         return Err(NextStep::LogAccess.into());
                     }
                     if has_hooks {
-                        self.hooks().track_read_keys(&self.routes, spec, requests.argv(*at));
+                        self.hooks().track_read_keys(spec, requests.argv(*at));
                     }
                     next = self.dispatch(&mut pass, scratch, spec, *at)?;
                     if has_hooks {
@@ -147,7 +147,7 @@ impl Connection {
                     return Err(NextStep::Submit.into());
                 }
                 let reads = queued.iter().filter(|it| may_return_stored_value(it)).count();
-                self.hooks().before_transaction(&self.routes);
+                self.hooks().before_transaction();
                 let must_submit = self.queue_exec(scratch) >= SUBMIT_BYTES
                     || reads > 0 && self.fills_window(scratch, reads);
                 Ok((must_submit || pass.times_each).then_some(NextStep::Submit))

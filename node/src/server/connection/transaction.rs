@@ -165,6 +165,8 @@ impl<'a> TransactionRunner<'a> {
             return refused;
         }
         let (watched, start) = (watching.map(Watching::by_shard).unwrap_or_default(), clock::now());
+        // The parts of such a transaction do not report their scripts' reads.
+        let _unreported = queue.holds_scripts().then(|| Hooks::new(self.caller).script_read_hook());
         self.caller.client.note_shard_wait(Some(start));
         let fanout = self.caller.multi_shard_executor();
         let outcome = socket.unless_gone(!queue.writes(), fanout.transact(queue.ops(), &watched));

@@ -1,6 +1,7 @@
 //! The tracking table: cached keys and the ids of the clients that cache them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::hash::{BuildHasher, RandomState};
 use std::ops::Bound;
 
 /// Memory overhead per key, excluding its name, and per client that caches it.
@@ -53,5 +54,58 @@ impl TrackedKeys {
     pub fn victim(&self, name: &[u8]) -> Option<Box<[u8]>> {
         let behind = self.clients.range::<[u8], _>((Bound::Excluded(name), Bound::Unbounded));
         behind.chain(&self.clients).next().map(|(other, _)| other.clone())
+    }
+}
+
+/// Number of changes that [`RecentChanges`] remembers.
+const RECENT_MAX: usize = 4096;
+
+/// The latest changed keys, as hashes, for keys that are tracked only after they were read.
+#[derive(Debug, Default)]
+pub(super) struct RecentChanges {
+    hasher: RandomState,
+    hashes: VecDeque<u64>,
+    /// Number of changes so far.
+    pub count: u64,
+}
+
+impl RecentChanges {
+    pub fn add(&mut self, name: &[u8]) {
+        if self.hashes.len() == RECENT_MAX {
+            self.hashes.pop_front();
+        }
+        self.hashes.push_back(self.hasher.hash_one(name));
+        self.count += 1;
+    }
+
+    /// Records that any key may have changed.
+    pub fn add_all(&mut self) {
+        self.hashes.clear();
+        self.count += 1;
+    }
+
+    /// Whether a key may have changed after the first `since` changes.
+    pub fn may_include(&self, name: &[u8], since: u64) -> bool {
+        let (later, hash) = ((self.count - since) as usize, self.hasher.hash_one(name));
+        later > self.hashes.len() || self.hashes.iter().rev().take(later).any(|it| *it == hash)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_counts_as_changed_unless_all_later_changes_are_known() {
+        let mut recent = RecentChanges::default();
+        recent.add(b"a");
+        recent.add(b"b");
+        assert!(recent.may_include(b"a", 0) && recent.may_include(b"b", 1));
+        assert!(!recent.may_include(b"a", 1) && !recent.may_include(b"c", 0));
+        (1..RECENT_MAX).for_each(|_| recent.add(b"b"));
+        assert!(recent.may_include(b"c", 0) && !recent.may_include(b"c", 1));
+        let since = recent.count;
+        recent.add_all();
+        assert!(recent.may_include(b"c", since) && !recent.may_include(b"c", since + 1));
     }
 }

@@ -5,6 +5,9 @@
 //! commands, so it covers what they returned. It precedes the reply to any request sent after the
 //! change was acknowledged, because the connection waits for pending events ([`Tracking::wait_for_invalidations`]).
 //!
+//! The keys that a script reads on another node are known only afterwards. Those that have changed
+//! meanwhile are invalidated at once ([`Tracking::track_key_since`]).
+//!
 //! With BCAST no keys are tracked: the client registers prefixes and gets every matching change.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +26,7 @@ use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use super::tracked_keys::TrackedKeys;
+use super::tracked_keys::{RecentChanges, TrackedKeys};
 use crate::ops::backoff::Backoff;
 use crate::ops::config::Settings;
 use crate::server::Shared;
@@ -123,6 +126,7 @@ pub struct Tracking {
     trackers: RwLock<Trackers>,
     /// The tracking tables, by tenant.
     keys: Mutex<BTreeMap<Option<u64>, TrackedKeys>>,
+    recent: Mutex<RecentChanges>,
     /// One event source per local replica.
     sources: RwLock<Vec<Arc<Source>>>,
 }
@@ -276,19 +280,44 @@ impl Tracking {
         (spec, argv): (&'static Spec, Argv<'_>),
     ) {
         for position in keys_of(spec, argv) {
-            let (name, mut all) = (&argv[position], self.keys.lock());
-            let keys = all.entry(tracker.tenant).or_default();
-            keys.add(name, tracker.client.id);
-            let mut is_over = has_too_many(keys, settings) || keys.bytes() > tracker.bytes_max;
-            drop(all);
-            while is_over {
-                self.evict_one(shared, settings, tracker.tenant, name);
-                is_over = self
-                    .keys
-                    .lock()
-                    .get(&tracker.tenant)
-                    .is_some_and(|it| it.bytes() > tracker.bytes_max);
-            }
+            self.track_key(shared, settings, tracker, &argv[position]);
+        }
+    }
+
+    /// Returns the number of changes so far, for [`Self::track_key_since`].
+    pub fn change_count(&self) -> u64 {
+        self.recent.lock().count
+    }
+
+    /// Tracks a key that was read after the first `since` changes.
+    pub fn track_key_since(
+        &self,
+        shared: &Shared,
+        settings: &Settings,
+        tracker: &Arc<Tracker>,
+        name: &[u8],
+        since: u64,
+    ) {
+        // A change is recorded before it looks for clients, so one side sees the other.
+        self.track_key(shared, settings, tracker, name);
+        if self.recent.lock().may_include(name, since) {
+            send_invalidation(shared, settings, Some(&[name]), std::iter::once(tracker));
+        }
+    }
+
+    fn track_key(&self, shared: &Shared, settings: &Settings, tracker: &Tracker, name: &[u8]) {
+        let mut all = self.keys.lock();
+        let keys = all.entry(tracker.tenant).or_default();
+        keys.add(name, tracker.client.id);
+        let mut is_over = has_too_many(keys, settings) || keys.bytes() > tracker.bytes_max;
+        drop(all);
+        while is_over {
+            self.evict_one(shared, settings, tracker.tenant, name);
+            is_over = self
+                .keys
+                .lock()
+                .get(&tracker.tenant)
+                .is_some_and(|it| it.bytes() > tracker.bytes_max);
         }
     }
 
@@ -318,6 +347,7 @@ impl Tracking {
         (db, key): (Option<Db>, &[u8]),
         origin: u64,
     ) {
+        self.recent.lock().add(key);
         // Always check the table of non-tenant users, since an operator may have read a tenant's
         // key.
         self.invalidate_for(shared, settings, None, (db, key), origin);
@@ -356,6 +386,7 @@ impl Tracking {
     /// Invalidates the entire caches of all clients, or of those that may use `family`. Family 0
     /// means databases 0 to 15.
     pub fn invalidate_all(&self, shared: &Shared, settings: &Settings, family: Option<Db>) {
+        self.recent.lock().add_all();
         let trackers = self.trackers.read();
         let is_recipient = |tracker: &&Arc<Tracker>| match family {
             None => true,
@@ -370,6 +401,7 @@ impl Tracking {
 
     /// Invalidates all caches after changes may have been missed, unless nothing is cached.
     pub fn invalidate_if_cached(&self, shared: &Shared, settings: &Settings) {
+        self.recent.lock().add_all();
         let keeps_unread =
             |tracker: &Arc<Tracker>| matches!(tracker.tracking_options.mode, Mode::Broadcast(_));
         let keeps_some = self.keys.lock().values().any(|keys| keys.items > 0);
@@ -433,6 +465,11 @@ fn has_too_many(keys: &TrackedKeys, settings: &Settings) -> bool {
 }
 
 impl Tracker {
+    /// Invalidates this client's entire cache.
+    pub fn invalidate_all(self: &Arc<Self>, shared: &Shared, settings: &Settings) {
+        send_invalidation(shared, settings, None, std::iter::once(self));
+    }
+
     fn may_use(&self, db: Db) -> bool {
         self.client.user().is_none_or(|user| user.may_use(db.0))
     }

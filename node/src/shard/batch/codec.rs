@@ -3,7 +3,8 @@
 //! Each step is a tag byte (0 write, 1 read, 2 precomputed reply; +128: the reply is dropped), a
 //! u32 length and the bytes. Replies return exactly as the client gets them. Those of a single
 //! transaction are prefixed with their count (u32) and end offsets (u32 each). A list of the
-//! commands that another shard must execute may come first. All integers are little-endian.
+//! commands that another shard must execute may come first, and before that the keys that scripts
+//! have read. All integers are little-endian.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_engine::{Effects, Engine, Fatal, OpEnv, Touch, Transaction, is_amplifying};
 use cairn_protocol::cluster::forward::{
-    ELSEWHERE, ForwardedCommands, NUMBERED, TIMED, UNLOGGED, WATCH_ABORTED,
+    ELSEWHERE, ForwardedCommands, NUMBERED, READ_KEYS, TIMED, UNLOGGED, WATCH_ABORTED,
 };
 use cairn_protocol::cluster::message::ForwardKind;
 use cairn_protocol::command::spec::Effort;
@@ -28,7 +29,8 @@ use crate::ops::buffer_budget::{BUFFERS, SMALL_BYTES};
 use crate::ops::clock;
 use crate::raft::runtime::Instant;
 use crate::shard::batch::{
-    Batch, Misrouted, READS_PER_LOCK, Source, Step, WatchGuard, is_brief, seed_of_read, split_off,
+    Batch, Misrouted, READS_PER_LOCK, ReadHook, Source, Step, WatchGuard, is_brief, seed_of_read,
+    split_off,
 };
 use crate::shard::pinned_read::{PinnedRead, PinnedRoot};
 
@@ -109,6 +111,7 @@ impl Batch {
             is_single_transaction: self.split.is_some(),
             checks_watches: self.guard.is_some(),
             touches: self.touch == Touch::Use,
+            reports_reads: self.note_read.is_some(),
             count: u32::try_from(self.steps.len()).unwrap_or(u32::MAX),
             steps: Bytes::from(packed),
         }
@@ -161,6 +164,7 @@ impl Batch {
         if !commands.touches {
             self.touch = Touch::Peek;
         }
+        self.note_read = commands.reports_reads.then(|| ReadHook::Report(Box::default()));
         self.guard = guard;
         self.origin = commands.session;
         Ok(())
@@ -336,6 +340,10 @@ impl Batch {
         if self.tenant.is_some() {
             (flags, count) = (flags | TIMED, self.apply_nanos().div_ceil(1000) as usize);
         }
+        if let Some(report) = self.note_read.as_ref().and_then(ReadHook::encode_report) {
+            flags |= READ_KEYS;
+            parts.push_back(Part::Ready(report.into()));
+        }
         if let Misrouted::Steps(steps) = &self.misrouted
             && !steps.is_empty()
         {
@@ -375,6 +383,10 @@ impl Batch {
     pub fn take_answer(&mut self, flags: u32, payload: &[u8]) -> Result<(), Unreadable> {
         let mut rest = payload;
         self.is_unlogged = flags & UNLOGGED != 0;
+        let read_keys = (flags & READ_KEYS != 0).then(|| take_keys(&mut rest)).transpose()?;
+        if let Some(hook) = &self.note_read {
+            hook.take_report(read_keys);
+        }
         if flags & ELSEWHERE != 0 {
             self.misrouted = match flags & NUMBERED {
                 0 => Misrouted::ByReply,
@@ -393,6 +405,14 @@ impl Batch {
         self.is_answered_remotely = true;
         Ok(())
     }
+}
+
+/// Reads a list of lengths, and then that many bytes for each.
+fn take_keys<'a>(rest: &mut &'a [u8]) -> Result<Vec<&'a [u8]>, Unreadable> {
+    let lengths = take_list(rest)?.into_iter();
+    lengths
+        .map(|len| rest.split_off(..len as usize).ok_or_else(|| unreadable("cut short")))
+        .collect()
 }
 
 /// Reads a count-prefixed list of numbers.

@@ -13,7 +13,6 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::mem;
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_engine::{
@@ -31,7 +30,7 @@ use cairn_protocol::transaction::{self, StepKind};
 use cairn_store::{Db, StoreError};
 
 use super::dedup_ids::NOT_EXECUTED;
-use super::{Batch, KEEP_BYTES, Source, Step, error_code, split_off};
+use super::{Batch, KEEP_BYTES, ReadHook, Source, Step, error_code, split_off};
 use crate::ops::clock;
 use crate::shard::capacity;
 
@@ -83,18 +82,6 @@ impl DryRunContext<'_> {
         words.extend(staged.map(|(_, id)| id));
         let command = (spec, Db::STAGE, Argv::from(&words[..]));
         self.stage.execute(dry_run, command, &mut Writer::suppressed())
-    }
-}
-
-/// Called before each read command of a script, for client-side caching.
-#[derive(Clone)]
-pub struct ReadHook(pub Arc<ReadCallback>);
-
-type ReadCallback = dyn Fn(&'static Spec, Argv<'_>) + Send + Sync;
-
-impl std::fmt::Debug for ReadHook {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("NoteRead")
     }
 }
 
@@ -275,7 +262,7 @@ impl Batch {
         DryRunEnd::Retry
     }
 
-    /// Sets the callback for its scripts' reads, used if they run on this node.
+    /// Sets the receiver of its scripts' reads.
     pub fn set_read_hook(&mut self, note: Option<ReadHook>) {
         self.note_read = note;
     }
@@ -578,8 +565,10 @@ impl Batch {
             return Ok(());
         }
         let DryRunContext { databases, engine_version, .. } = *with;
-        let note = self.note_read.as_ref();
-        let note_read = note.map(|note| &*note.0 as &dyn Fn(&'static Spec, Argv<'_>));
+        let hook = self.note_read.as_ref().inspect(|hook| hook.mark_complete());
+        let note =
+            hook.map(|hook| move |spec: &'static Spec, argv: Argv<'_>| hook.note(spec, argv));
+        let note_read = note.as_ref().map(|note| note as &dyn Fn(&'static Spec, Argv<'_>));
         let asks =
             ScriptRequest { spec, db, argv, proto, databases, engine_version, user, note_read };
         with.scripts.execute(with.stage, dry_run, &asks, reply)
