@@ -63,9 +63,11 @@ impl Connection {
             if scratch.batches.is_busy() || !matches!(next, NextStep::PinnedRead(_)) {
                 scratch.read_indexes.clear();
             }
-            if scratch.batches.is_busy()
-                || !matches!(next, NextStep::Confirm | NextStep::Flush | NextStep::PinnedRead(_))
-            {
+            let continues_reads = matches!(
+                next,
+                NextStep::Confirm | NextStep::LogAccess | NextStep::Flush | NextStep::PinnedRead(_)
+            );
+            if scratch.batches.is_busy() || !continues_reads {
                 scratch.confirmations.clear();
             }
             match next {
