@@ -146,7 +146,7 @@ def test_vectors_of_another_model_are_not_ranked(
     index: IndexConfig = {**INDEX, "dims": dims, "embed": other}
     with CairnStore.from_conn_string(url, prefix=prefix, index=index) as new:
         new.put(("a",), "new", {"text": "coffee"})
-        for limit in [10, 1] if dims == 8 else [10]:
+        for limit in 10, 1:
             with pytest.raises(ModelMismatchError, match="reembed"):
                 new.search(("a",), query="coffee", limit=limit)
         assert new.reembed() == 3

@@ -14,6 +14,7 @@ from __future__ import annotations
 import copy
 import hashlib
 import json
+import re
 import struct
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
@@ -23,7 +24,7 @@ from redis.exceptions import ResponseError
 
 from .. import _compat
 from .._commands import Idempotent
-from .._names import glob
+from .._names import as_text, glob
 from .._steps import Call, Keys, Local, Pipeline, Steps, Word, pause, raise_errors
 from ._items import Namespace, Root, Stored, all_vectors, as_stored, name_of_vectors, parts_of
 from ._provenance import ModelMismatchError, Provenance, Sample, Vector
@@ -63,6 +64,7 @@ class Vectors:
         kind = ":approximate" if self._is_approximate else ""
         self._index = f"{all_vectors(prefix)}{self._dims}{kind}"
         self._is_created = False
+        self._has_rejected = False
         self._provenance = Provenance()
 
     def elsewhere(self) -> Vectors:
@@ -91,6 +93,7 @@ class Vectors:
             has_grown = _pairs(about)[b"num_docs"] != _pairs(before)[b"num_docs"]
             stalled_s = 0 if has_grown else stalled_s + _INDEXING_PAUSE_S
         self._is_created = True
+        self._has_rejected = int(_pairs(about).get(b"hash_indexing_failures", 0)) > 0
 
     def _define(self) -> Steps[None]:
         kind = ["HNSW", "8", "APPROXIMATE", "YES"] if self._is_approximate else ["FLAT", "6"]
@@ -146,10 +149,10 @@ class Vectors:
         """Raise unless this store's model has embedded the items that have these names and stamps.
 
         Items of an earlier model may rank too low to be among them, so this adds the first one in
-        the index.
+        each index.
         """
-        if self._is_created:
-            first = ("FT.SEARCH", self._index, _among(namespace), "RETURN", 1, "$.stamp")
+        for index in (yield from self._indexes()):
+            first = ("FT.SEARCH", index, _among(namespace), "RETURN", 1, "$.stamp")
             rows = _rows((yield Call(*first, "LIMIT", 0, 1, "DIALECT", 2)))
             stamps = stamps | {name_of_vectors(self._prefix, key): _stamp(row) for key, row in rows}
         names = [name for name, stamp in stamps.items() if not self._provenance.is_known(stamp)]
@@ -164,6 +167,14 @@ class Vectors:
                 f"The item {parts_of(foreign.name)} was embedded by another model, so it cannot be "
                 "ranked. Use that model, or call reembed() on this store to switch to its own."
             )
+
+    def _indexes(self) -> Steps[list[str]]:
+        """Return this index, and those for other lengths if it has rejected any vector."""
+        if not (self._is_created and self._has_rejected):
+            return [self._index] if self._is_created else []
+        pattern = re.compile(rf"{re.escape(all_vectors(self._prefix))}\d+(:approximate)?")
+        names = yield Call("FT._LIST")
+        return [name for name in map(as_text, names) if pattern.fullmatch(name)]
 
     def embed(self, query: str) -> Steps[bytes]:
         """Embed a query as a little-endian float32 vector."""
