@@ -145,3 +145,18 @@ def test_a_wrong_name_is_noticed(db: Tool, near_url: str, prefix: str) -> None:
     assert "had no keys" in db.text("snapshot", prefix, "s")
     assert re.search("had no keys.*db erase", db.text("forget", prefix, "--yes"))
     assert "no such database" in db.refusal("info", prefix)
+
+
+def test_erasure_finds_the_bases_that_a_rollback_could_restore(
+    db: Tool, near: Client, prefix: str
+) -> None:
+    near.execute_command("CAIRN.IN", prefix, "SET", "secret", "x")
+    branch = db("branch", prefix, "run")["branch"]
+    for name in prefix, branch:
+        near.execute_command("CAIRN.IN", name, "DEL", "secret")
+    snapshot = db("snapshot", prefix, "s")["db"]
+    db("merge", branch)
+    erase = ["erase", prefix, "--key", "secret", "--yes"]
+    assert "the merge base of the branch run" in db.refusal(*erase)
+    near.execute_command("CAIRN.IN", snapshot, "CAIRN.DB", "FORGET")
+    assert "has no key" in db.refusal(*erase)

@@ -26,6 +26,7 @@ from .terminal import Tool
 from .test_branches import N, User
 from .test_encrypted import AES
 from .test_graphs import CHANNELS, graph_with
+from .test_mcp import over_stdio
 from .test_users import config, said
 
 THREAD = "cairn:thread:{t}"
@@ -122,6 +123,38 @@ def test_the_console_merges_alike(ada: User, console: Any, side: str, order: int
     assert "CONFLICT" in console(ada.name, "MERGE", run)["error"]
     assert console(ada.name, "MERGE", run, side.upper())["value"]["conflict-count"] == 3
     assert_won(ada, graph, side)
+
+
+@pytest.mark.parametrize("merger", ["mcp", "raw"])
+@pytest.mark.parametrize("channel", CHANNELS)
+@pytest.mark.parametrize(("side", "order"), [("ours", 1), ("theirs", -1)])
+async def test_the_server_leaves_nothing_of_the_losing_side(
+    ada: User, node: tuple[str, str], merger: str, channel: str, side: str, order: int
+) -> None:
+    ada.memory.put(N, "deleted", {"by": "nobody"})
+    graph, run = contested(ada, channel, order), f"{ada.name}/run"
+    ada.memory.delete(N, "deleted")
+    ada.store.database(run).put(N, "deleted", {"by": "theirs"})
+    if merger == "raw":
+        ada.call("CAIRN.DB", "MERGE", run, side)
+    else:
+        async with over_stdio(f"{node[0]}/{ada.name}") as agent:
+            await agent("merge", name="run", prefer="main" if side == "ours" else "branch")
+    assert said(graph.get_state(ada.config)) == ["first", side]
+    assert len(list(graph.get_state_history(ada.config))) == 6
+    keys = ["p"] if side == "ours" else ["deleted", "p"]
+    assert [item.key for item in ada.memory.search(N)] == keys
+    assert ada.memory.get(N, "p").value == {"by": side, side: 1}
+    assert all(item.score for item in ada.memory.search(N, query="x"))
+
+
+def test_a_merge_is_repeated_after_its_rollback(ada: User, db: Tool) -> None:
+    say(ada.graph, run := fork(ada), "tea")
+    db("snapshot", ada.name, "before")
+    db("merge", run)
+    db("rollback", ada.name, "before")
+    assert db("merge", run, "--forget")["added"] > 0
+    assert said(ada.graph.get_state(ada.config)) == ["tea"]
 
 
 def test_different_fields_need_no_side(ada: User, db: Tool) -> None:

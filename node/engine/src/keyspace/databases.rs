@@ -113,14 +113,10 @@ impl WriteContext<'_> {
         self.reschedule(to)
     }
 
-    /// Advances the merge base once `origin` has all changes of `branch`. No-op unless it is the
-    /// branch's merge target.
-    pub(crate) fn advance_merge_base(&mut self, branch: Db, origin: Db) -> Outcome {
-        let base =
-            self.store.view().base_of(branch)?.filter(|(_, it)| it.origin == origin.member());
-        let Some((base, info)) = base else { return Ok(()) };
-        self.put_db_meta(base, &DbInfo { created_ms: self.now_ms, ..info })?;
-        self.fork_silently(branch, base)
+    /// Deletes a merge base, which no client can observe.
+    pub(crate) fn delete_base(&mut self, base: Db) -> Outcome {
+        self.admission.reset_headroom();
+        Ok(self.store.forget_db(base, false)?)
     }
 
     /// Deletes a database and its snapshots. Deleting a family's first database deletes the whole
@@ -182,7 +178,7 @@ impl WriteContext<'_> {
         Ok(self.store.inner.set_due(db, due_ms)?)
     }
 
-    /// Deletes a single database, and its merge base if it is a branch.
+    /// Deletes a single database, and its merge bases if it is a branch.
     pub(crate) fn delete_single_db(&mut self, db: Db) -> Outcome {
         // Numbers assigned before engine version 4 are recorded only in the root block.
         self.record_member_numbers(db, self.db_meta(db.family())?.next_member)?;
@@ -190,8 +186,9 @@ impl WriteContext<'_> {
         self.effects.changed += 1;
         self.versions.touch_all();
         self.watches.touch_all(self.store.view(), self.now_ms, db, None)?;
-        if let Some((base, _)) = self.store.view().base_of(db)? {
-            self.store.forget_db(base, false)?;
+        let view = self.store.view();
+        for (base, _) in view.base_of(db)?.into_iter().chain(view.saved_bases(db)?) {
+            self.delete_base(base)?;
         }
         self.store.invalidate_indexes(db);
         Ok(self.store.inner.delete_db(db)?)

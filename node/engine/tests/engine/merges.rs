@@ -7,6 +7,7 @@ mod model;
 mod shard;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::replace;
 
 use cairn_engine::{check_indexes, state_hash};
 use cairn_store::Db;
@@ -18,6 +19,16 @@ use crate::harness::{Rng, seeds};
 struct Branch {
     origin: Db,
     base: State,
+    is_base_lost: bool,
+    /// Those two as of the origin's snapshot, if they have changed since.
+    earlier: Option<(State, bool)>,
+}
+
+impl Branch {
+    fn set_base(&mut self, base: State, is_lost: bool) {
+        let old = (replace(&mut self.base, base), replace(&mut self.is_base_lost, is_lost));
+        self.earlier.get_or_insert(old);
+    }
 }
 
 struct World {
@@ -74,8 +85,8 @@ impl World {
             0..=9 if self.branches.len() < 3 => self.branch(db),
             10..=21 if db != self.first => self.merge(db),
             22..=23 if db != self.first => self.adopt(db),
-            24..=25 => drop(self.shard.run_line(db, "CAIRN.DB SNAPSHOT s REPLACE")),
-            26 => drop(self.shard.run_line(db, "CAIRN.DB ROLLBACK s")),
+            24..=25 => self.snapshot(db),
+            26 => self.roll_back(db),
             27..=28 => {
                 self.shard.0.engine.store_mut().reclaim(100).unwrap();
                 self.shard.0.checkpoint();
@@ -118,13 +129,38 @@ impl World {
     fn branch(&mut self, origin: Db) {
         let line = self.rng.pick(&["CAIRN.DB BRANCH", "CAIRN.DB BRANCH SNAPSHOT s"]);
         if let Ok(db) = self.shard.run_line(origin, line).parse().map(Db) {
-            self.branches.insert(db, Branch { origin, base: self.shard.state(db) });
+            let base = self.shard.state(db);
+            self.branches.insert(db, Branch { origin, base, is_base_lost: false, earlier: None });
         }
+    }
+
+    fn snapshot(&mut self, db: Db) {
+        self.shard.run_line(db, "CAIRN.DB SNAPSHOT s REPLACE");
+        self.branches.values_mut().filter(|it| it.origin == db).for_each(|it| it.earlier = None);
+    }
+
+    fn roll_back(&mut self, db: Db) {
+        if self.shard.run_line(db, "CAIRN.DB ROLLBACK s") == "OK" {
+            for branch in self.branches.values_mut().filter(|it| it.origin == db) {
+                if let Some((base, is_lost)) = branch.earlier.clone() {
+                    branch.set_base(base, is_lost);
+                }
+            }
+        }
+    }
+
+    /// Records that the origin has taken all changes of a branch.
+    fn advance(&mut self, db: Db, base: State) {
+        let origin = self.branches[&db].origin;
+        let has_snapshot = !self.shard.run_line(origin, "CAIRN.DB SNAPSHOTS").is_empty();
+        let branch = self.branches.get_mut(&db).unwrap();
+        branch.set_base(base, false);
+        branch.earlier.take_if(|_| !has_snapshot);
     }
 
     /// Returns a branch's origin and the merge's three states: base, origin and branch.
     fn sides(&mut self, db: Db) -> (Db, [State; 3]) {
-        let Branch { origin, base } = &self.branches[&db];
+        let Branch { origin, base, .. } = &self.branches[&db];
         let base = model::at(base, self.shard.0.now_ms);
         (*origin, [base, self.shard.state(*origin), self.shard.state(db)])
     }
@@ -135,6 +171,9 @@ impl World {
         let [equal, dry, forget] = [" ALLOWEQUAL", " DRYRUN", " FORGET"]
             .map(|it| if self.rng.one_in(5) { it } else { "" });
         let line = format!("CAIRN.DB MERGE {}{winner}{equal}{dry}{forget}", db.0);
+        if self.branches[&db].is_base_lost {
+            return assert!(self.shard.run_line(origin, &line).starts_with("NOBASE"));
+        }
         let mut rules = Rules::new(winner == " THEIRS", !equal.is_empty());
         let merged = rules.merge(&sides, &self.branches[&db].base, self.shard.0.now_ms);
         let is_refused = !rules.conflicts.is_empty() && winner.is_empty() && dry.is_empty();
@@ -165,11 +204,11 @@ impl World {
             self.branches
                 .values_mut()
                 .filter(|it| it.origin == db)
-                .for_each(|it| it.origin = origin);
+                .for_each(|it| (it.origin, it.earlier) = (origin, None));
         } else if is_done {
             let [.., base] = sides;
             assert_eq!(self.shard.state(db), base);
-            self.branches.insert(db, Branch { origin, base });
+            self.advance(db, base);
         }
     }
 
@@ -177,13 +216,18 @@ impl World {
         let (origin, [base, ours, theirs]) = self.sides(db);
         if self.rng.one_in(3) {
             assert_eq!(self.shard.run_line(db, &format!("CAIRN.DB ADOPT {}", origin.0)), "OK");
-            self.branches.insert(db, Branch { origin, base: ours });
+            let branch = self.branches.get_mut(&db).unwrap();
+            (branch.base, branch.is_base_lost) = (ours, false);
+            branch.earlier.iter_mut().for_each(|it| it.1 = true);
             return;
         }
         let reply = self.shard.run_line(origin, &format!("CAIRN.DB ADOPT {} IFUNCHANGED", db.0));
+        if self.branches[&db].is_base_lost {
+            return assert!(reply.starts_with("NOBASE"), "{reply}");
+        }
         assert!(reply.starts_with(if base == ours { "OK" } else { "CONFLICT" }), "{reply}");
         if base == ours {
-            self.branches.insert(db, Branch { origin, base: theirs });
+            self.advance(db, theirs);
         }
     }
 

@@ -85,7 +85,7 @@ fn in_root(view: &View<'_>, db: Db, keys: &[Vec<u8>]) -> StoreResult<Vec<Holder>
                 Holder { kind: Kind::Snapshot, name: info.name, db: db.relative(info.origin).0 }
             }
             Role::Base => {
-                let branch = db.relative(member.member() - 1);
+                let branch = branch_of_base(view, member)?;
                 let name = view.db_info(branch)?.unwrap_or_default().name;
                 Holder { kind: Kind::Base, name, db: branch.0 }
             }
@@ -93,6 +93,18 @@ fn in_root(view: &View<'_>, db: Db, keys: &[Vec<u8>]) -> StoreResult<Vec<Holder>
         });
     }
     Ok(holders)
+}
+
+fn branch_of_base(view: &View<'_>, base: Db) -> StoreResult<Db> {
+    let previous = base.relative(base.member() - 1);
+    if view.role(previous)?.is_none() {
+        for (branch, _) in view.with_same_owner(base)? {
+            if view.saved_bases(branch)?.iter().any(|(saved, _)| *saved == base) {
+                return Ok(branch);
+            }
+        }
+    }
+    Ok(previous)
 }
 
 /// Whether `member` is `db`, or a snapshot or branch that may stem from it.

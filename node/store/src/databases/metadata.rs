@@ -89,7 +89,8 @@ pub struct DbInfo {
     pub created_ms: u64,
     /// The time of the last use that was replicated through the log.
     pub used_ms: u64,
-    /// A branch's initial content size. Only growth beyond it counts against limits.
+    /// A branch's initial content size. Only growth beyond it counts against limits. In a merge
+    /// base: the member number of the next [earlier one](View::saved_bases), or 0.
     pub inherited_bytes: u64,
     /// In a family's first database: the number to try for the next snapshot or branch. In a
     /// tenant's other databases: the member number of their [owner](View::owner).
@@ -306,6 +307,24 @@ impl<'a> View<'a> {
     pub fn base_of(&self, branch: Db) -> Result<Option<(Db, DbInfo)>> {
         let base = branch.relative((branch.member() + 1) % MEMBERS);
         Ok(self.db_info(base)?.filter(|facts| facts.role == Role::Base).map(|facts| (base, facts)))
+    }
+
+    /// Returns a branch's earlier merge bases, newest first. They are kept for the origin's
+    /// snapshots.
+    ///
+    /// # Errors
+    /// As [`View::shared_upto`].
+    pub fn saved_bases(&self, branch: Db) -> Result<Vec<(Db, DbInfo)>> {
+        let (mut saved, mut newer) = (Vec::new(), MEMBERS);
+        let mut next = self.base_of(branch)?.map_or(0, |(_, info)| info.inherited_bytes);
+        while (1..newer).contains(&next)
+            && let Some(info) = self.db_info(branch.relative(next))?
+            && info.role == Role::Base
+        {
+            (newer, next) = (next, info.inherited_bytes);
+            saved.push((branch.relative(newer), info));
+        }
+        Ok(saved)
     }
 
     /// Returns when a database next needs maintenance, if ever.

@@ -5,7 +5,7 @@ use cairn_protocol::{WireError, database};
 use cairn_store::{Db, DbInfo, Record, View};
 
 use super::merge_indexes::definitions_of;
-use super::{custom_error, snapshot_named};
+use super::{custom_error, merge_bases, snapshot_named};
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
 use crate::keyspace::database_rules::check_exists;
@@ -32,7 +32,16 @@ pub(super) fn require_exists(view: &View<'_>, db: Db) -> Outcome<Db> {
 }
 
 fn base_of(view: &View<'_>, branch: Db) -> Outcome<(Db, DbInfo)> {
-    view.base_of(require_exists(view, branch)?)?.ok_or_else(|| {
+    let base = view.base_of(require_exists(view, branch)?)?;
+    if base.as_ref().is_some_and(|(_, info)| info.used_ms == merge_bases::LOST) {
+        return Err(custom_error(format!(
+            "NOBASE the origin of branch {} was rolled back to before a merge, and it is unknown \
+             which changes it lacks: compare them using CAIRN.DB DIFF with DB, or adopt all of the \
+             branch with a plain CAIRN.DB ADOPT",
+            branch.0
+        )));
+    }
+    base.ok_or_else(|| {
         custom_error(format!(
             "NOBASE database {} is not a branch, or was created by a build that kept no merge \
              base: compare it using CAIRN.DB DIFF with DB, or adopt all of it with a plain \

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{Db, DbInfo, Record, Role};
+use cairn_store::{Db, Record};
 
 use super::compare::{base_between, peek_key};
 use super::merge_indexes::{self, CatalogChange};
-use super::{bulk_or_null, custom_error, field};
+use super::merge_units::{self, Unit};
+use super::{bulk_or_null, custom_error, field, merge_bases};
 use crate::base::expiry::has_passed;
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, WriteContext};
@@ -34,7 +36,8 @@ pub(crate) fn merge(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         }
     }
     let base = base_between(&cx.store.view(), cx.db, branch)?;
-    let plan = MergePlan::of(&cx.as_reader(), base, branch, &mut conflicts)?;
+    let has_units = cx.supports(Rule::MergeUnits);
+    let plan = MergePlan::of(&cx.as_reader(), base, branch, has_units, &mut conflicts)?;
     plan.reply(&conflicts, w);
     if is_dry {
         return Ok(());
@@ -45,29 +48,22 @@ pub(crate) fn merge(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     let pending_freed_bytes =
         forgets.then(|| cx.store.view().db_totals(branch)).transpose()?.map(|it| it.bytes);
     cx.admit_merge(plan.growth_bytes(), pending_freed_bytes)?;
+    if !forgets {
+        merge_bases::prepare_advance(cx, branch)?;
+    }
     plan.apply(cx, branch)?;
     match forgets {
-        true => delete_merged_branch(cx, branch),
+        true => merge_bases::reparent(cx, branch).and_then(|()| cx.delete_db(branch)),
         false if cx.store.is_speculating() => update_base_speculatively(cx, base, branch),
-        false => cx.advance_merge_base(branch, cx.db),
+        false => merge_bases::advance(cx, branch, cx.db),
     }
-}
-
-/// Deletes a merged branch and reparents its branches to the origin, which now has all its changes.
-fn delete_merged_branch(cx: &mut WriteContext<'_>, branch: Db) -> Outcome {
-    for (db, info) in cx.store.view().with_same_owner(branch)? {
-        if info.role == Role::Base && info.origin == branch.member() {
-            cx.put_db_meta(db, &DbInfo { origin: cx.db.member(), ..info })?;
-        }
-    }
-    cx.delete_db(branch)
 }
 
 /// Advances the branch's merge base during speculative execution, which cannot fork. Merging the
 /// branch into the base gives later commands the same values that a fork would.
 fn update_base_speculatively(cx: &mut WriteContext<'_>, base: Db, branch: Db) -> Outcome {
     let origin = std::mem::replace(&mut cx.db, base);
-    let plan = MergePlan::of(&cx.as_reader(), base, branch, &mut Conflicts::default());
+    let plan = MergePlan::of(&cx.as_reader(), base, branch, false, &mut Conflicts::default());
     let applied = plan.and_then(|plan| plan.apply(cx, branch));
     cx.db = origin;
     applied
@@ -77,6 +73,8 @@ fn update_base_speculatively(cx: &mut WriteContext<'_>, base: Db, branch: Db) ->
 struct MergePlan {
     /// Changed keys, sorted by name.
     keys: Vec<(Vec<u8>, MergedKey)>,
+    /// Later edits to the sorted sets that list the [units](Unit) in conflict.
+    relisted: Vec<(Vec<u8>, MergedKey)>,
     /// Number of new keys.
     added: usize,
     definitions: Vec<(Vec<u8>, CatalogChange)>,
@@ -87,6 +85,7 @@ impl MergePlan {
         cx: &ReadContext<'_>,
         base: Db,
         branch: Db,
+        has_units: bool,
         conflicts: &mut Conflicts,
     ) -> Outcome<MergePlan> {
         let (view, sides, mut names) = (cx.view, [base, cx.db, branch], BTreeSet::new());
@@ -95,7 +94,9 @@ impl MergePlan {
             Ok(true)
         })?;
         let (mut keys, mut added) = (Vec::new(), 0);
-        for name in names {
+        let (mut companions, mut relisted) = (BTreeSet::new(), Vec::new());
+        let takes_theirs = conflicts.preferred == Some(Side::Theirs);
+        while let Some(name) = names.pop_first() {
             let [old, own, new] = sides.map(|db| peek_key(cx, db, &name));
             let mut records = [old?, own?, new?];
             // The key has expired in the base but exists on both sides. Each side may have extended
@@ -105,24 +106,53 @@ impl MergePlan {
                 *old = expired_since_fork(cx, base, &name)?;
                 has_lapsed = old.is_some();
             }
-            let records = records.each_ref().map(Option::as_ref);
-            if let Some(merged) = merging::merge(&view, &name, records, has_lapsed, conflicts)? {
+            let mut records = records.each_ref().map(Option::as_ref);
+            let (unit, count) = (has_units.then(|| Unit::of(&name)).flatten(), conflicts.count);
+            let mut is_whole = has_lapsed;
+            if companions.contains(&name[..]) {
+                if !takes_theirs {
+                    continue;
+                }
+                // With ours as the base, theirs replaces it without another conflict.
+                (records[0], is_whole) = (records[1], true);
+            } else if let Some(unit) = &unit {
+                is_whole |= unit.is_contested(&view, records)?;
+            }
+            let merged = merging::merge(&view, &name, records, is_whole, conflicts)?;
+            if let Some(unit) = unit.filter(|_| conflicts.count > count) {
+                names.extend(unit.companion.clone().map(Into::into));
+                companions.extend(unit.companion);
+                for listing in unit.listings {
+                    let [old, own, new] = sides.map(|db| peek_key(cx, db, &listing));
+                    let records = [old?, own?, new?];
+                    let records = records.each_ref().map(Option::as_ref);
+                    let winner = records[if takes_theirs { 2 } else { 1 }];
+                    let edit = merge_units::relist(&view, records, winner, &unit.name)?;
+                    relisted.extend(edit.map(|edit| (listing.clone(), edit)));
+                }
+            }
+            if let Some(merged) = merged {
                 added += usize::from(records[1].is_none());
-                keys.push((name.into_owned(), merged));
+                keys.push((name.to_vec(), merged));
             }
         }
-        Ok(MergePlan { keys, added, definitions: merge_indexes::merge(&view, sides, conflicts)? })
+        let definitions = merge_indexes::merge(&view, sides, conflicts)?;
+        Ok(MergePlan { keys, relisted, added, definitions })
+    }
+
+    fn edits(&self) -> impl Iterator<Item = &(Vec<u8>, MergedKey)> {
+        self.keys.iter().chain(&self.relisted)
     }
 
     fn growth_bytes(&self) -> u64 {
-        let sum: i64 = self.keys.iter().map(|(_, merged)| merged.growth_bytes).sum();
+        let sum: i64 = self.edits().map(|(_, merged)| merged.growth_bytes).sum();
         sum.try_into().unwrap_or(0)
     }
 
     /// Applies definitions first, so that new indexes cover the merged keys immediately.
     fn apply(&self, cx: &mut WriteContext<'_>, branch: Db) -> Outcome {
         merge_indexes::apply(cx, &self.definitions)?;
-        self.keys.iter().try_for_each(|(name, merged)| cx.put_merged(name, merged, branch))?;
+        self.edits().try_for_each(|(name, merged)| cx.put_merged(name, merged, branch))?;
         Ok(cx.update_derived()?)
     }
 

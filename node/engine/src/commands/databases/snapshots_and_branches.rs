@@ -12,7 +12,9 @@ use cairn_store::layout::pool::state::NAME_MAX;
 use cairn_store::{Db, DbInfo, Role, Rules};
 
 use super::compare::{base_between, has_changed_since, require_exists};
-use super::{custom_error, parse_unsigned, snapshot_named, snapshot_schedule, snapshots_of};
+use super::{
+    custom_error, merge_bases, parse_unsigned, snapshot_named, snapshot_schedule, snapshots_of,
+};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
 use crate::keyspace::database_names::branch_named;
@@ -84,7 +86,10 @@ pub(super) fn take_snapshot(
     }
     let info = DbInfo { role: Role::Snapshot, name: name.to_vec(), ..DbInfo::default() };
     let made = create_member(cx, cx.db, info, going.len() as u64)?;
-    going.into_iter().try_for_each(|db| cx.delete_single_db(db))?;
+    if !going.is_empty() {
+        going.into_iter().try_for_each(|db| cx.delete_single_db(db))?;
+        merge_bases::prune(cx, cx.db)?;
+    }
     Ok(made)
 }
 
@@ -231,6 +236,7 @@ fn find_free_member(cx: &WriteContext<'_>, db: Db, own: u64, more: u64) -> Outco
 /// CAIRN.DB DROP name
 pub(crate) fn drop_one(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     cx.delete_single_db(snapshot_named(&cx.store.view(), cx.db, &argv[2])?)?;
+    merge_bases::prune(cx, cx.db)?;
     w.ok();
     Ok(())
 }
@@ -239,6 +245,7 @@ pub(crate) fn drop_one(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
 pub(crate) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let from = snapshot_named(&cx.store.view(), cx.db, &argv[2])?;
     cx.admit_replacements(&[(cx.db, from)])?;
+    merge_bases::roll_back(cx, from)?;
     cx.fork(from, cx.db)?;
     w.ok();
     Ok(())
@@ -263,10 +270,13 @@ pub(crate) fn adopt(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         ));
     }
     cx.admit_replacements(&[(cx.db, from)])?;
+    cx.may_fork()?;
+    // `from` may be a snapshot, a branch or the origin of the selected database.
+    merge_bases::roll_back(cx, from)?;
+    merge_bases::prepare_advance(cx, from)?;
     cx.fork(from, cx.db)?;
-    // Either database may be a branch of the other.
-    cx.advance_merge_base(from, cx.db)?;
-    cx.advance_merge_base(cx.db, from)?;
+    merge_bases::advance(cx, from, cx.db)?;
+    merge_bases::rebase(cx, from)?;
     w.ok();
     Ok(())
 }
@@ -276,7 +286,11 @@ pub(crate) fn forget(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let mut args = Args::new(argv, 2);
     let keeps_rules = cx.supports(Rule::KeepDatabaseRules) && args.keyword("KEEPRULES");
     args.expect_end()?;
+    let info = cx.db_meta(cx.db)?;
     cx.delete_db_keeping_rules(cx.db, keeps_rules)?;
+    if info.role == Role::Snapshot {
+        merge_bases::prune(cx, cx.db.relative(info.origin))?;
+    }
     w.ok();
     Ok(())
 }

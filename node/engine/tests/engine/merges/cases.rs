@@ -223,3 +223,94 @@ fn the_groups_of_a_stream_that_both_have_made_are_not_dropped() {
          CAIRN.DB MERGE %B => CONFLICT...",
     );
 }
+
+// Promise: reference/databases.md#merges
+#[test]
+fn a_merge_that_was_rolled_back_is_merged_again() {
+    let mut here = played(
+        "SET gone v
+         CAIRN.DB BRANCH
+         RPUSH l ours
+         CAIRN.DB SNAPSHOT none
+         > DEL gone
+         > RPUSH l first
+         CAIRN.DB MERGE %B
+         CAIRN.DB SNAPSHOT one
+         > RPUSH l second
+         CAIRN.DB MERGE %B
+         CAIRN.DB SNAPSHOT both
+         CAIRN.DB ROLLBACK none",
+    );
+    let mut shard = Migration::begin(&mut here, ORIGIN).finish(&mut here);
+    shard.0.crash_and_recover();
+    let one = shard.run_line(ORIGIN, "CAIRN.DB NUMBER one");
+    for back in ["ROLLBACK both", &format!("ADOPT {one}"), "ROLLBACK none", "DROP one"] {
+        play(
+            &mut shard,
+            &format!("CAIRN.DB {back}\nCAIRN.DB MERGE %B\nLRANGE l 0 -1 => ours first second"),
+        );
+    }
+    let saved = |shard: &Shard| shard.0.engine.store().view().saved_bases(BRANCH).unwrap().len();
+    assert_eq!(saved(&shard), 2);
+    play(&mut shard, "CAIRN.DB DROP both");
+    assert_eq!(saved(&shard), 1);
+    play(
+        &mut shard,
+        "CAIRN.DB ROLLBACK none
+         CAIRN.DB MERGE %B FORGET => added 0 changed 1 removed 1...
+         LRANGE l 0 -1 => ours first second",
+    );
+    assert_eq!(shard.0.engine.store().view().family(ORIGIN).unwrap().len(), 2);
+    shard.0.assert_consistent();
+}
+
+// Promise: reference/databases.md#merges
+#[test]
+fn a_branch_whose_undone_changes_are_unknown_is_kept() {
+    played(
+        "CAIRN.DB BRANCH
+         CAIRN.DB SNAPSHOT before
+         > SET k v
+         CAIRN.DB MERGE %B
+         > CAIRN.DB ADOPT 42
+         CAIRN.DB SNAPSHOT after
+         CAIRN.DB ROLLBACK before
+         CAIRN.DB MERGE %B FORGET => NOBASE...
+         CAIRN.DB ROLLBACK after
+         CAIRN.DB MERGE %B => added 0...
+         CAIRN.DB ROLLBACK before
+         CAIRN.DB ADOPT %B
+         CAIRN.DB MERGE %B FORGET
+         GET k => v",
+    );
+}
+
+// Promise: reference/databases.md#merges
+#[test]
+fn one_side_of_a_thread_or_file_wins_whole() {
+    for (side, thread, index, files) in
+        [("OURS", "revision 2 a 1 ours 1", "a ours", 0), ("THEIRS", "revision 3 b 1", "a", 2)]
+    {
+        played(&format!(
+            "HSET p:thread:{{t}} revision 1 a 1
+             ZADD p:thread:{{t}}:index 0 a
+             SET p:files:{{v}}:file:/%25 old
+             ZADD p:files:{{v}}:index 0 /% 0 other
+             CAIRN.DB BRANCH
+             HSET p:thread:{{t}} revision 2 ours 1
+             ZADD p:thread:{{t}}:index 0 ours
+             DEL p:files:{{v}}:file:/%25
+             ZREM p:files:{{v}}:index /% other
+             > HSET p:thread:{{t}} revision 3 b 1
+             > HDEL p:thread:{{t}} a
+             > SET p:files:{{v}}:file:/%25 new
+             CAIRN.DB MERGE %B => CONFLICT 2 ...
+             CAIRN.DB MERGE %B {side}
+             HGETALL p:thread:{{t}} => {thread}
+             ZRANGE p:thread:{{t}}:index 0 -1 => {index}
+             EXISTS p:files:{{v}}:index p:files:{{v}}:file:/%25 => {files}"
+        ))
+        .0
+        .assert_consistent();
+    }
+}
