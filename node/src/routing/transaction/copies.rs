@@ -140,19 +140,27 @@ impl Copies {
         self.reserve(fanout, self.writes.len()).await?;
         let (mut copies, executor) = (std::mem::take(self), fanout.any_replica().executor());
         let (proto, seed) = (fanout.proto, executor.seed());
-        let work = move || (copies.apply(&ops, proto, seed), copies);
+        let engine_version = fanout.any_replica().engine_version();
+        let work = move || (copies.apply(&ops, proto, seed, engine_version), copies);
         let replies;
         (replies, *self) =
             executor.offload(work).await.ok_or_else(|| failure("its thread has failed"))?;
         replies
     }
 
-    fn apply(&mut self, ops: &[u8], proto: Proto, seed: u64) -> Result<Vec<u8>, Vec<u8>> {
+    fn apply(
+        &mut self,
+        ops: &[u8],
+        proto: Proto,
+        seed: u64,
+        engine_version: u16,
+    ) -> Result<Vec<u8>, Vec<u8>> {
         let fatal = |why: Fatal| failure(&why.to_string());
         let pool = match &mut self.pool {
             Some(pool) => pool,
             none => none.insert(TemporaryPool::new(seed).map_err(fatal)?),
         };
+        pool.follow(engine_version);
         // At time 0, nothing has expired since it was read.
         let imported = pool.apply(&std::mem::take(&mut self.imports), proto, 0).map_err(fatal)?;
         if let Some(error) = replies(&imported).find(|reply| reply.starts_with(b"-")) {

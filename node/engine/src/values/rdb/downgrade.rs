@@ -309,7 +309,8 @@ mod tests {
             let known = downgrade_payload(&payload).expect("a newer payload");
             assert!(is_newer(&payload) && !is_newer(&known));
             let mut fixture = TestEngine::new();
-            fixture.advance_ms(1_797_984_877_000);
+            // Shortly after the dumps were made.
+            fixture.advance_ms(1_797_984_920_000 - fixture.now_ms());
             assert_eq!(restore(&mut fixture, &known), b"+OK\r\n", "{}", payload.escape_ascii());
             fixture.check(wanted);
         }
