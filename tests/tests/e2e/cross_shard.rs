@@ -508,18 +508,23 @@ fn a_full_cache_evicts_for_writes_across_shards() {
 fn a_killed_script_leaves_the_other_commands_on_all_shards_or_on_none() {
     let (_scratch, node) = start(&[]);
     let conn = &mut node.connect();
-    let mut commits = |endless: &'static str, other: &'static str| {
+    // The script hangs once the node has committed this many more transactions.
+    let script = "if redis.call('INFO', 'stats'):find('cross_shard_transactions:' .. ARGV[1] .. '%s') \
+                  then while true do end end";
+    let mut commits = |endless: &str, other: &str, more: u64| {
         let keys = ["{a}n", "{b}n"].map(String::from);
         set_all(conn, &keys, "0");
         let mut client = node.connect();
+        let count = (node.number("cross_shard_transactions") + more).to_string();
         let requests = [
             vec!["MULTI"],
-            vec!["EVAL", "while true do end", "1", endless],
+            vec!["EVAL", script, "1", endless, &count],
             vec!["EVAL", "return 1", "1", other],
             vec!["INCR", "{a}n"],
             vec!["INCR", "{b}n"],
             vec!["EXEC"],
-        ];
+        ]
+        .map(|words| words.into_iter().map(String::from).collect::<Vec<_>>());
         let running = std::thread::spawn(move || client.call_all(&requests).expect("answered"));
         assert!(eventually(TIMEOUT, || call_text(conn, "SCRIPT KILL") == "OK"));
         let reply = running.join().expect("no panic").pop().expect("a reply");
@@ -528,8 +533,8 @@ fn a_killed_script_leaves_the_other_commands_on_all_shards_or_on_none() {
         assert_eq!(common_value(conn, &keys), counts);
         counts == "1"
     };
-    // The shard of `a` decides, so only the script on `b` is killed after the commit.
-    assert!(!commits("a", "b"));
-    // On a busy machine, the kill can hit the short script on `a` instead.
-    assert!((0..10).any(|_| commits("b", "a")));
+    // The shard of `a` decides, so only the script on `b` also runs after the commit.
+    assert!(!commits("a", "b", 0) && !commits("b", "a", 0));
+    // On a busy machine, the kill can hit a short run instead.
+    assert!((0..10).any(|_| commits("b", "a", 1)));
 }

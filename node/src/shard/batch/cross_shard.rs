@@ -1,9 +1,11 @@
 //! A batch's relation to cross-shard transactions. A step of one is always alone in its batch.
 
+use cairn_protocol::command::AnsweredBy;
 use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::transaction::{Step, StepKind};
 
 use super::Batch;
+use crate::shard::capacity;
 use crate::shard::waiters::delivery_attempt::DeliveryAttempt;
 
 impl Batch {
@@ -28,6 +30,12 @@ impl Batch {
     #[inline]
     pub(crate) fn prepares(&self) -> bool {
         self.transaction_step().is_some_and(|step| step.kind == StepKind::Prepare)
+    }
+
+    /// Whether it prepares a part with scripts, whose growth no estimate covers.
+    pub(crate) fn prepares_scripts(&self) -> bool {
+        let is_script = |op: OpRef<'_>| op.command.spec().answered_by == AnsweredBy::Script;
+        self.prepares() && capacity::leaf_operations(operations(&self.writes)).any(is_script)
     }
 
     /// Whether one of its reads found a locked key.

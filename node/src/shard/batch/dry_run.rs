@@ -343,7 +343,11 @@ impl Batch {
                         .speculate(&OpRef::new(spec.id, Db::STAGE.0, Argv::from(&words)), &at)?;
                 }
                 let before_bytes = prepares.then(|| with.content_bytes()).transpose()?;
-                let shortage = match meter.run(counts, || with.stage.speculate(&op, &at)) {
+                let speculate = || match self.prepares_scripts() {
+                    true => self.try_part(with, &op, at),
+                    false => with.stage.speculate(&op, &at),
+                };
+                let shortage = match meter.run(counts, speculate) {
                     Ok(shortage) => shortage?,
                     Err(why) => return Ok(self.end_at(why, with)),
                 };
@@ -451,6 +455,21 @@ impl Batch {
         self.sent = Some(made);
         self.spare.operations = emptied(buffer);
         Ok(DryRunEnd::Complete)
+    }
+
+    /// Runs the part of a prepare step, with its scripts, only to learn what it adds and whether that
+    /// fits. They run again when it commits.
+    fn try_part(
+        &self,
+        with: &mut DryRunContext<'_>,
+        op: &OpRef<'_>,
+        at: OpEnv,
+    ) -> Result<Option<Shortage>, Fatal> {
+        let now_us = with.scripts.next_time_us(at.now_ms, clock::wall_us());
+        let mut dry_run = DryRun::new(at, with.engine_version).with_clock(now_us);
+        self.record_step(with, &mut dry_run, op, (None, false), &mut RecordedReplies::default())?;
+        with.scripts.discard_pending();
+        dry_run.shortage(with.stage.engine()?.store(), true)
     }
 
     /// Whether the dry run had all the effects of applying the batch.

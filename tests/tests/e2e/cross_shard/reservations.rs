@@ -75,6 +75,14 @@ fn parts_that_expand_their_arguments_commit_only_if_they_fit() {
 
 #[test]
 #[ignore = "slow"]
+fn parts_with_scripts_commit_only_if_they_fit() {
+    let script = "for i = 1, 25 do redis.call('APPEND', KEYS[1], string.rep('v', 200000)) end";
+    let part = [format!("EVAL {} 1 {{}}large", script.replace(' ', "\t"))];
+    check_that_only_fitting_parts_commit(&part, "large");
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_loose_estimate_evicts_no_keys() {
     let (_scratch, node) = start(&[("memory", "16mb"), ("maxmemory-policy", "allkeys-lru")]);
     let conn = &mut node.connect();

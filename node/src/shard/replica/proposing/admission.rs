@@ -274,6 +274,9 @@ pub(super) fn check_limit_risk(
     if !batch.has_transaction() && !engine.forecasts_commands() {
         return None;
     }
+    if batch.prepares_scripts() {
+        return Some(LimitRisk::NeedsSpeculation);
+    }
     // A large transaction's stage is dropped before it executes.
     let pending_freed_bytes = ahead.freed + batch.staged().map_or(0, |staged| staged.len_bytes);
     let (known, pending_added_bytes, demand_bytes) =
