@@ -31,7 +31,8 @@ def program() -> Path:
 
 def ram_bytes(memory_bytes: int, shards: int) -> int:
     """The formula of docs/operations/sizing.md."""
-    return memory_bytes * 5 // 4 + 64 * MIB + 3 * MIB * max(0, shards - 8)
+    for_shards_mib = 0 if shards == 1 else 32 + 3 * max(0, shards - 8)
+    return memory_bytes * 5 // 4 + (64 + for_shards_mib) * MIB
 
 
 def _docker(*words: str) -> str:
@@ -63,6 +64,8 @@ class Node:
         mounts = [path for path in ("/usr", "/lib", "/lib64", program()) if os.path.exists(path)]
         _docker(
             *("create", "--network=host", f"--name={self.name}"),
+            # Dozens of client threads must not starve a node into losing its leadership.
+            "--cpu-shares=4096",
             *(f"--memory={ram}", f"--memory-swap={ram}", f"--tmpfs=/data:size={ram + 24 * MIB}"),
             *(f"--volume={path}:{path}:ro" for path in mounts),
             *(image, str(program()), "--dir=/data/node", f"--port={port}", *options),
@@ -139,7 +142,7 @@ class Cluster:
 
 @contextmanager
 def started(
-    image: str, port: int, memory_bytes: int, shards: int, policy: str
+    image: str, port: int, memory_bytes: int, ram: int, shards: int, policy: str
 ) -> Iterator[Cluster]:
     ports = range(port, port + NODES)
     peers = ",".join(f"127.0.0.1:{port + _PEER_PORT_OFFSET}" for port in ports)
@@ -151,7 +154,7 @@ def started(
         cluster, is_over = Cluster([]), threading.Event()
         for own in ports:
             words = [*options.split(), f"--peer-port={own + _PEER_PORT_OFFSET}"]
-            cluster.nodes.append(node := Node(image, own, ram_bytes(memory_bytes, shards), words))
+            cluster.nodes.append(node := Node(image, own, ram, words))
             stack.callback(node.remove)
             node.start()
 
