@@ -367,7 +367,7 @@ fn a_concurrent_grant_undoes_no_revocation() {
 #[ignore = "slow"]
 fn a_change_is_on_all_nodes_when_it_returns() {
     let scratch = Scratch::new(Medium::Memory);
-    let cluster = Cluster::start(scratch.path());
+    let mut cluster = Cluster::start(scratch.path());
     let addresses = [0, 1, 2].map(|at| cluster.addresses()[at]);
     let mut conns = addresses.map(|address| open(address, TIMEOUT).expect("it listens"));
     for at in 0..9 {
@@ -379,6 +379,15 @@ fn a_change_is_on_all_nodes_when_it_returns() {
         assert!(call_text(&mut conns[at % 3], "AUTH u pw").starts_with("WRONGPASS"));
     }
     assert_revocations_hold(addresses, 5);
+    // A follower that has just restarted may not be connected to the other one yet.
+    let leader = cluster.leader();
+    let (told, late) = ((leader + 1) % 3, (leader + 2) % 3);
+    cluster.kill9(late);
+    check(&mut conns[told], &[("ACL SETUSER u on >pw", "OK")]);
+    cluster.up(late);
+    let mut conn = logged_in(addresses[late], "u", "pw");
+    check(&mut conns[told], &[("ACL SETUSER u off", "OK")]);
+    assert!(call_text(&mut conn, "AUTH u pw").starts_with("WRONGPASS"));
 }
 
 /// Asserts that a node that has just started rejects unauthenticated requests and the stale

@@ -48,7 +48,7 @@ use self::metadata::Metadata;
 use self::selector::{Denied, denied_text};
 use self::user::{DEFAULT, User};
 use super::Shared;
-use crate::cluster::user_sync::UserSync;
+use crate::cluster::user_sync::{self, UserSync};
 use crate::ops::backoff::Backoff;
 use crate::ops::config::{AuthClients, Settings};
 use crate::ops::metrics::ThreadMetrics as Stats;
@@ -318,8 +318,12 @@ pub fn catch_up_handler(shared: &Arc<Shared>, stats: Arc<Stats>) -> UserSync {
     Arc::new(move |changes| {
         let (shared, stats) = (Weak::clone(&shared), Arc::clone(&stats));
         let task = runtime.spawn(async move {
-            if let Some(shared) = shared.upgrade() {
-                catch_up(&shared, &stats, changes).await;
+            let Some(shared) = shared.upgrade() else { return };
+            catch_up(&shared, &stats, changes).await;
+            // The sender may have no link to another follower, but the leader has one to each.
+            let first = shared.first_replica();
+            if let Some(peers) = shared.peers.as_ref().filter(|_| first.leads()) {
+                user_sync::announce(peers, first, changes).await;
             }
         });
         // The task fails only when the node stops.
