@@ -1,11 +1,14 @@
 //! Pool corruption is reported, never served or written over.
 
+use std::ops::Range;
+
 use cairn_engine::{Eviction, EvictionPolicy, ExpiryCursor, OpEnv, encode_expire, encode_memory};
+use cairn_protocol::checksum;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Db;
-use cairn_store::layout::pool::{BLOCK_CRC, CLASS_BYTES, HEADER};
+use cairn_store::layout::pool::{BLOCK_CRC, HEADER};
 
 use crate::harness::Replica;
 
@@ -55,29 +58,33 @@ fn write_to_corrupt_key_is_fatal() {
     }
 }
 
+/// Sets the byte at `at` and updates its small block's checksum, so that only decoding can object.
+fn forge(bytes: &mut [u8], at: usize, byte: u8) {
+    let crc = |bytes: &[u8], block: &Range<usize>| {
+        let parts = [&bytes[block.start..][..BLOCK_CRC], &[0; 4], &bytes[block.clone()][HEADER..]];
+        parts.into_iter().fold(block.start as u32, checksum::update).to_le_bytes()
+    };
+    let field = |block: &Range<usize>| block.start + BLOCK_CRC..block.start + HEADER;
+    let starts = (at - 64..=at - HEADER).filter(|start| start.is_multiple_of(8));
+    let mut blocks =
+        starts.flat_map(|start| (32..=128).step_by(8).map(move |len| start..start + len));
+    let block = blocks.find(|block| crc(bytes, block) == bytes[field(block)]).unwrap();
+    bytes[at] = byte;
+    let forged = crc(bytes, &block);
+    bytes[field(&block)].copy_from_slice(&forged);
+}
+
 /// Returns a replica with a packed hash and set that each have a corrupt length.
 fn corrupt_collections() -> Replica {
     let mut replica = Replica::new(1_700_000_000_000);
     replica.run(&words("HSET hash field value other value"));
     replica.run(&words("SADD set member other"));
     replica.restart_corrupted(|bytes| {
-        for (key, value, length) in
-            [("hash", &b"\x05field\x05value\x05other"[..], 12), ("set", b"\x06member\x05other", 7)]
+        for (value, length) in
+            [(&b"\x05field\x05value\x05other"[..], 12), (b"\x06member\x05other", 7)]
         {
             let at = bytes.windows(value.len()).rposition(|window| window == value).unwrap();
-            // Keep the checksum valid, so that structural validation is what is tested.
-            let start = at - HEADER - key.len();
-            let stored = bytes[start + BLOCK_CRC..start + HEADER].to_vec();
-            bytes[start + BLOCK_CRC..start + HEADER].fill(0);
-            let crc = |bytes: &[u8], len: usize| {
-                cairn_protocol::checksum::update(start as u32, &bytes[start..start + len])
-                    .to_le_bytes()
-            };
-            let mut lens = CLASS_BYTES.into_iter().map(usize::from);
-            let len = lens.find(|len| crc(bytes, *len) == stored[..]).unwrap();
-            bytes[at + length] = 200;
-            let crc = crc(bytes, len);
-            bytes[start + BLOCK_CRC..start + HEADER].copy_from_slice(&crc);
+            forge(bytes, at + length, 200);
         }
     });
     replica
