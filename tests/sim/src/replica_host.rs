@@ -307,8 +307,11 @@ impl SimEnvironment {
         self.record_read(false);
         self.world.count("reads at followers");
         let own = self.world.member(self.machine.id).and_then(|it| it.host.replica(self.shard));
-        let leader = self.world.leader_of(self.shard).filter(|it| it.group.raft.lease().is_some());
-        let Some((own, leader)) = own.zip(leader) else { return };
+        let Some((own, leader)) = own.zip(self.world.leader_of(self.shard)) else { return };
+        // A new leader has yet to apply earlier commits, and a deposed one lacks later ones.
+        if !leader.group.is_in_term() || leader.group.term() < own.group.term() {
+            return;
+        }
         let (read, applied) = (own.group.applied(), leader.group.applied());
         if read > applied {
             let what =
