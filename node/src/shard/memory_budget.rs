@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn the_pins_of_several_pools_leave_a_third_of_the_free_ram() {
-        let budget = |pools| {
+        let budget = |pools: u64| {
             let usage = Usage { dead_bytes: (12 << 20) / pools, ..Usage::default() };
             MemoryBudget::new(64 << 20, true, (0..pools).map(|_| (usage, true)))
         };
