@@ -123,8 +123,7 @@ def apply_load(cluster: Cluster, scenario: Scenario, options: argparse.Namespace
 
 def run(image: str, name: str, options: argparse.Namespace) -> None:
     scenario, memory_bytes = SCENARIOS[name], options.memory_mib * MIB
-    # Only commands across shards may use what the guide adds for sharding.
-    ram = ram_bytes(memory_bytes, scenario.shards if scenario.has_multi_key else 1)
+    ram = ram_bytes(memory_bytes, scenario.shards)
     print(f"{name}: --memory {options.memory_mib}mb in containers of {ram // MIB} MiB")
     with started(
         image, options.port, memory_bytes, ram, scenario.shards, scenario.policy

@@ -515,10 +515,10 @@ fn a_killed_script_leaves_the_other_commands_on_all_shards_or_on_none() {
         let keys = ["{a}n", "{b}n"].map(String::from);
         set_all(conn, &keys, "0");
         let mut client = node.connect();
-        let count = (node.number("cross_shard_transactions") + more).to_string();
+        let count = node.number("cross_shard_transactions") + more;
         let requests = [
             vec!["MULTI"],
-            vec!["EVAL", script, "1", endless, &count],
+            vec!["EVAL", script, "1", endless, &count.to_string()],
             vec!["EVAL", "return 1", "1", other],
             vec!["INCR", "{a}n"],
             vec!["INCR", "{b}n"],
@@ -526,6 +526,7 @@ fn a_killed_script_leaves_the_other_commands_on_all_shards_or_on_none() {
         ]
         .map(|words| words.into_iter().map(String::from).collect::<Vec<_>>());
         let running = std::thread::spawn(move || client.call_all(&requests).expect("answered"));
+        assert!(eventually(TIMEOUT, || node.number("cross_shard_transactions") == count));
         assert!(eventually(TIMEOUT, || call_text(conn, "SCRIPT KILL") == "OK"));
         let reply = running.join().expect("no panic").pop().expect("a reply");
         let (at_script, counts) = reply.items().first().map_or((&reply, "0"), |first| (first, "1"));
@@ -535,6 +536,5 @@ fn a_killed_script_leaves_the_other_commands_on_all_shards_or_on_none() {
     };
     // The shard of `a` decides, so only the script on `b` also runs after the commit.
     assert!(!commits("a", "b", 0) && !commits("b", "a", 0));
-    // On a busy machine, the kill can hit a short run instead.
-    assert!((0..10).any(|_| commits("b", "a", 1)));
+    assert!(commits("b", "a", 1));
 }
