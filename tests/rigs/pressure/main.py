@@ -32,6 +32,7 @@ SCENARIOS = {
     "cache": Scenario(4, "allkeys-lru", has_multi_key=True),
     "store": Scenario(4, "noeviction", has_multi_key=True),
 }
+SHORT_SCENARIOS = ["cache", "store"]
 # These take their keys like EVAL, or talk to another server.
 UNSENT = {"eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro", "migrate"}
 
@@ -165,7 +166,7 @@ def main() -> None:
     print(f"seed {options.seed}")
     try:
         with empty_image() as image:
-            for name in options.scenarios or SCENARIOS:
+            for name in options.scenarios or (SHORT_SCENARIOS if options.short else SCENARIOS):
                 run(image, name, options)
     except RigError as error:
         sys.exit(f"FAILED with seed {options.seed}: {error}")
