@@ -241,7 +241,8 @@ fn the_node_imports_downwards() {
 #[test]
 fn the_tools_of_clients_import_downwards() {
     assert_layers("client/tools/src", "", "base history db tenant model mcp");
-    let floors = "words passages documents index embedder ranking query reconcile indexer";
+    let floors =
+        "words passages legibility documents index embedder ranking query reconcile indexer";
     assert_layers("client/tools/src", "mcp::search::", floors);
 }
 

@@ -693,9 +693,9 @@ fn a_member_acknowledges_only_durable_entries() {
 
 /// The member was restored from an old copy, and the leader knows that it had acknowledged later
 /// entries.
-// Promise: reference/failure-modes.md#lost-raft-state
+// Promise: reference/failure-modes.md#copied-directories
 #[test]
-fn a_member_that_was_put_back_to_an_earlier_state_stops() {
+fn a_reverted_member_abstains_or_stops_if_its_leader_cannot_catch_it_up() {
     let scene = Scenario::new();
     let beat = |index| {
         let vote = WireVote { term: Term(5), node: Some(OTHERS[0]), committed: true };
@@ -707,7 +707,11 @@ fn a_member_that_was_put_back_to_an_earlier_state_stops() {
     };
     scene.follow(5, Some(id(0, 0)), 2, vec![blank(5, 1), set(5, 2, "v")]);
     beat(2);
+    assert!(!scene.replica.raft.is_copy());
+    beat(3);
+    assert!(scene.replica.raft.is_copy());
     assert_eq!(scene.replica.stop_reason(), None);
+    scene.peer_behaviour().features = [(OTHERS[0], ENGINE_5)].into();
     beat(3);
     let stopped = scene.replica.stop_reason().expect("entry 3 is gone");
     assert!(stopped.reason.contains("empty --dir"), "{stopped}");

@@ -17,6 +17,7 @@ const SECRET_PARAMETERS: &[Secret] = &[
     Secret::After("tls-client-key-file-pass", 1),
     Secret::After("cluster-secret", 1),
     Secret::After("sentinel-password", 1),
+    Secret::After("metrics-password", 1),
 ];
 
 /// The log type of Valkey's COMMANDLOG.

@@ -175,7 +175,7 @@ impl<'a> Sources<'a> {
 
     /// Estimates the number of members to scan or look up.
     fn steps(&self, operation: SetOp) -> u64 {
-        let (lens, others) = (self.0.iter().map(Operand::len), (self.0.len() as u64 - 1).max(1));
+        let (lens, others) = (self.0.iter().map(|set| set.len()), (self.0.len() as u64 - 1).max(1));
         match operation {
             SetOp::Intersection => lens.min().unwrap_or(0) * others,
             SetOp::Union => lens.sum(),
@@ -260,7 +260,7 @@ impl<'a> Sources<'a> {
         let sets = self.0.iter().flatten().count() as u64;
         let first = self.0[0].len();
         let asking_each = (sets * first) / 2;
-        let removing_all: u64 = self.0.iter().map(Operand::len).sum();
+        let removing_all: u64 = self.0.iter().map(|set| set.len()).sum();
         asking_each > removing_all
     }
 }
