@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use cairn_engine::rdb::downgrade::downgrade_payload;
 use cairn_engine::{
     DistributedSearch, DryRun, ENGINE_VERSION, OpEnv, PANICKED, ScriptRequest, Scripts,
     SearchProgress, encode_exec, encode_memory, required_reserve,
@@ -369,7 +370,9 @@ impl Fixture {
             }
             let start = dumped.iter().position(|byte| *byte == b'\n').expect("a line") + 1;
             let mut restore = split("RESTORE restored 0 PAYLOAD REPLACE");
-            restore[3] = dumped[start..dumped.len() - 2].to_vec();
+            // A node converts newer payloads before it logs them.
+            let payload = &dumped[start..dumped.len() - 2];
+            restore[3] = downgrade_payload(payload).unwrap_or_else(|| payload.to_vec());
             let rename = vec![b"RENAME".into(), key, format!("aside:{asked}:{n}").into()];
             for words in [restore, rename] {
                 let reply = self.replica.run(&words);
