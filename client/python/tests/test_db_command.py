@@ -156,7 +156,7 @@ def test_erasure_finds_the_bases_that_a_rollback_could_restore(
         near.execute_command("CAIRN.IN", name, "DEL", "secret")
     snapshot = db("snapshot", prefix, "s")["db"]
     db("merge", branch)
-    erase = ["erase", prefix, "--key", "secret", "--yes"]
+    erase = ["erase", prefix, "--only", "secret", "--yes"]
     assert "the merge base of the branch run" in db.refusal(*erase)
     near.execute_command("CAIRN.IN", snapshot, "CAIRN.DB", "FORGET")
     assert "has no key" in db.refusal(*erase)

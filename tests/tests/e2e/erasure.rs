@@ -130,10 +130,10 @@ fn erased_keys_leave_indexes_branches_and_the_rdb_file_on_disk() {
     assert!(files_with_secret(scratch.path()).iter().any(|path| path.ends_with("dump.rdb")));
 
     let keys = ["string", "hash", "doc:1", "list", "set", "zset", "json"];
-    let erase = format!("db erase 3 --yes --key {}", keys.join(" --key "));
+    let erase = format!("db erase 3 --yes --only {}", keys.join(" --only "));
     let refusal = cairn(address, &erase).expect_err("a merge base holds the data");
     assert!(refusal.contains("branch new") && !refusal.contains("early"), "{refusal}");
-    let mistyped = cairn(address, "db erase 3 --yes --key strung").expect_err("no such key");
+    let mistyped = cairn(address, "db erase 3 --yes --only strung").expect_err("no such key");
     assert!(mistyped.contains("no key strung"), "{mistyped}");
 
     let originals = scratch.path().join("redis-original");
@@ -156,6 +156,7 @@ fn an_erasure_reaches_every_node_of_a_busy_sharded_cluster_or_fails() {
     let mut cluster = Cluster::start_sharded(scratch.path(), 3, 4, "3");
     let address = cluster.node(0).address();
     write_all_types(&mut connect(address, "ada"), SECRET);
+    call_ok(address, &["SET", "user:17", SECRET]);
     call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "nightly"]);
     cluster.stop(3);
     let down = cairn(address, "db erase ada --drop-snapshots --yes").expect_err("a node is down");
@@ -175,7 +176,10 @@ fn an_erasure_reaches_every_node_of_a_busy_sharded_cluster_or_fails() {
         erased
     });
     erased.expect("erased");
+    cairn(address, "db erase 0 --only user:17 --yes").expect("a key of a sharded database");
     assert_gone(scratch.path(), address);
+    cairn(address, "db erase 0 --yes").expect("a sharded database");
+    assert_eq!(call_ok(address, &["DBSIZE"]).int(), Some(0));
     cluster.assert_equal();
 }
 
@@ -196,4 +200,36 @@ fn a_backup_holds_no_deleted_value() {
     conn.settle(300);
     ask(&mut conn, &["LREM", "list", "0", SECRET]);
     assert!(!backup_has_secret(node.address()));
+}
+
+// Promise: reference/guarantees.md#erasure
+#[test]
+#[ignore = "slow"]
+fn a_deleted_tenant_is_erased_from_snapshots_and_the_slow_log() {
+    let (scratch, node) = standalone_node();
+    let address = node.address();
+    call_ok(address, &["CONFIG", "SET", "slowlog-log-slower-than", "0"]);
+    call_ok(address, &["CAIRN.TENANT", "CREATE", "acme"]);
+    call_ok(address, &["CAIRN.IN", "@acme:ada", "SET", "key", SECRET]);
+    call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "nightly"]);
+    call_ok(address, &["CAIRN.TENANT", "DELETE", "acme"]);
+    for is_recreated in [false, true] {
+        if is_recreated {
+            call_ok(address, &["CAIRN.TENANT", "CREATE", "acme"]);
+        }
+        for name in ["@acme", "@acme:ada"] {
+            let refusal = cairn(address, &format!("db erase {name} --yes")).expect_err("held");
+            assert!(refusal.contains("nightly"), "{refusal}");
+        }
+    }
+    let is_logged = || {
+        let entries = call_ok(address, &["SLOWLOG", "GET", "-1"]);
+        let mut words = entries.items().iter().flat_map(|entry| entry.items()[3].items());
+        words.any(|word| word.text() == SECRET)
+    };
+    assert!(is_logged());
+    cairn(address, "db erase @acme --yes --drop-snapshots").expect("erased");
+    assert_gone(scratch.path(), address);
+    assert!(!is_logged());
+    cairn(address, "db erase nobody --deleted --yes").expect("a name that was released");
 }

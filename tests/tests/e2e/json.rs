@@ -82,8 +82,10 @@ fn a_file_with_indexes_is_imported_and_they_are_named() {
     ];
     let file = scratch.path().join("dump.rdb");
     fs::write(&file, bytes.concat()).expect("written");
-    let said = cairn(&["import", text(&file), "--to", &node.address().to_string()]);
-    let said = said.expect("it is imported");
+    let import = ["import", text(&file), "--to", &node.address().to_string()];
+    let refusal = cairn(&import).expect_err("the index would be lost");
+    assert!(refusal.contains("the index 'books'"), "{refusal}");
+    let said = cairn(&[&import[..], &["--skip-unsupported"]].concat()).expect("it is imported");
     assert!(said.contains("the index 'books'"), "{said}");
     assert_eq!(ok(&mut node.connect(), &["JSON.GET", "book"]), "[1]");
 }

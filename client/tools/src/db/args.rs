@@ -96,7 +96,7 @@ pub struct EraseArgs {
     #[arg(value_parser = database)]
     pub database: String,
     /// Erase only this key, also in branches. Can be repeated
-    #[arg(long = "key", value_name = "KEY")]
+    #[arg(long = "only", value_name = "KEY")]
     pub keys: Vec<String>,
     /// Drop the snapshots that hold the data, and the branches whose merge base holds it
     #[arg(long)]

@@ -11,8 +11,8 @@ use crate::base::Outcome;
 use crate::base::json::json;
 use crate::base::program_name::with_program_name;
 use crate::base::terminal::{Report, escaped, warn};
-use crate::history;
 
+const SHARDABLE_DATABASES: u64 = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the wipe waits for one thing before it says so.
 const NOTICE_DELAY: Duration = Duration::from_secs(5);
@@ -52,16 +52,13 @@ impl Holder {
 
 pub async fn erase(client: &Client, args: EraseArgs) -> Outcome<Report> {
     let EraseArgs { database, keys, drop_snapshots, deleted, yes, timeout } = args;
-    let info = history::info(&client.database(&*database)).await?;
-    let Some(db) = info["db"].as_u64().filter(|_| info["kind"] == "database") else {
-        return Err(format!("{database} is a snapshot or branch: name its database").into());
-    };
+    let db = &*database;
     let what = match keys.len() {
         0 => database.clone(),
         1 => format!("1 key of {database}"),
         count => format!("{count} keys of {database}"),
     };
-    let (live, mut frozen): (Vec<_>, Vec<_>) =
+    let (mut live, mut frozen): (Vec<_>, Vec<_>) =
         holders(client, db, &keys).await?.into_iter().partition(|holder| holder.kind == "live");
     if !deleted {
         let remedy = "If it is already deleted, --deleted wipes what is left in the nodes' files";
@@ -75,7 +72,7 @@ pub async fn erase(client: &Client, args: EraseArgs) -> Outcome<Report> {
         }
     }
     // A whole database takes its branches with it.
-    frozen.retain(|holder| holder.kind != "base" || !keys.is_empty());
+    live.extend(frozen.extract_if(.., |holder| holder.kind == "base" && keys.is_empty()));
     let dropped: Vec<_> = frozen.iter().map(Holder::describe).collect();
     if frozen.iter().any(Holder::is_backup) {
         return Err("a backup is copying the data: try again after it, and delete it".into());
@@ -92,7 +89,9 @@ pub async fn erase(client: &Client, args: EraseArgs) -> Outcome<Report> {
         return Err(format!("this erases {what} for good: add --yes").into());
     }
     let finished = async {
-        delete(client, db, &keys, frozen.iter().chain(&live)).await?;
+        for holder in frozen.iter().chain(&live) {
+            delete(client, db, &keys, holder).await?;
+        }
         wipe(client, Duration::from_secs(timeout)).await?;
         let left: Vec<_> = holders(client, db, &keys).await?.iter().map(Holder::describe).collect();
         match left.is_empty() {
@@ -114,35 +113,33 @@ pub async fn erase(client: &Client, args: EraseArgs) -> Outcome<Report> {
     Ok(Report { json, lines })
 }
 
-async fn holders(client: &Client, db: u64, keys: &[String]) -> Outcome<Vec<Holder>> {
-    let cmd = Cmd::new("CAIRN.ERASE HOLDERS").arg(db.to_string()).args(keys);
+async fn holders(client: &Client, db: &str, keys: &[String]) -> Outcome<Vec<Holder>> {
+    let cmd = Cmd::new("CAIRN.ERASE HOLDERS").arg(db).args(keys);
     Ok(client.call::<List<Holder>>(cmd).await?.0)
 }
 
-async fn delete(
-    client: &Client,
-    db: u64,
-    keys: &[String],
-    holders: impl Iterator<Item = &Holder>,
-) -> Outcome {
-    for Holder { kind, name, db } in holders {
-        let outcome = match &**kind {
-            "global" => client.snapshot_drop(name).await,
-            _ if keys.is_empty() => Ok(()),
-            "snapshot" => client.database(*db).db_drop(name).await,
-            "base" => client.database(*db).db_forget().await,
-            _ => client.database(*db).call(Cmd::new("DEL").args(keys)).await.map(|_: u64| ()),
-        };
-        match outcome {
-            // It went with its branch.
-            Err(error) if error.code() == Some("NOSUCHDB") => {}
-            outcome => outcome?,
-        }
+/// Removes the data from a holder. Without keys, the whole `database` goes.
+async fn delete(client: &Client, database: &str, keys: &[String], holder: &Holder) -> Outcome {
+    let Holder { kind, name, db } = holder;
+    let (whole, own) = (client.database(database), client.database(*db));
+    let outcome = match &**kind {
+        "global" => client.snapshot_drop(name).await,
+        _ if keys.is_empty() => match whole.db_forget().await {
+            // A sharded database has no history, and can only be flushed.
+            Err(error) if *db < SHARDABLE_DATABASES && error.code() == Some("ERR") => {
+                whole.call(Cmd::new("FLUSHDB")).await
+            }
+            forgotten => forgotten,
+        },
+        "snapshot" => own.db_drop(name).await,
+        "base" => own.db_forget().await,
+        _ => own.call(Cmd::new("DEL").args(keys)).await.map(|_: u64| ()),
+    };
+    match outcome {
+        // It went with an earlier holder.
+        Err(error) if error.code() == Some("NOSUCHDB") => Ok(()),
+        outcome => Ok(outcome?),
     }
-    if keys.is_empty() {
-        client.database(db).db_forget().await?;
-    }
-    Ok(())
 }
 
 /// Polls a wipe of all deleted data until every node has completed it.

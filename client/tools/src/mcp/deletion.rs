@@ -10,7 +10,7 @@ use crate::history;
 const NAMED_MAX: usize = 20;
 const NOTE: &str = "this is not an erasure: snapshots, branches and backups keep their copies, and \
                     a rollback or merge can bring one back. To remove it everywhere, a person can \
-                    run `cairn db erase DATABASE --key KEY`";
+                    run `cairn db erase DATABASE --only KEY`";
 
 /// Describes the deletion of `key` from `main` or one of its branches.
 pub async fn report(main: &Client, name: &str, key: &str) -> Json {

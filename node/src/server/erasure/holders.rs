@@ -1,5 +1,8 @@
 //! Finds the snapshots, branches and databases that hold data which is to be erased.
 
+use cairn_engine::database_names;
+use cairn_protocol::database;
+use cairn_protocol::database_name::DatabaseName;
 use cairn_protocol::resp::Writer;
 use cairn_store::{Db, DbInfo, Result as StoreResult, Role, View};
 use serde::{Deserialize, Serialize};
@@ -42,31 +45,51 @@ impl Holder {
     }
 }
 
-/// Returns the holders in this node's pools of `keys`, or of any key of `db` if there are none.
-pub(super) fn find(shared: &Shared, db: Db, keys: &[Vec<u8>]) -> Result<Vec<Holder>, String> {
-    if db.is_derived() || db == Db::STAGE {
-        return Err("DB index is out of range".into());
-    }
+/// The database to erase from. A name is resolved in each root, since a tenant that was deleted
+/// has its old number only in snapshots.
+#[derive(Clone, Copy)]
+enum Target<'a> {
+    Name(DatabaseName<'a>),
+    Number(Db),
+}
+
+/// Returns the holders in this node's pools of `keys`, or of any key of `database` if there are none.
+pub(super) fn find(
+    shared: &Shared,
+    database: &[u8],
+    keys: &[Vec<u8>],
+) -> Result<Vec<Holder>, String> {
+    let number = || database::parse(database, Db::CLASSIC).ok().map(Db);
+    let target = match DatabaseName::parse(database) {
+        Some(name) => name.branch.is_none().then_some(Target::Name(name)),
+        None => number().filter(|db| *db == db.family()).map(Target::Number),
+    };
+    let target = target.ok_or("name a database, not one of its snapshots or branches")?;
     let mut holders = Vec::new();
     for router in shared.shards.local() {
-        holders.extend(in_pool(router.replica(), db, keys).map_err(|error| error.to_string())?);
+        holders.extend(in_pool(router.replica(), target, keys).map_err(|error| error.to_string())?);
     }
     Ok(holders)
 }
 
-fn in_pool(replica: &Replica, db: Db, keys: &[Vec<u8>]) -> StoreResult<Vec<Holder>> {
-    let mut holders = in_root(&replica.read().store().view(), db, keys)?;
+fn in_pool(replica: &Replica, target: Target<'_>, keys: &[Vec<u8>]) -> StoreResult<Vec<Holder>> {
+    let mut holders = in_root(&replica.read().store().view(), target, keys)?;
     let snapshots = replica.read().store().snapshots()?;
     for name in snapshots.into_iter().map(|snapshot| snapshot.name) {
         let Some(pin) = replica.read().store().pin_snapshot(&name)? else { continue };
-        if !in_root(&pin.view(), db, keys)?.is_empty() {
+        if !in_root(&pin.view(), target, keys)?.is_empty() {
             holders.push(Holder { kind: Kind::Global, name, db: 0 });
         }
     }
     Ok(holders)
 }
 
-fn in_root(view: &View<'_>, db: Db, keys: &[Vec<u8>]) -> StoreResult<Vec<Holder>> {
+fn in_root(view: &View<'_>, target: Target<'_>, keys: &[Vec<u8>]) -> StoreResult<Vec<Holder>> {
+    let found = match target {
+        Target::Name(name) => database_names::find(view, name, None, Db(0)),
+        Target::Number(db) => Some(db),
+    };
+    let Some(db) = found else { return Ok(Vec::new()) };
     // CAIRN.DB FORGET in a family's first database deletes all of the family.
     let is_whole_family = keys.is_empty() && db == db.family();
     let mut members = view.family(db)?;

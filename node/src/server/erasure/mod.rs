@@ -17,7 +17,6 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::Db;
 use futures_util::future::try_join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -39,21 +38,22 @@ type LogEnds = BTreeMap<u32, u64>;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum MemberRequest {
     /// Returns the [`Holder`]s in the member's pools. No keys stand for the whole database.
-    Holders { db: u64, keys: Vec<Vec<u8>> },
+    Holders { database: Vec<u8>, keys: Vec<Vec<u8>> },
     /// Returns the member's [`LogEnds`].
     LogEnds,
     /// Advances a wipe of what was deleted up to `after`. Returns what it waits for, if anything.
-    Wipe { id: u64, after: LogEnds },
+    Wipe { id: i64, after: LogEnds },
 }
 
 /// Executes `CAIRN.ERASE HOLDERS db [key ...]` or `CAIRN.ERASE WIPE id`.
 pub async fn run_command(shared: &Arc<Shared>, id: CommandId, argv: Argv<'_>, mut w: Writer<'_>) {
-    let outcome = match parse_i64(&argv[2]).and_then(|number| u64::try_from(number).ok()) {
-        None => Err("value is not an integer or out of range".to_owned()),
-        Some(number) if id == CommandId::EraseWipe => wipe_all(shared, number, &mut w).await,
-        Some(db) => {
+    let outcome = match (id, parse_i64(&argv[2])) {
+        (CommandId::EraseWipe, Some(wipe)) => wipe_all(shared, wipe, &mut w).await,
+        (CommandId::EraseWipe, None) => Err("value is not an integer or out of range".to_owned()),
+        _ => {
             let keys = argv.iter().skip(3).map(<[u8]>::to_vec).collect();
-            list_holders(shared, MemberRequest::Holders { db, keys }, &mut w).await
+            let request = MemberRequest::Holders { database: argv[2].to_vec(), keys };
+            list_holders(shared, request, &mut w).await
         }
     };
     if let Err(why) = outcome {
@@ -73,7 +73,7 @@ async fn list_holders(
     Ok(())
 }
 
-async fn wipe_all(shared: &Arc<Shared>, id: u64, w: &mut Writer<'_>) -> Result<(), String> {
+async fn wipe_all(shared: &Arc<Shared>, id: i64, w: &mut Writer<'_>) -> Result<(), String> {
     // Every acknowledged write is in some member's log. Members keep the ends of the first request.
     let mut after = LogEnds::new();
     for (_, ends) in ask_all::<LogEnds>(shared, MemberRequest::LogEnds).await? {
@@ -138,7 +138,9 @@ pub fn peer_handler(shared: &Arc<Shared>) -> ErasureHandler {
 async fn answer(shared: Arc<Shared>, request: &[u8]) -> Vec<u8> {
     let request = from_json(request);
     let work = tokio::task::spawn_blocking(move || match request {
-        Ok(MemberRequest::Holders { db, keys }) => to_json(&holders::find(&shared, Db(db), &keys)),
+        Ok(MemberRequest::Holders { database, keys }) => {
+            to_json(&holders::find(&shared, &database, &keys))
+        }
         Ok(MemberRequest::LogEnds) => to_json(&Ok::<_, ()>(log_ends(&shared))),
         Ok(MemberRequest::Wipe { id, after }) => to_json(&wipe::advance(&shared, id, after)),
         Err(why) => to_json(&Err::<(), _>(why)),

@@ -16,7 +16,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 
 use super::{LogEnds, log_ends};
 use crate::ops::clock;
-use crate::ops::redis_files::DetectedFiles;
+use crate::ops::redis_files::{DetectedFiles, is_written_by_cairn};
 use crate::routing::router::Router;
 use crate::server::Shared;
 use crate::server::rdb::{self, RunningSave};
@@ -32,7 +32,7 @@ const KEPT_DIRS: [&str; 2] = ["redis-original", "log.damaged"];
 
 /// The wipes in progress, by ID, each with the time of its last request.
 #[derive(Debug, Default)]
-pub struct Wipes(Mutex<BTreeMap<u64, (Instant, NodeWipe)>>);
+pub struct Wipes(Mutex<BTreeMap<i64, (Instant, NodeWipe)>>);
 
 #[derive(Debug)]
 struct NodeWipe {
@@ -56,7 +56,7 @@ enum Stage {
 }
 
 /// Advances a wipe, starting it if it is new. Blocks the thread.
-pub(super) fn advance(shared: &Arc<Shared>, id: u64, after: LogEnds) -> Result<Awaited, String> {
+pub(super) fn advance(shared: &Arc<Shared>, id: i64, after: LogEnds) -> Result<Awaited, String> {
     let (mut wipes, now) = (shared.wipes.0.lock(), clock::now());
     wipes.retain(|_, (used, _)| now - *used < IDLE_TIMEOUT);
     let new = || NodeWipe { after, pools: BTreeMap::new(), stage: Stage::Pools };
@@ -92,6 +92,7 @@ impl NodeWipe {
             self.stage = match &mut self.stage {
                 // Only now, because the log relocates entries that are not yet purged.
                 Stage::Pools => {
+                    shared.command_logs.reset();
                     log.begin_wipe().map_err(|error| error.to_string())?;
                     Stage::Log(log_ends(shared))
                 }
@@ -150,8 +151,12 @@ fn needs_save(shared: &Shared) -> Result<bool, String> {
     for entry in std::fs::read_dir(dir).map_err(unreadable)? {
         let entry = entry.map_err(unreadable)?;
         let name = entry.file_name();
-        if KEPT_DIRS.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes())) {
-            kept.push(entry.path());
+        let (path, name) = (entry.path(), name.as_encoded_bytes());
+        let is_other_rdb = || {
+            path.is_file() && found.paths().all(|known| known != path) && is_written_by_cairn(&path)
+        };
+        if KEPT_DIRS.iter().any(|prefix| name.starts_with(prefix.as_bytes())) || is_other_rdb() {
+            kept.push(path);
         }
     }
     if kept.is_empty() {

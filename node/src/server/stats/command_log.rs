@@ -71,6 +71,15 @@ impl AllCommandLogs {
         log(&self.of(None)).push(entry, max_len);
     }
 
+    /// Empties all logs, whose entries quote data.
+    pub fn reset(&self) {
+        for logs in self.0.lock().values() {
+            [&logs.slow, &logs.large_requests, &logs.large_replies]
+                .into_iter()
+                .for_each(CommandLog::reset);
+        }
+    }
+
     /// Drops a deleted tenant's logs.
     pub fn remove(&self, tenant: u64) {
         self.0.lock().remove(&Some(tenant));

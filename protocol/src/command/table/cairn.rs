@@ -267,7 +267,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Lists the snapshots, branches and databases that hold a database's data, or some of its keys.")
         .complexity("O(N) where N is the number of snapshots times the number of keys")
         .args(&[
-            Arg::value("db", ArgType::Integer),
+            Arg::value("db", ArgType::String),
             Arg::value("key", ArgType::String).optional().multiple(),
         ]),
     Spec::server(Id::EraseWipe, "cairn.erase|wipe", 3, Timing::InOrder, Shards::Node)
