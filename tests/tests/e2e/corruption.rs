@@ -103,7 +103,7 @@ fn corrupt_in_place(node: &Node, text: &[u8]) {
 /// Starts a node whose scrubber has found the pool intact, and is too slow to find new corruption.
 fn trusting_node(dir: &Path, epoch_ms: &str) -> Node {
     let options = NodeOptions::new(dir).set("scrub-rate", "1").set("epoch-ms", epoch_ms);
-    let node = options.expecting(Fault::Corruption).start();
+    let node = options.expecting(Fault::Corruption).expecting(Fault::AbortedOperation).start();
     assert!(process::eventually(Duration::from_secs(20), || node.info("scrub_checks_reads") == "0"));
     node
 }
@@ -123,8 +123,11 @@ fn a_flipped_byte_is_neither_returned_nor_sealed() {
         assert_eq!(text(&mut conn, &["SET", "balance", "1000-dollars"]), "OK");
         corrupt_in_place(&node, b"1000-dollars");
         if !is_read_first {
-            let reply = text(&mut conn, &["APPEND", "balance", "!"]);
-            assert!(reply.contains("checksum does not match"), "{reply}");
+            assert!(is_corrupt(&mut conn, "APPEND balance !"));
+            assert!(node.eventually_logs("checksum does not match"), "{}", node.log());
+            // The rollback has rewritten the value from the log.
+            assert_eq!(text(&mut conn, &["GET", "balance"]), "1000-dollars");
+            assert_eq!(text(&mut conn, &["SET", "other", "x"]), "OK");
             continue;
         }
         assert!(is_corrupt(&mut conn, "GET balance") && is_corrupt(&mut conn, "APPEND balance !"));
@@ -181,32 +184,73 @@ fn a_flipped_byte_in_any_type_is_an_error() {
     }
 }
 
+// Promise: reference/failure-modes.md#at-run-time
 #[test]
 #[ignore = "slow"]
-fn a_write_that_cannot_be_applied_ends_the_writes_and_not_the_reads() {
+fn a_write_that_meets_corruption_fails_alone() {
     let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).expecting(Fault::Corruption).start();
-    load(&node);
-    let (options, _) = node.stop();
-    corrupt(scratch.path(), "content-of-777-");
-    let check = |node: &Node| {
-        let mut conn = node.connect();
-        assert!(text(&mut conn, &["SET", "other", "x"]).starts_with("MISCONF"));
-        assert!(node.info("stopped").contains("checksum"), "{}", node.info("stopped"));
-        assert!(text(&mut conn, &["GET", "key:5"]).starts_with("value-of-5-"));
-        assert!(text(&mut conn, &["HGET", "hash", "field:777"]).starts_with("CORRUPT"));
-        assert_eq!(text(&mut conn, &["HGET", "hash", "field:778"]), "content-of-778-");
-    };
-    let node = options.start();
+    let node = trusting_node(scratch.path(), "50");
     let mut conn = node.connect();
-    // The key lookup succeeds, so the write is logged. Applying it then hits the field's corrupt
-    // block.
-    let reply = text(&mut conn, &["HSET", "hash", "field:777", "new"]);
-    assert!(reply.starts_with("MISCONF") && reply.contains("checksum"), "{reply}");
-    check(&node);
-    // The entry is still in the log, so a restart halts in the same way.
-    let node = node.kill9().start();
-    check(&node);
+    for i in 0..600 {
+        conn.queue(&["RPUSH", "list", &format!("#list-{i}-{}", "v".repeat(80))]);
+        conn.queue(&["HSET", "hash", &i.to_string(), &format!("#hash-{i}-")]);
+    }
+    conn.queue(&["SET", "text", &format!("{}#text-end", "a".repeat(3000))]);
+    conn.settle(1201);
+    let applied = node.number("raft_applied_index");
+    let is_checkpointed = || node.number("epoch_committed_index") >= applied;
+    assert!(process::eventually(Duration::from_secs(20), is_checkpointed));
+    for bytes in ["#text-end", "#list-77-", "#hash-77-"] {
+        corrupt_in_place(&node, bytes.as_bytes());
+    }
+    let writes =
+        ["APPEND text x", "SORT list ALPHA", "SORT list ALPHA STORE out", "HSET hash 77 new"];
+    let check = |node: &Node, count: usize| {
+        let mut conn = node.connect();
+        for (done, write) in writes.into_iter().enumerate() {
+            // Its neighbours in the pipeline are applied exactly once.
+            conn.queue(&["INCR", "count"]);
+            conn.queue(&write.split(' ').collect::<Vec<_>>());
+            conn.queue(&["INCR", "count"]);
+            conn.flush().expect("the node takes a pipeline");
+            let replies = [(); 3].map(|()| conn.receive().expect("a reply").text());
+            assert!(replies[1].starts_with("CORRUPT"), "{write}: {replies:?}");
+            assert_eq!(replies[2], (count + 2 * done + 2).to_string(), "{write}: {replies:?}");
+        }
+        assert_eq!(text(&mut conn, &["MULTI"]), "OK");
+        assert_eq!(text(&mut conn, &["SET", "out", "x"]), "QUEUED");
+        assert_eq!(text(&mut conn, &["HSET", "hash", "77", "new"]), "QUEUED");
+        assert!(is_corrupt(&mut conn, "EXEC"));
+        assert_eq!(text(&mut conn, &["EXISTS", "out"]), "0");
+        assert!(is_corrupt(&mut conn, "GET text") && is_corrupt(&mut conn, "HGET hash 77"));
+        assert_eq!(text(&mut conn, &["HGET", "hash", "78"]), "#hash-78-");
+        assert_eq!(node.info("stopped"), "");
+    };
+    check(&node, 0);
+    check(&node.kill9().start(), 2 * writes.len());
+}
+
+// Promise: reference/failure-modes.md#at-run-time
+#[test]
+fn corruption_does_not_abort_an_acknowledged_write() {
+    let scratch = Scratch::new(Medium::Memory);
+    let options = NodeOptions::new(scratch.path()).set("epoch-ms", "60000");
+    let node = options.expecting(Fault::Corruption).start();
+    assert_eq!(text(&mut node.connect(), &["SET", "balance", "1000-dollars"]), "OK");
+    let node = node.stop().0.start();
+    assert_eq!(text(&mut node.connect(), &["COPY", "balance", "copy"]), "1");
+    let options = node.kill9();
+    // Without its resume file, the node replays the log from the last checkpoint.
+    for entry in fs::read_dir(scratch.path()).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        if path.to_string_lossy().ends_with("resume") {
+            fs::remove_file(path).expect("removed");
+        }
+    }
+    while corrupt_file(&pool_inspection::path_of(scratch.path(), 0), "1000-dollars") {}
+    let node = options.start();
+    let refusal = text(&mut node.connect(), &["SET", "other", "x"]);
+    assert!(refusal.starts_with("MISCONF") && refusal.contains("--accept-loss"), "{refusal}");
 }
 
 #[test]

@@ -50,6 +50,8 @@ pub enum AbortCause {
     NoSpace = 2,
     /// An operator aborted it.
     Operator = 3,
+    /// It met corrupt data on a standalone node. Older builds read this as `Operator`.
+    Corrupt = 4,
 }
 
 impl AbortCause {
@@ -63,6 +65,10 @@ impl AbortCause {
                  less at a time, or raise maxmemory"
             }
             AbortCause::Operator => "ERR an operator aborted the command; it had no effect",
+            AbortCause::Corrupt => {
+                "CORRUPT the command met corrupt data, and had no effect. The server log has the \
+                 location: run `cairn check --deep`, then restore the pool from a backup"
+            }
         })
     }
 }
@@ -112,6 +118,7 @@ impl AbortedOp {
         let cause = match cause {
             1 => AbortCause::Panic,
             2 => AbortCause::NoSpace,
+            4 => AbortCause::Corrupt,
             _ => AbortCause::Operator,
         };
         let at = OpPosition::decode(op.argv().get(1)?)?;

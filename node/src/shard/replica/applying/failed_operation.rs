@@ -15,12 +15,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use cairn_engine::{AbortCause, AbortedOp, ApplyError, Engine, OpPosition, catch_panic};
+use cairn_engine::{AbortCause, AbortedOp, ApplyError, Engine, Fatal, OpPosition, catch_panic};
 use cairn_protocol::checksum::ChecksummedBytes;
 use cairn_protocol::cluster::forward::{PeerRequest, STUCK};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId, Term};
+use cairn_store::StoreError;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -169,7 +170,9 @@ impl Failures {
         let is_replay = at.entry < self.new_from;
         let (mut cause, executed) = match why {
             ApplyError::Failed(fatal) if !engine.is_aborted(at) => {
-                (Some(abort_cause(fatal, engine.store(), is_replay)?), None)
+                let cause = abort_cause(fatal, engine.store(), is_replay)
+                    .or_else(|| corruption_cause(replica, fatal));
+                (Some(cause?), None)
             }
             ApplyError::Executed(void) if !replica.is_standalone() => (None, Some(*void)),
             _ => return None,
@@ -369,6 +372,15 @@ impl Failures {
             replica.executor().wake_timer_thread()
         }
     }
+}
+
+/// Returns the cause for aborting a client's command that met corrupt data on a standalone node. A
+/// member must not abort it, since its peers can apply it. An internal operation, whose name starts
+/// with an underscore, would be proposed again without end.
+fn corruption_cause(replica: &Replica, fatal: &Fatal) -> Option<AbortCause> {
+    let is_corrupt = matches!(fatal.source, StoreError::Corrupt(_));
+    (is_corrupt && replica.is_standalone() && !fatal.command.starts_with('_'))
+        .then_some(AbortCause::Corrupt)
 }
 
 /// Asks a member whether it has applied the operation `at`.
