@@ -17,8 +17,9 @@ use cairn_store::{Db, Encoding, Meta, Store, Type};
 
 use super::pool::RestoredPool;
 use crate::cluster::identity::{self, IdentityFile, RESTORED_SEED, RestoredParts};
+use crate::ops::atomic_file;
 use crate::raft::types::{encode_applied_membership, voters};
-use crate::shard::recovery::{STANDALONE_NODE, create_log, pool_path};
+use crate::shard::recovery::{RESTORED, STANDALONE_NODE, create_log, pool_path};
 
 /// Maximum number of pools that are synced at the same time.
 const PARALLEL_SYNCS: usize = 32;
@@ -177,8 +178,8 @@ fn write_files(dir: &Path, mut pools: Vec<RestoredPool>, node: NodeId) -> Result
             fs::rename(&path, pool_path(dir, shard)).map_err(|error| describe(&path, &error))?;
         }
     }
-    // Make the renames durable.
-    std::fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| describe(dir, &error))
+    // This also syncs the directory, and with it the renames.
+    atomic_file::write(&dir.join(RESTORED), "").map_err(|error| describe(dir, &error))
 }
 
 /// Checkpoints and closes pools in parallel, and returns their paths.

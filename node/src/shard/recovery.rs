@@ -54,6 +54,8 @@ pub const LOG_DIR: &str = "log";
 
 /// The node id of a standalone node.
 pub const STANDALONE_NODE: NodeId = NodeId(1);
+/// The file that marks a restored directory, whose users may be newer than the node's ACL file.
+pub const RESTORED: &str = "restored";
 
 /// A shard's recovered state, from which its replica is started.
 pub struct Recovery {

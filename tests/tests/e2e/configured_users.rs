@@ -85,6 +85,54 @@ fn an_absent_file_or_line_removes_no_password() {
     }
 }
 
+/// Older builds stored the users, and no record of the file.
+#[test]
+#[ignore = "slow"]
+fn an_upgraded_standalone_node_applies_its_whole_file_once() {
+    for (line, requirepass) in [("default", None), ("", Some("pw"))] {
+        let scratch = Scratch::new(Medium::Memory);
+        let (file, dir) = (scratch.path().join("users"), scratch.path().join("node"));
+        let history = dir.join("configured-users.json");
+        let node = NodeOptions::new(&dir).start();
+        let rows = [
+            ("ACL SETUSER a on >pw", "OK"),
+            ("ACL SETUSER b on >old", "OK"),
+            ("ACL SETUSER default >old", "OK"),
+        ];
+        check(&mut node.connect(), &rows);
+        let mut options = node.kill9().set("aclfile", text(&file));
+        if let Some(password) = requirepass {
+            options = options.set("requirepass", password);
+        }
+        fs::remove_file(&history).expect("removed");
+        write(&file, &format!("{line} b c"));
+        let node = options.start();
+        assert_eq!(logins(&node), "b c");
+        assert_eq!(accepted_password(&node, &["", "old", "pw"]), Some("pw"));
+
+        // Losing the history later is not another upgrade.
+        check(&mut node.connect(), &[("AUTH pw", "OK"), ("ACL DELUSER c", "1")]);
+        let options = node.kill9();
+        fs::remove_file(&history).expect("removed");
+        assert_eq!(logins(&options.start()), "b");
+    }
+}
+
+/// Like a backup of an older build, this one has no record of a file.
+#[test]
+#[ignore = "slow"]
+fn a_restore_is_not_taken_for_an_upgrade() {
+    let scratch = Scratch::new(Medium::Memory);
+    let (file, dir) = (scratch.path().join("users"), scratch.path().join("restored"));
+    let source = NodeOptions::new(&scratch.path().join("source")).start();
+    let rows = [("ACL SETUSER a off >pw", "OK"), ("ACL SETUSER b on >pw", "OK")];
+    check(&mut source.connect(), &rows);
+    let backup = back_up(source.address(), scratch.path());
+    restore(&["--from", text(&backup), "--dir", text(&dir)], &[]).expect("it is restored");
+    write(&file, "a");
+    assert_eq!(logins(&NodeOptions::new(&dir).set("aclfile", text(&file)).start()), "b");
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_restored_node_reports_its_file_and_undoes_no_revocation() {

@@ -76,6 +76,26 @@ fn data_keeps_its_password_until_the_operator_gives_it_up() {
     assert_eq!(accepted_password(&options.start(), &ALL), Some(""));
 }
 
+// Promise: reference/configuration.md#passwords-and-acl-files
+#[test]
+fn config_get_shows_only_a_password_that_works() {
+    let shown = |node: &Node, password: &str| {
+        let mut conn = node.connect();
+        check(&mut conn, &[(&format!("AUTH {password}"), "OK")]);
+        let reply = conn.call(&["CONFIG", "GET", "requirepass"]).expect("answered");
+        reply.field("requirepass").expect("it is listed").text()
+    };
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).set("requirepass", "first").start();
+    assert_eq!(shown(&node, "first"), "first");
+    check(&mut node.connect(), &[("AUTH first", "OK"), ("CONFIG SET requirepass second", "OK")]);
+    assert_eq!(shown(&node, "second"), "second");
+    let node = node.kill9().start();
+    assert_eq!(shown(&node, "second"), "");
+    check(&mut node.connect(), &[("AUTH second", "OK"), ("ACL SETUSER default >first", "OK")]);
+    assert_eq!(shown(&node, "second"), "first");
+}
+
 /// Older builds left only a marker file.
 #[test]
 fn a_directory_whose_password_was_not_stored_needs_it() {

@@ -2,7 +2,8 @@
 //!
 //! At startup, a value that the operator has changed wins, and an unchanged one leaves the stored
 //! user alone. A node without history cannot tell a change from a stale copy, so it applies only
-//! what can undo no revocation. This module decides, and [`super::user_change`] writes.
+//! what can undo no revocation, unless it is a standalone node that has just been upgraded. This
+//! module decides, and [`super::user_change`] writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +12,7 @@ use super::metadata::PasswordSource;
 use super::user::{DEFAULT, User};
 use super::user_store::Draft;
 use crate::ops::config::Settings;
+use crate::shard::recovery::RESTORED;
 
 /// The users and the password in a node's configuration.
 pub(super) struct Configured<'a> {
@@ -40,6 +42,28 @@ impl<'a> Configured<'a> {
         BTreeSet::from_iter(all).into_iter().map(str::to_owned).collect()
     }
 
+    /// Whether an older build may have last served this directory, and applied the whole file at
+    /// each start. [`Configured::start`] then needs all stored users in its draft.
+    pub fn may_be_upgraded(&self, history: Option<&History>) -> bool {
+        history.is_none()
+            && self.is_standalone
+            && self.settings.defines_users()
+            && !self.settings.dir.join(RESTORED).exists()
+    }
+
+    /// Replaces all users except tenants, as that build would have at this start.
+    fn replace_all(&self, draft: &mut Draft) {
+        // Without `requirepass`, a stored password stays unless the file has another.
+        if !self.settings.requirepass.is_empty() {
+            draft.set(DEFAULT, None);
+        }
+        let mut names = BTreeSet::from_iter(draft.stored_names());
+        names.extend(self.users.values().map(|user| user.name().to_vec()));
+        for name in &names {
+            self.apply(name, false, draft);
+        }
+    }
+
     fn source(&self) -> Source {
         match (&self.settings.aclfile, &self.settings.config_file) {
             (Some(_), _) => Source::AclFile,
@@ -61,6 +85,12 @@ impl<'a> Configured<'a> {
         ledger: &mut Ledger,
         draft: &mut Draft,
     ) -> History {
+        // Only this build writes the ledger, so a node that has merely lost its history has one.
+        let is_upgraded = self.may_be_upgraded(history)
+            && self.users.keys().all(|item| ledger.latest(item).is_none());
+        if is_upgraded {
+            self.replace_all(draft);
+        }
         // Leaving out a whole file, like an absent variable, does not delete its users.
         let lacks_file = |history: &&History| {
             !self.settings.defines_users()
@@ -69,7 +99,7 @@ impl<'a> Configured<'a> {
         };
         let mut next = match history.filter(lacks_file) {
             Some(history) => history.clone(),
-            None => self.start_users(history, is_pristine, ledger, draft),
+            None => self.start_users(history, is_pristine || is_upgraded, ledger, draft),
         };
         let password = self.start_password(history, ledger, draft);
         next.items.extend(password.map(|version| (PASSWORD.to_owned(), version)));
@@ -79,7 +109,7 @@ impl<'a> Configured<'a> {
     fn start_users(
         &self,
         history: Option<&History>,
-        is_pristine: bool,
+        trusts_file: bool,
         ledger: &mut Ledger,
         draft: &mut Draft,
     ) -> History {
@@ -99,7 +129,7 @@ impl<'a> Configured<'a> {
             let kept_revision = match own {
                 Some(own) if own.digest == digest => Some(own.revision),
                 Some(own) => brought_at.filter(|revision| *revision > own.revision),
-                None if digest != ABSENT && brought_at.is_none() && (is_pristine || closes) => None,
+                None if digest != ABSENT && brought_at.is_none() && (trusts_file || closes) => None,
                 None => Some(self.first_revision(ledger, &item, brought_at)),
             };
             if kept_revision.is_none() || closes && item.as_bytes() == DEFAULT {

@@ -186,7 +186,8 @@ impl UserStore<'_> {
         let (configured, history) =
             (of_node(shared, &settings, users), History::read(&settings.dir));
         let items = configured.items(history.as_ref());
-        let names: Vec<&[u8]> = items.iter().map(String::as_bytes).collect();
+        let names = names_at_start(shared, &configured, history.as_ref());
+        let names: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
         let failed = |why| format!("cannot store the configured users and password: {why}");
         loop {
             // The users are read first and written first. So if the ledger lacks a change, either
@@ -225,7 +226,8 @@ impl Preview {
         let (configured, history) =
             (of_node(shared, &settings, users), History::read(&settings.dir));
         let items = configured.items(history.as_ref());
-        let stored = items.iter().filter_map(|item| acl.stored_user(item.as_bytes(), None));
+        let names = names_at_start(shared, &configured, history.as_ref());
+        let stored = names.iter().filter_map(|name| acl.stored_user(name, None));
         let stored = stored.map(|user| (user.name().to_vec(), user.encode()));
         let mut draft = Draft::new(acl.changes(), stored.collect());
         let records = {
@@ -246,6 +248,20 @@ impl Preview {
 
 fn of_node<'a>(shared: &Shared, settings: &'a Settings, users: &'a [User]) -> Configured<'a> {
     Configured::new(settings, users, shared.first_replica().is_standalone(), id_generator(shared))
+}
+
+/// Returns the names of the users that a start may change.
+fn names_at_start(
+    shared: &Shared,
+    configured: &Configured<'_>,
+    history: Option<&History>,
+) -> BTreeSet<Vec<u8>> {
+    let mut names: BTreeSet<Vec<u8>> =
+        configured.items(history).into_iter().map(String::into_bytes).collect();
+    if configured.may_be_upgraded(history) {
+        names.extend(shared.acl.stored_rules().into_keys());
+    }
+    names
 }
 
 /// Whether nothing but `requirepass` has ever changed the users.

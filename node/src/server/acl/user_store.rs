@@ -65,6 +65,11 @@ impl Draft {
         };
     }
 
+    /// Returns the names of the users that were read and found.
+    pub fn stored_names(&self) -> Vec<Vec<u8>> {
+        self.stored.keys().cloned().collect()
+    }
+
     /// Iterates over the names of the users that differ from what was read.
     pub fn edited(&self) -> impl Iterator<Item = &[u8]> {
         self.edits.keys().map(Vec::as_slice)

@@ -31,7 +31,14 @@ const REQUIREPASS: &[u8] = b"requirepass";
 /// CONFIG GET pattern ...
 pub(super) fn get(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) {
     let patterns: Vec<&[u8]> = argv.iter().skip(2).collect();
-    let found = parameters(cx, &patterns);
+    let mut found = parameters(cx, &patterns);
+    for (_, value) in found.iter_mut().filter(|(name, _)| name.eq_ignore_ascii_case(REQUIREPASS)) {
+        // A command, a file or another node may have replaced the password. Only its hash is stored.
+        let default = cx.shared.acl.default_user(&cx.shared.config.get());
+        if default.is_nopass() || !default.authenticates(value.as_bytes()) {
+            value.clear();
+        }
+    }
     w.map(found.len());
     for (name, value) in found {
         w.bulk(&name);

@@ -12,10 +12,10 @@ use crate::artifacts::file_store;
 use crate::cluster::identity::{self, IdentityFile};
 use crate::ops::config::{Durability, MIN_MEMORY_BYTES, RestoreArgs};
 use crate::ops::units::human_bytes;
-use crate::ops::{clock, entropy};
+use crate::ops::{atomic_file, clock, entropy};
 use crate::shard::convert_standalone::prepare_pools;
 use crate::shard::pool_file::{PoolFile, PoolLocation};
-use crate::shard::recovery::{STANDALONE_NODE, pool_path};
+use crate::shard::recovery::{RESTORED, STANDALONE_NODE, pool_path};
 use crate::tools::backup::{Progress, summary, verify};
 use crate::tools::eprint_line;
 
@@ -108,8 +108,7 @@ fn make<R: Read>(
     let header = backup.header();
     let backup_id = Some(header.id).filter(|_| header.shards > 0);
     prepare_pools(dir, Durability::Always, limit_bytes, backup_id)?;
-    std::fs::File::open(dir)
-        .and_then(|dir| dir.sync_all())
+    atomic_file::write(&dir.join(RESTORED), "")
         .map_err(|error| format!("{}: {error}", dir.display()))?;
     let done = match args.new_cluster {
         true => {
