@@ -77,6 +77,8 @@ enum Kind {
     Prepaid,
     /// See [`BufferBudget::lasting`].
     Lasting,
+    /// See [`Account::backlog`].
+    Backlog,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -181,6 +183,8 @@ impl BufferBudget {
             is_peer,
             reserved_bytes: AtomicU64::new(0),
             prepaid_bytes: AtomicU64::new(0),
+            backlog_bytes: AtomicU64::new(0),
+            peak_bytes: AtomicU64::new(0),
             refused_bytes: AtomicU64::new(0),
             waiters: AtomicU32::new(0),
         }))
@@ -225,6 +229,8 @@ impl State {
         if cost == 0 || own <= SMALL_BYTES as u64 {
             return Verdict::Shared;
         }
+        // The backlog cannot shrink before this claim is served.
+        let own = account.total_bytes() + cost;
         if own > limit_bytes {
             return Verdict::Refuse;
         }
@@ -242,8 +248,7 @@ impl State {
                 false => Verdict::Wait,
             };
         }
-        let shared = all - self.senior.as_ref().map_or(0, Account::held_bytes);
-        if shared <= limit_bytes / 2 && all + self.promised_bytes <= limit_bytes {
+        if self.fits_shared_half(limit_bytes, cost) {
             return Verdict::Shared;
         }
         // There is a senior whenever an account waits.
@@ -251,9 +256,15 @@ impl State {
         if may_lead && all <= limit_bytes { Verdict::Senior } else { Verdict::Wait }
     }
 
+    fn fits_shared_half(&self, limit_bytes: u64, bytes: u64) -> bool {
+        let all = self.used_bytes + bytes;
+        let shared = all - self.senior.as_ref().map_or(0, Account::held_bytes);
+        shared <= limit_bytes / 2 && all + self.promised_bytes <= limit_bytes
+    }
+
     /// Returns the memory that will not be released before `account` is served.
     fn held_by_other_waiters(&self, account: &Account) -> u64 {
-        let waiting = self.waiters.values().map(|it| (it.account.id(), it.account.held_bytes()));
+        let waiting = self.waiters.values().map(|it| (it.account.id(), it.account.total_bytes()));
         let others: BTreeMap<_, _> = waiting.filter(|(id, _)| *id != account.id()).collect();
         others.values().sum()
     }
@@ -271,11 +282,12 @@ impl State {
     }
 
     fn record(&mut self, account: &Account, kind: Kind, change: impl FnOnce(u64) -> u64) {
-        let (before, counter) = (account.held_bytes(), account.counter(kind));
+        let (before, counter) = (account.total_bytes(), account.counter(kind));
         counter.store(change(counter.load(Relaxed)), Relaxed);
-        self.used_bytes = self.used_bytes - before + account.held_bytes();
+        self.used_bytes = self.used_bytes - before + account.total_bytes();
+        account.0.peak_bytes.fetch_max(account.held_bytes(), Relaxed);
         if account.0.is_peer {
-            self.peer_bytes = self.peer_bytes - before + account.held_bytes();
+            self.peer_bytes = self.peer_bytes - before + account.total_bytes();
         }
     }
 
@@ -286,11 +298,11 @@ impl State {
         if self.senior.is_none() {
             // A waiter that holds nothing lets those go first whose memory it needs.
             let can_finish = |it: &&Waiter| {
-                it.account.held_bytes() > 0
+                it.account.total_bytes() > 0
                     || it.claim.bytes + self.held_by_other_waiters(&it.account) <= limit_bytes
             };
             let first = self.waiters.values().next();
-            let holder = || self.waiters.values().find(|it| it.account.held_bytes() > 0);
+            let holder = || self.waiters.values().find(|it| it.account.total_bytes() > 0);
             self.senior =
                 first.filter(can_finish).or_else(holder).or(first).map(|it| it.account.clone());
         }
@@ -314,6 +326,9 @@ struct Ledger {
     is_peer: bool,
     reserved_bytes: AtomicU64,
     prepaid_bytes: AtomicU64,
+    backlog_bytes: AtomicU64,
+    /// The most that it has held, without its backlog.
+    peak_bytes: AtomicU64,
     /// The total that was last refused, or 0.
     refused_bytes: AtomicU64,
     waiters: AtomicU32,
@@ -334,7 +349,11 @@ impl Account {
     }
 
     fn counter(&self, kind: Kind) -> &AtomicU64 {
-        if kind == Kind::Prepaid { &self.0.prepaid_bytes } else { &self.0.reserved_bytes }
+        match kind {
+            Kind::Ordinary | Kind::Lasting => &self.0.reserved_bytes,
+            Kind::Prepaid => &self.0.prepaid_bytes,
+            Kind::Backlog => &self.0.backlog_bytes,
+        }
     }
 
     /// Returns how much more the account would hold with the claim.
@@ -347,7 +366,11 @@ impl Account {
         self.0.budget
     }
 
-    /// Returns the bytes that it takes from the budget.
+    fn total_bytes(&self) -> u64 {
+        self.held_bytes() + self.0.backlog_bytes.load(Relaxed)
+    }
+
+    /// Returns the bytes that it takes from the budget, without its backlog.
     pub fn held_bytes(&self) -> u64 {
         self.0.reserved_bytes.load(Relaxed).max(self.0.prepaid_bytes.load(Relaxed))
     }
@@ -379,6 +402,12 @@ impl Account {
     /// Returns an empty reservation.
     pub fn reservation(&self) -> Reservation {
         self.empty(Kind::Ordinary)
+    }
+
+    /// Returns an empty reservation for input that is read ahead. It grows through
+    /// [`Reservation::try_grow_backlog`].
+    pub fn backlog(&self) -> Reservation {
+        self.empty(Kind::Backlog)
     }
 
     /// Waits for `bytes`.
@@ -423,7 +452,7 @@ impl Account {
                 Err(needed) => needed,
             };
             let limit = self.budget().limit_bytes();
-            let most = limit.saturating_sub(self.held_bytes());
+            let most = limit.saturating_sub(self.total_bytes());
             let wanted = (2 * needed).min(limit / 2).max(needed + needed / 4).min(most).max(needed);
             reservation = self.reserve(wanted as usize).await?;
         }
@@ -487,6 +516,31 @@ impl Reservation {
         bytes <= self.bytes() || self.try_grow(bytes - self.bytes())
     }
 
+    /// Adds `bytes` to a backlog, from the shared half. If its client `is_stalled`, and so depends
+    /// on being read, it may also use whatever nobody is waiting for.
+    #[must_use]
+    pub fn try_grow_backlog(&self, bytes: usize, is_stalled: bool) -> bool {
+        let (account, more_bytes) = (&self.account, bytes as u64);
+        let (mut state, limit_bytes) =
+            (account.budget().state.lock(), account.budget().limit_bytes());
+        // Leave room to execute the buffered requests, judging by the earlier ones.
+        let peak_bytes = account.0.peak_bytes.load(Relaxed);
+        let room_bytes = match is_stalled {
+            true => peak_bytes.clamp(limit_bytes / 8, limit_bytes / 2),
+            false => peak_bytes,
+        };
+        let needed_bytes = more_bytes + room_bytes.saturating_sub(account.held_bytes());
+        let is_available = state.fits_shared_half(limit_bytes, more_bytes)
+            || is_stalled && state.waiters.is_empty();
+        let is_granted = self.bytes() + bytes <= SMALL_BYTES
+            || is_available && state.used_bytes + needed_bytes <= limit_bytes;
+        if is_granted {
+            state.record(account, self.kind, |total| total + more_bytes);
+            self.bytes.fetch_add(more_bytes, Relaxed);
+        }
+        is_granted
+    }
+
     fn claim(&self, bytes: usize) -> Claim {
         Claim { bytes: bytes as u64, kind: self.kind }
     }
@@ -512,7 +566,7 @@ impl Reservation {
                 }
                 Verdict::Wait if !state.waiters[&ticket].is_overdue => Poll::Pending,
                 Verdict::Wait | Verdict::Refuse => {
-                    let total_bytes = account.held_bytes() + account.cost(claim);
+                    let total_bytes = account.total_bytes() + account.cost(claim);
                     account.0.refused_bytes.store(total_bytes, Relaxed);
                     Poll::Ready(Err(budget.refusal(total_bytes)))
                 }

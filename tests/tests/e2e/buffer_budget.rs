@@ -1,6 +1,7 @@
 //! One budget bounds a node's requests, copies, query rows and replies. The keys `a`, `b`, `c` and
 //! `d` are each on a different one of four shards.
 
+use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -340,4 +341,53 @@ fn a_long_pipeline_and_a_large_value_need_little_of_the_budget() {
     (0..40).for_each(|_| drop(ask(conn, &["APPEND", "large", &"v".repeat(MIB)])));
     let large = within_budget(&[&node], || ask(conn, &["GET", "large"]));
     assert_eq!(large.bytes().map(<[u8]>::len), Some(40 * MIB));
+}
+
+/// Queues reads whose replies exceed the socket buffers, then `mib` of writes. Returns the number of
+/// requests.
+fn queue_long_pipeline(conn: &mut Conn, mib: usize) -> u64 {
+    let value = "v".repeat(MIB / 16);
+    ask(conn, &["SET", "a", &value]);
+    (0..800).for_each(|_| conn.queue(&["GET", "a"]));
+    (0..16 * mib).for_each(|_| conn.queue(&["SET", "b", &value]));
+    800 + 16 * mib as u64
+}
+
+// Promise: reference/limits.md#long-pipelines
+#[test]
+#[ignore = "slow"]
+fn a_pipeline_that_is_sent_before_reading_uses_the_free_budget_or_is_closed() {
+    let (_scratch, node) = start(1);
+    let conn = &mut connect(&node);
+    let count = queue_long_pipeline(conn, 19);
+    conn.flush().expect("it is sent");
+    assert!(eventually(TIMEOUT, || node.number("buffer_memory_used") > 18 * MIB as u64));
+    conn.settle(count);
+
+    queue_long_pipeline(conn, 80);
+    let error = within_budget(&[&node], || conn.flush()).expect_err("it cannot fit");
+    assert!(matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe), "{error}");
+    assert!(node.eventually_logs("its pipeline exceeds buffer-memory"));
+    assert_eq!(node.number("client_query_buffer_limit_disconnections"), 1);
+    assert_all_released(&node);
+}
+
+// Promise: reference/limits.md#long-pipelines
+#[test]
+#[ignore = "slow"]
+fn a_pipeline_above_the_budget_only_slows_a_client_that_reads() {
+    let (_scratch, node) = start(1);
+    let mut writer = connect(&node);
+    let mut reader = Conn::over(writer.stream().try_clone().expect("a descriptor"));
+    let count = queue_long_pipeline(&mut writer, 64);
+    std::thread::scope(|scope| {
+        scope.spawn(|| writer.flush().expect("it is sent"));
+        // Too slowly for the node's socket to become writable within the timeout.
+        for _ in 0..25 {
+            reader.settle(1);
+            std::thread::sleep(Duration::from_millis(200));
+        }
+        reader.settle(count - 25);
+    });
+    assert_all_released(&node);
 }

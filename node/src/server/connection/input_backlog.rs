@@ -3,7 +3,7 @@
 //! Many clients send a whole pipeline before reading any reply, which would deadlock once both
 //! socket buffers are full. While waiting to send, the connection therefore keeps receiving into a
 //! backlog, up to the request size limit and within the node's buffer budget. Beyond that,
-//! backpressure applies until the client reads.
+//! backpressure applies, and a client that still does not read is closed.
 
 use std::collections::VecDeque;
 use std::io;
@@ -30,11 +30,14 @@ impl Backlog {
     pub(super) fn fill(
         &mut self,
         memory: &Reservation,
+        is_stalled: bool,
         read: impl FnOnce(&mut BytesMut) -> io::Result<usize>,
     ) -> Option<io::Result<usize>> {
         let mut chunk = match self.chunks.pop_back_if(|last| last.len() < last.capacity()) {
             Some(last) => last,
-            None => memory.try_grow(READ_BYTES).then(|| BytesMut::with_capacity(READ_BYTES))?,
+            None => memory
+                .try_grow_backlog(READ_BYTES, is_stalled)
+                .then(|| BytesMut::with_capacity(READ_BYTES))?,
         };
         let received = read(&mut chunk);
         self.len_bytes += received.as_ref().unwrap_or(&0);

@@ -40,7 +40,7 @@ pub(super) async fn interrupted(
     let mut timer = pin!(tokio::time::sleep(timeout.unwrap_or(MAX_TIMEOUT).min(MAX_TIMEOUT)));
     std::future::poll_fn(|cx| {
         // Keep reading to detect a disconnect; further requests are buffered.
-        socket.fill_backlog(cx);
+        socket.fill_backlog(cx, false);
         if socket.is_disconnected() || caller.thread.shared.stop.is_draining() {
             return Poll::Ready(Interrupt::Closed);
         }

@@ -37,6 +37,9 @@ const CHUNKS_PER_WRITE: usize = 64;
 /// Above this many queued bytes, a tenant's connections take turns sending.
 const LONG_MESSAGE_BYTES: u64 = 128 << 10;
 
+/// A client that reads nothing for this long is assumed to send its whole pipeline first.
+const STALLED_MS: u64 = 200;
+
 /// Why an idle connection woke up.
 enum WakeReason {
     /// Input has arrived.
@@ -219,22 +222,25 @@ impl Socket {
 
     /// Reads available input into the backlog and registers for more. Stops at the request size
     /// limit or the end of the buffer budget, which applies backpressure.
-    pub(super) fn fill_backlog(&self, cx: &mut Context<'_>) {
+    pub(super) fn fill_backlog(&self, cx: &mut Context<'_>, is_stalled: bool) {
         let mut backlog = self.backlog.borrow_mut();
         let before = backlog.len();
         let max_bytes = self.request_bytes_max.get();
-        while backlog.len() < max_bytes && self.stream.poll_read_ready(cx).is_ready() {
-            let memory = &self.client.buffers.backlog;
-            let Some(read) = backlog.fill(memory, |bytes| self.stream.try_read(bytes)) else {
-                break;
+        let (memory, mut is_full) = (&self.client.buffers.backlog, false);
+        while !is_full && self.stream.poll_read_ready(cx).is_ready() {
+            let read = match backlog.len() < max_bytes {
+                true => backlog.fill(memory, is_stalled, |bytes| self.stream.try_read(bytes)),
+                false => None,
             };
             match read {
-                Ok(1..) => self.thread.stats.count(Counter::total_reads_processed, 1),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                None => is_full = true,
+                Some(Ok(1..)) => self.thread.stats.count(Counter::total_reads_processed, 1),
+                Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => {}
                 // EOF or an error is noticed again after the backlog has been served.
-                Ok(0) | Err(_) => break,
+                Some(Ok(0) | Err(_)) => break,
             }
         }
+        self.client.set_backlog_full(is_full);
         let received = backlog.len() - before;
         if received > 0 {
             self.thread.stats.count(Counter::total_net_input_bytes, received as u64);
@@ -442,13 +448,15 @@ impl Socket {
     /// Waits until the socket is writable or the connection is killed. Keeps receiving meanwhile,
     /// since a client may send everything before it reads.
     pub(super) async fn writable(&self) -> Result<(), Disconnected> {
+        let mut is_stalled = false;
         std::future::poll_fn(|cx| {
             if self.client.is_killed() {
                 return Poll::Ready(Err(Disconnected));
             }
             let ready = self.stream.poll_write_ready(cx);
             if ready.is_pending() {
-                self.fill_backlog(cx);
+                is_stalled |= self.client.stalled_ms(clock::now()) >= STALLED_MS;
+                self.fill_backlog(cx, is_stalled);
                 self.account.iter().for_each(|account| account.recount(&self.client));
             }
             ready.map_err(|_| Disconnected)

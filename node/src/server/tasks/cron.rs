@@ -1,9 +1,11 @@
 //! Maintenance that runs every second: idle and stalled connections, the tracking table limit, and
 //! metric samples.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use super::drain::detect_read_progress;
 use crate::ops::buffer_budget::BUFFERS;
 use crate::ops::config::{ClientMemory, Settings};
 use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
@@ -26,6 +28,10 @@ const STALL_GRACE: Duration = Duration::from_secs(1);
 const OVERDRAWN_GRACE: Duration = Duration::from_millis(100);
 /// After no waiter has been served for this long, slow progress does not protect a client.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(5);
+/// A client that cannot be received from is closed once it has read nothing for this long.
+const JAMMED_TIMEOUT_MS: u64 = 3000;
+/// Such clients are checked once in this many reviews, since reading the send queues is costly.
+const REVIEWS_PER_JAM_CHECK: u32 = 10;
 /// Idle tenant accounts checked per second.
 const ACCOUNTS_PER_SWEEP: usize = 200;
 
@@ -97,9 +103,31 @@ pub fn enforce_client_memory(shared: &Shared, stats: &Stats) {
 
 /// Maintains the buffer budget. Never returns, and never waits for a shard.
 pub async fn maintain_buffers(shared: &Shared, stats: &Stats) {
+    let mut send_queues = BTreeMap::new();
     loop {
-        review_buffers(shared, &shared.config.get(), stats);
-        tokio::time::sleep(BUFFER_REVIEW_INTERVAL).await;
+        for _ in 0..REVIEWS_PER_JAM_CHECK {
+            review_buffers(shared, &shared.config.get(), stats);
+            tokio::time::sleep(BUFFER_REVIEW_INTERVAL).await;
+        }
+        close_jammed(shared, stats, &mut send_queues);
+    }
+}
+
+/// Closes the clients that will not read before they have sent more than the node can buffer.
+fn close_jammed(shared: &Shared, stats: &Stats, send_queues: &mut BTreeMap<u64, u64>) {
+    let (now, mut jammed) = (clock::now(), shared.clients.all());
+    jammed.retain(|client| client.is_jammed() && !client.is_killed());
+    jammed.sort_unstable_by_key(|client| client.id);
+    send_queues.retain(|id, _| jammed.binary_search_by_key(id, |client| client.id).is_ok());
+    detect_read_progress(&jammed, send_queues, now);
+    for client in jammed.iter().filter(|client| client.stalled_ms(now) >= JAMMED_TIMEOUT_MS) {
+        stats.count(Counter::client_query_buffer_limit_disconnections, 1);
+        tracing::warn!(
+            "closing client {}: it reads no replies, and its pipeline exceeds buffer-memory or \
+             client-query-buffer-limit",
+            client.address
+        );
+        client.kill();
     }
 }
 

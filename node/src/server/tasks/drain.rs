@@ -61,7 +61,11 @@ pub fn drain(shared: &Shared, threads: &[JoinHandle<()>]) {
 /// Detects read progress by comparing the kernel's send queues with the last values in `sent`.
 /// Writability is too coarse: it returns only after a third of the buffer, possibly megabytes, has
 /// drained.
-fn detect_read_progress(clients: &[Arc<Client>], sent: &mut BTreeMap<u64, u64>, now: Instant) {
+pub(super) fn detect_read_progress(
+    clients: &[Arc<Client>],
+    sent: &mut BTreeMap<u64, u64>,
+    now: Instant,
+) {
     if clients.iter().all(|client| client.waiting_bytes() == 0) {
         return;
     }

@@ -1,6 +1,7 @@
 //! Per-connection memory accounting and client eviction.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
@@ -18,18 +19,21 @@ pub struct Buffers {
     pub replies: Reservation,
     /// For the requests that arrive while replies are unread.
     pub backlog: Reservation,
+    /// Whether input is pending that the backlog has no room for.
+    is_backlog_full: AtomicBool,
 }
 
 impl Default for Buffers {
     fn default() -> Buffers {
         let account = BUFFERS.account();
         let [request, transaction, replies] = [(); 3].map(|()| account.reservation());
-        Buffers { request, transaction, replies, backlog: BUFFERS.lasting() }
+        let (backlog, is_backlog_full) = (account.backlog(), AtomicBool::new(false));
+        Buffers { request, transaction, replies, backlog, is_backlog_full }
     }
 }
 
 impl Buffers {
-    /// Returns the account of everything but the backlog.
+    /// Returns the client's account.
     pub fn account(&self) -> &Account {
         self.request.account()
     }
@@ -59,6 +63,16 @@ impl Client {
         self.retained_bytes()
             + self.query_bytes.load(Relaxed)
             + self.waiting_bytes().max(self.outbox.waiting_bytes())
+    }
+
+    /// Records whether input is pending that the backlog has no room for.
+    pub fn set_backlog_full(&self, is_full: bool) {
+        self.buffers.is_backlog_full.store(is_full, Relaxed);
+    }
+
+    /// Whether the node can neither send to the client nor receive from it.
+    pub fn is_jammed(&self) -> bool {
+        self.waiting_bytes() > 0 && self.buffers.is_backlog_full.load(Relaxed)
     }
 
     /// Returns the memory that closing the client would free.
