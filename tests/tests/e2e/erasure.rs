@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cairn_tests::artifacts;
 use cairn_tests::cluster::{Cluster, call_ok, open};
+use cairn_tests::continuous_backup::{Repository, await_point, start_nodes};
 use cairn_tests::node::{NodeOptions, binary, standalone_node};
 use cairn_tests::resp::{Conn, ask};
 use cairn_tests::scratch::{Medium, Scratch};
@@ -232,4 +233,24 @@ fn a_deleted_tenant_is_erased_from_snapshots_and_the_slow_log() {
     assert_gone(scratch.path(), address);
     assert!(!is_logged());
     cairn(address, "db erase nobody --deleted --yes").expect("a name that was released");
+}
+
+// Promise: reference/guarantees.md#erasure
+#[test]
+#[ignore = "slow"]
+fn an_erasure_on_idle_nodes_leaves_no_gap_in_a_continuous_backup() {
+    for (nodes, shards) in [(1, 1), (3, 2)] {
+        let [scratch, backups] = [Medium::Memory; 2].map(Scratch::new);
+        let cluster = start_nodes(scratch.path(), nodes, shards, &[]);
+        let (node, repository) = (cluster.node(0), Repository::in_directory(backups.path()));
+        let uploader = repository.uploader(node, &[]);
+        await_point(node);
+        call_ok(node.address(), &["CAIRN.IN", "ada", "SET", "key", SECRET]);
+        cairn(node.address(), "db erase ada --yes --timeout 60").expect("erased");
+        assert_eq!(files_with_secret(scratch.path()), [] as [PathBuf; 0]);
+        call_ok(node.address(), &["SET", "key", "later"]);
+        await_point(node);
+        uploader.stop();
+        assert_eq!(repository.ranges().len(), 1);
+    }
 }

@@ -118,20 +118,25 @@ impl Replica {
         if self.log.shard(self.shard).first.is_none_or(|first| first > index) {
             return None;
         }
-        let (term, purgeable) = self.read().store().purgeable_upto();
-        if purgeable < index {
+        if self.read().store().purgeable_upto().1 < index {
             self.pool.wipe_step(|store| store.request_checkpoints());
             return Some("a checkpoint");
         }
-        if self.leads() && self.has_member_before(purgeable) {
+        if !self.is_standalone() && self.leads() && self.has_member_before(index) {
             return Some("a member that lags");
         }
-        if self.retention.backup.lock().from.is_some_and(|from| from <= purgeable) {
-            return Some("the continuous backup, which has yet to upload the log");
+        // The uploader can continue after its last entry even if that is purged.
+        if self.retention.backup.lock().from.is_some_and(|uploaded| uploaded < index) {
+            return Some("the continuous backup; if you have stopped it, run CAIRN.BACKUP FORGET");
         }
-        let upto = LogId::new(term, purgeable);
-        self.retention.release_upto(upto);
-        self.purge_log(upto);
+        // The read fails if the entry has just been purged. The next append reports other errors.
+        if let Some(last) =
+            self.log.read(self.shard, index..index.next(), 0).ok().and_then(|mut it| it.pop())
+        {
+            let upto = LogId::new(last.term, index);
+            self.retention.release_upto(upto);
+            self.purge_log(upto);
+        }
         Some("the log to be purged")
     }
 
