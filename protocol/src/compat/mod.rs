@@ -132,6 +132,8 @@ pub enum Rule {
     FullStreamState,
     /// The winner of a merge conflict supplies all keys of a LangGraph thread, item or file.
     MergeUnits,
+    /// A page of postings is renamed when it loses its first list, so that no deleted term stays.
+    RenamedPostingPages,
     /// A rollback restores the merge bases of the database's branches.
     RollbackRestoresBases,
     /// A tenant's KEEP limit rejects a snapshot instead of dropping the oldest.
@@ -196,7 +198,10 @@ impl Rule {
             | Rule::UserIds
             | Rule::ValuePatches => 5,
             Rule::EntriesReadAfterGap | Rule::FullStreamState => 6,
-            Rule::MergeUnits | Rule::RollbackRestoresBases | Rule::TenantSnapshotQuota => 6,
+            Rule::MergeUnits
+            | Rule::RenamedPostingPages
+            | Rule::RollbackRestoresBases
+            | Rule::TenantSnapshotQuota => 6,
         }
     }
 

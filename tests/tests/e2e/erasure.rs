@@ -254,3 +254,29 @@ fn an_erasure_on_idle_nodes_leaves_no_gap_in_a_continuous_backup() {
         assert_eq!(repository.ranges().len(), 1);
     }
 }
+
+// Promise: reference/guarantees.md#erasure
+#[test]
+#[ignore = "slow"]
+fn an_index_keeps_no_term_of_an_erased_key() {
+    let (scratch, node) = standalone_node();
+    let address = node.address();
+    call_ok(address, &["CAIRN.TENANT", "CREATE", "acme"]);
+    let mut conn = connect(address, "@acme");
+    ask(&mut conn, &["EVAL", "return 1", "0"]);
+    ask(&mut conn, &["FT.CREATE", "people", "SCHEMA", "name", "TEXT", "email", "TAG"]);
+    // Every other term is erased, so that many of them name a page, also during merges of segments.
+    for number in 0..3000 {
+        let word = format!("w{number:04}{}", if number % 2 == 0 { SECRET } else { "plain" });
+        conn.queue(&["HSET", &number.to_string(), "name", &word, "email", &word]);
+    }
+    conn.settle(3000);
+    let keys = (0..3000).step_by(2).map(|number| format!(" --only {number}")).collect::<String>();
+    cairn(address, &format!("db erase @acme --yes{keys}")).expect("erased");
+    assert_gone(scratch.path(), address);
+    for (query, count) in [("w2999plain", 1), ("@email:{w0001plain}", 1), ("w01*", 50)] {
+        let found = ask(&mut conn, &["FT.SEARCH", "people", query, "LIMIT", "0", "0"]);
+        assert_eq!(found.items()[0].int(), Some(count), "{query}");
+    }
+    cairn(address, "db erase @acme --yes").expect("a tenant that has a script");
+}

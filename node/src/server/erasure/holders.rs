@@ -93,7 +93,8 @@ fn in_root(view: &View<'_>, target: Target<'_>, keys: &[Vec<u8>]) -> StoreResult
     // CAIRN.DB FORGET in a family's first database deletes all of the family.
     let is_whole_family = keys.is_empty() && db == db.family();
     let mut members = view.family(db)?;
-    members.retain(|(member, _)| *member != db);
+    // A tenant's scripts and functions are in a hidden member, and go only with the tenant.
+    members.retain(|(member, _)| *member != db && !database::is_hidden(member.0));
     let mut holders = Vec::new();
     for (member, info) in members.into_iter().chain([(db, DbInfo::default())]) {
         let mut holds = keys.is_empty() && !view.is_empty(member);

@@ -137,6 +137,12 @@ impl<'a> Page<'a> {
         Ok((found, range))
     }
 
+    /// Whether the page begins with another list than the one in its name.
+    pub(super) fn has_lost_first_list(mut self) -> Result<bool> {
+        let named = self.list();
+        Ok(self.take()?.is_some_and(|first| named.strip_prefix(first.shared) != Some(first.rest)))
+    }
+
     /// Appends a block, encoded relative to this page's name.
     pub(super) fn write(&self, list: &[u8], block: &Block<'_>, out: &mut Vec<u8>) {
         let shared = shared_len(self.list(), list);

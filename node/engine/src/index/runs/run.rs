@@ -1,5 +1,6 @@
 //! A run: posting lists sorted by name, in [pages](super::page) with a common name prefix.
 
+use cairn_protocol::compat::Rule;
 use cairn_store::{Edit, NameCursor, Result, Tree};
 
 use super::block::{Block, POSTINGS_MAX, Unpacked};
@@ -216,12 +217,37 @@ impl Run {
         unpacked.pack(|block| page.write(list, block, &mut new));
         new.extend_from_slice(&page.bytes[range.end..]);
         let (name, bytes) = new.split_at(page.name.len());
+        if positions.is_none() && self.rename_if_stale(edit, Page { name, bytes })? {
+            return Ok(());
+        }
         match new.len() {
             _ if bytes.is_empty() => edit.remove_named(name).map(drop),
             ..SMALL_BYTES if positions.is_none() => self.join(edit, Page { name, bytes }),
             ..=PAGE_BYTES => edit.put_named(name, bytes).map(drop),
             _ => self.split(edit, Page { name, bytes }),
         }
+    }
+
+    /// Stores a page under the name of its first list, if its name is that of a list that it has
+    /// lost: the term may be personal data. Returns whether it did. A later name shares longer
+    /// prefixes with the blocks, so the page does not grow.
+    fn rename_if_stale(self, edit: &mut Edit<'_>, page: Page<'_>) -> Result<bool> {
+        if !edit.supports(Rule::RenamedPostingPages) || !page.has_lost_first_list()? {
+            return Ok(false);
+        }
+        let (mut writer, mut rest, mut list) = (PageWriter::new(self), page, Vec::new());
+        while let Some(next) = rest.take()? {
+            let block = next.read(&mut list)?;
+            writer.push(&list, &block);
+        }
+        edit.remove_named(page.name)?;
+        for (name, bytes) in writer.finish().iter() {
+            match name.len() + bytes.len() {
+                ..SMALL_BYTES => self.join(edit, Page { name, bytes })?,
+                _ => edit.put_named(name, bytes).map(drop)?,
+            }
+        }
+        Ok(true)
     }
 
     /// Stores a small page, merged with a neighbour if they fit.
@@ -268,6 +294,9 @@ impl Run {
             return edit.remove_named_between(&self.prefix(), &self.name(END, &[]));
         };
         edit.remove_named_between(&self.prefix(), left.name)?;
+        if self.rename_if_stale(edit, left)? {
+            return Ok(());
+        }
         edit.put_named(left.name, left.bytes).map(drop)
     }
 }
