@@ -65,6 +65,7 @@ impl Throttle {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "the header can be a date")]
 fn retry_after<B>(reply: &Response<B>) -> Option<Duration> {
     let text = reply.headers().get(RETRY_AFTER)?.to_str().ok()?.trim();
     if let Ok(seconds) = text.parse() {

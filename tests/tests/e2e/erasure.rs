@@ -261,7 +261,7 @@ fn an_erasure_on_idle_nodes_leaves_no_gap_in_a_continuous_backup() {
 fn an_index_keeps_no_term_of_an_erased_key() {
     let (scratch, node) = standalone_node();
     let address = node.address();
-    call_ok(address, &["CAIRN.TENANT", "CREATE", "acme"]);
+    call_ok(address, &["CAIRN.TENANT", "CREATE", "acme", "TIMELIMIT", "60000"]);
     let mut conn = connect(address, "@acme");
     ask(&mut conn, &["EVAL", "return 1", "0"]);
     ask(&mut conn, &["FT.CREATE", "people", "SCHEMA", "name", "TEXT", "email", "TAG"]);

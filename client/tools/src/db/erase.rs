@@ -13,6 +13,7 @@ use crate::base::program_name::with_program_name;
 use crate::base::terminal::{Report, escaped, warn};
 
 const SHARDABLE_DATABASES: u64 = 16;
+const KEYS_PER_DEL: usize = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the wipe waits for one thing before it says so.
 const NOTICE_DELAY: Duration = Duration::from_secs(5);
@@ -133,7 +134,17 @@ async fn delete(client: &Client, database: &str, keys: &[String], holder: &Holde
         },
         "snapshot" => own.db_drop(name).await,
         "base" => own.db_forget().await,
-        _ => own.call(Cmd::new("DEL").args(keys)).await.map(|_: u64| ()),
+        _ => {
+            // Few at a time, because a tenant's time limit applies to each command.
+            let deletions = keys.chunks(KEYS_PER_DEL).map(|keys| Cmd::new("DEL").args(keys));
+            let delete_all = async {
+                for deletion in deletions {
+                    own.call::<u64>(deletion).await?;
+                }
+                Ok(())
+            };
+            delete_all.await
+        }
     };
     match outcome {
         // It went with an earlier holder.
