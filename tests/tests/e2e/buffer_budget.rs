@@ -305,7 +305,7 @@ fn what_reads_and_scripts_collect_is_within_the_budget() {
 fn a_part_above_500_mib_is_refused_without_being_copied() {
     let (_scratch, node) = start(4);
     let (conn, value) = (&mut connect(&node), "v".repeat(4 * MIB));
-    drop(conn.call(&["CONFIG", "SET", "buffer-memory", "4gb"]));
+    ask(conn, &["CONFIG", "SET", "buffer-memory", "4gb"]);
     ask(conn, &["MULTI"]);
     ask(conn, &["SET", "a", "v"]);
     (0..126).for_each(|_| drop(ask(conn, &["SET", "b", &value])));

@@ -41,6 +41,7 @@ use cairn_protocol::resp::Argv;
 use cairn_store::{Db, View};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use self::initial_sync::UserSyncState;
 use self::log::Log;
@@ -295,8 +296,12 @@ pub fn refresh_users(shared: &Shared) {
 pub async fn catch_up(shared: &Shared, stats: &Stats, changes: u64) {
     let (start, mut backoff) = (clock::now(), Backoff::fast());
     loop {
-        shared.first_replica().wait_for_data().await;
-        refresh_users(shared);
+        // A restarted member serves while its pool waits for syncs, so it must not wait for that.
+        if shared.acl.changes() < changes
+            && timeout(REPLICA_TIMEOUT, shared.first_replica().wait_for_data()).await.is_ok()
+        {
+            refresh_users(shared);
+        }
         if shared.acl.changes() < changes && start.elapsed() >= REPLICA_TIMEOUT {
             initial_sync::fetch_users(shared, stats).await;
         }

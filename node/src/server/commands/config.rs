@@ -12,8 +12,9 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::media::is_device;
 
 use super::{Context, FollowUp, SharedSettings};
+use crate::ops::buffer_budget::BUFFERS;
 use crate::ops::config::{self, MIN_MEMORY_BYTES, SetError, Settings, TlsSettings};
-use crate::ops::host;
+use crate::ops::{clock, host};
 use crate::server::acl;
 use crate::server::acl::metadata::PasswordSource;
 use crate::server::acl::password_check::check_tenants;
@@ -139,6 +140,9 @@ pub(super) fn set(
     let changed = cx.shared.config.set(&own, |changed| renew_certificate(cx, &own, &changed.tls));
     let changed = changed.map_err(|refusal| WireError::Custom(refusal.text()))?;
     cx.shared.log.set(changed.log_level);
+    if let Some(limit_bytes) = changed.buffer_bytes {
+        BUFFERS.review(limit_bytes, clock::now());
+    }
     notifications::update_interest(cx.shared);
     for router in cx.shared.shards.running() {
         router.replica().set_eviction(changed.eviction());

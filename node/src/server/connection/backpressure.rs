@@ -133,14 +133,20 @@ impl ReadWindow {
     /// The window opens to at most this multiple of the last batch.
     const GROWTH: u64 = 16;
 
+    /// Returns the keys that the next batch may read, given the connection's output so far.
+    pub(super) fn next_keys_max(&self, output_bytes: u64) -> u64 {
+        if self.keys == 0 {
+            return self.keys_max;
+        }
+        let reply_bytes = output_bytes.saturating_sub(self.output_bytes).max(1);
+        let fitting = self.keys * 2 * BUFFERS.flush_bytes() as u64 / reply_bytes;
+        fitting.min(self.keys_max.max(Self::GROWTH * self.keys))
+    }
+
     /// Counts a batched read. Returns whether the batch is full.
     fn add(&mut self, keys: u64, output_bytes: u64) -> bool {
         if std::mem::take(&mut self.is_submitted) {
-            if self.keys > 0 {
-                let reply_bytes = output_bytes.saturating_sub(self.output_bytes).max(1);
-                let fitting = self.keys * 2 * BUFFERS.flush_bytes() as u64 / reply_bytes;
-                self.keys_max = fitting.min(self.keys_max.max(Self::GROWTH * self.keys));
-            }
+            self.keys_max = self.next_keys_max(output_bytes);
             (self.keys, self.output_bytes) = (0, output_bytes);
         }
         self.keys += keys;

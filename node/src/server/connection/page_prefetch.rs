@@ -10,6 +10,7 @@ use cairn_protocol::database_name::DatabaseName;
 use cairn_store::{Db, Lookup};
 use futures_util::future::join_all;
 
+use super::backpressure::values_read;
 use super::database_names::NameResolver;
 use super::{Connection, Requests};
 use crate::ops::metrics::Counter;
@@ -26,10 +27,12 @@ impl Connection {
         let is_unverified = !self.caller.thread.shared.scrubbing.trusted.load(Ordering::Relaxed);
         let (mut selected, mut all) =
             (Some(self.caller.session.db), Vec::<(Arc<Replica>, Vec<Lookup<'_>>)>::new());
-        // A transaction is prefetched at EXEC. A read that follows a batched command joins its batch, and
-        // is counted there.
+        // A transaction is prefetched at EXEC. A read that follows a batched command joins its batch until
+        // the read window is full, and is counted there.
         let (mut is_queued, mut is_batched, mut count) =
             (self.caller.session.queue.is_some(), false, 0);
+        let (window, mut joined) =
+            (self.read_window.next_keys_max(self.socket.sent_bytes.get()), 0);
         for at in 0..requests.len() {
             let argv = requests.argv(at);
             let Ok(spec) = resolve(argv) else { continue };
@@ -69,6 +72,10 @@ impl Connection {
             let before = all[place].1.len();
             add_lookups(spec, Db(db), argv, &mut all[place].1);
             count += if is_batched { 0 } else { all[place].1.len() - before };
+            joined += if is_batched && !is_write { values_read(spec, argv) as u64 } else { 0 };
+            if joined >= window.max(1) {
+                (is_batched, joined) = (false, 0);
+            }
         }
         let stats = &self.caller.thread.stats;
         stats.count(Counter::paged_lookups, count as u64);
