@@ -101,7 +101,7 @@ impl NodeWipe {
                         let replica = router.replica();
                         replica.purge_for_wipe(LogIndex(*ends.get(&replica.shard().0)?))
                     };
-                    let awaited = shared.shards.running().iter().filter_map(purge).last();
+                    let awaited = shared.shards.running().iter().map(purge).fold(None, Option::or);
                     if !log.finish_wipe().map_err(|error| error.to_string())? {
                         return Ok(awaited.or(Some("old log segments to be released")));
                     }
