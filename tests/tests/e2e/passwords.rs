@@ -96,6 +96,23 @@ fn config_get_shows_only_a_password_that_works() {
     assert_eq!(shown(&node, "second"), "first");
 }
 
+#[test]
+fn config_rewrite_brings_back_no_revoked_password() {
+    let scratch = Scratch::new(Medium::Memory);
+    let file = scratch.path().join("redis.conf");
+    fs::write(&file, "requirepass first\n").expect("written");
+    let node = NodeOptions::new(&scratch.path().join("node")).set("config", text(&file)).start();
+    let steps = [
+        "AUTH first",
+        "CONFIG SET requirepass second",
+        "ACL SETUSER default resetpass >third",
+        "CONFIG REWRITE",
+    ];
+    check(&mut node.connect(), &steps.map(|step| (step, "OK")));
+    let node = node.kill9().start();
+    assert_eq!(accepted_password(&node, &["first", "second", "third"]), Some("third"));
+}
+
 /// Older builds left only a marker file.
 #[test]
 fn a_directory_whose_password_was_not_stored_needs_it() {

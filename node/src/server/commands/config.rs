@@ -29,14 +29,23 @@ use crate::shard::recovery::pool_path;
 const MAXMEMORY: &str = "maxmemory";
 const REQUIREPASS: &[u8] = b"requirepass";
 
+/// Whether this node's `requirepass` still holds. A command, a file or another node may have replaced
+/// it, and only the hash of the new one is stored.
+fn is_current_password(cx: &Context<'_>, password: &str) -> bool {
+    let default = cx.shared.acl.default_user(&cx.shared.config.get());
+    if default.is_nopass() {
+        password.is_empty()
+    } else {
+        default.authenticates(password.as_bytes())
+    }
+}
+
 /// CONFIG GET pattern ...
 pub(super) fn get(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) {
     let patterns: Vec<&[u8]> = argv.iter().skip(2).collect();
     let mut found = parameters(cx, &patterns);
     for (_, value) in found.iter_mut().filter(|(name, _)| name.eq_ignore_ascii_case(REQUIREPASS)) {
-        // A command, a file or another node may have replaced the password. Only its hash is stored.
-        let default = cx.shared.acl.default_user(&cx.shared.config.get());
-        if default.is_nopass() || !default.authenticates(value.as_bytes()) {
+        if !is_current_password(cx, value) {
             value.clear();
         }
     }
@@ -269,6 +278,8 @@ pub(super) fn rewrite(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<FollowUp, 
     let rewritten = cx.shared.config.with_set_names(|names| {
         let settings = cx.shared.config.get();
         let mut names: Vec<&[u8]> = names.iter().map(String::as_bytes).collect();
+        // The next start would take a revoked password for a new one.
+        names.retain(|name| *name != REQUIREPASS || is_current_password(cx, &settings.requirepass));
         if let Some(file) =
             settings.requirepass_file.as_ref().filter(|_| names.contains(&REQUIREPASS))
         {
