@@ -240,13 +240,7 @@ fn corruption_does_not_abort_an_acknowledged_write() {
     let node = node.stop().0.start();
     assert_eq!(text(&mut node.connect(), &["COPY", "balance", "copy"]), "1");
     let options = node.kill9();
-    // Without its resume file, the node replays the log from the last checkpoint.
-    for entry in fs::read_dir(scratch.path()).expect("a directory") {
-        let path = entry.expect("an entry").path();
-        if path.to_string_lossy().ends_with("resume") {
-            fs::remove_file(path).expect("removed");
-        }
-    }
+    remove_resume_files(&scratch);
     while corrupt_file(&pool_inspection::path_of(scratch.path(), 0), "1000-dollars") {}
     let node = options.start();
     let refusal = text(&mut node.connect(), &["SET", "other", "x"]);
@@ -277,6 +271,16 @@ fn node_statistics_cover_all_shards() {
     assert!(process::eventually(TIMEOUT, || passes() >= 3));
     assert_eq!(node.info("scrub_damaged_blocks"), "1");
     let reply = text(&mut node.connect(), &["HSET", "b", "f777", "new"]);
+    assert!(reply.starts_with("CORRUPT"), "{reply}");
+
+    // The shard halts if the replay of an acknowledged write meets corruption.
+    let node = node.stop().0.set("epoch-ms", "60000").start();
+    assert_eq!(text(&mut node.connect(), &["HSET", "b", "f888", "new"]), "0");
+    let options = node.kill9();
+    remove_resume_files(&scratch);
+    while corrupt_file(&pool_inspection::path_of(scratch.path(), 1), "content-888-") {}
+    let node = options.start();
+    let reply = text(&mut node.connect(), &["HSET", "b", "f1", "new"]);
     assert!(reply.starts_with("MISCONF"), "{reply}");
     let check = |node: &Node| {
         let metrics = http::get(node.console(), "/metrics", &[]).expect("answered").body;
@@ -442,5 +446,15 @@ fn a_flipped_byte_in_the_last_acknowledged_record_is_refused() {
         assert!(corrupt_file(&segment, "the-last-value"));
         let refusal = options.try_start().expect_err("the write was acknowledged").text;
         assert!(refusal.contains("000001.seg") && refusal.contains("cairn repair"), "{refusal}");
+    }
+}
+
+/// Makes a killed node replay its log from the last checkpoint.
+fn remove_resume_files(scratch: &Scratch) {
+    for entry in fs::read_dir(scratch.path()).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        if path.to_string_lossy().ends_with("resume") {
+            fs::remove_file(path).expect("removed");
+        }
     }
 }
