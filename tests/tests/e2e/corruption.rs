@@ -253,7 +253,8 @@ fn node_statistics_cover_all_shards() {
     const TIMEOUT: Duration = Duration::from_secs(60);
     let scratch = Scratch::new(Medium::Memory);
     let options = NodeOptions::new(scratch.path()).set("shards", "2").set("scrub-rate", "10000");
-    let node = options.set("http-port", "0").expecting(Fault::Corruption).start();
+    let options = options.expecting(Fault::Corruption).expecting(Fault::AbortedOperation);
+    let node = options.set("http-port", "0").start();
     await_sharded(node.address(), 2, TIMEOUT);
     let mut conn = node.connect();
     // Key `b` hashes to the first data shard, so the scrubber visits the corrupt pool first and an
