@@ -122,7 +122,11 @@ fn every_crash(granularity: Granularity) {
 }
 
 /// Call sites whose removal no crash exposes, with the reason for keeping each.
-const NOT_NEEDED: [(&str, &str); 3] = [
+const NOT_NEEDED: [(&str, &str); 4] = [
+    (
+        "Flush at alloc/wipe.rs `mem.flush(at, len);` #1",
+        "recovery reads no free space; but erased bytes would survive a power loss",
+    ),
     (
         "Fence at pool/checkpoint.rs `self.write_superblock()?;` #2",
         "the fence of the next commit comes before a superblock is written over; but until then \

@@ -11,6 +11,7 @@ pub fn all() -> Vec<Scenario> {
         overwritten(),
         collections(),
         database_dropped(),
+        wiped(),
         long_value(),
         snapshots(),
         rolled_back(),
@@ -95,6 +96,22 @@ fn database_dropped() -> Scenario {
     life.put("after", b"all");
     life.checkpoint();
     life.end("a database dropped and reclaimed")
+}
+
+fn wiped() -> Scenario {
+    let mut life = RecordedPool::create(1);
+    life.put("kept", b"one value");
+    life.put("erased", b"another");
+    life.checkpoint();
+    life.remove("erased");
+    let epoch = life.store.epoch();
+    while !life.store.free_dead_upto(epoch) {
+        life.checkpoint();
+    }
+    (0..).take_while(|slab| life.store.wipe_slab(*slab).unwrap()).for_each(drop);
+    life.put("after", b"the wipe");
+    life.checkpoint();
+    life.end("free space wiped")
 }
 
 fn long_value() -> Scenario {
