@@ -140,7 +140,7 @@ impl Chunk {
         Chunk::read_as::<true>(mem, pointer)
     }
 
-    /// Like [`Chunk::read`], for a chunk that only steers a search. A trusted chunk is not verified.
+    /// Like [`Chunk::read`], for a chunk that a search only traverses. A trusted chunk is not verified.
     #[inline]
     pub fn peek(mem: &Mem, pointer: u64) -> Result<Chunk> {
         Chunk::read_as::<false>(mem, pointer)

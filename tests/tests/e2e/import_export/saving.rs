@@ -104,7 +104,7 @@ fn snapshots_and_branches_do_not_stop_saves() {
     let (options, status, log) = node.wait();
     assert!(status.success() && log.contains("all data except 2 snapshots or branches"), "{log}");
     assert!(checked(&dump).contains("whole: 3 keys"));
-    // Whoever is about to delete the pool learns that it has more than the file.
+    // The error warns the operator that the pool holds data that no file has.
     fs::write(&dump, "of Redis").expect("written");
     assert!(options.try_start().expect_err("which one?").text.contains("no file has"));
 }
