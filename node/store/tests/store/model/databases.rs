@@ -102,7 +102,7 @@ fn settled_bytes(store: &mut Store, checkpointer: &mut Checkpointer) -> u64 {
     store.usage().live_bytes
 }
 
-// Promise: reference/benchmarks.md#databases
+// Promise: reference/databases.md#snapshots
 #[test]
 #[ignore = "slow"]
 fn forks_use_space_only_for_differences_and_release_it() {
@@ -149,7 +149,7 @@ fn compaction_copies_nothing_that_forks_share() {
     assert_consistent(&mem);
 }
 
-// Promise: reference/benchmarks.md#databases
+// Promise: reference/databases.md#snapshots
 #[test]
 #[ignore = "slow"]
 fn a_database_of_ten_keys_takes_less_than_a_kilobyte() {
