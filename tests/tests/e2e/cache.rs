@@ -274,7 +274,7 @@ fn a_full_cache_stays_full_while_sizes_drift() {
     }
 }
 
-// Promise: guides/cache.md#lmcache
+// Promise: guides/ml-stores.md#lmcache
 #[test]
 #[ignore = "slow"]
 fn chunks_of_several_writers_never_find_a_cache_full() {
