@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_tests::cluster::{Cluster, await_sharded, call_retrying, open};
+use cairn_tests::cluster::{Cluster, await_sharded, call_retrying, layout, open};
 use cairn_tests::process::{self, eventually};
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -31,6 +31,32 @@ impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
+}
+
+/// Applies `fault` to node `at` while it leads a shard, until node 0 has had to repeat a batch. The
+/// node can lose its leadership just before the fault, so this may take several attempts.
+fn interrupt_leader(
+    cluster: &mut Cluster,
+    at: usize,
+    fault: impl Fn(&mut Cluster),
+    recover: impl Fn(&mut Cluster),
+) {
+    let id = cluster.node(at).info("raft_node");
+    let has_repeated = (0..5).any(|_| {
+        let leads = || {
+            let layout = layout(cluster.node(0).address());
+            let mut shards = layout["shards"].as_array().expect("shards").iter();
+            shards.any(|shard| shard["leader"] == *id && shard["slots"][0].is_array())
+        };
+        assert!(eventually(TIMEOUT, leads), "node {at} gets no shard to lead");
+        let before = cluster.node(0).number("repeated_batches");
+        fault(cluster);
+        let has_repeated =
+            eventually(TIMEOUT / 8, || cluster.node(0).number("repeated_batches") > before);
+        recover(cluster);
+        has_repeated
+    });
+    assert!(has_repeated, "no batch to node {at} was repeated");
 }
 
 #[test]
@@ -63,16 +89,22 @@ fn each_write_runs_once_through_resharding_and_failovers() {
         call_retrying(address, &["TRYAGAIN"], &["CAIRN.CLUSTER", "SHARDS", "6"]);
         await_sharded(address, 6, TIMEOUT);
         await_progress();
-        process::pause(cluster.node(2).pid());
-        std::thread::sleep(Duration::from_secs(2));
-        process::signal(cluster.node(2).pid(), "CONT");
-        await_progress();
-        cluster.kill9(1);
+        let merges = || cluster.node(0).number("merged_batches") > 1000;
+        assert!(eventually(TIMEOUT, merges), "too few batches are merged");
+        let pid = cluster.node(2).pid();
+        interrupt_leader(
+            &mut cluster,
+            2,
+            |_| process::pause(pid),
+            |_| process::signal(pid, "CONT"),
+        );
         await_progress();
         cluster.set_for(1, "raft-workers", "2");
-        cluster.up(1);
+        let restart = |cluster: &mut Cluster| {
+            await_progress();
+            cluster.up(1);
+        };
+        interrupt_leader(&mut cluster, 1, |cluster| cluster.kill9(1), restart);
         await_progress();
     });
-    let node = cluster.node(0);
-    assert!(node.number("merged_batches") > 1000 && node.number("repeated_batches") > 0);
 }
