@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import os
 import shutil
-import socket
-import subprocess
-import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
+import kit
 import pytest
 import redis
 
@@ -117,38 +116,15 @@ class Overtaken(redis.Redis):
 
 
 def free_port() -> int:
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        return int(free.getsockname()[1])
+    return kit.free_ports()[0]
 
 
 @contextmanager
-def redis_server(directory: Path, *options: str) -> Iterator[str]:
+def redis_server(directory: Path, options: kit.Options | None = None) -> Iterator[str]:
     if REDIS is None:
         pytest.skip("needs redis-server")
-    port = free_port()
-    words = [REDIS, "--port", str(port), "--bind", "127.0.0.1", "--dir", str(directory)]
-    process = subprocess.Popen([*words, "--save", "", *options], stdout=subprocess.DEVNULL)
-    try:
-        url = f"redis://127.0.0.1:{port}"
-        until(lambda: answers(url))
-        yield url
-    finally:
-        process.terminate()
-        process.wait()
+    with kit.Redis(directory / "redis", options or {}) as server:
+        yield server.url
 
 
-def until(holds: Callable[[], bool]) -> None:
-    """Poll until a condition holds, failing after 30 seconds."""
-    deadline = time.monotonic() + 30
-    while not holds():
-        assert time.monotonic() < deadline, "this did not come true"
-        time.sleep(0.02)
-
-
-def answers(url: str) -> bool:
-    with redis.Redis.from_url(url) as client:
-        try:
-            return bool(client.ping())
-        except redis.ConnectionError:
-            return False
+until = partial(kit.until, "a condition")

@@ -29,7 +29,7 @@ def port(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
             yield direct
     else:
         with redis_server(
-            directory, "--cluster-enabled", "yes", "--cluster-port", str(free_port())
+            directory, {"cluster-enabled": "yes", "cluster-port": free_port()}
         ) as url:
             yield _with_all_slots(url)
 

@@ -14,12 +14,20 @@ import redis
 
 import cairn_kv
 
-from .conftest import answers, until
+from .conftest import until
 
 
 def _get(url: str, key: str) -> bytes | None:
     with redis.Redis.from_url(url) as client:
         return client.get(key)
+
+
+def answers(url: str) -> bool:
+    with redis.Redis.from_url(url) as client:
+        try:
+            return bool(client.ping())
+        except redis.ConnectionError:
+            return False
 
 
 def test_what_is_in_its_directory_stays(tmp_path: Path) -> None:

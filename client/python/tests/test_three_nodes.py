@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import random
 import signal
 import subprocess
 import sys
@@ -11,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+import kit
 import pytest
 import redis
 
@@ -29,19 +29,11 @@ from .test_once import LOSE_REPLY, Lossy
 
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[list[str]]:
-    # The nodes' other ports are up to 10000 above these.
-    port = random.randrange(10_000, 20_000, 10)
-    words = ["dev", "--port", str(port), "--dir", str(tmp_path), "--memory", "256mb"]
-    variables = {**os.environ, "CAIRN_ALLOW_UNAUTHENTICATED": "yes"}  # for a tenant
-    process = subprocess.Popen([os.environ.get("CAIRN_BIN", "cairn"), *words], env=variables)
-    try:
-        urls = [f"redis://127.0.0.1:{port + number}" for number in range(3)]
-        for url in urls:
-            until(lambda url=url: _writes(url))
-        yield urls
-    finally:
-        process.send_signal(signal.SIGINT)
-        process.wait()
+    with kit.Cluster(tmp_path, 3, {"memory": "256mb", "allow-unauthenticated": "yes"}) as cluster:
+        yield [node.url for node in cluster.nodes]
+        # Tests kill nodes by their process ID, which must not count as a failure.
+        for node in cluster.nodes:
+            node.kill()
 
 
 def _writes(url: str) -> bool:

@@ -61,7 +61,7 @@ async def test_only_the_runs_that_succeed_are_remembered(nodes: Nodes, moment: s
 
     async def kill() -> Counter[str]:
         await is_time.wait()
-        nodes.kill(leader)
+        leader.kill()
         then = reached.copy()
         await asyncio.to_thread(nodes.revive, leader)
         return then

@@ -129,9 +129,8 @@ def test_libraries_continue_through_a_failover(nodes: Nodes) -> None:
         results = threads.map(repeat, uses)
         try:
             await_progress()
-            until(nodes.other_leaders)
-            leader = nodes.other_leaders().pop()
-            nodes.kill(leader)
+            leader = until(nodes.other_leaders).pop()
+            leader.kill()
             await_progress()
             nodes.revive(leader)
             await_progress()

@@ -9,9 +9,10 @@ from collections.abc import Sequence
 from contextlib import closing
 from typing import NamedTuple
 
+from kit import HOST, TIMEOUT_S, Node, RigError, check
 from lmcache_redis import LMCacheRedisClient
 
-from nodes import HOST, MIB, TIMEOUT_S, Node, RigError, Settings, check, cluster, measured, routes
+from nodes import MIB, Settings, cluster, measured, routes
 
 _BATCH_CHUNKS = 4
 _OFFSET_STEP_BYTES = 4099
@@ -141,6 +142,6 @@ def _fill(node: Node, chunks: Chunks, first: int, capacity: int) -> int:
     with closing(Client(node, chunks)) as client:
         for number in range(first, 2 * capacity):
             client.store([number])
-            if node.client.info("stats")["evicted_keys"]:
+            if int(node.info("evicted_keys")):
                 return number + 1
     raise RigError("the cache took twice its limit without evicting")

@@ -12,8 +12,9 @@ from pathlib import Path
 import pandas as pd
 from feast import Entity, FeatureStore, FeatureView, Field, FileSource, ValueType
 from feast.types import Bytes, Int64
+from kit import HOST, Node, check, percentile
 
-from nodes import HOST, MIB, Node, Settings, check, cluster, measured, p99_ms, routes
+from nodes import MIB, Settings, cluster, measured, routes
 
 _GUIDE = Path(__file__).parents[3] / "docs/guides/ml-stores.md"
 _EMBEDDINGS = [f"embedding_{at}" for at in range(4)]
@@ -95,8 +96,8 @@ def _read(store: FeatureStore, table: Table, duration_s: float, seed: str) -> st
     while not durations_s or time.monotonic() < deadline:
         ids = choice.sample(range(table.row_count), _LOOKUP_ROWS)
         durations_s.append(_verify(store, table, ids))
-    per_s = len(durations_s) / sum(durations_s)
-    return f"{per_s:.0f} lookups/s of {_LOOKUP_ROWS} rows, p99 {p99_ms(durations_s):.1f} ms"
+    per_s, p99_ms = len(durations_s) / sum(durations_s), percentile(durations_s, 99) * 1000
+    return f"{per_s:.0f} lookups/s of {_LOOKUP_ROWS} rows, p99 {p99_ms:.1f} ms"
 
 
 def run(settings: Settings, node_count: int) -> None:
@@ -107,7 +108,7 @@ def run(settings: Settings, node_count: int) -> None:
         tempfile.TemporaryDirectory() as directory,
     ):
         repository, entries, first = Path(directory), routes(nodes), range(_MATERIALIZED_ROWS)
-        other_keys = nodes[0].client.dbsize()
+        other_keys = nodes[0].call("DBSIZE")
         store = _open(repository, nodes[0])
         _apply_and_materialize(store, repository / "users.parquet", table.frame(first))
         _verify(store, table, [*first])
@@ -117,7 +118,7 @@ def run(settings: Settings, node_count: int) -> None:
             with measured(f"feast {route} write", node, nodes) as figures:
                 share = range(len(first) + at, table.row_count, len(entries))
                 figures.append(_write(stores[route], table, share))
-        check(nodes[0].client.dbsize() == other_keys + table.row_count, "rows are missing")
+        check(nodes[0].call("DBSIZE") == other_keys + table.row_count, "rows are missing")
         for route, node in entries.items():
             # The first lookup loads the registry.
             _verify(stores[route], table, [0])
@@ -128,4 +129,4 @@ def run(settings: Settings, node_count: int) -> None:
             start = time.monotonic()
             stores[route].teardown()
             figures.append(f"{time.monotonic() - start:.1f} s for {table.row_count} rows")
-        check(nodes[0].client.dbsize() == other_keys, "teardown left rows behind")
+        check(nodes[0].call("DBSIZE") == other_keys, "teardown left rows behind")

@@ -27,7 +27,6 @@ def main() -> None:
     parser.add_argument("--workers", type=int, default=2)
     parser.add_argument("--row-kib", type=int, default=32)
     parser.add_argument("--lookup-s", type=float, default=10)
-    parser.add_argument("--port", type=int, default=23000)
     parser.add_argument("--dir", type=Path, default=Path("/var/tmp"))
     parser.add_argument("--node-options", default="")
     given = vars(parser.parse_args())

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import closing
 
+from kit import Node, ReplyError, RigError, check, until
 from lmcache_redis import LMCacheRedisClient
 
 from chunks import Chunks, Client, key
-from nodes import Node, RigError, Settings, check, cluster, docker
+from nodes import Settings, cluster
 
 _HANG_S = 3
 _CHUNK_MIB = 1
@@ -29,7 +30,7 @@ def eviction(node: Node, chunks: Chunks, client: Client) -> str:
     check(client.exists([0]).per_key == [True], "the chunk was not stored")
     for number in range(1, _MAX_CHUNKS):
         client.store([number])
-        if not node.client.exists(key(0)):
+        if not node.call("EXISTS", key(0)):
             break
     else:
         raise RigError("the oldest chunk was never evicted")
@@ -38,11 +39,11 @@ def eviction(node: Node, chunks: Chunks, client: Client) -> str:
 
 
 def error_reply(node: Node, chunks: Chunks, client: Client) -> str:
-    node.client.config_set("maxmemory-policy", "noeviction")
+    node.call("CONFIG", "SET", "maxmemory-policy", "noeviction")
     check(not all(client.set([number]).ok for number in range(_MAX_CHUNKS)), "no SET failed")
-    check("errorstat_OOM" in node.client.info("errorstats"), "the error was not OOM")
-    node.client.flushall()
-    node.client.config_set("maxmemory-policy", "allkeys-lru")
+    check(node.info("errorstat_OOM"), "the error was not OOM")
+    node.call("FLUSHALL")
+    node.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
     done = client.exists([0])
     check(not done.ok, "the client recovered from OOM")
     with closing(Client(node, chunks)) as new:
@@ -51,21 +52,26 @@ def error_reply(node: Node, chunks: Chunks, client: Client) -> str:
 
 
 def no_timeout(node: Node, chunks: Chunks, client: Client) -> str:
-    docker("pause", node.name)
+    node.pause()
     try:
         check(_hangs(lambda: client.exists([0], _HANG_S)), "a request to a paused node returned")
     finally:
-        docker("unpause", node.name)
+        node.resume()
     check(client.wait().ok, "the request failed after the node resumed")
     return f"a request to a paused node waits for {_HANG_S} s, and completes when it resumes"
 
 
+def _revive(node: Node) -> None:
+    node.start()
+    until(
+        f"a write through {node.name}", lambda: node.call("SET", "ready", 1), (OSError, ReplyError)
+    )
+
+
 def restart(node: Node, chunks: Chunks, client: Client) -> str:
     client.store([0])
-    docker("kill", node.name)
-    docker("wait", node.name)
-    docker("start", node.name)
-    node.wait_until_writable()
+    node.kill()
+    _revive(node)
     check(not any(client.exists([0]).ok for _ in range(3)), "the client reconnected")
     with closing(Client(node, chunks)) as new:
         check(new.load([0])[0] == 1, "the chunk did not survive the restart")
@@ -78,11 +84,11 @@ def no_select_or_tls(node: Node, chunks: Chunks, client: Client) -> str:
     options = ("db:", "database", "tls", "ssl")
     check(not any(word in signature for word in options), f"a new option: {signature}")
     rules = "on >secret ~* +set +get +exists +del home=kv"
-    node.client.execute_command("ACL", "SETUSER", "lmcache", *rules.split())
+    node.call("ACL", "SETUSER", "lmcache", *rules.split())
     with closing(Client(node, chunks, user="lmcache", password="secret")) as confined:
         confined.store([0])
         check(confined.load([0])[0] == 1, "the user cannot read its chunk")
-    check(node.client.execute_command("CAIRN.IN", "kv", "EXISTS", key(0)), "not in the home")
+    check(node.call("CAIRN.IN", "kv", "EXISTS", key(0)), "not in the home")
     check(client.load([0])[0] == 0, "the chunk is in database 0")
     return "the client has no database or TLS option; a user's home selects a database"
 
@@ -91,11 +97,10 @@ def failover(nodes: list[Node], chunks: Chunks) -> str:
     leader, follower = nodes[:2]
     with closing(Client(follower, chunks)) as client:
         client.store([0])
-        docker("kill", leader.name)
+        leader.kill()
         elapsed_s = client.store([1])
         check(client.load([0, 1])[0] == 2, "a chunk was lost in the failover")
-    docker("start", leader.name)
-    leader.wait_until_writable()
+    _revive(leader)
     return f"a follower's client survives the leader's death; its SET took {elapsed_s:.1f} s"
 
 
@@ -106,6 +111,6 @@ def run(settings: Settings, node_count: int) -> None:
             print("trap failover:", failover(nodes, chunks))
             return
         for trap in (eviction, error_reply, no_timeout, restart, no_select_or_tls):
-            nodes[0].client.flushall()
+            nodes[0].call("FLUSHALL")
             with closing(Client(nodes[0], chunks)) as client:
                 print(f"trap {trap.__name__}:", trap(nodes[0], chunks, client))

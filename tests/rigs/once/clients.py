@@ -17,8 +17,9 @@ from typing import Any
 
 import cairn_kv
 import redis
+from kit import TIMEOUT_S, RigError
 
-from cluster import PATIENCE_S, Node, RigError
+from cluster import Node
 from model import ANY, Model, Request
 
 _PAUSE_S, _PAUSE_S_MAX = 0.15, 1
@@ -79,7 +80,7 @@ class PythonClient(Thread):
         self._is_audited = True
 
     def finish(self) -> Tally:
-        self.join(PATIENCE_S)
+        self.join(TIMEOUT_S)
         if not self._is_audited:
             raise RigError(f"{self.name} has not come to its end")
         return self.tally
@@ -88,7 +89,7 @@ class PythonClient(Thread):
         nodes = self._random.sample(self._nodes, len(self._nodes))
         if self.library == "redis-py":
             return redis.Redis(
-                nodes[0].host, socket_timeout=PATIENCE_S, redis_connect_func=self._on_connect
+                nodes[0].host, socket_timeout=TIMEOUT_S, redis_connect_func=self._on_connect
             )
         url = _url(nodes) + ("" if self._is_patient else "?socket_timeout=1")
         return cairn_kv.connect(url) if self.library == "cairn-kv" else cairn_kv.aconnect(url)
@@ -156,7 +157,7 @@ class RustClients:
         self._process = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
     def finish(self) -> Tally:
-        line, _ = self._process.communicate(timeout=PATIENCE_S)
+        line, _ = self._process.communicate(timeout=TIMEOUT_S)
         if not line:
             raise RigError(f"count {self.library} has ended with {self._process.returncode}")
         return Tally(**json.loads(line))

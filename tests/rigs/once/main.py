@@ -13,8 +13,10 @@ from collections import Counter, defaultdict
 from pathlib import Path
 from random import Random, randrange
 
+from kit import RigError, until
+
 from clients import PythonClient, RustClients, Tally, ending, hurry, spread
-from cluster import Cluster, Node, RigError, until
+from cluster import Cluster, Node
 from model import SUM
 
 CLIENTS = 50
@@ -33,10 +35,9 @@ BALLAST = [f"ballast:{number}" for number in range(2000)]
 
 
 class Rig:
-    def __init__(self, seed: int, logs: Path, *, is_short: bool) -> None:
+    def __init__(self, seed: int, cluster: Cluster, *, is_short: bool) -> None:
         self._random, self._faults, self._shards = Random(seed), Counter[str](), 1
-        self._cluster = cluster = Cluster(3 if is_short else 4, logs)
-        cluster.leaders()
+        self._cluster = cluster
         cluster.nodes[0].call("MSET", *(word for key in BALLAST for word in (key, key * 20)))
         self._rust: list[RustClients] = []
         if not is_short:
@@ -54,7 +55,7 @@ class Rig:
         if adds_shard:
             self._shards += 1
             order = ("CAIRN.CLUSTER", "SHARDS", self._shards)
-            until("another shard", lambda: self._cluster.nodes[0].call(*order))
+            self._cluster.until("another shard", lambda: self._cluster.nodes[0].call(*order))
             time.sleep(self._random.uniform(0, 0.5))
         seconds = self._random.uniform(1, 1.8) if number % FAULTS_PER_LONG_ONE else LONG_FAULT_S
         seconds = min(seconds, CUT_OFF_MAX_S) if kind == "cut off" else seconds
@@ -71,7 +72,7 @@ class Rig:
 
     def judge(self) -> bool:
         self._await_progress()
-        until("the last move", lambda: len(self._cluster.leaders()) >= self._shards)
+        self._cluster.until("the last move", lambda: len(self._cluster.leaders()) >= self._shards)
         ending.set()
         tallies: dict[str, list[Tally]] = defaultdict(list)
         for client in [*self._python, *self._rust]:
@@ -122,14 +123,12 @@ def main() -> None:
     logging.basicConfig(stream=sys.stdout, level="INFO", format="%(asctime)s %(message)s")
     print(f"seed {given.seed}")
     try:
-        rig = Rig(given.seed, logs, is_short=given.short)
-        for number in range(1, faults + 1):
-            rig.fault(number, adds_shard=number % FAULTS_PER_SHARD == (1 if given.short else 5))
-        if not rig.judge():
-            raise RigError("a client saw an error, or a command did not count once")
-        for log in logs.glob("*.log"):
-            if any(fault in log.read_bytes() for fault in (b" panicked", b" is void")):
-                raise RigError(f"{log.name} reports a panic or an aborted operation")
+        with Cluster(3 if given.short else 4, logs) as cluster:
+            rig = Rig(given.seed, cluster, is_short=given.short)
+            for number in range(1, faults + 1):
+                rig.fault(number, adds_shard=number % FAULTS_PER_SHARD == (1 if given.short else 5))
+            if not rig.judge():
+                raise RigError("a client saw an error, or a command did not count once")
     except RigError as error:
         sys.exit(f"FAILED with seed {given.seed}: {error}. The nodes' logs are in {logs}.")
     shutil.rmtree(logs)

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 
-from resp import Command, Connection, ErrorReply
+from kit import Command, Connection, Node, ReplyError
 
 # Each type has this many source keys, and as many destinations, spread over the slots.
 KEYS = 8
@@ -157,8 +157,8 @@ def multi_key(rng: random.Random) -> list[Command]:
 class Load:
     """Client threads, and the outcomes of their requests."""
 
-    def __init__(self, seed: int, ports: list[int]) -> None:
-        self._seed, self._ports = seed, ports
+    def __init__(self, seed: int, nodes: list[Node]) -> None:
+        self._seed, self._nodes = seed, nodes
         self._threads: list[threading.Thread] = []
         self._is_over, self._lock = threading.Event(), threading.Lock()
         self.outcomes: Counter[str] = Counter()
@@ -168,8 +168,8 @@ class Load:
         def talk(connection: Connection, rng: random.Random) -> None:
             while not self._is_over.is_set():
                 commands = requests(rng)
-                replies = connection.pipeline(commands)
-                error = next((it for it in replies if isinstance(it, ErrorReply)), None)
+                replies = connection.pipeline(commands, raises=False)
+                error = next((it for it in replies if isinstance(it, ReplyError)), None)
                 self._count(error.code if error else "ok", f"{commands[0][0]!s}: {error}")
 
         self._start(count, talk)
@@ -188,7 +188,7 @@ class Load:
         def run(number: int) -> None:
             rng = random.Random(f"{self._seed}/{number}")
             while not self._is_over.wait(0.1):
-                with suppress(OSError), Connection(self._ports[number % len(self._ports)]) as it:
+                with suppress(OSError), self._nodes[number % len(self._nodes)].connect() as it:
                     talk(it, rng)
                     continue
                 self._count("disconnected", "")

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import cairn_kv
+import kit
 import numpy as np
 
 HERE = Path(__file__).parent
@@ -130,7 +131,7 @@ def measure(agent: Agent, by: str, rows: list[list[str]] = ROWS) -> dict[int, fl
         if hits:
             recall[column] = sum(hits) / len(hits)
             cells.append(f"{label} {sum(hits)}/{len(hits)}")
-    median, p95 = np.percentile(times_ms, [50, 95])
+    median, p95 = kit.percentile(times_ms, 50), kit.percentile(times_ms, 95)
     print(f"{by:8}", *cells, f"median {median:.1f} ms, p95 {p95:.1f} ms", sep="  ", flush=True)
     return recall
 

@@ -14,9 +14,14 @@ KINDS = ["redis-py", "one-address", "url", "asyncio", "url-resp2"]
 DOWN_SECONDS = 6
 
 has_failed = False
-upgraded, Cairn.program = Cairn.program, sys.argv[1] if sys.argv[1:] else Cairn.program
-with Cairn() as servers:
-    servers.program = upgraded
+servers = Cairn()
+nodes = [node for [node] in servers.processes.values()]
+upgraded = nodes[0].program
+for node in nodes:
+    node.program = sys.argv[1] if sys.argv[1:] else upgraded
+with servers:
+    for node in nodes:
+        node.program = upgraded
     [master] = servers.masters()
     hosts = sorted(HOSTS, key=lambda host: host != master)
     writers = [Writer(kind, [sys.executable, "clients/writer.py", kind, *hosts]) for kind in KINDS]

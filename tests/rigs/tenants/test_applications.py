@@ -17,12 +17,14 @@ import pytest
 import redis
 from cairn_kv._databases import fields
 from cairn_kv.langgraph import CairnSaver, CairnStore
-from conftest import PATIENCE_S, Nodes, started, until  # noqa: F401
+from kit import TIMEOUT_S
 from langgraph.checkpoint.redis import RedisSaver
 from langgraph.graph import START, MessagesState, StateGraph
 from langgraph.runtime import Runtime
 from langgraph.store.redis import RedisStore
 from langgraph.types import Command, interrupt
+
+from conftest import Nodes, started, until  # noqa: F401
 
 HERE = Path(__file__).parent
 WORKERS = HERE.parents[1] / "tests/e2e/workers"
@@ -44,7 +46,7 @@ class User(NamedTuple):
 
 @pytest.fixture
 def hosts(started: Nodes) -> list[str]:  # noqa: F811
-    return started.url_of_all(0).removeprefix("redis://").split(",")
+    return [f"{node.host}:{node.port}" for node in started.nodes]
 
 
 @pytest.fixture
@@ -101,14 +103,14 @@ def meet(programs: list[Process]) -> None:
 
 
 def output(program: Process) -> str:
-    text, _ = program.communicate(timeout=3 * PATIENCE_S)
+    text, _ = program.communicate(timeout=3 * TIMEOUT_S)
     assert program.returncode == 0
     return text.strip()
 
 
 def await_worker(user: User, start: Start) -> None:
     ping = (*CELERY, "inspect", "ping", "-d", "same@host", "-t", 5)
-    until(lambda: start(user, *ping).wait(PATIENCE_S) == 0)
+    until(lambda: start(user, *ping).wait(TIMEOUT_S) == 0)
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
@@ -128,7 +130,7 @@ def test_celery_hears_and_stops_only_its_own_worker(tenants: list[User], start: 
     for name, worker, client in zip(NAMES, workers, clients, strict=True):
         assert output(client) == f"{[repr((name,))]} {[worker.pid]}"
     start(tenants[0], *CELERY, "control", "shutdown")
-    workers[0].wait(PATIENCE_S)
+    workers[0].wait(TIMEOUT_S)
     await_worker(tenants[1], start)
     assert workers[1].poll() is None
 
@@ -171,7 +173,7 @@ def test_langgraph(tenants: list[User], kinds: Any) -> None:
         "fields": ["text"],
     }
     thread: Any = {"configurable": {"thread_id": "monday"}}
-    both = Barrier(2, timeout=PATIENCE_S)
+    both = Barrier(2, timeout=TIMEOUT_S)
 
     def talk(tenant: User) -> None:
         with (

@@ -1,19 +1,20 @@
 """Recall versus throughput: Cairn's FT.SEARCH and VSIM, Redis's vector sets, and faiss."""
 
 import argparse
-import multiprocessing
 import os
+import tempfile
 import time
 from collections.abc import Callable, Iterable
 from functools import partial
-from multiprocessing.connection import Connection
+from pathlib import Path
 from typing import Any
 
 import faiss
+import kit
 import numpy as np
+from kit import Command, Connection, Server
 
 from data import K, load, neighbours, stretched
-from servers import Client, Command, Server, running
 
 # Each filter matches every nth vector.
 FILTERS = (2, 20, 1000)
@@ -26,7 +27,7 @@ class Index:
 
     efforts, usual = (1, 3, 5, 10, 40, 160), 10
 
-    def create(self, client: Client, dimensions: int) -> None:
+    def create(self, client: Connection, dimensions: int) -> None:
         field = f"HNSW 8 TYPE FLOAT32 DIM {dimensions} DISTANCE_METRIC COSINE APPROXIMATE YES"
         client.call(*f"FT.CREATE i SCHEMA t TAG v VECTOR {field}".split())
 
@@ -37,7 +38,7 @@ class Index:
     def remove(self, number: int) -> Command:
         return ("DEL", number)
 
-    def search(self, client: Client, effort: int, nth: int, vector: np.ndarray) -> list[bytes]:
+    def search(self, client: Connection, effort: int, nth: int, vector: np.ndarray) -> list[bytes]:
         among = f"@t:{{{nth}}}" if nth > 1 else "*"
         query = f"{among}=>[KNN {K} @v $v EF_RUNTIME {effort}]"
         options = ("NOCONTENT", "DIALECT", 2, "PARAMS", 2, "v", vector.tobytes())
@@ -49,7 +50,7 @@ class VectorSet:
 
     efforts, usual = (10, 30, 50, 100, 400), 100
 
-    def create(self, client: Client, dimensions: int) -> None:
+    def create(self, client: Connection, dimensions: int) -> None:
         pass
 
     def add(self, number: int, vector: np.ndarray) -> Command:
@@ -58,32 +59,18 @@ class VectorSet:
     def remove(self, number: int) -> Command:
         return ("VREM", "s", number)
 
-    def search(self, client: Client, effort: int, nth: int, vector: np.ndarray) -> list[bytes]:
+    def search(self, client: Connection, effort: int, nth: int, vector: np.ndarray) -> list[bytes]:
         among = ("FILTER", f".n % {nth} == 0") if nth > 1 else ()
         return client.call("VSIM", "s", "FP32", vector.tobytes(), "COUNT", K, "EF", effort, *among)
 
 
-def bystander(port: int, pipe: Connection) -> None:
-    """Reads a key every millisecond until stopped, then sends back the latencies."""
-    client, waits_ms = Client(port), []
-    while not waits_ms or not pipe.poll(0.001):
-        start = time.perf_counter()
-        client.call("GET", "other")
-        waits_ms.append(1000 * (time.perf_counter() - start))
-    pipe.send(waits_ms)
-
-
 def write(label: str, server: Server, numbers: range, command: Callable[[int], Command]) -> None:
-    here, there = multiprocessing.Pipe()
-    fork = multiprocessing.get_context("fork")
-    fork.Process(target=bystander, args=(server.port, there), daemon=True).start()
-    there.close()
-    start = time.perf_counter()
-    for at in range(0, len(numbers), PIPELINE):
-        server.client.pipeline([command(number) for number in numbers[at : at + PIPELINE]])
-    pace = len(numbers) / (time.perf_counter() - start)
-    here.send(None)
-    waits = " / ".join(f"{ms:.1f}" for ms in np.percentile(here.recv(), [99, 99.9, 100]))
+    with kit.bystander(server.port) as reads, server.connect() as client:
+        start = time.perf_counter()
+        for at in range(0, len(numbers), PIPELINE):
+            client.pipeline([command(number) for number in numbers[at : at + PIPELINE]])
+        pace = len(numbers) / (time.perf_counter() - start)
+    waits = " / ".join(f"{kit.percentile(reads.waits_ms, it):.1f}" for it in (99, 99.9, 100))
     print(f"  {label:35}{pace:8,.0f}/s  another client waits {waits} ms (p99 / p99.9 / longest)")
 
 
@@ -116,9 +103,10 @@ class Run:
             return kind.add(number, self.vectors[number])
 
         def search(vector: np.ndarray, effort: int = kind.usual, nth: int = 1) -> list[bytes]:
-            return kind.search(server.client, effort, nth, vector)
+            return kind.search(client, effort, nth, vector)
 
-        kind.create(server.client, self.vectors.shape[1])
+        client = server.connect()
+        kind.create(client, self.vectors.shape[1])
         write("inserts", server, range(self.count), add)
         for effort in kind.efforts:
             self.point(f"effort {effort}", partial(search, effort=effort), self.truth[1])
@@ -136,6 +124,8 @@ class Run:
         server.kill()
         started = time.perf_counter()
         server.start()
+        server.wait_until_ready()
+        client = server.connect()
         if search(self.queries[0]) != before:
             raise SystemExit("the answer after kill -9 differs")
         since_ms = [round(1000 * (time.perf_counter() - it)) for it in (killed, started)]
@@ -163,15 +153,15 @@ def main() -> None:
     parser.add_argument("--flags", default="", help="further options of cairn")
     args = parser.parse_args()
     run = Run(args)
-    memory = str((512 << 20) + 3 * run.vectors.nbytes)
-    cairn = [os.environ["CAIRN_BIN"], "--memory", memory, *args.flags.split()]
-    redis = [os.environ.get("REDIS_BIN", "redis-server"), "--save", ""]
+    cairn = {"memory": (512 << 20) + 3 * run.vectors.nbytes, **kit.parse_options(args.flags)}
+    redis = partial(kit.Redis, program=os.environ.get("REDIS_BIN", "redis-server"))
     for subject in args.only:
         print(subject)
         if subject == "faiss":
             run.faiss()
             continue
-        with running(redis if subject == "redis" else cairn, args.dir) as server:
+        make = redis if subject == "redis" else partial(kit.Node, options=cairn)
+        with tempfile.TemporaryDirectory(dir=args.dir) as top, make(Path(top, "data")) as server:
             run.server(server, Index() if subject == "search" else VectorSet(), subject != "redis")
 
 

@@ -1,6 +1,9 @@
 # shellcheck shell=bash
-# The Python environments of this rig and of ../tenants. The caller sets `root`.
-environments=${root:?}/target/libraries
+# Sourced by the rigs: puts the kit on PYTHONPATH, and makes Python environments.
+root=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")
+environments=${ENVIRONMENTS:-$root/target/libraries}
+export PYTHONPATH=$root/tests PYTHONPYCACHEPREFIX=$environments/compiled
+if [[ ${CAIRN_BIN:-} = */* ]]; then CAIRN_BIN=$(realpath -s "$CAIRN_BIN"); fi
 
 # The libraries want different versions of redisvl and of Python, so there are several environments.
 install() { # NAME PYTHON [REQUIREMENTS]
