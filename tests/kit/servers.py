@@ -250,10 +250,11 @@ class Cluster:
         self._shards = str(options.get("shards", ""))
         self.nodes: list[Node] = []
         for number, port in enumerate(ports):
-            own = {**joined, "peer-port": port} if count > 1 else {}
+            own = {**joined, "peer-port": port, "client-advertise": peers[number]}
+            given = {**own, **options} if count > 1 else options
             host = hosts[number] if hosts else HOST
             data = directory / f"node{number + 1}"
-            self.nodes.append(node(data, {**own, **options}, port=port, host=host, **arguments))
+            self.nodes.append(node(data, given, port=port, host=host, **arguments))
 
     def __enter__(self) -> Self:
         try:
