@@ -2,7 +2,7 @@
 FROM scratch
 ADD rootfs.tar /
 # As with the Redis image, anyone on the container's network can connect unless a password is set.
-# A TOML file overrides these three values, which node/src/ops/config/cli.rs recognizes.
+# A TOML file overrides these three values, which node/config/src/cli.rs recognizes.
 # TMPDIR is /data so that imports can write temporary files when the root file system is read-only.
 ENV CAIRN_DIR=/data CAIRN_BIND="0.0.0.0 -::" CAIRN_HTTP_BIND="0.0.0.0 -::" CAIRN_PROTECTED_MODE=no TMPDIR=/data
 VOLUME /data

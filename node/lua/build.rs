@@ -1,4 +1,12 @@
-//! Compiles the Lua of `lua-src` with the changes in `src/*.h`.
+//! Compiles Lua 5.1.5, by Lua.org and PUC-Rio (see `NOTICE`), from the crate `lua-src`, with the changes in `patches`:
+//!
+//! - `hash.h`. Lua interns all strings, and its hash reads at most 32 bytes of each. Strings that differ only in other
+//!   bytes collide, so creating them takes quadratic time. This hash reads every byte. The count hook is also due after
+//!   each very large string.
+//! - `count_token.h`. Some sources take quadratic time to compile, such as a long chain of `or`. The compiler calls the
+//!   count hook, which may abort it.
+//! - `compare.h`. Strings are compared by `memcmp`. Lua calls `strcoll` for each zero byte, which takes milliseconds.
+//! - `parse_integer.h`. Short integers are parsed without `strtod`, which `tonumber` calls twice for each.
 //!
 //! `lua-src` reveals its source directory only to the C compiler. So this program runs itself as a child that starts
 //! `lua-src`'s build, and again as that build's compiler, which records the path and compiles nothing.
@@ -88,7 +96,12 @@ fn main() -> ExitCode {
 }
 
 fn build() {
-    println!("cargo::rerun-if-changed=src");
+    println!("cargo::rerun-if-changed=patches");
+    // The stack size of scripts depends on it.
+    println!("cargo::rustc-check-cfg=cfg(unoptimized)");
+    if env::var("OPT_LEVEL").as_deref() == Ok("0") {
+        println!("cargo::rustc-cfg=unoptimized");
+    }
     // Build nothing on other systems, so that C compiler errors do not obscure the error that Linux
     // is required.
     if env::var("CARGO_CFG_TARGET_OS").as_deref() != Ok("linux") {
@@ -121,7 +134,7 @@ fn build() {
 
     cc::Build::new()
         .files(files)
-        .include("src")
+        .include("patches")
         .define("LUA_USE_LINUX", None)
         .flag_if_supported("-fno-common")
         .warnings(false)

@@ -3,10 +3,10 @@
 
 use std::process::ExitCode;
 
-use cairn_node::ops::config::{CommandLineError, Invocation, parse_command_line};
-use cairn_node::ops::{clock, logging, private_files};
-use cairn_node::tools::Verdict;
-use cairn_node::{node, tools};
+use cairn_admin::Verdict;
+use cairn_config::{CommandLineError, Invocation, parse_command_line};
+use cairn_host::{clock, logging, private_files};
+use cairn_node::node;
 
 /// Exit code for invalid flags, environment variables or config file. Matches clap's.
 const USAGE_EXIT_CODE: u8 = 2;
@@ -19,20 +19,20 @@ fn main() -> ExitCode {
         private_files::restrict_umask();
     }
     let outcome = match invocation {
-        Ok(Invocation::Server(settings)) => tools::exit_with_dev_parent()
-            .and_then(|()| node::serve(*settings, started, tools::load_redis_files)),
-        Ok(Invocation::Check(args)) => return verdict_exit_code(tools::check(&args)),
-        Ok(Invocation::Inspect(args)) => return verdict_exit_code(tools::inspect(&args)),
-        Ok(Invocation::Repair(args)) => return verdict_exit_code(tools::repair(&args)),
-        Ok(Invocation::Health(args)) => tools::health(&args),
-        Ok(Invocation::Call(args)) => tools::call(&args),
-        Ok(Invocation::Dev(args)) => tools::dev(&args),
-        Ok(Invocation::Cluster(args)) => tools::cluster(&args),
-        Ok(Invocation::Backup(args)) => tools::backup(&args),
-        Ok(Invocation::Restore(args)) => tools::restore(&args),
-        Ok(Invocation::Import(args)) => tools::import(&args),
-        Ok(Invocation::Export(args)) => tools::export(&args),
-        Ok(Invocation::ClientTool(args)) => tools::client_tool(*args),
+        Ok(Invocation::Server(settings)) => cairn_admin::exit_with_dev_parent()
+            .and_then(|()| node::serve(*settings, started, cairn_admin::load_redis_files)),
+        Ok(Invocation::Check(args)) => return verdict_exit_code(cairn_admin::check(&args)),
+        Ok(Invocation::Inspect(args)) => return verdict_exit_code(cairn_admin::inspect(&args)),
+        Ok(Invocation::Repair(args)) => return verdict_exit_code(cairn_admin::repair(&args)),
+        Ok(Invocation::Health(args)) => cairn_admin::health(&args),
+        Ok(Invocation::Call(args)) => cairn_admin::call(&args),
+        Ok(Invocation::Dev(args)) => cairn_admin::dev(&args),
+        Ok(Invocation::Cluster(args)) => cairn_admin::cluster(&args),
+        Ok(Invocation::Backup(args)) => cairn_admin::backup(&args),
+        Ok(Invocation::Restore(args)) => cairn_admin::restore(&args),
+        Ok(Invocation::Import(args)) => cairn_admin::import(&args),
+        Ok(Invocation::Export(args)) => cairn_admin::export(&args),
+        Ok(Invocation::ClientTool(args)) => cairn_admin::client_tool(*args),
         Err(CommandLineError::Usage(usage)) => usage.exit(),
         Err(CommandLineError::Config(error)) => {
             logging::print_exit_reason(&error.to_string());

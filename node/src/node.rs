@@ -17,35 +17,33 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cairn_cluster::background::access_metadata;
+use cairn_cluster::membership::Peers;
+use cairn_cluster::membership::shards::ShardManagerThread;
+use cairn_cluster::membership::unsynced_entries::RunMarkers;
+use cairn_cluster::routing::Shards;
+use cairn_config::{Settings, unknown_variables};
+use cairn_host::backoff::Backoff;
+use cairn_host::lock_file::LockFile;
+use cairn_host::metrics::ThreadMetrics as Stats;
+use cairn_host::nonblocking_output::Output;
+use cairn_host::signals::{self, Signals};
+use cairn_host::{clock, logging};
+use cairn_replica::replica_host::Host;
+use cairn_server::clients::planned_failover;
+use cairn_server::messages::delivery_thread::Messenger;
+use cairn_server::messages::shutdown_notice::redirect_clients;
+use cairn_server::net::listener_thread::{PortThread, register};
+use cairn_server::net::unix_socket::UnixSocket;
+use cairn_server::shutdown_signal::{Stop, StopReason};
+use cairn_server::tasks::drain::{DRIVE_INTERVAL, drain};
+use cairn_server::tasks::listener::{AcceptTarget, ClientDispatcher, accept_all, accept_local};
+use cairn_server::tasks::tls_handshake::Handshakes;
+use cairn_server::{Shared, http, rdb, sentinel};
 use futures_util::future::{join, join_all};
 use tokio::net::UnixListener;
 use tokio::task::spawn_local;
 
-use crate::background::access_metadata;
-use crate::cluster::Peers;
-use crate::cluster::shards::ShardManagerThread;
-use crate::cluster::unsynced_entries::RunMarkers;
-use crate::ops::backoff::Backoff;
-use crate::ops::config::{Settings, unknown_variables};
-use crate::ops::lock_file::LockFile;
-use crate::ops::metrics::ThreadMetrics as Stats;
-use crate::ops::nonblocking_output::Output;
-use crate::ops::signals::{self, Signals};
-use crate::ops::{clock, logging};
-use crate::routing::Shards;
-use crate::server::clients::planned_failover;
-use crate::server::messages::delivery_thread::Messenger;
-use crate::server::messages::shutdown_notice::redirect_clients;
-use crate::server::net::listener_thread::{PortThread, register};
-use crate::server::net::unix_socket::UnixSocket;
-use crate::server::shutdown_signal::{Stop, StopReason};
-use crate::server::tasks::drain::{DRIVE_INTERVAL, drain};
-use crate::server::tasks::listener::{AcceptTarget, ClientDispatcher, accept_all, accept_local};
-use crate::server::tasks::tls_handshake::Handshakes;
-use crate::server::{Shared, http, rdb, sentinel};
-use crate::shard::replica_host::Host;
-
-pub use ready_message::CONSOLE_AT;
 pub use redis_takeover::Loader;
 
 /// How long a graceful shutdown waits for requests forwarded by other nodes.
@@ -211,15 +209,15 @@ impl Node {
             name = signals.recv() => StopReason::Signal(name),
             () = self.run_housekeeping() => StopReason::Command,
             () = self.shared.artifacts.run_maintenance() => StopReason::Command,
-            () = crate::server::stats::readiness::monitor_stalls(&self.shared) => StopReason::Command,
-            () = crate::server::tasks::cron::maintain_buffers(&self.shared, &self.stats) => StopReason::Command,
+            () = cairn_server::stats::readiness::monitor_stalls(&self.shared) => StopReason::Command,
+            () = cairn_server::tasks::cron::maintain_buffers(&self.shared, &self.stats) => StopReason::Command,
             () = self.load_users() => StopReason::Command,
-            () = crate::server::tasks::prefer_follower::run(&self.shared) => StopReason::Command,
-            () = crate::server::tasks::database_name_keepalive::run(&self.shared, &self.stats) => StopReason::Command,
+            () = cairn_server::tasks::prefer_follower::run(&self.shared) => StopReason::Command,
+            () = cairn_server::tasks::database_name_keepalive::run(&self.shared, &self.stats) => StopReason::Command,
         };
         self.shared.shard_manager.mark_stopping();
         self.transfer_leadership().await;
-        crate::server::tasks::tenant_usage::save_at_stop(&self.shared, &self.stats).await;
+        cairn_server::tasks::tenant_usage::save_at_stop(&self.shared, &self.stats).await;
         tasks.shutdown().await;
         why
     }
@@ -307,7 +305,7 @@ fn close_transport(peers: &Peers) {
 /// # Errors
 /// A startup failure, or the cause of an unrequested stop.
 pub fn serve(settings: Settings, started: Instant, load: Loader) -> Result<(), String> {
-    let log = logging::start(settings.log_level, crate::raft::MEMBERSHIP_LOG_TARGET);
+    let log = logging::start(settings.log_level, cairn_raft::MEMBERSHIP_LOG_TARGET);
     signals::ignore_sighup_and_sigxfsz()?;
     for name in unknown_variables(std::env::vars_os()) {
         tracing::warn!(

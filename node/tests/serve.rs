@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use cairn_admin::load_redis_files;
+use cairn_config::{Invocation, Settings, parse_command_line};
+use cairn_host::logging::LogControl;
 use cairn_node::node::Node;
-use cairn_node::ops::config::{Invocation, Settings, parse_command_line};
-use cairn_node::ops::logging::LogControl;
-use cairn_node::server::shutdown_signal::{Stop, StopReason};
-use cairn_node::tools::load_redis_files;
 use cairn_protocol::command::{AnsweredBy, Spec, TABLE};
+use cairn_server::shutdown_signal::{Stop, StopReason};
 
 struct Running {
     address: SocketAddr,

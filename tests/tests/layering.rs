@@ -1,5 +1,5 @@
-//! Architecture rules: dependencies between crates, APIs banned from the core, and the layers of
-//! the engine, the node and its server.
+//! The architecture rules that the compiler does not enforce: which crates may depend on each other,
+//! APIs banned from the core, and the layers within the largest crates.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -47,26 +47,6 @@ fn uses_of(sources: &[(PathBuf, String)], word: &str) -> Vec<String> {
     found
 }
 
-#[test]
-fn crates_import_downwards() {
-    let walls = [
-        ("protocol/src", &["cairn_store", "cairn_engine", "cairn_node", "cairn_client"][..]),
-        ("client/src", &["cairn_store", "cairn_engine", "cairn_node"]),
-        ("client/tools/src", &["cairn_store", "cairn_engine", "cairn_node"]),
-        ("node/store/src", &["cairn_engine", "cairn_node", "cairn_client"]),
-        ("node/engine/src", &["cairn_node", "cairn_client"]),
-        ("node/s3/src", &["cairn_store", "cairn_engine", "cairn_node", "cairn_client"]),
-        ("node/src", &["cairn_client", "cairn_tests", "cairn_sim"]),
-        ("tests/src", &["cairn_node", "cairn_sim"]),
-    ];
-    for (dir, above) in walls {
-        let sources = sources(dir);
-        for word in above {
-            assert_eq!(uses_of(&sources, word), Vec::<String>::new(), "{dir} imports {word}");
-        }
-    }
-}
-
 /// Returns each package that `cargo tree` lists with `options`, as `package:feature,feature`.
 fn libraries(options: &str) -> BTreeSet<String> {
     let words = format!("tree --offline --prefix none --format {{p}}:{{f}} {options}");
@@ -75,6 +55,39 @@ fn libraries(options: &str) -> BTreeSet<String> {
     assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
     let tree = String::from_utf8_lossy(&tree.stdout).replace(" (*)", "");
     tree.lines().map(str::to_owned).collect()
+}
+
+/// The crates of the server that lie above the engine.
+const SERVER_CRATES: [&str; 10] = [
+    "node/host/src",
+    "node/config/src",
+    "node/transport/src",
+    "node/raft/src",
+    "node/replica/src",
+    "node/acl/src",
+    "node/cluster/src",
+    "node/server/src",
+    "node/admin/src",
+    "node/src",
+];
+
+/// Cargo refuses cycles. These are the dependencies that it would accept, but the design does not.
+#[test]
+fn crates_do_not_know_what_their_headers_exclude() {
+    let excluded = [
+        ("cairn-tools", "cairn-store"),
+        ("cairn-s3", "cairn-store"),
+        ("cairn-lua", "cairn-store"),
+        ("cairn-engine", "tokio"),
+        ("cairn-raft", "cairn-engine"),
+        ("cairn-server", "cairn-admin"),
+        ("cairn-admin", "cairn-server"),
+        ("cairn-tests", "cairn-replica"),
+    ];
+    for (package, other) in excluded {
+        let used = libraries(&format!("-p {package} --edges normal"));
+        assert!(!used.iter().any(|it| it.starts_with(&format!("{other} "))), "{package}: {other}");
+    }
 }
 
 /// `cargo build` unifies the features of all members, so none of them may enable `testing`, except
@@ -105,16 +118,16 @@ fn unsafe_code_is_confined_to_the_store_and_the_clients_mapping() {
     assert!(forbidding.iter().any(|it| it.contains("src/lib.rs")), "the client allows unsafe code");
     let uses = uses_of(&client, "unsafe ");
     assert!(matches!(&uses[..], [only] if only.contains("src/mapping.rs")), "{uses:#?}");
-    for dir in [
+    let others = [
         "protocol/src",
         "client/embeddings/src",
         "client/tools/src",
-        "node/src",
         "node/lua/src",
         "node/engine/src",
         "tests/src",
         "tests/sim/src",
-    ] {
+    ];
+    for dir in others.into_iter().chain(SERVER_CRATES) {
         let lib = fs::read_to_string(root().join(dir).join("lib.rs")).expect("lib.rs");
         assert!(lib.contains("#![forbid(unsafe_code)]"), "{dir}/lib.rs must forbid unsafe code");
         assert_eq!(uses_of(&sources(dir), "unsafe {"), Vec::<String>::new());
@@ -138,7 +151,7 @@ fn the_core_uses_no_runtime_clock_randomness_or_network() {
         "thread_rng",
         "std::net",
     ];
-    for dir in ["protocol/src", "node/store/src", "node/engine/src"] {
+    for dir in ["protocol/src", "node/store/src", "node/lua/src", "node/engine/src"] {
         let sources = sources(dir);
         for word in forbidden {
             assert_eq!(uses_of(&sources, word), Vec::<String>::new(), "{word} in {dir}");
@@ -147,27 +160,22 @@ fn the_core_uses_no_runtime_clock_randomness_or_network() {
 }
 
 #[test]
-fn special_crates_are_confined_to_their_modules() {
+fn special_crates_and_the_clock_are_confined_to_their_modules() {
     let rooms = [
-        ("openraft", "node/src/raft"),
-        ("quinn", "node/src/transport"),
-        ("hyper::", "node/src/server/http"),
-        ("prometheus_client", "node/src/server/http"),
+        ("openraft", "node/raft/"),
+        ("quinn", "node/transport/"),
+        ("hyper::", "node/server/src/http"),
+        ("prometheus_client", "node/server/src/http"),
         ("bincode", "protocol/src/cluster/wire.rs"),
+        ("SystemTime::now", "node/host/src/clock.rs"),
     ];
-    for (word, room) in rooms {
-        for dir in ["protocol/src", "client/src", "node/src", "node/store/src", "node/engine/src"] {
-            for found in uses_of(&sources(dir), word) {
+    let core = ["protocol/src", "node/store/src", "node/engine/src"];
+    for sources in core.into_iter().chain(SERVER_CRATES).map(sources) {
+        for (word, room) in rooms {
+            for found in uses_of(&sources, word) {
                 assert!(found.contains(room), "{word} outside {room}: {found}");
             }
         }
-    }
-}
-
-#[test]
-fn clocks_are_read_in_one_place_of_the_node() {
-    for found in uses_of(&sources("node/src"), "SystemTime::now") {
-        assert!(found.contains("node/src/ops/clock.rs"), "a clock outside ops::clock: {found}");
     }
 }
 
@@ -215,8 +223,9 @@ fn assert_layers(src: &str, house: &str, floors: &str) {
         }
         let floor = floor_of(&own).unwrap_or_else(|| panic!("{own} lies on no floor"));
         for path in paths_in(&module, &text) {
-            // A crate's root re-exports from all layers.
-            if floor_of(&path).map_or(house.is_empty(), |other| other > floor) {
+            // A crate's root re-exports from all layers, but the server's holds their shared state.
+            let is_root_above = house.is_empty() && src != "node/server/src";
+            if floor_of(&path).map_or(is_root_above, |other| other > floor) {
                 upwards.push(format!("{own} imports {path}"));
             }
         }
@@ -226,16 +235,14 @@ fn assert_layers(src: &str, house: &str, floors: &str) {
 
 #[test]
 fn the_engine_imports_downwards() {
-    let floors = "recorded_replies base script values observe query index keyspace search commands entry capacity maintenance \
-                  dry_run transfer";
+    let floors = "recorded_replies base values observe query index keyspace search commands entry capacity maintenance \
+                  dry_run transfer script_tests";
     assert_layers("node/engine/src", "", floors);
 }
 
 #[test]
-fn the_node_imports_downwards() {
-    let floors = "ops transport compat raft shard routing artifacts cluster restore \
-                  background server node tools";
-    assert_layers("node/src", "", floors);
+fn the_cluster_imports_downwards() {
+    assert_layers("node/cluster/src", "", "compat routing artifacts membership restore background");
 }
 
 #[test]
@@ -254,5 +261,5 @@ fn the_redis_rs_interface_imports_downwards() {
 #[test]
 fn the_server_imports_downwards() {
     let floors = "shutdown_signal rdb net acl clients messages stats erasure http commands connection tasks sentinel";
-    assert_layers("node/src", "server::", floors);
+    assert_layers("node/server/src", "", floors);
 }

@@ -1,7 +1,7 @@
 //! Script overhead against a stub host: a lock release, an empty script, arithmetic, JSON and
 //! pattern matching.
 
-use cairn_engine::script::{Host, LuaVm, Script};
+use cairn_lua::{Host, LuaVm, Script};
 use cairn_protocol::resp::{Argv, Proto};
 use criterion::{Criterion, criterion_group, criterion_main};
 

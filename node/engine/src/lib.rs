@@ -22,7 +22,8 @@ mod observe;
 mod query;
 #[cfg(test)]
 mod recorded_replies;
-pub mod script;
+#[cfg(test)]
+mod script_tests;
 mod search;
 mod transfer;
 mod values;

@@ -3,16 +3,16 @@
 
 use std::sync::Arc;
 
+use cairn_cluster::background::{eviction, expiry};
+use cairn_cluster::routing::shard_client::ShardClient;
+use cairn_host::{clock, host as machine};
+use cairn_replica::batch::Submission;
+use cairn_replica::paging::{self, Resources};
+use cairn_server::tasks::cron;
+use cairn_server::{acl, rdb};
 use cairn_store::media::Medium;
 
 use super::Node;
-use crate::background::{eviction, expiry};
-use crate::ops::{clock, host as machine};
-use crate::routing::shard_client::ShardClient;
-use crate::server::tasks::cron;
-use crate::server::{acl, rdb};
-use crate::shard::batch::Submission;
-use crate::shard::paging::{self, Resources};
 
 /// Ticks between refreshes of the run markers: about ten seconds.
 const RUN_MARKER_TICKS: u64 = 100;
@@ -22,7 +22,7 @@ impl Node {
     pub(super) async fn load_users(&self) {
         if let Some(peers) = &self.peers {
             peers.set_user_sync(acl::catch_up_handler(&self.shared, Arc::clone(&self.stats)));
-            peers.set_erasure_handler(crate::server::erasure::peer_handler(&self.shared));
+            peers.set_erasure_handler(cairn_server::erasure::peer_handler(&self.shared));
         }
         if !self.shared.first_replica().is_standalone() {
             acl::initial_sync::sync_users(&self.shared, &self.stats).await;

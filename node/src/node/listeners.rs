@@ -4,12 +4,11 @@
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
+use cairn_config::Settings;
+use cairn_server::net::certificate::Certificate;
+use cairn_server::tasks::derived_port::{self, Bound};
+use cairn_server::tasks::listener::{bind, is_addr_in_use, is_addr_unavailable, listen};
 use socket2::Socket;
-
-use crate::ops::config::Settings;
-use crate::server::net::certificate::Certificate;
-use crate::server::tasks::derived_port::{self, Bound};
-use crate::server::tasks::listener::{bind, is_addr_in_use, is_addr_unavailable, listen};
 
 /// Listen backlog of the HTTP port.
 const HTTP_BACKLOG: u32 = 64;

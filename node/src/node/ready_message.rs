@@ -3,13 +3,10 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
+use cairn_config::Durability;
+use cairn_host::child_node::CONSOLE_AT;
+use cairn_replica::recovery::RecoverySummary;
 use cairn_store::media::{Dax, Medium};
-
-use crate::ops::config::Durability;
-use crate::shard::recovery::RecoverySummary;
-
-/// Precedes the console's address in the ready line. `cairn dev` searches for it.
-pub const CONSOLE_AT: &str = "console at ";
 
 /// Builds the line printed when startup completes. `addresses` holds the plain and the TLS
 /// addresses.

@@ -15,24 +15,23 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use cairn_protocol::ids::ShardId;
-use cairn_store::PoolOptions;
-use cairn_store::media::is_device;
-
-use crate::cluster::identity;
-use crate::ops::backoff::Backoff;
-use crate::ops::config::Settings;
-use crate::ops::lock_file::{LockError, LockFile};
-use crate::ops::redis_files::{
+use cairn_cluster::membership::identity;
+use cairn_config::Settings;
+use cairn_config::redis_files::{
     DetectedFiles, ORIGINALS_DIR, Origin, RECORD_FILE, RdbRecord, Source, is_written_by_cairn,
     move_aside, writer_of,
 };
-use crate::ops::signals::Signals;
-use crate::ops::temp_dir::{self, TempDir};
-use crate::ops::units::human_bytes;
-use crate::ops::{atomic_file, clock, entropy};
-use crate::shard::pool_file::PoolFile;
-use crate::shard::recovery::{LOG_DIR, pool_path};
+use cairn_host::backoff::Backoff;
+use cairn_host::lock_file::{LockError, LockFile};
+use cairn_host::signals::Signals;
+use cairn_host::temp_dir::{self, TempDir};
+use cairn_host::units::human_bytes;
+use cairn_host::{atomic_file, clock, entropy};
+use cairn_protocol::ids::ShardId;
+use cairn_replica::pool_file::PoolFile;
+use cairn_replica::recovery::{LOG_DIR, pool_path};
+use cairn_store::PoolOptions;
+use cairn_store::media::is_device;
 
 /// The staging directory, inside `--dir`.
 const STAGING_DIR: &str = "redis-load.tmp";
@@ -245,7 +244,7 @@ fn unless_signalled(
     runtime.map_err(|error| format!("cannot start a runtime: {error}"))?.block_on(async {
         let mut signals = Signals::install()?;
         let (sender, outcome) = tokio::sync::oneshot::channel();
-        let thread = crate::ops::threads::named("cairn-load");
+        let thread = cairn_host::threads::named("cairn-load");
         let started = thread.spawn(move || sender.send(work()));
         started.map_err(|error| format!("cannot start a thread: {error}"))?;
         tokio::select! {

@@ -2,16 +2,15 @@
 
 use std::path::Path;
 
+use cairn_cluster::artifacts::file_store::HotTierLimits;
+use cairn_config::{MIN_MEMORY_BYTES, Settings};
+use cairn_host::host as machine;
 use cairn_protocol::ids::ShardId;
+use cairn_replica::disk_budget::DiskBudget;
+use cairn_replica::{memory_budget, recovery};
 use cairn_store::layout::pool::capacity_within;
 use cairn_store::media::{Medium, device_bytes, is_device, medium_in};
 use cairn_store::{Store, limit_within, pool_bytes};
-
-use crate::artifacts::file_store::HotTierLimits;
-use crate::ops::config::{MIN_MEMORY_BYTES, Settings};
-use crate::ops::host as machine;
-use crate::shard::disk_budget::DiskBudget;
-use crate::shard::{memory_budget, recovery};
 
 /// Returns `--memory`, or by default half of the available memory or storage, capped so that the
 /// pool fits beside the log.

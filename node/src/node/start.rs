@@ -7,8 +7,42 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
+use cairn_cluster::artifacts::Artifacts;
+use cairn_cluster::artifacts::file_store::FileStore;
+use cairn_cluster::membership::shards::{self, ShardManager, ShardManagerThread};
+use cairn_cluster::membership::unsynced_entries::RunMarkers;
+use cairn_cluster::membership::{JoinOutcome, Peers, direct_advertise, sentinel_advertise};
+use cairn_cluster::restore::standby;
+use cairn_cluster::routing::Shards;
+use cairn_config::{Config, DerivedPort, Settings, read_secret_files};
+use cairn_host::lock_file::LockFile;
+use cairn_host::logging::LogControl;
+use cairn_host::metrics::{Metrics, ThreadMetrics as Stats};
+use cairn_host::signals::{self, Signals};
+use cairn_host::workers;
+use cairn_host::{clock, entropy, private_files, systemd_cleanup};
 use cairn_protocol::command::TABLE;
 use cairn_protocol::ids::ShardId;
+use cairn_raft::runtime::Executor;
+use cairn_raft::state_machine::GroupError;
+use cairn_replica::recovery::{self, RecoverySummary};
+use cairn_replica::replica::ReplicaConfig;
+use cairn_replica::replica_host::{self, Host};
+use cairn_replica::threads::checkpointer::CheckpointPolicy;
+use cairn_replica::{memory_budget, pool_device, start as replicas};
+use cairn_server::acl::{self, Acl, password_check};
+use cairn_server::clients::registry::Registry;
+use cairn_server::messages::delivery_thread::Messenger;
+use cairn_server::messages::notifications;
+use cairn_server::net::certificate::Certificate;
+use cairn_server::net::unix_socket::UnixSocket;
+use cairn_server::rdb::Saves;
+use cairn_server::shutdown_signal::{Stop, StopReason};
+use cairn_server::stats::latency::LatencyMonitor;
+use cairn_server::tasks::listener::ClientDispatcher;
+use cairn_server::tasks::replica_setup;
+use cairn_server::tasks::tls_handshake::{HANDSHAKES_MAX, Handshakes};
+use cairn_server::{Identity, Shared, http};
 use cairn_store::media::{Dax, Medium};
 use tokio::task::JoinSet;
 
@@ -17,40 +51,6 @@ use super::ready_message::{console_text, durability_on, medium_text, ready_line}
 use super::redis_takeover::{Loader, take_over};
 use super::resources::{affordable_clients, artifacts_bounds, capacity_bytes, no_less_than_before};
 use super::{Node, NotStarted};
-use crate::artifacts::Artifacts;
-use crate::artifacts::file_store::FileStore;
-use crate::cluster::shards::{self, ShardManager, ShardManagerThread};
-use crate::cluster::unsynced_entries::RunMarkers;
-use crate::cluster::{JoinOutcome, Peers, direct_advertise, sentinel_advertise};
-use crate::ops::config::{Config, DerivedPort, Settings, read_secret_files};
-use crate::ops::lock_file::LockFile;
-use crate::ops::logging::LogControl;
-use crate::ops::metrics::{Metrics, ThreadMetrics as Stats};
-use crate::ops::signals::{self, Signals};
-use crate::ops::workers;
-use crate::ops::{clock, entropy, private_files, systemd_cleanup};
-use crate::raft::runtime::Executor;
-use crate::raft::state_machine::GroupError;
-use crate::restore::standby;
-use crate::routing::Shards;
-use crate::server::acl::{self, Acl, password_check};
-use crate::server::clients::registry::Registry;
-use crate::server::messages::delivery_thread::Messenger;
-use crate::server::messages::notifications;
-use crate::server::net::certificate::Certificate;
-use crate::server::net::unix_socket::UnixSocket;
-use crate::server::rdb::Saves;
-use crate::server::shutdown_signal::{Stop, StopReason};
-use crate::server::stats::latency::LatencyMonitor;
-use crate::server::tasks::listener::ClientDispatcher;
-use crate::server::tasks::replica_setup;
-use crate::server::tasks::tls_handshake::{HANDSHAKES_MAX, Handshakes};
-use crate::server::{Identity, Shared, http};
-use crate::shard::recovery::{self, RecoverySummary};
-use crate::shard::replica::ReplicaConfig;
-use crate::shard::replica_host::{self, Host};
-use crate::shard::threads::checkpointer::CheckpointPolicy;
-use crate::shard::{memory_budget, pool_device, start as replicas};
 
 /// File descriptors reserved for uses other than client connections.
 const RESERVED_FILES: u64 = 128;
@@ -84,7 +84,7 @@ impl Node {
         let (direct_port, sentinel_port) = (ports.direct_port(), ports.sentinel_port());
         // This may create a pool, so every check that rejects a new directory must come first.
         let takeover = take_over(&mut settings, load)?;
-        private_files::narrow_data_files(&settings.dir, &settings.redis_files);
+        private_files::narrow_data_files(&settings.dir, settings.redis_files.names());
         // From here, a stop signal ends the wait for a cluster, or else takes effect after startup.
         // Without a handler it would kill the process, or be ignored by a container's first one.
         let mut signals =

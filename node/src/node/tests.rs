@@ -5,12 +5,12 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::thread::{JoinHandle, sleep};
 
+use cairn_cluster::background::expiry;
+use cairn_config::{Invocation, parse_command_line};
+use cairn_host::logging::LogControl;
 use cairn_protocol::ids::ShardId;
 
 use super::*;
-use crate::background::expiry;
-use crate::ops::config::{Invocation, parse_command_line};
-use crate::ops::logging::LogControl;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -21,7 +21,7 @@ fn start(dir: &Path, flags: &[&str]) -> (SocketAddr, Arc<Shared>, JoinHandle<Res
         panic!("{flags:?} are refused");
     };
     let (node, signals) =
-        Node::start(*settings, clock::now(), LogControl::none(), crate::tools::load_redis_files)
+        Node::start(*settings, clock::now(), LogControl::none(), cairn_admin::load_redis_files)
             .expect("it starts");
     (node.addresses()[0], Arc::clone(&node.shared), std::thread::spawn(|| node.run(signals)))
 }

@@ -245,9 +245,9 @@ pub enum PeerRequest {
         step: BackupStep,
     },
     /// Take part in a continuous backup. Served by any node. The format is in
-    /// `node/src/cluster/shards/continuous_backup/messages.rs`.
+    /// `node/cluster/src/membership/shards/continuous_backup/messages.rs`.
     ContinuousBackup(Bytes),
-    /// Take part in an erasure. Served by any node. The format is in `node/src/server/erasure`.
+    /// Take part in an erasure. Served by any node. The format is in `node/server/src/erasure`.
     Erasure(Bytes),
     /// Long-poll the change feed: the reply is a [`FeedPage`](super::feed::FeedPage), sent when there are
     /// items or after a short timeout. Its `count` is 1 if it starts at the current position

@@ -12,10 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn_node::ops::host;
-use cairn_node::transport::quic::{Limits, Options, QuicTransport};
-use cairn_node::transport::tls::Identity;
-use cairn_node::transport::{BoxFuture, Call, Class, Incoming, SharedTransport, Transport};
+use cairn_host::host;
 use cairn_protocol::cluster::message::{
     Forward, ForwardKind, Forwarded, Heartbeat, HeartbeatReply, Refused, SnapshotChunk, SnapshotId,
     SnapshotProgress, Vote,
@@ -23,6 +20,9 @@ use cairn_protocol::cluster::message::{
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{ClusterId, NodeId, ShardId};
 use cairn_tests::bench::{self, Table, is_wanted};
+use cairn_transport::quic::{Limits, Options, QuicTransport};
+use cairn_transport::tls::Identity;
+use cairn_transport::{BoxFuture, Call, Class, Incoming, SharedTransport, Transport};
 
 const SMALL_BYTES: usize = 100;
 const CHUNK_BYTES: usize = 1 << 20;

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_cluster::routing::ShardRoute;
+use cairn_cluster::routing::large_write_staging::run_staged;
+use cairn_cluster::routing::multi_shard::Fanout;
+use cairn_cluster::routing::shard_client::ShardClient;
+use cairn_cluster::routing::target_shards::{self, Target};
 use cairn_engine::Touch;
-use cairn_node::routing::ShardRoute;
-use cairn_node::routing::large_write_staging::run_staged;
-use cairn_node::routing::multi_shard::Fanout;
-use cairn_node::routing::shard_client::ShardClient;
-use cairn_node::routing::target_shards::{self, Target};
-use cairn_node::shard::batch::{Batch, Submission};
 use cairn_protocol::command::{AnsweredBy, resolve};
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_protocol::slot_map::{ShardedDatabases, Unit};
+use cairn_replica::batch::{Batch, Submission};
 use cairn_tests::history::{Operation, State, Value};
 use parking_lot::Mutex;
 

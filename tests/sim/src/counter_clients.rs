@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use cairn_node::shard::batch::Batch;
 use cairn_protocol::command::{AnsweredBy, resolve};
 use cairn_protocol::once::{DedupId, SenderKind, WINDOW_US};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::Unit;
+use cairn_replica::batch::Batch;
 
 use crate::clients::{Answer, History, submit};
 use crate::invariants::Violation;

@@ -4,7 +4,6 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use cairn_node::shard::replica::Replica;
 use cairn_protocol::cluster::forward::ForwardedCommands;
 use cairn_protocol::cluster::message::{Forwarded, LogId};
 use cairn_protocol::cluster::read_index::{ReadIndex, decode_answers, encode_answers};
@@ -13,6 +12,7 @@ use cairn_protocol::once::DEDUP_ID_BYTES;
 use cairn_protocol::op::{OpRef, encode_op, set_dedup_id};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::transaction::{Step, StepKind};
+use cairn_replica::replica::Replica;
 use cairn_store::layout::log::{kind, record};
 use cairn_store::layout::pool::{SUPERBLOCK, SUPERBLOCK_AT};
 use cairn_store::log::medium::{LogFile, LogMedium};

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cairn_cluster::membership::shards::AdminCommand;
 use cairn_engine::read_shard_map;
-use cairn_node::cluster::shards::AdminCommand;
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::operation::Action;
 use parking_lot::Mutex;

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::Waker;
 
-use cairn_node::shard::pool_file::{Applied, PoolLocation};
 use cairn_protocol::ids::{NodeId, ShardId};
+use cairn_replica::pool_file::{Applied, PoolLocation};
 use cairn_store::log::crash_disk::{self, CrashDisk, DiskSnapshot, SyncKind, Unit};
 use cairn_store::log::{Log, LogKind, LogOptions, Recovered};
 use cairn_store::media::{CrashMedia, Granularity};

@@ -4,25 +4,25 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use cairn_engine::{Eviction, EvictionPolicy};
-use cairn_node::background::eviction;
-use cairn_node::background::migration::Migrator;
-use cairn_node::background::transaction_recovery;
-use cairn_node::cluster::shards::{
+use cairn_cluster::background::eviction;
+use cairn_cluster::background::migration::Migrator;
+use cairn_cluster::background::transaction_recovery;
+use cairn_cluster::membership::shards::{
     OnReplicaDrop, OnReplicaStart, ReplicaHost, Settings, ShardManager, SpawnReplicaTasks,
 };
-use cairn_node::ops::metrics::ThreadMetrics as Stats;
-use cairn_node::raft::timeouts::Timeouts;
-use cairn_node::routing::Shards;
-use cairn_node::routing::remote_shard::RemoteShard;
-use cairn_node::shard::recovery;
-use cairn_node::shard::replica::{Replica, ReplicaConfig};
-use cairn_node::transport::mem::MemTransport;
-use cairn_node::transport::{BoxFuture, Handler, Incoming, SharedTransport, Transport};
+use cairn_cluster::routing::Shards;
+use cairn_cluster::routing::remote_shard::RemoteShard;
+use cairn_engine::{Eviction, EvictionPolicy};
+use cairn_host::metrics::ThreadMetrics as Stats;
 use cairn_protocol::cluster::forward::{PeerRequest, SEVERAL};
 use cairn_protocol::cluster::message::{Forwarded, Refused};
 use cairn_protocol::cluster::{Reply, Request, multi_batch};
 use cairn_protocol::ids::{ClusterId, NodeId, ShardId};
+use cairn_raft::timeouts::Timeouts;
+use cairn_replica::recovery;
+use cairn_replica::replica::{Replica, ReplicaConfig};
+use cairn_transport::mem::MemTransport;
+use cairn_transport::{BoxFuture, Handler, Incoming, SharedTransport, Transport};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
@@ -298,5 +298,5 @@ impl Handler for PeerHandler {
 
 fn refused() -> Refused {
     use cairn_protocol::cluster::message::RefusedCode;
-    cairn_node::transport::refused(RefusedCode::Unavailable, "the replica is not here")
+    cairn_transport::refused(RefusedCode::Unavailable, "the replica is not here")
 }

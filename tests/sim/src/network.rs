@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_node::transport::mem::{Fate, MessageInfo};
 use cairn_protocol::cluster::Kind;
 use cairn_protocol::ids::NodeId;
 use cairn_tests::rng::Rng;
+use cairn_transport::mem::{Fate, MessageInfo};
 
 /// Loss, duplication and latency of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_node::ops::config::Reads;
+use cairn_config::Reads;
 use cairn_store::log::LogKind;
 use cairn_tests::rng::Rng;
 

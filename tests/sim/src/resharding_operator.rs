@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_cluster::membership::shards::AdminCommand;
 use cairn_engine::read_shard_map;
-use cairn_node::cluster::shards::AdminCommand;
 use cairn_protocol::ids::NodeId;
 use cairn_protocol::slot_map::ShardMap;
 

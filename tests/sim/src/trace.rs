@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use cairn_node::transport::mem::{Fate, MessageInfo};
 use cairn_protocol::ids::{NodeId, ShardId};
+use cairn_transport::mem::{Fate, MessageInfo};
 
 /// Number of recent events retained.
 const EVENTS_KEPT: usize = 50_000;

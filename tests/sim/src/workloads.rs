@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cairn_cluster::routing::blocking::{BlockingCaller, WaitOutcome};
 use cairn_engine::{OpEnv, encode_memory};
-use cairn_node::routing::blocking::{BlockingCaller, WaitOutcome};
-use cairn_node::shard::batch::Batch;
 use cairn_protocol::command::{CommandId, blocking};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_protocol::slot_map::Unit;
+use cairn_replica::batch::Batch;
 use cairn_store::Db;
 use futures_util::future::{Either, select};
 use parking_lot::Mutex;

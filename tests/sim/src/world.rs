@@ -8,11 +8,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use cairn_node::raft::runtime::{Executor, Instant};
-use cairn_node::transport::BoxFuture;
-use cairn_node::transport::mem::{Fate, MemNetwork, MessageInfo, Scheduler};
 use cairn_protocol::ids::{NodeId, ShardId};
+use cairn_raft::runtime::{Executor, Instant};
 use cairn_tests::rng::Rng;
+use cairn_transport::BoxFuture;
+use cairn_transport::mem::{Fate, MemNetwork, MessageInfo, Scheduler};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 

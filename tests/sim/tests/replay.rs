@@ -88,8 +88,8 @@ fn standalone_state_equals_log_replay() {
 
 /// Recovers a stopped node whose log ends at `index`, and returns its state hash.
 fn recover(dir: &std::path::Path, index: u64) -> u64 {
-    use cairn_node::ops::config::Durability;
-    let all = cairn_node::shard::recovery::recover_all(dir, Durability::Always, 1 << 30);
+    use cairn_config::Durability;
+    let all = cairn_replica::recovery::recover_all(dir, Durability::Always, 1 << 30);
     let first = all.expect("it opens").swap_remove(0);
     assert!(first.found.replayed_entries > 0 && first.found.halted.is_none(), "{:?}", first.found);
     let last = first.engine.store().applied().1.0;

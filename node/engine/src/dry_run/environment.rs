@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cairn_lua::Host;
 use cairn_protocol::command::Spec;
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -15,7 +16,6 @@ use crate::base::seeded_rng::OpEnv;
 use crate::capacity::speculation::Shortage;
 use crate::entry::engine::Engine;
 use crate::keyspace::database_names::name_of;
-use crate::script::Host;
 
 /// A script's environment: speculative state, or a read-only root.
 pub trait ScriptEnv {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use cairn_lua::LuaVm;
 use cairn_protocol::database;
 use cairn_store::{Db, View};
 
@@ -12,7 +13,6 @@ use super::scripts::Interpreter;
 use super::{DryRun, ScriptEnv, ScriptRequest};
 use crate::base::failure::Fatal;
 use crate::keyspace::admission::limit_of;
-use crate::script::LuaVm;
 
 /// Lower bound of a tenant's Lua memory limit, which includes garbage.
 const LUA_BYTES_MIN: usize = 8 << 20;

@@ -20,7 +20,7 @@ use super::{DryRun, ScriptEnv, ScriptPermissions};
 use crate::base::failure::Fatal;
 use crate::dry_run::scripts::registry::Registry;
 pub use crate::dry_run::scripts::registry::count as cached_scripts;
-use crate::script::{Flags, LuaVm, Script, Sha};
+use cairn_lua::{Flags, LuaVm, Script, Sha};
 use functions::Functions;
 pub use functions::library_codes;
 

@@ -2,7 +2,7 @@
 //!
 //! | record | owner | after a rollback | shards | garbage-collected |
 //! |---|---|---|---|---|
-//! | staged arguments and operations | `routing::large_write_staging`, `shard::replica::proposing` | deleted | local | when unreferenced |
+//! | staged arguments and operations | `routing::large_write_staging`, `replica::proposing` | deleted | local | when unreferenced |
 //! | artifacts being sealed | `server::connection::async_commands::artifacts` | deleted | local | like staged arguments |
 //! | BITOP's partial result | `keyspace::strings` | deleted | local | never outlives its command |
 //! | users | `server::acl` | unchanged | the first | no |

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cairn_node::raft::types::decode_applied_membership;
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId};
+use cairn_raft::types::decode_applied_membership;
 use cairn_store::log::{Log, LogId};
 
 use super::{Observation, Result, Violation};

@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use cairn_node::shard::replica::Replica;
 use cairn_protocol::ids::{NodeId, ShardId};
+use cairn_replica::replica::Replica;
 use cairn_store::log::{LogId, ShardState};
 
 pub use self::acknowledged_writes::Acknowledged;

@@ -4,8 +4,8 @@ use std::io::Cursor;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_node::routing::multi_shard::Fanout;
-use cairn_node::routing::transaction::TransactionOutcome;
+use cairn_cluster::routing::multi_shard::Fanout;
+use cairn_cluster::routing::transaction::TransactionOutcome;
 use cairn_protocol::command::resolve;
 use cairn_protocol::once::{DedupId, SenderKind};
 use cairn_protocol::op::encode_op;

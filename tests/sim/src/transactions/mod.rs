@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use cairn_node::ops::metrics::{Counter, Metrics};
+use cairn_host::metrics::{Counter, Metrics};
 use cairn_protocol::ids::NodeId;
 use cairn_tests::transactions::{Checker, Request};
 use parking_lot::Mutex;

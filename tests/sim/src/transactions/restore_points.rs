@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cairn_node::cluster::shards::backup_messages::Cut;
+use cairn_cluster::membership::shards::backup_messages::Cut;
 use cairn_protocol::ids::ShardId;
 
 use super::Transactions;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_lua::{Function, Library, Script};
 use cairn_protocol::command::{CommandId, Flags};
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
@@ -21,7 +22,6 @@ use crate::commands::script_control::FUNCTION_COUNTS_KEY;
 use crate::dry_run::environment::ScriptHost;
 use crate::dry_run::{DryRun, ScriptEnv, ScriptPermissions};
 use crate::keyspace::system_records;
-use crate::script::{Function, Library, Script};
 use crate::values::rdb::downgrade::downgrade_payload;
 
 const LIBRARY: &[u8] = b"{script}library:";

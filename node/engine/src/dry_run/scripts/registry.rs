@@ -11,6 +11,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use cairn_lua::{Script, Sha};
 use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::resp::{Argv, Writer};
@@ -21,7 +22,6 @@ use crate::base::failure::Fatal;
 use crate::dry_run::{DryRun, ScriptEnv};
 use crate::keyspace::admission::MemoryGauge;
 use crate::keyspace::system_records::read;
-use crate::script::{Script, Sha};
 
 /// Maximum number of cached EVAL scripts.
 const EVALUATED_MAX: usize = 500;

@@ -1,0 +1,384 @@
+//! `cairn cluster`: shows and changes the placement of shards and replicas.
+
+mod progress;
+
+use std::fmt::Write;
+use std::io::{self, IsTerminal};
+use std::time::{Duration, Instant};
+
+use cairn_config::{ClusterArgs, ConnectArgs};
+use cairn_host::units::human_bytes;
+use cairn_protocol::resp::Value as Reply;
+use serde_json::Value;
+
+use self::progress::{Progress, advice, remaining};
+use super::resp_client::Client;
+use super::{compat, eprint_line, print_line};
+
+/// Reply timeout. The node may first have to find the coordinator.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
+/// The layout counts as stable after this long without a change; the coordinator runs more often.
+const STABLE_AFTER: Duration = Duration::from_secs(3);
+
+/// Shows the layout, or requests a change and waits for it to finish.
+///
+/// # Errors
+/// The node is unreachable or returns an error.
+pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
+    let mut node = Client::connect(&args.node, REPLY_TIMEOUT)?;
+    if args.order[0] == "status" {
+        let status = status(&mut node)?;
+        match args.json {
+            true => print_line(&format!("{status:#}")),
+            false => print_line(text(&status).trim_end()),
+        }
+        return Ok(());
+    }
+    if args.order[0] == "rebalance" {
+        return await_rebalance(&mut Poller { client: node, server: &args.node });
+    }
+    if matches!(&*args.order[0], "shards" | "shard-db") {
+        confirm_sharding(&status(&mut node)?, args)?;
+    }
+    let words = std::iter::once("CAIRN.CLUSTER").chain(args.order.iter().map(String::as_str));
+    let words: Vec<&[u8]> = words.map(str::as_bytes).collect();
+    let mut done = String::new();
+    if let Reply::Simple(text) = node.call(&words)? {
+        print_line(&text);
+        done = text;
+    }
+    let mut node = Poller { client: node, server: &args.node };
+    match &args.order[..] {
+        [order, db] if order == "shard-db" => await_database(&mut node, db),
+        [order, count, ..] if order == "shards" => {
+            // The reply to `auto` has the count if it changes.
+            let chosen = done.split_once("resharding to ").and_then(|(_, it)| it.split(' ').next());
+            chosen
+                .unwrap_or(count)
+                .parse()
+                .map_or(Ok(()), |count| await_resharding(&mut node, count))
+        }
+        [order, lost @ ..] if order == "discard" => await_replacement(&mut node, lost),
+        [order, drained] if order == "drain" => {
+            // The reply has the node's id, however the node was specified.
+            let number = done.split(' ').find(|word| word.parse::<u64>().is_ok());
+            await_empty(&mut node, number.unwrap_or(drained), drained)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Names the commands that sharding would reject, and asks at a terminal whether to proceed.
+fn confirm_sharding(status: &Value, args: &ClusterArgs) -> Result<(), String> {
+    let databases = args.order.iter().skip(if args.order[0] == "shards" { 3 } else { 1 });
+    let warnings = databases.map(|db| {
+        cross_slot_warning(status, db).unwrap_or_else(|| {
+            format!(
+                "In database {db}, scripts, blocking commands and a few others will need \
+                 keys with a common {{tag}}, and CAIRN.DB will be unavailable."
+            )
+        })
+    });
+    let warnings: Vec<String> =
+        cross_slot_warning(status, "0").into_iter().chain(warnings).collect();
+    warnings.iter().for_each(|warning| eprint_line(warning));
+    if warnings.is_empty()
+        || args.is_confirmed
+        || !io::stdin().is_terminal()
+        || !io::stderr().is_terminal()
+    {
+        return Ok(());
+    }
+    eprint_line("Sharding cannot be undone. Shard the data anyway? [y/N]");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).map_err(|error| format!("standard input: {error}"))?;
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err("nothing was changed".to_owned()),
+    }
+}
+
+fn cross_slot_warning(status: &Value, db: &str) -> Option<String> {
+    let names: Vec<&str> =
+        items(&status["cross_slot_commands"][db]).iter().filter_map(Value::as_str).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "Clients recently sent commands that span slots or databases, which fail once \
+             database {db} is sharded: {}. Give their keys a common {{tag}}, or keep them in one \
+             database that is not sharded.",
+            names.join(", ")
+        )
+    })
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn status(node: &mut Client) -> Result<Value, String> {
+    let Reply::Bulk(text) = node.call(&[b"CAIRN.CLUSTER", b"STATUS"])? else {
+        return Err(format!("{}: it reports no shard status", node.address()));
+    };
+    serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", node.address()))
+}
+
+/// Reads the status while a change is in progress.
+struct Poller<'a> {
+    client: Client,
+    server: &'a ConnectArgs,
+}
+
+impl Poller<'_> {
+    /// Reconnects once, since a node with a Sentinel port closes its clients during a long election.
+    fn status(&mut self) -> Result<Value, String> {
+        let polled = status(&mut self.client).or_else(|_| {
+            self.client = Client::connect(self.server, REPLY_TIMEOUT)?;
+            status(&mut self.client)
+        });
+        polled.map_err(|why| {
+            format!(
+                "{why}; the change continues: follow it with `cairn cluster rebalance` on any node"
+            )
+        })
+    }
+}
+
+/// Shows progress until resharding is complete.
+fn await_resharding(node: &mut Poller<'_>, count: usize) -> Result<(), String> {
+    let (mut progress, mut has_started) = (Progress::new(), false);
+    loop {
+        let status = node.status()?;
+        let shards = items(&status["shards"]).iter();
+        let with_slots = shards.filter(|shard| shard["slots"][0].is_array()).count();
+        match status["is_moving"] == true {
+            true => has_started = true,
+            false if with_slots == count || has_started && status["is_auto"] == true => break,
+            false if has_started => {
+                return Err(format!(
+                    "another change has intervened: there are {with_slots} shards"
+                ));
+            }
+            // This node does not have the new map yet.
+            false => {}
+        }
+        progress.show_and_wait(&status)?;
+    }
+    progress.finish("resharding is complete");
+    Ok(())
+}
+
+/// Shows progress until the status `has_change` and no keys are migrating.
+fn await_migration(
+    node: &mut Poller<'_>,
+    has_change: impl Fn(&Value) -> bool,
+    done: &str,
+) -> Result<(), String> {
+    let mut progress = Progress::new();
+    loop {
+        let status = node.status()?;
+        if status["is_moving"] == false && has_change(&status) {
+            break;
+        }
+        progress.show_and_wait(&status)?;
+    }
+    progress.finish(done);
+    Ok(())
+}
+
+/// Waits until the slots of the discarded shards are served again.
+fn await_replacement(node: &mut Poller<'_>, lost: &[String]) -> Result<(), String> {
+    let is_lost = |shard: &Value| lost.contains(&shard["shard"].to_string());
+    let are_replaced = |status: &Value| !items(&status["shards"]).iter().any(is_lost);
+    await_migration(node, are_replaced, "the slots are available again")
+}
+
+/// Waits until the keys of a newly sharded database are in place.
+fn await_database(node: &mut Poller<'_>, db: &str) -> Result<(), String> {
+    let is_sharded = |status: &Value| sharded_databases(status).iter().any(|it| it == db);
+    await_migration(node, is_sharded, &format!("database {db} is sharded"))
+}
+
+fn sharded_databases(status: &Value) -> Vec<String> {
+    items(&status["sharded_databases"]).iter().map(Value::to_string).collect()
+}
+
+/// Shows progress until a node has no replicas except that of the first shard, which every node
+/// has.
+fn await_empty(node: &mut Poller<'_>, number: &str, name: &str) -> Result<(), String> {
+    let mut progress = Progress::new();
+    loop {
+        let status = node.status()?;
+        let mut shards = items(&status["shards"]).iter().skip(1);
+        let is_on = |shard: &Value| {
+            let on = ["nodes", "voters"].map(|list| shard[list].as_array().into_iter().flatten());
+            on.into_iter().flatten().any(|node| node == number)
+        };
+        if !shards.any(is_on) {
+            break;
+        }
+        progress.show_and_wait(&status)?;
+    }
+    progress
+        .finish(&format!("{name} is empty: CAIRN.RAFT REMOVE {name} removes it from the cluster"));
+    Ok(())
+}
+
+/// Waits until the layout is stable. Rebalancing is automatic and moves a few replicas at a time.
+fn await_rebalance(node: &mut Poller<'_>) -> Result<(), String> {
+    let mut progress = Progress::new();
+    let (mut placement, mut since) = (Vec::new(), Instant::now());
+    loop {
+        let status = node.status()?;
+        let shards = status["shards"].as_array().map_or(&[][..], Vec::as_slice);
+        let is_placed = |shard: &&Value| is_same_set(&shard["nodes"], &shard["voters"]);
+        let (placed, all) = (shards.iter().filter(is_placed).count(), shards.len());
+        let now: Vec<Value> = shards.iter().map(|shard| shard["nodes"].clone()).collect();
+        if now != placement || placed < all || status["is_moving"] != false {
+            (placement, since) = (now, Instant::now());
+        }
+        if since.elapsed() >= STABLE_AFTER {
+            let unreachable = status["nodes"].as_array().into_iter().flatten();
+            let unreachable: Vec<&str> = unreachable
+                .filter(|node| node["answers"] == false)
+                .filter_map(|node| node["address"].as_str())
+                .collect();
+            if !unreachable.is_empty() {
+                return Err(format!(
+                    "{} is unreachable, and replicas are waiting for it: they are rebuilt \
+                     elsewhere once it has been down for ten minutes, if there are enough nodes",
+                    unreachable.join(", ")
+                ));
+            }
+            if let Some(blocked) = advice(&status, true).next() {
+                return Err(blocked);
+            }
+            break;
+        }
+        progress.show_and_wait(&status)?;
+    }
+    progress.finish("all replicas are in place");
+    Ok(())
+}
+
+fn is_same_set(one: &Value, other: &Value) -> bool {
+    let (one, other) = (one.as_array(), other.as_array());
+    let Some((one, other)) = one.zip(other) else { return false };
+    one.len() == other.len() && one.iter().all(|item| other.contains(item))
+}
+
+/// Formats the status for humans.
+fn text(status: &Value) -> String {
+    let mut out = String::new();
+    let list = |name: &str| status[name].as_array().map_or(&[][..], Vec::as_slice);
+    let number = |of: &Value, name: &str| of[name].as_u64().unwrap_or_default();
+    let mut names = Vec::new();
+    // Writing to a string does not fail.
+    let _ = writeln!(
+        out,
+        "{:<22} {:>10} {:>10} {:>8} {:>7}  state",
+        "node", "used", "capacity", "replicas", "leaders"
+    );
+    for node in list("nodes") {
+        let address = node["address"].as_str().unwrap_or_default();
+        names.push((node["node"].as_str().unwrap_or_default(), address));
+        let state = match () {
+            // Do not change "silent": released `docker/cluster` scripts match it.
+            () if node["answers"] == false => "silent",
+            () if node["is_draining"] == true => "draining",
+            () => "online",
+        };
+        let _ = writeln!(
+            out,
+            "{address:<22} {:>10} {:>10} {:>8} {:>7}  {state}",
+            human_bytes(number(node, "used_bytes")),
+            human_bytes(number(node, "capacity_bytes")),
+            number(node, "replicas"),
+            number(node, "leads"),
+        );
+    }
+    let name = |id: &Value| {
+        let id = id.as_str().unwrap_or("nobody");
+        names.iter().find(|(node, _)| *node == id).map_or(id, |(_, address)| *address).to_owned()
+    };
+    let _ = writeln!(
+        out,
+        "\n{:>5} {:>10} {:>10} {:>6} {:>8}  leader, replicas",
+        "shard", "keys", "used", "slots", "incoming"
+    );
+    for shard in list("shards") {
+        let slots = shard["slots"].as_array().into_iter().flatten();
+        let count = slots.map(|run| run[1].as_u64().zip(run[0].as_u64()));
+        let assigned: u64 = count.flatten().map(|(last, first)| last + 1 - first).sum();
+        let (count, incoming) = match shard["slots_held"].as_u64() {
+            Some(held) => (held, assigned.saturating_sub(held)),
+            None => compat::slot_counts(shard, assigned),
+        };
+        let unknown = || "?".to_owned();
+        let on: Vec<String> = shard["nodes"].as_array().into_iter().flatten().map(name).collect();
+        let _ = writeln!(
+            out,
+            "{:>5} {:>10} {:>10} {count:>6} {:>8}  {}, {}",
+            number(shard, "shard"),
+            shard["keys"].as_u64().map_or_else(unknown, |keys| keys.to_string()),
+            shard["bytes"].as_u64().map_or_else(unknown, human_bytes),
+            incoming,
+            name(&shard["leader"]),
+            on.join(" "),
+        );
+    }
+    if list("shards").len() > 1 {
+        out.push_str("\nShard 0 is on all nodes. It stores the users and the shard map.\n");
+    }
+    if let Some(operation) = status["operation"].as_str() {
+        let _ = writeln!(out, "An operation on all shards is under way: {operation}.");
+    }
+    if let databases @ [_, ..] = &sharded_databases(status)[..] {
+        let _ = writeln!(out, "Sharded databases: 0, {}.", databases.join(", "));
+    }
+    if status["is_auto"] == true {
+        out.push_str("The number of shards follows the data.\n");
+    }
+    let remaining = remaining(status).map(|text| format!("Rebalancing: {text}."));
+    let advice = advice(status, true).chain(advice(status, false));
+    for line in remaining.into_iter().chain(advice).chain(cross_slot_warning(status, "0")) {
+        let _ = writeln!(out, "{line}");
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_status_ends_with_progress_and_advice() {
+        let advice = json!([{"what": "Stuck.", "remedy": "Add a node.", "is_blocking": true}]);
+        let text = text(&json!({"remaining_bytes": 100, "seconds_left": 150, "advice": advice}));
+        assert!(text.ends_with(" left to copy, about 3 min.\nStuck. Add a node.\n"), "{text}");
+    }
+
+    #[test]
+    fn a_status_is_printed_as_two_tables() {
+        let status = json!({
+            "nodes": [
+                {"node": "7", "address": "a:1", "used_bytes": 2048, "capacity_bytes": 4096,
+                 "replicas": 2, "leads": 1, "answers": true, "is_draining": true},
+            ],
+            "shards": [{"shard": 3, "leader": "7", "nodes": ["7", "8"], "keys": 12, "bytes": 100,
+                        "slots": [[0, 9], [20, 20]], "coming": 4}],
+        });
+        let text = text(&status);
+        let lines: Vec<Vec<&str>> =
+            text.lines().map(|line| line.split_whitespace().collect()).collect();
+        assert_eq!(lines[1][0], "a:1");
+        assert!(lines[1].ends_with(&["draining"]));
+        assert!(!text.contains("Shard 0"));
+        let last = lines.last().expect("a shard");
+        assert_eq!((last[0], last[1]), ("3", "12"));
+        assert!(last.ends_with(&["11", "4", "a:1,", "a:1", "8"]), "{last:?}");
+        // A status of any shape must not cause a panic.
+        assert!(super::text(&json!({})).starts_with("node"));
+    }
+}

@@ -1,0 +1,134 @@
+//! Transfers many objects concurrently, in bounded memory. Bases and artifacts are stored as
+//! numbered parts, so an interrupted upload leaves only ordinary objects.
+
+use std::collections::VecDeque;
+use std::io::{self, Cursor, Read};
+use std::thread::JoinHandle;
+
+use cairn_cluster::restore::point::Base;
+use cairn_store::BackupReader;
+
+use super::{Error, Result, Timeline, time_prefix};
+use crate::restore::RestoreError;
+
+/// The length of all parts but the last, before compression.
+pub(super) const PART_BYTES: usize = 4 << 20;
+const UPLOADS_MAX: usize = 4;
+const DOWNLOADS_MAX: usize = 8;
+pub(super) const BASES: &str = "bases/";
+
+pub(crate) fn base_folder(base: &Base) -> String {
+    format!("{BASES}{}-{:016x}/", time_prefix(base.time_ms), base.id)
+}
+
+fn part_name(folder: &str, number: u64) -> String {
+    format!("{folder}{number:06}")
+}
+
+/// Returns the names of the parts of `bytes` bytes. The last one is never full, and may be empty.
+pub(super) fn part_names(folder: String, bytes: u64) -> impl Iterator<Item = String> {
+    (0..=bytes / PART_BYTES as u64).map(move |number| part_name(&folder, number))
+}
+
+fn join<T>(transfer: JoinHandle<T>) -> T {
+    transfer.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// Uploads a byte stream as parts.
+pub(crate) struct PartWriter {
+    timeline: Timeline,
+    folder: String,
+    buffer: Vec<u8>,
+    next: u64,
+    uploads: VecDeque<JoinHandle<Result<()>>>,
+}
+
+impl PartWriter {
+    pub(crate) fn new(timeline: &Timeline, folder: String) -> PartWriter {
+        let timeline = timeline.clone();
+        PartWriter { timeline, folder, buffer: Vec::new(), next: 0, uploads: VecDeque::new() }
+    }
+
+    pub(crate) fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
+        while let Some((head, rest)) = bytes.split_at_checked(PART_BYTES - self.buffer.len()) {
+            self.buffer.extend_from_slice(head);
+            let excess = self.uploads.len().saturating_sub(UPLOADS_MAX - 1);
+            self.uploads.drain(..excess).try_for_each(join)?;
+            let (timeline, name) = (self.timeline.clone(), part_name(&self.folder, self.next));
+            let part = std::mem::replace(&mut self.buffer, Vec::with_capacity(PART_BYTES));
+            self.uploads.push_back(std::thread::spawn(move || timeline.put(&name, &part)));
+            (self.next, bytes) = (self.next + 1, rest);
+        }
+        self.buffer.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    pub(crate) fn finish(mut self) -> Result<()> {
+        self.uploads.drain(..).try_for_each(join)?;
+        self.timeline.put(&part_name(&self.folder, self.next), &self.buffer)
+    }
+}
+
+impl Drop for PartWriter {
+    fn drop(&mut self) {
+        // No part may appear after a failed upload has been cleaned up.
+        self.uploads.drain(..).for_each(|upload| drop(upload.join()));
+    }
+}
+
+/// Reads downloaded parts as one stream.
+struct PartReader<Parts> {
+    parts: Parts,
+    current: Cursor<Vec<u8>>,
+    failure: Option<Error>,
+}
+
+impl<Parts: Iterator<Item = Result<Vec<u8>>>> Read for PartReader<Parts> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if self.current.position() == self.current.get_ref().len() as u64 {
+            let part = self.parts.next().transpose().map_err(|error| {
+                self.failure = Some(error);
+                io::ErrorKind::Other
+            })?;
+            self.current = Cursor::new(part.unwrap_or_default());
+        }
+        self.current.read(into)
+    }
+}
+
+impl Timeline {
+    /// Returns the objects in order, reading ahead.
+    pub(super) fn download(
+        &self,
+        names: impl Iterator<Item = String>,
+    ) -> impl Iterator<Item = Result<Vec<u8>>> {
+        let (mut names, mut downloads) = (names.fuse(), VecDeque::new());
+        std::iter::from_fn(move || {
+            for name in names.by_ref().take(DOWNLOADS_MAX - downloads.len()) {
+                let timeline = self.clone();
+                downloads.push_back(std::thread::spawn(move || timeline.get(&name)));
+            }
+            downloads.pop_front().map(join)
+        })
+    }
+
+    /// Passes a base to `read`.
+    pub(crate) fn read_base(
+        &self,
+        base: &Base,
+        read: impl FnOnce(&mut BackupReader<&mut dyn Read>) -> std::result::Result<(), RestoreError>,
+    ) -> Result<()> {
+        let parts = self.download(part_names(base_folder(base), base.bytes));
+        let mut stream = PartReader { parts, current: Cursor::default(), failure: None };
+        let opened = BackupReader::open(&mut stream as &mut dyn Read).map_err(RestoreError::Backup);
+        opened.and_then(|mut backup| read(&mut backup)).map_err(|error| {
+            match (stream.failure, error) {
+                (Some(failure), _) => failure,
+                (None, RestoreError::Other(why)) => why.into(),
+                (None, RestoreError::Backup(error)) => {
+                    format!("{}: {error}", self.path(&base_folder(base))).into()
+                }
+            }
+        })
+    }
+}

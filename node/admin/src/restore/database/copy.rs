@@ -1,0 +1,221 @@
+//! Writes the old state to the selected database.
+//!
+//! No write replaces a key, because clients may already be using a target that was empty. In a new
+//! branch, differing keys are deleted first.
+
+use cairn_engine::encode_key;
+use cairn_host::clock;
+use cairn_protocol::command::CommandId;
+use cairn_protocol::op::OpRef;
+use cairn_protocol::resp::encode::push_request;
+use cairn_protocol::resp::{Limits, Value};
+use cairn_store::Db;
+use indicatif::ProgressBar;
+
+use super::headroom::Headroom;
+use super::old_state::{OldKey, OldState};
+use super::target::Destination;
+use super::{Source, compare, large_values};
+use crate::replies::unsigned;
+use crate::resp_client::Client;
+
+/// A batch ends at this many keys or bytes.
+const BATCH_KEYS: usize = 500;
+const BATCH_BYTES: u64 = 2 << 20;
+/// Names count this many times, so that a batch's reads fit in the socket's buffer while the node
+/// waits to send their replies.
+const NAME_WEIGHT: u64 = 64;
+/// A restore fails if more than 1/N of its keys are gone at its end.
+const LOST_DIVISOR: u64 = 10;
+
+/// The totals of a restore.
+#[derive(Default)]
+pub(super) struct Counts {
+    pub written: u64,
+    pub unchanged: u64,
+    pub deleted: u64,
+    /// Keys that a client wrote first.
+    pub kept_keys: u64,
+    /// Indexes and function libraries whose names were taken.
+    pub kept_definitions: u64,
+    /// Whether the target takes function libraries.
+    pub has_libraries: bool,
+}
+
+/// The treatment of keys that the target already has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Existing {
+    Keep,
+    ReplaceDiffering,
+    ReplaceAll,
+}
+
+/// Copies databases over one connection.
+pub(super) struct Copier<'a> {
+    pub client: &'a mut Client,
+    pub source: &'a dyn Source,
+    pub old: &'a OldState,
+    pub bar: &'a ProgressBar,
+    pub headroom: Headroom,
+    pub counts: Counts,
+}
+
+impl Copier<'_> {
+    /// Fills a destination, which must be selected.
+    pub(super) fn copy_database(&mut self, to: &Destination) -> Result<(), String> {
+        let (db, is_new_branch) = (to.from, to.target.is_new_branch());
+        if is_new_branch {
+            // Deletions come first, to free the quota.
+            self.drop_differing_indexes(db)?;
+            self.delete_newer_keys(db)?;
+        }
+        let existing = match (is_new_branch, self.create_indexes(db)?) {
+            (false, _) => Existing::Keep,
+            (true, true) => Existing::ReplaceDiffering,
+            (true, false) => Existing::ReplaceAll,
+        };
+        self.copy_keys(db, existing)?;
+        self.check_kept(db)?;
+        if to.target.name.starts_with('@') && !to.target.name.contains('/') {
+            self.load_libraries()?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the target has lost much of the copy, as a cache does that is smaller than it was.
+    fn check_kept(&mut self, db: Db) -> Result<(), String> {
+        let kept = unsigned(&self.client.call(&[b"DBSIZE"])?).unwrap_or(0);
+        let is_enough = |keys: u64| kept >= keys - keys.div_ceil(LOST_DIVISOR);
+        if is_enough(self.old.sum(|view| view.len(db))) {
+            return Ok(());
+        }
+        let (now_ms, mut alive) = (clock::wall_ms(), 0);
+        self.old.for_each_key(db, |key| {
+            alive += u64::from(key.record.deadline_ms().is_none_or(|expiry_ms| expiry_ms > now_ms));
+            Ok(())
+        })?;
+        is_enough(alive).then_some(()).ok_or_else(|| {
+            format!(
+                "only {kept} of {alive} restored keys are left: raise maxmemory if the others were \
+                 evicted, or stop the clients that delete them"
+            )
+        })
+    }
+
+    fn delete_newer_keys(&mut self, db: Db) -> Result<(), String> {
+        self.client.scan(&[], |client, keys| {
+            let mut newer = Vec::new();
+            for key in keys {
+                if !self.old.contains(db, key)? {
+                    newer.push(key);
+                }
+            }
+            self.counts.deleted += newer.len() as u64;
+            unlink(client, newer.into_iter())
+        })
+    }
+
+    fn copy_keys(&mut self, db: Db, existing: Existing) -> Result<(), String> {
+        let (old, mut batch, mut bytes) = (self.old, Vec::new(), 0);
+        old.for_each_key(db, |key| {
+            bytes += key.record.bytes() + NAME_WEIGHT * key.name.len() as u64;
+            batch.push(key);
+            if batch.len() < BATCH_KEYS && bytes < BATCH_BYTES {
+                return Ok(());
+            }
+            bytes = 0;
+            self.copy_batch(std::mem::take(&mut batch), existing)
+        })?;
+        self.copy_batch(batch, existing)
+    }
+
+    fn copy_batch(&mut self, mut keys: Vec<OldKey<'_>>, existing: Existing) -> Result<(), String> {
+        let count = keys.len() as u64;
+        if existing == Existing::ReplaceDiffering {
+            keys = compare::differing(self.client, self.old, keys)?;
+            self.counts.unchanged += count - keys.len() as u64;
+        }
+        self.headroom.take(keys.iter().map(|key| key.record.bytes()).sum())?;
+        if existing != Existing::Keep {
+            unlink(self.client, keys.iter().map(|key| &key.name[..]))?;
+        }
+        let (large, small): (Vec<_>, Vec<_>) =
+            keys.into_iter().partition(large_values::needs_pieces);
+        self.write_whole(&small)?;
+        for key in &large {
+            let is_written = self.write_in_pieces(key).map_err(|why| key_error(key, &why))?;
+            self.count(is_written);
+        }
+        self.bar.inc(count);
+        super::check_interrupt()
+    }
+
+    fn write_whole(&mut self, keys: &[OldKey<'_>]) -> Result<(), String> {
+        let mut requests = Vec::new();
+        for key in keys {
+            push_write(&mut requests, key).map_err(|why| key_error(key, &why))?;
+        }
+        self.client.send_encoded(&requests)?;
+        for key in keys {
+            match self.client.receive()? {
+                Value::Error(text) if !text.starts_with("BUSYKEY") => {
+                    return Err(key_error(key, &self.client.error_message(&text)));
+                }
+                reply => self.count(matches!(reply, Value::Simple(_))),
+            }
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, is_written: bool) {
+        self.counts.written += u64::from(is_written);
+        self.counts.kept_keys += u64::from(!is_written);
+    }
+
+    fn load_libraries(&mut self) -> Result<(), String> {
+        self.counts.has_libraries = true;
+        for code in self.old.libraries() {
+            match self.client.call_raw(&[b"FUNCTION", b"LOAD", &code[..]])? {
+                Value::Error(text) if text.contains("already exists") => {
+                    self.counts.kept_definitions += 1
+                }
+                Value::Error(text) => return Err(self.client.error_message(&text)),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+fn unlink<'k>(client: &mut Client, keys: impl Iterator<Item = &'k [u8]>) -> Result<(), String> {
+    client.pipeline(keys.map(|key| vec![&b"UNLINK"[..], key])).map(drop)
+}
+
+/// Appends the SET or RESTORE that a migration would use, changed to keep an existing key.
+fn push_write(requests: &mut Vec<u8>, key: &OldKey<'_>) -> Result<(), String> {
+    let too_large =
+        || "it exceeds the size limit of RESTORE; restore with --dir instead".to_owned();
+    // An operation's length must fit in 32 bits.
+    if key.record.bytes() > u64::from(u32::MAX / 2) {
+        return Err(too_large());
+    }
+    let mut encoded = Vec::new();
+    encode_key(&mut encoded, &key.view, key.db, &key.record)?;
+    let op = OpRef::decode(&encoded).map_err(|error| error.to_string())?;
+    let mut words: Vec<&[u8]> = op.argv().iter().collect();
+    if words.iter().any(|word| word.len() > Limits::AUTHENTICATED.max_bulk_bytes) {
+        return Err(too_large());
+    }
+    if op.command == CommandId::Set {
+        words.push(b"NX");
+    } else {
+        words.truncate(4);
+        words.push(b"ABSTTL");
+    }
+    push_request(requests, words.into_iter());
+    Ok(())
+}
+
+fn key_error(key: &OldKey<'_>, why: &str) -> String {
+    format!("cannot restore the key '{}': {why}", key.name.escape_ascii())
+}

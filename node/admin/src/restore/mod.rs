@@ -1,0 +1,217 @@
+//! `cairn restore`: creates a node's directory from a backup, keeps one current, or brings one
+//! database into a running cluster.
+
+mod database;
+mod directory;
+mod download;
+mod file;
+mod follow;
+
+use std::collections::BTreeSet;
+
+use cairn_protocol::artifact::Artifact;
+use cairn_protocol::ids::ShardId;
+
+pub(super) use self::file::{RestoreError, restore_pools};
+use cairn_cluster::membership::identity;
+use cairn_cluster::membership::shards::backup_messages::to_json;
+use cairn_cluster::restore::grace::{GRACE_MARGIN_MS, extend_ttls};
+use cairn_cluster::restore::install::{Role, install};
+use cairn_cluster::restore::pool::RestoredPool;
+use cairn_cluster::restore::standby::{self, Pools};
+use cairn_config::{Backups, DatabaseArgs, MIN_MEMORY_BYTES, RestoreArgs};
+use cairn_host::temp_dir::TempDir;
+use cairn_host::units::rfc3339;
+use cairn_host::{clock, entropy, signals, temp_dir};
+use cairn_replica::recovery::pool_path;
+
+use super::backup::Sink;
+use super::repository::{LATEST, Repository, Target};
+use super::{eprint_line, print_line};
+
+/// Restores, lists or verifies backups.
+///
+/// # Errors
+/// The operation failed; the message gives the cause and a remedy.
+pub fn restore(args: &RestoreArgs) -> Result<(), String> {
+    let dir = &args.dir;
+    let has_node = (pool_path(dir, ShardId::FIRST).exists() || identity::is_in(dir))
+        && !identity::is_unfinished(dir);
+    if args.once && !args.check && (has_node || standby::is_in(dir) && !args.follow) {
+        return Ok(());
+    }
+    let repository = match &args.from {
+        Backups::File(path) => return file::restore(args, path.as_deref()),
+        Backups::Repository(repository) => Repository::open(repository)?,
+    };
+    let find = || {
+        let target = repository.find(args.timeline.as_deref(), args.at_ms);
+        target.inspect(|target| warn_if_early(target, args.at_ms))
+    };
+    match &args.database {
+        Some(database) => restore_database(args, database, find()?),
+        None if args.list => list(&repository, args.timeline.as_deref()),
+        None if args.check => check(args, &repository),
+        None if args.follow => follow::follow(args, &repository),
+        None => restore_node(args, &find()?),
+    }
+}
+
+/// Points are about a second apart. Beyond that, the result may lack writes that the user expects.
+fn warn_if_early(target: &Target, at_ms: Option<u64>) {
+    let early_ms = at_ms.unwrap_or(0).saturating_sub(target.time_ms);
+    if early_ms > 2000 {
+        eprint_line(&format!(
+            "the newest restore point before that time is {:.1} s earlier, at {}",
+            early_ms as f64 / 1000.0,
+            rfc3339(target.time_ms)
+        ));
+    }
+}
+
+/// Prints the ranges of times that can be restored.
+pub(super) fn list(repository: &Repository, timeline: Option<&str>) -> Result<(), String> {
+    let ranges = repository.ranges(timeline)?;
+    if ranges.is_empty() {
+        eprint_line(&format!("{} has no restore point: check the location", repository.url));
+    }
+    ranges.iter().for_each(|line| print_line(line));
+    Ok(())
+}
+
+fn check(args: &RestoreArgs, repository: &Repository) -> Result<(), String> {
+    let (mut points, mut problems) = (0, Vec::new());
+    let timelines = match args.timeline.as_deref() {
+        Some(LATEST) => vec![repository.find(Some(LATEST), None)?.timeline],
+        id => repository.timelines(id)?,
+    };
+    for timeline in timelines {
+        let findings = timeline.verify(args.quiet)?;
+        points += findings.points;
+        problems.extend(findings.problems);
+    }
+    if !problems.is_empty() {
+        return Err(problems.join("\n"));
+    }
+    if points == 0 {
+        return Err(format!("{} has no restore point: check the location", repository.url));
+    }
+    if !args.quiet {
+        eprint_line(&format!("all objects of {points} restore points are intact"));
+    }
+    Ok(())
+}
+
+fn role(args: &RestoreArgs, target: &Target) -> Role {
+    if !args.new_cluster {
+        return Role::Standalone;
+    }
+    let id =
+        u128::from(crc32fast::hash(&to_json(&target.point))) << 64 | u128::from(target.time_ms);
+    Role::Member { part: args.part.0, parts: args.part.1, restore_id: id.to_le_bytes() }
+}
+
+fn restore_node(args: &RestoreArgs, target: &Target) -> Result<(), String> {
+    let (start, dir, role, sizes) =
+        (clock::now(), &args.dir, role(args, target), target.point.live_bytes());
+    let (keys, extended) = directory::create(args, || {
+        let folder = TempDir::create(dir.join(standby::FOLDER))?;
+        let mut pools =
+            download::pools(target, &role.shards(&sizes), (folder.path(), 0), args.quiet)?;
+        pools.values_mut().try_for_each(RestoredPool::free_unused)?;
+        set_memory(&mut pools, args.memory, sizes.len() > 1)?;
+        download::referenced_artifacts(&target.timeline, pools.values_mut(), dir)?;
+        let (now_ms, mut extended) = (clock::wall_ms(), 0);
+        for pool in pools.values_mut().filter(|_| args.grace_ms > 0) {
+            extended += extend_ttls(
+                pool,
+                None,
+                target.time_ms,
+                now_ms + GRACE_MARGIN_MS,
+                now_ms + args.grace_ms,
+            )?;
+        }
+        let keys: u64 = pools.values().map(|pool| pool.engine.store().view().all_keys()).sum();
+        install(dir, pools.into_values().collect(), &role, &sizes).map(|()| (keys, extended))
+    })?;
+    print_line(&rfc3339(target.time_ms));
+    if !args.quiet {
+        let (id, seconds) = (&target.timeline.id, start.elapsed().as_secs_f64());
+        eprint_line(&format!("restored {keys} keys of timeline {id} in {seconds:.1} s"));
+        if extended > 0 {
+            let seconds = args.grace_ms / 1000;
+            eprint_line(&format!(
+                "{extended} expired or expiring TTLs now last {seconds} s; --grace 0 keeps \
+                 them unchanged"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the data fits in `--memory`, and stores the limit that the node starts with.
+fn set_memory(pools: &mut Pools, memory: Option<u64>, is_sharded: bool) -> Result<(), String> {
+    let live_bytes = pools.values().map(|pool| pool.engine.store().usage().live_bytes).sum();
+    let first = pools.get_mut(&ShardId::FIRST).map(|pool| pool.engine.store_mut());
+    let old_bytes = first.as_ref().filter(|_| !is_sharded).map(|store| store.limit_bytes());
+    let limit_bytes = memory.or(old_bytes).unwrap_or(live_bytes).max(MIN_MEMORY_BYTES);
+    // A pool fits under its old limit, even if snapshots take it over that.
+    if old_bytes.is_none_or(|old_bytes| limit_bytes < old_bytes) {
+        let parts =
+            if is_sharded { ", or divide the shards with --new-cluster --part" } else { "" };
+        directory::check_memory(live_bytes, limit_bytes).map_err(|why| why + parts)?;
+    }
+    first.into_iter().for_each(|store| store.set_limit_bytes(limit_bytes));
+    Ok(())
+}
+
+/// Downloads a point's shards into a temporary directory.
+struct PointSource {
+    target: Target,
+    temp: TempDir,
+    quiet: bool,
+}
+
+impl database::Source for PointSource {
+    fn time_ms(&self) -> u64 {
+        self.target.time_ms
+    }
+
+    fn pools(&mut self, shards: &BTreeSet<ShardId>) -> Result<Vec<RestoredPool>, String> {
+        Ok(download::pools(&self.target, shards, (self.temp.path(), 0), self.quiet)?
+            .into_values()
+            .collect())
+    }
+
+    fn read_artifact(&self, artifact: &Artifact, put: &mut Sink<'_>) -> Result<(), String> {
+        Ok(self.target.timeline.read_artifact(artifact, put)?)
+    }
+}
+
+fn restore_database(
+    args: &RestoreArgs,
+    database: &DatabaseArgs,
+    target: Target,
+) -> Result<(), String> {
+    let (DatabaseArgs { node, name, new_name, keeps_existing, temp }, quiet) =
+        (database, args.quiet);
+    let temp = TempDir::create(temp.join(format!("cairn-restore-{:016x}", entropy::random_u64())));
+    let temp = temp.map_err(|why| format!("{why}; choose another --temp"))?;
+    let path = temp.path().to_owned();
+    signals::on_stop(move || {
+        if !database::interrupt() {
+            let _ = temp_dir::remove(&path);
+            eprint_line("interrupted before anything was written");
+            std::process::exit(1);
+        }
+    });
+    let request = database::Request {
+        node,
+        name,
+        target: new_name.as_deref(),
+        keeps_existing: *keeps_existing,
+        grace_ms: args.grace_ms,
+        quiet,
+    };
+    database::restore_database(&mut PointSource { target, temp, quiet }, &request)
+}

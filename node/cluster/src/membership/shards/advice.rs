@@ -1,0 +1,185 @@
+//! Explains what keeps a cluster from using its nodes, and what would help.
+
+use std::collections::BTreeMap;
+
+use cairn_host::units::human_bytes;
+use cairn_protocol::database::CLASSIC;
+use cairn_protocol::ids::ShardId;
+use cairn_protocol::slot_map::ShardMap;
+
+use super::lost_shards::{listed, named};
+use super::node_status::ShardStatus;
+use super::plan::{self, ClusterView};
+use super::{ShardManager, auto_sharding};
+use crate::membership::placement::{NodeState, forecast};
+
+/// A shard counts as full from this percentage of its limit.
+const FULL_PERCENT: u64 = 90;
+/// A full cluster should use at least this percentage of its memory.
+const WELL_USED_PERCENT: u64 = 85;
+const RESTRICTS: &str = "Sharding restricts scripts and some multi-key commands.";
+
+/// A problem with the layout.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Advice {
+    /// The problem, as a sentence.
+    pub what: String,
+    /// The recommended action, as a sentence.
+    pub remedy: String,
+    /// Whether a change that was requested cannot complete.
+    pub is_blocking: bool,
+}
+
+fn is_full(shard: &ShardStatus) -> bool {
+    shard.limit_bytes > 0 && shard.bytes >= shard.limit_bytes / 100 * FULL_PERCENT
+}
+
+/// Returns the one of databases 1 to 15 that has most of a shard's data, if any.
+fn main_database(shard: &ShardStatus) -> Option<u64> {
+    (1..CLASSIC).find(|db| shard.bytes_of(*db) > shard.bytes / 2)
+}
+
+/// Returns the whole databases that take half of a full node, while other nodes lack their shard.
+fn confined_databases(map: &ShardMap, seen: &ClusterView) -> Vec<u64> {
+    let capacities = seen.capacities();
+    let large_bytes = capacities.iter().min().map_or(u64::MAX, |bytes| bytes / 2);
+    let is_confined = |led: &&ShardStatus| {
+        is_full(led) && led.bytes >= large_bytes && led.voters.len() < capacities.len()
+    };
+    let shards = map.shards.keys().filter_map(|shard| seen.working(*shard)).filter(is_confined);
+    shards.filter_map(main_database).filter(|db| !map.sharded().contains(*db)).collect()
+}
+
+/// Advises sharding if the only shard is full and there are more nodes than replicas.
+pub(super) fn to_shard(map: &ShardMap, seen: &ClusterView) -> Option<Advice> {
+    let (first, nodes) = (seen.led.get(&ShardId::FIRST)?, seen.capacities().len());
+    let databases = main_database(first).map(|db| format!(" --databases {db}")).unwrap_or_default();
+    (map.shards.is_empty() && is_full(first) && nodes > map.replicas.into()).then(|| Advice {
+        what: format!("The cluster is nearly full, and each of its {nodes} nodes holds all data."),
+        remedy: format!(
+            "Run `cairn cluster shards auto{databases}` to use the memory of all nodes. {RESTRICTS}"
+        ),
+        is_blocking: false,
+    })
+}
+
+/// Advises more shards if a node is full, and the shards are too large to fill the others.
+pub(super) fn to_split(map: &ShardMap, seen: &ClusterView) -> Option<Advice> {
+    let mut held_bytes = BTreeMap::<_, u64>::new();
+    for (shard, placed) in &map.shards {
+        placed
+            .nodes
+            .iter()
+            .for_each(|node| *held_bytes.entry(node).or_default() += seen.bytes(*shard));
+    }
+    let has_full_node = held_bytes.iter().any(|(node, bytes)| {
+        let capacity_bytes = seen.nodes.get(node).map_or(0, |node| node.capacity_bytes);
+        capacity_bytes > 0 && *bytes >= capacity_bytes / 100 * FULL_PERCENT
+    });
+    let (capacities, wanted) = (seen.capacities(), auto_sharding::wanted_count(map, seen));
+    let percent = 100 * held_bytes.values().sum::<u64>() / capacities.iter().sum::<u64>().max(1);
+    let is_too_coarse = has_full_node
+        && percent < WELL_USED_PERCENT
+        && capacities.len() > map.replicas.into()
+        && wanted > plan::shard_count(map)
+        && !plan::is_resharding(map)
+        && confined_databases(map, seen).is_empty()
+        && forecast(&seen.placement_state(map)).copy_bytes == 0;
+    is_too_coarse.then(|| Advice {
+        what: format!(
+            "A node is nearly full, but the shards are too large to use more than {percent}% of the cluster's memory."
+        ),
+        remedy: format!("Run `cairn cluster shards {wanted}`, or `cairn cluster shards auto`."),
+        is_blocking: false,
+    })
+}
+
+/// Returns the size of the replicas that would find no space, even once all members respond.
+pub(super) fn unplaced_bytes(map: &ShardMap, seen: &ClusterView) -> u64 {
+    let mut situation = seen.placement_state(map);
+    situation.is_resharding = false;
+    // Until the first split is complete, the shards lack their part of the first shard's keys.
+    let pending_bytes =
+        if map.shards_of(0).contains(&ShardId::FIRST) { seen.bytes(ShardId::FIRST) } else { 0 };
+    for shard in situation.shards.values_mut() {
+        shard.bytes += pending_bytes / map.shards.len() as u64;
+    }
+    let largest = seen.capacities().into_iter().max().unwrap_or_default();
+    for node in situation.nodes.values_mut().filter(|node| node.state == NodeState::Unreachable) {
+        node.state = NodeState::Up;
+        if node.capacity_bytes == 0 {
+            node.capacity_bytes = largest;
+        }
+    }
+    forecast(&situation).unplaced_bytes
+}
+
+impl ShardManager {
+    /// Returns the layout's problems, according to the last reports.
+    pub fn advice(&self) -> Vec<Advice> {
+        let map = self.map().unwrap_or_else(|| ShardMap::unsharded(self.settings.replicas));
+        let seen = self.local_view();
+        let mut all: Vec<Advice> = to_shard(&map, &seen).into_iter().collect();
+        all.extend(to_split(&map, &seen).filter(|_| !self.is_auto(&map)));
+        let mut add = |is_blocking, what, remedy: &str| {
+            all.push(Advice { what, remedy: remedy.to_owned(), is_blocking });
+        };
+        let wanted = auto_sharding::wanted_count(&map, &seen);
+        if self.is_auto(&map) && seen.has_snapshots(&map) && wanted != plan::shard_count(&map) {
+            let what = format!(
+                "The data should be in {wanted} shards, but no shard splits or merges while cluster snapshots exist."
+            );
+            add(false, what, "Drop them with CAIRN.SNAPSHOT DROP.");
+        }
+        for shard in [&ShardId::FIRST].into_iter().chain(map.shards.keys()) {
+            if let Some(why) = seen.working(*shard).and_then(|led| led.blocked.as_ref()) {
+                let what = format!("Migration from shard {shard} is blocked: {why}.");
+                add(true, what, "It resumes automatically once that is resolved.");
+            }
+            for awaited in seen.working(*shard).into_iter().flat_map(|led| &led.awaited_shards) {
+                if seen.working(ShardId(*awaited)).is_some() {
+                    let what = format!(
+                        "Shard {shard} is slow to finish transactions, whose keys stay locked."
+                    );
+                    add(
+                        false,
+                        what,
+                        "They resume automatically. Check its nodes' free space and logs.",
+                    );
+                    continue;
+                }
+                let what = format!(
+                    "Shard {awaited} blocks shard {shard}: transactions keep keys locked until it decides them."
+                );
+                add(
+                    false,
+                    what,
+                    &format!("Start the nodes of shard {awaited}, or discard it if they are lost."),
+                );
+            }
+        }
+        if self.peers.is_none() {
+            return all;
+        }
+        for db in confined_databases(&map, &seen) {
+            let what = format!("Database {db} fills its nodes, and cannot use the others.");
+            add(false, what, &format!("Run `cairn cluster shard-db {db}`. {RESTRICTS}"));
+        }
+        if let bytes @ 1.. = unplaced_bytes(&map, &seen) {
+            let what = format!("No node has space for {} of replicas.", human_bytes(bytes));
+            let remedy =
+                "Add a node, delete data, cancel a drain, or lower the replication factor.";
+            add(!plan::is_resharding(&map), what, remedy);
+        }
+        let lost = self.orphaned_shards(&map, &seen);
+        if !lost.is_empty() {
+            let what = format!("The nodes that held {} have left the cluster.", named(&lost));
+            let remedy = format!(
+                "Restore a backup into a new cluster, or give up these keys with `cairn cluster discard {}`.",
+                listed(&lost)
+            );
+            add(true, what, &remedy);
+        }
+        all
+    }
+}

@@ -1,0 +1,170 @@
+//! Forwards a client's operation to the coordinator, retrying at its successor.
+
+use std::time::Duration;
+
+use cairn_host::backoff::Backoff;
+use cairn_protocol::ids::NodeId;
+use cairn_protocol::operation::{Action, Committed};
+use cairn_replica::replica::Role;
+use cairn_transport::CallError;
+
+use super::super::{ADMIN_TIMEOUT, ShardManager};
+use super::Failure;
+
+/// Timeout for the coordinator's answer. It exceeds the longest time to commit, which includes
+/// queueing, completing an earlier operation, and two rounds of shard requests.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
+/// The request id that stands for the older wire format, used by released builds. Such requests are
+/// never retried.
+const UNFENCED: u64 = 0;
+
+/// A request to the coordinator to run an operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in super::super) struct OperationRequest {
+    pub(super) action: Action,
+    /// A random id, reused in retries.
+    pub(super) id: u64,
+    /// Set in retries: the map revision that the sender knew before its first attempt.
+    retried_since: Option<u64>,
+}
+
+impl OperationRequest {
+    pub(super) fn new(action: Action, id: u64) -> OperationRequest {
+        OperationRequest { action, id, retried_since: None }
+    }
+
+    fn encode(&self) -> String {
+        let (action, id) = (self.action.encode(), self.id);
+        match (id, self.retried_since) {
+            (UNFENCED, _) => format!("snapshot {action}"),
+            (_, None) => format!("operation {action} {id}"),
+            (_, Some(revision)) => format!("operation {action} {id} {revision}"),
+        }
+    }
+
+    pub(in super::super) fn decode(text: &str) -> Option<OperationRequest> {
+        let (action, id, retried_since) = match text.split(' ').collect::<Vec<_>>()[..] {
+            ["snapshot", action] => (action, UNFENCED, None),
+            ["operation", action, id] => (action, id.parse().ok()?, None),
+            ["operation", action, id, since] => {
+                (action, id.parse().ok()?, Some(since.parse().ok()?))
+            }
+            _ => return None,
+        };
+        Some(OperationRequest { action: Action::decode(action)?, id, retried_since })
+    }
+
+    /// Whether the coordinator can deduplicate a retry.
+    pub(in super::super) fn can_be_retried(&self) -> bool {
+        self.id != UNFENCED
+    }
+
+    /// Whether another attempt at this request was committed.
+    ///
+    /// # Errors
+    /// The outcome is unknown, because the map records only the last operation.
+    pub(super) fn is_committed(&self, last: Committed) -> Result<bool, Failure> {
+        if self.can_be_retried() && last.request == self.id {
+            return Ok(true);
+        }
+        match self.retried_since.is_some_and(|since| last.revision > since) {
+            true => Err(Failure::Error(Failure::Deposed.into_text())),
+            false => Ok(false),
+        }
+    }
+}
+
+impl ShardManager {
+    /// Executes `action` on all shards atomically, at most once.
+    ///
+    /// # Errors
+    /// The error for the client, with its code.
+    pub async fn operate(&self, action: Action) -> Result<(), String> {
+        let first = self.shards.first().replica();
+        let id =
+            if self.has_fences() { first.executor().seeds().next_seed().max(1) } else { UNFENCED };
+        let mut request = OperationRequest::new(action, id);
+        let since = self.stored_map().map_or(0, |map| map.revision);
+        let mut start = self.now();
+        let mut backoff = Backoff::request();
+        while self.now() - start < ADMIN_TIMEOUT {
+            let tried = match first.raft.role() {
+                Role::Leader if first.is_in_term() => Some(self.coordinate(&request).await),
+                Role::Follower(Some(leader)) => self.ask_coordinator(leader, &request).await,
+                _ => None,
+            };
+            match tried {
+                Some(Err(Failure::Deposed)) if request.can_be_retried() => {
+                    start = request.retried_since.map_or(self.now(), |_| start);
+                    request.retried_since = Some(since);
+                }
+                Some(done) => return done.map_err(Failure::into_text),
+                None => {}
+            }
+            self.sleep(backoff.next_delay()).await;
+        }
+        Err(match request.retried_since {
+            Some(_) => Failure::Deposed.into_text(),
+            None => "CLUSTERDOWN the cluster has no coordinator: a majority of its nodes cannot be reached"
+                .to_owned(),
+        })
+    }
+
+    /// Sends the request to the coordinator. Returns `None` if it definitely did not start.
+    async fn ask_coordinator(
+        &self,
+        leader: NodeId,
+        request: &OperationRequest,
+    ) -> Option<Result<(), Failure>> {
+        let first = self.shards.first().replica();
+        let is_replaced = async {
+            let mut backoff = Backoff::request();
+            while first.raft.role() == Role::Follower(Some(leader)) {
+                self.sleep(backoff.next_delay()).await;
+            }
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = self.send_admin(leader, request.encode(), ANSWER_TIMEOUT) => answer,
+            () = is_replaced, if request.can_be_retried() => return Some(Err(Failure::Deposed)),
+        };
+        match answer {
+            Ok(answer) => Some(answer?.map(drop).map_err(Failure::Error)),
+            // The operation may have started: a coordinator that is deposed midway sends the same
+            // refusal as a node that never accepted the request.
+            Err(CallError::Refused { .. }) if request.can_be_retried() => {
+                Some(Err(Failure::Deposed))
+            }
+            Err(error) => error.may_be_executed().then_some(Err(Failure::Deposed)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request(id: u64, retried_since: Option<u64>) -> OperationRequest {
+        OperationRequest { action: Action::Drop(b"a".to_vec()), id, retried_since }
+    }
+
+    #[test]
+    fn requests_round_trip() {
+        for request in [request(UNFENCED, None), request(u64::MAX, None), request(7, Some(3))] {
+            assert_eq!(OperationRequest::decode(&request.encode()), Some(request));
+        }
+        assert_eq!(request(UNFENCED, None).encode(), "snapshot dk61", "as released builds send it");
+        assert_eq!(OperationRequest::decode("operation dk61 x"), None);
+    }
+
+    #[test]
+    fn a_retry_runs_only_if_no_attempt_can_have_been_committed() {
+        let last = |revision, request| Committed { revision, request };
+        assert_eq!(request(7, Some(10)).is_committed(last(12, 7)), Ok(true));
+        assert_eq!(request(7, None).is_committed(last(12, 7)), Ok(true), "a late first attempt");
+        assert_eq!(request(7, Some(10)).is_committed(last(10, 8)), Ok(false));
+        assert!(request(7, Some(10)).is_committed(last(14, 8)).is_err());
+        assert_eq!(request(7, None).is_committed(last(14, 8)), Ok(false));
+        assert_eq!(request(UNFENCED, None).is_committed(last(14, UNFENCED)), Ok(false));
+    }
+}

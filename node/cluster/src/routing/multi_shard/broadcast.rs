@@ -1,0 +1,239 @@
+//! Commands on one or all databases, which are broadcast to every shard with keys there.
+
+use cairn_host::backoff::Backoff;
+use cairn_host::{clock, entropy};
+use cairn_protocol::WireError;
+use cairn_protocol::command::spec::Merge;
+use cairn_protocol::command::{CommandId, Flags, Spec};
+use cairn_protocol::number::{parse_i64, parse_u64};
+use cairn_protocol::resp::Argv;
+use cairn_protocol::resp::frame::{elements, reply_end};
+use cairn_protocol::slot::SLOTS;
+use cairn_protocol::slot_map::Unit;
+use cairn_replica::batch::error_code;
+use cairn_store::cursor_at;
+use cairn_store::databases::unit_at;
+
+use super::super::router::UnknownOutcome;
+use super::super::{RoutingTable, ShardRoute};
+use super::{CommandPart, Fanout, MIGRATION_TIMEOUT, MergedReply, ShardReply};
+
+impl Fanout<'_> {
+    /// Returns the slot of a cursor in the selected database, which must be sharded.
+    fn slot_at(&self, cursor: u64) -> Option<Unit> {
+        let slot = unit_at(cursor).filter(|unit| unit.is_slot())?;
+        Unit::in_series(self.db.try_into().ok()?, slot.get())
+    }
+
+    /// Runs a command on every shard with keys of the selected database, and merges the replies.
+    pub(super) async fn ask_database(
+        &self,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+        merge: Merge,
+    ) -> Result<MergedReply, UnknownOutcome> {
+        match merge {
+            Merge::Cursor => self.scan(spec, argv).await,
+            Merge::Any => self.random_key(spec, argv).await,
+            Merge::Definitions => self.define(spec, argv).await,
+            _ if self.needs_census(spec) => self.take_census(spec, argv, merge).await,
+            Merge::Catalogue => self.look_up(spec, argv).await,
+            _ => {
+                let routes = self.shards.table().routes_of(self.db).cloned().collect();
+                self.broadcast(spec, argv, self.select_shards(spec, routes), merge).await
+            }
+        }
+    }
+
+    /// Executes the same command on several shards.
+    pub(super) async fn broadcast(
+        &self,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+        routes: Vec<ShardRoute>,
+        merge: Merge,
+    ) -> Result<MergedReply, UnknownOutcome> {
+        let words: Vec<Vec<u8>> = argv.iter().map(<[u8]>::to_vec).collect();
+        let mut parts: Vec<CommandPart> =
+            routes.iter().map(|route| CommandPart::of(route, &words)).collect();
+        let mut replies = self.ask_all(spec, &parts).await?;
+        // Retry shards that were blocked by a migration cutover. Keys can move to a shard that was
+        // already flushed, so during a migration a flush is repeated on all shards.
+        let (start, mut backoff) = (clock::now(), Backoff::fast());
+        let is_flush = merge == Merge::Ok && self.shards.table().is_moving;
+        let mut is_due = is_flush;
+        while start.elapsed() < MIGRATION_TIMEOUT {
+            let needs_retry =
+                |(answered, _): &(ShardReply, CommandPart)| answered.is_wrong_shard || is_due;
+            let (mut again, over): (Vec<_>, Vec<_>) =
+                replies.into_iter().zip(parts).partition(needs_retry);
+            (replies, parts) = over.into_iter().unzip();
+            // A retired shard has nothing to add to the replies of the others.
+            again.retain(|(_, part)| replies.is_empty() || !part.route.locator().is_retired());
+            if again.is_empty() {
+                break;
+            }
+            is_due = is_flush && again.iter().any(|(answered, _)| answered.is_wrong_shard);
+            backoff.wait().await;
+            let again: Vec<CommandPart> = again.into_iter().map(|(_, part)| part).collect();
+            replies.extend(self.ask_all(spec, &again).await?);
+            parts.extend(again);
+        }
+        let replies: Vec<Vec<u8>> = replies.into_iter().map(|answered| answered.reply).collect();
+        Ok(match not_executed(&replies).filter(|_| spec.flags.contains(Flags::WRITE)) {
+            Some(error) => MergedReply::One(error.clone()),
+            None => merged(merge, replies),
+        })
+    }
+
+    /// SCAN on a sharded database: visits the shards in slot order. The cursor encodes the slot,
+    /// and thus the shard. Also scans the list of databases.
+    async fn scan(
+        &self,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+    ) -> Result<MergedReply, UnknownOutcome> {
+        let mut words: Vec<Vec<u8>> = argv.iter().map(<[u8]>::to_vec).collect();
+        let is_list = spec.id == CommandId::DbList;
+        let cursor = parse_u64(&argv[1 + usize::from(is_list)]);
+        let only_locally_led = self.only_locally_led && !is_list;
+        let Some((mut unit, cursor)) =
+            cursor.and_then(|at| if is_list { unit_at(at) } else { self.slot_at(at) }).zip(cursor)
+        else {
+            return Ok(MergedReply::Refused(WireError::InvalidCursor));
+        };
+        if only_locally_led {
+            let from = self.next_selected_cursor(&self.shards.table(), cursor);
+            let Some((next, from)) = from.and_then(|from| self.slot_at(from).zip(Some(from)))
+            else {
+                return Ok(MergedReply::Page(0, b"*0\r\n".to_vec()));
+            };
+            (unit, words[1]) = (next, from.to_string().into_bytes());
+        }
+        let (start, mut backoff) = (clock::now(), Backoff::fast());
+        loop {
+            let table = self.shards.table();
+            let route = table.route(table.holder(unit)).ok_or(UnknownOutcome)?;
+            let answered =
+                self.ask_all(spec, &[CommandPart::of(route, &words)]).await?.into_iter().next();
+            let ShardReply { reply, is_wrong_shard } = answered.unwrap_or_default();
+            // At the end of its slot range, a shard returns the cursor at which the next shard
+            // starts.
+            if !is_wrong_shard {
+                return Ok(match only_locally_led {
+                    true => self.with_selected_cursor(&table, reply),
+                    false => MergedReply::One(reply),
+                });
+            }
+            table.record_misroute(unit, route.shard());
+            if start.elapsed() > MIGRATION_TIMEOUT {
+                return Ok(MergedReply::Refused(WireError::TryAgain));
+            }
+            backoff.wait().await;
+        }
+    }
+
+    /// Advances `cursor` to the next slot of a selected shard. Returns `None` at the end.
+    fn next_selected_cursor(&self, table: &RoutingTable, cursor: u64) -> Option<u64> {
+        let at = self.slot_at(cursor)?;
+        let routes =
+            self.select_shards(CommandId::Scan.spec(), table.routes_of(self.db).cloned().collect());
+        let is_selected =
+            |unit: &Unit| routes.iter().any(|route| route.shard() == table.holder(*unit));
+        let unit = (at.get()..SLOTS)
+            .filter_map(|slot| Unit::in_series(at.series(), slot))
+            .find(is_selected)?;
+        Some(if unit == at { cursor } else { cursor_at(u64::from(unit.get()), 0) })
+    }
+
+    /// Rewrites a SCAN reply's cursor to skip unselected shards.
+    fn with_selected_cursor(&self, table: &RoutingTable, reply: Vec<u8>) -> MergedReply {
+        let page = elements(&reply).filter(|(count, _)| *count == 2);
+        let Some((page, end)) = page.and_then(|(_, page)| Some((page, reply_end(page)?))) else {
+            return MergedReply::One(reply);
+        };
+        let cursor = page[..end].split(|byte| *byte == b'\n').nth(1);
+        let cursor = cursor.and_then(|text| parse_u64(text.trim_ascii_end())).filter(|at| *at > 0);
+        let next = cursor.and_then(|cursor| self.next_selected_cursor(table, cursor)).unwrap_or(0);
+        MergedReply::Page(next, page[end..].to_vec())
+    }
+
+    /// RANDOMKEY on a sharded database: picks a shard weighted by its key count.
+    async fn random_key(
+        &self,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+    ) -> Result<MergedReply, UnknownOutcome> {
+        let routes =
+            self.select_shards(spec, self.shards.table().routes_of(self.db).cloned().collect());
+        let sized =
+            routes.iter().map(|route| CommandPart::of(route, &[b"DBSIZE".to_vec()])).collect();
+        let sizes = match self.ask_until_unblocked(CommandId::DbSize.spec(), sized).await? {
+            Some(replies) => replies,
+            None => return Ok(MergedReply::Refused(WireError::TryAgain)),
+        };
+        let sizes: Vec<u64> =
+            sizes.iter().map(|reply| parse_u64(reply[1..].trim_ascii_end()).unwrap_or(0)).collect();
+        let mut rank = entropy::random_u64() % sizes.iter().sum::<u64>().max(1);
+        let drawn = sizes.iter().position(|size| match rank.checked_sub(*size) {
+            Some(left) => {
+                rank = left;
+                false
+            }
+            None => true,
+        });
+        let Some(route) = routes.get(drawn.unwrap_or(0)) else { return Err(UnknownOutcome) };
+        let drawn = self
+            .ask_until_unblocked(spec, vec![CommandPart::of(route, &[argv[0].to_vec()])])
+            .await?;
+        let reply = drawn.and_then(|replies| replies.into_iter().next());
+        Ok(reply.map_or(MergedReply::Refused(WireError::TryAgain), MergedReply::One))
+    }
+
+    /// Retries while any shard is blocked. Returns `None` on timeout.
+    async fn ask_until_unblocked(
+        &self,
+        spec: &'static Spec,
+        parts: Vec<CommandPart>,
+    ) -> Result<Option<Vec<Vec<u8>>>, UnknownOutcome> {
+        let (start, mut backoff) = (clock::now(), Backoff::fast());
+        while start.elapsed() < MIGRATION_TIMEOUT {
+            let replies = self.ask_all(spec, &parts).await?;
+            if !replies.iter().any(|answered| answered.is_wrong_shard) {
+                return Ok(Some(replies.into_iter().map(|answered| answered.reply).collect()));
+            }
+            backoff.wait().await;
+        }
+        Ok(None)
+    }
+}
+
+/// Returns the reply of a shard that could not execute a write, which fails the whole command.
+/// `ERR` replies are ignored: they only mean that a shard already has, or lacks, a function
+/// library.
+fn not_executed(replies: &[Vec<u8>]) -> Option<&Vec<u8>> {
+    replies.iter().find(|reply| error_code(reply).is_some_and(|code| code != "ERR"))
+}
+
+/// Merges the shards' replies to one command.
+pub(super) fn merged(merge: Merge, replies: Vec<Vec<u8>>) -> MergedReply {
+    let is_error = |reply: &&Vec<u8>| reply.starts_with(b"-");
+    if merge == Merge::First {
+        let first = replies.iter().find(|reply| !is_error(reply)).or(replies.first());
+        return MergedReply::One(first.cloned().unwrap_or_default());
+    }
+    if let Some(error) = replies.iter().find(is_error) {
+        return MergedReply::One(error.clone());
+    }
+    match merge {
+        Merge::Sum => {
+            let number = |reply: &Vec<u8>| parse_i64(reply[1..].trim_ascii_end());
+            MergedReply::Sum(replies.iter().filter_map(number).sum())
+        }
+        Merge::Concat => {
+            let all = replies.iter().filter_map(|reply| elements(reply));
+            MergedReply::Elements(all.map(|(count, elements)| (count, elements.to_vec())).collect())
+        }
+        _ => MergedReply::One(replies.into_iter().next().unwrap_or_default()),
+    }
+}

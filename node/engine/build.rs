@@ -1,9 +1,0 @@
-//! Sets `cfg(unoptimized)`, on which the stack size of scripts depends.
-
-fn main() {
-    println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rustc-check-cfg=cfg(unoptimized)");
-    if std::env::var("OPT_LEVEL").as_deref() == Ok("0") {
-        println!("cargo::rustc-cfg=unoptimized");
-    }
-}

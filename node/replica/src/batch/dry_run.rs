@@ -1,0 +1,706 @@
+//! The leader's dry run of a batch before it is proposed.
+//!
+//! Each script, or transaction with scripts, becomes one operation with its effects, plus a
+//! recorded reply. If the batch is not proposed or committed, it reverts to the client's commands.
+//!
+//! A batch without scripts is also executed speculatively if only that can show whether it fits the
+//! memory limits, the pool, or its [tenant's limits](super::tenant_limits). A step that does not is
+//! rejected atomically: the execution is rolled back and repeated without it.
+
+mod no_op_writes;
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::mem;
+use std::ops::Range;
+use std::time::Duration;
+
+use cairn_engine::{
+    DryRun, Effects, Engine, Fatal, OpEnv, PANICKED, PREFETCH_WINDOW, Prefetch, SMALL_REPLY_BYTES,
+    SavedOutcome, ScriptEnv, ScriptRequest, Scripts, Shortage, StagedOps, catch_panic,
+    encode_recall, forks,
+};
+use cairn_host::clock;
+use cairn_protocol::WireError;
+use cairn_protocol::command::keys::keys_of;
+use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
+use cairn_protocol::fuel::{self, LimitExceeded};
+use cairn_protocol::op::{OpRef, operations, set_dedup_id};
+use cairn_protocol::resp::{Argv, Proto, Writer};
+use cairn_protocol::transaction::{self, StepKind};
+use cairn_store::{Db, StoreError};
+
+use super::dedup_ids::NOT_EXECUTED;
+use super::{Batch, KEEP_BYTES, ReadHook, Source, Step, error_code, split_off};
+use crate::capacity;
+
+/// The context of a dry run.
+pub struct DryRunContext<'a> {
+    /// The interpreters.
+    pub scripts: &'a mut Scripts,
+    /// What the scripts run their commands on.
+    pub stage: &'a mut dyn ScriptEnv,
+    /// The number of databases.
+    pub databases: u64,
+    /// The latest engine version that all members support.
+    pub engine_version: u16,
+    /// How long the dry run may hold the engine lock; `None` if it runs on a worker thread.
+    pub hold: Option<Duration>,
+}
+
+impl DryRunContext<'_> {
+    /// Handles a step's memory shortage. Requests eviction if that can help, and returns the error
+    /// reply if the step must be rejected.
+    fn refusal_for(&mut self, shortage: Option<Shortage>) -> Result<Option<WireError>, Fatal> {
+        let Some(shortage) = shortage else { return Ok(None) };
+        if shortage.eviction_would_help {
+            self.stage.request_eviction()?;
+        }
+        Ok(shortage.invalidates_speculation.then_some(shortage.refusal))
+    }
+
+    /// Fails the dry run unless the pool still has the headroom that `ops` require, plus space to
+    /// stage the batch's `unstaged_bytes`.
+    fn check_space(&mut self, ops: &[u8], unstaged_bytes: usize) -> Result<(), Fatal> {
+        let stage = capacity::demand_of_stage(unstaged_bytes, false);
+        match capacity::has_headroom_left(self.stage.engine()?, operations(ops), stage) {
+            true => Ok(()),
+            false => Err(Fatal { command: "script", source: StoreError::Full }),
+        }
+    }
+
+    fn content_bytes(&mut self) -> Result<u64, Fatal> {
+        Ok(self.stage.engine()?.store().content_bytes())
+    }
+
+    /// Drops the staged arguments of a rejected command.
+    fn drop_stages(&mut self, dry_run: &mut DryRun, op: &OpRef<'_>) -> Result<(), Fatal> {
+        if !op.has_staged() {
+            return Ok(());
+        }
+        let spec = CommandId::InternalDropStages.spec();
+        let staged = op.argv().iter().enumerate().filter(|(at, _)| op.staged(*at).is_some());
+        let mut words = vec![spec.name.as_bytes()];
+        words.extend(staged.map(|(_, id)| id));
+        let command = (spec, Db::STAGE, Argv::from(&words[..]));
+        self.stage.execute(dry_run, command, &mut Writer::suppressed())
+    }
+}
+
+/// The result of a dry run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DryRunEnd {
+    /// All steps ran.
+    Complete,
+    /// A step must be rejected. Roll back and run again.
+    Retry,
+    /// A step is too slow to run inline. Run the batch again on a worker thread.
+    TooSlow,
+}
+
+/// A batch's state across speculative executions.
+#[derive(Debug, Default)]
+pub(super) struct SpeculationState {
+    /// Speculative execution is required even without scripts.
+    pub(super) is_required: bool,
+    /// The pool may exceed its limit in the next run.
+    may_exceed: bool,
+    /// The last step that ran.
+    last_step: usize,
+    /// The rejected steps, with their errors.
+    refused: BTreeMap<usize, WireError>,
+    /// The rejected steps that hit a tenant limit. Their reads are rejected too.
+    cut_off: Vec<usize>,
+    /// The time spent on writes in the batch's last dry run on a worker thread.
+    write_nanos: u64,
+    /// The bytes that the part of its prepare step added in the last run.
+    growth_bytes: Option<u64>,
+}
+
+impl SpeculationState {
+    pub(super) fn cut_off(&mut self, step: usize, refusal: WireError) {
+        self.is_required = true;
+        self.refused.insert(step, refusal);
+        self.cut_off.push(step);
+    }
+}
+
+/// A batch whose speculative writes took at least this long is applied on another thread.
+const SLOW_NANOS: u64 = 2_000_000;
+
+/// The replies recorded in a dry run.
+#[derive(Debug, Default)]
+pub(super) struct RecordedReplies {
+    /// The replies of all steps, back to back.
+    replies: Vec<u8>,
+    /// The end offset of each command's reply.
+    ends: Vec<usize>,
+    steps: Vec<RecordedStep>,
+    /// The dry run had all the effects of applying the batch.
+    is_final: bool,
+    /// The speculative writes were kept, so the operations are not applied again.
+    pub(super) is_kept: bool,
+}
+
+/// The recorded result of one step.
+#[derive(Debug)]
+struct RecordedStep {
+    /// Offset of its reply.
+    start: usize,
+    /// Offset of its commands' replies, after a transaction's array header.
+    from: usize,
+    /// Its commands' range in `ends`.
+    ends: Range<usize>,
+    /// Whether EXEC itself is counted among the step's commands.
+    counts_exec: bool,
+    effects: Effects,
+}
+
+/// One step's view of the recorded replies.
+pub(super) struct StepReply<'t> {
+    told: &'t RecordedReplies,
+    known: &'t RecordedStep,
+}
+
+/// Empty buffers for the batch's next dry run.
+#[derive(Debug, Default)]
+pub(super) struct DryRunBuffers {
+    steps: Vec<Step>,
+    writes: Vec<u8>,
+    operations: Vec<u8>,
+}
+
+/// Clears a buffer for reuse, or frees it if it is large.
+fn emptied<T>(mut buffer: Vec<T>) -> Vec<T> {
+    const SPARE_BYTES_MAX: usize = 16 << 10;
+    buffer.clear();
+    if buffer.capacity() * size_of::<T>() > SPARE_BYTES_MAX { Vec::new() } else { buffer }
+}
+
+/// Large script replies are logged only while the batch's logged bytes stay within this.
+const LOGGED_REPLY_BYTES_MAX: usize = 3 << 20;
+
+/// The fields of a batch that a dry run replaces.
+#[derive(Debug, Default)]
+pub(super) struct BatchBody {
+    steps: Vec<Step>,
+    writes: Vec<u8>,
+    write_count: u32,
+    inner_count: u32,
+    staged: Option<StagedOps>,
+}
+
+impl Batch {
+    /// Whether it has scripts that still need a dry run.
+    pub fn has_scripts(&self) -> bool {
+        self.scripts && self.sent.is_none()
+    }
+
+    /// Whether it must be executed speculatively before it is proposed.
+    pub(crate) fn needs_speculation(&self) -> bool {
+        (self.scripts || self.trial.is_required) && self.sent.is_none()
+    }
+
+    /// Requires speculative execution even without scripts.
+    pub fn require_speculation(&mut self) {
+        self.trial.is_required = true;
+    }
+
+    /// Whether the batch has a client's snapshot or branch command, which speculative execution
+    /// skips.
+    pub(crate) fn has_forks(&self) -> bool {
+        let is_sent = |op: &OpRef<'_>| !op.command.spec().is_internal();
+        capacity::leaf_operations(operations(&self.writes))
+            .take_while(is_sent)
+            .any(|op| forks(op.command))
+    }
+
+    /// Whether the pool may exceed its limit during speculative execution.
+    pub(crate) fn may_exceed(&self) -> bool {
+        self.trial.may_exceed
+    }
+
+    pub(crate) fn allow_excess(&mut self) {
+        self.trial.may_exceed = true;
+    }
+
+    /// Rejects the step at which the last dry run ended. Returns false if it was already rejected.
+    pub(crate) fn refuse_last_step(&mut self, refusal: WireError) -> bool {
+        self.trial.refused.insert(self.trial.last_step, refusal).is_none()
+    }
+
+    /// Records the time that a dry run on a worker thread spent on writes and on rollback.
+    pub(crate) fn record_long_speculation(&mut self, write_nanos: u64, undo_nanos: u64) {
+        self.trial.write_nanos = write_nanos;
+        self.speculation_nanos += undo_nanos;
+    }
+
+    /// Returns what the part of its prepare step added when it was executed speculatively.
+    pub(crate) fn measured_growth_bytes(&self) -> Option<u64> {
+        self.trial.growth_bytes
+    }
+
+    /// Whether speculative execution showed that it is slow to apply.
+    pub(crate) fn was_slow(&self) -> bool {
+        self.trial.write_nanos >= SLOW_NANOS
+    }
+
+    /// Ends a dry run whose last step exceeded a limit. If a step was already cut off, for any
+    /// reason, all later potentially slow steps are rejected too, to bound the number of reruns.
+    fn end_at(&mut self, why: LimitExceeded, with: &DryRunContext<'_>) -> DryRunEnd {
+        let is_late = why == LimitExceeded::Time && with.hold.is_some();
+        let Some(allowance) = self.allowance().filter(|_| !is_late) else {
+            return DryRunEnd::TooSlow;
+        };
+        let (refusal, meter, last) =
+            (allowance.limit_error(why), self.meter(None), self.trial.last_step);
+        let is_hit = |step, op: &OpRef<'_>| {
+            step == last || step > last && !self.trial.cut_off.is_empty() && meter.counts(op)
+        };
+        let steps = self.steps_that_write().map(|(behind, op)| (behind - 1, op));
+        let steps: Vec<usize> =
+            steps.filter_map(|(step, op)| is_hit(step, &op).then_some(step)).collect();
+        steps.into_iter().for_each(|step| self.trial.cut_off(step, refusal.clone()));
+        DryRunEnd::Retry
+    }
+
+    /// Sets the receiver of its scripts' reads.
+    pub fn set_read_hook(&mut self, note: Option<ReadHook>) {
+        self.note_read = note;
+    }
+
+    /// Prefetches the first key of each of the batch's first few scripts. Does nothing for a single
+    /// script, which would not benefit.
+    pub(crate) fn fetch_keys(&self, engine: &Engine) {
+        if self.write_count < 2 {
+            return;
+        }
+        let mut keys = Prefetch::default();
+        keys.extend(operations(&self.writes).flatten().take(PREFETCH_WINDOW).filter_map(|op| {
+            let first = keys_of(op.command.spec(), op.argv()).next()?;
+            Some((Db(op.db), engine.hash(op.argv().get(first)?)))
+        }));
+        keys.fetch(engine.store().view(), engine.recency());
+    }
+
+    /// Dry-runs the batch: executes all writes and records those of scripts. Operations use seeds
+    /// from `at.seed` on. If the stage aborted a script, restore the batch with
+    /// [`Batch::undo_dry_run`].
+    ///
+    /// # Errors
+    /// As [`DryRun::execute`]; nothing has changed then.
+    pub fn dry_run(
+        &mut self,
+        with: &mut DryRunContext<'_>,
+        at: &OpEnv,
+    ) -> Result<DryRunEnd, Fatal> {
+        let start = clock::now();
+        let dry_run_result = catch_panic(|| self.dry_run_steps(with, at));
+        self.speculation_nanos += clock::nanos_since(start);
+        let ended =
+            dry_run_result.unwrap_or_else(|source| Err(Fatal { command: "script", source }));
+        let refusal = match ended.as_ref().map_err(|fatal| &fatal.source) {
+            Err(StoreError::Panicked(_)) => WireError::Static(PANICKED),
+            Err(StoreError::Refused(reply)) => WireError::Custom(reply.clone()),
+            _ => return ended,
+        };
+        // Only the step that failed gets an error.
+        if self.refuse_last_step(refusal) { Ok(DryRunEnd::Retry) } else { ended }
+    }
+
+    fn dry_run_steps(
+        &mut self,
+        with: &mut DryRunContext<'_>,
+        at: &OpEnv,
+    ) -> Result<DryRunEnd, Fatal> {
+        let mut meter = self.meter(with.hold);
+        let DryRunBuffers { steps, writes, operations: mut buffer } = mem::take(&mut self.spare);
+        let mut made = BatchBody { steps, writes, ..BatchBody::default() };
+        let mut told = RecordedReplies { is_final: true, ..mem::take(&mut self.told) };
+        let (mut writes, mut needed) = (&self.writes[..], self.engine_version);
+        let (mut needs_entry, prepares) = (false, self.prepares());
+        self.trial.growth_bytes = None;
+        for (number, step) in self.steps.iter().enumerate() {
+            if step.source != Source::Write {
+                // A read must see the state between the writes around it, so the dry run is not
+                // final.
+                told.is_final &= step.source == Source::Raw;
+                made.steps.push(*step);
+                continue;
+            }
+            let bytes = split_off(&mut writes, step.len);
+            let op = OpRef::decode(bytes).expect("encode_op and OpRef::decode agree");
+            let at = OpEnv { seed: at.seed.wrapping_add(made.write_count.into()), ..*at };
+            self.trial.last_step = number;
+            let refusal = self.trial.refused.get(&number);
+            let is_cut_off = self.trial.cut_off.contains(&number);
+            let counts = !is_cut_off && meter.counts(&op);
+            if refusal.is_none() && !holds_scripts(&op) {
+                if let Some(staged) = self.staged {
+                    // Mirror the log entry, which also drops the stage first.
+                    let (spec, id) =
+                        (CommandId::InternalDropStages.spec(), staged.id.to_le_bytes());
+                    let words = [spec.name.as_bytes(), &id];
+                    with.stage
+                        .speculate(&OpRef::new(spec.id, Db::STAGE.0, Argv::from(&words)), &at)?;
+                }
+                let before_bytes = prepares.then(|| with.content_bytes()).transpose()?;
+                let speculate = || match self.prepares_scripts() {
+                    true => self.try_part(with, &op, at),
+                    false => with.stage.speculate(&op, &at),
+                };
+                let shortage = match meter.run(counts, speculate) {
+                    Ok(shortage) => shortage?,
+                    Err(why) => return Ok(self.end_at(why, with)),
+                };
+                if let Some(refusal) = with.refusal_for(shortage)? {
+                    self.refuse_last_step(refusal);
+                    return Ok(DryRunEnd::Retry);
+                }
+                if let Some(before_bytes) = before_bytes {
+                    self.trial.growth_bytes =
+                        Some(with.content_bytes()?.saturating_sub(before_bytes));
+                }
+                (told.is_final, needs_entry) = (false, true);
+                made.writes.extend_from_slice(bytes);
+                // A staged batch has only one step, so its staged copy is still valid.
+                made.staged = self.staged;
+                with.check_space(bytes, if self.staged.is_some() { 0 } else { made.writes.len() })?;
+                made.steps.push(*step);
+                made.write_count += 1;
+                continue;
+            }
+            let (once, from) = (op.dedup_id(), made.writes.len());
+            if let Some(once) = once
+                && !with.stage.engine()?.is_first_attempt(&once, &at)?
+            {
+                // This is a retry. The first attempt may be part of this same dry run, so log a
+                // recall operation, which fetches that attempt's reply at apply time.
+                let instead = format!("-{NOT_EXECUTED}\r\n");
+                let instead = SavedOutcome::Reply(self.proto, instead.as_bytes());
+                encode_recall(&mut made.writes, once, instead, None);
+                made.steps.push(Step { len: (made.writes.len() - from) as u32, ..*step });
+                made.write_count += 1;
+                (told.is_final, needs_entry) = (false, true);
+                continue;
+            }
+            let now_us = with.scripts.next_time_us(at.now_ms, clock::wall_us());
+            let mut dry_run =
+                DryRun::new(at, with.engine_version).with_clock(now_us).with_buffer(buffer);
+            if let Some(refusal) = self.growth_refusal(&op) {
+                dry_run.deny_growth(refusal);
+            }
+            match meter.run(counts, || {
+                self.record_step(with, &mut dry_run, &op, (refusal, is_cut_off), &mut told)
+            }) {
+                Ok(told) => told?,
+                Err(why) => return Ok(self.end_at(why, with)),
+            }
+            let is_transaction = op.command == CommandId::InternalExec;
+            let shortage = dry_run.shortage(with.stage.engine()?.store(), is_transaction)?;
+            if let Some(refusal) = with.refusal_for(shortage)? {
+                self.refuse_last_step(refusal);
+                return Ok(DryRunEnd::Retry);
+            }
+            let body = dry_run.operations();
+            needs_entry |= !body.is_empty() || once.is_some_and(|once| once.always_records_reply);
+            if !body.is_empty() || once.is_some() {
+                let reply = once.map(|_| told.last_reply(is_transaction, self.proto));
+                let kept = reply.as_deref().map(|reply| match reply.len() {
+                    _ if body.is_empty() && dry_run.effects().misrouted > 0 => {
+                        SavedOutcome::WrongShard
+                    }
+                    len if len > SMALL_REPLY_BYTES && from + len > LOGGED_REPLY_BYTES_MAX => {
+                        SavedOutcome::NoReply
+                    }
+                    _ => SavedOutcome::Reply(self.proto, reply),
+                });
+                if let Some(kept) = kept {
+                    DryRun::encode_outcome(&mut made.writes, kept);
+                    set_dedup_id(&mut made.writes, from, once);
+                    let outcome = OpRef::decode(&made.writes[from..]);
+                    with.stage
+                        .speculate(&outcome.expect("encode_op and OpRef::decode agree"), &at)?;
+                    made.writes.truncate(from);
+                }
+                dry_run.encode_all(&mut made.writes, kept);
+                set_dedup_id(&mut made.writes, from, once);
+                with.check_space(body, made.writes.len())?;
+                made.write_count += 1;
+                for part in operations(body).flatten() {
+                    made.inner_count += 1;
+                    needed = needed.max(part.engine_version());
+                    self.preferred_version =
+                        self.preferred_version.max(part.command.spec().extended_in_version);
+                }
+            }
+            let len = (made.writes.len() - from) as u32;
+            made.steps.push(Step { source: Source::DryRun, len, ..*step });
+            told.is_final &= dry_run.is_final();
+            buffer = dry_run.into_buffer();
+        }
+        if !needs_entry {
+            // Scripts that wrote nothing can be rerun, and need no dedup records.
+            let scripts = made.steps.iter_mut().filter(|step| step.source == Source::DryRun);
+            scripts.for_each(|step| step.len = 0);
+            made.writes.clear();
+            made.write_count = 0;
+        }
+        mem::swap(&mut self.steps, &mut made.steps);
+        mem::swap(&mut self.writes, &mut made.writes);
+        mem::swap(&mut self.write_count, &mut made.write_count);
+        mem::swap(&mut self.inner_count, &mut made.inner_count);
+        mem::swap(&mut self.staged, &mut made.staged);
+        self.estimate = None;
+        self.engine_version = needed;
+        self.told = told;
+        self.sent = Some(made);
+        self.spare.operations = emptied(buffer);
+        Ok(DryRunEnd::Complete)
+    }
+
+    /// Runs the part of a prepare step, with its scripts, only to learn what it adds and whether that
+    /// fits. They run again when it commits.
+    fn try_part(
+        &self,
+        with: &mut DryRunContext<'_>,
+        op: &OpRef<'_>,
+        at: OpEnv,
+    ) -> Result<Option<Shortage>, Fatal> {
+        let now_us = with.scripts.next_time_us(at.now_ms, clock::wall_us());
+        let mut dry_run = DryRun::new(at, with.engine_version).with_clock(now_us);
+        self.record_step(with, &mut dry_run, op, (None, false), &mut RecordedReplies::default())?;
+        with.scripts.discard_pending();
+        dry_run.shortage(with.stage.engine()?.store(), true)
+    }
+
+    /// Whether the dry run had all the effects of applying the batch.
+    pub(crate) fn is_final(&self) -> bool {
+        self.told.is_final
+    }
+
+    /// Marks the speculative writes as kept, so that apply only emits the replies.
+    pub(crate) fn mark_kept(&mut self) {
+        self.told.is_kept = true;
+    }
+
+    /// Executes a script or a transaction with scripts, and records its reply. With a `refusal`
+    /// only its reads run, and with `is_cut_off` nothing does.
+    fn record_step(
+        &self,
+        with: &mut DryRunContext<'_>,
+        dry_run: &mut DryRun,
+        op: &OpRef<'_>,
+        (refusal, is_cut_off): (Option<&WireError>, bool),
+        told: &mut RecordedReplies,
+    ) -> Result<(), Fatal> {
+        let RecordedReplies { replies, ends, steps, .. } = told;
+        let (start, first) = (replies.len(), ends.len());
+        let is_transaction = op.command == CommandId::InternalExec;
+        let (mut refusal, mut is_cut_off) = (refusal, is_cut_off);
+        if let Some(step) = self.transaction_step() {
+            if !with.stage.engine()?.accepts_step(op, step)? {
+                refusal = Some(&WireError::WrongShard);
+                dry_run.count_misrouted();
+            }
+            is_cut_off |= refusal.is_some();
+            if step.kind == StepKind::Commit {
+                dry_run.admit_as_prepared();
+            }
+        }
+        let counts_exec = is_transaction && self.split.is_none();
+        let body = op.argv().get(1).filter(|_| is_transaction).unwrap_or_default();
+        let parts = || operations(body).flatten();
+        if counts_exec {
+            Writer::new(replies, self.proto).array(parts().count());
+        }
+        let from = replies.len();
+        for part in parts().chain((!is_transaction).then_some(*op)) {
+            fuel::check()?;
+            match refusal
+                .filter(|_| is_cut_off || part.command.spec().answered_by != AnsweredBy::Read)
+            {
+                Some(refusal) => {
+                    with.drop_stages(dry_run, &part)?;
+                    Writer::new(replies, self.proto).error(refusal);
+                }
+                None => self.record_command(with, dry_run, &part, replies)?,
+            }
+            fuel::check_size(replies.len());
+            ends.push(replies.len());
+        }
+        let (ends, effects) = (first..ends.len(), dry_run.effects());
+        steps.push(RecordedStep { start, from, ends, counts_exec, effects });
+        Ok(())
+    }
+
+    fn record_command(
+        &self,
+        with: &mut DryRunContext<'_>,
+        dry_run: &mut DryRun,
+        op: &OpRef<'_>,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Fatal> {
+        let argv = op.argv();
+        if op.command == CommandId::InternalAs {
+            let script = operations(&argv[2]).flatten().next();
+            return match script {
+                Some(script) => self.record_script(with, dry_run, &script, Some(&argv[1]), reply),
+                None => Ok(()),
+            };
+        }
+        let (spec, db, proto) = (op.command.spec(), Db(op.db), self.proto);
+        if spec.answered_by == AnsweredBy::Script {
+            return self.record_script(with, dry_run, op, None, reply);
+        }
+        let mut w = Writer::new(reply, proto);
+        if let Some(refusal) = dry_run.admit(with.stage, (spec, db, argv))? {
+            w.error(&refusal);
+            return Ok(());
+        }
+        with.stage.execute(dry_run, (spec, db, argv), &mut w)
+    }
+
+    /// Executes a script. `user` is set for a restricted user.
+    fn record_script(
+        &self,
+        with: &mut DryRunContext<'_>,
+        dry_run: &mut DryRun,
+        op: &OpRef<'_>,
+        user: Option<&[u8]>,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Fatal> {
+        let (spec, db, argv, proto) = (op.command.spec(), Db(op.db), op.argv(), self.proto);
+        // Unless a database is sharded, all its keys are in one shard and a script need not declare
+        // them. Use a dummy key to check that this shard owns the database.
+        let words = [&b"get"[..], b""];
+        let any_key = (CommandId::Get.spec(), db, Argv::from(&words));
+        let runs_in_family = db != Db(0) && !spec.keys.is_empty();
+        if with.stage.is_misrouted((spec, db, argv))
+            || runs_in_family
+                && with.stage.is_misrouted(any_key)
+                && !with.stage.engine()?.units().sharded().contains(db.0)
+        {
+            Writer::new(reply, proto).error(&WireError::WrongShard);
+            dry_run.count_misrouted();
+            return Ok(());
+        }
+        let DryRunContext { databases, engine_version, .. } = *with;
+        let hook = self.note_read.as_ref().inspect(|hook| hook.mark_complete());
+        let note =
+            hook.map(|hook| move |spec: &'static Spec, argv: Argv<'_>| hook.note(spec, argv));
+        let note_read = note.as_ref().map(|note| note as &dyn Fn(&'static Spec, Argv<'_>));
+        let asks =
+            ScriptRequest { spec, db, argv, proto, databases, engine_version, user, note_read };
+        with.scripts.execute(with.stage, dry_run, &asks, reply)
+    }
+
+    /// Returns the text of the last error reply of its scripts.
+    pub fn last_error(&self) -> Option<String> {
+        let replies = self.told.answers().rev().flat_map(|answer| answer.of_commands());
+        let errors = replies.filter_map(|reply| reply.strip_prefix(b"-")).last();
+        errors.map(|text| String::from_utf8_lossy(text).trim_end().to_owned())
+    }
+
+    /// Restores the client's original commands.
+    pub(crate) fn undo_dry_run(&mut self) {
+        let Some(sent) = self.sent.take() else { return };
+        self.spare.steps = emptied(mem::replace(&mut self.steps, sent.steps));
+        self.spare.writes = emptied(mem::replace(&mut self.writes, sent.writes));
+        (self.write_count, self.inner_count) = (sent.write_count, sent.inner_count);
+        (self.staged, self.estimate) = (sent.staged, None);
+        self.told.clear();
+    }
+
+    /// Returns the steps and writes as the client sent them, before any dry run.
+    pub(super) fn as_sent(&self) -> (&[Step], &[u8]) {
+        let sent = self.sent.as_ref().map(|sent| (&sent.steps[..], &sent.writes[..]));
+        sent.unwrap_or((&self.steps, &self.writes))
+    }
+}
+
+impl RecordedReplies {
+    /// Returns the recorded reply of each step.
+    pub(super) fn answers(&self) -> impl DoubleEndedIterator<Item = StepReply<'_>> {
+        self.steps.iter().map(|known| StepReply { told: self, known })
+    }
+
+    /// Returns the recorded reply of step `number`.
+    pub(super) fn answer(&self, number: usize) -> StepReply<'_> {
+        StepReply { told: self, known: &self.steps[number] }
+    }
+
+    /// Returns the last step's complete reply, adding the array header to a split transaction.
+    fn last_reply(&self, is_transaction: bool, proto: Proto) -> Cow<'_, [u8]> {
+        let Some(known) = self.steps.last() else { return Cow::default() };
+        if !is_transaction || known.counts_exec {
+            return Cow::Borrowed(&self.replies[known.start..]);
+        }
+        let mut reply = Vec::new();
+        Writer::new(&mut reply, proto).array(known.ends.len());
+        reply.extend_from_slice(&self.replies[known.start..]);
+        Cow::Owned(reply)
+    }
+
+    /// Clears the recorded replies for reuse.
+    fn clear(&mut self) {
+        if self.replies.capacity() > KEEP_BYTES {
+            *self = RecordedReplies::default();
+        }
+        self.replies.clear();
+        self.ends.clear();
+        self.steps.clear();
+        (self.is_final, self.is_kept) = (false, false);
+    }
+}
+
+impl<'t> StepReply<'t> {
+    fn ends(&self) -> &'t [usize] {
+        &self.told.ends[self.known.ends.clone()]
+    }
+
+    /// Iterates over the replies to the step's commands.
+    fn of_commands(&self) -> impl Iterator<Item = &'t [u8]> + use<'t> {
+        let (replies, ends) = (&self.told.replies, self.ends());
+        let starts = std::iter::once(&self.known.from).chain(ends);
+        starts.zip(ends).map(move |(from, to)| &replies[*from..*to])
+    }
+
+    /// Emits the recorded reply of a step whose operation has been applied.
+    pub(super) fn emit(
+        &self,
+        replies: &mut Vec<u8>,
+        ends: Option<&mut Vec<usize>>,
+        commands: &mut std::slice::Iter<'_, &'static Spec>,
+        failed: &mut Vec<(&'static Spec, String)>,
+    ) -> Effects {
+        let RecordedStep { start, from, counts_exec, effects, .. } = *self.known;
+        if let Some(ends) = ends {
+            ends.extend(self.ends().iter().map(|end| replies.len() + end - start));
+        }
+        let end = self.ends().last().map_or(from, |end| *end);
+        replies.extend_from_slice(&self.told.replies[start..end]);
+        for reply in self.of_commands() {
+            if let (Some(&spec), Some(code)) = (commands.next(), error_code(reply)) {
+                failed.push((spec, code.into_owned()));
+            }
+        }
+        if counts_exec {
+            commands.next();
+        }
+        effects
+    }
+}
+
+/// Whether an operation is a script, or a transaction that contains one.
+pub(super) fn holds_scripts(op: &OpRef<'_>) -> bool {
+    let is_script = |op: &OpRef<'_>| op.command.spec().answered_by == AnsweredBy::Script;
+    match op.command {
+        // Its scripts run when it commits.
+        _ if transaction::Step::of(op).is_some_and(|step| step.kind.acquires_locks()) => false,
+        CommandId::InternalExec => {
+            operations(op.argv().get(1).unwrap_or_default()).flatten().any(|part| is_script(&part))
+        }
+        _ => is_script(op),
+    }
+}

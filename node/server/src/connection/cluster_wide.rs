@@ -1,0 +1,79 @@
+//! Commands that all shards execute atomically, under the cluster's coordinator: snapshots and flushes.
+
+use cairn_cluster::routing::multi_shard::MergedReply;
+use cairn_protocol::WireError;
+use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::operation::Action;
+use cairn_protocol::resp::Argv;
+use cairn_store::layout::backup::SNAPSHOT_PREFIX;
+
+use crate::Shared;
+
+/// Runs a command through the coordinator. Returns `None` if it is not a cluster-wide
+/// operation.
+pub(super) async fn run_operation(
+    shared: &Shared,
+    spec: &'static Spec,
+    db: u64,
+    argv: Argv<'_>,
+) -> Option<MergedReply> {
+    let shard_manager = &shared.shard_manager;
+    let action = match spec.id {
+        // With an older build in the cluster, each shard is flushed separately.
+        CommandId::FlushAll | CommandId::FlushDb if shard_manager.has_fences() => {
+            flush(spec, db, argv)
+        }
+        CommandId::SnapshotCreate => name(argv).map(Action::Create),
+        CommandId::SnapshotDrop => name(argv).map(Action::Drop),
+        CommandId::SnapshotRollback => rollback(argv),
+        _ => return None,
+    };
+    let done = match action {
+        Ok(action) => shard_manager
+            .operate(action)
+            .await
+            .map_err(|why| WireError::Custom(with_error_code(why))),
+        Err(refusal) => Err(refusal),
+    };
+    Some(done.map_or_else(MergedReply::Refused, |()| MergedReply::Done))
+}
+
+fn flush(spec: &Spec, db: u64, argv: Argv<'_>) -> Result<Action, WireError> {
+    let is_mode =
+        |word: &[u8]| word.eq_ignore_ascii_case(b"async") || word.eq_ignore_ascii_case(b"sync");
+    match spec.id {
+        _ if argv.len() > 2 || !argv.get(1).is_none_or(is_mode) => Err(WireError::Syntax),
+        CommandId::FlushAll => Ok(Action::FlushAll),
+        _ => db.try_into().map(Action::FlushDb).map_err(|_| WireError::DbOutOfRange),
+    }
+}
+
+fn rollback(argv: Argv<'_>) -> Result<Action, WireError> {
+    let drops_later = match argv.get(3) {
+        None => false,
+        Some(word) if argv.len() == 4 && word.eq_ignore_ascii_case(b"droplater") => true,
+        _ => return Err(WireError::Syntax),
+    };
+    Ok(Action::Rollback { name: name(argv)?, drops_later })
+}
+
+fn name(argv: Argv<'_>) -> Result<Vec<u8>, WireError> {
+    let name = argv.get(2).unwrap_or_default();
+    if name.starts_with(SNAPSHOT_PREFIX) {
+        return Err(WireError::Static(
+            "ERR names with this prefix are reserved for backups: choose another",
+        ));
+    }
+    // With no existing snapshots, this validates only the name.
+    cairn_engine::check_create(name, &[])?;
+    Ok(name.to_vec())
+}
+
+/// Prefixes `ERR` to an error without a code, such as one from an older coordinator.
+fn with_error_code(why: String) -> String {
+    let code = why.split(' ').next().unwrap_or_default();
+    match !code.is_empty() && code.bytes().all(|byte| byte.is_ascii_uppercase()) {
+        true => why,
+        false => format!("ERR {why}"),
+    }
+}
