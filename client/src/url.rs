@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use cairn_protocol::database_name::DatabaseName;
 use cairn_protocol::resp::Proto;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use crate::error::Error;
 use crate::options::Options;
 use crate::tls::Tls;
 
 const DEFAULT_PORT: &str = "6379";
+const ESCAPED_IN_PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_');
 const SUPPORTED: &str = "db, client_name, connect_timeout, reply_timeout, retry_for, silence_timeout, \
     once=yes|no, route=leader, protocol=resp2|resp3, \
     and with rediss:// ssl_ca_certs, ssl_certfile, ssl_keyfile";
@@ -53,11 +55,7 @@ impl Options {
     /// Returns a tenant's URL for the same hosts. Tenant names and tokens need no escaping.
     pub(crate) fn url_for(&self, name: &str, token: &str) -> String {
         if self.address.starts_with('/') {
-            let escaped = |byte: u8| match byte.is_ascii_alphanumeric() || b"/-._".contains(&byte) {
-                true => char::from(byte).to_string(),
-                false => format!("%{byte:02X}"),
-            };
-            let path: String = self.address.bytes().map(escaped).collect();
+            let path = utf8_percent_encode(&self.address, ESCAPED_IN_PATH);
             return format!("unix://{name}:{token}@{path}");
         }
         let scheme = if self.tls.is_some() { "rediss" } else { "redis" };
@@ -160,15 +158,11 @@ fn number<T: FromStr>(name: &str, text: &str) -> Result<T, Error> {
 }
 
 fn unescape(text: &str) -> Result<String, Error> {
-    let mut parts = text.split('%').map(str::as_bytes);
-    let mut bytes = parts.next().unwrap_or_default().to_vec();
-    for part in parts {
-        let digit = |at: usize| char::from(*part.get(at)?).to_digit(16);
-        let (high, low) = digit(0).zip(digit(1)).ok_or_else(|| url_error("write % as %25"))?;
-        bytes.push((high * 16 + low) as u8);
-        bytes.extend(&part[2..]);
-    }
-    String::from_utf8(bytes).map_err(|_| url_error("escaped bytes must be UTF-8"))
+    let plain = percent_decode_str(text).decode_utf8();
+    let plain = plain.map_err(|_| url_error("escaped bytes must be UTF-8"))?;
+    // The decoder skips a malformed escape, and shortens each valid one by two bytes.
+    let is_well_formed = text.len() - plain.len() == 2 * text.matches('%').count();
+    is_well_formed.then(|| plain.into_owned()).ok_or_else(|| url_error("write % as %25"))
 }
 
 fn url_error(why: &str) -> Error {

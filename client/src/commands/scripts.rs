@@ -41,8 +41,7 @@ impl Script {
     #[must_use]
     pub fn new(source: impl Into<String>) -> Self {
         let source = source.into();
-        let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, source.as_bytes());
-        let hash = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hash = hex::encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, source.as_bytes()));
         Self { source, hash, read_only: false }
     }
 

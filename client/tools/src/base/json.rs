@@ -3,11 +3,10 @@
 use cairn_client::Value;
 pub use serde_json::{Value as Json, json};
 
-use super::hex;
 
 /// Returns a string, or `{"hex": ...}` for invalid UTF-8.
 pub fn bytes_to_json(bytes: &[u8]) -> Json {
-    str::from_utf8(bytes).map_or_else(|_| json!({"hex": hex(bytes)}), Json::from)
+    str::from_utf8(bytes).map_or_else(|_| json!({"hex": hex::encode(bytes)}), Json::from)
 }
 
 /// Converts a reply to JSON. `-` in field names becomes `_`, so that they need no quoting in jq.

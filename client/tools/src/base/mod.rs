@@ -27,15 +27,11 @@ pub fn database(text: &str) -> Result<String, String> {
     ))
 }
 
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Returns an id of 16 random hex digits. Ids are random because a counter would produce the same
 /// id in two branches of a database.
 pub fn random_id() -> Outcome<String> {
     let bytes = generate::<[u8; 8]>(&SystemRandom::new());
-    Ok(hex(&bytes.map_err(|_| "cannot get random numbers from the system")?.expose()))
+    Ok(hex::encode(bytes.map_err(|_| "cannot get random numbers from the system")?.expose()))
 }
 
 /// Waits for Ctrl-C.

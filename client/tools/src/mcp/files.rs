@@ -10,7 +10,7 @@ use super::pagination::{Page, RESULT_BYTES_MAX};
 use super::search::documents::{Document, Kind};
 use super::search::indexer::{Indexer, Scope};
 use crate::base::json::{Json, json};
-use crate::base::{Outcome, hex, scan_keys};
+use crate::base::{Outcome, scan_keys};
 use crate::history::line_diff::TEXT_BYTES_MAX;
 
 pub const KEY_PREFIX: &str = Kind::File.key_prefix();
@@ -158,7 +158,7 @@ fn file_metadata(text: &str) -> Json {
 }
 
 fn version_of(text: &str) -> String {
-    hex(&digest(&SHA256, text.as_bytes()).as_ref()[..8])
+    hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..8])
 }
 
 fn relative(path: &str) -> &str {

@@ -2,16 +2,16 @@
 //! it.
 
 use cairn_store::{Result, Value};
-
-use super::xxh3;
+use xxhash_rust::xxh3::Xxh3Default;
 
 /// Number of hex digits in a digest.
 pub(crate) const DIGITS: usize = 16;
 
 /// Returns the digest of a string value.
 pub(crate) fn of(value: Value<'_>) -> Result<String> {
-    let hash = xxh3::hash_of(value.len(), |chunk| value.read(0..value.len(), chunk))?;
-    Ok(format!("{hash:0DIGITS$x}"))
+    let mut hasher = Xxh3Default::new();
+    value.read(0..value.len(), |chunk| hasher.update(chunk))?;
+    Ok(format!("{:0DIGITS$x}", hasher.digest()))
 }
 
 #[cfg(test)]

@@ -29,5 +29,4 @@ pub(crate) mod string;
 pub(crate) mod string_list;
 pub(crate) mod typed;
 pub(crate) mod vectors;
-pub(crate) mod xxh3;
 pub(crate) mod zset;

@@ -4,7 +4,6 @@
 
 use ring::digest::{SHA256, digest};
 
-use crate::base::hex;
 
 /// Keeps a heading together with its paragraph.
 const BYTES_MIN: usize = 80;
@@ -20,7 +19,7 @@ pub struct Passage<'a> {
 impl Passage<'_> {
     /// Identifies the passage by content, so that edits elsewhere leave its entries valid.
     pub fn digest(&self) -> String {
-        hex(&digest(&SHA256, self.text.as_bytes()).as_ref()[..6])
+        hex::encode(&digest(&SHA256, self.text.as_bytes()).as_ref()[..6])
     }
 }
 
