@@ -55,8 +55,8 @@ pub use commands::internal::{
 pub use commands::keys::parse_slots_reply;
 pub use commands::snapshots::{check_create, check_rollback};
 pub use dry_run::{
-    DryRun, ScriptEnv, ScriptPermissions, ScriptRequest, Scripts, cached_scripts, library_codes,
-    may_be_poll,
+    DirectEnv, DryRun, PermissionCheck, ScriptEnv, ScriptPermissions, ScriptRequest, Scripts,
+    cached_scripts, library_codes, may_be_poll,
 };
 pub use entry::abort::{AbortCause, AbortedOp, OpPosition};
 pub use entry::applying::{ApplyError, EntryApplier, OpExecutor, apply_entry};

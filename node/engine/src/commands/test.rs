@@ -10,6 +10,7 @@ use cairn_store::persist::Mem;
 use cairn_store::{Db, PoolOptions, Store};
 
 use super::internal::encode_stage;
+use crate::BackfillBatch;
 use crate::{Effects, Engine, OpEnv, Touch};
 
 const START_MS: u64 = 1_700_000_000_000;
@@ -98,6 +99,12 @@ impl TestEngine {
                 "{command}"
             );
         }
+    }
+
+    /// Returns the next backfill batch in `dbs`, as a leader would choose it.
+    pub(crate) fn next_to_index(&self, dbs: impl IntoIterator<Item = Db>) -> Option<BackfillBatch> {
+        let batch = dbs.into_iter().find_map(|db| self.engine.scan_to_index(db))?;
+        Some(self.engine.fit_to_pool(batch))
     }
 
     /// Returns whether a space-separated read command is deferred as too slow.

@@ -98,32 +98,50 @@ pub trait ScriptEnv {
     fn log(&mut self, who: Option<&[u8]>, level: i64, text: &[u8]);
 }
 
+/// Checks a user's permission for a command, as [`ScriptEnv::permit`] does.
+pub type PermissionCheck<'a> =
+    &'a dyn Fn(&[u8], (&'static Spec, Db, Argv<'_>)) -> Result<Option<u64>, WireError>;
+
 /// Runs a script directly on an engine in speculative execution. The script holds the engine
 /// throughout and is never interrupted.
-impl ScriptEnv for &mut Engine {
+pub struct DirectEnv<'a> {
+    /// The engine.
+    pub engine: &'a mut Engine,
+    /// Applies to the scripts of restricted users.
+    pub permit: PermissionCheck<'a>,
+}
+
+impl<'a> DirectEnv<'a> {
+    /// Creates an environment that permits every command.
+    pub fn new(engine: &'a mut Engine) -> DirectEnv<'a> {
+        DirectEnv { engine, permit: &|_, _| Ok(None) }
+    }
+}
+
+impl ScriptEnv for DirectEnv<'_> {
     fn execute(
         &mut self,
         dry_run: &mut DryRun,
         (spec, db, argv): (&'static Spec, Db, Argv<'_>),
         w: &mut Writer<'_>,
     ) -> Result<(), Fatal> {
-        dry_run.execute(self, spec, db, argv, w)
+        dry_run.execute(self.engine, spec, db, argv, w)
     }
 
     fn speculate(&mut self, op: &OpRef<'_>, at: &OpEnv) -> Result<Option<Shortage>, Fatal> {
-        Engine::speculate(self, op, at)
+        self.engine.speculate(op, at)
     }
 
     fn is_misrouted(&mut self, (spec, db, argv): (&'static Spec, Db, Argv<'_>)) -> bool {
-        Engine::is_misrouted(self, spec, db, argv)
+        self.engine.is_misrouted(spec, db, argv)
     }
 
     fn with_view(&mut self, visit: &mut dyn FnMut(View<'_>)) {
-        visit(self.store.view());
+        visit(self.engine.store.view());
     }
 
     fn engine(&mut self) -> Result<&Engine, Fatal> {
-        Ok(self)
+        Ok(self.engine)
     }
 
     fn request_eviction(&mut self) -> Result<(), Fatal> {
@@ -153,11 +171,11 @@ impl ScriptEnv for &mut Engine {
 
     fn permit(
         &mut self,
-        _user: &[u8],
-        _command: (&'static Spec, Db, Argv<'_>),
+        user: &[u8],
+        command: (&'static Spec, Db, Argv<'_>),
         _is_tried: bool,
     ) -> Result<Option<u64>, WireError> {
-        Ok(None)
+        (self.permit)(user, command)
     }
 
     fn log(&mut self, _who: Option<&[u8]>, _level: i64, _text: &[u8]) {}

@@ -16,7 +16,7 @@ mod no_op_writes;
 mod script_calls;
 pub(crate) mod scripts;
 
-pub use environment::ScriptEnv;
+pub use environment::{DirectEnv, PermissionCheck, ScriptEnv};
 pub use interpreters::Scripts;
 pub use no_op_writes::may_be_poll;
 pub use script_calls::ScriptPermissions;

@@ -10,7 +10,7 @@ use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Writer;
 use cairn_store::Db;
 
-use super::DryRun;
+use super::{DirectEnv, DryRun};
 use crate::base::failure::Fatal;
 use crate::commands::streams::StreamReadRequest;
 use crate::entry::engine::Engine;
@@ -52,7 +52,7 @@ impl DryRun {
     /// As [`DryRun::execute`].
     pub fn poll(
         &mut self,
-        mut engine: &mut Engine,
+        engine: &mut Engine,
         op: &OpRef<'_>,
         w: &mut Writer<'_>,
     ) -> Result<bool, Fatal> {
@@ -60,7 +60,7 @@ impl DryRun {
         if !may_be_poll(op)
             || op.has_staged()
             || engine.should_log_access(db, self.at.now_ms)
-            || self.admit(&mut engine, (spec, db, argv))?.is_some()
+            || self.admit(&mut DirectEnv::new(engine), (spec, db, argv))?.is_some()
         {
             return Ok(false);
         }

@@ -22,10 +22,14 @@ pub(crate) fn is_vacant(info: &DbInfo) -> bool {
     info.role == Role::Plain && info.origin == VACANT
 }
 
+/// Returns a tenant's snapshots, branches and merge bases.
+pub(crate) fn history(view: &View<'_>, tenant: Db) -> Result<Vec<(Db, DbInfo)>, StoreError> {
+    view.members_where(tenant, |db, view| Ok(view.role(db)? != Some(Role::Plain)))
+}
+
 /// Returns the owners of a tenant's snapshots and branches.
 pub(crate) fn with_history(view: &View<'_>, tenant: Db) -> Result<BTreeSet<Db>, StoreError> {
-    let history = view.members_where(tenant, |db, view| Ok(view.role(db)? != Some(Role::Plain)))?;
-    history.into_iter().map(|(db, _)| view.owner(db)).collect()
+    history(view, tenant)?.into_iter().map(|(db, _)| view.owner(db)).collect()
 }
 
 /// Whether a database has neither keys, indexes nor settings.

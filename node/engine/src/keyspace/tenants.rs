@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_protocol::database;
 use cairn_store::databases::{History, RELATIVE_BYTES};
-use cairn_store::{Db, DbInfo, Role, Rules, StoreError, View};
+use cairn_store::{Db, DbInfo, Rules, StoreError, View};
 
 use crate::base::failure::Outcome;
-use crate::keyspace::WriteContext;
 use crate::keyspace::database_names::name_of;
 use crate::keyspace::system_records::HAS_TENANTS;
+use crate::keyspace::{WriteContext, tenant_databases};
 
 /// Delay before a changed history is measured. The due time is replicated, so a new leader also
 /// learns of it.
@@ -79,7 +79,7 @@ pub(crate) fn may_evict(history_bytes: u64, limit_bytes: u64) -> bool {
 /// Recomputes [`History::bytes_max`].
 pub(crate) fn history_bytes_max(view: &View<'_>, db: Db) -> Result<u64, StoreError> {
     let mut sum = 0u64;
-    for (db, info) in view.members_where(db, |db, view| Ok(view.role(db)? != Some(Role::Plain)))? {
+    for (db, info) in tenant_databases::history(view, db)? {
         let bytes =
             if info.role.is_frozen() { view.bytes_with_derived(db) } else { info.inherited_bytes };
         sum = sum.saturating_add(view.file_bytes(db)?).saturating_add(bytes + RELATIVE_BYTES);

@@ -70,19 +70,9 @@ impl BackfillBatch {
 }
 
 impl Engine {
-    /// Returns the next batch, if an index is backfilling and there is space. Corruption is left
-    /// for commands to report.
-    pub fn next_to_index(&self) -> Option<BackfillBatch> {
-        Db::classic().find_map(|db| self.next_to_index_in(db))
-    }
-
-    /// Returns the next batch in `db`. Databases 16 and up stay due for maintenance while an index
-    /// is backfilling.
-    pub fn next_to_index_in(&self, db: Db) -> Option<BackfillBatch> {
-        self.scan_to_index(db).map(|slice| self.fit_to_pool(slice))
-    }
-
-    /// Finds the keys of the next batch. This step also works on a read snapshot.
+    /// Finds the keys of the next batch in `db`, if an index is backfilling and there is space. It
+    /// also works on a read snapshot. Corruption is left for commands to report. Databases 16 and
+    /// up stay due for maintenance while an index is backfilling.
     pub fn scan_to_index(&self, db: Db) -> Option<BackfillBatch> {
         if !self.needs_backfill(db) || !has_capacity(&self.store, db) {
             return None;

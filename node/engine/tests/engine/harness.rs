@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use cairn_engine::{
-    ApplyError, ENGINE_VERSION, Effects, Engine, EntryApplier, OpEnv, OpExecutor, apply_entry,
-    encode_upgrade_6,
+    ApplyError, BackfillBatch, ENGINE_VERSION, Effects, Engine, EntryApplier, OpEnv, OpExecutor,
+    apply_entry, encode_upgrade_6,
 };
 use cairn_protocol::command::{AnsweredBy, resolve};
 use cairn_protocol::ids::{LogIndex, Term};
@@ -81,6 +81,11 @@ impl Replica {
             }
         }
         reply
+    }
+
+    /// Returns the next backfill batch in `db`, as a leader would choose it.
+    pub fn next_to_index(&self, db: Db) -> Option<BackfillBatch> {
+        self.engine.scan_to_index(db).map(|batch| self.engine.fit_to_pool(batch))
     }
 
     /// Logs and applies one operation.

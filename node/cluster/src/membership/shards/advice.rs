@@ -1,7 +1,5 @@
 //! Explains what keeps a cluster from using its nodes, and what would help.
 
-use std::collections::BTreeMap;
-
 use cairn_host::units::human_bytes;
 use cairn_protocol::database::CLASSIC;
 use cairn_protocol::ids::ShardId;
@@ -65,15 +63,9 @@ pub(super) fn to_shard(map: &ShardMap, seen: &ClusterView) -> Option<Advice> {
 
 /// Advises more shards if a node is full, and the shards are too large to fill the others.
 pub(super) fn to_split(map: &ShardMap, seen: &ClusterView) -> Option<Advice> {
-    let mut held_bytes = BTreeMap::<_, u64>::new();
-    for (shard, placed) in &map.shards {
-        placed
-            .nodes
-            .iter()
-            .for_each(|node| *held_bytes.entry(node).or_default() += seen.bytes(*shard));
-    }
+    let held_bytes = seen.held_bytes(map);
     let has_full_node = held_bytes.iter().any(|(node, bytes)| {
-        let capacity_bytes = seen.nodes.get(node).map_or(0, |node| node.capacity_bytes);
+        let capacity_bytes = seen.capacity_bytes(*node);
         capacity_bytes > 0 && *bytes >= capacity_bytes / 100 * FULL_PERCENT
     });
     let (capacities, wanted) = (seen.capacities(), auto_sharding::wanted_count(map, seen));
@@ -120,7 +112,9 @@ impl ShardManager {
         let map = self.map().unwrap_or_else(|| ShardMap::unsharded(self.settings.replicas));
         let seen = self.local_view();
         let mut all: Vec<Advice> = to_shard(&map, &seen).into_iter().collect();
-        all.extend(to_split(&map, &seen).filter(|_| !self.is_auto(&map)));
+        if !self.is_auto(&map) {
+            all.extend(to_split(&map, &seen));
+        }
         let mut add = |is_blocking, what, remedy: &str| {
             all.push(Advice { what, remedy: remedy.to_owned(), is_blocking });
         };

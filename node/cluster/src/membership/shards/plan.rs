@@ -42,11 +42,27 @@ impl ClusterView {
         self
     }
 
+    /// Returns the size of the replicas on each node that has any.
+    pub fn held_bytes(&self, map: &ShardMap) -> BTreeMap<NodeId, u64> {
+        let mut held = BTreeMap::new();
+        for (shard, placed) in &map.shards {
+            for node in &placed.nodes {
+                *held.entry(*node).or_default() += self.bytes(*shard);
+            }
+        }
+        held
+    }
+
+    /// Returns a node's capacity, or 0 if it has not reported one.
+    pub fn capacity_bytes(&self, node: NodeId) -> u64 {
+        self.nodes.get(&node).map_or(0, |node| node.capacity_bytes)
+    }
+
     /// Returns how far a replica of `shard` would take `node` beyond its memory and reserve.
     pub fn lacking_bytes(&self, map: &ShardMap, shard: ShardId, node: NodeId) -> u64 {
         let held = map.shards.iter().filter(|(id, it)| **id == shard || it.nodes.contains(&node));
         let bytes: u64 = held.map(|(id, _)| self.bytes(*id)).sum();
-        let memory_bytes = self.nodes.get(&node).map_or(0, |it| it.capacity_bytes);
+        let memory_bytes = self.capacity_bytes(node);
         bytes.saturating_sub(memory_bytes).saturating_sub(reserve_bytes(memory_bytes))
     }
 

@@ -189,15 +189,8 @@ pub(super) fn free_bytes(
     seen: &ClusterView,
     percent: u64,
 ) -> BTreeMap<NodeId, u64> {
-    let mut free = BTreeMap::new();
-    for (shard, placed) in &map.shards {
-        for node in &placed.nodes {
-            let capacity_bytes = seen.nodes.get(node).map_or(0, |node| node.capacity_bytes);
-            let left = free.entry(*node).or_insert(capacity_bytes / 100 * percent);
-            *left = left.saturating_sub(seen.bytes(*shard));
-        }
-    }
-    free
+    let free = |node, held| (seen.capacity_bytes(node) / 100 * percent).saturating_sub(held);
+    seen.held_bytes(map).into_iter().map(|(node, held)| (node, free(node, held))).collect()
 }
 
 /// Whether the map's migrations fit in any order. Space that they free does not count, since full

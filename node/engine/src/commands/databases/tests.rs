@@ -56,7 +56,7 @@ fn tick(bench: &mut TestEngine) {
     expired.encode(|encode| encode(&mut ops));
     expired.encode_fields(|encode| encode(&mut ops));
     for &db in &due {
-        bench.engine.next_to_index_in(db).iter().for_each(|slice| slice.encode(&mut ops));
+        bench.next_to_index([db]).iter().for_each(|slice| slice.encode(&mut ops));
         bench.engine.victims_of_family(db, 5, (now_ms, now_ms)).encode(|encode| encode(&mut ops));
         DatabaseChange::Maintain.encode(&mut ops, db);
     }

@@ -20,7 +20,7 @@ use crate::commands::test::TestEngine;
 
 /// Backfills the indexes.
 pub(super) fn index_all(bench: &mut TestEngine) {
-    while let Some(slice) = bench.engine.next_to_index() {
+    while let Some(slice) = bench.next_to_index(cairn_store::Db::classic()) {
         let reply = bench.internal(|out| slice.encode(out));
         assert_eq!(reply, b"+OK\r\n");
     }

@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use cairn_engine::rdb::downgrade::downgrade_payload;
 use cairn_engine::{
-    DistributedSearch, DryRun, ENGINE_VERSION, OpEnv, PANICKED, ScriptRequest, Scripts,
+    DirectEnv, DistributedSearch, DryRun, ENGINE_VERSION, OpEnv, PANICKED, ScriptRequest, Scripts,
     SearchProgress, encode_exec, encode_memory, required_reserve,
 };
 use cairn_protocol::command::keys::keys_and_flags;
@@ -388,7 +388,7 @@ impl Fixture {
 
     /// Backfills new indexes. Returns whether the next request needs a fresh replica.
     fn finish_backfill(&mut self, spec: &Spec) -> bool {
-        while let Some(slice) = self.replica.engine.next_to_index() {
+        while let Some(slice) = Db::classic().find_map(|db| self.replica.next_to_index(db)) {
             let reply = self.replica.propose(|out| slice.encode(out), 0);
             assert!(!reply.starts_with(b"-"), "indexing: {}", reply.escape_ascii());
         }
@@ -469,7 +469,9 @@ impl Fixture {
             note_read: None,
         };
         replica.engine.begin_speculation(false);
-        scripts.execute(&mut &mut replica.engine, &mut rehearsal, &asks, &mut reply).unwrap();
+        scripts
+            .execute(&mut DirectEnv::new(&mut replica.engine), &mut rehearsal, &asks, &mut reply)
+            .unwrap();
         replica.engine.end_speculation().unwrap();
         replica.propose(|out| encode_exec(out, rehearsal.operations()), 0);
         scripts.confirm_pending();

@@ -80,7 +80,7 @@ fn indexes_and_aliases_merge_by_name() {
          FT.SEARCH altered @a:{x} LIMIT 0 0 => 2",
     );
     assert!(shard.0.engine.due_databases(shard.0.now_ms, 9).contains(&ORIGIN));
-    while let Some(slice) = shard.0.engine.next_to_index_in(ORIGIN) {
+    while let Some(slice) = shard.0.next_to_index(ORIGIN) {
         shard.0.propose(|out| slice.encode(out), 0);
     }
     play(

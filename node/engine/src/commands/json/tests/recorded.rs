@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::commands::test::TestEngine;
 use crate::recorded_replies::{bytes, read, recorded};
-use crate::{DryRun, ENGINE_VERSION, OpEnv, ScriptRequest, Scripts, Watch, encode_exec};
+use crate::{DirectEnv, DryRun, ENGINE_VERSION, OpEnv, ScriptRequest, Scripts, Watch, encode_exec};
 
 /// An engine plus a connection's transaction and script handling.
 struct Session<'s> {
@@ -100,7 +100,7 @@ impl Session<'_> {
         let (mut rehearsal, mut reply) = (DryRun::new(at, ENGINE_VERSION), Vec::new());
         self.bench.engine.begin_speculation(false);
         self.scripts
-            .execute(&mut &mut self.bench.engine, &mut rehearsal, &asks, &mut reply)
+            .execute(&mut DirectEnv::new(&mut self.bench.engine), &mut rehearsal, &asks, &mut reply)
             .unwrap();
         self.bench.engine.end_speculation().unwrap();
         self.scripts.discard_pending();

@@ -21,9 +21,8 @@ pub(super) fn reply_text(fixture: &mut TestEngine, line: &str) -> String {
 
 /// Returns the backfill batch that a leader would propose next.
 fn next_slice(fixture: &TestEngine) -> Option<BackfillBatch> {
-    let engine = &fixture.engine;
-    let due = engine.due_databases(fixture.now_ms(), usize::MAX);
-    engine.next_to_index().or_else(|| due.into_iter().find_map(|db| engine.next_to_index_in(db)))
+    let due = fixture.engine.due_databases(fixture.now_ms(), usize::MAX);
+    fixture.next_to_index(Db::classic().chain(due))
 }
 
 /// Backfills all indexes of all databases, as a leader would.
