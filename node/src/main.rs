@@ -13,6 +13,9 @@ const USAGE_EXIT_CODE: u8 = 2;
 
 fn main() -> ExitCode {
     let started = clock::now();
+    if let Some(commit) = option_env!("BUILT_FROM_COMMIT") {
+        cairn_config::versions::set_commit(commit);
+    }
     let invocation = parse_command_line(std::env::args_os());
     // The client tools write only what the user asks for, such as a model's files, as `cp` does.
     if !matches!(invocation, Ok(Invocation::ClientTool(_))) {

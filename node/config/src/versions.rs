@@ -1,19 +1,30 @@
 //! This build's protocol and format versions, for `cairn --version`.
 
+use std::sync::OnceLock;
+
 use cairn_engine::ENGINE_VERSION;
 use cairn_protocol::cluster::envelope;
 use cairn_store::layout::{backup, log, pool};
 
+static COMMIT: OnceLock<&str> = OnceLock::new();
+
+/// Sets the commit that [`text`] shows. Only the binary's own crate knows it, so that a commit
+/// recompiles nothing else.
+pub fn set_commit(commit: &'static str) {
+    COMMIT.get_or_init(|| commit);
+}
+
 /// Returns one line per version that determines whether two builds can share data or a cluster.
 pub fn text() -> String {
     format!(
-        "{}\n\
+        "{} ({})\n\
          node protocol {}, features {:#x}\n\
          log format {}, features {}\n\
          pool format {}, features {}\n\
          backup format {}, features {:#x}\n\
          engine {ENGINE_VERSION}",
         env!("CARGO_PKG_VERSION"),
+        COMMIT.get().unwrap_or(&"unknown commit"),
         envelope::VERSION,
         envelope::FEATURES,
         log::VERSION,
