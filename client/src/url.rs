@@ -14,7 +14,8 @@ use crate::options::Options;
 use crate::tls::Tls;
 
 const DEFAULT_PORT: &str = "6379";
-const ESCAPED_IN_PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_');
+const ESCAPED_IN_PATH: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_');
 const SUPPORTED: &str = "db, client_name, connect_timeout, reply_timeout, retry_for, silence_timeout, \
     once=yes|no, route=leader, protocol=resp2|resp3, \
     and with rediss:// ssl_ca_certs, ssl_certfile, ssl_keyfile";

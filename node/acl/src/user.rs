@@ -517,7 +517,7 @@ pub fn is_about_passwords(rule: &[u8]) -> bool {
 
 /// Returns a password's SHA-256 in hexadecimal, as `ACL LIST` shows it.
 pub fn hash(password: &[u8]) -> String {
-    digest(&SHA256, password).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest(&SHA256, password))
 }
 
 fn checked_hash(text: &[u8]) -> Result<String, BadRule> {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use cairn_cluster::membership::shards::backup_messages::{Report, UploaderRequest};
 use cairn_config::{BackupArgs, Backups, ConnectArgs};
-use cairn_host::units::{human_bytes, utc_text};
+use cairn_host::units::{human_bytes, utc_name};
 use cairn_host::{clock, entropy};
 use cairn_protocol::resp::Value;
 use cairn_store::media::try_lock;
@@ -188,17 +188,10 @@ pub(super) fn summary(header: &BackupHeader, bytes: u64, start: Instant) -> Stri
     format!(
         "{} keys{artifacts} as of {} ({where_from}), {} in {:.1} s",
         header.keys,
-        utc(header.begun_ms),
+        utc_name(header.begun_ms),
         human_bytes(bytes),
         start.elapsed().as_secs_f64()
     )
-}
-
-/// Formats a timestamp as ISO 8601 without separators, for use in a name.
-pub(super) fn utc(ms: u64) -> String {
-    let digits: String = utc_text(ms).chars().filter(char::is_ascii_digit).collect();
-    let (day, time) = digits.split_at(digits.len() - "hhmmss".len());
-    format!("{day}T{time}Z")
 }
 
 /// A connection to the node being backed up.
@@ -345,7 +338,7 @@ impl PartialFile {
     /// file.
     fn finish(mut self, begun_ms: u64) -> Result<PathBuf, String> {
         self.sync()?;
-        let stem = format!("cairn-{}", utc(begun_ms));
+        let stem = format!("cairn-{}", utc_name(begun_ms));
         for number in 0.. {
             let more = if number == 0 { String::new() } else { format!("-{number}") };
             let path = self.dir.join(format!("{stem}{more}{SUFFIX}"));
@@ -407,20 +400,6 @@ fn remove_leftovers(dir: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn times_are_those_of_the_calendar() {
-        let rows = [
-            (0, "19700101T000000Z"),
-            (951_782_399_999, "20000228T235959Z"),
-            (951_782_400_000, "20000229T000000Z"),
-            (1_767_225_599_000, "20251231T235959Z"),
-            (4_107_542_400_000, "21000301T000000Z"),
-        ];
-        for (ms, text) in rows {
-            assert_eq!(utc(ms), text);
-        }
-    }
 
     #[test]
     fn backups_never_overwrite_and_leftovers_are_removed() {

@@ -13,7 +13,7 @@ use cairn_cluster::membership::identity;
 use cairn_config::{Durability, ExportArgs};
 use cairn_engine::{ExportStats, Omitted, Units, export as write_keys, read_shard_map};
 use cairn_host::lock_file::LockFile;
-use cairn_host::temp_dir::TempDir;
+use cairn_host::temp_dir;
 use cairn_host::units::{human_bytes, utc_text};
 use cairn_host::{clock, entropy};
 use cairn_protocol::database;
@@ -76,8 +76,7 @@ pub fn export(args: &ExportArgs) -> Result<(), String> {
 
 fn export_running(args: &ExportArgs, dir: &Path, out: &mut PartialFile) -> Result<Written, String> {
     let mut node = BackupSession::connect(&args.node)?;
-    let scratch =
-        TempDir::create(dir.join(format!(".cairn-export-{:016x}", entropy::random_u64())))?;
+    let scratch = temp_dir::unique(dir, ".cairn-export-")?;
     match node.begin() {
         Ok(_) => export_backup(args, node, scratch.path(), out),
         Err(why) if why.contains("NOPERM") => {

@@ -173,7 +173,7 @@ fn superblock_json(copy: &SuperblockInfo) -> Value {
         SuperblockCopy::Bad(why) => value["damaged"] = json!(why),
         SuperblockCopy::Good(s) => {
             value["fields"] = json!({
-                "uuid": hex(&s.uuid),
+                "uuid": hex::encode(s.uuid),
                 "sequence": s.sequence,
                 "epoch": s.epoch,
                 "ceiling": s.ceiling,
@@ -220,7 +220,7 @@ fn log_json(recovered: &Recovered, segments: &[SegmentInfo]) -> Value {
         })
         .collect();
     json!({
-        "uuid": hex(&recovered.uuid),
+        "uuid": hex::encode(recovered.uuid),
         "record_bytes": recovered.scanned_bytes,
         "cut": recovered.cut.as_ref().map(|cut| json!({ "file": cut.file, "offset": cut.offset })),
         "shards": shards,
@@ -288,8 +288,4 @@ fn walk_json(report: &Report) -> Value {
         "problem_count": report.problem_count,
         "leaked_blocks": report.leaked_blocks,
     })
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

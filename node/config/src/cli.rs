@@ -263,7 +263,7 @@ fn all_values(
     };
     let directives = directives.iter().filter(|it| it.name == name).map(|it| SourcedValue {
         source: format!("{}: {name}", it.source),
-        value: it.args.join(" "),
+        value: it.lossy_value(),
     });
     let own = from_matches(matches, row).or_else(variable).into_iter();
     own.chain(file.get(row)).chain(directives).collect()

@@ -99,16 +99,17 @@ pub(super) struct FileValues {
 impl FileValues {
     pub(super) fn read(path: &Path) -> Result<FileValues, ConfigError> {
         let file_error = |reason| ConfigError::File { path: path.to_owned(), reason };
-        FileValues::parse(path, &text_file::read_commented(path).map_err(file_error)?)
+        FileValues::parse(path, &text_file::read(path).map_err(file_error)?)
     }
 
-    pub(super) fn parse(path: &Path, text: &str) -> Result<FileValues, ConfigError> {
-        if redis::file::is_redis_conf(path, text) {
+    pub(super) fn parse(path: &Path, bytes: &[u8]) -> Result<FileValues, ConfigError> {
+        if redis::file::is_redis_conf(path, bytes) {
             let mut values = FileValues::default();
-            redis::file::parse(path, text, 0, &mut values.directives)?;
+            redis::file::parse(path, bytes, 0, &mut values.directives)?;
             return Ok(values);
         }
         let content = |reason| ConfigError::Content { path: path.to_owned(), reason };
+        let text = text_file::decode(bytes).map_err(content)?;
         let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
             // The full error quotes the line, which may contain a password.
             let before = error.span().and_then(|span| text.get(..span.start));
@@ -189,7 +190,7 @@ mod tests {
     fn the_earlier_source_wins_and_the_default_fills_in() {
         let file = FileValues::parse(
             Path::new("c.toml"),
-            "port = 3\nmaxclients = 30\nbind = [\"127.0.0.1\", \"::1\"]\nprotected-mode = false\n",
+            b"port = 3\nmaxclients = 30\nbind = [\"127.0.0.1\", \"::1\"]\nprotected-mode = false\n",
         )
         .expect("a good file");
         let settings =
@@ -223,7 +224,7 @@ mod tests {
             ("port = = 1", "c.toml"),
             ("port = 1\nmemory\u{a0}= '1gb'", "line 2: it has a no-break space"),
         ] {
-            let error = FileValues::parse(Path::new("c.toml"), text).expect_err(text);
+            let error = FileValues::parse(Path::new("c.toml"), text.as_bytes()).expect_err(text);
             assert!(error.to_string().contains(part), "{error}");
         }
     }
@@ -231,7 +232,8 @@ mod tests {
     #[test]
     fn a_toml_error_does_not_reveal_a_password() {
         let text = "port = 1\nrequirepass = \"open\\sesame\"\n";
-        let error = FileValues::parse(Path::new("c.toml"), text).expect_err("no such escape");
+        let error =
+            FileValues::parse(Path::new("c.toml"), text.as_bytes()).expect_err("no such escape");
         let error = error.to_string();
         assert!(error.contains("line 2: ") && !error.contains("sesame"), "{error}");
     }

@@ -1,7 +1,8 @@
 //! Detects signs that the operator intended a password although none is configured.
 
 use std::ffi::OsString;
-use std::net::IpAddr;
+
+use cairn_host::host::is_loopback;
 
 use super::cli::{PUBLISHED_VARIABLE, unknown_variables};
 use super::values::text_value;
@@ -49,11 +50,6 @@ impl PasswordHint {
 /// Whether an option holds the clients' password, or names a file with passwords.
 pub(super) fn gives_passwords(option: &str) -> bool {
     option.starts_with("requirepass") || option == "aclfile"
-}
-
-fn is_loopback(host: &str) -> bool {
-    let host = host.trim_matches(['[', ']']);
-    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 pub(super) fn is_of_another_image(name: &str) -> bool {

@@ -43,13 +43,9 @@ pub fn rewrite(
     parameters: &[(String, String)],
     users: Option<&[Vec<u8>]>,
 ) -> Result<(), String> {
-    let bytes = text_file::read_bytes(path)?;
-    // Invalid UTF-8 can only occur in comments, and is preserved.
-    let old = text_file::decode(&bytes).map_or(bytes, String::into_bytes);
-    let old_text = String::from_utf8_lossy(&old);
+    let old = text_file::read(path)?;
     let is_toml = path.extension().is_some_and(|extension| extension == "toml")
-        || !is_redis_conf(path, &old_text)
-            && old_text.lines().any(|it| name_in(it.as_bytes()).is_some());
+        || !is_redis_conf(path, &old) && text_file::lines(&old).next().is_some();
     let mut replacements: Vec<Replacement> =
         parameters.iter().filter_map(|(name, value)| replacement(name, value, is_toml)).collect();
     if let Some(users) = users {
@@ -64,7 +60,7 @@ pub fn rewrite(
     if new == old {
         return Ok(());
     }
-    FileValues::parse(path, &String::from_utf8_lossy(&new)).map_err(|error| error.to_string())?;
+    FileValues::parse(path, &new).map_err(|error| error.to_string())?;
     atomic_file::replace(path, &new).map_err(|error| error.to_string())
 }
 

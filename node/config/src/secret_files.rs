@@ -1,12 +1,11 @@
 //! Secrets read from files, as is usual in containers. Each `*-file` option fills in the
 //! corresponding secret option.
 
-use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use cairn_host::{entropy, text_file};
+use tempfile::NamedTempFile;
 
 use super::settings::Settings;
 
@@ -46,8 +45,9 @@ fn refuse_both(option: &str, given: &str) -> Result<(), String> {
 /// # Errors
 /// The file is unreadable or empty.
 pub fn read_secret(path: &Path) -> Result<String, String> {
-    let text = text_file::read(path)
-        .map_err(|why| format!("cannot read the secret in {}: {why}", path.display()))?;
+    let unreadable = |why| format!("cannot read the secret in {}: {why}", path.display());
+    let bytes = text_file::read(path).map_err(unreadable)?;
+    let text = text_file::decode(&bytes).map_err(unreadable)?;
     match text.trim() {
         "" => Err(format!("the secret file {} is empty", path.display())),
         secret => Ok(secret.to_owned()),
@@ -73,22 +73,20 @@ pub fn read_or_make_secret(path: &Path) -> Result<String, String> {
 }
 
 fn make_secret(path: &Path) -> io::Result<()> {
-    let secret: String = entropy::secret_32()?.iter().map(|byte| format!("{byte:02x}")).collect();
     // Write a temporary file first, so that no reader sees a partial secret.
-    let own = path.with_extension(format!("{:016x}.tmp", entropy::random_u64()));
-    let mut file = File::options().create_new(true).write(true).mode(0o600).open(&own)?;
-    let written = writeln!(file, "{secret}").and_then(|()| file.sync_all());
-    let linked = written.and_then(|()| fs::hard_link(&own, path));
-    fs::remove_file(&own)?;
-    match linked {
+    let mut file = NamedTempFile::new_in(path.parent().unwrap_or(Path::new(".")))?;
+    writeln!(file, "{}", hex::encode(entropy::secret_32()?))?;
+    file.as_file().sync_all()?;
+    match file.persist_noclobber(path).map_err(io::Error::from) {
         // Another node won the race; use its secret.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        linked => linked,
+        saved => saved.map(drop),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;

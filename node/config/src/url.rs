@@ -53,15 +53,13 @@ pub(super) fn host_and_port(text: &str) -> Result<(String, u16), String> {
 
 /// Decodes percent-encoding.
 fn percent_decode(text: &str) -> Result<String, String> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let digits = part.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        let byte = digits.ok_or("a % in a user's name or password is written %25")?;
-        bytes.push(byte);
-        bytes.extend_from_slice(&part.as_bytes()[2..]);
+    let plain = percent_encoding::percent_decode_str(text).decode_utf8();
+    let plain = plain.map_err(|_| "the user name or password is not valid UTF-8")?;
+    // The decoder skips a malformed escape, and shortens each valid one by two bytes.
+    match text.len() - plain.len() == 2 * text.matches('%').count() {
+        true => Ok(plain.into_owned()),
+        false => Err("a % in a user's name or password is written %25".to_owned()),
     }
-    String::from_utf8(bytes).map_err(|_| "the user name or password is not valid UTF-8".to_owned())
 }
 
 #[cfg(test)]

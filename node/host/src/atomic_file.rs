@@ -2,8 +2,10 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
+
+use tempfile::NamedTempFile;
 
 /// Atomically and durably replaces the contents of `path` with `text`.
 ///
@@ -27,25 +29,22 @@ pub fn write(path: &Path, text: &str) -> io::Result<()> {
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, ResourceBusy};
     let path = &resolve_symlinks(path);
-    let temp_path = path.with_added_extension(format!("{:016x}", super::entropy::random_u64()));
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let swap = || {
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temp_path)?;
+        let mut temp = NamedTempFile::new_in(dir)?;
+        let file = temp.as_file_mut();
         if let Ok(old) = fs::metadata(path) {
             let new = file.metadata()?;
             if (old.uid(), old.gid()) != (new.uid(), new.gid()) {
-                fchown(&file, Some(old.uid()), Some(old.gid()))?;
+                fchown(&*file, Some(old.uid()), Some(old.gid()))?;
             }
             file.set_permissions(old.permissions())?;
         }
         file.write_all(content)?;
         file.sync_all()?;
-        fs::rename(&temp_path, path)
+        temp.persist(path).map_err(io::Error::from)
     };
-    let Err(error) = swap() else {
-        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-        return File::open(dir.unwrap_or(Path::new(".")))?.sync_all();
-    };
-    let _ = fs::remove_file(&temp_path);
+    let Err(error) = swap() else { return File::open(dir)?.sync_all() };
     if ![PermissionDenied, ReadOnlyFilesystem, ResourceBusy].contains(&error.kind())
         || !path.exists()
     {

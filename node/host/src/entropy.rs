@@ -35,12 +35,7 @@ pub fn secret_32() -> io::Result<[u8; 32]> {
 
 /// Generates 40 random hex digits to identify this process, for INFO's `run_id`.
 pub fn run_id() -> String {
-    let mut id = String::with_capacity(48);
-    while id.len() < 40 {
-        id.push_str(&format!("{:016x}", random_u64()));
-    }
-    id.truncate(40);
-    id
+    hex::encode(&[random_16(), random_16()].as_flattened()[..20])
 }
 
 /// A stream of seeds: splitmix64, seeded from the system's randomness.
@@ -62,11 +57,9 @@ impl Seeds {
 
     /// The next seed.
     pub fn next_seed(&mut self) -> u64 {
+        let seed = cairn_store::hash::mix(self.0);
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        seed
     }
 }
 

@@ -1,42 +1,35 @@
-//! Temporary directories.
+//! Temporary directories, accessible only to their owner and removed on drop.
 
-use std::fs::{self, DirBuilder};
+use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
-/// A temporary directory, accessible only to its owner and removed on drop.
-#[derive(Debug)]
-pub struct TempDir(PathBuf);
+use tempfile::Builder;
+pub use tempfile::TempDir;
 
-impl TempDir {
-    /// Creates the directory, replacing any leftover of a killed process.
-    ///
-    /// # Errors
-    /// The directory cannot be created.
-    pub fn create(path: PathBuf) -> Result<TempDir, String> {
-        let created = remove(&path).and_then(|()| DirBuilder::new().mode(0o700).create(&path));
-        created
-            .map_err(|error| format!("cannot create the directory {}: {error}", path.display()))?;
-        Ok(TempDir(path))
-    }
-
-    /// Returns the directory's path.
-    pub fn path(&self) -> &Path {
-        &self.0
-    }
-
-    /// Keeps the directory instead of removing it on drop.
-    pub fn keep(mut self) {
-        self.0 = PathBuf::new();
-    }
+/// Creates a directory in `parent` whose name is `prefix` and a random suffix.
+///
+/// # Errors
+/// The directory cannot be created.
+pub fn unique(parent: &Path, prefix: &str) -> Result<TempDir, String> {
+    create(parent, Builder::new().prefix(prefix))
 }
 
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        // Leftovers are removed before the name is used again.
-        let _ = remove(&self.0);
-    }
+/// Creates the directory `name` in `parent`, replacing any leftover of a killed process.
+///
+/// # Errors
+/// The directory cannot be created.
+pub fn named(parent: &Path, name: &str) -> Result<TempDir, String> {
+    let path = parent.join(name);
+    remove(&path).map_err(|error| format!("cannot remove {}: {error}", path.display()))?;
+    create(parent, Builder::new().prefix(name).rand_bytes(0))
+}
+
+fn create(parent: &Path, builder: &mut Builder<'_, '_>) -> Result<TempDir, String> {
+    let created = builder.permissions(Permissions::from_mode(0o700)).tempdir_in(parent);
+    // The error names the path.
+    created.map_err(|error| format!("cannot create the directory: {error}"))
 }
 
 /// Removes a directory with its contents, if it exists.

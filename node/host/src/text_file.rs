@@ -1,87 +1,56 @@
-//! Reads text files in the encodings and line endings that editors produce.
+//! Reads the text files that operators write. They stay bytes, as in Redis, so comments may be in
+//! any 8-bit encoding.
 
+use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
 /// Size limit for text files, well above any configuration or certificate file.
 const BYTES_MAX: u64 = 16 << 20;
 
-/// Reads and decodes a text file.
+/// Reads a text file, without its byte-order mark.
 ///
 /// # Errors
 /// The file is unreadable, too large or not text.
-pub fn read(path: &Path) -> Result<String, String> {
-    decode_lines(&read_bytes(path)?)
+pub fn read(path: &Path) -> Result<Vec<u8>, String> {
+    read_all(File::open(path).map_err(|error| error.to_string())?)
 }
 
-/// Like [`read`], but comment lines (starting with `#`) may be in any 8-bit encoding.
+/// Like [`read`], for an open file.
 ///
 /// # Errors
 /// As [`read`].
-pub fn read_commented(path: &Path) -> Result<String, String> {
-    decode_commented(&read_bytes(path)?)
-}
-
-/// Decodes text whose comment lines may be in any 8-bit encoding.
-///
-/// # Errors
-/// There are invalid bytes outside comments.
-pub fn decode_commented(bytes: &[u8]) -> Result<String, String> {
-    decode_lines(bytes).or_else(|_| {
-        let mut bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes).to_vec();
-        let lines = bytes.split_mut(|byte| b"\r\n".contains(byte));
-        for comment in lines.filter(|line| line.trim_ascii_start().starts_with(b"#")) {
-            comment.fill(b'#');
-        }
-        decode_lines(&bytes)
-    })
-}
-
-fn decode_lines(bytes: &[u8]) -> Result<String, String> {
-    let why = |at| format!("byte {at} is not valid UTF-8 or UTF-16: save it in UTF-8");
-    let text = decode(bytes).map_err(why)?;
-    // Lines may end with a carriage return alone.
-    Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
-}
-
-/// Reads a text file without decoding it.
-///
-/// # Errors
-/// The file is unreadable or too large.
-pub fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
-    read_all(std::fs::File::open(path).map_err(|error| error.to_string())?)
-}
-
-/// Like [`read_bytes`], for an open file.
-///
-/// # Errors
-/// As [`read_bytes`].
 pub fn read_all(file: impl Read) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     file.take(BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
-    match bytes.len() as u64 > BYTES_MAX {
-        true => Err(format!("it is longer than {} MiB", BYTES_MAX >> 20)),
-        false => Ok(bytes),
+    if bytes.len() as u64 > BYTES_MAX {
+        return Err(format!("it is longer than {} MiB", BYTES_MAX >> 20));
     }
+    // Such files could pass for a single comment, or give a wrong secret.
+    if bytes.iter().take(4).any(|byte| *byte == 0) {
+        return Err("it is UTF-16 or binary: save it as UTF-8 text".to_owned());
+    }
+    if !bytes.contains(&b'\n') && bytes.trim_ascii().contains(&b'\r') {
+        return Err("its lines end with CR alone: save it with LF or CRLF".to_owned());
+    }
+    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
 }
 
-/// Decodes UTF-8, or UTF-16 as Windows tools write it, and strips the byte-order mark. The error is
-/// the offset of the first invalid byte (0 for UTF-16).
-pub fn decode(bytes: &[u8]) -> Result<String, usize> {
-    let utf16 = |rest: &[u8], word: fn([u8; 2]) -> u16| {
-        let words = rest.chunks_exact(2).map(|pair| word([pair[0], pair[1]]));
-        let text: Result<String, _> = char::decode_utf16(words).collect();
-        text.map_err(|_| 0)
-    };
-    match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => decode(rest).map_err(|at| at + 3),
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        // UTF-16 without a BOM: these files start with an ASCII character.
-        [first, 0, ..] if *first != 0 => utf16(bytes, u16::from_le_bytes),
-        [0, first, ..] if *first != 0 => utf16(bytes, u16::from_be_bytes),
-        _ => std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| error.valid_up_to()),
-    }
+/// Decodes a file that must be UTF-8.
+///
+/// # Errors
+/// Names the first invalid line.
+pub fn decode(bytes: &[u8]) -> Result<&str, String> {
+    str::from_utf8(bytes).map_err(|error| {
+        let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
+        format!("line {line} is not UTF-8: save the file as UTF-8")
+    })
+}
+
+/// Returns the trimmed lines with their numbers, except blank ones and `#` comments.
+pub fn lines(bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
+    let all = (1..).zip(bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii));
+    all.filter(|(_, line)| !line.is_empty() && !line.starts_with(b"#"))
 }
 
 /// Returns a diagnostic if `text` contains non-ASCII whitespace or a zero-width character.
@@ -115,23 +84,28 @@ mod tests {
     }
 
     #[test]
-    fn text_is_read_however_it_was_saved() {
-        let text = "port = 7000 # ümlaut\r\n";
-        let wide =
-            |word: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(word).collect::<Vec<_>>();
-        let (little, big) = (wide(u16::to_le_bytes), wide(u16::to_be_bytes));
-        for bytes in [
-            text.as_bytes().to_vec(),
-            [b"\xef\xbb\xbf", text.as_bytes()].concat(),
-            [b"\xff\xfe", &little[..]].concat(),
-            [b"\xfe\xff", &big[..]].concat(),
-            little,
-            big,
+    fn lines_are_the_same_however_they_were_saved() {
+        for saved in [
+            &b"# caf\xc3\xa9\nport 1\n"[..],
+            b"\xef\xbb\xbf# caf\xc3\xa9\r\nport 1\r\n",
+            b" # caf\xe9\n\tport 1",
         ] {
-            assert_eq!(decode(&bytes).as_deref(), Ok(text), "{bytes:x?}");
+            let bytes = read_all(saved).expect("text");
+            assert_eq!(lines(&bytes).collect::<Vec<_>>(), [(2, &b"port 1"[..])]);
         }
-        assert_eq!(decode(b""), Ok(String::new()));
-        assert_eq!(decode(b"caf\xe9"), Err(3), "a legacy code page is not guessed");
+    }
+
+    #[test]
+    fn other_encodings_are_named_and_not_guessed() {
+        let refusal = |bytes: &[u8]| read_all(bytes).expect_err("not text");
+        for text in ["\u{feff}# a\nport 1", "# a\nport 1"] {
+            for word in [u16::to_le_bytes, u16::to_be_bytes] {
+                let bytes: Vec<u8> = text.encode_utf16().flat_map(word).collect();
+                assert!(refusal(&bytes).contains("UTF-16"));
+            }
+        }
+        assert!(refusal(b"# a\rrequirepass x\r").contains("CR alone"));
+        assert!(decode(b"a\ncaf\xe9").expect_err("Latin-1").starts_with("line 2 is not UTF-8"));
     }
 
     #[test]

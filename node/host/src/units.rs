@@ -1,5 +1,7 @@
 //! Human-readable sizes and timestamps.
 
+use jiff::Timestamp;
+
 /// Formats a size like INFO's `_human` fields: `1.50G`.
 pub fn human_bytes(bytes: u64) -> String {
     const UNITS: [(u64, &str); 4] =
@@ -14,24 +16,23 @@ pub fn human_bytes(bytes: u64) -> String {
 
 /// Formats Unix milliseconds as `2026-12-21 00:54:11 UTC`.
 pub fn utc_text(ms: u64) -> String {
-    let (days, seconds) = (ms / 86_400_000, ms / 1000 % 86_400);
-    // Years start in March, so that the leap day comes last. The calendar repeats every 400 years.
-    let days = days + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let (month, into_next) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
-    let year = era * 400 + year + into_next;
-    let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
-    format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
+    timestamp(ms).strftime("%F %T UTC").to_string()
 }
 
-/// Formats Unix milliseconds as `2026-12-21T00:54:11.250Z`, up to the year 9999.
+/// Formats Unix milliseconds as `20261221T005411Z`, for use in a name.
+pub fn utc_name(ms: u64) -> String {
+    timestamp(ms).strftime("%Y%m%dT%H%M%SZ").to_string()
+}
+
+/// Formats Unix milliseconds as `2026-12-21T00:54:11.250Z`.
 pub fn rfc3339(ms: u64) -> String {
-    let time = i64::try_from(ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    format!("{:.3}", time.unwrap_or(jiff::Timestamp::MAX))
+    format!("{:.3}", timestamp(ms))
+}
+
+/// Converts Unix milliseconds, saturating in the year 9999.
+fn timestamp(ms: u64) -> Timestamp {
+    let time = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    time.unwrap_or(Timestamp::MAX)
 }
 
 #[cfg(test)]
@@ -50,6 +51,8 @@ mod tests {
         ] {
             assert_eq!(utc_text(seconds * 1000 + 999), text);
         }
+        assert_eq!(utc_name(951_782_399_999), "20000228T235959Z");
+        assert!(utc_text(u64::MAX).starts_with("9999-"));
     }
 
     #[test]

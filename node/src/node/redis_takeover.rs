@@ -24,7 +24,7 @@ use cairn_config::redis_files::{
 use cairn_host::backoff::Backoff;
 use cairn_host::lock_file::{LockError, LockFile};
 use cairn_host::signals::Signals;
-use cairn_host::temp_dir::{self, TempDir};
+use cairn_host::temp_dir;
 use cairn_host::units::human_bytes;
 use cairn_host::{atomic_file, clock, entropy};
 use cairn_protocol::ids::ShardId;
@@ -218,13 +218,13 @@ fn load_and_commit(
     let origin = paths.iter().rev().find_map(|path| Origin::of(path));
     let record =
         RdbRecord { is_kept: true, origin, had_aof: source.is_aof, ..RdbRecord::default() };
-    let staging = TempDir::create(dir.join(STAGING_DIR))?;
+    let staging = temp_dir::named(dir, STAGING_DIR)?;
     let (own_settings, own_dir) = (settings.clone(), staging.path().to_owned());
     let signals = unless_signalled(move || load(&own_settings, &source, &own_dir));
     let signals = signals.map_err(not_loaded)?;
     check_fits(staging.path(), settings.memory.unwrap_or(u64::MAX)).map_err(not_loaded)?;
     record.write(staging.path())?;
-    staging.keep();
+    let _ = staging.keep();
     let kept = move_aside(dir, &paths)?;
     install(&dir.join(STAGING_DIR), dir)?;
     let seconds = start.elapsed().as_secs_f64();

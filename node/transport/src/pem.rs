@@ -1,160 +1,91 @@
-//! Lenient PEM (RFC 7468) parser for certificates and keys. It accepts comments and attributes
-//! around blocks, files concatenated without a newline, and Windows encodings. An unusable block
-//! gives an actionable error and is never skipped: an incomplete chain would only show when peers
-//! reject the node.
+//! Certificates and keys in PEM files. An unusable block gives an actionable error and is never
+//! skipped: an incomplete chain would only show when peers reject the node.
 
-use cairn_host::text_file;
-use pkcs8::{EncryptedPrivateKeyInfo, SecretDocument};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use pem::Pem;
+use pkcs8::EncryptedPrivateKeyInfo;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-const DASHES: &str = "-----";
-const BEGIN: &str = "-----BEGIN ";
-const END: &str = "-----END ";
-
-/// A PEM block.
-#[derive(Debug)]
-struct Block<'a> {
-    /// The label, such as `CERTIFICATE`.
-    label: &'a str,
-    /// The text between the BEGIN and END lines.
-    body: &'a str,
-}
-
-impl Block<'_> {
-    fn is_encrypted(&self) -> bool {
-        self.label.starts_with("ENCRYPTED") || self.body.contains("ENCRYPTED")
-    }
-
-    /// Returns the block as normalized PEM with the given label.
-    fn text(&self, label: &str) -> String {
-        let body: Vec<&str> = self.body.split_whitespace().collect();
-        format!("{BEGIN}{label}{DASHES}\n{}\n{END}{label}{DASHES}\n", body.join("\n"))
-    }
-}
+const BEGIN: &[u8] = b"-----BEGIN ";
 
 /// Returns a file's certificates in order. Fails if there are none.
 pub(super) fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let text = read(bytes)?;
-    let blocks = blocks(&text)?;
-    let mut found = Vec::new();
-    for block in &blocks {
-        match block.label {
-            "CERTIFICATE" | "X509 CERTIFICATE" => found.push(parse(block, "CERTIFICATE")?),
-            "TRUSTED CERTIFICATE" => {
-                return Err(
-                    "it holds a TRUSTED CERTIFICATE, which only OpenSSL reads: convert it \
-                            with `openssl x509 -in FILE -out FILE.pem`"
-                        .to_owned(),
-                );
-            }
-            _ => {}
-        }
+    let blocks = blocks(bytes)?;
+    if blocks.iter().any(|block| block.tag() == "TRUSTED CERTIFICATE") {
+        return Err("it holds a TRUSTED CERTIFICATE, which only OpenSSL reads: convert it with \
+                    `openssl x509 -in FILE -out FILE.pem`"
+            .to_owned());
     }
-    if found.is_empty() {
-        return Err(format!("no PEM certificate in it{}", found_labels_hint(&blocks)));
-    }
-    Ok(found)
+    let found = blocks.iter().filter(|it| matches!(it.tag(), "CERTIFICATE" | "X509 CERTIFICATE"));
+    let found: Vec<_> = found.map(|block| block.contents().to_vec().into()).collect();
+    if found.is_empty() { Err(lacks("certificate", &blocks)) } else { Ok(found) }
 }
 
-/// Parses the first private key in a PEM file's contents.
-pub(super) fn key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-    let text = read(bytes)?;
-    let blocks = blocks(&text)?;
-    let key = blocks.iter().find(|block| block.label.ends_with("PRIVATE KEY"));
-    let key =
-        key.ok_or_else(|| format!("no PEM private key in it{}", found_labels_hint(&blocks)))?;
-    if key.is_encrypted() {
-        return Err(
-            "the key in it is encrypted, and a node cannot prompt for the password: write \
-                    it without one, with `openssl pkey -in FILE -out FILE.plain`, readable only \
-                    by the node; for the client port's key, you can use --tls-key-file-pass"
+/// Returns a file's first private key. A `password` that is not empty decrypts PKCS #8.
+pub(super) fn key(bytes: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, String> {
+    let blocks = blocks(bytes)?;
+    let key = blocks.iter().find(|block| block.tag().ends_with("PRIVATE KEY"));
+    let key = key.ok_or_else(|| lacks("private key", &blocks))?;
+    let (der, is_legacy) = (key.contents().to_vec(), key.headers().get("DEK-Info").is_some());
+    match key.tag() {
+        tag if password.is_empty() && (is_legacy || tag.starts_with("ENCRYPTED")) => {
+            Err("the key in it is encrypted, and a node cannot prompt for the password: write it \
+             without one, with `openssl pkey -in FILE -out FILE.plain`, readable only by the node; \
+             for the client port's key, you can use --tls-key-file-pass"
+                .to_owned())
+        }
+        _ if is_legacy => Err(
+            "the key in it is encrypted in OpenSSL's legacy format, which is unsupported: convert \
+             it with `openssl pkcs8 -topk8 -in FILE -out FILE.pem`, using the same password"
                 .to_owned(),
-        );
-    }
-    match key.label {
-        "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" => parse(key, key.label),
-        label => Err(format!(
-            "the key in it is an {label}, which is not a TLS key: generate one with `openssl \
+        ),
+        "ENCRYPTED PRIVATE KEY" => Ok(PrivateKeyDer::Pkcs8(decrypt(&der, password)?.into())),
+        "PRIVATE KEY" => Ok(PrivateKeyDer::Pkcs8(der.into())),
+        "RSA PRIVATE KEY" => Ok(PrivateKeyDer::Pkcs1(der.into())),
+        "EC PRIVATE KEY" => Ok(PrivateKeyDer::Sec1(der.into())),
+        tag => Err(format!(
+            "the key in it is an {tag}, which is not a TLS key: generate one with `openssl \
              genpkey -algorithm ed25519`"
         )),
     }
 }
 
-/// Returns a file's private key, which may be password-encrypted (PKCS #8).
-pub(super) fn key_with_password(
-    bytes: &[u8],
-    password: &str,
-) -> Result<PrivateKeyDer<'static>, String> {
-    let text = read(bytes)?;
-    let blocks = blocks(&text)?;
-    let encrypted = blocks.iter().find(|block| block.label == "ENCRYPTED PRIVATE KEY");
-    let is_old =
-        blocks.iter().any(|block| block.label != "ENCRYPTED PRIVATE KEY" && block.is_encrypted());
-    if is_old && !password.is_empty() {
-        return Err(
-            "the key in it is encrypted in OpenSSL's legacy format, which is unsupported: \
-                    convert it with `openssl pkcs8 -topk8 -in FILE -out FILE.pem`, using the same \
-                    password"
-                .to_owned(),
-        );
-    }
-    let Some(encrypted) = encrypted.filter(|_| !password.is_empty()) else { return key(bytes) };
-    let (_, document) = SecretDocument::from_pem(&encrypted.text(encrypted.label))
-        .map_err(|error| format!("the key in it is damaged: {error}"))?;
-    let plain = EncryptedPrivateKeyInfo::try_from(document.as_bytes())
-        .and_then(|encrypted| encrypted.decrypt(password))
-        .map_err(|error| {
-            format!(
-                "the key in it cannot be decrypted with the given password ({error}): check the \
-                 password, or write the key without one, with `openssl pkey -in FILE -out \
-                 FILE.plain`"
-            )
-        })?;
-    Ok(PrivatePkcs8KeyDer::from(plain.as_bytes().to_vec()).into())
+fn decrypt(der: &[u8], password: &str) -> Result<Vec<u8>, String> {
+    let plain = EncryptedPrivateKeyInfo::try_from(der).and_then(|key| key.decrypt(password));
+    plain.map(|plain| plain.as_bytes().to_vec()).map_err(|error| {
+        format!(
+            "the key in it cannot be decrypted with the given password ({error}): check the \
+             password, or write the key without one, with `openssl pkey -in FILE -out FILE.plain`"
+        )
+    })
 }
 
-fn parse<T: PemObject>(block: &Block<'_>, label: &str) -> Result<T, String> {
-    let parsed = T::from_pem_slice(block.text(label).as_bytes());
-    parsed.map_err(|error| format!("the {} in it is damaged: {error}", block.label))
-}
-
-/// Decodes a file to text. Text around the blocks is ignored and may be in any encoding.
-fn read(bytes: &[u8]) -> Result<String, String> {
+fn blocks(bytes: &[u8]) -> Result<Vec<Pem>, String> {
     // DER starts with a SEQUENCE tag and a long-form length, which text never does.
     if let [0x30, 0x80..=0xff, ..] = bytes {
         return Err("it is not PEM but binary (DER or PKCS #12): convert it with `openssl x509 \
                     -inform der`, `openssl pkey -inform der` or `openssl pkcs12 -nodes`"
             .to_owned());
     }
-    let text =
-        text_file::decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned());
-    // Unescape newlines from JSON or a single-line environment variable.
-    Ok(text.replace("\\n", "\n"))
-}
-
-fn blocks(text: &str) -> Result<Vec<Block<'_>>, String> {
-    let (mut found, mut rest) = (Vec::new(), text);
-    while let Some(begin) = rest.find(BEGIN) {
-        let after = &rest[begin + BEGIN.len()..];
-        let cut_short = || "it is truncated: a BEGIN in it has no END".to_owned();
-        let (label, after) = after.split_once(DASHES).ok_or_else(cut_short)?;
-        let (body, after) = after.split_once(END).ok_or_else(cut_short)?;
-        let (end, after) = after.split_once(DASHES).ok_or_else(cut_short)?;
-        if label != end || body.contains(DASHES) {
-            return Err(format!("it is truncated: BEGIN {label} in it is followed by END {end}"));
-        }
-        found.push(Block { label, body });
-        rest = after;
+    // The parser's error may quote a key.
+    let blocks = pem::parse_many(bytes).map_err(|_| {
+        "a block in it is damaged or truncated: between BEGIN and END there must be only Base64, \
+         without blank lines or a literal \\n"
+    })?;
+    // The parser ignores an unfinished block.
+    match bytes.windows(BEGIN.len()).filter(|text| *text == BEGIN).count() == blocks.len() {
+        true => Ok(blocks),
+        false => Err("it is truncated: a BEGIN in it has no END".to_owned()),
     }
-    Ok(found)
 }
 
-/// Lists a file's block labels, for the error about a wrong file.
-fn found_labels_hint(blocks: &[Block<'_>]) -> String {
-    let mut labels: Vec<&str> = blocks.iter().map(|block| block.label).collect();
-    labels.dedup();
-    if labels.is_empty() { String::new() } else { format!(", but {}", labels.join(", ")) }
+/// Returns the error for a file of the wrong kind, which names what it has instead.
+fn lacks(wanted: &str, blocks: &[Pem]) -> String {
+    let mut tags: Vec<&str> = blocks.iter().map(Pem::tag).collect();
+    tags.dedup();
+    match tags.is_empty() {
+        true => format!("no PEM {wanted} in it"),
+        false => format!("no PEM {wanted} in it, but {}", tags.join(", ")),
+    }
 }
 
 #[cfg(test)]
@@ -173,20 +104,16 @@ mod tests {
         let wanted = certificates(format!("{a}{b}").as_bytes()).expect("two");
         assert_eq!(wanted.len(), 2);
         let (a, b) = (a.trim(), b.trim());
-        let wide: Vec<u8> =
-            format!("\u{feff}{a}\r\n{b}").encode_utf16().flat_map(u16::to_le_bytes).collect();
         for bytes in [
             format!("{a}{b}").into_bytes(),
             format!("\u{feff}{a}\n{b}\n").into_bytes(),
             format!("{a}\n{b}").replace('\n', "\r\n").into_bytes(),
             format!("{a}\n{b}").replace('\n', "\r").into_bytes(),
-            format!("{a}\n{b}\n").replace('\n', "\\n").into_bytes(),
             format!("  {a}\n\t{b}").replace('\n', "\n    ").into_bytes(),
             format!("Bag Attributes\n    friendlyName: b\nsubject=CN = a\n{a}\n# the next\n{b}\n")
                 .into_bytes(),
             [b"# caf\xe9\n", format!("{a}\n{b}").as_bytes()].concat(),
             format!("{}\n{a}{b}", KeyPair::generate().expect("a key").serialize_pem()).into_bytes(),
-            wide,
         ] {
             let text = String::from_utf8_lossy(&bytes).into_owned();
             assert_eq!(certificates(&bytes).as_ref(), Ok(&wanted), "{text}");
@@ -204,6 +131,7 @@ mod tests {
             (format!("{a}{cut}{a}"), "truncated"),
             (a.replace("CERTIFICATE", "TRUSTED CERTIFICATE"), "openssl x509"),
             (a.replace("MII", "M!I"), "damaged"),
+            (a.replace('\n', "\\n"), "literal \\n"),
         ] {
             let error = certificates(text.as_bytes()).expect_err(&text);
             assert!(error.contains(part), "{error}");
@@ -217,13 +145,13 @@ mod tests {
             (key_text.replace("PRIVATE KEY", "OPENSSH PRIVATE KEY"), "not a TLS key"),
             (a, "but CERTIFICATE"),
         ] {
-            let error = key(text.as_bytes()).expect_err(&text);
+            let error = key(text.as_bytes(), "").expect_err(&text);
             assert!(error.contains(part), "{error}");
         }
-        let old = key_with_password(pkcs1.as_bytes(), "secret").expect_err("not PKCS #8");
+        let old = key(pkcs1.as_bytes(), "secret").expect_err("not PKCS #8");
         assert!(old.contains("-topk8"), "{old}");
         let parameters =
             "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";
-        key(format!("{parameters}{key_text}").as_bytes()).expect("the key is behind them");
+        key(format!("{parameters}{key_text}").as_bytes(), "").expect("the key is behind them");
     }
 }

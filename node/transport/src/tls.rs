@@ -474,7 +474,7 @@ fn check_pair(
 }
 
 fn pem_in(path: &Path) -> Result<Vec<u8>, IdentityError> {
-    text_file::read_bytes(path).map_err(|why| file_error(path, why))
+    text_file::read(path).map_err(|why| file_error(path, why))
 }
 
 /// Reads the private key in a PEM file, decrypting it with `password` if needed.
@@ -482,7 +482,7 @@ fn pem_in(path: &Path) -> Result<Vec<u8>, IdentityError> {
 /// # Errors
 /// [`IdentityError::File`] if the file is unreadable or has no usable key.
 pub fn key_in(path: &Path, password: &str) -> Result<PrivateKeyDer<'static>, IdentityError> {
-    pem::key_with_password(&pem_in(path)?, password).map_err(|why| file_error(path, why))
+    pem::key(&pem_in(path)?, password).map_err(|why| file_error(path, why))
 }
 
 /// Prefers the cheapest cipher: AES-128 is as infeasible to break as AES-256.

@@ -45,7 +45,7 @@ fn the_parameters_of_redis_8_and_of_old_files_start_a_node() {
     let more = b"# J\xfcrgen's caf\xe9\nproto-max-bulk-len 2gb\nmaxmemory 2mb\nmaxmemory-policy volatile-lrm\n\
         list-max-ziplist-entries 512\nlist-max-ziplist-value 64\nlua-replicate-commands yes\ngopher-enabled no\n\
         replica-announce-ip 127.0.0.1\nsearch-timeout 500\nslowlog-max-len 1000000\nwatchdog-period 0\n\
-        bind 127.0.0.1\nrequirepass pw\n";
+        bind 127.0.0.1\nrequirepass pw\nsyslog-ident caf\xe9\r\nuser j on >caf\xe9 ~* +get\n";
     let content = [include_bytes!("redis_conf/parameters-8.8.conf"), &more[..]].concat();
     let node = with_file(&scratch, "redis.conf", &content).0.without("memory").start();
     for (name, wanted) in [
@@ -60,6 +60,8 @@ fn the_parameters_of_redis_8_and_of_old_files_start_a_node() {
         &mut node.connect(),
         &[("AUTH pw", "OK"), ("DEBUG SLEEP 0", "ERR DEBUG command not allowed*")],
     );
+    let login = node.connect().call(&[&b"AUTH"[..], b"j", b"caf\xe9"]).expect("answered");
+    assert_eq!(login.text(), "OK");
 }
 
 #[test]

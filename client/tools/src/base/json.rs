@@ -3,7 +3,6 @@
 use cairn_client::Value;
 pub use serde_json::{Value as Json, json};
 
-
 /// Returns a string, or `{"hex": ...}` for invalid UTF-8.
 pub fn bytes_to_json(bytes: &[u8]) -> Json {
     str::from_utf8(bytes).map_or_else(|_| json!({"hex": hex::encode(bytes)}), Json::from)

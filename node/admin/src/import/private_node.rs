@@ -37,8 +37,7 @@ impl PrivateNode {
         databases: u64,
     ) -> Result<PrivateNode, String> {
         let failed = |error| format!("cannot start the loader process: {error}");
-        let secret = entropy::secret_32().map_err(failed)?;
-        let password: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
+        let password = hex::encode(entropy::secret_32().map_err(failed)?);
         let log = dir.join("stderr");
         let for_linker = std::env::vars_os().filter(|(name, _)| name == "LD_LIBRARY_PATH");
         let mut command = Command::new(std::env::current_exe().map_err(failed)?);

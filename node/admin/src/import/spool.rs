@@ -53,7 +53,7 @@ impl Spool {
         let failed = |error: io::Error| {
             format!("cannot create a file in {}: {error}; choose another --temp", dir.display())
         };
-        let file = create_unnamed_file(dir).map_err(failed)?;
+        let file = tempfile::tempfile_in(dir).map_err(failed)?;
         Ok(Arc::new(Spool { file, state: Mutex::default(), arrived: Condvar::new() }))
     }
 
@@ -97,26 +97,6 @@ impl Spool {
             Some(why) => WaitOutcome::Ended(why.clone()),
             None => WaitOutcome::Nothing,
         }
-    }
-}
-
-/// Creates a file that is deleted on close.
-fn create_unnamed_file(dir: &Path) -> io::Result<File> {
-    use rustix::fs::{CWD, Mode, OFlags, openat};
-    let flags = OFlags::RDWR | OFlags::CLOEXEC;
-    let open = |at: &Path, flags| retry_on_intr(|| openat(CWD, at, flags, Mode::RUSR | Mode::WUSR));
-    match open(dir, flags | OFlags::TMPFILE) {
-        Ok(file) => Ok(file.into()),
-        // Not every file system supports `O_TMPFILE`.
-        Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::ISDIR) => {
-            let path =
-                dir.join(format!(".cairn-import-{:016x}", cairn_host::entropy::random_u64()));
-            let flags = flags | OFlags::CREATE | OFlags::EXCL;
-            let file = open(&path, flags)?;
-            std::fs::remove_file(&path)?;
-            Ok(file.into())
-        }
-        Err(error) => Err(error.into()),
     }
 }
 

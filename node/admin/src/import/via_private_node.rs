@@ -9,9 +9,9 @@ use std::path::Path;
 
 use cairn_config::redis_files::Source;
 use cairn_config::{ImportArgs, MIN_MEMORY_BYTES, Settings};
-use cairn_host::temp_dir::TempDir;
+use cairn_host::host;
+use cairn_host::temp_dir;
 use cairn_host::units::human_bytes;
-use cairn_host::{entropy, host};
 use cairn_protocol::database::CLASSIC;
 use cairn_protocol::resp::Value;
 
@@ -66,8 +66,7 @@ pub(super) fn import_aof(args: &ImportArgs, parts: Vec<Part>) -> Result<(), Stri
         let limit = target.info("memory")?.number("maxmemory");
         memory_bytes = memory_bytes.max(HEADROOM.saturating_mul(limit.unwrap_or(0)));
     }
-    let dir =
-        TempDir::create(args.temp.join(format!(".cairn-import-{:016x}", entropy::random_u64())));
+    let dir = temp_dir::unique(&args.temp, ".cairn-import-");
     let dir = dir.map_err(|why| format!("{why}; choose another --temp"))?;
     let mut private = PrivateNode::start(dir.path(), memory_bytes, CLASSIC)?;
     let private_args = private.import_args(args.skip_unsupported, args.quiet);

@@ -11,7 +11,7 @@ use cairn_store::layout::pool::EXTENT;
 use cairn_store::log::{Recovered, SegmentInfo};
 use cairn_store::pool::{Superblock, SuperblockCopy, SuperblockInfo};
 
-use super::{Findings, PoolFindings, hex};
+use super::{Findings, PoolFindings};
 use crate::epoch_text;
 
 /// Renders the full report.
@@ -118,7 +118,7 @@ fn fields(out: &mut Page, copy: &SuperblockInfo, s: &Superblock, is_used: bool) 
         "version {}, features compat {compat:#x}, incompat {incompat:#x}, ro_compat {ro_compat:#x}",
         copy.version
     ));
-    out.line("uuid", &hex(&s.uuid));
+    out.line("uuid", &hex::encode(s.uuid));
     out.line("sequence", &s.sequence.to_string());
     out.line("epoch", &epoch_text(s.epoch));
     let stop = match (is_used, s.ceiling == s.epoch) {
@@ -148,7 +148,7 @@ fn format_aborted_epochs(voids: &[(u64, u64)]) -> String {
 
 fn log(out: &mut Page, recovered: &Recovered, segments: &[SegmentInfo]) {
     out.title("log");
-    out.line("uuid", &hex(&recovered.uuid));
+    out.line("uuid", &hex::encode(recovered.uuid));
     out.line("records", &format!("{} in needed segments", human_bytes(recovered.scanned_bytes)));
     if let Some(cut) = &recovered.cut {
         out.line("incomplete batch", &format!("{} at byte {}", cut.file, cut.offset));

@@ -12,7 +12,7 @@ use cairn_cluster::restore::pool::RestoredPool;
 use cairn_cluster::restore::standby::{self, Journal, Pools, State};
 use cairn_config::RestoreArgs;
 use cairn_host::file_ownership::{Owner, is_running_as_root};
-use cairn_host::temp_dir::TempDir;
+use cairn_host::temp_dir;
 use cairn_host::units::rfc3339;
 use cairn_host::{clock, entropy, signals};
 use cairn_protocol::artifact::ArtifactId;
@@ -53,7 +53,7 @@ pub(super) fn follow(
         standby::replay(dir, &mut pools)?
     } else {
         directory::claim(dir)?;
-        TempDir::create(dir.join(standby::FOLDER))?.keep();
+        let _ = temp_dir::named(dir, standby::FOLDER)?.keep();
         State::default()
     };
     if !state.timeline.is_empty()

@@ -22,7 +22,7 @@ use cairn_cluster::restore::standby::{self, Pools};
 use cairn_config::{Backups, DatabaseArgs, MIN_MEMORY_BYTES, RestoreArgs};
 use cairn_host::temp_dir::TempDir;
 use cairn_host::units::rfc3339;
-use cairn_host::{clock, entropy, signals, temp_dir};
+use cairn_host::{clock, signals, temp_dir};
 use cairn_replica::recovery::pool_path;
 
 use super::backup::Sink;
@@ -115,7 +115,7 @@ fn restore_node(args: &RestoreArgs, target: &Target) -> Result<(), String> {
     let (start, dir, role, sizes) =
         (clock::now(), &args.dir, role(args, target), target.point.live_bytes());
     let (keys, extended) = directory::create(args, || {
-        let folder = TempDir::create(dir.join(standby::FOLDER))?;
+        let folder = temp_dir::named(dir, standby::FOLDER)?;
         let mut pools =
             download::pools(target, &role.shards(&sizes), (folder.path(), 0), args.quiet)?;
         pools.values_mut().try_for_each(RestoredPool::free_unused)?;
@@ -195,7 +195,7 @@ fn restore_database(
 ) -> Result<(), String> {
     let (DatabaseArgs { node, name, new_name, keeps_existing, temp }, quiet) =
         (database, args.quiet);
-    let temp = TempDir::create(temp.join(format!("cairn-restore-{:016x}", entropy::random_u64())));
+    let temp = temp_dir::unique(temp, "cairn-restore-");
     let temp = temp.map_err(|why| format!("{why}; choose another --temp"))?;
     let path = temp.path().to_owned();
     signals::on_stop(move || {

@@ -277,15 +277,7 @@ fn parse_members(value: &Value) -> Option<Vec<Member>> {
 }
 
 fn parse_cluster(value: &Value) -> Option<ClusterId> {
-    let text = value.as_str()?;
-    if text.len() != 32 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return None;
-    }
-    let mut id = [0; 16];
-    for (byte, at) in id.iter_mut().zip((0..32).step_by(2)) {
-        *byte = u8::from_str_radix(&text[at..at + 2], 16).ok()?;
-    }
-    Some(ClusterId(id))
+    hex::FromHex::from_hex(value.as_str()?).ok().map(ClusterId)
 }
 
 #[cfg(test)]

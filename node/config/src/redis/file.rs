@@ -7,7 +7,7 @@ use cairn_host::text_file;
 use cairn_protocol::glob;
 use cairn_protocol::resp::inline_split;
 
-use super::Directive;
+use super::{Directive, path_of};
 use crate::load::ConfigError;
 
 /// Maximum include depth, which stops include cycles.
@@ -15,53 +15,46 @@ const DEPTH_MAX: usize = 16;
 
 /// Whether the `--config` file is a redis.conf. The name is not enough: a TOML file may be called
 /// cairn.conf.
-pub fn is_redis_conf(path: &Path, text: &str) -> bool {
-    let is_directive = |line: &str| {
+pub fn is_redis_conf(path: &Path, bytes: &[u8]) -> bool {
+    let is_directive = |line: &[u8]| {
+        let line = String::from_utf8_lossy(line);
         let (name, rest) = line.split_once([' ', '\t']).unwrap_or(("=", ""));
         !name.contains(['=', '[']) && !rest.trim_start().starts_with('=')
     };
     path.extension().is_none_or(|extension| extension != "toml")
-        && lines(text).next().is_some_and(|(_, line)| is_directive(line))
-}
-
-/// Returns the numbered lines, without blanks and comments.
-fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    (1..)
-        .zip(text.lines().map(str::trim))
-        .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
+        && text_file::lines(bytes).next().is_some_and(|(_, line)| is_directive(line))
 }
 
 /// Reads a file and appends its directives to `out`.
 pub(super) fn read(path: &Path, depth: usize, out: &mut Vec<Directive>) -> Result<(), ConfigError> {
-    let text = text_file::read_commented(path)
+    let bytes = text_file::read(path)
         .map_err(|reason| ConfigError::File { path: path.to_owned(), reason })?;
-    parse(path, &text, depth, out)
+    parse(path, &bytes, depth, out)
 }
 
-/// Parses `text` and appends its directives to `out`.
+/// Parses `bytes` and appends its directives to `out`.
 pub fn parse(
     path: &Path,
-    text: &str,
+    bytes: &[u8],
     depth: usize,
     out: &mut Vec<Directive>,
 ) -> Result<(), ConfigError> {
-    lines(text).try_for_each(|(number, line)| {
+    text_file::lines(bytes).try_for_each(|(number, line)| {
         add(split(format!("{}:{number}", path.display()), line)?, depth, out)
     })
 }
 
 /// Parses one line into a directive.
-pub(super) fn split(source: String, line: &str) -> Result<Directive, ConfigError> {
+pub(super) fn split(source: String, line: &[u8]) -> Result<Directive, ConfigError> {
     let refused =
         |reason: &str| ConfigError::Directive { source: source.clone(), reason: reason.to_owned() };
-    if let Some(why) = text_file::diagnose_unicode_space(line) {
+    if let Some(why) = text_file::diagnose_unicode_space(&String::from_utf8_lossy(line)) {
         return Err(refused(&why));
     }
-    let words = inline_split(line.as_bytes())
-        .ok_or_else(|| refused("a quote is not closed at the end of a word"))?;
-    let words: Result<Vec<String>, _> = words.into_iter().map(String::from_utf8).collect();
-    let mut words = words.map_err(|_| refused("a value is not UTF-8"))?.into_iter();
-    let name = words.next().unwrap_or_default().to_ascii_lowercase();
+    let words =
+        inline_split(line).ok_or_else(|| refused("a quote is not closed at the end of a word"))?;
+    let mut words = words.into_iter();
+    let name = String::from_utf8_lossy(&words.next().unwrap_or_default()).to_ascii_lowercase();
     Ok(Directive { source, name, args: words.collect() })
 }
 
@@ -80,7 +73,7 @@ pub(super) fn add(
         return Err(directive.refused("the files include each other"));
     }
     let dir = out.iter().rfind(|it| it.name == "dir").and_then(|dir| dir.args.first());
-    let pattern = dir.map_or(Path::new("."), Path::new).join(pattern);
+    let pattern = dir.map_or(Path::new("."), |dir| path_of(dir)).join(path_of(pattern));
     let paths = matching(&pattern)
         .map_err(|error| directive.refused(&format!("{}: {error}", pattern.display())))?;
     paths.iter().try_for_each(|path| read(path, depth + 1, out))

@@ -70,10 +70,9 @@ impl SplitCommandLine {
         }
         if dash.is_some() {
             let path = Path::new("standard input");
-            let text =
-                text_file::read_all(input).and_then(|bytes| text_file::decode_commented(&bytes));
-            let text = text.map_err(|reason| ConfigError::File { path: path.into(), reason })?;
-            file::parse(path, &text, 0, &mut line.directives)?;
+            let bytes = text_file::read_all(input)
+                .map_err(|reason| ConfigError::File { path: path.into(), reason })?;
+            file::parse(path, &bytes, 0, &mut line.directives)?;
         }
         while let Some(word) = words.next_if(is_flag) {
             let flag = word.to_str().and_then(|word| word.strip_prefix("--")).unwrap_or_default();
@@ -93,13 +92,11 @@ impl SplitCommandLine {
             let attached = rest.strip_prefix('=');
             let mut directive = file::split(
                 "the command line".to_owned(),
-                if attached.is_some() { name } else { flag },
+                if attached.is_some() { name } else { flag }.as_bytes(),
             )?;
-            directive.args.extend(attached.map(str::to_owned));
+            directive.args.extend(attached.map(Vec::from));
             while let Some(value) = words.next_if(|word| !is_flag(word)) {
-                let value =
-                    value.into_string().map_err(|_| directive.refused("a value is not UTF-8"))?;
-                directive.args.push(value);
+                directive.args.push(value.into_encoded_bytes());
             }
             file::add(directive, 0, &mut line.directives)?;
         }

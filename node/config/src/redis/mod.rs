@@ -8,7 +8,9 @@ pub(super) mod flags;
 mod ignored;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::ops::RangeInclusive;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use cairn_engine::LIMITS;
@@ -29,8 +31,8 @@ pub struct Directive {
     pub source: String,
     /// The name, in lower case.
     pub name: String,
-    /// The arguments, unquoted.
-    pub args: Vec<String>,
+    /// The arguments, unquoted. As in Redis, they may be any bytes.
+    pub args: Vec<Vec<u8>>,
 }
 
 impl Directive {
@@ -41,8 +43,18 @@ impl Directive {
         path.is_some_and(|path| path == file)
     }
 
+    /// Returns the arguments joined by spaces, with invalid UTF-8 replaced.
+    pub fn lossy_value(&self) -> String {
+        String::from_utf8_lossy(&self.args.join(&b' ')).into_owned()
+    }
+
+    /// Returns the arguments joined by spaces, for a setting that is text.
+    fn value(&self) -> Result<String, String> {
+        String::from_utf8(self.args.join(&b' ')).map_err(|_| NOT_UTF8.to_owned())
+    }
+
     fn is_empty_password(&self) -> bool {
-        gives_passwords(&self.name) && matches!(&self.args[..], [arg] if arg.trim().is_empty())
+        gives_passwords(&self.name) && self.args.len() == 1 && self.lossy_value().trim().is_empty()
     }
 
     /// Builds an error. It omits the arguments, which may hold a password.
@@ -53,6 +65,12 @@ impl Directive {
         }
     }
 }
+
+fn path_of(arg: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(arg))
+}
+
+const NOT_UTF8: &str = "its value is not UTF-8: save the file as UTF-8";
 
 /// The names of ignored directives, grouped by reason.
 pub type IgnoredDirectives = BTreeMap<&'static str, BTreeSet<String>>;
@@ -126,7 +144,8 @@ pub(super) fn apply(
 ) -> Result<(), ConfigError> {
     let last =
         |name: &str| directives.iter().rfind(|it| it.name == name).filter(|_| !is_fixed(name));
-    let dir = last("dir").and_then(|dir| dir.args.first()).map_or(Path::new(""), Path::new);
+    let dir =
+        last("dir").and_then(|dir| dir.args.first()).map_or(Path::new(""), |dir| path_of(dir));
     for (at, directive) in directives.iter().enumerate() {
         let name = directive.name.as_str();
         // An empty password must not override one set elsewhere.
@@ -178,7 +197,7 @@ fn serve_socket_only(settings: &mut Settings) -> Result<(), &'static str> {
 }
 
 /// Applies `rename-command NAME ""`.
-fn disable_command(settings: &mut Settings, args: &[String]) -> Result<(), String> {
+fn disable_command(settings: &mut Settings, args: &[Vec<u8>]) -> Result<(), String> {
     let [name, new_name] = args else { return Err("it takes a command and \"\"".to_owned()) };
     if !new_name.is_empty() {
         return Err(
@@ -187,7 +206,7 @@ fn disable_command(settings: &mut Settings, args: &[String]) -> Result<(), Strin
                 .to_owned(),
         );
     }
-    let spec = lookup(name.as_bytes()).ok_or("there is no such command")?;
+    let spec = lookup(name).ok_or("there is no such command")?;
     settings.disabled_commands.push(spec.id);
     Ok(())
 }
@@ -199,7 +218,7 @@ fn value_for(row: &OptionRow, directive: &Directive, dir: &Path) -> Result<Strin
     if directive.args.is_empty() || directive.args.len() > 1 && !takes_several {
         return Err("it takes one value; quote a value that is empty or contains spaces".to_owned());
     }
-    let value = directive.args.join(" ");
+    let value = directive.value()?;
     let is_path =
         ["FILE", "PATH"].contains(&row.value_name) && !["", "auto", "no"].contains(&&*value);
     Ok(match &*directive.name {
@@ -217,10 +236,10 @@ fn value_for(row: &OptionRow, directive: &Directive, dir: &Path) -> Result<Strin
 
 /// Applies a directive that has no corresponding option.
 fn apply_other(settings: &mut Settings, directive: &Directive) -> Result<(), String> {
-    let (name, value) = (directive.name.as_str(), directive.args.join(" "));
+    let (name, value) = (directive.name.as_str(), directive.lossy_value());
     let kept = settings.kept.set(name, &value);
     let reason = if name == "user" {
-        if directive.args.first().is_some_and(|user| user.contains(char::is_whitespace)) {
+        if directive.args.first().is_some_and(|user| user.iter().any(u8::is_ascii_whitespace)) {
             return Err(
                 "a name cannot contain spaces: give the name and each rule as a word".to_owned()
             );
@@ -256,9 +275,10 @@ fn apply_other(settings: &mut Settings, directive: &Directive) -> Result<(), Str
             "stray words follow it: give each option separately, and a file first".to_owned()
         );
     }
-    if !settings.redis_files.apply(name, &value)? {
-        settings.ignored_directives.entry(reason).or_default().insert(name.to_owned());
+    if settings.redis_files.apply(name, &value)? {
+        return directive.value().map(drop);
     }
+    settings.ignored_directives.entry(reason).or_default().insert(name.to_owned());
     Ok(())
 }
 
@@ -272,7 +292,7 @@ fn has_stray_words(directive: &Directive, value: &str) -> bool {
     has_too_many || value.contains(" --")
 }
 
-fn is_built_in(module_path: &str) -> bool {
-    let file = module_path.rsplit('/').next().unwrap_or_default();
+fn is_built_in(module_path: &[u8]) -> bool {
+    let file = path_of(module_path).file_name().unwrap_or_default().to_string_lossy();
     MODULES.iter().any(|module| file.contains(module))
 }

@@ -30,7 +30,7 @@ fn defined(settings: &Settings, lines: &[Directive]) -> Result<Vec<User>, String
     let all_channels = settings.default_all_channels;
     let Some(path) = &settings.aclfile else {
         return collect(lines.iter().map(|line| {
-            (line.source.clone(), user_with(line.args.iter().map(String::as_bytes), all_channels))
+            (line.source.clone(), user_with(line.args.iter().map(Vec::as_slice), all_channels))
         }));
     };
     let users = read(path, all_channels)?;
@@ -50,13 +50,11 @@ fn defined(settings: &Settings, lines: &[Directive]) -> Result<Vec<User>, String
 /// # Errors
 /// Lists the invalid lines.
 fn read(path: &Path, all_channels: bool) -> Result<Vec<User>, String> {
-    let content = text_file::read_commented(path)
+    let content = text_file::read(path)
         .map_err(|why| format!("cannot read the users in {}: {why}", path.display()))?;
-    let lines = (1..).zip(content.lines().map(str::trim));
-    let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-    collect(lines.map(|(number, line)| {
-        let user = text_file::diagnose_unicode_space(line)
-            .map_or_else(|| user_of(line.as_bytes(), all_channels), Err);
+    collect(text_file::lines(&content).map(|(number, line)| {
+        let user = text_file::diagnose_unicode_space(&String::from_utf8_lossy(line))
+            .map_or_else(|| user_of(line, all_channels), Err);
         (format!("{}:{number}", path.display()), user)
     }))
 }
@@ -143,6 +141,16 @@ mod tests {
         assert!(link.symlink_metadata().expect("it exists").is_symlink());
         assert_eq!(read(&file, true).expect("users").len(), 1);
         assert_eq!(fs::read_dir(dir.path()).expect("a directory").count(), 2);
+    }
+
+    #[test]
+    fn saved_names_and_patterns_need_not_be_utf8() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("users");
+        let user = user_of(b"user j\xfcrgen on >caf\xe9 ~\xff*", true).expect("a user");
+        write(&file, &[(user.name().to_vec(), user.describe())].into()).expect("written");
+        let users = read(&file, true).expect("what ACL SAVE writes is read");
+        assert_eq!((users[0].name(), users[0].describe()), (user.name(), user.describe()));
     }
 
     #[test]

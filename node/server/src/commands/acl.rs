@@ -140,7 +140,7 @@ pub(crate) fn random_password(digits: usize) -> Result<String, WireError> {
     while password.len() < digits {
         let bytes =
             entropy::secret_32().map_err(|error| WireError::Custom(format!("ERR {error}")))?;
-        password.extend(bytes.iter().map(|byte| format!("{byte:02x}")));
+        password.push_str(&hex::encode(bytes));
     }
     password.truncate(digits);
     Ok(password)

@@ -322,7 +322,7 @@ fn users_to_write(
     // A line that only repeats `requirepass` would be left with the old password after a rotation.
     let implicit = User::implicit_default(&settings.requirepass).describe();
     let has_line =
-        settings.users.iter().any(|line| line.args.first().is_some_and(|it| it == "default"));
+        settings.users.iter().any(|line| line.args.first().is_some_and(|it| it == b"default"));
     users.retain(|name, rules| {
         !is_tenant(rules) && (name != DEFAULT || has_line || *rules != implicit)
     });

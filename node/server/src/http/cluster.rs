@@ -6,6 +6,7 @@ use cairn_acl::user::User;
 use cairn_cluster::membership::status_report::{NoReport, ask};
 use cairn_config::HTTP_PORT_OFFSET;
 use cairn_host::clock;
+use cairn_host::host::is_loopback;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::NodeId;
 use cairn_replica::replica::{GroupMember, Role};
@@ -190,9 +191,8 @@ fn console(entry: &MemberReport) -> Option<String> {
         return Some(format!("http://{host}:{}/", port.checked_add(HTTP_PORT_OFFSET)?));
     }
     let host = entry.member.address.rsplit_once(':')?.0;
-    let is_loopback = host == "127.0.0.1" || host == "[::1]" || host == "localhost";
     let port = http["port"].as_u64()?;
-    (is_loopback || http["is_local"] == false).then(|| format!("http://{host}:{port}/"))
+    (is_loopback(host) || http["is_local"] == false).then(|| format!("http://{host}:{port}/"))
 }
 
 fn problems(reports: &[MemberReport]) -> Vec<Problem> {

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use cairn_config::{AnnounceRole, Settings};
-use cairn_host::clock;
+use cairn_host::{clock, host};
 use cairn_protocol::resp::{Proto, Writer};
 use parking_lot::Mutex;
 
@@ -153,14 +153,12 @@ fn can_follow(
     };
     let is_behind_balancer =
         !settings.names_moving_endpoint || settings.announce_role == AnnounceRole::Master;
-    let is_loopback = |ip: IpAddr| ip.to_canonical().is_loopback();
-    let is_local = next.0 == "localhost" || next.0.parse().is_ok_and(is_loopback);
     // redis-py keeps its original port, and treats IPv6 brackets as part of the host name.
     let is_understood = (own.0 == next.0 || own.1 == next.1) && !next.0.starts_with('[');
     is_known
         && is_understood
         && !is_behind_balancer
-        && (!is_local || is_loopback(client.address.ip()))
+        && (!host::is_loopback(&next.0) || client.address.ip().to_canonical().is_loopback())
 }
 
 fn moving(number: u64, endpoint: Option<&Endpoint>, w: &mut Writer<'_>) {

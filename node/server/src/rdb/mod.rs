@@ -265,7 +265,7 @@ pub fn save_at_stop(shared: &Shared) -> Result<(), String> {
 }
 
 fn link_or_copy(from: &Path, to: &Path, dir: &Path) -> Result<(), String> {
-    let work = TempDir::create(dir.join(SAVE_DIR))?;
+    let work = temp_dir::named(dir, SAVE_DIR)?;
     let new = work.path().join("aof");
     let copy = |_| fs::copy(from, &new).and_then(|_| File::open(&new)?.sync_all());
     let created =
@@ -281,7 +281,7 @@ fn save(
 ) -> Result<ExportStats, String> {
     let (start, position) = (clock::now(), Position::of(&shared.shards));
     let published = without_panic(|| {
-        let work = TempDir::create(shared.identity.dir.join(SAVE_DIR))?;
+        let work = temp_dir::named(&shared.identity.dir, SAVE_DIR)?;
         let written = write::write(shared, work.path(), on_capture, is_cancelled)?;
         publish(shared, &written).map(|()| written.stats)
     });
@@ -362,7 +362,7 @@ pub async fn snapshot(shared: &Arc<Shared>) -> Result<Snapshot, String> {
     let (shared, (sender, outcome)) = (Arc::clone(shared), oneshot::channel());
     spawn(move || {
         let created = without_panic(|| {
-            let work = TempDir::create(shared.identity.dir.join(SYNC_DIR))?;
+            let work = temp_dir::named(&shared.identity.dir, SYNC_DIR)?;
             let is_cancelled = || shared.stop.is_draining() || sender.is_closed();
             let Written { path, len_bytes, stats, .. } =
                 write::write(&shared, work.path(), || (), &is_cancelled)?;

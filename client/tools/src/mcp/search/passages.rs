@@ -4,7 +4,6 @@
 
 use ring::digest::{SHA256, digest};
 
-
 /// Keeps a heading together with its paragraph.
 const BYTES_MIN: usize = 80;
 /// About 128 tokens of English. The smallest models embed denser text in several parts.

@@ -1,5 +1,6 @@
 //! Chooses, checks and creates the databases that a restore writes to.
 
+use cairn_host::units::utc_name;
 use cairn_protocol::database;
 use cairn_protocol::database_name::{DatabaseName, Family, NAME_BYTES_MAX};
 use cairn_protocol::resp::Value;
@@ -7,7 +8,6 @@ use cairn_store::Db;
 
 use super::Request;
 use super::old_state::OldState;
-use crate::backup::utc;
 use crate::replies::{field, items, number, unsigned};
 use crate::resp_client::Client;
 
@@ -182,7 +182,7 @@ fn split(name: &str) -> (&str, Option<&str>) {
 }
 
 fn default_name(client: &mut Client, name: &str, point_ms: u64) -> Result<String, String> {
-    let time = utc(point_ms);
+    let time = utc_name(point_ms);
     let (family, branch) = split(name);
     let info = describe(client, family)?;
     Ok(match (info.is_some_and(|info| number(&info, "branches-max") != Some(0)), branch) {

@@ -136,7 +136,7 @@ impl<'a> BackupCommand<'a> {
     }
 
     fn describe(&self, header: &BackupHeader, chunks: u64, out: &mut Vec<u8>) {
-        let id: String = header.id.iter().map(|byte| format!("{byte:02x}")).collect();
+        let id = hex::encode(header.id);
         let numbers = [
             (&b"begun_ms"[..], header.begun_ms),
             (b"term", header.applied.0.0),

@@ -45,7 +45,7 @@ impl ShardManager {
         };
         let digest = ring::digest::digest(&ring::digest::SHA256, &id);
         Topology {
-            timeline: digest.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect(),
+            timeline: hex::encode(&digest.as_ref()[..8]),
             time_ms: first.wall_ms(),
             shards: shards_of(&self.shards.table()),
             members: members.iter().map(|member| self.client_address(member)).collect(),
