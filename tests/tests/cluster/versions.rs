@@ -30,7 +30,9 @@ struct Build {
 impl Build {
     fn of(program: &Path) -> Build {
         let told = Command::new(program).arg("--version").output().expect("the build can be run");
-        let says = String::from_utf8_lossy(&told.stdout).lines().map(str::to_owned).collect();
+        // A copy of the source does not know its commit, which is in parentheses.
+        let without_commit = |line: &str| line.split(" (").next().unwrap_or(line).to_owned();
+        let says = String::from_utf8_lossy(&told.stdout).lines().map(without_commit).collect();
         Build { program: program.to_owned(), says }
     }
 
