@@ -1,42 +1,13 @@
-//! Benchmark helpers: loading, medians, tables, peers and comparisons ([`servers`]).
+//! Loads data in pipelines, and prints the tables of the rigs.
 
-pub mod servers;
-
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::path::PathBuf;
-use std::time::Duration;
 
-use crate::external_programs;
-use crate::process::setting;
 use crate::resp::push_request;
-use crate::rng::Rng;
 use crate::scratch::Medium;
 
-/// Length of the values that benches store.
+/// Length of the values that the loaders store.
 pub const VALUE_BYTES: usize = 100;
-
-/// Number of requests that a loader sends before it reads their replies.
-const LOAD_BATCH: u64 = 500;
-
-/// Returns the key counts to measure: the comma-separated `CAIRN_BENCH_KEYS`, or by default one and
-/// ten million.
-pub fn key_counts() -> Vec<u64> {
-    let text = std::env::var("CAIRN_BENCH_KEYS").unwrap_or_else(|_| "1000000,10000000".into());
-    let counts = text.split(',').map(|count| count.trim().parse());
-    counts.collect::<Result<_, _>>().expect("CAIRN_BENCH_KEYS holds numbers")
-}
-
-/// Returns the number of rounds per measurement: `CAIRN_BENCH_ROUNDS`, or by default `usual`.
-pub fn rounds(usual: u64) -> u64 {
-    setting("CAIRN_BENCH_ROUNDS").unwrap_or(usual)
-}
-
-/// Returns the duration of each measurement: `CAIRN_BENCH_SECONDS`, or by default `usual`.
-pub fn seconds(usual: f64) -> Duration {
-    let seconds = setting("CAIRN_BENCH_SECONDS").unwrap_or(usual);
-    Duration::from_secs_f64(seconds)
-}
 
 /// Describes the conditions of a run: storage, cores and load average.
 pub fn conditions(medium: Medium) -> String {
@@ -60,44 +31,6 @@ pub fn is_wanted(name: &str) -> bool {
 /// Returns the 20-byte key for `number`.
 pub fn key(number: u64) -> Vec<u8> {
     format!("key:{number:016}").into_bytes()
-}
-
-/// Returns a key's incompressible value in the given generation.
-pub fn value(number: u64, generation: u64) -> Vec<u8> {
-    let mut rng = Rng::new(number ^ (generation << 48));
-    let mut value: Vec<u8> =
-        (0..VALUE_BYTES / 8 + 1).flat_map(|_| rng.bits().to_le_bytes()).collect();
-    value.truncate(VALUE_BYTES);
-    value
-}
-
-/// Sets `key(n)` for each `n` in `0..count` to its value in `generation`, using pipelines.
-///
-/// # Errors
-/// If the connection breaks or a reply is not OK.
-pub fn load(
-    address: SocketAddr,
-    count: u64,
-    generation: u64,
-    key: fn(u64) -> Vec<u8>,
-) -> io::Result<()> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_nodelay(true)?;
-    let mut waiting = 0;
-    let mut out = Vec::new();
-    for first in (0..count).step_by(LOAD_BATCH as usize) {
-        out.clear();
-        let batch = first..(first + LOAD_BATCH).min(count);
-        let size = batch.end - batch.start;
-        for number in batch {
-            push_request(&mut out, &[b"SET".as_slice(), &key(number), &value(number, generation)]);
-        }
-        stream.write_all(&out)?;
-        // Keep one batch in flight, so that the server has work while this side encodes.
-        expect_ok(&mut stream, waiting)?;
-        waiting = size;
-    }
-    expect_ok(&mut stream, waiting)
 }
 
 /// Sends requests whose replies are one line each, in pipelines.
@@ -244,22 +177,6 @@ pub fn count_strings(address: SocketAddr, request: &[String]) -> io::Result<u64>
     Ok(count)
 }
 
-fn expect_ok(stream: &mut TcpStream, replies: u64) -> io::Result<()> {
-    const OK: &[u8] = b"+OK\r\n";
-    let mut bytes = vec![0; OK.len() * replies as usize];
-    stream.read_exact(&mut bytes)?;
-    match bytes.chunks(OK.len()).find(|reply| *reply != OK) {
-        Some(other) => Err(io::Error::other(format!("a SET is answered {}", other.escape_ascii()))),
-        None => Ok(()),
-    }
-}
-
-/// Returns the median, or NaN if `values` is empty.
-pub fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
-}
-
 /// A table that is printed with aligned columns.
 #[derive(Debug)]
 pub struct Table {
@@ -292,12 +209,4 @@ impl Table {
             }
         }
     }
-}
-
-/// Finds valkey-server through `CAIRN_VALKEY` or the PATH. If it is missing, prints why and returns
-/// `None`, so that the caller can skip it.
-pub fn valkey() -> Option<PathBuf> {
-    const REMEDY: &str = "micromamba create -p DIR -c conda-forge valkey-server";
-    let named = std::env::var_os("CAIRN_VALKEY").map(PathBuf::from);
-    named.or_else(|| external_programs::find("valkey-server", REMEDY))
 }

@@ -1,4 +1,4 @@
-//! The harness shared by the end-to-end, crash and fault tests and the benchmarks.
+//! The harness shared by the end-to-end, crash and fault tests and the rigs.
 //!
 //! - Environment: [`rng`] (seeded randomness), [`process`] (process statistics), [`scratch`]
 //!   (temporary directories), [`mount`] (private file systems), [`external_programs`] (optional programs),
@@ -10,7 +10,7 @@
 //!   [`http`] (the console port), [`browser`] (rendered pages).
 //! - Workloads: [`crash_writers`] (crash recovery), [`point_in_time`] (point-in-time consistency), [`queue_workload`]
 //!   (blocked clients), [`generate`] (random commands), [`soak`] (long runs against a model),
-//!   [`load`] (measured load), [`bench`] (loading, medians, tables).
+//!   [`bench`] (loading, tables).
 //! - Checking: [`history`] (client operations), [`linearize`] (the linearizability checker),
 //!   [`transactions`] (strict serializability), [`rig`] (fault injection in network namespaces),
 //!   [`continuous_backup`] (S3 servers, and restores against a model).
@@ -33,7 +33,6 @@ pub mod history;
 pub mod hot_keys;
 pub mod http;
 pub mod linearize;
-pub mod load;
 pub mod mount;
 pub mod node;
 pub mod node_log;

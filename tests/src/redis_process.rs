@@ -1,4 +1,4 @@
-//! Redis and Valkey processes: the oracle for differential tests, and the baseline for benchmarks.
+//! Redis and Valkey processes: the oracle for differential tests, and the baseline for rigs.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -32,11 +32,6 @@ impl Tool {
         self.child.id()
     }
 
-    /// Returns the CPU time so far, including that of running `cairn-s3` children.
-    pub fn cpu_seconds(&self) -> f64 {
-        self.pids().into_iter().map(process::cpu_seconds).sum()
-    }
-
     /// Returns the peak resident memory, including that of running `cairn-s3` children.
     pub fn peak_rss_bytes(&self) -> u64 {
         self.pids().into_iter().map(|pid| process::status_bytes(pid, "VmHWM")).sum()

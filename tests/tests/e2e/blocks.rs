@@ -86,8 +86,8 @@ struct Tally {
     acknowledged: usize,
     /// Writes that had been acknowledged before an image, summed over the images.
     judged: usize,
-    /// Duration of each copy, in milliseconds.
-    copy_ms: Vec<f64>,
+    /// Duration of each copy.
+    copies: cairn_load::Latencies,
     /// Images whose last log batch was torn, and repaired at startup.
     mended: u64,
     /// The failures, one per image.
@@ -174,7 +174,7 @@ impl Rig {
             let number = self.tally.images;
             self.tally.images += 1;
             self.tally.judged += image.moments.iter().map(|m| m.acknowledged).sum::<usize>();
-            self.tally.copy_ms.push(image.took.as_secs_f64() * 1e3);
+            self.tally.copies.record(image.took);
             if let Err(why) = self.check_image(&image, &mut from) {
                 self.tally.wrong.push(format!("image {number}: {why}"));
             }
@@ -231,10 +231,10 @@ fn no_image_of_the_disk_lacks_what_was_acknowledged() {
         let mut rig = Rig::new("always", seed);
         eprintln!("images of a disk: seed {seed} (CAIRN_SEED={seed} repeats it)");
         rig.run(images(6));
-        let Tally { images, acknowledged, judged, mended, wrong, copy_ms } = rig.tally;
-        let copied = cairn_tests::bench::median(copy_ms);
+        let Tally { images, acknowledged, judged, mended, wrong, copies } = rig.tally;
+        let copied = copies.percentile(50.0);
         eprintln!(
-            "images of a disk: {images} images, each copied in {copied:.1} ms (median), of \
+            "images of a disk: {images} images, each copied in {copied:.1?} (median), of \
              {acknowledged} acknowledged writes; {judged} acknowledged before an image, summed \
              over all; {mended} with a batch cut short; {} wrong",
             wrong.len()

@@ -106,8 +106,6 @@ impl Fault {
 
 /// Returns the p50, p99 and maximum of `gaps`.
 pub fn distribution(gaps: &[Duration]) -> Option<[Duration; 3]> {
-    let mut sorted = gaps.to_vec();
-    sorted.sort_unstable();
-    let at = |percent: usize| sorted[(sorted.len() * percent).div_ceil(100).max(1) - 1];
-    (!sorted.is_empty()).then(|| [at(50), at(99), at(100)])
+    let latencies = cairn_load::Latencies::from_iter(gaps.iter().copied());
+    (!gaps.is_empty()).then(|| [50.0, 99.0, 100.0].map(|percent| latencies.percentile(percent)))
 }

@@ -1,14 +1,16 @@
-//! Continuous backup to MinIO: correctness under faults, cost, and recovery times.
+//! Continuous backup to MinIO: correctness under faults, and recovery times.
+//!
+//! `cargo bench -p cairn-tests --bench backup -- [OPTION VALUE ...]`; see [`USAGE`].
 #![forbid(unsafe_code)]
 
 mod faults;
 mod options;
 mod recovery;
-mod throughput;
 
 use std::net::SocketAddr;
 
-use cairn_tests::bench::{conditions, median};
+use cairn_load::Latencies;
+use cairn_tests::bench::conditions;
 use cairn_tests::cluster::SECRET;
 use cairn_tests::continuous_backup::Repository;
 
@@ -16,11 +18,10 @@ use crate::options::{Options, USAGE};
 
 type Case = (&'static str, fn(&Options));
 
-const CASES: [Case; 6] = [
+const CASES: [Case; 5] = [
     ("model", faults::model),
     ("outage", faults::outage),
     ("loss", faults::loss),
-    ("throughput", throughput::compare),
     ("standby", recovery::standby),
     ("database", recovery::database),
 ];
@@ -43,8 +44,7 @@ fn encrypted_bucket(endpoint: SocketAddr) -> Repository {
     Repository::in_bucket(endpoint).with_key(SECRET)
 }
 
-/// Formats the median and the maximum of some durations.
-fn median_and_max(seconds: Vec<f64>) -> [String; 2] {
-    let max = seconds.iter().copied().fold(0.0, f64::max);
-    [median(seconds), max].map(|seconds| format!("{seconds:.2}"))
+/// Formats the median and the maximum in seconds.
+fn median_and_max(times: &Latencies) -> [String; 2] {
+    [50.0, 100.0].map(|percent| format!("{:.2}", times.percentile(percent).as_secs_f64()))
 }

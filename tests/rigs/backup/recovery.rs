@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use cairn_load::Latencies;
 use cairn_tests::bench::Table;
 use cairn_tests::cluster::{call_ok, call_retrying};
 use cairn_tests::continuous_backup::{
@@ -21,14 +22,14 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3600);
 pub(crate) fn standby(options: &Options) {
     let mut table = Table::new(&["shards", "median s until all shards reply", "maximum"]);
     for shards in [1, 16] {
-        let [median, max] = median_and_max(takeover_seconds(options, shards, fresh_seed()));
+        let [median, max] = median_and_max(&takeover_times(options, shards, fresh_seed()));
         table.row(vec![shards.to_string(), median, max]);
     }
     table.print();
 }
 
 /// Returns each round's time from starting a node on a running standby to its reply to DBSIZE.
-fn takeover_seconds(options: &Options, shards: usize, seed: u64) -> Vec<f64> {
+fn takeover_times(options: &Options, shards: usize, seed: u64) -> Latencies {
     let (scratch, server) = (Scratch::new(options.medium), S3Server::minio(Medium::Memory));
     let cluster = start_nodes(scratch.path(), 1, shards, &[]);
     let (node, repository) = (cluster.node(0), encrypted_bucket(server.address()));
@@ -36,7 +37,7 @@ fn takeover_seconds(options: &Options, shards: usize, seed: u64) -> Vec<f64> {
     let mut writers = Writers::start(&[node.address()], Load { sleep_ms: 1, ..Load::LIGHT }, seed);
     let _uploader = repository.uploader(node, &[]);
     await_point(node);
-    let (mut rng, mut seconds) = (Rng::new(seed), Vec::new());
+    let (mut rng, mut times) = (Rng::new(seed), Latencies::default());
     for _ in 0..options.rounds {
         let dir = Scratch::new(options.medium);
         let standby = repository.standby(dir.path());
@@ -45,12 +46,12 @@ fn takeover_seconds(options: &Options, shards: usize, seed: u64) -> Vec<f64> {
         let (applied_ms, start) = (standby.applied_ms(), Instant::now());
         let successor = NodeOptions::new(dir.path()).start();
         call_retrying(successor.address(), &["CLUSTERDOWN"], &["DBSIZE"]);
-        seconds.push(start.elapsed().as_secs_f64());
+        times.record(start.elapsed());
         standby.succeeds();
         writers.assert_state_within(successor.address(), applied_ms..=now_ms());
     }
     writers.stop();
-    seconds
+    times
 }
 
 pub(crate) fn database(options: &Options) {

@@ -7,13 +7,11 @@ use cairn_tests::scratch::Medium;
 use crate::CASES;
 
 pub(crate) const USAGE: &str = "\
---only NAME      model, outage, loss, throughput, standby or database (all)
+--only NAME      model, outage, loss, standby or database (all)
 --storage KIND   disk or memory: the nodes' storage, except in model (disk)
 --moments N      model: the number of restores (100)
 --outage-s N     outage: the time that the bucket is away (600)
---rounds N       loss, throughput, standby: the number of measurements (5)
---seconds N      throughput: the duration of each measurement (5)
---pipeline N     throughput: the requests in flight on each of 50 connections (1)
+--rounds N       loss, standby: the number of measurements (5)
 --gigabytes N    database: the size of all values (10)
 --shards N       database: the number of shards (16)";
 
@@ -24,8 +22,6 @@ pub(crate) struct Options {
     pub(crate) moments: usize,
     pub(crate) outage_seconds: u64,
     pub(crate) rounds: u64,
-    pub(crate) seconds: u64,
-    pub(crate) pipeline: u64,
     pub(crate) gigabytes: u64,
     pub(crate) shards: usize,
 }
@@ -38,8 +34,6 @@ impl Options {
             moments: 100,
             outage_seconds: 600,
             rounds: 5,
-            seconds: 5,
-            pipeline: 1,
             gigabytes: 10,
             shards: 16,
         };
@@ -60,8 +54,6 @@ impl Options {
                 ("--moments", Ok(number)) => options.moments = number as usize,
                 ("--outage-s", Ok(number)) => options.outage_seconds = number,
                 ("--rounds", Ok(number)) => options.rounds = number,
-                ("--seconds", Ok(number)) => options.seconds = number,
-                ("--pipeline", Ok(number)) => options.pipeline = number,
                 ("--gigabytes", Ok(number)) => options.gigabytes = number,
                 ("--shards", Ok(number)) => options.shards = number as usize,
                 _ => return Err(format!("unknown option or value: {name} {value}")),

@@ -1,6 +1,6 @@
 //! Restores after faults: the model, a long outage of the bucket, and the loss of every node.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use cairn_tests::bench::Table;
 use cairn_tests::continuous_backup::{
@@ -80,15 +80,15 @@ pub(crate) fn loss(options: &Options) {
     let mut table = Table::new(&["shards on 3 nodes", "median s of writes lost", "maximum"]);
     let seed = fresh_seed();
     for shards in [1, 16] {
-        let rounds = (0..options.rounds).map(|round| lost_seconds(options, shards, seed + round));
-        let [median, max] = median_and_max(rounds.collect());
+        let rounds = (0..options.rounds).map(|round| lost_time(options, shards, seed + round));
+        let [median, max] = median_and_max(&rounds.collect());
         table.row(vec![shards.to_string(), median, max]);
     }
     table.print();
 }
 
 /// Kills everything, and returns the age of the oldest acknowledged write that the backup lacks.
-fn lost_seconds(options: &Options, shards: usize, seed: u64) -> f64 {
+fn lost_time(options: &Options, shards: usize, seed: u64) -> Duration {
     let (scratch, server) = (Scratch::new(options.medium), S3Server::minio(Medium::Memory));
     let cluster = start_nodes(scratch.path(), 3, shards, &[]);
     let load = Load { sleep_ms: 1, retries: true, ..Load::LIGHT };
@@ -103,5 +103,5 @@ fn lost_seconds(options: &Options, shards: usize, seed: u64) -> f64 {
     drop((uploader, cluster));
     writers.stop();
     let first_lost_ms = writers.assert_restored(&encrypted_bucket(server.address()).restore(&[]));
-    lost_ms.saturating_sub(first_lost_ms.unwrap_or(lost_ms)) as f64 / 1000.0
+    Duration::from_millis(lost_ms.saturating_sub(first_lost_ms.unwrap_or(lost_ms)))
 }
