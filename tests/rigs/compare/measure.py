@@ -1,57 +1,66 @@
-"""Runs the load generator against servers in alternating rounds."""
+"""Runs the load generator, tests/load, against servers in alternating rounds."""
 
 import json
 import os
-import sys
-from collections import defaultdict
-from collections.abc import Iterator
-from contextlib import AbstractContextManager
-from dataclasses import dataclass, field, replace
-from itertools import count
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from subprocess import PIPE, Popen
-from typing import TypeVar
+from typing import Any, TypeVar
 
-from servers import TIMEOUT_S, Deployment, Program, Setup, call, running
+import kit
+
+from deployments import Deployment, Program, Setup, running
 
 T = TypeVar("T")
+# One value per round.
+Rounds = dict[Setup, list[T]]
+
+PIPELINE = 16
+# The duration of a load that ends by its volume, or when it is stopped.
+UNTIMED_S = 600
 
 
 @dataclass(frozen=True)
 class Load:
-    """In `command`, each # is a random digit, VALUE is the value, and SHA is the script's hash."""
+    """The load generator's options. In `request`, KEY is a random key number, # a random digit,
+    a run of % the request's number, and VALUE a value."""
 
-    name: str
-    command: str
-    reply: str = "ok"
-    script: str = ""
+    request: str
+    reply: str = "+OK"
+    rejection: str = "OOM"
+    setup: str = "PING"
     value_bytes: int = 100
-    clients: int = 50
+    # The default is --clients.
+    clients: int = 0
+    subscribers: int = 0
     pipeline: int = 1
-    # Requests per second, or 0 for a closed loop.
     rate: int = 0
-    # A closed loop ends at whichever limit comes first. The default duration is --seconds.
-    seconds: float | None = None
-    max_commands: int = sys.maxsize
-    # A command to run before each measurement.
-    reset: str = ""
-    waits_for_replica: bool = True
+    # The default is --seconds, or twice that on disk, where checkpoints are further apart.
+    seconds: float = 0
+    requests: int = 10**9
+    # Only peers with replicas get it.
+    barrier: str = "WAIT 1 0"
+
+    def pipelined(self) -> "Load":
+        return replace(self, pipeline=PIPELINE)
+
+
+SET = Load("SET key:KEY VALUE")
+GET = Load("GET key:KEY", "$100", barrier="")
 
 
 @dataclass(frozen=True)
 class Sample:
-    commands: int
+    requests: int
     rejected: int
-    per_second: float
+    seconds: float
     p50_ms: float
     p99_ms: float
+    max_ms: float
     cpu_seconds: float
-
-
-# One sample per round.
-Results = dict[Setup, list[Sample]]
-
-SET = Load("`SET`", "SET key:##### VALUE")
 
 
 def rotated(items: list[T], steps: int) -> list[T]:
@@ -59,78 +68,122 @@ def rotated(items: list[T], steps: int) -> list[T]:
     return items[steps:] + items[:steps]
 
 
+def seconds_of(action: Callable[[], object]) -> float:
+    start = time.monotonic()
+    action()
+    return time.monotonic() - start
+
+
+class Generator:
+    """A load in progress."""
+
+    def __init__(self, process: "Popen[str]", server: Deployment, load: Load) -> None:
+        assert process.stdin
+        assert process.stdout
+        self._process, self._server, self._load = process, server, load
+        self._input, self._output = process.stdin, process.stdout
+        self._read_line()
+        self._cpu_before = server.cpu_seconds()
+        print(file=self._input, flush=True)
+
+    def _read_line(self) -> str:
+        if line := self._output.readline():
+            return line
+        logs = "\n".join(node.log_tail() for node in self._server.nodes)
+        errors = self._process.communicate()[1].strip()
+        raise kit.RigError(
+            f"{errors}\nfor {self._load.request[:60]} on {self._server.setup}\n{logs}"
+        )
+
+    def stop(self) -> Sample:
+        self._input.close()
+        return self.result()
+
+    def result(self, until_idle: bool = False) -> Sample:
+        """Wait for the load to end."""
+        figures = json.loads(self._read_line())
+        if until_idle:
+            self._server.wait_until_idle()
+        return Sample(**figures, cpu_seconds=self._server.cpu_seconds() - self._cpu_before)
+
+
 @dataclass
 class Bench:
     programs: list[Program]
     rounds: int
     seconds: float
-    rates: list[int]
+    keys: int
+    clients: int
+    shards: int
     cache_mb: int
     turnovers: float
-    preload: int
     memory_dir: Path
     disk_dir: Path
-    port: int
-    # All servers get the same sequence of seeds, and so the same keys.
-    _seeds: defaultdict[Deployment, Iterator[int]] = field(
-        default_factory=lambda: defaultdict(count)
-    )
+    traces_dir: Path | None
+    # Whether to add the rows that only developers need.
+    is_thorough: bool
 
-    def start(
-        self, setups: list[Setup], on_disk: bool = False
-    ) -> AbstractContextManager[list[Deployment]]:
-        return running(setups, self.disk_dir if on_disk else self.memory_dir, self.port)
+    def start(self, setups: list[Setup]) -> AbstractContextManager[list[Deployment]]:
+        return running(setups, self.memory_dir, self.disk_dir)
 
-    def _arguments(self, server: Deployment, port: int, load: Load) -> list[str]:
-        sha = load.script and call(port, "SCRIPT", "LOAD", load.script)
-        values = {"SHA": sha, "VALUE": "v" * load.value_bytes}
-        arguments = {
-            "port": port,
-            "command": " ".join(values.get(word, word) for word in load.command.split()),
-            "reply": load.reply,
-            "barrier": server.setup.mode.barrier if load.waits_for_replica else "",
-            "clients": load.clients,
-            "pipeline": load.pipeline,
-            "rate": load.rate,
-            "seconds": load.seconds or self.seconds,
-            "max_commands": load.max_commands,
-            "seed": next(self._seeds[server]),
+    def cairns(self, **settings: Any) -> list[Setup]:
+        return [Setup(it, **settings) for it in self.programs if it.is_cairn]
+
+    def peers(self, **settings: Any) -> list[Setup]:
+        return [Setup(it, **settings) for it in self.programs if not it.is_cairn]
+
+    def on_disk(self, sync: str = "always", **settings: Any) -> list[Setup]:
+        return [Setup(it, sync, on_disk=True, **settings) for it in self.programs]
+
+    def in_memory(self, **settings: Any) -> list[Setup]:
+        """Return Cairn, and each peer with and without an AOF."""
+        logged = self.peers(sync="everysec", **settings)
+        return self.cairns(**settings) + logged + self.peers(**settings)
+
+    @contextmanager
+    def loading(self, server: Deployment, load: Load) -> Iterator[Generator]:
+        setup, server.loads_started = server.setup, server.loads_started + 1
+        options = asdict(load) | {
+            "ports": ",".join(map(str, server.entry_ports())),
+            "request": load.request.replace("KEY", "#" * len(str(self.keys - 1))),
+            "clients": load.clients or self.clients,
+            "seconds": load.seconds or self.seconds * (2 if setup.on_disk else 1),
+            "barrier": load.barrier if setup.nodes > 1 and not setup.program.is_cairn else "",
+            "seed": server.loads_started << 32,
+            "handshake": "true",
         }
-        return [f"{name}={value}" for name, value in arguments.items()]
+        words = [os.environ["CAIRN_LOAD"], *(f"{name}={it}" for name, it in options.items())]
+        with Popen(words, stdin=PIPE, stdout=PIPE, stderr=PIPE, text=True) as process:
+            try:
+                yield Generator(process, server, load)
+            finally:
+                process.kill()
 
     def sample(self, server: Deployment, load: Load) -> Sample:
-        port = server.port()
-        if load.reset:
-            call(port, *load.reset.split())
-            server.wait_until_idle()
-        words = [os.environ["RIG_CLIENT"], *self._arguments(server, port, load)]
-        with Popen(words, stdin=PIPE, stdout=PIPE, stderr=PIPE, text=True) as client:
-            try:
-                assert client.stdout
-                client.stdout.readline()
-                before = server.cpu_seconds()
-                output, errors = client.communicate("\n")
-            finally:
-                client.kill()
-        if client.returncode:
-            raise server.error(f"{load.name}: {errors.strip()}")
-        server.wait_until_idle()
-        sample = Sample(**json.loads(output), cpu_seconds=server.cpu_seconds() - before)
-        if sample.rejected and (server.setup.policy == "noeviction" or not sample.commands):
-            raise server.error(f"{load.name}: {sample.rejected} commands failed with OOM")
+        with self.loading(server, load) as generator:
+            sample = generator.result(until_idle=True)
+        may_reject = server.setup.policy != "noeviction" and sample.requests
+        kit.check(may_reject or not sample.rejected, f"{server.setup} rejected {load.request[:60]}")
         return sample
 
-    def preload_keys(self, servers: list[Deployment]) -> None:
-        load = replace(
-            SET, pipeline=64, seconds=TIMEOUT_S, max_commands=self.preload, waits_for_replica=False
-        )
+    def preload(self, servers: list[Deployment], load: Load, count: int = 0) -> None:
+        """Send `count` requests, or one for each key, with consecutive numbers for KEY."""
+        count = count or self.keys
+        request = load.request.replace("KEY", "%" * len(str(count - 1)))
+        limits: dict[str, Any] = {"requests": count, "seconds": UNTIMED_S, "barrier": ""}
         for server in servers:
-            self.sample(server, load)
+            self.sample(server, replace(load, request=request, clients=4, pipeline=50, **limits))
 
-    def alternate(self, servers: list[Deployment], loads: list[Load]) -> dict[Load, Results]:
-        results: dict[Load, Results] = {load: {it.setup: [] for it in servers} for load in loads}
+    def warm_up(self, servers: list[Deployment], load: Load) -> None:
+        for server in servers:
+            self.sample(server, replace(load, seconds=self.seconds / 4))
+
+    def repeat(self, servers: list[Deployment], measure: Callable[[Deployment], T]) -> Rounds[T]:
+        results: Rounds[T] = {server.setup: [] for server in servers}
         for number in range(self.rounds):
-            for load in loads:
-                for server in rotated(servers, number):
-                    results[load][server.setup].append(self.sample(server, load))
+            for server in rotated(servers, number):
+                results[server.setup].append(measure(server))
         return results
+
+    def compare(self, servers: list[Deployment], load: Load) -> Rounds[Sample]:
+        return self.repeat(servers, lambda server: self.sample(server, load))

@@ -1,77 +1,96 @@
-"""Formats samples as Markdown."""
+"""Formats results as Markdown."""
 
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from itertools import groupby
 from math import floor, log10
 from statistics import median
+from typing import TypeVar
 
-from measure import Load, Results, Sample
+from measure import Rounds, Sample
+
+T = TypeVar("T")
+
+# Ratios below this are printed in bold.
+BEHIND = 0.9
 
 
-@dataclass
-class Section:
-    title: str
-    paragraphs: list[str]
-    # SVG text by file name.
-    plots: dict[str, str] = field(default_factory=dict)
+@dataclass(frozen=True)
+class Row:
+    name: str
+    values: Rounds[float]
+    lower_is_better: bool = False
+    # The row's name in the README, if it appears there.
+    headline: str = ""
 
-    def __str__(self) -> str:
-        return "\n\n".join([f"## {self.title}", *self.paragraphs]) + "\n"
+
+# A section is paragraphs and rows. Consecutive rows form a table.
+Section = Iterator[str | Row]
+
+
+def each(results: Rounds[T], figure: Callable[[T], float]) -> Rounds[float]:
+    return {setup: list(map(figure, rounds)) for setup, rounds in results.items()}
+
+
+def throughput(name: str, samples: Rounds[Sample], headline: str = "") -> Row:
+    return Row(name, each(samples, lambda it: it.requests / it.seconds / 1e3), False, headline)
+
+
+def per_cpu_second(name: str, samples: Rounds[Sample], headline: str = "") -> Row:
+    return Row(name, each(samples, lambda it: it.requests / it.cpu_seconds / 1e3), False, headline)
+
+
+def p99(name: str, samples: Rounds[Sample], headline: str = "") -> Row:
+    return Row(name, each(samples, lambda it: it.p99_ms), True, headline)
 
 
 def number(value: float) -> str:
-    """Rounds to three significant digits, but keeps all integer digits and at most two decimals."""
+    """Round to three significant digits, but keep all integer digits and at most two decimals."""
     return f"{value:,.{max(0, 2 - floor(log10(max(value, 1))))}f}"
 
 
 def spread(values: list[float]) -> str:
-    return f"{number(median(values))} ({number(min(values))}-{number(max(values))})"
+    """Return the median, and half of the range as a share of it."""
+    middle = median(values)
+    if len(values) == 1 or not middle:
+        return number(middle)
+    return f"{number(middle)} ±{(max(values) - min(values)) / 2 / middle:.0%}"
 
 
-@dataclass(frozen=True)
-class Metric:
-    name: str
-    of: Callable[[Sample], float]
-    lower_is_better: bool = False
-
-    def median(self, samples: list[Sample]) -> float:
-        return median(map(self.of, samples))
-
-    def cell(self, samples: list[Sample]) -> str:
-        return spread([self.of(sample) for sample in samples])
-
-    def ratio(self, samples: list[Sample], baselines: list[list[Sample]]) -> str:
-        """Compares round by round with the baseline that has the best median."""
-        best = (min if self.lower_is_better else max)(baselines, key=self.median)
-        return spread([self.of(a) / self.of(b) for a, b in zip(samples, best, strict=True)])
+def ratio(own: list[float], peers: list[list[float]], lower_is_better: bool) -> str:
+    """Compare round by round with the peer that has the best median. Above 1, Cairn is better."""
+    best = (min if lower_is_better else max)(peers, key=median)
+    pairs = zip(best, own, strict=True) if lower_is_better else zip(own, best, strict=True)
+    ratios = [above / below for above, below in pairs]
+    return f"**{spread(ratios)}**" if median(ratios) < BEHIND else spread(ratios)
 
 
-EFFICIENCY = Metric("k ops per CPU second", lambda it: it.commands / it.cpu_seconds / 1e3)
-THROUGHPUT = Metric("k ops/s", lambda it: it.per_second / 1e3)
-P99 = Metric("p99 in ms", lambda it: it.p99_ms, lower_is_better=True)
-P50 = Metric("p50 in ms", lambda it: it.p50_ms, lower_is_better=True)
-CPU = Metric(
-    "CPU µs per operation", lambda it: it.cpu_seconds / it.commands * 1e6, lower_is_better=True
-)
+def cells(row: Row) -> dict[str, str]:
+    """Return a row's cells by column. Peers without an AOF get only a ratio, unless alone."""
+    builds = {it.program.label: own for it, own in row.values.items() if it.program.is_cairn}
+    peers = {it: own for it, own in row.values.items() if not it.program.is_cairn}
+    logged = {it.program.label: own for it, own in peers.items() if it.is_logged}
+    plain = {it.program.label: own for it, own in peers.items() if not it.is_logged}
+    found = {label: spread(own) for label, own in (builds | (logged or plain)).items()}
+    for label, own in builds.items():
+        for title, others in [("Ratio", logged or plain), ("Ratio, no AOF", logged and plain)]:
+            if others:
+                column = f"{title}: {label}" if len(builds) > 1 else title
+                found[column] = ratio(own, [*others.values()], row.lower_is_better)
+    return found
 
 
-def table(heading: list[str], rows: list[list[str]]) -> str:
-    lines = [f"| {' | '.join(cells)} |" for cells in [heading, *rows]]
-    return "\n".join([lines[0], "|---" * len(heading) + "|", *lines[1:]])
+def table(rows: list[Row]) -> str:
+    lines = [{"": row.name} | cells(row) for row in rows]
+    columns = [*dict.fromkeys(column for line in lines for column in line)]
+    body = [f"| {' | '.join(line.get(it, '') for it in columns)} |" for line in lines]
+    return "\n".join([f"|{' | '.join(columns)} |", "|---" * len(columns) + "|", *body])
 
 
-def comparison(metric: Metric, rows: dict[Load, Results]) -> str:
-    """Returns a table with a column per program, and a ratio per Cairn build if there are peers."""
-    lines = []
-    for load, results in rows.items():
-        cells = {metric.name: load.name}
-        for setup, samples in results.items():
-            rejected = sum(sample.rejected for sample in samples)
-            note = f"; {rejected:,} rejected" if rejected else ""
-            cells[setup.program.label] = metric.cell(samples) + note
-        peers = [samples for setup, samples in results.items() if not setup.program.is_cairn]
-        for setup, samples in results.items():
-            if setup.program.is_cairn and peers:
-                cells[f"{setup.program.label} ÷ better peer"] = metric.ratio(samples, peers)
-        lines.append(cells)
-    return table(list(lines[0]), [list(cells.values()) for cells in lines])
+def markdown(parts: Iterable[str | Row]) -> str:
+    blocks = []
+    for _, run in groupby(parts, type):
+        group = list(run)
+        rows = [part for part in group if isinstance(part, Row)]
+        blocks += [table(rows)] if rows else [str(part) for part in group]
+    return "\n\n".join(blocks) + "\n"
