@@ -1,7 +1,7 @@
 //! The MPSC channel between openraft's tasks.
 //!
 //! A group's tasks run one at a time, so a locked queue is never contended. Tokio's channel, built
-//! for many cores, costs a tenth of a standalone node's CPU time per write.
+//! for many cores, takes twice the instructions: see docs/internals/decisions.md.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;

@@ -1,7 +1,8 @@
 //! The watch channel through which openraft publishes its state.
 //!
 //! openraft updates a dozen of these per entry, and they rarely have waiters. Tokio's channel,
-//! built for many waiters and cores, costs a sixth of a standalone node's CPU time per write.
+//! built for many waiters and cores, takes seven times the instructions for an update, and wakes
+//! its waiters in a random order that a simulation's seed does not control.
 
 use std::future::poll_fn;
 use std::ops::Deref;
